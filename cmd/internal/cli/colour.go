@@ -74,8 +74,8 @@ func (t Colour) paint(s string) string {
 	return "\x1b[" + string(t) + "m" + s + "\x1b[0m"
 }
 
-// tints maps known values to their colours, by column or field. Other text is not coloured.
-var tints = map[string]map[string]Colour{
+// valueColours maps known values to their colours, by column or field. Other text is not coloured.
+var valueColours = map[string]map[string]Colour{
 	"state":     {"committed": Green, "aborted": Faint, "active": Yellow, "preparing": Yellow, "committing": Yellow, "aborting": Yellow},
 	"outcome":   {"committed": Green, "aborted": Faint, "undecided": Yellow},
 	"role":      {"leader": Green, "catching up": Yellow, "not a member": Red},
@@ -92,5 +92,5 @@ func ColourOf(column, cell string) Colour {
 	if warnings[column] && cell != "" {
 		return Red
 	}
-	return tints[column][cell]
+	return valueColours[column][cell]
 }

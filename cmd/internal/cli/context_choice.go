@@ -44,7 +44,7 @@ func (d *ConnectionFlags) ApplyContext(flags *pflag.FlagSet) config.Context {
 	}
 	name := d.context
 	d.ContextFromFlag = name != ""
-	d.ownEndpoints = d.said(flags, "endpoints", EndpointsEnv)
+	d.ownEndpoints = d.isSet(flags, "endpoints", EndpointsEnv)
 	if !flags.Changed(contextFlag) {
 		if d.ownEndpoints {
 			return d.applyDefaultTo(flags, SplitAddresses(d.Endpoints))
@@ -70,7 +70,7 @@ func (d *ConnectionFlags) ApplyContext(flags *pflag.FlagSet) config.Context {
 // because the command may not need it.
 func (d *ConnectionFlags) applyDefaultTo(flags *pflag.FlagSet, endpoints []string) config.Context {
 	name, err := DefaultContext()
-	if err != nil || name == "" || d.said(flags, "ca", CAEnv) {
+	if err != nil || name == "" || d.isSet(flags, "ca", CAEnv) {
 		return config.Context{}
 	}
 	c, err := readContext(name)
@@ -89,9 +89,9 @@ func (d *ConnectionFlags) applyDefaultTo(flags *pflag.FlagSet, endpoints []strin
 	return c
 }
 
-// said reports whether the user set a flag or its environment variable. The variable is ignored if
+// isSet reports whether the user set a flag or its environment variable. The variable is ignored if
 // --context is given.
-func (d *ConnectionFlags) said(flags *pflag.FlagSet, flag, variable string) bool {
+func (d *ConnectionFlags) isSet(flags *pflag.FlagSet, flag, variable string) bool {
 	return flags.Changed(flag) || !d.ContextFromFlag && os.Getenv(variable) != ""
 }
 
@@ -100,11 +100,11 @@ func (d *ConnectionFlags) fill(flags *pflag.FlagSet, c config.Context) {
 	if !d.ownEndpoints {
 		d.Endpoints = c.Endpoints
 	}
-	if !d.said(flags, "ca", CAEnv) {
+	if !d.isSet(flags, "ca", CAEnv) {
 		s.CA = c.CA
 	}
-	cert, token := d.said(flags, "cert", CertEnv), d.said(flags, "token", TokenEnv)
-	tokenFile := d.said(flags, "token-file", TokenFileEnv)
+	cert, token := d.isSet(flags, "cert", CertEnv), d.isSet(flags, "token", TokenEnv)
+	tokenFile := d.isSet(flags, "token-file", TokenFileEnv)
 	if cert || token || tokenFile { // Explicit credentials replace all those of the context.
 		c.Cert, c.Key, c.TokenFile = "", "", ""
 	}

@@ -28,9 +28,9 @@ type Env struct {
 	Conn   ConnectionFlags // how to reach the cluster
 	Advice string          // if set, is printed after the command's error instead of the usual hint
 
-	started  bool           // the command line was valid and a command began
-	mistaken *cobra.Command // the command whose command line was invalid
-	hints    []errorHint
+	started    bool           // the command line was valid and a command began
+	invalidCmd *cobra.Command // the command whose command line was invalid
+	hints      []errorHint
 }
 
 // NewEnv returns the environment for one command line.
@@ -60,7 +60,7 @@ func (e *Env) RegisterGlobalFlags(root *cobra.Command) {
 // code.
 func (e *Env) Execute(ctx context.Context, root *cobra.Command) int {
 	e.markStart(root)
-	explainMistakes(root)
+	explainUsageErrors(root)
 	parseFlagsLikeConfig(root)
 	root.SetArgs(e.Args)
 	root.SetIn(e.Stdin)
@@ -69,8 +69,8 @@ func (e *Env) Execute(ctx context.Context, root *cobra.Command) int {
 
 	cmd, err := root.ExecuteContextC(ctx)
 	if err != nil && !e.started {
-		e.mistaken = cmd
-		err = UsageError(groupMistake(err))
+		e.invalidCmd = cmd
+		err = UsageError(flagGroupError(err))
 	}
 	if err == nil {
 		err = e.Out.Err

@@ -85,8 +85,8 @@ func damaged(err error) bool {
 	return errors.As(err, &aborted) && aborted.Damage != client.NoDamage
 }
 
-// stoppedWords matches the parts of a client error that only repeat that it was cancelled.
-var stoppedWords = regexp.MustCompile(`(: decree)?: context canceled \(canceled\)| \(context canceled(: stopped by a signal)?\)`)
+// cancelMessage matches the parts of a client error that only repeat that it was cancelled.
+var cancelMessage = regexp.MustCompile(`(: decree)?: context canceled \(canceled\)| \(context canceled(: stopped by a signal)?\)`)
 
 // report writes every problem to stderr, a line each, and returns the exit code. It does
 // not repeat an outcome that was printed.
@@ -103,7 +103,7 @@ func (e *Env) report(err error) int {
 	problems := flatten(err)
 	if errors.Is(err, ErrStopped) {
 		for i := range problems {
-			problems[i] = "stopped: " + stoppedWords.ReplaceAllString(problems[i], "")
+			problems[i] = "stopped: " + cancelMessage.ReplaceAllString(problems[i], "")
 		}
 	}
 	if len(problems) > 1 {
@@ -206,7 +206,7 @@ func (e *Env) hint(err error) string {
 			return h.text
 		}
 	}
-	return usageHint(e.mistaken)
+	return usageHint(e.invalidCmd)
 }
 
 // hintFor returns the advice that depends only on the error, or "" if there is none.

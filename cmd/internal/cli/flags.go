@@ -72,34 +72,34 @@ func (f textFlag) Set(s string) error {
 	return f.Value.Set(string(text))
 }
 
-// explainMistakes gives cmd and its subcommands clearer usage errors than cobra's.
-func explainMistakes(cmd *cobra.Command) {
-	cmd.SetFlagErrorFunc(flagMistake)
+// explainUsageErrors gives cmd and its subcommands clearer usage errors than cobra's.
+func explainUsageErrors(cmd *cobra.Command) {
+	cmd.SetFlagErrorFunc(flagError)
 	if accepts := cmd.Args; accepts != nil && !cmd.HasSubCommands() {
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
 			if err := accepts(cmd, args); err != nil {
-				return argumentMistake(cmd, args, err)
+				return argumentError(cmd, args, err)
 			}
 			return nil
 		}
 	}
 	for _, sub := range cmd.Commands() {
-		explainMistakes(sub)
+		explainUsageErrors(sub)
 	}
 }
 
-// tornJSON reports whether word looks like a fragment of unquoted JSON. A shell splits such JSON at
+// isJSONFragment reports whether word looks like a fragment of unquoted JSON. A shell splits such JSON at
 // spaces, and at commas between braces.
-func tornJSON(word string) bool {
+func isJSONFragment(word string) bool {
 	_, value, _ := strings.Cut(word, "=")
 	return strings.HasPrefix(value, "{") || strings.HasSuffix(word, "}") || strings.HasSuffix(word, "]") || strings.HasSuffix(word, "},")
 }
 
-// argumentMistake returns an error that names the first extra argument, or the missing one as it
+// argumentError returns an error that names the first extra argument, or the missing one as it
 // appears in the usage line.
-func argumentMistake(cmd *cobra.Command, args []string, err error) error {
+func argumentError(cmd *cobra.Command, args []string, err error) error {
 	named := strings.Fields(cmd.Use)[1:]
-	if torn := slices.IndexFunc(args, tornJSON); torn >= 0 {
+	if torn := slices.IndexFunc(args, isJSONFragment); torn >= 0 {
 		_, value, _ := strings.Cut(args[torn], "=")
 		switch takes := cmd.Flags().Lookup("branch") != nil; {
 		case takes && json.Valid([]byte(args[torn])):
@@ -119,8 +119,8 @@ func argumentMistake(cmd *cobra.Command, args []string, err error) error {
 	}
 }
 
-// flagMistake rewrites a pflag error in the style of the other usage errors.
-func flagMistake(cmd *cobra.Command, err error) error {
+// flagError rewrites a pflag error in the style of the other usage errors.
+func flagError(cmd *cobra.Command, err error) error {
 	var unknown *pflag.NotExistError
 	var noValue *pflag.ValueRequiredError
 	var bad *pflag.InvalidValueError
@@ -144,8 +144,8 @@ var (
 	oneAtMost = regexp.MustCompile(`^if any flags in the group \[.*\] are set none of the others can be; \[(.*)\] were all set$`)
 )
 
-// groupMistake rewrites cobra's errors about flag groups and required flags.
-func groupMistake(err error) error {
+// flagGroupError rewrites cobra's errors about flag groups and required flags.
+func flagGroupError(err error) error {
 	named := func(flags string) []string { return strings.Split("--"+strings.ReplaceAll(flags, " ", " --"), " ") }
 	if needed := oneNeeded.FindStringSubmatch(err.Error()); needed != nil {
 		return fmt.Errorf("one of %s is required", strings.Join(named(needed[1]), ", "))

@@ -24,15 +24,15 @@ func AsGroup(group *cobra.Command) *cobra.Command {
 
 func unknownCommand(group *cobra.Command, word string) error {
 	message := fmt.Sprintf("unknown command %q for %q", word, group.CommandPath())
-	if near := meant(group, word); len(near) > 0 {
+	if near := suggestions(group, word); len(near) > 0 {
 		message += fmt.Sprintf("; did you mean %s?", strings.Join(near, " or "))
 	}
 	return fmt.Errorf("%s (%s --help lists the commands)", message, group.CommandPath())
 }
 
-// meant returns suggestions for an unknown subcommand of group: commands that list word in
+// suggestions returns suggestions for an unknown subcommand of group: commands that list word in
 // SuggestFor, commands with that name in another group, or commands with a similar spelling.
-func meant(group *cobra.Command, word string) []string {
+func suggestions(group *cobra.Command, word string) []string {
 	var known []string
 	for _, cmd := range group.Commands() {
 		if slices.Contains(cmd.SuggestFor, word) {

@@ -23,12 +23,12 @@ func (e *Env) Progress(what string) (done func()) {
 	if e.Out.IsJSON() && !terminal {
 		return func() {}
 	}
-	done = sync.OnceFunc(tellProgress(e.Stderr, terminal, what))
+	done = sync.OnceFunc(startProgress(e.Stderr, terminal, what))
 	e.Out.first = done // Clear the progress line before writing a result.
 	return done
 }
 
-func tellProgress(w io.Writer, terminal bool, what string) (done func()) {
+func startProgress(w io.Writer, terminal bool, what string) (done func()) {
 	ended := make(chan struct{})
 	var telling sync.WaitGroup
 	telling.Go(func() {

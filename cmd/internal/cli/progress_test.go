@@ -27,7 +27,7 @@ func TestProgress(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var told clitest.Buffer
-				done := tellProgress(&told, tt.terminal, "waiting")
+				done := startProgress(&told, tt.terminal, "waiting")
 				time.Sleep(tt.takes)
 				done()
 				if got := told.String(); got != tt.want {

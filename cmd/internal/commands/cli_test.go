@@ -99,7 +99,7 @@ func TestOutcomes(t *testing.T) {
 			ran{cli.ExitFailed, "", `"reason":"TXID_REUSED","txid":"` + someTxID + `","exit":1}`},
 		},
 		{
-			"nobody can take it", &fakeNode{refusal: forAnHour(refuse(codes.Unavailable, "NOT_LEADER", "no leader"))},
+			"nobody can take it", &fakeNode{refusal: retryInAnHour(refuse(codes.Unavailable, "NOT_LEADER", "no leader"))},
 			append(submit, "--patience", "500ms"),
 			ran{cli.ExitUnavailable, "", "no leader"},
 		},
@@ -108,7 +108,7 @@ func TestOutcomes(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			got := run(t, tt.node, "", tt.args...)
 			// On a busy machine the time limit can pass before the node's first answer arrives.
-			for limit := time.Second; slices.Contains(tt.args, "--patience") && !strings.Contains(got.stderr, tt.want.stderr) && limit < patience; limit *= 2 {
+			for limit := time.Second; slices.Contains(tt.args, "--patience") && !strings.Contains(got.stderr, tt.want.stderr) && limit < waitTimeout; limit *= 2 {
 				got = run(t, tt.node, "", append(tt.args, "--patience", limit.String())...)
 			}
 			if got.exit != tt.want.exit {

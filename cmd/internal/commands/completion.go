@@ -17,15 +17,15 @@ import (
 )
 
 const (
-	// completionPatience bounds how long shell completion waits for the cluster.
-	completionPatience = 700 * time.Millisecond
+	// completionTimeout bounds how long shell completion waits for the cluster.
+	completionTimeout = 700 * time.Millisecond
 	// completionLimit keeps the list of txids on a screen.
 	completionLimit = 30
 )
 
-// naming returns completion candidates, each followed by a tab and a description. Errors are
+// completionSource returns completion candidates, each followed by a tab and a description. Errors are
 // dropped, because shell completion cannot show them.
-type naming func(ctx context.Context, c *client.Client) ([]string, error)
+type completionSource func(ctx context.Context, c *client.Client) ([]string, error)
 
 // complete adds shell completion to cmd and its subcommands for arguments that name something in
 // the cluster. It takes the kind of each argument from the usage line.
@@ -67,7 +67,7 @@ func completeArguments(env *cli.Env, cmd *cobra.Command, words []string) cobra.C
 }
 
 // sourceOf returns the source of candidates for a word in the usage line, or nil if it has none.
-func sourceOf(cmd *cobra.Command, word string) naming {
+func sourceOf(cmd *cobra.Command, word string) completionSource {
 	group := cmd.Parent().Name()
 	switch {
 	case word == "TXID":
@@ -81,14 +81,14 @@ func sourceOf(cmd *cobra.Command, word string) naming {
 	}
 }
 
-func completeFlag(env *cli.Env, cmd *cobra.Command, flag string, from naming) {
+func completeFlag(env *cli.Env, cmd *cobra.Command, flag string, from completionSource) {
 	_ = cmd.RegisterFlagCompletionFunc(flag, func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 		return ask(env, cmd, from)
 	})
 }
 
 // ask fetches candidates from the cluster. It returns none if that fails.
-func ask(env *cli.Env, cmd *cobra.Command, from naming) ([]string, cobra.ShellCompDirective) {
+func ask(env *cli.Env, cmd *cobra.Command, from completionSource) ([]string, cobra.ShellCompDirective) {
 	const directive = cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveKeepOrder
 	if from == nil {
 		return nil, directive
@@ -99,7 +99,7 @@ func ask(env *cli.Env, cmd *cobra.Command, from naming) ([]string, cobra.ShellCo
 		return nil, directive
 	}
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), completionPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), completionTimeout)
 	defer cancel()
 	names, err := from(ctx, c)
 	if err != nil {
@@ -115,7 +115,7 @@ func described(name string, about ...string) string {
 
 // txids completes the most recent txids. For commands that continue or end a transaction, it offers
 // only unfinished ones.
-func txids(command string) naming {
+func txids(command string) completionSource {
 	filter := client.Filter{}
 	switch command {
 	case "commit", "abort", "enlist":

@@ -25,7 +25,7 @@ func TestChecksReportWhatStopsTheNode(t *testing.T) {
 		}
 		return in(name)
 	}
-	node := newLone(t)
+	node := newSingleNode(t)
 	secured := []string{"--tls-cert", in("node-n1.pem"), "--tls-key", in("node-n1.key"), "--tls-ca", in("ca.pem"), "--access-file", write("access", "client/web rate=5\n")}
 	check := func(server []string) ran {
 		return run(t, nil, "", slices.Concat([]string{"config", "check"}, server[1:])...)

@@ -30,8 +30,8 @@ func TestEndpointsKeepTheDefaultContextOnlyForItsCluster(t *testing.T) {
 	clientToken, clientLine := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
 	mustWrite(t, accessFile, token.Line+"\n"+clientLine+"\n")
 	// Both secure clusters accept the token, so a command succeeds wherever the token is sent.
-	startSecure := func() (node lone, ca string) {
-		node, dir := newLone(t), t.TempDir()
+	startSecure := func() (node singleNode, ca string) {
+		node, dir := newSingleNode(t), t.TempDir()
 		ca = filepath.Join(dir, "ca.pem")
 		decree(cli.ExitOK, "", "cert", "ca", "--dir", dir)
 		decree(cli.ExitOK, "", "cert", "issue", "node", "n1=127.0.0.1", "--dir", dir)
@@ -43,7 +43,7 @@ func TestEndpointsKeepTheDefaultContextOnlyForItsCluster(t *testing.T) {
 	}
 	production, productionCA := startSecure()
 	other, otherCA := startSecure()
-	dev := newLone(t)
+	dev := newSingleNode(t)
 	dev.startAndLead(t)
 	decree(cli.ExitOK, "", "context", "put", "production", "--endpoints", production.grpc, "--ca", productionCA, "--token-file", tokenFile)
 	decree(cli.ExitOK, "", "context", "use", "production")

@@ -25,7 +25,7 @@ func TestPEMTextIsAcceptedAndNeverPrinted(t *testing.T) {
 		}
 		return string(content)
 	}
-	node := newLone(t)
+	node := newSingleNode(t)
 	server := start(t, node.args("--tls-cert", path("node-n1.pem"), "--tls-key", path("node-n1.key"), "--tls-ca", path("ca.pem"))...)
 	ca, cert, key, endpoint := text("ca.pem"), text("operator-ada.pem"), text("operator-ada.key"), "https://"+node.http
 	server.await("the node to lead", func() bool {

@@ -19,7 +19,7 @@ func TestFailingDeliveriesAreReadAndResolvedWithOneConfirmation(t *testing.T) {
 		}
 	}))
 	defer chat.Close()
-	node := newLone(t)
+	node := newSingleNode(t)
 	node.startAndLead(t)
 	decree := func(stdin string, args ...string) string {
 		got := run(t, nil, stdin, append(args, "--endpoints", node.grpc)...)
@@ -83,7 +83,7 @@ func TestActionFailsAfterAnAttemptThatTheOperatorHasNotSeen(t *testing.T) {
 		}
 	}))
 	defer payouts.Close()
-	node := newLone(t)
+	node := newSingleNode(t)
 	node.startAndLead(t)
 	decree := func(stdin io.Reader, line string) (exit int, output string) {
 		var stdout, stderr strings.Builder

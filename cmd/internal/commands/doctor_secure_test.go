@@ -23,7 +23,7 @@ func TestDoctorChecksCertificates(t *testing.T) {
 			t.Fatalf("%v: %s", args, made.stderr)
 		}
 	}
-	node := newLone(t)
+	node := newSingleNode(t)
 	with := func(certificate, key, ca string, more ...string) []string {
 		return node.doctorArgs(append([]string{
 			"--tls-cert", filepath.Join(dir, certificate), "--tls-key", filepath.Join(dir, key), "--tls-ca", ca,

@@ -63,10 +63,10 @@ func (d diagnosed) expect(t *testing.T, what, result, in string) {
 }
 
 // doctorArgs are a node's own flags, for doctor.
-func (l lone) doctorArgs(more ...string) []string { return append(l.args()[1:], more...) }
+func (l singleNode) doctorArgs(more ...string) []string { return append(l.args()[1:], more...) }
 
 func TestDoctorBeforeAndWhileANodeRuns(t *testing.T) {
-	node := newLone(t)
+	node := newSingleNode(t)
 	before := diagnose(t, node.doctorArgs()...)
 	before.expect(t, "data "+node.dir, "ok", "does not exist yet")
 	before.expect(t, "node n1", "ok", "not running")
@@ -102,7 +102,7 @@ func TestDoctorBeforeAndWhileANodeRuns(t *testing.T) {
 	}
 
 	// Another node's view of this one.
-	stranger := newLone(t)
+	stranger := newSingleNode(t)
 	seen := diagnose(t, stranger.doctorArgs("--node-id", "n9", "--peers", "n9="+stranger.raft+",n1="+node.raft)...)
 	seen.expect(t, "peer n1", "fail", "n9 is not a member -> add this node: decree cluster add n9 "+stranger.raft)
 	seen.expect(t, "clock n1", "ok", "give or take")
@@ -127,7 +127,7 @@ func TestDoctorBeforeAndWhileANodeRuns(t *testing.T) {
 }
 
 func TestDoctorReportsMachineProblems(t *testing.T) {
-	node := newLone(t)
+	node := newSingleNode(t)
 	held, err := net.Listen("tcp", node.grpc)
 	if err != nil {
 		t.Fatal(err)
@@ -178,7 +178,7 @@ func TestDoctorReportsAMisconfiguredDatabase(t *testing.T) {
 	databases.Require(t, databases.Postgres)
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	t.Setenv("ORDERS_DSN", server.DSN("postgres"))
-	node := newLone(t)
+	node := newSingleNode(t)
 	r := node.startAndLead(t)
 	if put := run(t, nil, "", "participant", "put", "orders", "--driver", "postgres", "--dsn", "env:ORDERS_DSN", "--raw-sql", "--endpoints", node.grpc); put.exit != cli.ExitOK {
 		t.Fatal(put.stderr)

@@ -213,9 +213,9 @@ func refuse(code codes.Code, reason, message string) error {
 	return st.Err()
 }
 
-// forAnHour adds a retry delay of one hour to an error. The client then times out while waiting,
+// retryInAnHour adds a retry delay of one hour to an error. The client then times out while waiting,
 // not during an attempt whose outcome would be unknown.
-func forAnHour(refusal error) error {
+func retryInAnHour(refusal error) error {
 	st, err := status.Convert(refusal).WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Hour)})
 	if err != nil {
 		panic(err)

@@ -12,7 +12,7 @@ import (
 // only an address, and for the local node not even that, with or without TLS.
 
 func TestHealth(t *testing.T) {
-	node := newLone(t)
+	node := newSingleNode(t)
 	check := []string{"health", "--endpoints", node.grpc}
 	if got := run(t, nil, "", check...); got.exit == cli.ExitOK || !strings.Contains(got.stderr, node.grpc) {
 		t.Errorf("where nobody listens: exit %d, %s", got.exit, got.stderr)
@@ -47,7 +47,7 @@ func TestHealthChecksTheLocalNode(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			node := newLone(t)
+			node := newSingleNode(t)
 			_, port, _ := strings.Cut(node.grpc, ":")
 			everywhere := "0.0.0.0:" + port
 			t.Setenv("DECREE_GRPC_ADDR", everywhere)

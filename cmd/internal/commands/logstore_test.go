@@ -14,7 +14,7 @@ import (
 // with a clear error. Without the flag, the store does not change.
 
 func TestServerMigratesItsLogStore(t *testing.T) {
-	node := newLone(t)
+	node := newSingleNode(t)
 	leads := func(flags ...string) *running {
 		r := start(t, node.args(flags...)...)
 		r.await("the node to lead", func() bool {

@@ -13,7 +13,7 @@ import (
 func TestMain(m *testing.M) { os.Exit(clitest.Suite{M: m}.Run()) }
 
 // waitTimeout bounds a wait for an event. It only detects a hang.
-const patience = poll.Timeout
+const waitTimeout = poll.Timeout
 
 // ran is the result of a command.
 type ran struct {

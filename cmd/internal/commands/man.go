@@ -107,7 +107,7 @@ func optionsSection(title string, flags *pflag.FlagSet) string {
 		if value != "" {
 			name += ` \fI` + roff(value) + `\fR`
 		}
-		if telling(f) {
+		if showsDefault(f) {
 			usage += " (default " + f.DefValue + ")"
 		}
 		fmt.Fprintf(&b, ".TP\n%s\n%s\n", name, roff(usage))
@@ -118,8 +118,8 @@ func optionsSection(title string, flags *pflag.FlagSet) string {
 	return ".SH " + title + "\n" + b.String()
 }
 
-// telling reports whether a flag's default is worth printing.
-func telling(f *pflag.Flag) bool {
+// showsDefault reports whether a flag's default is worth printing.
+func showsDefault(f *pflag.Flag) bool {
 	switch f.DefValue {
 	case "", "0", "0s", "false", "[]":
 		return false

@@ -33,7 +33,7 @@ func TestMessagesFollowTheCommit(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	node := newLone(t)
+	node := newSingleNode(t)
 	r := node.startAndLead(t)
 	for name, how := range map[string][]string{
 		"messages": {"--driver", "nats", "--config", fmt.Sprintf(`{"servers": [%q]}`, broker.Address)},

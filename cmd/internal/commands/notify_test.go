@@ -22,7 +22,7 @@ func TestSystemdIsNotified(t *testing.T) {
 	defer socket.Close()
 	told := func() string {
 		t.Helper()
-		if err := socket.SetReadDeadline(time.Now().Add(patience)); err != nil {
+		if err := socket.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		state := make([]byte, 1<<10)
@@ -33,7 +33,7 @@ func TestSystemdIsNotified(t *testing.T) {
 		return string(state[:n])
 	}
 	t.Setenv("NOTIFY_SOCKET", path)
-	node := newLone(t)
+	node := newSingleNode(t)
 	r := start(t, node.args()...)
 	if got := told(); !strings.HasPrefix(got, "STATUS=opening ") {
 		t.Errorf("before it opens: %q", got)

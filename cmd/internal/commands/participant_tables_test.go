@@ -32,7 +32,7 @@ func TestDroppedMarkerTablesAreReportedAndRestored(t *testing.T) {
 			if err := errors.Join(server.Create(t.Context(), "shop"), server.Exec(t.Context(), "shop", "CREATE TABLE item (id int)")); err != nil {
 				t.Fatal(err)
 			}
-			node := newLone(t)
+			node := newSingleNode(t)
 			node.startAndLead(t)
 			dsn, file := filepath.Join(t.TempDir(), "dsn"), filepath.Join(t.TempDir(), "participants.yaml")
 			mustWrite(t, dsn, server.DSN("shop"))

@@ -52,7 +52,7 @@ func (r *running) end() int {
 	case code := <-r.ended:
 		r.ended <- code // for later calls
 		return code
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		r.t.Fatalf("it does not stop; stderr:\n%s", r.stderr.String())
 		return -1
 	}
@@ -72,26 +72,26 @@ func (r *running) await(what string, holds func() bool) {
 	})
 }
 
-// lone is a cluster of one node.
-type lone struct{ dir, raft, grpc, http string }
+// singleNode is a cluster of one node.
+type singleNode struct{ dir, raft, grpc, http string }
 
-func newLone(t *testing.T) lone {
+func newSingleNode(t *testing.T) singleNode {
 	t.Helper()
 	addresses, err := ports.Free(3)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return lone{filepath.Join(t.TempDir(), "n1"), addresses[0], addresses[1], addresses[2]}
+	return singleNode{filepath.Join(t.TempDir(), "n1"), addresses[0], addresses[1], addresses[2]}
 }
 
-func (l lone) args(more ...string) []string {
+func (l singleNode) args(more ...string) []string {
 	return append([]string{
 		"server", "--node-id", "n1", "--data-dir", l.dir, "--peers", "n1=" + l.raft, "--log-level", "error",
 		"--raft-addr", l.raft, "--grpc-addr", l.grpc, "--http-addr", l.http,
 	}, more...)
 }
 
-func (l lone) startAndLead(t *testing.T) *running {
+func (l singleNode) startAndLead(t *testing.T) *running {
 	t.Helper()
 	r := start(t, l.args()...)
 	r.await("the node to lead", func() bool {
@@ -101,7 +101,7 @@ func (l lone) startAndLead(t *testing.T) *running {
 }
 
 func TestServerStartsAnswersStopsAndStartsAgain(t *testing.T) {
-	node := newLone(t)
+	node := newSingleNode(t)
 	for round := range 2 {
 		r := node.startAndLead(t)
 		put := run(t, nil, "", "participant", "put", "dice", "--driver", "sim", "--endpoints", node.grpc)
@@ -145,7 +145,7 @@ func postJSONBy(t *testing.T, web *http.Client, url, body string) string {
 // TestServerExplainsStartupErrors starts nodes that cannot run. Each says why, in one place,
 // and leaves nothing behind.
 func TestServerExplainsStartupErrors(t *testing.T) {
-	node := newLone(t)
+	node := newSingleNode(t)
 	r := node.startAndLead(t)
 	t.Run("ports in use", func(t *testing.T) {
 		other := filepath.Join(t.TempDir(), "n2")
@@ -161,7 +161,7 @@ func TestServerExplainsStartupErrors(t *testing.T) {
 		}
 	})
 	t.Run("Raft's port in use", func(t *testing.T) {
-		spare := newLone(t)
+		spare := newSingleNode(t)
 		got := run(t, nil, "", spare.args("--peers", "n1="+node.raft, "--raft-addr", node.raft, "--log-level", "off")...)
 		if want := "raft-addr: port in use: another process is listening on " + node.raft; got.exit != cli.ExitFailed || !strings.Contains(got.stderr, want) {
 			t.Errorf("exit %d, %q is not in: %s", got.exit, want, got.stderr)
@@ -169,7 +169,7 @@ func TestServerExplainsStartupErrors(t *testing.T) {
 		clitest.CheckPortsFree(t, spare.grpc)
 	})
 	t.Run("data directory in use", func(t *testing.T) {
-		spare := newLone(t)
+		spare := newSingleNode(t)
 		spare.dir = node.dir
 		got := run(t, nil, "", spare.args("--log-level", "off")...)
 		if want := "the data directory is in use by another process"; got.exit != cli.ExitFailed || !strings.Contains(got.stderr, want) {
@@ -186,7 +186,7 @@ func TestServerExplainsStartupErrors(t *testing.T) {
 	})
 	for _, name := range []string{"raft.db", "node.json"} {
 		t.Run("a corrupt "+name, func(t *testing.T) {
-			broken := newLone(t)
+			broken := newSingleNode(t)
 			if err := os.CopyFS(broken.dir, os.DirFS(node.dir)); err != nil {
 				t.Fatal(err)
 			}
@@ -230,7 +230,7 @@ func TestAllConfigErrorsAreReported(t *testing.T) {
 
 // TestStopWhileWaitingForPeers stops a node whose peers never came.
 func TestStopWhileWaitingForPeers(t *testing.T) {
-	node := newLone(t)
+	node := newSingleNode(t)
 	r := start(t, node.args("--peers", "n1="+node.raft+",n2=127.0.0.1:1", "--log-level", "info")...)
 	r.await("the node to start", func() bool { return strings.Contains(r.stderr.String(), "starting node") })
 	if code := r.end(); code != cli.ExitOK {

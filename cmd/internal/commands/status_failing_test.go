@@ -36,7 +36,7 @@ func TestStatusNamesTheParticipantWhereEverythingFails(t *testing.T) {
 		}
 	}))
 	t.Cleanup(shop.Close)
-	node := newLone(t)
+	node := newSingleNode(t)
 	node.startAndLead(t)
 	decree := func(args ...string) string {
 		got := run(t, nil, "", append(args, "--endpoints", node.grpc)...)

@@ -38,7 +38,7 @@ func TestStatusOfExpiredCertificates(t *testing.T) {
 		}
 	}
 	file := func(name string) string { return filepath.Join(dir, name) }
-	node := newLone(t)
+	node := newSingleNode(t)
 	t.Setenv(cli.CAEnv, file("ca.pem"))
 	t.Setenv(cli.CertEnv, file("operator-ada.pem"))
 	t.Setenv(cli.KeyEnv, file("operator-ada.key"))
@@ -74,7 +74,7 @@ func TestStatusOfExpiredCertificates(t *testing.T) {
 }
 
 func TestStatusOfAParticipantThatIsDown(t *testing.T) {
-	node := newLone(t)
+	node := newSingleNode(t)
 	node.startAndLead(t)
 	statusSays(t, node.grpc, cli.ExitOK, "All is well. No participants are registered yet. Add a database with decree participant put NAME --driver postgres --dsn ")
 	nobody := ports.ForTest(t)
@@ -109,7 +109,7 @@ func TestStatusOfAParticipantThatAnswersAndDoesNotCommit(t *testing.T) {
 		}
 	}))
 	defer billing.Close()
-	node := newLone(t)
+	node := newSingleNode(t)
 	node.startAndLead(t)
 	decree := func(args ...string) string {
 		return run(t, nil, "", append(args, "--endpoints", node.grpc)...).stdout
@@ -135,7 +135,7 @@ func TestStatusOfALockThatASessionHolds(t *testing.T) {
 	engines := []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()}
 	t.Setenv("DECREE_TEST_ENGINE", "")
 	os.Unsetenv("DECREE_TEST_ENGINE") // a node rejects unknown settings
-	node := newLone(t)
+	node := newSingleNode(t)
 	node.startAndLead(t)
 	for _, engine := range engines {
 		t.Run(engine.String(), func(t *testing.T) {

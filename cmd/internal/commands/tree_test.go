@@ -164,7 +164,7 @@ func TestJSONOutputIsValidOnSuccessAndFailure(t *testing.T) {
 		} {
 			t.Run(cmd.CommandPath()+" "+name, func(t *testing.T) {
 				t.Setenv(cli.EndpointsEnv, node.serve(t))
-				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 				defer cancel()
 				var stdout, stderr bytes.Buffer
 				exit := Run(ctx, args, strings.NewReader(""), &stdout, &stderr)

@@ -76,7 +76,7 @@ func TestReadAndExportOutput(t *testing.T) {
 		{"read as JSON", nil, append(read, "-o", "json"), ran{0, `{"position":7,"results":{"orders":{"sum":[{"total":12}]}}}` + "\n", ""}},
 		{"read with damage", damaged, read, ran{0, shown, damage}},
 		{"read rejected", rejected, read, ran{cli.ExitFailed, "", "no snapshots"}},
-		{"read unavailable", func(f *fakeReads) { f.refusal = forAnHour(refuse(codes.Unavailable, "READ_UNAVAILABLE", "down")) },
+		{"read unavailable", func(f *fakeReads) { f.refusal = retryInAnHour(refuse(codes.Unavailable, "READ_UNAVAILABLE", "down")) },
 			append(read, "--patience", "200ms"), ran{cli.ExitUnavailable, "", "decree: "}},
 		{"read from an old node", func(f *fakeReads) { f.reads = nil }, read, ran{cli.ExitFailed, "", "upgrade"}},
 		{"read without branches", nil, read[:2], ran{cli.ExitUsage, "", "one of --branch, --file is required"}},

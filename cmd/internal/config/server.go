@@ -209,9 +209,9 @@ func (c *Server) settings() []setting {
 	}
 }
 
-// leastClock is the minimum Raft timeout. Below it, a scheduling delay would look like a dead
+// minRaftTimeout is the minimum Raft timeout. Below it, a scheduling delay would look like a dead
 // leader.
-const leastClock = 10 * time.Millisecond
+const minRaftTimeout = 10 * time.Millisecond
 
 // id matches a valid node ID. IDs appear in logs, addresses and file names.
 var id = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
@@ -330,8 +330,8 @@ func (c Server) validateBounds(p *problems) {
 		{"heartbeat-timeout", c.HeartbeatTimeout}, {"election-timeout", c.ElectionTimeout},
 		{"leader-lease", c.LeaderLease}, {"store-timeout", c.StoreTimeout},
 	} {
-		if d.value > 0 && d.value < leastClock {
-			p.add(d.name, "%s: must be at least %s", d.value, leastClock)
+		if d.value > 0 && d.value < minRaftTimeout {
+			p.add(d.name, "%s: must be at least %s", d.value, minRaftTimeout)
 		}
 	}
 	for _, n := range []struct {

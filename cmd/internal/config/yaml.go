@@ -43,14 +43,14 @@ func readYAML(path string) (*yaml.Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	text = foreignSpace.ReplaceAll(text, []byte("$1 "))
+	text = nonASCIISpace.ReplaceAll(text, []byte("$1 "))
 	text = bareIPv6.ReplaceAll(text, []byte(`$1"$2"$3`))
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	var document yaml.Node
 	if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
 		return nil, nil
 	} else if err != nil {
-		return nil, misplaced(text, err)
+		return nil, locateSyntaxError(text, err)
 	}
 	if err := decoder.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
 		return nil, errors.New("expected a single YAML document")
@@ -65,8 +65,8 @@ func readYAML(path string) (*yaml.Node, error) {
 	return root, nil
 }
 
-// foreignSpace matches a non-ASCII space after a key, as in text copied from a web page.
-var foreignSpace = regexp.MustCompile(`(?m)^([ \t]*[\w.-]+:)[\x{A0}\x{202F}\x{3000}]+`)
+// nonASCIISpace matches a non-ASCII space after a key, as in text copied from a web page.
+var nonASCIISpace = regexp.MustCompile(`(?m)^([ \t]*[\w.-]+:)[\x{A0}\x{202F}\x{3000}]+`)
 
 // bareIPv6 matches an unquoted address such as [::1]:7101, which YAML reads as a list followed by
 // stray text.
@@ -78,9 +78,9 @@ var (
 	parserError = regexp.MustCompile(`did not find expected (',' or|'-' indicator|<|key|node content)`)
 )
 
-// misplaced finds the line of a syntax error. The library often reports the first line of the whole
+// locateSyntaxError finds the line of a syntax error. The library often reports the first line of the whole
 // mapping, so this parses each entry separately until one fails.
-func misplaced(text []byte, whole error) error {
+func locateSyntaxError(text []byte, whole error) error {
 	first, entry, count := 0, []byte(nil), 0
 	problem := whole
 	lines := slices.Collect(bytes.Lines(text))

@@ -26,9 +26,9 @@ import (
 	"github.com/decree-tx/decree/transport/web"
 )
 
-// leastTransaction is the minimum limit on the total size of a transaction's payloads, even if the
+// minTransactionLimit is the minimum limit on the total size of a transaction's payloads, even if the
 // limit for a single payload is lower.
-const leastTransaction = 1 << 20
+const minTransactionLimit = 1 << 20
 
 // Options holds the dependencies that the program supplies, as opposed to the operator's settings.
 type Options struct {
@@ -138,7 +138,7 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 		MaxTimeout:     cfg.MaxTimeout,
 		// Allow for JSON quoting and base64, so that an oversized payload gets the payload limit's
 		// error.
-		MaxRequestBytes: 4 * max(cfg.MaxPayload, leastTransaction),
+		MaxRequestBytes: 4 * max(cfg.MaxPayload, minTransactionLimit),
 	})
 	if err == nil {
 		err = d.metrics.Observe(d.node)
@@ -204,7 +204,7 @@ func nodeConfig(cfg config.Server, o Options, api string, s *security) node.Conf
 			MaxUnfinished:               cfg.MaxUnfinished,
 			MaxUnfinishedPerParticipant: cfg.MaxUnfinishedPerParticipant,
 			MaxPayload:                  cfg.MaxPayload,
-			MaxTransactionBytes:         max(cfg.MaxPayload, leastTransaction),
+			MaxTransactionBytes:         max(cfg.MaxPayload, minTransactionLimit),
 			SlowTransaction:             cfg.SlowTransaction,
 			OnDamage:                    o.Metrics.Damaged,
 			Meter:                       o.Metrics.Meter(),

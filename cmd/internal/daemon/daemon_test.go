@@ -27,7 +27,7 @@ import (
 // whose transaction was being prepared gets the outcome from the next leader (R5, R13).
 
 // waitTimeout bounds every wait. It only has to be long enough for a busy machine.
-const patience = poll.Timeout
+const waitTimeout = poll.Timeout
 
 // member is one node that runs.
 type member struct {
@@ -60,7 +60,7 @@ func startMembers(t *testing.T, configure func(*config.Server, *Options)) (membe
 		cfg.NodeID, cfg.DataDir, cfg.Peers = peer.ID, filepath.Join(dir, peer.ID), peers
 		cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr = peer.Addr, ports.ForTest(t), ""
 		// No test here waits for these timeouts, and a busy machine must not reach them.
-		cfg.DefaultTimeout, cfg.DeliveryTimeout = patience, patience
+		cfg.DefaultTimeout, cfg.DeliveryTimeout = waitTimeout, waitTimeout
 		options := Options{Logger: hclog.NewNullLogger(), Version: "test", Exit: func(err error) { panic(err) }}
 		configure(&cfg, &options)
 		m := &member{id: peer.ID, cfg: cfg, ended: make(chan error, 1)}
@@ -116,7 +116,7 @@ func (m *member) end(t *testing.T) error {
 	case err := <-m.ended:
 		m.ended <- err // for later calls
 		return err
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Fatalf("%s does not stop", m.id)
 		return nil
 	}
@@ -135,10 +135,10 @@ func TestStoppingLeaderHandsItsWorkOver(t *testing.T) {
 	service, hold := shared{participanttest.NewFake()}, make(chan struct{})
 	service.Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: hold, Stay: true})
 	members := startMembers(t, func(cfg *config.Server, o *Options) {
-		cfg.StopTimeout, o.Drivers = patience, participants.Drivers{"shared": service}
+		cfg.StopTimeout, o.Drivers = waitTimeout, participants.Drivers{"shared": service}
 	})
 	c := connect(t, members, client.Security{})
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if _, err := c.PutParticipant(ctx, &decreev1.Participant{Name: "slow", Driver: "shared"}); err != nil {
 		t.Fatal(err)

@@ -152,7 +152,7 @@ func (f *secureCluster) register(ctx context.Context, names ...string) *client.C
 
 func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 	f := startSecureCluster(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	ada := f.register(ctx, "a", "b")
 	web := f.client("client/web")
@@ -179,7 +179,7 @@ func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 			}
 		})
 	}
-	goOn := func() { // waits for transactions with the current certificates
+	awaitCommits := func() { // waits for transactions with the current certificates
 		t.Helper()
 		target := done.Load() + 20
 		poll.Until(t, "more transactions", func() bool { return done.Load() >= target || failed.Load() > 0 })
@@ -187,10 +187,10 @@ func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 	newLeader := func() { // forces new connections, including Raft's
 		t.Helper()
 		makeLeader(ctx, t, ada, another(f.members, awaitLeader(t, f.members, nil).id))
-		goOn()
+		awaitCommits()
 	}
 	holders := []string{"node/n1", "node/n2", "node/n3", "client/web", "operator/ada"}
-	goOn()
+	awaitCommits()
 	for _, who := range holders { // the authority stays
 		f.files(who)
 	}
@@ -199,7 +199,7 @@ func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 	old := f.bundle[0]
 	f.addAuthority() // both are trusted,
 	f.reload()
-	goOn()
+	awaitCommits()
 	for _, who := range holders { // then all have certificates of the new one,
 		f.files(who)
 	}
@@ -243,7 +243,7 @@ func handshake(address string, cfg *tls.Config) error {
 		return err
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(waitTimeout))
 	_, err = conn.Read(make([]byte, 1))
 	return err
 }
@@ -266,7 +266,7 @@ func TestRaftPortAcceptsOnlyNodes(t *testing.T) {
 // A follower asks the leader for a key in the caller's name, not in its own.
 func TestAKeyFindsOnlyWhatItsOwnerSubmitted(t *testing.T) {
 	f := startSecureCluster(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	f.register(ctx, "a")
 	order := client.Transaction{Key: "order-4711", Branches: []client.Branch{client.JSON("a", 1)}}
@@ -297,7 +297,7 @@ func TestAKeyFindsOnlyWhatItsOwnerSubmitted(t *testing.T) {
 // The restriction must apply on every node.
 func TestClientAccessesOnlyItsOwnTransactions(t *testing.T) {
 	f := startSecureCluster(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	ada := f.register(ctx, "a", "b")
 	web, shop, eve := f.client("client/web"), f.client("client/shop"), f.client("reader/eve")
@@ -311,7 +311,7 @@ func TestClientAccessesOnlyItsOwnTransactions(t *testing.T) {
 	if r, err := web.Submit(ctx, content); err != nil || r.Outcome != client.Committed {
 		t.Fatal(r, err)
 	}
-	open, err := web.Begin(ctx, 2*patience)
+	open, err := web.Begin(ctx, 2*waitTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -375,7 +375,7 @@ func TestClientAccessesOnlyItsOwnTransactions(t *testing.T) {
 	if r, err := shop.Submit(ctx, content); !errors.Is(err, client.ErrReused) {
 		t.Errorf("submitting another's again: %+v, %v", r, err)
 	}
-	if _, err := shop.BeginAs(ctx, open.ID, 2*patience); !errors.Is(err, client.ErrReused) {
+	if _, err := shop.BeginAs(ctx, open.ID, 2*waitTimeout); !errors.Is(err, client.ErrReused) {
 		t.Errorf("beginning another's again: %v", err)
 	}
 	if r, err := web.Submit(ctx, content); err != nil || r.Outcome != client.Committed {
@@ -400,7 +400,7 @@ func TestClientAccessesOnlyItsOwnTransactions(t *testing.T) {
 // The nodes use their highest log verbosity.
 func TestLogsContainNoSecrets(t *testing.T) {
 	f := startSecureCluster(t)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	f.register(ctx, "a", "b")
 	web := f.client("client/web")
@@ -408,7 +408,7 @@ func TestLogsContainNoSecrets(t *testing.T) {
 	if r, err := web.Submit(ctx, client.Transaction{Branches: []client.Branch{client.JSON("a", secret), client.Bytes("b", []byte(secret))}}); err != nil || r.Outcome != client.Committed {
 		t.Fatal(r, err)
 	}
-	tx, err := web.Begin(ctx, 2*patience)
+	tx, err := web.Begin(ctx, 2*waitTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}

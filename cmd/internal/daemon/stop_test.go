@@ -40,9 +40,9 @@ func TestDrainingNodeServesButFailsHealthChecks(t *testing.T) {
 	}
 	served, stopped := make(chan error, 1), make(chan struct{})
 	go func() { served <- d.server.Serve(d.listeners.grpc, d.listeners.http) }()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	submitAnew(ctx, t, cfg.GRPCAddr, "before")
+	submitOnNewConnection(ctx, t, cfg.GRPCAddr, "before")
 	poll.Until(t, "the node to be ready", func() bool { return readyCode(t, cfg.HTTPAddr) == http.StatusOK })
 	bound, end := context.WithCancel(t.Context())
 	go func() {
@@ -51,7 +51,7 @@ func TestDrainingNodeServesButFailsHealthChecks(t *testing.T) {
 	}()
 	awaitUnhealthy(ctx, t, cfg.GRPCAddr)
 	poll.Until(t, "the node to be unready", func() bool { return readyCode(t, cfg.HTTPAddr) == http.StatusServiceUnavailable })
-	submitAnew(ctx, t, cfg.GRPCAddr, "while it stops")
+	submitOnNewConnection(ctx, t, cfg.GRPCAddr, "while it stops")
 	end()
 	select {
 	case <-stopped:
@@ -63,8 +63,8 @@ func TestDrainingNodeServesButFailsHealthChecks(t *testing.T) {
 	}
 }
 
-// submitAnew runs a transaction over a connection of its own.
-func submitAnew(ctx context.Context, t *testing.T, endpoint, when string) {
+// submitOnNewConnection runs a transaction over a connection of its own.
+func submitOnNewConnection(ctx context.Context, t *testing.T, endpoint, when string) {
 	t.Helper()
 	c, err := client.New(client.Config{Endpoints: []string{endpoint}})
 	if err != nil {
@@ -116,7 +116,7 @@ func readyCode(t *testing.T, address string) int {
 // a node that has just stopped.
 func TestStoppingLeaderSkipsANodeThatIsDown(t *testing.T) {
 	members, c := startCluster(t)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	leader := awaitLeader(t, members, nil)
 	// A handover gives up after a few election timeouts, which a busy machine can exceed. One
@@ -140,7 +140,7 @@ func TestStoppingLeaderSkipsANodeThatIsDown(t *testing.T) {
 // TestClusterShutdownFinishesTransactions aborts what would take too long, whichever node leads.
 func TestClusterShutdownFinishesTransactions(t *testing.T) {
 	members, c := startCluster(t)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if _, err := c.PutParticipant(ctx, &decreev1.Participant{Name: "slow", Driver: "sim"}); err != nil {
 		t.Fatal(err)
@@ -182,7 +182,7 @@ func TestLastNodeFinishesItsWork(t *testing.T) {
 	cfg := config.Default()
 	cfg.NodeID, cfg.DataDir, cfg.Peers = "n1", filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: addresses[0]}}
 	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr = addresses[0], addresses[1], addresses[2]
-	cfg.StopTimeout = patience
+	cfg.StopTimeout = waitTimeout
 	fakes := participanttest.Fakes{"a": participanttest.NewFake(), "b": participanttest.NewFake()}
 	fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: time.Hour})
 	d, err := Open(t.Context(), cfg, Options{
@@ -194,7 +194,7 @@ func TestLastNodeFinishesItsWork(t *testing.T) {
 	running, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- d.Run(running) }()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	c, err := client.New(client.Config{Endpoints: []string{cfg.GRPCAddr}})
 	if err != nil {

@@ -108,7 +108,7 @@ func (s shared) parents(op participanttest.Op, txid string) (found []string) {
 
 func TestOneTraceSpansAFailover(t *testing.T) {
 	to := startCollector(t)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	service := shared{participanttest.NewFake()}
 	begun := make(chan string, 16) // nodes, as they begin to trace

@@ -29,8 +29,8 @@ const (
 	badSync = 100 * time.Millisecond
 	// No disk syncs faster than fakeSync, so a faster write was only cached in memory.
 	fakeSync = 10 * time.Microsecond
-	// leastInodes is far above the few files that a node has.
-	leastInodes = 1000
+	// minInodes is far above the few files that a node has.
+	minInodes = 1000
 )
 
 // disk checks the data directory, or the directory in which it will be made.
@@ -131,7 +131,7 @@ func writable(dir string) error {
 }
 
 func (e *checker) space(dir string) {
-	free, inodes, err := room(dir)
+	free, inodes, err := freeSpace(dir)
 	headroom, reserve := uint64(max(0, e.Config.DiskHeadroom)), uint64(max(0, e.Config.DiskReserve))
 	remedy := "free up disk space, or move the data directory to a larger disk"
 	switch {
@@ -141,7 +141,7 @@ func (e *checker) space(dir string) {
 		e.report("space", "", Fail, remedy, "%s free; a leader rejects new transactions below --disk-headroom (%s)", bytes(free), bytes(headroom))
 	case e.fresh && free < headroom+reserve:
 		e.report("space", "", Warn, remedy, "%s free, less than --disk-headroom plus --disk-reserve (%s)", bytes(free), bytes(headroom+reserve))
-	case inodes < leastInodes:
+	case inodes < minInodes:
 		e.report("space", "", Warn, "delete unneeded files on that disk to free inodes", "%s free, but only %d inodes are left", bytes(free), inodes)
 	default:
 		e.report("space", "", OK, "", "%s free", bytes(free))

@@ -58,8 +58,8 @@ const callTimeout = 5 * time.Second
 
 // Run performs all checks and passes each finding to the callback as soon as it is made, always
 // from the same goroutine. It blocks until the checks are done or ctx ends.
-func Run(ctx context.Context, p Target, tell func(Finding)) {
-	e := &checker{Target: p, tell: tell, began: time.Now()}
+func Run(ctx context.Context, p Target, onFinding func(Finding)) {
+	e := &checker{Target: p, onFinding: onFinding, began: time.Now()}
 	e.adoptRunningNode(ctx)
 	e.configuration()
 	e.disk()
@@ -76,8 +76,8 @@ func Run(ctx context.Context, p Target, tell func(Finding)) {
 // checker holds the state of one run. It is owned by one goroutine.
 type checker struct {
 	Target
-	tell  func(Finding)
-	began time.Time // with the monotonic clock
+	onFinding func(Finding)
+	began     time.Time // with the monotonic clock
 
 	adopted bool              // no node was configured, so the local one is checked
 	fresh   bool              // the data directory was never used
@@ -92,7 +92,7 @@ func (e *checker) report(check, subject string, r Result, remedy, format string,
 	if r == OK {
 		remedy = ""
 	}
-	e.tell(Finding{check, subject, r, fmt.Sprintf(format, args...), remedy})
+	e.onFinding(Finding{check, subject, r, fmt.Sprintf(format, args...), remedy})
 }
 
 // adoptRunningNode selects the node that is running locally, for example under decree dev, if no

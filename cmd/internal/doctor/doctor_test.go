@@ -82,12 +82,12 @@ func TestClockSkewThresholds(t *testing.T) {
 		want        Result
 	}{
 		{0, 0, OK},
-		{offClock, 0, OK},
-		{offClock + 1, 0, Warn},
-		{-offClock - 1, 0, Warn},
+		{warnSkew, 0, OK},
+		{warnSkew + 1, 0, Warn},
+		{-warnSkew - 1, 0, Warn},
 		{3 * time.Second, 2 * time.Second, OK}, // it may be within bounds
-		{badClock + 1, 0, Fail},
-		{-badClock - 1, 0, Fail},
+		{failSkew + 1, 0, Fail},
+		{-failSkew - 1, 0, Fail},
 	} {
 		if got, _ := rateClock(tt.ahead, tt.give); got != tt.want {
 			t.Errorf("%s ahead, give or take %s: %s, want %s", tt.ahead, tt.give, got, tt.want)
@@ -121,7 +121,7 @@ func TestPeerClockSkewIsMeasured(t *testing.T) {
 	var found []Finding
 	cfg := config.Default()
 	cfg.NodeID, cfg.Peers = "n1", config.Peers{{ID: "n1", Addr: "127.0.0.1:1"}, {ID: "n2", Addr: l.Addr().String()}}
-	e := &checker{Target: Target{Config: cfg}, tell: func(f Finding) { found = append(found, f) }, began: time.Now()}
+	e := &checker{Target: Target{Config: cfg}, onFinding: func(f Finding) { found = append(found, f) }, began: time.Now()}
 	e.peers(t.Context())
 	e.clocks()
 	if len(found) != 3 || found[1].Result != Fail || !strings.Contains(found[1].Measured, "s ahead of this machine, give or take ") {
@@ -140,7 +140,7 @@ func TestClockJumpIsReported(t *testing.T) {
 	const looked = 3 * time.Second
 	for moved, want := range map[time.Duration]Result{0: OK, time.Second: Warn, -time.Second: Warn} {
 		var found []Finding
-		e := &checker{tell: func(f Finding) { found = append(found, f) }}
+		e := &checker{onFinding: func(f Finding) { found = append(found, f) }}
 		e.compareClocks(looked+moved, looked)
 		if found[0].Result != want {
 			t.Errorf("set by %s: %+v, want %s", moved, found[0], want)

@@ -10,10 +10,10 @@ import (
 
 const (
 	// A node uses up to 512 peer connections, one connection for each client and participant, and
-	// about ten files. With a limit below leastFiles it may run out under load.
-	leastFiles = 4096
-	// With a limit below fewFiles it runs out even without load.
-	fewFiles = 768
+	// about ten files. With a limit below warnFileLimit it may run out under load.
+	warnFileLimit = 4096
+	// With a limit below failFileLimit it runs out even without load.
+	failFileLimit = 768
 )
 
 func (e *checker) openFiles() {
@@ -22,9 +22,9 @@ func (e *checker) openFiles() {
 	switch {
 	case !known:
 		e.report("open files", "", Skip, "", "not reported on this platform")
-	case limit < fewFiles:
+	case limit < failFileLimit:
 		e.report("open files", "", Fail, remedy, "the limit is %d files and connections; peers alone may use 512", limit)
-	case limit < leastFiles:
+	case limit < warnFileLimit:
 		e.report("open files", "", Warn, remedy, "the limit is %d files and connections", limit)
 	default:
 		e.report("open files", "", OK, "", "the limit is %d", limit)

@@ -17,12 +17,12 @@ import (
 const (
 	// clockReadings is the number of samples taken of each node's clock.
 	clockReadings = 3
-	// Cluster time follows the leader's clock, so it jumps at a failover. offClock is the skew at
+	// Cluster time follows the leader's clock, so it jumps at a failover. warnSkew is the skew at
 	// which the jump becomes noticeable.
-	offClock = time.Second
-	// A txid may be at most five minutes ahead of cluster time (R11). A skew of badClock uses up
+	warnSkew = time.Second
+	// A txid may be at most five minutes ahead of cluster time (R11). A skew of failSkew uses up
 	// much of that margin.
-	badClock = 2 * time.Minute
+	failSkew = 2 * time.Minute
 	// clockJump exceeds any gradual clock adjustment during a doctor run.
 	clockJump = 250 * time.Millisecond
 )
@@ -155,9 +155,9 @@ func rateClock(ahead, give time.Duration) (Result, string) {
 	certain := ahead.Abs() - give
 	remedy := "synchronise both machines' clocks (chrony, systemd-timesyncd)"
 	switch {
-	case certain > badClock:
+	case certain > failSkew:
 		return Fail, remedy + "; the leader rejects txids from clients whose clock is five minutes ahead of its own"
-	case certain > offClock:
+	case certain > warnSkew:
 		return Warn, remedy + "; otherwise cluster time jumps when the leader changes"
 	default:
 		return OK, ""

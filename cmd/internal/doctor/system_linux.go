@@ -40,8 +40,8 @@ func fileSystemOf(dir string) (string, systemKind) {
 	return fmt.Sprintf("type %#x", st.Type), unknownSystem
 }
 
-// room returns the free bytes and free inodes of a directory's file system.
-func room(dir string) (free, files uint64, err error) {
+// freeSpace returns the free bytes and free inodes of a directory's file system.
+func freeSpace(dir string) (free, files uint64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
 		return 0, 0, err

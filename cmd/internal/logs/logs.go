@@ -111,13 +111,13 @@ func (ls *Levels) names() []string {
 func (ls *Levels) settle() {
 	for _, name := range ls.names() { // Parents come first.
 		p := ls.parts[name]
-		p.level.Store(int32(ls.inForce(name, p)))
+		p.level.Store(int32(ls.effectiveLevel(name, p)))
 	}
 }
 
-// inForce returns a logger's own level, or that of the nearest ancestor that has one. The caller
+// effectiveLevel returns a logger's own level, or that of the nearest ancestor that has one. The caller
 // must hold mu.
-func (ls *Levels) inForce(name string, p *part) hclog.Level {
+func (ls *Levels) effectiveLevel(name string, p *part) hclog.Level {
 	for p.own == hclog.NoLevel {
 		name = name[:strings.LastIndexByte(name, '.')]
 		if above, ok := ls.parts[name]; ok {
@@ -135,7 +135,7 @@ func (ls *Levels) find(name string) *part {
 	if !ok {
 		p = &part{own: hclog.NoLevel}
 		ls.parts[name] = p
-		p.level.Store(int32(ls.inForce(name, p)))
+		p.level.Store(int32(ls.effectiveLevel(name, p)))
 	}
 	return p
 }

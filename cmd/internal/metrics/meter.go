@@ -33,7 +33,7 @@ type meter struct {
 // timing is a histogram that periodically records an exemplar.
 type timing struct {
 	prometheus.Histogram
-	wantsExample *atomic.Bool // whether the next observation becomes an exemplar
+	wantsExemplar *atomic.Bool // whether the next observation becomes an exemplar
 }
 
 func newTiming(h prometheus.Observer) timing {
@@ -41,7 +41,7 @@ func newTiming(h prometheus.Observer) timing {
 }
 
 func (t timing) observe(id txn.TxID, took time.Duration) {
-	if t.wantsExample.Load() && t.wantsExample.CompareAndSwap(true, false) {
+	if t.wantsExemplar.Load() && t.wantsExemplar.CompareAndSwap(true, false) {
 		t.example(id, took)
 		return
 	}

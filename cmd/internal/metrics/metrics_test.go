@@ -145,7 +145,7 @@ func TestExemplarsCarryATxID(t *testing.T) {
 	_, m := start(t)
 	id := txn.TxID(uuid.Must(uuid.NewV7()))
 	for _, timing := range m.meter.timings() {
-		timing.wantsExample.Store(true)
+		timing.wantsExemplar.Store(true)
 	}
 	for range 2 { // The second observation is not an exemplar.
 		m.Meter().Decided(coordinator.Decided{TxID: id, Decision: txn.Commit, Preparing: time.Second, Deciding: time.Millisecond})

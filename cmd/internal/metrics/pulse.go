@@ -51,7 +51,7 @@ func (m *Metrics) Run(ctx context.Context) {
 	defer every.Stop()
 	for {
 		for _, t := range m.meter.timings() {
-			t.wantsExample.Store(true)
+			t.wantsExemplar.Store(true)
 		}
 		select {
 		case now := <-every.C:

@@ -234,13 +234,13 @@ func answeredCells(v nodeView) []string {
 		v.endpoint,
 		strconv.FormatUint(v.status.GetAppliedIndex(), 10),
 		strconv.FormatUint(v.status.GetEntries(), 10),
-		diskRoom(v.status),
+		freeDiskText(v.status),
 		v.status.GetVersion(),
 	}
 }
 
-// diskRoom formats a node's free disk space. It returns "" if that is unknown.
-func diskRoom(s *decreev1.StatusResponse) string {
+// freeDiskText formats a node's free disk space. It returns "" if that is unknown.
+func freeDiskText(s *decreev1.StatusResponse) string {
 	free := s.GetDiskFree()
 	room := troubles.Room(free)
 	switch {

@@ -41,10 +41,10 @@ const (
 	settleTime = 5 * time.Second
 	// checkTime bounds the check of one participant. A slower one is unusable for transactions.
 	checkTime = 3 * time.Second
-	// checksAtOnce bounds concurrent checks, to limit the load that status causes.
-	checksAtOnce = 16
-	// mostRead bounds the number of transactions read when looking for waiting or stuck ones.
-	mostRead = 500
+	// maxConcurrentChecks bounds concurrent checks, to limit the load that status causes.
+	maxConcurrentChecks = 16
+	// maxListed bounds the number of transactions read when looking for waiting or stuck ones.
+	maxListed = 500
 )
 
 func statusCommand(env *cli.Env) *cobra.Command {
@@ -57,7 +57,7 @@ func statusCommand(env *cli.Env) *cobra.Command {
 	}
 	env.Conn.Register(cmd)
 	ask := env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		seen, err := look(ctx, env, c)
+		seen, err := collectState(ctx, env, c)
 		if err != nil {
 			return err
 		}
@@ -65,14 +65,14 @@ func statusCommand(env *cli.Env) *cobra.Command {
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if expired := expiredCertificate(env.Conn.Security.Certificate, time.Now()); expired != nil {
-			return judge(env, sighting{expired: expired}) // A client cannot be created with an expired certificate.
+			return judge(env, clusterState{expired: expired}) // A client cannot be created with an expired certificate.
 		}
 		return ask(cmd, args)
 	}
 	return cmd
 }
 
-func judge(env *cli.Env, seen sighting) error {
+func judge(env *cli.Env, seen clusterState) error {
 	found := seen.troubles()
 	showStatus(env, seen, found)
 	if len(found) > 0 {
@@ -81,8 +81,8 @@ func judge(env *cli.Env, seen sighting) error {
 	return nil
 }
 
-// sighting holds everything that the status command has observed about the cluster.
-type sighting struct {
+// clusterState holds everything that the status command has observed about the cluster.
+type clusterState struct {
 	frame
 	expired      *x509.Certificate // the caller's certificate, if it has expired
 	participants []participantView
@@ -102,10 +102,10 @@ type participantView struct {
 	reconnected bool
 }
 
-// look collects the state of the cluster. It returns an error only for failures that are not the
+// collectState collects the state of the cluster. It returns an error only for failures that are not the
 // nodes' fault.
-func look(ctx context.Context, env *cli.Env, c *client.Client) (sighting, error) {
-	s := sighting{frame: observe(ctx, env, c)}
+func collectState(ctx context.Context, env *cli.Env, c *client.Client) (clusterState, error) {
+	s := clusterState{frame: observe(ctx, env, c)}
 	wait := settleTime
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(deadline)/2) // leaves time for the other requests
@@ -115,7 +115,7 @@ func look(ctx context.Context, env *cli.Env, c *client.Client) (sighting, error)
 		s.frame = observe(ctx, env, c)
 	}
 	if s.best == nil && !s.allDown() && len(s.expiredNodes()) == 0 {
-		return s, noneAnswered(slices.CompactFunc(s.views, alike))
+		return s, noneAnswered(slices.CompactFunc(s.views, sameFailure))
 	}
 	if s.best.GetLeader() == "" {
 		return s, nil
@@ -126,24 +126,24 @@ func look(ctx context.Context, env *cli.Env, c *client.Client) (sighting, error)
 	}
 	s.hidden = err != nil
 	s.participants = checkParticipants(ctx, c, registered, s.leading().GetLoads())
-	if s.damaged, err = readSome(ctx, c, client.Filter{Damaged: true}); err != nil {
+	if s.damaged, err = listRecent(ctx, c, client.Filter{Damaged: true}); err != nil {
 		return s, err
 	}
-	if s.delivering, err = readSome(ctx, c, client.Filter{States: cli.DeliveringStates}); err != nil {
+	if s.delivering, err = listRecent(ctx, c, client.Filter{States: cli.DeliveringStates}); err != nil {
 		return s, err
 	}
 	s.refused, err = lockRefusals(ctx, c, s.at)
 	return s, err
 }
 
-// alike reports whether two endpoints fail for the same reason.
-func alike(a, b nodeView) bool {
+// sameFailure reports whether two endpoints fail for the same reason.
+func sameFailure(a, b nodeView) bool {
 	return strings.ReplaceAll(a.err.Error(), a.endpoint, "") == strings.ReplaceAll(b.err.Error(), b.endpoint, "")
 }
 
 // settled reports whether leadership is stable enough to report. After a failure, followers need
 // time to elect a new leader, and a leader needs time to notice that it has lost its majority.
-func (s sighting) settled() bool {
+func (s clusterState) settled() bool {
 	members, failed, leader := len(s.best.GetNodes()), len(s.views)-s.answered(), s.best.GetLeader()
 	if members > 0 {
 		failed = min(failed, len(s.unansweredMembers())) // other endpoints do not count towards a majority
@@ -199,14 +199,14 @@ func observe(ctx context.Context, env *cli.Env, c *client.Client) frame {
 	return f
 }
 
-// checkParticipants has the leader check each participant, up to checksAtOnce at a time.
+// checkParticipants has the leader check each participant, up to maxConcurrentChecks at a time.
 func checkParticipants(ctx context.Context, c *client.Client, registered []*decreev1.Participant, loads []*decreev1.Load) []participantView {
 	load := map[string]*decreev1.Load{}
 	for _, l := range loads {
 		load[l.GetParticipant()] = l
 	}
 	views := make([]participantView, len(registered))
-	slots := make(chan struct{}, checksAtOnce)
+	slots := make(chan struct{}, maxConcurrentChecks)
 	var asked sync.WaitGroup
 	for i, r := range registered {
 		slots <- struct{}{}
@@ -250,7 +250,7 @@ func examine(ctx context.Context, c *client.Client, p *decreev1.Participant, loa
 
 // waitingSince returns the time of the oldest decision that a participant has not acknowledged.
 func waitingSince(ctx context.Context, c *client.Client, name string) (since time.Time) {
-	waiting, err := readSome(ctx, c, client.Filter{Participant: name, States: cli.DeliveringStates})
+	waiting, err := listRecent(ctx, c, client.Filter{Participant: name, States: cli.DeliveringStates})
 	if err != nil {
 		return time.Time{} // The problem is reported without a time.
 	}
@@ -262,13 +262,13 @@ func waitingSince(ctx context.Context, c *client.Client, name string) (since tim
 	return since
 }
 
-// readSome lists at most mostRead transactions, newest first.
-func readSome(ctx context.Context, c *client.Client, f client.Filter) (found []*decreev1.Transaction, err error) {
+// listRecent lists at most maxListed transactions, newest first.
+func listRecent(ctx context.Context, c *client.Client, f client.Filter) (found []*decreev1.Transaction, err error) {
 	for t, err := range c.List(ctx, f) {
 		if err != nil {
 			return nil, err
 		}
-		if found = append(found, t); len(found) == mostRead {
+		if found = append(found, t); len(found) == maxListed {
 			break
 		}
 	}
@@ -278,7 +278,7 @@ func readSome(ctx context.Context, c *client.Client, f client.Filter) (found []*
 var errTrouble = errors.New("the cluster needs attention")
 
 // showStatus prints the overall result, then any other problems, then the nodes and participants.
-func showStatus(env *cli.Env, s sighting, found []trouble) {
+func showStatus(env *cli.Env, s clusterState, found []trouble) {
 	health := s.health()
 	notes := troubles.Notes(health, s.leading().GetLoads())
 	if env.Out.IsJSON() {
@@ -324,7 +324,7 @@ func showStatus(env *cli.Env, s sighting, found []trouble) {
 	)
 }
 
-func (s sighting) wellText() string {
+func (s clusterState) wellText() string {
 	if s.hidden {
 		return "The participants were not checked, because that needs the role operator or reader."
 	}
@@ -335,7 +335,7 @@ func (s sighting) wellText() string {
 	return fmt.Sprintf("%s is the leader, and all participants are reachable.", s.best.GetLeader())
 }
 
-func (s sighting) nodesText() string {
+func (s clusterState) nodesText() string {
 	members, strangers, answered := s.best.GetNodes(), []string{}, 0
 	for _, v := range s.views {
 		switch isMember := slices.ContainsFunc(members, func(n *decreev1.Node) bool { return n.GetId() == v.status.GetNode() }); {
@@ -355,7 +355,7 @@ func (s sighting) nodesText() string {
 	return text
 }
 
-func (s sighting) participantsText() string {
+func (s clusterState) participantsText() string {
 	if len(s.participants) == 0 {
 		return ""
 	}

@@ -9,11 +9,11 @@ import (
 )
 
 // health returns nil if every node that responded is too old to assess the cluster.
-func (s sighting) health() *decreev1.Health { return troubles.BestHealth(s.best, s.statuses()) }
+func (s clusterState) health() *decreev1.Health { return troubles.BestHealth(s.best, s.statuses()) }
 
 // healthSettled reports whether the assessment is complete and agrees with who has just responded. It lags by
 // about a second when a node starts or stops.
-func (s sighting) healthSettled() bool {
+func (s clusterState) healthSettled() bool {
 	if s.best.GetLeader() == "" {
 		return true
 	}
@@ -27,7 +27,7 @@ func (s sighting) healthSettled() bool {
 	return !troubles.HealthPending(s.health())
 }
 
-func (s sighting) healthTroubles(others []trouble) (found []trouble) {
+func (s clusterState) healthTroubles(others []trouble) (found []trouble) {
 	var known []troubles.Trouble
 	for _, t := range others {
 		known = append(known, t.Trouble)

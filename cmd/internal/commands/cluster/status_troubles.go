@@ -22,7 +22,7 @@ type trouble struct {
 }
 
 // troubles returns all observed problems, the most severe first.
-func (s sighting) troubles() []trouble {
+func (s clusterState) troubles() []trouble {
 	if s.expired != nil {
 		return []trouble{{troubles.Trouble{
 			Kind: "certificate", Problem: "Your own certificate expired at " + cli.FormatTime(s.expired.NotAfter) + ", so the nodes reject your requests.",
@@ -41,7 +41,7 @@ func (s sighting) troubles() []trouble {
 }
 
 // statuses returns each endpoint's status, which is nil if it did not respond.
-func (s sighting) statuses() (all []*decreev1.StatusResponse) {
+func (s clusterState) statuses() (all []*decreev1.StatusResponse) {
 	for _, v := range s.views {
 		all = append(all, v.status)
 	}
@@ -49,7 +49,7 @@ func (s sighting) statuses() (all []*decreev1.StatusResponse) {
 }
 
 // clientTroubles reports the requests that fail, whatever the cause.
-func (s sighting) clientTroubles() []trouble {
+func (s clusterState) clientTroubles() []trouble {
 	var found []trouble
 	for _, t := range troubles.Clients(s.best, s.statuses()) {
 		found = append(found, trouble{t, errTrouble})
@@ -57,7 +57,7 @@ func (s sighting) clientTroubles() []trouble {
 	return found
 }
 
-func (s sighting) nodeTroubles() []trouble {
+func (s clusterState) nodeTroubles() []trouble {
 	if s.best == nil && s.allDown() {
 		return []trouble{{troubles.Trouble{
 			Kind: "nodes", Problem: "No node is reachable at " + strings.Join(s.failedEndpoints(), ", ") + s.sharedCause() + ".",
@@ -96,7 +96,7 @@ func (s sighting) nodeTroubles() []trouble {
 }
 
 // singleLocalNode reports whether the default endpoints have found a cluster of one node.
-func (s sighting) singleLocalNode() bool {
+func (s clusterState) singleLocalNode() bool {
 	var endpoints []string
 	for _, v := range s.views {
 		endpoints = append(endpoints, v.endpoint)
@@ -108,7 +108,7 @@ func (s sighting) singleLocalNode() bool {
 // silentNodes returns the members that have not responded, with their addresses. If the user gave
 // only some endpoints, the other members were not queried, so they count only while there is no
 // leader.
-func (s sighting) silentNodes() []string {
+func (s clusterState) silentNodes() []string {
 	expired := len(s.expiredNodes())
 	var silent []string
 	for _, n := range s.unansweredMembers() {
@@ -121,7 +121,7 @@ func (s sighting) silentNodes() []string {
 	return silent
 }
 
-func (s sighting) failedEndpoints() []string {
+func (s clusterState) failedEndpoints() []string {
 	var failed []string
 	for _, v := range s.views {
 		if v.err != nil {
@@ -132,7 +132,7 @@ func (s sighting) failedEndpoints() []string {
 }
 
 // sharedCause returns the reason why the endpoints failed, or "" if their reasons differ.
-func (s sighting) sharedCause() (cause string) {
+func (s clusterState) sharedCause() (cause string) {
 	for _, v := range s.views {
 		_, why, _ := strings.Cut(v.err.Error(), v.endpoint+": ")
 		if why = strings.TrimSuffix(why, " (unavailable)"); cause != "" && why != cause || why == "" {
@@ -145,7 +145,7 @@ func (s sighting) sharedCause() (cause string) {
 
 // allDown reports whether every endpoint refused the connection or timed out. Any other failure,
 // such as a TLS error, means that the user's connection settings are wrong.
-func (s sighting) allDown() bool {
+func (s clusterState) allDown() bool {
 	return !slices.ContainsFunc(s.views, func(v nodeView) bool {
 		return v.err == nil || !errors.Is(v.err, client.ErrUnavailable) || strings.Contains(strings.ToLower(v.err.Error()), "tls") ||
 			strings.Contains(v.err.Error(), "x509") || strings.Contains(v.err.Error(), "gRPC has another")
@@ -153,7 +153,7 @@ func (s sighting) allDown() bool {
 }
 
 // expiredNodes returns the endpoints whose certificate has expired.
-func (s sighting) expiredNodes() []string {
+func (s clusterState) expiredNodes() []string {
 	var expired []string
 	for _, v := range s.views {
 		if v.err != nil && strings.Contains(v.err.Error(), "certificate has expired") {
@@ -182,15 +182,15 @@ func reissue(c *x509.Certificate) string {
 	return "decree cert issue " + who + " --replace"
 }
 
-func (s sighting) damageTroubles() []trouble {
+func (s clusterState) damageTroubles() []trouble {
 	var found []trouble
-	for _, d := range troubles.Damages(s.damaged, len(s.damaged) == mostRead) {
+	for _, d := range troubles.Damages(s.damaged, len(s.damaged) == maxListed) {
 		found = append(found, trouble{d, client.ErrDamaged})
 	}
 	return found
 }
 
-func (s sighting) diskTroubles() []trouble {
+func (s clusterState) diskTroubles() []trouble {
 	var found []trouble
 	for _, v := range s.views {
 		if v.status.GetDiskLowInSeconds() > 0 {
@@ -208,7 +208,7 @@ func (s sighting) diskTroubles() []trouble {
 	return found
 }
 
-func (s sighting) participantTroubles() []trouble {
+func (s clusterState) participantTroubles() []trouble {
 	var found []trouble
 	for _, r := range s.participants {
 		if r.failure != "" {
@@ -219,7 +219,7 @@ func (s sighting) participantTroubles() []trouble {
 }
 
 // loadTroubles reports unchecked commits, branches that are left prepared, and failing transactions that no other trouble explains.
-func (s sighting) loadTroubles() []trouble {
+func (s clusterState) loadTroubles() []trouble {
 	var found []trouble
 	for _, l := range s.leading().GetLoads() {
 		name := l.GetParticipant()
@@ -237,7 +237,7 @@ func (s sighting) loadTroubles() []trouble {
 	return found
 }
 
-func (s sighting) stuckTroubles() []trouble {
+func (s clusterState) stuckTroubles() []trouble {
 	var found []trouble
 	setAside := map[string]bool{}
 	for _, l := range s.leading().GetLoads() {
@@ -257,7 +257,7 @@ func (s sighting) stuckTroubles() []trouble {
 
 // lockRefusals returns the participants whose most recent transaction failed because of a lock.
 func lockRefusals(ctx context.Context, c *client.Client, now time.Time) (locked []troubles.Refusal, err error) {
-	recent, err := readSome(ctx, c, client.Filter{States: cli.DecidedStates})
+	recent, err := listRecent(ctx, c, client.Filter{States: cli.DecidedStates})
 	refused := troubles.Refusals(slices.Values(recent), now, func(txid string) *decreev1.Transaction {
 		t, _ := c.Get(ctx, txid)
 		return t
@@ -265,7 +265,7 @@ func lockRefusals(ctx context.Context, c *client.Client, now time.Time) (locked 
 	return slices.DeleteFunc(refused, func(r troubles.Refusal) bool { return !r.Locked }), err
 }
 
-func (s sighting) lockTroubles() []trouble {
+func (s clusterState) lockTroubles() []trouble {
 	var found []trouble
 	for _, r := range s.refused {
 		for _, t := range troubles.Lock(r, s.holdersAt(r.Participant)) {
@@ -275,7 +275,7 @@ func (s sighting) lockTroubles() []trouble {
 	return found
 }
 
-func (s sighting) holdersAt(participant string) []string {
+func (s clusterState) holdersAt(participant string) []string {
 	for _, r := range s.participants {
 		if r.GetName() == participant {
 			return slices.DeleteFunc(slices.Clone(r.holders), func(warning string) bool {

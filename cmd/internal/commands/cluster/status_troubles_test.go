@@ -12,7 +12,7 @@ import (
 )
 
 func TestStatusOfAParticipantsExpiredCertificate(t *testing.T) {
-	s := sighting{participants: []participantView{{Participant: &decreev1.Participant{Name: "mail"}, failure: "authentication handshake failed: " +
+	s := clusterState{participants: []participantView{{Participant: &decreev1.Participant{Name: "mail"}, failure: "authentication handshake failed: " +
 		"x509: certificate has expired or is not yet valid: current time 2026-12-24T14:04:43Z is after 2026-12-24T14:04:37Z"}}}
 	s.best = &decreev1.StatusResponse{Leader: "n1"}
 	found := s.participantTroubles()
@@ -24,7 +24,7 @@ func TestStatusOfAParticipantsExpiredCertificate(t *testing.T) {
 
 // The participant accepts every commit except one.
 func TestStatusOfAStuckTransaction(t *testing.T) {
-	s := sighting{participants: []participantView{{Participant: &decreev1.Participant{Name: "billing"}}}}
+	s := clusterState{participants: []participantView{{Participant: &decreev1.Participant{Name: "billing"}}}}
 	s.best, s.at = &decreev1.StatusResponse{Leader: "n1"}, time.Now()
 	for txid, age := range map[string]time.Duration{"young": time.Second, "old": 8 * time.Minute} {
 		s.delivering = append(s.delivering, &decreev1.Transaction{
@@ -41,8 +41,8 @@ func TestStatusOfAStuckTransaction(t *testing.T) {
 	}
 }
 
-func TestStatusReportsNodeProblems(t *testing.T) {
-	s := sighting{}
+func TestStatusCountsOnlyMembersAsReachable(t *testing.T) {
+	s := clusterState{}
 	s.best = &decreev1.StatusResponse{Nodes: []*decreev1.Node{{Id: "n2"}, {Id: "n3"}}}
 	for _, name := range []string{"n1", "n2"} {
 		s.views = append(s.views, nodeView{endpoint: name, status: &decreev1.StatusResponse{Node: name}})
@@ -66,7 +66,7 @@ func TestStatusAdvisesStartingOnlyMembers(t *testing.T) {
 		{"a member is down too", []nodeView{up("n1"), up("n4"), oldNode, oldNode}, true, "Start n5 before"},
 		{"the members are unknown", []nodeView{up("n1"), oldNode}, false, "List the members"},
 	} {
-		s := sighting{frame: frame{views: c.views, askedPeers: c.askedPeers}}
+		s := clusterState{frame: frame{views: c.views, askedPeers: c.askedPeers}}
 		s.best = &decreev1.StatusResponse{Leader: "n1", Nodes: []*decreev1.Node{{Id: "n1"}, {Id: "n4"}, {Id: "n5"}}}
 		if found := s.troubles(); len(found) != 1 || !strings.HasPrefix(found[0].Remedy, c.want) {
 			t.Errorf("%s: %+v", c.name, found)
@@ -78,7 +78,7 @@ func TestFailingRequestsFollowCausesAndPrecedeWarnings(t *testing.T) {
 	n1 := &decreev1.StatusResponse{Node: "n1", Leader: "n1", DiskLowInSeconds: 3600, FailingRequests: []*decreev1.FailingRequests{
 		{Kind: "submit", Total: 9, Failures: []*decreev1.RequestFailure{{Reason: "BUSY", Count: 9}}},
 	}}
-	s := sighting{frame: frame{best: n1, views: []nodeView{{status: n1}}}}
+	s := clusterState{frame: frame{best: n1, views: []nodeView{{status: n1}}}}
 	if found := s.troubles(); len(found) != 2 || found[0].Kind != "requests" {
 		t.Errorf("with a warning: %+v", found)
 	}
@@ -90,7 +90,7 @@ func TestFailingRequestsFollowCausesAndPrecedeWarnings(t *testing.T) {
 
 func TestStatusReportsAStaleAccessFile(t *testing.T) {
 	n1 := &decreev1.StatusResponse{Node: "n1", Leader: "n1"}
-	s := sighting{frame: frame{best: n1, views: []nodeView{{status: n1}, {status: &decreev1.StatusResponse{Node: "n2", AccessFileStale: true}}}}}
+	s := clusterState{frame: frame{best: n1, views: []nodeView{{status: n1}, {status: &decreev1.StatusResponse{Node: "n2", AccessFileStale: true}}}}}
 	if found := s.troubles(); len(found) != 1 || found[0].Kind != "access-file" || found[0].Subject != "n2" {
 		t.Errorf("got %+v", found)
 	}
@@ -107,7 +107,7 @@ func TestStatusWaitsForAnAssessmentThatIsOutOfDate(t *testing.T) {
 		{decreev1.HealthState_HEALTH_STATE_FAILED, false, true},
 		{decreev1.HealthState_HEALTH_STATE_PENDING, false, false},
 	} {
-		s := sighting{frame: frame{askedPeers: true, best: &decreev1.StatusResponse{Leader: "n1", Nodes: []*decreev1.Node{{Id: "n2"}}}}}
+		s := clusterState{frame: frame{askedPeers: true, best: &decreev1.StatusResponse{Leader: "n1", Nodes: []*decreev1.Node{{Id: "n2"}}}}}
 		s.best.Health = &decreev1.Health{Members: []*decreev1.MemberHealth{{Id: "n2", Replicating: &decreev1.HealthCheck{State: c.state}}}}
 		if c.responds {
 			s.views = []nodeView{{status: &decreev1.StatusResponse{Node: "n2"}}}
@@ -122,7 +122,7 @@ func TestASingleNodeAtTheDefaultEndpointsIsNotAFault(t *testing.T) {
 	only := &decreev1.StatusResponse{Node: "n1", Leader: "n1", Nodes: []*decreev1.Node{{Id: "n1", Voter: true}}}
 	down := errors.New("connection refused")
 	for host, want := range map[string]int{"127.0.0.1": 0, "db.example": 1} {
-		s := sighting{frame: frame{best: only, views: []nodeView{
+		s := clusterState{frame: frame{best: only, views: []nodeView{
 			{endpoint: host + ":7101", status: only}, {endpoint: host + ":7102", err: down}, {endpoint: host + ":7103", err: down},
 		}}}
 		if found := s.nodeTroubles(); len(found) != want {

@@ -19,9 +19,9 @@ If you specify nodes with --endpoints, --context or their environment variables,
 the nodes' versions and warns if they differ. A cluster should run mixed versions only during
 a rolling upgrade.`
 
-// versionPatience is short, because the binary's own version should not wait for nodes for
+// versionTimeout is short, because the binary's own version should not wait for nodes for
 // long.
-const versionPatience = 3 * time.Second
+const versionTimeout = 3 * time.Second
 
 func versionCommand(env *cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
@@ -38,7 +38,7 @@ func versionCommand(env *cli.Env) *cobra.Command {
 			return showVersion(env, cli.ReadBuildInfo(), nil)
 		}
 		if !cmd.Flags().Changed("patience") {
-			env.Conn.Patience = versionPatience
+			env.Conn.Patience = versionTimeout
 		}
 		return env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			return showVersion(env, cli.ReadBuildInfo(), askAll(ctx, env, c))

@@ -257,7 +257,7 @@ func watchRows(now, before frame) [][]string {
 		rows = append(rows, []string{
 			v.status.GetNode(), cmp.Or(roles[v.status.GetNode()], "not a member"), v.endpoint,
 			strconv.FormatUint(v.status.GetAppliedIndex(), 10), strconv.FormatUint(lag(now.best, v.status), 10),
-			rate, diskRoom(v.status), v.status.GetVersion(), "",
+			rate, freeDiskText(v.status), v.status.GetVersion(), "",
 		})
 	}
 	slices.SortStableFunc(rows, func(a, b []string) int { return strings.Compare(cmp.Or(a[0], "~"), cmp.Or(b[0], "~")) })

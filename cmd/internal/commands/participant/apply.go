@@ -108,9 +108,9 @@ func participantsFile(env *cli.Env, path string) ([]*decreev1.Participant, error
 	return all, nil
 }
 
-// placeInJSON matches the position in a driver's error. It refers to the generated JSON, not to the
+// jsonPosition matches the position in a driver's error. It refers to the generated JSON, not to the
 // user's file.
-var placeInJSON = regexp.MustCompile(`line 1, column \d+: `)
+var jsonPosition = regexp.MustCompile(`line 1, column \d+: `)
 
 // participantFrom builds a registration from a driver name and its configuration fields.
 func participantFrom(name string, value any) (*decreev1.Participant, error) {
@@ -128,7 +128,7 @@ func participantFrom(name string, value any) (*decreev1.Participant, error) {
 		return nil, err
 	}
 	if err := drivers.All().Check(participants.Registration{Name: name, Driver: driver, Config: text}); err != nil {
-		return nil, errors.New(strings.ReplaceAll(placeInJSON.ReplaceAllString(err.Error(), ""), "\n", "; "))
+		return nil, errors.New(strings.ReplaceAll(jsonPosition.ReplaceAllString(err.Error(), ""), "\n", "; "))
 	}
 	config := &structpb.Struct{}
 	if err := transport.ReadJSON(text, config); err != nil {

@@ -26,8 +26,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// counterPlace is the placeholder for a counter's name in the user's payloads and commands.
-const counterPlace = "{{counter}}"
+// counterPlaceholder is the placeholder for a counter's name in the user's payloads and commands.
+const counterPlaceholder = "{{counter}}"
 
 // testedFields maps the fields of participanttest.Service to their flags.
 var testedFields = map[string]string{
@@ -174,8 +174,8 @@ func testedService(env *cli.Env, url string, f testFlags) (participanttest.Servi
 		note("ReadOnly", err)
 	}
 	if f.count != "" {
-		if !strings.Contains(f.count, counterPlace) {
-			note("Count", errNoPlace)
+		if !strings.Contains(f.count, counterPlaceholder) {
+			note("Count", errNoPlaceholder)
 		}
 		s.Count = func(ctx context.Context, counter string) (int, error) { return countBy(ctx, f.count, counter) }
 	}
@@ -217,7 +217,7 @@ func openerOf(env *cli.Env, url, config string) (func(context.Context) (particip
 	}, nil
 }
 
-var errNoPlace = errors.New("write " + counterPlace + " in place of the counter's name, because each test uses its own counter")
+var errNoPlaceholder = errors.New("write " + counterPlaceholder + " in place of the counter's name, because each test uses its own counter")
 
 func payload(env *cli.Env, flag string) ([]byte, error) {
 	text, err := env.ReadArgument(flag)
@@ -230,11 +230,11 @@ func payload(env *cli.Env, flag string) ([]byte, error) {
 // payloadFor returns a function that substitutes a counter's name into a payload template.
 func payloadFor(env *cli.Env, flag string) (func(counter string) []byte, error) {
 	text, err := payload(env, flag)
-	if err == nil && !bytes.Contains(text, []byte(counterPlace)) {
-		err = errNoPlace
+	if err == nil && !bytes.Contains(text, []byte(counterPlaceholder)) {
+		err = errNoPlaceholder
 	}
 	return func(counter string) []byte {
-		return bytes.ReplaceAll(text, []byte(counterPlace), []byte(counter))
+		return bytes.ReplaceAll(text, []byte(counterPlaceholder), []byte(counter))
 	}, err
 }
 
@@ -243,7 +243,7 @@ var wholeNumber = regexp.MustCompile(`(?:^|[^\w.-])(-?\d+)(?:$|[^\w.])`)
 
 // countBy runs the user's command to read a counter.
 func countBy(ctx context.Context, command, counter string) (int, error) {
-	command = strings.ReplaceAll(command, counterPlace, counter)
+	command = strings.ReplaceAll(command, counterPlaceholder, counter)
 	out, err := shell(ctx, command)
 	if err != nil {
 		return 0, err
@@ -285,7 +285,7 @@ func shell(ctx context.Context, command string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		said[i] = strings.TrimSpace(string(text[:min(len(text), maxSaid)]))
+		said[i] = strings.TrimSpace(string(text[:min(len(text), maxOutput)]))
 	}
 	if failed != nil {
 		return "", fmt.Errorf("%s: %w: %s", command, failed, said[1])
@@ -293,8 +293,8 @@ func shell(ctx context.Context, command string) (string, error) {
 	return said[0], nil
 }
 
-// maxSaid bounds how many bytes of a command's output are read.
-const maxSaid = 4 << 10
+// maxOutput bounds how many bytes of a command's output are read.
+const maxOutput = 4 << 10
 
 var errPromisesBroken = errors.New("the service violates the participant contract")
 

@@ -41,7 +41,7 @@ the command shows the settings that it could read and exits with 2.`,
 			} else {
 				settingsTable(env, settings)
 			}
-			return asMistake(problems)
+			return asUsageError(problems)
 		},
 	}
 	cmd.Flags().SortFlags = false
@@ -72,8 +72,8 @@ func settingsTable(env *cli.Env, settings []config.Setting) {
 	env.Out.Table([]string{"SETTING", "VALUE", "FROM"}, rows)
 }
 
-// asMistake joins problems into one usage error. It returns nil if there are none.
-func asMistake(problems []*config.Problem) error {
+// asUsageError joins problems into one usage error. It returns nil if there are none.
+func asUsageError(problems []*config.Problem) error {
 	if len(problems) == 0 {
 		return nil
 	}
@@ -138,7 +138,7 @@ func configChecked(env *cli.Env, problems []*config.Problem, filesUnchecked bool
 			Problems []*config.Problem `json:"problems"`
 		}{len(problems) == 0, append([]*config.Problem{}, problems...)})
 		if len(problems) > 0 {
-			return cli.AlreadyShown(asMistake(problems))
+			return cli.AlreadyShown(asUsageError(problems))
 		}
 		return nil
 	}
@@ -154,5 +154,5 @@ func configChecked(env *cli.Env, problems []*config.Problem, filesUnchecked bool
 		env.Out.Linef("%s", problem.Error())
 	}
 	env.Out.Linef("%s", cli.Plural(len(problems), "mistake"))
-	return cli.AlreadyShown(asMistake(problems))
+	return cli.AlreadyShown(asUsageError(problems))
 }

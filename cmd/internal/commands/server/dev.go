@@ -116,13 +116,13 @@ func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
 	return err
 }
 
-// devPatience bounds how long dev delivers to participants that answer slowly.
-const devPatience = 5 * time.Second
+// devFinishTimeout bounds how long dev delivers to participants that answer slowly.
+const devFinishTimeout = 5 * time.Second
 
 // finishDev ends the transactions in progress. The whole cluster stops with this process, so no
 // other node could finish them.
 func finishDev(env *cli.Env, daemons []*daemon.Daemon) {
-	ctx, cancel := context.WithTimeout(context.Background(), devPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), devFinishTimeout)
 	defer cancel()
 	if err := daemon.Finish(ctx, daemons); err != nil {
 		fmt.Fprintf(env.Stderr, "decree: some transactions could not be finished: %s\n", cli.Escape(err.Error()))

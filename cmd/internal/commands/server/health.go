@@ -83,7 +83,7 @@ func askSelf(ctx context.Context, env *cli.Env) error {
 	cfg, _, _ := config.Explain(flags, os.Environ(), foreignVariables()) // The node reports configuration errors.
 	// The dialer handles TLS, so gRPC is configured without it.
 	conn, err := grpc.NewClient("passthrough:///"+cfg.GRPCAddr,
-		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(dialEither))
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(dialTLSOrPlain))
 	if err != nil {
 		return cli.UsageError(err)
 	}
@@ -101,9 +101,9 @@ func askSelf(ctx context.Context, env *cli.Env) error {
 	return nil
 }
 
-// dialEither connects with TLS, and falls back to plaintext if the server does not support it. Like
+// dialTLSOrPlain connects with TLS, and falls back to plaintext if the server does not support it. Like
 // the kubelet, it does not verify the server, so use it only for requests that contain no secrets.
-func dialEither(ctx context.Context, address string) (net.Conn, error) {
+func dialTLSOrPlain(ctx context.Context, address string) (net.Conn, error) {
 	secured := tls.Dialer{Config: &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"},
 		InsecureSkipVerify: true,

@@ -23,8 +23,8 @@ const (
 	// defaultOperator is the operator address of the first node of `decree dev` and
 	// scripts/cluster.sh.
 	defaultOperator = "127.0.0.1:7501"
-	// operatorPatience is plenty for a process that answers from memory.
-	operatorPatience = 5 * time.Second
+	// operatorTimeout is plenty for a process that answers from memory.
+	operatorTimeout = 5 * time.Second
 	// maxOperatorAnswer bounds the size of a response.
 	maxOperatorAnswer = 1 << 20
 )
@@ -43,7 +43,7 @@ started with --operator-addr. A restart resets the levels to its --log-level.`,
 			if len(args) == 0 && cmd.Flags().Changed("logger") {
 				return cli.Usagef("--logger requires a level, such as debug")
 			}
-			ctx, cancel := context.WithTimeout(cmd.Context(), operatorPatience)
+			ctx, cancel := context.WithTimeout(cmd.Context(), operatorTimeout)
 			defer cancel()
 			levels, err := logLevels(ctx, address, logger, strings.Join(args, ""))
 			if err != nil {

@@ -109,8 +109,8 @@ func serve(ctx context.Context, env *cli.Env, cfg config.Server, reread func() (
 	return d.Run(ctx)
 }
 
-// tracesPatience bounds the time for flushing traces at shutdown.
-const tracesPatience = 2 * time.Second
+// traceFlushTimeout bounds the time for flushing traces at shutdown.
+const traceFlushTimeout = 2 * time.Second
 
 // openTracer returns a nil tracer if tracing is not configured.
 func openTracer(ctx context.Context, cfg config.Server, logger hclog.Logger) (coordinator.Tracer, func(), error) {
@@ -124,7 +124,7 @@ func openTracer(ctx context.Context, cfg config.Server, logger hclog.Logger) (co
 		return nil, nil, err
 	}
 	return t, func() {
-		ctx, cancel := context.WithTimeout(context.Background(), tracesPatience)
+		ctx, cancel := context.WithTimeout(context.Background(), traceFlushTimeout)
 		defer cancel()
 		t.Close(ctx) // Spans that the collector does not accept are dropped.
 	}, nil
@@ -150,8 +150,8 @@ func onHangup(f func()) (stop func()) {
 // memory with a large heap. With a small heap it collects far too often, because a node allocates
 // hundreds of megabytes per second.
 const (
-	// collectAt is the GOGC percentage. It applies to the live heap plus the ballast.
-	collectAt = 50
+	// gcPercent is the GOGC percentage. It applies to the live heap plus the ballast.
+	gcPercent = 50
 	// ballast is the size of an allocation that is never touched and so uses no physical memory.
 	// The collector counts it as live, which always allows half its size in garbage.
 	ballast = 128 << 20
@@ -165,7 +165,7 @@ func tuneCollector(lookup func(string) (string, bool)) (release func()) {
 			return func() {}
 		}
 	}
-	before := debug.SetGCPercent(collectAt)
+	before := debug.SetGCPercent(gcPercent)
 	held := make([]byte, ballast)
 	return func() {
 		runtime.KeepAlive(held)

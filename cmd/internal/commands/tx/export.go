@@ -72,7 +72,7 @@ func exportCommand(env *cli.Env) *cobra.Command {
 			return cli.Usagef("--max-pause %s: the limit must be greater than zero", maxPause)
 		}
 		if !cmd.Flags().Changed("patience") {
-			if err := somebodyListens(ctx, env, c); err != nil {
+			if err := checkAnyReachable(ctx, env, c); err != nil {
 				return err
 			}
 		}

@@ -65,9 +65,9 @@ func (f *listFlags) match(t *decreev1.Transaction) bool {
 	return !f.stuck || time.Since(cli.AsTime(t.GetDecided().GetTime())) >= troubles.StuckAfter
 }
 
-// madeAt returns the creation time of a txid. A UUIDv7 starts with a timestamp in milliseconds (RFC
+// txidTime returns the creation time of a txid. A UUIDv7 starts with a timestamp in milliseconds (RFC
 // 9562, section 5.7).
-func madeAt(txid string) (time.Time, bool) {
+func txidTime(txid string) (time.Time, bool) {
 	id, err := uuid.Parse(txid)
 	if err != nil || id.Version() != 7 {
 		return time.Time{}, false
@@ -100,7 +100,7 @@ func (m *moment) Set(s string) error {
 		m.Time = time.Now().Add(-back)
 		return nil
 	}
-	if made, known := madeAt(s); known {
+	if made, known := txidTime(s); known {
 		m.Time = made
 		return nil
 	}

@@ -63,7 +63,7 @@ func readCommand(env *cli.Env) *cobra.Command {
 		patience := env.Conn.Patience
 		if !flags.Changed("patience") {
 			patience += read.Timeout
-			if err := somebodyListens(ctx, env, c); err != nil {
+			if err := checkAnyReachable(ctx, env, c); err != nil {
 				return err
 			}
 		}

@@ -44,24 +44,24 @@ to the short form that the web UI shows.`,
 					return err
 				}
 			}
-			txid, err := unshortened(ctx, c, txid)
+			txid, err := expandTxID(ctx, c, txid)
 			if err != nil {
 				return err
 			}
-			told, err := timelineOf(ctx, c, txid)
+			response, err := timelineOf(ctx, c, txid)
 			if err != nil {
 				return err
 			}
 			if env.Out.IsJSON() {
-				whole, err := timelineJSON(told)
+				whole, err := timelineJSON(response)
 				if err != nil {
 					return err
 				}
 				env.Out.Object(whole)
 				return nil
 			}
-			showTransaction(env, told.GetTransaction())
-			showTimeline(env, told)
+			showTransaction(env, response.GetTransaction())
+			showTimeline(env, response)
 			return nil
 		}),
 	}
@@ -72,11 +72,11 @@ to the short form that the web UI shows.`,
 // shortened matches a txid prefix, or a txid as the web UI abbreviates it: 01a2a84b…13cf1c.
 var shortened = regexp.MustCompile(`^([0-9a-f]{8}[0-9a-f-]{0,27})(?:(?:…|\.\.\.)([0-9a-f]{1,12}))?$`)
 
-// mostSearched bounds the number of transactions searched for an abbreviated txid.
-const mostSearched = 10_000
+// maxSearched bounds the number of transactions searched for an abbreviated txid.
+const maxSearched = 10_000
 
-// unshortened expands an abbreviated txid. It returns typed unchanged if nothing matches.
-func unshortened(ctx context.Context, c *client.Client, typed string) (string, error) {
+// expandTxID expands an abbreviated txid. It returns typed unchanged if nothing matches.
+func expandTxID(ctx context.Context, c *client.Client, typed string) (string, error) {
 	parts := shortened.FindStringSubmatch(typed)
 	if parts == nil {
 		return typed, nil
@@ -87,7 +87,7 @@ func unshortened(ctx context.Context, c *client.Client, typed string) (string, e
 			return "", err
 		}
 		txid := t.GetTxid()
-		if read++; read > mostSearched || txid < parts[1] { // The list is sorted newest first.
+		if read++; read > maxSearched || txid < parts[1] { // The list is sorted newest first.
 			break
 		}
 		if strings.HasPrefix(txid, parts[1]) && strings.HasSuffix(txid, parts[2]) {

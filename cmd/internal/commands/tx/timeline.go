@@ -22,19 +22,19 @@ import (
 // timelineOf fetches a transaction's timeline. If timelines are not available to the caller, it
 // fetches only the transaction.
 func timelineOf(ctx context.Context, c *client.Client, txid string) (*decreev1.GetTimelineResponse, error) {
-	told, err := c.Timeline(ctx, txid)
+	response, err := c.Timeline(ctx, txid)
 	if !cli.IsUnsupported(err) {
-		return told, err
+		return response, err
 	}
 	t, err := c.Get(ctx, txid)
 	return &decreev1.GetTimelineResponse{Transaction: t}, err
 }
 
 // timelineJSON encodes a Transaction together with the recordings of its timeline.
-func timelineJSON(told *decreev1.GetTimelineResponse) (json.RawMessage, error) {
-	whole, err := transport.WriteJSON(told.GetTransaction())
+func timelineJSON(response *decreev1.GetTimelineResponse) (json.RawMessage, error) {
+	whole, err := transport.WriteJSON(response.GetTransaction())
 	recordings := []json.RawMessage{}
-	for _, r := range told.GetRecordings() {
+	for _, r := range response.GetRecordings() {
 		one, failure := transport.WriteJSON(r)
 		recordings, err = append(recordings, one), errors.Join(err, failure)
 	}
@@ -83,11 +83,11 @@ type timeline struct {
 }
 
 // newTimeline sorts events by time.
-func newTimeline(told *decreev1.GetTimelineResponse) timeline {
-	t := told.GetTransaction()
+func newTimeline(response *decreev1.GetTimelineResponse) timeline {
+	t := response.GetTransaction()
 	log := timelineRow{name: "log"}
 	var s timeline
-	for _, r := range told.GetRecordings() {
+	for _, r := range response.GetRecordings() {
 		s.leadership(r)
 		log.add(logging, r.GetStaging(), r.GetStaged(), r.GetAsOf())
 		log.add(logging, r.GetDeciding(), r.GetDecided(), r.GetAsOf())
@@ -96,7 +96,7 @@ func newTimeline(told *decreev1.GetTimelineResponse) timeline {
 	s.rows = append(s.rows, log)
 	for _, b := range t.GetBranches() {
 		l := timelineRow{name: branchName(b)}
-		for _, r := range told.GetRecordings() {
+		for _, r := range response.GetRecordings() {
 			for _, rb := range r.GetBranches() {
 				if rb.GetNumber() == b.GetNumber() {
 					s.branch(l.name, rb)
@@ -267,8 +267,8 @@ func (l timelineRow) draw(place func(time.Time) int) string {
 }
 
 // showTimeline prints the chart, and lists each event with its offset from the first.
-func showTimeline(env *cli.Env, told *decreev1.GetTimelineResponse) {
-	s := newTimeline(told)
+func showTimeline(env *cli.Env, response *decreev1.GetTimelineResponse) {
+	s := newTimeline(response)
 	if len(s.events) == 0 {
 		return
 	}
@@ -288,11 +288,11 @@ func showTimeline(env *cli.Env, told *decreev1.GetTimelineResponse) {
 	env.Out.Linef("")
 	env.Out.Print(cli.RenderColumns(rows, env.Out.Coloured))
 	switch {
-	case told.GetNode() == "":
+	case response.GetNode() == "":
 		env.Out.Linef("the timeline is unavailable: it requires the operator or reader role and a server version that records it")
-	case len(told.GetRecordings()) == 0:
+	case len(response.GetRecordings()) == 0:
 		env.Out.Linef("no leader has more details about this transaction")
-	case !told.GetLeading() && told.GetNode() != "":
-		env.Out.Linef("reported by %s, which is not the leader; the leader may have more details", told.GetNode())
+	case !response.GetLeading() && response.GetNode() != "":
+		env.Out.Linef("reported by %s, which is not the leader; the leader may have more details", response.GetNode())
 	}
 }

@@ -114,7 +114,7 @@ func submitCommand(env *cli.Env) *cobra.Command {
 			patience += t.Timeout
 		}
 		if !flags.Changed("patience") {
-			if err := somebodyListens(ctx, env, c); err != nil {
+			if err := checkAnyReachable(ctx, env, c); err != nil {
 				return err
 			}
 		}
@@ -266,9 +266,9 @@ func resultMessage(r client.Result) *decreev1.Result {
 	return m
 }
 
-// somebodyListens returns an error if no endpoint accepts a connection. One reachable node shows
+// checkAnyReachable returns an error if no endpoint accepts a connection. One reachable node shows
 // that the cluster exists, so it is worth waiting for a leader.
-func somebodyListens(ctx context.Context, env *cli.Env, c *client.Client) error {
+func checkAnyReachable(ctx context.Context, env *cli.Env, c *client.Client) error {
 	ctx, cancel := context.WithCancel(ctx)
 	answers := make(chan error, len(env.Conn.Endpoints))
 	var asked sync.WaitGroup

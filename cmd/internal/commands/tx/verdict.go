@@ -44,7 +44,7 @@ func verdict(t *decreev1.Transaction, now time.Time) troubles.Trouble {
 
 func undecided(what string, t *decreev1.Transaction, now time.Time) troubles.Trouble {
 	return troubles.Trouble{
-		Problem: what + " for " + lasted(now.Sub(cli.AsTime(t.GetStaged().GetTime()))) + ".",
+		Problem: what + " for " + shortDuration(now.Sub(cli.AsTime(t.GetStaged().GetTime()))) + ".",
 		Lost:    "Nothing has been committed yet.", Remedy: "It aborts automatically when its timeout expires.",
 	}
 }
@@ -66,7 +66,7 @@ func undelivered(t *decreev1.Transaction, now time.Time, what, done string) trou
 		found.Remedy = "Start " + troubles.And(failing) + "; decree retries automatically."
 	}
 	// The time is the age of this decision. The participant may have been down for much longer.
-	found.Problem = troubles.OneOrMore(failing, "has", "have") + " not confirmed the " + what + " decided " + lasted(now.Sub(cli.AsTime(t.GetDecided().GetTime()))) + " ago"
+	found.Problem = troubles.OneOrMore(failing, "has", "have") + " not confirmed the " + what + " decided " + shortDuration(now.Sub(cli.AsTime(t.GetDecided().GetTime()))) + " ago"
 	if cause != "" {
 		found.Problem += ": " + cause
 	}
@@ -95,7 +95,7 @@ func unconfirmed(t *decreev1.Transaction, now time.Time, what string) troubles.T
 		return troubles.Trouble{} // Delivery is in progress.
 	}
 	return troubles.Trouble{
-		Problem: strings.Join(owed, " or ") + " has not confirmed the " + what + " decided " + lasted(now.Sub(cli.AsTime(t.GetDecided().GetTime()))) + " ago.",
+		Problem: strings.Join(owed, " or ") + " has not confirmed the " + what + " decided " + shortDuration(now.Sub(cli.AsTime(t.GetDecided().GetTime()))) + " ago.",
 		Lost:    "Nothing is lost: the decision to " + what + " is stored.", Remedy: "decree retries automatically.",
 	}
 }
@@ -116,8 +116,8 @@ func namesOf(t *decreev1.Transaction, wanted func(*decreev1.Branch) bool) (names
 
 var emptyUnits = regexp.MustCompile(`([hm])0[ms](0s)?$`)
 
-// lasted formats a duration without trailing zero units: 8m instead of 8m0s.
-func lasted(d time.Duration) string {
+// shortDuration formats a duration without trailing zero units: 8m instead of 8m0s.
+func shortDuration(d time.Duration) string {
 	return emptyUnits.ReplaceAllString(max(d, time.Second).Round(time.Second).String(), "$1")
 }
 

@@ -45,28 +45,28 @@ const watchPause = 250 * time.Millisecond
 // watch prints changes until ctx or the transaction ends. When watching all transactions, it
 // reopens an interrupted stream, and gives up after failing for the length of the request timeout.
 func watch(ctx context.Context, env *cli.Env, c *client.Client, txid string) error {
-	told := false // whether the user was warned of missed changes
+	warned := false // whether the user was warned of missed changes
 	for lost := time.Now(); ; {
 		began := time.Now()
 		err := watchOnce(ctx, env, c, txid)
 		if time.Since(began) > watchPause {
-			lost, told = time.Now(), false // The stream had been established.
+			lost, warned = time.Now(), false // The stream had been established.
 		}
 		switch {
 		case err == nil || ctx.Err() != nil || env.Out.Err != nil:
 			return nil // The watch ended, was stopped, or hit a write error, which Run reports.
-		case txid != "" || !brokeOff(err) || time.Since(lost) > env.Conn.Patience:
+		case txid != "" || !streamInterrupted(err) || time.Since(lost) > env.Conn.Patience:
 			return err
-		case !told:
+		case !warned:
 			env.Warn("the watch was interrupted and has resumed; changes in between were missed: " + strings.TrimPrefix(err.Error(), "decree: "))
-			told = true
+			warned = true
 		}
 		async.Sleep(ctx, watchPause)
 	}
 }
 
-// brokeOff reports whether a stream was interrupted, as opposed to rejected.
-func brokeOff(err error) bool {
+// streamInterrupted reports whether a stream was interrupted, as opposed to rejected.
+func streamInterrupted(err error) bool {
 	for _, reason := range []client.Reason{
 		client.ErrUnavailable, client.ErrShuttingDown, client.ErrInternal, client.ErrCanceled, client.ErrNotLeader, client.ErrWatchLagged,
 	} {

@@ -20,7 +20,7 @@ import (
 // Bank holds accounts at several participants of a cluster and runs transfers between them.
 type Bank struct {
 	Cluster  *testcluster.Cluster
-	Offices  []Office                 // at least two
+	Offices  []AccountStore           // at least two
 	Accounts int                      // in each store
 	Hot      float64                  // the share of transfers, from 0 to 1, that use the first account of each SQL database
 	Balance  int64                    // the initial balance of each account
@@ -34,8 +34,8 @@ type Bank struct {
 	next int    // the next transfer's number; owned by Run, which is not called concurrently
 }
 
-// office returns the account store with the given name, or nil.
-func (b *Bank) office(name string) Office {
+// store returns the account store with the given name, or nil.
+func (b *Bank) store(name string) AccountStore {
 	for _, o := range b.Offices {
 		if o.Name() == name {
 			return o
@@ -45,8 +45,8 @@ func (b *Bank) office(name string) Office {
 }
 
 // Account returns the n-th account of a store.
-func (b *Bank) Account(office string, n int) Account {
-	return Account{office, fmt.Sprintf("account-%02d", n)}
+func (b *Bank) Account(store string, n int) Account {
+	return Account{store, fmt.Sprintf("account-%02d", n)}
 }
 
 // Total returns the sum of all balances, which transfers must preserve.
@@ -69,9 +69,9 @@ func (b *Bank) Open(ctx context.Context) (err error) {
 	}
 	for first := 0; first < b.Accounts; first += openAtOnce {
 		o := Order{Expect: MustCommit, Opening: true}
-		for _, office := range b.Offices {
+		for _, store := range b.Offices {
 			for n := first; n < min(first+openAtOnce, b.Accounts); n++ {
-				o.Moves = append(o.Moves, Move{b.Account(office.Name(), n), b.Balance})
+				o.Moves = append(o.Moves, Move{b.Account(store.Name(), n), b.Balance})
 			}
 		}
 		if first == 0 {

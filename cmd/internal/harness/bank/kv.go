@@ -10,14 +10,14 @@ import (
 	"github.com/decree-tx/decree/participants/kv"
 )
 
-// kvOffice keeps its accounts in package kv's store, served over gRPC.
-type kvOffice struct{ *service }
+// kvStore keeps its accounts in package kv's store, served over gRPC.
+type kvStore struct{ *service }
 
 // NewKV returns the account store for a `decree participant kv` whose file is at path.
-func NewKV(p *testcluster.Participant, path string) Office { return &kvOffice{&service{p, path}} }
+func NewKV(p *testcluster.Participant, path string) AccountStore { return &kvStore{&service{p, path}} }
 
 // StartKV starts a kv participant and returns its account store.
-func StartKV(c *testcluster.Cluster, name, path string) (Office, error) {
+func StartKV(c *testcluster.Cluster, name, path string) (AccountStore, error) {
 	p, err := c.StartParticipant(name, "participant", "kv", "--path", path)
 	return NewKV(p, path), err
 }
@@ -31,7 +31,7 @@ type operation struct {
 }
 
 // Payload adds to keys; a key that is not there counts as 0.
-func (o *kvOffice) Payload(moves []Move, _ bool) any {
+func (o *kvStore) Payload(moves []Move, _ bool) any {
 	var operations []operation
 	for _, m := range moves {
 		op := operation{Op: "add", Key: m.Account.Name, Amount: m.Amount}
@@ -44,7 +44,7 @@ func (o *kvOffice) Payload(moves []Move, _ bool) any {
 }
 
 // Read reads a copy of the service's file.
-func (o *kvOffice) Read(ctx context.Context, cluster string) (Contents, error) {
+func (o *kvStore) Read(ctx context.Context, cluster string) (Contents, error) {
 	path, err := o.copyFile()
 	if err != nil {
 		return Contents{}, err

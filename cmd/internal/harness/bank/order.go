@@ -99,8 +99,8 @@ func (o Order) at(bank string) []Move {
 func (b *Bank) Transaction(o Order) client.Transaction {
 	t := client.Transaction{TxID: o.TxID, Key: o.Key, Wait: o.Wait}
 	for _, name := range o.Participants() {
-		if office := b.office(name); office != nil {
-			t.Branches = append(t.Branches, client.JSON(name, office.Payload(o.at(name), o.Opening)))
+		if store := b.store(name); store != nil {
+			t.Branches = append(t.Branches, client.JSON(name, store.Payload(o.at(name), o.Opening)))
 		} else {
 			t.Branches = append(t.Branches, client.JSON(name, o.Sim))
 		}

@@ -106,8 +106,8 @@ func query[T any](ctx context.Context, db interface {
 	return all, rows.Err()
 }
 
-// sqlOffice keeps its accounts in a table of an SQL database.
-type sqlOffice struct {
+// sqlStore keeps its accounts in a table of an SQL database.
+type sqlStore struct {
 	dialect
 	name      string
 	reference string // to the DSN, as the nodes read it
@@ -120,7 +120,7 @@ const SQLDatabase = "bank"
 // OpenSQL creates an account store in a new database on a server that no other store uses. Nodes
 // connect to address, or to the server's socket if address is empty. They read the DSN from a file,
 // as they would a secret.
-func OpenSQL(ctx context.Context, c *testcluster.Cluster, name string, server *databases.Server, address string) (Office, error) {
+func OpenSQL(ctx context.Context, c *testcluster.Cluster, name string, server *databases.Server, address string) (AccountStore, error) {
 	if err := server.Create(ctx, SQLDatabase); err != nil {
 		return nil, err
 	}
@@ -134,19 +134,19 @@ func OpenSQL(ctx context.Context, c *testcluster.Cluster, name string, server *d
 // AttachSQL returns an account store for a database that already has an [AccountTable]. The nodes
 // read their DSN from dsnFile and the audit reads db, so a test can move the two separately. The
 // caller closes db.
-func AttachSQL(name string, engine databases.Engine, dsnFile string, db *sql.DB) Office {
+func AttachSQL(name string, engine databases.Engine, dsnFile string, db *sql.DB) AccountStore {
 	if engine == databases.Postgres {
-		return &sqlOffice{postgres(), name, "file:" + dsnFile, db}
+		return &sqlStore{postgres(), name, "file:" + dsnFile, db}
 	}
-	return &sqlOffice{mysql(), name, "file:" + dsnFile, db}
+	return &sqlStore{mysql(), name, "file:" + dsnFile, db}
 }
 
-func openSQL(ctx context.Context, c *testcluster.Cluster, name string, engine databases.Engine, auditDSN, nodeDSN string) (Office, error) {
+func openSQL(ctx context.Context, c *testcluster.Cluster, name string, engine databases.Engine, auditDSN, nodeDSN string) (AccountStore, error) {
 	secret := c.Path(name + ".dsn")
 	if err := os.WriteFile(secret, []byte(nodeDSN+"\n"), 0o600); err != nil {
 		return nil, err
 	}
-	o, err := newSQLOffice(ctx, engine, auditDSN, name, "file:"+secret)
+	o, err := newSQLStore(ctx, engine, auditDSN, name, "file:"+secret)
 	if err != nil {
 		return nil, err
 	}
@@ -154,7 +154,7 @@ func openSQL(ctx context.Context, c *testcluster.Cluster, name string, engine da
 	return o, nil
 }
 
-func newSQLOffice(ctx context.Context, engine databases.Engine, dsn, name, reference string) (*sqlOffice, error) {
+func newSQLStore(ctx context.Context, engine databases.Engine, dsn, name, reference string) (*sqlStore, error) {
 	d, sqlDriver := mysql(), "mysql"
 	if engine == databases.Postgres {
 		d, sqlDriver = postgres(), "pgx"
@@ -168,11 +168,11 @@ func newSQLOffice(ctx context.Context, engine databases.Engine, dsn, name, refer
 	if _, err := db.ExecContext(ctx, AccountTable); err != nil {
 		return nil, errors.Join(fmt.Errorf("create the accounts of %s: %w", name, err), db.Close())
 	}
-	return &sqlOffice{d, name, reference, db}, nil
+	return &sqlStore{d, name, reference, db}, nil
 }
 
 // Registration includes a catalogue, so that requests carry no SQL.
-func (o *sqlOffice) Registration() *decreev1.Participant {
+func (o *sqlStore) Registration() *decreev1.Participant {
 	return registration(o.name, o.driver, map[string]any{
 		"dsn": o.reference, "catalogue": o.catalogue(),
 	})
@@ -190,10 +190,10 @@ type statementArgs struct {
 }
 
 // Name returns the participant's registered name.
-func (o *sqlOffice) Name() string { return o.name }
+func (o *sqlStore) Name() string { return o.name }
 
 // Payload names one statement of the catalogue for each move.
-func (o *sqlOffice) Payload(moves []Move, opening bool) any {
+func (o *sqlStore) Payload(moves []Move, opening bool) any {
 	var all []statement
 	for _, m := range moves {
 		s := statement{"credit", statementArgs{m.Account.Name, m.Amount}}
@@ -209,7 +209,7 @@ func (o *sqlOffice) Payload(moves []Move, opening bool) any {
 }
 
 // Prepared asks the server.
-func (o *sqlOffice) Prepared(ctx context.Context, cluster string) ([]Branch, error) {
+func (o *sqlStore) Prepared(ctx context.Context, cluster string) ([]Branch, error) {
 	names, err := o.prepared(ctx, o.db)
 	if err != nil {
 		return nil, err
@@ -225,7 +225,7 @@ func (o *sqlOffice) Prepared(ctx context.Context, cluster string) ([]Branch, err
 }
 
 // Read returns the result of Posted together with the prepared branches.
-func (o *sqlOffice) Read(ctx context.Context, cluster string) (Contents, error) {
+func (o *sqlStore) Read(ctx context.Context, cluster string) (Contents, error) {
 	c, err := o.Posted(ctx, cluster)
 	if err != nil {
 		return Contents{}, err
@@ -240,7 +240,7 @@ func (o *sqlOffice) Read(ctx context.Context, cluster string) (Contents, error) 
 // Posted reads accounts and marker rows in one snapshot of the database. A marker
 // row is inserted by the branch's own transaction: one that can be seen proves
 // that the branch was committed, unless it is the tombstone of an abort.
-func (o *sqlOffice) Posted(ctx context.Context, cluster string) (Contents, error) {
+func (o *sqlStore) Posted(ctx context.Context, cluster string) (Contents, error) {
 	tx, err := o.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelRepeatableRead, ReadOnly: true})
 	if err != nil {
 		return Contents{}, err

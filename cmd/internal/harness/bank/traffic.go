@@ -55,11 +55,11 @@ const (
 // pays accounts at other stores.
 func (b *Bank) Transfer(seed uint64, n int) Order {
 	chance := rand.New(rand.NewPCG(seed, uint64(n)))
-	offices := chance.Perm(len(b.Offices))[:min(len(b.Offices), officesOf(n, len(b.Offices)))]
-	o := Order{Moves: make([]Move, len(offices))}
+	stores := chance.Perm(len(b.Offices))[:min(len(b.Offices), storeCount(n, len(b.Offices)))]
+	o := Order{Moves: make([]Move, len(stores))}
 	var paid int64
-	for i, office := range offices {
-		o.Moves[i].Account = b.Account(b.Offices[office].Name(), chance.IntN(b.Accounts))
+	for i, store := range stores {
+		o.Moves[i].Account = b.Account(b.Offices[store].Name(), chance.IntN(b.Accounts))
 		if i > 0 {
 			o.Moves[i].Amount = 1 + chance.Int64N(max(1, b.Balance/10))
 			paid += o.Moves[i].Amount
@@ -93,14 +93,14 @@ func (b *Bank) Transfer(seed uint64, n int) Order {
 // transfers wait for each other's row locks.
 func (b *Bank) useHotAccounts(moves []Move) {
 	for i, m := range moves {
-		if _, ok := b.office(m.Account.Bank).(*sqlOffice); ok {
+		if _, ok := b.store(m.Account.Bank).(*sqlStore); ok {
 			moves[i].Account = b.Account(m.Account.Bank, 0)
 		}
 	}
 }
 
-// officesOf returns the number of stores that the n-th transfer involves.
-func officesOf(n, all int) int {
+// storeCount returns the number of stores that the n-th transfer involves.
+func storeCount(n, all int) int {
 	switch {
 	case n%allEvery == allEvery-1:
 		return all

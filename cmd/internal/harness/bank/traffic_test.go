@@ -74,7 +74,7 @@ func TestTransfersPreserveTheTotal(t *testing.T) {
 }
 
 func TestAShareOfTransfersUsesTheHotAccounts(t *testing.T) {
-	b := &Bank{Accounts: 10_000, Balance: 1000, Hot: 0.25, Offices: []Office{&sqlOffice{name: "a"}, &sqlOffice{name: "b"}}}
+	b := &Bank{Accounts: 10_000, Balance: 1000, Hot: 0.25, Offices: []AccountStore{&sqlStore{name: "a"}, &sqlStore{name: "b"}}}
 	hot := 0
 	for n := range 1000 {
 		moves := b.Transfer(7, n).Moves
@@ -113,7 +113,7 @@ func TestOrdersAsPayloads(t *testing.T) {
 	if got := strings.Join(o.Participants(), " "); got != "bank-b bank-a courier" {
 		t.Errorf("participants %s", got)
 	}
-	store, database, wallet := NewKV(participant(t, "bank-a"), ""), &sqlOffice{name: "bank-b"}, NewWallet(participant(t, "bank-c"), "")
+	store, database, wallet := NewKV(participant(t, "bank-a"), ""), &sqlStore{name: "bank-b"}, NewWallet(participant(t, "bank-c"), "")
 	for _, tt := range []struct {
 		payload any
 		want    string
@@ -129,7 +129,7 @@ func TestOrdersAsPayloads(t *testing.T) {
 			t.Errorf("payload %s (%v), want %s", got, err, tt.want)
 		}
 	}
-	if got := len((&Bank{Offices: []Office{store, database}}).Transaction(o).Branches); got != 3 {
+	if got := len((&Bank{Offices: []AccountStore{store, database}}).Transaction(o).Branches); got != 3 {
 		t.Errorf("%d branches", got)
 	}
 }

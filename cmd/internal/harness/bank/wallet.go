@@ -121,22 +121,22 @@ func walletBalance(tx *bbolt.Tx, account string) (int64, error) {
 	return strconv.ParseInt(string(value), 10, 64)
 }
 
-// walletOffice is the account store for the service that ServeWallet runs.
-type walletOffice struct{ *service }
+// walletStore is the account store for the service that ServeWallet runs.
+type walletStore struct{ *service }
 
 // NewWallet returns the account store for a wallet whose file is at path.
-func NewWallet(p *testcluster.Participant, path string) Office {
-	return &walletOffice{&service{p, path}}
+func NewWallet(p *testcluster.Participant, path string) AccountStore {
+	return &walletStore{&service{p, path}}
 }
 
 // StartWallet starts a wallet service and returns its account store.
-func StartWallet(c *testcluster.Cluster, name, path string) (Office, error) {
+func StartWallet(c *testcluster.Cluster, name, path string) (AccountStore, error) {
 	p, err := c.StartParticipant(name, "bank", "wallet", "--path", path)
 	return NewWallet(p, path), err
 }
 
 // Payload returns a wallet payload. A missing account has a balance of 0.
-func (o *walletOffice) Payload(moves []Move, _ bool) any {
+func (o *walletStore) Payload(moves []Move, _ bool) any {
 	var p walletMoves
 	for _, m := range moves {
 		p.Moves = append(p.Moves, walletMove{m.Account.Name, m.Amount})
@@ -145,7 +145,7 @@ func (o *walletOffice) Payload(moves []Move, _ bool) any {
 }
 
 // Read reads a copy of the wallet's own file, with its journal.
-func (o *walletOffice) Read(_ context.Context, cluster string) (Contents, error) {
+func (o *walletStore) Read(_ context.Context, cluster string) (Contents, error) {
 	path, err := o.copyFile()
 	if err != nil {
 		return Contents{}, err

@@ -40,7 +40,7 @@ func (r *run) auditLive(ctx context.Context) error {
 			if !ok || ctx.Err() != nil {
 				continue
 			}
-			if err := r.auditOffice(ctx, live); err != nil && !testcluster.Ended(ctx) && len(r.cfg.Faults) == 0 {
+			if err := r.auditStore(ctx, live); err != nil && !testcluster.Ended(ctx) && len(r.cfg.Faults) == 0 {
 				return fmt.Errorf("read %s: %w", o.Name(), err)
 			}
 		}
@@ -50,9 +50,9 @@ func (r *run) auditLive(ctx context.Context) error {
 	}
 }
 
-func (r *run) auditOffice(ctx context.Context, office bank.Live) error {
+func (r *run) auditStore(ctx context.Context, store bank.Live) error {
 	before := r.bank.Ledger.Entries()
-	contents, err := office.Posted(ctx, r.bank.ClusterID())
+	contents, err := store.Posted(ctx, r.bank.ClusterID())
 	if err != nil {
 		return err
 	}

@@ -209,9 +209,9 @@ func TestAuditDetectsALeftoverPreparedTransaction(t *testing.T) {
 	testcluster.MustBeOver(t, cfg.Dir)
 }
 
-// execute runs statements on one connection to the database of an office.
-func execute(ctx context.Context, dir, office string, statements ...string) error {
-	dsn, err := os.ReadFile(filepath.Join(dir, office+".dsn"))
+// execute runs statements on one connection to the database of a store.
+func execute(ctx context.Context, dir, store string, statements ...string) error {
+	dsn, err := os.ReadFile(filepath.Join(dir, store+".dsn"))
 	if err != nil {
 		return err
 	}

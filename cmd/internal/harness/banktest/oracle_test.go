@@ -49,7 +49,7 @@ func (b *movingBank) openOn(primary *databases.Server, dsn string) {
 	b.writeDSN(ledgerA, dsn)
 	store, err := bank.StartKV(b.Cluster, vault, b.Cluster.Path("vault.db"))
 	b.must(err)
-	b.open(b.office(ledgerA, primary), store)
+	b.open(b.store(ledgerA, primary), store)
 }
 
 // createDatabase creates an empty database and decree's user, with only the documented privileges.
@@ -72,8 +72,8 @@ func (b *movingBank) writeDSN(name, dsn string) {
 	b.must(os.Rename(path+".new", path))
 }
 
-// office returns an office that decree reaches through the DSN of that name, and that the audit reads on s.
-func (b *movingBank) office(name string, s *databases.Server) bank.Office {
+// store returns a store that decree reaches through the DSN of that name, and that the audit reads on s.
+func (b *movingBank) store(name string, s *databases.Server) bank.AccountStore {
 	return bank.AttachSQL(name, b.engine, b.Cluster.Path(name+".dsn"), b.connect(s))
 }
 
@@ -116,7 +116,7 @@ func (b *movingBank) underLoad(operation func()) {
 		}
 	}
 	b.must(run(b.t.Context()))
-	b.Offices[0] = b.office(ledgerA, b.primary)
+	b.Offices[0] = b.store(ledgerA, b.primary)
 }
 
 func (b *movingBank) awaitCommitsOnAllNames() {
@@ -142,11 +142,11 @@ func (b *movingBank) changeLeader(kill bool) {
 // leavesAlone fails the test if the accounts or the branches on s change while it calls during.
 func (b *movingBank) leavesAlone(s *databases.Server, during func()) {
 	b.t.Helper()
-	office := b.office(ledgerA, s)
-	before, err := office.Read(b.t.Context(), b.ClusterID())
+	store := b.store(ledgerA, s)
+	before, err := store.Read(b.t.Context(), b.ClusterID())
 	b.must(err)
 	during()
-	after, err := office.Read(b.t.Context(), b.ClusterID())
+	after, err := store.Read(b.t.Context(), b.ClusterID())
 	b.must(err)
 	if !maps.Equal(before.Balances, after.Balances) || !maps.Equal(before.Branches, after.Branches) {
 		b.t.Fatalf("decree ran or ended branches on %s, which is not the primary", s.Dir())

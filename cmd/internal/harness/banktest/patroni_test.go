@@ -13,7 +13,7 @@ import (
 
 var withPatroni = flag.Bool("patroni", false, "run the test that needs Patroni and etcd")
 
-// patroniBank is a bank whose office ledger-a is on a Patroni cluster.
+// patroniBank is a bank whose store ledger-a is on a Patroni cluster.
 type patroniBank struct {
 	*movingBank
 	*databases.Patroni

@@ -72,26 +72,26 @@ func startSQLBank(t testing.TB, accounts int) *testBank {
 		servers = append(servers, databases.ForTest(t, engine, databases.Options{}))
 	}
 	b := startTestBank(t, accounts)
-	var offices []bank.Office
+	var stores []bank.AccountStore
 	for i, server := range servers {
-		office, err := bank.OpenSQL(t.Context(), b.Cluster, names[i], server, "")
+		store, err := bank.OpenSQL(t.Context(), b.Cluster, names[i], server, "")
 		b.must(err)
-		offices = append(offices, rawSQLOffice{office})
+		stores = append(stores, rawSQLStore{store})
 	}
-	b.open(offices...)
+	b.open(stores...)
 	return b
 }
 
-// rawSQLOffice also accepts SQL that is not in its catalogue.
-type rawSQLOffice struct{ bank.Office }
+// rawSQLStore also accepts SQL that is not in its catalogue.
+type rawSQLStore struct{ bank.AccountStore }
 
-func (o rawSQLOffice) Registration() *decreev1.Participant {
-	p := o.Office.Registration()
+func (o rawSQLStore) Registration() *decreev1.Participant {
+	p := o.AccountStore.Registration()
 	p.Config.Fields["raw_sql"] = structpb.NewBoolValue(true)
 	return p
 }
 
-// sums holds the sum of the balances in each office.
+// sums holds the sum of the balances in each store.
 type sums map[string]int64
 
 func (s sums) total() (total int64) {
@@ -101,7 +101,7 @@ func (s sums) total() (total int64) {
 	return total
 }
 
-// sumBranches returns a branch for each office that sums its balances.
+// sumBranches returns a branch for each store that sums its balances.
 func sumBranches(b *bank.Bank) (branches []client.Branch) {
 	for _, o := range b.Offices {
 		branches = append(branches, client.JSON(o.Name(), map[string]string{"sql": "SELECT sum(balance) AS total FROM account", "returns": "sum"}))

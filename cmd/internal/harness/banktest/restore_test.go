@@ -117,13 +117,13 @@ func (d *dba) registerClone() {
 		snapshot := d.pickSnapshot()
 		clone := snapshot.data.RestoreForTest(d.t, databases.Options{})
 		d.writeDSN(name, clone.DSN(bank.SQLDatabase))
-		office := d.office(name, clone)
-		_, err := d.Cluster.Admin.PutParticipant(ctx, office.Registration())
+		store := d.store(name, clone)
+		_, err := d.Cluster.Admin.PutParticipant(ctx, store.Registration())
 		d.must(err)
 		d.awaitUsable(name, snapshot.era < d.era)
 		d.maybeChangeLeader()
 		// The audit finds this account if it is opened on the primary.
-		payload := office.Payload([]bank.Move{{Account: bank.Account{Bank: name, Name: name}, Amount: 1}}, true)
+		payload := store.Payload([]bank.Move{{Account: bank.Account{Bank: name, Name: name}, Amount: 1}}, true)
 		result, err := d.Cluster.Client.Run(ctx, client.Policy{}, func() client.Transaction {
 			return client.Transaction{Branches: []client.Branch{client.JSON(name, payload)}}
 		})
@@ -142,7 +142,7 @@ func (d *dba) registerSecondName() {
 	defer cancel()
 	d.pointAt(d.primary)
 	second := *d.Bank
-	second.Offices = []bank.Office{d.office(secondName, d.primary), d.Offices[1]}
+	second.Offices = []bank.AccountStore{d.store(secondName, d.primary), d.Offices[1]}
 	d.underLoad(func() { d.must(d.Cluster.Register(ctx, second.Offices[0].Registration())) })
 	d.names = append(d.names[:1], &testBank{Bank: &second, t: d.t})
 	d.names[1].answers.Store(new(commitCount))

@@ -40,7 +40,7 @@ func (r *run) start(ctx context.Context) (err error) {
 	r.bank = &bank.Bank{
 		Cluster: r.cluster, Accounts: r.cfg.Accounts, Hot: r.cfg.Hot, Balance: balance, Timeout: r.stepTimeout(), Ledger: &bank.Ledger{}, History: linearizability.NewRecorder(),
 	}
-	if err := r.openOffices(ctx); err != nil {
+	if err := r.openStores(ctx); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.stepTimeout())
@@ -62,23 +62,23 @@ func (r *run) start(ctx context.Context) (err error) {
 	return nil
 }
 
-// openOffices starts all account stores concurrently.
-func (r *run) openOffices(ctx context.Context) error {
-	openings := []func() (bank.Office, error){
-		func() (bank.Office, error) { return r.openDatabase(ctx, ledgerA, databases.Postgres) },
-		func() (bank.Office, error) { return r.openDatabase(ctx, ledgerB, databases.Postgres) },
-		func() (bank.Office, error) { return r.openDatabase(ctx, cards, databases.MySQLOrMariaDB()) },
-		func() (bank.Office, error) {
+// openStores starts all account stores concurrently.
+func (r *run) openStores(ctx context.Context) error {
+	openings := []func() (bank.AccountStore, error){
+		func() (bank.AccountStore, error) { return r.openDatabase(ctx, ledgerA, databases.Postgres) },
+		func() (bank.AccountStore, error) { return r.openDatabase(ctx, ledgerB, databases.Postgres) },
+		func() (bank.AccountStore, error) { return r.openDatabase(ctx, cards, databases.MySQLOrMariaDB()) },
+		func() (bank.AccountStore, error) {
 			return bank.StartKV(r.cluster, vault, r.supervisor.Path("vault.db"))
 		},
-		func() (bank.Office, error) {
+		func() (bank.AccountStore, error) {
 			return bank.StartWallet(r.cluster, wallet, r.supervisor.Path("wallet.db"))
 		},
 	}
 	if r.cfg.MySQL {
-		openings = append(openings, func() (bank.Office, error) { return r.openDatabase(ctx, savings, databases.MySQL) })
+		openings = append(openings, func() (bank.AccountStore, error) { return r.openDatabase(ctx, savings, databases.MySQL) })
 	}
-	r.bank.Offices = make([]bank.Office, len(openings))
+	r.bank.Offices = make([]bank.AccountStore, len(openings))
 	errs := make([]error, len(openings))
 	var opening sync.WaitGroup
 	for i, open := range openings {
@@ -95,7 +95,7 @@ func (r *run) openOffices(ctx context.Context) error {
 
 // openDatabase starts a database server and creates an account store in it. With faults enabled,
 // nodes connect over a TCP link that can be cut. The audit always uses the socket.
-func (r *run) openDatabase(ctx context.Context, name string, engine databases.Engine) (bank.Office, error) {
+func (r *run) openDatabase(ctx context.Context, name string, engine databases.Engine) (bank.AccountStore, error) {
 	var options databases.Options
 	var address string
 	if r.links != nil {

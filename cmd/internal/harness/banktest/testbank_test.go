@@ -15,7 +15,7 @@ import (
 // commitsPerStep is how many transfers must commit between two steps of a test.
 const commitsPerStep = 10
 
-// testBank is a bank for tests that choose their own offices and faults. Its methods fail the
+// testBank is a bank for tests that choose their own stores and faults. Its methods fail the
 // test, so all but count must be called from the test's goroutine.
 type testBank struct {
 	*bank.Bank
@@ -29,7 +29,7 @@ type commitCount struct {
 	n     atomic.Int64
 }
 
-// startTestBank starts three nodes. The caller then passes the offices to open.
+// startTestBank starts three nodes. The caller then passes the stores to open.
 func startTestBank(t testing.TB, accounts int) *testBank {
 	b := &testBank{t: t, Bank: &bank.Bank{Accounts: accounts, Balance: balance, Timeout: poll.Timeout, Ledger: &bank.Ledger{}}}
 	b.answers.Store(new(commitCount))
@@ -47,11 +47,11 @@ func startTestBank(t testing.TB, accounts int) *testBank {
 	return b
 }
 
-// open registers the offices and opens their accounts.
-func (b *testBank) open(offices ...bank.Office) {
+// open registers the stores and opens their accounts.
+func (b *testBank) open(stores ...bank.AccountStore) {
 	ctx, cancel := context.WithTimeout(b.t.Context(), poll.Timeout)
 	defer cancel()
-	b.Offices = offices
+	b.Offices = stores
 	b.awaitLeader(0, nil)
 	b.must(b.Open(ctx))
 }
@@ -70,7 +70,7 @@ func (b *testBank) count(e bank.Entry) {
 	}
 }
 
-// awaitCommits waits until commitsPerStep new transfers have been committed at all their offices.
+// awaitCommits waits until commitsPerStep new transfers have been committed at all their stores.
 func (b *testBank) awaitCommits() {
 	b.t.Helper()
 	c := &commitCount{since: time.Now()}

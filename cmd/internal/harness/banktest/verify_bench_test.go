@@ -24,11 +24,11 @@ func BenchmarkCommitCheck(b *testing.B) {
 	var checked atomic.Int64
 	for b.Loop() {
 		var checks sync.WaitGroup
-		for _, office := range accounts.Offices {
+		for _, store := range accounts.Offices {
 			checks.Go(func() {
-				found, err := accounts.Cluster.Client.VerifyParticipant(b.Context(), office.Name())
+				found, err := accounts.Cluster.Client.VerifyParticipant(b.Context(), store.Name())
 				if err != nil || found.GetIntact() == 0 || found.GetLost()+found.GetUnknown() > 0 {
-					b.Errorf("verify %s: %v, %v", office.Name(), found, err)
+					b.Errorf("verify %s: %v, %v", store.Name(), found, err)
 				}
 				checked.Add(int64(found.GetIntact()))
 			})

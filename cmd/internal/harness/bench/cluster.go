@@ -66,7 +66,7 @@ func startCluster(ctx context.Context, cfg Config) (*cluster, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := c.tellGroups(ctx); err != nil {
+	if err := c.assignGroups(ctx); err != nil {
 		return c, c.explain(err)
 	}
 	start := c.startParticipants
@@ -155,8 +155,8 @@ func newSubmitter(groups []client.Config) (submitter, error) {
 	return client.NewGroups(client.GroupsConfig{Clusters: groups})
 }
 
-// tellGroups assigns each cluster its group number. It must run before participants are registered.
-func (c *cluster) tellGroups(ctx context.Context) error {
+// assignGroups assigns each cluster its group number. It must run before participants are registered.
+func (c *cluster) assignGroups(ctx context.Context) error {
 	if len(c.admins) == 1 {
 		return nil
 	}

@@ -44,7 +44,7 @@ type ledgers struct {
 // settings. The supervisor closes the servers.
 func (c *cluster) startDatabases(ctx context.Context, cfg Config) error {
 	second, _ := secondEngine(cfg.Participants)
-	l := &ledgers{bank: &bank.Bank{Cluster: c.groups[0], Offices: make([]bank.Office, 2)}, transfers: newTransfers(cfg.Rows, cfg.Zipf)}
+	l := &ledgers{bank: &bank.Bank{Cluster: c.groups[0], Offices: make([]bank.AccountStore, 2)}, transfers: newTransfers(cfg.Rows, cfg.Zipf)}
 	var errs [2]error
 	var starting sync.WaitGroup
 	starting.Go(func() { errs[0] = l.open(ctx, 0, payer, databases.Postgres) })
@@ -138,20 +138,20 @@ func (l *ledgers) audit(ctx context.Context) error {
 // check reads both databases directly, not through decree.
 func (l *ledgers) check(ctx context.Context, clusterID string) error {
 	var change [2]int64
-	for i, office := range l.bank.Offices {
-		prepared, err := office.Prepared(ctx, clusterID)
+	for i, store := range l.bank.Offices {
+		prepared, err := store.Prepared(ctx, clusterID)
 		if err != nil {
-			return fmt.Errorf("list the prepared transactions of %s: %w", office.Name(), err)
+			return fmt.Errorf("list the prepared transactions of %s: %w", store.Name(), err)
 		}
 		if len(prepared) > 0 {
-			return fmt.Errorf("%s still has %d prepared transactions, such as %s", office.Name(), len(prepared), prepared[0])
+			return fmt.Errorf("%s still has %d prepared transactions, such as %s", store.Name(), len(prepared), prepared[0])
 		}
 		sum, err := l.servers[i].Query(ctx, bank.SQLDatabase, fmt.Sprintf("SELECT SUM(balance - %d) FROM account", openingBalance))
 		if err == nil {
 			change[i], err = strconv.ParseInt(sum, 10, 64)
 		}
 		if err != nil {
-			return fmt.Errorf("sum the balances of %s: %w", office.Name(), err)
+			return fmt.Errorf("sum the balances of %s: %w", store.Name(), err)
 		}
 	}
 	return checkSums(-change[0], change[1], l.committed.Load(), l.unknown.Load())

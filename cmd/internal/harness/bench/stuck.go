@@ -55,7 +55,7 @@ const (
 
 // stuck measures the load, leaves transactions waiting, and measures it again.
 func (b *bench) stuck(ctx context.Context) (err error) {
-	defer collectNothing()()
+	defer suspendGC()()
 	var s Stuck
 	if err := b.startHolding(ctx); err != nil {
 		return b.cluster.explain(err)
@@ -96,10 +96,10 @@ func (b *bench) stuck(ctx context.Context) (err error) {
 // collectLimit is the memory that this process may fill before it collects garbage.
 const collectLimit = 1 << 30
 
-// collectNothing disables garbage collection below collectLimit until collectAgain is called. The
+// suspendGC disables garbage collection below collectLimit until collectAgain is called. The
 // waiting calls live in the measuring process, and scanning ten thousand of them would add pauses
 // to the p99 that are not caused by decree.
-func collectNothing() (collectAgain func()) {
+func suspendGC() (collectAgain func()) {
 	limit, percent := debug.SetMemoryLimit(collectLimit), debug.SetGCPercent(-1)
 	return func() {
 		debug.SetGCPercent(percent)

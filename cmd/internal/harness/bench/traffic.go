@@ -15,9 +15,9 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// callPatience bounds one transaction. A failover takes about a second, so any user would consider
+// callTimeout bounds one transaction. A failover takes about a second, so any user would consider
 // a call this slow to have failed.
-const callPatience = 30 * time.Second
+const callTimeout = 30 * time.Second
 
 // traffic makes transactions and hands them to the cluster, as a user's program
 // would. It is safe for concurrent use.
@@ -84,9 +84,9 @@ func (t *traffic) run(ctx context.Context, n uint64) (answer, error) {
 // client returns the client that sends the n-th transaction.
 func (t *traffic) client(n uint64) submitter { return t.clients[n%uint64(len(t.clients))] }
 
-// submit sends the n-th transaction and waits at most callPatience for its result.
+// submit sends the n-th transaction and waits at most callTimeout for its result.
 func (t *traffic) submit(ctx context.Context, via submitter, n uint64) (client.Result, error) {
-	ctx, cancel := context.WithTimeout(ctx, callPatience)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return via.Submit(ctx, t.transaction(n))
 }

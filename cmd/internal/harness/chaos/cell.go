@@ -35,8 +35,8 @@ type step struct {
 	// voted says that every vote is in: whatever happens to a participant from here
 	// on, the transaction commits.
 	voted bool
-	// told means that a participant may have received the decision.
-	told bool
+	// decisionSent means that a participant may have received the decision.
+	decisionSent bool
 	// history says that the step belongs to the history store, not to a transaction.
 	history bool
 	// transfer says that only a follower that is sent a snapshot reaches the step.
@@ -50,10 +50,10 @@ var steps = []step{
 	{name: "after-prepare"},
 	{name: "after-votes", voted: true},
 	{name: "after-decision", voted: true},
-	{name: "before-delivery", voted: true, told: true}, // The other branch's delivery is in flight.
-	{name: "between-deliveries", voted: true, told: true},
-	{name: "before-receipts", voted: true, told: true},
-	{name: "after-receipts", voted: true, told: true},
+	{name: "before-delivery", voted: true, decisionSent: true}, // The other branch's delivery is in flight.
+	{name: "between-deliveries", voted: true, decisionSent: true},
+	{name: "before-receipts", voted: true, decisionSent: true},
+	{name: "after-receipts", voted: true, decisionSent: true},
 }
 
 // allSteps are the rows of the matrix.

@@ -247,7 +247,7 @@ func (r *run) runCell(ctx context.Context, c Cell, round int) (err error) {
 		r.keep(&result)
 	}
 	r.result.add(result)
-	r.tell(result)
+	r.printCell(result)
 	if r.cluster.cells++; r.cluster.cells >= cellsPerCluster || len(result.Wrong) > 0 {
 		return r.closeCluster()
 	}
@@ -292,8 +292,8 @@ func (r *run) keep(c *CellResult) {
 	}
 }
 
-// tell prints the result of a cell.
-func (r *run) tell(c CellResult) {
+// printCell prints the result of a cell.
+func (r *run) printCell(c CellResult) {
 	word := "ok"
 	if len(c.Wrong) > 0 {
 		word = "FAILED"

@@ -73,7 +73,7 @@ func (c *cluster) run(ctx context.Context, cell Cell, round int, seed uint64) (r
 	if err := begin(ctx); err != nil {
 		return result, err
 	}
-	if r.probe != nil && !cell.step().told {
+	if r.probe != nil && !cell.step().decisionSent {
 		result.found.Add(r.auditUndecided(ctx))
 	}
 	status := &bank.StatusCheck{Ledger: c.bank.Ledger, AllIsWell: c.allIsWell}

@@ -123,11 +123,11 @@ func (d *demo) start(ctx context.Context, s *testcluster.Supervisor) (err error)
 		Cluster: d.cluster, Accounts: accounts, Balance: balance, Reserved: []bank.Account{alice, bob}, Timeout: timeout, Ledger: &bank.Ledger{},
 	}
 	for _, name := range []string{alice.Bank, bob.Bank} {
-		office, err := bank.StartKV(d.cluster, name, s.Path(name+".db"))
+		store, err := bank.StartKV(d.cluster, name, s.Path(name+".db"))
 		if err != nil {
 			return err
 		}
-		d.bank.Offices = append(d.bank.Offices, office)
+		d.bank.Offices = append(d.bank.Offices, store)
 	}
 	if d.bank.Sim, err = d.cluster.StartParticipant("courier", "participant", "sim", "--delay-max", "20ms"); err != nil {
 		return err

@@ -17,8 +17,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// book counts how often each order appears in a participant's records.
-type book struct {
+// orderCounts counts how often each order appears in a participant's records.
+type orderCounts struct {
 	name string
 	has  map[string]int
 }
@@ -42,15 +42,15 @@ func (s *shop) audit(ctx context.Context) error {
 		return err
 	}
 	committed, wrong := 0, []error{}
-	for number, told := range s.told {
+	for number, reported := range s.reported {
 		want := 0
-		if strings.HasPrefix(told, "committed ") {
+		if strings.HasPrefix(reported, "committed ") {
 			want = 1
 			committed++
 		}
-		for _, b := range []book{{"orders", orders}, {"stock", taken}, {"payments captured", payments["captured"]}} {
+		for _, b := range []orderCounts{{"orders", orders}, {"stock", taken}, {"payments captured", payments["captured"]}} {
 			if b.has[number] != want {
-				wrong = append(wrong, fmt.Errorf("%s was reported as %q, but appears %d times in %s", number, told, b.has[number], b.name))
+				wrong = append(wrong, fmt.Errorf("%s was reported as %q, but appears %d times in %s", number, reported, b.has[number], b.name))
 			}
 		}
 		if n := payments["open"][number]; n != 0 {
@@ -60,14 +60,14 @@ func (s *shop) audit(ctx context.Context) error {
 			wrong = append(wrong, fmt.Errorf("%s authorized the card %d times, although the payment is prepared last", number, n))
 		}
 		if n := parcels[number]; (n > 0) != (want > 0) {
-			wrong = append(wrong, fmt.Errorf("%s was reported as %q, but the warehouse received it %d times", number, told, n))
+			wrong = append(wrong, fmt.Errorf("%s was reported as %q, but the warehouse received it %d times", number, reported, n))
 		}
 	}
 	if committed == 0 {
 		wrong = append(wrong, errors.New("no order committed"))
 	}
-	if len(s.told) != s.orders {
-		wrong = append(wrong, fmt.Errorf("%d of %d orders were answered", len(s.told), s.orders))
+	if len(s.reported) != s.orders {
+		wrong = append(wrong, fmt.Errorf("%d of %d orders were answered", len(s.reported), s.orders))
 	}
 	if len(wrong) > 0 {
 		return fmt.Errorf("the books do not agree:\n%w", errors.Join(wrong...))

@@ -60,14 +60,14 @@ type shop struct {
 	config              string            // the participants' file, with the addresses of this run
 	answered            chan struct{}     // holds a token for each answer
 
-	mu   sync.Mutex
-	told map[string]string // the outcome that clients received for each order
+	mu       sync.Mutex
+	reported map[string]string // the outcome that clients received for each order
 }
 
 func (s *shop) run(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %s", timeout))
 	defer cancel()
-	s.told, s.answered = map[string]string{}, make(chan struct{}, 2*s.orders)
+	s.reported, s.answered = map[string]string{}, make(chan struct{}, 2*s.orders)
 	nodes, err := testcluster.New(s.binary, "")
 	if err != nil {
 		return err
@@ -249,13 +249,13 @@ func (s *shop) clerk(ctx context.Context, numbers <-chan int, language, client s
 
 // note records an order's outcome. Repeated requests must return the same one.
 func (s *shop) note(line string) error {
-	number, told, _ := strings.Cut(line, " ")
+	number, reported, _ := strings.Cut(line, " ")
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if before, again := s.told[number]; again && before != told {
-		return fmt.Errorf("%s was reported as %q, and then as %q", number, before, told)
+	if before, again := s.reported[number]; again && before != reported {
+		return fmt.Errorf("%s was reported as %q, and then as %q", number, before, reported)
 	}
-	s.told[number] = told
+	s.reported[number] = reported
 	s.answered <- struct{}{}
 	return nil
 }

@@ -65,7 +65,7 @@ func TestResponsesCannotControlTheTerminal(t *testing.T) {
 		for name, node := range map[string]*fakeNode{"answers": answers, "refuses": refuses} {
 			t.Run(cmd.CommandPath()+" "+name, func(t *testing.T) {
 				t.Setenv(cli.EndpointsEnv, node.serve(t))
-				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 				defer cancel()
 				var out bytes.Buffer
 				Run(ctx, args, strings.NewReader(""), &out, &out)

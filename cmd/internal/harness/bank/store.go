@@ -17,10 +17,10 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// Office is a participant that holds accounts. It builds the payloads that decree sends to the
+// AccountStore is a participant that holds accounts. It builds the payloads that decree sends to the
 // participant, and reads the participant's data directly for audits. Its methods may be called
 // concurrently.
-type Office interface {
+type AccountStore interface {
 	// Name returns the participant's registered name.
 	Name() string
 	// Registration returns the participant's configuration for the cluster.

@@ -19,7 +19,7 @@ func TestGCIsTunedUnlessTheEnvironmentSetsIt(t *testing.T) {
 		set  string
 		want uint64
 	}{
-		"nothing set": {"", collectAt}, "a pace": {"GOGC", before}, "a limit": {"GOMEMLIMIT", before},
+		"nothing set": {"", gcPercent}, "a pace": {"GOGC", before}, "a limit": {"GOMEMLIMIT", before},
 	} {
 		release := tuneCollector(func(n string) (string, bool) { return "", n == c.set })
 		if got := pace(); got != c.want {

@@ -70,7 +70,7 @@ func checkContents(t *testing.T, got Contents, balances map[string]int64, branch
 
 // scenario drives a store's participant. It opens two accounts, commits one move, leaves one
 // prepared, and gets one rejected.
-func scenario(t *testing.T, o Office, p participants.Participant) (branches map[Branch]participants.Status) {
+func scenario(t *testing.T, o AccountStore, p participants.Participant) (branches map[Branch]participants.Status) {
 	t.Helper()
 	ctx := t.Context()
 	prepare := func(moves []Move, opening, yes bool) participants.Branch {
@@ -130,7 +130,7 @@ func serve(t *testing.T, run func(ctx context.Context) error) (stop func()) {
 }
 
 // driven opens the store's service with decree's gRPC driver.
-func driven(t *testing.T, o Office) participants.Participant {
+func driven(t *testing.T, o AccountStore) participants.Participant {
 	t.Helper()
 	p := o.Registration()
 	config, err := p.GetConfig().MarshalJSON()
@@ -186,10 +186,10 @@ func connect(t *testing.T, address string, c *testcerts.Certificates) *testclust
 }
 
 func testServicesAsOffices(t *testing.T, c *testcerts.Certificates) {
-	path := filepath.Join(t.TempDir(), "office.db")
+	path := filepath.Join(t.TempDir(), "store.db")
 	for _, tt := range []struct {
 		kind  string
-		open  func(*testcluster.Participant, string) Office
+		open  func(*testcluster.Participant, string) AccountStore
 		serve func(ctx context.Context, l net.Listener, path string, opts ...grpc.ServerOption) error
 	}{
 		{"kv", NewKV, func(ctx context.Context, l net.Listener, path string, opts ...grpc.ServerOption) error {
@@ -205,16 +205,16 @@ func testServicesAsOffices(t *testing.T, c *testcerts.Certificates) {
 		t.Run(tt.kind, func(t *testing.T) {
 			path := path + tt.kind
 			l := listen(t)
-			office := tt.open(connect(t, l.Addr().String(), c), path)
+			store := tt.open(connect(t, l.Addr().String(), c), path)
 			stop := serve(t, func(ctx context.Context) error { return tt.serve(ctx, l, path, credentialsOf(t, c)...) })
-			want := scenario(t, office, driven(t, office))
+			want := scenario(t, store, driven(t, store))
 			stop()
-			got, err := office.Read(t.Context(), cluster)
+			got, err := store.Read(t.Context(), cluster)
 			if err != nil {
 				t.Fatal(err)
 			}
 			checkContents(t, withoutRefusals(got), map[string]int64{"alice": 70, "bob": 10}, want)
-			if others, err := office.Read(t.Context(), "other"); err != nil || len(others.Branches) != 0 || len(others.Foreign) < len(want) {
+			if others, err := store.Read(t.Context(), "other"); err != nil || len(others.Branches) != 0 || len(others.Foreign) < len(want) {
 				t.Errorf("another cluster's got: %v (%v)", others, err)
 			}
 		})
@@ -226,7 +226,7 @@ type database struct {
 	t      *testing.T
 	server *databases.Server
 	name   string
-	office *sqlOffice
+	store  *sqlStore
 }
 
 func (d database) exec(sql string) {
@@ -240,12 +240,12 @@ func openDatabase(t *testing.T, e databases.Engine) database {
 	t.Helper()
 	server := databases.Shared(t, e)
 	name := databases.FreshDatabase(t, server)
-	office, err := newSQLOffice(t.Context(), server.Engine(), server.DSN(name), "b", "env:DSN")
+	store, err := newSQLStore(t.Context(), server.Engine(), server.DSN(name), "b", "env:DSN")
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { office.db.Close() })
-	d := database{t, server, name, office}
+	t.Cleanup(func() { store.db.Close() })
+	d := database{t, server, name, store}
 	d.exec(`CREATE TABLE decree_branch (gid varchar(128) PRIMARY KEY, state varchar(8))`)
 	return d
 }
@@ -271,7 +271,7 @@ func TestDatabasesAsAccountStores(t *testing.T) {
 			d.exec(fmt.Sprintf(`INSERT INTO decree_branch VALUES ('%s', 'prepared'), ('%s', 'aborted'), ('own', 'x')`, committed.GID(), aborted.GID()))
 			d.prepared(held)
 
-			got, err := d.office.Read(t.Context(), cluster)
+			got, err := d.store.Read(t.Context(), cluster)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -284,16 +284,16 @@ func TestDatabasesAsAccountStores(t *testing.T) {
 			if !slices.Contains(got.Foreign, "own in state x") {
 				t.Errorf("strangers %v", got.Foreign)
 			}
-			posted, err := d.office.Posted(t.Context(), cluster)
+			posted, err := d.store.Posted(t.Context(), cluster)
 			if err != nil {
 				t.Fatal(err)
 			}
 			delete(want, Branch{held.TxID.String(), 3})
 			checkContents(t, posted, balances, want)
-			if got, err := d.office.Prepared(t.Context(), cluster); err != nil || !slices.Equal(got, []Branch{{held.TxID.String(), 3}}) {
+			if got, err := d.store.Prepared(t.Context(), cluster); err != nil || !slices.Equal(got, []Branch{{held.TxID.String(), 3}}) {
 				t.Errorf("prepared %v (%v)", got, err)
 			}
-			if _, err := d.office.Prepared(t.Context(), "other"); err == nil || !strings.Contains(err.Error(), "does not belong to the cluster") {
+			if _, err := d.store.Prepared(t.Context(), "other"); err == nil || !strings.Contains(err.Error(), "does not belong to the cluster") {
 				t.Errorf("another cluster's prepared: %v", err)
 			}
 		})
@@ -306,7 +306,7 @@ func TestPayloadsMatchTheCatalogue(t *testing.T) {
 		t.Run(e.String(), func(t *testing.T) {
 			d := openDatabase(t, e)
 			var set statements.Set
-			config, err := d.office.Registration().GetConfig().Fields["catalogue"].MarshalJSON()
+			config, err := d.store.Registration().GetConfig().Fields["catalogue"].MarshalJSON()
 			if err == nil {
 				decoder := json.NewDecoder(bytes.NewReader(config))
 				decoder.DisallowUnknownFields()
@@ -325,7 +325,7 @@ func TestPayloadsMatchTheCatalogue(t *testing.T) {
 				{[]Move{{alice, -30}, {bob, 30}}, false, "1 1"},
 				{[]Move{{alice, -71}}, false, "0"},
 			} {
-				payload, err := json.Marshal(d.office.Payload(step.moves, step.opening))
+				payload, err := json.Marshal(d.store.Payload(step.moves, step.opening))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -341,7 +341,7 @@ func TestPayloadsMatchTheCatalogue(t *testing.T) {
 							args[i], _ = n.Int64()
 						}
 					}
-					done, err := d.office.db.ExecContext(t.Context(), s.SQL, args...)
+					done, err := d.store.db.ExecContext(t.Context(), s.SQL, args...)
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -352,7 +352,7 @@ func TestPayloadsMatchTheCatalogue(t *testing.T) {
 					t.Errorf("%s touched %s rows, want %s", payload, got, step.want)
 				}
 			}
-			got, err := d.office.Read(t.Context(), cluster)
+			got, err := d.store.Read(t.Context(), cluster)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -365,21 +365,21 @@ func TestPayloadsMatchTheCatalogue(t *testing.T) {
 func TestWalletAbortReleasesTheReservation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "wallet.db")
 	l := listen(t)
-	office := NewWallet(connect(t, l.Addr().String(), nil), path)
+	store := NewWallet(connect(t, l.Addr().String(), nil), path)
 	stop := serve(t, func(ctx context.Context) error { return ServeWallet(ctx, l, path) })
-	branches := scenario(t, office, driven(t, office))
+	branches := scenario(t, store, driven(t, store))
 	for b, status := range branches {
 		if status != participants.StatusPrepared {
 			continue
 		}
-		api := office.(*walletOffice).API
+		api := store.(*walletStore).API
 		if _, err := api.Abort(t.Context(), &participantv1.AbortRequest{Branch: &participantv1.Branch{Cluster: cluster, Txid: b.TxID, Number: uint32(b.Number), Epoch: 1}}); err != nil {
 			t.Fatal(err)
 		}
 		delete(branches, b)
 	}
 	stop()
-	got, err := office.Read(t.Context(), cluster)
+	got, err := store.Read(t.Context(), cluster)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 // These tests check that common beginner errors get an accurate message and a remedy.
 
 func TestBeginnerErrorsHaveRemedies(t *testing.T) {
-	node := newLone(t)
+	node := newSingleNode(t)
 	node.startAndLead(t)
 	try := func(exit int, want string, args ...string) {
 		t.Helper()
