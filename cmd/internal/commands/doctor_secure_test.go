@@ -51,7 +51,10 @@ func TestDoctorChecksCertificates(t *testing.T) {
 		{"none at loopback", "certificate", "ok", "not needed", node.doctorArgs()},
 	}
 	for _, tt := range tests {
-		t.Run(tt.name, func(t *testing.T) { diagnose(t, tt.args...).expect(t, tt.what, tt.result, tt.in) })
+		t.Run(tt.name, func(t *testing.T) {
+			// A data directory that is a file makes doctor skip its slow disk measurement.
+			diagnose(t, append(tt.args, "--data-dir", ca)...).expect(t, tt.what, tt.result, tt.in)
+		})
 	}
 
 	// With the node running, doctor uses its certificate to connect to Raft ports.

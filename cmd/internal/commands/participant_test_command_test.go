@@ -200,7 +200,11 @@ type printedReport struct {
 
 func TestParticipantTestPassesAConformingService(t *testing.T) {
 	s := newTestedShop(t, "")
-	got := run(t, nil, "", s.arguments("-o", "json")...)
+	// The full suite reads many counters, and bash starts much faster than curl.
+	socket := "/dev/tcp/" + strings.Replace(strings.TrimPrefix(s.url, "http://"), ":", "/", 1)
+	count := `exec bash -ec 'exec <>` + socket + `; printf "GET /counters/{{counter}} HTTP/1.0\r\n\r\n" >&0
+		read -r _ status _; test "$status" = 200; exec tail -n 1'`
+	got := run(t, nil, "", s.arguments("--count", count, "-o", "json")...)
 	var report printedReport
 	if err := json.Unmarshal([]byte(got.stdout), &report); err != nil {
 		t.Fatalf("%v: %+v", err, got)
