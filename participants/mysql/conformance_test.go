@@ -17,10 +17,12 @@ import (
 )
 
 func TestConformance(t *testing.T) {
+	t.Parallel()
 	conform(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 }
 
 func TestConformanceWithBinaryLog(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("the contract once more, with another server")
 	}

@@ -23,6 +23,7 @@ import (
 // R9: at a server that is not the registered one, or that cannot write, nothing is
 // known, so everything waits.
 func TestAnotherDatabaseProvesNothing(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b, other := newTestDatabase(t, server), newTestDatabase(t, server)
 	r := b.registered(t, server.DSN(b.database), "")
@@ -81,6 +82,7 @@ func TestAnotherDatabaseProvesNothing(t *testing.T) {
 // A server that becomes read-only under a prepared branch refuses the commit of
 // those who are not its masters, and takes it later.
 func TestReadOnlyDatabaseProvesNothing(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)
 	b.exec(t, "CREATE USER clerk@localhost IDENTIFIED BY 'pencil'")
@@ -107,7 +109,8 @@ type hclogSink struct{ *bytes.Buffer }
 // No error and no log line shows the password, nor the DSN, whatever is wrong
 // with it.
 func TestSecretsStaySecret(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	socket := socketOf(t, server)
 	const secret = "hunter2"
@@ -152,7 +155,8 @@ func TestSecretsStaySecret(t *testing.T) {
 
 // A password that was changed is found at the next connection.
 func TestPasswordMayChange(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	user := "u" + b.database[len("test_"):]
 	b.exec(t, "CREATE USER "+user+"@localhost IDENTIFIED BY 'old'")
@@ -175,7 +179,8 @@ func TestPasswordMayChange(t *testing.T) {
 
 // What the DSN says about a session gives way to what the driver needs.
 func TestDSNDoesNotBendTheSession(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	b.exec(t, "INSERT INTO account VALUES ('alice', 10)")
 	p := b.openAt(t, server.DSN(b.database)+"?autocommit=0&clientFoundRows=false&multiStatements=false&interpolateParams=false"+
@@ -192,7 +197,8 @@ func TestDSNDoesNotBendTheSession(t *testing.T) {
 // An argument stays one in whatever character set the DSN asks for. In gbk, the
 // last byte of U+20BF and the backslash before a quote are one character.
 func TestDSNDoesNotOpenTheQuotes(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	for _, set := range []string{"charset=gbk", "character_set_connection=gbk", "character_set_client=gbk"} {
 		p := b.openAt(t, server.DSN(b.database)+"?"+set, "")

@@ -28,9 +28,10 @@ import (
 // load while their sessions live, close by themselves, or are killed. MariaDB is known to
 // answer OK to some such commits that it does not carry out.
 func TestEndingWhatOthersHold(t *testing.T) {
+	t.Parallel()
 	const callers = 25
 	const each = 40
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	b := sharedDatabase(t)
 	r := b.registered(t, b.server.DSN(b.database), "")
 	owner, ender := openAs(t, r), openAs(t, r)
 	var committed atomic.Int64
@@ -134,6 +135,7 @@ func audit(t *testing.T, b *testDatabase, committed int) {
 // A server that is started again gives the ids of its connections to others. They
 // are not killed, and not waited for.
 func TestIdsOfAnEarlierRun(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)
 	p := b.open(t, "")
@@ -189,6 +191,7 @@ func TestIdsOfAnEarlierRun(t *testing.T) {
 // The fault itself is a race in the server, so the test builds the state that it leaves: an
 // uncommitted marker row whose owner is gone, in a transaction that XA RECOVER does not list.
 func TestBranchThatTheServerHasLost(t *testing.T) {
+	t.Parallel()
 	if databases.MySQLOrMariaDB() == databases.MySQL {
 		t.Skip("MySQL loses no branch whose prepare was answered")
 	}
@@ -252,7 +255,8 @@ func goneOwner(t *testing.T, p *participant) string {
 // The connection breaks while the branch's work is under way, and XA PREPARE was
 // not sent: whatever the server makes of it, the abort is the end of it.
 func TestCutInTheMiddleOfTheWork(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	for i := range 10 {
 		wire := participanttest.NewProxy(t, "unix", socketOf(t, server))
@@ -281,7 +285,8 @@ func TestCutInTheMiddleOfTheWork(t *testing.T) {
 // R10: a request cannot free the lock by which others find the session that holds
 // its branch: its end, from another node, would wait for as long as that lives.
 func TestRequestsCannotHideTheirOwner(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	r := b.registered(t, b.server.DSN(b.database), rawSQL)
 	owner, ender := openAs(t, r), openAs(t, r)
 	branch := branchOf(raw("INSERT INTO counter SELECT 'x', `RELEASE_ALL_LOCKS`()"))

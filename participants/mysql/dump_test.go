@@ -11,6 +11,7 @@ import (
 )
 
 func TestPrepareWatcherSeesEveryBranchOnTheServer(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	ctx, other := withinPatience(t), newTestDatabase(t, server)
 	p := other.open(t, "")

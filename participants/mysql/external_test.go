@@ -11,7 +11,6 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
-	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
 // refusedBranch is neither a constraint violation nor a conflict that a library retries.
@@ -97,7 +96,8 @@ func wantConfirmation(t *testing.T, p *participant, b participants.Branch, words
 }
 
 func TestBranchSQL(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	db, other := newTestDatabase(t, server), newTestDatabase(t, server)
 	other.registered(t, server.DSN(other.database), "")
 	r := db.registered(t, server.DSN(db.database), "")
@@ -167,7 +167,8 @@ func TestBranchSQL(t *testing.T) {
 }
 
 func TestConfirmRequiresTheMarkerRow(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	db, other := newTestDatabase(t, server), newTestDatabase(t, server)
 	p, elsewhere := db.open(t, ""), other.open(t, "")
 	b := branchOf(add("tea"))
@@ -183,7 +184,8 @@ func TestConfirmRequiresTheMarkerRow(t *testing.T) {
 }
 
 func TestAdoptTurnsALocalTransactionIntoABranch(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	db := newTestDatabase(t, server)
 	r := db.registered(t, server.DSN(db.database), "")
 	p, app, b := openAs(t, r), db.application(t), branchOf("")
@@ -213,7 +215,8 @@ func TestAdoptTurnsALocalTransactionIntoABranch(t *testing.T) {
 }
 
 func TestTemplateOptionsEndWithTheBranch(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	db := newTestDatabase(t, server)
 	r := db.registered(t, server.DSN(db.database), "")
 	p, app, b := openAs(t, r), db.application(t), branchOf("")
@@ -288,7 +291,8 @@ func TestTemplateOptionsEndWithTheBranch(t *testing.T) {
 }
 
 func TestConfirmationDoesNotProveTheOutcome(t *testing.T) {
-	db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	db := sharedDatabase(t)
 	if !db.isMySQL() {
 		return // TestBranchSQL shows that MariaDB refuses these branches
 	}

@@ -53,6 +53,7 @@ func wantStatuses(t *testing.T, p *participant, branches []participants.Branch, 
 
 // The steps share one pair of servers, because starting them takes most of the time.
 func TestReplicatedDatabase(t *testing.T) {
+	t.Parallel()
 	primary := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, primary)
 	dsn := b.login(t, "clerk")
@@ -185,7 +186,8 @@ func checkSwitchover(t *testing.T, b *testDatabase, p *participant, replica *dat
 }
 
 func TestCheckCommitsClaimsNoLossWithoutProof(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, "")
 	var branches []participants.Branch
 	for i := range 20 {
@@ -219,7 +221,8 @@ func TestCheckCommitsClaimsNoLossWithoutProof(t *testing.T) {
 }
 
 func TestMovedConnectionIsReplaced(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	r := b.registered(t, b.server.DSN(b.database), "")
 	c, err := parseConfig(r.Config)
 	must(t, err)
@@ -234,7 +237,8 @@ func TestMovedConnectionIsReplaced(t *testing.T) {
 }
 
 func TestAnotherLoginEndsBranches(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	blue, green := b.login(t, "blue")(b.server), b.login(t, "green")(b.server)
 	p, next := b.openAt(t, blue, ""), b.openAt(t, green, "")
 	own, inherited := branchOf(add("own")), branchOf(add("inherited"))
@@ -258,6 +262,7 @@ func TestAnotherLoginEndsBranches(t *testing.T) {
 // A replica that started in the same second as its primary can give the connection ID in a replicated
 // marker row to the session that reads InnoDB's transactions. That session must not wait for itself.
 func TestTransactionListOmitsItsReader(t *testing.T) {
+	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	p := b.open(t, "")
 	reader, err := p.pool.take(withinPatience(t))

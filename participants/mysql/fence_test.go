@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
-	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 func TestForgetting(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, "")
 	finished, waiting, young, stranger := branchOf(add("a")), branchOf(add("b")), branchOf(add("c")), branchOf(add("d"))
 	gone := branchOf(add("e"))
@@ -44,7 +44,8 @@ func TestForgetting(t *testing.T) {
 }
 
 func TestIdleSessionsAreClosed(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, "")
 	poll.Until(t, "the driver to have given its session back", func() bool {
 		inUse, _ := p.branchPool.gate.Load()

@@ -4,13 +4,13 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 // A waiting prepare gives way to its own branch's abort.
 func TestAbortEndsAPrepareAtWork(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, `, "lock_timeout": "10m"`)
 	release := b.block(t, "x")
 	defer release()

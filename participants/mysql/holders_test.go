@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -12,7 +11,8 @@ import (
 // the statement that ends it; sessions of decree that keep a branch prepared are not.
 
 func TestHolders(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, shortLocks)
 	ours := branchOf(add("x"))
 	mustPrepare(t, p, ours)

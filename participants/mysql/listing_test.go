@@ -12,10 +12,13 @@ import (
 
 // This load crashes MySQL if branches are committed on the sessions that run them (see takeToEnd).
 func TestServerSurvivesXARecoverDuringCommits(t *testing.T) {
-	const listers, writers, commits = 8, 8, 200
+	// This test is not parallel, because its load would starve the other tests.
+	const listers, writers = 8, 8
+	commits := 25 // MariaDB does not detach branches, so it cannot crash in this way.
 	db := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	p, ctx := db.open(t, ""), withinPatience(t)
 	if db.isMySQL() {
+		commits = 200
 		for i := range 500 { // A long list keeps XA RECOVER running for longer.
 			mustPrepare(t, p, branchOf(add(fmt.Sprint("waiting-", i))))
 		}
@@ -62,9 +65,10 @@ func TestServerSurvivesXARecoverDuringCommits(t *testing.T) {
 }
 
 func TestBranchesAreEndedOnSessionsThatNeverRanOne(t *testing.T) {
+	t.Parallel()
 	for _, size := range []int{1, 2, 100} {
 		t.Run(fmt.Sprint("max_connections=", size), func(t *testing.T) {
-			db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+			db := sharedDatabase(t)
 			p := db.open(t, fmt.Sprintf(`, "max_connections": %d`, size))
 			for range ownSessions / 2 { // Commits now try the pool for branches first.
 				s, err := p.pool.take(withinPatience(t))
@@ -95,7 +99,8 @@ func TestBranchesAreEndedOnSessionsThatNeverRanOne(t *testing.T) {
 }
 
 func TestEndingABranchNeitherDialsNorStopsReadsNeedlessly(t *testing.T) {
-	db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	db := sharedDatabase(t)
 	user := fmt.Sprintf("'%s'@'%%'", db.database)
 	db.exec(t, "CREATE USER "+user+" WITH MAX_USER_CONNECTIONS 1")
 	db.exec(t, "GRANT ALL ON *.* TO "+user)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
-	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -52,9 +51,10 @@ func (b *testDatabase) asNewUser(t testing.TB, connections int) participants.Reg
 }
 
 func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
+	t.Parallel()
 	for _, limit := range []int{0, 5} {
 		t.Run(fmt.Sprint("connection limit ", limit), func(t *testing.T) {
-			b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+			b := sharedDatabase(t)
 			p := openAs(t, b.asNewUser(t, limit))
 			holder := branchOf(add("x"))
 			mustPrepare(t, p, holder)
@@ -86,7 +86,8 @@ func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
 }
 
 func TestCancelledPrepareLeavesTheLockQueueBeforeItsAbort(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, `, "lock_timeout": "10m"`)
 	holder, waiter := branchOf(add("x")), branchOf(add("x"))
 	mustPrepare(t, p, holder)
@@ -103,7 +104,8 @@ func TestCancelledPrepareLeavesTheLockQueueBeforeItsAbort(t *testing.T) {
 }
 
 func TestMetadataLockIsALockWaitAndSlownessIsNot(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, rawSQL)
 	holder, err := b.db.Conn(t.Context())
 	if err != nil {
@@ -132,9 +134,10 @@ func TestMetadataLockIsALockWaitAndSlownessIsNot(t *testing.T) {
 }
 
 func TestBranchesWaitForConnections(t *testing.T) {
+	t.Parallel()
 	for _, limit := range []int{2, 5} {
 		t.Run(fmt.Sprint(limit), func(t *testing.T) {
-			b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+			b := sharedDatabase(t)
 			r := b.asNewUser(t, limit)
 			_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), r, logger())
 			if err != nil || !strings.Contains(strings.Join(warnings, "\n"), "max_user_connections") {

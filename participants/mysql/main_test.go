@@ -3,10 +3,12 @@ package mysql
 import (
 	"context"
 	"database/sql"
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -21,7 +23,66 @@ import (
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
+func TestMain(m *testing.M) {
+	// The tests mostly wait for their servers, so the number of cores is a poor default for -parallel.
+	// Each running test needs a server to itself.
+	if err := flag.Set("test.parallel", "4"); err != nil {
+		panic(err)
+	}
+	code := databases.Run(m)
+	for _, server := range spareServers.idle {
+		if err := server.Close(); err != nil {
+			fmt.Fprintln(os.Stderr, "close a server:", err)
+			code = 1
+		}
+	}
+	os.Exit(code)
+}
+
+// spareServers holds the servers that borrowServer has started and no test is using.
+var spareServers struct {
+	mu   sync.Mutex
+	idle []*databases.Server // guarded by mu
+}
+
+// borrowServer returns a server that no other test uses until this one ends. Parallel tests cannot
+// share one, because XA RECOVER, the status counters and the cache behind INNODB_TRX are server-wide.
+// A test that restarts its server or changes a global setting must use databases.ForTest instead.
+func borrowServer(t testing.TB) *databases.Server {
+	t.Helper()
+	var server *databases.Server
+	spareServers.mu.Lock()
+	if n := len(spareServers.idle); n > 0 {
+		server, spareServers.idle = spareServers.idle[n-1], spareServers.idle[:n-1]
+	}
+	spareServers.mu.Unlock()
+	if server == nil {
+		databases.Require(t, databases.MySQLOrMariaDB())
+		var err error
+		if server, err = databases.Start(t.Context(), databases.MySQLOrMariaDB(), databases.Options{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Cleanup(func() {
+		// The next test must not see branches that this one left prepared.
+		if prepared, err := server.Query(context.Background(), "", "XA RECOVER"); err != nil || prepared != "" || t.Failed() {
+			if err := server.Close(); err != nil {
+				t.Error(err)
+			}
+			return
+		}
+		spareServers.mu.Lock()
+		defer spareServers.mu.Unlock()
+		spareServers.idle = append(spareServers.idle, server)
+	})
+	return server
+}
+
+// sharedDatabase creates a test database on a borrowed server.
+func sharedDatabase(t testing.TB) *testDatabase {
+	t.Helper()
+	return newTestDatabase(t, borrowServer(t))
+}
 
 // testDatabase is a database on a real server, with what a test needs around it.
 type testDatabase struct {

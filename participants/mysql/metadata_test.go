@@ -12,6 +12,7 @@ import (
 
 // The steps share a server of their own, because a backup locks all of its databases.
 func TestLockTimeoutCoversMetadataLocks(t *testing.T) {
+	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	p, admin := b.open(t, shortLocks), b.application(t)
 	branch := branchOf(add("a"))

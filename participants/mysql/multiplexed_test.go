@@ -12,7 +12,8 @@ import (
 // A proxy that shares the server's sessions would tear a branch apart. It is refused before
 // anything is written through it, and a node that comes upon it later says so too.
 func TestMultiplexingProxyIsRefused(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	through := "root@unix(" + databases.Multiplexer(t, socketOf(t, server)) + ")/" + b.database
 	mustBeUnfit(t, b.registration(t, through, ""), "a proxy spreads", "point the DSN directly at the server")

@@ -15,6 +15,7 @@ import (
 )
 
 func TestTablesWithoutTransactions(t *testing.T) {
+	t.Parallel()
 	// Savepoints are in the binary log, too.
 	settings := map[string]string{"log_bin": "binlog", "server_id": "1", "sync_binlog": "1", "binlog_format": "MIXED"}
 	if databases.MySQLOrMariaDB() == databases.MySQL {
@@ -91,7 +92,8 @@ func TestTablesWithoutTransactions(t *testing.T) {
 
 // A catalogue is read by what its statements change, and not by the names in them.
 func TestCatalogueOfTablesWithoutTransactions(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	b.exec(t, "CREATE TABLE journal (line TEXT) ENGINE=MyISAM")
 	r := b.registration(t, server.DSN(b.database), "")

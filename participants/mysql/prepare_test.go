@@ -20,13 +20,14 @@ const rawSQL = `, "raw_sql": true`
 // newRawDatabase is a database whose participant takes SQL of requests.
 func newRawDatabase(t testing.TB) (*testDatabase, *participant) {
 	t.Helper()
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	b := sharedDatabase(t)
 	return b, b.open(t, rawSQL)
 }
 
 // R8 and the contract of votes: each of these is a no with a reason, keeps
 // nothing, and leaves the connection usable.
 func TestStatementsThatAreNotForBranches(t *testing.T) {
+	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE PROCEDURE sneak() BEGIN INSERT INTO counter VALUES ('sneak', 1); COMMIT; END")
 	b.exec(t, "CREATE PROCEDURE mimic() BEGIN INSERT INTO counter VALUES ('mimic', 1); SIGNAL SQLSTATE '45000' SET MYSQL_ERRNO = 1440, MESSAGE_TEXT = 'sold out'; END")
@@ -65,6 +66,7 @@ func TestStatementsThatAreNotForBranches(t *testing.T) {
 }
 
 func TestStatementsThatWork(t *testing.T) {
+	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE PROCEDURE pay(IN who VARCHAR(64)) BEGIN SELECT 1; UPDATE account SET balance = balance + 1 WHERE id = who; SELECT 2; END")
 	b.exec(t, "INSERT INTO account VALUES ('alice', 10), ('bob', 123456789012345678.90)")
@@ -104,6 +106,7 @@ func TestStatementsThatWork(t *testing.T) {
 // One row is one row, whether it is new, changed or as it was. What catalogues
 // were written with before, the server's own count, stays right.
 func TestUpsertsCountRows(t *testing.T) {
+	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE TABLE wallet (owner VARCHAR(9) PRIMARY KEY, cents INT, tag INT UNIQUE)")
 	const upsert = " ON DUPLICATE KEY UPDATE cents = VALUES(cents)"
@@ -143,7 +146,8 @@ func TestUpsertsCountRows(t *testing.T) {
 // R14: connections are bounded; what is beyond waits, and is told which bound it
 // is. Decisions are delivered all the same, and make room.
 func TestConnectionsAreBounded(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, `, "max_connections": 2`)
 	one, two, three := branchOf(add("x")), branchOf(add("y")), branchOf(add("z"))
 	mustPrepare(t, p, one)
@@ -188,6 +192,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 
 // A driver that keeps statements prepared could keep the types of their columns.
 func TestColumnsAreAlteredMeanwhile(t *testing.T) {
+	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE TABLE visit (id INT PRIMARY KEY, at DATETIME NOT NULL, name VARCHAR(20) CHARACTER SET latin1 NOT NULL)")
 	add := func(id, at, name string) participants.Branch {
@@ -211,6 +216,7 @@ func TestColumnsAreAlteredMeanwhile(t *testing.T) {
 // A text arrives whole or not at all, also on a server that would store question
 // marks.
 func TestTextsOfEveryCharacterSet(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: map[string]string{"sql_mode": "", "character_set_server": "latin1"}})
 	b := newTestDatabase(t, server)
 	p := b.open(t, rawSQL)
@@ -243,7 +249,8 @@ func TestTextsOfEveryCharacterSet(t *testing.T) {
 // R7: whoever has nothing to undo ends nothing. A prepare that the server has rolled back
 // by itself leaves its id to a copy, which may have voted yes by then.
 func TestUndoSparesACopy(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, "")
 	branch := branchOf(add("x"))
 	mustPrepare(t, p, branch)

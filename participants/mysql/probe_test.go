@@ -20,7 +20,8 @@ import (
 )
 
 func TestIdentity(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b, other := newTestDatabase(t, server), newTestDatabase(t, server)
 	names := make(chan string, 8)
 	for range cap(names) { // several nodes at once
@@ -70,6 +71,7 @@ func mustBeUnfit(t *testing.T, r participants.Registration, words ...string) {
 }
 
 func TestServersThatAreUnfit(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: map[string]string{
 		"log_bin": "binlog", "server_id": "1", "binlog_format": "STATEMENT", "sync_binlog": "0",
 		"innodb_flush_log_at_trx_commit": "2", "max_connections": "50",
@@ -102,6 +104,7 @@ func TestServersThatAreUnfit(t *testing.T) {
 // A replica that takes writes is either a mistake or one of two primaries, so that it is
 // warned of. One that was promoted is no replica any more.
 func TestReplicaThatTakesWrites(t *testing.T) {
+	t.Parallel()
 	source, err := net.Listen("tcp", "127.0.0.1:0") // the replica waits for its greeting
 	if err != nil {
 		t.Fatal(err)
@@ -134,7 +137,8 @@ func TestReplicaThatTakesWrites(t *testing.T) {
 }
 
 func TestMissingTablesAndRights(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	user := "u" + b.database[len("test_"):]
 	account := user + "@localhost"
@@ -172,7 +176,8 @@ func TestMissingTablesAndRights(t *testing.T) {
 }
 
 func TestCatalogueIsTried(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	b.exec(t, "CREATE TABLE journal (line TEXT) ENGINE=MyISAM")
 	b.exec(t, "CREATE TABLE jour (line TEXT) ENGINE=InnoDB")
@@ -198,7 +203,8 @@ func TestCatalogueIsTried(t *testing.T) {
 
 // A later release's tables are left alone.
 func TestLaterTablesAreLeftAlone(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	r := b.registered(t, server.DSN(b.database), "")
 	b.exec(t, "UPDATE decree_resource SET version = 2")
@@ -207,7 +213,8 @@ func TestLaterTablesAreLeftAlone(t *testing.T) {
 
 // The marker tables may stand in a schema of their own.
 func TestSchema(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	p := b.open(t, `, "schema": "`+databases.FreshDatabase(t, server)+`"`)
 	branch := branchOf(add("x"))

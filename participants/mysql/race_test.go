@@ -28,6 +28,7 @@ const branchesOfOneRun = 5000
 // prepares, calls that are given up, sessions that are killed at random, two leaders, and
 // a server that crashes. In the end the tables agree with what was answered.
 func TestManyBranchesThroughManyAccidents(t *testing.T) {
+	t.Parallel()
 	const callers = 24
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)

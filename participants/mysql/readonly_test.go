@@ -8,6 +8,7 @@ import (
 
 // A branch that reads leaves nothing; one that only seems to read is prepared.
 func TestReading(t *testing.T) {
+	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE FUNCTION touch() RETURNS INT MODIFIES SQL DATA BEGIN INSERT INTO counter VALUES ('touched', 1); RETURN 1; END")
 	reads := branchOf(`{"statements": [{"name": "look", "args": ["x"]}, {"sql": "SELECT COUNT(*) FROM account", "expect_rows": 1}]}`)

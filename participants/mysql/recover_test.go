@@ -2,15 +2,14 @@ package mysql
 
 import (
 	"testing"
-
-	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
 // What is proven here: what a cluster that is gone has left prepared is told to the next
 // one, also where it stands in a branch's way, and ends by the statement that is told.
 
 func TestLeftoversOfAnotherCluster(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	before := b.open(t, shortLocks)
 	left := branchOf(add("x"))
 	left.Cluster = "gone"
@@ -40,7 +39,8 @@ func TestLeftoversOfAnotherCluster(t *testing.T) {
 // Two participants on two databases of one server: XA RECOVER shows both of them
 // everything, and each lists its own.
 func TestTwoDatabasesOfOneServer(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	one, two := newTestDatabase(t, server), newTestDatabase(t, server)
 	p, q := one.open(t, ""), two.open(t, "")
 	mine, theirs := branchOf(add("x")), branchOf(add("x"))

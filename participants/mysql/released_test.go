@@ -47,6 +47,7 @@ XA PREPARE '0190a2b4-5c6d-7e8f-9a0b-000000000004','decree_c1_1',14600174`
 // What is proven here: the marker tables of an earlier release are as good as new. Each of its
 // branches has the answer that it had, and new ones return rows.
 func TestReleasedTables(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	session, err := b.db.Conn(t.Context())
 	if err != nil {

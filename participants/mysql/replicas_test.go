@@ -54,6 +54,7 @@ func checkVotesWaitForReplica(t *testing.T, b *testDatabase, p *participant, rep
 }
 
 func TestCheckSuspectsReplicasAfterAMariaDBCrash(t *testing.T) {
+	t.Parallel()
 	primary := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, primary)
 	p := b.open(t, "")

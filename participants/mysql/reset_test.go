@@ -55,6 +55,7 @@ END`
 // Nothing of a branch is in the session that the next one gets, whether it was
 // committed, refused or only read, on every kind of connection.
 func TestSessionsAreAsNew(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: certificate(t)})
 	b := newTestDatabase(t, server)
 	b.exec(t, "CREATE ROLE auditor")
@@ -171,6 +172,7 @@ func certificate(t *testing.T) map[string]string {
 
 // The server's sql_mode is the users'. The driver's own statements hold in each.
 func TestStatementsMeanWhatTheServerSays(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)
 	b.exec(t, "CREATE TABLE note (id INT PRIMARY KEY, text VARCHAR(40) NOT NULL, n TINYINT NOT NULL DEFAULT 0)")
@@ -210,7 +212,8 @@ func TestStatementsMeanWhatTheServerSays(t *testing.T) {
 
 // On MySQL 8.0.33, resetting a session and its role drops the privileges on the current database.
 func TestReusedSessionKeepsItsDatabasePrivileges(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := openAs(t, b.asNewUser(t, 0))
 	for range 3 {
 		branch := branchOf(add("x"))

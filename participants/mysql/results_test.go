@@ -26,12 +26,8 @@ func voteOf(t testing.TB, p participants.Participant, b participants.Branch) par
 	return v
 }
 
-func sharedDatabase(t testing.TB) *testDatabase {
-	t.Helper()
-	return newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
-}
-
 func TestReturnedValues(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, `CREATE TABLE kinds (i BIGINT, u BIGINT UNSIGNED, t TINYINT(1), y YEAR, n DECIMAL(40,10), d DOUBLE, bits BIT(10),
 		c CHAR(3), v VARCHAR(20), e ENUM('glad'), x TEXT, j JSON, bin VARBINARY(9), lob BLOB, at DATETIME(1), day DATE, clock TIME)`)
@@ -55,6 +51,7 @@ func TestReturnedValues(t *testing.T) {
 }
 
 func TestReturnedRows(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, item VARCHAR(20)) AUTO_INCREMENT = 17")
 	b.exec(t, "CREATE PROCEDURE both_orders() BEGIN SELECT id FROM orders; SELECT 'more'; END")
@@ -87,11 +84,12 @@ func TestReturnedRows(t *testing.T) {
 // A statement that would return more than a result holds is stopped: these would go on for
 // hours.
 func TestReturningTooMuch(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE ten (k INT)")
 	b.exec(t, "INSERT INTO ten VALUES (1), (1), (1), (1), (1), (1), (1), (1), (1), (1)")
 	p := b.open(t, `, "raw_sql": true`)
-	const endless = "SELECT REPEAT('x', 20000) AS x, SLEEP(1) AS s FROM ten a JOIN ten b JOIN ten c JOIN ten d"
+	const endless = "SELECT REPEAT('x', 20000) AS x, SLEEP(0.1) AS s FROM ten a JOIN ten b JOIN ten c JOIN ten d JOIN ten e"
 	for _, sql := range []string{endless, endless + " FOR UPDATE", "SELECT REPEAT('x', 5000)"} {
 		br := branchOf(returning(sql))
 		mustRefuse(t, p, br, "limit of 4096 bytes", "return fewer rows")
@@ -116,6 +114,7 @@ func (b *testDatabase) endAll(t testing.TB, p *participant) {
 
 // The counter gives another number to each run, so a result that stays the same was kept.
 func TestPreparedAgainReturnsTheSame(t *testing.T) {
+	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	b.exec(t, "CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, item TEXT)")
 	r := b.registered(t, b.server.DSN(b.database), `, "raw_sql": true`)
@@ -155,6 +154,7 @@ func TestPreparedAgainReturnsTheSame(t *testing.T) {
 }
 
 func TestConflictsMayBeTriedAgain(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE PROCEDURE race() SIGNAL SQLSTATE '40001' SET MESSAGE_TEXT = 'somebody was faster'")
 	b.exec(t, "CREATE PROCEDURE rule() SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'sold out'")

@@ -31,6 +31,7 @@ func (c waitingConn) Write(b []byte) (int, error) {
 // statements it has the server run. Each of these costs a good part of what the branch's own
 // work does.
 func TestRoundTrips(t *testing.T) {
+	// This test is not parallel, because a slow background inspection would be counted.
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	b.exec(t, "INSERT INTO account VALUES ('1', 1000)")
 	p := b.open(t, `, "max_connections": 1`)
@@ -97,7 +98,8 @@ func TestRoundTrips(t *testing.T) {
 }
 
 func TestApplicationBranchTakesTwoRoundTrips(t *testing.T) {
-	db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	db := sharedDatabase(t)
 	if !db.isMySQL() {
 		return // TestBranchSQL shows that MariaDB refuses these branches
 	}
@@ -131,7 +133,8 @@ func TestApplicationBranchTakesTwoRoundTrips(t *testing.T) {
 
 // A session whose lock is not given is not used.
 func TestLockThatIsNotGiven(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, `, "max_connections": 1`)
 	s, err := p.branchPool.take(withinPatience(t))
 	if err != nil {

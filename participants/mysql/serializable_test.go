@@ -10,6 +10,7 @@ import (
 // A transaction could overwrite what a prepared branch has read, and the branch's transaction could then
 // conflict with it in another database. If this test fails, the server may be able to support the setting.
 func TestSerializableIsRejectedBecauseARestartDropsReadLocks(t *testing.T) {
+	t.Parallel()
 	err := Driver{}.Check([]byte(`{"dsn": "env:A", "raw_sql": true, "serializable": true}`))
 	if err == nil || !strings.Contains(err.Error(), "only PostgreSQL") {
 		t.Errorf("the setting: %v, want it to be rejected", err)

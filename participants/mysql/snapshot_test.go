@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants"
-	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -63,6 +62,7 @@ func wantRetryable(t *testing.T, err error, text string) {
 }
 
 func TestSnapshotShowsExactlyTheAcknowledgedCommits(t *testing.T) {
+	t.Parallel()
 	b, p := newRawDatabase(t)
 	next := b.open(t, "") // the next leader, which has to take over the branch
 	for i, committer := range []*participant{p, next, p} {
@@ -79,6 +79,7 @@ func TestSnapshotShowsExactlyTheAcknowledgedCommits(t *testing.T) {
 }
 
 func TestReadUsesCatalogueArgumentsAndLargerLimit(t *testing.T) {
+	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "INSERT INTO account VALUES ('a', 123456789012345678.91), ('b', 123456789012345678.92)")
 	got, err := readOnce(withinPatience(t), p, `{"statements": [{"name": "look", "args": ["x"]},
@@ -92,6 +93,7 @@ func TestReadUsesCatalogueArgumentsAndLargerLimit(t *testing.T) {
 }
 
 func TestReadIsRejectedWithTheReason(t *testing.T) {
+	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE FUNCTION touch() RETURNS INT MODIFIES SQL DATA BEGIN INSERT INTO counter VALUES ('touched', 1); RETURN 1; END")
 	b.exec(t, "CREATE TABLE plain (n INT) ENGINE=MyISAM")
@@ -133,6 +135,7 @@ func TestReadIsRejectedWithTheReason(t *testing.T) {
 }
 
 func TestReadChecksStoredFunctions(t *testing.T) {
+	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE TABLE plain (n INT) ENGINE=MEMORY")
 	must(t, p.refreshNontransactional(withinPatience(t)))
@@ -179,7 +182,8 @@ func TestReadChecksStoredFunctions(t *testing.T) {
 }
 
 func TestReadersHaveTheirOwnConnections(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, `, "raw_sql": true, "max_connections": 1`)
 	var readers []participants.Reader
 	for range readSessions {
@@ -225,6 +229,7 @@ func (b *testDatabase) slowRead(t *testing.T) int {
 }
 
 func TestCanceledReadStopsInTheServer(t *testing.T) {
+	t.Parallel()
 	b, p := newRawDatabase(t)
 	ctx, cancel := context.WithCancel(withinPatience(t))
 	defer cancel()
@@ -236,7 +241,8 @@ func TestCanceledReadStopsInTheServer(t *testing.T) {
 }
 
 func TestReadYieldsAtTheConnectionLimit(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	r := b.asNewUser(t, 2)
 	r.Config = []byte(strings.Replace(string(r.Config), "{", `{"raw_sql": true, `, 1))
 	p := openAs(t, r)
@@ -249,7 +255,8 @@ func TestReadYieldsAtTheConnectionLimit(t *testing.T) {
 }
 
 func TestTemporaryReadFailuresAreRetryable(t *testing.T) {
-	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	b := sharedDatabase(t)
 	p := b.open(t, `, "raw_sql": true`+shortLocks)
 
 	r := openSnapshot(t, p, countRows)

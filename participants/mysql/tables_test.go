@@ -13,7 +13,8 @@ import (
 )
 
 func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
-	db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	db := sharedDatabase(t)
 	r := db.registered(t, db.server.DSN(db.database), "")
 	p := openAs(t, r)
 	b := branchOf(add("tea"))
@@ -43,7 +44,8 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 }
 
 func TestParticipantsShareASchemaThatRegistrationCreates(t *testing.T) {
-	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	t.Parallel()
+	server := borrowServer(t)
 	db, otherDB := newTestDatabase(t, server), newTestDatabase(t, server)
 	schema := db.database + "_decree"
 	setting := `, "schema": "` + schema + `"`
@@ -85,7 +87,8 @@ func TestParticipantsShareASchemaThatRegistrationCreates(t *testing.T) {
 }
 
 func TestMovedTablesKeepTheIdentityAndTheProofOfCommits(t *testing.T) {
-	db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	t.Parallel()
+	db := sharedDatabase(t)
 	r, b := db.registered(t, db.server.DSN(db.database), ""), branchOf(add("tea"))
 	p := openAs(t, r)
 	mustPrepare(t, p, b)

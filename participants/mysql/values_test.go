@@ -126,6 +126,7 @@ func randomColumns(r *rand.Rand) []randomColumn {
 }
 
 func TestValuesSurviveARoundTrip(t *testing.T) {
+	t.Parallel()
 	seed := *valuesSeed
 	if seed == 0 {
 		seed = rand.Uint64()
@@ -177,6 +178,7 @@ func TestValuesSurviveARoundTrip(t *testing.T) {
 }
 
 func TestArgumentsAreExact(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE w (id BIGINT, u BIGINT UNSIGNED, d DECIMAL(36,18), name VARCHAR(30), f DOUBLE)")
 	b.exec(t, "INSERT INTO w VALUES (9007199254740993, 1, 1000.123456789012345678, '007', 1)")
@@ -216,6 +218,7 @@ func TestArgumentsAreExact(t *testing.T) {
 }
 
 func TestBinaryResultNeedsATypeToBePassedBack(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE k (hidden INT INVISIBLE, name VARCHAR(20), b VARBINARY(20))")
 	b.exec(t, "CREATE PROCEDURE put(n TEXT, v BLOB) INSERT INTO k VALUES (n, v)")
@@ -249,6 +252,7 @@ func TestBinaryResultNeedsATypeToBePassedBack(t *testing.T) {
 }
 
 func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE v (v BLOB)")
 	first, br := b.open(t, `, "raw_sql": true`), branchOf(raw("INSERT INTO v VALUES (?)", `"AP8Q"`))
@@ -265,6 +269,7 @@ func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
 }
 
 func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE v (name TEXT, photo BLOB, typed BINARY(16))")
 	r := b.registration(t, b.server.DSN(b.database), "")
@@ -278,6 +283,7 @@ func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
 }
 
 func TestBitExpressionsReturnTheirValue(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE flags (b BIT(10), c BIT(8))")
 	b.exec(t, "INSERT INTO flags VALUES (513, 49)")
@@ -296,6 +302,7 @@ func TestBitExpressionsReturnTheirValue(t *testing.T) {
 }
 
 func TestTimestampsInTheRepeatedHour(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE e (id INT, at TIMESTAMP NULL, wall DATETIME)")
 	p := b.openInZone(t)

@@ -103,6 +103,7 @@ func columnTypes(r *rand.Rand) []columnType {
 // Each value is written by a request, returned, and written back: alone, in an array as the server
 // formats it, and in a JSON list. The server compares the stored rows.
 func TestValuesSurviveARoundTrip(t *testing.T) {
+	t.Parallel()
 	seed := *valuesSeed
 	if seed == 0 {
 		seed = rand.Uint64()
@@ -163,6 +164,7 @@ func TestValuesSurviveARoundTrip(t *testing.T) {
 }
 
 func TestArgumentsDependOnTheParameterType(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE DOMAIN blob AS bytea; CREATE DOMAIN blobs AS blob[]; CREATE DOMAIN album AS blobs`)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
@@ -207,6 +209,7 @@ func TestArgumentsDependOnTheParameterType(t *testing.T) {
 }
 
 func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE v (v text)")
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2,
@@ -243,6 +246,7 @@ func returnBinary(t *testing.T, p *participant) {
 }
 
 func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE v (v bytea)")
 	r := b.registered(map[string]any{"raw_sql": true})
@@ -258,6 +262,7 @@ func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
 }
 
 func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE DOMAIN digest AS bytea; CREATE TABLE v (name text, photo bytea, sum digest, typed bytea)")
 	r := registrationOf(b, b.server.DSN(b.database), map[string]any{"catalogue": json.RawMessage(
@@ -270,6 +275,7 @@ func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
 }
 
 func TestGuardsTakeNoRoundTrip(t *testing.T) {
+	// This test is not parallel, because a slow background inspection would be counted.
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
 	list := rawSQL("DELETE FROM counter WHERE n = ANY($1)", []int{7, 8})

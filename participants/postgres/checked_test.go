@@ -16,6 +16,7 @@ func commitRepeatedly(t *testing.T, p *participant, payload []byte) {
 
 // The value is valid for both the old and the new type, but means something different for each.
 func TestCachedStatementUsesTheNewColumnType(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (at timestamp)")
 	p := mustOpen(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
@@ -33,6 +34,7 @@ func TestCachedStatementUsesTheNewColumnType(t *testing.T) {
 }
 
 func TestCachedStatementDropsTheOldDomainCheck(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE DOMAIN few AS int CHECK (VALUE < 10); CREATE TABLE guests (n few)")
 	p := mustOpen(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
@@ -46,6 +48,7 @@ func TestCachedStatementDropsTheOldDomainCheck(t *testing.T) {
 }
 
 func TestNowLiteralIsEvaluatedForEachBranch(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (at timestamptz)")
 	p := mustOpen(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
@@ -59,6 +62,7 @@ func TestNowLiteralIsEvaluatedForEachBranch(t *testing.T) {
 
 // "make" has no checked form, because its rule does not support RETURNING. "add" has one.
 func TestExpectRowsIsEnforcedWithAndWithoutACheckedForm(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE VIEW counters AS SELECT name FROM counter;
 		CREATE RULE make AS ON INSERT TO counters DO INSTEAD INSERT INTO counter VALUES (NEW.name, 1) ON CONFLICT (name) DO UPDATE SET n = counter.n + 1`)

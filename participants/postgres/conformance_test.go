@@ -14,6 +14,7 @@ import (
 )
 
 func TestConformance(t *testing.T) {
+	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	registered := b.registered(shortLocks())
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {

@@ -106,6 +106,7 @@ func wantNoOutcome(t testing.TB, p participants.Participant, b participants.Bran
 
 // A branch that is missing from another database says nothing about its outcome (R9).
 func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
+	t.Parallel()
 	b, twin := sharedDatabase(t), sharedDatabase(t)
 	twin.registered(nil) // it has marker tables, and they are empty
 	s := b.withMutableDSN()
@@ -132,6 +133,7 @@ func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
 
 // A standby has the primary's identity but may not have the branch yet, so it proves nothing either (R9).
 func TestStandbyReportsNoOutcome(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"hot_standby": "on"}})
 	b := newTestDatabase(t, server)
 	r := b.registered(nil)
@@ -165,6 +167,7 @@ func TestStandbyReportsNoOutcome(t *testing.T) {
 }
 
 func TestReadOnlyDatabaseReportsNoOutcome(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	br, gone := branchOf(named("add", "x")), branchOf(named("add", "y"))
@@ -181,6 +184,7 @@ func TestReadOnlyDatabaseReportsNoOutcome(t *testing.T) {
 }
 
 func TestReconnectsAfterAServerCrash(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	p := mustOpen(t, b.registered(nil))
@@ -205,6 +209,7 @@ func TestReconnectsAfterAServerCrash(t *testing.T) {
 
 // The branch stays prepared, and the error names the fix.
 func TestFinishingAsTheWrongRoleExplainsTheFix(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	role := "role_" + b.database
 	b.exec("CREATE ROLE " + role + " LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO " + role)
@@ -226,6 +231,7 @@ func TestFinishingAsTheWrongRoleExplainsTheFix(t *testing.T) {
 }
 
 func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	b.exec("CREATE ROLE app LOGIN PASSWORD 'hunter2'; GRANT ALL ON ALL TABLES IN SCHEMA public TO app; GRANT ALL ON SCHEMA public TO app")
@@ -295,6 +301,7 @@ func requirePasswords(b *testDatabase) {
 }
 
 func TestRotatedPasswordIsUsedWithoutARestart(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	b.exec("CREATE ROLE app LOGIN PASSWORD 'first'; GRANT ALL ON ALL TABLES IN SCHEMA public TO app; GRANT ALL ON SCHEMA public TO app")
@@ -319,6 +326,7 @@ func TestRotatedPasswordIsUsedWithoutARestart(t *testing.T) {
 // A pooler could hand a branch's transaction to another client. The driver detects it by the backend process
 // ID.
 func TestPoolerIsRejected(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	dir := proxy(t, filepath.Join(b.server.Dir(), ".s.PGSQL.5432"), forward, rewriteBackendPID)
 	r := registrationOf(t, strings.ReplaceAll(b.server.DSN(b.database), b.server.Dir(), dir), nil)
@@ -332,6 +340,7 @@ func TestPoolerIsRejected(t *testing.T) {
 // Connection attempts that hang must time out and free their pool slots, so that the commit is delivered once
 // the server responds again (R10, R14).
 func TestHungConnectsDoNotExhaustThePool(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	var responsive atomic.Bool
@@ -368,6 +377,7 @@ func TestHungConnectsDoNotExhaustThePool(t *testing.T) {
 // A restored copy has a new identity but keeps the marker rows. A commit that is in the copy succeeds, one that
 // is missing is a heuristic abort (R9), and an abort succeeds.
 func TestRestoredDatabaseReportsOutcomesFromItsMarkerRows(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	lost := b.registered(nil)
 	p := mustOpen(t, lost)

@@ -35,6 +35,7 @@ var libpq = []struct{ name, value, refused string }{
 }
 
 func TestLibpqParametersWorkOrAreRejectedByName(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	for _, p := range libpq {
 		dsn := b.server.DSN(b.database)
@@ -55,6 +56,7 @@ func TestLibpqParametersWorkOrAreRejectedByName(t *testing.T) {
 }
 
 func TestNonLibpqConnectionStringsAreRejected(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	for _, dsn := range []string{
 		"jdbc:postgresql://db/orders?user=bob&password=hunter2", "postgresql+psycopg2://bob:hunter2@db/orders?sslmode=disable",

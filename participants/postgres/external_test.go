@@ -73,6 +73,7 @@ func prepareUnmarked(t *testing.T, conn *pgx.Conn, statement string) (participan
 }
 
 func TestBranchSQLCommitsAndLeavesTheSessionUnchanged(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(`CREATE SCHEMA "Books"`)
 	p := mustOpen(t, db.registered(map[string]any{"schema": "Books", "lock_timeout": "7s", "max_connections": 2}))
@@ -108,6 +109,7 @@ func TestBranchSQLCommitsAndLeavesTheSessionUnchanged(t *testing.T) {
 }
 
 func TestBranchSQLFailsOnMistakes(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
 	begun := func(t *testing.T) (*pgx.Conn, participants.Branch, participants.BranchSQL) {
@@ -185,6 +187,7 @@ func TestBranchSQLFailsOnMistakes(t *testing.T) {
 }
 
 func TestConfirmRejectsABranchOfAnotherRole(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	r := db.registered(nil)
 	role := "confirm_" + db.database
@@ -198,6 +201,7 @@ func TestConfirmRejectsABranchOfAnotherRole(t *testing.T) {
 }
 
 func TestBranchWithoutMarkerIsNeverMistakenForRolledBack(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	first, next := db.participant(), db.participant()
 	confirmed := func(counter string) (participants.Branch, string) {
@@ -230,6 +234,7 @@ func TestBranchWithoutMarkerIsNeverMistakenForRolledBack(t *testing.T) {
 }
 
 func TestAbortLetsTheApplicationRollBackBeforeItIsDisconnected(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	p := mustOpen(t, db.registered(nil))
 	b, sql := applicationBranch(t, p)
@@ -261,6 +266,7 @@ func TestAbortLetsTheApplicationRollBackBeforeItIsDisconnected(t *testing.T) {
 }
 
 func TestTemplateAppliesOptionsAndDiscards(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
 	for _, level := range []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"} {
@@ -298,6 +304,7 @@ func TestTemplateAppliesOptionsAndDiscards(t *testing.T) {
 }
 
 func TestBranchSQLAcceptsAnyDatabaseName(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	odd := db.database + "%?:{txid}é"
 	db.exec(`CREATE DATABASE "` + odd + `"`)

@@ -82,6 +82,7 @@ func wantCommits(t *testing.T, p *participant, branches []participants.Branch, w
 }
 
 func TestPromotedStandbyReplacesARunningPrimaryOnceThatIsReadOnly(t *testing.T) {
+	t.Parallel()
 	old, next := replicatedDatabase(t)
 	both := asLogin(databases.MultiHostDSN(old.database, old.server, next.server), "app")
 	lineage := new(sharedLineage)
@@ -161,6 +162,7 @@ func TestPromotedStandbyReplacesARunningPrimaryOnceThatIsReadOnly(t *testing.T) 
 }
 
 func TestTimelineWithoutTheWALFunctions(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	db.registered(nil)
 	login := "timeline_" + db.database
@@ -186,6 +188,7 @@ func warningsOf(t *testing.T, r participants.Registration) string {
 }
 
 func TestCheckCommitsClaimsALossOnlyWithProof(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
 	noted := func(counter, end string) participants.Branch {
@@ -221,6 +224,7 @@ func TestCheckCommitsClaimsALossOnlyWithProof(t *testing.T) {
 }
 
 func TestCheckCommitsDuringTheCommits(t *testing.T) {
+	t.Parallel()
 	p := sharedDatabase(t).participant()
 	var branches []participants.Branch
 	for i := range 16 {
@@ -248,6 +252,7 @@ func TestCheckCommitsDuringTheCommits(t *testing.T) {
 }
 
 func TestReplicationProblemsAreNamed(t *testing.T) {
+	t.Parallel()
 	db, standby := replicatedDatabase(t)
 	r := registrationOf(t, asLogin(db.server.DSN(db.database), "app"), map[string]any{"max_connections": minConnections})
 	p := mustOpen(t, r)

@@ -15,6 +15,7 @@ import (
 // clusters' rows and prepared branches stay. A branch whose row was deleted still cannot be prepared again
 // (R11).
 func TestRowsBeforeTheHorizonAreDeleted(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	p := mustOpen(t, r)
@@ -77,6 +78,7 @@ func branchAt(at txn.Time, payload []byte) participants.Branch {
 
 // The marker insert checks the stored fence, so it also rejects a node whose cached fence is out of date.
 func TestStoredFenceRejectsAStaleEpoch(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	old, next := mustOpen(t, r), mustOpen(t, r)

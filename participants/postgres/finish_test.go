@@ -11,6 +11,7 @@ import (
 // An abort terminates a prepare that is blocked on a lock, even one from another node, and no prepare succeeds
 // afterwards (R8).
 func TestAbortTerminatesARunningPrepare(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	old, next := mustOpen(t, r), mustOpen(t, r)
@@ -36,6 +37,7 @@ func TestAbortTerminatesARunningPrepare(t *testing.T) {
 }
 
 func TestBlockedPreparesLeaveConnectionsForCommits(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "60s", "max_connections": 4}))
 	holder := branchOf(named("add", "x"))
@@ -69,6 +71,7 @@ func TestBlockedPreparesLeaveConnectionsForCommits(t *testing.T) {
 // Each call takes effect exactly once, whether the connection is cut before or after the server receives the
 // statement.
 func TestCallsAreRetriedAfterALostConnection(t *testing.T) {
+	t.Parallel()
 	for _, arrives := range []bool{false, true} {
 		for words, call := range map[string]func(t *testing.T, p *participant, br participants.Branch){
 			"COMMIT PREPARED":   func(t *testing.T, p *participant, br participants.Branch) { mustCommit(t, p, br) },

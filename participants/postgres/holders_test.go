@@ -10,6 +10,7 @@ import (
 // readers and decree's own sessions.
 
 func TestHoldersListsBlockingSessions(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(shortLocks()))
 	ours := branchOf(named("add", "x"))
@@ -40,6 +41,7 @@ func TestHoldersListsBlockingSessions(t *testing.T) {
 }
 
 func TestHoldersListsSessionsOfOtherRolesWithoutTheirAge(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	role := "plain_" + b.database

@@ -13,6 +13,7 @@ import (
 )
 
 func TestAPromotedSpareDoesNotReplaceAPrimaryWithASynchronousStandby(t *testing.T) {
+	t.Parallel()
 	primary, standby := replicatedDatabase(t)
 	spare := databases.ReplicaForTest(t, primary.server, databases.Options{})
 	must(t, primary.server.SetSynchronous(t.Context(), true))
@@ -50,6 +51,7 @@ func TestAPromotedSpareDoesNotReplaceAPrimaryWithASynchronousStandby(t *testing.
 }
 
 func TestNoLossIsReportedWhileADumpIsLoading(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
 	db.exec("ALTER TABLE decree_branch DROP CONSTRAINT decree_branch_pkey")
@@ -59,6 +61,7 @@ func TestNoLossIsReportedWhileADumpIsLoading(t *testing.T) {
 }
 
 func TestACutOverWaitsUntilTheSubscriptionIsDisabled(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("starts a primary and a standby")
 	}
@@ -80,6 +83,7 @@ func TestACutOverWaitsUntilTheSubscriptionIsDisabled(t *testing.T) {
 }
 
 func TestASwitchoverIsFollowedAlthoughConnectionsStayOpen(t *testing.T) {
+	t.Parallel()
 	old, next := replicatedDatabase(t)
 	p := old.participant()
 	mustAbort(t, p, branchOf(nil))

@@ -60,6 +60,7 @@ func (b *testDatabase) asNewRole(setup string) participants.Registration {
 }
 
 func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
+	t.Parallel()
 	for name, setup := range map[string]string{
 		"plain role":       "",
 		"default role":     "CREATE ROLE $role_group ROLE $role; ALTER ROLE $role SET role = $role_group",
@@ -99,6 +100,7 @@ func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
 }
 
 func TestSlowPrepareIsNotALockWait(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
 	ctx, cancel := context.WithCancel(callContext(t))
@@ -116,6 +118,7 @@ func TestSlowPrepareIsNotALockWait(t *testing.T) {
 }
 
 func TestLockWaitsNameTheBlockersOfADeadlock(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("ALTER DATABASE " + b.database + " SET deadlock_timeout = '1min'")
 	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "1m"}))
@@ -144,6 +147,7 @@ func TestLockWaitsNameTheBlockersOfADeadlock(t *testing.T) {
 }
 
 func TestBranchesWaitForConnections(t *testing.T) {
+	t.Parallel()
 	for name, setup := range map[string]string{
 		"role":     "ALTER ROLE $role CONNECTION LIMIT 5",
 		"database": "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I CONNECTION LIMIT 3', current_database()); END $$",
@@ -177,6 +181,7 @@ func TestBranchesWaitForConnections(t *testing.T) {
 }
 
 func TestBranchesWaitForPreparedTransactionSlots(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "1"}})
 	p := mustOpen(t, newTestDatabase(t, server).registered(map[string]any{"lock_timeout": "1m"}))
 	first, second := branchOf(named("add", "x")), branchOf(named("add", "y"))
@@ -220,6 +225,7 @@ func TestConnectionLimitBeforeAnyConnectionReservesOneForCommits(t *testing.T) {
 }
 
 func TestCancelledPrepareLeavesTheLockQueueBeforeItsAbort(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "1m"}))
 	holder, waiter := branchOf(named("add", "x")), branchOf(named("add", "x"))

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"encoding/json"
+	"flag"
 	"os"
 	"path/filepath"
 	"strings"
@@ -19,7 +20,14 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
-func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
+func TestMain(m *testing.M) {
+	// The tests mostly wait for their servers, so the number of cores is a poor default for -parallel.
+	// Many more at once would exceed the shared server's max_connections.
+	if err := flag.Set("test.parallel", "4"); err != nil {
+		panic(err)
+	}
+	os.Exit(databases.Run(m))
+}
 
 // callTimeout must be shorter than the tests' lock timeout, which is the longest that the driver accepts.
 // Otherwise a call that wrongly waits for a lock could still pass.

@@ -6,6 +6,7 @@ import (
 )
 
 func TestRotatedLoginFinishesBranches(t *testing.T) {
+	t.Parallel()
 	// In each case, @old prepares and @new finishes. Both have their privileges from @group.
 	for name, c := range map[string]struct{ setUp, advice string }{
 		"the new login is a member of the old one": {setUp: "GRANT @old TO @new"},

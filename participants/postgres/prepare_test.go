@@ -22,6 +22,7 @@ func shortLocks() map[string]any { return map[string]any{"lock_timeout": "250ms"
 
 // A prepared branch's row is invisible, so a repeated prepare recognizes the branch by the lock on its digest.
 func TestRepeatedPrepareDoesNotWaitForItsOwnLocks(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(nil))
 	br := branchOf(named("add", "x"))
@@ -45,6 +46,7 @@ func TestRepeatedPrepareDoesNotWaitForItsOwnLocks(t *testing.T) {
 
 // A new driver still recognizes the digest of a prepared branch after a server crash.
 func TestDigestSurvivesCrash(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	r := b.registered(nil)
@@ -66,6 +68,7 @@ func TestDigestSurvivesCrash(t *testing.T) {
 
 // A duplicate of a prepare that another node is still running waits for it. The statements take effect once.
 func TestConcurrentDuplicatePrepareWaitsForTheFirst(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		name  string
 		first func(release func(), cancel context.CancelFunc)
@@ -117,15 +120,10 @@ func (b *testDatabase) awaitWaiting(like string) {
 }
 
 func TestAbortReasonOutsideTheDatabaseEncodingIsRecorded(t *testing.T) {
+	t.Parallel()
 	shared := sharedDatabase(t)
 	b := &testDatabase{TB: t, server: shared.server, database: "latin1_" + shared.database}
 	shared.exec("CREATE DATABASE " + b.database + " ENCODING 'LATIN1' LC_COLLATE 'C' LC_CTYPE 'C' TEMPLATE template0")
-	t.Cleanup(func() {
-		// The test's context is already cancelled.
-		if err := b.server.Exec(context.Background(), shared.database, "DROP DATABASE "+b.database+" WITH (FORCE)"); err != nil {
-			t.Error(err)
-		}
-	})
 	b.exec(tables)
 	p := b.participant()
 	br := branchOf(named("銀行"))
@@ -138,6 +136,7 @@ func TestAbortReasonOutsideTheDatabaseEncodingIsRecorded(t *testing.T) {
 }
 
 func TestAbortReasonsNameTheStatementAndSQLState(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5)")
 	b.exec(`CREATE FUNCTION slow() RETURNS int LANGUAGE sql AS 'SELECT 1 FROM pg_sleep(60)'`)
@@ -165,6 +164,7 @@ func TestAbortReasonsNameTheStatementAndSQLState(t *testing.T) {
 }
 
 func TestSerializationFailureVotesNo(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5), ('y', 5)")
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "isolation": "serializable"}))
@@ -183,6 +183,7 @@ func TestSerializationFailureVotesNo(t *testing.T) {
 
 // The reason names the setting, and a later branch can use the slot once it is free.
 func TestMaxPreparedTransactionsReachedVotesNo(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "1"}})
 	b := newTestDatabase(t, server)
 	p := mustOpen(t, b.registered(shortLocks())) // The lock timeout also bounds the wait for a slot.
@@ -198,6 +199,7 @@ func TestMaxPreparedTransactionsReachedVotesNo(t *testing.T) {
 // A prepared branch still votes yes after its statement is removed from the catalogue. Only new branches vote
 // no.
 func TestCatalogueChangeDoesNotChangeAVote(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	br := branchOf(named("add", "x"))
@@ -211,6 +213,7 @@ func TestCatalogueChangeDoesNotChangeAVote(t *testing.T) {
 }
 
 func TestLockTimeoutEndsADeadlockAcrossDatabases(t *testing.T) {
+	t.Parallel()
 	left, right := sharedDatabase(t), sharedDatabase(t)
 	p, q := mustOpen(t, left.registered(shortLocks())), mustOpen(t, right.registered(shortLocks()))
 	one1, two1 := branchOf(named("add", "x")), branchOf(named("add", "x"))
@@ -240,6 +243,7 @@ func TestLockTimeoutEndsADeadlockAcrossDatabases(t *testing.T) {
 }
 
 func TestExpiredPrepareReturnsAnErrorInsteadOfAVote(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(nil))
 	release := b.block("x")
@@ -257,6 +261,7 @@ func TestExpiredPrepareReturnsAnErrorInsteadOfAVote(t *testing.T) {
 // A branch that only the primary has must not vote yes, because a failover would lose it (R7). That also
 // applies to a repeated prepare, which finds the branch in pg_prepared_xacts.
 func TestYesWaitsForStandbys(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	p := b.participant()
@@ -289,6 +294,7 @@ func TestYesWaitsForStandbys(t *testing.T) {
 
 // Raw SQL can neither turn off the wait for standbys nor hide the warning that the wait was cancelled (R7).
 func TestRawSQLCannotSkipTheWaitForStandbys(t *testing.T) {
+	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": minConnections}))
 	mustAbort(t, p, branchOf(nil)) // stores the fence

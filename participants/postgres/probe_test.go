@@ -37,6 +37,7 @@ func mustBeUnfit(t testing.TB, r participants.Registration, words ...string) str
 }
 
 func TestIdentityIsStableAndUniquePerDatabase(t *testing.T) {
+	t.Parallel()
 	b, other := sharedDatabase(t), sharedDatabase(t)
 	first, err := probeOf(t, registrationOf(t, b.server.DSN(b.database), nil))
 	if err != nil {
@@ -57,6 +58,7 @@ func TestIdentityIsStableAndUniquePerDatabase(t *testing.T) {
 }
 
 func TestConcurrentProbesCreateTheTablesOnce(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	var all sync.WaitGroup
 	for range 8 {
@@ -73,6 +75,7 @@ func TestConcurrentProbesCreateTheTablesOnce(t *testing.T) {
 }
 
 func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{
 		Settings: map[string]string{"max_prepared_transactions": "0", "fsync": "off"},
 	})
@@ -83,6 +86,7 @@ func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
 
 // The test runs the SQL that each error suggests, and checks that it fixes the problem.
 func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	role := "role_" + b.database
 	b.exec("CREATE ROLE " + role + " LOGIN; REVOKE ALL ON SCHEMA public FROM PUBLIC; GRANT USAGE ON SCHEMA public TO " + role)
@@ -119,6 +123,7 @@ func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 
 // Registration names every invalid statement. A participant that is already open logs them and runs the others.
 func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE UNLOGGED TABLE journal (line text); CREATE VIEW lines AS SELECT line FROM journal")
 	entry := func(sql string, params ...string) map[string]any { return map[string]any{"sql": sql, "params": params} }
@@ -155,6 +160,7 @@ func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 }
 
 func TestMarkerTablesIgnoreTheSearchPath(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(map[string]any{"schema": "books"})
 	b.exec("CREATE SCHEMA astray; CREATE TABLE astray.decree_branch (); ALTER DATABASE " + b.database + " SET search_path = astray, public")
@@ -169,6 +175,7 @@ func TestMarkerTablesIgnoreTheSearchPath(t *testing.T) {
 }
 
 func TestProbeRejectsUnloggedMarkerTables(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	b.exec("ALTER TABLE decree_branch SET UNLOGGED")
@@ -180,6 +187,7 @@ func TestProbeRejectsUnloggedMarkerTables(t *testing.T) {
 }
 
 func TestProbeRejectsAnUnknownTableVersion(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	b.exec("UPDATE decree_schema SET version = 2")
@@ -191,6 +199,7 @@ func TestProbeRejectsAnUnknownTableVersion(t *testing.T) {
 // Open succeeds while the server is down and logs the problem. Recovers becomes true after the first
 // inspection.
 func TestOpenInspectsTheDatabaseInTheBackground(t *testing.T) {
+	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	r := registrationOf(t, server.DSN(b.database), nil)

@@ -8,6 +8,7 @@ import (
 
 // A read-only branch leaves no prepared transaction or marker row. A query that writes is prepared normally.
 func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 7); CREATE SEQUENCE numbers")
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
@@ -39,6 +40,7 @@ func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
 
 // A query's side effects are held until the decision. If PostgreSQL cannot prepare them, the branch votes no.
 func TestQuerySideEffectsWaitForTheDecision(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE FUNCTION wake() RETURNS int LANGUAGE sql AS $$SELECT pg_notify('news', 'early'); SELECT 1$$;
 		CREATE VIEW waking AS SELECT wake()`)

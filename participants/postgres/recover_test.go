@@ -9,6 +9,7 @@ import (
 // timeout mentions them.
 
 func TestLeftoversOfAnotherClusterAreListed(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(shortLocks()))
 	left, ours := branchOf(named("add", "x")), branchOf(named("add", "y"))

@@ -43,6 +43,7 @@ PREPARE TRANSACTION 'decree_c1_0190a2b4-5c6d-7e8f-9a0b-000000000004_1'`
 
 // Each old branch keeps its vote, and new branches can store results in the old tables.
 func TestMarkerTablesOfAnEarlierReleaseStillWork(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(released)
 	p := b.participant()

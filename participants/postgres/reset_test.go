@@ -58,6 +58,7 @@ func difference(clean, after [2]string) (more []string) {
 }
 
 func TestSessionsAreResetAfterEachBranch(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	role := "role_" + b.database
 	b.exec(`CREATE ROLE ` + role + `; CREATE SEQUENCE numbers; CREATE SCHEMA astray; CREATE TABLE watched (n int);
@@ -100,6 +101,7 @@ func TestSessionsAreResetAfterEachBranch(t *testing.T) {
 }
 
 func TestLoginWithADefaultRoleCommitsItsBranches(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	role, keeper := "role_"+b.database, "keeper_"+b.database
 	b.registered(nil) // makes the marker tables
@@ -119,6 +121,7 @@ func TestLoginWithADefaultRoleCommitsItsBranches(t *testing.T) {
 
 // A crash empties unlogged tables, so a yes vote for a write to one would not be durable.
 func TestUnloggedTablesAreRefused(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE UNLOGGED TABLE journal (line text);
 		CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN INSERT INTO journal VALUES (NEW.name); RETURN NEW; END$$;
@@ -147,6 +150,7 @@ func TestUnloggedTablesAreRefused(t *testing.T) {
 }
 
 func TestRawSQLLeavesTheSessionClean(t *testing.T) {
+	// This test is not parallel, because it counts the whole server's advisory locks.
 	b := sharedDatabase(t)
 	role := "role_" + b.database
 	b.exec("CREATE ROLE " + role + "; CREATE SCHEMA astray; CREATE TABLE astray.counter (LIKE counter INCLUDING ALL)")
@@ -190,6 +194,7 @@ func TestRawSQLLeavesTheSessionClean(t *testing.T) {
 // The database's defaults must not affect the isolation, durability, bytea format or warnings of the driver's
 // own statements.
 func TestDriverOverridesDatabaseSettings(t *testing.T) {
+	// This test is not parallel, because a deferrable transaction could wait for serializable ones in other databases.
 	b := sharedDatabase(t)
 	b.exec(`ALTER DATABASE ` + b.database + ` SET default_transaction_isolation = 'serializable'`)
 	b.exec(`ALTER DATABASE ` + b.database + ` SET default_transaction_deferrable = on`)

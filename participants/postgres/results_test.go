@@ -22,6 +22,7 @@ func returning(sql string, args ...any) []byte {
 }
 
 func TestReturnedValuesAreEncodedWithoutLoss(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE TYPE mood AS ENUM ('glad'); CREATE DOMAIN small AS int`)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
@@ -61,6 +62,7 @@ func TestReturnedValuesAreEncodedWithoutLoss(t *testing.T) {
 }
 
 func TestVoteCarriesTheReturnedRows(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 7)")
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
@@ -84,6 +86,7 @@ func TestVoteCarriesTheReturnedRows(t *testing.T) {
 
 // Some of these statements would run for hours unless they are cancelled.
 func TestOversizedResultCancelsTheStatement(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 1); CREATE SEQUENCE numbers")
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "statement_timeout": "1h"}))
@@ -103,6 +106,7 @@ func TestOversizedResultCancelsTheStatement(t *testing.T) {
 
 // The sequence gives each run a new ID, so an unchanged result must have been stored.
 func TestRepeatedPrepareReturnsTheSameResult(t *testing.T) {
+	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	b.exec("CREATE TABLE orders (id serial PRIMARY KEY, item text)")
 	r := b.registered(map[string]any{"raw_sql": true})
@@ -149,6 +153,7 @@ func TestRepeatedPrepareReturnsTheSameResult(t *testing.T) {
 }
 
 func TestOnlyTransientFailuresAreRetryable(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "lock_timeout": "100ms"}))
 	holder := branchOf(named("add", "x"))

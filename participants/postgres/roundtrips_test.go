@@ -16,6 +16,7 @@ import (
 // Over a network, round trips account for most of a branch's latency. Session resets are not counted, because
 // no caller waits for them.
 func TestRoundTripsPerCall(t *testing.T) {
+	// This test is not parallel, because a slow background inspection would be counted.
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"max_connections": 2}))
 	connections := make(chan *pgxpool.Conn, 2)

@@ -82,6 +82,7 @@ func addOne(t *testing.T, p *participant, name string) {
 }
 
 func TestSnapshotHidesLaterCommits(t *testing.T) {
+	t.Parallel()
 	for name, request := range map[string]participants.ReadRequest{
 		"plain": readOf(nil, sumCounters),
 		// The first try expects no array parameter, so the statement runs a second time.
@@ -111,6 +112,7 @@ func TestSnapshotHidesLaterCommits(t *testing.T) {
 }
 
 func TestReadsReuseTheirConnection(t *testing.T) {
+	t.Parallel()
 	p := readingParticipant(sharedDatabase(t))
 	var last string
 	// On a busy machine, a connection that is slow to reset is closed instead.
@@ -124,6 +126,7 @@ func TestReadsReuseTheirConnection(t *testing.T) {
 }
 
 func TestRejectedReadLeavesNothingBehind(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`INSERT INTO counter VALUES ('x', 1); CREATE SEQUENCE ids;
 CREATE FUNCTION run(sql text) RETURNS int LANGUAGE plpgsql AS 'BEGIN EXECUTE sql; RETURN 1; END';
@@ -175,6 +178,7 @@ WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE da
 }
 
 func TestReadFailuresThatAreRetryable(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := readingParticipant(b)
 	terminate := func(r *reader) {
@@ -201,6 +205,7 @@ func TestReadFailuresThatAreRetryable(t *testing.T) {
 }
 
 func TestCanceledReadStopsItsQuery(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "statement_timeout": "1h"}))
 	r := snapshotOf(t, p, readOf(nil, "SELECT pg_sleep(3600)"))
@@ -220,6 +225,7 @@ func TestCanceledReadStopsItsQuery(t *testing.T) {
 }
 
 func TestExportedSnapshotCanBeImported(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := readingParticipant(b)
 	addOne(t, p, "before")
@@ -250,6 +256,7 @@ func TestExportedSnapshotCanBeImported(t *testing.T) {
 }
 
 func TestBrokenExportIsReported(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	lost := make(chan error, 1)
 	r := snapshotOf(t, readingParticipant(b), participants.ReadRequest{Export: true, Lost: func(err error) { lost <- err }})
@@ -263,6 +270,7 @@ func TestBrokenExportIsReported(t *testing.T) {
 }
 
 func TestExportTurnsOffTransactionTimeout(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	// Before PostgreSQL 17 there is no such setting, and the export must not fail on that.
 	b.exec(`DO $$ BEGIN IF current_setting('transaction_timeout', true) IS NOT NULL THEN
@@ -277,6 +285,7 @@ EXECUTE format('ALTER DATABASE %I SET transaction_timeout = ''1h''', current_dat
 }
 
 func TestExportsAndReadsHaveSeparateBounds(t *testing.T) {
+	t.Parallel()
 	p := mustOpen(t, sharedDatabase(t).registered(map[string]any{"raw_sql": true, "max_connections": 2}))
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -291,6 +300,7 @@ func TestExportsAndReadsHaveSeparateBounds(t *testing.T) {
 }
 
 func TestWritersComeFirstAtTheConnectionLimit(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.registered(nil)
 	role := b.database + "_reader"
@@ -324,6 +334,7 @@ func TestWritersComeFirstAtTheConnectionLimit(t *testing.T) {
 }
 
 func TestSnapshotFailsOnAReplacedPrimary(t *testing.T) {
+	t.Parallel()
 	old, next := replicatedDatabase(t)
 	lineage := new(sharedLineage)
 	registration := registrationOf(t, databases.MultiHostDSN(old.database, old.server, next.server), map[string]any{"raw_sql": true})

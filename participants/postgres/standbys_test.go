@@ -10,6 +10,7 @@ import (
 )
 
 func TestApplicationVoteWaitsForStandbys(t *testing.T) {
+	t.Parallel()
 	db, standby := replicatedDatabase(t)
 	r := registrationOf(t, asLogin(db.server.DSN(db.database), "app"), nil)
 	p, other := mustOpen(t, r), mustOpen(t, r)

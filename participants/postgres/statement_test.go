@@ -10,6 +10,7 @@ import (
 // Such a statement is a no vote in a request and a configuration error in a catalogue, unless only the server
 // can detect it. The connection stays usable.
 func TestTransactionAndSessionCommandsAreRejected(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
 	for sql, word := range map[string]string{
@@ -55,6 +56,7 @@ func TestTransactionAndSessionCommandsAreRejected(t *testing.T) {
 
 // The server parses each argument from text, whatever its JSON type. Arguments are never spliced into the SQL.
 func TestArgumentsAreSentAsTextParameters(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE TABLE thing (i int, big numeric, f float8, t text, b boolean, j jsonb, d date, a int[])`)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
@@ -77,6 +79,7 @@ func TestArgumentsAreSentAsTextParameters(t *testing.T) {
 }
 
 func TestStatementsSurviveAnAddedColumn(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5)")
 	star := map[string]any{"catalogue": map[string]any{
@@ -99,6 +102,7 @@ func TestStatementsSurviveAnAddedColumn(t *testing.T) {
 }
 
 func TestArgumentsUseTheColumnTypeAfterAConcurrentAlter(t *testing.T) {
+	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (id int, at timestamp)")
 	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "60s", "catalogue": map[string]any{

@@ -15,6 +15,7 @@ import (
 )
 
 func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
 	poll.Until(t, "the first inspection", p.Recovers)
@@ -45,6 +46,7 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 }
 
 func TestSchemaOfARoleThatMayNotCreateOne(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	role := "schema_" + db.database
 	db.exec("CREATE ROLE " + role + " LOGIN; CREATE SCHEMA AUTHORIZATION " + role)
@@ -65,6 +67,7 @@ func TestSchemaOfARoleThatMayNotCreateOne(t *testing.T) {
 }
 
 func TestMovedTablesKeepTheProofOfCommits(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	p, b := db.participant(), branchOf(named("add", "tea"))
 	waitUsable(t, p)

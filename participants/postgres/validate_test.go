@@ -29,6 +29,7 @@ func wantValidation(t testing.TB, p *participant, b participants.Branch, reason 
 }
 
 func TestValidationFailsOnceAWriterOfTheReadDataHasPrepared(t *testing.T) {
+	t.Parallel()
 	const update, insert = "UPDATE counter SET n = 2 WHERE name = 'tea'", "INSERT INTO counter VALUES ('toast', 1)"
 	db := sharedDatabase(t)
 	p, writer := db.serializable(), db.connect()
@@ -70,6 +71,7 @@ func TestValidationFailsOnceAWriterOfTheReadDataHasPrepared(t *testing.T) {
 }
 
 func TestConflictOfOneBranchDoesNotFailTheOthers(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(insertTea + "; CREATE TABLE other (n int)")
 	p := db.serializable()
@@ -101,6 +103,7 @@ func TestConflictOfOneBranchDoesNotFailTheOthers(t *testing.T) {
 }
 
 func TestValidationRejectsABranchWhoseConflictsAreNotTracked(t *testing.T) {
+	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("CREATE SCHEMA elsewhere")
 	p, plain, conn := db.serializable(), db.participant(), db.connect()
@@ -155,6 +158,7 @@ func prepareConflict(t *testing.T, db *testDatabase, p *participant) participant
 }
 
 func TestConflictIsFoundAfterTheServerHasForgottenIt(t *testing.T) {
+	t.Parallel()
 	primary, standby := replicatedDatabase(t)
 	p := primary.serializable()
 	reader := prepareConflict(t, primary, p)
@@ -176,6 +180,7 @@ func TestConflictIsFoundAfterTheServerHasForgottenIt(t *testing.T) {
 
 // The server tracks ten transactions for each session and prepared transaction, and summarizes older ones.
 func TestConflictIsFoundAfterTheServerHasSummarizedIt(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("starts a server")
 	}
