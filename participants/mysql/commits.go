@@ -17,43 +17,26 @@ var _ participants.CommitChecker = (*participant)(nil)
 // CheckCommits implements [participants.CommitChecker]. Every acknowledged commit had a marker
 // row, because the driver neither confirms nor commits an application's branch without one.
 func (p *participant) CheckCommits(ctx context.Context, branches []participants.Branch) ([]participants.Status, error) {
-	if err := p.servers.Paused(); err != nil {
-		return nil, err
-	}
-	if len(branches) == 0 {
-		return nil, nil
-	}
-	named := make([]branch, len(branches))
-	for i, b := range branches {
-		name, err := sqldriver.NameOf(b)
-		if err != nil {
-			return nil, fmt.Errorf("check the commit of %s: %w", b.Name(), err)
-		}
-		named[i] = branch{b, name}
-	}
-	statuses := make([]participants.Status, len(named))
-	err := p.withSession(ctx, func(s *session) error {
-		seen, err := p.readEvidence(ctx, s, named)
-		if err != nil {
-			return err
-		}
-		for i, b := range named {
-			statuses[i] = seen.status(b)
-		}
-		if slices.Contains(statuses, participants.StatusAborted) {
-			p.fences.Reset() // the fence may have been lost too
-			// A missing row may still arrive on a server that is read-only or is loading a dump.
-			if err := p.pool.dialer.checkServer(ctx, s); err != nil {
-				s.misdirected = true
+	return sqldriver.CheckCommits(p.servers, branches, func(names []marker.Branch, statuses []participants.Status) error {
+		return p.withSession(ctx, func(s *session) error {
+			seen, err := p.readEvidence(ctx, s, names)
+			if err != nil {
 				return err
 			}
-		}
-		return s.checkUnmoved(ctx)
+			for i, b := range branches {
+				statuses[i] = seen.status(branch{b, names[i]})
+			}
+			if slices.Contains(statuses, participants.StatusAborted) {
+				p.fences.Reset() // the fence may have been lost too
+				// A missing row may still arrive on a server that is read-only or is loading a dump.
+				if err := p.pool.dialer.checkServer(ctx, s); err != nil {
+					s.misdirected = true
+					return err
+				}
+			}
+			return s.checkUnmoved(ctx)
+		})
 	})
-	if err != nil {
-		return nil, fmt.Errorf("check commits: %w", err)
-	}
-	return statuses, nil
 }
 
 // evidence is what the database shows of a batch of branches.
@@ -80,16 +63,16 @@ func (e evidence) status(b branch) participants.Status {
 // readEvidence reads in an order that cannot miss a commit. A branch leaves XA RECOVER while it
 // commits, but its row shows at READ UNCOMMITTED throughout. A row is deleted only after the
 // horizon that allows it was stored, so the horizon is read last.
-func (p *participant) readEvidence(ctx context.Context, s *session, branches []branch) (seen evidence, err error) {
+func (p *participant) readEvidence(ctx context.Context, s *session, branches []marker.Branch) (seen evidence, err error) {
 	keys := make([]any, len(branches))
 	for i, b := range branches {
-		keys[i] = b.name.GID()
+		keys[i] = b.GID()
 	}
 	states := p.sql.States(len(keys))
 	// Almost always every commit is there, and the rows alone prove that.
 	rows, err := s.query(ctx, states, keys...)
 	seen.visible = pairs(rows)
-	if err != nil || !slices.ContainsFunc(branches, func(b branch) bool { return seen.visible[b.name.GID()] != marker.Prepared }) {
+	if err != nil || !slices.ContainsFunc(branches, func(b marker.Branch) bool { return seen.visible[b.GID()] != marker.Prepared }) {
 		return seen, err
 	}
 	results, err := s.queryAll(ctx, "XA RECOVER;\nSET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;\n"+states+";\n"+states+";\n"+p.sql.Look,

@@ -280,7 +280,7 @@ func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal e
 	if own := signalled(refusal); own != "" { // it comes first, to be kept whole
 		reason = fmt.Sprintf("%s (%serror %d)", own, w.failedStatement(refusal), number)
 	} else if number == mysqlerr.LockWaitTimeout {
-		reason = fmt.Sprintf("%s%s (lock_timeout %s)", p.suspectLeftovers(ctx, w.Cluster), reason, time.Duration(p.cfg.LockTimeout))
+		reason = fmt.Sprintf("%s%s (lock_timeout %s)", p.listing(ctx).LockTimeoutHint(w.Cluster), reason, time.Duration(p.cfg.LockTimeout))
 	}
 	vote := participants.No("%s", reason)
 	vote.Retry = mysqlerr.Retryable(refusal) && !stays

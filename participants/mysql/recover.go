@@ -6,45 +6,31 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 var _ participants.LeftoverLister = (*participant)(nil)
 
 // Recover implements participants.Participant.
-func (p *participant) Recover(ctx context.Context, cluster string) (found []participants.Branch, err error) {
-	names, err := p.listPrepared(ctx, func(of string) bool { return of == cluster })
+func (p *participant) Recover(ctx context.Context, cluster string) ([]participants.Branch, error) {
+	found, err := p.listing(ctx).Recover(cluster)
 	if err != nil {
 		return nil, fmt.Errorf("recover: %w", err)
 	}
 	p.fit.Store(true)
-	for _, n := range names {
-		found = append(found, participants.Branch{Cluster: n.Cluster, TxID: n.TxID, Number: n.Number})
-	}
 	return found, nil
 }
 
 // Leftovers implements participants.LeftoverLister.
-func (p *participant) Leftovers(ctx context.Context, cluster string) (found []participants.Leftover, err error) {
-	names, err := p.listPrepared(ctx, func(of string) bool { return of != cluster })
-	if err != nil {
-		return nil, fmt.Errorf("list prepared branches of other clusters: %w", err)
-	}
-	for _, n := range names {
-		found = append(found, participants.Leftover{
-			Cluster: n.Cluster, TxID: n.TxID, Number: n.Number, Rollback: "XA ROLLBACK " + n.XID().String(),
-		})
-	}
-	return found, nil
+func (p *participant) Leftovers(ctx context.Context, cluster string) ([]participants.Leftover, error) {
+	return p.listing(ctx).Leftovers(cluster)
 }
 
-// suspectLeftovers says of a lock timeout that branches of another cluster are prepared
-// here: their locks are those that nobody lets go of.
-func (p *participant) suspectLeftovers(ctx context.Context, cluster string) string {
-	found, err := p.Leftovers(ctx, cluster)
-	if err != nil {
-		return ""
+func (p *participant) listing(ctx context.Context) sqldriver.Listing {
+	return sqldriver.Listing{
+		Prepared: func(wanted func(string) bool) ([]marker.Branch, error) { return p.listPrepared(ctx, wanted) },
+		Rollback: func(b marker.Branch) string { return "XA ROLLBACK " + b.XID().String() },
 	}
-	return participants.SuspectLeftovers(found)
 }
 
 // maxKeys bounds the keys of one query of the marker table.

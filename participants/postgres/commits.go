@@ -3,7 +3,6 @@ package postgres
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -17,36 +16,19 @@ var _ participants.CommitChecker = (*participant)(nil)
 
 // CheckCommits implements [participants.CommitChecker].
 func (p *participant) CheckCommits(ctx context.Context, branches []participants.Branch) ([]participants.Status, error) {
-	if err := p.servers.Paused(); err != nil {
-		return nil, err
-	}
-	if len(branches) == 0 {
-		return nil, nil
-	}
-	named := make([]branch, len(branches))
-	for i, b := range branches {
-		name, err := sqldriver.NameOf(b)
-		if err != nil {
-			return nil, fmt.Errorf("check the commit of %s: %w", b.Name(), err)
-		}
-		named[i] = branch{b, name}
-	}
-	statuses := make([]participants.Status, len(branches))
-	err := p.withSession(ctx, func(s *session) error {
-		seen, err := p.readEvidence(ctx, s, named)
-		for i := 0; err == nil && i < len(named); i++ {
-			statuses[i], err = p.commitStatus(ctx, s, seen, named[i])
-		}
-		if err == nil && slices.Contains(statuses, participants.StatusAborted) {
-			p.fences.Reset() // the fence may have been lost too
-			err = p.checkRestored(ctx, s)
-		}
-		return err
+	return sqldriver.CheckCommits(p.servers, branches, func(names []marker.Branch, statuses []participants.Status) error {
+		return p.withSession(ctx, func(s *session) error {
+			seen, err := p.readEvidence(ctx, s, names)
+			for i := 0; err == nil && i < len(names); i++ {
+				statuses[i], err = p.commitStatus(ctx, s, seen, branch{branches[i], names[i]})
+			}
+			if err == nil && slices.Contains(statuses, participants.StatusAborted) {
+				p.fences.Reset() // the fence may have been lost too
+				err = p.checkRestored(ctx, s)
+			}
+			return err
+		})
 	})
-	if err != nil {
-		return nil, fmt.Errorf("check commits: %w", err)
-	}
-	return statuses, nil
 }
 
 // checkRestored fails while a dump is being loaded, because a missing row may still arrive. A dump creates
@@ -69,10 +51,10 @@ type evidence struct {
 // readEvidence reads three snapshots, in a sequence that cannot miss a commit. A branch's row becomes visible
 // before the branch leaves pg_prepared_xacts, so the rows are read after that view. A row is deleted only after
 // the horizon that allows it was stored, so the horizon is read last.
-func (p *participant) readEvidence(ctx context.Context, s *session, branches []branch) (evidence, error) {
+func (p *participant) readEvidence(ctx context.Context, s *session, branches []marker.Branch) (evidence, error) {
 	keys := make([]string, 0, 2*len(branches))
 	for _, b := range branches {
-		keys = append(keys, b.name.GID())
+		keys = append(keys, b.GID())
 	}
 	// Almost always every commit is there, and the rows alone prove that.
 	batch := s.batch(ctx)
@@ -86,7 +68,7 @@ func (p *participant) readEvidence(ctx context.Context, s *session, branches []b
 		return seen, nil
 	}
 	for _, b := range branches {
-		keys = append(keys, b.name.PostgresNoteKey())
+		keys = append(keys, b.PostgresNoteKey())
 	}
 	batch = s.batch(ctx)
 	batch.query(preparedHere)

@@ -166,7 +166,7 @@ func (p *participant) tryPrepare(ctx context.Context, w work, run func(context.C
 		if err == nil && vote.Kind == txn.VoteAbort {
 			if strings.Contains(vote.Reason, "(SQLSTATE "+pgerr.LockNotAvailable+")") {
 				s.rollback(ctx)
-				vote.Reason = suspectLeftovers(ctx, s, w.Cluster) + vote.Reason
+				vote.Reason = s.listing(ctx).LockTimeoutHint(w.Cluster) + vote.Reason
 			}
 			vote, err = p.voteNo(ctx, s, w.branch, vote)
 		}

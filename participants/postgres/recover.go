@@ -6,6 +6,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 var _ participants.LeftoverLister = (*participant)(nil)
@@ -13,11 +14,7 @@ var _ participants.LeftoverLister = (*participant)(nil)
 // Recover implements participants.Participant.
 func (p *participant) Recover(ctx context.Context, cluster string) (found []participants.Branch, err error) {
 	err = p.withSession(ctx, func(s *session) error {
-		found = nil
-		names, err := listPrepared(ctx, s, func(of string) bool { return of == cluster })
-		for _, n := range names {
-			found = append(found, participants.Branch{Cluster: n.Cluster, TxID: n.TxID, Number: n.Number})
-		}
+		found, err = s.listing(ctx).Recover(cluster)
 		return err
 	})
 	if err != nil {
@@ -29,33 +26,17 @@ func (p *participant) Recover(ctx context.Context, cluster string) (found []part
 // Leftovers implements participants.LeftoverLister.
 func (p *participant) Leftovers(ctx context.Context, cluster string) (found []participants.Leftover, err error) {
 	err = p.withSession(ctx, func(s *session) error {
-		found, err = leftovers(ctx, s, cluster)
+		found, err = s.listing(ctx).Leftovers(cluster)
 		return err
 	})
 	return found, err
 }
 
-func leftovers(ctx context.Context, s *session, cluster string) (found []participants.Leftover, err error) {
-	names, err := listPrepared(ctx, s, func(of string) bool { return of != cluster })
-	if err != nil {
-		return nil, fmt.Errorf("list prepared branches of other clusters: %w", err)
+func (s *session) listing(ctx context.Context) sqldriver.Listing {
+	return sqldriver.Listing{
+		Prepared: func(wanted func(string) bool) ([]marker.Branch, error) { return listPrepared(ctx, s, wanted) },
+		Rollback: func(b marker.Branch) string { return "ROLLBACK PREPARED '" + b.GID() + "'" },
 	}
-	for _, n := range names {
-		found = append(found, participants.Leftover{
-			Cluster: n.Cluster, TxID: n.TxID, Number: n.Number, Rollback: "ROLLBACK PREPARED '" + n.GID() + "'",
-		})
-	}
-	return found, nil
-}
-
-// suspectLeftovers returns a hint for a lock timeout if another cluster has prepared branches here. If that
-// cluster is gone, nothing will ever release their locks.
-func suspectLeftovers(ctx context.Context, s *session, cluster string) string {
-	found, err := leftovers(ctx, s, cluster)
-	if err != nil {
-		return ""
-	}
-	return participants.SuspectLeftovers(found)
 }
 
 const preparedHere = `SELECT gid FROM pg_prepared_xacts WHERE database = current_database() AND starts_with(gid, 'decree_')`

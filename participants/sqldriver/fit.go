@@ -7,8 +7,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/fsm/async"
-	"github.com/decree-tx/decree/participants"
-	"github.com/decree-tx/decree/participants/marker"
 )
 
 const (
@@ -43,13 +41,6 @@ func UntilFit(ctx context.Context, log hclog.Logger, inspect func(context.Contex
 			return false
 		}
 	}
-}
-
-// NameOf is a branch's name in a database. Its error means that no database could hold
-// the name, and so that none such was ever prepared.
-func NameOf(b participants.Branch) (marker.Branch, error) {
-	name := marker.Branch{Cluster: b.Cluster, TxID: b.TxID, Number: b.Number}
-	return name, name.Validate()
 }
 
 // Sleep blocks until d has passed or ctx is done. It returns false if ctx is done.
