@@ -1,17 +1,15 @@
-// Package marker is what decree keeps in an SQL database: the names of branches
-// there, and the tables that prove what became of them.
+// Package marker defines what decree stores in an SQL database: the names of branches, and the
+// tables that prove their outcomes.
 //
-// It owns the names (PostgreSQL's gid, the XA id of MariaDB and MySQL) and the
-// text of the SQL around the marker tables, so that the drivers, which run a
-// branch's statements themselves, and the helpers of transport/branch, with which
-// an application runs its own, leave exactly the same traces. It refuses to know
-// any database driver: nothing here opens a connection.
+// It builds the names (PostgreSQL's gid, and the XID of MariaDB and MySQL) and the SQL for the
+// marker tables. The drivers and the libraries in transport/branch both use it, so a branch leaves
+// the same records whether decree or an application runs it. The package imports no database driver
+// and opens no connections.
 //
 // # The marker
 //
-// A branch's own transaction begins by inserting a row under the branch's name
-// into decree_branch. The row becomes visible when the branch is committed, and
-// so proves the commit (rule R9). An abort inserts a row of its own under the same
-// name. The table's key lets one of the two in: a branch that is still on its way
-// when its abort arrives fails, before or at its prepare (rule R8).
+// A branch's transaction starts by inserting a marker row into decree_branch, with the branch's
+// name as its key. The row becomes visible when the branch commits, and so proves the commit (R9).
+// An abort inserts a tombstone with the same key. The primary key allows only one of the two rows,
+// so a branch that arrives after its abort cannot be prepared (R8).
 package marker

@@ -2,9 +2,8 @@ package marker
 
 import "testing"
 
-// FuzzGID holds that a database's gid is either a stranger's or, byte for byte, the
-// one that the branch in it makes; that such a branch is valid; and that its key
-// lies in the range of its cluster.
+// FuzzGID checks that any gid that ParseGID accepts round-trips exactly, names a valid branch, and
+// lies in its cluster's key range.
 func FuzzGID(f *testing.F) {
 	for _, gid := range []string{
 		"decree_c1_01890a5d-ac96-774b-bcce-b302099a8057_1", "decree_A-9_01890a5d-ac96-774b-bcce-b302099a8057_256",
@@ -28,7 +27,7 @@ func FuzzGID(f *testing.F) {
 	})
 }
 
-// FuzzXID holds the same of the two parts of an XA id.
+// FuzzXID checks that any XID that ParseXID accepts round-trips exactly and names a valid branch.
 func FuzzXID(f *testing.F) {
 	const txid = "01890a5d-ac96-774b-bcce-b302099a8057"
 	f.Add(txid, "decree_c1_1")

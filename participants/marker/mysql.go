@@ -8,77 +8,80 @@ import (
 	"strings"
 )
 
-// MySQLVersion is that of the tables below. A database with a higher one belongs
-// to a later release, and an earlier one must leave it alone.
+// MySQLVersion is the version of the marker tables. Tables with a higher version belong to a later
+// release and must not be used.
 const MySQLVersion = 1
 
-// MySQL is the SQL around the marker tables in MariaDB and MySQL. Placeholders are
-// question marks, for sessions at READ COMMITTED.
+// MySQL holds the SQL for the marker tables in MariaDB and MySQL. The statements use question marks
+// as placeholders, and assume READ COMMITTED.
 type MySQL struct {
-	// Tables makes what is missing of the tables, one statement after the other.
+	// Tables creates any missing tables. Run the statements in order.
 	Tables []string
 
-	// Insert is a branch's first statement in its own XA transaction, after a look
-	// at Fence: gid, digest, owner. Error 1062 means that the branch was aborted or
-	// committed before, 1205 that it is on its way elsewhere.
+	// Insert writes the marker row. It is the first statement of a branch's XA transaction, and the
+	// caller must have checked Fence. Error 1062 means that the branch has already committed or
+	// aborted, and 1205 that another session is running it. Arguments: gid, digest, owner.
 	Insert string
-	// InsertHere is Insert for where a proxy may have changed the session meanwhile: gid,
-	// digest, owner, the owner's Connection. It touches no row in another session.
+	// InsertHere is like Insert, but inserts nothing if a proxy has switched to another session.
+	// Arguments: gid, digest, owner, the owner's Connection.
 	InsertHere string
-	// InsertOpen is Insert with the fence's check in it: gid, digest, owner, cluster,
-	// epoch, txid time, with the digest in hex. It fails with 1048 where the fence is closed
-	// to the branch, for a row has to have a state.
+	// InsertOpen is like Insert, but also checks the fence. If the fence rejects the branch, the
+	// state is NULL and the insert fails with error 1048. Arguments: gid, digest in hex, owner,
+	// cluster, epoch, txid time.
 	//
-	// It is for READ COMMITTED only. At any higher level the database locks the
-	// fence's row for as long as the branch is prepared, and the next leader, who
-	// has to raise the fence, would wait for branches that wait for it.
+	// It requires READ COMMITTED. At a higher level, the fence row stays locked while the branch is
+	// prepared. The next leader must raise the fence before it ends the branch, so the two would
+	// deadlock.
 	InsertOpen string
-	// Guard tells a branch that only reads, and inserts nothing, whether it may:
-	// gid, cluster, epoch, txid time. It answers with two numbers, each 0 or 1: a row
-	// stands under the branch's name; the fence is closed to it.
+	// Guard checks whether a read-only branch, which inserts no row, may run. It returns two
+	// columns that are 0 or 1: whether the branch has a row, and whether the fence rejects it.
+	// Arguments: gid, cluster, epoch, txid time.
 	Guard string
-	// Among lists which of n keys have a row that does not name another database; see Look.
+	// Among returns a query for those of n keys that have a row, omitting rows that belong to
+	// another database. See Look for the isolation level.
 	Among func(n int) string
-	// States is like Among, and returns gid and state.
+	// States returns a query for the gid and state of the rows with n keys.
 	States func(n int) string
-	// Mark writes a row by which decree recognizes a server after a failover: its key. Look reads it.
+	// Mark writes a row by which decree recognizes a server after a failover. Look reads it.
+	// Argument: the key.
 	Mark string
-	// Tombstone is an abort's row: gid, reason.
+	// Tombstone records an abort. Arguments: gid, reason.
 	Tombstone string
-	// Restored writes the row of [RestoredKey]: the time. Look reads it.
+	// Restored writes the row of [RestoredKey]. Look reads it. Argument: the time.
 	Restored string
-	// Free fails with 3572 where a row is on its way, and does nothing else: gid. It is
-	// MySQL's, where no session can refuse to wait for a lock.
+	// Free fails with error 3572 if the branch has an uncommitted row, and otherwise does nothing.
+	// It is for MySQL, where the lock timeout cannot be zero. Argument: gid.
 	Free string
-	// Look reads a row, gid: state, digest, owner, reason. What a branch has inserted
-	// and not committed shows at READ UNCOMMITTED only.
+	// Look returns a row's state, digest, owner and reason. The row of a running or prepared branch
+	// is visible only at READ UNCOMMITTED. Argument: gid.
 	Look string
 	// LookOwner is Look with one more column, which is 1 if the owner's lock is free.
 	LookOwner string
 
-	// KeepResult stores a part of what a branch answers with, for whoever prepares it again, in
-	// the branch's own transaction: [Branch.MySQLResultKey], the part.
+	// KeepResult stores one part of a branch's result for repeated prepares. It runs in the
+	// branch's transaction. Arguments: [Branch.MySQLResultKey], the part.
 	KeepResult string
-	// Result reads the parts, in order: [Branch.ResultRange]. While the branch is prepared they
-	// show at READ UNCOMMITTED only.
+	// Result returns the parts in order. While the branch is prepared, they are visible only at
+	// READ UNCOMMITTED. Arguments: [Branch.ResultRange].
 	Result string
 
-	// Fence reads what was heard of a cluster, by its id: epoch, horizon. No row
-	// means that nothing was.
+	// Fence returns a cluster's stored epoch and horizon, or no row if there are none. Argument:
+	// cluster.
 	Fence string
-	// RaiseFence stores what was heard, unless more is stored: cluster, epoch,
-	// horizon.
+	// RaiseFence raises the stored epoch and horizon, and never lowers either. Arguments: cluster,
+	// epoch, horizon.
 	RaiseFence string
-	// Forgettable lists the keys of rows that are visible, and so are of branches
-	// that have ended, in a range: from, before, limit.
+	// Forgettable lists the keys of the committed rows in a range, which belong to finished
+	// branches. Arguments: first key, exclusive end key, limit.
 	Forgettable string
-	// Forget deletes a row: gid. For many rows at once the database may read others
-	// on its way, and wait for those that are prepared.
+	// Forget deletes one row. A DELETE of many rows could scan other rows too, and wait for those
+	// of prepared branches. Argument: gid.
 	Forget string
 
-	// Identify names the resource, unless it has a name: a fresh UUID, MySQLVersion.
+	// Identify stores the database's identity unless it has one. Arguments: a new UUID,
+	// MySQLVersion.
 	Identify string
-	// Identity reads that name back: identity, version, the connection's database.
+	// Identity returns that identity, the tables' version, and the connection's current database.
 	Identity string
 
 	qualifier string // goes before the name of a marker table
@@ -87,14 +90,14 @@ type MySQL struct {
 
 // The states of a marker row.
 const (
-	Prepared = "prepared" // visible, it proves a commit
+	Prepared = "prepared" // proves a commit once the row is visible
 	Aborted  = "aborted"  // the tombstone
 )
 
 var mysqlSchema = regexp.MustCompile(`^[A-Za-z0-9_$-]{1,64}$`)
 
-// NewMySQL is the SQL for tables in a schema, or in the connection's own database
-// where schema is empty.
+// NewMySQL returns the SQL for marker tables in a schema. An empty schema means the connection's
+// current database.
 func NewMySQL(schema string) (MySQL, error) {
 	at := ""
 	if schema != "" {
@@ -114,9 +117,9 @@ func NewMySQL(schema string) (MySQL, error) {
 		qualifier: at,
 		database:  database,
 		Tables: []string{
-			// The key's collation compares bytes, so that ranges over it hold what
-			// Horizon says. The digest is what the branch was prepared with, the owner
-			// the session that its XA transaction is attached to while that lives.
+			// The key has a binary collation, which the ranges from Horizon require. digest
+			// identifies the branch's payload, and owner is the session that ran it (see
+			// MySQLOwner).
 			in(`CREATE TABLE IF NOT EXISTS @decree_branch (
   gid VARCHAR(128) CHARACTER SET ascii COLLATE ascii_bin NOT NULL PRIMARY KEY,
   state VARCHAR(8) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
@@ -162,50 +165,48 @@ func NewMySQL(schema string) (MySQL, error) {
 	}, nil
 }
 
-// Script is Tables as one text, for somebody who may make tables.
+// Script returns Tables as one script, for an administrator to run.
 func (m MySQL) Script() string { return strings.Join(m.Tables, ";\n") + ";" }
 
 func keys(n int) string { return "(?" + strings.Repeat(", ?", n-1) + ")" }
 
-// MySQLOwner is the session that prepared a branch. On MariaDB the branch stays attached
-// to it until it ends: nobody else can commit or abort it before. On MySQL that is so
-// until XA PREPARE has been answered.
+// MySQLOwner identifies the session that prepared a branch. On MariaDB, no other session can end
+// the branch until this one disconnects. On MySQL, that applies only until XA PREPARE returns.
 type MySQLOwner struct {
-	// Connection is the session's CONNECTION_ID(), which a restarted server gives
-	// again to somebody else.
+	// Connection is the session's CONNECTION_ID(). A restarted server reuses these IDs.
 	Connection uint64
-	// Started is when the server was started, in seconds since 1970 by its own clock.
-	// Where that is another time by now, the session is gone for certain.
+	// Started is the server's start time in Unix seconds, by its own clock. If the server reports a
+	// different one later, the session no longer exists.
 	Started int64
-	// Lock is the name of a lock that the session has taken with GET_LOCK and keeps
-	// at least for as long as the branch is attached to it. No other session ever takes
-	// that name, so IS_USED_LOCK(Lock) is the connection to kill, or NULL.
+	// Lock is the name of a lock that the session took with GET_LOCK, and holds at least as long as
+	// the branch is attached to it. The name is unique, so IS_USED_LOCK(Lock) returns the
+	// connection to kill, or NULL.
 	Lock string
-	// Keeps says that a session of MySQL keeps the branch as one of MariaDB does, because
-	// it has xa_detach_on_prepare = OFF.
+	// Keeps is true for a MySQL session with xa_detach_on_prepare = OFF, whose prepared branch
+	// stays attached as on MariaDB.
 	Keeps bool
 }
 
-// MySQLStarted is an expression: when the server was started. It is a constant as
-// long as the server runs, for both its terms come from the statement's own time. Of the
-// two comments, each server reads the one that is for it.
+// MySQLStarted is an SQL expression for the server's start time. Both of its terms derive from the
+// statement's start time, so the value is constant while the server runs. MariaDB executes the
+// first of the two comments, and MySQL the second.
 const MySQLStarted = `CAST(UNIX_TIMESTAMP() - (SELECT variable_value FROM /*M! information_schema.global_status */ /*!80000 performance_schema.global_status */` +
 	` WHERE variable_name = 'UPTIME') AS SIGNED)`
 
 // MySQLMaxMetadataWait is the highest lock_wait_timeout that the servers accept, in seconds.
 const MySQLMaxMetadataWait = 365 * 24 * 60 * 60
 
-// MySQLClaim takes a session's lock, by its name. It answers with the owner's
-// Connection and Started, and with 1.
+// MySQLClaim takes the named lock that is its argument. It returns the owner's Connection and
+// Started, and 1 if it got the lock.
 const MySQLClaim = `SELECT CONNECTION_ID(), ` + MySQLStarted + `, GET_LOCK(?, 0)`
 
-// MySQLLock names the lock of the session with a fresh UUID.
+// MySQLLock returns the name of a session's lock. The UUID must be new.
 func MySQLLock(uuid string) string { return "decree:" + uuid }
 
-// keeps stands at the end of an owner that has Keeps.
+// keeps is the suffix that encodes MySQLOwner.Keeps.
 const keeps = " keeps"
 
-// String is the owner as it stands in a marker row.
+// String encodes the owner for a marker row.
 func (o MySQLOwner) String() string {
 	s := fmt.Sprintf("%d %d %s", o.Connection, o.Started, o.Lock)
 	if o.Keeps {
@@ -214,7 +215,7 @@ func (o MySQLOwner) String() string {
 	return s
 }
 
-// ParseMySQLOwner reads an owner back; false means that this is none.
+// ParseMySQLOwner decodes the result of [MySQLOwner.String], and reports whether s is valid.
 func ParseMySQLOwner(s string) (MySQLOwner, bool) {
 	s, kept := strings.CutSuffix(s, keeps)
 	parts := strings.Split(s, " ")

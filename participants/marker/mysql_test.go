@@ -7,9 +7,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// What is proven here: the owner of a branch survives the trip through its row,
-// nothing else is taken for one, and a schema cannot leave its quotes. That the
-// SQL works is for the driver's tests to show, on a server.
+// These tests check the encoding of owners and the quoting of schema names. The driver's tests run
+// the SQL on a server.
 
 func TestMySQLOwnersSurviveTheTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

@@ -10,12 +10,12 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// MaxCluster bounds a cluster's id in bytes, so that a branch's name fits where
-// the databases keep it: an XA id has two parts of at most 64 bytes, a gid at most
-// 199. A cluster's own id is a UUID of 36.
+// MaxCluster is the maximum length of a cluster ID in bytes. It keeps a branch's name within the
+// databases' limits of 64 bytes for each part of an XID and 199 for a gid. A generated cluster ID
+// is a UUID of 36 bytes.
 const MaxCluster = 48
 
-// prefix and the parts after it are separated by a byte that no part holds.
+// prefix starts every branch name. Underscores separate the parts, which contain none themselves.
 const prefix = "decree_"
 
 // RestoredKey is the key of a row in decree_branch whose reason holds the time, in
@@ -23,16 +23,15 @@ const prefix = "decree_"
 // missing marker row proves nothing. The key lies outside every cluster's range.
 const RestoredKey = "decree-restored"
 
-// Branch names a branch: (Cluster, TxID, Number) is unique for ever.
+// Branch is the name of a branch. A combination of Cluster, TxID and Number is never reused.
 type Branch struct {
 	Cluster string // letters, digits and '-'
 	TxID    txn.TxID
 	Number  int // from 1
 }
 
-// Validate reports everything that is wrong with the name. A name that passes
-// holds letters, digits, '-' and '_' only, so that its GID and XID may stand in
-// SQL text, where databases take no parameter.
+// Validate reports every problem with the name. The GID and XID of a valid name contain only
+// letters, digits, '-' and '_', so they are safe to embed in statements that accept no parameters.
 func (b Branch) Validate() error {
 	var problems []error
 	if !isClusterID(b.Cluster) {
@@ -47,7 +46,7 @@ func (b Branch) Validate() error {
 	return errors.Join(problems...)
 }
 
-// Named is the branch of an enlistment, whose name comes from outside.
+// Named parses and validates the name of an enlisted branch, which is untrusted input.
 func Named(cluster, txid string, number int) (Branch, error) {
 	b, ok := parse(cluster, txid, strconv.Itoa(number))
 	if !ok || b.TxID.String() != txid {
@@ -73,11 +72,12 @@ func (b Branch) GID() string {
 	return GIDPrefix(b.Cluster) + b.TxID.String() + "_" + strconv.Itoa(b.Number)
 }
 
-// GIDPrefix begins every GID of a cluster and none of another's: no id has a '_'.
+// GIDPrefix returns the prefix of a cluster's GIDs. It matches no other cluster's, because cluster
+// IDs contain no underscore.
 func GIDPrefix(cluster string) string { return prefix + cluster + "_" }
 
-// ParseGID reads a branch's name back; false means that somebody else named this
-// transaction. Only what GID makes is taken.
+// ParseGID is the inverse of [Branch.GID]. It returns false for any other string, such as the gid
+// of another client's transaction.
 func ParseGID(gid string) (Branch, bool) {
 	rest, ok := strings.CutPrefix(gid, prefix)
 	if !ok {
@@ -104,12 +104,11 @@ func parse(cluster, txid, number string) (Branch, bool) {
 	return b, b.Validate() == nil
 }
 
-// Horizon bounds the marker rows of a cluster that may be forgotten: a row of it
-// lies before the horizon exactly where GIDPrefix(cluster) <= key < Horizon, byte
-// by byte.
+// Horizon returns the end of the key range that may be deleted. A cluster's row is older than the
+// horizon if and only if GIDPrefix(cluster) <= key < Horizon(cluster, horizon), compared as bytes.
 func Horizon(cluster string, horizon txn.Time) string {
-	// UUIDv7 begins with the time in milliseconds. An id lies before the horizon
-	// where its own time does, so a horizon within a millisecond takes it whole.
+	// A UUIDv7 starts with its time in whole milliseconds. Round up, because all IDs of a
+	// millisecond are older than a horizon that falls inside it.
 	ms := uint64(max(horizon, 0)) / 1e6
 	if uint64(max(horizon, 0))%1e6 != 0 {
 		ms++
@@ -118,22 +117,21 @@ func Horizon(cluster string, horizon txn.Time) string {
 	return GIDPrefix(cluster) + digits[:8] + "-" + digits[8:]
 }
 
-// FormatID is the XA format of our ids. MariaDB ignores it where it compares two.
+// FormatID is the format ID of decree's XIDs. MariaDB ignores it when it compares XIDs.
 const FormatID = 0xdec7ee
 
-// XID is a branch's name in XA. Both parts may stand between quotes in SQL text.
+// XID is a branch's name in XA. For a valid branch, neither part needs escaping in SQL.
 type XID struct {
 	GTRID string // the transaction: its txid
 	BQUAL string // the branch: decree_<cluster>_<number>
 }
 
-// XID is the branch's XA id.
+// XID returns the branch's XA identifier.
 func (b Branch) XID() XID {
 	return XID{GTRID: b.TxID.String(), BQUAL: GIDPrefix(b.Cluster) + strconv.Itoa(b.Number)}
 }
 
-// ParseXID reads a branch's name back; false means that somebody else named this
-// transaction.
+// ParseXID is the inverse of [Branch.XID]. It returns false for another client's XID.
 func ParseXID(x XID) (Branch, bool) {
 	rest, ok := strings.CutPrefix(x.BQUAL, prefix)
 	if !ok {
@@ -147,7 +145,7 @@ func ParseXID(x XID) (Branch, bool) {
 	return b, ok && b.XID() == x
 }
 
-// String is the id as it stands in SQL: 'gtrid','bqual',format.
+// String formats the XID for SQL, as 'gtrid','bqual',format.
 func (x XID) String() string { return fmt.Sprintf("'%s','%s',%d", x.GTRID, x.BQUAL, FormatID) }
 
 // SyncKey returns a new key for a row that is inserted and deleted in one transaction, only to wait

@@ -10,10 +10,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// What is proven here: a branch's name survives the trip through a database's own
-// naming, fits its bounds, cannot leave its quotes, and nobody else's name is
-// taken for ours; and the keys of what may be forgotten are exactly those whose
-// txid lies before the horizon (rule R11).
+// These tests check that branch names round-trip, fit the databases' limits and need no escaping,
+// that other clients' names are not mistaken for them, and that the deleted key range has exactly
+// the txids before the horizon (R11).
 
 func anyTxID() *rapid.Generator[txn.TxID] {
 	return rapid.Custom(func(t *rapid.T) txn.TxID {
@@ -107,8 +106,7 @@ func TestStrangersAreNotOurs(t *testing.T) {
 	}
 }
 
-// TestHorizonCutsByAge holds the range that a deletion names against what rule
-// R11 says of each id.
+// A key must be in the deleted range if and only if its txid is older than the horizon (R11).
 func TestHorizonCutsByAge(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b := anyBranch().Draw(t, "branch")

@@ -11,117 +11,112 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// PostgresVersion is that of the tables below. A database with a higher one
-// belongs to a later release, and an earlier one must leave it alone.
+// PostgresVersion is the version of the marker tables. Tables with a higher version belong to a
+// later release and must not be used.
 const PostgresVersion = 1
 
-// PostgresSchema is where the tables are unless somebody says otherwise. They are
-// always named with their schema: a search_path that changes must not make the
-// proof of a commit disappear.
+// PostgresSchema is the default schema of the marker tables. Their names are always qualified, so
+// that a change of search_path cannot hide the proof of a commit.
 const PostgresSchema = "public"
 
-// Postgres is the SQL around the marker tables in PostgreSQL. It was tried on
-// PostgreSQL 15.
+// Postgres holds the SQL for the marker tables in PostgreSQL.
+//
+// In the lists of arguments, the name lock is [Branch.PostgresLock], and the content lock is
+// [Branch.PostgresContentLock].
 type Postgres struct {
-	// Tables makes what is missing of the tables, one statement after the other,
-	// and brings tables of an earlier version up to date. Run it in one transaction
-	// that has run LockTables first.
+	// Tables creates any missing tables and upgrades older ones. Run the statements in order, in
+	// one transaction, after LockTables.
 	Tables []string
-	// LockTables keeps others from making the tables at the same time: PostgreSQL's
-	// IF NOT EXISTS does not.
+	// LockTables serializes the creation of the tables, because IF NOT EXISTS is not safe against
+	// concurrent sessions.
 	LockTables string
-	// Version reads the version of the tables that are there.
+	// Version returns the version of the existing tables.
 	Version string
 
-	// Insert is a branch's first statement in its own transaction. Its arguments
-	// are those of [Branch.PostgresArgs]. It fails where the branch must not begin:
-	// with one of the errors that [PostgresRefused] knows. It never waits for
-	// another copy of the branch, nor for its abort, except in the instant in which
-	// such a one commits.
+	// Insert writes the marker row, and is the first statement of a branch's transaction. If the
+	// branch must not start, it fails with an error that [PostgresRefused] recognizes. It waits for
+	// a duplicate or an abort of the branch only while that is committing. Arguments:
+	// [Branch.PostgresArgs].
 	//
-	// It takes two advisory locks, which a prepared transaction keeps until it ends,
-	// through a restart of the server. The first, exclusive, is on the branch's
-	// name, so that pg_locks tells who is at work on it. The second is on the name
-	// with the digest, so that it can be told what the branch that holds the first
-	// was prepared with: its row is still invisible. A SERIALIZABLE transaction
-	// takes a third lock, which Witness looks for.
+	// It takes two advisory locks, which a prepared transaction keeps even across a server restart.
+	// The name lock is exclusive, so pg_locks shows which session is running the branch. The
+	// content lock covers the name and the digest, so other sessions can check the payload while
+	// the row is still invisible. A SERIALIZABLE transaction takes a third lock, which Witness
+	// looks for.
 	Insert string
-	// Witness reads the marker row of a prepared branch: gid, the name's lock. In a
-	// SERIALIZABLE transaction, that fails if the branch's reads are out of date. It
-	// returns whether the row is visible, which does not matter, and whether the
-	// branch holds its third lock.
+	// Witness reads the marker row of a prepared branch. In a SERIALIZABLE transaction, that fails
+	// if the branch's reads are out of date. It returns whether the row is visible, which does not
+	// matter, and whether the branch holds its third lock. Arguments: gid, name lock.
 	Witness string
-	// Tombstone is an abort's row: gid, reason, the name's lock, cluster, epoch,
-	// txid time. It touches no row where there is one already, where somebody is at
-	// work on the branch, or where the fence is closed to the caller: Look tells.
-	// Two aborts do not keep each other out.
+	// Tombstone records an abort. It inserts nothing if a row exists, another transaction holds the
+	// branch, or the fence rejects the caller; use Look to find out why. It takes the name lock in
+	// shared mode, so concurrent aborts do not exclude each other. Arguments: gid, reason, name
+	// lock, cluster, epoch, txid time.
 	Tombstone string
-	// Guard is what a branch that only reads asks in the place of Insert: gid,
-	// the name's lock, cluster. It answers with whether the lock was free and, as
-	// Look does, with row and fence.
+	// Guard replaces Insert for a read-only branch. It returns whether the name lock was free,
+	// followed by the columns of Look. Arguments: gid, name lock, cluster.
 	Guard string
 
-	// Holders tells who is at work on a branch: gid, the name's lock, the content's
-	// lock. It answers whether the gid is prepared in this database; whether a
-	// branch, prepared or not, holds the name; the process that does, 0 where it is
-	// prepared or nobody does; whether what holds the name has this content.
+	// Holders returns four columns: whether the gid is prepared in this database, whether a running
+	// or prepared branch holds the name lock, the holder's process ID (0 if it is prepared or there
+	// is none), and whether the content lock is held. Arguments: gid, name lock, content lock.
 	//
-	// Ask it before Look and never after, nor in the same transaction: a branch
-	// that commits is visible before it lets go.
+	// Run it before Look, in a separate transaction. A committing branch makes its row visible
+	// before it releases its locks, so that order cannot miss a commit.
 	Holders string
-	// Look reads a branch's row and its cluster's fence: gid, cluster. It answers
-	// with state, digest, reason, epoch, horizon, each NULL where there is none.
+	// Look returns the state, digest and reason of a branch's row, and the epoch and horizon of its
+	// cluster's fence. Missing values are NULL. Arguments: gid, cluster.
 	Look string
-	// End terminates the session that is at work on a branch, none where it is
-	// prepared: the name's lock. It answers with the process, and whether it was told.
+	// End terminates the session that is running a branch, and does nothing if the branch is
+	// prepared. It returns the process ID and whether the signal was sent. Argument: name lock.
 	End string
 	// EndOwn is like End, but spares a session that decree did not open.
 	EndOwn string
 
-	// KeepResult stores what a branch answers with, for whoever prepares it again, before the
-	// branch is prepared and in a transaction of its own: [Branch.PostgresResultKey], result. It does
-	// not wait for the disk: whatever is prepared after it gets there after it.
+	// KeepResult stores a branch's result for repeated prepares. It runs in a separate transaction
+	// before the branch is prepared. It commits asynchronously, because the later prepare flushes
+	// the WAL up to its own record. Arguments: [Branch.PostgresResultKey], result.
 	KeepResult string
-	// HoldResult is run by the branch itself then, and says which of the results that may be
-	// stored is its own: the result's lock.
+	// HoldResult then runs in the branch's transaction. Several attempts may have stored results,
+	// so it takes a lock that identifies this one. Argument: [Branch.PostgresResultLock].
 	HoldResult string
-	// Result reads the result of a branch that is prepared: [Branch.ResultRange].
+	// Result returns the result of a prepared branch. Arguments: [Branch.ResultRange].
 	Result string
 
-	// Confirm describes a prepared transaction: gid, the name's lock. It returns no
-	// row if there is none, and otherwise the OID of its database,
-	// its owner, whether the login can end it (after SET ROLE), the current role,
-	// whether it holds the name's lock, which shows that it ran Insert, and whether
-	// the server replicates synchronously.
+	// Confirm describes a prepared transaction, and returns no row if there is none. The columns
+	// are the OID of its database, its owner, whether the login can end it (after SET ROLE), the
+	// current role, whether it holds the name lock (which shows that it ran Insert), and whether
+	// the server replicates synchronously. Arguments: gid, name lock.
 	Confirm string
-	// Note records the server's identifier and the 64-bit transaction ID of a prepared
-	// branch that may have no marker row: [Branch.PostgresNoteKey], gid.
+	// Note records the server's identifier and the 64-bit transaction ID of a prepared branch that
+	// may have no marker row. Arguments: [Branch.PostgresNoteKey], gid.
 	Note string
-	// NotedStatus reads the status of that transaction: [Branch.PostgresNoteKey]. It
-	// returns no row without a note, and otherwise "committed", "aborted", "in
-	// progress", or NULL if the server no longer knows.
+	// NotedStatus returns the status of that transaction: "committed", "aborted", "in progress", or
+	// NULL if the server no longer knows. It returns no row without a note. Argument:
+	// [Branch.PostgresNoteKey].
 	NotedStatus string
-	// Restored writes the row of [RestoredKey]: the time.
+	// Restored writes the row of [RestoredKey]. Argument: the time.
 	Restored string
 	// RestoredAt reads that time, and returns no row if the table was never restored.
 	RestoredAt string
 
-	// States returns the key and state of each row that exists: an array of keys.
+	// States returns the key and state of each row that exists. Argument: an array of keys.
 	States string
-	// Mark writes a row that identifies a primary: its key. It does not wait for standbys.
+	// Mark writes a row that identifies a primary, without waiting for standbys. Argument: the key.
 	Mark string
-	// Unmark deletes such a row: its key.
+	// Unmark deletes such a row. Argument: the key.
 	Unmark string
 
-	// RaiseFence stores what was heard, unless more is stored: cluster, epoch,
-	// horizon. It answers with what is stored then. An epoch that is over does not
-	// raise the horizon either.
+	// RaiseFence raises the stored epoch and horizon, never lowers either, and returns the stored
+	// values. A caller with a stale epoch cannot raise the horizon. Arguments: cluster, epoch,
+	// horizon.
 	RaiseFence string
-	// Sync inserts a row and Unmark deletes it: [SyncKey]. Once a transaction with both
-	// has committed, the synchronous standbys have everything that was visible before it.
+	// Sync inserts a row for Unmark to delete. Once a transaction with both has committed, the
+	// synchronous standbys have everything that was visible before it. Argument: [SyncKey].
 	Sync string
-	// Forget deletes rows in a range: from, before, limit. It sees only those of
-	// branches that have ended. It returns the last key if it reached the limit, and otherwise no row.
+	// Forget deletes the visible rows in a key range, which excludes the marker rows of prepared
+	// branches. It returns the last key if it reached the limit, and otherwise no row. Arguments:
+	// first key, exclusive end key, limit.
 	Forget string
 
 	qualifier string // goes before the name of a marker table
@@ -130,7 +125,7 @@ type Postgres struct {
 	serializableMask string
 }
 
-// NewPostgres is the SQL for tables in a schema, PostgresSchema where it is empty.
+// NewPostgres returns the SQL for marker tables in a schema. An empty schema means PostgresSchema.
 func NewPostgres(schema string) (Postgres, error) {
 	if schema == "" {
 		schema = PostgresSchema
@@ -143,8 +138,8 @@ func NewPostgres(schema string) (Postgres, error) {
 	fence := func(cluster, epoch, at string) string {
 		return strings.NewReplacer("$C", cluster, "$E", epoch, "$T", at).Replace(closed)
 	}
-	// Materialized, because a planner that is free may end a session first and ask
-	// what it holds afterwards.
+	// Without MATERIALIZED, the planner could terminate a session before it checks which lock the
+	// session holds.
 	end := func(condition string) string {
 		return `WITH worker AS MATERIALIZED (SELECT pid FROM pg_locks` + postgresAdvisory +
 			` AND classid::bigint << 32 | objid::bigint = $1 AND mode = 'ExclusiveLock' AND pid <> pg_backend_pid()` + condition + `)` +
@@ -154,8 +149,8 @@ func NewPostgres(schema string) (Postgres, error) {
 	return Postgres{
 		qualifier: in("@"), serializableMask: mask,
 		Tables: []string{
-			// The key's collation compares bytes, so that ranges over it hold what
-			// Horizon says. The digest is what the branch was prepared with.
+			// The key has a binary collation, which the ranges from Horizon require. digest
+			// identifies the branch's payload.
 			in(`CREATE TABLE IF NOT EXISTS @decree_branch (
   gid text COLLATE "C" PRIMARY KEY,
   state text NOT NULL,
@@ -177,8 +172,8 @@ func NewPostgres(schema string) (Postgres, error) {
 		LockTables: `SELECT pg_advisory_xact_lock(` + postgresTablesLock + `)`,
 		Version:    in(`SELECT version FROM @decree_schema`),
 
-		// The state that must not be null refuses the branch with an error, so that
-		// whatever was sent behind it in one batch is not run.
+		// A rejected branch gets a NULL state, which raises an error and so stops the rest of the
+		// batch.
 		Insert: in(`INSERT INTO @decree_branch (gid, digest, state) VALUES ($1, $2, CASE` +
 			` WHEN pg_try_advisory_xact_lock($3) AND pg_try_advisory_xact_lock_shared($4)` +
 			` AND CASE WHEN ` + isSerializable + ` THEN pg_try_advisory_xact_lock($3` + mask + `) ELSE true END` +
@@ -242,26 +237,25 @@ var postgresSchema = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,62}$`)
 
 const (
 	isSerializable = `current_setting('transaction_isolation') = 'serializable'`
-	// postgresTablesLock is any number that nobody else uses.
+	// postgresTablesLock is an arbitrary key that other applications are unlikely to use.
 	postgresTablesLock = "6009914532137"
-	// postgresAdvisory picks the advisory locks of this database, whose keys have
-	// 64 bits: the other kind, of two keys, has an objsubid of 2.
+	// postgresAdvisory selects this database's advisory locks with one 64-bit key. Those with two
+	// 32-bit keys have objsubid 2.
 	postgresAdvisory = ` WHERE locktype = 'advisory' AND objsubid = 1 AND granted` +
 		` AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`
 )
 
-// PostgresRefused reports whether an error of Postgres.Insert, by its SQLSTATE and
-// the table that it names, says that the branch must not begin: it is known
-// already, somebody is at work on it, or the fence is closed to it.
+// PostgresRefused reports whether an error from Postgres.Insert means that the branch must not
+// start, given the error's SQLSTATE and table. That happens if the branch already has a row,
+// another transaction holds it, or the fence rejects it.
 func PostgresRefused(sqlstate, table string) bool {
 	const notNull, unique = "23502", "23505"
 	return (sqlstate == notNull || sqlstate == unique) && table == "decree_branch"
 }
 
-// PostgresArgs are the arguments of Postgres.Insert, in order. A digest of zeros
-// stands for none. Epoch is that of the leader who asks; nil for a branch that an
-// application runs itself, which has no leader and is held against the horizon
-// alone.
+// PostgresArgs returns the arguments of Postgres.Insert. A zero digest means that there is none.
+// epoch is the calling leader's. It is nil for a branch that an application runs, which is checked
+// only against the horizon.
 func (b Branch) PostgresArgs(digest txn.Digest, epoch *int64) []any {
 	gid := b.GID()
 	return []any{gid, digest[:], nameLock(gid), contentLock(gid, digest), b.Cluster, epoch, int64(b.TxID.Time())}
@@ -270,8 +264,7 @@ func (b Branch) PostgresArgs(digest txn.Digest, epoch *int64) []any {
 // PostgresLock is the key of the advisory lock on the branch's name.
 func (b Branch) PostgresLock() int64 { return nameLock(b.GID()) }
 
-// PostgresContentLock is the key of the advisory lock on the branch's name with
-// what it is prepared with.
+// PostgresContentLock is the key of the advisory lock on the branch's name and payload digest.
 func (b Branch) PostgresContentLock(digest txn.Digest) int64 { return contentLock(b.GID(), digest) }
 
 // PostgresNoteKey is the key of the row that Postgres.Note writes. It starts with

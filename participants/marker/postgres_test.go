@@ -10,10 +10,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// What is proven here: the text of PostgreSQL's SQL keeps a schema's name in its
-// quotes and asks for the arguments that it is given, and the locks of a branch are
-// its own. What the SQL does is proven on servers, by participants/postgres and
-// transport/branch/decreepg.
+// These tests check the quoting of schema names, the number of arguments, and that lock keys differ
+// between branches. participants/postgres and transport/branch/decreepg run the SQL on a server.
 
 func TestPostgresSchema(t *testing.T) {
 	for _, bad := range []string{`a"b`, "a b", "1a", "a;b", "a.b", "é", strings.Repeat("a", 64)} {

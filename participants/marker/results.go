@@ -2,12 +2,13 @@ package marker
 
 import "strconv"
 
-// What a branch has answered with is kept in the branches' table, under keys that begin with
-// the branch's own and so are forgotten with it. Nobody takes them for branches: see ParseGID.
+// A branch's result is stored in decree_branch under keys that start with the branch's GID, so it
+// is deleted with the marker row. ParseGID rejects these keys, so they are never mistaken for
+// branches.
 
 const resultKey = "_result_"
 
-// ResultRange bounds the keys under which a branch's results are, both excluded.
+// ResultRange returns the exclusive bounds of the keys of a branch's results.
 func (b Branch) ResultRange() (after, before string) {
 	return b.GID() + resultKey, b.GID() + resultKey + "a" // digits follow, or a minus sign
 }
@@ -22,5 +23,5 @@ func (b Branch) PostgresResultLock(result string) int64 {
 	return postgresLock("result\x00" + b.GID() + "\x00" + result)
 }
 
-// MySQLResultKey is the key of a part of a result in MariaDB and MySQL, from 1 to 9.
+// MySQLResultKey is the key of one part of a result in MariaDB and MySQL. part must be 1 to 9.
 func (b Branch) MySQLResultKey(part int) string { return b.GID() + resultKey + strconv.Itoa(part) }

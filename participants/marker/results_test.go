@@ -6,8 +6,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// The keys of results lie within the range that finds them, no branch's own key does, and the
-// horizon takes them with their branch.
+// ResultRange covers a branch's result keys and no other keys, and they expire with the branch.
 func TestResultKeys(t *testing.T) {
 	id, err := txn.ParseTxID("0190a2b4-5c6d-7e8f-9a0b-1c2d3e4f5a6b")
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 type literal string
 
 // bind rewrites the arguments of a branch's statements so that the server reads them exactly. It
-// runs before the branch's transaction starts. The error is of the connection.
+// runs before the branch's transaction starts. See classify for the two results.
 func (p *participant) bind(ctx context.Context, s *session, w *work) (refusal, err error) {
 	for i := range w.statements {
 		st := &w.statements[i]
@@ -67,7 +67,8 @@ func (p *participant) bindStatement(ctx context.Context, s *session, st *stateme
 
 var numberForm = regexp.MustCompile(`^[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d{1,3})?$`)
 
-// dependsOnUse reports whether the right way to send an argument depends on its place.
+// dependsOnUse reports whether the right way to send an argument depends on how the statement uses
+// it.
 func dependsOnUse(arg any) bool {
 	switch arg := arg.(type) {
 	case json.Number:
@@ -136,7 +137,7 @@ func (u use) needsExactNumber() bool {
 
 func inferredString(arg string, u use) (any, error) {
 	switch {
-	case u.class == binaryClass: // it stands for its characters
+	case u.class == binaryClass: // the string's own characters are stored
 	case u.class == encodedClass:
 		if decoded, ok := decodeBase64(arg); ok {
 			return decoded, nil

@@ -11,13 +11,14 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
-// How a prepared branch is ended. Where this instance prepared it that takes one trip,
-// whose answer is certain: on MariaDB on the branch's own session, on MySQL on another.
+// This file commits and rolls back prepared branches. If this driver instance prepared the branch,
+// that takes one round trip and the server's response can be trusted. MariaDB requires the branch's
+// own session for it, and MySQL uses a different one.
 
 // heldBranch is a branch that this instance has prepared, or has found detached.
 type heldBranch struct {
-	// session is the one that the server has attached the branch to; nil where it
-	// attaches none, and anybody may have ended the branch.
+	// session is the session to which MariaDB has attached the branch. It is nil on MySQL, where
+	// any other client may have ended the branch in the meantime.
 	session *session
 	digest  txn.Digest
 	since   time.Time
@@ -27,7 +28,7 @@ type heldBranch struct {
 
 func foreignBranch() *heldBranch { return &heldBranch{since: time.Now(), foreign: true} }
 
-// over reports whether there is no use any more in remembering the branch.
+// over reports whether the driver should stop tracking the branch.
 func (h *heldBranch) over(ctx context.Context, now time.Time) bool {
 	if h.session == nil {
 		return now.Sub(h.since) > heldFor
@@ -35,8 +36,8 @@ func (h *heldBranch) over(ctx context.Context, now time.Time) bool {
 	return !h.session.alive(ctx)
 }
 
-// keep notes that a branch is prepared. Its session goes back to the pool, unless the
-// server has attached the branch to it.
+// keep records that a branch is prepared. It returns the session to the pool, unless the server has
+// attached the branch to it.
 func (p *participant) keep(e *entry, s *session, digest txn.Digest) {
 	e.held = &heldBranch{digest: digest, since: time.Now()}
 	if s.server.detaches {
@@ -46,9 +47,9 @@ func (p *participant) keep(e *entry, s *session, digest txn.Digest) {
 	e.held.session = s
 }
 
-// stillHolds reports whether it is certain that the branch is prepared: while the session
-// lives that it is attached to, nobody else can end it. Without one, only the database
-// knows.
+// stillHolds reports whether the branch is certainly still prepared. That is true while its
+// attached session is alive, because no other session can end the branch. If it returns false, the
+// caller must query the database.
 func (p *participant) stillHolds(ctx context.Context, e *entry) bool {
 	if e.held == nil || e.held.session == nil {
 		return false
@@ -63,8 +64,8 @@ func (p *participant) stillHolds(ctx context.Context, e *entry) bool {
 	return false
 }
 
-// endHeld ends the entry's heldBranch. False without an error means
-// that this cannot be done any more.
+// endHeld commits or rolls back the entry's heldBranch. If it returns false and no error, the
+// outcome is unknown and the caller must read the marker row.
 func (d *delivery) endHeld(ctx context.Context, verb string) (done bool, err error) {
 	s := d.entry.held.session
 	attached := s != nil
@@ -96,9 +97,9 @@ func (d *delivery) endHeld(ctx context.Context, verb string) (done bool, err err
 		// The branch stays prepared without its session, and the next attempt reconnects.
 		s.close()
 	case !s.dead && number != errUnknownXID && number != errXAState && number != mysqlerr.XARolledBack:
-		return false, fmt.Errorf("%s: %w", verb, readOnlyOr(err)) // it is as it was: a read-only server, a lock
+		return false, fmt.Errorf("%s: %w", verb, readOnlyOr(err)) // the branch is unchanged, as after a lock timeout
 	case attached:
-		// The session's end detaches what may be left of the branch.
+		// Closing the session detaches the branch, if it still exists.
 		s.close()
 	}
 	d.entry.held = nil
@@ -108,8 +109,8 @@ func (d *delivery) endHeld(ctx context.Context, verb string) (done bool, err err
 	return done, nil
 }
 
-// takeToEnd lends a session to end a branch on. Branches may wait for the locks of those
-// that are to end, so these never wait for the sessions of branches.
+// takeToEnd returns a session on which to end a branch, and the pool that it belongs to. It never
+// waits for the branch pool, whose sessions may all be waiting for this branch's locks.
 //
 // The session has never run a branch, because that could crash MySQL. XA RECOVER keeps a reference
 // to the transaction object of each session that was inside an XA transaction when it began. If
@@ -125,7 +126,7 @@ func (p *participant) takeToEnd(ctx context.Context) (*session, *pool, error) {
 	return s, p.pool, err
 }
 
-// readOnlyOr is the error of the end of a branch, in words where it is that of the guard.
+// readOnlyOr returns errReadOnly if err was raised by server.guard, and otherwise err.
 func readOnlyOr(err error) error {
 	if mysqlerr.Number(err) == errWrongValue {
 		return errReadOnly
@@ -133,11 +134,11 @@ func readOnlyOr(err error) error {
 	return err
 }
 
-// endElsewhere ends a branch of which it is not certain that its prepare is over.
+// endElsewhere ends a branch that another session may still hold or be preparing.
 //
-// XA COMMIT and XA ROLLBACK may answer OK here and have ended nothing, where the session
-// that prepared the branch is not quite gone. So that is made certain first, and the
-// caller believes the row alone.
+// While that session is disconnecting, XA COMMIT and XA ROLLBACK can return OK without ending the
+// branch. endElsewhere therefore waits until the session has released the branch, and the caller
+// must still check the outcome in the marker row.
 func (d *delivery) endElsewhere(ctx context.Context, verb string, seen branchState) error {
 	if err := d.release(ctx, d.name, seen.owner); err != nil {
 		return err
@@ -156,13 +157,13 @@ func (d *delivery) endElsewhere(ctx context.Context, verb string, seen branchSta
 	return nil
 }
 
-// errLost is the mark of a fault of the server's (DESIGN.md): somebody has tried
-// to end the branch at a moment at which the server forgets it and keeps its
-// locks.
+// errLost reports a server bug that DESIGN.md describes. If a client tries to end a branch while
+// its session is disconnecting, the server can forget the XID but keep the branch's locks.
 var errLost = errors.New("the server still holds the prepared branch but has lost its XID: restart the database server to make it visible again")
 
-// explainMissing judges a branch that the server does not know by its id though its row
-// was just seen: the row went with it, or the server has lost it.
+// explainMissing handles an unknown XID for a branch whose uncommitted marker row was just read. It
+// returns errLost if the row is still there and the branch is not listed. Otherwise the state has
+// changed, and it returns nil so that the caller tries again.
 func (d *delivery) explainMissing(ctx context.Context, before branchState) error {
 	seen, err := d.readState(ctx, d.name)
 	if err != nil || !seen.known || seen.visible || seen.owner != before.owner {
@@ -172,12 +173,12 @@ func (d *delivery) explainMissing(ctx context.Context, before branchState) error
 	if err != nil || listed {
 		return err
 	}
-	// A rollback of many rows takes its time, too.
+	// The rollback of a large branch looks the same until it finishes.
 	return fmt.Errorf("%w (unless the branch is being rolled back right now)", errLost)
 }
 
-// dropEnded forgets the branches that somebody else has ended, or will. On MariaDB that
-// makes room in the pool for others.
+// dropEnded stops tracking branches that another node has probably taken over. On MariaDB, this
+// frees their slots in the pool.
 func (p *participant) dropEnded(ctx context.Context) {
 	for _, s := range p.branches.takeEnded(ctx, time.Now()) {
 		s.close()

@@ -1,8 +1,7 @@
 package mysql
 
-// The price of the marker and of the driver, beside a client that does the same
-// XA without either. Compare the two of one run; the machine is not always the
-// same.
+// This benchmark compares the driver with a plain XA client that writes no marker row. Compare only
+// results from the same run, because the machine's load varies.
 
 import (
 	"context"
@@ -35,7 +34,7 @@ func crowdOf(b *testing.B, callers int, client func(caller int) func()) {
 	for i := range works {
 		works[i] = client(i)
 	}
-	for range 2 { // connected, and warm
+	for range 2 { // open and warm up the connections
 		for _, work := range works {
 			go func() { work(); done <- struct{}{} }()
 		}
@@ -71,7 +70,7 @@ func throughDriver(b *testing.B, p *participant) func(int) func() {
 	}
 }
 
-// plainXA is a client by hand: five trips, no marker.
+// plainXA runs an XA transaction in five round trips, without a marker row.
 func plainXA(b *testing.B, p *participant) func(int) func() {
 	return func(caller int) func() {
 		s, err := p.branchPool.dialer.dial(context.Background())

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// branchTable is what this instance of the driver knows of branches by itself: which of
-// them a call is at work on, and which it has prepared.
+// branchTable is the driver's in-memory state for branches. It has an entry for each branch that
+// has a call in progress or is held (see heldBranch).
 type branchTable struct {
 	mu      sync.Mutex
 	entries map[string]*entry // by gid
@@ -16,25 +16,26 @@ type branchTable struct {
 	inherited atomic.Pointer[time.Time] // when noteInherited last recorded a branch
 }
 
-// entry is one branch. Calls about it take turns.
+// entry is the state of one branch. Calls for the same branch run one at a time.
 type entry struct {
-	turn chan struct{} // a lock that heeds contexts
+	turn chan struct{} // a mutex whose wait can be cancelled
 
 	// guarded by branchTable.mu
 	users  int
-	cancel context.CancelFunc // ends the prepare under way; nil where there is none
+	cancel context.CancelFunc // cancels the prepare in progress, if any
 
-	// owned by whose turn it is
+	// guarded by turn
 	held *heldBranch
 }
 
-// heldFor is how long a branch is remembered that no session belongs to. It is a shortcut
-// for its end, and nobody tells this instance what others have ended.
+// heldFor is how long the driver tracks a prepared branch that has no session. The entry only
+// speeds up the commit or abort. It must expire, because the driver is not notified when another
+// node ends the branch.
 const heldFor = 10 * time.Minute
 
 func newBranchTable() *branchTable { return &branchTable{entries: map[string]*entry{}} }
 
-// lock waits for the caller's turn at a branch, which unlock ends.
+// lock waits for exclusive access to a branch's entry. The caller must call unlock.
 func (t *branchTable) lock(ctx context.Context, gid string) (*entry, error) {
 	t.mu.Lock()
 	e := t.entries[gid]
@@ -70,14 +71,15 @@ func (t *branchTable) release(gid string, e *entry) {
 	}
 }
 
-// interruptible lets interrupt end the caller's turn early, through its context.
+// interruptible registers the function with which interrupt cancels the holder of the entry's lock.
 func (t *branchTable) interruptible(e *entry, cancel context.CancelFunc) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e.cancel = cancel
 }
 
-// interrupt ends a prepare of the branch that is under way: its abort is here.
+// interrupt cancels the branch's prepare if one is in progress, so that an abort need not wait for
+// it.
 func (t *branchTable) interrupt(gid string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -86,8 +88,8 @@ func (t *branchTable) interrupt(gid string) {
 	}
 }
 
-// takeEnded forgets branches that somebody else has ended, or will: those whose sessions
-// have ended, which are returned, and old ones.
+// takeEnded drops the held branches that have expired or whose sessions have died. It returns those
+// sessions.
 func (t *branchTable) takeEnded(ctx context.Context, now time.Time) []*session {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -96,7 +98,7 @@ func (t *branchTable) takeEnded(ctx context.Context, now time.Time) []*session {
 		select {
 		case e.turn <- struct{}{}:
 		default:
-			continue // a call is at work on it, and will notice
+			continue // the call that holds the lock will notice
 		}
 		if e.held != nil && e.held.over(ctx, now) {
 			if e.held.session != nil {
@@ -112,7 +114,7 @@ func (t *branchTable) takeEnded(ctx context.Context, now time.Time) []*session {
 	return gone
 }
 
-// attachedCount is how many sessions belong to prepared branches that wait for their decision.
+// attachedCount returns the number of sessions whose prepared branches are waiting for a decision.
 func (t *branchTable) attachedCount() (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -124,8 +126,7 @@ func (t *branchTable) attachedCount() (n int) {
 	return n
 }
 
-// heldSessions are those that branches are attached to. It is for when no call is
-// under way any more.
+// heldSessions returns the sessions that have a branch attached. No other call may be in progress.
 func (t *branchTable) heldSessions() []*session {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -55,11 +55,10 @@ type Config struct {
 }
 
 const (
-	// defaultConnections leaves room for people and other programs below the
-	// server's own default of 151.
+	// defaultConnections is below the server's default limit of 151, so that other clients can
+	// connect.
 	defaultConnections = 100
-	// maxConnections is what one server can be asked to carry: each connection is a
-	// thread of it.
+	// maxConnections is a practical limit for one server, which runs a thread for each connection.
 	maxConnections        = 5000
 	defaultLockTimeout    = 2 * time.Second
 	maxLockTimeout        = 10 * time.Minute
@@ -103,7 +102,7 @@ func (c Config) Validate() error {
 	return errors.Join(problems...)
 }
 
-// checkEntry looks at a catalogue's statement as at a request's.
+// checkEntry applies the rules for a request's SQL to a catalogue statement.
 func checkEntry(e statements.Entry) error {
 	c, err := compile(e.SQL)
 	if err == nil && len(c.parts)-1 != len(e.Params) {

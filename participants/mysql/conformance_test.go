@@ -1,8 +1,7 @@
 package mysql
 
-// The driver passes the conformance suite on a real server, without excuses: with
-// the binary log off, as it is by default, and with it on, where XA takes another
-// way through the server.
+// The driver must pass the whole conformance suite on a real server. The suite runs with and
+// without the binary log, because that changes how the server implements XA.
 
 import (
 	"context"
@@ -84,7 +83,7 @@ func conform(t *testing.T, server *databases.Server) {
 	}})
 }
 
-// block holds the lock on a counter for somebody who is not decree.
+// block locks a counter from another client's session.
 func (b *testDatabase) block(t *testing.T, counter string) (release func()) {
 	t.Helper()
 	tx, err := b.db.BeginTx(context.Background(), nil)
@@ -97,8 +96,7 @@ func (b *testDatabase) block(t *testing.T, counter string) (release func()) {
 	return func() { tx.Rollback() }
 }
 
-// foreign leaves two transactions prepared: one that is nothing like ours, and one
-// of another branch's form in another database.
+// foreign prepares another client's XA transaction. check verifies that it is still prepared.
 func (b *testDatabase) foreign(t *testing.T) (check func()) {
 	t.Helper()
 	stranger := "'stranger-" + b.database + "'"
@@ -123,7 +121,7 @@ func (b *testDatabase) foreign(t *testing.T) (check func()) {
 	}
 }
 
-// prepared is the text of XA RECOVER.
+// prepared returns the output of XA RECOVER.
 func (b *testDatabase) prepared(t testing.TB) string {
 	t.Helper()
 	all, err := b.server.Query(withinPatience(t), "", "XA RECOVER")
@@ -133,7 +131,7 @@ func (b *testDatabase) prepared(t testing.TB) string {
 	return all
 }
 
-// socketOf is the server's socket.
+// socketOf returns the path of the server's Unix socket.
 func socketOf(t testing.TB, server *databases.Server) string {
 	t.Helper()
 	_, rest, _ := strings.Cut(server.DSN(""), "@unix(")

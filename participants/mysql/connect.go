@@ -21,30 +21,31 @@ import (
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-// dialer makes sessions with one database.
+// dialer opens sessions to one database.
 type dialer struct {
 	dsn      participants.Reference
 	sql      marker.MySQL
-	identity string // what the server must have; empty while it is being registered
+	identity string // the expected identity; empty during registration
 	timeout  time.Duration
-	lockWait int          // seconds; 0 refuses to wait, where the server can
+	lockWait int          // in seconds; 0 means no wait, if the server supports that
 	mode     string       // the sessions' sql_mode, as SQL
-	refused  *atomic.Bool // the server, or what stands before it, refuses resets
+	refused  *atomic.Bool // the server or a proxy has rejected a session reset
 	log      hclog.Logger
-	servers  *sqldriver.Servers // nil while it is being registered
+	servers  *sqldriver.Servers // nil during registration
 }
 
 const (
-	// ownMode is for sessions in which nobody's statements run but the driver's.
+	// ownMode is the sql_mode of sessions that run only the driver's own statements.
 	ownMode = "'STRICT_ALL_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION'"
-	// usersMode leaves a statement the meaning that it has to the server's other
-	// clients. Where they are not strict, the two modes are added that refuse a value
-	// instead of storing another one; the others bend the meaning of what is valid.
+	// usersMode keeps the server's sql_mode, so that a statement means the same as it does for
+	// other clients. If that mode is not strict, it adds the two modes that reject an invalid value
+	// instead of storing a different one. Adding others would change the meaning of valid
+	// statements.
 	usersMode = "IF(@@sql_mode LIKE '%STRICT%', @@sql_mode, CONCAT_WS(',', @@sql_mode, 'STRICT_ALL_TABLES,ERROR_FOR_DIVISION_BY_ZERO'))"
 )
 
-// newDialers makes the dialer for the driver's own work, whose sessions never wait
-// for a lock, and the one for users' statements.
+// newDialers returns a dialer for the driver's own statements, whose sessions wait for locks as
+// briefly as the server allows, and one for users' statements.
 func newDialers(c Config, sql marker.MySQL, identity string, log hclog.Logger) (own, users *dialer) {
 	own = &dialer{dsn: c.DSN, sql: sql, identity: identity, timeout: time.Duration(c.ConnectTimeout), mode: ownMode, refused: new(atomic.Bool), log: log}
 	both := *own
@@ -53,9 +54,9 @@ func newDialers(c Config, sql marker.MySQL, identity string, log hclog.Logger) (
 	return own, users
 }
 
-// dial makes a session. Its errors name neither password nor DSN.
+// dial opens a session. Its errors contain neither the password nor the DSN.
 func (d *dialer) dial(ctx context.Context) (*session, error) {
-	dsn, err := d.dsn.Resolve() // each time: it may have been rotated
+	dsn, err := d.dsn.Resolve() // not cached, because the secret may have been rotated
 	if err != nil {
 		return nil, err
 	}
@@ -86,8 +87,8 @@ func (d *dialer) dial(ctx context.Context) (*session, error) {
 	return s, nil
 }
 
-// setUp makes a new connection the driver's own: its settings, its lock, and the
-// certainty that the server is the right one.
+// setUp applies the driver's settings to a new connection, takes the session's named lock, and
+// checks that the server is the registered database's primary.
 func (d *dialer) setUp(ctx context.Context, s *session, cfg *mysql.Config, variables map[string]string) error {
 	if err := s.identify(ctx); err != nil {
 		return err
@@ -119,8 +120,8 @@ func (d *dialer) setUp(ctx context.Context, s *session, cfg *mysql.Config, varia
 	if initConnect != "" {
 		s.resettable = nil // a reset would not run it again
 	}
-	// The mode stays the one that the library quotes for, whatever becomes of the
-	// server's meanwhile.
+	// Keep this sql_mode after a reset even if the global one changes, because the client library's
+	// quoting depends on it.
 	s.setup = append(setup{s.server.defaultRole(role)}, append(theirs, ours("'"+s.mode+"'"))...)
 	s.database = cfg.DBName
 	if strings.HasPrefix(s.version, "8.0.") && cfg.DBName != "" {
@@ -137,13 +138,13 @@ func (d *dialer) setUp(ctx context.Context, s *session, cfg *mysql.Config, varia
 	return d.logUnusable(d.admit(ctx, s))
 }
 
-// useDatabase is the statement that leads back to the login's database.
+// useDatabase returns the statement that selects the DSN's database again.
 func (s *session) useDatabase() string { return "USE " + quoteName(s.database) }
 
 func quoteName(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
 
-// setVariables gives the session the variables that the DSN has, and returns how.
-// What the server says about them is not passed on, because it quotes values.
+// setVariables sets the session variables from the DSN, and returns the statement so that it can be
+// repeated after a reset. It omits the server's error message, which would quote the values.
 func (s *session) setVariables(ctx context.Context, variables map[string]string) (setup, error) {
 	if len(variables) == 0 {
 		return nil, nil
@@ -161,8 +162,8 @@ func (s *session) setVariables(ctx context.Context, variables map[string]string)
 	return setup{set}, err
 }
 
-// logUnusable logs a connection that leads to the wrong place: it needs a person, and
-// everything waits until then.
+// logUnusable logs err if the DSN leads to the wrong server, because all calls fail until an
+// operator fixes that. It returns err.
 func (d *dialer) logUnusable(err error) error {
 	if errors.Is(err, errOtherDatabase) || errors.Is(err, errReadOnly) || errors.Is(err, sqldriver.ErrFormerPrimary) {
 		d.log.Error("the DSN points to an unusable database", "error", err)
@@ -170,15 +171,14 @@ func (d *dialer) logUnusable(err error) error {
 	return err
 }
 
-// errOtherDatabase answers on a connection that leads elsewhere than it did when the
-// participant was registered.
+// errOtherDatabase means that the database's identity differs from the registered one.
 var errOtherDatabase = errors.New("connected to a different database than the one that was registered; after a restore, register the participant again")
 
-// errReadOnly answers on a connection to a replica, or to a server that was made
-// read-only: what is missing there says nothing about what was committed.
+// errReadOnly means that the server is a replica or was made read-only. A marker row that is
+// missing there proves nothing about a commit.
 var errReadOnly = errors.New("the server is read-only")
 
-// checkServer refuses a server that is not the registered one, or cannot write.
+// checkServer returns an error if the database is not the registered one, or is read-only.
 func (d *dialer) checkServer(ctx context.Context, s *session) error {
 	identity, err := readIdentity(ctx, s, d.sql)
 	switch {
@@ -197,7 +197,7 @@ func (d *dialer) checkServer(ctx context.Context, s *session) error {
 	return err
 }
 
-// readIdentity names the database that a session is connected to.
+// readIdentity returns the identity of the session's database.
 func readIdentity(ctx context.Context, s *session, sql marker.MySQL) (string, error) {
 	row, err := s.row(ctx, sql.Identity)
 	if err != nil {

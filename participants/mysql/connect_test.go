@@ -16,12 +16,11 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
-// What is proven here: a connection that leads to the wrong place makes everything wait
-// and nothing damage (rule R9), no secret is ever shown, and what the DSN says bends no
-// session.
+// These tests check that a connection to the wrong server causes a retryable error and never a
+// heuristic outcome (R9), that secrets are not revealed, and that the DSN cannot override the
+// driver's session settings.
 
-// R9: at a server that is not the registered one, or that cannot write, nothing is
-// known, so everything waits.
+// A different or read-only database proves nothing about a branch, so every call must fail (R9).
 func TestAnotherDatabaseProvesNothing(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
@@ -79,8 +78,8 @@ func TestAnotherDatabaseProvesNothing(t *testing.T) {
 	}
 }
 
-// A server that becomes read-only under a prepared branch refuses the commit of
-// those who are not its masters, and takes it later.
+// A server that becomes read-only rejects an unprivileged user's commit. The commit succeeds once
+// the server is writable again.
 func TestReadOnlyDatabaseProvesNothing(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
@@ -106,8 +105,6 @@ func TestReadOnlyDatabaseProvesNothing(t *testing.T) {
 // hclogSink keeps hclog from asking whether a buffer is a terminal.
 type hclogSink struct{ *bytes.Buffer }
 
-// No error and no log line shows the password, nor the DSN, whatever is wrong
-// with it.
 func TestSecretsStaySecret(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
@@ -153,7 +150,6 @@ func TestSecretsStaySecret(t *testing.T) {
 	}
 }
 
-// A password that was changed is found at the next connection.
 func TestPasswordMayChange(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
@@ -177,7 +173,6 @@ func TestPasswordMayChange(t *testing.T) {
 	mustCommit(t, p, branch)
 }
 
-// What the DSN says about a session gives way to what the driver needs.
 func TestDSNDoesNotBendTheSession(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
@@ -194,8 +189,8 @@ func TestDSNDoesNotBendTheSession(t *testing.T) {
 	mustRefuse(t, p, branchOf(`{"name": "debit", "args": ["a lot", "alice", 1]}`), "1292")
 }
 
-// An argument stays one in whatever character set the DSN asks for. In gbk, the
-// last byte of U+20BF and the backslash before a quote are one character.
+// In gbk, the last byte of U+20BF and the backslash that escapes a quote form one character, which
+// would let an argument end its string.
 func TestDSNDoesNotOpenTheQuotes(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)

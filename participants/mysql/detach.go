@@ -13,26 +13,25 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
-// On MariaDB a branch stays attached to the session that prepared it. When that session
-// ends, the server lets go of the branch in two steps, and between them XA COMMIT
-// answers OK and commits nothing: the branch is then in nobody's list and keeps
-// its locks until the server is restarted. In between, the session gives back its
-// lock (GET_LOCK) and leaves the process list, so neither tells when it is over.
+// On MariaDB, a prepared branch stays attached to the session that prepared it. When that session
+// disconnects, the server detaches the branch in two steps. An XA COMMIT between them returns OK
+// but commits nothing. The branch then disappears from XA RECOVER and keeps its locks until the
+// server restarts. The session releases its named lock (GET_LOCK) and leaves the process list
+// between the two steps, so neither event shows that a commit is safe.
 //
-// What does tell is InnoDB's own list of transactions: the second step clears the
-// connection from the transaction. So detach waits until that list, seen whole
-// and fresh, names the session's connection no more.
+// InnoDB's transaction list (INNODB_TRX) does show it, because the second step clears the
+// transaction's connection ID. The driver therefore waits until a complete and fresh copy of that
+// list no longer contains the session's connection.
 
 const (
-	// killPause is between two questions after a session that was told to end. Most end
-	// within a millisecond.
+	// killPause is the interval for polling a killed session. Most exit within a millisecond.
 	killPause = 2 * time.Millisecond
-	// rereadPause is a little longer than InnoDB's list stays as it was (0.1 s after
-	// anybody has last read it).
+	// rereadPause is slightly more than the 100 ms for which INNODB_TRX must go unread before
+	// InnoDB refreshes it.
 	rereadPause = 105 * time.Millisecond
 )
 
-// awaitDetached waits until the server holds a branch by itself, and no session does.
+// awaitDetached waits until no transaction is attached to the owner's connection.
 func (p *participant) awaitDetached(ctx context.Context, o marker.MySQLOwner) error {
 	for {
 		attached, err := p.transactions.attached(ctx)
@@ -45,8 +44,8 @@ func (p *participant) awaitDetached(ctx context.Context, o marker.MySQLOwner) er
 	}
 }
 
-// killOwner ends the session that a branch is attached to, and waits until it has
-// given back its lock.
+// killOwner kills the session that a branch is attached to, and waits until it has released its
+// named lock.
 func (p *participant) killOwner(ctx context.Context, s *session, o marker.MySQLOwner) error {
 	for killed := false; ; {
 		connection, err := s.number(ctx, "SELECT IS_USED_LOCK(?)", o.Lock)
@@ -65,7 +64,8 @@ func (p *participant) killOwner(ctx context.Context, s *session, o marker.MySQLO
 	}
 }
 
-// kill tells a session to end, unless a statement before that fails with 1242.
+// kill kills a connection. unless is an optional statement that runs first, and cancels the KILL by
+// failing with error 1242.
 func (p *participant) kill(ctx context.Context, s *session, connection uint64, unless string, args ...any) error {
 	p.log.Warn("killing a session that holds a decided branch", "connection", connection)
 	_, err := s.exec(ctx, unless+fmt.Sprintf("KILL %d", connection), args...)
@@ -79,26 +79,26 @@ func (p *participant) kill(ctx context.Context, s *session, connection uint64, u
 	return err
 }
 
-// readTimeout bounds one reading: a list that others read all the time never becomes
-// fresh, and those who wait are to hear of it.
+// readTimeout limits one read of the transaction list. If other clients poll the list constantly,
+// it is never refreshed, and the waiting callers must get an error.
 const readTimeout = 10 * time.Second
 
-// transactionList reads InnoDB's list of transactions, once for all who wait at the same
-// time: each reading keeps the list from being made anew for a while.
+// transactionList reads INNODB_TRX. Concurrent callers share one read, because every read delays
+// the next refresh.
 type transactionList struct {
 	// set once
 	ctx  context.Context
 	work *sync.WaitGroup
 	pool *pool
-	turn chan struct{} // held by the reading under way
+	turn chan struct{} // held by the read in progress
 
-	last time.Time // when a reading has ended; owned by the one under way
+	last time.Time // when the last read ended; guarded by turn
 
 	mu   sync.Mutex
-	next *listReading // the reading to come; nil where nobody waits
+	next *listReading // the next read, or nil if no caller is waiting; guarded by mu
 }
 
-// listReading is one reading, which many wait for.
+// listReading is the result of one shared read.
 type listReading struct {
 	done chan struct{}
 	// set before done is closed
@@ -110,8 +110,7 @@ func newTransactionList(ctx context.Context, work *sync.WaitGroup, pool *pool) *
 	return &transactionList{ctx: ctx, work: work, pool: pool, turn: make(chan struct{}, 1)}
 }
 
-// attached is the set of connections that transactions are attached to, at some
-// moment after the call began.
+// attached returns the connections that had a transaction at some moment after the call began.
 func (l *transactionList) attached(ctx context.Context) (map[uint64]bool, error) {
 	r := l.join()
 	select {
@@ -133,8 +132,8 @@ func (l *transactionList) join() *listReading {
 	return l.next
 }
 
-// read waits for its turn, and until the list may have been made anew; whoever
-// comes in that time joins it.
+// read waits for the previous read to finish and for the list to be refreshable, and then fills in
+// r. Callers that arrive during that wait share r.
 func (l *transactionList) read(r *listReading) {
 	defer close(r.done)
 	l.turn <- struct{}{}
@@ -160,11 +159,10 @@ func (l *transactionList) read(r *listReading) {
 	l.last = time.Now()
 }
 
-// readFresh reads the list until it is one that was made for this reading.
+// readFresh reads INNODB_TRX until it gets a copy that is not cached.
 //
-// The reader's own transaction is in the list, with the text of the statement it
-// is in. A list that holds that text with this reading's token is not an older
-// one.
+// The list includes the reader's own transaction and the text of its current statement. That text
+// contains a random token, so a list with the token was built during this query.
 func readFresh(ctx context.Context, s *session) (map[uint64]bool, error) {
 	for {
 		token := rand.Text()

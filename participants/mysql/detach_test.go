@@ -1,8 +1,8 @@
 package mysql
 
-// What is proven here: whoever held a branch, and however its session goes, an
-// end that was answered is an end in the database, and nothing else was ended with
-// it (rules R7 to R10).
+// These tests check that an acknowledged commit or abort has really happened, whichever session
+// held the branch and however that session ended, and that nothing else was ended with it (R7 to
+// R10).
 
 import (
 	"context"
@@ -24,9 +24,9 @@ import (
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-// R7, R9: a thousand branches that another instance has prepared, ended from here under
-// load while their sessions live, close by themselves, or are killed. MariaDB is known to
-// answer OK to some such commits that it does not carry out.
+// One driver instance prepares a thousand branches, and another ends them under load while their
+// sessions stay open, disconnect or are killed. MariaDB is known to acknowledge some such commits
+// without performing them (R7, R9).
 func TestEndingWhatOthersHold(t *testing.T) {
 	t.Parallel()
 	const callers = 25
@@ -69,8 +69,7 @@ func TestEndingWhatOthersHold(t *testing.T) {
 	audit(t, b, int(committed.Load()))
 }
 
-// disturb has the session that prepared a branch live, be closed by its own side, or
-// be killed by somebody, just now.
+// disturb leaves the session that prepared a branch alone (0), closes it (1) or kills it (2).
 func disturb(closing *sync.WaitGroup, owner, other *participant, b participants.Branch, how int) {
 	switch how {
 	case 1:
@@ -86,8 +85,8 @@ func disturb(closing *sync.WaitGroup, owner, other *participant, b participants.
 	}
 }
 
-// hangUp closes the connection that prepared a branch, while others go on. On MySQL it
-// went back to the pool, and the last one there is most likely it.
+// hangUp closes the connection that prepared a branch, in the background. On MySQL that connection
+// is back in the pool, where it is most likely the last one returned.
 func hangUp(closing *sync.WaitGroup, owner *participant, b participants.Branch) {
 	closing.Go(func() {
 		name, _ := sqldriver.NameOf(b)
@@ -108,7 +107,7 @@ func hangUp(closing *sync.WaitGroup, owner *participant, b participants.Branch) 
 	})
 }
 
-// audit compares the counters with the marker rows, and looks for what is left.
+// audit compares the counters with the marker rows, and checks that no branch is still open.
 func audit(t *testing.T, b *testDatabase, committed int) {
 	t.Helper()
 	if n := b.number(t, "SELECT COALESCE(SUM(n), 0) FROM counter"); n != committed {
@@ -117,7 +116,7 @@ func audit(t *testing.T, b *testDatabase, committed int) {
 	if n := b.number(t, "SELECT COUNT(*) FROM decree_branch WHERE state = 'prepared'"); n != committed {
 		t.Errorf("%d rows say committed, want %d", n, committed)
 	}
-	// At READ UNCOMMITTED, nothing shows that is not committed.
+	// A dirty read would also show the writes of a branch that the server has lost.
 	dirty, err := b.db.BeginTx(withinPatience(t), &sql.TxOptions{Isolation: sql.LevelReadUncommitted})
 	if err != nil {
 		t.Fatal(err)
@@ -132,8 +131,8 @@ func audit(t *testing.T, b *testDatabase, committed int) {
 	}
 }
 
-// A server that is started again gives the ids of its connections to others. They
-// are not killed, and not waited for.
+// A restarted server reuses connection IDs. The driver must neither kill their new users nor wait
+// for them.
 func TestIdsOfAnEarlierRun(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
@@ -146,14 +145,14 @@ func TestIdsOfAnEarlierRun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Its runs are told apart by the second in which they began.
+	// The driver detects a restart by the server's start time, which is in whole seconds.
 	poll.Until(t, "the server to run for a second", func() bool {
 		return b.number(t, "SELECT UNIX_TIMESTAMP() - ?", strings.Fields(seen.owner)[1]) > 0
 	})
 	if err := errors.Join(server.Kill(), server.Restart(withinPatience(t))); err != nil {
 		t.Fatal(err)
 	}
-	// Innocents take every id up to the owner's, and each is in a transaction.
+	// Other clients take every connection ID up to the owner's, and each opens a transaction.
 	for {
 		conn, err := b.db.Conn(withinPatience(t))
 		if err != nil {
@@ -252,8 +251,8 @@ func goneOwner(t *testing.T, p *participant) string {
 	return seen.owner
 }
 
-// The connection breaks while the branch's work is under way, and XA PREPARE was
-// not sent: whatever the server makes of it, the abort is the end of it.
+// The connection breaks before or after the server receives a query. An interrupted prepare can be
+// aborted, and an interrupted commit can be retried.
 func TestCutInTheMiddleOfTheWork(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
@@ -282,8 +281,8 @@ func TestCutInTheMiddleOfTheWork(t *testing.T) {
 	audit(t, b, 3)
 }
 
-// R10: a request cannot free the lock by which others find the session that holds
-// its branch: its end, from another node, would wait for as long as that lives.
+// The named lock identifies the session that holds a branch. If a request could release it, another
+// node could not end the branch while that session is alive (R10).
 func TestRequestsCannotHideTheirOwner(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)

@@ -62,33 +62,32 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 	return p, nil
 }
 
-// ownSessions bounds the sessions for everything but a branch's own work: they
-// are lent for some milliseconds each. On MySQL, commits also use the free part of
-// the pool for branches.
+// ownSessions is the size of the pool for the driver's own statements, which use a session for a
+// few milliseconds each. On MySQL, commits also use spare capacity in the branch pool.
 const ownSessions = 8
 
-// participant is a database that takes part.
+// participant is one open database. It is safe for concurrent use.
 type participant struct {
 	// set once
 	cfg          Config
 	sql          marker.MySQL
 	log          hclog.Logger
-	branchPool   *pool // sessions for branches, each for one at a time
-	pool         *pool // sessions for short work of any other kind, which never wait for a lock
+	branchPool   *pool // sessions that run branches, one at a time each
+	pool         *pool // sessions for the driver's short operations, which avoid lock waits
 	readPool     *pool // sessions for consistent reads
 	branches     *branchTable
 	fences       *sqldriver.Fences
 	servers      *sqldriver.Servers
 	transactions *transactionList
 	stop         context.CancelFunc
-	ctx          context.Context // until Close
-	work         sync.WaitGroup  // what goes on in the background
+	ctx          context.Context // cancelled by Close
+	work         sync.WaitGroup  // the background goroutines
 
 	columns          columnCache
 	readers          sync.Map // from each open *reader to the context.CancelCauseFunc that evicts it
 	prepares         sqldriver.Prepares
-	fit              atomic.Bool                            // the database was seen to be fit once
-	nontransactional atomic.Pointer[nontransactionalTables] // as they were a round of housekeeping ago
+	fit              atomic.Bool                            // XA RECOVER has succeeded at least once
+	nontransactional atomic.Pointer[nontransactionalTables] // refreshed by housekeep
 }
 
 func newParticipant(r participants.Registration, c Config, log hclog.Logger) (*participant, error) {
@@ -112,12 +111,11 @@ func newParticipant(r participants.Registration, c Config, log hclog.Logger) (*p
 	return p, nil
 }
 
-// Recovers implements participants.Participant: XA RECOVER lists what is prepared,
-// which is known once it was asked.
+// Recovers implements participants.Participant. It is true once XA RECOVER has succeeded.
 func (p *participant) Recovers() bool { return p.fit.Load() }
 
-// Close implements participants.Participant. Branches that are prepared stay so;
-// the server detaches them from their sessions.
+// Close implements participants.Participant. Prepared branches stay prepared, and the server
+// detaches them from the closed sessions.
 func (p *participant) Close() error {
 	p.stop()
 	p.work.Wait()
@@ -130,8 +128,8 @@ func (p *participant) Close() error {
 	return nil
 }
 
-// errInvalidName answers phase two of a branch whose name the database could not hold.
-// None such was ever prepared.
+// errInvalidName means that a branch's name cannot be stored in the database, so the branch was
+// never prepared.
 var errInvalidName = errors.New("invalid branch name")
 
 // NamesResults is the older form of [participants.Traits.NamesResults].

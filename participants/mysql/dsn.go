@@ -15,10 +15,10 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// errBadDSN stands for every error of a DSN's parser: some of them quote it.
+// errBadDSN replaces all errors from the DSN parsers, because some of them quote the DSN.
 var errBadDSN = errors.New("invalid DSN: expected user:password@tcp(host:3306)/database?parameters or mysql://user:password@host:3306/database?parameters (in a URL, percent-encode the password, such as %40 for @)")
 
-// parseDSN reads a data source name and lays down what the driver relies on.
+// parseDSN parses a DSN and overrides the options that the driver depends on.
 func parseDSN(dsn string, log hclog.Logger) (*mysql.Config, error) {
 	if err := participants.CheckBareDSN(dsn); err != nil {
 		return nil, err
@@ -34,14 +34,14 @@ func parseDSN(dsn string, log hclog.Logger) (*mysql.Config, error) {
 		return nil, errors.New("the DSN does not name a database")
 	}
 	for name := range cfg.Params {
-		// SET password would give the account another one.
+		// SET password would change the account's password.
 		if !variable.MatchString(name) || strings.EqualFold(name, "password") {
 			return nil, errors.New("the DSN has a parameter that is neither a go-sql-driver/mysql option nor a session variable")
 		}
 	}
-	cfg.MultiStatements = true   // a branch's fixed parts share its round trips
-	cfg.InterpolateParams = true // and arguments travel with their statement
-	cfg.ClientFoundRows = true   // a row that already was as wished counts as touched
+	cfg.MultiStatements = true   // the XA statements share a round trip with the branch's own
+	cfg.InterpolateParams = true // arguments need no extra round trip
+	cfg.ClientFoundRows = true   // count matched rows, even if they are unchanged
 	cfg.CheckConnLiveness = true
 	cfg.AllowAllFiles = false
 	cfg.ColumnsWithAlias = false
@@ -58,11 +58,11 @@ func parseDSN(dsn string, log hclog.Logger) (*mysql.Config, error) {
 	return cfg, nil
 }
 
-// variable is what may stand before the equals sign of SET.
+// variable matches a variable name in a SET statement.
 var variable = regexp.MustCompile(`^@{0,2}[A-Za-z_][A-Za-z0-9_.$]*$`)
 
-// parseLibraryDSN is the library's parser without its words, and with an error for
-// the one parameter at which it panics.
+// parseLibraryDSN calls the client library's parser. It hides the parser's error messages, and
+// recovers from its panic on the parameter "strict".
 func parseLibraryDSN(dsn string) (cfg *mysql.Config, err error) {
 	defer func() {
 		if recover() != nil {
@@ -75,17 +75,16 @@ func parseLibraryDSN(dsn string) (cfg *mysql.Config, err error) {
 	return cfg, nil
 }
 
-// urlForm is how other tools begin: with the driver's name after a plus sign, as
-// SQLAlchemy does, and with jdbc: before it.
+// urlForm matches a URL's scheme, including JDBC's prefix and SQLAlchemy's "+driver" suffix.
 var urlForm = regexp.MustCompile(`^(?:jdbc:)?(?:mysql|mariadb)(?:\+[a-z0-9]+)?://`)
 
-// tlsModes are the modes of MySQL's own clients, in the library's words. Theirs
-// checks the server's certificate whole or not at all.
+// tlsModes maps the ssl-mode values of MySQL's clients to the library's tls option. The library
+// verifies a certificate either completely or not at all.
 var tlsModes = map[string]string{
 	"DISABLED": "false", "PREFERRED": "preferred", "REQUIRED": "skip-verify", "VERIFY_CA": "true", "VERIFY_IDENTITY": "true",
 }
 
-// parseURL reads a URL of the kind that platforms give and other tools take.
+// parseURL parses a connection URL, as hosting platforms and other tools write it.
 func parseURL(dsn string) (*mysql.Config, error) {
 	scheme := urlForm.FindString(dsn)
 	if scheme == "" {
@@ -128,8 +127,8 @@ func parseURL(dsn string) (*mysql.Config, error) {
 	return cfg, err
 }
 
-// libraryLog takes what the library has to say about its connections, each of
-// which ends in an error that says it better.
+// libraryLog logs the client library's messages at debug level, because the same problems are also
+// returned as errors.
 type libraryLog struct{ log hclog.Logger }
 
 func (l libraryLog) Print(v ...any) { l.log.Debug("connection", "library", fmt.Sprint(v...)) }

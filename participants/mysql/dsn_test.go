@@ -1,7 +1,7 @@
 package mysql
 
-// What is proven here: the forms in which platforms and other tools name a database
-// lead to it, and no message about one that does not shows what it is made of.
+// These tests check that the DSN formats of other tools are accepted, and that errors never quote a
+// DSN.
 
 import (
 	"strings"

@@ -9,11 +9,10 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
-// Error numbers of the servers that mean something of their own here. DESIGN.md has
-// the table.
+// These are the server errors that the driver handles specially. DESIGN.md has a table.
 const (
 	errManyConnections = 1040 // ER_CON_COUNT_ERROR
-	errNull            = 1048 // ER_BAD_NULL_ERROR, of a marker row: the fence is closed
+	errNull            = 1048 // ER_BAD_NULL_ERROR; for a marker row, the fence rejected the branch
 	errDuplicateKey    = 1062 // ER_DUP_ENTRY
 	errNoSuchThread    = 1094 // ER_NO_SUCH_THREAD
 	errKillDenied      = 1095 // ER_KILL_DENIED_ERROR
@@ -25,7 +24,7 @@ const (
 	errDenied          = 1227 // ER_SPECIFIC_ACCESS_DENIED_ERROR
 	errWrongValue      = 1231 // ER_WRONG_VALUE_FOR_VAR
 	errManyRows        = 1242 // ER_SUBQUERY_NO_1_ROW
-	errPrevented       = 1290 // ER_OPTION_PREVENTS_STATEMENT, of a read-only server
+	errPrevented       = 1290 // ER_OPTION_PREVENTS_STATEMENT, from a read-only server
 	errUnknownXID      = 1397 // ER_XAER_NOTA
 	errXAState         = 1399 // ER_XAER_RMFAIL
 	errXARights        = 1401 // ER_XAER_RMERR, MySQL's answer to XA RECOVER without XA_RECOVER_ADMIN
@@ -58,8 +57,8 @@ func isReadOnly(err error) bool {
 		number == errWrongValue && strings.Contains(err.Error(), "'autocommit'")
 }
 
-// kinds are the reasons of a no in words, where the server's own are for people
-// who know the server.
+// kinds has short descriptions of common errors, which precede the server's message in the reason
+// for a no vote.
 var kinds = map[uint16]string{
 	errDuplicateKey:          "duplicate key",
 	mysqlerr.LockWaitTimeout: "lock timeout",
@@ -77,8 +76,8 @@ func readMayPass(err error) bool {
 		string(refused.SQLState[:]) == connectionFailure
 }
 
-// signalled is what the application has a procedure or trigger say (SIGNAL); empty for
-// the server's own errors.
+// signalled returns the message that a procedure or trigger raised with SIGNAL, or an empty string
+// for any other error.
 func signalled(err error) string {
 	var refused *mysql.MySQLError
 	if errors.As(err, &refused) && (refused.Number == errSignal || strings.HasPrefix(string(refused.SQLState[:]), "45")) {
@@ -87,7 +86,7 @@ func signalled(err error) string {
 	return ""
 }
 
-// reasonOf is a server's refusal for people.
+// reasonOf formats a server error as the reason for a no vote.
 func reasonOf(err error) string {
 	if class, ok := kinds[mysqlerr.Number(err)]; ok {
 		return class + ": " + err.Error()

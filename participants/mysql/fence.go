@@ -13,13 +13,12 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
-// forgetPause is between two rounds of forgetting. A branch whose marker row read the
-// fence before the last round has had this long to end: a thousand times what an insert
-// takes.
+// forgetPause is the time between storing a horizon and deleting the rows before it. A marker
+// insert that read the older fence has this long to finish, which is far more than it needs.
 const forgetPause = time.Minute
 
-// housekeep forgets what lies before the horizon (rule R11), closes sessions that are not
-// needed and keeps up with the tables' engines, until Close.
+// housekeep periodically deletes marker rows that are older than the horizon (R11), closes idle
+// sessions, and refreshes the list of non-transactional tables. It runs until Close.
 func (p *participant) housekeep() {
 	var due map[string]txn.Time
 	for async.Sleep(p.ctx, forgetPause) {
@@ -59,18 +58,18 @@ func (p *participant) forget(ctx context.Context, cluster, from string, before t
 		}
 		text := "START TRANSACTION" + strings.Repeat(";\n"+p.sql.Forget, deleted) + ";\nCOMMIT"
 		if _, err = s.exec(ctx, text, keys...); err != nil {
-			s.close() // and with it the transaction
+			s.close() // this rolls the transaction back
 		}
 		return err
 	})
 	return next, err
 }
 
-// raisePause is between two tries to write a fence that another instance is writing.
+// raisePause is the delay before retrying a fence update that conflicted with another node's.
 const raisePause = 5 * time.Millisecond
 
-// raiseFence stores what was heard of a cluster, unless the database has heard of a later
-// epoch, and returns what is stored then.
+// raiseFence stores a cluster's fence unless the database already has a later epoch. It returns the
+// resulting fence.
 func (p *participant) raiseFence(ctx context.Context, cluster string, heard participants.Fence) (participants.Fence, error) {
 	stored, err := p.readFence(ctx, cluster)
 	heard.Horizon = max(heard.Horizon, stored.Horizon)

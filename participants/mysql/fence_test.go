@@ -1,7 +1,7 @@
 package mysql
 
-// What is proven here: what lies before the horizon is forgotten, and nothing
-// else (rules R7, R10, R11); and a pool that is not needed shrinks.
+// These tests check that only marker rows older than the horizon are deleted (R7, R10, R11), and
+// that idle sessions are closed.
 
 import (
 	"testing"
@@ -53,7 +53,7 @@ func TestIdleSessionsAreClosed(t *testing.T) {
 	})
 	branch := branchOf(add("a"))
 	mustPrepare(t, p, branch)
-	p.branchPool.trim(time.Now().Add(2 * idleFor)) // what holds a branch is not idle
+	p.branchPool.trim(time.Now().Add(2 * idleFor)) // a session that holds a branch is not idle
 	mustCommit(t, p, branch)
 	// On MySQL the first branch's session was idle and has been closed, so run another branch.
 	branch = branchOf(add("a"))

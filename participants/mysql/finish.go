@@ -14,12 +14,12 @@ import (
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-// A branch that this instance has prepared is ended by one round trip, whose answer is
-// certain (attached.go). For every other one the driver reads the row, ends what is
-// prepared, and believes nothing but the row again.
+// A branch that this driver instance prepared is ended in one round trip (see attached.go). For any
+// other branch, the driver reads the marker row, ends the branch if it is prepared, and reads the
+// row again. Only the row counts as proof of the outcome.
 
-// maxTries bounds the tries of one call with a branch that keeps changing. What is
-// not settled by then is asked again, at the coordinator's pace.
+// maxTries limits the attempts of one call while the branch's state keeps changing. After that the
+// call fails, and the coordinator retries it later.
 const maxTries = 8
 
 // Commit implements participants.Participant.
@@ -57,7 +57,7 @@ func (p *participant) Abort(ctx context.Context, b participants.Branch) error {
 		if _, err := d.endHeld(ctx, "XA ROLLBACK "); err != nil {
 			return err
 		}
-		// What is left to do is the tombstone.
+		// The tombstone still has to be written.
 	}
 	return d.repeat(ctx, d.tryAbort)
 }
@@ -88,7 +88,7 @@ func (p *participant) newDelivery(ctx context.Context, b participants.Branch) (*
 
 func (d *delivery) done() { d.branches.unlock(d.name.GID(), d.entry) }
 
-// repeat looks at the branch, and does what follows, until it is settled.
+// repeat calls try until the outcome is settled or try fails, at most maxTries times.
 func (d *delivery) repeat(ctx context.Context, try func(context.Context) (settled bool, err error)) error {
 	for range maxTries {
 		if settled, err := try(ctx); settled || err != nil {
@@ -98,7 +98,7 @@ func (d *delivery) repeat(ctx context.Context, try func(context.Context) (settle
 	return errors.New("the branch's state keeps changing, or a backup has locked the marker table")
 }
 
-// tryCommit looks at the branch and takes one step towards its commit.
+// tryCommit reads the branch's state and takes one step towards committing it.
 func (d *delivery) tryCommit(ctx context.Context) (settled bool, err error) {
 	seen, err := d.readPrepared(ctx, d.name)
 	if err != nil {
@@ -120,8 +120,8 @@ func (d *delivery) tryCommit(ctx context.Context) (settled bool, err error) {
 	if err := d.checkAbsence(ctx); err != nil {
 		return true, err
 	}
-	// Nothing is there, so nothing is committed: but a branch that is on its way must
-	// not arrive after it was reported as gone. Only one of the two rows fits in.
+	// There is no marker row, so the branch did not commit. Write a tombstone before reporting
+	// that, so that a prepare that is still in flight cannot succeed afterwards.
 	if closed, failure := d.writeTombstone(ctx, next.Reason); !closed {
 		return false, failure
 	}
@@ -146,7 +146,7 @@ func (d *delivery) checkAbsence(ctx context.Context) error {
 	return err
 }
 
-// tryAbort looks at the branch and takes one step towards its abort.
+// tryAbort writes the tombstone, or else rolls back the branch whose row prevents that.
 func (d *delivery) tryAbort(ctx context.Context) (settled bool, err error) {
 	if !d.fence.Expired(d.TxID) {
 		if closed, err := d.writeTombstone(ctx, ""); closed || err != nil {
@@ -187,8 +187,8 @@ func (d *delivery) awaitApplication(ctx context.Context, seen branchState) (ende
 	return false, nil
 }
 
-// writeTombstone inserts the tombstone. Closed means that it stands; not closed without an
-// error, that another row is in the way.
+// writeTombstone reports whether it inserted the tombstone. It returns false and no error if the
+// key is already taken or locked.
 func (d *delivery) writeTombstone(ctx context.Context, reason string) (closed bool, err error) {
 	err = d.insertTombstone(ctx, d.name, reason)
 	switch mysqlerr.Number(err) {
@@ -201,7 +201,6 @@ func (d *delivery) writeTombstone(ctx context.Context, reason string) (closed bo
 	return true, nil
 }
 
-// insertTombstone inserts a branch's tombstone.
 func (p *participant) insertTombstone(ctx context.Context, name marker.Branch, reason string) error {
 	return p.withSession(ctx, func(s *session) error {
 		sql, args := p.sql.Tombstone, []any{name.GID(), reason}

@@ -7,7 +7,6 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// A waiting prepare gives way to its own branch's abort.
 func TestAbortEndsAPrepareAtWork(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)

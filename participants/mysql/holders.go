@@ -11,8 +11,8 @@ import (
 
 var _ participants.HolderLister = (*participant)(nil)
 
-// holders asks for sessions in this database whose transactions have rows locked, and which do
-// not wait for a lock themselves. A prepared branch without a session has the thread 0.
+// holders selects this database's sessions that hold row locks and are not waiting for one. The
+// join omits prepared branches without a session, whose thread ID is 0.
 const holders = "SELECT p.id, CONCAT_WS(', ', p.user, p.host), TIMESTAMPDIFF(SECOND, t.trx_started, NOW())" +
 	" FROM information_schema.innodb_trx t" +
 	" JOIN /*M! information_schema.processlist */ /*!80000 performance_schema.processlist */ p ON p.id = t.trx_mysql_thread_id" +

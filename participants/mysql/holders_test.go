@@ -7,8 +7,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: a session of somebody else that keeps a branch waiting is named, with
-// the statement that ends it; sessions of decree that keep a branch prepared are not.
+// Holders lists another client's session that blocks a branch, with the statement that kills it. It
+// omits decree's sessions that hold prepared branches.
 
 func TestHolders(t *testing.T) {
 	t.Parallel()

@@ -128,9 +128,9 @@ func (p *participant) runInterruptibly(ctx context.Context, s *session, w *work,
 		return p.killQuery(ctx, s)
 	}, run)
 	if err != nil {
-		s.close() // an interrupt may still be on its way
+		s.close() // the KILL QUERY may still arrive
 	} else if interrupted && !s.dead {
-		// An interrupt that came too late for the branch is for this statement.
+		// This statement absorbs a KILL QUERY that arrived after run had finished.
 		grace, cancel := context.WithTimeout(p.ctx, sqldriver.InterruptGrace)
 		defer cancel()
 		s.exec(grace, "DO 0") // a lost connection marks the session as dead

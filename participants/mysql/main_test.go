@@ -84,14 +84,15 @@ func sharedDatabase(t testing.TB) *testDatabase {
 	return newTestDatabase(t, borrowServer(t))
 }
 
-// testDatabase is a database on a real server, with what a test needs around it.
+// testDatabase is a database on a real server.
 type testDatabase struct {
 	server   *databases.Server
 	database string
-	db       *sql.DB // somebody who is not decree
+	db       *sql.DB // a client other than the driver
 }
 
-// newTestDatabase makes a database with counters, accounts, and one key that is taken.
+// newTestDatabase creates a database with counters, accounts, and a row for provoking duplicate
+// keys.
 func newTestDatabase(t testing.TB, server *databases.Server) *testDatabase {
 	t.Helper()
 	b := &testDatabase{server: server, database: databases.FreshDatabase(t, server)}
@@ -110,7 +111,7 @@ func newTestDatabase(t testing.TB, server *databases.Server) *testDatabase {
 // isMySQL reports whether the server is MySQL and not MariaDB.
 func (b *testDatabase) isMySQL() bool { return b.server.Engine() == databases.MySQL }
 
-// rights are those that the driver's user needs beyond its own tables.
+// rights returns the global privileges that the driver's user needs.
 func (b *testDatabase) rights() string {
 	if b.isMySQL() {
 		return "PROCESS, XA_RECOVER_ADMIN"
@@ -133,7 +134,7 @@ func (b *testDatabase) number(t testing.TB, query string, args ...any) (n int) {
 	return n
 }
 
-// lookup is number for when the server may be away: then it is 0.
+// lookup is like number, but returns 0 if the server is down.
 func (b *testDatabase) lookup(query string, args ...any) (n int) {
 	if b.db.QueryRow(query, args...).Scan(&n) != nil {
 		return 0
@@ -146,7 +147,7 @@ func (b *testDatabase) count(t testing.TB, counter string) int {
 	return b.number(t, "SELECT n FROM counter WHERE name = ?", counter)
 }
 
-// catalogue is what the tests' participants offer.
+// catalogue is the catalogue of every test participant.
 const catalogue = `{
   "add": {"sql": "INSERT INTO counter VALUES (?, 1) ON DUPLICATE KEY UPDATE n = n + 1", "params": ["counter"]},
   "debit": {"sql": "UPDATE account SET balance = balance - ? WHERE id = ? AND balance >= ?", "params": ["amount", "account", "amount"], "expect_rows": 1},
@@ -155,7 +156,8 @@ const catalogue = `{
   "look": {"sql": "SELECT n FROM counter WHERE name = ?", "params": ["counter"]}
 }`
 
-// registration leads to the database by a DSN in a file.
+// registration returns a registration whose DSN is in a file. more is appended to its
+// configuration.
 func (b *testDatabase) registration(t testing.TB, dsn, more string) participants.Registration {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "dsn")
@@ -191,7 +193,7 @@ func (b *testDatabase) openAt(t testing.TB, dsn, more string) *participant {
 	return openAs(t, b.registered(t, dsn, more))
 }
 
-// registered is a registration with its identity.
+// registered probes the database and returns its registration, including the identity.
 func (b *testDatabase) registered(t testing.TB, dsn, more string) participants.Registration {
 	t.Helper()
 	r := b.registration(t, dsn, more)
@@ -218,8 +220,7 @@ func openAs(t testing.TB, r participants.Registration) *participant {
 // a busy machine does not reach.
 const shortLocks = `, "lock_timeout": "1s"`
 
-// patience is how long a test waits for what is to happen soon. Long enough for a
-// loaded machine.
+// patience limits each call, and is long enough for a busy machine.
 const patience = poll.Timeout
 
 func withinPatience(t testing.TB) context.Context {
@@ -229,10 +230,9 @@ func withinPatience(t testing.TB) context.Context {
 	return ctx
 }
 
-// cluster is one that talks to a database.
 const cluster = "c1"
 
-// branchOf is a branch with a payload, as a leader of epoch 1 sends it.
+// branchOf returns a branch with a new txid and epoch 1.
 func branchOf(payload string) participants.Branch {
 	return participants.Branch{
 		Cluster: cluster,
@@ -248,7 +248,7 @@ func add(counter string) string {
 	return fmt.Sprintf(`{"name": "add", "args": [%q]}`, counter)
 }
 
-// addWithResult is add that returns another id each time it runs.
+// addWithResult is like add, but returns a different ID each time it runs.
 func addWithResult(counter string) string {
 	return fmt.Sprintf(`{"statements": [%s, {"name": "id"}]}`, add(counter))
 }
@@ -295,8 +295,7 @@ func xidOf(b participants.Branch) string {
 	return marker.Branch{Cluster: b.Cluster, TxID: b.TxID, Number: b.Number}.XID().String()
 }
 
-// byHand ends a prepared branch as an operator does: take it from its session,
-// then end it.
+// byHand ends a prepared branch as an operator would, after releasing it from its session.
 func (b *testDatabase) byHand(t testing.TB, p *participant, branch participants.Branch, verb string) {
 	t.Helper()
 	name, _ := sqldriver.NameOf(branch)

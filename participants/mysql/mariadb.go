@@ -1,16 +1,16 @@
 package mysql
 
-// mariadbServer is MariaDB. It keeps a prepared branch attached to the session that
-// prepared it, and lets nobody else end it before that session has ended.
+// mariadbServer describes MariaDB. A prepared branch stays attached to the session that prepared
+// it, and other sessions cannot end the branch until that one disconnects.
 var mariadbServer = server{
 	name:    "MariaDB",
 	oldest:  version{10, 5},
 	earlier: "a prepared transaction is rolled back when its connection ends",
 	tried:   "10.11 and 11.8",
 
-	// Without READ COMMITTED the fence's row would be locked by every branch;
-	// completion_type and autocommit could end a transaction early; and a session that is
-	// closed while idle lets go of its branch, which then takes the long way to its end.
+	// Without READ COMMITTED, every branch would lock the fence row. Other values of
+	// completion_type and autocommit could end a transaction early. An idle timeout would detach a
+	// prepared branch from its session, which makes ending it slower.
 	settings: "SESSION tx_isolation = 'READ-COMMITTED', SESSION tx_read_only = 0, SESSION completion_type = 'NO_CHAIN'," +
 		" SESSION idle_transaction_timeout = 0, SESSION idle_readonly_transaction_timeout = 0, SESSION idle_write_transaction_timeout = 0," +
 		" SESSION max_statement_time = 0, SESSION wait_timeout = 31536000, " + lockTimeouts,
@@ -47,7 +47,7 @@ var mariadbServer = server{
 	},
 }
 
-// withoutInnoDB is true where there is no InnoDB that knows XA.
+// withoutInnoDB is an SQL condition that holds if InnoDB is unavailable or lacks XA support.
 const withoutInnoDB = "NOT EXISTS (SELECT 1 FROM information_schema.engines WHERE engine = 'InnoDB' AND support IN ('YES', 'DEFAULT') AND xa = 'YES')"
 
 // mariadbApplies holds while a replication SQL thread is running.

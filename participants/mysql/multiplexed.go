@@ -6,13 +6,13 @@ import (
 	"fmt"
 )
 
-// errMultiplexed refuses a proxy that does not keep a connection to one session of the
-// server. Its words are always the same, so that the log has them once.
+// errMultiplexed rejects a proxy that does not pin each connection to one server session. The text
+// is constant, so that repeated inspections log it only once.
 var errMultiplexed = errors.New("a proxy spreads one connection's statements over several sessions (multiplexing or read/write splitting), but a branch needs a single session: point the DSN directly at the server, or disable that proxy feature for this user")
 
-// multiplexing finds such a proxy by what it does. As long as a session is free, it may
-// well be given to the same connection again, so this looks twice, and first while the
-// other connection is in a transaction.
+// multiplexing detects such a proxy by checking each connection's ID and named lock. A proxy may
+// reuse the same session while it is free, so the check runs twice, the first time while one
+// connection is in a transaction.
 func (i inspection) multiplexing(ctx context.Context) error {
 	for _, statement := range []string{"START TRANSACTION", "COMMIT"} {
 		if _, err := i.users.exec(ctx, statement); err != nil {
@@ -27,9 +27,9 @@ func (i inspection) multiplexing(ctx context.Context) error {
 			if err := row.scan(&connection, &holder); err != nil {
 				return err
 			}
-			// A session for branches may have given back its lock.
+			// A session from the branch pool may have released its lock.
 			if connection != s.owner.Connection || s == i.session && holder != connection {
-				i.users.close() // with a transaction that may be open
+				i.users.close() // it may have an open transaction
 				return errMultiplexed
 			}
 		}

@@ -9,8 +9,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
-// A proxy that shares the server's sessions would tear a branch apart. It is refused before
-// anything is written through it, and a node that comes upon it later says so too.
+// A multiplexing proxy would spread a branch over several sessions. Registration rejects it before
+// writing anything, and an open participant logs it.
 func TestMultiplexingProxyIsRefused(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
@@ -37,7 +37,7 @@ func TestMultiplexingProxyIsRefused(t *testing.T) {
 	}
 }
 
-// lines hands on the first lines of a log.
+// lines is a log writer that drops lines once the channel is full.
 type lines chan string
 
 func (l lines) Write(line []byte) (int, error) {

@@ -1,7 +1,7 @@
 package mysql
 
-// mysqlServer is MySQL. From 8.0.29 on a prepared branch belongs to no session, once XA
-// PREPARE has been answered.
+// mysqlServer describes MySQL. Since 8.0.29, a branch is detached from its session once XA PREPARE
+// returns.
 var mysqlServer = server{
 	name:    "MySQL",
 	oldest:  version{8, 0, 29},
@@ -9,8 +9,9 @@ var mysqlServer = server{
 	tried:   "8.0, 8.4 and 9.7",
 
 	detaches: true,
-	// A read-only server takes XA COMMIT, and after a switchover the new primary would
-	// never hear of it. This changes nothing, and fails there with 1231; the text ends with it.
+	// A read-only server accepts XA COMMIT, and after a switchover the new primary would never
+	// receive that commit. This statement has no effect on a writable server. On a read-only one it
+	// fails with error 1231, so the rest of the query does not run.
 	guard: "SET autocommit = 1 + @@global.read_only;\n",
 
 	settings: "SESSION transaction_isolation = 'READ-COMMITTED', SESSION transaction_read_only = 0, SESSION completion_type = 'NO_CHAIN'," +

@@ -14,13 +14,13 @@ import (
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-// A table of MyISAM, Aria, MEMORY or CSV keeps what was written to it, whatever
-// becomes of the transaction. So no branch may write to one. A statement that does
-// so itself is refused before it runs: the server says which table it would change.
-// What triggers and procedures do shows only once it is done, by a warning of the
-// server's; then the branch is refused, and the reason says what stays.
+// A rollback does not undo writes to MyISAM, Aria, MEMORY or CSV tables, so branches must not write
+// to them. The driver finds a direct write with EXPLAIN, and rejects the statement before it runs.
+// A write by a trigger or procedure can be detected only afterwards, from a server warning. The
+// branch then votes no, and the reason says that the write could not be rolled back.
 
-// nontransactionalTable is a table without transactions. It is the error of writing to it.
+// nontransactionalTable is a table whose engine has no transactions. It is also the error for a
+// write to that table.
 type nontransactionalTable struct{ schema, name, engine string }
 
 func (t *nontransactionalTable) Error() string {
@@ -28,11 +28,11 @@ func (t *nontransactionalTable) Error() string {
 		t.schema, t.name, t.engine, quoteName(t.schema), quoteName(t.name))
 }
 
-// nontransactionalTables are all of a server's, by their names in upper case.
+// nontransactionalTables lists such tables in all user databases, by upper-case table name.
 type nontransactionalTables map[string][]*nontransactionalTable
 
-// maxNontransactionalTables bounds the list. What writes to those beyond it is refused
-// after the fact, like a trigger.
+// maxNontransactionalTables limits the list. A write to a table beyond the limit is detected only
+// afterwards, like a write by a trigger.
 const maxNontransactionalTables = 10000
 
 func listNontransactionalTables(ctx context.Context, s *session) (nontransactionalTables, error) {
@@ -55,8 +55,8 @@ func listNontransactionalTables(ctx context.Context, s *session) (nontransaction
 	return all, nil
 }
 
-// refreshNontransactional keeps up with tables that are made while the driver runs.
-// Somebody who alters a table can keep the server from answering.
+// refreshNontransactional reloads the list, to include newly created tables. It has a timeout,
+// because a concurrent ALTER TABLE can block the query.
 func (p *participant) refreshNontransactional(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, sqldriver.InspectTimeout)
 	defer cancel()
@@ -69,12 +69,12 @@ func (p *participant) refreshNontransactional(ctx context.Context) error {
 	})
 }
 
-// changes is what the server makes of a statement in EXPLAIN: the first table is the
-// one that is changed. Its quotes are those of the sql_mode.
+// changes matches the rewritten statement in EXPLAIN's note, and captures its first table, which is
+// the one that it modifies. The quote character depends on the sql_mode.
 var changes = regexp.MustCompile("^(?:/\\* select#1 \\*/ )?(?:insert|replace|update|delete)[a-z_ ]* [`\"]([^`\"]+)[`\"]\\.[`\"]([^`\"]+)[`\"]")
 
-// changedBy is the table without transactions that a statement changes, or nil. The
-// server is asked only where the statement has such a table's name in it.
+// changedBy returns the non-transactional table that a statement modifies, or nil. It queries the
+// server only if the statement contains the name of such a table.
 func (p nontransactionalTables) changedBy(ctx context.Context, s *session, c compiled, text string, args ...any) (*nontransactionalTable, error) {
 	if c.reads || c.calls || !p.named(c.names) {
 		return nil, nil
@@ -84,7 +84,7 @@ func (p nontransactionalTables) changedBy(ctx context.Context, s *session, c com
 		return nil, err // the statement itself might get the lock, and would run unchecked
 	}
 	if refusal, err := classify(err); refusal != nil || err != nil {
-		return nil, err // a refusal will be told when the statement runs
+		return nil, err // the server will report a refusal again when the statement runs
 	}
 	notes, err := s.query(ctx, "SHOW WARNINGS")
 	if err != nil {
@@ -111,18 +111,18 @@ func (p nontransactionalTables) named(names []string) bool {
 	return false
 }
 
-// checkNontransactional is the end of a branch's statements where the server has such
-// tables. A rollback to a savepoint that undoes nothing tells by a warning whether the
-// whole rollback would leave something, and the logarithm's inverse overflows by that.
+// checkNontransactional adds statements that fail if the branch wrote to a non-transactional table.
+// In that case even a rollback to a new savepoint raises a warning, and EXP turns the warning count
+// into an overflow error.
 func (b *batch) checkNontransactional() {
 	b.add(nil, "SAVEPOINT decree")
 	b.add(nil, "ROLLBACK TO SAVEPOINT decree")
 	b.add(nil, "SELECT EXP(710 * @@warning_count)")
 }
 
-// suspectsNontransactional reports whether an error is that of checkNontransactional. It
-// may be wrong: Aria refuses savepoints even where it was only read, and temporary tables
-// count as well. The branch's rollback has the truth.
+// suspectsNontransactional reports whether err came from checkNontransactional. That can be a false
+// alarm: Aria rejects savepoints even after a read, and temporary tables also raise the warning.
+// The branch's rollback gives the definite answer (see leftBehind).
 func suspectsNontransactional(err error) bool {
 	number := mysqlerr.Number(err)
 	return number == errNoSavepoint || number == errOutOfRange && strings.Contains(err.Error(), "@@warning_count")
@@ -130,25 +130,25 @@ func suspectsNontransactional(err error) bool {
 
 var errLeftBehind = errors.New("a trigger or procedure wrote to a non-transactional table, which is not allowed in a branch, and that write cannot be rolled back: ALTER TABLE ... ENGINE = InnoDB")
 
-// leftBehind reports whether the rollback that the session has just answered left
-// something behind.
+// leftBehind reports whether the warnings of the session's last rollback show a write that was not
+// undone.
 func (s *session) leftBehind(ctx context.Context, warnings []row) bool {
 	for _, w := range warnings {
 		if fmt.Sprint(w[1]) != errNotUndone {
 			continue
 		}
-		// Temporary tables are not undone either, and end with the session's use.
+		// Temporary tables raise the same warning, but the session's reset drops them.
 		made, err := s.row(ctx, "SHOW SESSION STATUS LIKE 'Com_create_temporary_table'")
 		return err != nil || fmt.Sprint(made[1]) == "0"
 	}
 	return false
 }
 
-// maxWarnings are what a person reads.
+// maxWarnings keeps a list of warnings short enough to read.
 const maxWarnings = 20
 
-// nontransactionalWarnings tell whoever registers the database of tables without
-// transactions that branches may come upon.
+// nontransactionalWarnings returns warnings about non-transactional tables that raw SQL, triggers
+// or routines might write to.
 func (i inspection) nontransactionalWarnings(ctx context.Context, tables nontransactionalTables) ([]string, error) {
 	row, err := i.session.row(ctx, "SELECT DATABASE()")
 	if err != nil || len(tables) == 0 {

@@ -1,8 +1,7 @@
 package mysql
 
-// What is proven here: an abort undoes all of a branch, because none writes to a
-// table that knows no transactions; and reading one, or a temporary table, is no
-// reason for a no.
+// These tests check that a branch cannot write to a non-transactional table, but may read one and
+// may use temporary tables.
 
 import (
 	"bytes"
@@ -19,7 +18,7 @@ func TestTablesWithoutTransactions(t *testing.T) {
 	// Savepoints are in the binary log, too.
 	settings := map[string]string{"log_bin": "binlog", "server_id": "1", "sync_binlog": "1", "binlog_format": "MIXED"}
 	if databases.MySQLOrMariaDB() == databases.MySQL {
-		settings["gtid_mode"], settings["enforce_gtid_consistency"] = "OFF", "OFF" // the server would refuse some by itself
+		settings["gtid_mode"], settings["enforce_gtid_consistency"] = "OFF", "OFF" // otherwise the server rejects some writes first
 	}
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: settings})
 	b := newTestDatabase(t, server)
@@ -60,7 +59,7 @@ func TestTablesWithoutTransactions(t *testing.T) {
 		}
 	}
 	sums := "CALL sum_up()"
-	if b.isMySQL() { // there a branch can have no temporary table
+	if b.isMySQL() { // MySQL allows no temporary tables in XA transactions
 		mustRefuse(t, p, branchOf(raw(sums)), "Temporary tables cannot be accessed inside XA transactions")
 		sums = "UPDATE counter SET n = 2 WHERE name = 'first'"
 	}
@@ -80,7 +79,7 @@ func TestTablesWithoutTransactions(t *testing.T) {
 	poll.Until(t, "the driver to know the tables", func() bool { return quoting.nontransactional.Load() != nil })
 	mustRefuse(t, quoting, branchOf(raw(`INSERT INTO "isam" VALUES ('second')`)), "is not transactional")
 	b.exec(t, "SET GLOBAL sql_mode = DEFAULT")
-	// What only the server sees is told, with what it leaves.
+	// An indirect write is detected afterwards, and the reason says that it remains.
 	mustRefuse(t, p, branchOf(raw("INSERT INTO taken VALUES ('bench')")), "cannot be rolled back")
 	mustRefuse(t, p, branchOf(raw("CALL tell()")), "cannot be rolled back")
 	mustRefuse(t, p, branchOf(`{"statements": [{"sql": "INSERT INTO taken VALUES ('sofa')"}, {"sql": "UPDATE taken SET name = 'x' WHERE name = 'y'", "expect_rows": 1}]}`),
@@ -90,7 +89,7 @@ func TestTablesWithoutTransactions(t *testing.T) {
 	}
 }
 
-// A catalogue is read by what its statements change, and not by the names in them.
+// A catalogue statement may name a non-transactional table as long as it does not modify it.
 func TestCatalogueOfTablesWithoutTransactions(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)

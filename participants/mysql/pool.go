@@ -12,41 +12,41 @@ import (
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-// idleFor is how long a session waits for work before it is closed. A session
-// costs the server a thread.
+// idleFor is how long an idle session stays open. Each one occupies a server thread.
 const idleFor = 5 * time.Minute
 
-// pool lends sessions, at most so many at a time.
+// pool is a pool of sessions with a limit on how many are in use.
 type pool struct {
 	dialer  *dialer
-	purpose string // for people
+	purpose string // for error messages
 	size    int
-	gate    *sqldriver.Gate // one turn for each session lent
-	// The driver's pools share the server's connection limit. Before another pool lends a
-	// session, it makes sure that its reserve, the pool for short work, has one open: branches wait
-	// for locks that only such work frees. If the server refuses that one, the donor gives one up.
+	gate    *sqldriver.Gate // entered once for each session in use
+	// The driver's pools share the server's connection limit. reserve is the pool for short
+	// operations. The other pools make sure that it has a connection before they lend one, because
+	// branches wait for locks that only those operations release. If the server refuses that
+	// connection, donor closes an idle one.
 	reserve, donor *pool
 	// evictReaders is called when the server refuses a connection. It is nil in the pool for reads.
 	evictReaders func()
 
 	mu     sync.Mutex
 	closed bool
-	idle   []*session      // in the order in which they came back
-	lent   map[uint64]bool // by their connections
+	idle   []*session      // least recently used first
+	lent   map[uint64]bool // by connection ID
 }
 
 func newPool(d *dialer, size int, purpose string) *pool {
 	return &pool{dialer: d, purpose: purpose, size: size, gate: sqldriver.NewGate(size), lent: map[uint64]bool{}}
 }
 
-// lends reports whether a connection of the server's is one that is lent.
+// lends reports whether the connection with this ID is currently lent out by the pool.
 func (p *pool) lends(connection uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.lent[connection]
 }
 
-// errFull answers who waited in vain for a session.
+// errFull is returned when no session became available in time.
 type errFull struct{ *pool }
 
 func (e errFull) Error() string {
@@ -57,8 +57,8 @@ func (e errFull) Error() string {
 // moment to notice that a connection was closed.
 const limitPause = 10 * time.Millisecond
 
-// take lends a session, which put takes back. It waits for room, in the pool and at the server,
-// until ctx ends. Then its error is an errFull, or the server's last refusal.
+// take returns a session, which the caller must return with put. If the pool or the server is at
+// its limit, take waits until ctx ends, and then returns an errFull or the server's last error.
 func (p *pool) take(ctx context.Context) (*session, error) {
 	var refusal error = errFull{p}
 	for pause := limitPause; p.gate.Enter(ctx); pause = min(2*pause, 10*limitPause) {
@@ -73,8 +73,8 @@ func (p *pool) take(ctx context.Context) (*session, error) {
 	return nil, refusal
 }
 
-// takeBranchless lends a session that has never run a branch. It does not wait for room, and
-// fails if the pool has no such session and cannot open one.
+// takeBranchless returns a session that has never run a branch. It fails without waiting if the
+// pool has no such session and cannot open one.
 func (p *pool) takeBranchless(ctx context.Context) (*session, error) {
 	if !p.gate.TryEnter() {
 		return nil, errFull{p}
@@ -127,15 +127,15 @@ func (p *pool) noteLent(s *session) {
 	p.lent[s.owner.Connection] = true
 }
 
-// open is how many connections the pool has.
+// open returns the number of open connections.
 func (p *pool) open() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.idle) + len(p.lent)
 }
 
-// shareOpenSessions makes do with the connections that are open, after the server has refused
-// another. One is for short work, and the rest are for branches.
+// shareOpenSessions lowers the pools' limits to the connections that are already open, after the
+// server has refused another. One is kept for short operations, and the rest are for branches.
 func (p *pool) shareOpenSessions() {
 	n := p.open()
 	if p.evictReaders == nil { // a read may only replace a connection that is idle
@@ -168,7 +168,7 @@ func (p *pool) closeIdle() bool {
 	return s != nil
 }
 
-// withSession lends a session for short work.
+// withSession calls work with a session from the pool for short operations.
 func (p *participant) withSession(ctx context.Context, work func(*session) error) error {
 	s, err := p.pool.take(ctx)
 	if err != nil {
@@ -199,7 +199,7 @@ func (p *pool) hasSpare() bool {
 	return len(p.idle) > 0 && 2*inUse < limit
 }
 
-// put takes a session back, with no transaction in it, or dead.
+// put returns a session to the pool. The session must be dead or have no open transaction.
 func (p *pool) put(s *session) {
 	if s.misdirected {
 		// A switchover leaves connections open, and only a new one can find the new primary.
@@ -259,7 +259,7 @@ func (p *pool) pick(branchless bool) (_ *session, mayDial bool) {
 	return s, false
 }
 
-// trim closes sessions that were idle for long. The first are the oldest.
+// trim closes the sessions that have been idle for longer than idleFor.
 func (p *pool) trim(now time.Time) {
 	p.mu.Lock()
 	n := 0
@@ -274,7 +274,7 @@ func (p *pool) trim(now time.Time) {
 	}
 }
 
-// close closes what is idle, and what comes back from now on.
+// close closes the idle sessions. Those in use are closed when they are returned.
 func (p *pool) close() {
 	p.mu.Lock()
 	idle := p.idle

@@ -45,7 +45,7 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 		return vote, err
 	}
 	if fence.Expired(b.TxID) {
-		// It never begins, but it may have begun.
+		// A branch older than the horizon must not start, but it may have been prepared earlier.
 		r, err := p.readRecord(ctx, name)
 		if err != nil {
 			return participants.Vote{}, err
@@ -74,16 +74,16 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	return p.vote(ctx, e, w)
 }
 
-// work is what one branch is to do.
+// work is the state of one prepare or consistent read.
 type work struct {
 	branch
 	statements       []statement
-	reads            bool                   // all of it
-	nontransactional nontransactionalTables // that it must not write to
-	cleared          bool                   // it was seen not to
-	counted          bool                   // its rows are counted here, to say what is wrong with them
-	results          statements.Results     // of the try under way
-	interrupted      atomic.Bool            // its caller has given up, and its statement is being interrupted
+	reads            bool                   // all statements look read-only
+	nontransactional nontransactionalTables // the tables that it must not write to
+	cleared          bool                   // an earlier attempt showed that it does not write to them
+	counted          bool                   // the driver checks expect_rows, so that it can report the count
+	results          statements.Results     // of the current attempt
+	interrupted      atomic.Bool            // the call was cancelled, and its statement is being killed
 	tracked          *sqldriver.Prepare
 }
 
@@ -104,7 +104,7 @@ func newWork(b branch, parsed []statements.Statement) (*work, error) {
 	return w, nil
 }
 
-// fits refuses a branch whose statements the session would read in another way.
+// fits returns an error if a statement would be parsed differently under the session's sql_mode.
 func (w *work) fits(mode string) error {
 	for _, st := range w.statements {
 		if err := st.fits(mode); err != nil {
@@ -114,11 +114,10 @@ func (w *work) fits(mode string) error {
 	return nil
 }
 
-// takenPause is between two looks at a branch that somebody else is preparing.
+// takenPause is the interval for polling a branch that another session is preparing.
 const takenPause = 20 * time.Millisecond
 
-// vote prepares a branch that this instance does not hold. It is the branch's
-// turn.
+// vote prepares a branch that this instance does not hold. The caller must hold the entry's lock.
 func (p *participant) vote(ctx context.Context, e *entry, w *work) (participants.Vote, error) {
 	for {
 		vote, err := p.try(ctx, e, w)
@@ -132,8 +131,8 @@ func (p *participant) vote(ctx context.Context, e *entry, w *work) (participants
 		case !errors.Is(err, errTaken):
 			return vote, err
 		}
-		// The server knows the branch's id. Where nobody has prepared it, somebody is
-		// about to, or about to give up.
+		// The XID is in use. If the branch has no recorded vote yet, another session is about to
+		// prepare it or roll it back.
 		vote, known, err := p.knownVote(ctx, w)
 		if err != nil || known {
 			return vote, err
@@ -144,17 +143,18 @@ func (p *participant) vote(ctx context.Context, e *entry, w *work) (participants
 	}
 }
 
-// errTaken says that the server knows the branch's id already.
+// errTaken means that XA START failed because the XID exists.
 var errTaken = errors.New("the branch's XID is already in use")
 
-// errCleared says that a branch was rolled back for what it had not done.
+// errCleared means that the branch was rolled back after a false alarm from checkNontransactional.
+// It must run again without that check.
 var errCleared = errors.New("the branch did not write to a non-transactional table")
 
-// errMiscounted says that a branch was rolled back because a statement has not touched
-// the rows that it was expected to.
+// errMiscounted means that the branch was rolled back because the server's check of expect_rows
+// failed. It must run again to find the actual count.
 var errMiscounted = errors.New("a statement touched an unexpected number of rows")
 
-// try prepares a branch on a session of its own.
+// try makes one attempt to prepare a branch, on a session from the branch pool.
 func (p *participant) try(ctx context.Context, e *entry, w *work) (participants.Vote, error) {
 	if p.branchPool.full() {
 		p.dropEnded(ctx)
@@ -174,7 +174,7 @@ func (p *participant) try(ctx context.Context, e *entry, w *work) (participants.
 		p.branchPool.put(s)
 		return participants.Vote{}, ctx.Err()
 	case err != nil:
-		// What the server does with it now is not known, so neither is the vote.
+		// The branch may or may not be prepared, so there is no vote.
 		s.close()
 		p.branchPool.put(s)
 		return participants.Vote{}, err
@@ -189,13 +189,13 @@ func (p *participant) try(ctx context.Context, e *entry, w *work) (participants.
 	return participants.Yes().With(w.results.String()), nil
 }
 
-// stage does a branch's work and prepares it, in one trip where nothing has to be read in
-// between. A refusal is the server's, or a row count that was not as expected. The error is
-// of the connection.
+// stage runs a branch's statements and prepares it. That takes one round trip, unless a result has
+// to be read in between. refusal is a reason to vote no, such as a server error or an unexpected
+// row count. err is a connection failure.
 //
-// The server's answer to XA PREPARE is the promise. A crash just before it leaves
-// a branch that the abort, or the orphan scan, rolls back; one just after it
-// leaves a branch that waits for its decision on the disk.
+// The branch is durable once XA PREPARE returns. After a crash just before that, the abort or the
+// orphan scan rolls back whatever is left. After a crash just after it, the branch stays prepared
+// on disk until its decision arrives.
 func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, err error) {
 	if refusal := w.fits(s.mode); refusal != nil {
 		return refusal, nil
@@ -244,12 +244,14 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 	return b.send(ctx)
 }
 
-// errFenced says that the database has heard of a later epoch or horizon.
+// errFenced means that a read-only branch found a later epoch or horizon, or an existing marker
+// row.
 var errFenced = errors.New("the branch is fenced")
 
-// refuse undoes a branch that the server, or an expectation, has refused, gives its
-// session back, and says why. After most errors the transaction lives on and could
-// even be prepared (1062, 1205); after a deadlock it is over, and XA END fails.
+// refuse rolls back a failed branch and returns its session to the pool. It then votes no, unless
+// the branch has an earlier vote or must be tried again. The rollback is needed because most errors
+// (such as 1062 and 1205) leave the transaction open, and it could even be prepared. After a
+// deadlock the server has already rolled back, and XA END fails.
 func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal error) (participants.Vote, error) {
 	number := mysqlerr.Number(refusal)
 	taken, stays := number == errDuplicateXID && !begun(ctx, s, w), false
@@ -270,14 +272,14 @@ func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal e
 		refusal = fmt.Errorf("%w; and %w", refusal, errLeftBehind)
 	}
 	if number == errNull || number == errDuplicateKey || number == mysqlerr.LockWaitTimeout {
-		// It may be the fence, or another row of the branch, that stood in the way.
+		// The marker insert may have failed because of the fence or an existing row.
 		vote, known, err := p.knownVote(ctx, w)
 		if err != nil || known {
 			return vote, err
 		}
 	}
 	reason := w.failedStatement(refusal) + reasonOf(refusal)
-	if own := signalled(refusal); own != "" { // it comes first, to be kept whole
+	if own := signalled(refusal); own != "" { // put it first, so that it is not truncated
 		reason = fmt.Sprintf("%s (%serror %d)", own, w.failedStatement(refusal), number)
 	} else if number == mysqlerr.LockWaitTimeout {
 		reason = fmt.Sprintf("%s%s (lock_timeout %s)", p.listing(ctx).LockTimeoutHint(w.Cluster), reason, time.Duration(p.cfg.LockTimeout))
@@ -287,16 +289,16 @@ func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal e
 	return p.voteNo(ctx, w, vote)
 }
 
-// begun reports whether the branch's transaction is open on the session: then it
-// is not XA START that has failed with 1440, but a procedure that signals what it
-// likes. A session is never given back in the middle of a branch.
+// begun reports whether the branch's transaction is open on the session. If it is, error 1440 came
+// from a SIGNAL in a procedure and not from XA START, and the transaction must be rolled back
+// before the session is reused.
 func begun(ctx context.Context, s *session, w *work) bool {
 	_, err := s.exec(ctx, "XA END "+w.name.XID().String())
 	return err == nil
 }
 
-// failedStatement names the statement that the server has refused, where it can only be
-// one.
+// failedStatement returns a prefix that names the failed statement. That is known only if the
+// branch has a single statement.
 func (w *work) failedStatement(refusal error) string {
 	if mysqlerr.Number(refusal) == 0 || len(w.statements) != 1 {
 		return ""
@@ -304,11 +306,11 @@ func (w *work) failedStatement(refusal error) string {
 	return w.statements[0].String() + ": "
 }
 
-// undo rolls a transaction back that was not prepared, and reports whether
-// something of it stays. Where that fails, the session's end does it.
+// undo rolls back a transaction that was not prepared, and reports whether a non-transactional
+// write remains. If the rollback fails, it closes the session, which also rolls back.
 //
-// Where the server has done so by itself the id is free, and a copy of the branch may
-// have been prepared under it by now: that is not this session's to end.
+// It sends no XA ROLLBACK if the server has already ended the transaction. The XID is free then,
+// and a duplicate of the branch may have been prepared under it.
 func (p *participant) undo(ctx context.Context, s *session, xid string) (stays bool) {
 	if _, err := s.exec(ctx, "XA END "+xid); s.dead || mysqlerr.Number(err) == errXAState && strings.Contains(err.Error(), "NON-EXISTING") {
 		return false
@@ -320,8 +322,8 @@ func (p *participant) undo(ctx context.Context, s *session, xid string) (stays b
 	return err == nil && s.leftBehind(ctx, warnings)
 }
 
-// voteNo makes a no the answer for ever: prepared again, the branch might be
-// done by now, and has been promised not to be (rule R8).
+// voteNo writes a tombstone and then returns the no vote. Without the tombstone, a repeated prepare
+// could succeed and contradict the vote (R8).
 func (p *participant) voteNo(ctx context.Context, w *work, no participants.Vote) (participants.Vote, error) {
 	no, reason := sqldriver.Refused(no)
 	err := p.insertTombstone(ctx, w.name, reason)
@@ -337,8 +339,8 @@ func (p *participant) voteNo(ctx context.Context, w *work, no participants.Vote)
 	return no, nil
 }
 
-// knownVote answers a branch by what the database says of it and of its cluster.
-// Not known means that it says nothing.
+// knownVote returns the vote that follows from the stored fence and the branch's marker row. known
+// is false if they do not determine one.
 func (p *participant) knownVote(ctx context.Context, w *work) (vote participants.Vote, known bool, err error) {
 	stored, err := p.readFence(ctx, w.Cluster)
 	if err != nil {

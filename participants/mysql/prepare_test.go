@@ -1,7 +1,7 @@
 package mysql
 
-// What is proven here: what a branch may do and what it may not, on a real server; and
-// that what is stored is what was sent, or nothing.
+// These tests check which statements a branch may run, and that values are stored exactly or
+// rejected.
 
 import (
 	"context"
@@ -17,15 +17,14 @@ import (
 
 const rawSQL = `, "raw_sql": true`
 
-// newRawDatabase is a database whose participant takes SQL of requests.
+// newRawDatabase returns a database and a participant that allows raw SQL.
 func newRawDatabase(t testing.TB) (*testDatabase, *participant) {
 	t.Helper()
 	b := sharedDatabase(t)
 	return b, b.open(t, rawSQL)
 }
 
-// R8 and the contract of votes: each of these is a no with a reason, keeps
-// nothing, and leaves the connection usable.
+// Each of these votes no with a reason, has no effect, and leaves the connection usable (R8).
 func TestStatementsThatAreNotForBranches(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)
@@ -72,7 +71,7 @@ func TestStatementsThatWork(t *testing.T) {
 	b.exec(t, "INSERT INTO account VALUES ('alice', 10), ('bob', 123456789012345678.90)")
 	returning := " RETURNING name"
 	if b.isMySQL() {
-		returning = "" // it knows no such thing
+		returning = "" // MySQL has no RETURNING
 	}
 	for _, payload := range []string{
 		raw("CALL pay(?)", `"alice"`),
@@ -103,8 +102,8 @@ func TestStatementsThatWork(t *testing.T) {
 	}
 }
 
-// One row is one row, whether it is new, changed or as it was. What catalogues
-// were written with before, the server's own count, stays right.
+// A row counts once whether it is inserted, changed or unchanged. The server's own count is
+// accepted too, for existing catalogues.
 func TestUpsertsCountRows(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)
@@ -117,7 +116,7 @@ func TestUpsertsCountRows(t *testing.T) {
 	}{
 		{"INSERT INTO wallet VALUES ('a', 1, NULL)" + upsert, 1, ""}, // new
 		{"INSERT INTO wallet VALUES ('a', 2, NULL)" + upsert, 1, ""}, // changed
-		{"INSERT INTO wallet VALUES ('a', 2, NULL)" + upsert, 1, ""}, // as it was
+		{"INSERT INTO wallet VALUES ('a', 2, NULL)" + upsert, 1, ""}, // unchanged
 		{"INSERT INTO wallet VALUES ('a', 3, NULL)" + upsert, 2, ""}, // as the server counts
 		{"INSERT INTO wallet VALUES ('a', 3, NULL)" + upsert, 2, "touched 1 rows, expected 2"},
 		{"INSERT INTO wallet VALUES ('a', 4, NULL)" + upsert, 0, "touched 1 rows, expected 0"},
@@ -127,7 +126,7 @@ func TestUpsertsCountRows(t *testing.T) {
 		{"INSERT INTO wallet SELECT CONCAT(owner, owner), 7, NULL FROM wallet WHERE owner < 'c'" + upsert, 1, "touched 2 rows, expected 1"},
 		{"REPLACE INTO wallet VALUES ('a', 7, NULL)", 1, ""},
 		{"REPLACE INTO wallet VALUES ('d', 7, 1)", 1, ""},
-		{"REPLACE INTO wallet VALUES ('a', 8, 1)", 1, ""}, // in the place of two
+		{"REPLACE INTO wallet VALUES ('a', 8, 1)", 1, ""}, // replaces two rows
 		{"REPLACE INTO wallet SET owner = 'a', cents = 9", 2, ""},
 	} {
 		branch := branchOf(fmt.Sprintf(`{"sql": %q, "expect_rows": %d}`, step.sql, step.expect))
@@ -143,8 +142,8 @@ func TestUpsertsCountRows(t *testing.T) {
 	}
 }
 
-// R14: connections are bounded; what is beyond waits, and is told which bound it
-// is. Decisions are delivered all the same, and make room.
+// A prepare beyond max_connections waits, and its error names the setting (R14). Commits and aborts
+// still get through, and free connections.
 func TestConnectionsAreBounded(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
@@ -154,7 +153,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 	mustPrepare(t, p, two)
 	for range p.branchPool.size {
 		if !b.isMySQL() {
-			break // there a prepared branch keeps its connection
+			break // on MariaDB, the prepared branches already fill the pool
 		}
 		s, err := p.branchPool.take(withinPatience(t))
 		if err != nil {
@@ -175,7 +174,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 		}
 		return err
 	})
-	mustAbort(t, p, three) // it needs no connection of the branches'
+	mustAbort(t, p, three) // this does not use the branch pool
 	mustCommit(t, p, one)
 	if b.isMySQL() {
 		mustCommit(t, p, two)
@@ -190,7 +189,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 	}
 }
 
-// A driver that keeps statements prepared could keep the types of their columns.
+// A driver that cached prepared statements could use stale column types.
 func TestColumnsAreAlteredMeanwhile(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)
@@ -213,8 +212,7 @@ func TestColumnsAreAlteredMeanwhile(t *testing.T) {
 	stored(add("3000000000", `"2026-06-01 12:00:00.125"`, `"👍"`), "id = 3000000000 AND at = '2026-06-01 12:00:00.125' AND HEX(name) = 'F09F918D'")
 }
 
-// A text arrives whole or not at all, also on a server that would store question
-// marks.
+// Text is stored exactly or rejected, even on a server that would substitute question marks.
 func TestTextsOfEveryCharacterSet(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: map[string]string{"sql_mode": "", "character_set_server": "latin1"}})
@@ -246,8 +244,8 @@ func TestTextsOfEveryCharacterSet(t *testing.T) {
 	}
 }
 
-// R7: whoever has nothing to undo ends nothing. A prepare that the server has rolled back
-// by itself leaves its id to a copy, which may have voted yes by then.
+// After the server has rolled back an attempt, a duplicate may prepare under the same XID and vote
+// yes. The first attempt's cleanup must not roll that back (R7).
 func TestUndoSparesACopy(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)

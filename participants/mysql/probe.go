@@ -44,7 +44,7 @@ func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, lo
 		return "", nil, err
 	}
 	own, users := newDialers(c, sql, "", log)
-	own.lockWait = users.lockWait // another node may be naming the database just now
+	own.lockWait = users.lockWait // another node may be storing the identity at the same time
 	s, err := own.dial(ctx)
 	if err != nil {
 		return unfit(err)
@@ -67,7 +67,7 @@ func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, lo
 	case tables == nil:
 		problems = append(problems, i.rehearse(ctx))
 	case mysqlerr.Number(tables) != errPrevented || problems[0] == nil:
-		problems = append(problems, tables) // of a read-only server the settings tell better
+		problems = append(problems, tables) // for a read-only server, the settings check has better advice
 	}
 	warnings, err = i.warnings(ctx)
 	if err := errors.Join(append(problems, err)...); err != nil {
@@ -82,8 +82,8 @@ func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, lo
 	return identity, warnings, err
 }
 
-// inspect looks at the registered database again, which may have changed since, and logs
-// what an operator should know.
+// inspect checks the database again, because it may have changed since registration. It logs
+// warnings and returns problems.
 func (p *participant) inspect(ctx context.Context) error {
 	users, err := p.branchPool.take(ctx)
 	if err != nil {
@@ -113,11 +113,11 @@ func (p *participant) inspect(ctx context.Context) error {
 	return errors.Join(err, p.refreshNontransactional(ctx))
 }
 
-// inspection looks at a server for what keeps it from taking part. Each finding says
-// what to change where.
+// inspection checks whether a database can be a participant. Each problem that it reports includes
+// the fix.
 type inspection struct {
 	session *session // for the driver's own statements
-	users   *session // for those of users
+	users   *session // for users' statements
 	cfg     Config
 	sql     marker.MySQL
 	log     hclog.Logger
@@ -145,7 +145,7 @@ func (i inspection) connections(ctx context.Context) (warnings []string, err err
 	return warnings, nil
 }
 
-// user is the account of the session, as GRANT wants it.
+// user returns the session's account, quoted for a GRANT statement.
 func (s *session) user(ctx context.Context) string {
 	var user string
 	row, err := s.row(ctx, "SELECT CURRENT_USER()")
@@ -156,7 +156,8 @@ func (s *session) user(ctx context.Context) string {
 	return fmt.Sprintf("'%s'@'%s'", name, host)
 }
 
-// warnings are what an operator should know. The error is about the catalogue.
+// warnings collects all warnings about the database. It returns an error if the catalogue is
+// invalid.
 func (i inspection) warnings(ctx context.Context) ([]string, error) {
 	doubts, err := i.findings(ctx, i.session.server.doubtful)
 	if err != nil {
@@ -178,8 +179,8 @@ func (i inspection) warnings(ctx context.Context) ([]string, error) {
 	return slices.Concat(doubts, limits, replication, keyless, warnings), err
 }
 
-// statements looks at what branches may do: it refuses a catalogue that cannot work,
-// and warns of what requests and triggers may come upon.
+// statements validates the catalogue. It warns about non-transactional tables, untyped binary
+// parameters, and an sql_mode that is not strict.
 func (i inspection) statements(ctx context.Context) (warnings []string, err error) {
 	tables, err := listNontransactionalTables(ctx, i.session)
 	if err != nil {
@@ -203,10 +204,11 @@ func (i inspection) statements(ctx context.Context) (warnings []string, err erro
 	return warnings, err
 }
 
-// catalogue has the server parse every statement, and say which table it changes.
+// catalogue has the server parse every catalogue statement, and rejects those that write to a
+// non-transactional table.
 func (i inspection) catalogue(ctx context.Context, tables nontransactionalTables) error {
-	// A session that was used before is set up by its first statement, and the
-	// library's own preparing is none.
+	// A reused session sends its settings with its next statement, and PrepareContext would bypass
+	// that.
 	if _, err := i.users.exec(ctx, "DO 0"); err != nil {
 		return err
 	}
@@ -269,10 +271,9 @@ func (i inspection) untypedBinary(ctx context.Context) (warnings []string, err e
 	return warnings, nil
 }
 
-// tables makes what is missing of the marker tables, and names the database.
-// Two nodes may do so at once. Where nothing is missing, the right to make tables
-// is not needed. If the participant is already registered, it records the loss of the
-// marker rows.
+// tables creates any missing marker tables and gives the database an identity. Several nodes can
+// run it concurrently. It needs the CREATE privilege only if a table is missing. If decree_branch
+// was missing for a registered participant, it records the loss of the marker rows.
 func (i inspection) tables(ctx context.Context, registered bool) error {
 	missing, unreadable := missingTables(ctx, i.session, i.sql)
 	var create []string
@@ -284,7 +285,7 @@ func (i inspection) tables(ctx context.Context, registered bool) error {
 		if mysqlerr.Number(err) == errNoSuchDatabase {
 			_, err = i.session.exec(ctx, i.createSchema()+table)
 		}
-		for mysqlerr.Number(err) == mysqlerr.Deadlock { // with another node, which goes on
+		for mysqlerr.Number(err) == mysqlerr.Deadlock { // another node is creating the same table
 			_, err = i.session.exec(ctx, table)
 		}
 		if err != nil {
@@ -319,10 +320,10 @@ func (i inspection) setupSQL(ctx context.Context) string {
 	return i.createSchema() + i.sql.Script() + "\n" + i.grants(i.session.user(ctx))
 }
 
-// dsnUser stands for the account in advice, where the session may be unusable.
+// dsnUser is a placeholder for the account in error messages, for when the session may be unusable.
 const dsnUser = "<the DSN's user>"
 
-// grants is what gives the rights on the marker tables.
+// grants returns the GRANT statements for the marker tables.
 func (i inspection) grants(user string) string {
 	at := ""
 	if i.cfg.Schema != "" {
@@ -335,8 +336,8 @@ func (i inspection) grants(user string) string {
 	return strings.Join(all, " ")
 }
 
-// rehearse carries a branch of nobody's as far as prepared and rolls it back, and
-// tries the other statements on the marker tables.
+// rehearse prepares a test branch and rolls it back. It then tries the other statements on the
+// marker tables, and rolls those back too.
 func (i inspection) rehearse(ctx context.Context) error {
 	id := uuid.NewString()
 	xid := marker.XID{GTRID: id, BQUAL: "rehearsal"}.String()
@@ -366,7 +367,7 @@ func (i inspection) rehearse(ctx context.Context) error {
 			}
 		}
 		if _, err := i.session.exec(ctx, step.sql, step.args...); err != nil {
-			i.session.close() // and nothing of it stays
+			i.session.close() // this rolls back an open transaction
 			return fmt.Errorf("a test branch failed at %.40q: %w; if a privilege is missing, run: %s", step.sql, err, i.grants(dsnUser))
 		}
 	}

@@ -1,8 +1,7 @@
 package mysql
 
-// What is proven here: registering a database says everything at once that keeps
-// it from taking part, each with the line to change, and names the database
-// whatever leads to it.
+// These tests check that registration reports every problem at once, each with its fix, and gives
+// each database a stable identity.
 
 import (
 	"bytes"
@@ -56,7 +55,7 @@ func TestIdentity(t *testing.T) {
 	}
 }
 
-// mustBeUnfit probes and wants a refusal with all of these words.
+// mustBeUnfit expects the probe to fail with an error that contains all of words.
 func mustBeUnfit(t *testing.T, r participants.Registration, words ...string) {
 	t.Helper()
 	_, err := (Driver{}).Probe(withinPatience(t), r, logger())
@@ -101,8 +100,8 @@ func TestServersThatAreUnfit(t *testing.T) {
 	}
 }
 
-// A replica that takes writes is either a mistake or one of two primaries, so that it is
-// warned of. One that was promoted is no replica any more.
+// A writable replica may be a mistake or one of two primaries, so it causes only a warning. A
+// promoted replica causes none.
 func TestReplicaThatTakesWrites(t *testing.T) {
 	t.Parallel()
 	source, err := net.Listen("tcp", "127.0.0.1:0") // the replica waits for its greeting
@@ -153,7 +152,7 @@ func TestMissingTablesAndRights(t *testing.T) {
 	if _, err := (Driver{}).Probe(withinPatience(t), owner, logger()); err != nil {
 		t.Fatal(err)
 	}
-	// Somebody has made the tables: the right to do so is not needed.
+	// The tables exist, so the user needs no CREATE privilege.
 	if _, err := (Driver{}).Probe(withinPatience(t), r, logger()); err != nil {
 		t.Fatal(err)
 	}
@@ -193,7 +192,7 @@ func TestCatalogueIsTried(t *testing.T) {
 	if strings.Contains(err.Error(), `"fine"`) {
 		t.Errorf("probe: %v, though nothing is wrong with that", err)
 	}
-	// Where requests carry SQL, the log is all that can be told.
+	// Raw SQL is not known in advance, so the probe can only warn.
 	var log bytes.Buffer
 	open := b.registration(t, server.DSN(b.database), rawSQL)
 	if _, err := (Driver{}).Probe(withinPatience(t), open, hclog.New(&hclog.LoggerOptions{Output: hclogSink{&log}})); err != nil || !strings.Contains(log.String(), "journal") {
@@ -201,7 +200,6 @@ func TestCatalogueIsTried(t *testing.T) {
 	}
 }
 
-// A later release's tables are left alone.
 func TestLaterTablesAreLeftAlone(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
@@ -211,7 +209,6 @@ func TestLaterTablesAreLeftAlone(t *testing.T) {
 	mustBeUnfit(t, r, "version 2")
 }
 
-// The marker tables may stand in a schema of their own.
 func TestSchema(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)

@@ -18,15 +18,14 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// manyBranches is how many the test below carries through their accidents.
 var manyBranches = flag.Int("branches", 288, "how many branches TestManyBranchesThroughManyAccidents has")
 
 // branchesOfOneRun is how many branches there are between two crashes of the server.
 const branchesOfOneRun = 5000
 
-// R8, R10: everything at once: copies of every message, aborts that race their
-// prepares, calls that are given up, sessions that are killed at random, two leaders, and
-// a server that crashes. In the end the tables agree with what was answered.
+// Two nodes drive many branches, with duplicated messages, aborts that race their prepares,
+// cancelled calls, randomly killed sessions and a server crash. In the end, the tables must match
+// the acknowledged decisions (R8, R10).
 func TestManyBranchesThroughManyAccidents(t *testing.T) {
 	t.Parallel()
 	const callers = 24
@@ -64,7 +63,8 @@ func TestManyBranchesThroughManyAccidents(t *testing.T) {
 	audit(t, b, int(committed.Load()))
 }
 
-// drive carries one branch to its end and returns the effects that it must have.
+// drive runs two-phase commit for one branch. It returns 1 if the branch committed and 0 if it
+// aborted.
 func drive(t *testing.T, nodes []*participant, random *rand.Rand, counter string) (int, error) {
 	branch := branchOf(add(counter))
 	if random.IntN(2) == 0 {
@@ -76,7 +76,7 @@ func drive(t *testing.T, nodes []*participant, random *rand.Rand, counter string
 	var calls sync.WaitGroup
 	for range copies {
 		p, ctx := node(), withinPatience(t)
-		if random.IntN(8) == 0 { // given up in the middle, which closes the connection
+		if random.IntN(8) == 0 { // cancel the call while it runs
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, time.Duration(random.IntN(int(5*time.Millisecond))))
 			t.Cleanup(cancel)
@@ -115,7 +115,7 @@ func drive(t *testing.T, nodes []*participant, random *rand.Rand, counter string
 	return effects, persist(t, verb, func() error { return end(node(), withinPatience(t), branch) })
 }
 
-// persist asks again, as a coordinator does.
+// persist retries a call until it succeeds or reports a heuristic outcome, as the coordinator does.
 func persist(t *testing.T, what string, call func() error) error {
 	var last error
 	_ = poll.Wait(withinPatience(t), what, func() (bool, error) { // The call's own error says more.
@@ -128,8 +128,8 @@ func persist(t *testing.T, what string, call func() error) error {
 	return nil
 }
 
-// killAtRandom ends sessions with the database until stop is closed. It starts the server
-// again that has crashed: MySQL 8.0.33 does so by itself at one KILL in some thousands.
+// killAtRandom kills the database's sessions until stop is closed. It also restarts the server
+// after a crash. MySQL 8.0.33 crashes on one in several thousand KILLs.
 func killAtRandom(t *testing.T, b *testDatabase, random *rand.Rand, stop chan struct{}) {
 	for {
 		b.server.Restart(withinPatience(t))

@@ -10,10 +10,10 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// errWrites says that a branch that looked as if it only read does more.
+// errWrites means that a branch that looked read-only tried to write or lock rows.
 var errWrites = errors.New("the branch is not read-only")
 
-// readOnly runs a branch that leaves nothing behind, and needs no second phase.
+// readOnly runs a branch in a read-only transaction, which needs no marker row and no second phase.
 func (p *participant) readOnly(ctx context.Context, w *work) (participants.Vote, error) {
 	s, err := p.takeForBranch(ctx, w)
 	if err != nil {
@@ -22,7 +22,7 @@ func (p *participant) readOnly(ctx context.Context, w *work) (participants.Vote,
 	var vote participants.Vote
 	p.runBranch(ctx, s, w, func(ctx context.Context) { vote, err = p.read(ctx, s, w) })
 	if _, over := s.exec(ctx, "ROLLBACK"); over != nil {
-		s.close() // the transaction ends with it
+		s.close() // this rolls the transaction back
 	}
 	p.branchPool.put(s)
 	if ctx.Err() != nil {

@@ -6,7 +6,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// A branch that reads leaves nothing; one that only seems to read is prepared.
+// A read-only branch leaves no marker row. A query that writes or locks rows is prepared normally.
 func TestReading(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)

@@ -43,7 +43,7 @@ func (p *participant) parseRead(payload []byte) (*work, error) {
 }
 
 // checkSources rejects a read that uses a table without snapshots, or a stored function that would
-// see past the snapshot. The error is of the connection.
+// see past the snapshot. See classify for the two results.
 func checkSources(ctx context.Context, s *session, w *work) (refusal, err error) {
 	called := map[string]bool{}
 	for _, st := range w.statements {

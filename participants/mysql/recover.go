@@ -33,12 +33,12 @@ func (p *participant) listing(ctx context.Context) sqldriver.Listing {
 	}
 }
 
-// maxKeys bounds the keys of one query of the marker table.
+// maxKeys limits the number of keys in one query of the marker table.
 const maxKeys = 500
 
-// listPrepared lists what is prepared in this database by the clusters that are wanted.
-// The server lists what is prepared in all of its databases, and does not say where: what
-// has no row in this database's marker table belongs to another participant.
+// listPrepared returns this database's prepared branches that belong to the wanted clusters. XA
+// RECOVER covers the whole server and does not name the database, so a branch counts only if it has
+// a row in this participant's marker table.
 func (p *participant) listPrepared(ctx context.Context, wanted func(cluster string) bool) (found []marker.Branch, err error) {
 	err = p.withSession(ctx, func(s *session) error {
 		if err := s.checkUnmoved(ctx); err != nil {

@@ -4,8 +4,8 @@ import (
 	"testing"
 )
 
-// What is proven here: what a cluster that is gone has left prepared is told to the next
-// one, also where it stands in a branch's way, and ends by the statement that is told.
+// Leftovers lists another cluster's prepared branches with the statement that rolls each back, and
+// a lock timeout mentions them.
 
 func TestLeftoversOfAnotherCluster(t *testing.T) {
 	t.Parallel()
@@ -14,7 +14,7 @@ func TestLeftoversOfAnotherCluster(t *testing.T) {
 	left := branchOf(add("x"))
 	left.Cluster = "gone"
 	mustPrepare(t, before, left)
-	if err := before.Close(); err != nil { // with it go the sessions that hold the branch
+	if err := before.Close(); err != nil { // this closes the session that holds the branch
 		t.Fatal(err)
 	}
 
@@ -36,8 +36,7 @@ func TestLeftoversOfAnotherCluster(t *testing.T) {
 	}
 }
 
-// Two participants on two databases of one server: XA RECOVER shows both of them
-// everything, and each lists its own.
+// XA RECOVER shows the whole server's branches to both participants.
 func TestTwoDatabasesOfOneServer(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
@@ -64,7 +63,7 @@ func TestTwoDatabasesOfOneServer(t *testing.T) {
 			t.Errorf("participant %d lists nothing", tc.want)
 		}
 	}
-	mustAbort(t, p, theirs) // as an orphan scan that looked at a list of everything would
+	mustAbort(t, p, theirs) // as an orphan scan of the whole server's list would
 	mustCommit(t, p, mine)
 	mustCommit(t, q, theirs)
 	if n := one.count(t, "x") + two.count(t, "x"); n != 2 {

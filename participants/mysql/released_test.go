@@ -9,8 +9,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// released is what release 0.1.0 left in a database, to the last byte: branches that were
-// committed, refused, aborted before they came, and prepared.
+// released reproduces exactly what release 0.1.0 left in a database: one branch each that
+// committed, voted no, was aborted before its prepare, and is still prepared.
 const released = `
 CREATE TABLE decree_branch (
   gid VARCHAR(128) CHARACTER SET ascii COLLATE ascii_bin NOT NULL PRIMARY KEY,
@@ -44,8 +44,7 @@ INSERT INTO counter VALUES ('y', 1);
 XA END '0190a2b4-5c6d-7e8f-9a0b-000000000004','decree_c1_1',14600174;
 XA PREPARE '0190a2b4-5c6d-7e8f-9a0b-000000000004','decree_c1_1',14600174`
 
-// What is proven here: the marker tables of an earlier release are as good as new. Each of its
-// branches has the answer that it had, and new ones return rows.
+// Each old branch keeps its vote, and new branches can store results in the old tables.
 func TestReleasedTables(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)

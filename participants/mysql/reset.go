@@ -17,23 +17,23 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 )
 
-// The server makes a session as new when it is told COM_RESET_CONNECTION: it drops
-// temporary tables, prepared statements, locks and variables, whoever made them.
-// go-sql-driver/mysql has no call for it, so the driver sends it itself on the library's
-// connection, between two of the library's commands, when a session comes back to the
-// pool. The answer is read before that to the next command. Nobody waits for it, and the
-// session's settings travel with the next statement.
+// COM_RESET_CONNECTION clears a session's temporary tables, prepared statements, locks and
+// variables. go-sql-driver/mysql has no API for it, so the driver writes the command directly to
+// the library's connection when a session returns to the pool.
+//
+// The reset adds no round trip. Its response is read just before that of the next command, and the
+// session's settings are sent again with the next statement.
 
-// resettableConn is the connection that the library writes to. It is above TLS.
+// resettableConn wraps the client library's connection, above the TLS layer.
 type resettableConn struct {
 	net.Conn
-	compressed bool // the library puts each packet into another one
-	resetting  bool // the server owes an answer that is not the library's
+	compressed bool // the library uses the compressed protocol
+	resetting  bool // the response to a reset has not been read yet
 	refused    *atomic.Bool
 }
 
-// The headers of packets: 3 bytes of length and a number, and for one that may be
-// compressed 3 bytes more, which are 0 where it is not.
+// A packet header has a 3-byte length and a sequence number. The compressed protocol adds a 3-byte
+// uncompressed length, which is 0 if the packet is not compressed.
 const (
 	headerSize           = 4
 	compressedHeaderSize = 7
@@ -55,9 +55,9 @@ func length(header []byte) int {
 	return int(header[0]) | int(header[1])<<8 | int(header[2])<<16
 }
 
-// makeResettable puts itself between the library and its connection. It returns nil where
-// a reset was refused before, as some proxies do, and where the library is built otherwise
-// than the version in go.mod: then a session is used once.
+// makeResettable wraps the library's connection in a resettableConn. It returns nil if an earlier
+// reset was rejected, as some proxies do, or if the library's internals differ from the version in
+// go.mod. The session is then used only once.
 func makeResettable(conn driver.Conn, refused *atomic.Bool) *resettableConn {
 	if refused.Load() {
 		return nil
@@ -74,7 +74,7 @@ func makeResettable(conn driver.Conn, refused *atomic.Bool) *resettableConn {
 
 const comResetConnection = 0x1f
 
-// sendReset tells the server to forget what was done in the session.
+// sendReset sends COM_RESET_CONNECTION without waiting for the response.
 func (c *resettableConn) sendReset() error {
 	packet := []byte{1, 0, 0, 0, comResetConnection}
 	if c.compressed {
@@ -85,7 +85,7 @@ func (c *resettableConn) sendReset() error {
 	return err
 }
 
-// awaitReset reads the answer to sendReset, where there is one to be read.
+// awaitReset reads the response to sendReset, if one is pending.
 func (c *resettableConn) awaitReset() error {
 	if !c.resetting {
 		return nil
@@ -112,11 +112,11 @@ func (c *resettableConn) awaitReset() error {
 	return nil
 }
 
-// errNotResettable answers for a session that can be used once only.
+// errNotResettable means that the session must be closed instead of reused.
 var errNotResettable = errors.New("the session cannot be reset")
 
-// startReset begins to make a session as new. No branch may be attached to it: the
-// server would let go of a prepared one in ways that detach.go is about.
+// startReset starts to reset a session. The session must have no branch attached, because the reset
+// would detach it, with the risk that detach.go describes.
 func (s *session) startReset() error {
 	if s.resettable == nil || s.dead {
 		return errNotResettable
@@ -128,12 +128,13 @@ func (s *session) startReset() error {
 	return s.resettable.sendReset()
 }
 
-// setupAgain is the session's setup with its lock, which a reset gives back. Taking it within
-// SET saves a statement, and where it is not given the server refuses the value.
+// setupAgain returns the statements that restore the session's settings and named lock after a
+// reset. Taking the lock inside the SET saves a statement. If the lock is not granted, the value
+// for autocommit is invalid and the SET fails.
 func (s *session) setupAgain() setup {
 	if s.server.detaches {
-		// The session goes on to other branches while the last one is prepared, so the lock is
-		// the next one's.
+		// The session runs its next branch while the last one is still prepared, so each branch
+		// needs its own lock name.
 		s.owner.Lock = marker.MySQLLock(uuid.NewString())
 	}
 	again := slices.Clone(s.setup)
@@ -142,15 +143,14 @@ func (s *session) setupAgain() setup {
 }
 
 const (
-	// resetTakes is much longer than a reset does. A session that came back before
-	// that has its answer, and one that did not was alive just now.
+	// resetTakes is much longer than a reset takes. A session that has been idle for longer should
+	// have its response. One that was returned more recently is assumed to be alive.
 	resetTakes = 10 * time.Millisecond
-	// resetTimeout bounds the wait for an answer that should be there.
+	// resetTimeout limits the wait for a response that should already have arrived.
 	resetTimeout = time.Second
 )
 
-// usable reports whether a session's connection can still be used, as far as can be
-// seen without asking the server, after some time in the pool.
+// usable reports whether an idle session appears to be alive. It sends nothing to the server.
 func (s *session) usable(ctx context.Context) bool {
 	if s.resettable != nil && s.resettable.resetting {
 		if time.Since(s.idle) < resetTakes {

@@ -1,8 +1,7 @@
 package mysql
 
-// What is proven here: whatever a branch's statements do to their session, the next
-// branch finds it as a new connection would be; and statements mean what they mean
-// to the server's other clients, under each of its modes.
+// These tests check that a branch leaves no session state for the next one, and that statements
+// mean the same as for other clients under every sql_mode.
 
 import (
 	"crypto/ecdsa"
@@ -25,7 +24,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
-// traces is a query for what statements can leave in a session.
+// traces selects the session state that a branch could change.
 const traces = "SELECT CONCAT_WS('|', IFNULL(@actor, '-'), @@foreign_key_checks, @@unique_checks, @@sql_mode, @@time_zone, @@character_set_client," +
 	" @@character_set_results, @@collation_connection, DATABASE(), IFNULL(CURRENT_ROLE(), '-'), LAST_INSERT_ID(), /*M! @@tx_isolation */ /*!80000 @@transaction_isolation */, @@autocommit," +
 	" @@completion_type, @@lc_time_names, @@group_concat_max_len, @@innodb_lock_wait_timeout, @@wait_timeout, IFNULL(IS_USED_LOCK('mine'), '-'), @@timestamp > 1)"
@@ -39,8 +38,8 @@ func tracesOf(t testing.TB, s *session) string {
 	return fmt.Sprint(row[0])
 }
 
-// mess is what a procedure may do to its session. On MySQL it cannot change the database,
-// and a branch cannot make a temporary table.
+// mess is a procedure that changes as much session state as it can. On MySQL it cannot change the
+// database or create a temporary table.
 const mess = `CREATE PROCEDURE mess() BEGIN
   SET @actor = 'ann', SESSION foreign_key_checks = 0, SESSION unique_checks = 0, SESSION time_zone = '+05:00', SESSION lc_time_names = 'de_DE',
     SESSION group_concat_max_len = 4, SESSION /*M! tx_isolation */ /*!80000 transaction_isolation */ = 'SERIALIZABLE', SESSION innodb_lock_wait_timeout = 77, SESSION wait_timeout = 5, timestamp = 1;
@@ -52,8 +51,8 @@ const mess = `CREATE PROCEDURE mess() BEGIN
   /*M! EXECUTE IMMEDIATE 'USE mysql'; */
 END`
 
-// Nothing of a branch is in the session that the next one gets, whether it was
-// committed, refused or only read, on every kind of connection.
+// The session is reset after a commit, a no vote and a read-only vote, with and without TLS and
+// compression.
 func TestSessionsAreAsNew(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: certificate(t)})
@@ -100,7 +99,7 @@ func TestSessionsAreAsNew(t *testing.T) {
 		}
 		p.Close() // cannot fail
 	}
-	// What init_connect says is said to new connections only, and not to superusers.
+	// The server runs init_connect only for new connections, and not for superusers.
 	b.exec(t, "SET GLOBAL init_connect = 'SET @actor = 1'")
 	p := b.open(t, rawSQL+`, "max_connections": 1`)
 	was, err := p.branchPool.take(withinPatience(t))
@@ -116,8 +115,7 @@ func TestSessionsAreAsNew(t *testing.T) {
 	}
 }
 
-// Where a reset is refused, the command after it fails, and no session is used a
-// second time from then on.
+// A rejected reset fails the next command, and turns off the reuse of sessions.
 func TestResetsThatAreRefused(t *testing.T) {
 	for _, header := range [][]byte{{9, 0, 0, 1}, {13, 0, 0, 0, 0, 0, 0, 9, 0, 0, 1}} {
 		client, server := net.Pipe()
@@ -138,7 +136,7 @@ func TestResetsThatAreRefused(t *testing.T) {
 	}
 }
 
-// certificate is the settings of a server that speaks TLS.
+// certificate creates a certificate and returns the server settings that enable TLS with it.
 func certificate(t *testing.T) map[string]string {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -170,7 +168,8 @@ func certificate(t *testing.T) map[string]string {
 	return map[string]string{"ssl_cert": path, "ssl_key": path}
 }
 
-// The server's sql_mode is the users'. The driver's own statements hold in each.
+// Users' statements run under the server's sql_mode, so the driver's own must work under every
+// mode.
 func TestStatementsMeanWhatTheServerSays(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})

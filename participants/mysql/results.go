@@ -17,11 +17,12 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// The next leader prepares a branch again and must hear what it has answered with. So the
-// branch writes that down beside its marker row, in its own transaction: what is prepared
-// can be read at READ UNCOMMITTED.
+// A new leader repeats the prepare and must get the same result. The branch therefore stores its
+// result next to its marker row, in the same transaction. While the branch is prepared, other
+// sessions can read the result at READ UNCOMMITTED.
 
-// run does one of a branch's statements, at once where its rows are for the client.
+// run adds one of a branch's statements to the batch. It runs the statement immediately if it
+// returns rows to the client or needs a fixed time zone.
 func (p *participant) run(ctx context.Context, b *batch, w *work, st statement) (refusal, err error) {
 	if st.Returns == "" && st.fixedZone == nil {
 		return b.statement(ctx, st)
@@ -46,11 +47,11 @@ func (p *participant) run(ctx context.Context, b *batch, w *work, st statement) 
 	return st.expect(rows), nil
 }
 
-// errUnfit is the error of rows that cannot be returned to the client.
+// errUnfit wraps the reason why a statement's rows cannot be returned to the client.
 type errUnfit struct{ error }
 
-// count runs a statement and counts its rows, which go into the branch's results where it
-// returns them.
+// count runs a statement and returns its number of rows. If the statement has "returns", it adds
+// the rows to w.results.
 func (p *participant) count(ctx context.Context, s *session, w *work, st statement) (n int64, err error) {
 	err = s.inZone(ctx, st.fixedZone, func() (err error) {
 		if st.Returns == "" {
@@ -76,7 +77,8 @@ func (p *participant) count(ctx context.Context, s *session, w *work, st stateme
 	return n, err
 }
 
-// fetch runs a statement and returns its rows. It stops the statement once they exceed a result.
+// fetch runs a statement and returns its rows. It stops the statement once they exceed the size
+// limit.
 func (p *participant) fetch(ctx context.Context, s *session, st statement) (columns []string, all [][]any, err error) {
 	var unfit error
 	take := func(rows driver.Rows) error {
@@ -89,7 +91,7 @@ func (p *participant) fetch(ctx context.Context, s *session, st statement) (colu
 			}
 			if unfit != nil {
 				p.interrupt(ctx, s)
-				return nil // what is left is dropped
+				return nil // the remaining rows are discarded
 			}
 			values, sized := make([]any, len(row)), make([]any, len(row))
 			for i := 0; i < len(row) && unfit == nil; i++ {
@@ -112,7 +114,7 @@ func (p *participant) fetch(ctx context.Context, s *session, st statement) (colu
 	if unfit == nil || s.dead {
 		return columns, all, err
 	}
-	// An interrupt that came too late for the statement is for this one.
+	// This statement absorbs a KILL QUERY that arrived after the query had finished.
 	if _, err := s.exec(ctx, "DO 0"); s.dead {
 		return nil, nil, err
 	}
@@ -185,8 +187,8 @@ func columnWidth(rows driver.Rows, i int) int {
 	return int(v.Uint())
 }
 
-// interrupt has the server stop the statement that a session is at work on: nobody reads a
-// million rows to refuse them. Where it fails they are read to their end.
+// interrupt kills a session's current statement, to avoid reading a huge result only to reject it.
+// If that fails, the remaining rows are read and discarded.
 func (p *participant) interrupt(ctx context.Context, s *session) {
 	if err := p.killQuery(ctx, s); err != nil {
 		p.log.Warn("failed to stop a statement that returns too many rows", "connection", s.owner.Connection, "error", err)
@@ -204,8 +206,8 @@ func (p *participant) killQuery(ctx context.Context, s *session) error {
 	})
 }
 
-// valueOf is what the library's value stands for, by its column's type. A decimal stays text,
-// whose digits no reader of JSON rounds.
+// valueOf converts a value from the client library according to its column type. A decimal stays a
+// string, so that JSON parsers do not round it.
 func valueOf(column string, v driver.Value) any {
 	switch v := v.(type) {
 	case int64:
@@ -232,10 +234,10 @@ func valueOf(column string, v driver.Value) any {
 	return v
 }
 
-// resultPart is how many characters a row of the branches' table takes in its reason.
+// resultPart is the size of the column decree_branch.reason, in characters.
 const resultPart = 512
 
-// keepResult adds to a branch's end that it writes down what it answers with.
+// keepResult adds the statements that store the branch's result, one row for each part.
 func (p *participant) keepResult(b *batch, w *work) {
 	left := []rune(w.results.String())
 	for part := 1; len(left) > 0; part++ {
@@ -245,8 +247,8 @@ func (p *participant) keepResult(b *batch, w *work) {
 	}
 }
 
-// remembered answers a prepare from a record, with what the branch has answered before. False
-// means that the record says nothing.
+// remembered returns the vote for a repeated prepare from the branch's record, including its stored
+// result. known is false if the record and the fence do not determine a vote.
 func (p *participant) remembered(ctx context.Context, r participants.Record, f participants.Fence, b branch) (vote participants.Vote, known bool, err error) {
 	if r.Status == participants.StatusPrepared && r.Digest == b.Digest && p.cfg.MayReturn(b.Payload) {
 		if r.Result, err = p.keptResult(ctx, b); err != nil {
@@ -263,7 +265,7 @@ func (p *participant) remembered(ctx context.Context, r participants.Record, f p
 	return vote, known, nil
 }
 
-// keptResult is what a prepared branch has answered with.
+// keptResult reads the stored result of a prepared branch.
 func (p *participant) keptResult(ctx context.Context, b branch) (result string, err error) {
 	after, before := b.name.ResultRange()
 	err = p.withSession(ctx, func(s *session) error {
@@ -279,5 +281,4 @@ func (p *participant) keptResult(ctx context.Context, b branch) (result string, 
 	return result, nil
 }
 
-// isUnfit reports whether an error is about rows that cannot be returned.
 func isUnfit(err error) bool { return errors.As(err, &errUnfit{}) }

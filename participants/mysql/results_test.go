@@ -10,9 +10,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
-// What is proven here: the rows of a statement reach the client as JSON without a digit lost;
-// whoever prepares the branch again gets the same, over any crash; what does not fit is refused
-// without being read; and a no says whether the same may succeed another time.
+// These tests check that results are encoded without loss, survive repeated prepares and crashes,
+// and are limited in size, and that a no vote says whether a retry may succeed.
 
 // returning is the payload of one statement that returns its rows as "r".
 func returning(sql string) string { return fmt.Sprintf(`{"sql": %q, "returns": "r"}`, sql) }
@@ -81,8 +80,7 @@ func TestReturnedRows(t *testing.T) {
 	}
 }
 
-// A statement that would return more than a result holds is stopped: these would go on for
-// hours.
+// Some of these statements would run for hours unless they are killed.
 func TestReturningTooMuch(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
@@ -94,12 +92,12 @@ func TestReturningTooMuch(t *testing.T) {
 		br := branchOf(returning(sql))
 		mustRefuse(t, p, br, "limit of 4096 bytes", "return fewer rows")
 		mustRefuse(t, p, br, "limit of 4096 bytes")
-		mustPrepare(t, p, branchOf(add("a"))) // the session goes on
+		mustPrepare(t, p, branchOf(add("a"))) // the participant still works
 		b.endAll(t, p)
 	}
 }
 
-// endAll aborts what is prepared.
+// endAll aborts all prepared branches.
 func (b *testDatabase) endAll(t testing.TB, p *participant) {
 	t.Helper()
 	all, err := p.Recover(withinPatience(t), cluster)
@@ -112,7 +110,7 @@ func (b *testDatabase) endAll(t testing.TB, p *participant) {
 	}
 }
 
-// The counter gives another number to each run, so a result that stays the same was kept.
+// AUTO_INCREMENT gives each run a new ID, so an unchanged result must have been stored.
 func TestPreparedAgainReturnsTheSame(t *testing.T) {
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))

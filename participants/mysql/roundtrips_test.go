@@ -14,7 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// waitingConn counts the commands whose answers somebody waits for.
+// waitingConn counts round trips. It skips resets, because no caller waits for them.
 type waitingConn struct {
 	net.Conn
 	sent *atomic.Int64
@@ -27,9 +27,8 @@ func (c waitingConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// What is proven here: how often a branch goes to the server and waits for it, and how many
-// statements it has the server run. Each of these costs a good part of what the branch's own
-// work does.
+// This test counts a branch's round trips and statements, each of which is a significant part of
+// its cost.
 func TestRoundTrips(t *testing.T) {
 	// This test is not parallel, because a slow background inspection would be counted.
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
@@ -82,7 +81,7 @@ func TestRoundTrips(t *testing.T) {
 	const branches = 10
 	before := 0
 	for n := range 1 + branches {
-		if n == 1 { // the first finds the session as it was made
+		if n == 1 { // the first branch needs no setup after a reset
 			before = statements()
 		}
 		branch := branchOf(`{"name": "debit", "args": {"account": "1", "amount": 1}}`)
@@ -131,7 +130,6 @@ func TestApplicationBranchTakesTwoRoundTrips(t *testing.T) {
 	}
 }
 
-// A session whose lock is not given is not used.
 func TestLockThatIsNotGiven(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)

@@ -11,68 +11,70 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
-// server is what MariaDB and MySQL do each in a way of its own. mariadb.go and mysql.go
-// have one each; detach.go and settle.go are about what becomes of a session that was
-// preparing a branch.
+// server describes the differences between MariaDB and MySQL. Its two values are in mariadb.go and
+// mysql.go. detach.go (MariaDB) and settle.go (MySQL) have the code that waits for a session to
+// release its branch.
 type server struct {
 	name string
-	// oldest is the first version that can take part, and earlier what keeps those before it.
+	// oldest is the oldest supported version, and earlier explains why older ones cannot work.
 	oldest  version
 	earlier string
-	// tried are the versions that the driver's tests have run on.
+	// tried lists the versions on which the driver has been tested.
 	tried string
 
-	// detaches says that a prepared branch belongs to no session, and whoever asks may end
-	// it. Otherwise it belongs to the session that prepared it.
+	// detaches is true if XA PREPARE detaches a branch from its session, so that any session can
+	// end it.
 	detaches bool
-	// guard goes before the end of a branch in the same text.
+	// guard is SQL that precedes XA COMMIT and XA ROLLBACK in the same query.
 	guard string
 
-	// settings are what every session must have, whatever the server's defaults and the
-	// dsn say, beside autocommit. shortestWait is the least that a session can wait for a lock,
-	// in seconds.
+	// settings are the session variables, apart from autocommit, that override the server's
+	// defaults and the DSN. shortestWait is the lowest lock timeout that the server accepts, in
+	// seconds.
 	settings     string
 	shortestWait int
-	// defaultRole leads a session back to the role of its login, which a reset does not.
+	// defaultRole returns the statement that restores the role from login, which a reset does not
+	// do.
 	defaultRole func(role string) string
-	// explain has the server tell, in a note, what it makes of the statement that follows.
+	// explain is the EXPLAIN prefix that makes the server return the rewritten statement in a note.
 	explain string
 	// processList lists all sessions cheaply, with the columns of SHOW PROCESSLIST.
 	processList string
 
-	// idVariable tells a primary from its replicas, and survives a restart.
+	// idVariable distinguishes a primary from its replicas, and survives a restart.
 	idVariable string
 	// replicating is a condition that holds while the server may still apply changes from another one.
 	replicating string
-	// semiSyncPrefix begins the primary's settings for semi-synchronous replication.
+	// semiSyncPrefix is the prefix of the primary's settings for semi-synchronous replication.
 	semiSyncPrefix string
 	// killEndsSemiSync means that KILL QUERY makes a statement that waits for a replica succeed, without a warning.
 	killEndsSemiSync bool
 	// logsEndTwice means that crash recovery leaves a branch prepared although the binary log has its end.
 	logsEndTwice bool
 
-	// section of the server's configuration file.
+	// section is the server's section in its configuration file.
 	section string
-	// unfit are settings under which a yes, or an end, could be lost.
+	// unfit lists the settings that fail registration, for example because a crash could lose a
+	// prepare or a commit.
 	unfit []unfitSetting
-	// doubtful are settings that may be a mistake.
+	// doubtful lists the settings that cause a warning.
 	doubtful []unfitSetting
-	// rights are what a branch's own statements do not show, killRight ends other users'
-	// sessions.
+	// rights lists the global privileges that the driver needs. killRight is the privilege to kill
+	// other users' sessions.
 	rights    []right
 	killRight string
 }
 
-// unfitSetting is a condition, and what to do about it.
+// unfitSetting is an SQL condition that detects a bad setting, and the advice to fix it.
 type unfitSetting struct{ when, advice string }
 
-// isReplica may be as it should: of two primaries, each is the other's replica.
+// isReplica is only a warning, because two primaries may replicate from each other on purpose.
 const isReplica = "the server is a writable replica, so its source will not receive these writes: point the DSN at the source, unless the two replicate from each other"
 
-// right is one that a question needs.
+// right is a privilege, with a query that tests for it.
 type right struct {
 	question string
-	denied   uint16 // the error without it
+	denied   uint16 // the query's error if the privilege is missing
 	name     string
 	why      string
 }
@@ -95,13 +97,13 @@ func (v version) before(w version) bool {
 
 var versionForm = regexp.MustCompile(`^(\d+)\.(\d+)(?:\.(\d+))?`)
 
-// identify tells which server it is, and refuses versions on which the driver cannot
-// work.
+// identify determines the kind of server from its version strings, and rejects unsupported
+// versions.
 func identify(text, comment string) (*server, error) {
 	is := &mysqlServer
 	if strings.Contains(text, "MariaDB") || strings.Contains(comment, "MariaDB") {
 		is = &mariadbServer
-		// Some builds put 5.5.5- in front, for clients that take a ten for a one.
+		// Some builds add this prefix for clients that would read version 10 as version 1.
 		text = strings.TrimPrefix(text, "5.5.5-")
 	}
 	parts := versionForm.FindStringSubmatch(text)
@@ -110,7 +112,7 @@ func identify(text, comment string) (*server, error) {
 	}
 	var v version
 	for i := range v {
-		v[i], _ = strconv.Atoi(parts[i+1]) // 0 where there is none
+		v[i], _ = strconv.Atoi(parts[i+1]) // 0 if the patch number is missing
 	}
 	if v.before(is.oldest) {
 		return nil, fmt.Errorf("the server is %s %.64s, in which %s: upgrade the server to %s or later", is.name, text, is.earlier, is.oldest)
@@ -118,7 +120,7 @@ func identify(text, comment string) (*server, error) {
 	return is, nil
 }
 
-// identify asks the server what it is.
+// identify queries the server's version, and sets s.server and s.version.
 func (s *session) identify(ctx context.Context) error {
 	row, err := s.row(ctx, "SELECT @@version, @@version_comment")
 	if err != nil {
@@ -133,12 +135,12 @@ func (s *session) identify(ctx context.Context) error {
 	return err
 }
 
-// inConfiguration says where a setting is to be changed.
+// inConfiguration returns a phrase that says where to change a setting.
 func (s *server) inConfiguration() string {
 	return " in the [" + s.section + "] section of the server's configuration"
 }
 
-// settings refuses settings under which a yes, or an end, could be lost.
+// settings returns an error that lists all unsafe server settings.
 func (i inspection) settings(ctx context.Context) error {
 	found, err := i.findings(ctx, i.session.server.unfit)
 	if err != nil || len(found) == 0 {
@@ -147,7 +149,7 @@ func (i inspection) settings(ctx context.Context) error {
 	return errors.New(strings.Join(found, "\n"))
 }
 
-// findings are the advice on those settings that the server has.
+// findings returns the advice for each condition that holds on the server.
 func (i inspection) findings(ctx context.Context, settings []unfitSetting) (advice []string, err error) {
 	for _, wrong := range settings {
 		is, err := i.session.number(ctx, "SELECT "+wrong.when)
@@ -161,7 +163,7 @@ func (i inspection) findings(ctx context.Context, settings []unfitSetting) (advi
 	return advice, nil
 }
 
-// rights looks for those rights that a branch's own statements do not show.
+// rights checks the global privileges that the driver needs.
 func (i inspection) rights(ctx context.Context) error {
 	var problems []error
 	for _, r := range i.session.server.rights {

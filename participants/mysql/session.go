@@ -17,33 +17,32 @@ import (
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-// session is one connection to the server. It is used by one goroutine at a time,
-// and not any more after an error that is not the server's own: the server may
-// still be at work on what was sent.
+// session is one connection to the server, for one goroutine at a time. It must not be used after a
+// connection error or a cancellation, because the server may still be running the last query.
 type session struct {
 	// set once
 	conn       driver.Conn
-	resettable *resettableConn // under conn; nil where a reset is not to be had
+	resettable *resettableConn // wraps conn's socket; nil if the session cannot be reset
 	owner      marker.MySQLOwner
 	mode       string // the session's sql_mode
 	server     *server
-	version    string // as the server says it
-	setup      setup  // after a reset
-	database   string // the login's
+	version    string // the value of @@version
+	setup      setup  // restores the settings after a reset
+	database   string // from the DSN
 	serverID   string
 	servers    *sqldriver.Servers // nil during registration
 	generation sqldriver.Generation
 
-	used            bool      // by users' statements, since it was as new, or half set up
-	unsent          setup     // goes before the next statement
+	used            bool      // it needs a reset, because it ran users' statements or its setup failed
+	unsent          setup     // is sent with the next statement
 	ranBranch       bool      // it has run XA START, even if it was reset since; see takeToEnd
-	calledProcedure bool      // which may have changed the database
-	idle            time.Time // since when, in a pool
+	calledProcedure bool      // a procedure may have changed the current database
+	idle            time.Time // when it was returned to the pool
 	misdirected     bool      // its server is read-only or has changed, so a new connection may lead elsewhere
 	dead            bool
 }
 
-// setup is statements that answer with nothing but OK.
+// setup is a list of statements that return no rows.
 type setup []string
 
 func (s setup) before(sql string) string {
@@ -53,15 +52,15 @@ func (s setup) before(sql string) string {
 	return strings.Join(s, ";\n") + ";\n" + sql
 }
 
-// exec runs a text of one statement or more and returns the rows that each
-// touched. An error of the server's is a *mysql.MySQLError, with nothing of the
-// text run after the statement that failed; any other ends the session.
+// exec runs one or more statements and returns the number of rows that each affected. A server
+// error is a *mysql.MySQLError, and the statements after the failed one do not run. A connection
+// error marks the session as dead.
 func (s *session) exec(ctx context.Context, sql string, args ...any) ([]int64, error) {
 	first := s.unsent
 	s.unsent = nil
 	result, err := s.conn.(driver.ExecerContext).ExecContext(ctx, first.before(sql), named(args))
 	if err != nil {
-		s.used = s.used || len(first) > 0 // the setup may not have come to its end
+		s.used = s.used || len(first) > 0 // the setup may be incomplete
 		return nil, s.failed(err)
 	}
 	all, ok := result.(mysql.Result)
@@ -71,14 +70,13 @@ func (s *session) exec(ctx context.Context, sql string, args ...any) ([]int64, e
 	return all.AllRowsAffected()[len(first):], nil
 }
 
-// query runs a text of one statement or more and returns the rows of the first
-// that answers with any. Errors are as those of exec.
+// query runs one or more statements and returns the first result set. Errors are as for exec.
 func (s *session) query(ctx context.Context, sql string, args ...any) (rows []row, err error) {
 	err = s.each(ctx, sql, args, func(r row) { rows = append(rows, r) })
 	return rows, err
 }
 
-// count is query for one who only wants to know how many rows there are.
+// count is like query, but returns only the number of rows.
 func (s *session) count(ctx context.Context, sql string, args ...any) (n int64, err error) {
 	err = s.each(ctx, sql, args, func(row) { n++ })
 	return n, err
@@ -114,15 +112,15 @@ func eachRow(rows driver.Rows, take func(row)) error {
 		}
 		for i, v := range r {
 			if b, ok := v.([]byte); ok {
-				r[i] = string(b) // the library uses its buffer again
+				r[i] = string(b) // the library reuses its buffer
 			}
 		}
 		take(r)
 	}
 }
 
-// read runs a text and hands over its first result that has rows. Take returns what rows.Next
-// has failed with, or nil.
+// read runs one or more statements and passes the first result set to take, which must return nil
+// or the error from rows.Next.
 func (s *session) read(ctx context.Context, sql string, args []any, take func(driver.Rows) error) (err error) {
 	defer func() {
 		// A query that times out on a metadata lock has started no transaction, so the isolation
@@ -141,14 +139,14 @@ func (s *session) read(ctx context.Context, sql string, args []any, take func(dr
 	if err = take(rows); err == io.EOF {
 		err = nil
 	}
-	// What comes after the first result may fail too.
+	// Close reports the errors of the statements after the first result set.
 	if err = errors.Join(err, rows.Close()); err != nil {
 		return s.failed(err)
 	}
 	return nil
 }
 
-// row is query for one row, and an error where there is none.
+// row returns the first row of a query, or errNoRow.
 func (s *session) row(ctx context.Context, sql string, args ...any) (row, error) {
 	rows, err := s.query(ctx, sql, args...)
 	if err == nil && len(rows) == 0 {
@@ -160,7 +158,7 @@ func (s *session) row(ctx context.Context, sql string, args ...any) (row, error)
 	return rows[0], nil
 }
 
-// number is query for one number.
+// number runs a query that returns a single integer.
 func (s *session) number(ctx context.Context, sql string, args ...any) (n int64, err error) {
 	row, err := s.row(ctx, sql, args...)
 	if err == nil {
@@ -171,8 +169,8 @@ func (s *session) number(ctx context.Context, sql string, args ...any) (n int64,
 
 var errNoRow = errors.New("the server returned no rows")
 
-// failed marks the session as spent, unless the server itself has refused, or the
-// library has sent nothing.
+// failed updates the session's state after err, and returns err. The session is dead unless the
+// error came from the server or the library sent nothing.
 func (s *session) failed(err error) error {
 	if err != nil && mysqlerr.Number(err) == 0 && !errors.Is(err, driver.ErrSkip) {
 		s.dead = true
@@ -181,13 +179,12 @@ func (s *session) failed(err error) error {
 	return err
 }
 
-// alive reports whether the connection can still be used, as far as can be seen
-// without asking it.
+// alive reports whether the connection appears usable. It sends nothing to the server.
 func (s *session) alive(ctx context.Context) bool {
 	return !s.dead && s.current() && s.conn.(driver.SessionResetter).ResetSession(ctx) == nil
 }
 
-// ping asks the server whether the session lives.
+// ping checks with a round trip that the session is alive.
 func (s *session) ping(ctx context.Context) error {
 	if s.dead || !s.current() {
 		return driver.ErrBadConn
@@ -208,10 +205,10 @@ func named(args []any) []driver.NamedValue {
 	return values
 }
 
-// row is one row of an answer. The server answers in text.
+// row is one row of a result set.
 type row []driver.Value
 
-// scan reads the columns into strings, numbers and bools; NULL is a type's zero.
+// scan copies the columns into strings and integers. NULL becomes the zero value.
 func (r row) scan(into ...any) error {
 	if len(r) != len(into) {
 		return fmt.Errorf("the server returned %d columns, expected %d", len(r), len(into))
@@ -248,13 +245,13 @@ func scan(value driver.Value, into any) (err error) {
 	return err
 }
 
-// batch gathers statements that need no answer before the next ones.
+// batch collects statements to send in one round trip.
 type batch struct {
 	session *session
-	counts  bool // the server checks how many rows its statements have touched, and stops
+	counts  bool // the server checks expect_rows, and stops the batch at a mismatch
 	sql     strings.Builder
 	args    []any
-	checks  []func(rows int64) error // of each statement; nil for none
+	checks  []func(rows int64) error // one for each statement, which may be nil
 }
 
 // add appends a statement.
@@ -267,8 +264,8 @@ func (b *batch) add(check func(rows int64) error, sql string, args ...any) {
 	b.checks = append(b.checks, check)
 }
 
-// statement appends one of the branch's statements, or runs it at once where its
-// answer is more than one number.
+// statement appends one of the branch's statements. If the statement is a CALL, or expect_rows
+// needs more than its affected-row count, it sends the batch and runs the statement immediately.
 func (b *batch) statement(ctx context.Context, st statement) (refusal, err error) {
 	counted := st.ExpectRows != nil && (st.rows || st.upserts && st.inserts == 0)
 	if !st.calls && !counted {
@@ -294,16 +291,16 @@ func (b *batch) statement(ctx context.Context, st statement) (refusal, err error
 	return st.expect(rows), nil
 }
 
-// rowCheck is the beginning of a check that fails with errOutOfRange.
+// rowCheck starts an expression that fails with errOutOfRange if the condition after it is true.
 const rowCheck = "EXP(710 * ("
 
-// miscounted reports whether an error may be that of a check of rows.
+// miscounted reports whether err may have come from a rowCheck.
 func miscounted(err error) bool {
 	return mysqlerr.Number(err) == errOutOfRange && strings.Contains(strings.ToLower(err.Error()), "row_count()")
 }
 
-// upsert runs a statement that inserts what a query gives it, or changes rows that
-// are there. FOUND_ROWS is then how many rows the query gave.
+// upsert runs an upsert whose rows come from a SELECT, and checks expect_rows. FOUND_ROWS gives the
+// number of rows that the SELECT produced.
 func (b *batch) upsert(ctx context.Context, st statement) (refusal, err error) {
 	affected, err := b.session.exec(ctx, st.text, st.args...)
 	if refusal, err := classify(err); refusal != nil || err != nil {
@@ -316,7 +313,7 @@ func (b *batch) upsert(ctx context.Context, st statement) (refusal, err error) {
 	return st.expectOf(affected[0], given), nil
 }
 
-// send runs what was added and checks what each statement has touched.
+// send runs the batch, checks each statement's row count, and empties the batch if all is well.
 func (b *batch) send(ctx context.Context) (refusal, err error) {
 	if len(b.checks) == 0 {
 		return nil, nil
@@ -341,7 +338,8 @@ func (b *batch) send(ctx context.Context) (refusal, err error) {
 	return nil, nil
 }
 
-// classify tells a server's refusal from trouble with the connection.
+// classify returns err as a refusal if the statement definitely failed, which is a reason to vote
+// no. It returns a connection failure, whose outcome is unknown, as the second result.
 func classify(err error) (refusal, trouble error) {
 	switch {
 	case err == nil:
@@ -349,8 +347,8 @@ func classify(err error) (refusal, trouble error) {
 	case mysqlerr.Number(err) != 0, isUnfit(err):
 		return err, nil
 	case errors.Is(err, driver.ErrSkip):
-		// The library counts other placeholders than we do, or the text does not fit a
-		// packet: it has sent nothing.
+		// The library sent nothing, because the query does not fit in a packet or the library found
+		// a different number of placeholders.
 		return errors.New("the statements and their arguments exceed the server's maximum packet size"), nil
 	default:
 		return nil, err

@@ -8,14 +8,14 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 )
 
-// On MySQL a branch belongs to nobody once XA PREPARE has been answered. Until then it is
-// as on MariaDB: if the session ends meanwhile, XA COMMIT and XA ROLLBACK may answer OK
-// and end nothing, and the branch keeps its locks until the server is restarted. So a
-// branch whose prepare may not be over is left alone until the session that was
-// preparing it rests, or has left the server's list of sessions.
+// On MySQL, a branch is detached from its session once XA PREPARE returns. Until then, the same
+// race exists as on MariaDB (see detach.go). If the session disconnects during the prepare, XA
+// COMMIT and XA ROLLBACK can return OK without ending the branch, which then keeps its locks until
+// the server restarts. The driver therefore does not end a branch until the session that was
+// preparing it has finished or has left the process list.
 
-// release makes certain that a branch can be ended on any session. It ends the session that
-// is in the way.
+// release waits until any session can safely end a branch. It kills the branch's owner if
+// necessary.
 func (p *participant) release(ctx context.Context, name marker.Branch, owner string) error {
 	o, ok := marker.ParseMySQLOwner(owner)
 	if !ok {
@@ -24,7 +24,8 @@ func (p *participant) release(ctx context.Context, name marker.Branch, owner str
 	attached := false
 	err := p.withSession(ctx, func(s *session) error {
 		if s.owner.Started != o.Started {
-			// A restarted server has forgotten its sessions, and gives their ids to others.
+			// The owner did not survive the restart, and its connection ID may belong to another
+			// client.
 			return p.noteInherited(ctx, s, name)
 		}
 		if s.server.detaches {
@@ -39,8 +40,8 @@ func (p *participant) release(ctx context.Context, name marker.Branch, owner str
 	return p.awaitDetached(ctx, o)
 }
 
-// awaitPrepared makes certain that the prepare of a branch that is listed is over: whoever
-// hears that it is prepared may end it at once.
+// awaitPrepared waits until the XA PREPARE of a listed branch has finished. The branch must not be
+// reported as prepared earlier, because the coordinator may then end it immediately.
 func (p *participant) awaitPrepared(ctx context.Context, name marker.Branch, owner string) error {
 	o, ok := marker.ParseMySQLOwner(owner)
 	if !ok {
@@ -58,12 +59,12 @@ func errOwner(owner string) error {
 	return fmt.Errorf("the branch's marker row has owner %.96q, which this release cannot parse", owner)
 }
 
-// settle waits until a session is done with preparing a branch. Where the branch is to be
-// ended, it ends a session that is not.
+// settle waits until a session has finished preparing a branch. If end is true, it kills a session
+// that still holds the branch.
 func (p *participant) settle(ctx context.Context, s *session, name marker.Branch, o marker.MySQLOwner, end bool) error {
 	for killed := false; ; {
-		// In this order: a session has prepared the branch if it rests after the branch was
-		// listed, or has given back the lock and is at work on something else.
+		// The order of the two queries matters. The prepare has finished if the branch is listed,
+		// and the session is idle or has released its lock after that.
 		listed, err := isListed(ctx, s, name)
 		if err != nil {
 			return err
@@ -84,9 +85,9 @@ func (p *participant) settle(ctx context.Context, s *session, name marker.Branch
 		case listed && (rests || released) && !(end && o.Keeps):
 			return nil // it has prepared the branch
 		case !listed && rests && released:
-			return nil // it has given the branch up
+			return nil // it has rolled the branch back
 		case end && !killed && holder == o.Connection:
-			// The session may be done just now, and go on to other work.
+			// Check the lock again, because the session may have just moved on to another branch.
 			const unless = "DO IF(IS_USED_LOCK(?) <=> ?, 0, (SELECT 1 UNION SELECT 2));\n"
 			if err := p.kill(ctx, s, holder, unless, o.Lock, int64(holder)); err != nil {
 				return err

@@ -181,7 +181,7 @@ func (r *reader) Close() {
 	if s := r.session; s.dead || r.evicted.Err() != nil {
 		s.close()
 	} else if _, err := s.exec(ctx, "ROLLBACK"); err != nil {
-		s.close() // the transaction ends with it
+		s.close() // this rolls the transaction back
 	}
 	r.p.readPool.put(r.session)
 }

@@ -211,7 +211,7 @@ func TestReadersHaveTheirOwnConnections(t *testing.T) {
 	})
 }
 
-// startSlowRead returns once the server is running a read that does not end by itself.
+// startSlowRead returns once the server is running a read that lasts until it is stopped.
 func startSlowRead(ctx context.Context, t *testing.T, b *testDatabase, p *participant) <-chan error {
 	t.Helper()
 	done := make(chan error, 1)

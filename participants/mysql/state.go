@@ -16,18 +16,17 @@ type branch struct {
 	name marker.Branch
 }
 
-// branchState is what can be seen of a branch's marker row.
+// branchState is the state of a branch's marker row.
 type branchState struct {
 	known   bool // there is a row, committed or not
-	visible bool // it is committed, and proves the branch's end
+	visible bool // the row is committed, so it proves the outcome
 	state   string
 	digest  [32]byte
 	owner   string
 	reason  string
 }
 
-// record is what a participant remembers of the branch. What is not visible is no
-// memory yet.
+// record returns the outcome that the row proves. An uncommitted marker row proves nothing.
 func (s branchState) record() participants.Record {
 	switch {
 	case !s.visible:
@@ -39,9 +38,9 @@ func (s branchState) record() participants.Record {
 	}
 }
 
-// readState reads a branch's row, first as it may be uncommitted, then as everybody
-// sees it. In this order a row that is committed in between is seen as committed,
-// and one that is rolled back as uncommitted, which claims nothing.
+// readState reads a branch's marker row at READ UNCOMMITTED, and then at READ COMMITTED. In this
+// order, a row that commits between the reads is reported as committed. One that is rolled back
+// between them is reported as uncommitted, which implies no outcome.
 func (p *participant) readState(ctx context.Context, name marker.Branch) (branchState, error) {
 	var seen branchState
 	err := p.withSession(ctx, func(s *session) error {
@@ -117,8 +116,8 @@ func (p *participant) readPrepared(ctx context.Context, name marker.Branch) (see
 	return seen, nil
 }
 
-// readRecord is what the database remembers of a branch. A branch that somebody is
-// still at work on is not remembered.
+// readRecord returns the branch's status in the database. The record is empty for a branch that is
+// still running.
 func (p *participant) readRecord(ctx context.Context, name marker.Branch) (participants.Record, error) {
 	seen, err := p.readState(ctx, name)
 	if err != nil || !seen.known || seen.visible {
@@ -154,8 +153,7 @@ func parseRow(rows []row, more ...any) (branchState, error) {
 	return seen, err
 }
 
-// preparedXIDs lists what is prepared in the server, of all databases and of
-// everybody.
+// preparedXIDs lists the prepared XA transactions of all databases and clients of the server.
 func preparedXIDs(ctx context.Context, s *session) ([]marker.XID, error) {
 	rows, err := s.query(ctx, "XA RECOVER")
 	if err != nil {
@@ -174,15 +172,15 @@ func parseXIDs(rows []row) ([]marker.XID, error) {
 			return nil, err
 		}
 		if gtrid < 0 || bqual < 0 || gtrid+bqual != int64(len(content)) {
-			continue // nobody of ours writes such
+			continue // not one of decree's XIDs
 		}
 		found = append(found, marker.XID{GTRID: content[:gtrid], BQUAL: content[gtrid:]})
 	}
 	return found, nil
 }
 
-// isPrepared reports whether the server holds a branch prepared. False means that
-// it does not yet, or not any more, or has lost it from its list.
+// isPrepared reports whether XA RECOVER lists a branch. An unlisted branch may be running, may have
+// ended, or may have been lost by the server (see errLost).
 func (p *participant) isPrepared(ctx context.Context, name marker.Branch) (prepared bool, err error) {
 	err = p.withSession(ctx, func(s *session) error {
 		prepared, err = isListed(ctx, s, name)

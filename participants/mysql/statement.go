@@ -12,24 +12,23 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// A branch's statements travel together in one text, for which the server is told
-// to expect several statements. So this file makes sure that each of them is one:
-// it holds no semicolon and no comment, and its quotes are closed.
+// A branch's statements are sent together as one multi-statement query. This file therefore checks
+// that each is really a single statement, with no semicolon, comment or unterminated quote.
 
-// compiled is a statement that was looked at.
+// compiled is a validated statement.
 type compiled struct {
 	parts         []string // the text before, between and after the placeholders
-	reads         bool     // it begins like a query, and takes no locks
-	rows          bool     // it answers with rows, so that they must be counted
-	calls         bool     // it answers with any number of results
-	escapedQuotes string   // the quotes that stand after a backslash within a text
+	reads         bool     // it is a query without a locking clause
+	rows          bool     // it returns rows, which expect_rows counts
+	calls         bool     // it is a CALL, which may return any number of result sets
+	escapedQuotes string   // the quote characters that are escaped with a backslash
 	upserts       bool     // it may change a row instead of inserting it: see countedRows
 	names         []string // all words and quoted names, in upper case
-	inserts       int64    // the rows that an INSERT or REPLACE has in its text; 0 where a query gives them
+	inserts       int64    // the number of rows that an INSERT or REPLACE lists; 0 if they come from a query
 }
 
-// verbs are what a statement may begin with. Everything else ends the branch's
-// transaction, changes its session, or acts outside of both.
+// verbs has the keywords that may start a statement. Other statements could end the branch's
+// transaction, change its session, or have effects outside both.
 var verbs = map[string]compiled{
 	"SELECT":  {reads: true, rows: true},
 	"VALUES":  {reads: true, rows: true},
@@ -41,11 +40,11 @@ var verbs = map[string]compiled{
 	"CALL":    {calls: true},
 }
 
-// refusedWords are functions that would release, or take, the session's lock by
-// which the branch's owner is found.
+// refusedWords has the functions that could take or release the named lock that identifies a
+// branch's owner.
 var refusedWords = map[string]bool{"GET_LOCK": true, "RELEASE_LOCK": true, "RELEASE_ALL_LOCKS": true}
 
-// compile looks at a statement. Its error is a reason to vote no.
+// compile validates and classifies a statement. An error is a reason to vote no.
 func compile(sql string) (compiled, error) {
 	sql = strings.TrimSuffix(strings.TrimSpace(sql), ";")
 	l := lexer{sql: sql}
@@ -74,7 +73,7 @@ func compile(sql string) (compiled, error) {
 		case queries && word == "INTO": // also after FOR UPDATE
 			return compiled{}, errors.New("SELECT INTO is not allowed in a branch: it cannot be rolled back")
 		case c.reads && (word == "UPDATE" || word == "SHARE") && (l.words[i-1] == "FOR" || l.words[i-1] == "IN"):
-			c.reads = false // the lock is to be held to the decision
+			c.reads = false // the lock must be held until the decision
 		}
 	}
 	c.parts = append(l.parts, sql[l.partStart:])
@@ -82,13 +81,14 @@ func compile(sql string) (compiled, error) {
 	return c, nil
 }
 
-// countedRows is how many rows a statement has touched, of which the server counts some
-// twice: a row that ON DUPLICATE KEY UPDATE has changed, and one that REPLACE has put
-// in the place of another. From is the number of rows that were to be inserted.
+// countedRows corrects the affected-row count of an upsert. The server counts a row twice if ON
+// DUPLICATE KEY UPDATE changed it or REPLACE replaced it. from is the number of rows that the
+// statement tried to insert.
 func countedRows(affected, from int64) int64 { return min(affected, from) }
 
-// fits refuses a statement of which the server reads other texts than the lexer
-// did. A backslash escapes a quote, except in two modes that a server may have.
+// fits returns an error if the server and the lexer would disagree on where a string ends. The
+// lexer assumes that a backslash escapes a quote, which NO_BACKSLASH_ESCAPES and ANSI_QUOTES
+// change.
 func (c compiled) fits(mode string) error {
 	if c.escapedQuotes != "" && strings.Contains(mode, "NO_BACKSLASH_ESCAPES") ||
 		strings.Contains(c.escapedQuotes, `"`) && strings.Contains(mode, "ANSI_QUOTES") {
@@ -105,13 +105,13 @@ type lexer struct {
 	parts     []string
 	words     []string // in upper case
 
-	quotedNames   []string // in upper case: a function may be called by one
-	possibleNames []string // texts in most modes
+	quotedNames   []string // in upper case; a quoted name can call a function
+	possibleNames []string // in double quotes, so they are names only under ANSI_QUOTES
 	escapedQuotes string   // see compiled
 	inserts       int64
 	depth         int  // of parentheses
-	inValues      bool // between VALUES and what ends its list of rows
-	valuesOver    bool // the list is over
+	inValues      bool // inside the list of rows after VALUES
+	valuesOver    bool // past the end of that list
 }
 
 func (l *lexer) scan() error {
@@ -152,8 +152,8 @@ func (l *lexer) scan() error {
 	return nil
 }
 
-// quoted passes a string or a quoted name. A quote that stands twice is two of
-// them in a row, which comes to the same.
+// quoted skips a string or a quoted name. It treats a doubled quote as two adjacent strings, which
+// cover the same text.
 func (l *lexer) quoted(quote byte) error {
 	start := l.at + 1
 	for l.at++; l.at < len(l.sql); l.at++ {
@@ -161,7 +161,7 @@ func (l *lexer) quoted(quote byte) error {
 		case c == quote:
 			name := l.sql[start:l.at]
 			l.at++
-			// In the mode ANSI_QUOTES, what " encloses is a name too.
+			// Under ANSI_QUOTES, double quotes also enclose a name.
 			if quote == '`' || quote == '"' && strings.HasPrefix(strings.TrimSpace(l.sql[l.at:]), "(") {
 				l.quotedNames = append(l.quotedNames, strings.ToUpper(name))
 			} else if quote == '"' {
@@ -171,7 +171,7 @@ func (l *lexer) quoted(quote byte) error {
 		case c == ';':
 			return errors.New("only one statement is allowed: pass text that contains a semicolon as an argument")
 		case c == '\\' && quote != '`':
-			l.at++ // see fits
+			l.at++ // see checkMode
 			if l.at < len(l.sql) && l.sql[l.at] == quote {
 				l.escapedQuotes += string(quote)
 			}
@@ -204,9 +204,9 @@ func isLetter(c byte) bool {
 	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c == '_' || c >= 0x80
 }
 
-// text puts the arguments in. Strings stay placeholders and are returned beside
-// the text, for the library to quote. A number becomes a literal with exactly its
-// digits: as a string, the server would calculate with it in floating point.
+// text substitutes the arguments into the statement. Strings keep their placeholders and are
+// returned separately, for the client library to quote. A number becomes a literal with the same
+// digits, because the server would use floating-point arithmetic on a quoted number.
 func (c compiled) text(args []any) (string, []any, error) {
 	if len(args) != len(c.parts)-1 {
 		return "", nil, fmt.Errorf("the statement has %d placeholders for %d args", len(c.parts)-1, len(args))
@@ -247,15 +247,15 @@ func (c compiled) text(args []any) (string, []any, error) {
 	return sql.String(), rest, nil
 }
 
-// maxNumber bounds a number's text: MariaDB's DECIMAL has 65 digits.
+// maxNumber limits the length of a number. MariaDB's DECIMAL has at most 65 digits.
 const maxNumber = 80
 
-// number is a JSON number as a literal of SQL, which has the same form for it.
+// number validates a JSON number and returns it as an SQL literal, which has the same syntax.
 func number(n json.Number) (string, error) {
 	if len(n) > maxNumber || !json.Valid([]byte(n)) || strings.Trim(string(n), "0123456789+-.eE") != "" {
 		return "", fmt.Errorf("invalid number %.32s: expected a decimal number of at most %d characters", string(n), maxNumber)
 	}
-	// A space keeps a minus sign from joining another one before it to a comment.
+	// Without the space, a negative number after a minus sign could start a comment.
 	return " " + string(n) + " ", nil
 }
 
@@ -264,7 +264,7 @@ type statement struct {
 	statements.Statement
 	compiled
 	text string
-	args []any // that the library is to quote
+	args []any // the strings that the client library quotes
 
 	resultLimit int // in bytes; 0 means that of a branch
 
@@ -274,7 +274,7 @@ type statement struct {
 	fixedZone *time.Location // the offset that the statement must run at, or nil
 }
 
-// expect checks the rows that the statement has touched.
+// expect checks a row count against expect_rows.
 func (s statement) expect(rows int64) error {
 	if s.upserts && !s.rows && s.inserts > 0 {
 		return s.expectOf(rows, s.inserts)
@@ -285,7 +285,8 @@ func (s statement) expect(rows int64) error {
 	return nil
 }
 
-// unexpected is expect as a condition of SQL, on the statement before it.
+// unexpected returns an SQL condition that holds if the statement, having just run, violated
+// expect_rows.
 func (s statement) unexpected() string {
 	if s.upserts {
 		return fmt.Sprintf("%d NOT IN (ROW_COUNT(), LEAST(ROW_COUNT(), %d))", *s.ExpectRows, s.inserts)
@@ -293,8 +294,8 @@ func (s statement) unexpected() string {
 	return fmt.Sprintf("ROW_COUNT() <> %d", *s.ExpectRows)
 }
 
-// expectOf checks a statement that was to insert so many rows and may have changed
-// others instead. The server's own count will do, too: catalogues were written by it.
+// expectOf checks expect_rows for an upsert (see countedRows). It also accepts the server's own
+// count, because existing catalogues rely on it.
 func (s statement) expectOf(affected, from int64) error {
 	wrong := s.Unexpected(countedRows(affected, from))
 	if wrong != "" && s.Unexpected(affected) != "" {

@@ -1,8 +1,7 @@
 package mysql
 
-// What is proven here: each of a branch's statements is one statement, whatever a
-// request writes; what would end or bend the branch is refused by name; and
-// arguments keep every digit.
+// These tests check that a request cannot hide a second statement in its SQL, that transaction and
+// session commands are rejected by name, and that numbers keep every digit.
 
 import (
 	"encoding/json"
@@ -90,7 +89,6 @@ func TestCompileFindsPlaceholdersAndKinds(t *testing.T) {
 	}
 }
 
-// One row is one row, whether it was there or not.
 func TestCompileCountsTheRowsOfAnInsert(t *testing.T) {
 	for sql, want := range map[string]struct {
 		upserts bool
@@ -136,8 +134,8 @@ func TestTextKeepsNumbersAndLeavesStringsToTheLibrary(t *testing.T) {
 	}
 }
 
-// FuzzCompile: what is taken holds no semicolon but a last one, and comes back
-// from its pieces as it was.
+// FuzzCompile checks that an accepted statement has no inner semicolon or comment, and that its
+// parts join to the original text.
 func FuzzCompile(f *testing.F) {
 	for _, sql := range []string{"SELECT ?", "UPDATE a SET b = '\\'?' WHERE c = ?", "INSERT INTO `?` VALUES (\"?\", ?)", "SELECT 1 -- x", "SELECT é"} {
 		f.Add(sql)

@@ -1,8 +1,6 @@
-// Package sqldriver is what the drivers for SQL databases do alike, whatever the
-// server: they wait until the database is fit, remember the fences that it keeps,
-// delete the marker rows that lie before the horizon, queue for connections, and track
-// which prepares wait for locks.
+// Package sqldriver has the logic that the SQL drivers share. It waits for a database to become
+// usable, caches fences, deletes marker rows that are older than the horizon, queues callers for
+// connections, tracks which prepares wait for locks, and chooses the primary after a failover.
 //
-// It refuses to know any SQL: each driver brings the functions that talk with its
-// server.
+// It contains no SQL. Each driver supplies the functions that query its server.
 package sqldriver

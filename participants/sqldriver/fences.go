@@ -14,13 +14,12 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 )
 
-// maxClusters bounds the clusters whose fences are remembered: there is one, and
-// tests have some. Beyond it memory starts anew, from what the database keeps.
+// maxClusters limits the cache. Outside tests there is normally one cluster. A full cache is
+// emptied, and refills from the database.
 const maxClusters = 1024
 
-// Fences remembers the fence of each cluster that the database keeps (rules R8 and
-// R11). Memory saves the trips: the database is asked only when a message says
-// something new.
+// Fences caches each cluster's stored fence (R8, R11), so that a call needs a round trip only if it
+// raises the epoch or the horizon.
 type Fences struct {
 	// set once by NewFences
 	raise   func(ctx context.Context, cluster string, heard participants.Fence) (stored participants.Fence, err error)
@@ -28,18 +27,17 @@ type Fences struct {
 	raising chan struct{} // held while raise runs
 
 	mu    sync.Mutex
-	known map[string]participants.Fence // guarded by mu; all of it is in the database
+	known map[string]participants.Fence // guarded by mu; has only values that are already stored
 }
 
-// NewFences remembers nothing yet. Raise stores what was heard of a cluster, unless
-// the database has heard of a later epoch, and returns what is stored then.
+// NewFences returns an empty cache. raise must store a cluster's fence unless the database has a
+// later epoch, and return the stored fence.
 func NewFences(log hclog.Logger, raise func(ctx context.Context, cluster string, heard participants.Fence) (stored participants.Fence, err error)) *Fences {
 	return &Fences{raise: raise, log: log, raising: make(chan struct{}, 1), known: map[string]participants.Fence{}}
 }
 
-// Admit lets a branch's message pass, once the database has stored what it says of
-// epoch and horizon, or refuses it with ErrStaleEpoch. It returns the fence that holds
-// then.
+// Admit makes sure that the database has stored a call's epoch and horizon, and returns the
+// resulting fence. It returns ErrStaleEpoch if a later epoch is known.
 func (f *Fences) Admit(ctx context.Context, b participants.Branch) (participants.Fence, error) {
 	if fence, told, err := f.told(b); told || err != nil {
 		return fence, err
@@ -50,7 +48,7 @@ func (f *Fences) Admit(ctx context.Context, b participants.Branch) (participants
 	case <-ctx.Done():
 		return participants.Fence{}, context.Cause(ctx)
 	}
-	fence, told, err := f.told(b) // somebody may have been faster
+	fence, told, err := f.told(b) // another call may have stored it meanwhile
 	if told || err != nil {
 		return fence, err
 	}
@@ -67,7 +65,7 @@ func (f *Fences) Admit(ctx context.Context, b participants.Branch) (participants
 	return fence, err
 }
 
-// told reports whether a message says nothing that the database does not know.
+// told returns the cached fence, and whether it already covers the branch's epoch and horizon.
 func (f *Fences) told(b participants.Branch) (participants.Fence, bool, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -76,7 +74,7 @@ func (f *Fences) told(b participants.Branch) (participants.Fence, bool, error) {
 	return fence, known && next == fence, err
 }
 
-// Learn remembers what was read in the database, and returns all that is known then.
+// Learn merges a fence that was read from the database into the cache, and returns the result.
 func (f *Fences) Learn(cluster string, stored participants.Fence) participants.Fence {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -98,8 +96,8 @@ func (f *Fences) Reset() {
 }
 
 const (
-	// forgetBatch rows are deleted by one transaction, which takes some milliseconds,
-	// and then others have forgetPause to go on.
+	// forgetBatch is the number of rows that one transaction deletes, which takes a few
+	// milliseconds. forgetPause separates the batches, to leave time for other work.
 	forgetBatch = 500
 	forgetPause = 20 * time.Millisecond
 )
@@ -119,14 +117,13 @@ func (f *Fences) Forget(ctx context.Context, due map[string]txn.Time, some func(
 	})
 }
 
-// DeleteExpired deletes the rows of each cluster that lie before a horizon (rule R11), and
-// returns the horizons that are stored by then, for the next time. So every horizon was
-// in the database from one call to the next before anything is deleted by it: a branch
-// whose marker row is on its way and read an older fence has that long to arrive.
+// DeleteExpired deletes each cluster's rows that are older than its horizon in due (R11). It
+// returns the currently stored horizons, which the caller passes as due next time. Deletion thus
+// lags by one call, which gives a marker insert that read an older fence time to finish.
 //
 // Each batch continues where the previous one ended, because the database has to step over deleted
-// rows for as long as an old snapshot can see them. Each call starts at the first key again, to find
-// the rows of branches that were still prepared the last time.
+// rows for as long as an old snapshot can see them. Each call starts at the first key again, to
+// find the rows of branches that were still prepared the last time.
 func (f *Fences) DeleteExpired(ctx context.Context, due map[string]txn.Time, some DeleteBatch) map[string]txn.Time {
 	for cluster, horizon := range due {
 		for from, more := marker.GIDPrefix(cluster), true; more; {

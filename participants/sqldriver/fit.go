@@ -10,17 +10,15 @@ import (
 )
 
 const (
-	// A database that is unfit, or down, is inspected again after the first pause, then
-	// less and less often.
+	// A failed inspection is retried with exponential backoff between these limits.
 	minInspectPause = 250 * time.Millisecond
 	maxInspectPause = 30 * time.Second
-	// InspectTimeout bounds one inspection. Somebody who alters a table can keep the
-	// server from answering.
+	// InspectTimeout limits one inspection, which a concurrent ALTER TABLE can block.
 	InspectTimeout = 30 * time.Second
 )
 
-// UntilFit inspects a database until nothing keeps it from taking part, and logs what
-// does, each reason once. False means that ctx has ended.
+// UntilFit calls inspect until it succeeds, and logs each error that differs from the previous one.
+// It returns false if ctx ends first.
 func UntilFit(ctx context.Context, log hclog.Logger, inspect func(context.Context) error) bool {
 	said := ""
 	for pause := minInspectPause; ; pause = min(2*pause, maxInspectPause) {

@@ -15,9 +15,9 @@ const (
 	raiseEvery = 50 * time.Millisecond
 )
 
-// Gate bounds the callers that use connections at the same time, and admits them in order of
-// arrival. A driver lowers the limit when its server refuses a connection. The limit grows back by
-// itself, because other clients of the server come and go. It is safe for concurrent use.
+// Gate limits the number of callers that use connections at the same time, and admits them in order
+// of arrival. A driver lowers the limit when its server refuses a connection. The limit grows back
+// automatically, because other clients of the server come and go. It is safe for concurrent use.
 type Gate struct {
 	size int // set once by NewGate
 
@@ -85,7 +85,7 @@ func (g *Gate) admit() {
 	}
 }
 
-// Load returns how many callers have their turn, and how many may at present.
+// Load returns the number of admitted callers and the current limit.
 func (g *Gate) Load() (inUse, limit int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -7,11 +7,12 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// retryMark ends the reason of a tombstone whose branch may be tried again in another
-// transaction. The marker tables are older than that, and have no column for it.
+// retryMark is appended to a tombstone's reason if the failure is retryable. The released marker
+// tables have no column for that flag.
 const retryMark = " (may be tried again)"
 
-// Refused is a no as it will be given again, and the reason that its tombstone keeps.
+// Refused returns the reason to store in the tombstone for a no vote. It also returns the vote as a
+// repeated prepare will read it back, which may have a truncated reason.
 func Refused(no participants.Vote) (again participants.Vote, reason string) {
 	if no.Retry && len(no.Reason) > txn.MaxReasonDetail-len(retryMark) {
 		no.Reason = no.Reason[:txn.MaxReasonDetail-len(retryMark)]
@@ -23,7 +24,7 @@ func Refused(no participants.Vote) (again participants.Vote, reason string) {
 	return no, no.Reason
 }
 
-// Tombstone is what a tombstone with this reason remembers.
+// Tombstone returns the record for a tombstone with this stored reason.
 func Tombstone(reason string) participants.Record {
 	reason, retry := strings.CutSuffix(reason, retryMark)
 	return participants.Record{Status: participants.StatusAborted, Reason: reason, Retry: retry}

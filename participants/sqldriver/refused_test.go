@@ -8,7 +8,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// A no that a tombstone keeps is the same no the next time, however long its reason is.
+// A no vote is read back unchanged from its tombstone, however long its reason is.
 func TestRefusedIsRemembered(t *testing.T) {
 	long := strings.Repeat("é", txn.MaxReasonDetail)
 	for _, no := range []participants.Vote{

@@ -1,8 +1,8 @@
 package sqldriver
 
-// What is proven here: a fence is stored before anything follows from it, and once for
-// many callers; what is forgotten lay before a horizon that was stored a round before; and
-// an unfit database is inspected again, less and less often, and told of once.
+// These tests check that a fence is stored once and before it is used, that deletion lags the
+// stored horizon by one round, and that a failed inspection is retried with backoff and logged
+// once.
 
 import (
 	"bytes"
@@ -20,7 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// database keeps fences and rows, a number for each cluster.
+// database is a fake that stores a fence and a row count for each cluster.
 type database struct {
 	mu     sync.Mutex
 	fences map[string]participants.Fence
@@ -76,7 +76,7 @@ func TestFencesAreStoredOnce(t *testing.T) {
 	if _, err := f.Admit(t.Context(), message(2, 50)); err != nil || d.raised != 1 {
 		t.Errorf("an older horizon: %v, stored %d times, want once", err, d.raised)
 	}
-	// Another node has heard of a later leader.
+	// Another node has stored a later epoch.
 	d.fences["c1"] = participants.Fence{Epoch: 4, Horizon: 300}
 	if _, err := f.Admit(t.Context(), message(3, 100)); !errors.Is(err, participants.ErrStaleEpoch) {
 		t.Errorf("an epoch that the database knows to be over: %v, want ErrStaleEpoch", err)

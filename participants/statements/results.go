@@ -14,16 +14,16 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Results are the rows of a branch's statements that have "returns", as JSON text:
-// {"order": [{"id": 17, "total": "12.50"}]}. They never grow past their limit, however
-// many rows there are. The zero Results is empty. Each error is a reason to vote no.
+// Results collects the rows of the statements that have "returns", as JSON text such as {"order":
+// [{"id": 17, "total": "12.50"}]}. Its size is limited, however many rows there are. The zero value
+// is empty. Every error from its methods is a reason to vote no.
 type Results struct {
 	// Limit bounds the result of a consistent read, in bytes. Zero means a branch, whose limit
 	// is txn.MaxResult.
 	Limit int
 
 	text      []byte
-	statement string // whose rows come, for people
+	statement string // the current statement, for error messages
 	columns   []string
 	rows      int // of the statement
 	recent    *RecentBinary
@@ -32,7 +32,7 @@ type Results struct {
 // ends closes the last statement's rows.
 const ends = "]}"
 
-// Begin starts the rows of a statement, which answers with these columns.
+// Begin starts the rows of a statement with the given columns.
 func (r *Results) Begin(s Statement, columns []string) error {
 	r.statement, r.columns, r.rows, r.recent = s.String(), columns, 0, s.recent
 	if err := CheckColumns(s.Returns, columns); err != nil {
@@ -47,8 +47,8 @@ func (r *Results) Begin(s Statement, columns []string) error {
 	return r.bound(0)
 }
 
-// Add takes one row, a value for each column: nil, bool, string, json.Number,
-// json.RawMessage, or []byte for what is no text.
+// Add appends one row. Each value must be nil, a bool, a string, a json.Number, a json.RawMessage,
+// or a []byte for binary data.
 func (r *Results) Add(row []any) error {
 	if r.rows++; r.rows > 1 {
 		r.text = append(r.text, ',')
@@ -95,7 +95,7 @@ func (r *Results) append(value any) (err error) {
 		if err := r.bound(len(v)); err != nil {
 			return err
 		}
-		if !jsontext.Value(v).IsValid() { // a name comes twice: what stands around it is to stay JSON
+		if !jsontext.Value(v).IsValid() { // for example, a duplicate name would make the whole result invalid
 			return r.append(string(v))
 		}
 		r.text = append(r.text, v...)
@@ -105,7 +105,7 @@ func (r *Results) append(value any) (err error) {
 	return r.bound(0)
 }
 
-// bound refuses results that are too long once so many bytes are added.
+// bound returns an error if adding more bytes would exceed the limit.
 func (r *Results) bound(more int) error {
 	if len(r.text)+more+len(ends) <= cmp.Or(r.Limit, txn.MaxResult) {
 		return nil
@@ -120,7 +120,8 @@ func (r *Results) refuse(format string, args ...any) error {
 	return fmt.Errorf("%s: %w", r.statement, fmt.Errorf(format, args...))
 }
 
-// Integer is a whole number as a value for Add. One that JavaScript would round is a string.
+// Integer converts a decimal integer to a value for Add. It returns a string if JavaScript would
+// round the number.
 func Integer(text string) any {
 	const most = 1<<53 - 1
 	if n, err := strconv.ParseInt(text, 10, 64); err != nil || n < -most || n > most {
@@ -129,8 +130,8 @@ func Integer(text string) any {
 	return json.Number(text)
 }
 
-// Timestamp is a time as ISO 8601 has it, where a database has written it with a space:
-// 2026-12-24 18:00:00.5+01 becomes 2026-12-24T18:00:00.5+01:00.
+// Timestamp converts a database's timestamp to ISO 8601. For example, 2026-12-24 18:00:00.5+01
+// becomes 2026-12-24T18:00:00.5+01:00.
 func Timestamp(text string) string {
 	date, clock, ok := strings.Cut(text, " ")
 	if !ok {
@@ -146,7 +147,7 @@ func Timestamp(text string) string {
 	return date + "T" + clock
 }
 
-// String is the branch's result, empty where no statement returns anything.
+// String returns the JSON text, or an empty string if no statement has "returns".
 func (r *Results) String() string {
 	if len(r.text) == 0 {
 		return ""
@@ -154,7 +155,8 @@ func (r *Results) String() string {
 	return string(r.text) + ends
 }
 
-// CheckColumns refuses to return the rows of a statement that answers with these columns.
+// CheckColumns returns an error if a statement with "returns" has no columns or duplicate column
+// names.
 func CheckColumns(returns string, columns []string) error {
 	if len(columns) == 0 {
 		return fmt.Errorf(`the statement produces no result set to return as %q: add RETURNING or a SELECT, or remove "returns"`, returns)
@@ -177,8 +179,8 @@ func (s Set) NamesResults() bool {
 	return false
 }
 
-// MayReturn reports whether the branch of a payload has a result. One that the set does not
-// take, because the catalogue has changed since, may have.
+// MayReturn reports whether a payload's branch may have a result. That includes a payload that does
+// not parse, because it may have been valid under an earlier catalogue.
 func (s Set) MayReturn(payload []byte) bool {
 	parsed, err := s.Parse(payload)
 	return err != nil || slices.ContainsFunc(parsed, func(st Statement) bool { return st.Returns != "" })

@@ -10,8 +10,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// What is proven here: who may have which rows returned, and that a branch's result is JSON
-// with every digit, and never longer than it may be.
+// These tests check which statements may return rows, and that a result is valid JSON that keeps
+// every digit and stays within its limit.
 
 func TestParseReturns(t *testing.T) {
 	set := Set{RawSQL: true, Catalogue: map[string]Entry{
@@ -101,8 +101,8 @@ func TestResults(t *testing.T) {
 	}
 }
 
-// Whatever the kind of value that is one too many, the text has not grown past its bound, nor
-// by much on the way there.
+// For every kind of value, the result stays within its limit, and the buffer never exceeds it by
+// much.
 func TestResultsAreBounded(t *testing.T) {
 	long := strings.Repeat("x", 1<<20)
 	for _, value := range []any{json.Number("1"), "x", strings.Repeat(`"`, 3000), long, []byte(long), json.RawMessage(long), nil, true} {
@@ -118,7 +118,7 @@ func TestResultsAreBounded(t *testing.T) {
 			t.Errorf("%T: %v, with %d bytes in memory", value, err, cap(r.text))
 		}
 	}
-	// The last byte is used.
+	// A result of exactly the limit is accepted.
 	var r Results
 	if err := r.Begin(Statement{Returns: "r"}, []string{"a"}); err != nil {
 		t.Fatal(err)
@@ -129,7 +129,7 @@ func TestResultsAreBounded(t *testing.T) {
 	}
 }
 
-// FuzzResults: whatever a database returns is JSON that every reader takes, or a no.
+// FuzzResults checks that every value gives either valid JSON or an error.
 func FuzzResults(f *testing.F) {
 	f.Add("a", "b", "<&>\u2028", []byte(`{"a":1,"a":2}`))
 	f.Add("a", "A", "\xff", []byte(`"\ud800"`))

@@ -1,9 +1,8 @@
-// Package statements is what a client may ask of an SQL database: the payload of
-// the SQL drivers, and the catalogue of statements that an operator registers with
-// a participant.
+// Package statements defines the payload of the SQL drivers, and the catalogue of statements that
+// an operator registers with a participant.
 //
-// It owns the form of both and matches the one against the other. It refuses to
-// know any dialect: the SQL passes through as it is, and arguments stay beside it.
+// It parses both, and resolves a payload against the catalogue. It is independent of the SQL
+// dialect: statements pass through unchanged, and their arguments stay separate.
 package statements
 
 import (
@@ -18,25 +17,23 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// Bounds of one payload and of one catalogue (rule R14).
+// These limits apply to each payload and catalogue (R14).
 const (
 	// MaxStatements keeps one branch from holding a connection for long.
 	MaxStatements = 256
-	// MaxSQL is in bytes, of one statement. Longer ones are data in disguise, and
-	// belong in a parameter.
+	// MaxSQL is the maximum length of a statement in bytes. Bulk data belongs in parameters.
 	MaxSQL = 64 << 10
-	// MaxArgs of one statement: PostgreSQL and MariaDB both end at 65,535.
+	// MaxArgs limits the arguments of one statement. PostgreSQL and MariaDB both allow 65,535.
 	MaxArgs = 4096
 )
 
-// Set is what a participant takes. The zero Set takes nothing.
+// Set defines the statements that a participant accepts. The zero value accepts none.
 type Set struct {
-	// Catalogue holds the statements that requests may name. An empty one, which is
-	// not a missing one, is for databases all of whose branches are run by
-	// applications themselves.
+	// Catalogue holds the statements that requests may name. Use an empty, non-nil catalogue if
+	// applications run all of the database's branches themselves.
 	Catalogue map[string]Entry `json:"catalogue,omitempty"`
-	// RawSQL lets requests carry SQL of their own, which can then do whatever the
-	// participant's role may.
+	// RawSQL lets requests contain arbitrary SQL, which runs with all privileges of the
+	// participant's role.
 	RawSQL bool `json:"raw_sql,omitempty"`
 
 	recent *RecentBinary // set by RememberBinary
@@ -45,23 +42,21 @@ type Set struct {
 // Entry is one statement of a catalogue.
 type Entry struct {
 	SQL string `json:"sql"`
-	// Params names the arguments, in the order of the statement's placeholders. A
-	// name may stand more than once where the dialect's placeholders have no
-	// numbers.
+	// Params names the arguments in the order of the statement's placeholders. A name may repeat,
+	// for dialects whose placeholders are not numbered.
 	Params []string `json:"params,omitempty"`
 	// Types gives the types of some of the arguments, by their names in Params.
 	Types map[string]Type `json:"types,omitempty"`
-	// ExpectRows is the number of rows that the statement must touch. Nil expects
-	// nothing.
+	// ExpectRows is the number of rows that the statement must touch. Nil disables the check.
 	ExpectRows *int64 `json:"expect_rows,omitempty"`
-	// Returns is the name under which the statement's rows are in the branch's result; see
-	// [Results]. Empty keeps them from the client.
+	// Returns is the key for the statement's rows in the branch's result; see [Results]. If it is
+	// empty, the rows are not returned.
 	Returns string `json:"returns,omitempty"`
 }
 
 // Statement is one statement to run.
 type Statement struct {
-	Name string // in the catalogue; empty where the request carried the SQL
+	Name string // in the catalogue; empty for raw SQL
 	SQL  string
 	// Args are nil, bool, string or json.Number, which keeps every digit; a JSON
 	// array or object is a JSONText. See [Type] for arguments that have a type.
@@ -73,7 +68,7 @@ type Statement struct {
 	recent *RecentBinary // of its Set
 }
 
-// String names the statement for people, without its arguments.
+// String describes the statement for error messages, without its arguments.
 func (s Statement) String() string {
 	if s.Name != "" {
 		return fmt.Sprintf("statement %q", s.Name)
@@ -81,8 +76,8 @@ func (s Statement) String() string {
 	return fmt.Sprintf("statement %.80q", s.SQL)
 }
 
-// Unexpected tells what is wrong with the number of rows that the statement
-// touched; empty means nothing.
+// Unexpected returns an error message if rows differs from ExpectRows, and otherwise an empty
+// string.
 func (s Statement) Unexpected(rows int64) string {
 	if s.ExpectRows == nil || *s.ExpectRows == rows {
 		return ""
@@ -92,7 +87,7 @@ func (s Statement) Unexpected(rows int64) string {
 
 var identifier = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,127}$`)
 
-// Validate reports everything that is wrong with the set.
+// Validate reports every problem with the set.
 func (s Set) Validate() error {
 	var problems []error
 	if s.Catalogue == nil && !s.RawSQL {
@@ -167,7 +162,7 @@ type item struct {
 	Returns    string
 }
 
-// set reads a field of a statement, in any case.
+// set decodes one field of a statement. Field names are case-insensitive.
 func (it *item) set(name string, value []byte) error {
 	var err error
 	switch strings.ToLower(name) {
@@ -192,10 +187,10 @@ func (it *item) set(name string, value []byte) error {
 	return nil
 }
 
-// request is a payload as it is written.
+// request is a decoded payload.
 type request struct {
-	statements []item // nil where there is no list
-	item              // or one beside it
+	statements []item // nil if the payload has no list
+	item              // the single top-level statement, if any
 }
 
 func (r *request) set(name string, value []byte) error {
@@ -231,8 +226,8 @@ func HasRawSQL(payload []byte) bool {
 	return r.SQL != "" || slices.ContainsFunc(r.statements, func(it item) bool { return it.SQL != "" })
 }
 
-// Parse reads a payload: {"statements": [...]}, or one statement alone. Its error
-// is a reason to vote no: the payload will not get better.
+// Parse decodes a payload, which is {"statements": [...]} or a single statement. An error is
+// permanent, and is a reason to vote no.
 func (s Set) Parse(payload []byte) ([]Statement, error) {
 	var r request
 	if err := input.EachField(payload, r.set); err != nil {
@@ -262,7 +257,7 @@ func (s Set) Parse(payload []byte) ([]Statement, error) {
 	return parsed, nil
 }
 
-// resolve makes a statement of what the payload says and the catalogue knows.
+// resolve looks an item up in the catalogue, or validates its raw SQL.
 func (s Set) resolve(it item) (Statement, error) {
 	switch {
 	case it.Name != "" && it.SQL != "":

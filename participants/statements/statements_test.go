@@ -11,9 +11,8 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// What is proven here: what a client may ask of a database is what the operator
-// allowed, arguments reach their places exactly as they were written, and whatever
-// else comes in a payload is refused with a text that says what to change.
+// These tests check that a client can run only what the operator allowed, that arguments are passed
+// unchanged, and that the error for an invalid payload says how to fix it.
 
 func rows(n int64) *int64 { return &n }
 
@@ -139,7 +138,7 @@ func TestUnexpected(t *testing.T) {
 	}
 }
 
-// BenchmarkParse: every branch of a database costs one on the leader.
+// The leader parses one payload for each database branch.
 func BenchmarkParse(b *testing.B) {
 	set, payload := bank(false), []byte(`{"name":"debit","args":{"id":"alice","amount":30}}`)
 	b.ReportAllocs()
@@ -150,8 +149,8 @@ func BenchmarkParse(b *testing.B) {
 	}
 }
 
-// FuzzParse: whatever comes in, there is an answer, and an accepted payload holds
-// only statements that the set allows (R14: and no more of them than the bound).
+// FuzzParse checks that an accepted payload has only statements that the set allows, and at most
+// MaxStatements of them (R14).
 func FuzzParse(f *testing.F) {
 	for _, seed := range []string{
 		`{"name":"debit","args":{"id":"a","amount":1}}`, `{"statements":[{"name":"touch"},{"name":"debit","args":[1,2,3]}]}`,
@@ -177,8 +176,8 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// FuzzSet: a set that an operator registers may be anything; one that passes takes
-// only statements that pass alone too, and no payload makes it panic.
+// FuzzSet checks that a valid set yields only valid statements, and that no set or payload causes a
+// panic.
 func FuzzSet(f *testing.F) {
 	f.Add([]byte(`{"catalogue":{"touch":{"sql":"UPDATE t SET n = n + ?","params":["n"],"expect_rows":1}}}`), []byte(`{"name":"touch","args":{"n":1}}`))
 	f.Add([]byte(`{"catalogue":{"touch":{"sql":"UPDATE t","params":["n","n"]}},"raw_sql":true}`), []byte(`{"statements":[{"sql":"SELECT 1","args":[1e999]}]}`))

@@ -56,6 +56,6 @@ func Retryable(err error) bool {
 	return listed || string(e.SQLState[:]) == "40001"
 }
 
-// EndsTransaction reports whether the server rolls back the whole transaction when it raises err. The caller
-// must not run further statements, because each would commit by itself.
+// EndsTransaction reports whether the server rolls back the whole transaction when it raises err.
+// The caller must not run further statements, because each would be committed automatically.
 func EndsTransaction(err error) bool { return transient[Number(err)].endsTransaction }
