@@ -10,7 +10,7 @@ import (
 // These tests check the encoding of owners and the quoting of schema names. The driver's tests run
 // the SQL on a server.
 
-func TestMySQLOwnersSurviveTheTrip(t *testing.T) {
+func TestMySQLOwnersRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		o := MySQLOwner{
 			Connection: rapid.Uint64().Draw(t, "connection"),

@@ -34,7 +34,7 @@ func anyBranch() *rapid.Generator[Branch] {
 	})
 }
 
-func TestNamesSurviveTheTrip(t *testing.T) {
+func TestNamesRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b := anyBranch().Draw(t, "branch")
 		if err := b.Validate(); err != nil {
@@ -49,7 +49,7 @@ func TestNamesSurviveTheTrip(t *testing.T) {
 	})
 }
 
-func TestNamesFitAndStayInTheirQuotes(t *testing.T) {
+func TestNamesFitTheLimitsAndNeedNoEscaping(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b := anyBranch().Draw(t, "branch")
 		x := b.XID()
@@ -88,7 +88,7 @@ func TestInvalidNames(t *testing.T) {
 	}
 }
 
-func TestStrangersAreNotOurs(t *testing.T) {
+func TestNamesOfOtherClientsAreNotParsed(t *testing.T) {
 	txid := "01890a5d-ac96-774b-bcce-b302099a8057"
 	for _, gid := range []string{
 		"", "decree_", "decree__" + txid + "_1", "citus_0_1_2", "decree_c_" + txid, "decree_c_" + txid + "_0", "decree_c_" + txid + "_01",
@@ -107,7 +107,7 @@ func TestStrangersAreNotOurs(t *testing.T) {
 }
 
 // A key must be in the deleted range if and only if its txid is older than the horizon (R11).
-func TestHorizonCutsByAge(t *testing.T) {
+func TestHorizonCoversExactlyTheOlderTxIDs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b := anyBranch().Draw(t, "branch")
 		horizon := rapid.OneOf(

@@ -50,7 +50,7 @@ func TestPostgresInsertTakesItsArguments(t *testing.T) {
 	}
 }
 
-func TestPostgresLocksAreTheBranchsOwn(t *testing.T) {
+func TestPostgresLockKeysAreDistinct(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := anyBranch().Draw(t, "a"), anyBranch().Draw(t, "b")
 		var d, e txn.Digest

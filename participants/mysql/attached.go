@@ -28,8 +28,8 @@ type heldBranch struct {
 
 func foreignBranch() *heldBranch { return &heldBranch{since: time.Now(), foreign: true} }
 
-// over reports whether the driver should stop tracking the branch.
-func (h *heldBranch) over(ctx context.Context, now time.Time) bool {
+// stale reports whether the driver should stop tracking the branch.
+func (h *heldBranch) stale(ctx context.Context, now time.Time) bool {
 	if h.session == nil {
 		return now.Sub(h.since) > heldFor
 	}

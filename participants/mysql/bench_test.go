@@ -20,13 +20,13 @@ func BenchmarkBranch(b *testing.B) {
 	}
 	p := bank.open(b, "")
 	for _, callers := range []int{1, 64} {
-		b.Run(fmt.Sprintf("plain/callers=%d", callers), func(b *testing.B) { crowdOf(b, callers, plainXA(b, p)) })
-		b.Run(fmt.Sprintf("decree/callers=%d", callers), func(b *testing.B) { crowdOf(b, callers, throughDriver(b, p)) })
+		b.Run(fmt.Sprintf("plain/callers=%d", callers), func(b *testing.B) { runConcurrently(b, callers, plainXA(b, p)) })
+		b.Run(fmt.Sprintf("decree/callers=%d", callers), func(b *testing.B) { runConcurrently(b, callers, throughDriver(b, p)) })
 	}
 }
 
-// crowdOf shares b.N transfers among callers, each with an account of its own.
-func crowdOf(b *testing.B, callers int, client func(caller int) func()) {
+// runConcurrently shares b.N transfers among callers, each with an account of its own.
+func runConcurrently(b *testing.B, callers int, client func(caller int) func()) {
 	var left atomic.Int64
 	left.Store(int64(b.N))
 	done := make(chan struct{})

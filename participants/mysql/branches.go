@@ -100,7 +100,7 @@ func (t *branchTable) takeEnded(ctx context.Context, now time.Time) []*session {
 		default:
 			continue // the call that holds the lock will notice
 		}
-		if e.held != nil && e.held.over(ctx, now) {
+		if e.held != nil && e.held.stale(ctx, now) {
 			if e.held.session != nil {
 				gone = append(gone, e.held.session)
 			}

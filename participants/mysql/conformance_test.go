@@ -63,7 +63,7 @@ func conform(t *testing.T, server *databases.Server) {
 				if err := server.Kill(); err != nil {
 					t.Fatal(err)
 				}
-				if err := server.Restart(withinPatience(t)); err != nil {
+				if err := server.Restart(callContext(t)); err != nil {
 					t.Fatal(err)
 				}
 				return current
@@ -76,7 +76,7 @@ func conform(t *testing.T, server *databases.Server) {
 			},
 			Meddle: func(t *testing.T, branch participants.Branch, end participanttest.Op) {
 				verb := map[participanttest.Op]string{participanttest.Commit: "XA COMMIT", participanttest.Abort: "XA ROLLBACK"}[end]
-				b.byHand(t, current, branch, verb)
+				b.endManually(t, current, branch, verb)
 			},
 			Foreign: func(t *testing.T) func() { return b.foreign(t) },
 		}
@@ -124,7 +124,7 @@ func (b *testDatabase) foreign(t *testing.T) (check func()) {
 // prepared returns the output of XA RECOVER.
 func (b *testDatabase) prepared(t testing.TB) string {
 	t.Helper()
-	all, err := b.server.Query(withinPatience(t), "", "XA RECOVER")
+	all, err := b.server.Query(callContext(t), "", "XA RECOVER")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ import (
 // driver's session settings.
 
 // A different or read-only database proves nothing about a branch, so every call must fail (R9).
-func TestAnotherDatabaseProvesNothing(t *testing.T) {
+func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b, other := newTestDatabase(t, server), newTestDatabase(t, server)
@@ -49,11 +49,11 @@ func TestAnotherDatabaseProvesNothing(t *testing.T) {
 		t.Helper()
 		var damage *participants.Heuristic
 		for what, call := range map[string]func() error{
-			"commit":  func() error { return p.Commit(withinPatience(t), branch) },
-			"abort":   func() error { return p.Abort(withinPatience(t), branch) },
-			"recover": func() error { _, err := p.Recover(withinPatience(t), cluster); return err },
-			"status":  func() error { _, err := p.Status(withinPatience(t), branch); return err },
-			"prepare": func() error { _, err := p.Prepare(withinPatience(t), branchOf(add("x"))); return err },
+			"commit":  func() error { return p.Commit(callContext(t), branch) },
+			"abort":   func() error { return p.Abort(callContext(t), branch) },
+			"recover": func() error { _, err := p.Recover(callContext(t), cluster); return err },
+			"status":  func() error { _, err := p.Status(callContext(t), branch); return err },
+			"prepare": func() error { _, err := p.Prepare(callContext(t), branchOf(add("x"))); return err },
 		} {
 			if err := call(); !errors.Is(err, want) || errors.As(err, &damage) {
 				t.Errorf("%s: %v, want %v", what, err, want)
@@ -80,7 +80,7 @@ func TestAnotherDatabaseProvesNothing(t *testing.T) {
 
 // A server that becomes read-only rejects an unprivileged user's commit. The commit succeeds once
 // the server is writable again.
-func TestReadOnlyDatabaseProvesNothing(t *testing.T) {
+func TestCommitIsRetryableOnAReadOnlyServer(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)
@@ -92,7 +92,7 @@ func TestReadOnlyDatabaseProvesNothing(t *testing.T) {
 	mustPrepare(t, p, branch)
 	b.exec(t, "SET GLOBAL read_only = ON")
 	var damage *participants.Heuristic
-	if err := p.Commit(withinPatience(t), branch); err == nil || errors.As(err, &damage) {
+	if err := p.Commit(callContext(t), branch); err == nil || errors.As(err, &damage) {
 		t.Fatalf("commit on a read-only server: %v, want an error that says ask again", err)
 	}
 	b.exec(t, "SET GLOBAL read_only = OFF")
@@ -105,7 +105,7 @@ func TestReadOnlyDatabaseProvesNothing(t *testing.T) {
 // hclogSink keeps hclog from asking whether a buffer is a terminal.
 type hclogSink struct{ *bytes.Buffer }
 
-func TestSecretsStaySecret(t *testing.T) {
+func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -127,7 +127,7 @@ func TestSecretsStaySecret(t *testing.T) {
 		var log bytes.Buffer
 		logger := hclog.New(&hclog.LoggerOptions{Output: hclogSink{&log}, Level: hclog.Trace})
 		r := b.registration(t, dsn, "")
-		_, err := (Driver{}).Probe(withinPatience(t), r, logger)
+		_, err := (Driver{}).Probe(callContext(t), r, logger)
 		if !errors.Is(err, participants.ErrUnfit) || strings.Contains(err.Error(), secret) {
 			t.Errorf("%s: probe: %v", what, err)
 		}
@@ -136,7 +136,7 @@ func TestSecretsStaySecret(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: open: %v", what, err)
 		}
-		if _, err = opened.Recover(withinPatience(t), cluster); err == nil || strings.Contains(err.Error(), secret) {
+		if _, err = opened.Recover(callContext(t), cluster); err == nil || strings.Contains(err.Error(), secret) {
 			t.Errorf("%s: recover: %v", what, err)
 		}
 		opened.Close() // cannot fail
@@ -150,7 +150,7 @@ func TestSecretsStaySecret(t *testing.T) {
 	}
 }
 
-func TestPasswordMayChange(t *testing.T) {
+func TestRotatedPasswordIsUsedWithoutARestart(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -173,7 +173,7 @@ func TestPasswordMayChange(t *testing.T) {
 	mustCommit(t, p, branch)
 }
 
-func TestDSNDoesNotBendTheSession(t *testing.T) {
+func TestDriverOverridesDSNSettings(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -191,13 +191,13 @@ func TestDSNDoesNotBendTheSession(t *testing.T) {
 
 // In gbk, the last byte of U+20BF and the backslash that escapes a quote form one character, which
 // would let an argument end its string.
-func TestDSNDoesNotOpenTheQuotes(t *testing.T) {
+func TestDSNCharacterSetCannotBreakQuoting(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
 	for _, set := range []string{"charset=gbk", "character_set_connection=gbk", "character_set_client=gbk"} {
 		p := b.openAt(t, server.DSN(b.database)+"?"+set, "")
-		if v, err := p.Prepare(withinPatience(t), branchOf(`{"name": "look", "args": ["\u20bf'; COMMIT; DELETE FROM taken; -- "]}`)); err != nil || v.Kind != txn.VoteReadOnly {
+		if v, err := p.Prepare(callContext(t), branchOf(`{"name": "look", "args": ["\u20bf'; COMMIT; DELETE FROM taken; -- "]}`)); err != nil || v.Kind != txn.VoteReadOnly {
 			t.Errorf("%s: %s %q, %v; want read-only", set, v.Kind, v.Reason, err)
 		}
 		if n := b.number(t, "SELECT COUNT(*) FROM taken"); n != 1 {

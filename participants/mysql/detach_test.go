@@ -27,7 +27,7 @@ import (
 // One driver instance prepares a thousand branches, and another ends them under load while their
 // sessions stay open, disconnect or are killed. MariaDB is known to acknowledge some such commits
 // without performing them (R7, R9).
-func TestEndingWhatOthersHold(t *testing.T) {
+func TestBranchesOfAnotherNodeEndAsAcknowledged(t *testing.T) {
 	t.Parallel()
 	const callers = 25
 	const each = 40
@@ -42,7 +42,7 @@ func TestEndingWhatOthersHold(t *testing.T) {
 				branch := branchOf(add(fmt.Sprintf("n%d-%d", i, j)))
 				var v participants.Vote
 				err := persist(t, "prepare", func() (err error) { // MySQL's session may be killed for an earlier branch
-					v, err = owner.Prepare(withinPatience(t), branch)
+					v, err = owner.Prepare(callContext(t), branch)
 					return err
 				})
 				if err != nil || v.Kind != txn.VoteCommit {
@@ -54,7 +54,7 @@ func TestEndingWhatOthersHold(t *testing.T) {
 				if j%4 == 3 {
 					end, want = ender.Abort, 0
 				}
-				if err := end(withinPatience(t), branch); err != nil {
+				if err := end(callContext(t), branch); err != nil {
 					t.Errorf("end: %v", err)
 					return
 				}
@@ -117,7 +117,7 @@ func audit(t *testing.T, b *testDatabase, committed int) {
 		t.Errorf("%d rows say committed, want %d", n, committed)
 	}
 	// A dirty read would also show the writes of a branch that the server has lost.
-	dirty, err := b.db.BeginTx(withinPatience(t), &sql.TxOptions{Isolation: sql.LevelReadUncommitted})
+	dirty, err := b.db.BeginTx(callContext(t), &sql.TxOptions{Isolation: sql.LevelReadUncommitted})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,7 +133,7 @@ func audit(t *testing.T, b *testDatabase, committed int) {
 
 // A restarted server reuses connection IDs. The driver must neither kill their new users nor wait
 // for them.
-func TestIdsOfAnEarlierRun(t *testing.T) {
+func TestReusedConnectionIDsAreNotKilledAfterARestart(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)
@@ -141,7 +141,7 @@ func TestIdsOfAnEarlierRun(t *testing.T) {
 	branch := branchOf(add("x"))
 	mustPrepare(t, p, branch)
 	name, _ := sqldriver.NameOf(branch)
-	seen, err := p.readState(withinPatience(t), name)
+	seen, err := p.readState(callContext(t), name)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -149,24 +149,24 @@ func TestIdsOfAnEarlierRun(t *testing.T) {
 	poll.Until(t, "the server to run for a second", func() bool {
 		return b.number(t, "SELECT UNIX_TIMESTAMP() - ?", strings.Fields(seen.owner)[1]) > 0
 	})
-	if err := errors.Join(server.Kill(), server.Restart(withinPatience(t))); err != nil {
+	if err := errors.Join(server.Kill(), server.Restart(callContext(t))); err != nil {
 		t.Fatal(err)
 	}
 	// Other clients take every connection ID up to the owner's, and each opens a transaction.
 	for {
-		conn, err := b.db.Conn(withinPatience(t))
+		conn, err := b.db.Conn(callContext(t))
 		if err != nil {
 			continue // the pool has old connections
 		}
 		t.Cleanup(func() { conn.Close() })
 		var id uint64
-		if err := conn.QueryRowContext(withinPatience(t), "SELECT CONNECTION_ID()").Scan(&id); err != nil {
+		if err := conn.QueryRowContext(callContext(t), "SELECT CONNECTION_ID()").Scan(&id); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := conn.ExecContext(withinPatience(t), "BEGIN"); err != nil {
+		if _, err := conn.ExecContext(callContext(t), "BEGIN"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := conn.ExecContext(withinPatience(t), "INSERT INTO account VALUES (?, 1)", fmt.Sprint(id)); err != nil {
+		if _, err := conn.ExecContext(callContext(t), "INSERT INTO account VALUES (?, 1)", fmt.Sprint(id)); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() {
@@ -189,7 +189,7 @@ func TestIdsOfAnEarlierRun(t *testing.T) {
 //
 // The fault itself is a race in the server, so the test builds the state that it leaves: an
 // uncommitted marker row whose owner is gone, in a transaction that XA RECOVER does not list.
-func TestBranchThatTheServerHasLost(t *testing.T) {
+func TestLostBranchCommitsAfterARestart(t *testing.T) {
 	t.Parallel()
 	if databases.MySQLOrMariaDB() == databases.MySQL {
 		t.Skip("MySQL loses no branch whose prepare was answered")
@@ -200,14 +200,14 @@ func TestBranchThatTheServerHasLost(t *testing.T) {
 	p := openAs(t, r)
 	lost := branchOf(add("lost"))
 	name, _ := sqldriver.NameOf(lost)
-	holder, err := b.db.Conn(withinPatience(t))
+	holder, err := b.db.Conn(callContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer holder.Close() // the server was killed under it
 	exec := func(statement string, args ...any) {
 		t.Helper()
-		if _, err := holder.ExecContext(withinPatience(t), statement, args...); err != nil {
+		if _, err := holder.ExecContext(callContext(t), statement, args...); err != nil {
 			t.Fatalf("%s: %v", statement, err)
 		}
 	}
@@ -216,15 +216,15 @@ func TestBranchThatTheServerHasLost(t *testing.T) {
 	exec("INSERT INTO counter VALUES ('lost', 1)")
 
 	var damage *participants.Heuristic
-	if err := p.Commit(withinPatience(t), lost); !errors.Is(err, errLost) || errors.As(err, &damage) {
+	if err := p.Commit(callContext(t), lost); !errors.Is(err, errLost) || errors.As(err, &damage) {
 		t.Fatalf("commit: %v, want %v", err, errLost)
 	}
 	exec("XA END " + xidOf(lost))
 	exec("XA PREPARE " + xidOf(lost))
-	if err := errors.Join(server.Kill(), server.Restart(withinPatience(t))); err != nil {
+	if err := errors.Join(server.Kill(), server.Restart(callContext(t))); err != nil {
 		t.Fatal(err)
 	}
-	if err := persist(t, "commit after the restart", func() error { return p.Commit(withinPatience(t), lost) }); err != nil {
+	if err := persist(t, "commit after the restart", func() error { return p.Commit(callContext(t), lost) }); err != nil {
 		t.Fatal(err)
 	}
 	if n := b.count(t, "lost"); n != 1 {
@@ -238,14 +238,14 @@ func goneOwner(t *testing.T, p *participant) string {
 	branch := branchOf(add("other"))
 	mustPrepare(t, p, branch)
 	name, _ := sqldriver.NameOf(branch)
-	seen, err := p.readState(withinPatience(t), name)
+	seen, err := p.readState(callContext(t), name)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var closing sync.WaitGroup
 	hangUp(&closing, p, branch)
 	closing.Wait()
-	if err := persist(t, "abort", func() error { return p.Abort(withinPatience(t), branch) }); err != nil {
+	if err := persist(t, "abort", func() error { return p.Abort(callContext(t), branch) }); err != nil {
 		t.Fatal(err)
 	}
 	return seen.owner
@@ -253,7 +253,7 @@ func goneOwner(t *testing.T, p *participant) string {
 
 // The connection breaks before or after the server receives a query. An interrupted prepare can be
 // aborted, and an interrupted commit can be retried.
-func TestCutInTheMiddleOfTheWork(t *testing.T) {
+func TestBranchEndsAfterALostConnection(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -262,12 +262,12 @@ func TestCutInTheMiddleOfTheWork(t *testing.T) {
 		p := b.openAt(t, "root@unix("+wire.Addr()+")/"+url.PathEscape(b.database), "")
 		branch := branchOf(add("x"))
 		wire.CutAt([]string{"XA START", "XA END", "XA COMMIT"}[i%3], i%2 == 0)
-		v, err := p.Prepare(withinPatience(t), branch)
+		v, err := p.Prepare(callContext(t), branch)
 		if i%3 == 2 {
 			if err != nil || v.Kind != txn.VoteCommit {
 				t.Fatalf("prepare: %s %q, %v", v.Kind, v.Reason, err)
 			}
-			if err := persist(t, "commit", func() error { return p.Commit(withinPatience(t), branch) }); err != nil {
+			if err := persist(t, "commit", func() error { return p.Commit(callContext(t), branch) }); err != nil {
 				t.Fatal(err)
 			}
 			continue
@@ -283,16 +283,16 @@ func TestCutInTheMiddleOfTheWork(t *testing.T) {
 
 // The named lock identifies the session that holds a branch. If a request could release it, another
 // node could not end the branch while that session is alive (R10).
-func TestRequestsCannotHideTheirOwner(t *testing.T) {
+func TestRequestCannotReleaseTheOwnerLock(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(t, b.server.DSN(b.database), rawSQL)
 	owner, ender := openAs(t, r), openAs(t, r)
 	branch := branchOf(raw("INSERT INTO counter SELECT 'x', `RELEASE_ALL_LOCKS`()"))
-	if v, err := owner.Prepare(withinPatience(t), branch); err != nil || v.Kind != txn.VoteAbort {
+	if v, err := owner.Prepare(callContext(t), branch); err != nil || v.Kind != txn.VoteAbort {
 		t.Errorf("prepare: %s, %v; want a no", v.Kind, err)
 	}
-	if err := ender.Abort(withinPatience(t), branch); err != nil {
+	if err := ender.Abort(callContext(t), branch); err != nil {
 		t.Errorf("abort: %v", err)
 	}
 }

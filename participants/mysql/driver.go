@@ -86,7 +86,7 @@ type participant struct {
 	columns          columnCache
 	readers          sync.Map // from each open *reader to the context.CancelCauseFunc that evicts it
 	prepares         sqldriver.Prepares
-	fit              atomic.Bool                            // XA RECOVER has succeeded at least once
+	usable           atomic.Bool                            // XA RECOVER has succeeded at least once
 	nontransactional atomic.Pointer[nontransactionalTables] // refreshed by housekeep
 }
 
@@ -112,7 +112,7 @@ func newParticipant(r participants.Registration, c Config, log hclog.Logger) (*p
 }
 
 // Recovers implements participants.Participant. It is true once XA RECOVER has succeeded.
-func (p *participant) Recovers() bool { return p.fit.Load() }
+func (p *participant) Recovers() bool { return p.usable.Load() }
 
 // Close implements participants.Participant. Prepared branches stay prepared, and the server
 // detaches them from the closed sessions.

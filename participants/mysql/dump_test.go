@@ -13,7 +13,7 @@ import (
 func TestPrepareWatcherSeesEveryBranchOnTheServer(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
-	ctx, other := withinPatience(t), newTestDatabase(t, server)
+	ctx, other := callContext(t), newTestDatabase(t, server)
 	p := other.open(t, "")
 	r, err := newTestDatabase(t, server).open(t, "").BeginRead(ctx, participants.ReadRequest{Export: true, Dump: true})
 	must(t, err)

@@ -66,8 +66,8 @@ var kinds = map[uint16]string{
 	errXAState:               "not allowed in a branch",
 }
 
-// readMayPass reports whether a consistent read that the server has refused may succeed later.
-func readMayPass(err error) bool {
+// isRetryableRead reports whether a consistent read that the server has refused may succeed later.
+func isRetryableRead(err error) bool {
 	var refused *mysql.MySQLError
 	if !errors.As(err, &refused) {
 		return false

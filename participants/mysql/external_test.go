@@ -36,7 +36,7 @@ func (b *testDatabase) application(t *testing.T) application {
 
 func (a application) try(statements ...string) error {
 	for _, statement := range statements {
-		if _, err := a.conn.ExecContext(withinPatience(a.T), statement); err != nil {
+		if _, err := a.conn.ExecContext(callContext(a.T), statement); err != nil {
 			return err
 		}
 	}
@@ -89,7 +89,7 @@ func applicationBranch(t *testing.T, r participants.Registration) (participants.
 // wantConfirmation expects a yes vote if words is empty, and otherwise a no vote with them.
 func wantConfirmation(t *testing.T, p *participant, b participants.Branch, words string) {
 	t.Helper()
-	v, err := p.ConfirmPrepared(withinPatience(t), b)
+	v, err := p.ConfirmPrepared(callContext(t), b)
 	if err != nil || (v.Kind == txn.VoteCommit) != (words == "") || !strings.Contains(v.Reason, words) {
 		t.Fatalf("confirm: %s %q, %v; want %q", v.Kind, v.Reason, err, words)
 	}
@@ -178,7 +178,7 @@ func TestConfirmRequiresTheMarkerRow(t *testing.T) {
 	wantConfirmation(t, p, b, "points at another database")
 
 	var damage *participants.Heuristic
-	if err := p.Commit(withinPatience(t), b); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicHazard {
+	if err := p.Commit(callContext(t), b); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicHazard {
 		t.Fatalf("commit: %v, want a hazard because the branch is still prepared", err)
 	}
 }
@@ -204,7 +204,7 @@ func TestAdoptTurnsALocalTransactionIntoABranch(t *testing.T) {
 	app.run(slices.Concat(branch.Begin, branch.Prepare, []string{"ROLLBACK"})...)
 	wantConfirmation(t, p, b, "")
 	app.run("SELECT 1 FROM decree_fence FOR UPDATE NOWAIT") // The branch must not keep the fence locked.
-	if err := p.Abort(withinPatience(t), b); err != nil {
+	if err := p.Abort(callContext(t), b); err != nil {
 		t.Fatal(err)
 	}
 	app.fail(refusedBranch, branch.Begin...)
@@ -302,7 +302,7 @@ func TestConfirmationDoesNotProveTheOutcome(t *testing.T) {
 		b, branch := applicationBranch(t, r)
 		wantDetached := func(want bool) {
 			t.Helper()
-			seen, err := p.readPrepared(withinPatience(t), marker.Branch{Cluster: b.Cluster, TxID: b.TxID, Number: b.Number})
+			seen, err := p.readPrepared(callContext(t), marker.Branch{Cluster: b.Cluster, TxID: b.TxID, Number: b.Number})
 			if err != nil || seen.detached != want {
 				t.Fatalf("state: %+v, %v; want detached = %t", seen, err, want)
 			}
@@ -325,7 +325,7 @@ func TestConfirmationDoesNotProveTheOutcome(t *testing.T) {
 	b = confirmed()
 	mustAbort(t, other, b)
 	var damage *participants.Heuristic
-	if err := p.Commit(withinPatience(t), b); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicAbort {
+	if err := p.Commit(callContext(t), b); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicAbort {
 		t.Fatalf("commit: %v, want a report of the rollback", err)
 	}
 }

@@ -46,7 +46,7 @@ func closeIdleSessions(p *participant) {
 
 func wantStatuses(t *testing.T, p *participant, branches []participants.Branch, want ...participants.Status) {
 	t.Helper()
-	if got, err := p.CheckCommits(withinPatience(t), branches); err != nil || !slices.Equal(got, want) {
+	if got, err := p.CheckCommits(callContext(t), branches); err != nil || !slices.Equal(got, want) {
 		t.Fatalf("CheckCommits returned %v, %v; want %v", got, err, want)
 	}
 }
@@ -58,7 +58,7 @@ func TestReplicatedDatabase(t *testing.T) {
 	b := newTestDatabase(t, primary)
 	dsn := b.login(t, "clerk")
 	registrationWarnings := func() string {
-		_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), b.registration(t, dsn(primary), ""), logger())
+		_, warnings, err := Driver{}.ProbeWarnings(callContext(t), b.registration(t, dsn(primary), ""), logger())
 		must(t, err)
 		return strings.Join(warnings, "\n")
 	}
@@ -89,22 +89,22 @@ func checkSemiSync(t *testing.T, b *testDatabase, p *participant, replica *datab
 	must(t, replica.Exec(t.Context(), "", enable))
 	b.exec(t, set+"wait_point = AFTER_COMMIT")
 	b.exec(t, set+"enabled = ON")
-	warnings, err := p.CheckReplication(withinPatience(t))
+	warnings, err := p.CheckReplication(callContext(t))
 	if got := strings.Join(warnings, "\n"); err != nil || !strings.Contains(got, "within 10000 ms") || !strings.Contains(got, "AFTER_COMMIT") {
 		t.Errorf("warnings for a timeout and AFTER_COMMIT: %q, %v", warnings, err)
 	}
 	b.exec(t, set+"wait_point = AFTER_SYNC")
 	b.exec(t, set+"timeout = "+longestFallback)
-	if warnings, err := p.CheckReplication(withinPatience(t)); err != nil || slices.ContainsFunc(warnings, func(w string) bool {
+	if warnings, err := p.CheckReplication(callContext(t)); err != nil || slices.ContainsFunc(warnings, func(w string) bool {
 		return !strings.HasPrefix(w, participants.ReplicationUnchecked)
 	}) {
 		t.Errorf("warnings for safe settings: %q, %v", warnings, err)
 	}
-	if err := p.CheckResource(withinPatience(t)); !errors.Is(err, errNoReplica) {
+	if err := p.CheckResource(callContext(t)); !errors.Is(err, errNoReplica) {
 		t.Errorf("CheckResource without a replica returned %v", err)
 	}
 	must(t, replica.Follow(t.Context(), b.server))
-	poll.Until(t, "the replica to be seen", func() bool { return p.CheckResource(withinPatience(t)) == nil })
+	poll.Until(t, "the replica to be seen", func() bool { return p.CheckResource(callContext(t)) == nil })
 	branch := branchOf(add("acknowledged"))
 	mustPrepare(t, p, branch)
 	mustCommit(t, p, branch)
@@ -130,45 +130,45 @@ func checkSwitchover(t *testing.T, b *testDatabase, p *participant, replica *dat
 	mustPrepare(t, p, lost)
 	mustCommit(t, p, lost)
 	mustPrepare(t, p, stranded)
-	old, err := p.branchPool.take(withinPatience(t))
+	old, err := p.branchPool.take(callContext(t))
 	must(t, err)
 	demoted, replaced := beginRead(t, p, countRows), beginRead(t, p, countRows)
 
 	pointAt(t, p, dsn(replica))
 	must(t, replica.Exec(t.Context(), "", "SET GLOBAL read_only = OFF"))
-	if _, err := p.pool.dialer.dial(withinPatience(t)); err == nil || !strings.Contains(err.Error(), "still replicating") {
+	if _, err := p.pool.dialer.dial(callContext(t)); err == nil || !strings.Contains(err.Error(), "still replicating") {
 		t.Fatalf("a connection to a writable replica returned %v", err)
 	}
 	must(t, replica.Promote(t.Context()))
-	if _, err := p.pool.dialer.dial(withinPatience(t)); !errors.Is(err, sqldriver.ErrTwoPrimaries) {
+	if _, err := p.pool.dialer.dial(callContext(t)); !errors.Is(err, sqldriver.ErrTwoPrimaries) {
 		t.Fatalf("a connection to a second writable server returned %v", err)
 	}
 	pointAt(t, p, dsn(b.server))
 	poll.NoError(t, "the pause to end", p.servers.Paused)
 
 	b.exec(t, "SET GLOBAL read_only = ON")
-	wantRetryable(t, demoted.Snapshot(withinPatience(t)), errReadOnly.Error())
+	wantRetryable(t, demoted.Snapshot(callContext(t)), errReadOnly.Error())
 	pointAt(t, p, dsn(replica))
 	p.servers.RequestSurvey()
 	poll.Until(t, "the switchover", func() bool { return !old.current() })
-	must(t, persist(t, "commit on the new primary", func() error { return p.Commit(withinPatience(t), pending) }))
+	must(t, persist(t, "commit on the new primary", func() error { return p.Commit(callContext(t), pending) }))
 	wantStatuses(t, p, []participants.Branch{kept, half, lost, pending},
 		participants.StatusCommitted, participants.StatusPrepared, participants.StatusAborted, participants.StatusCommitted)
 	mustCommit(t, p, half)
-	if err := p.killQuery(withinPatience(t), old); err == nil {
+	if err := p.killQuery(callContext(t), old); err == nil {
 		t.Error("a connection ID of the old primary was killed on the new one")
 	}
 
 	// The old primary accepts writes again, and still has sessions of ours.
 	b.exec(t, "SET GLOBAL read_only = OFF")
-	wantRetryable(t, replaced.Snapshot(withinPatience(t)), errFailedOver.Error())
+	wantRetryable(t, replaced.Snapshot(callContext(t)), errFailedOver.Error())
 	p.branchPool.put(old)
 	after := branchOf(add("after"))
 	after.Epoch = 2
 	mustPrepare(t, p, after)
 	mustCommit(t, p, after)
 	var damage *participants.Heuristic
-	if err := p.Commit(withinPatience(t), stranded); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicAbort {
+	if err := p.Commit(callContext(t), stranded); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicAbort {
 		t.Errorf("the commit of a branch that only the old primary has returned %v", err)
 	}
 	got, err := replica.Query(t.Context(), b.database, "SELECT GROUP_CONCAT(name ORDER BY name) FROM counter; SELECT epoch FROM decree_fence")
@@ -180,7 +180,7 @@ func checkSwitchover(t *testing.T, b *testDatabase, p *participant, replica *dat
 	}
 	pointAt(t, p, dsn(b.server))
 	closeIdleSessions(p)
-	if _, err := p.Recover(withinPatience(t), cluster); !errors.Is(err, sqldriver.ErrFormerPrimary) {
+	if _, err := p.Recover(callContext(t), cluster); !errors.Is(err, sqldriver.ErrFormerPrimary) {
 		t.Errorf("a new connection to the old primary returned %v", err)
 	}
 }
@@ -196,11 +196,11 @@ func TestCheckCommitsClaimsNoLossWithoutProof(t *testing.T) {
 	}
 	committed := make(chan error, len(branches))
 	for _, branch := range branches {
-		go func() { committed <- p.Commit(withinPatience(t), branch) }()
+		go func() { committed <- p.Commit(callContext(t), branch) }()
 	}
 	for done := false; !done; {
 		done = len(committed) == len(branches)
-		got, err := p.CheckCommits(withinPatience(t), branches)
+		got, err := p.CheckCommits(callContext(t), branches)
 		if err != nil || slices.Contains(got, participants.StatusAborted) || done && slices.Contains(got, participants.StatusPrepared) {
 			t.Errorf("while the branches commit: %v, %v", got, err)
 		}
@@ -208,7 +208,7 @@ func TestCheckCommitsClaimsNoLossWithoutProof(t *testing.T) {
 
 	// Nothing is deleted by a horizon that this server has not stored.
 	horizon := txn.Time(time.Now().Add(time.Second).UnixNano())
-	if key, err := p.forget(withinPatience(t), cluster, "decree_", horizon, 1); key != "" || err != nil {
+	if key, err := p.forget(callContext(t), cluster, "decree_", horizon, 1); key != "" || err != nil {
 		t.Fatalf("deleted the row %q, %v", key, err)
 	}
 	missing := []participants.Branch{branchOf(add("missing"))}
@@ -229,11 +229,11 @@ func TestMovedConnectionIsReplaced(t *testing.T) {
 	p, err := newParticipant(r, c, logger()) // without background work, which would share the pool
 	must(t, err)
 	defer p.Close() // cannot fail
-	must(t, p.withSession(withinPatience(t), func(s *session) error { s.serverID = "another server"; return nil }))
-	if _, err := p.Recover(withinPatience(t), cluster); !errors.Is(err, errMoved) {
+	must(t, p.withSession(callContext(t), func(s *session) error { s.serverID = "another server"; return nil }))
+	if _, err := p.Recover(callContext(t), cluster); !errors.Is(err, errMoved) {
 		t.Errorf("Recover on a moved connection returned %v", err)
 	}
-	must(t, p.CheckResource(withinPatience(t)))
+	must(t, p.CheckResource(callContext(t)))
 }
 
 func TestAnotherLoginEndsBranches(t *testing.T) {
@@ -248,12 +248,12 @@ func TestAnotherLoginEndsBranches(t *testing.T) {
 	closeIdleSessions(p)
 	mustCommit(t, p, own)
 	if !b.isMySQL() { // the branch is attached to a session of the previous leader
-		if err := next.Commit(withinPatience(t), inherited); err == nil || !strings.Contains(err.Error(), "GRANT CONNECTION ADMIN ON *.* TO 'green_") {
+		if err := next.Commit(callContext(t), inherited); err == nil || !strings.Contains(err.Error(), "GRANT CONNECTION ADMIN ON *.* TO 'green_") {
 			t.Errorf("the commit of a branch that another login holds returned %v", err)
 		}
 		must(t, p.Close())
 	}
-	must(t, persist(t, "commit", func() error { return next.Commit(withinPatience(t), inherited) }))
+	must(t, persist(t, "commit", func() error { return next.Commit(callContext(t), inherited) }))
 	if n := b.count(t, "own") + b.count(t, "inherited"); n != 2 {
 		t.Errorf("%d branches committed, want 2", n)
 	}
@@ -265,16 +265,16 @@ func TestTransactionListOmitsItsReader(t *testing.T) {
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	p := b.open(t, "")
-	reader, err := p.pool.take(withinPatience(t))
+	reader, err := p.pool.take(callContext(t))
 	must(t, err)
 	defer p.pool.put(reader)
-	other, err := p.branchPool.take(withinPatience(t))
+	other, err := p.branchPool.take(callContext(t))
 	must(t, err)
 	defer p.branchPool.put(other)
-	_, err = other.exec(withinPatience(t), "START TRANSACTION; DELETE FROM counter")
+	_, err = other.exec(callContext(t), "START TRANSACTION; DELETE FROM counter")
 	must(t, err)
 
-	attached, err := readFresh(withinPatience(t), reader)
+	attached, err := readFresh(callContext(t), reader)
 	must(t, err)
 	if attached[reader.owner.Connection] || !attached[other.owner.Connection] {
 		t.Errorf("the list is %v, want connection %d and not the reader's, %d", attached, other.owner.Connection, reader.owner.Connection)

@@ -70,19 +70,19 @@ const raisePause = 5 * time.Millisecond
 
 // raiseFence stores a cluster's fence unless the database already has a later epoch. It returns the
 // resulting fence.
-func (p *participant) raiseFence(ctx context.Context, cluster string, heard participants.Fence) (participants.Fence, error) {
+func (p *participant) raiseFence(ctx context.Context, cluster string, received participants.Fence) (participants.Fence, error) {
 	stored, err := p.readFence(ctx, cluster)
-	heard.Horizon = max(heard.Horizon, stored.Horizon)
-	if err != nil || stored.Epoch > heard.Epoch || stored == heard {
+	received.Horizon = max(received.Horizon, stored.Horizon)
+	if err != nil || stored.Epoch > received.Epoch || stored == received {
 		return stored, err
 	}
 	for {
 		err := p.withSession(ctx, func(s *session) error {
-			_, err := s.exec(ctx, p.sql.RaiseFence, cluster, heard.Epoch, int64(heard.Horizon))
+			_, err := s.exec(ctx, p.sql.RaiseFence, cluster, received.Epoch, int64(received.Horizon))
 			return err
 		})
 		if n := mysqlerr.Number(err); n != mysqlerr.LockWaitTimeout && n != mysqlerr.Deadlock && n != mysqlerr.RecordChanged || !async.Sleep(ctx, raisePause) {
-			return heard, err
+			return received, err
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestForgetting(t *testing.T) {
+func TestRowsBeforeTheHorizonAreDeleted(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, "")
@@ -32,7 +32,7 @@ func TestForgetting(t *testing.T) {
 
 	horizon := finished.TxID.Time().Add(time.Minute)
 	b.exec(t, p.sql.RaiseFence, cluster, 1, int64(horizon))
-	p.fences.DeleteExpired(withinPatience(t), map[string]txn.Time{cluster: horizon}, p.forget)
+	p.fences.DeleteExpired(callContext(t), map[string]txn.Time{cluster: horizon}, p.forget)
 	if n := b.number(t, "SELECT COUNT(*) FROM decree_branch"); n != 2 {
 		t.Errorf("%d rows are left, want that of the young branch and that of the other cluster", n)
 	}

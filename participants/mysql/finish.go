@@ -122,7 +122,7 @@ func (d *delivery) tryCommit(ctx context.Context) (settled bool, err error) {
 	}
 	// There is no marker row, so the branch did not commit. Write a tombstone before reporting
 	// that, so that a prepare that is still in flight cannot succeed afterwards.
-	if closed, failure := d.writeTombstone(ctx, next.Reason); !closed {
+	if written, failure := d.writeTombstone(ctx, next.Reason); !written {
 		return false, failure
 	}
 	return true, err
@@ -149,8 +149,8 @@ func (d *delivery) checkAbsence(ctx context.Context) error {
 // tryAbort writes the tombstone, or else rolls back the branch whose row prevents that.
 func (d *delivery) tryAbort(ctx context.Context) (settled bool, err error) {
 	if !d.fence.Expired(d.TxID) {
-		if closed, err := d.writeTombstone(ctx, ""); closed || err != nil {
-			return closed, err
+		if written, err := d.writeTombstone(ctx, ""); written || err != nil {
+			return written, err
 		}
 	}
 	seen, err := d.readState(ctx, d.name)
@@ -189,7 +189,7 @@ func (d *delivery) awaitApplication(ctx context.Context, seen branchState) (ende
 
 // writeTombstone reports whether it inserted the tombstone. It returns false and no error if the
 // key is already taken or locked.
-func (d *delivery) writeTombstone(ctx context.Context, reason string) (closed bool, err error) {
+func (d *delivery) writeTombstone(ctx context.Context, reason string) (written bool, err error) {
 	err = d.insertTombstone(ctx, d.name, reason)
 	switch mysqlerr.Number(err) {
 	case errDuplicateKey, mysqlerr.LockWaitTimeout, mysqlerr.Deadlock, mysqlerr.RecordChanged, mysqlerr.LockNoWait:

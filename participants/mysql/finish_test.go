@@ -7,7 +7,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestAbortEndsAPrepareAtWork(t *testing.T) {
+func TestAbortInterruptsARunningPrepare(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, `, "lock_timeout": "10m"`)
@@ -16,7 +16,7 @@ func TestAbortEndsAPrepareAtWork(t *testing.T) {
 	branch := branchOf(add("x"))
 	voted := make(chan error, 1)
 	go func() {
-		v, err := p.Prepare(withinPatience(t), branch)
+		v, err := p.Prepare(callContext(t), branch)
 		if err == nil {
 			err = fmt.Errorf("voted %s", v.Kind)
 		} else {

@@ -10,7 +10,7 @@ import (
 // Holders lists another client's session that blocks a branch, with the statement that kills it. It
 // omits decree's sessions that hold prepared branches.
 
-func TestHolders(t *testing.T) {
+func TestHoldersListsBlockingSessions(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, shortLocks)
@@ -28,7 +28,7 @@ func TestHolders(t *testing.T) {
 	}
 	mustRefuse(t, p, branchOf(add("y")), "lock timeout")
 
-	found, err := p.Holders(withinPatience(t))
+	found, err := p.Holders(callContext(t))
 	if err != nil || len(found) != 1 || found[0].Who == "" || found[0].Open < time.Second {
 		t.Fatalf("found %+v, %v", found, err)
 	}
@@ -38,7 +38,7 @@ func TestHolders(t *testing.T) {
 	mustAbort(t, p, free)
 	// A killed session releases its locks before it leaves the server's lists.
 	poll.Until(t, "the killed session to be listed no more", func() bool {
-		found, err := p.Holders(withinPatience(t))
+		found, err := p.Holders(callContext(t))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -16,7 +16,7 @@ func TestServerSurvivesXARecoverDuringCommits(t *testing.T) {
 	const listers, writers = 8, 8
 	commits := 25 // MariaDB does not detach branches, so it cannot crash in this way.
 	db := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
-	p, ctx := db.open(t, ""), withinPatience(t)
+	p, ctx := db.open(t, ""), callContext(t)
 	if db.isMySQL() {
 		commits = 200
 		for i := range 500 { // A long list keeps XA RECOVER running for longer.
@@ -71,7 +71,7 @@ func TestBranchesAreEndedOnSessionsThatNeverRanOne(t *testing.T) {
 			db := sharedDatabase(t)
 			p := db.open(t, fmt.Sprintf(`, "max_connections": %d`, size))
 			for range ownSessions / 2 { // Commits now try the pool for branches first.
-				s, err := p.pool.take(withinPatience(t))
+				s, err := p.pool.take(callContext(t))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -81,7 +81,7 @@ func TestBranchesAreEndedOnSessionsThatNeverRanOne(t *testing.T) {
 				b := branchOf(add("tea"))
 				mustPrepare(t, p, b)
 				mustCommit(t, p, b)
-				s, pool, err := p.takeToEnd(withinPatience(t))
+				s, pool, err := p.takeToEnd(callContext(t))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -116,11 +116,11 @@ func TestEndingABranchNeitherDialsNorStopsReadsNeedlessly(t *testing.T) {
 	}
 	defer p.Close()
 	p.branchPool.evictReaders = func() { t.Error("the reads were stopped") }
-	if err := p.withSession(withinPatience(t), func(*session) error { return nil }); err != nil {
+	if err := p.withSession(callContext(t), func(*session) error { return nil }); err != nil {
 		t.Fatal(err)
 	}
 
-	s, pool, err := p.takeToEnd(withinPatience(t))
+	s, pool, err := p.takeToEnd(callContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +128,7 @@ func TestEndingABranchNeitherDialsNorStopsReadsNeedlessly(t *testing.T) {
 	if _, limit := p.branchPool.gate.Load(); limit != c.MaxConnections {
 		t.Error("the server refused a new connection, although one was idle")
 	}
-	if _, err := p.branchPool.takeBranchless(withinPatience(t)); !atConnectionLimit(err) {
+	if _, err := p.branchPool.takeBranchless(callContext(t)); !atConnectionLimit(err) {
 		t.Errorf("got %v, want the server's refusal", err)
 	}
 }

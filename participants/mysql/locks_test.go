@@ -27,7 +27,7 @@ func startPrepare(ctx context.Context, p *participant, b participants.Branch) <-
 
 func lockWaits(t testing.TB, p *participant) []participants.LockWait {
 	t.Helper()
-	waits, err := p.LockWaits(withinPatience(t))
+	waits, err := p.LockWaits(callContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +59,7 @@ func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
 			holder := branchOf(add("x"))
 			mustPrepare(t, p, holder)
 
-			ctx, cancel := context.WithCancel(withinPatience(t))
+			ctx, cancel := context.WithCancel(callContext(t))
 			defer cancel()
 			var aborted sync.WaitGroup
 			for range 60 {
@@ -68,7 +68,7 @@ func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
 					if vote := <-startPrepare(ctx, p, waiter); ctx.Err() == nil {
 						t.Errorf("a waiter voted %s %q", vote.Kind, vote.Reason)
 					}
-					if err := p.Abort(withinPatience(t), waiter); err != nil {
+					if err := p.Abort(callContext(t), waiter); err != nil {
 						t.Error(err)
 					}
 				})
@@ -91,7 +91,7 @@ func TestCancelledPrepareLeavesTheLockQueueBeforeItsAbort(t *testing.T) {
 	p := b.open(t, `, "lock_timeout": "10m"`)
 	holder, waiter := branchOf(add("x")), branchOf(add("x"))
 	mustPrepare(t, p, holder)
-	ctx, cancel := context.WithCancel(withinPatience(t))
+	ctx, cancel := context.WithCancel(callContext(t))
 	voted := startPrepare(ctx, p, waiter)
 	awaitLockWaits(t, p, 1)
 	cancel()
@@ -116,7 +116,7 @@ func TestMetadataLockIsALockWaitAndSlownessIsNot(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer holder.ExecContext(t.Context(), "UNLOCK TABLES")
-	ctx, cancel := context.WithCancel(withinPatience(t))
+	ctx, cancel := context.WithCancel(callContext(t))
 	defer cancel()
 	slow, waiter := branchOf(raw("SELECT SLEEP(60)")), branchOf(add("x"))
 	slept, waited := startPrepare(ctx, p, slow), startPrepare(ctx, p, waiter)
@@ -139,7 +139,7 @@ func TestBranchesWaitForConnections(t *testing.T) {
 		t.Run(fmt.Sprint(limit), func(t *testing.T) {
 			b := sharedDatabase(t)
 			r := b.asNewUser(t, limit)
-			_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), r, logger())
+			_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, logger())
 			if err != nil || !strings.Contains(strings.Join(warnings, "\n"), "max_user_connections") {
 				t.Errorf("registration warned %q, %v", warnings, err)
 			}
@@ -149,9 +149,9 @@ func TestBranchesWaitForConnections(t *testing.T) {
 				clients.Go(func() {
 					for range 5 {
 						branch := branchOf(add("x"))
-						if vote := <-startPrepare(withinPatience(t), p, branch); vote.Kind != txn.VoteCommit {
+						if vote := <-startPrepare(callContext(t), p, branch); vote.Kind != txn.VoteCommit {
 							t.Errorf("voted %s %q", vote.Kind, vote.Reason)
-						} else if err := p.Commit(withinPatience(t), branch); err != nil {
+						} else if err := p.Commit(callContext(t), branch); err != nil {
 							t.Error(err)
 						}
 					}

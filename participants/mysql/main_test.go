@@ -198,7 +198,7 @@ func (b *testDatabase) registered(t testing.TB, dsn, more string) participants.R
 	t.Helper()
 	r := b.registration(t, dsn, more)
 	var err error
-	if r.Identity, err = (Driver{}).Probe(withinPatience(t), b.registration(t, b.server.DSN(b.database), more), logger()); err != nil {
+	if r.Identity, err = (Driver{}).Probe(callContext(t), b.registration(t, b.server.DSN(b.database), more), logger()); err != nil {
 		t.Fatal(err)
 	}
 	return r
@@ -220,12 +220,12 @@ func openAs(t testing.TB, r participants.Registration) *participant {
 // a busy machine does not reach.
 const shortLocks = `, "lock_timeout": "1s"`
 
-// patience limits each call, and is long enough for a busy machine.
-const patience = poll.Timeout
+// callTimeout limits each call, and is long enough for a busy machine.
+const callTimeout = poll.Timeout
 
-func withinPatience(t testing.TB) context.Context {
+func callContext(t testing.TB) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -259,14 +259,14 @@ func raw(sql string, args ...string) string {
 
 func mustPrepare(t testing.TB, p participants.Participant, b participants.Branch) {
 	t.Helper()
-	if v, err := p.Prepare(withinPatience(t), b); err != nil || v.Kind != txn.VoteCommit {
+	if v, err := p.Prepare(callContext(t), b); err != nil || v.Kind != txn.VoteCommit {
 		t.Fatalf("prepare %s: %s %q, %v; want a yes", b.Name(), v.Kind, v.Reason, err)
 	}
 }
 
 func mustRefuse(t testing.TB, p participants.Participant, b participants.Branch, words ...string) {
 	t.Helper()
-	v, err := p.Prepare(withinPatience(t), b)
+	v, err := p.Prepare(callContext(t), b)
 	if err != nil || v.Kind != txn.VoteAbort {
 		t.Fatalf("prepare %s: %s, %v; want a no", b.Name(), v.Kind, err)
 	}
@@ -279,14 +279,14 @@ func mustRefuse(t testing.TB, p participants.Participant, b participants.Branch,
 
 func mustCommit(t testing.TB, p participants.Participant, b participants.Branch) {
 	t.Helper()
-	if err := p.Commit(withinPatience(t), b); err != nil {
+	if err := p.Commit(callContext(t), b); err != nil {
 		t.Fatalf("commit %s: %v", b.Name(), err)
 	}
 }
 
 func mustAbort(t testing.TB, p participants.Participant, b participants.Branch) {
 	t.Helper()
-	if err := p.Abort(withinPatience(t), b); err != nil {
+	if err := p.Abort(callContext(t), b); err != nil {
 		t.Fatalf("abort %s: %v", b.Name(), err)
 	}
 }
@@ -295,15 +295,15 @@ func xidOf(b participants.Branch) string {
 	return marker.Branch{Cluster: b.Cluster, TxID: b.TxID, Number: b.Number}.XID().String()
 }
 
-// byHand ends a prepared branch as an operator would, after releasing it from its session.
-func (b *testDatabase) byHand(t testing.TB, p *participant, branch participants.Branch, verb string) {
+// endManually ends a prepared branch as an operator would, after releasing it from its session.
+func (b *testDatabase) endManually(t testing.TB, p *participant, branch participants.Branch, verb string) {
 	t.Helper()
 	name, _ := sqldriver.NameOf(branch)
-	seen, err := p.readState(withinPatience(t), name)
+	seen, err := p.readState(callContext(t), name)
 	if err != nil || !seen.known {
 		t.Fatalf("look: %+v, %v", seen, err)
 	}
-	if err := p.release(withinPatience(t), name, seen.owner); err != nil {
+	if err := p.release(callContext(t), name, seen.owner); err != nil {
 		t.Fatal(err)
 	}
 	b.exec(t, verb+" "+xidOf(branch))

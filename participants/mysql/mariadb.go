@@ -30,7 +30,7 @@ var mariadbServer = server{
 	logsEndTwice:     true,
 
 	section: "mariadbd",
-	unfit: []unfitSetting{
+	rejected: []settingCheck{
 		{"@@global.read_only <> 0", "the server is read-only: point the DSN at the primary, or SET GLOBAL read_only = OFF"},
 		{"@@global.innodb_flush_log_at_trx_commit NOT IN (1, 3)", "a crash could lose prepared or committed branches: set innodb_flush_log_at_trx_commit = 1@configuration"},
 		{"@@global.log_bin <> 0 AND @@global.sync_binlog <> 1", "a crash could undo a commit: with the binary log on, set sync_binlog = 1@configuration"},
@@ -38,7 +38,7 @@ var mariadbServer = server{
 		{"EXISTS (SELECT 1 FROM information_schema.global_variables WHERE variable_name = 'WSREP_ON' AND variable_value IN ('ON', '1'))", "the server is a node of a Galera cluster, which refuses XA transactions (wsrep_on = ON)"},
 		{withoutInnoDB, "InnoDB is unavailable on the server or does not support XA"},
 	},
-	doubtful: []unfitSetting{
+	suspicious: []settingCheck{
 		{mariadbApplies, isReplica},
 	},
 	killRight: "CONNECTION ADMIN",

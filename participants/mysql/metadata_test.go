@@ -20,19 +20,19 @@ func TestLockTimeoutCoversMetadataLocks(t *testing.T) {
 	must(t, err)
 
 	admin.run("LOCK TABLES counter WRITE")
-	if vote, err := p.Prepare(withinPatience(t), branchOf(add("b"))); err != nil || !vote.Retry || !strings.Contains(vote.Reason, "lock timeout") {
+	if vote, err := p.Prepare(callContext(t), branchOf(add("b"))); err != nil || !vote.Retry || !strings.Contains(vote.Reason, "lock timeout") {
 		t.Errorf("a prepare behind a metadata lock returned %+v, %v", vote, err)
 	}
 
 	// A dirty read that timed out must not make the next read take a prepared branch for a committed one.
 	admin.run("LOCK TABLES decree_branch WRITE")
-	must(t, p.withSession(withinPatience(t), func(s *session) error {
-		if _, err := p.readRow(withinPatience(t), s, "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;\n", name); mysqlerr.Number(err) != mysqlerr.LockWaitTimeout {
+	must(t, p.withSession(callContext(t), func(s *session) error {
+		if _, err := p.readRow(callContext(t), s, "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;\n", name); mysqlerr.Number(err) != mysqlerr.LockWaitTimeout {
 			t.Errorf("a read behind a metadata lock returned %v", err)
 		}
 		admin.run("UNLOCK TABLES")
 		mustPrepare(t, p, branch)
-		if seen, err := p.readRow(withinPatience(t), s, "", name); err == nil && seen.known {
+		if seen, err := p.readRow(callContext(t), s, "", name); err == nil && seen.known {
 			t.Error("the session's next read saw an uncommitted row")
 		}
 		return nil
@@ -40,7 +40,7 @@ func TestLockTimeoutCoversMetadataLocks(t *testing.T) {
 
 	// A commit that times out leaves the branch prepared.
 	admin.run("FLUSH TABLES WITH READ LOCK")
-	if err := p.Commit(withinPatience(t), branch); mysqlerr.Number(err) != mysqlerr.LockWaitTimeout {
+	if err := p.Commit(callContext(t), branch); mysqlerr.Number(err) != mysqlerr.LockWaitTimeout {
 		t.Errorf("a commit during a backup returned %v", err)
 	}
 	admin.run("UNLOCK TABLES")

@@ -20,19 +20,19 @@ func TestMultiplexingProxyIsRefused(t *testing.T) {
 	if n := b.number(t, "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name LIKE 'decree%'"); n != 0 {
 		t.Errorf("%d tables were made", n)
 	}
-	said := make(chan string, 1)
-	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Error, Output: lines(said)})
+	logged := make(chan string, 1)
+	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Error, Output: lines(logged)})
 	p, err := (Driver{}).Open(t.Context(), b.registered(t, through, ""), log)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer p.Close() // cannot fail
 	select {
-	case line := <-said:
+	case line := <-logged:
 		if !strings.Contains(line, "a proxy spreads") {
 			t.Errorf("the log says %q", line)
 		}
-	case <-withinPatience(t).Done():
+	case <-callContext(t).Done():
 		t.Error("the log says nothing")
 	}
 }

@@ -28,7 +28,7 @@ var mysqlServer = server{
 	semiSyncPrefix: "rpl_semi_sync_source_",
 
 	section: "mysqld",
-	unfit: []unfitSetting{
+	rejected: []settingCheck{
 		{"@@global.read_only <> 0", "the server is read-only: point the DSN at the primary, or SET GLOBAL read_only = OFF"},
 		{"@@global.xa_detach_on_prepare = 0", "prepared branches stay attached to the session that prepared them: set xa_detach_on_prepare = ON@configuration"},
 		{"@@global.performance_schema = 0", "decree needs performance_schema to see whether a session has released a branch: set performance_schema = ON@configuration, and restart the server"},
@@ -38,7 +38,7 @@ var mysqlServer = server{
 		{"EXISTS (SELECT 1 FROM performance_schema.global_variables WHERE variable_name = 'wsrep_on' AND variable_value IN ('ON', '1'))", "the server is a node of a Galera cluster, which refuses XA transactions (wsrep_on = ON)"},
 		{withoutInnoDB, "InnoDB is unavailable on the server or does not support XA"},
 	},
-	doubtful: []unfitSetting{
+	suspicious: []settingCheck{
 		// The thread that receives from the source. Group replication has none on its primary.
 		{"EXISTS (SELECT 1 FROM performance_schema.processlist WHERE user = 'system user' AND command = 'Connect' AND state LIKE '%source%')", isReplica},
 	},

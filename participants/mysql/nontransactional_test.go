@@ -13,7 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestTablesWithoutTransactions(t *testing.T) {
+func TestWritesToNontransactionalTablesAreRejected(t *testing.T) {
 	t.Parallel()
 	// Savepoints are in the binary log, too.
 	settings := map[string]string{"log_bin": "binlog", "server_id": "1", "sync_binlog": "1", "binlog_format": "MIXED"}
@@ -37,7 +37,7 @@ func TestTablesWithoutTransactions(t *testing.T) {
 	b.exec(t, `CREATE PROCEDURE sum_up() BEGIN CREATE TEMPORARY TABLE scratch ENGINE=MEMORY SELECT line FROM isam;
 		INSERT INTO counter SELECT line, 1 FROM scratch ON DUPLICATE KEY UPDATE n = n + 1; DROP TEMPORARY TABLE scratch; END`)
 	r := b.registration(t, server.DSN(b.database), rawSQL)
-	identity, warnings, err := (Driver{}).ProbeWarnings(withinPatience(t), r, logger())
+	identity, warnings, err := (Driver{}).ProbeWarnings(callContext(t), r, logger())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +90,7 @@ func TestTablesWithoutTransactions(t *testing.T) {
 }
 
 // A catalogue statement may name a non-transactional table as long as it does not modify it.
-func TestCatalogueOfTablesWithoutTransactions(t *testing.T) {
+func TestCatalogueMayOnlyReadNontransactionalTables(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -100,7 +100,7 @@ func TestCatalogueOfTablesWithoutTransactions(t *testing.T) {
 		"reads": {"sql": "INSERT INTO taken SELECT line FROM journal WHERE line = ?", "params": ["line"]},
 		"writes": {"sql": "INSERT INTO journal VALUES (?)", "params": ["line"]},`), 1)
 	mustBeUnfit(t, r, `"writes"`, "ALTER TABLE `"+b.database+"`.`journal` ENGINE = InnoDB")
-	if _, err := (Driver{}).Probe(withinPatience(t), r, logger()); strings.Contains(err.Error(), `"reads"`) {
+	if _, err := (Driver{}).Probe(callContext(t), r, logger()); strings.Contains(err.Error(), `"reads"`) {
 		t.Errorf("probe: %v, though the one statement only reads", err)
 	}
 }

@@ -41,7 +41,7 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	}
 	if p.stillHolds(ctx, e) {
 		r := participants.Record{Status: participants.StatusPrepared, Digest: e.held.digest}
-		vote, _, err := p.remembered(ctx, r, fence, branch{b, name})
+		vote, _, err := p.voteFromRecord(ctx, r, fence, branch{b, name})
 		return vote, err
 	}
 	if fence.Expired(b.TxID) {
@@ -50,7 +50,7 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 		if err != nil {
 			return participants.Vote{}, err
 		}
-		vote, _, err := p.remembered(ctx, r, fence, branch{b, name})
+		vote, _, err := p.voteFromRecord(ctx, r, fence, branch{b, name})
 		return vote, err
 	}
 	parsed, err := p.cfg.Parse(b.Payload)
@@ -104,31 +104,31 @@ func newWork(b branch, parsed []statements.Statement) (*work, error) {
 	return w, nil
 }
 
-// fits returns an error if a statement would be parsed differently under the session's sql_mode.
-func (w *work) fits(mode string) error {
+// checkMode returns an error if a statement would be parsed differently under the session's sql_mode.
+func (w *work) checkMode(mode string) error {
 	for _, st := range w.statements {
-		if err := st.fits(mode); err != nil {
+		if err := st.checkMode(mode); err != nil {
 			return fmt.Errorf("%s: %w", st, err)
 		}
 	}
 	return nil
 }
 
-// takenPause is the interval for polling a branch that another session is preparing.
-const takenPause = 20 * time.Millisecond
+// xidInUsePause is the interval for polling a branch that another session is preparing.
+const xidInUsePause = 20 * time.Millisecond
 
 // vote prepares a branch that this instance does not hold. The caller must hold the entry's lock.
 func (p *participant) vote(ctx context.Context, e *entry, w *work) (participants.Vote, error) {
 	for {
 		vote, err := p.try(ctx, e, w)
 		switch {
-		case errors.Is(err, errCleared):
+		case errors.Is(err, errFalseAlarm):
 			w.cleared = true
 			continue
 		case errors.Is(err, errMiscounted):
 			w.counted = true
 			continue
-		case !errors.Is(err, errTaken):
+		case !errors.Is(err, errXIDInUse):
 			return vote, err
 		}
 		// The XID is in use. If the branch has no recorded vote yet, another session is about to
@@ -137,18 +137,18 @@ func (p *participant) vote(ctx context.Context, e *entry, w *work) (participants
 		if err != nil || known {
 			return vote, err
 		}
-		if !async.Sleep(ctx, takenPause) {
+		if !async.Sleep(ctx, xidInUsePause) {
 			return participants.Vote{}, fmt.Errorf("another session is working on the branch: %w", ctx.Err())
 		}
 	}
 }
 
-// errTaken means that XA START failed because the XID exists.
-var errTaken = errors.New("the branch's XID is already in use")
+// errXIDInUse means that XA START failed because the XID exists.
+var errXIDInUse = errors.New("the branch's XID is already in use")
 
-// errCleared means that the branch was rolled back after a false alarm from checkNontransactional.
+// errFalseAlarm means that the branch was rolled back after a false alarm from checkNontransactional.
 // It must run again without that check.
-var errCleared = errors.New("the branch did not write to a non-transactional table")
+var errFalseAlarm = errors.New("the branch did not write to a non-transactional table")
 
 // errMiscounted means that the branch was rolled back because the server's check of expect_rows
 // failed. It must run again to find the actual count.
@@ -197,7 +197,7 @@ func (p *participant) try(ctx context.Context, e *entry, w *work) (participants.
 // orphan scan rolls back whatever is left. After a crash just after it, the branch stays prepared
 // on disk until its decision arrives.
 func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, err error) {
-	if refusal := w.fits(s.mode); refusal != nil {
+	if refusal := w.checkMode(s.mode); refusal != nil {
 		return refusal, nil
 	}
 	badArgument, err := p.bind(ctx, s, w)
@@ -230,7 +230,7 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 	if w.interrupted.Load() { // an interrupted SLEEP returns a value instead of failing
 		return context.Canceled, nil
 	}
-	p.keepResult(&b, w)
+	p.storeResult(&b, w)
 	if len(w.nontransactional) > 0 && !w.cleared {
 		b.checkNontransactional()
 	}
@@ -254,21 +254,21 @@ var errFenced = errors.New("the branch is fenced")
 // deadlock the server has already rolled back, and XA END fails.
 func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal error) (participants.Vote, error) {
 	number := mysqlerr.Number(refusal)
-	taken, stays := number == errDuplicateXID && !begun(ctx, s, w), false
+	taken, writeRemains := number == errDuplicateXID && !begun(ctx, s, w), false
 	if !taken {
-		stays = p.undo(ctx, s, w.name.XID().String())
+		writeRemains = p.undo(ctx, s, w.name.XID().String())
 	}
 	p.branchPool.put(s)
 	switch {
 	case taken:
-		return participants.Vote{}, errTaken
-	case !w.counted && miscounted(refusal) && !stays:
+		return participants.Vote{}, errXIDInUse
+	case !w.counted && miscounted(refusal) && !writeRemains:
 		return participants.Vote{}, errMiscounted
-	case suspectsNontransactional(refusal) && !stays:
-		return participants.Vote{}, errCleared
+	case suspectsNontransactional(refusal) && !writeRemains:
+		return participants.Vote{}, errFalseAlarm
 	case suspectsNontransactional(refusal):
 		refusal = errLeftBehind
-	case stays:
+	case writeRemains:
 		refusal = fmt.Errorf("%w; and %w", refusal, errLeftBehind)
 	}
 	if number == errNull || number == errDuplicateKey || number == mysqlerr.LockWaitTimeout {
@@ -285,7 +285,7 @@ func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal e
 		reason = fmt.Sprintf("%s%s (lock_timeout %s)", p.listing(ctx).LockTimeoutHint(w.Cluster), reason, time.Duration(p.cfg.LockTimeout))
 	}
 	vote := participants.No("%s", reason)
-	vote.Retry = mysqlerr.Retryable(refusal) && !stays
+	vote.Retry = mysqlerr.Retryable(refusal) && !writeRemains
 	return p.voteNo(ctx, w, vote)
 }
 
@@ -311,7 +311,7 @@ func (w *work) failedStatement(refusal error) string {
 //
 // It sends no XA ROLLBACK if the server has already ended the transaction. The XID is free then,
 // and a duplicate of the branch may have been prepared under it.
-func (p *participant) undo(ctx context.Context, s *session, xid string) (stays bool) {
+func (p *participant) undo(ctx context.Context, s *session, xid string) (writeRemains bool) {
 	if _, err := s.exec(ctx, "XA END "+xid); s.dead || mysqlerr.Number(err) == errXAState && strings.Contains(err.Error(), "NON-EXISTING") {
 		return false
 	}
@@ -354,5 +354,5 @@ func (p *participant) knownVote(ctx context.Context, w *work) (vote participants
 	if err != nil {
 		return participants.Vote{}, false, err
 	}
-	return p.remembered(ctx, r, fence, w.branch)
+	return p.voteFromRecord(ctx, r, fence, w.branch)
 }

@@ -25,7 +25,7 @@ func newRawDatabase(t testing.TB) (*testDatabase, *participant) {
 }
 
 // Each of these votes no with a reason, has no effect, and leaves the connection usable (R8).
-func TestStatementsThatAreNotForBranches(t *testing.T) {
+func TestInvalidStatementsVoteNoWithAReason(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE PROCEDURE sneak() BEGIN INSERT INTO counter VALUES ('sneak', 1); COMMIT; END")
@@ -64,7 +64,7 @@ func TestStatementsThatAreNotForBranches(t *testing.T) {
 	}
 }
 
-func TestStatementsThatWork(t *testing.T) {
+func TestSupportedStatementsCommit(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE PROCEDURE pay(IN who VARCHAR(64)) BEGIN SELECT 1; UPDATE account SET balance = balance + 1 WHERE id = who; SELECT 2; END")
@@ -155,7 +155,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 		if !b.isMySQL() {
 			break // on MariaDB, the prepared branches already fill the pool
 		}
-		s, err := p.branchPool.take(withinPatience(t))
+		s, err := p.branchPool.take(callContext(t))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -190,7 +190,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 }
 
 // A driver that cached prepared statements could use stale column types.
-func TestColumnsAreAlteredMeanwhile(t *testing.T) {
+func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE TABLE visit (id INT PRIMARY KEY, at DATETIME NOT NULL, name VARCHAR(20) CHARACTER SET latin1 NOT NULL)")
@@ -213,7 +213,7 @@ func TestColumnsAreAlteredMeanwhile(t *testing.T) {
 }
 
 // Text is stored exactly or rejected, even on a server that would substitute question marks.
-func TestTextsOfEveryCharacterSet(t *testing.T) {
+func TestTextIsStoredExactlyOrRejected(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: map[string]string{"sql_mode": "", "character_set_server": "latin1"}})
 	b := newTestDatabase(t, server)
@@ -221,7 +221,7 @@ func TestTextsOfEveryCharacterSet(t *testing.T) {
 	b.exec(t, "CREATE TABLE half (v TEXT CHARACTER SET utf8mb4)")
 	mustRefuse(t, p, branchOf(`{"sql": "INSERT INTO half VALUES (?)", "args": ["half an emoji \ud83d"]}`))
 	mustRefuse(t, p, branchOf("{\"sql\": \"INSERT INTO half VALUES (?)\", \"args\": [\"no UTF-8 \xe9\"]}"))
-	for set, fits := range map[string]map[string]bool{
+	for set, checkMode := range map[string]map[string]bool{
 		"latin1":  {`"é€"`: true, `"ж"`: false, `"👍"`: false},
 		"utf8mb3": {`"é€ж"`: true, `"👍"`: false},
 		"utf8mb4": {`"é€ж👍"`: true, `"\u0001\\'\""`: true},
@@ -229,9 +229,9 @@ func TestTextsOfEveryCharacterSet(t *testing.T) {
 		"binary":  {`"é👍"`: true},
 	} {
 		b.exec(t, "CREATE TABLE "+set+"_text (v VARCHAR(40) CHARACTER SET "+set+")")
-		for text, fit := range fits {
+		for text, usable := range checkMode {
 			branch := branchOf(raw("INSERT INTO "+set+"_text VALUES (?)", text))
-			if !fit {
+			if !usable {
 				mustRefuse(t, p, branch, "Incorrect string value")
 				continue
 			}
@@ -246,17 +246,17 @@ func TestTextsOfEveryCharacterSet(t *testing.T) {
 
 // After the server has rolled back an attempt, a duplicate may prepare under the same XID and vote
 // yes. The first attempt's cleanup must not roll that back (R7).
-func TestUndoSparesACopy(t *testing.T) {
+func TestUndoDoesNotRollBackAPreparedDuplicate(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, "")
 	branch := branchOf(add("x"))
 	mustPrepare(t, p, branch)
-	s, err := p.branchPool.take(withinPatience(t))
+	s, err := p.branchPool.take(callContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.undo(withinPatience(t), s, xidOf(branch))
+	p.undo(callContext(t), s, xidOf(branch))
 	p.branchPool.put(s)
 	mustCommit(t, p, branch)
 	if n := b.count(t, "x"); n != 1 {

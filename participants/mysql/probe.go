@@ -65,7 +65,7 @@ func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, lo
 	problems := []error{i.settings(ctx), i.rights(ctx)}
 	switch tables := i.tables(ctx, r.Identity != ""); {
 	case tables == nil:
-		problems = append(problems, i.rehearse(ctx))
+		problems = append(problems, i.runTestBranch(ctx))
 	case mysqlerr.Number(tables) != errPrevented || problems[0] == nil:
 		problems = append(problems, tables) // for a read-only server, the settings check has better advice
 	}
@@ -99,14 +99,14 @@ func (p *participant) inspect(ctx context.Context) error {
 		if _, err := preparedXIDs(ctx, s); err != nil {
 			return err
 		}
-		p.fit.Store(true)
+		p.usable.Store(true)
 		warnings, err := i.warnings(ctx)
 		for _, warning := range warnings {
 			p.log.Warn(warning)
 		}
 		return errors.Join(i.settings(ctx), i.rights(ctx), err)
 	})
-	if !p.fit.Load() {
+	if !p.usable.Load() {
 		return err
 	}
 	// This takes a session too, and the server may allow only one for short work.
@@ -159,7 +159,7 @@ func (s *session) user(ctx context.Context) string {
 // warnings collects all warnings about the database. It returns an error if the catalogue is
 // invalid.
 func (i inspection) warnings(ctx context.Context) ([]string, error) {
-	doubts, err := i.findings(ctx, i.session.server.doubtful)
+	doubts, err := i.findings(ctx, i.session.server.suspicious)
 	if err != nil {
 		return nil, err
 	}
@@ -217,7 +217,7 @@ func (i inspection) catalogue(ctx context.Context, tables nontransactionalTables
 		e := i.cfg.Catalogue[name]
 		c, err := compile(e.SQL)
 		if err == nil {
-			err = c.fits(i.users.mode)
+			err = c.checkMode(i.users.mode)
 		}
 		if err == nil && e.Returns != "" && !c.rows && !c.calls {
 			err = statements.CheckColumns(e.Returns, nil)
@@ -336,9 +336,9 @@ func (i inspection) grants(user string) string {
 	return strings.Join(all, " ")
 }
 
-// rehearse prepares a test branch and rolls it back. It then tries the other statements on the
+// runTestBranch prepares a test branch and rolls it back. It then tries the other statements on the
 // marker tables, and rolls those back too.
-func (i inspection) rehearse(ctx context.Context) error {
+func (i inspection) runTestBranch(ctx context.Context) error {
 	id := uuid.NewString()
 	xid := marker.XID{GTRID: id, BQUAL: "rehearsal"}.String()
 	rollback := "XA ROLLBACK " + xid

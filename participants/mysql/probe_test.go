@@ -18,14 +18,14 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestIdentity(t *testing.T) {
+func TestIdentityIsStableAndUniquePerDatabase(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b, other := newTestDatabase(t, server), newTestDatabase(t, server)
 	names := make(chan string, 8)
 	for range cap(names) { // several nodes at once
 		go func() {
-			name, err := (Driver{}).Probe(withinPatience(t), b.registration(t, server.DSN(b.database), ""), logger())
+			name, err := (Driver{}).Probe(callContext(t), b.registration(t, server.DSN(b.database), ""), logger())
 			if err != nil {
 				t.Errorf("probe: %v", err)
 			}
@@ -41,7 +41,7 @@ func TestIdentity(t *testing.T) {
 	if !strings.HasPrefix(first, strings.ToLower(server.Engine().String())+":") || !strings.HasSuffix(first, "/"+b.database) {
 		t.Errorf("the name is %q", first)
 	}
-	if second, err := (Driver{}).Probe(withinPatience(t), other.registration(t, server.DSN(other.database), ""), logger()); err != nil || second == first {
+	if second, err := (Driver{}).Probe(callContext(t), other.registration(t, server.DSN(other.database), ""), logger()); err != nil || second == first {
 		t.Errorf("another database has the name %q, %v", second, err)
 	}
 	if n := b.number(t, "SELECT COUNT(*) FROM decree_branch"); n != 0 {
@@ -58,7 +58,7 @@ func TestIdentity(t *testing.T) {
 // mustBeUnfit expects the probe to fail with an error that contains all of words.
 func mustBeUnfit(t *testing.T, r participants.Registration, words ...string) {
 	t.Helper()
-	_, err := (Driver{}).Probe(withinPatience(t), r, logger())
+	_, err := (Driver{}).Probe(callContext(t), r, logger())
 	if !errors.Is(err, participants.ErrUnfit) {
 		t.Fatalf("probe: %v, want it to wrap ErrUnfit", err)
 	}
@@ -69,7 +69,7 @@ func mustBeUnfit(t *testing.T, r participants.Registration, words ...string) {
 	}
 }
 
-func TestServersThatAreUnfit(t *testing.T) {
+func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: map[string]string{
 		"log_bin": "binlog", "server_id": "1", "binlog_format": "STATEMENT", "sync_binlog": "0",
@@ -81,7 +81,7 @@ func TestServersThatAreUnfit(t *testing.T) {
 	b.exec(t, "SET GLOBAL innodb_flush_log_at_trx_commit = 1")
 	b.exec(t, "SET GLOBAL sync_binlog = 1")
 	b.exec(t, "SET GLOBAL binlog_format = MIXED")
-	_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), r, logger())
+	_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, logger())
 	if err != nil || !strings.Contains(strings.Join(warnings, "\n"), "allows 50 connections") {
 		t.Errorf("registration warned %q, %v", warnings, err)
 	}
@@ -91,18 +91,18 @@ func TestServersThatAreUnfit(t *testing.T) {
 		b.exec(t, "SET GLOBAL super_read_only = ON") // for root too
 	}
 	mustBeUnfit(t, r, "SET GLOBAL read_only = OFF")
-	if _, err := (Driver{}).Probe(withinPatience(t), r, logger()); strings.Contains(err.Error(), "GRANT") {
+	if _, err := (Driver{}).Probe(callContext(t), r, logger()); strings.Contains(err.Error(), "GRANT") {
 		t.Errorf("probe: %v, though no right is missing", err)
 	}
 	b.exec(t, "SET GLOBAL read_only = OFF")
-	if _, err := (Driver{}).Probe(withinPatience(t), r, logger()); err != nil {
+	if _, err := (Driver{}).Probe(callContext(t), r, logger()); err != nil {
 		t.Errorf("probe after all was changed: %v", err)
 	}
 }
 
 // A writable replica may be a mistake or one of two primaries, so it causes only a warning. A
 // promoted replica causes none.
-func TestReplicaThatTakesWrites(t *testing.T) {
+func TestProbeWarnsAboutAWritableReplica(t *testing.T) {
 	t.Parallel()
 	source, err := net.Listen("tcp", "127.0.0.1:0") // the replica waits for its greeting
 	if err != nil {
@@ -117,7 +117,7 @@ func TestReplicaThatTakesWrites(t *testing.T) {
 		change, start, stop = "CHANGE REPLICATION SOURCE TO source_host = '127.0.0.1', source_user = 'x', source_port = "+port, "START REPLICA", "STOP REPLICA"
 	}
 	warned := func() bool {
-		_, warnings, err := (Driver{}).ProbeWarnings(withinPatience(t), b.registration(t, server.DSN(b.database), ""), logger())
+		_, warnings, err := (Driver{}).ProbeWarnings(callContext(t), b.registration(t, server.DSN(b.database), ""), logger())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -135,7 +135,7 @@ func TestReplicaThatTakesWrites(t *testing.T) {
 	}
 }
 
-func TestMissingTablesAndRights(t *testing.T) {
+func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -149,11 +149,11 @@ func TestMissingTablesAndRights(t *testing.T) {
 	}
 	b.exec(t, "GRANT "+b.rights()+" ON *.* TO "+account)
 	owner := b.registration(t, server.DSN(b.database), "")
-	if _, err := (Driver{}).Probe(withinPatience(t), owner, logger()); err != nil {
+	if _, err := (Driver{}).Probe(callContext(t), owner, logger()); err != nil {
 		t.Fatal(err)
 	}
 	// The tables exist, so the user needs no CREATE privilege.
-	if _, err := (Driver{}).Probe(withinPatience(t), r, logger()); err != nil {
+	if _, err := (Driver{}).Probe(callContext(t), r, logger()); err != nil {
 		t.Fatal(err)
 	}
 	b.exec(t, "REVOKE DELETE ON `"+b.database+"`.* FROM "+account)
@@ -161,7 +161,7 @@ func TestMissingTablesAndRights(t *testing.T) {
 
 	// The user may not create a schema, and the SQL in the error is all that it needs.
 	r.Config = bytes.Replace(r.Config, []byte("{"), []byte(`{"schema": "`+b.database+`_decree", `), 1)
-	_, refusal := (Driver{}).Probe(withinPatience(t), r, logger())
+	_, refusal := (Driver{}).Probe(callContext(t), r, logger())
 	if refusal == nil {
 		t.Fatal("the probe succeeded without the schema")
 	}
@@ -169,12 +169,12 @@ func TestMissingTablesAndRights(t *testing.T) {
 	for statement := range strings.SplitSeq(strings.TrimSuffix(script, ";"), ";") {
 		b.exec(t, statement)
 	}
-	if _, err := (Driver{}).Probe(withinPatience(t), r, logger()); err != nil {
+	if _, err := (Driver{}).Probe(callContext(t), r, logger()); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestCatalogueIsTried(t *testing.T) {
+func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -188,19 +188,19 @@ func TestCatalogueIsTried(t *testing.T) {
 		"note": {"sql": "INSERT INTO journal VALUES (?)", "params": ["line"]},
 		"fine": {"sql": "INSERT INTO jour VALUES (?)", "params": ["line"]},`), 1)
 	mustBeUnfit(t, r, `"typo"`, "acount", `"syntax"`, `the statement produces no result set to return as "accounts"`, `"note"`, "`journal` ENGINE = InnoDB")
-	_, err := (Driver{}).Probe(withinPatience(t), r, logger())
+	_, err := (Driver{}).Probe(callContext(t), r, logger())
 	if strings.Contains(err.Error(), `"fine"`) {
 		t.Errorf("probe: %v, though nothing is wrong with that", err)
 	}
 	// Raw SQL is not known in advance, so the probe can only warn.
 	var log bytes.Buffer
 	open := b.registration(t, server.DSN(b.database), rawSQL)
-	if _, err := (Driver{}).Probe(withinPatience(t), open, hclog.New(&hclog.LoggerOptions{Output: hclogSink{&log}})); err != nil || !strings.Contains(log.String(), "journal") {
+	if _, err := (Driver{}).Probe(callContext(t), open, hclog.New(&hclog.LoggerOptions{Output: hclogSink{&log}})); err != nil || !strings.Contains(log.String(), "journal") {
 		t.Errorf("probe: %v, log %s; want a warning about the journal", err, log.String())
 	}
 }
 
-func TestLaterTablesAreLeftAlone(t *testing.T) {
+func TestProbeRejectsAnUnknownTableVersion(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -209,7 +209,7 @@ func TestLaterTablesAreLeftAlone(t *testing.T) {
 	mustBeUnfit(t, r, "version 2")
 }
 
-func TestSchema(t *testing.T) {
+func TestMarkerTablesCanUseASeparateSchema(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -223,7 +223,7 @@ func TestSchema(t *testing.T) {
 	}
 }
 
-func TestVersions(t *testing.T) {
+func TestUnsupportedServerVersionsAreRejected(t *testing.T) {
 	for version, word := range map[string]string{
 		"10.11.19-MariaDB-0+deb12u1": "",
 		"5.5.5-10.6.18-MariaDB":      "",
@@ -245,7 +245,7 @@ func TestVersions(t *testing.T) {
 	}
 }
 
-func TestConfigSaysEverythingThatIsWrong(t *testing.T) {
+func TestCheckReportsEveryConfigProblem(t *testing.T) {
 	err := (Driver{}).Check([]byte(`{"dsn": "x", "schema": "a;b", "max_connections": -1, "lock_timeout": "1500ms", "connect_timeout": "1h",
 		"catalogue": {"a": {"sql": "COMMIT"}, "b": {"sql": "SELECT ?"}}}`))
 	for _, word := range []string{`"dsn"`, `"schema"`, `"max_connections"`, `"lock_timeout"`, `"connect_timeout"`, `"a": COMMIT is not allowed in a branch`, `"b": the statement has 1 placeholders for 0 params`} {

@@ -18,7 +18,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-var manyBranches = flag.Int("branches", 288, "how many branches TestManyBranchesThroughManyAccidents has")
+var manyBranches = flag.Int("branches", 288, "how many branches TestDecisionsHoldUnderRandomFaults has")
 
 // branchesOfOneRun is how many branches there are between two crashes of the server.
 const branchesOfOneRun = 5000
@@ -26,7 +26,7 @@ const branchesOfOneRun = 5000
 // Two nodes drive many branches, with duplicated messages, aborts that race their prepares,
 // cancelled calls, randomly killed sessions and a server crash. In the end, the tables must match
 // the acknowledged decisions (R8, R10).
-func TestManyBranchesThroughManyAccidents(t *testing.T) {
+func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
 	t.Parallel()
 	const callers = 24
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
@@ -75,7 +75,7 @@ func drive(t *testing.T, nodes []*participant, random *rand.Rand, counter string
 	votes := make(chan participants.Vote, copies)
 	var calls sync.WaitGroup
 	for range copies {
-		p, ctx := node(), withinPatience(t)
+		p, ctx := node(), callContext(t)
 		if random.IntN(8) == 0 { // cancel the call while it runs
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, time.Duration(random.IntN(int(5*time.Millisecond))))
@@ -91,7 +91,7 @@ func drive(t *testing.T, nodes []*participant, random *rand.Rand, counter string
 	}
 	if early {
 		p := node()
-		calls.Go(func() { p.Abort(withinPatience(t), branch) })
+		calls.Go(func() { p.Abort(callContext(t), branch) })
 	}
 	calls.Wait()
 	close(votes)
@@ -109,16 +109,16 @@ func drive(t *testing.T, nodes []*participant, random *rand.Rand, counter string
 	}
 	for range 1 + random.IntN(2) {
 		p := node()
-		calls.Go(func() { end(p, withinPatience(t), branch) })
+		calls.Go(func() { end(p, callContext(t), branch) })
 	}
 	calls.Wait()
-	return effects, persist(t, verb, func() error { return end(node(), withinPatience(t), branch) })
+	return effects, persist(t, verb, func() error { return end(node(), callContext(t), branch) })
 }
 
 // persist retries a call until it succeeds or reports a heuristic outcome, as the coordinator does.
 func persist(t *testing.T, what string, call func() error) error {
 	var last error
-	_ = poll.Wait(withinPatience(t), what, func() (bool, error) { // The call's own error says more.
+	_ = poll.Wait(callContext(t), what, func() (bool, error) { // The call's own error says more.
 		last = call()
 		return last == nil || errors.As(last, new(*participants.Heuristic)), nil
 	})
@@ -132,7 +132,7 @@ func persist(t *testing.T, what string, call func() error) error {
 // after a crash. MySQL 8.0.33 crashes on one in several thousand KILLs.
 func killAtRandom(t *testing.T, b *testDatabase, random *rand.Rand, stop chan struct{}) {
 	for {
-		b.server.Restart(withinPatience(t))
+		b.server.Restart(callContext(t))
 		select {
 		case <-stop:
 			return
@@ -142,6 +142,6 @@ func killAtRandom(t *testing.T, b *testDatabase, random *rand.Rand, stop chan st
 		if id != 0 {
 			b.db.Exec(fmt.Sprintf("KILL %d", id))
 		}
-		async.Sleep(t.Context(), takenPause)
+		async.Sleep(t.Context(), xidInUsePause)
 	}
 }

@@ -42,7 +42,7 @@ func (p *participant) readOnly(ctx context.Context, w *work) (participants.Vote,
 }
 
 func (p *participant) read(ctx context.Context, s *session, w *work) (participants.Vote, error) {
-	if refusal := w.fits(s.mode); refusal != nil {
+	if refusal := w.checkMode(s.mode); refusal != nil {
 		return participants.No("%v", refusal), nil
 	}
 	if refusal, err := p.bind(ctx, s, w); err != nil {
@@ -72,7 +72,7 @@ func (p *participant) read(ctx context.Context, s *session, w *work) (participan
 			return participants.Vote{}, err
 		case mysqlerr.Number(refusal) == errReadOnlyTx:
 			return participants.Vote{}, errWrites
-		case isUnfit(refusal):
+		case isResultError(refusal):
 		case refusal == nil:
 			refusal = st.expect(rows)
 		default:

@@ -7,12 +7,12 @@ import (
 )
 
 // A read-only branch leaves no marker row. A query that writes or locks rows is prepared normally.
-func TestReading(t *testing.T) {
+func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE FUNCTION touch() RETURNS INT MODIFIES SQL DATA BEGIN INSERT INTO counter VALUES ('touched', 1); RETURN 1; END")
 	reads := branchOf(`{"statements": [{"name": "look", "args": ["x"]}, {"sql": "SELECT COUNT(*) FROM account", "expect_rows": 1}]}`)
-	if v, err := p.Prepare(withinPatience(t), reads); err != nil || v.Kind != txn.VoteReadOnly {
+	if v, err := p.Prepare(callContext(t), reads); err != nil || v.Kind != txn.VoteReadOnly {
 		t.Fatalf("prepare: %s %q, %v; want read-only", v.Kind, v.Reason, err)
 	}
 	if n := b.number(t, "SELECT COUNT(*) FROM decree_branch"); n != 0 {

@@ -17,7 +17,7 @@ func (p *participant) Recover(ctx context.Context, cluster string) ([]participan
 	if err != nil {
 		return nil, fmt.Errorf("recover: %w", err)
 	}
-	p.fit.Store(true)
+	p.usable.Store(true)
 	return found, nil
 }
 

@@ -7,7 +7,7 @@ import (
 // Leftovers lists another cluster's prepared branches with the statement that rolls each back, and
 // a lock timeout mentions them.
 
-func TestLeftoversOfAnotherCluster(t *testing.T) {
+func TestLeftoversOfAnotherClusterAreListed(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	before := b.open(t, shortLocks)
@@ -23,7 +23,7 @@ func TestLeftoversOfAnotherCluster(t *testing.T) {
 	mustPrepare(t, p, ours)
 	defer mustAbort(t, p, ours)
 	mustRefuse(t, p, branchOf(add("x")), "prepared branches of another cluster", "lock timeout")
-	found, err := p.Leftovers(withinPatience(t), cluster)
+	found, err := p.Leftovers(callContext(t), cluster)
 	if err != nil || len(found) != 1 || found[0].Cluster != "gone" || found[0].TxID != left.TxID || found[0].Number != left.Number {
 		t.Fatalf("found %+v, %v; want %s of the cluster that is gone", found, err, left.Name())
 	}
@@ -31,13 +31,13 @@ func TestLeftoversOfAnotherCluster(t *testing.T) {
 	free := branchOf(add("x"))
 	mustPrepare(t, p, free)
 	mustAbort(t, p, free)
-	if found, err := p.Leftovers(withinPatience(t), cluster); err != nil || len(found) != 0 {
+	if found, err := p.Leftovers(callContext(t), cluster); err != nil || len(found) != 0 {
 		t.Errorf("after that: %+v, %v", found, err)
 	}
 }
 
 // XA RECOVER shows the whole server's branches to both participants.
-func TestTwoDatabasesOfOneServer(t *testing.T) {
+func TestRecoverOmitsBranchesOfOtherDatabases(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	one, two := newTestDatabase(t, server), newTestDatabase(t, server)
@@ -50,7 +50,7 @@ func TestTwoDatabasesOfOneServer(t *testing.T) {
 		p    *participant
 		want int
 	}{{p, 1}, {q, 2}} {
-		found, err := tc.p.Recover(withinPatience(t), cluster)
+		found, err := tc.p.Recover(callContext(t), cluster)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -45,7 +45,7 @@ XA END '0190a2b4-5c6d-7e8f-9a0b-000000000004','decree_c1_1',14600174;
 XA PREPARE '0190a2b4-5c6d-7e8f-9a0b-000000000004','decree_c1_1',14600174`
 
 // Each old branch keeps its vote, and new branches can store results in the old tables.
-func TestReleasedTables(t *testing.T) {
+func TestMarkerTablesOfAnEarlierReleaseStillWork(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	session, err := b.db.Conn(t.Context())

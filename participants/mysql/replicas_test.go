@@ -37,17 +37,17 @@ func checkVotesWaitForReplica(t *testing.T, b *testDatabase, p *participant, rep
 	if b.isMySQL() {
 		mustPrepare(t, p, branch)
 	} else {
-		ctx, interrupt := context.WithCancel(withinPatience(t))
+		ctx, interrupt := context.WithCancel(callContext(t))
 		voteWithoutReplica(ctx, p.Prepare)
 		interrupt()
 		if err := <-result; err == nil {
 			t.Fatal("an interrupted prepare voted yes without the replica")
 		}
-		voteWithoutReplica(withinPatience(t), p.ConfirmPrepared)
+		voteWithoutReplica(callContext(t), p.ConfirmPrepared)
 		must(t, replica.Follow(t.Context(), b.server))
 		must(t, <-result)
 	}
-	voteWithoutReplica(withinPatience(t), p.Prepare)
+	voteWithoutReplica(callContext(t), p.Prepare)
 	must(t, replica.Follow(t.Context(), b.server))
 	must(t, <-result)
 	mustAbort(t, p, branch)
@@ -61,7 +61,7 @@ func TestCheckSuspectsReplicasAfterAMariaDBCrash(t *testing.T) {
 	replica := databases.ReplicaForTest(t, primary, databases.Options{})
 	awaitWarning := func(prefix string) {
 		poll.Until(t, "the warning "+prefix, func() bool {
-			warnings, _ := p.CheckReplication(withinPatience(t))
+			warnings, _ := p.CheckReplication(callContext(t))
 			return slices.ContainsFunc(warnings, func(w string) bool { return strings.HasPrefix(w, prefix) })
 		})
 	}
@@ -75,7 +75,7 @@ func TestCheckSuspectsReplicasAfterAMariaDBCrash(t *testing.T) {
 	must(t, primary.Kill())
 	must(t, primary.Restart(t.Context()))
 	must(t, replica.Follow(t.Context(), primary))
-	must(t, persist(t, "commit", func() error { return p.Commit(withinPatience(t), branch) }))
+	must(t, persist(t, "commit", func() error { return p.Commit(callContext(t), branch) }))
 	awaitWarning(participants.ReplicationSuspect)
 	if got := p.applierWarning(time.Now().Add(suspectFor)); !strings.HasPrefix(got, participants.ReplicationUnchecked) {
 		t.Errorf("a day later, the warning is %q", got)

@@ -143,9 +143,9 @@ func (s *session) setupAgain() setup {
 }
 
 const (
-	// resetTakes is much longer than a reset takes. A session that has been idle for longer should
+	// resetDuration is much longer than a reset takes. A session that has been idle for longer should
 	// have its response. One that was returned more recently is assumed to be alive.
-	resetTakes = 10 * time.Millisecond
+	resetDuration = 10 * time.Millisecond
 	// resetTimeout limits the wait for a response that should already have arrived.
 	resetTimeout = time.Second
 )
@@ -153,7 +153,7 @@ const (
 // usable reports whether an idle session appears to be alive. It sends nothing to the server.
 func (s *session) usable(ctx context.Context) bool {
 	if s.resettable != nil && s.resettable.resetting {
-		if time.Since(s.idle) < resetTakes {
+		if time.Since(s.idle) < resetDuration {
 			return !s.dead && s.current()
 		}
 		if s.resettable.SetReadDeadline(time.Now().Add(resetTimeout)) != nil || s.resettable.awaitReset() != nil ||

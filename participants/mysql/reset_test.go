@@ -31,7 +31,7 @@ const traces = "SELECT CONCAT_WS('|', IFNULL(@actor, '-'), @@foreign_key_checks,
 
 func tracesOf(t testing.TB, s *session) string {
 	t.Helper()
-	row, err := s.row(withinPatience(t), traces)
+	row, err := s.row(callContext(t), traces)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +53,7 @@ END`
 
 // The session is reset after a commit, a no vote and a read-only vote, with and without TLS and
 // compression.
-func TestSessionsAreAsNew(t *testing.T) {
+func TestSessionsAreResetAfterEachBranch(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: certificate(t)})
 	b := newTestDatabase(t, server)
@@ -65,7 +65,7 @@ func TestSessionsAreAsNew(t *testing.T) {
 		p := b.openAt(t, server.DSN(b.database)+parameters, rawSQL+`, "max_connections": 1`)
 		borrow := func() (*session, string) {
 			t.Helper()
-			s, err := p.branchPool.take(withinPatience(t))
+			s, err := p.branchPool.take(callContext(t))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -75,7 +75,7 @@ func TestSessionsAreAsNew(t *testing.T) {
 		first, want := borrow()
 		for _, sql := range []string{"CALL mess()", "SELECT whisper()", "SELECT @actor := 'eve'", "UPDATE account SET balance = @actor := 5", "INSERT INTO taken VALUES ('seat')"} {
 			branch := branchOf(raw(sql))
-			v, err := p.Prepare(withinPatience(t), branch)
+			v, err := p.Prepare(callContext(t), branch)
 			if err != nil {
 				t.Fatalf("%s: %v", sql, err)
 			}
@@ -89,9 +89,9 @@ func TestSessionsAreAsNew(t *testing.T) {
 			if next != first {
 				t.Errorf("%q: the session was replaced, not renewed, after %s", parameters, sql)
 			}
-			next, _ = p.branchPool.take(withinPatience(t))
+			next, _ = p.branchPool.take(callContext(t))
 			for _, gone := range []string{"SELECT * FROM " + quoteName(b.database) + ".leftover", "EXECUTE leftover"} {
-				if _, err := next.query(withinPatience(t), gone); mysqlerr.Number(err) == 0 {
+				if _, err := next.query(callContext(t), gone); mysqlerr.Number(err) == 0 {
 					t.Errorf("%s, after %s: %v", gone, sql, err)
 				}
 			}
@@ -102,7 +102,7 @@ func TestSessionsAreAsNew(t *testing.T) {
 	// The server runs init_connect only for new connections, and not for superusers.
 	b.exec(t, "SET GLOBAL init_connect = 'SET @actor = 1'")
 	p := b.open(t, rawSQL+`, "max_connections": 1`)
-	was, err := p.branchPool.take(withinPatience(t))
+	was, err := p.branchPool.take(callContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,13 +110,13 @@ func TestSessionsAreAsNew(t *testing.T) {
 	branch := branchOf(raw("CALL mess()"))
 	mustPrepare(t, p, branch)
 	mustCommit(t, p, branch)
-	if s, err := p.branchPool.take(withinPatience(t)); err != nil || s == was {
+	if s, err := p.branchPool.take(callContext(t)); err != nil || s == was {
 		t.Errorf("with init_connect, a session was used twice (%v)", err)
 	}
 }
 
 // A rejected reset fails the next command, and turns off the reuse of sessions.
-func TestResetsThatAreRefused(t *testing.T) {
+func TestRejectedResetFailsTheNextCommand(t *testing.T) {
 	for _, header := range [][]byte{{9, 0, 0, 1}, {13, 0, 0, 0, 0, 0, 0, 9, 0, 0, 1}} {
 		client, server := net.Pipe()
 		w := &resettableConn{Conn: client, refused: new(atomic.Bool), compressed: len(header) > headerSize}
@@ -170,7 +170,7 @@ func certificate(t *testing.T) map[string]string {
 
 // Users' statements run under the server's sql_mode, so the driver's own must work under every
 // mode.
-func TestStatementsMeanWhatTheServerSays(t *testing.T) {
+func TestStatementsFollowTheServerSQLMode(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)
@@ -196,7 +196,7 @@ func TestStatementsMeanWhatTheServerSays(t *testing.T) {
 			t.Errorf("%q: '7' || '8' is %d beside the text that was sent, want %d", mode, n, want)
 		}
 		mustRefuse(t, p, branchOf(raw("UPDATE note SET n = 1000")), "Out of range")
-		_, warnings, err := (Driver{}).ProbeWarnings(withinPatience(t), b.registration(t, server.DSN(b.database), ""), logger())
+		_, warnings, err := (Driver{}).ProbeWarnings(callContext(t), b.registration(t, server.DSN(b.database), ""), logger())
 		if told := len(warnings) == 1; err != nil || told == (mode == "TRADITIONAL") {
 			t.Errorf("%q: whoever registers the database is told %q, %v", mode, warnings, err)
 		}

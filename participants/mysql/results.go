@@ -47,8 +47,8 @@ func (p *participant) run(ctx context.Context, b *batch, w *work, st statement) 
 	return st.expect(rows), nil
 }
 
-// errUnfit wraps the reason why a statement's rows cannot be returned to the client.
-type errUnfit struct{ error }
+// resultError wraps the reason why a statement's rows cannot be returned to the client.
+type resultError struct{ error }
 
 // count runs a statement and returns its number of rows. If the statement has "returns", it adds
 // the rows to w.results.
@@ -65,12 +65,12 @@ func (p *participant) count(ctx context.Context, s *session, w *work, st stateme
 		if err != nil {
 			return err
 		}
-		unfit := w.results.Begin(st.Statement, columns)
-		for ; unfit == nil && n < int64(len(rows)); n++ {
-			unfit = w.results.Add(rows[n])
+		invalid := w.results.Begin(st.Statement, columns)
+		for ; invalid == nil && n < int64(len(rows)); n++ {
+			invalid = w.results.Add(rows[n])
 		}
-		if unfit != nil {
-			return errUnfit{unfit}
+		if invalid != nil {
+			return resultError{invalid}
 		}
 		return nil
 	})
@@ -80,29 +80,29 @@ func (p *participant) count(ctx context.Context, s *session, w *work, st stateme
 // fetch runs a statement and returns its rows. It stops the statement once they exceed the size
 // limit.
 func (p *participant) fetch(ctx context.Context, s *session, st statement) (columns []string, all [][]any, err error) {
-	var unfit error
+	var invalid error
 	take := func(rows driver.Rows) error {
 		size := statements.Results{Limit: st.resultLimit}
 		columns = rows.Columns()
-		unfit = size.Begin(st.Statement, columns)
+		invalid = size.Begin(st.Statement, columns)
 		for row := make([]driver.Value, len(columns)); ; {
 			if err := rows.Next(row); err != nil {
 				return err
 			}
-			if unfit != nil {
+			if invalid != nil {
 				p.interrupt(ctx, s)
 				return nil // the remaining rows are discarded
 			}
 			values, sized := make([]any, len(row)), make([]any, len(row))
-			for i := 0; i < len(row) && unfit == nil; i++ {
-				values[i], unfit = resultValue(st, rows, i, row[i])
+			for i := 0; i < len(row) && invalid == nil; i++ {
+				values[i], invalid = resultValue(st, rows, i, row[i])
 				sized[i] = values[i]
 				if t, ok := values[i].(localTime); ok {
 					sized[i] = t.text
 				}
 			}
-			if unfit == nil {
-				all, unfit = append(all, values), size.Add(sized)
+			if invalid == nil {
+				all, invalid = append(all, values), size.Add(sized)
 			}
 		}
 	}
@@ -111,14 +111,14 @@ func (p *participant) fetch(ctx context.Context, s *session, st statement) (colu
 	} else {
 		err = s.read(ctx, st.text, st.args, take)
 	}
-	if unfit == nil || s.dead {
+	if invalid == nil || s.dead {
 		return columns, all, err
 	}
 	// This statement absorbs a KILL QUERY that arrived after the query had finished.
 	if _, err := s.exec(ctx, "DO 0"); s.dead {
 		return nil, nil, err
 	}
-	return nil, nil, errUnfit{unfit}
+	return nil, nil, resultError{invalid}
 }
 
 // hasFloats reports whether the statement may return a FLOAT, of which the text protocol carries
@@ -237,8 +237,8 @@ func valueOf(column string, v driver.Value) any {
 // resultPart is the size of the column decree_branch.reason, in characters.
 const resultPart = 512
 
-// keepResult adds the statements that store the branch's result, one row for each part.
-func (p *participant) keepResult(b *batch, w *work) {
+// storeResult adds the statements that store the branch's result, one row for each part.
+func (p *participant) storeResult(b *batch, w *work) {
 	left := []rune(w.results.String())
 	for part := 1; len(left) > 0; part++ {
 		n := min(len(left), resultPart)
@@ -247,11 +247,11 @@ func (p *participant) keepResult(b *batch, w *work) {
 	}
 }
 
-// remembered returns the vote for a repeated prepare from the branch's record, including its stored
+// voteFromRecord returns the vote for a repeated prepare from the branch's record, including its stored
 // result. known is false if the record and the fence do not determine a vote.
-func (p *participant) remembered(ctx context.Context, r participants.Record, f participants.Fence, b branch) (vote participants.Vote, known bool, err error) {
+func (p *participant) voteFromRecord(ctx context.Context, r participants.Record, f participants.Fence, b branch) (vote participants.Vote, known bool, err error) {
 	if r.Status == participants.StatusPrepared && r.Digest == b.Digest && p.cfg.MayReturn(b.Payload) {
-		if r.Result, err = p.keptResult(ctx, b); err != nil {
+		if r.Result, err = p.storedResult(ctx, b); err != nil {
 			return participants.Vote{}, false, err
 		}
 	}
@@ -265,8 +265,8 @@ func (p *participant) remembered(ctx context.Context, r participants.Record, f p
 	return vote, known, nil
 }
 
-// keptResult reads the stored result of a prepared branch.
-func (p *participant) keptResult(ctx context.Context, b branch) (result string, err error) {
+// storedResult reads the stored result of a prepared branch.
+func (p *participant) storedResult(ctx context.Context, b branch) (result string, err error) {
 	after, before := b.name.ResultRange()
 	err = p.withSession(ctx, func(s *session) error {
 		rows, err := s.query(ctx, "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;\n"+p.sql.Result, after, before)
@@ -281,4 +281,4 @@ func (p *participant) keptResult(ctx context.Context, b branch) (result string, 
 	return result, nil
 }
 
-func isUnfit(err error) bool { return errors.As(err, &errUnfit{}) }
+func isResultError(err error) bool { return errors.As(err, &resultError{}) }

@@ -18,14 +18,14 @@ func returning(sql string) string { return fmt.Sprintf(`{"sql": %q, "returns": "
 
 func voteOf(t testing.TB, p participants.Participant, b participants.Branch) participants.Vote {
 	t.Helper()
-	v, err := p.Prepare(withinPatience(t), b)
+	v, err := p.Prepare(callContext(t), b)
 	if err != nil {
 		t.Fatalf("prepare: %v, want a vote", err)
 	}
 	return v
 }
 
-func TestReturnedValues(t *testing.T) {
+func TestReturnedValuesAreEncodedWithoutLoss(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, `CREATE TABLE kinds (i BIGINT, u BIGINT UNSIGNED, t TINYINT(1), y YEAR, n DECIMAL(40,10), d DOUBLE, bits BIT(10),
@@ -49,7 +49,7 @@ func TestReturnedValues(t *testing.T) {
 	}
 }
 
-func TestReturnedRows(t *testing.T) {
+func TestVoteCarriesTheReturnedRows(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, item VARCHAR(20)) AUTO_INCREMENT = 17")
@@ -81,7 +81,7 @@ func TestReturnedRows(t *testing.T) {
 }
 
 // Some of these statements would run for hours unless they are killed.
-func TestReturningTooMuch(t *testing.T) {
+func TestOversizedResultCancelsTheStatement(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE ten (k INT)")
@@ -100,7 +100,7 @@ func TestReturningTooMuch(t *testing.T) {
 // endAll aborts all prepared branches.
 func (b *testDatabase) endAll(t testing.TB, p *participant) {
 	t.Helper()
-	all, err := p.Recover(withinPatience(t), cluster)
+	all, err := p.Recover(callContext(t), cluster)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +111,7 @@ func (b *testDatabase) endAll(t testing.TB, p *participant) {
 }
 
 // AUTO_INCREMENT gives each run a new ID, so an unchanged result must have been stored.
-func TestPreparedAgainReturnsTheSame(t *testing.T) {
+func TestRepeatedPrepareReturnsTheSameResult(t *testing.T) {
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	b.exec(t, "CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, item TEXT)")
@@ -138,7 +138,7 @@ func TestPreparedAgainReturnsTheSame(t *testing.T) {
 	if err := b.server.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.server.Restart(withinPatience(t)); err != nil {
+	if err := b.server.Restart(callContext(t)); err != nil {
 		t.Fatal(err)
 	}
 	again("after the server was killed", second)
@@ -151,7 +151,7 @@ func TestPreparedAgainReturnsTheSame(t *testing.T) {
 	}
 }
 
-func TestConflictsMayBeTriedAgain(t *testing.T) {
+func TestOnlyTransientFailuresAreRetryable(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE PROCEDURE race() SIGNAL SQLSTATE '40001' SET MESSAGE_TEXT = 'somebody was faster'")

@@ -34,14 +34,14 @@ func TestRoundTrips(t *testing.T) {
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	b.exec(t, "INSERT INTO account VALUES ('1', 1000)")
 	p := b.open(t, `, "max_connections": 1`)
-	s, err := p.branchPool.take(withinPatience(t))
+	s, err := p.branchPool.take(callContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	// The account "1" could be a number, so the driver needs the column types. They are cached
 	// here for the whole test.
 	account := relation{name: "account"}
-	columns, err := p.columns.get(withinPatience(t), s, account, time.Now())
+	columns, err := p.columns.get(callContext(t), s, account, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func TestRoundTrips(t *testing.T) {
 	if b.isMySQL() { // The only session for branches cannot also commit them.
 		poll.Until(t, "the first inspection to end", func() bool { return p.nontransactional.Load() != nil })
 		mustAbort(t, p, branchOf("")) // stores the fence
-		other, err := p.pool.take(withinPatience(t))
+		other, err := p.pool.take(callContext(t))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -108,7 +108,7 @@ func TestApplicationBranchTakesTwoRoundTrips(t *testing.T) {
 	mustAbort(t, p, branchOf("")) // stores the fence
 	var sent atomic.Int64
 	for _, pool := range []*pool{p.pool, p.branchPool} {
-		s, err := pool.take(withinPatience(t))
+		s, err := pool.take(callContext(t))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -130,28 +130,28 @@ func TestApplicationBranchTakesTwoRoundTrips(t *testing.T) {
 	}
 }
 
-func TestLockThatIsNotGiven(t *testing.T) {
+func TestSessionSetupFailsWithoutItsNamedLock(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, `, "max_connections": 1`)
-	s, err := p.branchPool.take(withinPatience(t))
+	s, err := p.branchPool.take(callContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer p.branchPool.put(s)
 	again := s.setupAgain()
-	other, err := p.pool.take(withinPatience(t))
+	other, err := p.pool.take(callContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer p.pool.put(other)
-	if s.exec(withinPatience(t), "DO RELEASE_ALL_LOCKS()"); s.dead {
+	if s.exec(callContext(t), "DO RELEASE_ALL_LOCKS()"); s.dead {
 		t.Fatal("the session has ended")
 	}
-	if n, err := other.number(withinPatience(t), "SELECT GET_LOCK(?, 0)", s.owner.Lock); n != 1 || err != nil {
+	if n, err := other.number(callContext(t), "SELECT GET_LOCK(?, 0)", s.owner.Lock); n != 1 || err != nil {
 		t.Fatalf("somebody else takes the lock: %d, %v", n, err)
 	}
-	if _, err := s.exec(withinPatience(t), again[len(again)-1]); mysqlerr.Number(err) != errWrongValue {
+	if _, err := s.exec(callContext(t), again[len(again)-1]); mysqlerr.Number(err) != errWrongValue {
 		t.Errorf("the settings are taken without the lock: %v", err)
 	}
 }

@@ -54,29 +54,29 @@ type server struct {
 
 	// section is the server's section in its configuration file.
 	section string
-	// unfit lists the settings that fail registration, for example because a crash could lose a
+	// rejected lists the settings that fail registration, for example because a crash could lose a
 	// prepare or a commit.
-	unfit []unfitSetting
-	// doubtful lists the settings that cause a warning.
-	doubtful []unfitSetting
+	rejected []settingCheck
+	// suspicious lists the settings that cause a warning.
+	suspicious []settingCheck
 	// rights lists the global privileges that the driver needs. killRight is the privilege to kill
 	// other users' sessions.
 	rights    []right
 	killRight string
 }
 
-// unfitSetting is an SQL condition that detects a bad setting, and the advice to fix it.
-type unfitSetting struct{ when, advice string }
+// settingCheck is an SQL condition that detects a bad setting, and the advice to fix it.
+type settingCheck struct{ when, advice string }
 
 // isReplica is only a warning, because two primaries may replicate from each other on purpose.
 const isReplica = "the server is a writable replica, so its source will not receive these writes: point the DSN at the source, unless the two replicate from each other"
 
 // right is a privilege, with a query that tests for it.
 type right struct {
-	question string
-	denied   uint16 // the query's error if the privilege is missing
-	name     string
-	why      string
+	query  string
+	denied uint16 // the query's error if the privilege is missing
+	name   string
+	why    string
 }
 
 // version is major, minor and patch.
@@ -142,7 +142,7 @@ func (s *server) inConfiguration() string {
 
 // settings returns an error that lists all unsafe server settings.
 func (i inspection) settings(ctx context.Context) error {
-	found, err := i.findings(ctx, i.session.server.unfit)
+	found, err := i.findings(ctx, i.session.server.rejected)
 	if err != nil || len(found) == 0 {
 		return err
 	}
@@ -150,7 +150,7 @@ func (i inspection) settings(ctx context.Context) error {
 }
 
 // findings returns the advice for each condition that holds on the server.
-func (i inspection) findings(ctx context.Context, settings []unfitSetting) (advice []string, err error) {
+func (i inspection) findings(ctx context.Context, settings []settingCheck) (advice []string, err error) {
 	for _, wrong := range settings {
 		is, err := i.session.number(ctx, "SELECT "+wrong.when)
 		if err != nil {
@@ -167,7 +167,7 @@ func (i inspection) findings(ctx context.Context, settings []unfitSetting) (advi
 func (i inspection) rights(ctx context.Context) error {
 	var problems []error
 	for _, r := range i.session.server.rights {
-		_, err := i.session.query(ctx, r.question)
+		_, err := i.session.query(ctx, r.query)
 		if mysqlerr.Number(err) == r.denied {
 			err = fmt.Errorf("%s, which requires a privilege: GRANT %s ON *.* TO %s", r.why, r.name, i.session.user(ctx))
 		}

@@ -340,11 +340,11 @@ func (b *batch) send(ctx context.Context) (refusal, err error) {
 
 // classify returns err as a refusal if the statement definitely failed, which is a reason to vote
 // no. It returns a connection failure, whose outcome is unknown, as the second result.
-func classify(err error) (refusal, trouble error) {
+func classify(err error) (refusal, connErr error) {
 	switch {
 	case err == nil:
 		return nil, nil
-	case mysqlerr.Number(err) != 0, isUnfit(err):
+	case mysqlerr.Number(err) != 0, isResultError(err):
 		return err, nil
 	case errors.Is(err, driver.ErrSkip):
 		// The library sent nothing, because the query does not fit in a packet or the library found

@@ -78,13 +78,13 @@ func (p *participant) settle(ctx context.Context, s *session, name marker.Branch
 		if err := row.scan(&holder, &command); err != nil {
 			return err
 		}
-		rests, released := command == "Sleep", holder != o.Connection
+		idle, released := command == "Sleep", holder != o.Connection
 		switch {
 		case command == "":
 			return nil // leaving the list is the last thing that a session does
-		case listed && (rests || released) && !(end && o.Keeps):
+		case listed && (idle || released) && !(end && o.Keeps):
 			return nil // it has prepared the branch
-		case !listed && rests && released:
+		case !listed && idle && released:
 			return nil // it has rolled the branch back
 		case end && !killed && holder == o.Connection:
 			// Check the lock again, because the session may have just moved on to another branch.

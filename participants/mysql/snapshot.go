@@ -91,7 +91,7 @@ func (r *reader) step(ctx context.Context, run func(context.Context) (refusal, e
 		return nil
 	case mysqlerr.Number(refusal) == errReadOnlyTx:
 		return rejected(fmt.Errorf("a consistent read cannot write or lock rows: %w", refusal))
-	case readMayPass(refusal):
+	case isRetryableRead(refusal):
 		return errors.New(reasonOf(refusal))
 	}
 	return rejected(refusal)
@@ -105,7 +105,7 @@ func (r *reader) setUp(ctx context.Context) (refusal, err error) {
 	if _, err := s.exec(ctx, "SET SESSION lock_wait_timeout = ?", int64(time.Duration(r.p.cfg.LockTimeout)/time.Second)); err != nil {
 		return nil, err
 	}
-	if refusal := w.fits(s.mode); refusal != nil {
+	if refusal := w.checkMode(s.mode); refusal != nil {
 		return refusal, nil
 	}
 	if refusal, err := checkSources(ctx, s, w); refusal != nil || err != nil {
@@ -155,7 +155,7 @@ func (r *reader) Run(ctx context.Context) (string, error) {
 			}
 			rows, err := r.p.count(ctx, r.session, w, st)
 			switch refusal, err := classify(err); {
-			case err != nil, isUnfit(refusal):
+			case err != nil, isResultError(refusal):
 				return refusal, err
 			case refusal != nil:
 				return fmt.Errorf("%s: %w", st, refusal), nil

@@ -17,7 +17,7 @@ var countRows = query("SELECT COUNT(*) AS n FROM counter")
 
 func beginRead(t *testing.T, p *participant, payload string) participants.Reader {
 	t.Helper()
-	r, err := p.BeginRead(withinPatience(t), participants.ReadRequest{Payload: []byte(payload)})
+	r, err := p.BeginRead(callContext(t), participants.ReadRequest{Payload: []byte(payload)})
 	must(t, err)
 	t.Cleanup(r.Close)
 	return r
@@ -27,7 +27,7 @@ func beginRead(t *testing.T, p *participant, payload string) participants.Reader
 func openSnapshot(t *testing.T, p *participant, payload string) participants.Reader {
 	t.Helper()
 	r := beginRead(t, p, payload)
-	must(t, r.Snapshot(withinPatience(t)))
+	must(t, r.Snapshot(callContext(t)))
 	return r
 }
 
@@ -47,7 +47,7 @@ func readOnce(ctx context.Context, p *participant, payload string) (string, erro
 func wantCount(t *testing.T, r participants.Reader, n int) {
 	t.Helper()
 	defer r.Close()
-	if got, err := r.Run(withinPatience(t)); err != nil || got != fmt.Sprintf(`{"r":[{"n":%d}]}`, n) {
+	if got, err := r.Run(callContext(t)); err != nil || got != fmt.Sprintf(`{"r":[{"n":%d}]}`, n) {
 		t.Fatalf("the read returned %s, %v; want n = %d", got, err, n)
 	}
 }
@@ -82,12 +82,12 @@ func TestReadUsesCatalogueArgumentsAndLargerLimit(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "INSERT INTO account VALUES ('a', 123456789012345678.91), ('b', 123456789012345678.92)")
-	got, err := readOnce(withinPatience(t), p, `{"statements": [{"name": "look", "args": ["x"]},
+	got, err := readOnce(callContext(t), p, `{"statements": [{"name": "look", "args": ["x"]},
 		{"sql": "SELECT id FROM account WHERE balance + ? = ?", "args": ["0", "123456789012345678.91"], "types": ["decimal", "decimal"], "expect_rows": 1, "returns": "r"}]}`)
 	if err != nil || got != `{"r":[{"id":"a"}]}` {
 		t.Errorf("the read returned %s, %v", got, err)
 	}
-	if got, err := readOnce(withinPatience(t), p, query("SELECT REPEAT('x', 400000) AS x FROM account")); err != nil || len(got) < 800000 {
+	if got, err := readOnce(callContext(t), p, query("SELECT REPEAT('x', 400000) AS x FROM account")); err != nil || len(got) < 800000 {
 		t.Errorf("a large read returned %d bytes, %v", len(got), err)
 	}
 }
@@ -97,7 +97,7 @@ func TestReadIsRejectedWithTheReason(t *testing.T) {
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE FUNCTION touch() RETURNS INT MODIFIES SQL DATA BEGIN INSERT INTO counter VALUES ('touched', 1); RETURN 1; END")
 	b.exec(t, "CREATE TABLE plain (n INT) ENGINE=MyISAM")
-	must(t, p.refreshNontransactional(withinPatience(t)))
+	must(t, p.refreshNontransactional(callContext(t)))
 	for payload, reason := range map[string]string{
 		add("x"):                     "INSERT is not allowed in a consistent read",
 		query("COMMIT"):              "COMMIT is not allowed in a consistent read",
@@ -120,14 +120,14 @@ func TestReadIsRejectedWithTheReason(t *testing.T) {
 		raw("SELECT 1"): `"returns"`,
 		`{"sql": "SELECT 1", "returns": "r", "expect_rows": 2}`: "2",
 	} {
-		if _, err := readOnce(withinPatience(t), p, payload); !isRejected(err) || !strings.Contains(err.Error(), reason) {
+		if _, err := readOnce(callContext(t), p, payload); !isRejected(err) || !strings.Contains(err.Error(), reason) {
 			t.Errorf("%s returned %v; want a rejection with %q", payload, err, reason)
 		}
 	}
-	if _, err := p.BeginRead(withinPatience(t), participants.ReadRequest{Export: true}); !isRejected(err) {
+	if _, err := p.BeginRead(callContext(t), participants.ReadRequest{Export: true}); !isRejected(err) {
 		t.Errorf("an export returned %v", err)
 	}
-	if _, err := readOnce(withinPatience(t), b.open(t, ""), countRows); !isRejected(err) || !strings.Contains(err.Error(), "raw SQL is disabled") {
+	if _, err := readOnce(callContext(t), b.open(t, ""), countRows); !isRejected(err) || !strings.Contains(err.Error(), "raw SQL is disabled") {
 		t.Errorf("SQL without raw_sql returned %v", err)
 	}
 	// Nothing was written, and a column may have the name of a MyISAM table.
@@ -138,7 +138,7 @@ func TestReadChecksStoredFunctions(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE TABLE plain (n INT) ENGINE=MEMORY")
-	must(t, p.refreshNontransactional(withinPatience(t)))
+	must(t, p.refreshNontransactional(callContext(t)))
 	for name, body := range map[string]string{
 		"harmless":   "SET x = (SELECT COUNT(*) FROM counter)",
 		"shares":     "SELECT COUNT(*) INTO x FROM counter LOCK IN SHARE MODE",
@@ -156,7 +156,7 @@ func TestReadChecksStoredFunctions(t *testing.T) {
 		"named_lock()":             "GET_LOCK",
 		"in_memory()":              "(MEMORY) has no snapshots",
 	} {
-		if _, err := readOnce(withinPatience(t), p, query("SELECT "+call)); !isRejected(err) || !strings.Contains(err.Error(), reason) {
+		if _, err := readOnce(callContext(t), p, query("SELECT "+call)); !isRejected(err) || !strings.Contains(err.Error(), reason) {
 			t.Errorf("%s returned %v; want a rejection with %q", call, err, reason)
 		}
 	}
@@ -170,7 +170,7 @@ func TestReadChecksStoredFunctions(t *testing.T) {
 		b.exec(t, "/*M!110301 REVOKE SHOW CREATE ROUTINE ON "+b.database+".* FROM clerk"+b.database[len("test"):]+"@localhost */")
 	}
 	clerk := b.openAt(t, login(b.server), `, "raw_sql": true`)
-	if _, err := readOnce(withinPatience(t), clerk, harmless); !isRejected(err) || !strings.Contains(err.Error(), "cannot see its definition") {
+	if _, err := readOnce(callContext(t), clerk, harmless); !isRejected(err) || !strings.Contains(err.Error(), "cannot see its definition") {
 		t.Errorf("a function of another user returned %v", err)
 	}
 	if b.isMySQL() {
@@ -203,9 +203,9 @@ func TestReadersHaveTheirOwnConnections(t *testing.T) {
 	// The connection is reused without its variables. A ROLLBACK that is slow closes it instead.
 	poll.Until(t, "a read to reuse a connection", func() bool {
 		payload := query("SELECT CONNECTION_ID() AS id, @seen AS earlier, @seen := 1 AS seen")
-		first, err := readOnce(withinPatience(t), p, payload)
+		first, err := readOnce(callContext(t), p, payload)
 		must(t, err)
-		second, err := readOnce(withinPatience(t), p, payload)
+		second, err := readOnce(callContext(t), p, payload)
 		must(t, err)
 		return first == second
 	})
@@ -231,7 +231,7 @@ func (b *testDatabase) slowRead(t *testing.T) int {
 func TestCanceledReadStopsInTheServer(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)
-	ctx, cancel := context.WithCancel(withinPatience(t))
+	ctx, cancel := context.WithCancel(callContext(t))
 	defer cancel()
 	done := startSlowRead(ctx, t, b, p)
 	cancel()
@@ -246,7 +246,7 @@ func TestReadYieldsAtTheConnectionLimit(t *testing.T) {
 	r := b.asNewUser(t, 2)
 	r.Config = []byte(strings.Replace(string(r.Config), "{", `{"raw_sql": true, `, 1))
 	p := openAs(t, r)
-	done := startSlowRead(withinPatience(t), t, b, p)
+	done := startSlowRead(callContext(t), t, b, p)
 	branch := branchOf(add("x"))
 	mustPrepare(t, p, branch)
 	mustCommit(t, p, branch)
@@ -261,13 +261,13 @@ func TestTemporaryReadFailuresAreRetryable(t *testing.T) {
 
 	r := openSnapshot(t, p, countRows)
 	b.exec(t, "ALTER TABLE counter FORCE, ALGORITHM = COPY")
-	_, err := r.Run(withinPatience(t))
+	_, err := r.Run(callContext(t))
 	wantRetryable(t, err, "definition has changed")
 	r.Close()
 
 	r = openSnapshot(t, p, countRows)
 	b.exec(t, fmt.Sprint("KILL ", r.(*reader).session.owner.Connection))
-	_, err = r.Run(withinPatience(t))
+	_, err = r.Run(callContext(t))
 	wantRetryable(t, err, "")
 	r.Close()
 
@@ -276,7 +276,7 @@ func TestTemporaryReadFailuresAreRetryable(t *testing.T) {
 	defer locker.Close()
 	_, err = locker.ExecContext(t.Context(), "LOCK TABLES counter WRITE")
 	must(t, err)
-	_, timedOut := readOnce(withinPatience(t), p, countRows)
+	_, timedOut := readOnce(callContext(t), p, countRows)
 	_, err = locker.ExecContext(t.Context(), "UNLOCK TABLES")
 	must(t, err)
 	wantRetryable(t, timedOut, "lock timeout")

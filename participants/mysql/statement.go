@@ -86,10 +86,10 @@ func compile(sql string) (compiled, error) {
 // statement tried to insert.
 func countedRows(affected, from int64) int64 { return min(affected, from) }
 
-// fits returns an error if the server and the lexer would disagree on where a string ends. The
+// checkMode returns an error if the server and the lexer would disagree on where a string ends. The
 // lexer assumes that a backslash escapes a quote, which NO_BACKSLASH_ESCAPES and ANSI_QUOTES
 // change.
-func (c compiled) fits(mode string) error {
+func (c compiled) checkMode(mode string) error {
 	if c.escapedQuotes != "" && strings.Contains(mode, "NO_BACKSLASH_ESCAPES") ||
 		strings.Contains(c.escapedQuotes, `"`) && strings.Contains(mode, "ANSI_QUOTES") {
 		return errors.New("a backslash does not escape a quote in the server's sql_mode: double the quote, or pass the text as an argument")

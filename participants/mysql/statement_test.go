@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 )
 
-func TestCompileRefuses(t *testing.T) {
+func TestCompileRejectsUnsafeStatements(t *testing.T) {
 	for sql, word := range map[string]string{
 		"":                                       "empty",
 		" ; ":                                    "empty",

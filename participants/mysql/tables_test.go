@@ -22,19 +22,19 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 	mustCommit(t, p, b)
 
 	db.exec(t, "DROP TABLE decree_branch, decree_fence")
-	for _, err := range []error{p.CheckResource(withinPatience(t)), p.Commit(withinPatience(t), b)} {
+	for _, err := range []error{p.CheckResource(callContext(t)), p.Commit(callContext(t), b)} {
 		if err == nil || !strings.Contains(err.Error(), "missing (decree_branch, decree_fence)") {
 			t.Fatalf("got %v, want the names of the missing tables", err)
 		}
 	}
-	if _, err := (Driver{}).Probe(withinPatience(t), r, logger()); err != nil {
+	if _, err := (Driver{}).Probe(callContext(t), r, logger()); err != nil {
 		t.Fatal(err)
 	}
 	later := b
 	later.TxID = participanttest.NewTxID(txn.Time(time.Now().Add(time.Second).UnixNano()))
 	for want, b := range map[txn.Receipt]participants.Branch{txn.HeuristicHazard: b, txn.HeuristicAbort: later} {
 		var damage *participants.Heuristic
-		if err := p.Commit(withinPatience(t), b); !errors.As(err, &damage) || damage.Receipt != want {
+		if err := p.Commit(callContext(t), b); !errors.As(err, &damage) || damage.Receipt != want {
 			t.Errorf("commit: %v, want %s", err, want)
 		}
 	}
@@ -62,7 +62,7 @@ func TestParticipantsShareASchemaThatRegistrationCreates(t *testing.T) {
 	}
 	owned := map[*participant]int{p: len(branches), other: 0}
 	for p, want := range owned {
-		if found, err := p.Recover(withinPatience(t), branches[0].Cluster); err != nil || len(found) != want {
+		if found, err := p.Recover(callContext(t), branches[0].Cluster); err != nil || len(found) != want {
 			t.Errorf("recover: %d branches, %v; want %d", len(found), err, want)
 		}
 	}
@@ -74,14 +74,14 @@ func TestParticipantsShareASchemaThatRegistrationCreates(t *testing.T) {
 	for _, p := range []*participant{other, p} {
 		rows := "SELECT COUNT(*) FROM " + quoteName(p.cfg.Schema) + ".decree_branch"
 		before := db.number(t, rows)
-		_, err := p.forget(withinPatience(t), branches[0].Cluster, "decree_", horizon, 10)
+		_, err := p.forget(callContext(t), branches[0].Cluster, "decree_", horizon, 10)
 		if n := before - db.number(t, rows); err != nil || n != owned[p] {
 			t.Errorf("forget: %d rows, %v; want %d", n, err, owned[p])
 		}
 	}
 
 	db.exec(t, "DROP DATABASE "+schema)
-	if err := p.CheckResource(withinPatience(t)); err == nil || !strings.Contains(err.Error(), "marker tables are missing") {
+	if err := p.CheckResource(callContext(t)); err == nil || !strings.Contains(err.Error(), "marker tables are missing") {
 		t.Errorf("got %v, want the names of the missing tables", err)
 	}
 }

@@ -263,7 +263,7 @@ func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
 	next := b.open(t, `, "raw_sql": true`)
 	returnedValue(t, next, raw("SELECT UNHEX('00ff10') AS v"))
 	mustPrepare(t, next, br)
-	if err := next.Commit(withinPatience(t), br); err != nil || b.number(t, "SELECT COUNT(*) FROM v WHERE v = 'AP8Q'") != 1 {
+	if err := next.Commit(callContext(t), br); err != nil || b.number(t, "SELECT COUNT(*) FROM v WHERE v = 'AP8Q'") != 1 {
 		t.Errorf("the row was not committed: %v", err)
 	}
 }
@@ -275,7 +275,7 @@ func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
 	r := b.registration(t, b.server.DSN(b.database), "")
 	r.Config = []byte(strings.Replace(string(r.Config), catalogue, `{"put": {"sql": "UPDATE v SET name = ?, photo = ?, typed = ? WHERE photo <> ?",
 		"params": ["name", "photo", "typed", "photo"], "types": {"typed": "bytes"}}}`, 1))
-	_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), r, logger())
+	_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, logger())
 	warnings = slices.DeleteFunc(warnings, func(w string) bool { return !strings.Contains(w, "binary parameter") })
 	if want := []string{statements.UntypedBinaryWarning("put", "photo")}; err != nil || !slices.Equal(warnings, want) {
 		t.Errorf("got %q, %v; want %q", warnings, err, want)

@@ -233,7 +233,7 @@ func (p *participant) addOffsets(ctx context.Context, s *session, st statement, 
 }
 
 func ambiguousTime(st statement) error {
-	return errUnfit{fmt.Errorf("%s: a TIMESTAMP in the result falls in the repeated hour of a clock change: return UNIX_TIMESTAMP of the column, or %s", st, useUTC)}
+	return resultError{fmt.Errorf("%s: a TIMESTAMP in the result falls in the repeated hour of a clock change: return UNIX_TIMESTAMP of the column, or %s", st, useUTC)}
 }
 
 // readAgain repeats a query that has no side effects at a fixed offset. The rows must be the same

@@ -22,7 +22,7 @@ const maxClusters = 1024
 // raises the epoch or the horizon.
 type Fences struct {
 	// set once by NewFences
-	raise   func(ctx context.Context, cluster string, heard participants.Fence) (stored participants.Fence, err error)
+	raise   func(ctx context.Context, cluster string, received participants.Fence) (stored participants.Fence, err error)
 	log     hclog.Logger
 	raising chan struct{} // held while raise runs
 
@@ -32,14 +32,14 @@ type Fences struct {
 
 // NewFences returns an empty cache. raise must store a cluster's fence unless the database has a
 // later epoch, and return the stored fence.
-func NewFences(log hclog.Logger, raise func(ctx context.Context, cluster string, heard participants.Fence) (stored participants.Fence, err error)) *Fences {
+func NewFences(log hclog.Logger, raise func(ctx context.Context, cluster string, received participants.Fence) (stored participants.Fence, err error)) *Fences {
 	return &Fences{raise: raise, log: log, raising: make(chan struct{}, 1), known: map[string]participants.Fence{}}
 }
 
 // Admit makes sure that the database has stored a call's epoch and horizon, and returns the
 // resulting fence. It returns ErrStaleEpoch if a later epoch is known.
 func (f *Fences) Admit(ctx context.Context, b participants.Branch) (participants.Fence, error) {
-	if fence, told, err := f.told(b); told || err != nil {
+	if fence, cached, err := f.cached(b); cached || err != nil {
 		return fence, err
 	}
 	select {
@@ -48,15 +48,15 @@ func (f *Fences) Admit(ctx context.Context, b participants.Branch) (participants
 	case <-ctx.Done():
 		return participants.Fence{}, context.Cause(ctx)
 	}
-	fence, told, err := f.told(b) // another call may have stored it meanwhile
-	if told || err != nil {
+	fence, cached, err := f.cached(b) // another call may have stored it meanwhile
+	if cached || err != nil {
 		return fence, err
 	}
-	heard, err := fence.Admit(b)
+	received, err := fence.Admit(b)
 	if err != nil {
 		return fence, err
 	}
-	stored, err := f.raise(ctx, b.Cluster, heard)
+	stored, err := f.raise(ctx, b.Cluster, received)
 	if err != nil {
 		return fence, fmt.Errorf("store the fence: %w", err)
 	}
@@ -65,8 +65,8 @@ func (f *Fences) Admit(ctx context.Context, b participants.Branch) (participants
 	return fence, err
 }
 
-// told returns the cached fence, and whether it already covers the branch's epoch and horizon.
-func (f *Fences) told(b participants.Branch) (participants.Fence, bool, error) {
+// cached returns the cached fence, and whether it already covers the branch's epoch and horizon.
+func (f *Fences) cached(b participants.Branch) (participants.Fence, bool, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	fence, known := f.known[b.Cluster]

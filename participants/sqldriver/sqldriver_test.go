@@ -86,7 +86,7 @@ func TestFencesAreStoredOnce(t *testing.T) {
 	}
 }
 
-func TestForgettingIsARoundLate(t *testing.T) {
+func TestDeletionLagsTheHorizonByOneRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &database{fences: map[string]participants.Fence{}, rows: 2*forgetBatch + 1}
 		f := NewFences(hclog.NewNullLogger(), d.raise)
@@ -111,7 +111,7 @@ func TestForgettingIsARoundLate(t *testing.T) {
 	})
 }
 
-func TestUnfitDatabaseIsInspectedAgain(t *testing.T) {
+func TestFailedInspectionIsRetriedWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var said bytes.Buffer
 		log := hclog.New(&hclog.LoggerOptions{Output: &said})

@@ -59,7 +59,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-func TestParseRefuses(t *testing.T) {
+func TestParseRejectsInvalidPayloads(t *testing.T) {
 	tests := []struct{ name, payload, want string }{
 		{"SQL where only the catalogue counts", `{"statements":[{"sql":"DROP TABLE account"}]}`, "statement 1: raw SQL is disabled for this participant"},
 		{"a statement that nobody registered", `{"name":"drop"}`, `statement "drop" is not in the catalogue`},
@@ -104,7 +104,7 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
-func TestValidateSaysAllOfIt(t *testing.T) {
+func TestValidateReportsEveryProblem(t *testing.T) {
 	if err := bank(false).Validate(); err != nil {
 		t.Fatal(err)
 	}

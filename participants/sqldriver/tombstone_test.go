@@ -9,7 +9,7 @@ import (
 )
 
 // A no vote is read back unchanged from its tombstone, however long its reason is.
-func TestRefusedIsRemembered(t *testing.T) {
+func TestNoVoteRoundTripsThroughItsTombstone(t *testing.T) {
 	long := strings.Repeat("é", txn.MaxReasonDetail)
 	for _, no := range []participants.Vote{
 		participants.No("not enough money"), participants.Conflict("deadlock"), participants.No("%s", long), participants.Conflict("%s", long),

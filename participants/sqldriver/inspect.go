@@ -20,19 +20,19 @@ const (
 // UntilFit calls inspect until it succeeds, and logs each error that differs from the previous one.
 // It returns false if ctx ends first.
 func UntilFit(ctx context.Context, log hclog.Logger, inspect func(context.Context) error) bool {
-	said := ""
+	logged := ""
 	for pause := minInspectPause; ; pause = min(2*pause, maxInspectPause) {
 		call, cancel := context.WithTimeout(ctx, InspectTimeout)
 		err := inspect(call)
 		cancel()
 		switch {
 		case err == nil:
-			if said != "" {
+			if logged != "" {
 				log.Info("the database is usable again")
 			}
 			return true
-		case ctx.Err() == nil && err.Error() != said:
-			said = err.Error()
+		case ctx.Err() == nil && err.Error() != logged:
+			logged = err.Error()
 			log.Error("the database is not usable as a participant", "error", err)
 		}
 		if !async.Sleep(ctx, pause) {
