@@ -34,7 +34,7 @@ INSERT INTO journal VALUES (1)`)
 }
 
 func TestUnloggedCheckUsuallySkipsPgLocks(t *testing.T) {
-	// This test is not parallel, because the choice of the check depends on the whole server's locks.
+	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("CREATE UNLOGGED TABLE journal (line text)")
 	p, conn := mustOpen(t, db.registered(map[string]any{"raw_sql": true})), db.connect()
