@@ -175,3 +175,26 @@ func TestImpossibleDumpsFailWithTheReason(t *testing.T) {
 		wantReadError(t, <-ended, false, "had prepared branches")
 	})
 }
+
+func TestPauseWaitsForAnUndeliveredCommit(t *testing.T) {
+	runWithDumps(t, func(r *rig, _ *dumpDriver) {
+		id := r.id()
+		r.fakes["a"].Script(commitOp, id, participanttest.Answer{Delay: 2 * time.Second})
+		r.submit(background, transfer(id, "b", "a"))
+		synctest.Wait()
+		_, ended := r.startDump(background, "a")
+		wantReadError(t, <-ended, false, id.String()+" was still in progress")
+	})
+}
+
+func TestTransactionThatTimesOutDuringAPauseIsNeverPrepared(t *testing.T) {
+	runWithDumps(t, func(r *rig, _ *dumpDriver) {
+		ready, _ := r.startDump(background, "a")
+		id, s := <-ready, transfer(r.id(), "a")
+		s.Timeout = 100 * time.Millisecond
+		r.mustRun(s, txn.Abort)
+		r.mustEndPause(id)
+		synctest.Wait()
+		r.wantCalls("a", s.ID, participanttest.Abort)
+	})
+}
