@@ -260,7 +260,7 @@ func (q *participantQueue) deliveryEnded(c *call, followers int, err error) {
 		}
 		q.deliveryAcknowledged(c, damage, took)
 	}
-	q.notifyWatchers(c.d.id)
+	q.t.reads.deliveryChanged(q, c.d.id)
 	q.dispatch()
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -14,16 +13,9 @@ import (
 // only makes such a moment likely. The proof comes from the database, which also sees the branches that
 // this leader does not control. DESIGN.md explains both under "Dumps of MySQL and MariaDB".
 
-const (
-	// MaxDumpPause is the longest pause that an export may ask for. It is well below the time that a
-	// node allows for Begin and Enlist, which wait for the pause.
-	MaxDumpPause = 5 * time.Second
-	// pauseSettleTime is how long the paused participants must be idle before the dump starts. A block
-	// that has just started from a template needs a moment to tell the leader.
-	pauseSettleTime = 25 * time.Millisecond
-	// pausePollInterval is how often a pause looks whether the last branch has ended.
-	pausePollInterval = 5 * time.Millisecond
-)
+// MaxDumpPause is the longest pause that an export may ask for. It is well below the time that a
+// node allows for Begin and Enlist, which wait for the pause.
+const MaxDumpPause = 5 * time.Second
 
 // ExportForDump is Export that also accepts the participants of one MySQL or MariaDB server. If there are
 // any, it pauses their writers, waits until the server has no prepared branch, and passes the ID of the
@@ -53,10 +45,8 @@ func (c *Coordinator) EndPause(ctx context.Context, id string) error {
 	if t == nil {
 		return ErrNotLeader
 	}
-	t.mu.Lock()
-	p := t.reads.pause
-	t.mu.Unlock()
-	if p == nil || p.id != id {
+	p := t.pauses.find(id)
+	if p == nil {
 		return &ReadError{Err: errors.New("the pause is unknown, because the leader has changed or another pause has begun")}
 	}
 	p.requestEnd()
@@ -99,7 +89,7 @@ func (r *read) pauseWriters(ctx context.Context, revoke context.CancelCauseFunc)
 	if err != nil {
 		return err
 	}
-	if r.pause, err = r.t.beginPause(names, r.maxPause, revoke); err != nil {
+	if r.pause, err = r.t.pauses.begin(names, r.maxPause, revoke); err != nil {
 		return err
 	}
 	if err := r.pause.awaitNonePrepared(ctx, watcher); err != nil {
@@ -107,27 +97,6 @@ func (r *read) pauseWriters(ctx context.Context, revoke context.CancelCauseFunc)
 	}
 	r.watched = first
 	return nil
-}
-
-// awaitNonePrepared waits until the transactions in progress have ended and the watch has started. If ctx
-// ends first, it returns the last obstacle.
-func (p *dumpPause) awaitNonePrepared(ctx context.Context, watcher participants.PrepareWatcher) error {
-	obstacle := errors.New("the server had not been checked for prepared branches yet")
-	for idleSince := time.Now(); async.Sleep(ctx, pausePollInterval); {
-		if err := p.closeIfIdle(); err != nil {
-			obstacle, idleSince = err, time.Now()
-		}
-		if time.Since(idleSince) < pauseSettleTime {
-			continue
-		}
-		switch err := watcher.StartWatch(ctx); {
-		case errors.Is(err, participants.ErrBranchPrepared):
-			obstacle, idleSince = err, time.Now()
-		case ctx.Err() == nil:
-			return err
-		}
-	}
-	return obstacle
 }
 
 // confirmPause waits for EndPause, and asks the server what has happened while writers are still paused.
@@ -141,7 +110,7 @@ func (r *read) confirmPause(ctx context.Context) (err error) {
 	if err != nil {
 		err = r.failure(ctx, r.watched.name, err)
 	}
-	r.pause.end(err)
+	r.pause.finish(err)
 	for _, p := range r.parts { // The rest of the export can take hours, and does not need these connections.
 		if w, ok := p.reader.(participants.PrepareWatcher); ok {
 			w.Close()
@@ -153,6 +122,6 @@ func (r *read) confirmPause(ctx context.Context) (err error) {
 // endPause ends the read's pause, if it has one that has not ended.
 func (r *read) endPause() {
 	if r.pause != nil {
-		r.pause.end(errors.New("the export ended before the pause was confirmed"))
+		r.pause.finish(errors.New("the export ended before the pause was confirmed"))
 	}
 }

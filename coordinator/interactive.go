@@ -32,7 +32,7 @@ func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 		return Result{}, ErrNotLeader
 	}
 	if o.StartedFrom == "" {
-		if err := t.awaitPause(ctx, func(p *dumpPause) bool { return slices.ContainsFunc(o.External, p.covers) }); err != nil {
+		if err := t.pauses.await(ctx, func(p *dumpPause) bool { return slices.ContainsFunc(o.External, p.Covers) }); err != nil {
 			return Result{}, err
 		}
 	}
@@ -246,7 +246,7 @@ func (d *drive) prepareEarly(ctx context.Context, branch int) (*txn.Transaction,
 
 func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, error) {
 	if b.External {
-		if err := d.t.awaitPause(ctx, func(p *dumpPause) bool { return p.delays(d, b.Participant) }); err != nil {
+		if err := d.t.pauses.await(ctx, func(p *dumpPause) bool { return p.Delays(d.forPause(), b.Participant) }); err != nil {
 			return nil, err
 		}
 	}

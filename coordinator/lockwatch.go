@@ -170,7 +170,7 @@ func (t *term) drivesAt(participant string) iter.Seq[*txn.Drive] {
 		t.queue(participant).unfinished.Ascend(func(id txn.TxID) bool {
 			d := t.live[id]
 			// A paused transaction holds no lock here, so it cannot be what others are waiting for.
-			return d == nil || t.reads.pause.delays(d, participant) || yield(d.Drive)
+			return d == nil || t.pauses.delays(d, participant) || yield(d.Drive)
 		})
 	}
 }

@@ -49,10 +49,9 @@ type participantQueue struct {
 	journaledPrepares map[txn.TxID]*call
 
 	deliveries        delivery.Scheduler
-	startedDeliveries startedCalls   // the asynchronous deliveries in flight
-	deliveryTimer     *time.Timer    // for delivery.Acts.WakeAt
-	deciding          []*drive       // have proposed a commit with keys, in log order; see sequenceCommits
-	watchers          []*owedCommits // consistent reads that wait for commits here
+	startedDeliveries startedCalls // the asynchronous deliveries in flight
+	deliveryTimer     *time.Timer  // for delivery.Acts.WakeAt
+	deciding          []*drive     // have proposed a commit with keys, in log order; see sequenceCommits
 	commits           recentCommits
 
 	asideLog, failureLog, omittedResultLog logLimiter
@@ -87,8 +86,8 @@ func newParticipantQueue(t *term, name string) *participantQueue {
 func (q *participantQueue) add(d *drive, w txn.Work) {
 	if w.Kind != txn.PrepareBranch {
 		q.addDelivery(d, w)
-	} else if p := q.t.reads.pause; p.delays(d, q.name) {
-		p.waiting = append(p.waiting, &call{queue: q, d: d, work: w})
+	} else if q.t.pauses.delays(d, q.name) {
+		q.t.pauses.latest.Defer(&call{queue: q, d: d, work: w})
 	} else if _, inFlight := q.journaledPrepares[d.id]; inFlight {
 		q.journaledPrepares[d.id] = &call{queue: q, d: d, work: w}
 	} else {

@@ -10,18 +10,17 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/readhold"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file has the steps of a consistent read, and readhold.go the hold on commits that makes its
-// snapshots agree. DESIGN.md explains both under "Consistent reads".
+// This file has the steps of a consistent read, and package readhold the hold on commits that makes
+// its snapshots agree. DESIGN.md explains both under "Consistent reads".
 
 const (
 	// maxReads bounds the consistent reads and exports in progress (R14).
 	maxReads = 256
-	// maxBacklogWait limits how long a read waits, without a hold, for commits that were already pending.
-	maxBacklogWait = 2 * time.Second
 	// DefaultExportTimeout is how long exported snapshots stay open unless the client says otherwise.
 	DefaultExportTimeout = time.Hour
 )
@@ -114,9 +113,7 @@ type read struct {
 	pause    *dumpPause
 	watched  *readPart
 
-	// Set by startRound, with term.mu held, before it closes started.
-	position uint64
-	started  chan struct{}
+	round *readhold.Read // set by joinRound
 }
 
 // readPart is a read's work at one participant.
@@ -126,7 +123,6 @@ type readPart struct {
 	// names lists all participants that use the same resource, sorted. The read sees their commits too.
 	names  []string
 	reader participants.Reader
-	hold   *commitHold // set by startRound
 	// repairs has recentCommits.repairs for each name of the database; set by checkBefore.
 	repairs map[*participantQueue]uint64
 }
@@ -234,7 +230,7 @@ func (r *read) run(ctx context.Context) (ReadResult, error) {
 	if err := r.each(ctx, r.awaitBacklog); err != nil {
 		return ReadResult{}, err
 	}
-	if err := r.awaitRound(ctx); err != nil {
+	if err := r.joinRound(ctx); err != nil {
 		return ReadResult{}, r.failure(ctx, "", err)
 	}
 	if err := r.each(ctx, r.snapshot); err != nil {
@@ -256,7 +252,7 @@ func (r *read) run(ctx context.Context) (ReadResult, error) {
 			return ReadResult{}, r.failure(ctx, p.name, errors.New("the participants that use its database changed during the read"))
 		}
 	}
-	result := ReadResult{Position: r.position, Results: make([]string, len(r.parts))}
+	result := ReadResult{Position: r.round.Position, Results: make([]string, len(r.parts))}
 	if err := r.each(ctx, func(ctx context.Context, p *readPart) (err error) {
 		if err := r.checkAfter(ctx, p); err != nil {
 			return err
@@ -318,29 +314,28 @@ func (r *read) awaitBacklog(ctx context.Context, p *readPart) error {
 	if err := r.checkBefore(ctx, p); err != nil {
 		return err
 	}
-	r.t.mu.Lock()
-	owed := r.t.watchCommits(p.names, r.t.view.AppliedIndex())
-	r.t.mu.Unlock()
-	ctx, cancel := context.WithTimeoutCause(ctx, maxBacklogWait, fmt.Errorf("it has not acknowledged an earlier commit within %s", maxBacklogWait))
-	defer cancel()
-	err := owed.wait(ctx)
-	r.t.mu.Lock()
-	defer r.t.mu.Unlock()
-	owed.end(nil)
+	return r.t.reads.awaitBacklog(ctx, p.names)
+}
+
+// joinRound waits until the read has a position and its holds. After a nil error, the caller must call
+// snapshot for each part.
+func (r *read) joinRound(ctx context.Context) (err error) {
+	var databases []readhold.Database
+	for _, p := range r.parts {
+		databases = append(databases, p.names)
+	}
+	r.round, err = r.t.reads.join(ctx, databases)
 	return err
 }
 
-// snapshot opens a part's snapshot once exactly the commits up to the position have arrived.
+// snapshot opens a part's snapshot once exactly the commits up to the position have arrived, and leaves
+// the part's hold.
 func (r *read) snapshot(ctx context.Context, p *readPart) error {
-	err := p.hold.owed.wait(ctx)
+	hold := r.round.Holds[slices.Index(r.parts, p)]
+	err := r.t.reads.awaitReady(ctx, hold)
 	if err == nil {
 		err = p.reader.Snapshot(ctx)
 	}
-	r.t.mu.Lock()
-	defer r.t.mu.Unlock()
-	if err == nil && p.hold.lifted {
-		err = errHoldExpired
-	}
-	p.hold.leave()
-	return err
+	expired := r.t.reads.leave(hold)
+	return cmp.Or(err, expired)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator/internal/readhold"
 	"github.com/decree-tx/decree/fsm/group"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -169,7 +170,7 @@ func TestWritersDoNotWaitForAReadersStatements(t *testing.T) {
 		result := r.startRead("run", "run")
 		began := time.Now()
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
-		if took := time.Since(began); took >= maxHold/10 {
+		if took := time.Since(began); took >= readhold.MaxHold/10 {
 			t.Errorf("a writer took %s of virtual time", took)
 		}
 		close(d.gate)
@@ -181,10 +182,10 @@ func TestALateSnapshotFailsTheReadAndNotTheWriters(t *testing.T) {
 	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		result, id := r.startRead("snapshot", ""), r.id()
 		writer := r.submit(background, transfer(id, "a", "b"))
-		time.Sleep(maxHold / 2)
+		time.Sleep(readhold.MaxHold / 2)
 		r.wantCalls("a", id, participanttest.Prepare)
 		r.wantCalls("b", id, participanttest.Prepare, participanttest.Commit) // its snapshot is open already
-		time.Sleep(maxHold)
+		time.Sleep(readhold.MaxHold)
 		if !writer.answered() {
 			t.Error("the hold did not end")
 		}
@@ -222,7 +223,7 @@ func TestAReadFailsWithoutAHoldWhileACommitIsStuck(t *testing.T) {
 				r.decide(stuck)
 				result, began := r.startRead("", ""), time.Now()
 				r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
-				if took := time.Since(began); took >= maxHold/10 {
+				if took := time.Since(began); took >= readhold.MaxHold/10 {
 					t.Errorf("a writer took %s of virtual time", took)
 				}
 				_, err := result()
@@ -291,7 +292,7 @@ func TestAReadHoldsBackEveryNameOfADatabase(t *testing.T) {
 		r.log.mu.Unlock()
 		result, id := r.startRead("snapshot", ""), r.id()
 		writer := r.submit(background, transfer(id, "c"))
-		time.Sleep(maxHold / 2)
+		time.Sleep(readhold.MaxHold / 2)
 		r.wantCalls("c", id, participanttest.Prepare)
 		close(d.gate)
 		r.wantRead(result)
@@ -318,7 +319,7 @@ func TestANameThatIsAddedDuringAReadCannotTearIt(t *testing.T) {
 		}
 		id := r.id()
 		writer := r.submit(background, transfer(id, "c"))
-		time.Sleep(maxHold / 2)
+		time.Sleep(readhold.MaxHold / 2)
 		r.wantCalls("c", id, participanttest.Prepare)
 		close(d.gate)
 		r.wantRead(after)

@@ -40,7 +40,7 @@ func (c *Coordinator) Seal(ctx context.Context, p txn.Prepare, until Wait) (r Re
 	}
 	// The caller's next block may start from a template without asking, so this is the last chance to
 	// pause it. The outcome stands even if ctx ends first.
-	_ = t.awaitPause(ctx, func(pause *dumpPause) bool { return pause.hasExternal(r.Transaction.Branches) })
+	_ = t.pauses.await(ctx, func(pause *dumpPause) bool { return pause.HasExternal(r.Transaction.Branches) })
 	return r, r.CheckBranches(p.Branches)
 }
 

@@ -30,6 +30,8 @@ type term struct {
 	work      sync.WaitGroup
 	workers   async.Pool
 	orphans   *orphanScanner
+	reads     *readRounds
+	pauses    *dumpPauses
 	templates templateCache
 	checks    *commitChecks // nil without Config.Databases
 	hooks     databaseHooks
@@ -54,7 +56,6 @@ type term struct {
 	delivered          []*drive            // those among them that have all their receipts
 	flushTimer         *time.Timer         // see scheduleFlush; nil if no flush is scheduled
 	slowLog            logLimiter
-	reads              readRounds
 }
 
 func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
@@ -73,6 +74,8 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	}
 	t.workers.MaxIdle = maxIdleWorkers
 	t.orphans = newOrphanScanner(t)
+	t.reads = newReadRounds(t)
+	t.pauses = &dumpPauses{t: t}
 	t.checks = newCommitChecks(t)
 	t.hooks = hooksFor(t.checks, c.cfg)
 	t.contention.Drives = t.drivesAt
@@ -257,7 +260,7 @@ func (d *drive) unregister() {
 // branchEnded stops counting a transaction as unfinished at the participant. mu is held.
 func (q *participantQueue) branchEnded(id txn.TxID) {
 	q.unfinished.Delete(id)
-	q.notifyWatchers(id)
+	q.t.reads.deliveryChanged(q, id)
 }
 
 // countOwed charges the payloads that are kept after the decision to their participants, so that the backlog
