@@ -144,7 +144,7 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, started *Opening, pay
 		}
 		return admission{drive: d, finished: finished}, nil
 	}
-	if err := cmp.Or(t.checkNewTransaction(s), payloadErr, t.checkTemplate(started)); err != nil {
+	if err := cmp.Or(t.checkNewTransaction(s), payloadErr, t.templates.check(started)); err != nil {
 		t.cfg.Meter.Refused(err)
 		return admission{}, err
 	}

@@ -27,41 +27,7 @@ func (c *Coordinator) Template(external []string, o participants.BranchOptions) 
 	if t == nil {
 		return Template{}, ErrNotLeader
 	}
-	return t.template(external, o)
-}
-
-func (t *term) template(external []string, o participants.BranchOptions) (Template, error) {
-	if !t.view.HoldsBlocks() {
-		return Template{}, nil
-	}
-	var template Template
-	scope, statements := []byte(t.view.ClusterID()), []byte{}
-	for i, name := range external {
-		b, err := t.branchTemplate(name, i+1, o)
-		if b == nil {
-			return Template{}, err
-		}
-		template.Branches = append(template.Branches, b.BranchTemplate)
-		scope, statements = fmt.Appendf(scope, "%q%q", name, b.Scope), append(statements, b.sum[:]...)
-		if b.Serializable { // A branch from before this setting could not pass validation.
-			scope = append(scope, "serializable"...)
-		}
-	}
-	template.ID = fmt.Sprintf("%.12x.%.12x", sha256.Sum256(scope), sha256.Sum256(statements))
-	return template, nil
-}
-
-// checkTemplate returns an error unless the cluster can finish the branches that an application has started. o may
-// be nil. mu is held, so that no participant is replaced between this check and the admission.
-func (t *term) checkTemplate(o *Opening) error {
-	if o == nil {
-		return nil
-	}
-	current, err := t.template(o.External, participants.BranchOptions{})
-	if scope, _, _ := strings.Cut(o.StartedFrom, "."); err == nil && !strings.HasPrefix(current.ID, scope+".") {
-		return ErrTemplateStale
-	}
-	return err
+	return t.templates.template(external, o)
 }
 
 // BranchSQL returns the statements with which an application runs an external branch, without placeholders.
@@ -72,7 +38,7 @@ func (c *Coordinator) BranchSQL(tx *txn.Transaction, number int, o participants.
 		return sql, ErrNotLeader
 	}
 	name := tx.Branches[number-1].Participant
-	b, err := t.branchTemplate(name, number, o)
+	b, err := t.templates.branch(name, number, o)
 	if b != nil {
 		return b.Fill(tx.ID), nil
 	}
@@ -84,8 +50,12 @@ func (c *Coordinator) BranchSQL(tx *txn.Transaction, number int, o participants.
 	return sql, err
 }
 
-// templateCache saves the leader from parsing a registration, with its whole catalogue, for every block.
+// templateCache builds templates. It keeps those of single branches, so that the leader does not parse a
+// registration, with its whole catalogue, for every block.
 type templateCache struct {
+	view    View // view and drivers are set once by newTerm
+	drivers participants.Drivers
+
 	mu      sync.Mutex
 	entries map[templateKey]*cachedTemplate // guarded by mu
 }
@@ -105,29 +75,63 @@ type cachedTemplate struct {
 	sum [sha256.Size]byte
 }
 
-// branchTemplate returns the template of one branch, or nil if the participant has none.
-func (t *term) branchTemplate(participant string, number int, o participants.BranchOptions) (*cachedTemplate, error) {
-	r, registered := t.view.Participant(participant)
-	driver, ok := t.drivers[r.Driver].(participants.TemplateDriver)
+func (c *templateCache) template(external []string, o participants.BranchOptions) (Template, error) {
+	if !c.view.HoldsBlocks() {
+		return Template{}, nil
+	}
+	var template Template
+	scope, statements := []byte(c.view.ClusterID()), []byte{}
+	for i, name := range external {
+		b, err := c.branch(name, i+1, o)
+		if b == nil {
+			return Template{}, err
+		}
+		template.Branches = append(template.Branches, b.BranchTemplate)
+		scope, statements = fmt.Appendf(scope, "%q%q", name, b.Scope), append(statements, b.sum[:]...)
+		if b.Serializable { // A branch from before this setting could not pass validation.
+			scope = append(scope, "serializable"...)
+		}
+	}
+	template.ID = fmt.Sprintf("%.12x.%.12x", sha256.Sum256(scope), sha256.Sum256(statements))
+	return template, nil
+}
+
+// check returns an error unless the cluster can finish the branches that an application has started. o may
+// be nil. term.mu is held, so that no participant is replaced between this check and the admission.
+func (c *templateCache) check(o *Opening) error {
+	if o == nil {
+		return nil
+	}
+	current, err := c.template(o.External, participants.BranchOptions{})
+	if scope, _, _ := strings.Cut(o.StartedFrom, "."); err == nil && !strings.HasPrefix(current.ID, scope+".") {
+		return ErrTemplateStale
+	}
+	return err
+}
+
+// branch returns the template of one branch, or nil if the participant has none.
+func (c *templateCache) branch(participant string, number int, o participants.BranchOptions) (*cachedTemplate, error) {
+	r, registered := c.view.Participant(participant)
+	driver, ok := c.drivers[r.Driver].(participants.TemplateDriver)
 	switch {
 	case !ok && registered && o != participants.BranchOptions{}:
 		return nil, fmt.Errorf("%w: isolation and lock_timeout need a PostgreSQL or MySQL participant, and %q is not one", ErrInvalid, participant)
 	case !ok:
 		return nil, nil
 	}
-	cache, key := &t.templates, templateKey{participant, r.Revision, number, o}
-	cache.mu.Lock()
-	defer cache.mu.Unlock()
-	if b := cache.entries[key]; b != nil {
+	key := templateKey{participant, r.Revision, number, o}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if b := c.entries[key]; b != nil {
 		return b, nil
 	}
-	template, err := driver.BranchTemplate(r, t.view.ClusterID(), number, o)
+	template, err := driver.BranchTemplate(r, c.view.ClusterID(), number, o)
 	if err != nil {
 		return nil, fmt.Errorf("%w: statements for %q: %w", ErrInvalid, participant, err)
 	}
-	if cache.entries == nil || len(cache.entries) == maxCachedTemplates {
-		cache.entries = make(map[templateKey]*cachedTemplate)
+	if c.entries == nil || len(c.entries) == maxCachedTemplates {
+		c.entries = make(map[templateKey]*cachedTemplate)
 	}
-	cache.entries[key] = &cachedTemplate{template, sha256.Sum256(fmt.Appendf(nil, "%#v", template))}
-	return cache.entries[key], nil
+	c.entries[key] = &cachedTemplate{template, sha256.Sum256(fmt.Appendf(nil, "%#v", template))}
+	return c.entries[key], nil
 }

@@ -29,13 +29,15 @@ type term struct {
 	logger    hclog.Logger
 	work      sync.WaitGroup
 	workers   async.Pool
+	endedDone chan struct{} // closed when ended is set
+
+	// The jobs that keep their own state, also set once by newTerm. Each type says what guards its fields.
 	orphans   *orphanScanner
 	reads     *readRounds
 	pauses    *dumpPauses
-	templates templateCache
+	templates *templateCache
 	checks    *commitChecks // nil without Config.Databases
 	hooks     databaseHooks
-	endedDone chan struct{} // closed when ended is set
 
 	mu     sync.Mutex // guards the fields below
 	ended  bool
@@ -76,6 +78,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.orphans = newOrphanScanner(t)
 	t.reads = newReadRounds(t)
 	t.pauses = &dumpPauses{t: t}
+	t.templates = &templateCache{view: c.view, drivers: c.drivers}
 	t.checks = newCommitChecks(t)
 	t.hooks = hooksFor(t.checks, c.cfg)
 	t.contention.Drives = t.drivesAt
