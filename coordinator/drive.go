@@ -36,8 +36,6 @@ type drive struct {
 	cancelPrepares  []context.CancelFunc // cancel prepareCtx and the contexts of early prepares
 	startedPrepares []*call              // the asynchronous prepares, including those that have ended
 
-	receiptsSince time.Time // when the oldest unlogged receipt arrived
-
 	// What clients wait for.
 	waiters   waiterList
 	staged    bool          // the staging is applied
@@ -135,7 +133,7 @@ func (d *drive) write(c txn.Command) {
 		if decision.Decision == txn.Commit {
 			d.expectCommit(d.Branches())
 		}
-		d.t.piggybackReceipts()
+		d.t.receipts.piggyback()
 		d.t.writeSequentialStagings()
 	}
 }

@@ -20,66 +20,80 @@ func (d *drive) acknowledged(number int, r txn.Receipt) {
 		return
 	}
 	d.recording.Branch(number).Acknowledged(r, d.t.clock.Now())
-	if d.receiptsSince.IsZero() {
-		d.receiptsSince = time.Now()
-	}
-	d.t.receipts[d] = struct{}{}
-	if d.HasAllReceipts() {
-		d.t.delivered = append(d.t.delivered, d)
-	}
+	d.t.receipts.add(d)
 	d.updateDeferred()
 	d.notifyDelivered()
-	d.t.scheduleFlush()
 	failpoint("between-deliveries")
 }
 
-func (t *term) scheduleFlush() {
-	if t.flushTimer != nil || t.ended {
+// receiptBatcher decides when receipts are logged. All fields are guarded by term.mu.
+type receiptBatcher struct {
+	t        *term
+	since    map[*drive]time.Time // for each drive with unlogged receipts, when the oldest arrived
+	complete []*drive             // those among them that have all their receipts
+	timer    *time.Timer          // calls flush; nil if no flush is scheduled
+}
+
+// add records that a drive has a new receipt.
+func (b *receiptBatcher) add(d *drive) {
+	if _, waits := b.since[d]; !waits {
+		b.since[d] = time.Now()
+	}
+	if d.HasAllReceipts() {
+		b.complete = append(b.complete, d)
+	}
+	b.scheduleFlush()
+}
+
+// remove forgets a drive that must not propose anything more.
+func (b *receiptBatcher) remove(d *drive) { delete(b.since, d) }
+
+func (b *receiptBatcher) scheduleFlush() {
+	if b.timer != nil || b.t.ended {
 		return
 	}
-	t.flushTimer = time.AfterFunc(t.cfg.ReceiptDelay, func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.flushTimer = nil
-		t.flushReceipts()
+	b.timer = time.AfterFunc(b.t.cfg.ReceiptDelay, func() {
+		b.t.mu.Lock()
+		defer b.t.mu.Unlock()
+		b.timer = nil
+		b.flush()
 	})
 }
 
-// flushReceipts logs the receipts of transactions that have all of them or have waited for partialAfter.
-func (t *term) flushReceipts() {
-	if t.ended {
+// flush logs the receipts of transactions that have all of them or have waited for partialAfter.
+func (b *receiptBatcher) flush() {
+	if b.t.ended {
 		return
 	}
-	t.delivered = nil
+	b.complete = nil
 	now := time.Now()
-	for d := range t.receipts {
-		if d.HasAllReceipts() || now.Sub(d.receiptsSince) >= partialAfter {
-			d.writeReceipts()
+	for d, since := range b.since {
+		if d.HasAllReceipts() || now.Sub(since) >= partialAfter {
+			b.write(d)
 		}
 	}
-	if len(t.receipts) > 0 {
-		t.scheduleFlush()
+	if len(b.since) > 0 {
+		b.scheduleFlush()
 	}
 }
 
-// piggybackReceipts logs the receipts of fully delivered transactions right after a decision, so that they
-// share its log entry.
-func (t *term) piggybackReceipts() {
-	delivered := t.delivered
-	t.delivered = nil
-	for _, d := range delivered {
-		if _, waits := t.receipts[d]; waits {
-			d.writeReceipts()
+// piggyback logs the receipts of fully delivered transactions right after a decision, so that they share
+// its log entry.
+func (b *receiptBatcher) piggyback() {
+	complete := b.complete
+	b.complete = nil
+	for _, d := range complete {
+		if _, waits := b.since[d]; waits {
+			b.write(d)
 		}
 	}
 	// The old timer would give the next receipts an entry of their own, before they have waited for a decision.
-	if len(t.receipts) == 0 && t.flushTimer != nil && t.flushTimer.Stop() {
-		t.flushTimer = nil
+	if len(b.since) == 0 && b.timer != nil && b.timer.Stop() {
+		b.timer = nil
 	}
 }
 
-func (d *drive) writeReceipts() {
-	delete(d.t.receipts, d)
-	d.receiptsSince = time.Time{}
+func (b *receiptBatcher) write(d *drive) {
+	delete(b.since, d)
 	d.write(d.Receipts())
 }

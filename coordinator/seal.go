@@ -146,7 +146,7 @@ func (d *drive) writeSeal(ctx context.Context, p txn.Prepare, validated []int, w
 	}
 	d.writeHeldStaging()
 	answers := t.writeCommand(p)
-	t.piggybackReceipts()
+	t.receipts.piggyback()
 	return answers, nil
 }
 

@@ -36,6 +36,7 @@ type term struct {
 	reads     *readRounds
 	pauses    *dumpPauses
 	templates *templateCache
+	receipts  *receiptBatcher
 	checks    *commitChecks // nil without Config.Databases
 	hooks     databaseHooks
 
@@ -49,14 +50,11 @@ type term struct {
 	resuming           bool     // see resumeTogether
 	contention         txn.Contention
 	policy             txn.Policy
-	bytes              int                 // the payload bytes of undecided transactions
-	callerCommands     int                 // commands from propose that are being replicated
-	deliveryTimeout    *async.Deadlines    // shared contexts for blocking deliveries
-	stopped            []*drive            // drives with an unknown outcome that are waiting for a barrier (R5)
-	settling           bool                // settleStopped is running
-	receipts           map[*drive]struct{} // drives with unlogged receipts
-	delivered          []*drive            // those among them that have all their receipts
-	flushTimer         *time.Timer         // see scheduleFlush; nil if no flush is scheduled
+	bytes              int              // the payload bytes of undecided transactions
+	callerCommands     int              // commands from propose that are being replicated
+	deliveryTimeout    *async.Deadlines // shared contexts for blocking deliveries
+	stopped            []*drive         // drives with an unknown outcome that are waiting for a barrier (R5)
+	settling           bool             // settleStopped is running
 	slowLog            logLimiter
 }
 
@@ -71,7 +69,6 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 		keyed:           make(map[txn.KeyHash][]*drive),
 		queues:          make(map[string]*participantQueue),
 		deliveryTimeout: async.NewDeadlines(ctx, c.timeoutErrorFor(txn.CommitBranch)),
-		receipts:        make(map[*drive]struct{}),
 		endedDone:       make(chan struct{}),
 	}
 	t.workers.MaxIdle = maxIdleWorkers
@@ -79,6 +76,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.reads = newReadRounds(t)
 	t.pauses = &dumpPauses{t: t}
 	t.templates = &templateCache{view: c.view, drivers: c.drivers}
+	t.receipts = &receiptBatcher{t: t, since: make(map[*drive]time.Time)}
 	t.checks = newCommitChecks(t)
 	t.hooks = hooksFor(t.checks, c.cfg)
 	t.contention.Drives = t.drivesAt
@@ -250,7 +248,7 @@ func (d *drive) unregister() {
 	d.stopPreparing()
 	delete(d.t.live, d.id)
 	d.unregisterKey()
-	delete(d.t.receipts, d)
+	d.t.receipts.remove(d)
 	d.uncountPayloads()
 	d.countOwed(nil)
 	for _, b := range d.counted {
@@ -313,7 +311,7 @@ func (d *drive) suspendUntilBarrier() {
 		d.t.queue(b.Participant).deliveries.Suspend(d.id)
 	}
 	d.stopPreparing()
-	delete(d.t.receipts, d)
+	d.t.receipts.remove(d)
 	d.t.stopped = append(d.t.stopped, d)
 	if !d.t.settling {
 		d.t.settling = true
