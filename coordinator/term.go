@@ -37,6 +37,7 @@ type term struct {
 	pauses    *dumpPauses
 	templates *templateCache
 	receipts  *receiptBatcher
+	stopped   *stoppedDrives
 	checks    *commitChecks // nil without Config.Databases
 	hooks     databaseHooks
 
@@ -53,8 +54,6 @@ type term struct {
 	bytes              int              // the payload bytes of undecided transactions
 	callerCommands     int              // commands from propose that are being replicated
 	deliveryTimeout    *async.Deadlines // shared contexts for blocking deliveries
-	stopped            []*drive         // drives with an unknown outcome that are waiting for a barrier (R5)
-	settling           bool             // settleStopped is running
 	slowLog            logLimiter
 }
 
@@ -77,6 +76,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.pauses = &dumpPauses{t: t}
 	t.templates = &templateCache{view: c.view, drivers: c.drivers}
 	t.receipts = &receiptBatcher{t: t, since: make(map[*drive]time.Time)}
+	t.stopped = &stoppedDrives{t: t}
 	t.checks = newCommitChecks(t)
 	t.hooks = hooksFor(t.checks, c.cfg)
 	t.contention.Drives = t.drivesAt
@@ -301,75 +301,6 @@ func (t *term) queueFor(participant string) *participantQueue {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.queue(participant)
-}
-
-// suspendUntilBarrier stops a drive because its last proposal may or may not have been logged. The drive
-// proposes and sends nothing more, and settleStopped replaces it after a barrier (R5). mu is held.
-func (d *drive) suspendUntilBarrier() {
-	d.fail(ErrOutcomeUnknown)
-	for _, b := range d.counted {
-		d.t.queue(b.Participant).deliveries.Suspend(d.id)
-	}
-	d.stopPreparing()
-	d.t.receipts.remove(d)
-	d.t.stopped = append(d.t.stopped, d)
-	if !d.t.settling {
-		d.t.settling = true
-		d.t.work.Go(d.t.settleStopped)
-	}
-}
-
-// settleStopped passes a barrier, after which the applied state shows which of the stopped drives' proposals
-// were logged, and then resumes their transactions from that state. It backs off after each round, because a
-// drive may stop again immediately. After a loss of leadership, the barrier keeps failing until the term
-// ends.
-func (t *term) settleStopped() {
-	for attempt := 0; ; attempt++ {
-		t.mu.Lock()
-		batch := t.stopped // drives that stop from now on need another barrier
-		t.stopped = nil
-		t.settling = len(batch) > 0
-		t.mu.Unlock()
-		if len(batch) == 0 {
-			return
-		}
-		if err := t.log.Barrier(t.ctx); err != nil {
-			t.mu.Lock()
-			t.stopped = append(t.stopped, batch...)
-			t.mu.Unlock()
-		} else {
-			t.mu.Lock()
-			t.resumeTogether(func() { t.settle(batch) })
-			t.mu.Unlock()
-		}
-		if !async.Sleep(t.ctx, t.backoff(attempt)) {
-			return
-		}
-	}
-}
-
-// settle replaces stopped drives with new ones that are built from the applied state. mu is held.
-func (t *term) settle(batch []*drive) {
-	for _, old := range batch {
-		if t.ended || t.live[old.id] != old {
-			continue
-		}
-		tx, ok := t.view.Transaction(old.id)
-		if !ok {
-			tx = nil
-		}
-		now := t.log.Now()
-		core, acts := old.AfterBarrier(tx, now)
-		if core == nil {
-			old.finish()
-			continue
-		}
-		old.unregister()
-		d := newDrive(t, old.id, core)
-		d.trace, d.traceContext = old.trace, old.traceContext
-		d.recording.ContinueFrom(&old.recording, core.Decided())
-		d.addResumed(now, acts)
-	}
 }
 
 // enter ties a caller's work to the term, so that it cannot outlive the term (R3). termCtx is canceled when
