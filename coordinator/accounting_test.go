@@ -22,9 +22,9 @@ func (r *rig) wantNoLeaks() {
 	t := r.c.current()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.live) != 0 || t.bytes != 0 || t.callerCommands != 0 || len(t.receipts.since) != 0 || len(t.stopped.waiting) != 0 {
+	if len(t.live) != 0 || t.bytes != 0 || t.commands.inFlight != 0 || len(t.receipts.since) != 0 || len(t.stopped.waiting) != 0 {
 		r.t.Errorf("the term still counts %d transactions, %d bytes, %d commands, %d receipts, %d stopped",
-			len(t.live), t.bytes, t.callerCommands, len(t.receipts.since), len(t.stopped.waiting))
+			len(t.live), t.bytes, t.commands.inFlight, len(t.receipts.since), len(t.stopped.waiting))
 	}
 	for name, q := range t.queues {
 		if q.unfinished.Len() != 0 || q.preparing != 0 || q.deliveries.Stats().Calls+q.deliveries.Stats().Waiting != 0 {

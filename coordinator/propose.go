@@ -19,13 +19,20 @@ const maxCallerCommands = 16384
 // that drive receives the new state in log order, before propose returns.
 func (t *term) propose(ctx context.Context, c txn.Command) (*txn.Transaction, error) {
 	t.mu.Lock()
-	if err := t.reserveCommand(c); err != nil {
+	if err := t.commands.reserve(c); err != nil {
 		t.mu.Unlock()
 		return nil, err
 	}
-	answers := t.writeCommand(c)
+	answers := t.commands.write(c)
 	t.mu.Unlock()
-	return t.awaitCommand(ctx, answers)
+	return t.commands.await(ctx, answers)
+}
+
+// callerCommands replicates the commands of callers, and bounds how many are in flight. A caller that must
+// check a condition under the same lock uses reserve, write and await instead of term.propose.
+type callerCommands struct {
+	t        *term // set once by newTerm
+	inFlight int   // guarded by term.mu
 }
 
 // commandResult is the result of a caller's command.
@@ -34,13 +41,13 @@ type commandResult struct {
 	err error
 }
 
-// writeCommand proposes a command that reserveCommand has accepted. mu is held.
-func (t *term) writeCommand(c txn.Command) <-chan commandResult {
-	answers := make(chan commandResult, 1)
+// write proposes a command that reserve has accepted. mu is held.
+func (s *callerCommands) write(c txn.Command) <-chan commandResult {
+	t, answers := s.t, make(chan commandResult, 1)
 	t.log.Propose(t.epoch, c, func(tx *txn.Transaction, err error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.finishCommand(c)
+		s.finish(c)
 		t.noteTombstone(c, tx, err)
 		if tx != nil {
 			t.noteResolved(tx)
@@ -59,36 +66,37 @@ func (t *term) writeCommand(c txn.Command) <-chan commandResult {
 	return answers
 }
 
-func (t *term) awaitCommand(ctx context.Context, answers <-chan commandResult) (*txn.Transaction, error) {
+// await waits for the result of write. mu is not held.
+func (s *callerCommands) await(ctx context.Context, answers <-chan commandResult) (*txn.Transaction, error) {
 	select {
 	case a := <-answers:
 		return a.tx, a.err
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", ErrOutcomeUnknown, context.Cause(ctx))
-	case <-t.endedDone:
+	case <-s.t.endedDone:
 		return nil, ErrOutcomeUnknown
 	}
 }
 
-// reserveCommand counts a caller's command against the limits until finishCommand, or rejects it. mu is held.
-func (t *term) reserveCommand(c txn.Command) error {
+// reserve counts a command against the limits until finish, or rejects it. mu is held.
+func (s *callerCommands) reserve(c txn.Command) error {
 	switch {
-	case t.ended:
+	case s.t.ended:
 		return ErrNotLeader
-	case t.callerCommands >= maxCallerCommands:
+	case s.inFlight >= maxCallerCommands:
 		return &BusyError{What: "too many commands are waiting to be replicated", RetryAfter: time.Second}
-	case enlistedBytes(c) > 0 && t.bytes+enlistedBytes(c) > t.cfg.MaxUndecidedBytes:
+	case enlistedBytes(c) > 0 && s.t.bytes+enlistedBytes(c) > s.t.cfg.MaxUndecidedBytes:
 		return &BusyError{What: "too many payload bytes in undecided transactions", RetryAfter: time.Second}
 	}
-	t.callerCommands++
-	t.bytes += enlistedBytes(c)
+	s.inFlight++
+	s.t.bytes += enlistedBytes(c)
 	return nil
 }
 
-// finishCommand undoes reserveCommand. From now on, the drive counts an enlisted payload. mu is held.
-func (t *term) finishCommand(c txn.Command) {
-	t.callerCommands--
-	t.bytes -= enlistedBytes(c)
+// finish undoes reserve. From now on, the drive counts an enlisted payload. mu is held.
+func (s *callerCommands) finish(c txn.Command) {
+	s.inFlight--
+	s.t.bytes -= enlistedBytes(c)
 }
 
 func enlistedBytes(c txn.Command) int {

@@ -61,7 +61,7 @@ func (t *term) resend(ctx context.Context, tx *txn.Transaction, branch int, newK
 	}
 	answers, err := q.writeResend(command, stored, newKey, seen)
 	if err == nil {
-		_, err = t.awaitCommand(ctx, answers)
+		_, err = t.commands.await(ctx, answers)
 	}
 	if err == nil {
 		t.logger.Info("an operator resent a delivery", "txid", tx.ID, "branch", branch, "new_key", newKey)
@@ -86,11 +86,11 @@ func (q *participantQueue) writeResend(c txn.Resend, stored txn.Branch, newKey b
 	if err := seen.check(q.t.currentVersion(tx, c.Branch), newKey); err != nil {
 		return nil, err
 	}
-	if err := q.t.reserveCommand(c); err != nil {
+	if err := q.t.commands.reserve(c); err != nil {
 		return nil, err
 	}
 	q.deliveries.Suspend(c.ID)
-	return q.t.writeCommand(c), nil
+	return q.t.commands.write(c), nil
 }
 
 // resendEnded handles the result of a Resend, and resumes the delivery whether or not it was applied. mu is held.

@@ -26,16 +26,16 @@ func (t *term) resolve(ctx context.Context, command txn.Command) (*txn.Transacti
 		if err := t.checkResolve(id, seen); err != nil {
 			return err
 		}
-		if err := t.reserveCommand(command); err != nil {
+		if err := t.commands.reserve(command); err != nil {
 			return err
 		}
-		answers = t.writeCommand(command)
+		answers = t.commands.write(command)
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	return t.awaitCommand(ctx, answers)
+	return t.commands.await(ctx, answers)
 }
 
 // checkResolve checks the precondition of a Resolve. mu is held.

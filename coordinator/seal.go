@@ -96,7 +96,7 @@ func (d *drive) seal(ctx context.Context, p txn.Prepare) error {
 	if answers == nil {
 		return err
 	}
-	if _, err = t.awaitCommand(ctx, answers); fateOf(err) != txn.Refused {
+	if _, err = t.commands.await(ctx, answers); fateOf(err) != txn.Refused {
 		return err
 	}
 	t.mu.Lock()
@@ -133,7 +133,7 @@ func (d *drive) writeSeal(ctx context.Context, p txn.Prepare, validated []int, w
 		d.traceEnlisted(b)
 		all = append(all, *b)
 	}
-	if err := t.reserveCommand(p); err != nil {
+	if err := t.commands.reserve(p); err != nil {
 		return nil, err
 	}
 	d.SetRejectionReasons(p.Votes)
@@ -145,7 +145,7 @@ func (d *drive) writeSeal(ctx context.Context, p txn.Prepare, validated []int, w
 		d.expectCommit(all)
 	}
 	d.writeHeldStaging()
-	answers := t.writeCommand(p)
+	answers := t.commands.write(p)
 	t.receipts.piggyback()
 	return answers, nil
 }

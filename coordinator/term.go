@@ -38,6 +38,7 @@ type term struct {
 	templates *templateCache
 	receipts  *receiptBatcher
 	stopped   *stoppedDrives
+	commands  *callerCommands
 	checks    *commitChecks // nil without Config.Databases
 	hooks     databaseHooks
 
@@ -52,7 +53,6 @@ type term struct {
 	contention         txn.Contention
 	policy             txn.Policy
 	bytes              int              // the payload bytes of undecided transactions
-	callerCommands     int              // commands from propose that are being replicated
 	deliveryTimeout    *async.Deadlines // shared contexts for blocking deliveries
 	slowLog            logLimiter
 }
@@ -77,6 +77,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.templates = &templateCache{view: c.view, drivers: c.drivers}
 	t.receipts = &receiptBatcher{t: t, since: make(map[*drive]time.Time)}
 	t.stopped = &stoppedDrives{t: t}
+	t.commands = &callerCommands{t: t}
 	t.checks = newCommitChecks(t)
 	t.hooks = hooksFor(t.checks, c.cfg)
 	t.contention.Drives = t.drivesAt
