@@ -27,7 +27,8 @@ func (c *Coordinator) AbortKey(ctx context.Context, owner txn.Owner, key, reason
 	if t == nil {
 		return Result{}, ErrNotLeader
 	}
-	run, err := t.settleKey(ctx, keyQuery{owner: owner, key: key, reason: reason, interrupt: true})
+	q := keyQuery{t: t, owner: owner, key: key, reason: reason, interrupt: true}
+	run, err := q.settle(ctx)
 	switch {
 	case err != nil:
 		return Result{}, err
@@ -47,7 +48,8 @@ func (c *Coordinator) InquireKey(ctx context.Context, owner txn.Owner, key strin
 	if err := c.log.Barrier(ctx); err != nil {
 		return Result{}, err
 	}
-	run, err := t.settleKey(ctx, keyQuery{owner: owner, key: key, reason: "the key was inquired about while no request with it was in progress"})
+	q := keyQuery{t: t, owner: owner, key: key, reason: "the key was inquired about while no request with it was in progress"}
+	run, err := q.settle(ctx)
 	switch {
 	case err != nil:
 		return Result{}, err
@@ -72,7 +74,8 @@ func (t *term) stopReruns(ctx context.Context, run *txn.Transaction, reason stri
 			k.stopRerunning()
 		}
 	}
-	_, err := t.settleKey(ctx, keyQuery{owner: run.Owner, key: run.Key(), reason: reason, interrupt: true})
+	q := keyQuery{t: t, owner: run.Owner, key: run.Key(), reason: reason, interrupt: true}
+	_, err := q.settle(ctx)
 	if errors.Is(err, ErrAbortKeyUnavailable) || errors.Is(err, txn.ErrKeyOutcomeLost) || errors.Is(err, txn.ErrKeyReused) {
 		return nil // no rerun can start, and the caller asked only about one run
 	}
@@ -81,23 +84,24 @@ func (t *term) stopReruns(ctx context.Context, run *txn.Transaction, reason stri
 
 // keyQuery is a request for the final outcome of a key.
 type keyQuery struct {
+	t         *term
 	owner     txn.Owner
 	key       string
 	reason    string // recorded with an abort
 	interrupt bool   // abort a request that is in progress, instead of reporting it as undecided
 }
 
-// settleKey returns the run that has the key's final outcome. Without q.interrupt, it may
+// settle returns the run that has the key's final outcome. Without q.interrupt, it may
 // return an undecided one.
-func (t *term) settleKey(ctx context.Context, q keyQuery) (*txn.Transaction, error) {
+func (q keyQuery) settle(ctx context.Context) (*txn.Transaction, error) {
 	for {
-		run, pending, err := t.advanceKey(CallerOf(ctx), q)
+		run, pending, err := q.advance(CallerOf(ctx))
 		if err != nil {
 			return nil, err
 		}
 		if pending == nil {
 			if run.Decision() == txn.Abort {
-				for _, k := range t.requests.find(q.owner, q.key) {
+				for _, k := range q.t.requests.find(q.owner, q.key) {
 					k.skipPause()
 				}
 			}
@@ -110,16 +114,17 @@ func (t *term) settleKey(ctx context.Context, q keyQuery) (*txn.Transaction, err
 	}
 }
 
-// advanceKey returns either the answer to a query, or a drive whose decision the caller must wait for before
-// it calls advanceKey again.
-func (t *term) advanceKey(by Caller, q keyQuery) (*txn.Transaction, *drive, error) {
+// advance returns either the answer to a query, or a drive whose decision the caller must wait for before
+// it calls advance again.
+func (q keyQuery) advance(by Caller) (*txn.Transaction, *drive, error) {
+	t := q.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended {
 		return nil, nil, ErrNotLeader
 	}
-	runs := t.latestRuns(q.owner, q.key)
-	id, cluster := t.nextRunID(q.owner, q.key, runs), t.view.Cluster()
+	runs := t.keys.latest(q.owner, q.key)
+	id, cluster := t.keys.nextID(q.owner, q.key, runs), t.view.Cluster()
 	if err := cluster.CheckGroup(id); err != nil {
 		return nil, nil, err
 	}
@@ -131,7 +136,7 @@ func (t *term) advanceKey(by Caller, q keyQuery) (*txn.Transaction, *drive, erro
 	case run == nil && !q.interrupt && len(t.requests.find(q.owner, q.key)) > 0:
 		return &txn.Transaction{State: txn.Preparing}, nil, nil
 	case run == nil:
-		d, err := t.beginKeyAbort(txn.Stage{ID: id, Owner: q.owner, Key: q.key, Timeout: t.cfg.DefaultTimeout, Abort: why})
+		d, err := q.beginAbort(id, why)
 		return nil, d, err
 	case !by.sees(run.Owner, false, nil):
 		return nil, nil, txn.ErrKeyReused
@@ -153,20 +158,22 @@ func (t *term) advanceKey(by Caller, q keyQuery) (*txn.Transaction, *drive, erro
 	return nil, d, nil
 }
 
-// beginKeyAbort stages a run that aborts its key. It bypasses the usual admission limits, because clients are
+// beginAbort stages a run that aborts its key. It bypasses the usual admission limits, because clients are
 // most likely to give up when the cluster is overloaded. mu is held.
-func (t *term) beginKeyAbort(s txn.Stage) (*drive, error) {
+func (q keyQuery) beginAbort(id txn.TxID, why txn.Reason) (*drive, error) {
+	t := q.t
 	if !t.view.HoldsAbortedKeys() {
 		return nil, ErrAbortKeyUnavailable
 	}
 	if len(t.live) >= t.cfg.MaxUnfinished+maxCallerCommands {
 		return nil, &BusyError{What: "too many commands are waiting to be replicated", RetryAfter: time.Second}
 	}
+	s := txn.Stage{ID: id, Owner: q.owner, Key: q.key, Timeout: t.cfg.DefaultTimeout, Abort: why}
 	if err := t.checkID(s); err != nil {
 		return nil, err
 	}
 	d := t.begin(s, "", false)
-	d.registerKey()
+	t.keys.add(d)
 	return d, nil
 }
 

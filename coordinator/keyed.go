@@ -24,8 +24,8 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error
 	if t.ended {
 		return admission{}, ErrNotLeader
 	}
-	runs := t.latestRuns(s.Owner, s.Key)
-	s.ID = t.nextRunID(s.Owner, s.Key, runs)
+	runs := t.keys.latest(s.Owner, s.Key)
+	s.ID = t.keys.nextID(s.Owner, s.Key, runs)
 	switch run, err := t.view.Cluster().ResolveKey(s.Owner, fingerprint, runs); {
 	case errors.Is(err, txn.ErrKeyHeld):
 		d, finished, err := t.lookup(run.ID)
@@ -35,7 +35,7 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error
 	case err != nil:
 		return admission{}, err
 	}
-	for _, d := range t.keyed[s.ID.KeyHash()] {
+	for _, d := range t.keys.drives(s.ID.KeyHash()) {
 		// A service may identify the work to undo by its payload, which all runs share. A late undo would
 		// reverse the next run's work, so the request joins the aborted run instead.
 		if !d.Owner().Foreign(s.Owner) && d.MatchesContent(fingerprint) && d.owesAny(txn.WithPayload) {
@@ -47,47 +47,9 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error
 		return admission{}, err
 	}
 	d := t.begin(s, client, false)
-	d.registerKey()
+	t.keys.add(d)
 	t.orphans.runStarted(d)
 	return admission{drive: d, started: true}, nil
-}
-
-// latestRuns returns appliedRuns plus the runs that have a drive, which may not be staged yet. mu is held.
-func (t *term) latestRuns(owner txn.Owner, key string) []*txn.Transaction {
-	runs := t.appliedRuns(owner, key)
-	for _, d := range t.keyed[txn.KeyedID(owner, key, 0).KeyHash()] {
-		runs = append(runs, d.Run())
-	}
-	return runs
-}
-
-// nextRunID returns an unused txid that is later than those of the owner's runs. mu is held.
-func (t *term) nextRunID(owner txn.Owner, key string, runs []*txn.Transaction) txn.TxID {
-	begin := t.log.Now()
-	for _, run := range runs {
-		if run.Owner == owner {
-			begin = max(begin, run.ID.Time().Add(time.Millisecond))
-		}
-	}
-	for ; ; begin = begin.Add(time.Millisecond) {
-		if id := txn.KeyedID(owner, key, begin); !t.txidInUse(id) {
-			return id
-		}
-	}
-}
-
-// appliedRuns returns the latest applied run of each owner whose use of a key counts for a
-// request (see [txn.Cluster.ResolveKey]).
-func (t *term) appliedRuns(owner txn.Owner, key string) (runs []*txn.Transaction) {
-	if !owner.Known() {
-		return t.view.LastRuns(key)
-	}
-	for _, o := range []txn.Owner{owner, {}} {
-		if run, ok := t.view.LastRun(o, key); ok {
-			runs = append(runs, run)
-		}
-	}
-	return runs
 }
 
 // keyReusedError returns the error for a request that reuses a key with other content. A run from before
@@ -98,39 +60,6 @@ func keyReusedError(by txn.Owner, run *txn.Transaction) error {
 		return txn.ErrKeyReused
 	}
 	return &KeyReusedError{TxID: run.ID, Decision: run.Decision()}
-}
-
-// registerKey records a drive as its owner's latest run of its key, unless there is a later
-// one. mu is held.
-func (d *drive) registerKey() {
-	key := d.id.KeyHash()
-	runs := d.t.keyed[key]
-	switch i := slices.IndexFunc(runs, func(other *drive) bool { return other.Owner() == d.Owner() }); {
-	case i < 0:
-		d.t.keyed[key] = append(runs, d)
-	case runs[i].id.Time() <= d.id.Time():
-		runs[i] = d
-	}
-}
-
-// unregisterKey undoes registerKey. mu is held.
-func (d *drive) unregisterKey() {
-	key := d.id.KeyHash()
-	runs := d.t.keyed[key]
-	switch i := slices.Index(runs, d); {
-	case i < 0:
-	case len(runs) == 1:
-		delete(d.t.keyed, key)
-	default:
-		d.t.keyed[key] = slices.Delete(runs, i, i+1)
-	}
-}
-
-// txidInUse reports whether a txid already has a transaction. That can be a run of another owner with
-// colliding txids, or the tombstone of a run that was aborted before it was staged. mu is held.
-func (t *term) txidInUse(id txn.TxID) bool {
-	_, known := t.view.Transaction(id)
-	return known || t.live[id] != nil
 }
 
 // keyedRequest is a keyed request in progress. It starts runs until one has a final outcome or the request times

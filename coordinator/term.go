@@ -39,13 +39,13 @@ type term struct {
 	receipts  *receiptBatcher
 	stopped   *stoppedDrives
 	commands  *callerCommands
+	keys      *keyRuns
 	checks    *commitChecks // nil without Config.Databases
 	hooks     databaseHooks
 
 	mu     sync.Mutex // guards the fields below
 	ended  bool
 	live   map[txn.TxID]*drive          // every unfinished transaction, and those being staged
-	keyed  map[txn.KeyHash][]*drive     // each owner's latest live run of a key
 	queues map[string]*participantQueue // by participant
 
 	sequentialStagings []*drive // see holdStaging
@@ -65,7 +65,6 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 		ctx:             ctx,
 		logger:          c.logger.With("epoch", epoch),
 		live:            make(map[txn.TxID]*drive),
-		keyed:           make(map[txn.KeyHash][]*drive),
 		queues:          make(map[string]*participantQueue),
 		deliveryTimeout: async.NewDeadlines(ctx, c.timeoutErrorFor(txn.CommitBranch)),
 		endedDone:       make(chan struct{}),
@@ -78,6 +77,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.receipts = &receiptBatcher{t: t, since: make(map[*drive]time.Time)}
 	t.stopped = &stoppedDrives{t: t}
 	t.commands = &callerCommands{t: t}
+	t.keys = &keyRuns{t: t, live: make(map[txn.KeyHash][]*drive)}
 	t.checks = newCommitChecks(t)
 	t.hooks = hooksFor(t.checks, c.cfg)
 	t.contention.Drives = t.drivesAt
@@ -209,7 +209,7 @@ var ErrNotTheirs = errors.New(txn.ErrUnknown.Error())
 func (d *drive) register() {
 	d.t.live[d.id] = d
 	if tx := d.Transaction(); tx != nil && tx.Key() != "" {
-		d.registerKey()
+		d.t.keys.add(d)
 	}
 	d.countBranches()
 }
@@ -248,7 +248,7 @@ func (d *drive) finish() {
 func (d *drive) unregister() {
 	d.stopPreparing()
 	delete(d.t.live, d.id)
-	d.unregisterKey()
+	d.t.keys.remove(d)
 	d.t.receipts.remove(d)
 	d.uncountPayloads()
 	d.countOwed(nil)
