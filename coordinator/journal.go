@@ -16,11 +16,10 @@ type journal struct {
 	record string
 }
 
-// keepsJournal reports whether new branches at a participant are journaled.
-func (t *term) keepsJournal(r participants.Registration) bool {
-	q := t.queue(r.Name)
+// keepsJournal reports whether new branches at the participant are journaled. mu is held.
+func (q *participantQueue) keepsJournal() bool {
 	q.readRegistration()
-	return q.journal && t.view.HoldsRecords()
+	return q.journal && q.t.view.HoldsRecords()
 }
 
 // journalOf returns a branch's journal, or nil. It reads the applied state, which may be ahead of the drive.

@@ -90,22 +90,32 @@ func IfUnchanged(ctx context.Context, seen map[BranchID]DeliveryVersion) context
 	return context.WithValue(ctx, seenVersionsKey{}, seen)
 }
 
-// seenVersion returns the precondition of an action. It takes mu.
-func (t *term) seenVersion(ctx context.Context, tx *txn.Transaction, branch int) DeliveryVersion {
+// deliveryAction is an operator's resend or resolve of one branch, with its precondition.
+type deliveryAction struct {
+	t    *term
+	id   BranchID
+	seen DeliveryVersion
+}
+
+// newDeliveryAction takes the precondition from ctx, or else from the branch as it is now. It takes mu.
+func newDeliveryAction(ctx context.Context, t *term, tx *txn.Transaction, branch int) deliveryAction {
+	a := deliveryAction{t: t, id: BranchID{tx.ID, branch}}
 	all, _ := ctx.Value(seenVersionsKey{}).(map[BranchID]DeliveryVersion)
-	if seen, ok := all[BranchID{tx.ID, branch}]; ok {
-		return seen
+	if seen, ok := all[a.id]; ok {
+		a.seen = seen
+		return a
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.currentVersion(tx, branch)
+	a.seen = a.currentVersion(tx)
+	return a
 }
 
-// currentVersion returns the version of a branch's delivery. mu is held.
-func (t *term) currentVersion(tx *txn.Transaction, branch int) DeliveryVersion {
-	b := tx.Branches[branch-1]
+// currentVersion returns the version of the branch's delivery. mu is held.
+func (a deliveryAction) currentVersion(tx *txn.Transaction) DeliveryVersion {
+	b := tx.Branches[a.id.Branch-1]
 	var attempts attemptsInDoubt
-	if q := t.queues[b.Participant]; q != nil {
+	if q := a.t.queues[b.Participant]; q != nil {
 		attempts = q.inDoubt(q.deliveryStatus(tx.ID))
 	}
 	return versionOf(b, attempts)

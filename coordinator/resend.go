@@ -19,22 +19,23 @@ var errNoKey = errors.New("only a request to a service can get a new idempotency
 // After an error, some branches may have been resent. See also [IfUnchanged].
 func (c *Coordinator) ResendDeliveries(ctx context.Context, ids []BranchID, newKey bool) (skipped []error, err error) {
 	return c.eachBranch(ctx, ids, func(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
-		seen, wasOwed := t.seenVersion(ctx, tx, branch), tx.Branches[branch-1].Owed()
+		action, wasOwed := newDeliveryAction(ctx, t, tx, branch), tx.Branches[branch-1].Owed()
 		return betweenAttempts(ctx, func() error {
-			tx, err := t.decidedBranch(BranchID{tx.ID, branch})
+			tx, err := t.decidedBranch(action.id)
 			if err != nil {
 				return err
 			}
 			if stored := tx.Branches[branch-1]; wasOwed && !stored.Owed() {
 				return notOwed(stored)
 			}
-			return t.resend(ctx, tx, branch, newKey, seen)
+			return action.resend(ctx, tx, newKey)
 		})
 	})
 }
 
 // resend asks the driver for the branch's new record, and replicates it.
-func (t *term) resend(ctx context.Context, tx *txn.Transaction, branch int, newKey bool, seen DeliveryVersion) error {
+func (a deliveryAction) resend(ctx context.Context, tx *txn.Transaction, newKey bool) error {
+	t, branch := a.t, a.id.Branch
 	stored := tx.Branches[branch-1]
 	switch err := stored.CheckResend(); {
 	case errors.Is(err, txn.ErrSettled):
@@ -59,7 +60,7 @@ func (t *term) resend(ctx context.Context, tx *txn.Transaction, branch int, newK
 	if err != nil {
 		return err
 	}
-	answers, err := q.writeResend(command, stored, newKey, seen)
+	answers, err := a.writeResend(q, command, stored, newKey)
 	if err == nil {
 		_, err = t.commands.await(ctx, answers)
 	}
@@ -71,10 +72,10 @@ func (t *term) resend(ctx context.Context, tx *txn.Transaction, branch int, newK
 
 // writeResend proposes a Resend that was built from stored, and suspends the delivery until resendEnded. No attempt
 // may overlap the command, because its receipt would end the resent branch before anything is sent. It takes mu.
-func (q *participantQueue) writeResend(c txn.Resend, stored txn.Branch, newKey bool, seen DeliveryVersion) (<-chan commandResult, error) {
-	q.t.mu.Lock()
-	defer q.t.mu.Unlock()
-	tx, err := q.t.decidedBranch(BranchID{c.ID, c.Branch})
+func (a deliveryAction) writeResend(q *participantQueue, c txn.Resend, stored txn.Branch, newKey bool) (<-chan commandResult, error) {
+	a.t.mu.Lock()
+	defer a.t.mu.Unlock()
+	tx, err := a.t.decidedBranch(a.id)
 	if err != nil {
 		return nil, err
 	}
@@ -83,14 +84,14 @@ func (q *participantQueue) writeResend(c txn.Resend, stored txn.Branch, newKey b
 	if now.Record != stored.Record || now.Owed() != stored.Owed() || now.Owed() && (reason == "" || reason == delivery.Response || reason == delivery.Log) {
 		return nil, errAttempting
 	}
-	if err := seen.check(q.t.currentVersion(tx, c.Branch), newKey); err != nil {
+	if err := a.seen.check(a.currentVersion(tx), newKey); err != nil {
 		return nil, err
 	}
-	if err := q.t.commands.reserve(c); err != nil {
+	if err := a.t.commands.reserve(c); err != nil {
 		return nil, err
 	}
 	q.deliveries.Suspend(c.ID)
-	return q.t.commands.write(c), nil
+	return a.t.commands.write(c), nil
 }
 
 // resendEnded handles the result of a Resend, and resumes the delivery whether or not it was applied. mu is held.

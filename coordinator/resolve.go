@@ -18,12 +18,12 @@ func (t *term) resolve(ctx context.Context, command txn.Command) (*txn.Transacti
 	if err != nil {
 		return t.propose(ctx, command) // The state machine rejects it, and records that in the audit trail.
 	}
-	seen := t.seenVersion(ctx, tx, id.Branch)
+	action := newDeliveryAction(ctx, t, tx, id.Branch)
 	var answers <-chan commandResult
 	err = betweenAttempts(ctx, func() error {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		if err := t.checkResolve(id, seen); err != nil {
+		if err := action.checkResolve(); err != nil {
 			return err
 		}
 		if err := t.commands.reserve(command); err != nil {
@@ -43,7 +43,8 @@ func (t *term) resolve(ctx context.Context, command txn.Command) (*txn.Transacti
 // It must stay possible to give up on a participant that is gone, although decree calls it all the time. So a call
 // in flight delays the command only at a service that is up, and further attempts in doubt do not matter once the
 // operator has seen one.
-func (t *term) checkResolve(id BranchID, seen DeliveryVersion) error {
+func (a deliveryAction) checkResolve() error {
+	t, id := a.t, a.id
 	tx, err := t.decidedBranch(id)
 	if err != nil {
 		return err
@@ -59,5 +60,5 @@ func (t *term) checkResolve(id BranchID, seen DeliveryVersion) error {
 			return errAttempting
 		}
 	}
-	return seen.check(t.currentVersion(tx, id.Branch), seen.attempts.count == 0)
+	return a.seen.check(a.currentVersion(tx), a.seen.attempts.count == 0)
 }

@@ -203,7 +203,7 @@ func (c *Coordinator) RetryDeliveries(ctx context.Context, ids []BranchID) (skip
 		if stored := tx.Branches[branch-1]; !stored.Owed() {
 			return notOwed(stored)
 		}
-		t.retryNow(tx.Branches[branch-1].Participant, tx.ID)
+		t.queueFor(tx.Branches[branch-1].Participant).retryNow(tx.ID)
 		return nil
 	})
 }
@@ -236,10 +236,10 @@ func notOwed(b txn.Branch) error {
 	}
 }
 
-func (t *term) retryNow(participant string, id txn.TxID) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	q := t.queue(participant)
+// retryNow makes a transaction's delivery due. It takes mu.
+func (q *participantQueue) retryNow(id txn.TxID) {
+	q.t.mu.Lock()
+	defer q.t.mu.Unlock()
 	q.deliveries.RetryNow(id, time.Now())
 	q.dispatchDeliveries()
 }
@@ -265,7 +265,7 @@ func (c *Coordinator) RedirectDeliveries(ctx context.Context, ids []BranchID, fr
 		})
 		if err == nil {
 			t.logger.Info("an operator redirected a delivery", "txid", tx.ID, "branch", branch, "from", from, "to", to)
-			t.retryNow(stored.Participant, tx.ID)
+			q.retryNow(tx.ID)
 		}
 		return err
 	})

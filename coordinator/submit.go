@@ -207,10 +207,10 @@ func (t *term) checkParticipant(b *txn.Branch) error {
 	if b.Mode != r.Mode {
 		b.Mode = r.Mode
 	}
-	if journaled := t.keepsJournal(r); b.Journaled != journaled {
+	q := t.queue(participant)
+	if journaled := q.keepsJournal(); b.Journaled != journaled {
 		b.Journaled = journaled
 	}
-	q := t.queue(participant)
 	upgraded := t.view.HoldsResends()
 	if last, resendable := upgraded && q.last && b.Journaled, upgraded && b.Mode != txn.Prepared; b.Last != last || b.Resendable != resendable {
 		b.Last, b.Resendable = last, resendable
