@@ -43,9 +43,9 @@ func TestDeadParticipantIsBounded(t *testing.T) {
 		}
 
 		r.fakes["b"].Unscript(commitOp, participanttest.AnyTx)
-		time.Sleep(time.Hour)
+		time.Sleep(time.Minute)
 		if held := r.fakes["b"].Held(); held != 0 {
-			t.Errorf("%d branches still prepared an hour after b came back", held)
+			t.Errorf("%d branches still prepared a minute after b came back", held)
 		}
 	})
 }

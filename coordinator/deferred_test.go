@@ -132,7 +132,7 @@ func TestInvalidPayloadIsRejected(t *testing.T) {
 func TestUndeliveredBytesAreBounded(t *testing.T) {
 	run(t, Config{MaxPayload: maxOwedBytes, MaxTransactionBytes: maxOwedBytes, MaxUndecidedBytes: 2 * maxOwedBytes}, func(r *rig) {
 		r.mail.setDown(true)
-		large := Submission{ID: r.id(), Wait: WaitDecision, Branches: []txn.Branch{txn.NewBranch("mail", make([]byte, maxOwedBytes))}}
+		large := Submission{ID: r.id(), Wait: WaitDecision, Branches: []txn.Branch{quotaBranch("mail")}}
 		r.mustRun(large, txn.Commit)
 		var busy *BusyError
 		if _, err := r.run(background, transfer(r.id(), "mail")); !errors.As(err, &busy) {

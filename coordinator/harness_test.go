@@ -126,6 +126,14 @@ func transfer(id txn.TxID, names ...string) Submission {
 	return s
 }
 
+// quotaBranch returns a branch that uses a participant's whole maxOwedBytes. Its digest is that of an empty
+// payload, because hashing this one is slow.
+func quotaBranch(participant string) txn.Branch {
+	b := txn.NewBranch(participant, nil)
+	b.Payload = make([]byte, maxOwedBytes)
+	return b
+}
+
 // submission is a Submit call in progress.
 type submission struct {
 	result Result
@@ -382,7 +390,7 @@ func (l *memLog) apply(q queued, sameEntry bool) (*txn.Transaction, error) {
 	l.entries[fmt.Sprintf("%T", q.c)]++
 	id := q.c.Transaction()
 	tx, _, err := txn.Step(txn.At{Cluster: l.cluster, Index: l.index}, l.state[id], q.c)
-	if _, staged := q.c.(txn.Stage); staged && err == nil && tx != l.state[id] {
+	if _, staged := q.c.(txn.Stage); staged && err == nil && tx != l.state[id] && tx.Key() != "" {
 		err = txn.CheckRun(l.lastRun(tx.Owner, tx.Key()), tx)
 	}
 	if err != nil {

@@ -232,7 +232,7 @@ func TestBranchFromBeforeTheUpgradeCannotBeResent(t *testing.T) {
 
 func TestPayloadsOfDamagedBranchesAreBounded(t *testing.T) {
 	hazardous().run(t, Config{MaxPayload: maxOwedBytes, MaxTransactionBytes: maxOwedBytes, MaxUndecidedBytes: 2 * maxOwedBytes}, func(r *rig) {
-		large := Submission{ID: r.id(), Branches: []txn.Branch{txn.NewBranch("card", make([]byte, maxOwedBytes))}}
+		large := Submission{ID: r.id(), Branches: []txn.Branch{quotaBranch("card")}}
 		r.mustRun(large, txn.Commit)
 		if _, err := r.run(background, transfer(r.id(), "card")); !errors.As(err, new(*BusyError)) {
 			t.Errorf("got %v", err)
