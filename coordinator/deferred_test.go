@@ -189,7 +189,7 @@ func (r *rig) wantMessages(want int) {
 // wantWaiting checks why the message in branch 1 is listed for operators.
 func (r *rig) wantWaiting(id txn.TxID, why string) {
 	r.t.Helper()
-	found, err := r.c.DescribeDelivery(background, BranchID{id, 1})
+	found, err := r.c.DescribeDelivery(background, BranchID{ID: id, Branch: 1})
 	if err != nil || !found.Stuck || found.Reason != string(delivery.Database) || !strings.Contains(found.LastError, why) {
 		r.t.Errorf("got %+v and %v, want a message that %s", found, err, why)
 	}
@@ -234,7 +234,7 @@ func TestMessageWaitsForAnOperatorIfItsDatabaseLostTheCommit(t *testing.T) {
 			r.lead()
 			time.Sleep(time.Hour)
 			r.wantWaiting(s.ID, "may have lost the commit")
-			if _, err := r.c.ResolveDeliveries(background, []BranchID{{s.ID, 2}}, as); err != nil {
+			if _, err := r.c.ResolveDeliveries(background, []BranchID{{ID: s.ID, Branch: 2}}, as); err != nil {
 				t.Fatal(err)
 			}
 			if as == txn.Abort {

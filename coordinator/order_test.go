@@ -181,7 +181,7 @@ func TestUndeliverableMessageBlocksOnlyItsKey(t *testing.T) {
 		if stalled != len(stuck) {
 			t.Errorf("the loads count %d stalled deliveries, but %d are listed", stalled, len(stuck))
 		}
-		if _, err := r.c.ResolveDeliveries(background, []BranchID{{bad.ID, 1}}, txn.Undecided); err != nil {
+		if _, err := r.c.ResolveDeliveries(background, []BranchID{{ID: bad.ID, Branch: 1}}, txn.Undecided); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)

@@ -99,7 +99,7 @@ type deliveryAction struct {
 
 // newDeliveryAction takes the precondition from ctx, or else from the branch as it is now. It takes mu.
 func newDeliveryAction(ctx context.Context, t *term, tx *txn.Transaction, branch int) deliveryAction {
-	a := deliveryAction{t: t, id: BranchID{tx.ID, branch}}
+	a := deliveryAction{t: t, id: BranchID{ID: tx.ID, Branch: branch}}
 	all, _ := ctx.Value(seenVersionsKey{}).(map[BranchID]DeliveryVersion)
 	if seen, ok := all[a.id]; ok {
 		a.seen = seen

@@ -46,7 +46,7 @@ func TestActionAppliesOnlyToTheVersionThatTheOperatorSaw(t *testing.T) {
 			t.Run(name+"/"+action, func(t *testing.T) {
 				runWithAPI(t, keyedMail, func(r *rig, api *httpAPI) {
 					api.answer(c.before, 0)
-					id := BranchID{r.commitAtAPI().ID, 1}
+					id := BranchID{ID: r.commitAtAPI().ID, Branch: 1}
 					time.Sleep(time.Minute)
 					shown, err := r.c.DescribeDelivery(background, id)
 					if err != nil {
@@ -75,7 +75,7 @@ func TestActionWithoutAVersionWaitsForTheAttemptInFlight(t *testing.T) {
 		for _, action := range []string{"new key", "resolve"} {
 			runWithAPI(t, keyedMail, func(r *rig, api *httpAPI) {
 				api.answer(status, time.Second)
-				id := BranchID{r.commitAtAPI().ID, 1}
+				id := BranchID{ID: r.commitAtAPI().ID, Branch: 1}
 				time.Sleep(time.Second / 2)
 				api.answer(http.StatusForbidden, 0)
 				if err := operatorActions[action](background, r.c, id); !errors.Is(err, want) {
@@ -89,7 +89,7 @@ func TestActionWithoutAVersionWaitsForTheAttemptInFlight(t *testing.T) {
 func TestServiceThatNeverRespondsCanBeResolved(t *testing.T) {
 	runWithAPI(t, keyedMail+`, "timeout": "1m"`, func(r *rig, api *httpAPI) {
 		api.answer(http.StatusOK, 2*time.Minute)
-		id := BranchID{r.commitAtAPI().ID, 1}
+		id := BranchID{ID: r.commitAtAPI().ID, Branch: 1}
 		time.Sleep(10*time.Minute + 40*time.Second)
 		if err := operatorActions["resolve"](background, r.c, id); err != nil {
 			t.Error(err)

@@ -123,7 +123,7 @@ type readPart struct {
 	// names lists all participants that use the same resource, sorted. The read sees their commits too.
 	names  []string
 	reader participants.Reader
-	// repairs has recentCommits.repairs for each name of the database; set by checkBefore.
+	// repairs has the commitcheck.Repairs mark of each name of the database; set by checkBefore.
 	repairs map[*participantQueue]uint64
 }
 

@@ -114,7 +114,7 @@ func TestRetryAfterARestoreKeepsTheKey(t *testing.T) {
 		api.answer(http.StatusBadRequest, 0)
 		r.restoreTo(backup)
 		api.answer(http.StatusOK, 0)
-		_, err := r.c.RetryDeliveries(background, []BranchID{{backup.ID, 1}})
+		_, err := r.c.RetryDeliveries(background, []BranchID{{ID: backup.ID, Branch: 1}})
 		time.Sleep(time.Minute)
 		if _, keys := api.seen(); err != nil || len(keys) != 2 || r.stored(backup.ID).State != txn.Committed {
 			t.Errorf("got %v and the keys %q, want one for the hold and one for the capture", err, keys)
@@ -150,7 +150,7 @@ func TestResendOfAPendingRequestUsesTheChosenKey(t *testing.T) {
 			id := r.commitAtAPI().ID
 			time.Sleep(time.Second / 2) // The resend waits for this attempt.
 			api.answer(http.StatusBadRequest, 0)
-			skipped, err := r.c.ResendDeliveries(background, []BranchID{{id, 1}}, newKey)
+			skipped, err := r.c.ResendDeliveries(background, []BranchID{{ID: id, Branch: 1}}, newKey)
 			time.Sleep(time.Minute)
 			api.answer(http.StatusOK, 0)
 			time.Sleep(time.Hour)
@@ -174,7 +174,7 @@ func TestResendIsSkippedIfAnAttemptMayEndInDamage(t *testing.T) {
 			runWithAPI(t, keyedMail, func(r *rig, api *httpAPI) {
 				r.mail.setDown(true) // The receipt waits for this branch.
 				api.answer(http.StatusInternalServerError, c.takes)
-				id := BranchID{r.commitAtAPI("mail").ID, 1}
+				id := BranchID{ID: r.commitAtAPI("mail").ID, Branch: 1}
 				time.Sleep(time.Second / 2)
 				if skipped, err := r.c.ResendDeliveries(background, []BranchID{id}, true); err != nil || !errors.Is(skipped[0], c.want) {
 					t.Errorf("got %v and %v, want %v", skipped, err, c.want)

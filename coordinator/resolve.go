@@ -13,7 +13,7 @@ func (t *term) resolve(ctx context.Context, command txn.Command) (*txn.Transacti
 	if outer, ok := command.(interface{ Wrapped() any }); ok {
 		c, _ = outer.Wrapped().(txn.Resolve)
 	}
-	id := BranchID{c.ID, c.Branch}
+	id := BranchID{ID: c.ID, Branch: c.Branch}
 	tx, err := t.decidedBranch(id)
 	if err != nil {
 		return t.propose(ctx, command) // The state machine rejects it, and records that in the audit trail.

@@ -24,7 +24,7 @@ func (r *rig) commitUndeliverable(n int, a participanttest.Answer) (ids []Branch
 		s.ID[12], s.ID[13], s.Wait = byte((i+1)>>8), byte(i+1), WaitDecision
 		r.fakes["a"].Script(commitOp, s.ID, a)
 		r.mustRun(s, txn.Commit)
-		ids = append(ids, BranchID{s.ID, 1})
+		ids = append(ids, BranchID{ID: s.ID, Branch: 1})
 	}
 	return ids
 }
@@ -145,7 +145,7 @@ func TestStuckDeliveriesAreListedRetriedAndResolved(t *testing.T) {
 		}
 
 		r.fakes["a"].Unscript(commitOp, bad[0].ID)
-		skipped, err := r.c.RetryDeliveries(context.Background(), []BranchID{bad[0], {bad[0].ID, 2}, {bad[0].ID, 3}})
+		skipped, err := r.c.RetryDeliveries(context.Background(), []BranchID{bad[0], {ID: bad[0].ID, Branch: 2}, {ID: bad[0].ID, Branch: 3}})
 		if err != nil || skipped[0] != nil || !errors.Is(skipped[1], txn.ErrSettled) || !errors.Is(skipped[2], txn.ErrNoSuchBranch) {
 			r.t.Fatalf("retry: %v, %v", skipped, err)
 		}

@@ -174,7 +174,7 @@ func hazardous() *card {
 }
 
 func (r *rig) resend(id txn.TxID, branch int) error {
-	skipped, err := r.c.ResendDeliveries(background, []BranchID{{id, branch}}, false)
+	skipped, err := r.c.ResendDeliveries(background, []BranchID{{ID: id, Branch: branch}}, false)
 	time.Sleep(time.Minute)
 	return errors.Join(append(skipped, err)...)
 }
@@ -237,7 +237,7 @@ func TestPayloadsOfDamagedBranchesAreBounded(t *testing.T) {
 		if _, err := r.run(background, transfer(r.id(), "card")); !errors.As(err, new(*BusyError)) {
 			t.Errorf("got %v", err)
 		}
-		if _, err := r.c.ResolveDeliveries(background, []BranchID{{large.ID, 1}}, txn.Commit); err != nil {
+		if _, err := r.c.ResolveDeliveries(background, []BranchID{{ID: large.ID, Branch: 1}}, txn.Commit); err != nil {
 			t.Fatal(err)
 		}
 		r.mustRun(transfer(r.id(), "card"), txn.Commit)

@@ -30,7 +30,7 @@ type importRule struct {
 }
 
 var importRules = []importRule{
-	// Servers and clients find a transaction's group alike.
+	// Servers and clients share the mapping from a txid to its group.
 	{"fsm/group", ""},
 	{"fsm/txn", "fsm/group"},
 	{"fsm/async", ""},
@@ -40,7 +40,7 @@ var importRules = []importRule{
 	{"cluster/internal/raftwal", ""},
 	{"cluster/internal/storage/...", "cluster/internal/raftwal fsm/filewatch"},
 	{"cluster", "cluster/internal/storage"},
-	// The service's end of a stream of calls, for every kind of server.
+	// Every participant server shares the server side of the CallMany stream.
 	{"transport/api/decree/participant/callmany", "transport/api/decree/participant/v1 transport/api/decree/window"},
 	{"transport/api/decree/submitmany", "transport/api/decree/v1 transport/internal/grpcerr"},
 	{"transport/api/decree/unread", "transport/internal/grpcerr"}, // a deprecated alias
@@ -49,11 +49,11 @@ var importRules = []importRule{
 	{"fsm", "fsm/txn fsm/failpoints fsm/group fsm/fsmpb fsm/internal/history"},
 	{"participants", "fsm/txn participants/input"},
 	{"participants/marker", "fsm/txn"},
-	// What people and programs give is read alike at every way in.
+	// Every API parses user input with this package.
 	{"participants/input", ""},
-	// What both SQL drivers take from clients: one language, no dialect.
+	// Both SQL drivers share the payload format.
 	{"participants/statements", "participants/input fsm/txn"},
-	// What both SQL drivers do alike.
+	// This package has the code that both SQL drivers share.
 	{"participants/sqldriver", "participants participants/marker fsm/txn"},
 	// Each driver shares its error table with the library for applications.
 	{"participants/postgres/pgerr", ""},
@@ -67,10 +67,10 @@ var importRules = []importRule{
 	{"participants/participanttest/brokers", "participants/loopback/ports"},
 	{"participants/internal/oauth", "participants participants/http"},
 	{"participants/message", "participants participants/http participants/internal/oauth participants/input participants/remote fsm/txn participants/loopback"},
-	// It holds both ends of the wire.
+	// This package has both the client and the server.
 	{"participants/grpc", "participants participants/input participants/remote fsm/txn transport/api/decree/participant/... transport/api/decree/window participants/loopback"},
 	{"participants/http", "participants participants/input participants/remote fsm/txn participants/loopback"},
-	// Services are reached in one way, whatever they speak.
+	// The service driver uses the HTTP driver's client.
 	{"participants/service", "participants participants/internal/oauth participants/input participants/http participants/remote fsm/txn"},
 	{"participants/*", "participants participants/input fsm/txn"},
 	{"coordinator", "fsm/txn fsm/failpoints participants coordinator/internal/..."},
@@ -78,7 +78,7 @@ var importRules = []importRule{
 	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator coordinator/internal/commitcheck cluster fsm fsm/txn fsm/group participants"},
 	{"cluster/clustertest", "cluster cluster/internal/storage"},
-	// One format for what the simulation, the chaos and the bank saw.
+	// The simulator, chaos and the bank share one history format.
 	{"coordinator/linearizability", ""},
 	{"coordinator/sim", "coordinator/linearizability coordinator/node coordinator cluster cluster/clustertest fsm fsm/txn participants participants/participanttest"},
 	{"transport", "coordinator cluster fsm fsm/txn participants participants/input participants/statements transport/api/... transport/certs transport/access participants/loopback transport/troubles transport/internal/... fsm/group"},
@@ -87,9 +87,9 @@ var importRules = []importRule{
 	{"transport/internal/grpcerr", ""},
 	{"transport/internal/portmux", ""},
 	{"transport/internal/requeststats", "transport/api/..."},
-	// What the page and the command line say alike.
+	// The web UI and the command line share their descriptions of problems.
 	{"transport/troubles", "transport/api/... transport/internal/deadlock transport/internal/requeststats"},
-	// Nodes and applications prove who they are alike.
+	// Nodes and applications share the handling of certificates.
 	{"transport/certs", "participants/input"},
 	{"transport/access", "transport/certs participants/input"},
 	{"transport/client", "transport/api/... transport/certs transport/internal/deadlock transport/internal/grpcerr fsm/group fsm/txn participants/input"},
@@ -98,7 +98,7 @@ var importRules = []importRule{
 	{"transport/branch/decreepg", "participants/postgres/pgerr transport/branch transport/branch/internal/sqlbranch transport/api/... participants/marker"},
 	{"transport/branch/decreesql", "participants/mysql/mysqlerr transport/branch transport/branch/internal/sqlbranch transport/client transport/api/... participants/marker"},
 	{"transport/branch/decreegorm", "transport/branch/decreesql transport/client"},
-	// The tests of what both promise.
+	// decreepg and decreesql share this test suite.
 	{"transport/branch/branchtest", "transport/branch transport/api/... participants participants/grpc participants/marker participants/participanttest participants/participanttest/databases fsm/txn"},
 	// Aliases of packages that have moved.
 	{"transport/loopback/...", "participants/loopback/..."},

@@ -354,7 +354,7 @@ var mutants = []mutant{
 	{
 		name: "settled-without-a-barrier", rules: "R5", levels: "1", test: "TestStoppedTransactionLogsNoReceipts",
 		breaks: "An unknown outcome is resolved by a read without a barrier.",
-		in:     "coordinator term.settleStopped", from: "t.log.Barrier(t.ctx)", to: "t.ctx.Err()",
+		in:     "coordinator stoppedDrives.settle", from: "t.log.Barrier(t.ctx)", to: "t.ctx.Err()",
 	},
 	{
 		name: "inquiry-without-a-barrier", rules: "R6", levels: "1", test: "TestInquiryNeedsABarrier",
@@ -462,9 +462,9 @@ var mutants = []mutant{
 		in:     "coordinator/internal/delivery Scheduler.hasSlot", from: "s.calls == s.asideCalls", to: "true",
 	},
 	{
-		name: "read-skips-owed-commits", rules: "R16", levels: "13", test: "TestAReadSeesExactlyTheCommitsUpToItsPosition",
+		name: "read-skips-owed-commits", rules: "R16", levels: "13", test: "coordinator.TestAReadSeesExactlyTheCommitsUpToItsPosition",
 		breaks: "A consistent read takes its snapshot without waiting for the commits up to its position.",
-		in:     "coordinator owedCommits.wait", from: "select {", to: "if ctx.Err() == nil { return nil }; select {",
+		in:     "coordinator/internal/readhold Rounds.watch", from: "len(w.owed) == 0", to: "true",
 	},
 	{
 		name: "witness-ends-too-early", rules: "R17", levels: "1", test: "coordinator.TestValidationWaitsForTheSerializableBranchesOnly",
@@ -537,7 +537,7 @@ var mutants = []mutant{
 		in:     "participants/service call.settled", from: ".Add(time.Duration(c.SettlesWithin))", to: "",
 	},
 	{
-		name: "missing-commit-is-ignored", rules: "R9", levels: "1", test: "coordinator/node.TestALossIsReportedWithoutAnyFailover",
+		name: "missing-commit-is-ignored", rules: "R9", levels: "13", test: "coordinator/node.TestALossIsReportedWithoutAnyFailover",
 		breaks: "A recent commit that a database no longer has does not start the full check.",
 		in:     "coordinator/internal/commitcheck Round.Answer", from: "r.Suspect = true", to: "r.Suspect = false",
 	},

@@ -91,8 +91,8 @@ func actualLimits(t *testing.T) map[string]int64 {
 
 		"All results of a read":                              participants.MaxReadResult,
 		"Reads and exports in progress":                      in("coordinator", "maxReads"),
-		"Wait for commits that were decided before the read": in("coordinator", "maxBacklogWait"),
-		"Hold on new commits while snapshots are opened":     in("coordinator", "maxHold"),
+		"Wait for commits that were decided before the read": in("coordinator/internal/readhold", "MaxBacklogWait"),
+		"Hold on new commits while snapshots are opened":     in("coordinator/internal/readhold", "MaxHold"),
 		"Pause of writers for a dump of MySQL or MariaDB":    in("transport/client", "DefaultMaxPause"),
 		"Default timeout of an export":                       in("coordinator", "DefaultExportTimeout"),
 		"Longest timeout of an export":                       in("transport", "c.MaxInteractiveTimeout"),
