@@ -203,7 +203,7 @@ var mutants = []mutant{
 		in:     "fsm expires", from: "t.State.Finished()", to: "t.State.Decided()",
 	},
 	{
-		name: "unreadable-entries-are-skipped", rules: "R12", levels: "1", test: "TestWhatCannotBeReadStopsTheNode",
+		name: "unreadable-entries-are-skipped", rules: "R12", levels: "1", test: "TestUnreadableEntryStopsTheNode",
 		breaks: "A committed entry that cannot be decoded is skipped.",
 		in:     "fsm Machine.Apply", from: "return m.stopAt(l, unreadable(err))", to: "return Applied{Index: l.Index, Err: unreadable(err)}",
 	},
@@ -243,7 +243,7 @@ var mutants = []mutant{
 		in:     "participants/kv session.put", from: "s.dirty = true", to: "s.dirty = s.dirty || b != s.staged",
 	},
 	{
-		name: "prepared-branch-is-forgotten", rules: "R7 R10", levels: "1", test: "TestHorizonForgets",
+		name: "prepared-branch-is-forgotten", rules: "R7 R10", levels: "1", test: "TestExpiredRecordsAreDeleted",
 		breaks: "A service forgets prepared branches that the horizon has passed.",
 		in:     "transport/branch entry.forget", from: "doneName", to: "openName",
 	},

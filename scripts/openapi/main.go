@@ -1,6 +1,6 @@
 // Command openapi is a protoc plugin that describes the HTTP API as OpenAPI 3.1. The messages,
 // the methods and all that is said of them are those of the .proto files, and the routes those of
-// gateway.yaml; here is only how they look as JSON. TestAnswersFitTheDocument, in transport, holds
+// gateway.yaml; here is only how they look as JSON. TestResponsesMatchOpenAPI, in transport, holds
 // the document against a node.
 package main
 
