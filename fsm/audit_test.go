@@ -98,7 +98,7 @@ func TestResolvingBranchesAllowsDeletionAndExpiry(t *testing.T) {
 		t.Errorf("damaged: %v", page)
 	}
 	if r := resolve(damaged, 2, txn.Abort); r.Transaction.Damage() != txn.HeuristicAbort {
-		t.Errorf("the damage is no more a fact: %+v", r.Transaction)
+		t.Errorf("resolving erased the record of the damage: %+v", r.Transaction)
 	}
 	if page, _, _ := j.m.List(Query{Damaged: true}); len(page) != 0 || j.m.Stats().Damaged != 0 {
 		t.Errorf("damaged: %v", page)
@@ -188,7 +188,7 @@ func TestAuditTrailIsBounded(t *testing.T) {
 	}
 	restored.Apply(j.log(0, encoded(t, j, note(1))))
 	if page, _ := restored.Trail(0, 0, 1); len(page) != 1 || page[0].Number != MaxAudits+12 {
-		t.Errorf("after a restore it goes on with %+v", page)
+		t.Errorf("after a restore the audit log continues with %+v", page)
 	}
 }
 

@@ -38,7 +38,7 @@ func TestUnreadableEntryStopsTheNode(t *testing.T) {
 			}
 		}
 		if after := j.write(j.header(), put("taxi")); after.Err != halted {
-			t.Errorf("%s: went on with %+v", name, after)
+			t.Errorf("%s: continued with %+v", name, after)
 		}
 		if _, err := j.m.Snapshot(); err != halted {
 			t.Errorf("%s: a snapshot that lacks the entry was taken: %v", name, err)
@@ -52,7 +52,7 @@ func TestUnreadableEntryStopsTheNode(t *testing.T) {
 func TestDefaultHaltPanics(t *testing.T) {
 	defer func() {
 		if r := recover(); r == nil {
-			t.Error("it went on")
+			t.Error("the state machine did not stop")
 		}
 	}()
 	New(Options{}).Apply(&raft.Log{Index: 1, Term: 1, Type: raft.LogCommand, Data: []byte("garbage")})

@@ -100,7 +100,7 @@ func TestRestoreRejectsInvalidReopenedHeader(t *testing.T) {
 	for name, how := range map[string]func(*fsmpb.Header){
 		"a level without restores": func(h *fsmpb.Header) { h.Version = uint32(LevelRaise) },
 		"no epoch":                 func(h *fsmpb.Header) { h.RestoredEpoch = 0 },
-		"an epoch to come":         func(h *fsmpb.Header) { h.RestoredEpoch = h.Epoch + 1 },
+		"a future epoch":           func(h *fsmpb.Header) { h.RestoredEpoch = h.Epoch + 1 },
 		"no time":                  func(h *fsmpb.Header) { h.RestoredUntil = 0 },
 		"no such time":             func(h *fsmpb.Header) { h.RestoredUntil = int64(maxTime) + 1 },
 	} {

@@ -228,7 +228,7 @@ func TestDamagedSnapshotsAreRefused(t *testing.T) {
 			bad := bytes.Clone(good)
 			bad[i] ^= 1 << bit
 			if restore(m, bad) == nil {
-				t.Fatalf("bit %d of byte %d of %d flipped, and nobody saw it", bit, i, len(good))
+				t.Fatalf("flipping bit %d of byte %d of %d was not detected", bit, i, len(good))
 			}
 		}
 		if err := restore(m, good[:i]); !errors.Is(err, io.ErrUnexpectedEOF) {
@@ -236,7 +236,7 @@ func TestDamagedSnapshotsAreRefused(t *testing.T) {
 		}
 	}
 	if restore(m, append(bytes.Clone(good), 0)) == nil {
-		t.Error("bytes after the trailer, and nobody saw them")
+		t.Error("bytes after the trailer were not detected")
 	}
 	if !bytes.Equal(persist(t, m), before) {
 		t.Error("a refused snapshot changed the state")

@@ -94,14 +94,14 @@ func TestQueryFiltersSelectTransactions(t *testing.T) {
 		q    Query
 		want bool
 	}{
-		"everything":          {Query{}, true},
-		"its state":           {Query{States: []txn.State{txn.Active, txn.Committing}}, true},
-		"other states":        {Query{States: []txn.State{txn.Active, txn.Committed}}, false},
-		"its participant":     {Query{Participant: "shop"}, true},
-		"another participant": {Query{Participant: "hotel"}, false},
-		"damage":              {Query{Damaged: true}, true},
-		"all of it":           {Query{States: []txn.State{txn.Committing}, Participant: "bank", Damaged: true}, true},
-		"most of it":          {Query{States: []txn.State{txn.Aborted}, Participant: "bank", Damaged: true}, false},
+		"everything":                {Query{}, true},
+		"its state":                 {Query{States: []txn.State{txn.Active, txn.Committing}}, true},
+		"other states":              {Query{States: []txn.State{txn.Active, txn.Committed}}, false},
+		"its participant":           {Query{Participant: "shop"}, true},
+		"another participant":       {Query{Participant: "hotel"}, false},
+		"damage":                    {Query{Damaged: true}, true},
+		"all filters match":         {Query{States: []txn.State{txn.Committing}, Participant: "bank", Damaged: true}, true},
+		"one filter does not match": {Query{States: []txn.State{txn.Aborted}, Participant: "bank", Damaged: true}, false},
 	} {
 		if got := c.q.selects(tx); got != c.want {
 			t.Errorf("%s: %t", name, got)

@@ -88,7 +88,7 @@ func TestForeignDSN(t *testing.T) {
 		}
 		err := Reference(secret).Validate()
 		if err == nil || strings.Contains(err.Error(), "hunter2") || want != "" && !strings.Contains(err.Error(), want) {
-			t.Errorf("%s in the place of a reference: %v, want %q named", secret, err, want)
+			t.Errorf("%s instead of a reference: %v, want %q named", secret, err, want)
 		}
 	}
 }

@@ -178,7 +178,7 @@ func TestHTTPEnforcesAccessControl(t *testing.T) {
 			t.Errorf("%s %s by %q %.20q: %d %s, want %d", tt.method, tt.path, tt.who, tt.bearer, got, text, tt.want)
 		}
 		if strings.Contains(text, token) {
-			t.Error("a token is told")
+			t.Error("a token was leaked")
 		}
 	}
 	// Headers that claim an identity are ignored.
@@ -219,7 +219,7 @@ func TestTokensOverGRPC(t *testing.T) {
 		}
 	}
 	if _, err := sdk(client.Security{}).Status(t.Context()); !errors.Is(err, client.ErrUnauthenticated) {
-		t.Errorf("nobody is told the status: %v", err)
+		t.Errorf("status without credentials: %v, want ErrUnauthenticated", err)
 	}
 	one := sdk(client.Security{Token: token})
 	if _, err := one.Submit(t.Context(), client.Transaction{Branches: []client.Branch{client.JSON("a", 1)}}); err != nil {
@@ -230,7 +230,7 @@ func TestTokensOverGRPC(t *testing.T) {
 		t.Errorf("a token that was taken away, on a stream that is open: %v", err)
 	}
 	if _, err := client.New(client.Config{Endpoints: []string{n.api}, Security: client.Security{TokenFile: c.path("none")}}); err == nil {
-		t.Error("a token's file that is not there is no mistake")
+		t.Error("a missing token file was accepted")
 	}
 }
 
@@ -302,7 +302,7 @@ func TestPerIdentityLimits(t *testing.T) {
 	over(err)
 	over(begin("client/web"))
 	if err := begin("client/shop"); err != nil {
-		t.Errorf("somebody else's calls count: %v", err)
+		t.Errorf("another client's calls count against the limit: %v", err)
 	}
 	close(leave)
 	for range 2 {

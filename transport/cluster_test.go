@@ -126,7 +126,7 @@ func TestOneTxIDAtEveryNodeWhileCommitsFail(t *testing.T) {
 	for range cap(answers) {
 		r := <-answers
 		if r.GetOutcome() != decreev1.Outcome_OUTCOME_COMMITTED || r.GetDelivered() || r.GetTxid() != id.String() {
-			t.Errorf("told %v", r)
+			t.Errorf("got %v", r)
 		}
 	}
 	if n := x.fakes["b"].Count(participanttest.Prepare, id); n != 1 {

@@ -79,7 +79,7 @@ func TestTransactionMessage(t *testing.T) {
 	case m.GetStaged().GetTime().AsTime() != at.Std(), m.GetStaged().GetIndex() != 3, m.GetDecided() != nil:
 		t.Error(m)
 	case a.GetVote() != decreev1.Vote_VOTE_READ_ONLY, a.GetAttempts() != 2, !utf8.ValidString(a.GetLastError()), !a.GetNextAttempt().AsTime().Equal(next):
-		t.Error("the replicated vote stands, and the delivery is told:", a)
+		t.Error("want the replicated vote and the delivery's progress, got", a)
 	case !b.GetExternal(), b.GetReceipt() != decreev1.Receipt_RECEIPT_HEURISTIC_COMMIT, b.GetNextAttempt() != nil:
 		t.Error(b)
 	}

@@ -155,7 +155,7 @@ func TestBadInput(t *testing.T) {
 		{"negative timeout", "POST", tx, `{"timeout":"-1s","branches":[{"participant":"a"}]}`, 400, reasonInvalidTimeout},
 		{"absurd timeout", "POST", tx, `{"timeout":"3601s","branches":[{"participant":"a"}]}`, 400, reasonInvalidTimeout},
 		{"astronomical timeout", "POST", tx, `{"timeout":"315576000000s","branches":[{"participant":"a"}]}`, 400, reasonInvalidTimeout},
-		{"timeout that is none", "POST", tx, `{"timeout":"soon","branches":[{"participant":"a"}]}`, 400, reasonInvalidRequest},
+		{"malformed timeout", "POST", tx, `{"timeout":"soon","branches":[{"participant":"a"}]}`, 400, reasonInvalidRequest},
 		{"unknown wait", "POST", tx, `{"wait":9,"branches":[{"participant":"a"}]}`, 400, reasonInvalidRequest},
 		{"unknown field", "POST", tx, `{"branchs":[]}`, 400, reasonInvalidRequest},
 		{"not JSON", "POST", tx, `{"branches":`, 400, reasonInvalidRequest},
@@ -174,7 +174,7 @@ func TestBadInput(t *testing.T) {
 		{"commit: vote of branch 0", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"vote":"VOTE_COMMIT"}]}`, 400, reasonNoSuchBranch},
 		{"commit: no vote", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"branch":1}]}`, 400, reasonInvalidRequest},
 		{"commit: two votes", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"branch":1,"vote":1},{"branch":1,"vote":3}]}`, 400, reasonInvalidRequest},
-		{"txid twice, differently", "POST", tx + "/" + someTxID + ":abort", `{"txid":"42"}`, 200, ""}, // The path overrides the body.
+		{"txid in both path and body", "POST", tx + "/" + someTxID + ":abort", `{"txid":"42"}`, 200, ""}, // The path overrides the body.
 		{"unknown parameter", "GET", tx + "?state=STATE_ACTIVE", ``, 400, reasonInvalidRequest},
 		{"unknown state", "GET", tx + "?states=HAPPY", ``, 400, reasonInvalidRequest},
 		{"unspecified state", "GET", tx + "?states=0", ``, 400, reasonInvalidRequest},

@@ -101,7 +101,7 @@ func TestAKeyCommitsOnceThroughFailovers(t *testing.T) {
 				}
 				both.Wait()
 				if reported[0].Outcome != client.Committed || reported[0].TxID != reported[1].TxID || reported[1].Outcome != client.Committed {
-					t.Errorf("%s: one client was told %+v, the other %+v", key, reported[0], reported[1])
+					t.Errorf("%s: one client got %+v, the other %+v", key, reported[0], reported[1])
 				}
 			}
 		})
@@ -139,7 +139,7 @@ func TestKeyedSubmissionRetriesLockConflicts(t *testing.T) {
 		t.Fatalf("%+v, %v", r, err)
 	}
 	if runs := x.runs("order-1"); len(runs) != 3 || runs[0] != r.TxID {
-		t.Errorf("it ran as %v, and the client was told of %s", runs, r.TxID)
+		t.Errorf("it ran as %v, but the client got %s", runs, r.TxID)
 	}
 
 	// If the lock is never released, the abort is returned at the timeout, and the next request

@@ -36,7 +36,7 @@ func TestFollowerForwardsUnderItsOwnTxID(t *testing.T) {
 	}
 	ids := leader.coordinator.ids()
 	if len(ids) != 1 || answer.GetResult().GetTxid() != ids[0].String() {
-		t.Errorf("leader ran %v, client was told %s", ids, answer.GetResult().GetTxid())
+		t.Errorf("leader ran %v, client got %s", ids, answer.GetResult().GetTxid())
 	}
 	if len(follower.coordinator.ids()) != 0 {
 		t.Error("the follower's coordinator was asked")

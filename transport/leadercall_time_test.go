@@ -245,7 +245,7 @@ func TestCallsAreBounded(t *testing.T) {
 		close(release)
 		synctest.Wait()
 		if _, err := callLeader(t.Context(), n.Server, local(func(context.Context) (int, error) { return 0, nil })); err != nil {
-			t.Errorf("the next call found no room: %v", err)
+			t.Errorf("the next call was not admitted: %v", err)
 		}
 	})
 }

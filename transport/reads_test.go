@@ -201,7 +201,7 @@ func TestReadsHideTheTxIDsOfOtherClients(t *testing.T) {
 		for _, n := range []*testNode{leader, follower} {
 			got, err := decreev1.NewReadsClient(c.dial(n, who)).Read(readContext(t), &decreev1.ReadRequest{Branches: []*decreev1.NewBranch{{Participant: "orders"}}})
 			if err != nil || !slices.Equal(slices.Sorted(slices.Values(got.GetDamaged())), want) {
-				t.Errorf("%s is told of %v, %v; want %v", who, got.GetDamaged(), err, want)
+				t.Errorf("%s got %v, %v; want %v", who, got.GetDamaged(), err, want)
 			}
 		}
 	}

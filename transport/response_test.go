@@ -34,7 +34,7 @@ func TestResponsesStartWithASummary(t *testing.T) {
 			`{"outcome":"committed","txid":"t","results":{"bank-a":{"cents":12345678901234567890.10,"to":"<Zoë>"},"bank-b":"AP8="},` +
 				`"result":{"txid":"t","outcome":"OUTCOME_COMMITTED","delivered":true,"damage":"RECEIPT_UNSPECIFIED",` +
 				`"results":{"bank-a":{"cents":12345678901234567890.10,"to":"<Zoë>"},"bank-b":"AP8="}}}`},
-		{"a no", &decreev1.CommitResponse{Result: &decreev1.Result{Txid: "t", Outcome: decreev1.Outcome_OUTCOME_ABORTED, Delivered: true,
+		{"a no vote", &decreev1.CommitResponse{Result: &decreev1.Result{Txid: "t", Outcome: decreev1.Outcome_OUTCOME_ABORTED, Delivered: true,
 			Reason: &decreev1.AbortReason{Code: decreev1.AbortCode_ABORT_CODE_VOTE, Branch: 1, Participant: "bank-a", Detail: "alice has 5"}}},
 			`{"outcome":"aborted","txid":"t","reason":{"code":"vote","participant":"bank-a","detail":"alice has 5","retry":false},` +
 				`"result":{"txid":"t","outcome":"OUTCOME_ABORTED","delivered":true,` +

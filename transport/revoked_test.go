@@ -38,7 +38,7 @@ func TestRevokingATokenEndsGRPCWatches(t *testing.T) {
 		}
 	}
 	if status.Code(err) != codes.Unauthenticated {
-		t.Errorf("the watch goes on: %v", err)
+		t.Errorf("the watch is still open: %v", err)
 	}
 }
 
@@ -79,5 +79,5 @@ func TestRevokingATokenEndsHTTPWatches(t *testing.T) {
 			return
 		}
 	}
-	t.Error("the watch goes on")
+	t.Error("the watch is still open")
 }

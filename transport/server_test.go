@@ -400,7 +400,7 @@ func TestServerLeaksNoGoroutines(t *testing.T) {
 			t.Error(err)
 		}
 		if _, err := watch.Recv(); err == nil {
-			t.Error("the watch went on")
+			t.Error("the watch did not end")
 		}
 		conn.Close()
 		web.CloseIdleConnections()

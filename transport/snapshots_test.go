@@ -43,7 +43,7 @@ func TestSnapshotFromEveryNode(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, ok := restored.Transaction(id); !ok && !local {
-				t.Errorf("%s: what was committed before is not in the snapshot", m.id)
+				t.Errorf("%s: an earlier commit is missing from the snapshot", m.id)
 			}
 			if header.GetCluster() != restored.ClusterID() || header.GetIndex() != restored.AppliedIndex() || local && header.GetNode() != m.id {
 				t.Errorf("%s: header %v", m.id, header)

@@ -98,7 +98,7 @@ func TestStreamedSubmissionsBehaveLikeUnaryCalls(t *testing.T) {
 		t.Error(r, err)
 	}
 	if r, err := s.answer(2); err != nil || r.GetTxid() == "" {
-		t.Errorf("the server made a txid and did not tell it: %v, %v", r, err)
+		t.Errorf("the server generated a txid and did not return it: %v, %v", r, err)
 	}
 	_, err := s.answer(3)
 	st := wantReason(t, err, codes.InvalidArgument, reasonMalformedTxID)
@@ -115,7 +115,7 @@ func TestStreamedSubmissionsBehaveLikeUnaryCalls(t *testing.T) {
 	_, err = s.answer(1)
 	st = wantReason(t, err, codes.ResourceExhausted, reasonBusy)
 	if info, _ := infoOf(st); info.GetMetadata()["txid"] != id.String() || delayOf(st, err) != time.Minute {
-		t.Errorf("told %v", st)
+		t.Errorf("got %v", st)
 	}
 	if err := s.stream.CloseSend(); err != nil {
 		t.Fatal(err)
@@ -376,10 +376,10 @@ func TestStreamedTimeoutSetsTheDeadline(t *testing.T) {
 		t.Errorf("of an hour, %s to %s were left", least, most)
 	}
 	if least, most := send(0, submission()); least > 15*time.Second+callBudget || most < 20*time.Second {
-		t.Errorf("without patience: %s to %s", least, most)
+		t.Errorf("without a timeout: %s to %s", least, most)
 	}
 	if least, _ := send(1<<62, submission()); least <= 0 {
-		t.Errorf("for ever is %s", least)
+		t.Errorf("an unlimited timeout became %s", least)
 	}
 	send(20*time.Millisecond, slowSubmission())
 }
@@ -400,7 +400,7 @@ func TestAsyncSubmissionStopsWaitingAtItsDeadline(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := s.answer(1); reasonOf(err) != reasonOutcomeUnknown {
-		t.Errorf("it was told %v", err)
+		t.Errorf("got %v, want an unknown outcome", err)
 	}
 	if cause := <-causes; !errors.Is(cause, context.DeadlineExceeded) {
 		t.Errorf("it left because of %v", cause)

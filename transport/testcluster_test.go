@@ -299,7 +299,7 @@ func (x *testCluster) audit(id txn.TxID, reported client.Outcome) {
 		})
 		tx, _ := m.node.Machine.Transaction(id)
 		if client.Outcome(tx.Decision()) != reported {
-			x.t.Errorf("%s: the client was told %s, %s says %s", id, reported, m.id, tx.State)
+			x.t.Errorf("%s: the client got %s, %s reports %s", id, reported, m.id, tx.State)
 		}
 	}
 	want := 0

@@ -49,7 +49,7 @@ func TestTimelineFromEveryNode(t *testing.T) {
 		})
 		r := tl.GetRecordings()[0]
 		if r.GetNode() != first.id || r.GetEpoch() != tl.GetTransaction().GetStaged().GetEpoch() || r.GetTakenOver() || len(r.GetBranches()) != 2 {
-			t.Errorf("%s tells %v", m.id, r)
+			t.Errorf("%s reports %v", m.id, r)
 		}
 		wantOrder(t, r)
 	}
@@ -69,7 +69,7 @@ func TestTimelineFromEveryNode(t *testing.T) {
 			return tl.GetNode() == second.id
 		})
 		if got := len(tl.GetRecordings()); got != want {
-			t.Errorf("after the transfer %s tells %d recordings, want %d", m.id, got, want)
+			t.Errorf("after the transfer %s reports %d recordings, want %d", m.id, got, want)
 		}
 	}
 }

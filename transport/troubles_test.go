@@ -30,14 +30,14 @@ func TestNodeTroubles(t *testing.T) {
 		{"all answer", best, []*decreev1.View{view("n1", ""), view("n2", ""), view("n3", "")}, ""},
 		{"before the first epoch", &decreev1.StatusResponse{Leader: "n1"}, []*decreev1.View{view("n1", "")}, ""},
 		{"one is down", best, []*decreev1.View{view("n1", ""), view("n2", "refused")}, "n2 (at-n2) is unreachable. Start n2 before another one fails."},
-		{"one without a vote too", best, []*decreev1.View{view("n1", ""), view("n4", "refused"), view("n3", "refused")},
+		{"a non-voter is down too", best, []*decreev1.View{view("n1", ""), view("n4", "refused"), view("n3", "refused")},
 			"n3 (at-n3) and n4 (at-n4) are unreachable. Start n3 and n4 before another one fails."},
 		{"a majority is down", best, []*decreev1.View{view("n1", ""), view("n3", "refused"), view("n2", "refused")},
 			"n2 (at-n2) and n3 (at-n3) are unreachable, and a quorum needs 2 of 3 nodes. Start n2 and n3; the cluster resumes automatically."},
-		{"nobody leads", leaderless, []*decreev1.View{view("n1", ""), view("n2", "")},
+		{"no leader", leaderless, []*decreev1.View{view("n1", ""), view("n2", "")},
 			"The nodes are running but cannot elect a leader, because they cannot reach each other. Run decree doctor on each node's machine."},
-		{"a certificate is over", best, []*decreev1.View{view("n1", ""), old}, "The certificate of n2 has expired."},
-		{"and nobody takes it", best, []*decreev1.View{view("n1", ""), view("n3", "tls: certificate has expired")}, "The certificate of n3 has expired."},
+		{"an expired certificate", best, []*decreev1.View{view("n1", ""), old}, "The certificate of n2 has expired."},
+		{"an expired certificate is rejected", best, []*decreev1.View{view("n1", ""), view("n3", "tls: certificate has expired")}, "The certificate of n3 has expired."},
 	} {
 		var told []string
 		for _, x := range nodeTroubles(c.best, c.views, now) {

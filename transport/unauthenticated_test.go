@@ -57,7 +57,7 @@ func TestStalledCallsDoNotBlockHealthChecks(t *testing.T) {
 		stall(t, ctx, conn, healthv1.Health_Check_FullMethodName)
 	}
 	if err := first.RecvMsg(&healthv1.HealthCheckResponse{}); status.Code(err) == codes.DeadlineExceeded {
-		t.Errorf("whoever stalled first is still waited for: %v", err)
+		t.Errorf("the oldest stalled call is still open: %v", err)
 	}
 	if _, err := probe.Check(ctx, &healthv1.HealthCheckRequest{}); err != nil {
 		t.Errorf("a probe: %v", err)

@@ -278,7 +278,7 @@ func TestSecondLossOfTheSameCommitIsReported(t *testing.T) {
 		"committed again": func(x failoverCluster, id txn.TxID) {
 			x.db.change(func() { x.db.missing[id] = participants.StatusPrepared })
 		},
-		"back at the second look": func(x failoverCluster, id txn.TxID) {
+		"present at the second check": func(x failoverCluster, id txn.TxID) {
 			x.lose(id)
 			poll.Until(x.t, "a check to be due", func() bool { return x.lineage("db").Unchecked != 0 })
 			time.Sleep(50 * time.Millisecond)

@@ -64,7 +64,7 @@ func TestEveryIDHasOneGroup(t *testing.T) {
 		}
 	}
 	if id := uuid.Must(uuid.NewV7()); !(Group{}).Takes(id) {
-		t.Error("a cluster that was told no group refuses an id")
+		t.Error("a cluster without a group rejects an id")
 	}
 }
 

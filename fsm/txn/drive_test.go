@@ -150,7 +150,7 @@ func TestPipelinedCommitIsIgnoredAfterRejectedStaging(t *testing.T) {
 			abort = d.OnOwnProposal(stageCommand(), txn.Refused, nil, txn.ErrFuture)
 			_, _, err := txn.Step(k.at, nil, commit)
 			if !errors.Is(err, txn.ErrUnknown) {
-				t.Fatalf("the commit of what was not staged: %v", err)
+				t.Fatalf("commit of an unstaged transaction: %v", err)
 			}
 			k.wantNoActs(d.OnOwnProposal(commit, txn.Refused, nil, err))
 		}

@@ -57,7 +57,7 @@ func TestMalformedTxIDsAreRefused(t *testing.T) {
 		"second hyphen": "01890a5d-ac967-74b-bcce-b302099a8057",
 		"third hyphen":  "01890a5d-ac96-774bb-cce-b302099a8057",
 		"fourth hyphen": "01890a5d-ac96-774b-bcceb-302099a8057",
-		"no hex":        "01890a5d-ac96-774b-bcce-b302099a805g",
+		"not hex":       "01890a5d-ac96-774b-bcce-b302099a805g",
 		"version 4":     "01890a5d-ac96-474b-bcce-b302099a8057",
 		"other variant": "01890a5d-ac96-774b-3cce-b302099a8057",
 		"nil":           "00000000-0000-0000-0000-000000000000",

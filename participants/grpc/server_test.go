@@ -161,7 +161,7 @@ func TestServeStopsGracefully(t *testing.T) {
 		return errors.Is(err, errors.ErrUnsupported)
 	})
 	if vote, err := p.Prepare(bounded(t), newBranch("")); err != nil || vote != participants.Yes() {
-		t.Errorf("a call under way at the stop: %v, %v", vote, err)
+		t.Errorf("a call in flight at shutdown: %v, %v", vote, err)
 	}
 	if err := <-served; err != nil {
 		t.Errorf("serve: %v", err)

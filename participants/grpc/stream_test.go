@@ -398,7 +398,7 @@ func TestMessageAllocatesNothing(t *testing.T) {
 		for _, c := range waiting {
 			c.branch.Cluster, c.branch.Horizon = "c1", 7
 			if !m.add(c) {
-				t.Fatal("no room")
+				t.Fatal("the message is full")
 			}
 		}
 	}

@@ -51,7 +51,7 @@ func TestServerThatStopsLosesNoCall(t *testing.T) {
 		close(g.gate)
 		for range many {
 			if err := <-inProgress; err != nil {
-				t.Errorf("a call under way at the stop: %v", err)
+				t.Errorf("a call in flight at shutdown: %v", err)
 			}
 		}
 		<-stopped
@@ -99,7 +99,7 @@ func TestQueueIsBoundedWhenServiceStopsReading(t *testing.T) {
 		}
 		s.mu.Lock()
 		if s.bytes != 0 || len(s.waiting) != 0 {
-			t.Errorf("%d calls of %d bytes wait for nobody", len(s.waiting), s.bytes)
+			t.Errorf("%d abandoned calls of %d bytes are still queued", len(s.waiting), s.bytes)
 		}
 		s.mu.Unlock()
 		if err := c.Close(); err != nil {
@@ -296,7 +296,7 @@ func TestAnswerToUnsentCallIsIgnored(t *testing.T) {
 	s := newStream(nil, 0)
 	c := &call{result: make(chan result, 1)}
 	if !s.enqueue(c) {
-		t.Fatal("no room")
+		t.Fatal("the queue is full")
 	}
 	ahead := []*participantv1.CallAnswer{{Sequence: c.sequence}}
 	if got := s.match(ahead, nil); got[0] != nil || len(s.open) != 1 {

@@ -192,11 +192,11 @@ func TestConnectionsAreMutuallyAuthenticated(t *testing.T) {
 
 func TestTLSConfigIsValidated(t *testing.T) {
 	for name, tt := range map[string]struct{ config, want string }{
-		"all":                      {`{"target":"db:1","ca":"file:/a","certificate":"file:/b","key":"file:/c"}`, ""},
-		"loopback by an authority": {`{"target":"127.0.0.1:1","ca":"file:/a"}`, ""},
-		"half a pair":              {`{"target":"db:1","certificate":"file:/b"}`, "must be set together"},
-		"a secret":                 {`{"target":"db:1","ca":"-----BEGIN"}`, "expected a secret reference"},
-		"plain text":               {`{"target":"db:1","insecure":true,"ca":"file:/a"}`, "ca: cannot be used with a plain-text connection"},
+		"all":                 {`{"target":"db:1","ca":"file:/a","certificate":"file:/b","key":"file:/c"}`, ""},
+		"loopback with a CA":  {`{"target":"127.0.0.1:1","ca":"file:/a"}`, ""},
+		"incomplete key pair": {`{"target":"db:1","certificate":"file:/b"}`, "must be set together"},
+		"a secret":            {`{"target":"db:1","ca":"-----BEGIN"}`, "expected a secret reference"},
+		"plain text":          {`{"target":"db:1","insecure":true,"ca":"file:/a"}`, "ca: cannot be used with a plain-text connection"},
 	} {
 		err := grpcparticipant.Driver{}.Check([]byte(tt.config))
 		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {

@@ -133,7 +133,7 @@ func TestOnlyProtocolResponsesHaveAnOutcome(t *testing.T) {
 		{503, `{"status": "committed"}`, nothing},
 	} {
 		if got := interpret(reply{tc.code, contentType, []byte(tc.body)}); got != tc.want {
-			t.Errorf("%d %s is heard as %+v; want %+v", tc.code, tc.body, got, tc.want)
+			t.Errorf("%d %s is parsed as %+v; want %+v", tc.code, tc.body, got, tc.want)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func TestContentTypes(t *testing.T) {
 	} {
 		_, err := reply{200, kind, []byte(`{"vote": "commit"}`)}.vote()
 		if (err == nil) != counts {
-			t.Errorf("a yes of type %q: %v", kind, err)
+			t.Errorf("a yes vote with content type %q: %v", kind, err)
 		}
 	}
 }
@@ -175,7 +175,7 @@ func TestRefusalsSayWhatToCheck(t *testing.T) {
 	}
 	_, err = reply{502, "text/html", []byte("<html>secret stack trace")}.vote()
 	if err == nil || err.Error() != "HTTP 502" {
-		t.Errorf("a page of a proxy: %v; want the status code and none of the page", err)
+		t.Errorf("a proxy's error page: %v; want the status code without the body", err)
 	}
 }
 
@@ -197,12 +197,12 @@ func FuzzReply(f *testing.F) {
 		r := reply{code, kind, body}
 		h := interpret(r)
 		if h != nothing && code != 200 && code != 409 {
-			t.Fatalf("HTTP %d is heard as %+v", code, h)
+			t.Fatalf("HTTP %d is parsed as %+v", code, h)
 		}
 		positive := h.prepare == txn.VoteCommit.String() || h.prepare == txn.VoteReadOnly.String() ||
 			h.commit == "done" || h.abort == "done" || h.status != ""
 		if positive && code != 200 {
-			t.Fatalf("HTTP %d is heard as %+v", code, h)
+			t.Fatalf("HTTP %d is parsed as %+v", code, h)
 		}
 		vote, err := r.vote()
 		mustBeLegible(t, vote.Reason)
@@ -217,7 +217,7 @@ func FuzzReply(f *testing.F) {
 		branches, next, err := r.page("c1")
 		mustBeLegible(t, fmt.Sprint(err))
 		if err != nil && (branches != nil || next != "") {
-			t.Fatalf("%d branches of a page that is none: %v", len(branches), err)
+			t.Fatalf("%d branches from an invalid page: %v", len(branches), err)
 		}
 		for _, b := range branches {
 			if err := b.Validate(); err != nil {

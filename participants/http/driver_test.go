@@ -217,11 +217,11 @@ func TestHeuristicsCrossTheWire(t *testing.T) {
 // R5, R9: if a participant fails or breaks its contract, the outcome is unknown.
 func TestFailuresCrossTheWireAsAmbiguous(t *testing.T) {
 	for name, failure := range map[string]error{
-		"an error":            errors.New("disk"),
-		"an ended context":    context.Canceled,
-		"a passed deadline":   context.DeadlineExceeded,
-		"what it cannot do":   errors.ErrUnsupported,
-		"a heuristic of done": &participants.Heuristic{Receipt: txn.Done},
+		"an error":              errors.New("disk"),
+		"an ended context":      context.Canceled,
+		"a passed deadline":     context.DeadlineExceeded,
+		"unsupported operation": errors.ErrUnsupported,
+		"a heuristic of done":   &participants.Heuristic{Receipt: txn.Done},
 	} {
 		p := openOver(t, &scripted{
 			prepare: func(context.Context, participants.Branch) (participants.Vote, error) {

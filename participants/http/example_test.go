@@ -255,7 +255,7 @@ func TestExampleRejectsInvalidRequests(t *testing.T) {
 	for _, payload := range []string{"null", `"text"`, "[1]", `{}`, `{"counter": 7, "add": 1}`, `{"counter": "a", "add": 1.5}`, `{"counter": "a", "add": 9007199254740992}`} {
 		v, err := open(t, httpparticipant.Config{URL: c.url}).Prepare(bounded(t), newBranch(payload))
 		if err != nil || v.Kind != txn.VoteAbort {
-			t.Errorf("%s: %v, %v; want a no", payload, v, err)
+			t.Errorf("%s: %v, %v; want a no vote", payload, v, err)
 		}
 	}
 	c.kill(t)

@@ -76,20 +76,20 @@ const yes = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length
 func TestTruncatedResponseIsAmbiguous(t *testing.T) {
 	const head = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n"
 	for name, said := range map[string]string{
-		"nothing":                    "",
-		"half a status line":         "HTTP/1.1 2",
-		"no headers":                 "HTTP/1.1 200 OK\r\n",
-		"no body":                    head + "Content-Length: 18\r\n\r\n",
-		"half a body":                head + "Content-Length: 18\r\n\r\n{\"vote\": ",
-		"less than it promised":      head + "Content-Length: 19\r\n\r\n" + `{"vote": "commit"}`,
-		"chunks without an end":      head + "Transfer-Encoding: chunked\r\n\r\n12\r\n" + `{"vote": "commit"}` + "\r\n",
-		"half a body, to its end":    head + "Connection: close\r\n\r\n" + `{"vote": "commit"`,
-		"a body of unknown coding":   head + "Content-Encoding: gzip\r\nContent-Length: 4\r\n\r\n\x1f\x8b\x08\x00",
-		"another protocol":           "SSH-2.0-OpenSSH_9.2\r\n",
-		"another protocol, accepted": "HTTP/1.1 101 Switching Protocols\r\nUpgrade: h2c\r\nConnection: Upgrade\r\n\r\n" + `{"vote": "commit"}`,
-		"a header without an end":    head + "X: " + strings.Repeat("x", 1<<20) + "\r\n\r\n",
-		"a header that is none":      head + strings.Repeat("\x1b[2J", 8000) + "\r\n\r\n",
-		"a body without an end":      head + "Connection: close\r\n\r\n" + `{"vote": "commit"` + strings.Repeat(" ", 1<<20) + "}",
+		"nothing":                     "",
+		"half a status line":          "HTTP/1.1 2",
+		"no headers":                  "HTTP/1.1 200 OK\r\n",
+		"no body":                     head + "Content-Length: 18\r\n\r\n",
+		"half a body":                 head + "Content-Length: 18\r\n\r\n{\"vote\": ",
+		"shorter than Content-Length": head + "Content-Length: 19\r\n\r\n" + `{"vote": "commit"}`,
+		"unterminated chunks":         head + "Transfer-Encoding: chunked\r\n\r\n12\r\n" + `{"vote": "commit"}` + "\r\n",
+		"half a body, then close":     head + "Connection: close\r\n\r\n" + `{"vote": "commit"`,
+		"a body of unknown coding":    head + "Content-Encoding: gzip\r\nContent-Length: 4\r\n\r\n\x1f\x8b\x08\x00",
+		"another protocol":            "SSH-2.0-OpenSSH_9.2\r\n",
+		"another protocol, accepted":  "HTTP/1.1 101 Switching Protocols\r\nUpgrade: h2c\r\nConnection: Upgrade\r\n\r\n" + `{"vote": "commit"}`,
+		"endless header":              head + "X: " + strings.Repeat("x", 1<<20) + "\r\n\r\n",
+		"malformed header":            head + strings.Repeat("\x1b[2J", 8000) + "\r\n\r\n",
+		"endless body":                head + "Connection: close\r\n\r\n" + `{"vote": "commit"` + strings.Repeat(" ", 1<<20) + "}",
 	} {
 		url := serveRaw(t, func(w io.Writer, _ string, _ http.Header, _ int) bool {
 			io.WriteString(w, said)
@@ -109,7 +109,7 @@ func TestOversizedResponseIsRejected(t *testing.T) {
 		body := `{"vote": "commit"` + strings.Repeat(" ", size-len(`{"vote": "commit"}`)) + "}"
 		_, err := open(t, httpparticipant.Config{URL: serve(t, saysJSON(200, body))}).Prepare(bounded(t), newBranch(""))
 		if (err == nil) != whole {
-			t.Errorf("a yes of %d bytes: %v", size, err)
+			t.Errorf("a yes vote of %d bytes: %v", size, err)
 		}
 	}
 	// An endless response is abandoned as soon as it exceeds the limit.

@@ -265,7 +265,7 @@ func TestExamplesAreUnderstood(t *testing.T) {
 		}
 		for _, e := range d.examplesIn(string(op), d.at(post, "requestBody")) {
 			if len(e.decodes()) != 1 {
-				t.Errorf("request %s is none of %v: %s", e.name, e.schemas, e.body)
+				t.Errorf("request %s matches none of %v: %s", e.name, e.schemas, e.body)
 			}
 			if err := readRequest(op, e.body); err != nil {
 				t.Errorf("request %s: %v", e.name, err)
@@ -274,7 +274,7 @@ func TestExamplesAreUnderstood(t *testing.T) {
 		for status := range d.at(post, "responses") {
 			for _, e := range d.examplesIn(string(op)+" "+status, d.at(post, "responses", status)) {
 				if len(e.decodes()) != 1 {
-					t.Errorf("response %s is none of %v: %s", e.name, e.schemas, e.body)
+					t.Errorf("response %s matches none of %v: %s", e.name, e.schemas, e.body)
 				}
 				checkResponse(t, op, status, e)
 			}
@@ -305,7 +305,7 @@ func checkResponse(t *testing.T, op operation, status string, e example) {
 	if err != nil {
 		for _, other := range []int{301, 400, 401, 404, 500, 501, 503} {
 			if h := interpret(reply{other, contentType, e.body}); h != nothing {
-				t.Errorf("response %s with %d is heard as %+v", e.name, other, h)
+				t.Errorf("response %s with %d is parsed as %+v", e.name, other, h)
 			}
 		}
 		return

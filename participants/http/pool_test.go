@@ -60,7 +60,7 @@ func TestConnectionsLastAsLongAsTheirCredentials(t *testing.T) {
 	look()
 	after, _, err := p.route(lane{prepare: true})
 	if err != nil || after == before {
-		t.Errorf("the connections to a service that is no longer trusted are used on, %v", err)
+		t.Errorf("connections to a service that is no longer trusted are still in use: %v", err)
 	}
 	write("ca", []byte("half a fi"))
 	look()

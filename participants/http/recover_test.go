@@ -165,17 +165,17 @@ func TestListsThatCannotBeTrusted(t *testing.T) {
 	full := `{"branches": [` + strings.TrimSuffix(strings.Repeat(fmt.Sprintf(`{"txid": %q, "branch": 1},`, good), 1000), ",") + `]`
 	const noList, noBranch = `no "branches" list`, "invalid branch"
 	for name, tc := range map[string]struct{ body, want string }{
-		`no "branches" list`: {`{}`, noList},
-		"null":               {`{"branches": null}`, noList},
-		"no txid":            {`{"branches": [{"branch": 1}]}`, noBranch},
-		"invalid branch":     {fmt.Sprintf(`{"branches": [{"txid": %q}]}`, good), noBranch},
-		"branch as text":     {fmt.Sprintf(`{"branches": [{"txid": %q, "branch": "1"}]}`, good), noList},
-		"nothing":            {`{"branches": [null]}`, noBranch},
-		"cursor no text":     {`{"branches": [], "next_cursor": 7}`, "not a string"},
-		"long cursor":        {fmt.Sprintf(`{"branches": [], "next_cursor": %q}`, strings.Repeat("c", 1025)), "cursor is 1025 bytes"},
-		"the same cursor":    {`{"branches": [], "next_cursor": "c"}`, "the same cursor"},
-		"truncated":          {full, "ends too early"},
-		"longer than taken":  {`{"branches": [], "x": "` + strings.Repeat("x", 1<<20) + `"}`, "larger than 1048576 bytes"},
+		`no "branches" list`:     {`{}`, noList},
+		"null":                   {`{"branches": null}`, noList},
+		"no txid":                {`{"branches": [{"branch": 1}]}`, noBranch},
+		"invalid branch":         {fmt.Sprintf(`{"branches": [{"txid": %q}]}`, good), noBranch},
+		"branch as text":         {fmt.Sprintf(`{"branches": [{"txid": %q, "branch": "1"}]}`, good), noList},
+		"nothing":                {`{"branches": [null]}`, noBranch},
+		"cursor is not a string": {`{"branches": [], "next_cursor": 7}`, "not a string"},
+		"long cursor":            {fmt.Sprintf(`{"branches": [], "next_cursor": %q}`, strings.Repeat("c", 1025)), "cursor is 1025 bytes"},
+		"the same cursor":        {`{"branches": [], "next_cursor": "c"}`, "the same cursor"},
+		"truncated":              {full, "ends too early"},
+		"response too large":     {`{"branches": [], "x": "` + strings.Repeat("x", 1<<20) + `"}`, "larger than 1048576 bytes"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			mustNotBeListed(t, saysJSON(200, tc.body), tc.want)

@@ -128,12 +128,12 @@ func TestHandlerRejectsNonProtocolRequests(t *testing.T) {
 		body               io.Reader
 		want               int
 	}{
-		"a browser's look": {"GET", "/prepare", "", nil, 405},
-		"another method":   {"PUT", "/commit", "application/json", strings.NewReader("{}"), 405},
-		"another path":     {"POST", "/rollback", "application/json", strings.NewReader("{}"), 404},
-		"a form":           {"POST", "/abort", "application/x-www-form-urlencoded", strings.NewReader("a=b"), 415},
-		"no type":          {"POST", "/abort", "", strings.NewReader("{}"), 415},
-		"far too much":     {"POST", "/prepare", "application/json", bytes.NewReader(make([]byte, 4<<20+1)), 413},
+		"GET request":     {"GET", "/prepare", "", nil, 405},
+		"another method":  {"PUT", "/commit", "application/json", strings.NewReader("{}"), 405},
+		"another path":    {"POST", "/rollback", "application/json", strings.NewReader("{}"), 404},
+		"a form":          {"POST", "/abort", "application/x-www-form-urlencoded", strings.NewReader("a=b"), 415},
+		"no content type": {"POST", "/abort", "", strings.NewReader("{}"), 415},
+		"body too large":  {"POST", "/prepare", "application/json", bytes.NewReader(make([]byte, 4<<20+1)), 413},
 	} {
 		request, err := http.NewRequestWithContext(bounded(t), tc.method, url+tc.path, tc.body)
 		if err != nil {
@@ -175,7 +175,7 @@ func TestHandlerRequiresAValidToken(t *testing.T) {
 		if code, text := commit(wrong); code != 401 {
 			t.Errorf("Authorization %q: %d %s; want 401", wrong, code, text)
 		} else if strings.Contains(text, "DECREE_TEST") || strings.Contains(text, file) {
-			t.Errorf("Authorization %q: %s tells a stranger about the service", wrong, text)
+			t.Errorf("Authorization %q: %s reveals details to an unauthenticated caller", wrong, text)
 		}
 	}
 	if code, text := commit("bearer old-token"); code != 200 {

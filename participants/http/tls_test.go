@@ -168,7 +168,7 @@ func TestUnverifiedServerGetsNoRequest(t *testing.T) {
 		"the service":                     {ca.server(t, "127.0.0.1"), httpparticipant.Config{CA: trusted}, ""},
 		"the service under its own name":  {ca.server(t, "orders.internal"), httpparticipant.Config{CA: trusted, ServerName: "orders.internal"}, ""},
 		"signed by another authority":     {other.server(t, "127.0.0.1"), httpparticipant.Config{CA: trusted}, "unknown authority"},
-		"not signed for the system":       {ca.server(t, "127.0.0.1"), httpparticipant.Config{}, "certificate"},
+		"not signed by a system CA":       {ca.server(t, "127.0.0.1"), httpparticipant.Config{}, "certificate"},
 		"another name":                    {ca.server(t, "127.0.0.2"), httpparticipant.Config{CA: trusted}, "127.0.0.2"},
 		"another name than the one given": {ca.server(t, "127.0.0.1"), httpparticipant.Config{CA: trusted, ServerName: "orders.internal"}, "orders.internal"},
 		"an older TLS":                    {upTo(tls.VersionTLS11), httpparticipant.Config{CA: trusted}, "must support TLS 1.2"},
@@ -305,7 +305,7 @@ func TestTokenRotates(t *testing.T) {
 	}
 	put(t, file, []byte("hunter2 with spaces"))
 	if err := prepare(); err == nil || !strings.Contains(err.Error(), file) {
-		t.Errorf("with what is no token: %v; want an error that names the file", err)
+		t.Errorf("with an invalid token: %v; want an error that names the file", err)
 	}
 	put(t, file, []byte("hunter2-old\n"))
 	if err := prepare(); err != nil {

@@ -42,10 +42,10 @@ func TestText(t *testing.T) {
 	}{
 		{"Latin-1", "a\nb: M\xE4rz", 2, 5, "0xE4 would be ä in Latin-1"},
 		{"Windows-1252", "M\xE4rz: 5 \x80", 1, 2, "ä in Windows-1252"},
-		{"Latin-1 behind UTF-8", "é M\xE4rz", 1, 4, "Latin-1"},
+		{"Latin-1 after UTF-8", "é M\xE4rz", 1, 4, "Latin-1"},
 		{"Shift JIS", "a\x8D\x82", 1, 2, "neither UTF-8 nor Latin-1"},
 		{"UTF-32", "\xFF\xFE\x00\x00a\x00\x00\x00", 0, 0, "UTF-32"},
-		{"UTF-16 without a mark", "a\x00b\x00", 0, 0, "UTF-16 without"},
+		{"UTF-16 without a BOM", "a\x00b\x00", 0, 0, "UTF-16 without"},
 		{"half an emoji in UTF-16", "\xFF\xFEa\x00\x3D\xD8b\x00", 1, 2, "unpaired"},
 		{"half an emoji at the end of UTF-16", "\xFF\xFEa\x00\x3D\xD8", 1, 2, "unpaired"},
 		{"UTF-16 cut within a character", "\xFF\xFEa\x00b", 1, 2, "ends in the middle"},
@@ -71,8 +71,8 @@ func TestJSONErrorsIncludeThePosition(t *testing.T) {
 		line, column int
 		field, want  string
 	}{
-		{"a comma too many", "{\"count\": 1,\n}", 1, 12, "", "trailing comma before }"},
-		{"a comma too many in an array", "{\"names\": [\"a\",\n \"b\" ,\n]}", 2, 6, "names", "trailing comma before ]"},
+		{"extra comma", "{\"count\": 1,\n}", 1, 12, "", "trailing comma before }"},
+		{"extra comma in an array", "{\"names\": [\"a\",\n \"b\" ,\n]}", 2, 6, "names", "trailing comma before ]"},
 		{"a comment", "{\n  // mine\n}", 2, 3, "", "does not allow comments"},
 		{"a comment at the top", "# mine\n{}", 1, 1, "", "does not allow comments"},
 		{"single quotes", "{'count': 1}", 1, 2, "", "double quotes"},
@@ -83,7 +83,7 @@ func TestJSONErrorsIncludeThePosition(t *testing.T) {
 		{"the other half", `{"names": ["\uDE00"]}`, 1, 13, "names[0]", "unpaired"},
 		{"Latin-1", "{\"names\":\n [\"M\xE4rz\"]}", 2, 5, "", "Latin-1"},
 		{"cut short", `{"count": `, 1, 11, "", "ends too early, without }"},
-		{"cut within a text", `{"names": ["a", "b`, 1, 19, "", "ends too early, without \"]}"},
+		{"truncated inside a string", `{"names": ["a", "b`, 1, 19, "", "ends too early, without \"]}"},
 		{"a word without quotes", `{"names": [bank-a]}`, 1, 12, "names[0]", "want double quotes around bank-a"},
 		{"Python's true", `{"count": True}`, 1, 11, "count", "want true, in lower case"},
 		{"Python's null", `{"count": None}`, 1, 11, "count", "want null"},
@@ -96,7 +96,7 @@ func TestJSONErrorsIncludeThePosition(t *testing.T) {
 		{"half a number", `{"count": 1.5}`, 1, 11, "count", "want a whole number"},
 		{"a duration without a unit", `{"wait": 7}`, 1, 10, "wait", `such as "7s"`},
 		{"a duration in words", `{"wait": "soon"}`, 1, 10, "wait", "want a duration"},
-		{"past the depth", strings.Repeat("[", MaxDepth+1) + strings.Repeat("]", MaxDepth+1), 0, 0, "", ""},
+		{"nested too deeply", strings.Repeat("[", MaxDepth+1) + strings.Repeat("]", MaxDepth+1), 0, 0, "", ""},
 	} {
 		var into settings
 		err := Decode([]byte(tt.text), &into)
@@ -214,7 +214,7 @@ func FuzzJSON(f *testing.F) {
 			return
 		}
 		if !utf8.Valid(text) || !json.Valid(text) {
-			t.Fatalf("%q is no JSON", text)
+			t.Fatalf("%q is not valid JSON", text)
 		}
 		canonical, err := Canonical(saved)
 		if err != nil {

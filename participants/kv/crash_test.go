@@ -76,7 +76,7 @@ func listen(t *testing.T, path string, said map[txn.TxID]string) {
 		said[txid] = word
 	}
 	if err := victim.Wait(); err == nil || lines < enough {
-		t.Fatalf("the victim ended by itself after %d lines: %v", lines, err)
+		t.Fatalf("the child process exited before it was killed, after %d lines: %v", lines, err)
 	}
 }
 

@@ -104,12 +104,12 @@ func TestOpenRejectsForeignAndCorruptFiles(t *testing.T) {
 		{"pages of zeros", func(t *testing.T, path string) {
 			rewrite(t, path, func(b []byte) []byte { clear(b[2*page:]); return b })
 		}, ErrDamaged, ""},
-		{"a staged row that is none", func(t *testing.T, path string) {
+		{"malformed staged row", func(t *testing.T, path string) {
 			changeRows(t, path, func(tx *bbolt.Tx) error {
 				return tx.Bucket(stagedBucket).Put(branchKey(branch("")), []byte("{"))
 			})
 		}, ErrDamaged, "row"},
-		{"a key that is no branch", func(t *testing.T, path string) {
+		{"malformed branch key", func(t *testing.T, path string) {
 			changeRows(t, path, func(tx *bbolt.Tx) error { return tx.Bucket(stagedBucket).Put([]byte("x"), []byte("{}")) })
 		}, ErrDamaged, "invalid branch key"},
 		{"one key held twice", func(t *testing.T, path string) {

@@ -193,7 +193,7 @@ func TestStoreResumesWhenItsFileIsRestored(t *testing.T) {
 	must(os.WriteFile(path+".copy", content, 0o600))
 	must(os.Rename(path+".copy", path))
 	if list, err := s.Recover(t.Context(), held.Cluster); err != nil || len(list) != 1 {
-		t.Errorf("a copy in its place: recover = %v, %v; want the branch", list, err)
+		t.Errorf("replaced by a copy: recover = %v, %v; want the branch", list, err)
 	}
 	must(s.Commit(t.Context(), held))
 	must(os.Remove(path))

@@ -115,7 +115,7 @@ func refused(t testing.TB, s *Store, b participants.Branch) (reason string) {
 	t.Helper()
 	v, err := s.Prepare(t.Context(), b)
 	if err != nil || v.Kind != txn.VoteAbort {
-		t.Fatalf("prepare %s: %s, %v; want a no", b.Payload, v.Kind, err)
+		t.Fatalf("prepare %s: %s, %v; want a no vote", b.Payload, v.Kind, err)
 	}
 	return v.Reason
 }

@@ -50,7 +50,7 @@ func TestChecksHoldTrueUntilTheDecision(t *testing.T) {
 	third := branch(raise)
 	prepare(t, s, third)
 	if why := refused(t, s, branch(`{"op": "check", "key": "limit", "value": "10"}`)); !strings.Contains(why, third.TxID.String()) {
-		t.Errorf("a check against a change under way: refused with %q", why)
+		t.Errorf("a check against an uncommitted change: refused with %q", why)
 	}
 	if n := len(s.locks); n != 1 {
 		t.Errorf("%d keys are locked, want 1", n)
@@ -75,7 +75,7 @@ func TestReadsHoldTrueUntilTheDecision(t *testing.T) {
 		t.Fatal(err)
 	}
 	if v, err := s.Prepare(t.Context(), branch(raise)); err != nil || !v.Retry || !strings.Contains(v.Reason, first.TxID.String()) {
-		t.Errorf("a change of what was read: %+v, %v; want a conflict with %s", v, err, first.TxID)
+		t.Errorf("a write to a key that was read: %+v, %v; want a conflict with %s", v, err, first.TxID)
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -103,7 +103,7 @@ func TestOnlyConflictsAreRetryable(t *testing.T) {
 	sibling := branch(`{"op": "add", "key": "bob", "amount": 1}`)
 	sibling.TxID, sibling.Number = holder.TxID, 2
 	if v, err := s.Prepare(t.Context(), sibling); err != nil || v.Kind != txn.VoteAbort || v.Retry {
-		t.Errorf("two branches of one transaction at one key: %+v, %v; want a no for good, since they would meet again", v, err)
+		t.Errorf("two branches of one transaction at one key: %+v, %v; want a permanent no vote, since a retry would conflict again", v, err)
 	}
 	for ops, retry := range map[string]bool{
 		`{"op": "put", "key": "bob", "value": "x"}`:              true,
@@ -115,7 +115,7 @@ func TestOnlyConflictsAreRetryable(t *testing.T) {
 		b := branch(ops)
 		for range 2 {
 			if v, err := s.Prepare(t.Context(), b); err != nil || v.Kind != txn.VoteAbort || v.Retry != retry {
-				t.Errorf("%s: %+v, %v; want a no that may be tried again: %t", ops, v, err, retry)
+				t.Errorf("%s: %+v, %v; want a no vote with retry %t", ops, v, err, retry)
 			}
 		}
 	}
@@ -159,7 +159,7 @@ func TestRowsOfTheFirstRelease(t *testing.T) {
 		t.Errorf("what waits: %+v, %v", v, err)
 	}
 	if v, err := s.Prepare(t.Context(), refusedBefore); err != nil || v != participants.No("held") {
-		t.Errorf("what was refused: %+v, %v", v, err)
+		t.Errorf("the refused branch: %+v, %v", v, err)
 	}
 	if err := s.Commit(t.Context(), waits); err != nil || value(t, s, "a") != "1" {
 		t.Errorf("a = %s, %v", value(t, s, "a"), err)

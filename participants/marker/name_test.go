@@ -67,11 +67,11 @@ func TestInvalidNames(t *testing.T) {
 	tests := map[string]func(*Branch){
 		"no cluster":          func(b *Branch) { b.Cluster = "" },
 		"a quote":             func(b *Branch) { b.Cluster = "c'; drop table x; --" },
-		"a letter beyond":     func(b *Branch) { b.Cluster = "clüster" },
+		"a non-ASCII letter":  func(b *Branch) { b.Cluster = "clüster" },
 		"a long cluster":      func(b *Branch) { b.Cluster = strings.Repeat("c", MaxCluster+1) },
 		"no txid":             func(b *Branch) { b.TxID = txn.TxID{} },
 		"branch zero":         func(b *Branch) { b.Number = 0 },
-		"a branch too far":    func(b *Branch) { b.Number = txn.MaxBranches + 1 },
+		"branch too high":     func(b *Branch) { b.Number = txn.MaxBranches + 1 },
 		"a negative branch":   func(b *Branch) { b.Number = -1 },
 		"a separator":         func(b *Branch) { b.Cluster = "c_d" },
 		"the end of a string": func(b *Branch) { b.Cluster = "c\x00" },

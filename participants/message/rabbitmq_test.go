@@ -63,7 +63,7 @@ func TestRabbitMQ(t *testing.T) {
 		}
 	}
 
-	t.Run("a message is whole, and waits for its queue", func(t *testing.T) {
+	t.Run("a message arrives intact and waits for its queue", func(t *testing.T) {
 		b := branch(3, `{"destination": "shipped", "key": "4711", "headers": {"Type": "größer: ja"}, "body": {"n": 1.50}}`)
 		for range 3 {
 			if err := commitOnce(t, p, b); !isUndeliverableWith(err, `declare the queue "shipped"`) {
@@ -100,7 +100,7 @@ func TestRabbitMQ(t *testing.T) {
 	t.Run("a rejected message does not affect the others", server.testRejectedMessages)
 	t.Run("a blocked connection is reported and gets no copies", server.testBlocked)
 	t.Run("mandatory can be turned off", server.testNotMandatory)
-	t.Run("a certificate is a login", server.testCertificateLogin)
+	t.Run("certificate authentication", server.testCertificateLogin)
 
 	t.Run("a registration is checked", func(t *testing.T) {
 		for config, want := range map[string]string{
@@ -120,7 +120,7 @@ func TestRabbitMQ(t *testing.T) {
 		}
 	})
 
-	t.Run("every message is there though the server dies", func(t *testing.T) {
+	t.Run("no message is lost when the server dies", func(t *testing.T) {
 		declare("orders", nil)
 		server.SyncDeclarations()
 		const writers, each = 8, 100

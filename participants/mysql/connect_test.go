@@ -146,7 +146,7 @@ func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
 	}
 	r := participants.Registration{Config: []byte(`{"dsn": "root:hunter2@/x", "raw_sql": true}`)}
 	if err := (Driver{}).Check(r.Config); err == nil || strings.Contains(err.Error(), secret) {
-		t.Errorf("a secret in the place of its name: %v", err)
+		t.Errorf("a literal secret instead of a reference: %v", err)
 	}
 }
 

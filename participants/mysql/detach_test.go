@@ -124,7 +124,7 @@ func audit(t *testing.T, b *testDatabase, committed int) {
 	defer dirty.Rollback()
 	n := 0
 	if err := dirty.QueryRow("SELECT COALESCE(SUM(n), 0) FROM counter").Scan(&n); err != nil || n != committed {
-		t.Errorf("the counters' sum is %d with what is uncommitted, want %d (%v)", n, committed, err)
+		t.Errorf("the counters' sum is %d including uncommitted changes, want %d (%v)", n, committed, err)
 	}
 	if all := b.prepared(t); strings.Contains(all, "decree_"+cluster) {
 		t.Errorf("prepared at the end:\n%s", all)
@@ -290,7 +290,7 @@ func TestRequestCannotReleaseTheOwnerLock(t *testing.T) {
 	owner, ender := openAs(t, r), openAs(t, r)
 	branch := branchOf(raw("INSERT INTO counter SELECT 'x', `RELEASE_ALL_LOCKS`()"))
 	if v, err := owner.Prepare(callContext(t), branch); err != nil || v.Kind != txn.VoteAbort {
-		t.Errorf("prepare: %s, %v; want a no", v.Kind, err)
+		t.Errorf("prepare: %s, %v; want a no vote", v.Kind, err)
 	}
 	if err := ender.Abort(callContext(t), branch); err != nil {
 		t.Errorf("abort: %v", err)

@@ -260,7 +260,7 @@ func raw(sql string, args ...string) string {
 func mustPrepare(t testing.TB, p participants.Participant, b participants.Branch) {
 	t.Helper()
 	if v, err := p.Prepare(callContext(t), b); err != nil || v.Kind != txn.VoteCommit {
-		t.Fatalf("prepare %s: %s %q, %v; want a yes", b.Name(), v.Kind, v.Reason, err)
+		t.Fatalf("prepare %s: %s %q, %v; want a yes vote", b.Name(), v.Kind, v.Reason, err)
 	}
 }
 
@@ -268,7 +268,7 @@ func mustRefuse(t testing.TB, p participants.Participant, b participants.Branch,
 	t.Helper()
 	v, err := p.Prepare(callContext(t), b)
 	if err != nil || v.Kind != txn.VoteAbort {
-		t.Fatalf("prepare %s: %s, %v; want a no", b.Name(), v.Kind, err)
+		t.Fatalf("prepare %s: %s, %v; want a no vote", b.Name(), v.Kind, err)
 	}
 	for _, w := range words {
 		if !strings.Contains(v.Reason, w) {

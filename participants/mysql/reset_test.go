@@ -123,7 +123,7 @@ func TestRejectedResetFailsTheNextCommand(t *testing.T) {
 		go func() {
 			command := make([]byte, 64)
 			if n, err := server.Read(command); err != nil || command[n-1] != comResetConnection {
-				t.Errorf("the server is told % x, %v", command[:n], err)
+				t.Errorf("the server received % x, %v", command[:n], err)
 			}
 			server.Write(append(header, "\xff\x17\x04#08S01"...))
 		}()
@@ -198,7 +198,7 @@ func TestStatementsFollowTheServerSQLMode(t *testing.T) {
 		mustRefuse(t, p, branchOf(raw("UPDATE note SET n = 1000")), "Out of range")
 		_, warnings, err := (Driver{}).ProbeWarnings(callContext(t), b.registration(t, server.DSN(b.database), ""), logger())
 		if told := len(warnings) == 1; err != nil || told == (mode == "TRADITIONAL") {
-			t.Errorf("%q: whoever registers the database is told %q, %v", mode, warnings, err)
+			t.Errorf("%q: registering the database returned %q, %v", mode, warnings, err)
 		}
 		mustRefuse(t, p, branchOf(raw("UPDATE note SET text = REPEAT('x', 50)")), "too long")
 		mustAbort(t, p, branchOf(add("x")))

@@ -76,7 +76,7 @@ func TestVoteCarriesTheReturnedRows(t *testing.T) {
 	mustRefuse(t, p, branchOf(returning("SELECT id, item AS id FROM orders")), `duplicate column name "id"`)
 	mustRefuse(t, p, branchOf(returning("SELECT id, item AS id FROM orders FOR UPDATE")), `duplicate column name "id"`)
 	if n := b.number(t, "SELECT COUNT(*) FROM orders WHERE item = 'x'"); n != 0 {
-		t.Errorf("%d orders were changed by what was refused", n)
+		t.Errorf("refused branches changed %d orders", n)
 	}
 }
 
@@ -169,15 +169,15 @@ func TestOnlyTransientFailuresAreRetryable(t *testing.T) {
 		{"a lock timeout", true, branchOf(add("x"))},
 		{"a lock timeout of a query", true, branchOf(raw("SELECT n FROM counter WHERE name = 'x' FOR UPDATE"))},
 		{"an abort that came first", true, aborted},
-		{"a conflict that a procedure tells", true, branchOf(raw("CALL race()"))},
-		{"a rule that a procedure tells", false, branchOf(raw("CALL rule()"))},
+		{"a procedure signals a conflict", true, branchOf(raw("CALL race()"))},
+		{"a procedure signals a rule violation", false, branchOf(raw("CALL rule()"))},
 		{"a duplicate key", false, branchOf(`{"name": "sit", "args": ["seat"]}`)},
 		{"an expectation", false, branchOf(`{"name": "debit", "args": ["1", "nobody", "1"]}`)},
 		{"bad SQL", false, branchOf(raw("SELECT"))},
 	} {
 		first := voteOf(t, p, tt.br)
 		if first.Kind != txn.VoteAbort || first.Retry != tt.retry {
-			t.Errorf("%s: %+v, want a no with retry %t", tt.what, first, tt.retry)
+			t.Errorf("%s: %+v, want a no vote with retry %t", tt.what, first, tt.retry)
 		}
 		if again := voteOf(t, p, tt.br); again != first {
 			t.Errorf("%s again: %+v, want %+v", tt.what, again, first)

@@ -149,7 +149,7 @@ func TestSessionSetupFailsWithoutItsNamedLock(t *testing.T) {
 		t.Fatal("the session has ended")
 	}
 	if n, err := other.number(callContext(t), "SELECT GET_LOCK(?, 0)", s.owner.Lock); n != 1 || err != nil {
-		t.Fatalf("somebody else takes the lock: %d, %v", n, err)
+		t.Fatalf("taking the lock from another session: %d, %v", n, err)
 	}
 	if _, err := s.exec(callContext(t), again[len(again)-1]); mysqlerr.Number(err) != errWrongValue {
 		t.Errorf("the settings are taken without the lock: %v", err)

@@ -177,7 +177,7 @@ func TestViolations(t *testing.T) {
 		{"commit without a vote", func(t *testing.T, f *Fake, b participants.Branch) {
 			f.Commit(t.Context(), b)
 		}, "never voted yes"},
-		{"commit though the yes was lost", func(t *testing.T, f *Fake, b participants.Branch) {
+		{"commit although the yes vote was lost", func(t *testing.T, f *Fake, b participants.Branch) {
 			f.Script(Prepare, b.TxID, Answer{Err: ErrCut})
 			f.Prepare(t.Context(), b)
 			f.Commit(t.Context(), b)

@@ -62,16 +62,16 @@ func TestProxyForwardsUntilCut(t *testing.T) {
 				t.Helper()
 				say("hello")
 				if got, err := read(); got != "hello\n" || err != nil {
-					t.Fatalf("heard %q, %v, want an echo", got, err)
+					t.Fatalf("received %q, %v, want an echo", got, err)
 				}
 				if got := <-heard; got != "hello\n" {
-					t.Fatalf("the resource heard %q", got)
+					t.Fatalf("the resource received %q", got)
 				}
 			}
 			cut := func(read func() (string, error)) {
 				t.Helper()
 				if got, err := read(); got != "" || err == nil {
-					t.Fatalf("heard %q, %v, want a cut connection", got, err)
+					t.Fatalf("received %q, %v, want a cut connection", got, err)
 				}
 			}
 
@@ -89,7 +89,7 @@ func TestProxyForwardsUntilCut(t *testing.T) {
 			say("now stop here")
 			cut(read)
 			if got := <-heard; got != "now stop here\n" {
-				t.Fatalf("the resource heard %q, want the last request", got)
+				t.Fatalf("the resource received %q, want the last request", got)
 			}
 
 			say, read = dial()

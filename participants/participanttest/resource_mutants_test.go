@@ -80,8 +80,8 @@ var silent = onNo(func(*broken, *testResource, participants.Branch, participants
 // resourceMutants violate the checks for resources that have their own server.
 var resourceMutants = []mutant{
 	// Failures of a branch's work.
-	{name: "prepares what has failed", caught: "LateFailureKeepsNothing", spoil: saying("late", regardless)},
-	{name: "keeps the half that worked", caught: "LateFailureKeepsNothing", spoil: saying("late",
+	{name: "prepares a failed branch", caught: "LateFailureKeepsNothing", spoil: saying("late", regardless)},
+	{name: "keeps partial work", caught: "LateFailureKeepsNothing", spoil: saying("late",
 		func(b *broken, ctx context.Context, br participants.Branch) (participants.Vote, error) {
 			b.testResource.add(br.Payload)
 			return b.reader.Prepare(ctx, br)
@@ -93,22 +93,22 @@ var resourceMutants = []mutant{
 		})},
 	{name: "checks no deferred constraint", caught: "DeferredConstraintIsRefused", spoil: saying("deferred", regardless)},
 	{name: "locks nothing", caught: "ConflictIsRefused", spoil: blind},
-	{name: "passes a lock", caught: "LockedCounterIsRefused", spoil: blind},
-	{name: "calls a lock an error", caught: "LockedCounterIsRefused", spoil: onNo(
+	{name: "ignores a lock", caught: "LockedCounterIsRefused", spoil: blind},
+	{name: "returns an error for a lock conflict", caught: "LockedCounterIsRefused", spoil: onNo(
 		func(*broken, *testResource, participants.Branch, participants.Vote) (participants.Vote, error) {
 			return participants.Vote{}, errors.New("lock timeout")
 		})},
-	{name: "does not say what it waited for", caught: "LockedCounterIsRefused", spoil: silent},
-	{name: "thinks again", caught: "ANoStaysANo", spoil: onNo(
+	{name: "omits the reason for a lock conflict", caught: "LockedCounterIsRefused", spoil: silent},
+	{name: "changes its no vote", caught: "ANoStaysANo", spoil: onNo(
 		func(b *broken, _ *testResource, br participants.Branch, v participants.Vote) (participants.Vote, error) {
 			b.Lose(br)
 			return v, nil
 		})},
 	{name: "lets transactions cross", caught: "CrossedTransactionsEnd", spoil: blind},
-	{name: "crosses without a word", caught: "CrossedTransactionsEnd", spoil: silent},
-	{name: "promises both of a deadlock", caught: "DeadlockIsRefused", spoil: blind},
-	{name: "has no word for a deadlock", caught: "DeadlockIsRefused", spoil: silent},
-	{name: "lists what is not its own", caught: "ForeignTransactionsAreLeftAlone", spoil: breaking(func(b *broken, s *testResource) {
+	{name: "omits the reason for crossed transactions", caught: "CrossedTransactionsEnd", spoil: silent},
+	{name: "prepares both sides of a deadlock", caught: "DeadlockIsRefused", spoil: blind},
+	{name: "omits the reason for a deadlock", caught: "DeadlockIsRefused", spoil: silent},
+	{name: "lists foreign transactions", caught: "ForeignTransactionsAreLeftAlone", spoil: breaking(func(b *broken, s *testResource) {
 		b.list = func(ctx context.Context, cluster string) ([]participants.Branch, error) {
 			list, err := b.reader.Recover(ctx, cluster)
 			for range s.addForeign(0) {
@@ -117,7 +117,7 @@ var resourceMutants = []mutant{
 			return list, err
 		}
 	})},
-	{name: "ends what is not its own", caught: "ForeignTransactionsAreLeftAlone", spoil: breaking(func(b *broken, s *testResource) {
+	{name: "ends foreign transactions", caught: "ForeignTransactionsAreLeftAlone", spoil: breaking(func(b *broken, s *testResource) {
 		b.abort = func(ctx context.Context, br participants.Branch) error {
 			s.addForeign(-s.addForeign(0))
 			return b.reader.Abort(ctx, br)
@@ -125,7 +125,7 @@ var resourceMutants = []mutant{
 	})},
 
 	// Manual intervention by an operator.
-	{name: "trusts its memory", caught: "RolledBackByHandIsDamage", spoil: remembering(func(b *broken, _ *testResource, own *branches) {
+	{name: "misses a manual rollback", caught: "RolledBackByHandIsDamage", spoil: remembering(func(b *broken, _ *testResource, own *branches) {
 		b.commit = func(ctx context.Context, br participants.Branch) error {
 			if own.has(br) && b.State(br) == participants.StatusUnknown {
 				return nil
@@ -133,7 +133,7 @@ var resourceMutants = []mutant{
 			return b.reader.Commit(ctx, br)
 		}
 	})},
-	{name: "tells of damage once", caught: "RolledBackByHandIsDamage", spoil: breaking(func(b *broken, _ *testResource) {
+	{name: "reports damage only once", caught: "RolledBackByHandIsDamage", spoil: breaking(func(b *broken, _ *testResource) {
 		told := &branches{}
 		b.commit = func(ctx context.Context, br participants.Branch) error {
 			if told.has(br) {
@@ -143,7 +143,7 @@ var resourceMutants = []mutant{
 			return b.reader.Commit(ctx, br)
 		}
 	})},
-	{name: "cannot abort what is gone", caught: "RolledBackByHandIsAborted", spoil: remembering(func(b *broken, _ *testResource, own *branches) {
+	{name: "fails to abort after a manual rollback", caught: "RolledBackByHandIsAborted", spoil: remembering(func(b *broken, _ *testResource, own *branches) {
 		b.abort = func(ctx context.Context, br participants.Branch) error {
 			if own.has(br) && b.State(br) == participants.StatusUnknown {
 				return errors.New("no such prepared transaction")
@@ -151,7 +151,7 @@ var resourceMutants = []mutant{
 			return b.reader.Abort(ctx, br)
 		}
 	})},
-	{name: "believes in its own commits only", caught: "CommittedByHandIsCommitted", spoil: breaking(func(b *broken, _ *testResource) {
+	{name: "misses a manual commit", caught: "CommittedByHandIsCommitted", spoil: breaking(func(b *broken, _ *testResource) {
 		b.commit = func(ctx context.Context, br participants.Branch) error {
 			if b.State(br) == participants.StatusCommitted {
 				return &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: "not prepared"}
@@ -159,7 +159,7 @@ var resourceMutants = []mutant{
 			return b.reader.Commit(ctx, br)
 		}
 	})},
-	{name: "aborts whatever became of it", caught: "CommittedByHandThenAbortedIsDamage", spoil: breaking(func(b *broken, _ *testResource) {
+	{name: "acknowledges an abort after a manual commit", caught: "CommittedByHandThenAbortedIsDamage", spoil: breaking(func(b *broken, _ *testResource) {
 		b.abort = func(ctx context.Context, br participants.Branch) error {
 			err := b.reader.Abort(ctx, br)
 			if errors.As(err, new(*participants.Heuristic)) {
@@ -178,7 +178,7 @@ var resourceMutants = []mutant{
 			return b.reader.Abort(ctx, br)
 		}
 	})},
-	{name: "stumbles over itself", caught: "CutPrepareThenAgain", spoil: breaking(func(b *broken, _ *testResource) {
+	{name: "conflicts with its own interrupted prepare", caught: "CutPrepareThenAgain", spoil: breaking(func(b *broken, _ *testResource) {
 		b.prepare = func(ctx context.Context, br participants.Branch) (participants.Vote, error) {
 			if b.State(br) == participants.StatusPrepared {
 				return participants.No("timeout waiting for a lock"), nil
@@ -188,9 +188,9 @@ var resourceMutants = []mutant{
 	})},
 
 	// Crashes.
-	{name: "forgets in a crash", caught: "PreparedSurvivesCrash", fragile: true, spoil: sound},
+	{name: "loses prepared branches in a crash", caught: "PreparedSurvivesCrash", fragile: true, spoil: sound},
 	{name: "forgets tombstones in a crash", caught: "TombstoneSurvivesCrash", fragile: true, spoil: sound},
-	{name: "forgets what was under way", caught: "CrashInTheMiddleLosesNothing", fragile: true, spoil: sound},
+	{name: "loses in-flight work in a crash", caught: "CrashInTheMiddleLosesNothing", fragile: true, spoil: sound},
 	{name: "loses commits in a crash", caught: "NextTermsCommitSurvivesCrash", spoil: remembering(func(b *broken, s *testResource, own *branches) {
 		b.commit = func(ctx context.Context, br participants.Branch) error {
 			if !own.has(br) {
@@ -201,7 +201,7 @@ var resourceMutants = []mutant{
 	})},
 
 	// Two nodes.
-	{name: "commits its own only", caught: "NextTermCommitsWhatTheOldHolds", spoil: remembering(func(b *broken, _ *testResource, own *branches) {
+	{name: "commits only branches that it prepared", caught: "NextTermCommitsWhatTheOldHolds", spoil: remembering(func(b *broken, _ *testResource, own *branches) {
 		b.commit = func(ctx context.Context, br participants.Branch) error {
 			if !own.has(br) {
 				return &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: "not prepared"}
@@ -209,7 +209,7 @@ var resourceMutants = []mutant{
 			return b.reader.Commit(ctx, br)
 		}
 	})},
-	{name: "aborts its own only", caught: "NextTermAbortsWhatTheOldHolds", spoil: remembering(func(b *broken, _ *testResource, own *branches) {
+	{name: "aborts only branches that it prepared", caught: "NextTermAbortsWhatTheOldHolds", spoil: remembering(func(b *broken, _ *testResource, own *branches) {
 		b.abort = func(ctx context.Context, br participants.Branch) error {
 			if !own.has(br) {
 				return nil
@@ -217,9 +217,9 @@ var resourceMutants = []mutant{
 			return b.reader.Abort(ctx, br)
 		}
 	})},
-	{name: "keeps tombstones for itself", caught: "OldTermsLatePrepareIsRefused", spoil: tombstonesApart},
-	{name: "keeps tombstones for itself in a race", caught: "TwoTermsPrepareRacesAbort", spoil: tombstonesApart},
-	{name: "waits for its own branch of another node", caught: "NextTermPreparesAgain", spoil: breaking(func(b *broken, _ *testResource) {
+	{name: "does not share tombstones", caught: "OldTermsLatePrepareIsRefused", spoil: tombstonesApart},
+	{name: "does not share tombstones in a race", caught: "TwoTermsPrepareRacesAbort", spoil: tombstonesApart},
+	{name: "blocks on a branch that another node prepared", caught: "NextTermPreparesAgain", spoil: breaking(func(b *broken, _ *testResource) {
 		own := &branches{}
 		b.prepare = func(ctx context.Context, br participants.Branch) (participants.Vote, error) {
 			if b.State(br) == participants.StatusPrepared && !own.has(br) {

@@ -155,7 +155,7 @@ var mutants = []mutant{
 			return b.reader.Abort(ctx, br)
 		}
 	})},
-	{name: "calls not found a success", caught: "CommitOfNeverPreparedIsDamage", spoil: breaking(func(b *broken, _ *testResource) {
+	{name: "treats not found as success", caught: "CommitOfNeverPreparedIsDamage", spoil: breaking(func(b *broken, _ *testResource) {
 		b.commit = func(ctx context.Context, br participants.Branch) error {
 			if b.State(br) == participants.StatusUnknown {
 				return nil
@@ -194,7 +194,7 @@ var mutants = []mutant{
 			return b.reader.Commit(ctx, br)
 		}
 	})},
-	{name: "turns a no into a yes", caught: "RefusedKeepsNothing", spoil: breaking(func(b *broken, _ *testResource) {
+	{name: "turns a no vote into a yes vote", caught: "RefusedKeepsNothing", spoil: breaking(func(b *broken, _ *testResource) {
 		var asked sync.Map
 		b.prepare = func(ctx context.Context, br participants.Branch) (participants.Vote, error) {
 			if _, before := asked.LoadOrStore(idOf(br), true); before && string(br.Payload) == "refuse" {
@@ -203,12 +203,12 @@ var mutants = []mutant{
 			return b.reader.Prepare(ctx, br)
 		}
 	})},
-	{name: "makes a result anew", caught: "PreparedAgainGivesTheSameResult", spoil: changing(func(v *participants.Vote) {
+	{name: "changes the result on a repeat", caught: "PreparedAgainGivesTheSameResult", spoil: changing(func(v *participants.Vote) {
 		if v.Result != "" {
 			v.Result = randomName()
 		}
 	})},
-	{name: "forgets that a no was a conflict", caught: "ConflictMayBeTriedAnew", spoil: breaking(func(b *broken, _ *testResource) {
+	{name: "forgets that a no vote was a conflict", caught: "ConflictMayBeTriedAnew", spoil: breaking(func(b *broken, _ *testResource) {
 		var asked sync.Map
 		b.prepare = func(ctx context.Context, br participants.Branch) (participants.Vote, error) {
 			v, err := b.reader.Prepare(ctx, br)
@@ -217,14 +217,14 @@ var mutants = []mutant{
 			return v, err
 		}
 	})},
-	{name: "calls an abort a rule", caught: "AbortMayBeTriedAnew", spoil: changing(func(v *participants.Vote) {
+	{name: "reports an abort as permanent", caught: "AbortMayBeTriedAnew", spoil: changing(func(v *participants.Vote) {
 		v.Retry = v.Retry && !strings.Contains(v.Reason, "already aborted")
 	})},
-	{name: "calls a rule a conflict", caught: "ARuleIsForGood", spoil: changing(func(v *participants.Vote) {
+	{name: "reports a rule violation as retryable", caught: "ARuleIsForGood", spoil: changing(func(v *participants.Vote) {
 		v.Retry = v.Kind == txn.VoteAbort
 	})},
 	{name: "keeps no result over a restart", caught: "ResultSurvivesRestart", forget: true, spoil: sound},
-	{name: "lists what is finished", caught: "RecoverListsOnlyPrepared", spoil: breaking(func(b *broken, _ *testResource) {
+	{name: "lists finished branches", caught: "RecoverListsOnlyPrepared", spoil: breaking(func(b *broken, _ *testResource) {
 		b.list = func(_ context.Context, cluster string) (list []participants.Branch, err error) {
 			for _, c := range b.Calls() {
 				if c.Op == Prepare && c.Branch.Cluster == cluster {
@@ -237,10 +237,10 @@ var mutants = []mutant{
 	{name: "lists nothing", caught: "RecoverListsOnlyPrepared", spoil: breaking(func(b *broken, _ *testResource) {
 		b.list = func(context.Context, string) ([]participants.Branch, error) { return nil, nil }
 	})},
-	{name: "calls everything committed", caught: "StatusTellsTheFate", spoil: breaking(func(b *broken, _ *testResource) {
+	{name: "reports every branch as committed", caught: "StatusTellsTheFate", spoil: breaking(func(b *broken, _ *testResource) {
 		b.status = func(participants.Status) participants.Status { return participants.StatusCommitted }
 	})},
-	{name: "ignores who has left", caught: "EndedContextIsHarmless", spoil: breaking(func(b *broken, s *testResource) {
+	{name: "mishandles a canceled context", caught: "EndedContextIsHarmless", spoil: breaking(func(b *broken, s *testResource) {
 		b.commit = func(ctx context.Context, br participants.Branch) error {
 			err := b.reader.Commit(ctx, br)
 			if ctx.Err() != nil {
@@ -249,11 +249,11 @@ var mutants = []mutant{
 			return err
 		}
 	})},
-	{name: "looks at no content", caught: "OtherContentIsRefused", spoil: renaming(func(b *participants.Branch) { b.Digest = txn.Digest{} })},
-	{name: "looks at no epoch", caught: "StaleEpochIsRefused", spoil: renaming(func(b *participants.Branch) { b.Epoch = math.MaxUint64 })},
-	{name: "looks at no horizon", caught: "HorizonRefusesOlder", spoil: renaming(func(b *participants.Branch) { b.Horizon = 0 })},
-	{name: "looks at no cluster", caught: "ClustersWithOneTxIDDoNotMix", spoil: renaming(func(b *participants.Branch) { b.Cluster = "all" })},
-	{name: "looks at no number", caught: "BranchesOfOneTxIDDoNotMix", spoil: renaming(func(b *participants.Branch) { b.Number = 1 })},
+	{name: "ignores the content", caught: "OtherContentIsRefused", spoil: renaming(func(b *participants.Branch) { b.Digest = txn.Digest{} })},
+	{name: "ignores the epoch", caught: "StaleEpochIsRefused", spoil: renaming(func(b *participants.Branch) { b.Epoch = math.MaxUint64 })},
+	{name: "ignores the horizon", caught: "HorizonRefusesOlder", spoil: renaming(func(b *participants.Branch) { b.Horizon = 0 })},
+	{name: "ignores the cluster", caught: "ClustersWithOneTxIDDoNotMix", spoil: renaming(func(b *participants.Branch) { b.Cluster = "all" })},
+	{name: "ignores the branch number", caught: "BranchesOfOneTxIDDoNotMix", spoil: renaming(func(b *participants.Branch) { b.Number = 1 })},
 	{name: "keeps nothing prepared", caught: "PreparedSurvivesRestart", forget: true, spoil: sound},
 	{name: "keeps no tombstone over a restart", caught: "TombstoneSurvivesRestart", forget: true, spoil: sound},
 	{name: "keeps no proof", caught: "ProofOfCommitSurvivesRestart", forget: true, spoil: sound},

@@ -22,7 +22,7 @@ func commitPayload(t *testing.T, p *participant, payload []byte) {
 	t.Helper()
 	br := branchOf(payload)
 	if v := voteOf(t, p, br); v.Kind != txn.VoteCommit {
-		t.Fatalf("%s: got %s %q, want a yes", payload, v.Kind, v.Reason)
+		t.Fatalf("%s: got %s %q, want a yes vote", payload, v.Kind, v.Reason)
 	}
 	mustCommit(t, p, br)
 }

@@ -234,7 +234,7 @@ func voteOf(t testing.TB, p participants.Participant, b participants.Branch) par
 func mustPrepare(t testing.TB, p participants.Participant, b participants.Branch) {
 	t.Helper()
 	if v := voteOf(t, p, b); v.Kind != txn.VoteCommit {
-		t.Fatalf("prepare: %s %q, want a yes", v.Kind, v.Reason)
+		t.Fatalf("prepare: %s %q, want a yes vote", v.Kind, v.Reason)
 	}
 }
 
@@ -243,7 +243,7 @@ func mustRefuse(t testing.TB, p participants.Participant, b participants.Branch,
 	t.Helper()
 	v := voteOf(t, p, b)
 	if v.Kind != txn.VoteAbort {
-		t.Fatalf("prepare: %s, want a no", v.Kind)
+		t.Fatalf("prepare: %s, want a no vote", v.Kind)
 	}
 	for _, word := range words {
 		if !strings.Contains(v.Reason, word) {

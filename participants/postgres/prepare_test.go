@@ -100,7 +100,7 @@ func TestConcurrentDuplicatePrepareWaitsForTheFirst(t *testing.T) {
 			}()
 			tc.first(release, cancel)
 			if v := <-votes; v.Kind != txn.VoteCommit {
-				t.Errorf("the duplicate voted %s %q, want a yes", v.Kind, v.Reason)
+				t.Errorf("the duplicate voted %s %q, want a yes vote", v.Kind, v.Reason)
 			}
 			<-gone
 			mustCommit(t, second, br)
@@ -233,7 +233,7 @@ func TestLockTimeoutEndsADeadlockAcrossDatabases(t *testing.T) {
 	}
 	for range 2 {
 		if v := <-votes; v.Kind != txn.VoteAbort || !strings.Contains(v.Reason, "lock timeout") {
-			t.Errorf("deadlocked branch: %s %q, want a no for the lock timeout", v.Kind, v.Reason)
+			t.Errorf("deadlocked branch: %s %q, want a no vote for the lock timeout", v.Kind, v.Reason)
 		}
 	}
 	mustAbort(t, p, one1)

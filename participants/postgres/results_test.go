@@ -177,7 +177,7 @@ func TestOnlyTransientFailuresAreRetryable(t *testing.T) {
 	} {
 		first := voteOf(t, p, tt.br)
 		if first.Kind != txn.VoteAbort || first.Retry != tt.retry {
-			t.Errorf("%s: %+v, want a no with retry %t", tt.what, first, tt.retry)
+			t.Errorf("%s: %+v, want a no vote with retry %t", tt.what, first, tt.retry)
 		}
 		if again := voteOf(t, p, tt.br); again != first {
 			t.Errorf("%s again: %+v, want %+v", tt.what, again, first)

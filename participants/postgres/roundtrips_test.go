@@ -61,7 +61,7 @@ func TestRoundTripsPerCall(t *testing.T) {
 			wantConfirmation(t, p, br, "")
 			mustCommit(t, p, br)
 		}},
-		{"a no", 2, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
+		{"a no vote", 2, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
 		{"a branch that reads", 1, func() {
 			if v := voteOf(t, p, branchOf(named("read", "x"))); v.Kind != txn.VoteReadOnly {
 				t.Errorf("reading: %s", v.Kind)

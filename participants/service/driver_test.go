@@ -181,21 +181,21 @@ func TestPayloadValuesAreEscaped(t *testing.T) {
 
 func TestMistakesInARegistration(t *testing.T) {
 	for name, c := range map[string]struct{ config, want string }{
-		"empty":        {`{}`, "url: missing"},
-		"no requests":  {`{"url": "https://a", "keeps_keys": "24h"}`, "configure prepare, commit and abort"},
-		"no undo":      {`{"url": "https://a", "keeps_keys": "24h", "prepare": {"post": "/a"}, "commit": {"post": "/b"}}`, "abort: missing"},
-		"no keys":      {`{"url": "https://a", "commit": {"post": "/a"}}`, "keeps_keys: missing"},
-		"unknown name": {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a/{{order}}"}}`, "use {{payload.FIELD}}"},
-		"no path":      {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "https://b/a"}}`, "expected a path relative to the url"},
-		"another host": {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "//b/a"}}`, "expected a path relative to the url"},
-		"early result": {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a/{{result.id}}"}}`, "is not available here"},
-		"wide no":      {`{"url": "https://a", "keeps_keys": "24h", "prepare": {"post": "/a", "no": [500]}, "abort": {"post": "/b"}}`, "no: 500 is not a status code from 400 to 499"},
-		"secret":       {`{"url": "https://a", "keeps_keys": "24h", "headers": {"authorization": "Bearer x"}, "commit": {"post": "/a"}}`, "set token"},
-		"no token":     {`{"url": "https://a", "keeps_keys": "24h", "headers": {"X-API-Key": "{{token}}"}, "commit": {"post": "/a"}}`, "{{token}} requires the token"},
-		"open token":   {`{"url": "https://a", "keeps_keys": "24h", "token": "env:T", "commit": {"post": "/a", "form": {"key": "{{token}}"}}}`, "allowed only in a header"},
-		"rate limit":   {`{"url": "https://a", "keeps_keys": "24h", "prepare": {"post": "/a", "retry": [429]}, "abort": {"post": "/b"}}`, "retry: 429 does not reveal"},
-		"two methods":  {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a", "put": "/a"}}`, "one of post, put"},
-		"filled name":  {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a", "body": {"{{payload.a}}": 1}}}`, "allowed only in values"},
+		"empty":            {`{}`, "url: missing"},
+		"no requests":      {`{"url": "https://a", "keeps_keys": "24h"}`, "configure prepare, commit and abort"},
+		"no undo":          {`{"url": "https://a", "keeps_keys": "24h", "prepare": {"post": "/a"}, "commit": {"post": "/b"}}`, "abort: missing"},
+		"no keys":          {`{"url": "https://a", "commit": {"post": "/a"}}`, "keeps_keys: missing"},
+		"unknown name":     {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a/{{order}}"}}`, "use {{payload.FIELD}}"},
+		"no path":          {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "https://b/a"}}`, "expected a path relative to the url"},
+		"another host":     {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "//b/a"}}`, "expected a path relative to the url"},
+		"early result":     {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a/{{result.id}}"}}`, "is not available here"},
+		"500 as a no vote": {`{"url": "https://a", "keeps_keys": "24h", "prepare": {"post": "/a", "no": [500]}, "abort": {"post": "/b"}}`, "no: 500 is not a status code from 400 to 499"},
+		"secret":           {`{"url": "https://a", "keeps_keys": "24h", "headers": {"authorization": "Bearer x"}, "commit": {"post": "/a"}}`, "set token"},
+		"no token":         {`{"url": "https://a", "keeps_keys": "24h", "headers": {"X-API-Key": "{{token}}"}, "commit": {"post": "/a"}}`, "{{token}} requires the token"},
+		"token in a form":  {`{"url": "https://a", "keeps_keys": "24h", "token": "env:T", "commit": {"post": "/a", "form": {"key": "{{token}}"}}}`, "allowed only in a header"},
+		"rate limit":       {`{"url": "https://a", "keeps_keys": "24h", "prepare": {"post": "/a", "retry": [429]}, "abort": {"post": "/b"}}`, "retry: 429 does not reveal"},
+		"two methods":      {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a", "put": "/a"}}`, "one of post, put"},
+		"filled name":      {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a", "body": {"{{payload.a}}": 1}}}`, "allowed only in values"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if err := (service.Driver{}).Check([]byte(c.config)); err == nil || !strings.Contains(err.Error(), c.want) {
@@ -272,6 +272,6 @@ func TestCommitFindsOutItsResult(t *testing.T) {
 	b = branch(`{"order": "broke", "cents": 5}`)
 	b.Journal = nil
 	if err := p.Commit(t.Context(), b); !errors.As(err, &damage) {
-		t.Errorf("the commit of what was refused: %v", err)
+		t.Errorf("commit of a refused branch: %v", err)
 	}
 }

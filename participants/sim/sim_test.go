@@ -252,7 +252,7 @@ func TestRepeatedPrepareKeepsNoVote(t *testing.T) {
 	b := newBranch("x")
 	for _, config := range []string{`{"success_rate": 0}`, `{"success_rate": 1}`} {
 		if v := vote(t, open(t, d, config), b); v.Kind != txn.VoteAbort {
-			t.Fatalf("with %s: %s, want a no", config, v.Kind)
+			t.Fatalf("with %s: %s, want a no vote", config, v.Kind)
 		}
 	}
 }

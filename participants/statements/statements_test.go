@@ -61,22 +61,22 @@ func TestParse(t *testing.T) {
 
 func TestParseRejectsInvalidPayloads(t *testing.T) {
 	tests := []struct{ name, payload, want string }{
-		{"SQL where only the catalogue counts", `{"statements":[{"sql":"DROP TABLE account"}]}`, "statement 1: raw SQL is disabled for this participant"},
-		{"a statement that nobody registered", `{"name":"drop"}`, `statement "drop" is not in the catalogue`},
+		{"raw SQL in catalogue-only mode", `{"statements":[{"sql":"DROP TABLE account"}]}`, "statement 1: raw SQL is disabled for this participant"},
+		{"an unregistered statement", `{"name":"drop"}`, `statement "drop" is not in the catalogue`},
 		{"both", `{"name":"touch","sql":"x"}`, `either "name" or "sql", not both`},
 		{"neither", `{"statements":[{"args":[]}]}`, `either "name" or "sql" is required`},
-		{"an expectation against the operator's", `{"name":"debit","args":[1,"a",1],"expect_rows":0}`, "only in the catalogue"},
+		{"an expectation that conflicts with the catalogue", `{"name":"debit","args":[1,"a",1],"expect_rows":0}`, "only in the catalogue"},
 		{"too few arguments", `{"name":"debit","args":[1]}`, "got 1 args, expected 3: amount, id, amount"},
 		{"an argument missing", `{"name":"debit","args":{"id":"a"}}`, `arg "amount" is missing`},
-		{"an argument too many", `{"name":"debit","args":{"id":"a","amount":1,"who":2}}`, `unknown arg "who"`},
-		{"arguments that are no list", `{"name":"touch","args":7}`, `"args"`},
+		{"an extra argument", `{"name":"debit","args":{"id":"a","amount":1,"who":2}}`, `unknown arg "who"`},
+		{"arguments are not a list", `{"name":"touch","args":7}`, `"args"`},
 		{"a misspelt field", `{"statments":[]}`, `unknown field "statments"`},
 		{"nothing", `{}`, "at least one statement"},
 		{"an empty list", `{"statements":[]}`, "at least one statement"},
 		{"null", `null`, "want a JSON object"},
-		{"a list and one beside it", `{"statements":[{"name":"touch"}],"name":"touch"}`, "not both"},
+		{"both a list and a single statement", `{"statements":[{"name":"touch"}],"name":"touch"}`, "not both"},
 		{"two payloads", `{"name":"touch"}{"name":"touch"}`, "unexpected data after"},
-		{"no JSON", "\x00\xff", "payload"},
+		{"not JSON", "\x00\xff", "payload"},
 		{"too many", `{"statements":[` + strings.Repeat(`{"name":"touch"},`, MaxStatements) + `{"name":"touch"}]}`, "too many statements: 257 (the limit is 256)"},
 	}
 	for _, tt := range tests {
@@ -88,11 +88,11 @@ func TestParseRejectsInvalidPayloads(t *testing.T) {
 	}
 	raw := []struct{ name, payload, want string }{
 		{"a negative expectation", `{"sql":"x","expect_rows":-1}`, "must be 0 or more"},
-		{"half a row", `{"sql":"x","expect_rows":0.5}`, "expect_rows"},
+		{"a fractional row count", `{"sql":"x","expect_rows":0.5}`, "expect_rows"},
 		{"a blank", `{"sql":" \n"}`, "missing or empty"},
 		{"a zero byte", `{"sql":"x\u0000"}`, "NUL byte"},
 		{"named arguments without names", `{"sql":"x","args":{"a":1}}`, `"args"`},
-		{"a book", fmt.Sprintf(`{"sql":%q}`, strings.Repeat("x", MaxSQL+1)), "the limit is 65536"},
+		{"SQL too long", fmt.Sprintf(`{"sql":%q}`, strings.Repeat("x", MaxSQL+1)), "the limit is 65536"},
 		{"too many arguments", `{"sql":"x","args":[` + strings.Repeat("1,", MaxArgs) + `1]}`, "too many args: 4097"},
 	}
 	for _, tt := range raw {
@@ -131,7 +131,7 @@ func TestValidateReportsEveryProblem(t *testing.T) {
 func TestUnexpected(t *testing.T) {
 	s := Statement{Name: "debit", ExpectRows: rows(1)}
 	if s.Unexpected(1) != "" || (Statement{}).Unexpected(7) != "" {
-		t.Error("what was expected is called unexpected")
+		t.Error("an expected result is reported as unexpected")
 	}
 	if got, want := s.Unexpected(0), `statement "debit" touched 0 rows, expected 1`; got != want {
 		t.Errorf("%q, want %q", got, want)

@@ -78,7 +78,7 @@ func TestTokens(t *testing.T) {
 	}
 	var none *access.File
 	if _, ok := none.Identify(token); ok {
-		t.Error("nobody's token is known")
+		t.Error("a token was accepted although none is configured")
 	}
 }
 
@@ -127,7 +127,7 @@ func TestLimits(t *testing.T) {
 			case wait == 0 && err != nil:
 				t.Errorf("refused: %v", err)
 			case wait != 0 && (!errors.As(err, &over) || (over.RetryAfter-wait).Abs() > time.Millisecond):
-				t.Errorf("got %v, want to be told %s", err, wait)
+				t.Errorf("got %v, want it to mention %s", err, wait)
 			}
 			return pass
 		}

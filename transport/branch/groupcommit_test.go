@@ -219,7 +219,7 @@ func TestFailedCommitStopsFurtherWrites(t *testing.T) {
 	)
 	for i, err := range errs {
 		if err == nil {
-			t.Errorf("unit %d was told that it is durable", i)
+			t.Errorf("unit %d was reported as durable", i)
 		}
 	}
 	select {

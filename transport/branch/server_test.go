@@ -141,7 +141,7 @@ func TestServe(t *testing.T) {
 	}
 	vote, err := participantv1.NewParticipantClient(conn).Prepare(t.Context(), prepareRequest(newBranch(1), "x"))
 	if err != nil || vote.GetVote() != participantv1.Vote_VOTE_COMMIT {
-		t.Errorf("a call under way at the stop: %v, %v", vote, err)
+		t.Errorf("a call in flight at shutdown: %v, %v", vote, err)
 	}
 	if err := <-served; err != nil {
 		t.Errorf("serve: %v", err)

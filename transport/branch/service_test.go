@@ -369,7 +369,7 @@ func TestLocalKeepsNothingWithoutAYes(t *testing.T) {
 				}
 			}
 			if n := count(t, db, "reserved"); n != 0 {
-				t.Errorf("what was written is there %d times", n)
+				t.Errorf("the write was applied %d times", n)
 			}
 		})
 	}
@@ -382,11 +382,11 @@ func TestRepeatedPrepareReturnsStoredVote(t *testing.T) {
 		vote branch.Vote
 		want string
 	}{
-		"a result":              {branch.Yes().With("{\"id\": 17, \"raw\": \"\xff\"}"), "COMMIT {\"id\": 17, \"raw\": \"\xff\"}"},
-		"of what was looked at": {branch.ReadOnly().With("70"), "READ_ONLY 70"},
-		"a conflict":            {branch.Conflict("seat %d is held", 4), "ABORT: seat 4 is held, for now"},
-		"an unexplained one":    {branch.Conflict(""), "ABORT, for now"},
-		"a rule":                {branch.No("sold out").With("70"), "ABORT: sold out"},
+		"a result":                    {branch.Yes().With("{\"id\": 17, \"raw\": \"\xff\"}"), "COMMIT {\"id\": 17, \"raw\": \"\xff\"}"},
+		"a read-only result":          {branch.ReadOnly().With("70"), "READ_ONLY 70"},
+		"a conflict":                  {branch.Conflict("seat %d is held", 4), "ABORT: seat 4 is held, for now"},
+		"a conflict without a reason": {branch.Conflict(""), "ABORT, for now"},
+		"a rule":                      {branch.No("sold out").With("70"), "ABORT: sold out"},
 	} {
 		for _, kind := range []string{"foreign", "local"} {
 			t.Run(name+"/"+kind, func(t *testing.T) {
@@ -438,7 +438,7 @@ func TestLongResultIsRefused(t *testing.T) {
 		votes(t, s, newBranch(1), "", "COMMIT "+fits)
 	}
 	if n := count(t, db, "reserved"); n != 1 || aborted != 1 {
-		t.Errorf("the local service has written %d times, the foreign one was told to abort %d times; want one each", n, aborted)
+		t.Errorf("the local service wrote %d times, the foreign one received %d aborts; want one each", n, aborted)
 	}
 }
 

@@ -318,7 +318,7 @@ func TestRaftPortAcceptsOnlyNodes(t *testing.T) {
 	nobody := client.Client("127.0.0.1")
 	nobody.Certificates = nil
 	if dial(nobody) == nil {
-		t.Error("nobody speaks Raft")
+		t.Error("an anonymous peer connected to Raft")
 	}
 	low := node(t, a, "n3").Peer()
 	low.MinVersion, low.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
@@ -386,10 +386,10 @@ func TestPeersVerifyEachOther(t *testing.T) {
 func TestIssue(t *testing.T) {
 	a := newAuthority(t)
 	for name, r := range map[string]certs.Request{
-		"a role that is none":       {Identity: certs.Identity{Role: "root", Name: "x"}, Lifetime: time.Minute},
-		"a name that is none":       {Identity: certs.Identity{Role: certs.Client, Name: "a/b"}, Lifetime: time.Minute},
-		"a client with a host":      {Identity: certs.Identity{Role: certs.Client, Name: "web"}, Hosts: []string{"x"}, Lifetime: time.Minute},
-		"longer than the authority": {Identity: certs.Identity{Role: certs.Client, Name: "web"}, Lifetime: 2 * time.Hour},
+		"an invalid role":      {Identity: certs.Identity{Role: "root", Name: "x"}, Lifetime: time.Minute},
+		"an invalid name":      {Identity: certs.Identity{Role: certs.Client, Name: "a/b"}, Lifetime: time.Minute},
+		"a client with a host": {Identity: certs.Identity{Role: certs.Client, Name: "web"}, Hosts: []string{"x"}, Lifetime: time.Minute},
+		"outlives the CA":      {Identity: certs.Identity{Role: certs.Client, Name: "web"}, Lifetime: 2 * time.Hour},
 	} {
 		if _, err := certs.Issue(a.Pair, r); err == nil {
 			t.Errorf("%s is issued", name)

@@ -263,7 +263,7 @@ func TestInteractive(t *testing.T) {
 		t.Errorf("a conflict is %+v", v)
 	}
 	if v := e.Voted(branch.Yes().With("17")); v.Result != "17" || v.Vote != client.VoteCommit {
-		t.Errorf("a yes with a result is %+v", v)
+		t.Errorf("a yes vote with a result is %+v", v)
 	}
 	r, err := tx.Commit(ctx, client.BranchVote{Branch: e.Branch, Vote: client.VoteCommit})
 	if err != nil || r.Outcome != client.Committed {
@@ -281,10 +281,10 @@ func TestInteractive(t *testing.T) {
 		t.Error("a vote of branch 0")
 	}
 	if _, err := tx.Enlist(ctx, client.JSON("bank-a", make(chan int))); err == nil {
-		t.Error("a payload that is no JSON")
+		t.Error("a payload that is not JSON")
 	}
 	if _, err := tx.Enlist(ctx, client.JSON("bank-a", "M\xE4rz")); err == nil {
-		t.Error("a payload that is no text")
+		t.Error("a payload that is not text")
 	}
 }
 
@@ -338,12 +338,12 @@ func runRepeatsByPolicy(t *testing.T, cluster starter) {
 		err   error
 		retry func(client.AbortReason) bool
 	}{
-		{"bad luck passes", []step{timeout, timeout}, 3, nil, nil},
-		{"bad luck stays", []step{timeout, timeout, timeout, timeout}, 3, client.ErrAborted, nil},
-		{"a no is a no", []step{vote}, 1, client.ErrAborted, nil},
+		{"timeouts are retried", []step{timeout, timeout}, 3, nil, nil},
+		{"timeouts exhaust the attempts", []step{timeout, timeout, timeout, timeout}, 3, client.ErrAborted, nil},
+		{"a no vote is not retried", []step{vote}, 1, client.ErrAborted, nil},
 		{"an abort with damage is not retried", []step{damaged}, 1, client.ErrAborted, nil},
-		{"a lock passes", []step{locked}, 2, nil, nil},
-		{"unless the policy says so", []step{vote}, 2, nil, client.OnCodes(client.AbortVote)},
+		{"a lock conflict is retried", []step{locked}, 2, nil, nil},
+		{"a policy can retry a no vote", []step{vote}, 2, nil, client.OnCodes(client.AbortVote)},
 		{"a refusal is an error", []step{answer(refusal(codes.NotFound, "UNKNOWN_PARTICIPANT", 0))}, 1, client.ErrUnknownParticipant, nil},
 	} {
 		t.Run(story.name, func(t *testing.T) {

@@ -256,7 +256,7 @@ func TestCallInterruptedByAProxyIsRetried(t *testing.T) {
 					p.mu.Unlock()
 					r, err = of.call(within(t, 200*time.Millisecond), c)
 					if err != nil && !errors.Is(err, client.ErrOutcomeUnknown) && slices.Contains(nodes[0].seen(), r.TxID) {
-						t.Errorf("%s: it was carried out, and told as %v", where, err)
+						t.Errorf("%s: the call was executed, but returned %v", where, err)
 					}
 				})
 			}

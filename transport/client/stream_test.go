@@ -292,7 +292,7 @@ func TestCloseEndsTheStream(t *testing.T) {
 		}
 		work.Wait()
 		if took := time.Since(closed); took > time.Minute {
-			t.Errorf("they went on for %s", took)
+			t.Errorf("the calls continued for %s after the close", took)
 		}
 		n.grpc.Stop()
 	})

@@ -59,15 +59,15 @@ func TestRefusals(t *testing.T) {
 	}{
 		{"nothing", nil, nil, ""},
 		{"a database's lock", []*decreev1.Transaction{decided(time.Second, no(voted, "canceling statement due to lock timeout"))}, nil, "lock"},
-		{"it went since", []*decreev1.Transaction{committed, decided(2*time.Second, no(voted, "lock timeout"))}, nil, ""},
+		{"a later transaction committed", []*decreev1.Transaction{committed, decided(2*time.Second, no(voted, "lock timeout"))}, nil, ""},
 		{"long ago", []*decreev1.Transaction{decided(2*time.Minute, no(voted, "lock timeout"))}, nil, ""},
 		{"a deadlock that decree ended", []*decreev1.Transaction{decided(time.Second, no(voted, "deadlock: transactions were waiting for each other's locks"))}, nil, ""},
-		{"a plain no", []*decreev1.Transaction{decided(time.Second, no(voted, "the account is empty"))}, nil, ""},
+		{"a plain no vote", []*decreev1.Transaction{decided(time.Second, no(voted, "the account is empty"))}, nil, ""},
 		{"no answer", []*decreev1.Transaction{decided(time.Second, no(silent, "connection refused"))}, nil, "away"},
 		{"a transaction's lock", []*decreev1.Transaction{decided(time.Second, held)}, &decreev1.Transaction{Txid: holder, Staged: ago(time.Minute)}, "lock of " + holder},
-		{"a young one's", []*decreev1.Transaction{decided(time.Second, held)}, &decreev1.Transaction{Txid: holder, Staged: ago(time.Second)}, ""},
-		{"a finished one's", []*decreev1.Transaction{decided(time.Second, held)}, &decreev1.Transaction{Txid: holder, Staged: ago(time.Minute), Finished: ago(0)}, ""},
-		{"an unknown one's", []*decreev1.Transaction{decided(time.Second, held)}, nil, ""},
+		{"a recent transaction's lock", []*decreev1.Transaction{decided(time.Second, held)}, &decreev1.Transaction{Txid: holder, Staged: ago(time.Second)}, ""},
+		{"a finished transaction's lock", []*decreev1.Transaction{decided(time.Second, held)}, &decreev1.Transaction{Txid: holder, Staged: ago(time.Minute), Finished: ago(0)}, ""},
+		{"an unknown transaction's lock", []*decreev1.Transaction{decided(time.Second, held)}, nil, ""},
 	} {
 		got := ""
 		for _, r := range Refusals(slices.Values(c.decided), now, func(string) *decreev1.Transaction { return c.holder }) {

@@ -79,7 +79,7 @@ func checkDamage(t *testing.T, file []byte, at int) {
 	case !errors.As(err, &damage):
 		t.Errorf("damage at byte %d: %v", at, err)
 	case damage.Offset > int64(at):
-		t.Errorf("damage at byte %d is told at %d", at, damage.Offset)
+		t.Errorf("corruption at byte %d is reported at %d", at, damage.Offset)
 	}
 }
 

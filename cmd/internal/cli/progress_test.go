@@ -31,7 +31,7 @@ func TestProgress(t *testing.T) {
 				time.Sleep(tt.takes)
 				done()
 				if got := told.String(); got != tt.want {
-					t.Errorf("told %q\nwant %q", got, tt.want)
+					t.Errorf("got %q\nwant %q", got, tt.want)
 				}
 			})
 		})

@@ -99,7 +99,7 @@ func TestOutcomes(t *testing.T) {
 			ran{cli.ExitFailed, "", `"reason":"TXID_REUSED","txid":"` + someTxID + `","exit":1}`},
 		},
 		{
-			"nobody can take it", &fakeNode{refusal: retryInAnHour(refuse(codes.Unavailable, "NOT_LEADER", "no leader"))},
+			"no leader", &fakeNode{refusal: retryInAnHour(refuse(codes.Unavailable, "NOT_LEADER", "no leader"))},
 			append(submit, "--patience", "500ms"),
 			ran{cli.ExitUnavailable, "", "no leader"},
 		},
@@ -440,7 +440,7 @@ func TestClusterStatus(t *testing.T) {
 		t.Errorf("the same as JSON:\n%s", got.stdout)
 	}
 	if got := run(t, nil, "", "cluster", "status", "--endpoints", down); got.exit != cli.ExitUnavailable || !strings.Contains(got.stderr, "is a cluster running") {
-		t.Errorf("status of nobody: %+v", got)
+		t.Errorf("status of an unreachable cluster: %+v", got)
 	}
 	leaderless := &fakeNode{status: &decreev1.StatusResponse{Node: "n1"}}
 	if got := run(t, leaderless, "", "cluster", "status"); got.exit != cli.ExitUnavailable || !strings.Contains(got.stdout, "leader        none\n") {

@@ -36,19 +36,19 @@ func TestDoctorChecksCertificates(t *testing.T) {
 		name, what, result, in string
 		args                   []string
 	}{
-		{"another's key", path("node-n1.pem"), "fail", "does not match", with("node-n1.pem", "node-n2.key", ca)},
+		{"mismatched key", path("node-n1.pem"), "fail", "does not match", with("node-n1.pem", "node-n2.key", ca)},
 		{"no such file", path("nowhere.pem"), "fail", "no such file", with("nowhere.pem", "node-n1.key", ca)},
 		{"another authority", path("node-n1.pem"), "fail", "unknown authority", with("node-n1.pem", "node-n1.key", filepath.Join(foreign, "ca.pem"))},
 		{"no authority", "certificate " + filepath.Join(dir, "ca.key"), "fail", "contains no certificate", with("node-n1.pem", "node-n1.key", filepath.Join(dir, "ca.key"))},
-		{"a client's", "certificate holder", "fail", "requires a node certificate", with("client-web.pem", "client-web.key", ca)},
-		{"another node's", "certificate holder", "warn", "issued to node/n2, but this node is n1", with("node-n2.pem", "node-n2.key", ca)},
-		{"of other hosts", "certificate hosts", "fail", "not valid for the advertised address", with("node-far.pem", "node-far.key", ca, id("far")...)},
-		{"soon over", path("node-brief.pem"), "warn", "renew the certificate", with("node-brief.pem", "node-brief.key", ca, id("brief")...)},
+		{"client certificate", "certificate holder", "fail", "requires a node certificate", with("client-web.pem", "client-web.key", ca)},
+		{"another node's certificate", "certificate holder", "warn", "issued to node/n2, but this node is n1", with("node-n2.pem", "node-n2.key", ca)},
+		{"wrong hosts", "certificate hosts", "fail", "not valid for the advertised address", with("node-far.pem", "node-far.key", ca, id("far")...)},
+		{"expires soon", path("node-brief.pem"), "warn", "renew the certificate", with("node-brief.pem", "node-brief.key", ca, id("brief")...)},
 		{"over", path("node-past.pem"), "fail", "expired at", with("node-past.pem", "node-past.key", ca, id("past")...)},
 		{"good", path("node-n1.pem"), "ok", "trusted, and valid until", with("node-n1.pem", "node-n1.key", ca)},
-		{"its holder", "certificate holder", "ok", "node/n1", with("node-n1.pem", "node-n1.key", ca)},
-		{"none, by choice", "certificate", "warn", "has full access", node.doctorArgs("--insecure")},
-		{"none at loopback", "certificate", "ok", "not needed", node.doctorArgs()},
+		{"certificate identity", "certificate holder", "ok", "node/n1", with("node-n1.pem", "node-n1.key", ca)},
+		{"TLS disabled explicitly", "certificate", "warn", "has full access", node.doctorArgs("--insecure")},
+		{"no TLS on loopback", "certificate", "ok", "not needed", node.doctorArgs()},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

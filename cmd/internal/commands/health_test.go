@@ -15,7 +15,7 @@ func TestHealth(t *testing.T) {
 	node := newSingleNode(t)
 	check := []string{"health", "--endpoints", node.grpc}
 	if got := run(t, nil, "", check...); got.exit == cli.ExitOK || !strings.Contains(got.stderr, node.grpc) {
-		t.Errorf("where nobody listens: exit %d, %s", got.exit, got.stderr)
+		t.Errorf("closed port: exit %d, %s", got.exit, got.stderr)
 	}
 	r := node.startAndLead(t)
 	if got := run(t, nil, "", check...); got.exit != cli.ExitOK || got.stdout != node.grpc+" is serving\n" {
@@ -53,7 +53,7 @@ func TestHealthChecksTheLocalNode(t *testing.T) {
 			t.Setenv("DECREE_GRPC_ADDR", everywhere)
 			check := []string{"health", "--self"}
 			if got := run(t, nil, "", check...); got.exit != cli.ExitUnavailable || !strings.Contains(got.stderr, everywhere) {
-				t.Errorf("where nobody listens: exit %d, %s", got.exit, got.stderr)
+				t.Errorf("closed port: exit %d, %s", got.exit, got.stderr)
 			}
 			r := start(t, append(node.args("--grpc-addr", everywhere, "--grpc-advertise", node.grpc), security...)...)
 			r.await("the node to serve", func() bool { return run(t, nil, "", check...).exit == cli.ExitOK })

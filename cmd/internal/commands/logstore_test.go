@@ -38,7 +38,7 @@ func TestServerMigratesItsLogStore(t *testing.T) {
 	bolt := filepath.Join(node.dir, "raft.db")
 	leads().end()
 	if _, err := os.Stat(bolt); err != nil {
-		t.Errorf("nobody asked for a wal: %v", err)
+		t.Errorf("the bolt file is missing although no WAL was configured: %v", err)
 	}
 	for round := range 2 { // the second has nothing to move
 		r = leads("--log-store", "wal")

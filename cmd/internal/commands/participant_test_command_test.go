@@ -328,8 +328,8 @@ func TestParticipantTestExplainsUsageErrors(t *testing.T) {
 		exit      int
 		want      string
 	}{
-		{"nobody there", "http://" + nobody, effect, cli.ExitFailed, "connection refused"},
-		{"nobody there, by gRPC", "grpc://" + nobody, effect, cli.ExitFailed, "connection refused"},
+		{"unreachable over HTTP", "http://" + nobody, effect, cli.ExitFailed, "connection refused"},
+		{"unreachable over gRPC", "grpc://" + nobody, effect, cli.ExitFailed, "connection refused"},
 		{"no service there", s.url + "/elsewhere", effect, cli.ExitUsage, "check the path"},
 		{"no address", "shop", effect, cli.ExitUsage, "expected host:port"},
 		{"no counter", s.url, []string{"--effect", `{"ops": []}`}, cli.ExitUsage, "--effect: write {{counter}}"},
@@ -339,7 +339,7 @@ func TestParticipantTestExplainsUsageErrors(t *testing.T) {
 		{"no result", s.url, append(effect, "--with-result", addOne), cli.ExitUsage, "--with-result: the vote on"},
 		{"no such command", s.url, append(effect, "--count", "no-such-program {{counter}}"), cli.ExitUsage, "--count: no-such-program"},
 		{"no number", s.url, append(effect, "--count", "echo {{counter}}"), cli.ExitUsage, "expected one integer"},
-		{"counts elsewhere", s.url, append(effect, "--count", "echo 0 # {{counter}}"), cli.ExitUsage, "either it reads the wrong place"},
+		{"count never changes", s.url, append(effect, "--count", "echo 0 # {{counter}}"), cli.ExitUsage, "either it reads the wrong place"},
 		{"no such promise", s.url, append(effect, "--only", "peace"), cli.ExitUsage, `--only: no promise matches "peace"`},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -110,7 +110,7 @@ func TestServerStartsAnswersStopsAndStartsAgain(t *testing.T) {
 		}
 		answer := postJSON(t, "http://"+node.http+"/v1/transactions", `{"branches":[{"participant":"dice","json":{}}]}`)
 		if !strings.Contains(answer, "OUTCOME_COMMITTED") {
-			t.Errorf("round %d: curl is told %s", round, answer)
+			t.Errorf("round %d: curl got %s", round, answer)
 		}
 		if code := r.end(); code != cli.ExitOK {
 			t.Errorf("round %d: exit %d after a stop; stderr:\n%s", round, code, r.stderr.String())
@@ -279,7 +279,7 @@ func signsIn(t *testing.T, said, url string) {
 		}
 		answer.Body.Close()
 		if answer.StatusCode != want {
-			t.Errorf("with %q the page is told %s, want %d", header, answer.Status, want)
+			t.Errorf("with %q the web UI got %s, want %d", header, answer.Status, want)
 		}
 	}
 	browser.CloseIdleConnections()
@@ -335,12 +335,12 @@ func testDev(t *testing.T, web *http.Client, flags ...string) {
 	body := `{"branches":[{"participant":"bank-a","json":{"ops":[{"op":"add","key":"alice","amount":-10,"min":0}]}},` +
 		`{"participant":"courier","json":{"parcel":"to bob"}}]}`
 	if answer := postJSONBy(t, web, url+"/v1/transactions", body); !strings.Contains(answer, "OUTCOME_COMMITTED") {
-		t.Errorf("curl is told %s", answer)
+		t.Errorf("curl got %s", answer)
 	}
 	_, page, _ := strings.Cut(said, "In a browser: ")
 	page, _, _ = strings.Cut(page, "\n")
 	if page != url || strings.Contains(said, "Sign in") != (len(flags) > 0) {
-		t.Errorf("the page is at %s, and it says\n%s", url, said)
+		t.Errorf("the web UI is at %s, but the output is\n%s", url, said)
 	}
 	signsIn(t, said, page)
 

@@ -118,7 +118,7 @@ func TestStatusOfAParticipantThatAnswersAndDoesNotCommit(t *testing.T) {
 	decree("participant", "put", "billing", "--url", billing.URL)
 	decree("tx", "submit", "--txid", txid, "--wait", "decision", "--branch", "billing={}")
 	if got := decree("tx", "resolve", txid, "--branch", "1"); !strings.Contains(got, "Nothing was changed.") || !strings.Contains(got, "--as committed|aborted --reason") {
-		t.Errorf("the evidence does not say how to go on:\n%s", got)
+		t.Errorf("the evidence does not explain the next step:\n%s", got)
 	}
 	poll.Until(t, "billing to be named", func() bool { return strings.HasPrefix(decree("status"), "billing ") })
 	statusSays(t, node.grpc, cli.ExitFailed, "HTTP 500", "Nothing is lost: 1 transaction is waiting for it. Fix billing (")

@@ -180,7 +180,7 @@ func TestJSONOutputIsValidOnSuccessAndFailure(t *testing.T) {
 					t.Errorf("%v: exit %d, and not a word", args, exit)
 				}
 				if deadline, _ := ctx.Deadline(); time.Now().After(deadline) {
-					t.Errorf("%v: does not end; list it among those that go on", args)
+					t.Errorf("%v: does not exit; add it to the list of long-running commands", args)
 				}
 			})
 		}

@@ -54,7 +54,7 @@ func TestExplainReportsTheSourceOfEachValue(t *testing.T) {
 		}
 	}
 	if len(got) != len(new(Server).settings()) {
-		t.Errorf("%d settings are told of, want all", len(got))
+		t.Errorf("%d settings are explained, want all", len(got))
 	}
 }
 

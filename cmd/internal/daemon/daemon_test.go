@@ -167,10 +167,10 @@ func TestStoppingLeaderHandsItsWorkOver(t *testing.T) {
 	select {
 	case a := <-answered:
 		if a.err != nil || a.result.Outcome != client.Committed {
-			t.Errorf("the client is told %s, %v; want committed", a.result.Outcome, a.err)
+			t.Errorf("the client got %s, %v; want committed", a.result.Outcome, a.err)
 		}
 	case <-ctx.Done():
-		t.Fatal("the client is told nothing")
+		t.Fatal("the client got no response")
 	}
 	var tx *decreev1.Transaction
 	poll.Until(t, "a node to report the decision", func() bool {

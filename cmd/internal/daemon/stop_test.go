@@ -173,7 +173,7 @@ func TestClusterShutdownFinishesTransactions(t *testing.T) {
 		}
 	}
 	if err := <-told; !errors.Is(err, client.ErrAborted) {
-		t.Errorf("the client is told %v", err)
+		t.Errorf("the client got %v", err)
 	}
 }
 
@@ -222,7 +222,7 @@ func TestLastNodeFinishesItsWork(t *testing.T) {
 		t.Error(err)
 	}
 	if err := <-told; !errors.Is(err, client.ErrAborted) {
-		t.Errorf("the client is told %v", err)
+		t.Errorf("the client got %v", err)
 	}
 	for name, f := range fakes {
 		if n := f.Held(); n > 0 {

@@ -107,7 +107,7 @@ func TestNodeExportsItsActivity(t *testing.T) {
 		}
 	}
 	if _, err := submit(t, n, "nobody"); err == nil {
-		t.Fatal("a transaction with nobody was admitted")
+		t.Fatal("a transaction with an unknown participant was admitted")
 	}
 	got := awaitMetrics(t, m,
 		`decree_build_info{goversion="go1",revision="abc",version="v1"} 1`,

@@ -154,7 +154,7 @@ func TestRenewalFailureIsReported(t *testing.T) {
 		}
 		time.Sleep(testcerts.ShortLife)
 		if err := c.Close(); err == nil || !strings.Contains(err.Error(), "a certificate for operator/run: ") {
-			t.Errorf("what can't be replaced is told as %v", err)
+			t.Errorf("a failed replacement is reported as %v", err)
 		}
 	})
 }

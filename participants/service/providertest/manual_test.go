@@ -183,7 +183,7 @@ func (s scenario) run(t *testing.T, name string) {
 			t.Errorf("got %v with the payments %v, want %v; the reason is %+v", got, ledger, want, tx.Reason)
 		}
 		if card != goodCard && tx.Reason.MayRetry() {
-			t.Errorf("the client is told to retry with the same card: %+v", tx.Reason)
+			t.Errorf("the response advises a retry with the same card: %+v", tx.Reason)
 		}
 		if want, ok := s.values[name]; ok && !reflect.DeepEqual(parse(t, cmp.Or(tx.Reason.Values, "{}")), parse(t, want)) {
 			t.Errorf("the rejection has the values %s, want %s", tx.Reason.Values, want)

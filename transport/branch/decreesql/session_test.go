@@ -37,9 +37,9 @@ func TestAbortVoteLeavesNothingBehind(t *testing.T) {
 		}, "no credit"},
 		"a statement fails":                {kit.Sell("taken"), "1062"},
 		"an error is swallowed":            {swallowed("INSERT INTO item VALUES ('taken')"), "1062"},
-		"an error of syntax is swallowed":  {swallowed("INSERT INTO item SET"), "1064"},
+		"a syntax error is swallowed":      {swallowed("INSERT INTO item SET"), "1064"},
 		"a statement that commits":         {swallowed("CREATE TABLE extra (n INT)"), "1399"},
-		"an end by hand":                   {swallowed("COMMIT"), "1399"},
+		"an explicit COMMIT":               {swallowed("COMMIT"), "1399"},
 		"an error with arguments":          {func(ctx context.Context, tx *sql.Tx) error { _ = kit.Sell("taken")(ctx, tx); return nil }, "1062"},
 		"an error of a prepared statement": {preparedStatement, "1062"},
 		"an error among the rows":          {failingRows, "1690"},
@@ -59,7 +59,7 @@ func TestAbortVoteLeavesNothingBehind(t *testing.T) {
 		"the function commits": {func(ctx context.Context, tx *sql.Tx) error {
 			return errors.Join(kit.Sell("c")(ctx, tx), tx.Commit())
 		}, "decree ends it"},
-		"the function commits and looks away": {func(ctx context.Context, tx *sql.Tx) error {
+		"the function commits and ignores the error": {func(ctx context.Context, tx *sql.Tx) error {
 			err := kit.Sell("d")(ctx, tx)
 			_ = tx.Commit()
 			return err

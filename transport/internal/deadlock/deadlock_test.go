@@ -45,7 +45,7 @@ func TestRerun(t *testing.T) {
 		{"a victim runs again", "DDC", time.Hour, time.Hour, "ss", false},
 		{"reruns are bounded", "DDDDDD", time.Hour, time.Hour, "sssss", false},
 		{"a lock timeout is returned", "L", time.Hour, time.Hour, "", false},
-		{"a definite no is returned", "N", time.Hour, time.Hour, "", false},
+		{"a permanent no vote is returned", "N", time.Hour, time.Hour, "", false},
 		{"damage is returned", "H", time.Hour, time.Hour, "", false},
 		{"the abort is delivered first", "ODC", time.Hour, time.Hour, "as", false},
 		{"an abort that stays owed is returned", "OO", time.Hour, time.Hour, "a", false},

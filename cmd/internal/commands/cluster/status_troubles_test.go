@@ -37,7 +37,7 @@ func TestStatusOfAStuckTransaction(t *testing.T) {
 	}
 	s.participants[0].failure = "connection refused"
 	if found := s.troubles(); len(found) != 1 || found[0].Kind != "participant" {
-		t.Errorf("one cause is to be told once: %+v", found)
+		t.Errorf("want each cause reported once: %+v", found)
 	}
 }
 

@@ -75,7 +75,7 @@ evil\x1b[2J           5          0           1        4         9  -      down
 	}
 	empty := frame{}
 	if text := drawFrame(p, empty, empty); !strings.Contains(string(text), "leader      none") {
-		t.Errorf("of nobody: %s", text)
+		t.Errorf("frame without a leader: %s", text)
 	}
 }
 

@@ -155,7 +155,7 @@ func TestAlertsAreExplainedAndTested(t *testing.T) {
 	}
 	for _, section := range regexp.MustCompile(`(?m)^### (Decree\w+)$`).FindAllStringSubmatch(string(guide), -1) {
 		if !slices.Contains(named, section[1]) {
-			t.Errorf("runbooks.md explains %s, which is no alert", section[1])
+			t.Errorf("runbooks.md explains %s, which is not an alert", section[1])
 		}
 	}
 }

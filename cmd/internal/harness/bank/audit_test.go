@@ -90,9 +90,9 @@ func TestAuditDetectsEachViolation(t *testing.T) {
 	}{
 		{"no outcome", func(w *world) { w.Entries[1].Err = errors.New("lost") }, "transfer got no outcome: lost"},
 		{"damage", func(w *world) { w.Entries[1].Result.Damage = client.HeuristicAbort }, "transfer is damaged: heuristic abort"},
-		{"what had to commit did not", func(w *world) { w.Entries[0].Result.Outcome = client.Aborted }, "deposit should have committed, but is aborted"},
-		{"what had to abort did not", func(w *world) { w.Entries[2].Result.Outcome = client.Committed }, "overdraft should have aborted, but is committed"},
-		{"undecided is no commit", func(w *world) { w.Entries[0].Result.Outcome = client.Undecided }, "deposit should have committed, but is undecided"},
+		{"expected commit did not happen", func(w *world) { w.Entries[0].Result.Outcome = client.Aborted }, "deposit should have committed, but is aborted"},
+		{"expected abort did not happen", func(w *world) { w.Entries[2].Result.Outcome = client.Committed }, "overdraft should have aborted, but is committed"},
+		{"undecided does not count as committed", func(w *world) { w.Entries[0].Result.Outcome = client.Undecided }, "deposit should have committed, but is undecided"},
 		{"a node flips", func(w *world) {
 			w.Nodes[1].Transactions["transfer"] = logged("transfer", decreev1.State_STATE_ABORTED)
 		}, "n2 has transfer as STATE_ABORTED, but the client received committed"},
@@ -114,9 +114,9 @@ func TestAuditDetectsEachViolation(t *testing.T) {
 		{"a branch rolled back", func(w *world) { w.Contents[1].Branches[Branch{"transfer", 2}] = participants.StatusAborted }, "bank-b has transfer as aborted, which is committed"},
 		{"a branch lost", func(w *world) { delete(w.Contents[1].Branches, Branch{"transfer", 2}) }, "bank-b has transfer as unknown, which is committed"},
 		{"a branch committed alone", func(w *world) { w.Contents[0].Branches[Branch{"overdraft", 2}] = participants.StatusCommitted }, "bank-a has committed overdraft, which is aborted"},
-		{"a branch of nobody", func(w *world) { w.Contents[0].Branches[Branch{"ghost", 1}] = participants.StatusPrepared }, "bank-a holds branch 1 of ghost as prepared, but the log has no record of it"},
-		{"a tombstone of nobody", func(w *world) { w.Contents[0].Branches[Branch{"ghost", 1}] = participants.StatusAborted }, "bank-a holds branch 1 of ghost as aborted, but the log has no record of it"},
-		{"a branch too many", func(w *world) { w.Contents[0].Branches[Branch{"transfer", 3}] = participants.StatusCommitted }, "bank-a holds branch 3 of transfer as committed, but the log has no record of it"},
+		{"branch of an unknown transaction", func(w *world) { w.Contents[0].Branches[Branch{"ghost", 1}] = participants.StatusPrepared }, "bank-a holds branch 1 of ghost as prepared, but the log has no record of it"},
+		{"tombstone of an unknown transaction", func(w *world) { w.Contents[0].Branches[Branch{"ghost", 1}] = participants.StatusAborted }, "bank-a holds branch 1 of ghost as aborted, but the log has no record of it"},
+		{"extra branch", func(w *world) { w.Contents[0].Branches[Branch{"transfer", 3}] = participants.StatusCommitted }, "bank-a holds branch 3 of transfer as committed, but the log has no record of it"},
 		{"another's branch", func(w *world) { w.Contents[0].Foreign = []string{"decree_x_1"} }, "bank-a holds decree_x_1, which does not belong to the cluster"},
 		{"the nodes disagree on what no client knows", func(w *world) {
 			w.Entries[1].Err = errors.New("lost")
@@ -124,15 +124,15 @@ func TestAuditDetectsEachViolation(t *testing.T) {
 		}, "n3 has transfer as STATE_ABORTED, but n1 has it as STATE_COMMITTED"},
 		{"work without its marker", func(w *world) { delete(w.Contents[0].Branches, Branch{"transfer", 1}) }, "bank-a/alice holds 70, but its postings add up to 100"},
 		{"a marker without its work", func(w *world) { w.Contents[0].Balances["alice"] = 100 }, "bank-a/alice holds 100, but its postings add up to 70"},
-		{"a delivery that does not show", func(w *world) { delete(w.Contents[1].Branches, Branch{"transfer", 2}) }, "bank-b does not show transfer, which was already committed and delivered"},
-		{"posted and told to be aborted", func(w *world) { w.Contents[1].Branches[Branch{"overdraft", 1}] = participants.StatusCommitted }, "bank-b has committed overdraft, which was reported to its client as aborted"},
-		{"posted and ordered by nobody", func(w *world) { w.Contents[1].Branches[Branch{"ghost", 1}] = participants.StatusCommitted }, "bank-b has committed ghost, which no client submitted"},
-		{"an account that had not enough", func(w *world) { w.Contents[0].Balances["alice"] = -1 }, "bank-a/alice is overdrawn: its balance is -1"},
+		{"delivered commit is missing", func(w *world) { delete(w.Contents[1].Branches, Branch{"transfer", 2}) }, "bank-b does not show transfer, which was already committed and delivered"},
+		{"posted but reported as aborted", func(w *world) { w.Contents[1].Branches[Branch{"overdraft", 1}] = participants.StatusCommitted }, "bank-b has committed overdraft, which was reported to its client as aborted"},
+		{"posted but never submitted", func(w *world) { w.Contents[1].Branches[Branch{"ghost", 1}] = participants.StatusCommitted }, "bank-b has committed ghost, which no client submitted"},
+		{"insufficient funds", func(w *world) { w.Contents[0].Balances["alice"] = -1 }, "bank-a/alice is overdrawn: its balance is -1"},
 		{"a posted account that is lost", func(w *world) { delete(w.Contents[0].Balances, "alice") }, "bank-a/alice is missing; its postings add up to 70"},
 		{"money lost", func(w *world) { w.Contents[1].Balances["bob"] = 100 }, "the total balance is 170, but it started at 200"},
 		{"money moved", func(w *world) { w.Contents[0].Balances["alice"], w.Contents[1].Balances["bob"] = 71, 129 }, "bank-a/alice holds 71, but the committed transfers add up to 70"},
 		{"an account lost", func(w *world) { delete(w.Contents[0].Balances, "alice") }, "bank-a/alice is missing"},
-		{"an account of nobody", func(w *world) { w.Contents[0].Balances["eve"] = 5 }, "bank-a/eve holds 5, but the committed transfers add up to 0"},
+		{"unknown account", func(w *world) { w.Contents[0].Balances["eve"] = 5 }, "bank-a/eve holds 5, but the committed transfers add up to 0"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

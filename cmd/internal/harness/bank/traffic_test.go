@@ -143,7 +143,7 @@ func TestLedgerTracksOrdersInFlight(t *testing.T) {
 	l.begin(Order{TxID: "b"})
 	l.add(Entry{Order: Order{TxID: "a"}})
 	if running, told := l.Running(), l.Entries(); len(running) != 1 || running[0].TxID != "b" || len(told) != 1 || told[0].TxID != "a" {
-		t.Errorf("running %v, told %v", running, told)
+		t.Errorf("running %v, finished %v", running, told)
 	}
 }
 

@@ -80,7 +80,7 @@ func TestBank(t *testing.T) {
 		t.Errorf("result %+v", result)
 	}
 	if result.AbortReasons[askedTooMuch] == 0 {
-		t.Errorf("nobody asked for too much: %v", result.AbortReasons)
+		t.Errorf("no transfer aborted for insufficient funds: %v", result.AbortReasons)
 	}
 	for _, want := range []string{
 		"opened 100 accounts with 1000 each, 100000 in total",

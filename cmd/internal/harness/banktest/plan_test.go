@@ -81,7 +81,7 @@ func TestFastPlansHaveShortFaults(t *testing.T) {
 func TestPlanHasOnlyTheRequestedKinds(t *testing.T) {
 	for _, f := range drawn(100, 1, []Kind{PauseLeader, KillService}, time.Second) {
 		if f.kind != PauseLeader && f.kind != KillService {
-			t.Fatalf("a %s, which nobody asked for", f.kind)
+			t.Fatalf("the plan includes %s, which was not requested", f.kind)
 		}
 	}
 }

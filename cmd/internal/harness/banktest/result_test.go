@@ -93,7 +93,7 @@ func TestOutage(t *testing.T) {
 	}
 	p := phase{began: began, ended: began.Add(9 * time.Second)}
 	if got := outage(p, entries); got != 4*time.Second {
-		t.Errorf("the longest time without an answer is %s, want 4s: no outcome is no answer", got)
+		t.Errorf("the longest time without an answer is %s, want 4s: an unknown outcome does not count as an answer", got)
 	}
 	if got := outage(p, entries[:3]); got != 5*time.Second {
 		t.Errorf("of a phase that ended in silence it is %s, want 5s", got)

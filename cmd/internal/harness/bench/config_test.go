@@ -24,14 +24,14 @@ func TestValidate(t *testing.T) {
 		{"no step", func(c *Config) { c.Steps = nil }, "--ramp needs at least one step"},
 		{"too fast", func(c *Config) { c.Steps = []Step{{Rate: 1e9}} }, "--rate 1e+09"},
 		{"a rate", func(c *Config) { c.Steps = []Step{{Rate: 0.5}} }, ""},
-		{"more than all", func(c *Config) { c.Abort, c.ReadOnly = 0.6, 0.6 }, "more than 100%"},
+		{"shares exceed the total", func(c *Config) { c.Abort, c.ReadOnly = 0.6, 0.6 }, "more than 100%"},
 		{"a negative share", func(c *Config) { c.Abort = -0.1 }, "--abort -0.1: must be between 0% and 100%"},
 		{"endpoints alone", func(c *Config) { c.Endpoints = []string{"a:1"} }, "--endpoints and --participant must be set together"},
-		{"somebody's cluster", func(c *Config) { c.Endpoints, c.Targets = []string{"a:1"}, []Target{{"a", ""}} }, ""},
-		{"a mix there", func(c *Config) {
+		{"external cluster", func(c *Config) { c.Endpoints, c.Targets = []string{"a:1"}, []Target{{"a", ""}} }, ""},
+		{"workload mix on an external cluster", func(c *Config) {
 			c.Endpoints, c.Targets, c.Abort = []string{"a:1"}, []Target{{"a", ""}}, 0.1
 		}, "need the benchmark's own participants"},
-		{"killing somebody's leader", func(c *Config) {
+		{"leader kill on an external cluster", func(c *Config) {
 			c.Endpoints, c.Targets, c.KillLeaderAt = []string{"a:1"}, []Target{{"a", ""}}, time.Second
 		}, "only into its own cluster"},
 		{"a kill", func(c *Config) { c.KillLeaderAt = time.Second }, ""},
@@ -42,7 +42,7 @@ func TestValidate(t *testing.T) {
 		{"a rate against raft", func(c *Config) { c.AgainstRaft, c.Steps = true, []Step{{Rate: 5}} }, "--against-raft cannot be combined"},
 		{"groups", func(c *Config) { c.Groups = 6 }, ""},
 		{"no groups", func(c *Config) { c.Groups = 0 }, "--groups 0: must be between 1 and 12"},
-		{"groups of somebody's", func(c *Config) {
+		{"groups on an external cluster", func(c *Config) {
 			c.Groups, c.Endpoints, c.Targets = 2, []string{"a:1"}, []Target{{"a", ""}}
 		}, "--groups cannot be combined"},
 		{"groups against raft", func(c *Config) { c.Groups, c.AgainstRaft = 3, true }, "--groups cannot be combined"},
@@ -50,7 +50,7 @@ func TestValidate(t *testing.T) {
 		{"history too short", func(c *Config) { c.History, c.Keys = 9, true }, "--history 9: must be between 10 and"},
 		{"history on one node", func(c *Config) { c.History, c.Keys, c.Nodes = 1000, true, 1 }, "at least three nodes"},
 		{"history at a rate", func(c *Config) { c.History, c.Keys, c.Steps = 1000, true, []Step{{Rate: 5}} }, "--history cannot be combined"},
-		{"a stranger", func(c *Config) { c.Participants = "oracle" }, `--participants "oracle": expected trivial, kv, postgres`},
+		{"unknown participant type", func(c *Config) { c.Participants = "oracle" }, `--participants "oracle": expected trivial, kv, postgres`},
 		{"databases", func(c *Config) { c.Participants, c.Rows, c.Zipf = PostgresMariaDB, 4, 0.99 }, ""},
 		{"rows without databases", func(c *Config) { c.Rows = 4 }, "--participants must name databases"},
 		{"no rows", func(c *Config) { c.Participants, c.Rows = Postgres, 0 }, "--rows 0: must be between 1 and"},

@@ -27,7 +27,7 @@ func TestParseCount(t *testing.T) {
 		t.Errorf("%d", got)
 	}
 	if got := parseCount(nil, "write_bytes:"); got != 0 {
-		t.Errorf("%d where none are told", got)
+		t.Errorf("got %d for empty input, want 0", got)
 	}
 }
 

@@ -61,7 +61,7 @@ func TestFailoverFiguresWithoutRecovery(t *testing.T) {
 	spans := spansOf(start, 0, time.Second, 5*time.Millisecond)
 	f := Failover{RateBefore: 200}
 	if err := f.judge(spans, start.Add(time.Second), start.Add(4*time.Second)); err == nil {
-		t.Error("nobody decided any more, and that is no error")
+		t.Error("no error although decisions never resumed")
 	}
 	spans = append(spans, spansOf(start, 2*time.Second, 4*time.Second, 50*time.Millisecond)...)
 	if err := f.judge(spans, start.Add(time.Second), start.Add(4*time.Second)); err != nil || f.Recovered != -1 {

@@ -70,7 +70,7 @@ func TestOpenLoopSheds(t *testing.T) {
 		l.start(t.Context(), Step{Rate: 100}, 30)
 		time.Sleep(time.Second - time.Millisecond)
 		if n := l.inFlight.Load(); n != 30 {
-			t.Errorf("%d under way, want 30", n)
+			t.Errorf("%d in flight, want 30", n)
 		}
 		l.stop()
 		if c := l.tally.cut(); c.done() != 30 || c.shed != 70 {
@@ -95,7 +95,7 @@ func TestClosedLoop(t *testing.T) {
 		l.start(t.Context(), Step{Clients: 8}, 1)
 		time.Sleep(950 * time.Millisecond)
 		if n := l.inFlight.Load(); n != 8 {
-			t.Errorf("%d under way, want one for each of 8 clients", n)
+			t.Errorf("%d in flight, want one for each of 8 clients", n)
 		}
 		l.stop()
 		c := l.tally.cut()

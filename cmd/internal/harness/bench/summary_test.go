@@ -110,7 +110,7 @@ func TestWrite(t *testing.T) {
 		}}, []string{"n1 killed at 4,000 tx/s; first decision of n2 after 900ms", "never came back", "first decision 850ms (800ms to 900ms)"}},
 		{"a transfer", &Report{Failovers: []Failover{{Graceful: true, Leader: "n1", NewLeader: "n2", LongestGap: 0.02}}},
 			[]string{"n1 transferred leadership to n2", "longest time without one 20ms"}},
-		{"stuck ones", &Report{Stuck: []Stuck{{Waiting: 10_000, HeapEach: 3000, ResidentEach: 3900}}},
+		{"stuck transactions", &Report{Stuck: []Stuck{{Waiting: 10_000, HeapEach: 3000, ResidentEach: 3900}}},
 			[]string{"while 10,000 wait", "3,000 bytes of live heap and 3,900 resident"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 // in the code, and that a run fails if it has findings or ran no cells. Package e2e runs the cells
 // on real processes.
 
-var update = flag.Bool("update", false, "write the golden files anew")
+var update = flag.Bool("update", false, "regenerate the golden files")
 
 func TestCellsAreTheWholeMatrix(t *testing.T) {
 	cells := Cells()
@@ -225,7 +225,7 @@ func TestVerdicts(t *testing.T) {
 		{"clean, some skipped", someResult(false), true, "0 lost, 0 flipped"},
 		{"clean, skipped ones are required", someResult(true), false, "4 required cells were skipped"},
 		{"all skipped", nothing, true, "no cell can run on this machine"},
-		{"nothing played", newResult(Config{}), false, "no cell was run"},
+		{"nothing ran", newResult(Config{}), false, "no cell was run"},
 		{"too few failovers", few, false, "only 10 of the 11 requested failovers"},
 		{"a failed one", wrong, false, "3 findings in 1 of 37 runs"},
 	} {

@@ -78,7 +78,7 @@ func (p *pair) hear(t *testing.T, want string) {
 	select {
 	case got := <-p.heard:
 		if got != want {
-			t.Fatalf("heard %q, want %q", got, want)
+			t.Fatalf("received %q, want %q", got, want)
 		}
 	case <-time.After(poll.Timeout):
 		t.Fatalf("waited in vain for %q", want)
@@ -92,7 +92,7 @@ func (p *pair) hearNothing(t *testing.T) {
 	t.Helper()
 	select {
 	case got, open := <-p.heard:
-		t.Fatalf("heard %q (open: %t) over a link that is cut", got, open)
+		t.Fatalf("received %q (open: %t) over a link that is cut", got, open)
 	case <-time.After(quiet):
 	}
 }

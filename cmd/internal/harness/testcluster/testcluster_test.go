@@ -190,7 +190,7 @@ func TestNothingOutlivesAKilledOwner(t *testing.T) {
 	line, err := bufio.NewReader(out).ReadString('\n')
 	words := strings.Fields(line)
 	if err != nil || len(words) != 3 {
-		t.Fatalf("the owner said %q (%v)", line, err)
+		t.Fatalf("the owner printed %q (%v)", line, err)
 	}
 	pid, err := strconv.Atoi(words[2])
 	if err != nil || !runs(pid) {

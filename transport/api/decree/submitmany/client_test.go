@@ -183,7 +183,7 @@ func TestUnimplementedIsDefiniteOnlyBeforeAnyResponse(t *testing.T) {
 	} {
 		calls, unsent, sent := classifyEnd(story.err, nil, story.heard)
 		if calls > 0 != story.calls || !alike(unsent, story.unsent) || !alike(sent, story.sent) {
-			t.Errorf("%v, heard %v: calls for %s; %#v, %#v", story.err, story.heard, calls, unsent, sent)
+			t.Errorf("%v, received %v: calls for %s; %#v, %#v", story.err, story.heard, calls, unsent, sent)
 		}
 	}
 }
@@ -264,7 +264,7 @@ func TestNothingIsQueuedOnceCut(t *testing.T) {
 		}
 	}
 	if len(opened) > 0 {
-		t.Error("a stream was opened for what was not to be sent")
+		t.Error("a stream was opened for a call that must not be sent")
 	}
 }
 

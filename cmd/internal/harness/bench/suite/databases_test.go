@@ -30,7 +30,7 @@ func TestDatabasesPageJudgesEveryGoal(t *testing.T) {
 			t.Errorf("a goal or the comparison is missing:\n%s", page)
 		}
 		if strings.Contains(page, "is v1.0.0") != (baseline != "") || strings.Contains(page, "/opt") {
-			t.Errorf("the page names the wrong baseline:\n%s", page)
+			t.Errorf("the report names the wrong baseline:\n%s", page)
 		}
 	}
 }

@@ -108,10 +108,10 @@ func TestReportShowsFailures(t *testing.T) {
 		t.Errorf("%d goals could not be judged, want the two of the run that failed", n)
 	}
 	if strings.Count(page, "**no**") != 1 || !strings.Contains(page, "| 80ms (80ms to 80ms) | **no** |") {
-		t.Errorf("the missed goal is not told:\n%s", page)
+		t.Errorf("the missed goal is not reported:\n%s", page)
 	}
 	if !strings.Contains(page, "stuck failed: waited in vain\n") || strings.Contains(page, "a long story") {
-		t.Errorf("the failure is not told in one line:\n%s", page)
+		t.Errorf("the failure is not reported in one line:\n%s", page)
 	}
 }
 

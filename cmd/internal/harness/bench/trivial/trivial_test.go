@@ -35,10 +35,10 @@ func TestDelayedAndSilentCallsHonourTheContext(t *testing.T) {
 		patience, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := p.Prepare(patience, participants.Branch{}); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("a caller who gave up heard %v", err)
+			t.Errorf("a caller that gave up got %v", err)
 		}
 		if err := (Participant{Silent: true}).Commit(patience, participants.Branch{}); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("the silent one said %v", err)
+			t.Errorf("the silent participant returned %v", err)
 		}
 		if err := p.Abort(t.Context(), participants.Branch{}); err != nil {
 			t.Errorf("an abort is not late: %v", err)

@@ -298,7 +298,7 @@ func TestCallContextEndsOnDeadlineCancelOrDisconnect(t *testing.T) {
 
 		s.ask(prepare(2))
 		if _, ok := (<-contexts).Deadline(); ok {
-			t.Error("a deadline that nobody gave")
+			t.Error("the call has a deadline although none was set")
 		}
 		s.asked <- &participantv1.CallManyRequest{Cancelled: []uint64{1, 2, 99}}
 		if got := s.take(1)[2]; codes.Code(got.GetError().GetCode()) != codes.Canceled {
@@ -312,7 +312,7 @@ func TestCallContextEndsOnDeadlineCancelOrDisconnect(t *testing.T) {
 			t.Errorf("the stream ended with %v", err)
 		}
 		if ctx.Err() == nil || inProgress.Load() != 0 {
-			t.Errorf("the stream ended before its calls: %d under way", inProgress.Load())
+			t.Errorf("the stream ended before its calls: %d in flight", inProgress.Load())
 		}
 	})
 }
@@ -388,7 +388,7 @@ func TestFailedSendEndsStream(t *testing.T) {
 			t.Errorf("the stream ended with %v", err)
 		}
 		if ctx.Err() == nil {
-			t.Error("a call of the stream goes on")
+			t.Error("a call of the stream is still running")
 		}
 	})
 }
