@@ -21,8 +21,8 @@ type command struct {
 	args  string // separated by blanks
 }
 
-// commandOf is what a level runs on a mutant. Levels 0 and 1 are one here: the test that
-// the mutant names.
+// commandOf returns the command that a level runs on a mutant. Levels 0 and 1 are combined: they
+// run the test that the mutant names.
 func commandOf(level rune, m mutant) command {
 	switch level {
 	case '2':
@@ -35,8 +35,8 @@ func commandOf(level rune, m mutant) command {
 	}
 }
 
-// passes runs, without a mutant, all that the mutants are to be put to: a test that fails
-// anyway catches nothing.
+// passes runs the mutants' tests on the unmodified source, because a test that always fails would
+// appear to catch a mutant.
 func (t *tree) passes(ctx context.Context, ms []mutant) error {
 	var once []command // levels 2 and 3
 	var packages, tests []string
@@ -66,8 +66,8 @@ func (t *tree) passes(ctx context.Context, ms []mutant) error {
 	return nil
 }
 
-// try puts a mutant to its levels, and reports what each made of it. The error says which
-// did not catch it.
+// try runs each of a mutant's levels and reports the results. The error lists the levels that
+// missed the mutant.
 func (t *tree) try(ctx context.Context, m mutant, verbose bool) (report string, caught int, err error) {
 	_, _, overlay, err := t.mutate(m)
 	if err != nil {
@@ -94,16 +94,16 @@ func (t *tree) try(ctx context.Context, m mutant, verbose bool) (report string, 
 	return report, caught, errors.Join(missed...)
 }
 
-// test runs a command, with a mutant where overlay is not empty, and tells by which test
-// it failed. An error means that the tests did not run.
+// test runs a command and reports which test failed, if any. A non-empty overlay applies a mutant.
+// An error means that the tests did not run.
 func (t *tree) test(ctx context.Context, c command, overlay string) (failed bool, by, output string, err error) {
 	args := []string{"test", "-count=1", "-vet=off", "-failfast", "-ldflags=-s -w"}
 	// make verify sets DECREE_TEST_FULL, and the full enumerations outlast the time limits here.
 	env := append(os.Environ(), "DECREE_TEST_FULL=")
 	if overlay != "" {
 		args = append(args, "-overlay", overlay)
-		// The evidence that a mutant leaves must not lie with that of real violations, nor
-		// in the tree, where rapid plays it again.
+		// Keep a mutant's failure files apart from those of real violations, and out of the source
+		// tree, where rapid would replay them.
 		dir := filepath.Dir(overlay)
 		env = append(env, "TMPDIR="+dir, "DECREE_SIM_DIR="+dir, "RAPID_NOFAILFILE=1")
 	}
@@ -146,8 +146,7 @@ func (t *tree) test(ctx context.Context, c command, overlay string) (failed bool
 var (
 	failedIs = regexp.MustCompile(`(?m)^(?:--- FAIL: (\S+)|((?:panic|fatal error): .{1,60}))`)
 	timedOut = regexp.MustCompile(`(?s)panic: test timed out after.*?\n\trunning tests:\n\t\t(\S+)`)
-	// A world of the simulation is a test within the test. The run as a whole also fails
-	// where terms began by themselves, or too few things happened, which proves nothing
-	// about a mutant.
+	// Each simulated world is a subtest. The parent test also fails if there were unplanned terms
+	// or too few events, which proves nothing about a mutant.
 	violated = regexp.MustCompile(`(?m)^ +--- FAIL: TestFailovers/|^panic: |^fatal error: `)
 )

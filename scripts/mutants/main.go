@@ -1,6 +1,6 @@
-// Mutants puts deliberate bugs into decree, one at a time, and reports which level of the
-// verification ladder (docs/internals/verification.md) catches each. They stand in
-// mutants.go. A bug that is not caught where it must be fails the run.
+// Mutants puts deliberate bugs into decree, one at a time, and reports which verification level
+// (docs/internals/verification.md) catches each. The bugs are listed in mutants.go. The run fails
+// if a level misses a bug that it is required to catch.
 package main
 
 import (
@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// options are the command line's.
+// options holds the command-line flags.
 type options struct {
 	only    string
 	sample  int
@@ -79,7 +79,7 @@ func run(ctx context.Context, o options) error {
 	return t.runAll(ctx, chosen, o, began)
 }
 
-// choose takes what was asked for, with the levels that are to run. The sample depends only
+// choose returns the mutants that the flags select, with the levels to run. The sample depends only
 // on the list, so the same commit always runs the same mutants.
 func choose(all []mutant, o options) []mutant {
 	var chosen []mutant
@@ -105,7 +105,7 @@ func choose(all []mutant, o options) []mutant {
 	return sample
 }
 
-// runAll tries the mutants, prints what caught each, and fails where something did not.
+// runAll runs the mutants and prints which test caught each. It fails if a level missed one.
 func (t *tree) runAll(ctx context.Context, chosen []mutant, o options, began time.Time) error {
 	var (
 		wg       sync.WaitGroup

@@ -2,16 +2,16 @@ package main
 
 import "strings"
 
-// mutant is one deliberate bug: a text in one function, and what stands there instead.
-// Blanks, line ends and comments don't matter, nor does the file.
+// mutant is one deliberate bug: a piece of code in one function, and its replacement. Matching
+// ignores whitespace, comments and which file holds the function.
 type mutant struct {
 	name   string
-	rules  string // that it breaks (coordinator/DESIGN.md, "Rules")
+	rules  string // the rules that it breaks (coordinator/DESIGN.md, "Rules")
 	breaks string // what goes wrong, in a sentence
-	levels string // that must catch it: 1 (which stands for 0 and 1), 2, 3
-	test   string // that catches it at level 1, behind its package where that is another
+	levels string // the levels that must catch it: 1 (which covers 0 and 1), 2, 3
+	test   string // the test that catches it at level 1; package.Test if in another package
 	in     string // package and function; a method is Type.Method
-	from   string // as little as stands there once
+	from   string // the shortest text that occurs exactly once in the function
 	to     string
 }
 
@@ -26,9 +26,9 @@ func (m mutant) caughtBy() (pkg, test string) {
 	return m.pkg(), m.test
 }
 
-// mutants are one for each rule, and one for each guard that another would stand in for,
-// so that whole clusters run without it and only a narrow test tells. Neighbours break the
-// same package.
+// mutants has an entry for each rule, and one for each guard that a second guard backs up. A whole
+// cluster works without such a guard, so only a focused test detects its removal. Entries are
+// grouped by package.
 var mutants = []mutant{
 	{
 		name: "abort-replaces-commit", rules: "R1", levels: "1", test: "TestAnyCommandsKeepTheRules",

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// What is proven here: a mutant follows its function into another file, and one that has
-// fallen behind the source is told, with what is closest to it.
+// These tests check that a mutant still applies after its function moves to another file, and that
+// a mutant that does not match the source is reported with the closest match.
 
 const kept = `package kept
 

@@ -21,10 +21,10 @@ import (
 	"strings"
 )
 
-// tree is the source without a mutant.
+// tree is the unmodified source.
 type tree struct {
 	root     string
-	scratch  string                 // a directory for what is made of it
+	scratch  string                 // directory for mutated files and overlays
 	packages map[string][]*function // by directory, from the root
 	files    map[string]*ast.File   // by path
 	fset     *token.FileSet
@@ -33,20 +33,20 @@ type tree struct {
 
 // function is a function or method, with its signature.
 type function struct {
-	name  string // a method's is Type.Method
+	name  string // Type.Method for a method
 	path  string
 	file  []byte
 	words []word
 }
 
-// word is a token of Go. Blanks, line ends and comments are none.
+// word is a Go token. Whitespace and comments are not words.
 type word struct {
 	text    string
-	at, end int // in its file
+	at, end int // byte offsets in the file
 }
 
-// load reads the packages that the mutants break. What these import comes compiled from
-// the build cache, so that a mutant's types are checked in milliseconds.
+// load parses the packages that the mutants change. Their imports come compiled from the build
+// cache, so that type-checking a mutant takes milliseconds.
 func load(ctx context.Context, root, scratch string, ms []mutant) (*tree, error) {
 	t := &tree{root: root, scratch: scratch, packages: map[string][]*function{}, files: map[string]*ast.File{}, fset: token.NewFileSet()}
 	args := []string{"list", "-export", "-deps", "-f", "{{.ImportPath}}\t{{.Export}}\t{{.Dir}}\t{{join .GoFiles \" \"}}"}
@@ -77,7 +77,7 @@ func load(ctx context.Context, root, scratch string, ms []mutant) (*tree, error)
 	return t, nil
 }
 
-// read takes the functions of a file.
+// read parses a file and records its functions.
 func (t *tree) read(pkg, path string) error {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -129,11 +129,11 @@ func wordsOf(text []byte) (words []word) {
 	}
 }
 
-// passage is a place in a function that has as many words as were looked for.
+// passage is a candidate match: a run of words in a function, as long as the search text.
 type passage struct {
 	in    *function
 	words []word
-	same  int // how many of them are those that were looked for
+	same  int // number of words that match the search text
 }
 
 func (p passage) from() int { return p.words[0].at }
@@ -144,8 +144,8 @@ func (p passage) String() string {
 	return fmt.Sprintf("%q in %s", strings.Join(strings.Fields(string(p.in.file[p.from():p.to()])), " "), p.in.name)
 }
 
-// find looks for a text in functions: how often it stands there, and its first or, where
-// it does not, the closest place.
+// find searches the functions for text. It returns the number of exact matches and the first of
+// them, or the closest passage if there is none.
 func find(text string, in []*function) (times int, closest passage) {
 	wanted := wordsOf([]byte(text))
 	for _, f := range in {
@@ -167,7 +167,7 @@ func find(text string, in []*function) (times int, closest passage) {
 	return times, closest
 }
 
-// site is the one place that the mutant changes.
+// site returns the passage that the mutant replaces. The match must be unique.
 func (t *tree) site(m mutant) (passage, error) {
 	all := t.packages[m.pkg()]
 	named := slices.DeleteFunc(slices.Clone(all), func(f *function) bool { return f.name != m.function() })
@@ -185,8 +185,8 @@ func (t *tree) site(m mutant) (passage, error) {
 	}
 }
 
-// mutate writes the mutant's file, which the Go tool can read in the original's place
-// (go help build, -overlay): the tree itself is never touched.
+// mutate writes the mutated file and an overlay that makes the Go tool read it instead of the
+// original (go help build, -overlay). The source tree is never modified.
 func (t *tree) mutate(m mutant) (original, mutated, overlay string, err error) {
 	p, err := t.site(m)
 	if err != nil {
@@ -201,7 +201,7 @@ func (t *tree) mutate(m mutant) (original, mutated, overlay string, err error) {
 		os.MkdirAll(dir, 0o755), os.WriteFile(mutated, text, 0o644), os.WriteFile(overlay, replace, 0o644))
 }
 
-// check says of each mutant whether it is complete, stands in the source, and compiles.
+// check verifies that each mutant is complete, matches the source, and compiles.
 func (t *tree) check(ms []mutant) error {
 	var problems []error
 	for _, m := range ms {
@@ -219,8 +219,8 @@ func (t *tree) check(ms []mutant) error {
 	return errors.Join(problems...)
 }
 
-// hasTest fails where the test that catches a mutant is gone. Go takes it for success that
-// there is nothing to run.
+// hasTest returns an error if the test that catches a mutant does not exist. The check is needed
+// because go test succeeds when no test matches.
 func (t *tree) hasTest(m mutant) error {
 	pkg, test := m.caughtBy()
 	dir := os.DirFS(filepath.Join(t.root, pkg))
