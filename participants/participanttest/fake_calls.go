@@ -112,10 +112,10 @@ func (f *Fake) checkCaller(op Op, b participants.Branch) {
 	if _, err := f.fences[b.Cluster].Admit(b); err != nil {
 		return
 	}
-	told := f.decisions[idOf(b)]
+	decision := f.decisions[idOf(b)]
 	switch op {
 	case Prepare:
-		if told == Commit {
+		if decision == Commit {
 			wrong("the branch was already asked to commit")
 		}
 		return
@@ -124,10 +124,10 @@ func (f *Fake) checkCaller(op Op, b participants.Branch) {
 			wrong("the branch never voted yes")
 		}
 	}
-	if told != 0 && told != op {
-		wrong("the branch was already asked to %s", told)
+	if decision != 0 && decision != op {
+		wrong("the branch was already asked to %s", decision)
 	}
-	if told == 0 {
+	if decision == 0 {
 		f.decisions[idOf(b)] = op
 	}
 }

@@ -66,17 +66,17 @@ func (j *journal) relevantExchanges(problem string, n int) []Exchange {
 			branches[e.TxID] = true
 		}
 	}
-	told := j.exchanges
+	relevant := j.exchanges
 	if len(branches) > 0 {
-		told = nil
+		relevant = nil
 		for _, e := range j.exchanges {
 			if branches[e.TxID] || e.Payload == counter || e.Operation == "crash" ||
 				e.Operation == Recover.String() && strings.HasPrefix(problem, "recover") {
-				told = append(told, e)
+				relevant = append(relevant, e)
 			}
 		}
 	}
-	return told[max(0, len(told)-n):]
+	return relevant[max(0, len(relevant)-n):]
 }
 
 // branch records a call on a branch.

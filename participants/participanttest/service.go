@@ -157,17 +157,17 @@ func (x *examination) connect(ctx context.Context) (participants.Participant, er
 func (x *examination) answers(ctx context.Context, atMost time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, atMost)
 	defer cancel()
-	nobody := participants.Branch{Cluster: "c" + randomName(), TxID: NewTxID(txn.Time(time.Now().UnixNano())), Number: 1, Epoch: 1}
-	return retryDelivery(ctx, x.p.Abort, nobody)
+	unknown := participants.Branch{Cluster: "c" + randomName(), TxID: NewTxID(txn.Time(time.Now().UnixNano())), Number: 1, Epoch: 1}
+	return retryDelivery(ctx, x.p.Abort, unknown)
 }
 
 // examine runs one check. relevant is false if the check needs a feature that no Service can have.
 func (x *examination) examine(ctx context.Context, p promise) (f Finding, relevant bool) {
 	f = Finding{Promise: words(p.name), State: Kept}
-	a, s, said := x.attempt(ctx, p.keep)
+	a, s, calls := x.attempt(ctx, p.keep)
 	switch {
 	case len(a.problems) > 0:
-		f.State, f.Problems, f.Cost, f.Last = Broken, a.problems, p.cost, said.relevantExchanges(a.problems[0], maxExchanges)
+		f.State, f.Problems, f.Cost, f.Last = Broken, a.problems, p.cost, calls.relevantExchanges(a.problems[0], maxExchanges)
 	case s.lacks == "Conflicts":
 		f.State, f.Reason = NotTested, "the service allows two branches to change the same counter concurrently"
 	case s.lacks != "":
@@ -183,18 +183,18 @@ func (x *examination) examine(ctx context.Context, p promise) (f Finding, releva
 
 // attempt runs a check against the service, and finishes any branches that it leaves prepared.
 func (x *examination) attempt(ctx context.Context, play func(*scene)) (*attempt, *scene, *journal) {
-	a, said := newAttempt(ctx), &journal{}
-	s := newScene(a, x.subject(a, said))
+	a, calls := newAttempt(ctx), &journal{}
+	s := newScene(a, x.subject(a, calls))
 	a.run(func() { play(s) })
 	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout)
 	defer cancel()
-	said.settle(ending, x.p)
-	return a, s, said
+	calls.settle(ending, x.p)
+	return a, s, calls
 }
 
 // subject adapts the service to a Subject.
-func (x *examination) subject(a *attempt, said *journal) *Subject {
-	p := x.recorded(x.p, said)
+func (x *examination) subject(a *attempt, calls *journal) *Subject {
+	p := x.recorded(x.p, calls)
 	s := &Subject{
 		Participant: p,
 		Effect:      x.Effect,
@@ -206,7 +206,7 @@ func (x *examination) subject(a *attempt, said *journal) *Subject {
 				a.Fatalf("open a second connection: %v", err)
 			}
 			a.Cleanup(func() { second.Close() })
-			return x.recorded(second, said)
+			return x.recorded(second, calls)
 		},
 		Cut: func(_ *testing.T, arrives bool) participants.Participant {
 			return &severed{Participant: p, arrives: arrives}
@@ -224,7 +224,7 @@ func (x *examination) subject(a *attempt, said *journal) *Subject {
 			if err != nil {
 				a.Fatalf("count %s: %v", counter, err)
 			}
-			said.add(Exchange{Operation: "count", Payload: counter, Answer: strconv.Itoa(n)})
+			calls.add(Exchange{Operation: "count", Payload: counter, Answer: strconv.Itoa(n)})
 			return n
 		}
 	}
@@ -237,15 +237,15 @@ func (x *examination) subject(a *attempt, said *journal) *Subject {
 			if err != nil {
 				a.Fatalf("the service did not come back after the crash: %v", err)
 			}
-			said.add(Exchange{Operation: "crash", Answer: "restarted"})
+			calls.add(Exchange{Operation: "crash", Answer: "restarted"})
 			return p
 		}
 	}
 	return s
 }
 
-func (x *examination) recorded(p participants.Participant, said *journal) participants.Participant {
-	r := recorder{p, said}
+func (x *examination) recorded(p participants.Participant, calls *journal) participants.Participant {
+	r := recorder{p, calls}
 	if reporter, ok := p.(participants.StatusReporter); ok && x.reportsStatus {
 		return statusRecorder{r, reporter}
 	}

@@ -30,9 +30,9 @@ const (
 )
 
 // List asks a service for its prepared branches of a cluster. The error wraps errors.ErrUnsupported
-// if the service cannot list them. If patient is true, the call may wait for a service that is
+// if the service cannot list them. If mayWait is true, the call may wait for a service that is
 // down.
-type List func(ctx context.Context, cluster string, patient bool) ([]participants.Branch, error)
+type List func(ctx context.Context, cluster string, mayWait bool) ([]participants.Branch, error)
 
 // Lister implements Recover and Recovers of participants.Participant for a service.
 type Lister struct {
@@ -68,8 +68,8 @@ func (l *Lister) Recover(ctx context.Context, cluster string) ([]participants.Br
 	return l.recover(ctx, cluster, false)
 }
 
-func (l *Lister) recover(ctx context.Context, cluster string, patient bool) ([]participants.Branch, error) {
-	branches, err := l.list(ctx, cluster, patient)
+func (l *Lister) recover(ctx context.Context, cluster string, mayWait bool) ([]participants.Branch, error) {
+	branches, err := l.list(ctx, cluster, mayWait)
 	switch {
 	case err == nil:
 		if !l.recovers.Swap(true) {

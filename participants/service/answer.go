@@ -193,16 +193,16 @@ func (a *answer) retryAfter() (_ time.Duration, ok bool) {
 
 // throttled reports whether the service as a whole asks for a pause.
 func (a *answer) throttled() bool {
-	_, told := a.retryAfter()
-	return a.Status == http.StatusTooManyRequests || a.Status == http.StatusServiceUnavailable && told
+	_, hasRetryAfter := a.retryAfter()
+	return a.Status == http.StatusTooManyRequests || a.Status == http.StatusServiceUnavailable && hasRetryAfter
 }
 
 // failure returns an error that shows whether a failed delivery concerns the service or only this branch.
 func (a *answer) failure(v verdict) error {
 	switch {
 	case a.throttled():
-		wait, told := a.retryAfter()
-		if !told {
+		wait, hasRetryAfter := a.retryAfter()
+		if !hasRetryAfter {
 			wait = time.Second
 		}
 		return &participants.Throttled{Err: a, Wait: wait}

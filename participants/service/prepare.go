@@ -83,7 +83,7 @@ func (c *call) prepareUntilAnswered(ctx context.Context) error {
 			continue
 		}
 		last, storedError = a, v == stored
-		if wait, told := a.retryAfter(); told && wait > pause {
+		if wait, hasRetryAfter := a.retryAfter(); hasRetryAfter && wait > pause {
 			notBefore = time.Now().Add(wait)
 		}
 		// Only pending_if makes a prepare wait for as long as the transaction lasts.

@@ -253,7 +253,7 @@ func (t *table) add(fields []string) error {
 		limited = limited || name != "token" && name != "participants"
 	}
 	if seen["token"] && seen["participants"] {
-		return errGrantBesideToken
+		return errGrantOnTokenLine
 	}
 	if !limited {
 		return nil

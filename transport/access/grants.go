@@ -98,6 +98,6 @@ func (t *table) addGrant(who certs.Identity, setting string) error {
 }
 
 var (
-	errGrantBesideToken = errors.New("put participants= on a line without a token, or removing this token would lift the limit for the identity's other tokens")
+	errGrantOnTokenLine = errors.New("put participants= on a line without a token, or removing this token would lift the limit for the identity's other tokens")
 	errOtherClients     = errors.New("client/* takes participants= and no other setting")
 )

@@ -268,7 +268,7 @@ func TestStaleTemplateIsDiscardedAndRetried(t *testing.T) {
 	}
 }
 
-func TestBlockThatDecreeNeverHeardOfTimesOut(t *testing.T) {
+func TestBlockUnknownToClusterTimesOut(t *testing.T) {
 	testBlocks(t, func(b *blockTest) {
 		b.fault = loseBegin
 		b.want(b.transact(b.Context(), client.BeginOptions{}, func(ctx context.Context, _ *client.Tx) error {

@@ -49,7 +49,7 @@ func TestAPauseNamesTheServersAndTheParticipantToCorrect(t *testing.T) {
 	}
 }
 
-func TestUnreachableDatabaseIsNotSaidToHaveItsCommits(t *testing.T) {
+func TestUnreachableDatabaseIsNotReportedAsHavingItsCommits(t *testing.T) {
 	for want, p := range map[string]*decreev1.Participant{
 		"Transactions that use it abort. decree checks":    {Driver: "postgres"},
 		"2 transactions are waiting for it. decree checks": {Driver: "mysql", Unfinished: 2},

@@ -30,8 +30,8 @@ const (
 	OperatorEnv = "DECREE_OPERATOR"
 	// DefaultEndpoints are the addresses of "decree dev" and scripts/cluster.sh.
 	DefaultEndpoints = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
-	// DefaultPatience is the default time limit. It is much longer than a failover.
-	DefaultPatience = 30 * time.Second
+	// DefaultRequestTimeout is the default time limit. It is much longer than a failover.
+	DefaultRequestTimeout = 30 * time.Second
 	// NodeTimeout is the least time that a node is given to answer, so that a busy node is not reported
 	// as down.
 	NodeTimeout = time.Second
@@ -51,16 +51,16 @@ var ClientVariables = []string{ContextEnv, EndpointsEnv, CAEnv, CertEnv, KeyEnv,
 
 // ConnectionFlags hold the address of the cluster, the caller's credentials and the time limit.
 type ConnectionFlags struct {
-	Endpoints []string
-	Patience  time.Duration
-	Security  client.Security
+	Endpoints      []string
+	RequestTimeout time.Duration
+	Security       client.Security
 	contextChoice
 }
 
 // Register adds all connection flags to cmd and its subcommands.
 func (d *ConnectionFlags) Register(cmd *cobra.Command) {
 	flags := cmd.PersistentFlags()
-	flags.DurationVar(&d.Patience, "patience", DefaultPatience, "how long to wait for the cluster, including retries")
+	flags.DurationVar(&d.RequestTimeout, "patience", DefaultRequestTimeout, "how long to wait for the cluster, including retries")
 	d.registerContext(flags)
 	_ = cmd.RegisterFlagCompletionFunc(contextFlag, CompleteContext)
 	d.RegisterSaved(cmd)
@@ -117,18 +117,18 @@ type ClientFunc func(ctx context.Context, c *client.Client, args []string) error
 // --patience.
 func (e *Env) WithClient(run ClientFunc) func(*cobra.Command, []string) error {
 	return e.WithClientNoTimeout(func(ctx context.Context, c *client.Client, args []string) error {
-		return e.WithTimeout(ctx, e.Conn.Patience, func(ctx context.Context) error { return run(ctx, c, args) })
+		return e.WithTimeout(ctx, e.Conn.RequestTimeout, func(ctx context.Context) error { return run(ctx, c, args) })
 	})
 }
 
 // WithTimeout calls run with the given timeout, and shows progress while it runs.
-func (e *Env) WithTimeout(ctx context.Context, patience time.Duration, run func(context.Context) error) error {
-	if patience <= 0 {
-		return Usagef("--patience %s: the request timeout must be greater than zero", patience)
+func (e *Env) WithTimeout(ctx context.Context, requestTimeout time.Duration, run func(context.Context) error) error {
+	if requestTimeout <= 0 {
+		return Usagef("--patience %s: the request timeout must be greater than zero", requestTimeout)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, patience, fmt.Errorf("no response within the --request-timeout of %s", patience))
+	ctx, cancel := context.WithTimeoutCause(ctx, requestTimeout, fmt.Errorf("no response within the --request-timeout of %s", requestTimeout))
 	defer cancel()
-	defer e.Progress(fmt.Sprintf("waiting for the cluster, at most %s", patience))()
+	defer e.Progress(fmt.Sprintf("waiting for the cluster, at most %s", requestTimeout))()
 	return run(ctx)
 }
 

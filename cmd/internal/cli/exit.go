@@ -92,8 +92,8 @@ var cancelMessage = regexp.MustCompile(`(: decree)?: context canceled \(canceled
 // not repeat an outcome that was printed.
 func (e *Env) report(err error) int {
 	code := exitCode(err)
-	var told *shownError
-	if err == nil || errors.As(err, &told) {
+	var shown *shownError
+	if err == nil || errors.As(err, &shown) {
 		return code
 	}
 	if e.Out.IsJSON() {

@@ -106,18 +106,18 @@ func locateSyntaxError(text []byte, whole error) error {
 	if problem == whole {
 		first = 0
 	}
-	said := yamlError.FindStringSubmatch(problem.Error())
-	if said == nil {
+	match := yamlError.FindStringSubmatch(problem.Error())
+	if match == nil {
 		return &input.Mistake{Line: first + 1, Text: problem.Error()}
 	}
-	within, _ := strconv.Atoi(said[1])
+	within, _ := strconv.Atoi(match[1])
 	if within > 0 && !parserError.MatchString(problem.Error()) {
 		within--
 	}
 	within = min(within, max(0, bytes.Count(bytes.TrimRight(entry, "\r\n"), []byte("\n"))))
 	return &input.Mistake{
 		Line: first + within + 1,
-		Text: "invalid YAML: " + strings.TrimPrefix(problem.Error(), said[0]) + "; put quotes around a value with special characters",
+		Text: "invalid YAML: " + strings.TrimPrefix(problem.Error(), match[0]) + "; put quotes around a value with special characters",
 	}
 }
 

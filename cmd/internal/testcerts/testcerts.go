@@ -252,8 +252,8 @@ func (c *Certificates) Expired() int {
 	return n
 }
 
-// Told describes a run's use of TLS for its report.
-func Told(tls bool, expired int) string {
+// DescribeTLS describes a run's use of TLS for its report.
+func DescribeTLS(tls bool, expired int) string {
 	if tls {
 		return fmt.Sprintf("over mutual TLS; %d certificates expired and were replaced", expired)
 	}

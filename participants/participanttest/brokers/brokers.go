@@ -255,13 +255,13 @@ func find(t testing.TB, program, server string) string {
 		t.Fatalf("find the module: %v", err)
 	}
 	script := filepath.Join(strings.TrimSpace(string(root)), "scripts", "database-programs.sh")
-	said, err := exec.Command(script, server).CombinedOutput()
-	lines := strings.Split(strings.TrimSpace(string(said)), "\n")
+	out, err := exec.Command(script, server).CombinedOutput()
+	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 	if err != nil {
 		if testing.Short() {
-			t.Skipf("no %s: %s", program, said)
+			t.Skipf("no %s: %s", program, out)
 		}
-		t.Fatalf("no %s: install it, or leave the test out with -short: %s", program, said)
+		t.Fatalf("no %s: install it, or leave the test out with -short: %s", program, out)
 	}
 	return filepath.Join(lines[len(lines)-1], program)
 }

@@ -92,7 +92,7 @@ func lastRecords(ctx context.Context, c *client.Client, after uint64, limit int)
 func followAudit(ctx context.Context, env *cli.Env, c *client.Client, limit int) error {
 	last := uint64(0)
 	for {
-		bounded, cancel := context.WithTimeout(ctx, env.Conn.Patience)
+		bounded, cancel := context.WithTimeout(ctx, env.Conn.RequestTimeout)
 		records, err := lastRecords(bounded, c, last, limit)
 		cancel()
 		if ctx.Err() != nil {

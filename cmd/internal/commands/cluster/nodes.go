@@ -219,7 +219,7 @@ func nodeRows(best *decreev1.StatusResponse, views []nodeView) [][]string {
 		rows = append(rows, padded(row))
 	}
 	for _, v := range views {
-		if _, stranger := byNode[v.status.GetNode()]; v.err == nil && stranger {
+		if _, nonMember := byNode[v.status.GetNode()]; v.err == nil && nonMember {
 			rows = append(rows, padded(append([]string{v.status.GetNode(), "not a member", ""}, answeredCells(v)...)))
 		}
 		if v.err != nil {

@@ -336,21 +336,21 @@ func (s clusterState) wellText() string {
 }
 
 func (s clusterState) nodesText() string {
-	members, strangers, answered := s.best.GetNodes(), []string{}, 0
+	members, nonMembers, answered := s.best.GetNodes(), []string{}, 0
 	for _, v := range s.views {
 		switch isMember := slices.ContainsFunc(members, func(n *decreev1.Node) bool { return n.GetId() == v.status.GetNode() }); {
 		case v.err == nil && isMember:
 			answered++
 		case v.err == nil:
-			strangers = append(strangers, v.status.GetNode())
+			nonMembers = append(nonMembers, v.status.GetNode())
 		}
 	}
 	text := fmt.Sprintf("%d of %d reachable", answered, len(members))
 	if len(s.views) < len(members) {
 		text = fmt.Sprintf("%d of %d queried, %d reachable", len(s.views), len(members), answered)
 	}
-	if len(strangers) > 0 {
-		text += "; " + troubles.OneOrMore(strangers, "is not a member", "are not members")
+	if len(nonMembers) > 0 {
+		text += "; " + troubles.OneOrMore(nonMembers, "is not a member", "are not members")
 	}
 	return text
 }

@@ -246,10 +246,10 @@ func (s clusterState) stuckTroubles() []trouble {
 			found = append(found, trouble{troubles.SetAside(l), errTrouble})
 		}
 	}
-	told := func(name string) bool {
+	reported := func(name string) bool {
 		return setAside[name] || slices.ContainsFunc(s.participants, func(r participantView) bool { return r.GetName() == name && r.failure != "" })
 	}
-	for _, t := range troubles.Stuck(slices.Values(s.delivering), told, s.at) {
+	for _, t := range troubles.Stuck(slices.Values(s.delivering), reported, s.at) {
 		found = append(found, trouble{t, errTrouble})
 	}
 	return found

@@ -38,7 +38,7 @@ func versionCommand(env *cli.Env) *cobra.Command {
 			return showVersion(env, cli.ReadBuildInfo(), nil)
 		}
 		if !cmd.Flags().Changed("patience") {
-			env.Conn.Patience = versionTimeout
+			env.Conn.RequestTimeout = versionTimeout
 		}
 		return env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			return showVersion(env, cli.ReadBuildInfo(), askAll(ctx, env, c))

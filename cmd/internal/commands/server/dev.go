@@ -276,7 +276,7 @@ func announce(ctx context.Context, env *cli.Env, daemons []*daemon.Daemon, dir s
 		return err
 	}
 	defer c.Close()
-	bounded, cancel := context.WithTimeout(ctx, cli.DefaultPatience)
+	bounded, cancel := context.WithTimeout(ctx, cli.DefaultRequestTimeout)
 	defer cancel()
 	for _, participant := range devParticipants(dir) {
 		registered, err := c.PutParticipant(bounded, participant)

@@ -53,7 +53,7 @@ func doctorCommand(env *cli.Env) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cfg, problems := checkSettings(cmd)
 		rejected, unreadable := daemon.Check(cfg)
-		patient := doctor.Target{
+		target := doctor.Target{
 			Config: cfg, Problems: slices.Concat(problems, rejected, unreadable), Drivers: drivers.All(), Version: cli.ReadBuildInfo().String(),
 			Network: networkOf(cfg),
 			Connect: func(endpoints []string) (*client.Client, error) {
@@ -63,7 +63,7 @@ func doctorCommand(env *cli.Env) *cobra.Command {
 		}
 		var report doctorReport
 		defer env.Progress("examining")()
-		doctor.Run(cmd.Context(), patient, func(f doctor.Finding) {
+		doctor.Run(cmd.Context(), target, func(f doctor.Finding) {
 			report.add(f)
 			if !env.Out.IsJSON() {
 				showFinding(env, f)

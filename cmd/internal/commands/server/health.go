@@ -64,7 +64,7 @@ func healthCommand(env *cli.Env) *cobra.Command {
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if self {
-			return env.WithTimeout(cmd.Context(), env.Conn.Patience, func(ctx context.Context) error { return askSelf(ctx, env) })
+			return env.WithTimeout(cmd.Context(), env.Conn.RequestTimeout, func(ctx context.Context) error { return askSelf(ctx, env) })
 		}
 		return askAll(cmd, args)
 	}
@@ -89,13 +89,13 @@ func askSelf(ctx context.Context, env *cli.Env) error {
 	}
 	defer conn.Close()
 	answer, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{})
-	said := "the node reports " + answer.GetStatus().String()
+	message := "the node reports " + answer.GetStatus().String()
 	if err != nil {
-		said = status.Convert(err).Message()
+		message = status.Convert(err).Message()
 	}
 	if answer.GetStatus() != healthv1.HealthCheckResponse_SERVING {
 		env.Advice = "if the node listens on another address, set it in DECREE_GRPC_ADDR or in the file that DECREE_CONFIG names"
-		return &client.Error{Reason: client.ErrUnavailable, Code: codes.Unavailable, Message: cfg.GRPCAddr + ": " + said}
+		return &client.Error{Reason: client.ErrUnavailable, Code: codes.Unavailable, Message: cfg.GRPCAddr + ": " + message}
 	}
 	showHealth(env, nodeHealth{Endpoint: cfg.GRPCAddr, Serving: true})
 	return nil

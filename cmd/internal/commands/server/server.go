@@ -80,12 +80,12 @@ func serve(ctx context.Context, env *cli.Env, cfg config.Server, reread func() (
 		return err
 	}
 	defer stopTracing()
-	tell := func(state string) {
+	reportState := func(state string) {
 		if err := notify(state); err != nil {
 			logger.Warn("cannot notify the init system of the node's status", "error", err)
 		}
 	}
-	tell(notifyOpening)
+	reportState(notifyOpening)
 	d, err := daemon.Open(ctx, cfg, daemon.Options{
 		Drivers: drivers.ForNode(cfg.NodeID, cfg.ParticipantNetworks),
 		Logger:  logger,
@@ -93,7 +93,7 @@ func serve(ctx context.Context, env *cli.Env, cfg config.Server, reread func() (
 		Version: cli.ReadBuildInfo().String(),
 		Metrics: counts,
 		Tracer:  tracer,
-		Serves:  func() { tell(notifyServing) },
+		Serves:  func() { reportState(notifyServing) },
 		Exit:    env.Fatal,
 
 		RereadConfig: reread,
@@ -105,7 +105,7 @@ func serve(ctx context.Context, env *cli.Env, cfg config.Server, reread func() (
 		return err
 	}
 	defer onHangup(d.Reload)()
-	defer context.AfterFunc(ctx, func() { tell(notifyStopping) })()
+	defer context.AfterFunc(ctx, func() { reportState(notifyStopping) })()
 	return d.Run(ctx)
 }
 

@@ -90,7 +90,7 @@ func (f *deliveryFilter) isSet() bool { return *f != deliveryFilter{} }
 // --patience bounds each call.
 func readDeliveries(ctx context.Context, env *cli.Env, c *client.Client, req *decreev1.ListDeliveriesRequest, enough int) (all []*decreev1.Delivery, err error) {
 	for {
-		bounded, cancel := context.WithTimeout(ctx, env.Conn.Patience)
+		bounded, cancel := context.WithTimeout(ctx, env.Conn.RequestTimeout)
 		page, err := c.Deliveries(bounded, req)
 		cancel()
 		if err != nil {
@@ -277,7 +277,7 @@ func (b *bulkAction) selected(ctx context.Context, env *cli.Env, c *client.Clien
 func (b *bulkAction) apply(ctx context.Context, env *cli.Env, c *client.Client, action decreev1.DeliveryAction, refs []*decreev1.DeliveryRef, done string) (skipped []*decreev1.SkippedDelivery, err error) {
 	total := &decreev1.UpdateDeliveriesResponse{}
 	for batch := range slices.Chunk(refs, deliveryBatch) {
-		bounded, cancel := context.WithTimeout(client.Because(ctx, b.reason), env.Conn.Patience)
+		bounded, cancel := context.WithTimeout(client.Because(ctx, b.reason), env.Conn.RequestTimeout)
 		answer, err := b.update(bounded, c, action, batch)
 		cancel()
 		if err != nil {
@@ -451,7 +451,7 @@ func showSelected(ctx context.Context, env *cli.Env, c *client.Client, refs []*d
 // pinVersion reads a delivery, and sets the version in ref if it has none. It returns nil if the branch has no
 // delivery or the server is too old, because the action that follows explains that better.
 func pinVersion(ctx context.Context, env *cli.Env, c *client.Client, ref *decreev1.DeliveryRef) (*decreev1.GetDeliveryResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, env.Conn.Patience)
+	ctx, cancel := context.WithTimeout(ctx, env.Conn.RequestTimeout)
 	defer cancel()
 	found, err := c.Delivery(ctx, ref.GetTxid(), ref.GetBranch())
 	if refusal, ok := errors.AsType[*client.Error](err); ok && refusal.Code != codes.Unavailable && refusal.Code != codes.DeadlineExceeded && refusal.Code != codes.ResourceExhausted {

@@ -34,7 +34,7 @@ func runDump(ctx context.Context, env *cli.Env, c *client.Client, program *exec.
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	out := &dumpOutput{to: program.Stdout, stop: stop, endPause: func() error {
-		ctx, cancel := context.WithTimeout(ctx, env.Conn.Patience)
+		ctx, cancel := context.WithTimeout(ctx, env.Conn.RequestTimeout)
 		defer cancel()
 		return c.EndPause(ctx, snapshots.PauseID)
 	}}

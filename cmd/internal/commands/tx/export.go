@@ -77,7 +77,7 @@ func exportCommand(env *cli.Env) *cobra.Command {
 			}
 		}
 		var snapshots *client.Snapshots
-		if err := env.WithTimeout(ctx, env.Conn.Patience, func(ctx context.Context) (err error) {
+		if err := env.WithTimeout(ctx, env.Conn.RequestTimeout, func(ctx context.Context) (err error) {
 			snapshots, err = c.ExportForDump(ctx, names, timeout, maxPause)
 			return err
 		}); err != nil {

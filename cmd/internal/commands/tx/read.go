@@ -60,14 +60,14 @@ func readCommand(env *cli.Env) *cobra.Command {
 				read.Timeout = saved.Timeout
 			}
 		}
-		patience := env.Conn.Patience
+		requestTimeout := env.Conn.RequestTimeout
 		if !flags.Changed("patience") {
-			patience += read.Timeout
+			requestTimeout += read.Timeout
 			if err := checkAnyReachable(ctx, env, c); err != nil {
 				return err
 			}
 		}
-		return env.WithTimeout(ctx, patience, func(ctx context.Context) error {
+		return env.WithTimeout(ctx, requestTimeout, func(ctx context.Context) error {
 			result, err := c.Read(ctx, read)
 			if err == nil {
 				showRead(env, result)

@@ -97,7 +97,7 @@ func resolve(ctx context.Context, env *cli.Env, c *client.Client, txid string, w
 	if err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeout(ctx, env.Conn.Patience)
+	bounded, cancel := context.WithTimeout(ctx, env.Conn.RequestTimeout)
 	found, err := c.ExamineBranch(bounded, txid, w.branch)
 	cancel()
 	if err != nil {
@@ -130,7 +130,7 @@ func resolve(ctx context.Context, env *cli.Env, c *client.Client, txid string, w
 			return err
 		}
 	}
-	bounded, cancel = context.WithTimeout(ctx, env.Conn.Patience)
+	bounded, cancel = context.WithTimeout(ctx, env.Conn.RequestTimeout)
 	defer cancel()
 	tx, err := c.ResolveDelivery(bounded, ref, as, w.reason)
 	if err != nil {

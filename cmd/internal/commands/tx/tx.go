@@ -109,16 +109,16 @@ func submitCommand(env *cli.Env) *cobra.Command {
 		if t.Key != "" && t.TxID != "" {
 			return errKeyAndTxID()
 		}
-		patience := env.Conn.Patience
+		requestTimeout := env.Conn.RequestTimeout
 		if !flags.Changed("patience") { // Allow for the transaction's timeout plus time for the response.
-			patience += t.Timeout
+			requestTimeout += t.Timeout
 		}
 		if !flags.Changed("patience") {
 			if err := checkAnyReachable(ctx, env, c); err != nil {
 				return err
 			}
 		}
-		return env.WithTimeout(ctx, patience, func(ctx context.Context) error {
+		return env.WithTimeout(ctx, requestTimeout, func(ctx context.Context) error {
 			r, err := c.Submit(ctx, t)
 			if err != nil {
 				return err

@@ -55,7 +55,7 @@ func watch(ctx context.Context, env *cli.Env, c *client.Client, txid string) err
 		switch {
 		case err == nil || ctx.Err() != nil || env.Out.Err != nil:
 			return nil // The watch ended, was stopped, or hit a write error, which Run reports.
-		case txid != "" || !streamInterrupted(err) || time.Since(lost) > env.Conn.Patience:
+		case txid != "" || !streamInterrupted(err) || time.Since(lost) > env.Conn.RequestTimeout:
 			return err
 		case !warned:
 			env.Warn("the watch was interrupted and has resumed; changes in between were missed: " + strings.TrimPrefix(err.Error(), "decree: "))

@@ -134,15 +134,15 @@ func (b *Bank) Resolve(ctx context.Context) {
 // transactions in it. It then checks that all observations of each transaction are consistent with
 // a single decision (R1).
 func (e Evidence) AuditHistory(h *linearizability.Recorder) (found Findings, violations []linearizability.Violation) {
-	told, observer := map[string]bool{}, 0
+	reported, observer := map[string]bool{}, 0
 	for _, op := range h.Ops() {
-		told[op.TxID] = true
+		reported[op.TxID] = true
 		observer = max(observer, op.Client)
 	}
 	for _, view := range e.Nodes {
 		observer++
 		for _, txid := range slices.Sorted(maps.Keys(view.Transactions)) {
-			if told[txid] {
+			if reported[txid] {
 				h.Found(observer, txid, answer(outcome(view.Transactions[txid].GetState())), view.Node)
 			}
 		}
@@ -150,7 +150,7 @@ func (e Evidence) AuditHistory(h *linearizability.Recorder) (found Findings, vio
 	for _, c := range e.Contents {
 		observer++
 		for branch, status := range c.Branches {
-			if told[branch.TxID] {
+			if reported[branch.TxID] {
 				h.Found(observer, branch.TxID, statusAnswer(status), fmt.Sprintf("%s, branch %d", c.Participant, branch.Number))
 			}
 		}

@@ -71,8 +71,8 @@ func (s *StatusCheck) Watch(ctx context.Context) {
 	var (
 		_, cursor    = s.Ledger.after(math.MaxInt)
 		failingSince time.Time // zero while clients succeed
-		saidWell     time.Time // zero unless that was status's latest verdict
-		since        tally     // of the orders submitted after saidWell
+		healthyAt    time.Time // zero unless that was status's latest verdict
+		since        tally     // of the orders submitted after healthyAt
 	)
 	tick := time.NewTicker(statusEvery)
 	defer tick.Stop()
@@ -86,13 +86,13 @@ func (s *StatusCheck) Watch(ctx context.Context) {
 		var latest tally
 		entries, cursor = s.Ledger.after(cursor)
 		for _, e := range entries {
-			if latest.add(e); !saidWell.IsZero() && e.Submitted.After(saidWell) {
+			if latest.add(e); !healthyAt.IsZero() && e.Submitted.After(healthyAt) {
 				since.add(e)
 			}
 		}
 		switch {
 		case latest.failed < 3*latest.committed:
-			failingSince, saidWell = time.Time{}, time.Time{}
+			failingSince, healthyAt = time.Time{}, time.Time{}
 			continue
 		case latest.failed == 0:
 			continue
@@ -100,15 +100,15 @@ func (s *StatusCheck) Watch(ctx context.Context) {
 			failingSince = time.Now()
 		}
 		confirmed := since.failed >= leastFailures && since.failed >= 3*(since.committed+since.refused)
-		if time.Since(failingSince) < failingFor || !saidWell.IsZero() && !confirmed {
+		if time.Since(failingSince) < failingFor || !healthyAt.IsZero() && !confirmed {
 			continue
 		}
 		well := s.ask(ctx)
-		if well && !saidWell.IsZero() && !s.recovered(cursor) {
+		if well && !healthyAt.IsZero() && !s.recovered(cursor) {
 			s.Found.Note("status said that all is well, although clients had been failing for %s", time.Since(failingSince).Round(time.Second))
 		}
-		if saidWell, since = (time.Time{}), (tally{}); well {
-			saidWell = time.Now()
+		if healthyAt, since = (time.Time{}), (tally{}); well {
+			healthyAt = time.Now()
 		}
 	}
 }

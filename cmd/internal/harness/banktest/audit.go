@@ -153,11 +153,11 @@ func (e evidence) save(dir, command string) (path string, err error) {
 	}
 	w := bufio.NewWriter(file)
 	for _, entry := range e.Entries {
-		told := entry.Result.Outcome.String()
+		outcome := entry.Result.Outcome.String()
 		if entry.Err != nil {
-			told = entry.Err.Error()
+			outcome = entry.Err.Error()
 		}
-		fmt.Fprintf(w, "order %s at %s: %v: %s %s\n", entry.TxID, entry.Submitted.UTC().Format("15:04:05.000"), entry.Moves, told, entry.Result.Reason.Detail)
+		fmt.Fprintf(w, "order %s at %s: %v: %s %s\n", entry.TxID, entry.Submitted.UTC().Format("15:04:05.000"), entry.Moves, outcome, entry.Result.Reason.Detail)
 	}
 	for _, view := range e.Nodes {
 		for _, txid := range slices.Sorted(maps.Keys(view.Transactions)) {

@@ -53,7 +53,7 @@ func runUntil(t *testing.T, cfg Config, out *testcluster.Transcript, texts ...st
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	missing := func(text string) bool { return !strings.Contains(out.String(), text) }
-	out.Told = func(string) {
+	out.OnWrite = func(string) {
 		if !slices.ContainsFunc(texts, missing) {
 			cancel()
 		}
@@ -186,7 +186,7 @@ func TestAuditDetectsALeftoverPreparedTransaction(t *testing.T) {
 	out := &testcluster.Transcript{}
 	cfg := short(t, out)
 	cfg.For, cfg.recovery = time.Second, 2*time.Second
-	out.Told = func(line string) {
+	out.OnWrite = func(line string) {
 		if strings.Contains(line, "waiting until every decision is delivered") {
 			err := execute(t.Context(), cfg.Dir, "ledger-a", "BEGIN", "UPDATE account SET balance = balance WHERE id = 'account-01'", "PREPARE TRANSACTION 'left'")
 			if err != nil {
@@ -262,7 +262,7 @@ func TestAuditDetectsMissingMoney(t *testing.T) {
 	out := &testcluster.Transcript{}
 	cfg := short(t, out)
 	cfg.For = time.Second
-	out.Told = func(line string) {
+	out.OnWrite = func(line string) {
 		if strings.Contains(line, "waiting until every decision is delivered") {
 			err := execute(t.Context(), cfg.Dir, "ledger-b", `UPDATE account SET balance = balance - 1 WHERE id = (SELECT id FROM account WHERE balance > 0 LIMIT 1)`)
 			if err != nil {
@@ -297,7 +297,7 @@ func TestInterruptedRunCleansUp(t *testing.T) {
 		t.Run(moment, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			out := &testcluster.Transcript{Told: func(line string) {
+			out := &testcluster.Transcript{OnWrite: func(line string) {
 				if strings.Contains(line, moment) {
 					cancel()
 				}
@@ -334,7 +334,7 @@ func TestKilledRunLeavesNothingBehind(t *testing.T) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	moving := make(chan struct{})
 	var once sync.Once
-	out := &testcluster.Transcript{Told: func(text string) {
+	out := &testcluster.Transcript{OnWrite: func(text string) {
 		if strings.Contains(text, "workers are moving money") {
 			once.Do(func() { close(moving) })
 		}

@@ -140,9 +140,9 @@ func (r Result) print(out *testcluster.Console) {
 		c.Print(nameWidth, out.Line)
 	}
 	if r.Passed {
-		out.Line("\nPASSED, %s", testcerts.Told(r.TLS, r.Expired))
+		out.Line("\nPASSED, %s", testcerts.DescribeTLS(r.TLS, r.Expired))
 	} else {
-		out.Line("\nFAILED: %d findings, %s", r.Findings, testcerts.Told(r.TLS, r.Expired))
+		out.Line("\nFAILED: %d findings, %s", r.Findings, testcerts.DescribeTLS(r.TLS, r.Expired))
 	}
 }
 

@@ -196,13 +196,13 @@ func (r *run) settle(ctx context.Context) settling {
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, r.recoveryTimeout())
 	defer cancel()
-	told := start
+	lastProgress := start
 	open := r.bank.AwaitSettled(ctx, func(open string) {
 		for _, n := range r.cluster.Nodes {
 			n.StartEnded()
 		}
-		if time.Since(told) > progressEvery {
-			told = time.Now()
+		if time.Since(lastProgress) > progressEvery {
+			lastProgress = time.Now()
 			r.out.Say("waiting: %s", open)
 		}
 	})

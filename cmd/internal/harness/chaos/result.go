@@ -150,7 +150,7 @@ func (r *Result) print(out *testcluster.Console) {
 	r.printReasons(out)
 	out.Line("\nseed %d: %d cells run %d times in %.0fs, %d skipped; %d failovers; %d transactions, %d committed, %d aborted",
 		r.Seed, r.Cells, r.Played, r.Seconds, r.Skipped, r.Failovers, r.Transactions, r.Committed, r.Aborted)
-	out.Line("%s, %s", r.verdict(), testcerts.Told(r.TLS, r.Expired))
+	out.Line("%s, %s", r.verdict(), testcerts.DescribeTLS(r.TLS, r.Expired))
 }
 
 // word returns the text of a table cell. It includes the number of runs if the cell passed more
@@ -167,16 +167,16 @@ func (f *Field) word() string {
 
 // printReasons explains skipped and redundant cells, once for each fault and victim.
 func (r *Result) printReasons(out *testcluster.Console) {
-	told := map[string]bool{}
+	reported := map[string]bool{}
 	for _, f := range r.Matrix {
 		line := fmt.Sprintf("%s: */%s/%s: %s", f.State, f.Fault, f.Victim, f.Reason)
-		if f.Reason == "" || told[line] {
+		if f.Reason == "" || reported[line] {
 			continue
 		}
-		if len(told) == 0 {
+		if len(reported) == 0 {
 			out.Line("")
 		}
-		told[line] = true
+		reported[line] = true
 		out.Line("%s", line)
 	}
 }

@@ -184,7 +184,7 @@ func (d *demo) killBetweenPrepareAndCommit(ctx context.Context, gap time.Duratio
 		if err != nil && !errors.Is(err, errTooLate) {
 			return err
 		}
-		return cmp.Or(d.tell(<-answer), err)
+		return cmp.Or(d.printOutcome(<-answer), err)
 	})
 }
 
@@ -197,7 +197,7 @@ func (d *demo) killBetweenDecisionAndDelivery(ctx context.Context, gap time.Dura
 		if err != nil {
 			return err
 		}
-		if err := d.tell(<-answer); err != nil {
+		if err := d.printOutcome(<-answer); err != nil {
 			return err
 		}
 		d.out.Say("it is decided, but the courier has not committed yet")
@@ -234,7 +234,7 @@ func (d *demo) submit(ctx context.Context, courier bank.SimBranch, wait client.W
 	return txid, answered, nil
 }
 
-func (d *demo) tell(e bank.Entry) error {
+func (d *demo) printOutcome(e bank.Entry) error {
 	if e.Err != nil {
 		return e.Err
 	}

@@ -47,7 +47,7 @@ func TestDemoStopped(t *testing.T) {
 			dir := t.TempDir()
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			out := &testcluster.Transcript{Told: func(text string) {
+			out := &testcluster.Transcript{OnWrite: func(text string) {
 				if strings.Contains(text, moment) {
 					cancel()
 				}

@@ -73,21 +73,21 @@ func inject(p *testcluster.Process, what string) (Undo, error) {
 		"-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:"+what) // The arguments are not user input.
 	cmd.Dir = p.Dir() // The reaper finds it by this directory if we die.
 	testcluster.Detach(cmd)
-	said, err := cmd.StderrPipe()
+	stderr, err := cmd.StderrPipe()
 	if err != nil {
 		return nil, err
 	}
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("trace %s: %w", p.Name(), err)
 	}
-	if err := attached(said); err != nil {
+	if err := attached(stderr); err != nil {
 		cmd.Process.Kill()
 		return nil, errors.Join(fmt.Errorf("trace %s: %w", p.Name(), err), cmd.Wait())
 	}
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		io.Copy(io.Discard, said)
+		io.Copy(io.Discard, stderr)
 		cmd.Wait() // it ends with the process, or by our signal
 	}()
 	return undoOnce(func() error {
@@ -100,10 +100,10 @@ func inject(p *testcluster.Process, what string) (Undo, error) {
 }
 
 // attached reads a tracer's output until it reports that it has attached.
-func attached(said io.ReadCloser) error {
-	timeout := time.AfterFunc(attachTimeout, func() { said.Close() })
+func attached(stderr io.ReadCloser) error {
+	timeout := time.AfterFunc(attachTimeout, func() { stderr.Close() })
 	defer timeout.Stop()
-	line, err := bufio.NewReader(said).ReadString('\n')
+	line, err := bufio.NewReader(stderr).ReadString('\n')
 	if err != nil || !strings.Contains(line, " attached") {
 		return fmt.Errorf("strace said %q (%w)", strings.TrimSpace(line), errors.Join(errNotAttached, err))
 	}

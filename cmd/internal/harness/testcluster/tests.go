@@ -57,7 +57,7 @@ func Main(binary *string, run func() int) int {
 
 // Transcript records a command's output. It is safe for concurrent use.
 type Transcript struct {
-	Told func(text string) // called with each write, unless it is nil
+	OnWrite func(text string) // called with each write, unless it is nil
 
 	mu   sync.Mutex
 	text strings.Builder // guarded by mu
@@ -67,8 +67,8 @@ func (t *Transcript) Write(p []byte) (int, error) {
 	t.mu.Lock()
 	t.text.Write(p)
 	t.mu.Unlock()
-	if t.Told != nil {
-		t.Told(string(p))
+	if t.OnWrite != nil {
+		t.OnWrite(string(p))
 	}
 	return len(p), nil
 }
