@@ -108,6 +108,6 @@ func TestNodeStatus(t *testing.T) {
 		}
 	}
 	if _, err := c.NodeStatus(t.Context(), "elsewhere:1"); err == nil {
-		t.Error("an invalid endpoint was accepted")
+		t.Error("NodeStatus succeeded for an unknown endpoint")
 	}
 }

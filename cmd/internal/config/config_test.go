@@ -167,7 +167,7 @@ func TestInvalidSettingsAreRejected(t *testing.T) {
 		{"conflicting Raft addresses", append(enough, "--raft-advertise", "b:7301"), "", "does not match this node's address in peers, 127.0.0.1:7301"},
 		{"one port twice", append(enough, "--http-addr", "127.0.0.1:7101"), "", "http-addr: 127.0.0.1:7101 is already used by grpc-addr"},
 		{"profiles at loopback", append(enough, "--operator-addr", "127.0.0.1:6060"), "", ""},
-		{"public profiling without --insecure", append(enough, "--operator-addr", ":6060"), "", "operator-addr: \":6060\": profiles can expose"},
+		{"public profiling without operator_public", append(enough, "--operator-addr", ":6060"), "", "operator-addr: \":6060\": profiles can expose"},
 		{"public profiling", append(enough, "--operator-addr", ":6060"), "operator_public: true\n", ""},
 		{"profiles at the API's port", append(enough, "--operator-addr", "127.0.0.1:7101"), "", "operator-addr: 127.0.0.1:7101 is already used by grpc-addr"},
 		{"a free port each", append(enough, "--http-addr", "127.0.0.1:0", "--grpc-addr", "127.0.0.1:0"), "", ""},

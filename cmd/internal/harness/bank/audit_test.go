@@ -127,7 +127,7 @@ func TestAuditDetectsEachViolation(t *testing.T) {
 		{"delivered commit is missing", func(w *world) { delete(w.Contents[1].Branches, Branch{"transfer", 2}) }, "bank-b does not show transfer, which was already committed and delivered"},
 		{"posted but reported as aborted", func(w *world) { w.Contents[1].Branches[Branch{"overdraft", 1}] = participants.StatusCommitted }, "bank-b has committed overdraft, which was reported to its client as aborted"},
 		{"posted but never submitted", func(w *world) { w.Contents[1].Branches[Branch{"ghost", 1}] = participants.StatusCommitted }, "bank-b has committed ghost, which no client submitted"},
-		{"insufficient funds", func(w *world) { w.Contents[0].Balances["alice"] = -1 }, "bank-a/alice is overdrawn: its balance is -1"},
+		{"overdrawn account", func(w *world) { w.Contents[0].Balances["alice"] = -1 }, "bank-a/alice is overdrawn: its balance is -1"},
 		{"a posted account that is lost", func(w *world) { delete(w.Contents[0].Balances, "alice") }, "bank-a/alice is missing; its postings add up to 70"},
 		{"money lost", func(w *world) { w.Contents[1].Balances["bob"] = 100 }, "the total balance is 170, but it started at 200"},
 		{"money moved", func(w *world) { w.Contents[0].Balances["alice"], w.Contents[1].Balances["bob"] = 71, 129 }, "bank-a/alice holds 71, but the committed transfers add up to 70"},
