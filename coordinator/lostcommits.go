@@ -10,7 +10,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file has the calls to databases and to the log with which lost commits are found and repaired.
+// This file asks databases for their commits, commits prepared branches again, and logs losses as damage.
 
 // lostCommit is the evidence of a commit that a database does not have.
 const lostCommit = "the database acknowledged the commit, but no longer has it"

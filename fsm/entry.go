@@ -55,8 +55,8 @@ type Entry struct {
 // [SetLineage], [Collect], [SetRetention], [RaiseLevel], [SetGroup], [AcceptKeys] and [Audited], each as a value and not as a pointer.
 type Command any
 
-// Lead opens the epoch in its entry's header. It must be the only command in the entry, and the
-// epoch must equal the entry's Raft term (R3).
+// Lead starts a new leader's epoch. It must be the only command in its entry, and the epoch in the
+// entry's header must equal the entry's Raft term (R3).
 type Lead struct {
 	Node    string // the leader
 	Cluster string // the cluster's id; only the first Lead sets it

@@ -300,3 +300,16 @@ func TestSecondLossOfTheSameCommitIsReported(t *testing.T) {
 		})
 	}
 }
+
+func TestCheckCommitsRepairsTheGivenTransactions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFailoverCluster(t)
+		intact, lost := x.awaitSameOutcome(x.pay("")), x.awaitSameOutcome(x.pay(""))
+		x.lose(lost.ID)
+		found, err := x.leader(nil).Coordinator.CheckCommits(x.ctx(), "db", []*txn.Transaction{intact, lost})
+		if err != nil || found != (coordinator.CommitCheck{Lost: 1}) {
+			t.Errorf("got %+v, %v; want one lost commit", found, err)
+		}
+		x.wantDamaged(lost.ID)
+	})
+}

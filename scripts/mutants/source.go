@@ -265,7 +265,7 @@ func (t *tree) compiles(m mutant) error {
 }
 
 var (
-	rulesAre  = regexp.MustCompile(`^R([1-9]|1[0-7])( R([1-9]|1[0-6]))*$`)
+	rulesAre  = regexp.MustCompile(`^R([1-9]|1[0-7])( R([1-9]|1[0-7]))*$`)
 	levelsAre = regexp.MustCompile(`^12?3?$`)
 )
 

@@ -65,7 +65,7 @@ func balance(tx *bbolt.Tx, account string) (n int64) {
 }
 
 // This example is a complete service: a wallet that is stored in one file and takes part
-// in transactions. Register it with `decree participant put wallet --driver grpc`.
+// in transactions. Register it with `decree participant put wallet --target HOST:PORT`.
 func ExampleNewLocal() {
 	dir, err := os.MkdirTemp("", "wallet")
 	if err != nil {

@@ -1,6 +1,5 @@
-// Package threads keeps a server process from waking threads that have nothing to do. Without it,
-// the Go runtime wakes more threads for a transaction than the work needs, and each wakeup costs
-// more than most of that work.
+// Package threads keeps a server process from waking threads that have nothing to do. By default,
+// the Go runtime wakes several for each transaction, and a wakeup often costs more than its task.
 //
 // It affects the whole process, so libraries must not use it.
 package threads

@@ -95,7 +95,7 @@ type clusterState struct {
 // participantView is a participant and the result of checking it.
 type participantView struct {
 	*decreev1.Participant
-	failure string // empty if it responded or could not be checked
+	failure string // why its check or its deliveries fail, or empty
 	since   time.Time
 	holders []string // the lock holders, each followed by a sentence of advice
 	// reconnected says that recent transactions could not connect to it, but the check could.

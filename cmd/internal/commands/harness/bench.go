@@ -210,7 +210,8 @@ func (f *benchFlags) steps() ([]benchmark.Step, error) {
 	return steps, nil
 }
 
-// validSteps returns a substitute for invalid steps, so that other problems are still reported.
+// validSteps returns the default steps. They replace an invalid --ramp, so that validation can
+// continue and report the other flags' problems too.
 func (f *benchFlags) validSteps() []benchmark.Step { return benchmark.Defaults().Steps }
 
 // parseStep reads a number of clients, or a rate: 500/s.

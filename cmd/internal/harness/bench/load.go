@@ -63,7 +63,8 @@ func (l *load) closed(ctx context.Context, clients int) {
 
 // open runs an open loop. It starts rate transactions per second at even intervals and never waits
 // for a response. Latency is measured from the scheduled start, which avoids coordinated omission
-// when this process runs late. A transaction is shed if most are already in flight.
+// when this process runs late. The argument most limits the transactions in flight; further ones
+// are dropped.
 func (l *load) open(ctx context.Context, rate float64, most int64) {
 	start := time.Now()
 	for due := 0; ; due++ {
