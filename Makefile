@@ -83,7 +83,7 @@ whole: databases ## run the full enumerations, without the race detector
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cluster/... ./fsm/... ./cmd/internal/harness/banktest
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./participants/service/providertest
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) -run DamagedNode ./coordinator/node
-	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cmd/internal/tests/e2e
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cmd/internal/tests/e2e -orders 200 -failovers 5
 
 databases: ## install PostgreSQL, MariaDB, Node and Python for the tests, without starting a server
 	scripts/test-databases.sh

@@ -82,6 +82,7 @@ func (s *scripted) awaitLeader(except string) {
 }
 
 func TestClusterScript(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t)
 	if out := s.must("start"); !strings.Contains(out, " leads\n") {
 		t.Errorf("start says:\n%s", out)
@@ -128,6 +129,7 @@ func TestClusterScript(t *testing.T) {
 // TestClusterScriptSparesStrangers leaves pid files behind that name a process of
 // somebody else's, as after a reboot.
 func TestClusterScriptSparesStrangers(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t)
 	stranger := exec.Command("sleep", "600")
 	if err := stranger.Start(); err != nil {
@@ -153,6 +155,7 @@ func TestClusterScriptSparesStrangers(t *testing.T) {
 
 // TestClusterScriptTellsWhyANodeEnds occupies the port of one node.
 func TestClusterScriptTellsWhyANodeEnds(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t)
 	other := newScripted(t)
 	other.port = s.port

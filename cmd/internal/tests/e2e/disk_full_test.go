@@ -30,6 +30,7 @@ import (
 )
 
 func TestAFullDiskRefusesNewTransactionsOnly(t *testing.T) {
+	t.Parallel()
 	disk := clitest.SmallDisk(t, 64<<20)
 	c := startOnDisk(t, disk)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

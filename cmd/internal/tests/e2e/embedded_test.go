@@ -17,6 +17,7 @@ import (
 )
 
 func TestEmbeddedFileIsTheOneThatWasRegistered(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t)
 	put := func(at *testcluster.Node, more ...string) ran {
 		t.Helper()

@@ -30,6 +30,7 @@ type exportFixture struct {
 const exportAccounts = 4
 
 func TestExportSnapshots(t *testing.T) {
+	t.Parallel()
 	long(t)
 	f := exportFixture{startClusterOf(t, testcluster.Config{Nodes: 1}), databases.ForTest(t, databases.Postgres, databases.Options{})}
 	for _, name := range []string{"east", "west"} {

@@ -23,8 +23,9 @@ import (
 )
 
 func TestLeaderFailsAtEachStep(t *testing.T) {
+	t.Parallel()
 	all := []string{"*/kill/leader", "*/stop/leader"}
-	if raceEnabled && os.Getenv("DECREE_TEST_FULL") != "1" { // The race detector makes each cell slow.
+	if raceEnabled && !full() { // The race detector makes each cell slow.
 		all = all[:1]
 	}
 	for _, cells := range all {

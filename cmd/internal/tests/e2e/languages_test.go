@@ -42,8 +42,8 @@ import (
 )
 
 var (
-	orderCount    = flag.Int("orders", 200, "how many `orders` TestTransfersInFourLanguages has")
-	failoverCount = flag.Int("failovers", 5, "how many leaders it kills")
+	orderCount    = flag.Int("orders", 80, "how many `orders` TestTransfersInFourLanguages has")
+	failoverCount = flag.Int("failovers", 2, "how many leaders it kills")
 )
 
 // language is one that an example is written in.
@@ -199,6 +199,7 @@ func requests(orders []*order) []*order {
 }
 
 func TestTransfersInFourLanguages(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t)
 	// A frozen machine takes connections, and answers nothing.
 	frozen, err := net.Listen("tcp", "127.0.0.1:0")

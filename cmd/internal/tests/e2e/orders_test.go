@@ -241,6 +241,7 @@ func (m *shopTest) bought(r client.Result, err error) {
 }
 
 func TestOrdersAndPayments(t *testing.T) {
+	t.Parallel()
 	m := startShop(t)
 	scene := func(name string, play func(t *testing.T)) {
 		ok := t.Run(name, func(t *testing.T) {

@@ -31,10 +31,13 @@ func long(t testing.TB) {
 	}
 }
 
+// full reports whether the long form of each test runs, as it does in make verify.
+func full() bool { return os.Getenv("DECREE_TEST_FULL") == "1" }
+
 // fullOnly skips a test that only make verify has the time for.
 func fullOnly(t testing.TB) {
 	t.Helper()
-	if os.Getenv("DECREE_TEST_FULL") != "1" {
+	if !full() {
 		t.Skip("it runs with DECREE_TEST_FULL=1")
 	}
 }
@@ -82,7 +85,8 @@ func startCluster(t testing.TB) *testCluster {
 
 // startSecuredCluster is startClusterOf with TLS, for the tests that follow the operator's manual.
 // Commands in this process authenticate with an operator's token. Client is an operator too,
-// because these tests also use it to register and check participants.
+// because these tests also use it to register and check participants. It sets environment variables,
+// so the test cannot be parallel.
 func startSecuredCluster(t testing.TB, cfg testcluster.Config) *testCluster {
 	t.Helper()
 	token, line := access.NewToken(certs.Identity{Role: certs.Operator, Name: "ada"})

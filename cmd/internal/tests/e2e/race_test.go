@@ -26,7 +26,7 @@ func TestFailoverHasNoDataRace(t *testing.T) {
 	t.Setenv("GORACE", "atexit_sleep_ms=0 log_path="+filepath.Join(reports, "race"))
 
 	steps := "after-[vd]*" // after-votes and after-decision
-	if os.Getenv("DECREE_TEST_FULL") == "1" {
+	if full() {
 		steps = "*"
 	}
 	var progress bytes.Buffer

@@ -38,15 +38,15 @@ func forEachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	forEachVersion(t, slices.Concat(splitReleases(t)), test)
 }
 
-// forEachVersion leaves the releases between the oldest and the newest to make verify, so that CI does not
-// grow with each release.
-func forEachVersion(t *testing.T, versions []string, test func(t *testing.T, release string)) {
+// forEachVersion runs a subtest for each version. All but the newest release and the versions in
+// always are left to make verify, so that CI does not grow with each release.
+func forEachVersion(t *testing.T, versions []string, test func(t *testing.T, release string), always ...string) {
 	t.Helper()
 	long(t)
 	all := releases.Versions(t, repositoryRoot)
 	for _, version := range versions {
 		t.Run(version, func(t *testing.T) {
-			if version != all[0] && version != all[len(all)-1] {
+			if version != all[len(all)-1] && !slices.Contains(always, version) {
 				fullOnly(t)
 			}
 			test(t, buildRelease(t, version))
@@ -66,9 +66,10 @@ func buildRelease(t *testing.T, version string) string {
 		return path
 	}
 	dir := filepath.Join(builds.dir, version)
-	// With -trimpath the build cache applies, whatever the directory is called.
+	// With -trimpath the build cache applies, whatever the directory is called. Unlike "go build",
+	// "go run" also caches the linked binary, which -exec copies instead of running it.
 	const script = `rm -rf "$3"; "$1"/scripts/release-source.sh "$2" "$3"; cd "$3"
-		CGO_ENABLED=0 go build -trimpath -ldflags=-s -buildvcs=false -tags failpoints -o decree ./cmd/decree`
+		CGO_ENABLED=0 go run -trimpath -buildvcs=false -tags failpoints -exec "sh -c 'cp \"\$0\" decree'" ./cmd/decree`
 	if out, err := exec.Command("sh", "-euc", script, "sh", repositoryRoot, version, dir).CombinedOutput(); err != nil {
 		t.Fatalf("build %s: %v\n%s", version, err, out)
 	}

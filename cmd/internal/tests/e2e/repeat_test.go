@@ -19,6 +19,7 @@ import (
 )
 
 func TestOneTxidAtTwoNodesWhileCommitsFail(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t)
 	c.deposit("bank-a", "alice", 10)
 	c.holdAll("after-decision")

@@ -93,6 +93,7 @@ func (c *testCluster) eventuallyPrints(t *testing.T, line string, want ...string
 }
 
 func TestResend(t *testing.T) {
+	t.Parallel()
 	c := startClusterOf(t, testcluster.Config{Args: steadyLeader})
 	c.awaitNewestLevel()
 	changeLeader := func(t *testing.T) {
@@ -168,6 +169,7 @@ func TestResend(t *testing.T) {
 }
 
 func TestOlderLeaderRejectsResend(t *testing.T) {
+	t.Parallel()
 	c := startClusterOf(t, testcluster.Config{Binary: buildRelease(t, firstWithHistory), Args: steadyLeader})
 	name := c.commitOne() + "/1"
 	leader, _ := c.leader(0, nil)

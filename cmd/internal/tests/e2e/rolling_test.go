@@ -46,7 +46,11 @@ func TestRollingRestartIsNotNoticed(t *testing.T) {
 	binary := build(t, "")
 	c := startClusterOf(t, testcluster.Config{Binary: binary})
 	w := c.startTraffic()
-	for range 2 {
+	rounds := 1
+	if full() {
+		rounds = 2
+	}
+	for range rounds {
 		for _, s := range c.Nodes {
 			c.restart(s, binary)
 			w.found(s)

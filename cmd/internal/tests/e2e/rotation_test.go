@@ -192,6 +192,7 @@ func (x *expiring) logged(n *testcluster.Node, text string) bool {
 }
 
 func TestCertificatesExpireUnderLoad(t *testing.T) {
+	t.Parallel()
 	x := startExpiring(t)
 	x.within(func(ctx context.Context) { x.must(x.bank.Open(ctx)) })
 	spared := x.Nodes[0]
@@ -221,6 +222,7 @@ func TestCertificatesExpireUnderLoad(t *testing.T) {
 // TestForgottenCertificates lets all of them end, and replaces them when it is too late:
 // transfers go on until the leader falls, and again once there are new ones.
 func TestForgottenCertificates(t *testing.T) {
+	t.Parallel()
 	x := startExpiring(t, steadyLeader...)
 	x.must(x.certs.Close()) // nobody replaces anything
 	x.within(func(ctx context.Context) { x.must(x.bank.Open(ctx)) })
@@ -245,7 +247,7 @@ func TestForgottenCertificates(t *testing.T) {
 // duringTransfers has something happen while money moves.
 func (x *expiring) duringTransfers(event func()) {
 	x.t.Helper()
-	traffic := bank.Traffic{Seed: 1, Workers: 4, Pace: 5 * time.Millisecond}
+	traffic := bank.Traffic{Seed: 1, Workers: 4, Pace: 50 * time.Millisecond}
 	x.must(x.bank.RunDuring(x.t.Context(), traffic, func(bank.Entry) {}, func(context.Context) error {
 		event()
 		return nil

@@ -12,6 +12,7 @@ import (
 // SIGTERM and SIGINT stop a node cleanly, with exit code 0.
 
 func TestSignalsStopANode(t *testing.T) {
+	t.Parallel()
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
 		t.Run(sig.String(), func(t *testing.T) {
 			s, err := testcluster.New(build(t, "failpoints"), t.TempDir())

@@ -12,6 +12,7 @@ import (
 )
 
 func TestAKeyWaitsForTheUpgrade(t *testing.T) {
+	t.Parallel()
 	const lastWithoutKeys = "0.1.0"
 	before, after := buildRelease(t, lastWithoutKeys), build(t, "")
 	c := startClusterOf(t, testcluster.Config{Binary: before})

@@ -20,6 +20,7 @@ import (
 )
 
 func TestUpgradeFinishesWhatAKilledReleaseLeft(t *testing.T) {
+	t.Parallel()
 	forEachRelease(t, func(t *testing.T, release string) {
 		for _, store := range []string{"boltdb", "wal"} {
 			t.Run(store, func(t *testing.T) { upgradeAfterKill(t, release, store) })
@@ -97,6 +98,7 @@ func upgradeAfterKill(t *testing.T, release, store string) {
 }
 
 func TestBackupOfAReleaseIsRestored(t *testing.T) {
+	t.Parallel()
 	forEachRelease(t, func(t *testing.T, release string) {
 		current := build(t, "")
 		c := startClusterFrom(t, release, testcluster.Config{Binary: release, Nodes: 1})

@@ -13,6 +13,7 @@ import (
 // TestHistoryOfAReleaseIsKept follows keys that are only in a release's history store, and no longer
 // in its log, through a mixed cluster, a rollback, the upgrade and a restore.
 func TestHistoryOfAReleaseIsKept(t *testing.T) {
+	t.Parallel()
 	_, withHistory := splitReleases(t)
 	forEachVersion(t, withHistory, func(t *testing.T, release string) {
 		current := build(t, "failpoints")

@@ -72,6 +72,7 @@ func output(t *testing.T, binary string, args ...string) (string, int) {
 }
 
 func TestCommandsAndFlagsOfTheReleasesRemain(t *testing.T) {
+	t.Parallel()
 	forEachRelease(t, func(t *testing.T, release string) {
 		current := build(t, "failpoints")
 		commands := 0
@@ -125,6 +126,7 @@ var (
 )
 
 func TestAnswersAndMetricsOfTheReleasesRemain(t *testing.T) {
+	t.Parallel()
 	forEachRelease(t, func(t *testing.T, release string) {
 		current := build(t, "")
 		start := func(binary string) *testCluster {

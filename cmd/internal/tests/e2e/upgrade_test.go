@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/releases"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/fsm"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -14,7 +15,10 @@ import (
 // TestRollingUpgradeIsNotNoticed upgrades a release's cluster node by node under load. Nodes of
 // both versions lead on the way, and one that has led goes back to the release. Once every node is
 // upgraded the cluster's level rises, and a release that lacks that level refuses to start.
-func TestRollingUpgradeIsNotNoticed(t *testing.T) { forEachRelease(t, rollingUpgrade) }
+func TestRollingUpgradeIsNotNoticed(t *testing.T) {
+	versions := releases.Versions(t, repositoryRoot)
+	forEachVersion(t, versions, rollingUpgrade, versions[0])
+}
 
 func rollingUpgrade(t *testing.T, before string) {
 	after := build(t, "")
