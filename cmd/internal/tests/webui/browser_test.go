@@ -34,13 +34,13 @@ type tab struct {
 func newBrowser(t testing.TB) context.Context {
 	t.Helper()
 	path := os.Getenv("CHROMIUM")
-	for _, name := range []string{"chromium", "chromium-browser", "google-chrome"} {
+	for _, name := range []string{"chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"} {
 		if path == "" {
 			path, _ = exec.LookPath(name)
 		}
 	}
 	if path == "" {
-		t.Fatal("Chromium is not here: scripts/chromium.sh installs it where it may")
+		t.Fatal("Chromium is not installed; run scripts/chromium.sh")
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.ExecPath(path), chromedp.NoSandbox, // all it loads is ours
