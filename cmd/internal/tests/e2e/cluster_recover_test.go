@@ -1,10 +1,9 @@
 package e2e
 
-// What is proven here, with real processes (R15): a cluster whose every directory is
-// gone begins again from a saved file, and one that has lost two of three nodes from the
-// third. What was finished is there; what was decided after the backup is not presumed:
-// it stays prepared, is listed with what the participants can prove, and an operator ends
-// it. The new life's epoch is above the old one's, and participants refuse the old one.
+// These tests recover real processes (R15): from a backup after every data directory is lost, and from
+// the last of three nodes. Finished transactions must survive. A transaction that was decided after the
+// backup stays prepared, and is listed with the participants' evidence until an operator decides it.
+// The recovered cluster has a higher epoch, and participants reject the old one.
 
 import (
 	"bytes"
@@ -28,7 +27,6 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// dataDir is a node's.
 func (c *testCluster) dataDir(s *testcluster.Node) string { return filepath.Join(c.Dir(), s.Name()) }
 
 // transfer runs a transaction at both banks.
@@ -47,15 +45,14 @@ func (c *testCluster) mustTransfer(ctx context.Context) (txid string) {
 	return txid
 }
 
-// holdPrepared has the leader stop between a decision and its delivery, and returns the
-// transaction's id.
+// holdPrepared holds the leader between a decision and its delivery, and returns the txid.
 func (c *testCluster) holdPrepared(ctx context.Context) (txid string) {
 	c.t.Helper()
 	c.holdAll("after-decision")
 	txid = mustTxID(c.t)
 	ctx, cancel := context.WithCancel(ctx)
 	c.t.Cleanup(cancel)
-	go func() { _, _ = c.transfer(ctx, txid) }() // nobody answers it
+	go func() { _, _ = c.transfer(ctx, txid) }() // This call gets no response.
 	held := c.awaitAnyHeld("after-decision")
 	for _, n := range c.Others(held) {
 		c.release(n, "after-decision")
@@ -63,7 +60,8 @@ func (c *testCluster) holdPrepared(ctx context.Context) (txid string) {
 	return txid
 }
 
-// command runs decree against the bench's nodes.
+// command runs decree against the cluster. It sets an environment variable, so the test cannot be
+// parallel.
 func (c *testCluster) command(stdin string, args ...string) ran {
 	c.t.Helper()
 	var endpoints []string
@@ -85,7 +83,7 @@ func (c *testCluster) mustRun(args ...string) string {
 	return r.stdout
 }
 
-// addNode starts a node with an empty directory and has it admitted.
+// addNode starts a node with an empty directory and adds it to the cluster.
 func (c *testCluster) addNode(ctx context.Context, id string) {
 	c.t.Helper()
 	_, err := c.AddNode(ctx, id)
@@ -109,13 +107,14 @@ func (c *testCluster) prepared(ctx context.Context, name string) (count uint32) 
 	return count
 }
 
-// logged waits until a node's log tells something.
+// logged waits until a node's log contains the text.
 func (c *testCluster) logged(n *testcluster.Node, text string) {
 	c.t.Helper()
 	c.await(n.Name()+" to log: "+text, func(context.Context) bool { return strings.Contains(c.log(n.Process), text) })
 }
 
-// refusesEpoch holds that a participant has heard of a branch in a later epoch.
+// refusesEpoch checks that a participant rejects the epoch, because it has seen the branch in a later
+// one.
 func (c *testCluster) refusesEpoch(ctx context.Context, bank, cluster, txid string, number uint32, epoch uint64) {
 	c.t.Helper()
 	conn, err := grpc.NewClient(c.banks[bank].Address(), grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -155,9 +154,9 @@ func (c *testCluster) commitKeys(ctx context.Context) map[string]client.Result {
 	return first
 }
 
-// compactLogs runs transactions until every node has deleted the present entries from its log.
-// That is certain once the fourth snapshot has begun, because the first may be under way and the
-// log keeps the entries of one more.
+// compactLogs runs transactions until every node has deleted the current entries from its log. That is
+// certain once the fourth snapshot has begun, because the first may already be in progress and the log
+// keeps the entries of one more.
 func (c *testCluster) compactLogs(ctx context.Context) {
 	c.t.Helper()
 	const step = "after-flush"
@@ -213,7 +212,7 @@ func TestRestoreAfterAllIsLost(t *testing.T) {
 		t.Errorf("inspected:\n%s", text)
 	}
 
-	// All that follows is not in the file.
+	// The backup has none of the following changes.
 	if r, err := open.Commit(ctx); err != nil || r.Outcome != client.Committed {
 		t.Fatal(r, err)
 	}
@@ -282,7 +281,7 @@ func TestRestoreAfterAllIsLost(t *testing.T) {
 		t.Errorf("what is prepared nowhere is listed:\n%s", list)
 	}
 
-	// The operator takes what is proven, and decides the rest.
+	// The operator accepts the outcomes that have evidence, and decides the rest.
 	told := c.mustRun("tx", "decide", "--all", "--as", "evident", "--reason", "after the fire", "--yes")
 	if !strings.Contains(told, lost+" was skipped") {
 		t.Errorf("decided by evidence:\n%s", told)
@@ -304,7 +303,7 @@ func TestRestoreAfterAllIsLost(t *testing.T) {
 		t.Errorf("still unresolved: %s", list)
 	}
 	c.mustTransfer(ctx)
-	c.check("bank-a", "alice", 4+100) // finished, forgotten, lost, and the last; and what was open
+	c.check("bank-a", "alice", 4+100) // Four transfers of 1, and the open transaction.
 	c.check("bank-b", "bob", 4)
 
 	c.addNode(ctx, "n4")
@@ -369,8 +368,8 @@ func recoverFromALostQuorum(t *testing.T, snapshots bool) {
 	if newEpoch < uint64(time.Now().Add(-time.Hour).UnixMilli()) {
 		t.Errorf("epoch %d follows %d", newEpoch, epoch)
 	}
-	// The survivor may hold the decision, its staging, or neither: it is never aborted. Nor
-	// is what was decided by its last entries, which only an operator knows to be so.
+	// The survivor may have the decision, only the staged transaction, or neither, and must never report
+	// an abort. The same applies to decisions in its last entries, which only an operator can confirm.
 	if r, err := c.Client.Inquire(ctx, lost); err == nil && r.Outcome == client.Aborted {
 		t.Errorf("what was committed is %v", r)
 	}

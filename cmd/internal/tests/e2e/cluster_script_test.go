@@ -1,7 +1,6 @@
 package e2e
 
-// What is proven here: scripts/cluster.sh does what it says to the processes that it
-// started, and to no others.
+// These tests check that scripts/cluster.sh controls the processes that it started, and no others.
 
 import (
 	"fmt"
@@ -17,7 +16,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// scripted is a cluster of scripts/cluster.sh in a directory of the test's.
+// scripted is a cluster that scripts/cluster.sh runs in a temporary directory.
 type scripted struct {
 	t    *testing.T
 	dir  string
@@ -126,8 +125,7 @@ func TestClusterScript(t *testing.T) {
 	}
 }
 
-// TestClusterScriptSparesStrangers leaves pid files behind that name a process of
-// somebody else's, as after a reboot.
+// After a reboot, stale pid files can name unrelated processes.
 func TestClusterScriptSparesStrangers(t *testing.T) {
 	t.Parallel()
 	s := newScripted(t)
@@ -153,7 +151,7 @@ func TestClusterScriptSparesStrangers(t *testing.T) {
 	}
 }
 
-// TestClusterScriptTellsWhyANodeEnds occupies the port of one node.
+// The node exits because its port is in use.
 func TestClusterScriptTellsWhyANodeEnds(t *testing.T) {
 	t.Parallel()
 	s := newScripted(t)
@@ -163,7 +161,7 @@ func TestClusterScriptTellsWhyANodeEnds(t *testing.T) {
 	if out, code := other.try("start"); code == 0 || !strings.Contains(out, "port in use") || !strings.Contains(out, "has exited") || !strings.Contains(out, "is using these ports") {
 		t.Errorf("exit %d, output:\n%s", code, out)
 	}
-	// What has the ports is another cluster, and no later command may talk to it.
+	// Another cluster has the ports, so later commands must not connect to them.
 	if out, code := other.try("status"); code == 0 || strings.Contains(out, "leader") || strings.Count(out, "not running") != 3 {
 		t.Errorf("status after a start that failed: exit %d, output:\n%s", code, out)
 	}
@@ -175,7 +173,7 @@ func TestClusterScriptTellsWhyANodeEnds(t *testing.T) {
 	}
 	s.must("status")
 	other.port = clitest.FreeBasePort(t)
-	other.must("start") // as it advises
+	other.must("start") // The error message suggests this.
 }
 
 func TestClusterScriptUsage(t *testing.T) {

@@ -1,8 +1,8 @@
 package e2e
 
-// What is proven here: compose.yaml does what its first lines say. Its services run as
-// processes on loopback, with the image's variables and their own; each becomes healthy by
-// its own check, and the commands to try end in a commit.
+// These tests run the services of compose.yaml as processes on loopback, with the environment of their
+// containers. Each must pass its own health check, and the example commands at the top of the file must
+// commit a transaction.
 
 import (
 	"encoding/json"
@@ -20,7 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// composeFile is what is read of compose.yaml.
+// composeFile has the fields of compose.yaml that the tests use.
 type composeFile struct {
 	Services map[string]composeService
 	Volumes  map[string]any
@@ -33,14 +33,14 @@ type composeService struct {
 	Healthcheck struct{ Test []string }
 }
 
-// image is what a service takes from the Dockerfile where it says nothing itself.
+// image has the defaults that a service gets from the Dockerfile.
 type image struct {
 	environment map[string]string
 	command     []string
 	health      []string
 }
 
-// What a Dockerfile sets. A health check's command stands on a line of its own.
+// These match the Dockerfile's settings. A health check's command is on a line of its own.
 var (
 	imageSetting = regexp.MustCompile(`(?m)^ENV (DECREE_\w+)=(\S+)$`)
 	imageCommand = regexp.MustCompile(`(?m)^CMD (\[.*\])$`)
@@ -67,7 +67,7 @@ func readCompose(t *testing.T) (composeFile, image) {
 	return compose, i
 }
 
-// variables are those of a service's container.
+// variables returns the environment of a service's container.
 func (s composeService) variables(i image) map[string]string {
 	all := maps.Clone(i.environment)
 	maps.Copy(all, s.Environment)
@@ -101,16 +101,16 @@ func TestComposeConfiguration(t *testing.T) {
 	}
 }
 
-// composeNetwork leads the names and ports of containers to ports of this machine.
+// composeNetwork maps the names and ports of containers to local ports.
 type composeNetwork struct {
 	services map[string]composeService
-	free     []string          // addresses that nothing has yet
+	free     []string          // unassigned addresses
 	taken    map[string]string // ports by service:port
 }
 
 var containerAddress = regexp.MustCompile(`([a-z0-9.]+):(7\d{3})\b`)
 
-// of translates what a container is told.
+// of replaces the container addresses in text with local ones.
 func (n *composeNetwork) of(service, text string) string {
 	return containerAddress.ReplaceAllStringFunc(text, func(address string) string {
 		host, port, _ := strings.Cut(address, ":")
@@ -118,7 +118,7 @@ func (n *composeNetwork) of(service, text string) string {
 		if other, known := n.services[host]; known {
 			at, host = host, "127.0.0.1"
 			if len(other.Command) > 0 {
-				host = "0.0.0.0" // reached here too, and to decree no loopback address, as the name is none
+				host = "0.0.0.0" // Like a container's name, this is reachable but not a loopback address.
 			}
 		}
 		key := at + ":" + port
@@ -130,7 +130,7 @@ func (n *composeNetwork) of(service, text string) string {
 	})
 }
 
-// composeExec is a command of the file's first lines.
+// composeExec matches an example command at the top of the file.
 var composeExec = regexp.MustCompile(`(?m)^# +docker compose exec (\w+) /decree (.*)$`)
 
 func TestComposeCommands(t *testing.T) {
@@ -156,14 +156,14 @@ func TestComposeCommands(t *testing.T) {
 	if network.free, err = ports.Free(12); err != nil {
 		t.Fatal(err)
 	}
-	// inside is what env(1) needs to run a command as in a service's container.
+	// inside returns the arguments for env(1) that run a command as if in a service's container.
 	inside := func(name string, command []string) []string {
-		all := []string{"HTTPS_PROXY=", "https_proxy="} // a container has none
+		all := []string{"HTTPS_PROXY=", "https_proxy="} // A container has no proxy.
 		for variable, value := range compose.Services[name].variables(image) {
 			all = append(all, variable+"="+value)
 		}
 		all = append(append(all, binary), command...)
-		volume := filepath.Join(containers.Dir(), "run", name) // where the process works
+		volume := filepath.Join(containers.Dir(), "run", name) // the working directory
 		for i, text := range all {
 			all[i] = network.of(name, strings.ReplaceAll(text, image.environment["DECREE_DATA_DIR"], volume))
 		}
@@ -196,7 +196,7 @@ func TestComposeCommands(t *testing.T) {
 	}
 	said := []byte{}
 	for _, m := range composeExec.FindAllStringSubmatch(string(text), -1) {
-		// A shell takes the quotes off, and env has it run in the container.
+		// The shell removes the quotes, and env adds the container's environment.
 		words, err := exec.Command("sh", "-c", `printf '%s\n' `+m[2]).Output()
 		if err != nil {
 			t.Fatal(err)

@@ -1,9 +1,8 @@
 package e2e
 
-// What is proven here: when a database administrator rolls a prepared branch back
-// by hand, before its commit arrives, nobody is told of success (rule R9). The
-// client, tx show, tx list and the leader's log all say what happened and where, the
-// damage stays for ever, and the other branch is committed as decided.
+// If a DBA rolls back a prepared branch before its commit arrives, decree must not report success (R9).
+// The client, tx show, tx list and the leader's log all name the damaged branch. The damage stays on
+// record, and the other branch commits as decided.
 
 import (
 	"bytes"
@@ -29,7 +28,7 @@ func TestDamageIsSeen(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// The leader is held when the commit is decided and nobody has been told.
+	// Hold the leader after it decides to commit and before it delivers the decision.
 	m.holdAll("after-decision")
 	defer m.releaseAll("after-decision")
 	txid := mustTxID(t)

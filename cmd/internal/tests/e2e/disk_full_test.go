@@ -2,10 +2,10 @@
 
 package e2e
 
-// The hazard "disk full", on a real disk that is small: another file fills it to the
-// last byte under a node that leads. The node lives; it refuses what is new, with a
-// code, a delay and words that tell why; everything that was under way is decided and
-// delivered, and answered again; and once the file is gone, new transactions are taken.
+// Another file completely fills the leader's disk, which is a small real file system. The node must
+// keep running and reject new transactions with a code, a retry delay and an explanation. It must still
+// decide and deliver the transactions in progress, and answer repeated requests. It accepts new
+// transactions once the file is deleted.
 
 import (
 	"context"
@@ -45,7 +45,7 @@ func TestAFullDiskRefusesNewTransactionsOnly(t *testing.T) {
 	stranger := filepath.Join(disk, "stranger")
 	fillDisk(t, stranger)
 
-	// Before anybody looked, or a moment later.
+	// The node may or may not have noticed the full disk yet.
 	for _, tx := range underWay[:20] {
 		c.mustFinish(ctx, tx)
 	}
@@ -106,7 +106,7 @@ func TestAFullDiskRefusesNewTransactionsOnly(t *testing.T) {
 
 const diskReserve = 4 << 20
 
-// startOnDisk starts one node, whose data lies on the disk.
+// startOnDisk starts one node with its data directory on the disk.
 func startOnDisk(t *testing.T, disk string) *testCluster {
 	t.Helper()
 	c := startClusterOf(t, testcluster.Config{
@@ -134,7 +134,7 @@ func fillDisk(t *testing.T, path string) {
 	}
 }
 
-// enlisted is a transfer of 1 from alice to bob that needs only its commit.
+// enlisted returns a transfer of 1 from alice to bob that is ready to commit.
 func (c *testCluster) enlisted(ctx context.Context) *client.Tx {
 	c.t.Helper()
 	tx := c.begun(ctx)
@@ -144,7 +144,7 @@ func (c *testCluster) enlisted(ctx context.Context) *client.Tx {
 	return tx
 }
 
-// begun is half of it: alice pays.
+// begun returns a transfer that has only alice's branch.
 func (c *testCluster) begun(ctx context.Context) *client.Tx {
 	c.t.Helper()
 	tx, err := c.Client.Begin(ctx, patience)
@@ -157,7 +157,7 @@ func (c *testCluster) begun(ctx context.Context) *client.Tx {
 	return tx
 }
 
-// mustFinish commits it, and waits until the banks know.
+// mustFinish commits a transaction and waits for its delivery.
 func (c *testCluster) mustFinish(ctx context.Context, tx *client.Tx) {
 	c.t.Helper()
 	r, err := tx.Commit(ctx)
@@ -166,7 +166,7 @@ func (c *testCluster) mustFinish(ctx context.Context, tx *client.Tx) {
 	}
 }
 
-// room is what the one server says of its disk.
+// room returns the node's status, which describes its disk.
 func (c *testCluster) room(ctx context.Context) *decreev1.StatusResponse {
 	st, err := c.Client.NodeStatus(ctx, c.Nodes[0].Endpoint)
 	if err != nil {
@@ -175,7 +175,7 @@ func (c *testCluster) room(ctx context.Context) *decreev1.StatusResponse {
 	return st
 }
 
-// raw is a client that hears each answer as it is.
+// raw returns a gRPC client without the SDK's retries.
 func (c *testCluster) raw() decreev1.TransactionsClient {
 	c.t.Helper()
 	conn, err := grpc.NewClient(c.Nodes[0].Endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -195,7 +195,7 @@ func retryDelay(s *status.Status) (delay int64) {
 	return delay
 }
 
-// clusterStatus is what people see.
+// clusterStatus returns the status as the command line prints it.
 func (c *testCluster) clusterStatus() string {
 	c.t.Helper()
 	out, err := exec.Command(build(c.t, "failpoints"), "cluster", "status", "--endpoints", c.Nodes[0].Endpoint).CombinedOutput()

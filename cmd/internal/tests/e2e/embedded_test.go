@@ -1,8 +1,7 @@
 package e2e
 
-// What is proven here: a file that a node opens itself is the one that was registered.
-// While a node leads that has none, its transactions abort or wait; no other file is made
-// in its place, and no money goes.
+// An embedded participant must use the file that was registered. While the leader lacks that file, its
+// transactions abort or wait. The leader must not create another file, and no money may be lost.
 
 import (
 	"context"
@@ -35,7 +34,7 @@ func TestEmbeddedFileIsTheOneThatWasRegistered(t *testing.T) {
 	c.handTo(home)
 	c.deposit("vault", "alice", 100)
 
-	// Home falls between the decision and its delivery.
+	// The node that has the file fails between the decision and its delivery.
 	_, epoch := c.leader(0, nil)
 	c.hold(home, "before-delivery")
 	id := mustTxID(t)
@@ -54,7 +53,7 @@ func TestEmbeddedFileIsTheOneThatWasRegistered(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// The same registration again changes nothing, and says why it does not work here.
+	// Repeating the registration changes nothing, and reports why it does not work on this node.
 	if got := put(next, "-o", "json"); !strings.Contains(got.stdout, "the store's file was not found") || !strings.Contains(got.stdout, "/"+home.Name()+`"`) {
 		t.Errorf("registered again at %s: %s", next.Name(), got.stdout)
 	}
@@ -81,7 +80,7 @@ func TestEmbeddedFileIsTheOneThatWasRegistered(t *testing.T) {
 	})
 }
 
-// hasVault is the only server that has vault.db in its working directory.
+// hasVault returns the only node that has vault.db in its working directory.
 func (c *testCluster) hasVault() *testcluster.Node {
 	c.t.Helper()
 	var found []*testcluster.Node

@@ -1,12 +1,8 @@
 package e2e
 
-// Cells of the matrix of faults, played as `decree chaos` plays them: a leader is
-// killed (kill -9), and stopped (SIGSTOP) until another has taken over and then woken
-// up, at each step of the protocol. What each holds is in package chaos (R1, R2, R5,
-// R8, R10, R13). The other cells are for scripts/chaos.sh, which CI runs a part of.
-//
-// And whoever plays leaves nothing on the machine, also when it is interrupted or
-// killed.
+// These tests run a part of the fault matrix of "decree chaos". At each protocol step the leader is
+// killed, or paused until another node takes over. Package chaos has the checks (R1, R2, R5, R8, R10,
+// R13), and scripts/chaos.sh runs the rest of the matrix.
 
 import (
 	"bufio"
@@ -44,7 +40,7 @@ func TestLeaderFailsAtEachStep(t *testing.T) {
 	}
 }
 
-// TestChaosLeavesNothing ends a player in the middle of its cells.
+// An interrupted or killed "decree chaos" must leave no directory or mount behind.
 func TestChaosLeavesNothing(t *testing.T) {
 	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
 		t.Run(s.String(), func(t *testing.T) {

@@ -1,9 +1,8 @@
 package e2e
 
-// What is proven here: three clusters of real processes share two banks and share out the
-// transactions. Leaders of all of them are killed under load: every txid has one outcome,
-// money is neither made nor lost, and nothing stays prepared. A txid that comes to another
-// group's cluster is refused there by every way in, whatever became of it at home (R1, R6).
+// Three clusters share two banks and divide the transactions by txid. Their leaders are killed under
+// load. Every txid must have one outcome, the total balance must not change, and nothing may stay
+// prepared. Every API must reject a txid of another group, whatever its outcome there (R1, R6).
 
 import (
 	"context"
@@ -34,17 +33,17 @@ import (
 const (
 	groupCount    = 3
 	groupAccounts = 8
-	groupMoney    = 1000 // of each account, at first
+	groupMoney    = 1000 // the initial balance of each account
 )
 
-// decree runs the command, and returns all that it says.
+// decree runs a command and returns all of its output.
 func decree(t *testing.T, args ...string) (string, error) {
 	t.Helper()
 	out, err := exec.Command(build(t, ""), args...).CombinedOutput()
 	return string(out), err
 }
 
-// groupOf is the place of a txid's group, from 0.
+// groupOf returns the zero-based index of a txid's group.
 func groupOf(t *testing.T, txid string) int {
 	t.Helper()
 	id, err := uuid.Parse(txid)
@@ -54,7 +53,7 @@ func groupOf(t *testing.T, txid string) int {
 	return group.Number(id, groupCount) - 1
 }
 
-// groupClusters is three clusters, and what they share.
+// groupClusters is three clusters and their shared participants.
 type groupClusters struct {
 	t        *testing.T
 	clusters []*testcluster.Cluster
@@ -62,8 +61,8 @@ type groupClusters struct {
 	groups   *client.Groups
 
 	mu       sync.Mutex
-	outcomes map[string]client.Outcome // what clients were told, by txid
-	balances map[string]int            // by bank and account, of what was told as committed
+	outcomes map[string]client.Outcome // the outcomes that clients received, by txid
+	balances map[string]int            // expected from the reported commits, by bank and account
 }
 
 func startGroups(t *testing.T) *groupClusters {
@@ -109,8 +108,7 @@ func (g *groupClusters) ctx() context.Context {
 	return ctx
 }
 
-// open tells every cluster its group and its participants, as an operator does with the
-// command, and funds the accounts.
+// open sets each cluster's group and participants through the command line, and funds the accounts.
 func (g *groupClusters) open() {
 	g.t.Helper()
 	for n, cluster := range g.clusters {
@@ -133,8 +131,7 @@ func (g *groupClusters) open() {
 	}
 }
 
-// transfer moves money from one bank to the other, or from nowhere, and notes what came of
-// it.
+// transfer moves money between the banks, or deposits it, and records the outcome.
 func (g *groupClusters) transfer(ctx context.Context, to, from string, account, amount int) {
 	key := fmt.Sprint("account-", account)
 	branches := []client.Branch{client.JSON(to, add(key, amount))}
@@ -162,7 +159,7 @@ func (g *groupClusters) transfer(ctx context.Context, to, from string, account, 
 	}
 }
 
-// committed counts the transactions of each group that were told as committed.
+// committed counts the reported commits of each group.
 func (g *groupClusters) committed() (by [groupCount]int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -220,7 +217,7 @@ func TestLeadersOfAllGroupsFallUnderLoad(t *testing.T) {
 	g.progress()
 	for range 2 {
 		var fallen []*testcluster.Node
-		for n := range groupCount { // all of them, before any has come back
+		for n := range groupCount { // Kill every leader before any is restarted.
 			fallen = append(fallen, g.killLeader(n))
 		}
 		g.progress()
@@ -239,7 +236,7 @@ func TestLeadersOfAllGroupsFallUnderLoad(t *testing.T) {
 	t.Logf("%d transactions, committed by group: %v", len(g.outcomes), g.committed())
 }
 
-// oneOutcomeEach asks for every txid again, at its own cluster, from the log.
+// oneOutcomeEach compares each reported outcome with the log of the txid's cluster.
 func (g *groupClusters) oneOutcomeEach() {
 	g.t.Helper()
 	for txid, told := range g.outcomes {
@@ -250,8 +247,8 @@ func (g *groupClusters) oneOutcomeEach() {
 	}
 }
 
-// moneyIsThere holds that nothing is left prepared, that every account holds what the
-// committed transactions make of it, and that the sum is what it was.
+// moneyIsThere checks that nothing is prepared, that every balance matches the committed transactions,
+// and that the total is unchanged.
 func (g *groupClusters) moneyIsThere() {
 	g.t.Helper()
 	for n, cluster := range g.clusters {
@@ -282,7 +279,7 @@ func (g *groupClusters) moneyIsThere() {
 	}
 }
 
-// refusedElsewhere sends what committed in one group to the two others, on purpose.
+// refusedElsewhere checks that the other two groups reject a txid that committed in one.
 func (g *groupClusters) refusedElsewhere() {
 	g.t.Helper()
 	home := map[int]string{}

@@ -1,12 +1,9 @@
 package e2e
 
-// The examples of transport/examples, at work: programs in four languages that know nothing
-// of decree but its HTTP API. All of them carry out one list of orders at once, while leaders
-// are killed (kill -9) at steps of the protocol. Each order is repeated at random: side by
-// side or after its answer, in another language, at another node. What is held:
-//
-//   - every repetition is told the same;
-//   - an order that was told as committed moved its money once, and any other moved none.
+// The programs in transport/examples use only the HTTP API, from four languages. They share one list
+// of orders while leaders are killed at protocol steps. Orders are repeated at random, concurrently or
+// later, in another language and at another node. Every repetition must get the same response. An order
+// must move its money once if it was reported as committed, and not at all otherwise.
 //
 // The large run:
 //
@@ -46,32 +43,31 @@ var (
 	failoverCount = flag.Int("failovers", 2, "how many leaders it kills")
 )
 
-// language is one that an example is written in.
+// language describes how to run one example.
 type language struct {
-	name, needs string // needs is the program that shows that the example can run
+	name, needs string // The example can run if the program in needs is installed.
 	command     []string
 	example     string
 }
 
-// languages are those of the examples. Where CI lacks one, scripts/test-databases.sh installs it,
-// and one that is missing all the same fails the test. Elsewhere it is skipped: nobody needs a
-// JDK to work on decree.
+// languages lists the examples. Under CI, scripts/test-databases.sh installs them, and a missing one
+// fails the test. Elsewhere it is skipped, so that working on decree does not require a JDK.
 var languages = []language{
 	{"Python", "python3", []string{"python3"}, "transfer.py"},
 	{"Node", "node", []string{"node"}, "transfer.mjs"},
-	// A JRE compiles nothing. The flags spare the short run the JVM's second compiler.
+	// A JRE cannot compile the example. The flags turn off the optimizing compiler for this short run.
 	{"Java", "javac", []string{"java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"}, "Transfer.java"},
 	{"shell", "curl", []string{"sh"}, "transfer.sh"},
 }
 
 const (
 	payers = 20
-	// meanAmount is that of an order. The accounts have a little less than all orders ask
-	// for, so that some are refused.
+	// meanAmount is the mean amount of an order. The accounts hold slightly less than all orders need, so
+	// that some are refused.
 	meanAmount = 50
 )
 
-// clerk is a process of an example. It carries out one order at a time.
+// A clerk is a running example, which places one order at a time.
 type clerk struct {
 	language string
 	orders   io.WriteCloser
@@ -80,9 +76,8 @@ type clerk struct {
 	process  *exec.Cmd
 }
 
-// startClerk starts an example that asks first, where there is one, and then the nodes in an
-// order of its own. An example asks for ever: it works beside the nodes, so that it ends with
-// them at the latest.
+// startClerk starts an example whose endpoints are first, followed by the nodes in random order. An
+// example retries forever, so it runs beside the nodes and is killed with them at the latest.
 func (c *testCluster) startClerk(l language, first ...string) *clerk {
 	c.t.Helper()
 	path, err := filepath.Abs(filepath.Join("..", "..", "..", "..", "transport", "examples", l.example))
@@ -103,7 +98,7 @@ func (c *testCluster) startClerk(l language, first ...string) *clerk {
 	return k
 }
 
-// carryOut has an order carried out, and returns what the example tells of it.
+// carryOut places an order and returns the example's output.
 func (k *clerk) carryOut(o *order) (told string, err error) {
 	if _, err := fmt.Fprintln(k.orders, o.key, o.payer, o.payee, o.amount); err != nil {
 		return "", err
@@ -116,13 +111,13 @@ func (k *clerk) carryOut(o *order) (told string, err error) {
 	if !ours {
 		return "", fmt.Errorf("it speaks of another order: %s", line)
 	}
-	if strings.HasPrefix(told, "{") { // not every language reads JSON
+	if strings.HasPrefix(told, "{") { // Some examples print the JSON response without parsing it.
 		return inWords(told, o.payer)
 	}
 	return told, nil
 }
 
-// inWords tells of an answer what the examples do that read it themselves.
+// inWords formats a JSON response like the examples that parse it.
 func inWords(answer, payer string) (string, error) {
 	var a struct {
 		Outcome string
@@ -135,7 +130,7 @@ func inWords(answer, payer string) (string, error) {
 	return a.Outcome + " " + cmp.Or(a.Results["bank-a"][payer], a.Reason.Detail), nil
 }
 
-// end lets the process end by itself.
+// end waits for the process to exit normally.
 func (k *clerk) end() error {
 	err := errors.Join(k.orders.Close(), k.process.Wait())
 	if err != nil || k.errors.Len() > 0 {
@@ -144,16 +139,16 @@ func (k *clerk) end() error {
 	return nil
 }
 
-// order is one that is asked for under a key, and as often as it is repeated.
+// An order has an idempotency key, and may be requested several times.
 type order struct {
 	key, payer, payee string
 	amount            int
 
 	mu   sync.Mutex
-	told string // with the first answer; guarded by mu
+	told string // the first response; guarded by mu
 }
 
-// answered holds that an answer is the same as all before it.
+// answered checks that a response equals all earlier ones.
 func (o *order) answered(told string) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -166,14 +161,14 @@ func (o *order) answered(told string) error {
 	return nil
 }
 
-// balance is the payer's after the order, which was committed.
+// balance returns the payer's balance after the order, if it committed.
 func (o *order) balance() (left int, committed bool) {
 	text, committed := strings.CutPrefix(o.told, "committed ")
 	left, err := strconv.Atoi(text)
 	return left, committed && err == nil
 }
 
-// requests are the orders with their repetitions, some close to one another, and some late.
+// requests returns the orders with their repetitions, some soon after the original and some much later.
 func requests(orders []*order) []*order {
 	type request struct {
 		*order
@@ -201,13 +196,13 @@ func requests(orders []*order) []*order {
 func TestTransfersInFourLanguages(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
-	// A frozen machine takes connections, and answers nothing.
+	// A frozen machine accepts connections but never responds.
 	frozen, err := net.Listen("tcp", "127.0.0.1:0")
 	c.must(err)
 	defer frozen.Close()
 	var clerks []*clerk
 	for _, l := range languages {
-		if _, err := exec.LookPath(l.needs); err == nil { // two: repetitions meet in one language as well
+		if _, err := exec.LookPath(l.needs); err == nil { // With two clerks, repetitions also race within a language.
 			clerks = append(clerks, c.startClerk(l, "http://"+frozen.Addr().String()), c.startClerk(l))
 		} else if os.Getenv("CI") != "" {
 			t.Fatal(err)
@@ -249,7 +244,7 @@ func TestTransfersInFourLanguages(t *testing.T) {
 	c.audit(orders, deposit)
 }
 
-// tryOut is the story of one clerk, whose first node is frozen.
+// tryOut runs a fixed series of orders through one clerk, whose first endpoint is frozen.
 func (c *testCluster) tryOut(k *clerk) {
 	c.t.Helper()
 	payer := "customer-of-" + k.language
@@ -272,8 +267,8 @@ func (c *testCluster) tryOut(k *clerk) {
 	c.check("bank-a", payer, 50)
 }
 
-// trade has the clerks carry out all requests, while leaders are killed at even distances. It
-// returns the first fault.
+// trade sends all requests through the clerks, kills leaders at even intervals, and returns the first
+// error.
 func (c *testCluster) trade(clerks []*clerk, requests []*order, failovers int) error {
 	ctx, fail := context.WithCancelCause(c.t.Context())
 	defer fail(nil)
@@ -335,11 +330,11 @@ func (c *testCluster) trade(clerks []*clerk, requests []*order, failovers int) e
 	return context.Cause(ctx)
 }
 
-// steps of the protocol that a committed transaction passes.
+// steps lists the protocol steps of a committed transaction.
 var steps = []string{"after-stage", "after-prepare", "after-votes", "after-decision", "between-deliveries", "after-receipts"}
 
-// killLeader kills the leader while it has a transaction at a step, starts it again, and returns
-// once the cluster is whole.
+// killLeader kills the leader while a transaction is at a step, restarts it, and waits for the cluster
+// to recover.
 func (c *testCluster) killLeader(ctx context.Context, step string) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -362,7 +357,7 @@ func (c *testCluster) killLeader(ctx context.Context, step string) error {
 	})
 }
 
-// holdLeader returns the leader once it has a transaction at a step, where it stays.
+// holdLeader holds the leader when a transaction reaches a step, and returns it.
 func (c *testCluster) holdLeader(ctx context.Context, step string) (leader *testcluster.Node, epoch uint64, err error) {
 	for held := false; !held; {
 		if leader, epoch, err = c.AwaitLeader(ctx, epoch, nil); err != nil {
@@ -375,7 +370,7 @@ func (c *testCluster) holdLeader(ctx context.Context, step string) (leader *test
 			_, err := os.Stat(c.failpoint(leader, step+".hit"))
 			held = err == nil
 			status, err := c.Status(ctx, leader)
-			return held || err == nil && status.GetEpoch() > epoch, nil // on a slow machine another may lead by itself
+			return held || err == nil && status.GetEpoch() > epoch, nil // A slow machine can cause an election.
 		})
 		if err != nil {
 			return nil, 0, err
@@ -387,7 +382,7 @@ func (c *testCluster) holdLeader(ctx context.Context, step string) (leader *test
 	return leader, epoch, nil
 }
 
-// audit holds the accounts against what was told.
+// audit compares the balances with the responses.
 func (c *testCluster) audit(orders []*order, deposit int) {
 	t := c.t
 	t.Helper()
@@ -420,7 +415,7 @@ func (c *testCluster) audit(orders []*order, deposit int) {
 			refused = append(refused, o)
 		}
 	}
-	// A payer's balance only falls: the balances that were told are its whole history.
+	// A payer's balance only decreases, so the reported balances are its whole history.
 	for payer, its := range paid {
 		slices.SortFunc(its, func(a, b *order) int {
 			x, _ := a.balance()

@@ -1,14 +1,10 @@
 package e2e
 
-// An order service on PostgreSQL and a payment service on MariaDB, each with its
-// own code and its own transaction, in one transaction of decree. The first part is
-// the application, as a reader may copy it; the second runs it against three nodes
-// and two servers. Whoever refuses or dies, and whenever:
-//
-//   - an order is there exactly where its payment is, and where the customer was
-//     told so (R1, R5);
-//   - what an application that died had prepared is rolled back by decree (R13);
-//   - nothing is left prepared, and no lock (R10).
+// An order service on PostgreSQL and a payment service on MariaDB each run their own code in a branch
+// of one transaction. The first part of this file is the application, which you can copy. The second
+// part tests it while services refuse and processes are killed. An order must exist if and only if its
+// payment exists and the purchase was reported as committed (R1, R5). decree must roll back the
+// branches of a killed application (R13), and leave no prepared branch or lock (R10).
 
 import (
 	"bufio"
@@ -35,7 +31,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// shop sells things: the order goes into one database, the payment into another.
+// shop stores orders in one database and payments in another.
 type shop struct {
 	decree   *client.Client
 	orders   *pgxpool.Pool // registered as the participant "orders"
@@ -48,8 +44,8 @@ type purchase struct {
 	Price          int
 }
 
-// buy makes a purchase whole or not at all. Its result says which; after an error
-// nobody knows yet, and the result's TxID is what to ask with.
+// buy makes a purchase atomically. After an error the outcome is unknown, and the caller can look it up
+// by the result's TxID.
 func (s *shop) buy(ctx context.Context, p purchase) (client.Result, error) {
 	tx, err := s.decree.Begin(ctx, s.timeout)
 	if err != nil {
@@ -57,8 +53,8 @@ func (s *shop) buy(ctx context.Context, p purchase) (client.Result, error) {
 	}
 	votes, err := s.prepare(ctx, tx, p)
 	if err != nil {
-		// Nobody commits from here on. To say so frees at once what is prepared; decree
-		// would do it by itself when the purchase's time is over.
+		// The transaction will not commit. An explicit abort releases the prepared branches at once, instead
+		// of at the timeout.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 		defer cancel()
 		return tx.Abort(ctx, err.Error())
@@ -117,7 +113,7 @@ func (p purchase) pay(ctx context.Context, tx *sql.Tx) error {
 	return err
 }
 
-// The databases as the services made them, before decree came.
+// These are the services' schemas, which need no change for decree.
 const (
 	orderTables = `CREATE TABLE stock (item text PRIMARY KEY, available int NOT NULL);
 CREATE TABLE orders (id serial PRIMARY KEY, item text NOT NULL, customer text NOT NULL);
@@ -127,12 +123,12 @@ CREATE TABLE payments (id INT AUTO_INCREMENT PRIMARY KEY, customer VARCHAR(64) N
 INSERT INTO wallet VALUES ('alice', 1000), ('bob', 5);`
 )
 
-// wiring is what an application needs to know.
+// wiring is the application's configuration.
 type wiring struct {
 	Endpoints        []string
 	Orders, Payments string        // data source names
 	Timeout          time.Duration // as in shop
-	Die              string        // where the application that is to be killed waits for it
+	Die              string        // the point at which the application waits to be killed
 }
 
 func (w wiring) open(t testing.TB) *shop {
@@ -177,8 +173,7 @@ func startShop(t *testing.T) *shopTest {
 	return m
 }
 
-// register makes a service's database and tells decree of it, by a reference that
-// each node resolves for itself.
+// register creates a service's database and registers it with a DSN reference that each node resolves.
 func (m *shopTest) register(name, driver string, server *databases.Server, tables string) (dsn string) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -195,8 +190,8 @@ func (m *shopTest) register(name, driver string, server *databases.Server, table
 	return dsn
 }
 
-// agree waits until nothing is prepared any more, and wants both databases to show
-// exactly the purchases that were made.
+// agree waits until nothing is prepared, and checks that both databases have exactly the committed
+// purchases.
 func (m *shopTest) agree() {
 	t := m.t
 	t.Helper()
@@ -249,7 +244,7 @@ func TestOrdersAndPayments(t *testing.T) {
 			play(t)
 		})
 		if m.t = t; !ok {
-			t.FailNow() // the next one would only fail on what this one left
+			t.FailNow() // The next subtest would fail on the state that this one left.
 		}
 	}
 
@@ -273,8 +268,8 @@ func TestOrdersAndPayments(t *testing.T) {
 		})
 	}
 
-	// What the dead left is theirs no more: the stock and the wallet are free again
-	// when decree has rolled it back, which the purchase after it needs.
+	// The next purchase needs the killed application's locks on the stock and the wallet, which decree
+	// releases by rolling back.
 	for _, where := range []string{"between the prepares", "before commit"} {
 		scene("the application dies "+where, func(t *testing.T) {
 			m.killApplication(where)
@@ -379,8 +374,7 @@ func (m *shopTest) tryKillApplication(where string, timeout time.Duration) error
 
 const toKill = "DECREE_TEST_APPLICATION"
 
-// TestApplicationToKill is the application that killApplication runs; by itself it
-// has nothing to do.
+// TestApplicationToKill is the child process of killApplication, and is otherwise skipped.
 func TestApplicationToKill(t *testing.T) {
 	raw := os.Getenv(toKill)
 	if raw == "" {

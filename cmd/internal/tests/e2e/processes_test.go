@@ -1,8 +1,7 @@
 package e2e
 
-// Real processes on loopback, for the tests that kill and stop them: three
-// `decree server` and two `decree participant kv`. The binary is built with failpoints, so
-// that a test can hold a node at a step of the protocol.
+// These fixtures run three "decree server" and two "decree participant kv" processes on loopback. The
+// binary has failpoints, so that a test can hold a node at a protocol step.
 
 import (
 	"context"
@@ -23,7 +22,7 @@ import (
 // patience bounds a wait for an event. It only detects a hang.
 const patience = poll.Timeout
 
-// long leaves a test out under -short: one that runs servers as processes, for seconds.
+// long skips a test that runs server processes under -short.
 func long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
@@ -73,7 +72,7 @@ var builds = struct {
 // uses it.
 type testCluster struct {
 	*testcluster.Cluster
-	t     testing.TB // the running subtest's, where there are any
+	t     testing.TB // the running test or subtest
 	banks map[string]*testcluster.Participant
 }
 
@@ -103,8 +102,7 @@ func startSecuredCluster(t testing.TB, cfg testcluster.Config) *testCluster {
 // as long as these timeouts, so they cannot be as long as patience.
 var steadyLeader = []string{"--heartbeat-timeout", "3s", "--election-timeout", "3s", "--leader-lease", "3s"}
 
-// startClusterOf starts nodes as the configuration has them; their binary is one with
-// failpoints where it names no other. Everything is closed when the test ends.
+// startClusterOf starts a cluster that runs until the test ends. The default binary has failpoints.
 func startClusterOf(t testing.TB, cfg testcluster.Config) *testCluster {
 	t.Helper()
 	return startClusterFrom(t, build(t, "failpoints"), cfg)
@@ -162,19 +160,19 @@ func (c *testCluster) await(what string, holds func(context.Context) bool) {
 	poll.Until(c.t, what, func() bool { return holds(ctx) })
 }
 
-// failpoint is the file that makes a node stop at the next passing of a protocol step; with
-// the suffix .hit it is the one that holds it there.
+// failpoint returns the path of the file that makes a node stop when it next reaches a protocol step.
+// The node then waits while the same path with the suffix .hit exists.
 func (c *testCluster) failpoint(n *testcluster.Node, step string) string {
 	return filepath.Join(c.Path(n.Name()+"-failpoints"), step)
 }
 
-// hold makes a node stop at the next passing of a step.
+// hold makes a node stop when it next reaches a step.
 func (c *testCluster) hold(n *testcluster.Node, step string) {
 	c.t.Helper()
 	c.must(os.WriteFile(c.failpoint(n, step), nil, 0o644))
 }
 
-// awaitHeld waits until it has.
+// awaitHeld waits until a node has stopped at a step.
 func (c *testCluster) awaitHeld(n *testcluster.Node, step string) {
 	c.t.Helper()
 	c.await(n.Name()+" to be held "+step, func(context.Context) bool {
@@ -183,8 +181,8 @@ func (c *testCluster) awaitHeld(n *testcluster.Node, step string) {
 	})
 }
 
-// holdAll makes every node stop at the next passing of a step. A test that needs the leader there
-// cannot pick it in advance, because a busy machine may cause an election at any time.
+// holdAll makes every node stop when it next reaches a step. A test that needs the leader there cannot
+// pick it in advance, because a busy machine may cause an election at any time.
 func (c *testCluster) holdAll(step string) {
 	c.t.Helper()
 	for _, n := range c.Nodes {
@@ -229,7 +227,7 @@ func (c *testCluster) pause(p *testcluster.Process) {
 	})
 }
 
-// release lets a node go on that is held at a step, or was to be.
+// release undoes hold, whether or not the node has reached the step.
 func (c *testCluster) release(n *testcluster.Node, step string) {
 	os.Remove(c.failpoint(n, step))
 	os.Remove(c.failpoint(n, step+".hit"))
@@ -245,7 +243,7 @@ func (c *testCluster) leader(after uint64, except *testcluster.Node) (*testclust
 	return leader, epoch
 }
 
-// log is what a process has written so far.
+// log returns a process's output so far.
 func (c *testCluster) log(p *testcluster.Process) string {
 	c.t.Helper()
 	text, err := p.Log()

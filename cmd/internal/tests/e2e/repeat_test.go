@@ -1,8 +1,8 @@
 package e2e
 
-// One txid is submitted twice, at two nodes, while a participant's commits fail:
-// there is one run, both are told the recorded outcome, and nobody is told that it
-// is done before every branch has acknowledged (R10, R11).
+// One txid is submitted to two nodes while a participant's commits fail. The transaction must run once,
+// and both clients must get the recorded outcome. It is not reported as delivered before every branch
+// has acknowledged (R10, R11).
 
 import (
 	"bytes"
@@ -90,7 +90,7 @@ func TestOneTxidAtTwoNodesWhileCommitsFail(t *testing.T) {
 	c.nothingPrepared()
 }
 
-// at is a client that knows one node only.
+// at returns a client with one node as its only endpoint.
 func (c *testCluster) at(n *testcluster.Node) *client.Client {
 	c.t.Helper()
 	one, err := c.DialNode(n)
@@ -99,8 +99,7 @@ func (c *testCluster) at(n *testcluster.Node) *client.Client {
 	return one
 }
 
-// A release binary knows nothing of the failpoints by which these tests hold it, nor
-// of the command that uses them.
+// A release binary has neither the failpoints nor the command that uses them.
 func TestReleaseBinaryHasNoFailpoints(t *testing.T) {
 	contents := map[string][]byte{}
 	for _, tags := range []string{"", "failpoints"} {

@@ -1,9 +1,7 @@
 package e2e
 
-// What is proven here: a cluster whose nodes are restarted one after the other, by
-// SIGTERM, has no client who notices. Every transaction under way gets its outcome,
-// which is the one that it would have had, and none is carried out twice (rules R5,
-// R11 and R13).
+// Clients must see no error while the nodes are restarted in turn with SIGTERM. Every transaction in
+// progress gets the outcome that it would have had anyway, and none runs twice (R5, R11, R13).
 
 import (
 	"context"

@@ -1,9 +1,8 @@
 package e2e
 
-// What is proven here: over three nodes and two services that know each other by
-// certificates which live for seconds, money moves for longer than any of them lives,
-// while leaders are killed, and no transaction fails for it, none is lost and none is
-// flipped (R1, R5). What docs/operate/security.md says of expired certificates is so.
+// Three nodes and two services authenticate with certificates that expire within seconds. Transfers run
+// for longer than that while leaders are killed, and none may fail, be lost or change its outcome (R1,
+// R5). The tests also check what docs/operate/security.md says about expired certificates.
 
 import (
 	"context"
@@ -94,8 +93,8 @@ func (x *expiring) leader() (leader *testcluster.Node) {
 	return leader
 }
 
-// killLeader kills the leader, waits until clients are answered, and starts it again. One
-// node is spared: it hands over before.
+// killLeader kills the leader, waits until clients get responses, and restarts it. If spared is the
+// leader, it transfers leadership first.
 func (x *expiring) killLeader(spared *testcluster.Node) {
 	x.t.Helper()
 	leader := x.leader()
@@ -109,21 +108,21 @@ func (x *expiring) killLeader(spared *testcluster.Node) {
 	x.must(leader.Start())
 }
 
-// awaitAnswers waits for some that come now.
+// awaitAnswers waits until clients get new responses.
 func (x *expiring) awaitAnswers() {
 	x.t.Helper()
 	before := len(x.bank.Ledger.Entries())
 	poll.Until(x.t, "answers", func() bool { return len(x.bank.Ledger.Entries()) >= before+30 })
 }
 
-// oldConnection is one of somebody whose certificate nobody replaces.
+// An oldConnection belongs to a client whose certificate is never renewed.
 type oldConnection struct {
 	conn  *grpc.ClientConn
 	dials atomic.Int32
 	pair  tls.Certificate
 }
 
-// pair is what an operator would show now.
+// pair returns the operator's current certificate and key.
 func (x *expiring) pair() tls.Certificate {
 	x.t.Helper()
 	s := x.certs.Operator()
@@ -132,7 +131,7 @@ func (x *expiring) pair() tls.Certificate {
 	return source.Client("").Certificates[0]
 }
 
-// connect makes one that shows a pair to a node from now on.
+// connect returns a connection that always presents this certificate.
 func (x *expiring) connect(pair tls.Certificate, to string) *oldConnection {
 	x.t.Helper()
 	o := &oldConnection{pair: pair}
@@ -154,7 +153,7 @@ func (o *oldConnection) call(ctx context.Context) error {
 	return err
 }
 
-// showing is TLS that verifies nodes as clients do, and shows a pair whatever it is worth.
+// showing returns a client's TLS configuration that presents the certificate even if it is invalid.
 func (x *expiring) showing(pair tls.Certificate) *tls.Config {
 	source, err := certs.Open(certs.Files{CA: x.certs.Operator().CA}, nil)
 	x.must(err)
@@ -163,7 +162,7 @@ func (x *expiring) showing(pair tls.Certificate) *tls.Config {
 	return cfg
 }
 
-// handshakeWith connects with a pair and waits for the node's word.
+// handshakeWith presents a certificate and waits until the node accepts or rejects it.
 func (x *expiring) handshakeWith(pair tls.Certificate, to string) error {
 	cfg := x.showing(pair)
 	cfg.NextProtos = []string{"h2"}
@@ -177,8 +176,8 @@ func (x *expiring) handshakeWith(pair tls.Certificate, to string) error {
 	return err
 }
 
-// expire waits until the certificates with which it began have ended: those of nodes and
-// services, and of three who drive the test.
+// expire waits until the initial certificates of the nodes, the services and the test's three clients
+// have expired.
 func (x *expiring) expire() {
 	x.t.Helper()
 	first := len(x.Nodes) + len(x.bank.Offices) + 3
@@ -200,12 +199,12 @@ func TestCertificatesExpireUnderLoad(t *testing.T) {
 	x.within(func(ctx context.Context) { x.must(old.call(ctx)) })
 
 	x.duringTransfers(func() {
-		x.killLeader(spared) // whoever leads now read its files before they were replaced
+		x.killLeader(spared) // The next leader loaded its certificate before the renewal.
 		x.expire()
 		x.awaitAnswers()
 		x.outlived(old, spared)
 	})
-	// Started anew, the services are shown what replaced the leader's first certificate.
+	// The restart forces new handshakes, which use the leader's renewed certificate.
 	for _, o := range x.bank.Offices {
 		x.must(x.Process(o.Name()).Restart())
 	}
@@ -219,12 +218,12 @@ func TestCertificatesExpireUnderLoad(t *testing.T) {
 	}
 }
 
-// TestForgottenCertificates lets all of them end, and replaces them when it is too late:
-// transfers go on until the leader falls, and again once there are new ones.
+// All certificates expire before they are renewed. Transfers must continue until the leader fails, and
+// resume after the renewal.
 func TestForgottenCertificates(t *testing.T) {
 	t.Parallel()
 	x := startExpiring(t, steadyLeader...)
-	x.must(x.certs.Close()) // nobody replaces anything
+	x.must(x.certs.Close()) // This stops the renewals.
 	x.within(func(ctx context.Context) { x.must(x.bank.Open(ctx)) })
 	leader := x.leader()
 	x.duringTransfers(func() {
@@ -239,12 +238,12 @@ func TestForgottenCertificates(t *testing.T) {
 		x.awaitAnswers()
 		x.must(leader.Start())
 	})
-	// Services look for new certificates every two seconds: until then the new leader
-	// reaches none.
+	// Services reload their certificates every two seconds, and the new leader cannot reach them until
+	// then.
 	x.audit(client.AbortUnavailable)
 }
 
-// duringTransfers has something happen while money moves.
+// duringTransfers calls event while transfers run.
 func (x *expiring) duringTransfers(event func()) {
 	x.t.Helper()
 	traffic := bank.Traffic{Seed: 1, Workers: 4, Pace: 50 * time.Millisecond}
@@ -254,7 +253,7 @@ func (x *expiring) duringTransfers(event func()) {
 	}))
 }
 
-// outlived holds what becomes of a certificate whose time is over.
+// outlived checks how a node treats an expired certificate.
 func (x *expiring) outlived(old *oldConnection, at *testcluster.Node) {
 	x.t.Helper()
 	if left := time.Until(old.pair.Leaf.NotAfter); left > 0 {
@@ -281,8 +280,7 @@ func (x *expiring) outlived(old *oldConnection, at *testcluster.Node) {
 	}
 }
 
-// audit holds everything against everything else, and that nothing failed, but for what is
-// excused.
+// audit audits the bank, and checks that no transfer failed except with the excused codes.
 func (x *expiring) audit(excused ...client.AbortCode) {
 	x.t.Helper()
 	ctx, cancel := context.WithTimeout(x.t.Context(), patience)

@@ -45,7 +45,7 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 	}
 	<-held
 
-	// A participant's process ends, and begins again.
+	// A participant stops and restarts.
 	down := c.banks["bank-b"]
 	if err := down.Kill(); err != nil {
 		t.Fatal(err)
@@ -61,7 +61,7 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 		return strings.HasPrefix(run(t, "status", "--endpoints", all).stdout, "All is well.")
 	})
 
-	// What is simulated in the process of a node that does not lead any more.
+	// A simulated participant is unreachable once its node is no longer the leader.
 	if got := run(t, "cluster", "transfer-leader", "--endpoints", all); got.exit != exitOK {
 		t.Fatal(got.stderr)
 	}
@@ -73,13 +73,13 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 		return nil
 	})
 
-	// One node of three, then a majority, then all.
+	// One node fails, then a majority, and then all.
 	gone := c.Nodes[0]
 	if err := gone.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	statusSays(t, all, exitFailed, "n1 (", ") is unreachable. The other nodes keep working. If a node has exited, read the last line of its log first. Start n1")
-	statusSays(t, c.Endpoints()[1], exitFailed, "n1 (", ") is unreachable.") // though nobody has asked it
+	statusSays(t, c.Endpoints()[1], exitFailed, "n1 (", ") is unreachable.") // n1 is not among the endpoints.
 	if err := c.Nodes[1].Kill(); err != nil {
 		t.Fatal(err)
 	}

@@ -1,7 +1,7 @@
 package e2e
 
-// What clients do while tests restart and upgrade nodes under them: every kind of
-// client that decree has, each of which keeps a list of what it was told.
+// These fixtures run every kind of client while tests restart and upgrade nodes, and record the
+// commits.
 
 import (
 	"bytes"
@@ -19,7 +19,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
-	_ "google.golang.org/grpc/health" // clients that follow it
+	_ "google.golang.org/grpc/health" // enables client-side health checks
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
@@ -30,8 +30,8 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// traffic is clients at work. Each of their transactions puts one key into both
-// banks, a key of its own, and is expected to commit: nothing is in its way.
+// traffic is a set of running clients. Each transaction adds a new key to both banks, so it has no
+// conflict and must commit.
 type traffic struct {
 	c    *testCluster
 	stop context.CancelFunc
@@ -42,13 +42,13 @@ type traffic struct {
 	answered  map[string]int      // calls of the ordinary gRPC client, by node; guarded by mu
 }
 
-// streamers are the SDK clients that submit side by side, and so share a stream.
+// streamers is the number of concurrent SDK clients, which share a stream.
 const streamers = 24
 
-// startTraffic begins all of it, and returns once each kind has had an answer.
+// startTraffic starts the clients and waits until each has committed.
 func (c *testCluster) startTraffic() *traffic {
 	c.t.Helper()
-	c.nothingPrepared() // the banks are there
+	c.nothingPrepared() // This waits until the banks are reachable.
 	ctx, stop := context.WithCancel(c.t.Context())
 	w := &traffic{c: c, stop: stop, committed: map[string][]string{}, answered: map[string]int{}}
 	for i := range streamers {
@@ -59,7 +59,7 @@ func (c *testCluster) startTraffic() *traffic {
 	}
 	w.client(ctx, "interactive", c.interactive)
 	for _, s := range c.Nodes {
-		only := c.at(s) // a client of one node waits for it, and is forwarded
+		only := c.at(s) // This client waits for its node, which forwards to the leader.
 		w.client(ctx, "sdk-at-"+s.Name(), func(ctx context.Context, key string) error {
 			return c.submit(ctx, only, key, client.WaitDelivery)
 		})
@@ -69,12 +69,12 @@ func (c *testCluster) startTraffic() *traffic {
 	if c.Nodes[0].HTTP != "" {
 		w.client(ctx, "http", c.balancedHTTP())
 	}
-	c.t.Cleanup(w.end) // before their connections go
+	c.t.Cleanup(w.end) // The clients stop before their connections close.
 	w.progress()
 	return w
 }
 
-// call is one of the ordinary gRPC client.
+// call submits a transaction with the ordinary gRPC client.
 func (w *traffic) call(ctx context.Context, conn *grpc.ClientConn, key string) error {
 	var at peer.Peer
 	answer, err := decreev1.NewTransactionsClient(conn).Submit(ctx, w.c.request(key), grpc.Peer(&at))
@@ -90,9 +90,8 @@ func (w *traffic) call(ctx context.Context, conn *grpc.ClientConn, key string) e
 	return nil
 }
 
-// found returns once the ordinary gRPC client has had an answer from a node that it
-// asked for after the call: until then it may take the node for dead, and the next
-// one must not be stopped.
+// found waits until a node has answered a new request from the ordinary gRPC client. Until then the
+// client may consider the node down, so the next node must not be stopped.
 func (w *traffic) found(s *testcluster.Node) {
 	w.c.t.Helper()
 	count := func() int {
@@ -104,8 +103,7 @@ func (w *traffic) found(s *testcluster.Node) {
 	w.c.await("a client to find "+s.Name(), func(context.Context) bool { return count() > before+1 || w.c.t.Failed() })
 }
 
-// client does one transaction after another until ctx ends. The last is brought to
-// its end.
+// client submits transactions in sequence until ctx ends, and lets the last one finish.
 func (w *traffic) client(ctx context.Context, name string, submit func(ctx context.Context, key string) error) {
 	w.mu.Lock()
 	w.committed[name] = nil
@@ -161,8 +159,8 @@ func (w *traffic) end() {
 	w.work.Wait()
 }
 
-// audit ends the traffic and looks into the banks: what was told as committed is
-// there once, in both, and nothing is left prepared.
+// audit stops the traffic, and checks that both banks applied each reported commit once and have
+// nothing prepared.
 func (w *traffic) audit() {
 	w.c.t.Helper()
 	w.end()
@@ -178,8 +176,7 @@ func (w *traffic) audit() {
 // auditBatch is how many keys a transaction of the audit looks at.
 const auditBatch = 500
 
-// holdsOnce votes no unless every key is in both banks with the value of one
-// transaction.
+// holdsOnce checks that every key has the value 1 in both banks.
 func (c *testCluster) holdsOnce(keys []string) {
 	c.t.Helper()
 	for len(keys) > 0 {
@@ -222,9 +219,8 @@ func (c *testCluster) request(key string) *decreev1.SubmitRequest {
 	}}
 }
 
-// ordinaryGRPC is a client that knows nothing of decree but what the gRPC libraries
-// of most languages do when told: it goes round the nodes whose health is good, and
-// sends nothing twice.
+// ordinaryGRPC returns a connection that uses only features of most gRPC libraries: round robin over
+// the healthy nodes, without retries.
 func (c *testCluster) ordinaryGRPC() *grpc.ClientConn {
 	c.t.Helper()
 	nodes := manual.NewBuilderWithScheme("nodes")
@@ -234,7 +230,7 @@ func (c *testCluster) ordinaryGRPC() *grpc.ClientConn {
 	}
 	nodes.InitialState(resolver.State{Addresses: addresses})
 	conn, err := grpc.NewClient("nodes:///", grpc.WithResolvers(nodes), grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithConnectParams(grpc.ConnectParams{ // without a timeout, an attempt has as long as the pause before it
+		grpc.WithConnectParams(grpc.ConnectParams{ // By default, an attempt times out after the backoff delay.
 			MinConnectTimeout: patience,
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.5, MaxDelay: time.Second},
 		}),
@@ -246,11 +242,11 @@ func (c *testCluster) ordinaryGRPC() *grpc.ClientConn {
 	return conn
 }
 
-// balancedHTTP is a client behind a load balancer that asks for readiness, and goes to
-// the next node, with the same txid, where a connection fails: one may lie in the queue
-// of a node that takes no more.
+// balancedHTTP acts like a client behind a load balancer that checks readiness. If a connection fails,
+// it retries the txid at the next node, because the connection may have been in a stopping node's
+// accept queue.
 func (c *testCluster) balancedHTTP() func(ctx context.Context, key string) error {
-	// As curl: each request has a connection of its own.
+	// As with curl, each request has its own connection.
 	web := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	turn := 0
 	return func(ctx context.Context, key string) error {
@@ -262,7 +258,7 @@ func (c *testCluster) balancedHTTP() func(ctx context.Context, key string) error
 				continue
 			}
 			err := c.post(ctx, web, s, txid, key)
-			if _, cut := errors.AsType[*url.Error](err); !cut { // a refusal, a reset or an end before the answer
+			if _, cut := errors.AsType[*url.Error](err); !cut { // A url.Error means that the connection failed.
 				return err
 			}
 		}

@@ -1,7 +1,6 @@
 package e2e
 
-// What tests do with a cluster: transactions of its two banks, and looks at what nodes
-// and participants show of them.
+// These fixtures run transactions at the two banks, and read their state from nodes and participants.
 
 import (
 	"context"
@@ -15,7 +14,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// answer is what a client was told.
+// answer is the response that a client received.
 type answer struct {
 	result client.Result
 	err    error
@@ -51,7 +50,7 @@ func (c *testCluster) mustCommit(branches ...client.Branch) {
 	}
 }
 
-// settled waits until all nodes hold the transaction as finished.
+// settled waits until every node reports the transaction as finished.
 func (c *testCluster) settled(txid string) {
 	c.t.Helper()
 	for _, s := range c.Nodes {
@@ -67,7 +66,7 @@ func (c *testCluster) get(s *testcluster.Node, txid string) *decreev1.Transactio
 	return c.getOnce(ctx, s, txid)
 }
 
-// getOnce asks one node, nil where it does not answer.
+// getOnce reads a transaction from one node, and returns nil if that fails.
 func (c *testCluster) getOnce(ctx context.Context, s *testcluster.Node, txid string) *decreev1.Transaction {
 	one, err := c.DialNode(s)
 	if err != nil {

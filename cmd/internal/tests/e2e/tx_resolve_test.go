@@ -1,10 +1,9 @@
 package e2e
 
-// What is proven here: a participant that is gone for ever, with a commit that it never
-// acknowledged, keeps its transaction waiting until an operator says what became of its
-// branch (R10). The evidence is shown and the word has to be confirmed; then the
-// transaction is delivered, the participant can be removed, and who said what and why is on
-// every node's record, also after all of them were killed.
+// If a participant is permanently lost before it acknowledges a commit, the transaction waits until an
+// operator resolves the branch (R10). The command shows the evidence and asks for confirmation. The
+// transaction then counts as delivered, and the participant can be deleted. Every node's audit trail
+// has the operator, the action and the reason, even after all nodes are killed.
 
 import (
 	"bytes"
@@ -50,7 +49,7 @@ func TestParticipantGoneForEver(t *testing.T) {
 		}
 	}
 
-	// bank-b dies between the decision and its delivery, and its disk with it.
+	// bank-b and its disk are lost between the decision and its delivery.
 	c.holdAll("after-decision")
 	defer c.releaseAll("after-decision")
 	txid := mustTxID(t)
@@ -94,7 +93,7 @@ func TestParticipantGoneForEver(t *testing.T) {
 	if says(text, "branch 2 at bank-b is resolved as committed; the transaction is committed"); code != 0 {
 		t.Errorf("exit code %d", code)
 	}
-	if text, code = decree("", append(resolve, "--yes")...); code != 0 { // again: as once
+	if text, code = decree("", append(resolve, "--yes")...); code != 0 { // The command is idempotent.
 		t.Errorf("exit code %d, %s", code, text)
 	}
 	text, code = decree("", "tx", "resolve", txid, "--branch", "2", "--as", "aborted", "--reason", "another mind", "--yes")

@@ -34,7 +34,7 @@ func rollingUpgrade(t *testing.T, before string) {
 	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
 	for _, s := range []*testcluster.Node{n1, n2} {
 		upgrade(s, after)
-		for _, leader := range []*testcluster.Node{n1, n3} { // one of either release
+		for _, leader := range []*testcluster.Node{n1, n3} { // one of each version
 			c.handTo(leader)
 			w.progress()
 		}
@@ -93,8 +93,8 @@ func TestSnapshotsCrossVersions(t *testing.T) {
 	})
 }
 
-// refusesToGoBack puts an older binary in a node's place, which has to end and to say
-// what is wrong; the newer one then finds everything as it was.
+// refusesToGoBack checks that an older binary exits with an explanation, and leaves the node's data
+// intact for the newer one.
 func (c *testCluster) refusesToGoBack(s *testcluster.Node, older, newer string) {
 	c.t.Helper()
 	c.must(s.Stop())
@@ -111,7 +111,7 @@ func (c *testCluster) refusesToGoBack(s *testcluster.Node, older, newer string) 
 	c.sameHistory()
 }
 
-// commitOne commits a transaction of no consequence and gives its txid.
+// commitOne commits a small transaction and returns its txid.
 func (c *testCluster) commitOne() string {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -126,19 +126,19 @@ func (c *testCluster) commitOne() string {
 	return r.TxID
 }
 
-// handTo has a node lead, and waits until it does.
+// handTo transfers leadership to a node and waits until it leads.
 func (c *testCluster) handTo(s *testcluster.Node) {
 	c.t.Helper()
 	c.await(s.Name()+" to lead", func(ctx context.Context) bool {
 		if st, err := c.Client.NodeStatus(ctx, s.Endpoint); err == nil && st.GetLeader() == s.Name() {
 			return true
 		}
-		_ = c.Client.TransferLeadership(ctx, s.Name()) // perhaps it did not catch up in time: again
+		_ = c.Client.TransferLeadership(ctx, s.Name()) // This is retried if the node has not caught up.
 		return false
 	})
 }
 
-// sameHistory waits until all nodes tell the same transactions with the same outcomes.
+// sameHistory waits until all nodes list the same transactions with the same outcomes.
 func (c *testCluster) sameHistory() {
 	c.t.Helper()
 	var at []*client.Client
@@ -151,7 +151,7 @@ func (c *testCluster) sameHistory() {
 	})
 }
 
-// history is the transactions that a node tells of; empty where it does not.
+// history returns a node's list of transactions, or "" after an error.
 func history(ctx context.Context, c *client.Client) string {
 	var told strings.Builder
 	for tx, err := range c.List(ctx, client.Filter{}) {

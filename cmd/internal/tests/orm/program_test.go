@@ -20,7 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// A request tells a scenario program to run one transaction block.
+// A request asks a scenario program to run one transaction block.
 type request struct {
 	Key       string   `json:"key,omitempty"`
 	TimeoutMS int64    `json:"timeout_ms,omitempty"`

@@ -53,7 +53,7 @@ func (s stack) String() string {
 }
 
 // stacksOn returns the selected stacks that work when "billing" is on this engine. With the flag
-// -program they are whatever -stacks names, so that the suite can test somebody else's adapter.
+// -program they are whatever -stacks names, so that the suite can test a third-party adapter.
 func stacksOn(engine databases.Engine) []stack {
 	if *programCommand != "" && *onlyStacks != "" {
 		return stacks(strings.Split(*onlyStacks, ",")...)

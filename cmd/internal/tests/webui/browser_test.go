@@ -20,7 +20,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// tab is a page in a real browser, with a memory of what it complained about.
+// A tab is a page in a real browser, with the errors that it has reported.
 type tab struct {
 	t   testing.TB
 	ctx context.Context
@@ -30,7 +30,7 @@ type tab struct {
 	offline    bool // a node is down on purpose: requests may fail
 }
 
-// newBrowser starts Chromium: CHROMIUM, or what it is called on the PATH.
+// newBrowser starts the browser that CHROMIUM names, or one from the PATH.
 func newBrowser(t testing.TB) context.Context {
 	t.Helper()
 	path := os.Getenv("CHROMIUM")
@@ -43,12 +43,12 @@ func newBrowser(t testing.TB) context.Context {
 		t.Fatal("Chromium is not installed; run scripts/chromium.sh")
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:],
-		chromedp.ExecPath(path), chromedp.NoSandbox, // all it loads is ours
+		chromedp.ExecPath(path), chromedp.NoSandbox, // It loads only the test's pages.
 		chromedp.Flag("disable-dev-shm-usage", true), chromedp.WSURLReadTimeout(poll.Timeout),
 		chromedp.Flag("force-color-profile", "srgb"), chromedp.Flag("ignore-certificate-errors", true), chromedp.Flag("hide-scrollbars", false))
 	ctx, cancel := chromedp.NewExecAllocator(context.Background(), options...)
 	t.Cleanup(cancel)
-	quiet := func(string, ...any) {} // it complains of events that are newer than it
+	quiet := func(string, ...any) {} // chromedp logs an error for each event type that it does not know.
 	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithErrorf(quiet))
 	t.Cleanup(cancel)
 	if err := chromedp.Run(ctx); err != nil {
@@ -79,8 +79,8 @@ func signedIn(browser context.Context, token string) context.Context {
 // signedOut returns the same browser, but its new tabs start without a token.
 func signedOut(browser context.Context) context.Context { return signedIn(browser, "") }
 
-// open opens a tab that is by default signed in as an operator. When the test ends, nothing may have gone
-// wrong in it.
+// open opens a tab that is by default signed in as an operator. The test fails if the tab reports an
+// error.
 func open(t testing.TB, browser context.Context, url string, l look) *tab {
 	t.Helper()
 	ctx, cancel := chromedp.NewContext(browser)
@@ -105,7 +105,7 @@ func open(t testing.TB, browser context.Context, url string, l look) *tab {
 		runtime.Enable(), log.Enable(),
 		emulation.SetDeviceMetricsOverride(int64(l.width), int64(l.height), 1, l.phone),
 		emulation.SetTouchEmulationEnabled(l.phone),
-		emulation.SetFocusEmulationEnabled(true), // keys reach it beside other tabs
+		emulation.SetFocusEmulationEnabled(true), // The tab gets key presses even if others are open.
 		emulation.SetEmulatedMedia().WithFeatures([]*emulation.MediaFeature{
 			{Name: "prefers-color-scheme", Value: scheme},
 		}),
@@ -137,7 +137,7 @@ func (p *tab) hear(event any) {
 	}
 }
 
-// wantPeace checks that nothing was thrown, logged as an error, or against the policy.
+// wantPeace checks that there was no exception, logged error or Content Security Policy violation.
 func (p *tab) wantPeace() {
 	var violations []string
 	if err := chromedp.Run(p.ctx, chromedp.Evaluate("window.violations", &violations)); err != nil {
@@ -163,7 +163,7 @@ func (p *tab) run(actions ...chromedp.Action) {
 	}
 }
 
-// text is what can be read, in one line.
+// text returns an element's visible text on one line.
 func (p *tab) text(selector string) string {
 	p.t.Helper()
 	var s string
@@ -178,7 +178,7 @@ func (p *tab) eval(script string) any {
 	return v
 }
 
-// wants waits until something holds in the page, as a script says it.
+// wants waits until a JavaScript expression is true.
 func (p *tab) wants(what, script string) {
 	p.t.Helper()
 	poll.NoError(p.t, what, func() error {
@@ -189,7 +189,7 @@ func (p *tab) wants(what, script string) {
 	})
 }
 
-// pageError reports a condition that is false. It reads the page only when it is printed, so
+// pageError reports a condition that is false. It reads the web UI only when it is printed, so
 // that polling stays cheap.
 type pageError struct {
 	tab    *tab
@@ -200,7 +200,7 @@ func (e pageError) Error() string {
 	return fmt.Sprintf("%s is false; the page says: %.1500s", e.script, e.tab.text("body"))
 }
 
-// reads waits until words can be read.
+// reads waits until an element shows the words.
 func (p *tab) reads(selector, words string) {
 	p.t.Helper()
 	p.wants(fmt.Sprintf("%q in %s", words, selector),
@@ -219,7 +219,7 @@ func (p *tab) goTo(hash string) {
 	p.eval(fmt.Sprintf("location.hash = %q", hash))
 }
 
-// shot takes a picture of the window.
+// shot takes a screenshot of the window.
 func (p *tab) shot() []byte {
 	p.t.Helper()
 	var png []byte
@@ -234,7 +234,7 @@ const (
 	end    = kb.End
 )
 
-// newTxID makes a UUIDv7 of this moment.
+// newTxID returns a UUIDv7 with the current time.
 func newTxID(t testing.TB) string {
 	t.Helper()
 	id, err := client.NewTxID()

@@ -25,7 +25,7 @@ import (
 // root is the top of the repository.
 const root = "../../../.."
 
-// decreeBinary is the decree that is tested: that of the build, or DECREE_BIN.
+// decreeBinary returns DECREE_BIN, or else the path of bin/decree.
 func decreeBinary(t testing.TB) string {
 	path := os.Getenv("DECREE_BIN")
 	if path == "" {
@@ -225,7 +225,7 @@ func (x *testCluster) submitWithKey(key, wait string, branches ...string) string
 	return found.Transactions[0].Txid
 }
 
-// awaitEverywhere waits until each node tells of a transaction: a page may be any node's.
+// awaitEverywhere waits until every node has the transaction, because any node may serve the web UI.
 func (x *testCluster) awaitEverywhere(id string) {
 	x.t.Helper()
 	for _, n := range x.Nodes {

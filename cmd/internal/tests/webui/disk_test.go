@@ -1,7 +1,6 @@
 package webui
 
-// What is proven here: a disk that is full is named in the first line of the page, until there
-// is room.
+// The first line of the web UI must report a full disk until space is freed.
 
 import (
 	"errors"
@@ -47,6 +46,6 @@ func TestFullDisk(t *testing.T) {
 	if err := os.Remove(stranger); err != nil {
 		t.Fatal(err)
 	}
-	f.Close() // it held the room
+	f.Close() // An open file keeps its space.
 	p.wants("calm again", `!document.querySelector("#banner").textContent`)
 }

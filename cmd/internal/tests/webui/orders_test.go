@@ -54,7 +54,7 @@ func TestOrdersDuringAnOutage(t *testing.T) {
 		p.reads("#participant-orders", "Waiting for it 0 transactions")
 	})
 	at("a new transaction shows the whole outage", "#/tx", func(p *tab) {
-		// Make the outage an hour old in the leader's view, which the page reads at each update.
+		// Make the outage an hour old in the leader's view, which the web UI reads at each update.
 		p.run(chromedp.Evaluate(`import("/ui/live.js").then(({ live }) => live.subscribe(() => {
 			for (const l of live.leader?.loads ?? []) if (l.failures) l.failing_since = new Date(Date.now() - 3630e3).toISOString();
 		}, new AbortController().signal))`, nil, awaited))

@@ -1,9 +1,9 @@
 package webui
 
-// What is proven here, in a real browser and against three real processes: each screen
-// shows what is so, and is used by keyboard; text from outside stays text; the
-// page stays quick with a hundred thousand transactions, and goes on by itself when nodes
-// fall. In none of it is an error logged, or the policy of its contents broken.
+// These tests use a real browser and three nodes. Each screen must show the cluster's state and work
+// with the keyboard, and untrusted text must not become markup. The web UI must stay responsive with
+// 100,000 transactions and recover when nodes fail. It must log no error or Content Security Policy
+// violation.
 
 import (
 	"encoding/json"
@@ -60,7 +60,7 @@ func TestPage(t *testing.T) {
 	t.Run("failover", func(t *testing.T) { failover(t, x, browser) })
 }
 
-// timelines looks at each story, and at one that ends while it is looked at.
+// timelines checks the timeline of each sample transaction, and of one that ends while it is shown.
 func timelines(t *testing.T, x *testCluster, browser ctx, home string, s stories) {
 	p := open(t, browser, home+"#/tx/"+s.commit, desk)
 	p.reads("h1", "Committed")
@@ -102,7 +102,7 @@ func timelines(t *testing.T, x *testCluster, browser ctx, home string, s stories
 	p.reads("h1", "Transaction not found")
 }
 
-// inOrder checks that what a drawing shows goes from left to right as the protocol does.
+// inOrder checks that a timeline shows the protocol's steps from left to right.
 func inOrder(p *tab) {
 	p.t.Helper()
 	script := `(() => {
@@ -134,13 +134,13 @@ func keyboard(t *testing.T, browser ctx, home string, s stories) {
 	p.reads("h1", "Transactions")
 	p.press("/")
 	p.wants("the search", `document.activeElement.id === "find"`)
-	p.eval(`document.activeElement.value = ""`) // the driver types what a browser would not: the shortcut
+	p.eval(`document.activeElement.value = ""`) // Unlike a browser, chromedp also types the shortcut's character.
 	p.press(s.commit[:23])
 	p.wants("the one", `document.querySelectorAll(".list .trow").length >= 1 && [...document.querySelectorAll(".list .trow")].every((row) => row.dataset.txid.startsWith("`+s.commit[:23]+`"))`)
 	p.press(escape)
 	p.press("g", "t")
 
-	// Everything can be reached by tab, in the order in which it is read, and shows it.
+	// The Tab key reaches every control in reading order, and the focus is visible.
 	p.press("g", "p")
 	p.run(chromedp.Reload())
 	p.reads("h1", "Participants")
@@ -210,7 +210,7 @@ func actions(t *testing.T, x *testCluster, browser ctx, home string, s stories) 
 	}
 }
 
-// themes are the system's, until somebody chooses.
+// themes checks that the web UI follows the system's theme until the user chooses one.
 func themes(t *testing.T, browser ctx, home string) {
 	p := open(t, browser, home, desk)
 	ground := `getComputedStyle(document.body).backgroundColor`
@@ -224,8 +224,8 @@ func themes(t *testing.T, browser ctx, home string) {
 
 const evil = `<img src=x onerror="window.pwned=1"><script>window.pwned=1</script>"'&` + "\u202e\u0000javascript:alert(1)"
 
-// hostile serves the page with answers whose every text is an attack, beside a real reason
-// that went through a real cluster.
+// hostile serves the web UI with an injection attempt in every text of the responses. One more goes
+// through a real cluster as a reason.
 func hostile(t *testing.T, x *testCluster, browser ctx) {
 	id := x.submit("delivery", branch("orders", behaviour{Vote: "abort", Reason: evil}))
 	p := open(t, browser, x.url(x.leader())+"/#/tx/"+id, desk)
@@ -269,7 +269,7 @@ type readCloser struct{ *strings.Reader }
 
 func (readCloser) Close() error { return nil }
 
-// poison replaces every text that somebody outside may choose.
+// poison replaces every text that an outside party controls.
 func poison(v any, name string) any {
 	switch v := v.(type) {
 	case map[string]any:
@@ -309,8 +309,8 @@ func failover(t *testing.T, x *testCluster, browser ctx) {
 	p.wants("calm again", `!document.querySelector("#banner").textContent && !document.body.classList.contains("stale")`)
 }
 
-// A hundred thousand transactions: the list scrolls through all of them with some dozens of
-// rows in the document, and no frame of it takes long.
+// The list must scroll through 100,000 transactions with only dozens of rows in the DOM, and without a
+// slow frame.
 func TestHundredThousand(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes a minute to fill")

@@ -22,7 +22,7 @@ import (
 
 var screenshots = flag.String("screenshots", "", "write the README's picture of the page into this directory")
 
-// stories are transactions that a talk would show.
+// stories has the txids of the sample transactions.
 type stories struct{ commit, healed, no, damage, pending string }
 
 func tell(x *testCluster) (s stories) {
@@ -75,7 +75,7 @@ func TestScreenshots(t *testing.T) {
 	p.keep(cmp.Or(*screenshots, t.TempDir()), "commit-light")
 }
 
-// No picture is kept that no document shows.
+// Every screenshot in the repository must appear in a document.
 func TestPicturesAreShown(t *testing.T) {
 	kept, err := filepath.Glob(filepath.Join(root, "transport/web/screenshots/*"))
 	if err != nil || len(kept) == 0 {
@@ -92,7 +92,7 @@ func TestPicturesAreShown(t *testing.T) {
 	}
 }
 
-// keep writes a picture of the window.
+// keep saves a screenshot of the window.
 func (p *tab) keep(dir, name string) {
 	p.t.Helper()
 	if err := os.WriteFile(filepath.Join(dir, name+".png"), small(p.t, p.shot()), 0o644); err != nil {
@@ -100,8 +100,8 @@ func (p *tab) keep(dir, name string) {
 	}
 }
 
-// small is a picture of 256 colours, those that it has most of, among them one of each
-// kind: the page is of few, and the edges of its letters can bear it.
+// small reduces a screenshot to 256 colours: the most frequent ones, including one from each group of
+// similar colours. The web UI has few colours, so this affects only the edges of letters.
 func small(t testing.TB, shot []byte) []byte {
 	t.Helper()
 	picture, err := png.Decode(bytes.NewReader(shot))

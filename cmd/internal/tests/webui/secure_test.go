@@ -1,8 +1,7 @@
 package webui
 
-// What is proven here: where a node asks who calls, the page shows nothing until somebody
-// signs in, a reader can look and not act, an operator can, and what they signed in with
-// stays in the tab.
+// If a node requires authentication, the web UI shows nothing until the user signs in. A reader can only
+// view, an operator can also act, and the token stays in the tab.
 
 import (
 	"crypto/tls"
@@ -19,7 +18,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// securedNode is one node that speaks TLS, and the tokens of its people.
+// securedNode is one node with TLS, and its users' tokens.
 type securedNode struct {
 	url              string
 	reader, operator string
@@ -154,7 +153,7 @@ func TestSignIn(t *testing.T) {
 	p.reads("table", "operator/ada")
 }
 
-// A certificate that expires is told, and what the page says to do ends that.
+// The web UI reports an expired certificate, and following its advice fixes the problem.
 func TestExpiredCertificate(t *testing.T) {
 	t.Parallel()
 	c := newSecuredNode(t)

@@ -1,7 +1,7 @@
 package webui
 
-// What is proven here: whatever state the page is in, it is no wider than a phone, and axe
-// finds nothing that would keep somebody from using it, by day and by night.
+// In every state and both themes, the web UI must fit a phone's width and pass axe's accessibility
+// checks.
 
 import (
 	"encoding/json"
@@ -22,7 +22,7 @@ import (
 
 var pictures = flag.String("pictures", "", "write a picture of each state in each look into this directory")
 
-// gallery is a tab that is looked at in every look.
+// A gallery is a tab that is checked in each screen size and theme.
 type gallery struct {
 	*tab
 	axe string
@@ -39,11 +39,11 @@ func newGallery(t testing.TB, browser ctx, url string) *gallery {
 		t.Fatal(err)
 	}
 	g := &gallery{open(t, browser, "about:blank", desk), string(axe)}
-	g.run(cdppage.SetBypassCSP(true), chromedp.Navigate(url)) // axe makes styles of its own
+	g.run(cdppage.SetBypassCSP(true), chromedp.Navigate(url)) // axe injects styles.
 	return g
 }
 
-// at shows a screen, and looks at it.
+// at opens a screen and checks it.
 func (g *gallery) at(name, hash string) {
 	g.t.Helper()
 	g.goTo(hash)
@@ -51,8 +51,8 @@ func (g *gallery) at(name, hash string) {
 	g.see(name)
 }
 
-// see looks at what is shown: as it is on a desk and on a phone, in the light and in the dark.
-// The short form leaves out two of the four.
+// see checks the current screen at desktop and phone size, in the light and the dark theme. Under
+// -short it checks two of the four combinations.
 func (g *gallery) see(name string) {
 	g.t.Helper()
 	for _, l := range []look{desk, {width: 390, height: 844, phone: true, dark: true}, night, phone} {
@@ -70,7 +70,7 @@ func (g *gallery) see(name string) {
 		g.run(emulation.SetDeviceMetricsOverride(int64(l.width), int64(l.height), 1, l.phone),
 			emulation.SetEmulatedMedia().WithFeatures([]*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}))
 		g.run(chromedp.Evaluate(`new Promise((r) => requestAnimationFrame(() => requestAnimationFrame(r)))`, nil, awaited))
-		// Not innerWidth: that of a phone grows with what is too wide.
+		// On a phone, innerWidth grows with overflowing content, so it cannot be the limit.
 		g.wants(title+": nothing wider than the window", fmt.Sprintf(`document.documentElement.scrollWidth <= %d`, l.width))
 		g.wantNothingCutOff(title, l.width)
 		if *pictures != "" {

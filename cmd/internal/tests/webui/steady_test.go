@@ -1,8 +1,7 @@
 package webui
 
-// What is proven here: updates under load take nothing out of somebody's hands. A press
-// that lasts through an update counts, also where the node falls meanwhile, and focus and
-// selection stay where they are.
+// Live updates must not disturb the user's input. A click that spans an update still counts, even if
+// the node fails meanwhile, and the focus and the selection do not move.
 
 import (
 	"fmt"
@@ -41,7 +40,7 @@ func TestUpdatesLeaveHandsAlone(t *testing.T) {
 		getSelection().selectAllChildren(error);
 		document.querySelector("[aria-label='Resolve branch 2']").focus();
 	})()`)
-	minute, presses := 60, 40 // of updates, one a second
+	minute, presses := 60, 40 // There is one update each second.
 	if testing.Short() {
 		minute, presses = 5, 5
 	}
@@ -49,7 +48,7 @@ func TestUpdatesLeaveHandsAlone(t *testing.T) {
 	p.wants("the selected error", `getSelection().toString().includes("HTTP 503")`)
 	p.wants("the focus", `document.activeElement.getAttribute("aria-label") === "Resolve branch 2"`)
 
-	// press holds the button down, and returns what lets it go.
+	// press holds the button down, and returns a function that releases it.
 	const resolve = "[aria-label='Resolve branch 2']"
 	press := func() (release func()) {
 		t.Helper()
@@ -63,7 +62,7 @@ func TestUpdatesLeaveHandsAlone(t *testing.T) {
 		}
 		return func() { t.Helper(); p.run(mouse(input.MouseReleased, 0)) }
 	}
-	// Under a press the page asks once at most, maybe before this test looks; the stream goes on.
+	// During a press the web UI fetches at most once, possibly before this check, but the stream continues.
 	p.run(chromedp.Evaluate(`import("/ui/live.js").then((m) => { window.live = m.live; })`, nil, awaited))
 	for range presses {
 		release := press()
@@ -83,7 +82,7 @@ func TestUpdatesLeaveHandsAlone(t *testing.T) {
 		p.wants("the focus on "+screen, `document.activeElement === window.held`)
 	}
 
-	// What the banner has to say would move the button, and its participant cannot be asked.
+	// The banner's new text would move the button, and its participant cannot be queried.
 	p.goTo("#/tx/" + s.pending)
 	p.wants("the button", fmt.Sprintf("document.querySelector(%q)", resolve))
 	release := press()

@@ -1,7 +1,7 @@
 package webui
 
-// What is proven here: somebody who follows a stuck transaction from the overview to its end is
-// told the truth on every screen, finds it by what they have, and keeps what they hold.
+// A user follows a stuck transaction from the overview until it ends. Every screen must show its state
+// correctly, searches must find it, and updates must keep the user's selection.
 
 import (
 	"fmt"
@@ -76,7 +76,7 @@ func (p *tab) lists(txids ...string) {
 		.map((row) => row.dataset.txid).join() === %q`, strings.Join(txids, ",")))
 }
 
-// firstMinute needs no command line that knows where the cluster is.
+// firstMinute checks that a new user needs no command line that is configured for the cluster.
 func firstMinute(p *tab) {
 	p.reads(".first button", "Run a test transaction")
 	p.run(chromedp.Click(".first button", chromedp.ByQuery), chromedp.Click("dialog button.primary", chromedp.ByQuery))
@@ -105,10 +105,10 @@ func searchByWhatLooksLikeATxID(p *tab, x *testCluster, stuck string) {
 	}
 }
 
-// leavingASearch goes elsewhere before what was typed is looked for.
+// leavingASearch navigates away before the search for the typed text starts.
 func leavingASearch(p *tab) {
 	p.reads("option", "billing")
-	// Timers fire in their order: this one after the search's.
+	// Timers fire in order, so this one fires after the search's.
 	p.run(chromedp.Evaluate(`new Promise((done) => {
 		document.getElementById("find").dispatchEvent(new Event("input"));
 		location.hash = "#/cluster";

@@ -1,7 +1,7 @@
 package webui
 
-// What is proven here: whatever trouble a cluster is in, the first line of the page names the
-// cause, what is lost, and the cure; and so does each transaction that is in trouble.
+// For each kind of problem, the first line of the web UI must name the cause, what is lost, and the fix.
+// So must the screen of each affected transaction.
 
 import (
 	"encoding/json"
@@ -20,7 +20,7 @@ func TestTroubles(t *testing.T) {
 	t.Parallel()
 	x := startNodes(t, testcluster.Config{Nodes: 3})
 	browser := newBrowser(t)
-	last := x.follower() // of the three to answer
+	last := x.follower() // This node is the last to be stopped.
 	home := x.url(last) + "/"
 	p := open(t, browser, home, desk)
 	g := newGallery(t, browser, home)
@@ -31,7 +31,7 @@ func TestTroubles(t *testing.T) {
 	g.at("empty-participants", "#/participants")
 	x.register()
 
-	// A lock: somebody's transaction waits for a slow vote, and holds alice.
+	// A transaction holds the lock on alice while it waits for a slow vote.
 	bank := x.serve("kv", "--path", filepath.Join(t.TempDir(), "bank"))
 	x.decree("participant", "put", "bank", "--target", bank.Address())
 	x.decree("participant", "put", "fraud-check", "--url", x.service.url+"/fraud-check")
@@ -82,7 +82,7 @@ func TestTroubles(t *testing.T) {
 	g.at("participant-down", "#/")
 	g.at("stuck", "#/tx/"+stuck)
 
-	// Damage by hand.
+	// A transaction is damaged.
 	s := tell(x)
 	p.goTo("#/")
 	p.reads("#banner", "shipping rolled back or lost a branch that should have committed. That participant is missing the change. Repair the participant's data, then run decree tx resolve "+s.damage)
@@ -121,7 +121,7 @@ func TestTroubles(t *testing.T) {
 	g.see("keyboard")
 	g.press(escape)
 
-	// One node, a majority, and all.
+	// One node fails, then a majority, and then all.
 	must(t, bank.Kill())
 	var silent []string
 	for _, n := range x.Nodes {
@@ -151,7 +151,7 @@ func TestTroubles(t *testing.T) {
 	g.see("no-answer")
 }
 
-// finds looks for transactions as people do.
+// finds checks the usual ways to search for a transaction.
 func finds(p *tab, s stories, stuck, long, home string) {
 	p.t.Helper()
 	p.goTo("#/tx")
