@@ -22,8 +22,10 @@ if [ "$(id -u)" != 0 ]; then
   sudo -n true 2>/dev/null || fail 'installing requires root'
   apt=(sudo -n "${apt[@]}")
 fi
+exec 9<"$0"
+flock 9 # Two steps of CI may install at once, and apt-get fails instead of waiting.
 echo "installing ${packages[*]}" >&2
-if ! log=$({ "${apt[@]}" update && "${apt[@]}" install -y --no-install-recommends "${packages[@]}"; } 2>&1 </dev/null); then
+if ! log=$({ "${apt[@]}" update && "${apt[@]}" install -y --no-install-recommends "${packages[@]}"; } 2>&1 </dev/null 9<&-); then
   printf '%s\n' "$log" >&2
   fail 'apt-get failed'
 fi

@@ -78,7 +78,7 @@ check 'Python programs' python_programs
 check 'Python library' in_library python 'ruff check --quiet; ruff format --check --quiet; mypy --no-error-summary'
 check 'Node library' in_library node 'npm ci --silent --no-audit --no-fund; npm run --silent lint; npm run --silent typecheck'
 check 'Node tutorial' in_library node 'npm run --silent build; cd tutorial; npm install --silent --no-audit --no-fund; npm run --silent typecheck'
-check 'Java library' in_library java 'mvn --batch-mode --quiet --non-recursive checkstyle:check'
+check 'Java library' in_library java 'JDK_JAVA_OPTIONS=-XX:TieredStopAtLevel=1 mvn --batch-mode --quiet --non-recursive checkstyle:check'
 
 [ ${#failed[@]} = 0 ] || { printf 'lint failed: %s\n' "${failed[*]}" >&2; exit 1; }
 echo "lint: clean${skipped[*]:+, but these linters are missing and did not run: ${skipped[*]}}"

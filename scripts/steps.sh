@@ -3,8 +3,8 @@
 # steps with "step", and ends with "run_steps".
 
 step_names=()
-declare -A step_descriptions step_commands
-step_pid=
+declare -A step_descriptions step_commands step_in_background
+step_pid='' background_pid=''
 
 # step NAME DESCRIPTION [COMMAND...] declares a step. The default command is "make NAME".
 step() {
@@ -14,6 +14,14 @@ step() {
   step_names+=("$name")
   step_descriptions[$name]=$description
   step_commands[$name]=${*@Q}
+}
+
+# background_step is like step, for a check that has no timeouts and shares no files with later steps.
+# When the first of them is reached, they all run in turn at the lowest priority, beside the remaining
+# steps. Their output is printed last, and their times include the wait for the processor.
+background_step() {
+  step "$@"
+  step_in_background[$1]=1
 }
 
 list_steps() {
@@ -35,7 +43,8 @@ stop_step() {
 run_step() {
   local status=0
   set -m
-  GNUMAKEFLAGS=--no-print-directory timeout --kill-after 20 "$2" bash -c "${step_commands[$1]}" </dev/null &
+  GNUMAKEFLAGS=--no-print-directory timeout --kill-after 20 "$2" \
+    nice -n $((${step_in_background[$1]-0} * 19)) bash -c "${step_commands[$1]}" </dev/null &
   step_pid=$!
   set +m
   wait "$step_pid" || status=$?
@@ -43,11 +52,38 @@ run_step() {
   return "$status"
 }
 
+# record_step NAME LIMIT runs a step until at most LIMIT seconds after the start of the script, and
+# writes its row of the table to a file in $step_results.
+record_step() {
+  local name=$1 limit=$2 start=$SECONDS result
+  # Only the table names the steps that did not run, so that the output ends with the one that timed out.
+  ((limit == 0 || start < limit)) || return 0
+  printf '\n=== %s: %s (%s)\n' "$name" "${step_descriptions[$name]}" "${step_commands[$name]//\'/}"
+  if run_step "$name" $((limit > 0 ? limit - start : 0)); then
+    result=ok
+  elif ((limit > 0 && SECONDS >= limit)); then
+    result='TIMED OUT'
+  else
+    result=FAILED
+  fi
+  printf '=== %s: %s, %ds\n' "$name" "$result" $((SECONDS - start))
+  printf '%-9s %5ds%s\n' "$result" $((SECONDS - start)) "${step_in_background[$name]:+ in the background}" >"$step_results/$name"
+}
+
+# record_background_steps LIMIT NAME... runs the background steps among the names. It needs a subshell.
+record_background_steps() {
+  local name
+  trap 'stop_step; exit 130' TERM HUP
+  for name in "${@:2}"; do
+    [ -z "${step_in_background[$name]-}" ] || record_step "$name" "$1"
+  done
+}
+
 # run_steps TITLE MINUTES [NAME...] runs the named steps, or all of them, and prints a table of
 # results and times. It continues after a failure and returns 1 if any step failed. MINUTES limits
 # the whole run; 0 means no limit.
 run_steps() {
-  local title=$1 limit=$(($2 * 60)) name start left result table=() failed=()
+  local title=$1 limit=$(($2 * 60)) name row failed=()
   shift 2
   case ${1-} in
     -h | --help | --list) printf 'Usage: %s [STEP...]\n\nSteps:\n' "$0"; list_steps; return ;;
@@ -59,28 +95,29 @@ run_steps() {
     return 2
   done
 
-  trap 'stop_step; exit 130' INT TERM HUP
+  step_results=$(mktemp -d) || return
+  trap 'rm -rf "$step_results"' EXIT
+  trap '[ -z "$background_pid" ] || kill "$background_pid" 2>/dev/null; stop_step; exit 130' INT TERM HUP
+  [ $# -gt 1 ] || step_in_background=()
   for name; do
-    start=$SECONDS left=$((limit > 0 ? limit - SECONDS : 0))
-    if ((limit > 0 && left <= 0)); then
-      # Only the table names these steps, so that the output ends with the step that timed out.
-      failed+=("$name") table+=("$(printf '%-18s NOT RUN' "$name")")
-      continue
+    if [ -z "${step_in_background[$name]-}" ]; then
+      record_step "$name" "$limit"
+    elif [ -z "$background_pid" ]; then
+      record_background_steps "$limit" "$@" >"$step_results/background.log" 2>&1 &
+      background_pid=$!
     fi
-    printf '\n=== %s: %s (%s)\n' "$name" "${step_descriptions[$name]}" "${step_commands[$name]//\'/}"
-    if run_step "$name" "$left"; then
-      result=ok
-    elif ((limit > 0 && SECONDS >= limit)); then
-      result='TIMED OUT'
-    else
-      result=FAILED
-    fi
-    [ "$result" = ok ] || failed+=("$name")
-    printf '=== %s: %s, %ds\n' "$name" "$result" $((SECONDS - start))
-    table+=("$(printf '%-18s %-9s %5ds' "$name" "$result" $((SECONDS - start)))")
   done
+  if [ -n "$background_pid" ]; then
+    wait "$background_pid"
+    cat "$step_results/background.log"
+  fi
 
-  printf '%s\n' '' "${table[@]}"
+  echo
+  for name; do
+    row=$(cat "$step_results/$name" 2>/dev/null) || row='NOT RUN'
+    printf '%-18s %s\n' "$name" "$row"
+    [[ $row == ok* ]] || failed+=("$name")
+  done
   if [ ${#failed[@]} -gt 0 ]; then
     printf '%s: FAILED after %ds: %s\n' "$title" "$SECONDS" "${failed[*]}" >&2
     return 1
