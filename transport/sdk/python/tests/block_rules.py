@@ -58,9 +58,13 @@ class Rules:
     def warm_client(self):
         """Returns a client that has a template, and a connection to the leader."""
         client = self.enterContext(self.stack.Client())
-        for _ in range(2):
+        self.block(client=client).run(lambda _: None)
+        # A slow response to :begin makes the client drop its template and try another node.
+        for _ in range(20):
             self.block(client=client).run(lambda _: None)
-        return client
+            if client._templates and client._preferred.idle:
+                return client
+        self.fail("the client has no template or no idle connection")
 
     def test_an_interruption_that_leaves_psycopgs_lock_held_does_not_hang(self):
         start, leaked, hung = _drivers.Psycopg.start, [], threading.Event()
