@@ -42,7 +42,7 @@ func TestExampleConsumerAppliesEachMessageOnce(t *testing.T) {
 		must(t, c.Register(t.Context(), bank.Registration()))
 	}
 	program := c.Path("consumer")
-	if output, err := exec.Command("go", "build", "-o", program, consumerExample).CombinedOutput(); err != nil {
+	if output, err := exec.Command("go", "build", "-ldflags=-s", "-o", program, consumerExample).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, output)
 	}
 	c.deposit("bank-a", "alice", 100)

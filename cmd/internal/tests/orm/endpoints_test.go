@@ -18,6 +18,7 @@ import (
 func TestEndpointForms(t *testing.T) {
 	languages := stacks("psycopg", "pg", "jdbc", "sql")
 	skipIfEmpty(t, languages)
+	installAll(t, languages)
 	for _, scheme := range []string{"http", "https"} {
 		if *quick && scheme == "http" { // Most other tests use plain connections.
 			continue
@@ -40,7 +41,7 @@ func TestEndpointForms(t *testing.T) {
 			}
 			w := startWorld(t, databases.Postgres, config)
 			node, down := w.cluster.Nodes[0], ports.ForTest(t)
-			for _, form := range []struct {
+			for i, form := range []struct {
 				name, endpoints string
 				security        []string
 			}{
@@ -49,7 +50,10 @@ func TestEndpointForms(t *testing.T) {
 				{"URLOfGRPCPort", scheme + "://" + node.Endpoint, texts},
 				{"URLOfHTTPPortInAList", down + "," + scheme + "://" + node.HTTP, paths},
 			} {
-				for _, s := range languages {
+				for j, s := range languages {
+					if *quick && i/2 != j%2 { // Each language still gets both ports, and certificates as paths and as text.
+						continue
+					}
 					t.Run(form.name+"/"+s.String(), func(t *testing.T) {
 						p := w.newProgram(t, s, false)
 						p.env = append(append(p.env, "DECREE_ENDPOINTS="+form.endpoints), form.security...)

@@ -151,6 +151,8 @@ func testOrders(t *testing.T, w *world, programs []*program) {
 	count, failovers := 200, 2
 	if full() {
 		count, failovers = 2000, 20
+	} else if *quick {
+		count, failovers = 60, 1
 	}
 	first := w.lastID.Add(int64(count)) - int64(count) + 1
 	queue := make(chan int64)

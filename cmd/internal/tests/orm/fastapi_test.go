@@ -31,6 +31,8 @@ func TestFastAPIExample(t *testing.T) {
 	failovers := 2
 	if full() {
 		failovers = 10
+	} else if *quick {
+		failovers = 1
 	}
 	w := newWorld(t, databases.Postgres)
 	shop := startShop(t, w)

@@ -68,14 +68,19 @@ func (n *namer) names(e exchange) (names []string) {
 // to stack.
 const sampleRate = 12
 
-// The stacks of a library share its calls to decree. TestPostgreSQL always injects every fault at
-// those calls into one stack for each implementation of them.
+// The stacks of a library share its calls to decree. TestPostgreSQL injects every fault at
+// those calls into one stack for each implementation of them, or a third of the faults with -quick.
 var everyCallFault = []string{"django", "sqlalchemy-async", "knex", "jdbc", "gorm"}
 
 // testFaults records each shape of block, and then runs it once for each fault at each of its
 // statements and calls.
 func testFaults(t *testing.T, w *world, p *program) {
-	everyCall := w.billing.isPostgres() && slices.Contains(everyCallFault, p.String())
+	callRate := uint32(sampleRate)
+	if w.billing.isPostgres() && *quick {
+		callRate = 3
+	} else if w.billing.isPostgres() && slices.Contains(everyCallFault, p.String()) {
+		callRate = 1
+	}
 	for _, s := range shapes {
 		t.Run(s.name, func(t *testing.T) {
 			// A library may close its connections after a failure, so both runs start with an order.
@@ -92,7 +97,8 @@ func testFaults(t *testing.T, w *world, p *program) {
 				for i, point := range n.names(e) {
 					for _, f := range faults {
 						name := f.name + "@" + point
-						sampled := full() || e.to == nodes && everyCall || crc32.ChecksumIEEE([]byte(t.Name()+name))%sampleRate == 0
+						hash := crc32.ChecksumIEEE([]byte(t.Name() + name))
+						sampled := full() || e.to == nodes && hash%callRate == 0 || hash%sampleRate == 0
 						// pgjdbc sends the first statement without waiting for BEGIN, so it would commit alone
 						// under any transaction manager.
 						if p.language == "java" && f.perStatement && strings.HasSuffix(point, ":BEGIN") {

@@ -4,6 +4,7 @@ package orm
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io/fs"
@@ -99,6 +100,19 @@ func newInstallation(checkout, dir string) *installation {
 	return in
 }
 
+// installAll installs the programs of the stacks and the server at once.
+func installAll(t testing.TB, stacks []stack) {
+	t.Helper()
+	errs := make([]error, len(stacks))
+	var installing sync.WaitGroup
+	for i, s := range stacks {
+		installing.Go(func() { _, errs[i] = s.install() })
+	}
+	_, err := installed.decree()
+	installing.Wait()
+	check(t, errors.Join(append(errs, err)...))
+}
+
 // source returns where the copy of a directory of the checkout is kept.
 func (in *installation) source(path string) string { return filepath.Join(in.dir, "source", path) }
 
@@ -118,7 +132,7 @@ func (in *installation) installMySQL() (string, error) {
 
 func (in *installation) buildGo() (launcher, error) {
 	binary := filepath.Join(in.dir, "goapp")
-	_, err := run("goapp", []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-o", binary, ".")
+	_, err := run("goapp", []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags=-s", "-o", binary, ".")
 	return launcher{args: []string{binary}}, err
 }
 
@@ -159,6 +173,9 @@ func run(dir string, env []string, name string, args ...string) (string, error) 
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.WaitDelay = time.Second // A child of a killed command may keep its output open.
 	cmd.Dir, cmd.Env, cmd.Stderr = dir, slices.Concat(testcluster.Environment(), env), &stderr
+	if *quick {
+		cmd.Env = append(cmd.Env, "DECREE_TEST_QUICK=1") // The libraries' own tests run fewer combinations.
+	}
 	out, err := cmd.Output()
 	if err != nil {
 		return "", fmt.Errorf("%s: %w\n%s%s", cmd, err, out, &stderr)

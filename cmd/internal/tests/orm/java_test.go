@@ -95,16 +95,20 @@ func TestJavaLibrary(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(javaStacks)...))
 	runJUnit(t, filepath.Join(installed.dir, "java"), "surefire:test")
+	selected := "-Dtest=**/tests/*Test"
+	if *quick {
+		selected = "-Dtest=**/tests/ClientTest"
+	}
 	forEachRelease(t, javaLibrary, func(t *testing.T, released string, upgraded bool) {
 		if upgraded {
 			tests := filepath.Join(released, "tests")
 			editPOM(t, tests, `(decree-spring-boot-starter</artifactId>\s*<version>)[^<]+`, "${1}"+version.Number)
-			runJUnit(t, tests, "test")
+			runJUnit(t, tests, "test", selected)
 			return
 		}
 		// The library and its tests are built together, because installing it could replace the current one.
 		editPOM(t, released, "</modules>", "<module>tests</module></modules>")
-		runJUnit(t, released, "test", "--projects", "tests", "--also-make", "-Dtest=**/tests/*Test", "-Dsurefire.failIfNoSpecifiedTests=false")
+		runJUnit(t, released, "test", "--projects", "tests", "--also-make", selected, "-Dsurefire.failIfNoSpecifiedTests=false")
 	})
 }
 

@@ -47,16 +47,22 @@ func (in *installation) installNode() (launcher, error) {
 		}
 	}
 	env := []string{"PATH=" + bin + string(os.PathListSeparator) + os.Getenv("PATH"),
-		"npm_config_audit=false", "npm_config_fund=false", "npm_config_update_notifier=false", "npm_config_prefer_offline=true"}
+		"npm_config_audit=false", "npm_config_fund=false", "npm_config_update_notifier=false", "npm_config_prefer_offline=true",
+		"NODE_COMPILE_CACHE=" + filepath.Join(in.dir, "node-compile-cache")}
 	npm := func(dir string, args ...string) (out string) {
 		if err == nil {
 			out, err = run(dir, env, filepath.Join(bin, "npm"), args...)
 		}
 		return out
 	}
-	npm(source, "ci")
+	cleanInstall := func(dir string) {
+		if err == nil {
+			_, err = run(dir, env, filepath.Join(in.checkout, "scripts", "npm-ci.sh"))
+		}
+	}
+	cleanInstall(source)
 	archive := npm(source, "pack", "--silent")
-	npm(app, "ci")
+	cleanInstall(app)
 	npm(app, "install", "--no-save", filepath.Join(source, archive))
 	npm(app, "run", "--if-present", "setup")
 	return launcher{args: []string{filepath.Join(bin, "node"), filepath.Join(app, "scenario.mjs")}, env: env}, err
@@ -80,8 +86,12 @@ func TestNodeUnitTests(t *testing.T) {
 	node := must(t, installed.node)
 	must(t, installed.manual) // Some tests compare the manual's code with their own.
 	env := slices.Concat(node.env, []string{"DECREE_BIN=" + must(t, installed.decree)})
-	_, err := run(installed.source(nodeLibrary), env, filepath.Join(filepath.Dir(node.args[0]), "npm"), "test")
+	tests := "node --test test/*.test.mjs" // "npm test" would compile the library again.
+	_, err := run(installed.source(nodeLibrary), env, "sh", "-c", tests)
 	check(t, err)
+	if *quick {
+		tests = "node --test test/cluster.test.mjs"
+	}
 	forEachRelease(t, nodeLibrary, func(t *testing.T, released string, upgraded bool) {
 		current := installed.source(nodeLibrary)
 		if upgraded {
@@ -91,7 +101,7 @@ func TestNodeUnitTests(t *testing.T) {
 			_, err := run(released, env, node.args[0], "node_modules/typescript/bin/tsc", "--noCheck")
 			check(t, err)
 		}
-		_, err := run(released, env, "sh", "-c", "node --test test/*.test.mjs")
+		_, err := run(released, env, "sh", "-c", tests)
 		check(t, err)
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -23,9 +24,7 @@ func TestMySQL(t *testing.T) {
 
 func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
 	skipIfEmpty(t, stacks)
-	for _, s := range stacks {
-		go s.install() // This only starts the download early; program.start reports its error.
-	}
+	installAll(t, stacks)
 	w := newWorld(t, billingEngine)
 	programs := w.startPrograms(t, stacks, true)
 	staging := w.newStaging(t)
@@ -59,7 +58,9 @@ func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
 	// After a failure a transaction may still be open, so the later parts cannot run.
 	ok = ok && t.Run("Joins", func(t *testing.T) { testJoins(t, w, programs) })
 	ok = ok && t.Run("ChangedRegistration", func(t *testing.T) { testChangedRegistration(t, w, programs, staging) })
-	ok = ok && t.Run("LeaderKilled", func(t *testing.T) { testLeaderKills(t, w, programs) })
+	if !*quick || billingEngine == databases.Postgres { // Orders still kills a leader on MySQL.
+		ok = ok && t.Run("LeaderKilled", func(t *testing.T) { testLeaderKills(t, w, programs) })
+	}
 	ok = ok && t.Run("Orders", func(t *testing.T) { testOrders(t, w, programs) })
 	ok = ok && t.Run("OwedCommit", func(t *testing.T) { testOwedCommit(t, w, programs) })
 	ok = ok && t.Run("Serializable", func(t *testing.T) { testSerializable(t, w, programs) })
@@ -88,7 +89,7 @@ func forEach(t *testing.T, programs []*program, test func(*testing.T, *program))
 func TestMariaDBIsRejected(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks("knex", "gorm"))
-	w := newWorld(t, databases.MariaDB)
+	w := startWorld(t, databases.MariaDB, testcluster.Config{Nodes: 1})
 	// Python is missing because the MySQL client library from conda-forge cannot log in to MariaDB.
 	for _, p := range w.startPrograms(t, stacks("knex", "gorm"), false) {
 		got := p.run(t, order(w.newID()), "database_error", "rejected", "refused")

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -60,7 +61,7 @@ func (in *installation) installPython(name, requirement string) (launcher, error
 func TestPythonLibraryInstallsFromAGitURL(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks("psycopg"))
-	w := newWorld(t, databases.Postgres)
+	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
 	p := w.startPrograms(t, []stack{{orm: "psycopg", install: installed.pythonFromGit}}, false)[0]
 	id := w.newID()
 	p.run(t, order(id), "committed")
@@ -79,17 +80,21 @@ func TestPythonUnitTests(t *testing.T) {
 	check(t, ordersDB.server.Exec(t.Context(), "", "ALTER ROLE app CREATEDB")) // Django creates its test databases.
 	env := slices.Concat(python.env, []string{"DECREE_BIN=" + must(t, installed.decree),
 		"ORDERS_URL=" + ordersDB.url(ordersDB.address), "BILLING_URL=" + billingDB.url(billingDB.address)})
-	_, err := run(installed.source(pythonLibrary+"/tests"), env, python.args[0], "-m", "unittest")
+	unittest := []string{"-m", "unittest"}
+	_, err := run(installed.source(pythonLibrary+"/tests"), env, python.args[0], unittest...)
 	check(t, err)
 	if *oldest {
 		return // The tests of the releases need Python 3.11.
+	}
+	if *quick {
+		unittest = append(unittest, "test_blocks.Psycopg")
 	}
 	forEachRelease(t, pythonLibrary, func(t *testing.T, released string, upgraded bool) {
 		env := env
 		if !upgraded {
 			env = append(slices.Clip(env), "PYTHONPATH="+filepath.Join(released, "src"))
 		}
-		_, err := run(filepath.Join(released, "tests"), env, python.args[0], "-m", "unittest")
+		_, err := run(filepath.Join(released, "tests"), env, python.args[0], unittest...)
 		check(t, err)
 	})
 }

@@ -26,7 +26,7 @@ var goStacks = []support{
 // quickStacks are the stacks that the flag -quick runs. They include each implementation of the calls
 // to decree. The libraries' own tests still run, with their adapters.
 var quickStacks = map[databases.Engine][]string{
-	databases.Postgres: append([]string{"django+pgbouncer"}, everyCallFault...),
+	databases.Postgres: {"django+pgbouncer", "sqlalchemy-async", "knex", "jdbc", "gorm"},
 	databases.MySQL:    {"sqlalchemy", "typeorm", "sql"},
 }
 

@@ -1,6 +1,7 @@
 """Tests of the blocks for SQLAlchemy's Session and AsyncSession."""
 
 import itertools
+import os
 import tempfile
 import unittest
 from contextlib import suppress
@@ -197,6 +198,7 @@ class AsyncWithAsyncpg(bridge.InLoop, EveryAsyncStack, EverySession, unittest.Te
     kind = stacks.AsyncSQLAlchemy
 
 
+@unittest.skipIf(os.environ.get("DECREE_TEST_QUICK"), "other classes cover this adapter and this driver")
 class AsyncWithPsycopg(bridge.InLoop, EveryAsyncStack, EverySession, unittest.TestCase):
     kind = stacks.AsyncSQLAlchemyPsycopg
 

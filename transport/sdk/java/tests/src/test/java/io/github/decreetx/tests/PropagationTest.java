@@ -28,6 +28,9 @@ class PropagationTest {
     private static JpaStack decree;
     private static JpaStack narayana;
 
+    /** In CI each case runs with either JPA or JDBC, instead of both. */
+    private static final boolean QUICK = System.getenv("DECREE_TEST_QUICK") != null;
+
     private enum Failure { NONE, INNER, OUTER }
 
     @Configuration(proxyBeanMethods = false)
@@ -77,6 +80,9 @@ class PropagationTest {
         for (Propagation inner : Propagation.values()) {
             for (Failure failure : Failure.values()) {
                 for (boolean jpa : new boolean[] {false, true}) {
+                    if (QUICK && jpa != ((outer.ordinal() + inner.ordinal() + failure.ordinal()) % 2 == 0)) {
+                        continue;
+                    }
                     List<String> got = run(decree, outer, inner, failure, jpa);
                     assertThat(got).as("%s in %s, failure %s, JPA %s", inner, outer, failure, jpa)
                             .isEqualTo(run(narayana, outer, inner, failure, jpa));
