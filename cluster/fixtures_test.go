@@ -125,6 +125,14 @@ func inVirtualTime(t *testing.T, test func(t *testing.T)) {
 	onBothLogStores(t, func(t *testing.T) { synctest.Test(t, test) })
 }
 
+// testSize returns a test's usual size, or its full one with DECREE_TEST_FULL=1.
+func testSize[T any](usual, full T) T {
+	if os.Getenv("DECREE_TEST_FULL") == "1" {
+		return full
+	}
+	return usual
+}
+
 // logPath returns the path of the log in a node's directory.
 func logPath(dir string) string {
 	if logStore == cluster.WAL {

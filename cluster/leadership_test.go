@@ -314,7 +314,7 @@ func TestTransferLeadership(t *testing.T) {
 func TestTransferToANodeThatHasJustRestarted(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
-		for range 20 {
+		for range testSize(8, 20) {
 			c.Apply([]byte("a"))
 			leader, target := c.WaitLeader(), follower(c)
 			c.Stop(target)

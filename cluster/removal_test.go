@@ -117,7 +117,7 @@ func TestIsolatedNodeDoesNotStop(t *testing.T) {
 		c, js := threeNodes(t)
 		away := follower(c)
 		c.Isolate(away)
-		time.Sleep(10 * time.Minute)
+		time.Sleep(testSize(2*time.Minute, 10*time.Minute))
 		c.Network.Heal()
 		c.Apply([]byte("a"))
 		poll.Until(t, away+" follows again", func() bool { return js.of(away).has("a") })
