@@ -8,21 +8,38 @@ postponed=${1:?run make test-long instead of this script}
 harness=./cmd/internal/harness tests=./cmd/internal/tests
 # These packages share the most state between goroutines, so they run again with the race detector.
 concurrent=(
-  ./cluster ./participants/message ./transport ./coordinator ./cmd/internal/daemon ./fsm/async
+  ./participants/message ./cluster ./transport ./coordinator/node ./coordinator ./cmd/internal/daemon ./fsm/async
   ./participants/{grpc,remote,sqldriver} ./transport/{api/...,client,internal/...}
 )
 # "make test" has run these tests of large sizes and long outages, which the detector makes very slow.
+# "make verify" runs them with it.
 large=(
-  TestIsolatedNodeDoesNotStop TestOpenRejectsCorruptDirectory
-  TestFollower{SurvivesAFailedAppend,AppendsAfterInstalledSnapshot,CatchesUpOverSlowLink}
+  TestIsolatedNodeDoesNotStop TestOpenRejectsCorruptDirectory TestFollowerSurvivesAFailedAppend
+  TestFollowerAppendsAfterInstalledSnapshot TestFollowerCatchesUpOverSlowLink
+  TestTransferToANodeThatHasJustRestarted TestStaleFollowerCannotConfirmRemoval
+  TestRecoveredNodeIgnoresFormerPeers TestRestartedFollowerCatchesUpWithoutBackoff
+  TestRejoiningFollowerDoesNotDeposeLeader TestAClusterIsRecoveredFromANodeThatProtectedItsLog
   TestLongOutageHasBoundedCost TestDeadParticipantIsBounded TestDeadlinesAreBounded
   TestListsThatCannotBeTrusted TestSubmissionAllocations
+  TestOvernightLoadKeepsMemoryAndDiskBounded TestRetentionOfEarlierLeadersAppliesUntilItIsRecorded
+  TestRetentionFallsOnceEveryMemberHasLoweredIt TestLongestRetentionAppliesWhileItsMemberIsDown
+  TestKeysAreKeptForTheRetentionAtAnyRate TestAFullMemoryRejectsTransactionsAndKeepsKeys
+  TestNewLeaderFollowsOnlyPlausibleClockJumps TestHorizonAdvancesInAnIdleCluster
+  TestWaitingTransactionsAreSmall TestADamagedNodeRefusesOrAnswersCorrectly TestLogEntriesPerTransaction
 )
-# These check the test tools rather than the coordinator. "make test-race" runs them.
+# These check the test tools rather than the coordinator, or are variants of a test that runs here.
+# "make test-race" runs them.
 tools=(
   TestStopped TestKilledOutright TestBankClosesAfterFailovers TestCutLinksAreFelt TestDemoStopped
   TestChaosLeavesNothing TestSerializableIsolationAloneHasCycles
+  TestBankWithFailovers TestDemo TestTutorialScriptCleansUpAfterAnInterruptedStart
 )
+
+# A renamed test would make this script slower without any other sign.
+defined=$(git grep -ohE '^func Test[A-Za-z0-9_]+' -- '*_test.go')
+for name in "${large[@]}" "${tools[@]}"; do
+  grep -qxF "func $name" <<<"$defined" || echo "test-long.sh: warning: it lists $name, but there is no such test" >&2
+done
 
 # pattern NAME... prints a regular expression that matches exactly these tests.
 pattern() { local IFS='|'; echo "^($*)$"; }
@@ -35,24 +52,34 @@ race() { CGO_ENABLED=1 run "$@" -race -exec "'$PWD/scripts/race-exec.sh'"; }
 # builds its servers with it.
 suites() { run -skip "$(pattern "${tools[@]}")" "$@"; }
 
-# The other packages run only their skipped tests, and the conformance suite of the SQL drivers.
+# The other packages run only their skipped tests. Those include a run of the conformance suite for
+# MySQL but none for PostgreSQL, so that one is added.
 skipped_tests() {
-  local package name packages=() names=(TestConformance)
+  local package name packages=() names=() status=0
   while read -r package name; do
     [[ $package == "$harness"/* || $package == "$tests"/* || " ${concurrent[*]} " == *" $package "* ]] && continue
-    packages+=("$package") names+=("$name")
+    names+=("$name")
+    [ "$package" = ./participants/postgres ] || packages+=("$package")
   done <"$postponed" || return
-  race -run "$(pattern "${names[@]}")" "${packages[@]}"
+  race -run "$(pattern TestConformance "${names[@]}")" ./participants/postgres &
+  race -run "$(pattern "${names[@]}")" "${packages[@]}" || status=1
+  wait $! && return "$status"
 }
 
-# The e2e tests run one at a time, so they start first. The groups beside them take turns, because
-# the suites' many server processes would leave the other tests too little of the processor.
+# The suites mostly wait and the race detector mostly computes, so they run side by side. The suites
+# take turns, because their many server processes would leave the other tests too little of the processor.
 status=0
-suites "$tests/e2e" &
-e2e=$!
+{
+  suites -parallel 3 "$tests/e2e" || status=1
+  suites -p 2 "$harness"/banktest "$tests"/serializable "$harness"/... || status=1
+  exit "$status"
+} &
+servers=$!
 race -p 3 -skip "$(pattern "${large[@]}")" "${concurrent[@]}" || status=1
+suites "$tests/manual" &
+manual=$!
 skipped_tests || status=1
 race -C "$tests/orm/goapp" . || status=1
-suites -p 3 "$tests"/{manual,serializable} "$harness"/{banktest,...} || status=1
-wait "$e2e" || status=1
+wait "$manual" || status=1
+wait "$servers" || status=1
 exit "$status"
