@@ -41,7 +41,7 @@ func runBench(t testing.TB, args ...string) benchmark.Report {
 func extendUntil(t *testing.T, window time.Duration, measure func(window time.Duration) (enough bool)) {
 	t.Helper()
 	for !measure(window) {
-		if window *= 2; window > patience {
+		if window *= 2; window > hangTimeout {
 			t.Fatalf("too few samples in a window of %s", window/2)
 		}
 	}
@@ -152,8 +152,8 @@ func TestBenchHistoryRunsEveryPhase(t *testing.T) {
 	}
 }
 
-// TestBenchElsewhere measures a cluster that runs already.
-func TestBenchElsewhere(t *testing.T) {
+// TestBenchOfAnExistingCluster measures a cluster that runs already.
+func TestBenchOfAnExistingCluster(t *testing.T) {
 	fullOnly(t)
 	c := startCluster(t)
 	leader, _ := c.leader(0, nil)

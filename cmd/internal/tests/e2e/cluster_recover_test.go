@@ -31,7 +31,7 @@ func (c *testCluster) dataDir(s *testcluster.Node) string { return filepath.Join
 
 // transfer runs a transaction at both banks.
 func (c *testCluster) transfer(ctx context.Context, txid string) (client.Result, error) {
-	return c.Client.Submit(ctx, client.Transaction{TxID: txid, Timeout: patience, Branches: []client.Branch{
+	return c.Client.Submit(ctx, client.Transaction{TxID: txid, Timeout: hangTimeout, Branches: []client.Branch{
 		client.JSON("bank-a", add("alice", 1)), client.JSON("bank-b", add("bob", 1)),
 	}})
 }
@@ -136,7 +136,7 @@ func frequentSnapshots() testcluster.Config {
 // keyed is a transaction that counts its commits and returns the count.
 func keyed(key string) client.Transaction {
 	ops := []map[string]any{{"op": "add", "key": key, "amount": 1}, {"op": "get", "key": key}}
-	return client.Transaction{Key: key, Timeout: patience, Branches: []client.Branch{client.JSON("bank-a", map[string]any{"ops": ops})}}
+	return client.Transaction{Key: key, Timeout: hangTimeout, Branches: []client.Branch{client.JSON("bank-a", map[string]any{"ops": ops})}}
 }
 
 // commitKeys commits a few keyed transactions and returns their responses by key.
@@ -187,15 +187,15 @@ func (c *testCluster) checkKeys(ctx context.Context, n *testcluster.Node, first 
 	}
 }
 
-func TestRestoreAfterAllIsLost(t *testing.T) {
+func TestRestoreAfterEveryNodeIsLost(t *testing.T) {
 	c := startSecuredCluster(t, frequentSnapshots())
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*hangTimeout)
 	defer cancel()
 	keys := c.commitKeys(ctx)
 	c.compactLogs(ctx)
 	finished := c.mustTransfer(ctx)
 	c.settled(finished) // The receipts are logged after the answer, and the backup must have them.
-	open, err := c.Client.Begin(ctx, patience)
+	open, err := c.Client.Begin(ctx, hangTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -322,7 +322,7 @@ func recoverFromALostQuorum(t *testing.T, snapshots bool) {
 		cfg = frequentSnapshots()
 	}
 	c := startSecuredCluster(t, cfg)
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*hangTimeout)
 	defer cancel()
 	keys := c.commitKeys(ctx)
 	if snapshots {

@@ -126,7 +126,7 @@ func TestClusterScript(t *testing.T) {
 }
 
 // After a reboot, stale pid files can name unrelated processes.
-func TestClusterScriptSparesStrangers(t *testing.T) {
+func TestClusterScriptDoesNotKillUnrelatedProcesses(t *testing.T) {
 	t.Parallel()
 	s := newScripted(t)
 	stranger := exec.Command("sleep", "600")
@@ -152,7 +152,7 @@ func TestClusterScriptSparesStrangers(t *testing.T) {
 }
 
 // The node exits because its port is in use.
-func TestClusterScriptTellsWhyANodeEnds(t *testing.T) {
+func TestClusterScriptReportsWhyANodeExited(t *testing.T) {
 	t.Parallel()
 	s := newScripted(t)
 	other := newScripted(t)

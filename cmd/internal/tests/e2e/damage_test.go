@@ -17,11 +17,11 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-func TestDamageIsSeen(t *testing.T) {
+func TestManualRollbackIsReportedAsDamage(t *testing.T) {
 	m := &shopTest{testCluster: startSecuredCluster(t, testcluster.Config{})}
 	postgres := databases.ForTest(t, databases.Postgres, databases.Options{})
 	m.register("orders", "postgres", postgres, orderTables)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	config := map[string]any{"dsn": "file:" + m.Dir() + "/orders.dsn", "raw_sql": true}
 	if _, err := m.Client.PutParticipant(ctx, &decreev1.Participant{Name: "orders", Driver: "postgres", Config: mustStruct(t, config)}); err != nil {
@@ -65,7 +65,7 @@ func TestDamageIsSeen(t *testing.T) {
 			t.Errorf("decree %s:\n%s%s", strings.Join(args, " "), text, stderr.String())
 		}
 	}
-	statusSays(t, leader.Endpoint, exitDamaged, "orders rolled back or lost a branch that should have committed", "That participant is missing the change.", "decree tx resolve "+txid+" --branch 1")
+	awaitStatus(t, leader.Endpoint, exitDamaged, "orders rolled back or lost a branch that should have committed", "That participant is missing the change.", "decree tx resolve "+txid+" --branch 1")
 	m.logged(leader, "damaged transaction: a branch's outcome differs from the decision")
 	m.logged(leader, "receipt=heuristic-abort")
 	m.check("bank-a", "alice", 7)

@@ -33,20 +33,20 @@ func TestAFullDiskRefusesNewTransactionsOnly(t *testing.T) {
 	t.Parallel()
 	disk := clitest.SmallDisk(t, 64<<20)
 	c := startOnDisk(t, disk)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	c.deposit("bank-a", "alice", 1000)
 
-	var underWay []*client.Tx
+	var inProgress []*client.Tx
 	for range 40 {
-		underWay = append(underWay, c.enlisted(ctx))
+		inProgress = append(inProgress, c.enlisted(ctx))
 	}
 	open := c.begun(ctx)
 	stranger := filepath.Join(disk, "stranger")
 	fillDisk(t, stranger)
 
 	// The node may or may not have noticed the full disk yet.
-	for _, tx := range underWay[:20] {
+	for _, tx := range inProgress[:20] {
 		c.mustFinish(ctx, tx)
 	}
 	c.await("the node to notice", func(ctx context.Context) bool { return c.room(ctx).GetDiskLow() })
@@ -67,9 +67,9 @@ func TestAFullDiskRefusesNewTransactionsOnly(t *testing.T) {
 	if told := c.clusterStatus(); !strings.Contains(told, "MiB, low") {
 		t.Errorf("cluster status says\n%s", told)
 	}
-	statusSays(t, c.Nodes[0].Endpoint, exitUnavailable, "The disk of n1 is full", "Nothing is lost, but new transactions are rejected.", "Free up disk space")
+	awaitStatus(t, c.Nodes[0].Endpoint, exitUnavailable, "The disk of n1 is full", "Nothing is lost, but new transactions are rejected.", "Free up disk space")
 
-	for _, tx := range append(underWay[20:], open) {
+	for _, tx := range append(inProgress[20:], open) {
 		c.mustFinish(ctx, tx)
 	}
 	again, err := raw.Commit(ctx, &decreev1.CommitRequest{Txid: open.ID})
@@ -147,7 +147,7 @@ func (c *testCluster) enlisted(ctx context.Context) *client.Tx {
 // begun returns a transfer that has only alice's branch.
 func (c *testCluster) begun(ctx context.Context) *client.Tx {
 	c.t.Helper()
-	tx, err := c.Client.Begin(ctx, patience)
+	tx, err := c.Client.Begin(ctx, hangTimeout)
 	if err != nil {
 		c.t.Fatal(err)
 	}

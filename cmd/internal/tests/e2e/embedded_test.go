@@ -31,7 +31,7 @@ func TestEmbeddedFileIsTheOneThatWasRegistered(t *testing.T) {
 	if !strings.Contains(told, "while the leader is "+home.Name()) {
 		t.Errorf("registered at %s, and told: %s", home.Name(), told)
 	}
-	c.handTo(home)
+	c.makeLeader(home)
 	c.deposit("vault", "alice", 100)
 
 	// The node that has the file fails between the decision and its delivery.
@@ -67,7 +67,7 @@ func TestEmbeddedFileIsTheOneThatWasRegistered(t *testing.T) {
 
 	c.must(home.Start())
 	c.caughtUp(home)
-	c.handTo(home)
+	c.makeLeader(home)
 	c.settled(id)
 	c.check("vault", "alice", 70)
 	c.check("bank-a", "bob", 30)

@@ -103,7 +103,7 @@ func startGroups(t *testing.T) *groupClusters {
 }
 
 func (g *groupClusters) ctx() context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	g.t.Cleanup(cancel)
 	return ctx
 }
@@ -199,7 +199,7 @@ func (g *groupClusters) killLeader(n int) *testcluster.Node {
 	return leader
 }
 
-func TestLeadersOfAllGroupsFallUnderLoad(t *testing.T) {
+func TestGroupsSurviveLeaderKillsUnderLoad(t *testing.T) {
 	g := startGroups(t)
 	g.open()
 	ctx, stop := context.WithCancel(context.Background())
@@ -231,7 +231,7 @@ func TestLeadersOfAllGroupsFallUnderLoad(t *testing.T) {
 	stop()
 	work.Wait()
 	g.oneOutcomeEach()
-	g.moneyIsThere()
+	g.auditBalances()
 	g.refusedElsewhere()
 	t.Logf("%d transactions, committed by group: %v", len(g.outcomes), g.committed())
 }
@@ -247,9 +247,9 @@ func (g *groupClusters) oneOutcomeEach() {
 	}
 }
 
-// moneyIsThere checks that nothing is prepared, that every balance matches the committed transactions,
+// auditBalances checks that nothing is prepared, that every balance matches the committed transactions,
 // and that the total is unchanged.
-func (g *groupClusters) moneyIsThere() {
+func (g *groupClusters) auditBalances() {
 	g.t.Helper()
 	for n, cluster := range g.clusters {
 		for _, bank := range []string{"bank-a", "bank-b"} {

@@ -98,8 +98,8 @@ func (c *testCluster) startClerk(l language, first ...string) *clerk {
 	return k
 }
 
-// carryOut places an order and returns the example's output.
-func (k *clerk) carryOut(o *order) (told string, err error) {
+// placeOrder places an order and returns the example's output.
+func (k *clerk) placeOrder(o *order) (told string, err error) {
 	if _, err := fmt.Fprintln(k.orders, o.key, o.payer, o.payee, o.amount); err != nil {
 		return "", err
 	}
@@ -112,13 +112,13 @@ func (k *clerk) carryOut(o *order) (told string, err error) {
 		return "", fmt.Errorf("it speaks of another order: %s", line)
 	}
 	if strings.HasPrefix(told, "{") { // Some examples print the JSON response without parsing it.
-		return inWords(told, o.payer)
+		return formatResponse(told, o.payer)
 	}
 	return told, nil
 }
 
-// inWords formats a JSON response like the examples that parse it.
-func inWords(answer, payer string) (string, error) {
+// formatResponse formats a JSON response like the examples that parse it.
+func formatResponse(answer, payer string) (string, error) {
 	var a struct {
 		Outcome string
 		Results map[string]map[string]string
@@ -259,7 +259,7 @@ func (c *testCluster) tryOut(k *clerk) {
 		{"first", 30, "committed 70"},
 		{"third", 51, fmt.Sprintf("aborted %q: -1 is below the minimum of 0", payer)},
 	} {
-		told, err := k.carryOut(&order{key: k.language + "-" + o.key, payer: payer, payee: "shop", amount: o.amount})
+		told, err := k.placeOrder(&order{key: k.language + "-" + o.key, payer: payer, payee: "shop", amount: o.amount})
 		if err != nil || told != o.want {
 			c.t.Fatalf("the %s order: told %q (%v), want %q", o.key, told, err, o.want)
 		}
@@ -278,7 +278,7 @@ func (c *testCluster) trade(clerks []*clerk, requests []*order, failovers int) e
 		defer context.AfterFunc(ctx, func() { k.process.Process.Kill() })() // it may be waiting for an answer
 		working.Go(func() {
 			for o := range work {
-				told, err := k.carryOut(o)
+				told, err := k.placeOrder(o)
 				if err == nil {
 					err = o.answered(told)
 				}
@@ -336,7 +336,7 @@ var steps = []string{"after-stage", "after-prepare", "after-votes", "after-decis
 // killLeader kills the leader while a transaction is at a step, restarts it, and waits for the cluster
 // to recover.
 func (c *testCluster) killLeader(ctx context.Context, step string) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
 	leader, epoch, err := c.holdLeader(ctx, step)
 	if err != nil {

@@ -41,8 +41,8 @@ type ran struct {
 	stdout, stderr string
 }
 
-// statusSays waits until "decree status" has the exit code, and the words on its first line.
-func statusSays(t *testing.T, endpoints string, exit int, words ...string) {
+// awaitStatus waits until "decree status" has the exit code, and the words on its first line.
+func awaitStatus(t *testing.T, endpoints string, exit int, words ...string) {
 	t.Helper()
 	clitest.WaitForStatus(t, func() (int, string, string) {
 		got := run(t, "status", "--endpoints", endpoints)

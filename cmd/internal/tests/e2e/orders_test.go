@@ -176,7 +176,7 @@ func startShop(t *testing.T) *shopTest {
 // register creates a service's database and registers it with a DSN reference that each node resolves.
 func (m *shopTest) register(name, driver string, server *databases.Server, tables string) (dsn string) {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	defer cancel()
 	secret := filepath.Join(m.Dir(), name+".dsn")
 	dsn = server.DSN(name)
@@ -218,7 +218,7 @@ var book = purchase{Item: "book", Customer: "alice", Price: 10}
 
 func (m *shopTest) buys(p purchase) {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	defer cancel()
 	m.bought(m.shop.buy(ctx, p))
 }
@@ -258,7 +258,7 @@ func TestOrdersAndPayments(t *testing.T) {
 		"the order refuses":   {purchase{"last one", "alice", 10}, "last one is sold out"},
 	} {
 		scene(name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 			defer cancel()
 			r, err := m.shop.buy(ctx, c.purchase)
 			if err != nil || r.Outcome != client.Aborted || r.Reason.Detail != c.says {
@@ -279,9 +279,9 @@ func TestOrdersAndPayments(t *testing.T) {
 	}
 
 	scene("the leader dies between enlist and commit", func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 		defer cancel()
-		tx, err := m.shop.decree.Begin(ctx, patience)
+		tx, err := m.shop.decree.Begin(ctx, hangTimeout)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -300,7 +300,7 @@ func TestOrdersAndPayments(t *testing.T) {
 			m.holdAll(step)
 			told := make(chan func(), 1)
 			go func() {
-				ctx, cancel := context.WithTimeout(context.Background(), patience)
+				ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 				defer cancel()
 				r, err := m.shop.buy(ctx, book)
 				told <- func() { m.bought(r, err) }
@@ -323,7 +323,7 @@ func (m *shopTest) killApplication(where string) {
 	for timeout := 3 * time.Second; ; timeout *= 2 {
 		expires := time.Now().Add(timeout)
 		err := m.tryKillApplication(where, timeout)
-		if err == nil || time.Now().Before(expires) || timeout > patience {
+		if err == nil || time.Now().Before(expires) || timeout > hangTimeout {
 			m.must(err)
 			return
 		}

@@ -19,8 +19,8 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// patience bounds a wait for an event. It only detects a hang.
-const patience = poll.Timeout
+// hangTimeout bounds a wait for an event. It only detects a hang.
+const hangTimeout = poll.Timeout
 
 // long skips a test that runs server processes under -short.
 func long(t testing.TB) {
@@ -99,7 +99,7 @@ func startSecuredCluster(t testing.TB, cfg testcluster.Config) *testCluster {
 
 // steadyLeader has the flags for a test that fails if the leader changes unasked. With the default
 // timeouts, a stall of half a second deposes the leader or fails a transfer. Each election takes
-// as long as these timeouts, so they cannot be as long as patience.
+// as long as these timeouts, so they cannot be as long as hangTimeout.
 var steadyLeader = []string{"--heartbeat-timeout", "3s", "--election-timeout", "3s", "--leader-lease", "3s"}
 
 // startClusterOf starts a cluster that runs until the test ends. The default binary has failpoints.
@@ -135,7 +135,7 @@ func startClusterFrom(t testing.TB, binary string, cfg testcluster.Config) *test
 	}
 	c.Cluster, err = s.StartCluster(cfg)
 	c.must(err)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	defer cancel()
 	for _, name := range []string{"bank-a", "bank-b"} {
 		c.banks[name], err = c.StartParticipant(name, "participant", "kv", "--path", c.Path(name+".db"))
@@ -236,7 +236,7 @@ func (c *testCluster) release(n *testcluster.Node, step string) {
 // leader waits until a node other than except leads in an epoch past after.
 func (c *testCluster) leader(after uint64, except *testcluster.Node) (*testcluster.Node, uint64) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	defer cancel()
 	leader, epoch, err := c.AwaitLeader(ctx, after, except)
 	c.must(err)

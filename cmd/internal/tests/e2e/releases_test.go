@@ -105,7 +105,7 @@ func (c *testCluster) commitKeysIfSupported() map[string]client.Result {
 	if c.releaseLevel() < fsm.LevelKey {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), hangTimeout)
 	defer cancel()
 	return c.commitKeys(ctx)
 }

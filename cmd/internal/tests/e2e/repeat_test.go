@@ -25,11 +25,11 @@ func TestOneTxidAtTwoNodesWhileCommitsFail(t *testing.T) {
 	c.holdAll("after-decision")
 	txid := mustTxID(t)
 
-	transfer := client.Transaction{TxID: txid, Timeout: patience, Branches: []client.Branch{
+	transfer := client.Transaction{TxID: txid, Timeout: hangTimeout, Branches: []client.Branch{
 		client.JSON("bank-a", add("alice", -1)), client.JSON("bank-b", add("bob", 1)),
 	}}
 	answers := make(chan answer, 2)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	untilDecided := transfer
 	untilDecided.Wait = client.WaitDecision
@@ -73,7 +73,7 @@ func TestOneTxidAtTwoNodesWhileCommitsFail(t *testing.T) {
 	}
 	other := transfer
 	other.Branches = []client.Branch{client.JSON("bank-a", add("alice", -2))}
-	again, done := context.WithTimeout(context.Background(), patience)
+	again, done := context.WithTimeout(context.Background(), hangTimeout)
 	defer done()
 	if _, err := c.Client.Submit(again, other); !errors.Is(err, client.ErrReused) {
 		t.Errorf("the txid with other content: %v", err)

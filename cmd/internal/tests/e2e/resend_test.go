@@ -98,7 +98,7 @@ func TestResend(t *testing.T) {
 	c.awaitNewestLevel()
 	changeLeader := func(t *testing.T) {
 		leader, _ := c.leader(0, nil)
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 		defer cancel()
 		if err := c.MakeLeader(ctx, c.Others(leader)[0]); err != nil {
 			t.Fatal(err)

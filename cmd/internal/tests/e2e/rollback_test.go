@@ -54,7 +54,7 @@ func (c *testCluster) checkLost(ctx context.Context, key, txid string) {
 // TestRecoverFromVolumeSnapshots follows "Roll back to volume snapshots" in the manual.
 func TestRecoverFromVolumeSnapshots(t *testing.T) {
 	c := startCluster(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*hangTimeout)
 	defer cancel()
 	keys := c.commitKeys(ctx)
 	c.settled(c.mustTransfer(ctx))
@@ -87,7 +87,7 @@ func TestRecoverFromVolumeSnapshots(t *testing.T) {
 // A cluster of one node has no other clock to compare its own with.
 func TestRecoverAStateWhoseTimeIsAhead(t *testing.T) {
 	c := startClusterOf(t, testcluster.Config{Nodes: 1})
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*hangTimeout)
 	defer cancel()
 	n := c.Nodes[0]
 	c.must(n.Stop())

@@ -40,7 +40,7 @@ func (c *testCluster) caughtUp(s *testcluster.Node) {
 	})
 }
 
-func TestRollingRestartIsNotNoticed(t *testing.T) {
+func TestRollingRestartCausesNoClientErrors(t *testing.T) {
 	binary := build(t, "")
 	c := startClusterOf(t, testcluster.Config{Binary: binary})
 	w := c.startTraffic()

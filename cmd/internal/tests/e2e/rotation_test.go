@@ -58,7 +58,7 @@ func startExpiring(t *testing.T, args ...string) *expiring {
 	x.must(err)
 	x.Cluster, err = s.StartCluster(testcluster.Config{Certs: x.certs, Args: args})
 	x.must(err)
-	x.bank = &bank.Bank{Cluster: x.Cluster, Accounts: 200, Balance: 1000, Timeout: patience, Ledger: &bank.Ledger{}}
+	x.bank = &bank.Bank{Cluster: x.Cluster, Accounts: 200, Balance: 1000, Timeout: hangTimeout, Ledger: &bank.Ledger{}}
 	x.within(func(ctx context.Context) {
 		for _, name := range []string{"bank-a", "bank-b"} {
 			office, err := bank.StartKV(x.Cluster, name, s.Path(name+".db"))
@@ -77,7 +77,7 @@ func (x *expiring) must(err error) {
 }
 
 func (x *expiring) within(do func(ctx context.Context)) {
-	ctx, cancel := context.WithTimeout(x.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(x.t.Context(), hangTimeout)
 	defer cancel()
 	do(ctx)
 }
@@ -171,7 +171,7 @@ func (x *expiring) handshakeWith(pair tls.Certificate, to string) error {
 		return err
 	}
 	defer conn.Close()
-	x.must(conn.SetDeadline(time.Now().Add(patience)))
+	x.must(conn.SetDeadline(time.Now().Add(hangTimeout)))
 	_, err = conn.Read(make([]byte, 1))
 	return err
 }
@@ -220,7 +220,7 @@ func TestCertificatesExpireUnderLoad(t *testing.T) {
 
 // All certificates expire before they are renewed. Transfers must continue until the leader fails, and
 // resume after the renewal.
-func TestForgottenCertificates(t *testing.T) {
+func TestClusterRecoversFromExpiredCertificates(t *testing.T) {
 	t.Parallel()
 	x := startExpiring(t, steadyLeader...)
 	x.must(x.certs.Close()) // This stops the renewals.
@@ -270,7 +270,7 @@ func (x *expiring) outlived(old *oldConnection, at *testcluster.Node) {
 	if err := x.handshakeWith(x.pair(), at.Endpoint); err != nil {
 		x.t.Errorf("a new connection with the one that replaced it: %v", err)
 	}
-	web := &http.Client{Transport: &http.Transport{TLSClientConfig: x.showing(x.pair())}, Timeout: patience}
+	web := &http.Client{Transport: &http.Transport{TLSClientConfig: x.showing(x.pair())}, Timeout: hangTimeout}
 	defer web.CloseIdleConnections()
 	answer, err := web.Get("https://" + at.HTTP + "/v1/cluster")
 	x.must(err)
@@ -283,7 +283,7 @@ func (x *expiring) outlived(old *oldConnection, at *testcluster.Node) {
 // audit audits the bank, and checks that no transfer failed except with the excused codes.
 func (x *expiring) audit(excused ...client.AbortCode) {
 	x.t.Helper()
-	ctx, cancel := context.WithTimeout(x.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(x.t.Context(), hangTimeout)
 	defer cancel()
 	if open := x.bank.AwaitSettled(ctx, nil); open != "" {
 		x.t.Fatalf("not everything is delivered: %s", open)

@@ -33,7 +33,7 @@ func TestSignalsStopANode(t *testing.T) {
 			}
 			select {
 			case <-node.Ended():
-			case <-time.After(patience):
+			case <-time.After(hangTimeout):
 				t.Fatal("it does not stop")
 			}
 			if err := node.Err(); err != nil {

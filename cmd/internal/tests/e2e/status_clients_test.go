@@ -20,11 +20,11 @@ func TestStatusReportsWhatClientsExperience(t *testing.T) {
 	}
 
 	order("order-1", "bank-typo")
-	statusSays(t, all, exitOK, "All is well.")
+	awaitStatus(t, all, exitOK, "All is well.")
 	for range 10 {
 		order("order-1", "bank-typo")
 	}
-	statusSays(t, all, exitFailed, "Most keyed submit requests to n", `UNKNOWN_PARTICIPANT: unknown participant "bank-typo"`)
+	awaitStatus(t, all, exitFailed, "Most keyed submit requests to n", `UNKNOWN_PARTICIPANT: unknown participant "bank-typo"`)
 
 	// Restore one node. The operator's endpoints still name the two others.
 	if _, err := c.Client.Begin(t.Context(), time.Hour); err != nil {
@@ -38,7 +38,7 @@ func TestStatusReportsWhatClientsExperience(t *testing.T) {
 	c.Nodes = c.Nodes[:1]
 	c.mustRun("snapshot", "restore", file, "--node-id", n1.Name(), "--data-dir", c.dataDir(n1), "--raft-advertise", n1.Raft, "--skew", "0s", "--yes")
 	c.must(n1.Start())
-	statusSays(t, all, exitFailed, "The cluster was restored, and rejects keyed requests", "decree cluster accept-keys")
+	awaitStatus(t, all, exitFailed, "The cluster was restored, and rejects keyed requests", "decree cluster accept-keys")
 	got := run(t, "status", "--endpoints", all).stdout
 	if strings.Contains(got, "Start ") || !strings.Contains(got, "every member of the cluster is running") || !strings.Contains(got, "Never start a node from before") {
 		t.Errorf("the advice about the old nodes is wrong:\n%s", got)
@@ -50,7 +50,7 @@ func TestStatusReportsWhatClientsExperience(t *testing.T) {
 	}
 
 	c.mustRun("cluster", "accept-keys", "--reason", "no retries are left")
-	statusSays(t, n1.Endpoint, exitFailed, "1 transaction from before the restore is waiting", "decree tx unresolved")
+	awaitStatus(t, n1.Endpoint, exitFailed, "1 transaction from before the restore is waiting", "decree tx unresolved")
 	c.mustRun("tx", "decide", strings.TrimSpace(c.mustRun("tx", "unresolved", "-q")), "--as", "aborted", "--reason", "it did nothing", "--yes")
-	statusSays(t, n1.Endpoint, exitOK, "All is well.")
+	awaitStatus(t, n1.Endpoint, exitOK, "All is well.")
 }

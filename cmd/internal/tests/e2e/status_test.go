@@ -12,10 +12,10 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-func TestStatusOfAClusterInTrouble(t *testing.T) {
+func TestStatusExplainsEachKindOfFailure(t *testing.T) {
 	c := startSecuredCluster(t, testcluster.Config{Args: steadyLeader}) // The simulated service exists at one node only.
 	all := strings.Join(c.Endpoints(), ",")
-	statusSays(t, all, exitOK, "All is well. ", " is the leader, and all participants are reachable.")
+	awaitStatus(t, all, exitOK, "All is well. ", " is the leader, and all participants are reachable.")
 
 	// A transaction that waits for a slow vote holds its key at the other participant.
 	slow := mustStruct(t, map[string]any{"prepare_delay": "1m"})
@@ -39,7 +39,7 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 		return err == nil && refused.Outcome == client.Aborted &&
 			strings.HasPrefix(run(t, "status", "--endpoints", all).stdout, "A lock is held")
 	})
-	statusSays(t, all, exitFailed, "A lock is held at bank-a: ", "by transaction "+holder, "Nothing is lost", "decree tx abort "+holder)
+	awaitStatus(t, all, exitFailed, "A lock is held at bank-a: ", "by transaction "+holder, "Nothing is lost", "decree tx abort "+holder)
 	if got := run(t, "tx", "abort", holder, "--endpoints", all); got.exit != exitOK {
 		t.Errorf("what status says to type: exit %d, %s%s", got.exit, got.stdout, got.stderr)
 	}
@@ -50,7 +50,7 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 	if err := down.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	statusSays(t, all, exitFailed, "bank-b is unreachable: connection refused. Nothing is lost", "Start bank-b (127.0.0.1:", "); decree retries automatically.")
+	awaitStatus(t, all, exitFailed, "bank-b is unreachable: connection refused. Nothing is lost", "Start bank-b (127.0.0.1:", "); decree retries automatically.")
 	if err := down.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 	if got := run(t, "cluster", "transfer-leader", "--endpoints", all); got.exit != exitOK {
 		t.Fatal(got.stderr)
 	}
-	statusSays(t, all, exitFailed, "slow is unreachable: the service is simulated in another node's process", "Transfer leadership back (decree cluster transfer-leader n")
+	awaitStatus(t, all, exitFailed, "slow is unreachable: the service is simulated in another node's process", "Transfer leadership back (decree cluster transfer-leader n")
 	poll.NoError(t, "slow to have no unfinished transaction", func() error {
 		if got := run(t, "participant", "delete", "slow", "--endpoints", all); got.exit != exitOK {
 			return errors.New(got.stderr)
@@ -78,19 +78,19 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 	if err := gone.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	statusSays(t, all, exitFailed, "n1 (", ") is unreachable. The other nodes keep working. If a node has exited, read the last line of its log first. Start n1")
-	statusSays(t, c.Endpoints()[1], exitFailed, "n1 (", ") is unreachable.") // n1 is not among the endpoints.
+	awaitStatus(t, all, exitFailed, "n1 (", ") is unreachable. The other nodes keep working. If a node has exited, read the last line of its log first. Start n1")
+	awaitStatus(t, c.Endpoints()[1], exitFailed, "n1 (", ") is unreachable.") // n1 is not among the endpoints.
 	if err := c.Nodes[1].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	statusSays(t, all, exitUnavailable, "n1 (", ") and n2 (", ") are unreachable, and a quorum needs 2 of 3 nodes", "Nothing is lost", "Start n1 and n2; ")
+	awaitStatus(t, all, exitUnavailable, "n1 (", ") and n2 (", ") are unreachable, and a quorum needs 2 of 3 nodes", "Nothing is lost", "Start n1 and n2; ")
 	if err := c.Nodes[2].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	statusSays(t, all, exitUnavailable, "No node is reachable at "+c.Endpoints()[0], "Earlier decisions are stored on the nodes' disks.", "Start the nodes")
+	awaitStatus(t, all, exitUnavailable, "No node is reachable at "+c.Endpoints()[0], "Earlier decisions are stored on the nodes' disks.", "Start the nodes")
 }
 
-func TestAStuckTransactionIsTold(t *testing.T) {
+func TestStuckTransactionIsReported(t *testing.T) {
 	c := startSecuredCluster(t, testcluster.Config{})
 	c.holdAll("after-decision")
 	defer c.releaseAll("after-decision")

@@ -111,7 +111,7 @@ func (w *traffic) client(ctx context.Context, name string, submit func(ctx conte
 	w.work.Go(func() {
 		for n := 0; ctx.Err() == nil; n++ {
 			key := fmt.Sprintf("%s/%d", name, n)
-			within, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+			within, cancel := context.WithTimeout(context.WithoutCancel(ctx), hangTimeout)
 			err := submit(within, key)
 			cancel()
 			if err != nil {
@@ -231,7 +231,7 @@ func (c *testCluster) ordinaryGRPC() *grpc.ClientConn {
 	nodes.InitialState(resolver.State{Addresses: addresses})
 	conn, err := grpc.NewClient("nodes:///", grpc.WithResolvers(nodes), grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithConnectParams(grpc.ConnectParams{ // By default, an attempt times out after the backoff delay.
-			MinConnectTimeout: patience,
+			MinConnectTimeout: hangTimeout,
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.5, MaxDelay: time.Second},
 		}),
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}], "healthCheckConfig": {"serviceName": ""}}`))

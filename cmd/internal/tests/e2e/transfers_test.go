@@ -39,7 +39,7 @@ func (c *testCluster) check(bank, key string, want int) {
 
 func (c *testCluster) mustCommit(branches ...client.Branch) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	defer cancel()
 	r, err := c.Client.Submit(ctx, client.Transaction{Branches: branches})
 	if err == nil {
@@ -61,7 +61,7 @@ func (c *testCluster) settled(txid string) {
 }
 
 func (c *testCluster) get(s *testcluster.Node, txid string) *decreev1.Transaction {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	defer cancel()
 	return c.getOnce(ctx, s, txid)
 }

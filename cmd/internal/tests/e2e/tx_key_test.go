@@ -16,7 +16,7 @@ func TestAKeyWaitsForTheUpgrade(t *testing.T) {
 	const lastWithoutKeys = "0.1.0"
 	before, after := buildRelease(t, lastWithoutKeys), build(t, "")
 	c := startClusterOf(t, testcluster.Config{Binary: before})
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	order := client.Transaction{Key: "order-4711", Branches: []client.Branch{client.JSON("bank-a", add("alice", 1))}}
 	type answer struct {

@@ -21,9 +21,9 @@ import (
 // confirmLength is how many characters of the end of the txid an operator types to confirm.
 const confirmLength = 6
 
-func TestParticipantGoneForEver(t *testing.T) {
+func TestOperatorResolvesBranchOfLostParticipant(t *testing.T) {
 	c := startSecuredCluster(t, testcluster.Config{})
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	c.await("the level that has resolved branches", func(ctx context.Context) bool {
 		for _, s := range c.Nodes {

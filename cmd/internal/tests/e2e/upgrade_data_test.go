@@ -32,12 +32,12 @@ func upgradeAfterKill(t *testing.T, release, store string) {
 	current := build(t, "failpoints")
 	c := startClusterFrom(t, release, testcluster.Config{Args: []string{"--log-store", store, "--prepare-timeout", "10m"}})
 	servers := map[string]*databases.Server{"postgres": c.addDatabase("postgres", databases.Postgres), "mysql": c.addDatabase("mysql", databases.MariaDB)}
-	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*hangTimeout)
 	defer cancel()
 	// Transaction n adds n to row n of both databases and to the key n of a bank.
 	credit := func(n int, bank string) client.Transaction {
 		sql := map[string]any{"sql": fmt.Sprintf("UPDATE account SET balance = balance + %d WHERE id = %[1]d", n), "expect_rows": 1}
-		return client.Transaction{TxID: mustTxID(t), Timeout: 5 * patience, Branches: []client.Branch{
+		return client.Transaction{TxID: mustTxID(t), Timeout: 5 * hangTimeout, Branches: []client.Branch{
 			client.JSON("postgres", sql), client.JSON("mysql", sql), client.JSON(bank, add(fmt.Sprint(n), n)),
 		}}
 	}
@@ -45,7 +45,7 @@ func upgradeAfterKill(t *testing.T, release, store string) {
 
 	c.mustSubmit(finished)
 	stored := c.storedState(finished.TxID, c.abortOne())
-	open, err := c.Client.Begin(ctx, 5*patience)
+	open, err := c.Client.Begin(ctx, 5*hangTimeout)
 	c.must(err)
 	for _, branch := range credit(4, "bank-a").Branches {
 		_, err := open.Enlist(ctx, branch)
@@ -108,7 +108,7 @@ func TestBackupOfAReleaseIsRestored(t *testing.T) {
 		c.mustSubmit(deposit)
 		stored := c.storedState(deposit.TxID, c.abortOne())
 		c.mustExec(release, "snapshot", "save", file, "--endpoints", node.Endpoint)
-		ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*hangTimeout)
 		defer cancel()
 		c.restoreWithEither(release, current, file, func() {
 			c.keeps(stored)
@@ -155,7 +155,7 @@ func (c *testCluster) addDatabase(driver string, engine databases.Engine) *datab
 	const tables = "CREATE TABLE account (id int PRIMARY KEY, balance int DEFAULT 0); INSERT INTO account (id) VALUES (1), (2), (3), (4), (5)"
 	c.must(errors.Join(server.Create(ctx, "shop"), server.Exec(ctx, "shop", tables), os.WriteFile(secret, []byte(server.DSN("shop")), 0o600)))
 	config := mustStruct(c.t, map[string]any{"dsn": "file:" + secret, "raw_sql": true})
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
 	c.must(c.Register(ctx, &decreev1.Participant{Name: driver, Driver: driver, Config: config}))
 	return server
@@ -164,7 +164,7 @@ func (c *testCluster) addDatabase(driver string, engine databases.Engine) *datab
 // mustSubmit fails the test unless the transaction commits.
 func (c *testCluster) mustSubmit(tx client.Transaction) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), hangTimeout)
 	defer cancel()
 	r, err := c.Client.Submit(ctx, tx)
 	c.must(errors.Join(err, r.Err()))
@@ -173,7 +173,7 @@ func (c *testCluster) mustSubmit(tx client.Transaction) {
 // abortOne runs a transaction that bank-a refuses, and returns its txid.
 func (c *testCluster) abortOne() string {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), hangTimeout)
 	defer cancel()
 	r, err := c.Client.Submit(ctx, client.Transaction{Branches: []client.Branch{client.JSON("bank-a", add("empty", -1))}})
 	if err != nil || r.Outcome != client.Aborted {

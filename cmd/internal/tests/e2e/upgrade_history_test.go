@@ -18,7 +18,7 @@ func TestHistoryOfAReleaseIsKept(t *testing.T) {
 	forEachVersion(t, withHistory, func(t *testing.T, release string) {
 		current := build(t, "failpoints")
 		c := startClusterFrom(t, release, frequentSnapshots())
-		ctx, cancel := context.WithTimeout(t.Context(), 10*patience)
+		ctx, cancel := context.WithTimeout(t.Context(), 10*hangTimeout)
 		defer cancel()
 		n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
 		keys := c.commitKeysIfSupported()
@@ -34,7 +34,7 @@ func TestHistoryOfAReleaseIsKept(t *testing.T) {
 		// A node of each version gets the records that it missed from a leader of the other version.
 		for _, pair := range [][2]*testcluster.Node{{n1, n3}, {n2, n1}} {
 			leader, behind := pair[0], pair[1]
-			c.handTo(leader)
+			c.makeLeader(leader)
 			c.must(behind.Stop())
 			key := "missed-by-" + behind.Name()
 			r, err := c.Client.Submit(ctx, keyed(key))

@@ -225,7 +225,7 @@ func (c *testCluster) fetch(method, address, body string) (status int, text stri
 	c.t.Helper()
 	request, err := http.NewRequestWithContext(c.t.Context(), method, "http://"+address, strings.NewReader(body))
 	c.must(err)
-	response, err := (&http.Client{Timeout: patience}).Do(request)
+	response, err := (&http.Client{Timeout: hangTimeout}).Do(request)
 	c.must(err)
 	defer response.Body.Close()
 	data, err := io.ReadAll(response.Body)

@@ -12,10 +12,10 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// TestRollingUpgradeIsNotNoticed upgrades a release's cluster node by node under load. Nodes of
+// TestRollingUpgradeCausesNoClientErrors upgrades a release's cluster node by node under load. Nodes of
 // both versions lead on the way, and one that has led goes back to the release. Once every node is
 // upgraded the cluster's level rises, and a release that lacks that level refuses to start.
-func TestRollingUpgradeIsNotNoticed(t *testing.T) {
+func TestRollingUpgradeCausesNoClientErrors(t *testing.T) {
 	versions := releases.Versions(t, repositoryRoot)
 	forEachVersion(t, versions, rollingUpgrade, versions[0])
 }
@@ -35,12 +35,12 @@ func rollingUpgrade(t *testing.T, before string) {
 	for _, s := range []*testcluster.Node{n1, n2} {
 		upgrade(s, after)
 		for _, leader := range []*testcluster.Node{n1, n3} { // one of each version
-			c.handTo(leader)
+			c.makeLeader(leader)
 			w.progress()
 		}
 	}
 	upgrade(n1, before)
-	c.handTo(n1)
+	c.makeLeader(n1)
 	w.progress()
 	upgrade(n1, after)
 	upgrade(n3, after)
@@ -59,11 +59,11 @@ func rollingUpgrade(t *testing.T, before string) {
 	}
 	w.audit()
 	c.sameHistory()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	c.checkKeys(ctx, n1, keys)
 	if level < fsm.Newest {
-		c.refusesToGoBack(n2, before, after)
+		c.checkDowngradeFails(n2, before, after)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestSnapshotsCrossVersions(t *testing.T) {
 		c.restart(n1, current) // n2 and n3 keep the cluster at the release's level.
 		for round, pair := range [][2]*testcluster.Node{{n1, n3}, {n2, n1}} {
 			leader, behind := pair[0], pair[1]
-			c.handTo(leader)
+			c.makeLeader(leader)
 			c.must(behind.Stop())
 			c.commitOne()
 			// Both running nodes compact, so that it does not matter if the leader changes.
@@ -86,16 +86,16 @@ func TestSnapshotsCrossVersions(t *testing.T) {
 			c.must(behind.Start())
 			c.caughtUp(behind)
 			c.logged(behind, "Installed remote snapshot")
-			c.handTo(behind)
+			c.makeLeader(behind)
 			c.check("bank-a", "one", round+1)
 			c.sameHistory()
 		}
 	})
 }
 
-// refusesToGoBack checks that an older binary exits with an explanation, and leaves the node's data
+// checkDowngradeFails checks that an older binary exits with an explanation, and leaves the node's data
 // intact for the newer one.
-func (c *testCluster) refusesToGoBack(s *testcluster.Node, older, newer string) {
+func (c *testCluster) checkDowngradeFails(s *testcluster.Node, older, newer string) {
 	c.t.Helper()
 	c.must(s.Stop())
 	s.Use(older)
@@ -114,7 +114,7 @@ func (c *testCluster) refusesToGoBack(s *testcluster.Node, older, newer string) 
 // commitOne commits a small transaction and returns its txid.
 func (c *testCluster) commitOne() string {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	defer cancel()
 	r, err := c.Client.Submit(ctx, client.Transaction{Branches: []client.Branch{client.JSON("bank-a", add("one", 1))}})
 	if err == nil {
@@ -126,8 +126,8 @@ func (c *testCluster) commitOne() string {
 	return r.TxID
 }
 
-// handTo transfers leadership to a node and waits until it leads.
-func (c *testCluster) handTo(s *testcluster.Node) {
+// makeLeader transfers leadership to a node and waits until it leads.
+func (c *testCluster) makeLeader(s *testcluster.Node) {
 	c.t.Helper()
 	c.await(s.Name()+" to lead", func(ctx context.Context) bool {
 		if st, err := c.Client.NodeStatus(ctx, s.Endpoint); err == nil && st.GetLeader() == s.Name() {

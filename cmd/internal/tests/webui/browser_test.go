@@ -116,7 +116,7 @@ func open(t testing.TB, browser context.Context, url string, l look) *tab {
 			return err
 		}),
 		chromedp.Navigate(url))
-	t.Cleanup(p.wantPeace)
+	t.Cleanup(p.wantNoErrors)
 	return p
 }
 
@@ -137,8 +137,8 @@ func (p *tab) hear(event any) {
 	}
 }
 
-// wantPeace checks that there was no exception, logged error or Content Security Policy violation.
-func (p *tab) wantPeace() {
+// wantNoErrors checks that there was no exception, logged error or Content Security Policy violation.
+func (p *tab) wantNoErrors() {
 	var violations []string
 	if err := chromedp.Run(p.ctx, chromedp.Evaluate("window.violations", &violations)); err != nil {
 		p.t.Errorf("the tab does not answer at its end: %v", err)

@@ -311,7 +311,7 @@ func failover(t *testing.T, x *testCluster, browser ctx) {
 
 // The list must scroll through 100,000 transactions with only dozens of rows in the DOM, and without a
 // slow frame.
-func TestHundredThousand(t *testing.T) {
+func TestListScrollsThroughHundredThousandTransactions(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes a minute to fill")
 	}

@@ -76,7 +76,7 @@ func TestScreenshots(t *testing.T) {
 }
 
 // Every screenshot in the repository must appear in a document.
-func TestPicturesAreShown(t *testing.T) {
+func TestEveryScreenshotIsUsed(t *testing.T) {
 	kept, err := filepath.Glob(filepath.Join(root, "transport/web/screenshots/*"))
 	if err != nil || len(kept) == 0 {
 		t.Fatalf("%d pictures: %v", len(kept), err)

@@ -14,7 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestUpdatesLeaveHandsAlone(t *testing.T) {
+func TestLiveUpdatesKeepClicksFocusAndSelection(t *testing.T) {
 	t.Parallel()
 	x := newTestCluster(t)
 	x.traffic("50")

@@ -16,7 +16,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestTroubles(t *testing.T) {
+func TestBannerExplainsEachKindOfFailure(t *testing.T) {
 	t.Parallel()
 	x := startNodes(t, testcluster.Config{Nodes: 3})
 	browser := newBrowser(t)
