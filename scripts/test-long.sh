@@ -66,20 +66,19 @@ skipped_tests() {
   wait $! && return "$status"
 }
 
-# The suites mostly wait and the race detector mostly computes, so they run side by side. The suites
-# take turns, because their many server processes would leave the other tests too little of the processor.
+# The suites mostly wait and the race detector mostly computes, so they run side by side. Only two
+# e2e tests run at once, because each server has its own session, and Linux can share the processor
+# equally between sessions. More servers would starve the other tests.
 status=0
 {
-  suites -parallel 3 "$tests/e2e" || status=1
-  suites -p 2 "$harness"/banktest "$tests"/serializable "$harness"/... || status=1
+  suites -parallel 2 "$tests/e2e" || status=1
+  suites "$tests/manual" || status=1
   exit "$status"
 } &
 servers=$!
 race -p 3 -skip "$(pattern "${large[@]}")" "${concurrent[@]}" || status=1
-suites "$tests/manual" &
-manual=$!
 skipped_tests || status=1
 race -C "$tests/orm/goapp" . || status=1
-wait "$manual" || status=1
+suites -p 3 "$harness"/banktest "$tests"/serializable "$harness"/... || status=1
 wait "$servers" || status=1
 exit "$status"

@@ -80,8 +80,8 @@ func (s *scripted) awaitLeader(except string) {
 	})
 }
 
+// The tests that start nodes are not parallel, because the script's waits are short.
 func TestClusterScript(t *testing.T) {
-	t.Parallel()
 	s := newScripted(t)
 	if out := s.must("start"); !strings.Contains(out, " leads\n") {
 		t.Errorf("start says:\n%s", out)
@@ -153,7 +153,6 @@ func TestClusterScriptDoesNotKillUnrelatedProcesses(t *testing.T) {
 
 // The node exits because its port is in use.
 func TestClusterScriptReportsWhyANodeExited(t *testing.T) {
-	t.Parallel()
 	s := newScripted(t)
 	other := newScripted(t)
 	other.port = s.port
