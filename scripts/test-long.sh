@@ -30,9 +30,9 @@ large=(
 # These check the test tools rather than the coordinator, or are variants of a test that runs here.
 # "make test-race" runs them.
 tools=(
-  TestStopped TestKilledOutright TestBankClosesAfterFailovers TestCutLinksAreFelt TestDemoStopped
+  TestStopped TestKilledOutright TestBankClosesAfterFailovers TestCutLinksAreFelt
   TestChaosLeavesNothing TestSerializableIsolationAloneHasCycles
-  TestBankWithFailovers TestDemo TestTutorialScriptCleansUpAfterAnInterruptedStart
+  TestBankWithFailovers TestTutorialScriptCleansUpAfterAnInterruptedStart
 )
 
 # A renamed test would make this script slower without any other sign.
@@ -79,6 +79,7 @@ servers=$!
 race -p 3 -skip "$(pattern "${large[@]}")" "${concurrent[@]}" || status=1
 skipped_tests || status=1
 race -C "$tests/orm/goapp" . || status=1
-suites -p 3 "$harness"/banktest "$tests"/serializable "$harness"/... || status=1
+mapfile -t machinery < <(go list "$harness"/... | grep -v '/demo$') # A test of the manual runs the demo.
+suites -p 3 "$harness"/banktest "$tests"/serializable "${machinery[@]}" || status=1
 wait "$servers" || status=1
 exit "$status"
