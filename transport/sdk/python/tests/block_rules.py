@@ -64,7 +64,7 @@ class Rules:
             self.block(client=client).run(lambda _: None)
             if client._templates and client._preferred.idle:
                 return client
-        self.fail("the client has no template or no idle connection")
+        raise AssertionError("the client has no template or no idle connection")
 
     def test_an_interruption_that_leaves_psycopgs_lock_held_does_not_hang(self):
         start, leaked, hung = _drivers.Psycopg.start, [], threading.Event()
