@@ -29,6 +29,10 @@ func Build(dir string, flags ...string) (string, error) {
 	build := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-ldflags=-s", "-o", path}, flags, []string{"github.com/decree-tx/decree/cmd/decree"})...) // flags are the tests'
 	if !slices.Contains(flags, "-race") {
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")
+		// go build skips the link if its output is up to date, so start from the result of "make build",
+		// if there is one.
+		const seed = `cp "$(go list -m -f '{{.Dir}}' github.com/decree-tx/decree)/bin/decree" "$0"`
+		_ = exec.Command("sh", "-c", seed, path).Run()
 	}
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("go build %v: %w\n%s", flags, err, out)
