@@ -19,8 +19,8 @@ large=(
   TestTransferToANodeThatHasJustRestarted TestStaleFollowerCannotConfirmRemoval
   TestRecoveredNodeIgnoresFormerPeers TestRestartedFollowerCatchesUpWithoutBackoff
   TestRejoiningFollowerDoesNotDeposeLeader TestAClusterIsRecoveredFromANodeThatProtectedItsLog
-  TestLongOutageHasBoundedCost TestDeadParticipantIsBounded TestDeadlinesAreBounded
-  TestListsThatCannotBeTrusted TestSubmissionAllocations
+  TestDeadParticipantIsBounded TestDeadlinesAreBounded
+  TestInvalidRecoverListIsRejected TestSubmissionAllocations
   TestOvernightLoadKeepsMemoryAndDiskBounded TestRetentionOfEarlierLeadersAppliesUntilItIsRecorded
   TestRetentionFallsOnceEveryMemberHasLoweredIt TestLongestRetentionAppliesWhileItsMemberIsDown
   TestKeysAreKeptForTheRetentionAtAnyRate TestAFullMemoryRejectsTransactionsAndKeepsKeys
@@ -30,7 +30,7 @@ large=(
 # These check the test tools rather than the coordinator, or are variants of a test that runs here.
 # "make test-race" runs them.
 tools=(
-  TestStopped TestKilledOutright TestBankClosesAfterFailovers TestCutLinksAreFelt
+  TestInterruptedRunCleansUp TestKilledRunLeavesNothingBehind TestBankStopsAfterEnoughFailovers TestCutLinksCauseUnknownOutcomes
   TestChaosLeavesNothing TestSerializableIsolationAloneHasCycles
   TestBankWithFailovers TestTutorialScriptCleansUpAfterAnInterruptedStart
 )

@@ -20,7 +20,7 @@ import (
 // Bank holds accounts at several participants of a cluster and runs transfers between them.
 type Bank struct {
 	Cluster  *testcluster.Cluster
-	Offices  []AccountStore           // at least two
+	Stores   []AccountStore           // at least two
 	Accounts int                      // in each store
 	Hot      float64                  // the share of transfers, from 0 to 1, that use the first account of each SQL database
 	Balance  int64                    // the initial balance of each account
@@ -36,7 +36,7 @@ type Bank struct {
 
 // store returns the account store with the given name, or nil.
 func (b *Bank) store(name string) AccountStore {
-	for _, o := range b.Offices {
+	for _, o := range b.Stores {
 		if o.Name() == name {
 			return o
 		}
@@ -51,7 +51,7 @@ func (b *Bank) Account(store string, n int) Account {
 
 // Total returns the sum of all balances, which transfers must preserve.
 func (b *Bank) Total() int64 {
-	return int64(len(b.Offices)*b.Accounts+len(b.Reserved)) * b.Balance
+	return int64(len(b.Stores)*b.Accounts+len(b.Reserved)) * b.Balance
 }
 
 // openAtOnce is the number of accounts that one transaction opens in each store. It bounds a
@@ -69,7 +69,7 @@ func (b *Bank) Open(ctx context.Context) (err error) {
 	}
 	for first := 0; first < b.Accounts; first += openAtOnce {
 		o := Order{Expect: MustCommit, Opening: true}
-		for _, store := range b.Offices {
+		for _, store := range b.Stores {
 			for n := first; n < min(first+openAtOnce, b.Accounts); n++ {
 				o.Moves = append(o.Moves, Move{b.Account(store.Name(), n), b.Balance})
 			}
@@ -94,7 +94,7 @@ func (b *Bank) Open(ctx context.Context) (err error) {
 }
 
 func (b *Bank) register(ctx context.Context) error {
-	for _, o := range b.Offices {
+	for _, o := range b.Stores {
 		if err := b.Cluster.Register(ctx, o.Registration()); err != nil {
 			return err
 		}
@@ -119,7 +119,7 @@ func (b *Bank) Unsettled(ctx context.Context) string {
 		Prepared(ctx context.Context, cluster string) ([]Branch, error)
 	}
 	var all []participant
-	for _, o := range b.Offices {
+	for _, o := range b.Stores {
 		all = append(all, o)
 	}
 	if b.Sim != nil {
@@ -195,7 +195,7 @@ func (b *Bank) Collect(ctx context.Context) (Evidence, error) {
 		}
 		e.Nodes = append(e.Nodes, view)
 	}
-	for _, o := range b.Offices {
+	for _, o := range b.Stores {
 		held, err := o.Prepared(ctx, b.id)
 		e.Prepared.Add(auditPrepared(o.Name(), held, err))
 		contents, err := o.Read(ctx, b.id)

@@ -55,11 +55,11 @@ const (
 // pays accounts at other stores.
 func (b *Bank) Transfer(seed uint64, n int) Order {
 	chance := rand.New(rand.NewPCG(seed, uint64(n)))
-	stores := chance.Perm(len(b.Offices))[:min(len(b.Offices), storeCount(n, len(b.Offices)))]
+	stores := chance.Perm(len(b.Stores))[:min(len(b.Stores), storeCount(n, len(b.Stores)))]
 	o := Order{Moves: make([]Move, len(stores))}
 	var paid int64
 	for i, store := range stores {
-		o.Moves[i].Account = b.Account(b.Offices[store].Name(), chance.IntN(b.Accounts))
+		o.Moves[i].Account = b.Account(b.Stores[store].Name(), chance.IntN(b.Accounts))
 		if i > 0 {
 			o.Moves[i].Amount = 1 + chance.Int64N(max(1, b.Balance/10))
 			paid += o.Moves[i].Amount

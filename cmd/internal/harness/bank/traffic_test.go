@@ -28,7 +28,7 @@ func newBank(t *testing.T) *Bank {
 	t.Helper()
 	b := &Bank{Accounts: 5, Balance: 1000, Sim: participant(t, "courier"), Ledger: &Ledger{}}
 	for _, name := range []string{"bank-a", "bank-b", "bank-c", "bank-d"} {
-		b.Offices = append(b.Offices, NewKV(participant(t, name), ""))
+		b.Stores = append(b.Stores, NewKV(participant(t, name), ""))
 	}
 	return b
 }
@@ -74,7 +74,7 @@ func TestTransfersPreserveTheTotal(t *testing.T) {
 }
 
 func TestAShareOfTransfersUsesTheHotAccounts(t *testing.T) {
-	b := &Bank{Accounts: 10_000, Balance: 1000, Hot: 0.25, Offices: []AccountStore{&sqlStore{name: "a"}, &sqlStore{name: "b"}}}
+	b := &Bank{Accounts: 10_000, Balance: 1000, Hot: 0.25, Stores: []AccountStore{&sqlStore{name: "a"}, &sqlStore{name: "b"}}}
 	hot := 0
 	for n := range 1000 {
 		moves := b.Transfer(7, n).Moves
@@ -129,7 +129,7 @@ func TestOrdersAsPayloads(t *testing.T) {
 			t.Errorf("payload %s (%v), want %s", got, err, tt.want)
 		}
 	}
-	if got := len((&Bank{Offices: []AccountStore{store, database}}).Transaction(o).Branches); got != 3 {
+	if got := len((&Bank{Stores: []AccountStore{store, database}}).Transaction(o).Branches); got != 3 {
 		t.Errorf("%d branches", got)
 	}
 }

@@ -35,7 +35,7 @@ type liveAudit struct {
 func (r *run) auditLive(ctx context.Context) error {
 	for {
 		start := time.Now()
-		for _, o := range r.bank.Offices {
+		for _, o := range r.bank.Stores {
 			live, ok := o.(bank.Live)
 			if !ok || ctx.Err() != nil {
 				continue

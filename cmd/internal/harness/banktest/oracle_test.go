@@ -116,7 +116,7 @@ func (b *movingBank) underLoad(operation func()) {
 		}
 	}
 	b.must(run(b.t.Context()))
-	b.Offices[0] = b.store(ledgerA, b.primary)
+	b.Stores[0] = b.store(ledgerA, b.primary)
 }
 
 func (b *movingBank) awaitCommitsOnAllNames() {

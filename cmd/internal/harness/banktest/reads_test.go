@@ -103,7 +103,7 @@ func (s sums) total() (total int64) {
 
 // sumBranches returns a branch for each store that sums its balances.
 func sumBranches(b *bank.Bank) (branches []client.Branch) {
-	for _, o := range b.Offices {
+	for _, o := range b.Stores {
 		branches = append(branches, client.JSON(o.Name(), map[string]string{"sql": "SELECT sum(balance) AS total FROM account", "returns": "sum"}))
 	}
 	return branches
@@ -112,7 +112,7 @@ func sumBranches(b *bank.Bank) (branches []client.Branch) {
 // decodeSums decodes the results of sumBranches.
 func decodeSums(b *bank.Bank, results client.Results) (sums, error) {
 	all := sums{}
-	for _, o := range b.Offices {
+	for _, o := range b.Stores {
 		var result struct {
 			Sum [1]struct {
 				Total int64 `json:"total,string"`

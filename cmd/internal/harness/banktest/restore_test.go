@@ -74,7 +74,7 @@ func (d *dba) restoreDumpOnNewServer() {
 		if d.engine == databases.Postgres { // The new server has another system identifier.
 			d.snapshots = nil
 			for _, name := range d.names {
-				_, err := d.Cluster.Admin.ReplaceParticipant(client.Because(d.t.Context(), "restored from a dump"), name.Offices[0].Registration())
+				_, err := d.Cluster.Admin.ReplaceParticipant(client.Because(d.t.Context(), "restored from a dump"), name.Stores[0].Registration())
 				d.must(err)
 			}
 		}
@@ -142,8 +142,8 @@ func (d *dba) registerSecondName() {
 	defer cancel()
 	d.pointAt(d.primary)
 	second := *d.Bank
-	second.Offices = []bank.AccountStore{d.store(secondName, d.primary), d.Offices[1]}
-	d.underLoad(func() { d.must(d.Cluster.Register(ctx, second.Offices[0].Registration())) })
+	second.Stores = []bank.AccountStore{d.store(secondName, d.primary), d.Stores[1]}
+	d.underLoad(func() { d.must(d.Cluster.Register(ctx, second.Stores[0].Registration())) })
 	d.names = append(d.names[:1], &testBank{Bank: &second, t: d.t})
 	d.names[1].answers.Store(new(commitCount))
 	d.underLoad(d.maybeChangeLeader)

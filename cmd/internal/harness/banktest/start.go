@@ -55,7 +55,7 @@ func (r *run) start(ctx context.Context) (err error) {
 	if len(r.cfg.Faults) > 0 {
 		r.bank.Timeout = longTimeout
 	}
-	r.out.Say("opened %d accounts with %d each, %d in total", len(r.bank.Offices)*r.cfg.Accounts, balance, r.bank.Total())
+	r.out.Say("opened %d accounts with %d each, %d in total", len(r.bank.Stores)*r.cfg.Accounts, balance, r.bank.Total())
 	if r.cfg.Hot > 0 {
 		r.out.Say("%.3g%% of the transfers use one hot account in each database", 100*r.cfg.Hot)
 	}
@@ -78,11 +78,11 @@ func (r *run) openStores(ctx context.Context) error {
 	if r.cfg.MySQL {
 		openings = append(openings, func() (bank.AccountStore, error) { return r.openDatabase(ctx, savings, databases.MySQL) })
 	}
-	r.bank.Offices = make([]bank.AccountStore, len(openings))
+	r.bank.Stores = make([]bank.AccountStore, len(openings))
 	errs := make([]error, len(openings))
 	var opening sync.WaitGroup
 	for i, open := range openings {
-		opening.Go(func() { r.bank.Offices[i], errs[i] = open() })
+		opening.Go(func() { r.bank.Stores[i], errs[i] = open() })
 	}
 	opening.Wait()
 	for _, err := range errs {

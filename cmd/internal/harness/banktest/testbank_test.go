@@ -51,7 +51,7 @@ func startTestBank(t testing.TB, accounts int) *testBank {
 func (b *testBank) open(stores ...bank.AccountStore) {
 	ctx, cancel := context.WithTimeout(b.t.Context(), poll.Timeout)
 	defer cancel()
-	b.Offices = stores
+	b.Stores = stores
 	b.awaitLeader(0, nil)
 	b.must(b.Open(ctx))
 }

@@ -24,7 +24,7 @@ func BenchmarkCommitCheck(b *testing.B) {
 	var checked atomic.Int64
 	for b.Loop() {
 		var checks sync.WaitGroup
-		for _, store := range accounts.Offices {
+		for _, store := range accounts.Stores {
 			checks.Go(func() {
 				found, err := accounts.Cluster.Client.VerifyParticipant(b.Context(), store.Name())
 				if err != nil || found.GetIntact() == 0 || found.GetLost()+found.GetUnknown() > 0 {

@@ -248,7 +248,7 @@ func (c *cluster) read(ctx context.Context) (reading, error) {
 	var err error
 	if c.ledgers != nil {
 		for i, server := range c.ledgers.servers {
-			r.process[c.ledgers.bank.Offices[i].Name()] = usage{cpu: server.ProcessorTime()}
+			r.process[c.ledgers.bank.Stores[i].Name()] = usage{cpu: server.ProcessorTime()}
 		}
 		if r.inOrder, err = c.preparedInOrder(ctx); err != nil {
 			return r, err

@@ -44,7 +44,7 @@ type ledgers struct {
 // settings. The supervisor closes the servers.
 func (c *cluster) startDatabases(ctx context.Context, cfg Config) error {
 	second, _ := secondEngine(cfg.Participants)
-	l := &ledgers{bank: &bank.Bank{Cluster: c.groups[0], Offices: make([]bank.AccountStore, 2)}, transfers: newTransfers(cfg.Rows, cfg.Zipf)}
+	l := &ledgers{bank: &bank.Bank{Cluster: c.groups[0], Stores: make([]bank.AccountStore, 2)}, transfers: newTransfers(cfg.Rows, cfg.Zipf)}
 	var errs [2]error
 	var starting sync.WaitGroup
 	starting.Go(func() { errs[0] = l.open(ctx, 0, payer, databases.Postgres) })
@@ -57,7 +57,7 @@ func (c *cluster) startDatabases(ctx context.Context, cfg Config) error {
 	for i, s := range c.clients {
 		c.clients[i] = countingSubmitter{s, l}
 	}
-	return c.groups[0].Register(ctx, l.bank.Offices[0].Registration(), l.bank.Offices[1].Registration())
+	return c.groups[0].Register(ctx, l.bank.Stores[0].Registration(), l.bank.Stores[1].Registration())
 }
 
 // open starts the i-th server and fills its table of accounts.
@@ -66,7 +66,7 @@ func (l *ledgers) open(ctx context.Context, i int, name string, engine databases
 		return fmt.Errorf("start %s: %w", engine, err)
 	}
 	l.bank.Cluster.OnClose(l.servers[i].Close)
-	if l.bank.Offices[i], err = bank.OpenSQL(ctx, l.bank.Cluster, name, l.servers[i], ""); err != nil {
+	if l.bank.Stores[i], err = bank.OpenSQL(ctx, l.bank.Cluster, name, l.servers[i], ""); err != nil {
 		return fmt.Errorf("create the accounts of %s: %w", name, err)
 	}
 	if err := l.servers[i].Exec(ctx, bank.SQLDatabase, fillAccounts(engine, l.transfers.rows)); err != nil {
@@ -138,7 +138,7 @@ func (l *ledgers) audit(ctx context.Context) error {
 // check reads both databases directly, not through decree.
 func (l *ledgers) check(ctx context.Context, clusterID string) error {
 	var change [2]int64
-	for i, store := range l.bank.Offices {
+	for i, store := range l.bank.Stores {
 		prepared, err := store.Prepared(ctx, clusterID)
 		if err != nil {
 			return fmt.Errorf("list the prepared transactions of %s: %w", store.Name(), err)

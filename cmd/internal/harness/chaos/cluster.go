@@ -128,7 +128,7 @@ func (c *cluster) openBank(ctx context.Context) error {
 			return err
 		}
 		c.participants = append(c.participants, p)
-		c.bank.Offices = append(c.bank.Offices, bank.NewKV(p, path))
+		c.bank.Stores = append(c.bank.Stores, bank.NewKV(p, path))
 		c.bank.Reserved = append(c.bank.Reserved, bank.Account{Bank: name, Name: probeAccount})
 	}
 	return c.bank.Open(ctx)

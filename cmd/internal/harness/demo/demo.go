@@ -127,7 +127,7 @@ func (d *demo) start(ctx context.Context, s *testcluster.Supervisor) (err error)
 		if err != nil {
 			return err
 		}
-		d.bank.Offices = append(d.bank.Offices, store)
+		d.bank.Stores = append(d.bank.Stores, store)
 	}
 	if d.bank.Sim, err = d.cluster.StartParticipant("courier", "participant", "sim", "--delay-max", "20ms"); err != nil {
 		return err
@@ -167,7 +167,7 @@ func (d *demo) killBetweenPrepareAndCommit(ctx context.Context, gap time.Duratio
 		if err != nil {
 			return err
 		}
-		for _, o := range d.bank.Offices {
+		for _, o := range d.bank.Stores {
 			err := testcluster.Await(ctx, o.Name()+" to hold the transfer prepared", func(ctx context.Context) (bool, error) {
 				if len(answer) > 0 {
 					return false, fmt.Errorf("%w: %s has already been answered", errTooLate, txid)

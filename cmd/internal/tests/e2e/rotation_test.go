@@ -63,7 +63,7 @@ func startExpiring(t *testing.T, args ...string) *expiring {
 		for _, name := range []string{"bank-a", "bank-b"} {
 			office, err := bank.StartKV(x.Cluster, name, s.Path(name+".db"))
 			x.must(err)
-			x.bank.Offices = append(x.bank.Offices, office)
+			x.bank.Stores = append(x.bank.Stores, office)
 		}
 	})
 	return x
@@ -180,7 +180,7 @@ func (x *expiring) handshakeWith(pair tls.Certificate, to string) error {
 // have expired.
 func (x *expiring) expire() {
 	x.t.Helper()
-	first := len(x.Nodes) + len(x.bank.Offices) + 3
+	first := len(x.Nodes) + len(x.bank.Stores) + 3
 	poll.Until(x.t, "all first certificates to expire", func() bool { return x.certs.Expired() >= first })
 }
 
@@ -205,10 +205,10 @@ func TestCertificatesExpireUnderLoad(t *testing.T) {
 		x.outlived(old, spared)
 	})
 	// The restart forces new handshakes, which use the leader's renewed certificate.
-	for _, o := range x.bank.Offices {
+	for _, o := range x.bank.Stores {
 		x.must(x.Process(o.Name()).Restart())
 	}
-	for _, o := range x.bank.Offices {
+	for _, o := range x.bank.Stores {
 		x.within(func(ctx context.Context) { x.must(x.AwaitReachable(ctx, o.Name())) })
 	}
 	x.duringTransfers(func() { x.killLeader(spared) })
