@@ -34,7 +34,8 @@ type tab struct {
 func newBrowser(t testing.TB) context.Context {
 	t.Helper()
 	path := os.Getenv("CHROMIUM")
-	for _, name := range []string{"chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"} {
+	// Debian's script on the PATH does not exec the headless shell, which would then outlive the test.
+	for _, name := range []string{"/usr/lib/chromium/chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"} {
 		if path == "" {
 			path, _ = exec.LookPath(name)
 		}
