@@ -38,7 +38,7 @@ func actualLimits(t *testing.T) map[string]int64 {
 		"Branches in a transaction":     txn.MaxBranches,
 		"Payload of a branch":           int64(defaults.MaxPayload),
 		"Highest `max_payload`":         fsm.MaxTransactionBytes,
-		"All payloads of a transaction": max(int64(defaults.MaxPayload), in("cmd/internal/daemon", "leastTransaction")),
+		"All payloads of a transaction": max(int64(defaults.MaxPayload), in("cmd/internal/daemon", "minTransactionLimit")),
 		"Result of a branch":            txn.MaxResult,
 		"All results of a transaction":  txn.MaxResults,
 		"Value stored with a commit":    txn.MaxValue,

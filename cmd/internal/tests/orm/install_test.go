@@ -174,7 +174,8 @@ func run(dir string, env []string, name string, args ...string) (string, error) 
 	cmd.WaitDelay = time.Second // A child of a killed command may keep its output open.
 	cmd.Dir, cmd.Env, cmd.Stderr = dir, slices.Concat(testcluster.Environment(), env), &stderr
 	if *quick {
-		cmd.Env = append(cmd.Env, "DECREE_TEST_QUICK=1") // The libraries' own tests run fewer combinations.
+		// The libraries' own tests run fewer combinations. A node would reject a name that begins with DECREE_.
+		cmd.Env = append(cmd.Env, "ORM_TEST_QUICK=1")
 	}
 	out, err := cmd.Output()
 	if err != nil {

@@ -198,7 +198,7 @@ class AsyncWithAsyncpg(bridge.InLoop, EveryAsyncStack, EverySession, unittest.Te
     kind = stacks.AsyncSQLAlchemy
 
 
-@unittest.skipIf(os.environ.get("DECREE_TEST_QUICK"), "other classes cover this adapter and this driver")
+@unittest.skipIf(os.environ.get("ORM_TEST_QUICK"), "other classes cover this adapter and this driver")
 class AsyncWithPsycopg(bridge.InLoop, EveryAsyncStack, EverySession, unittest.TestCase):
     kind = stacks.AsyncSQLAlchemyPsycopg
 

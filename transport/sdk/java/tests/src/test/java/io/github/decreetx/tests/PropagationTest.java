@@ -29,7 +29,7 @@ class PropagationTest {
     private static JpaStack narayana;
 
     /** In CI each case runs with either JPA or JDBC, instead of both. */
-    private static final boolean QUICK = System.getenv("DECREE_TEST_QUICK") != null;
+    private static final boolean QUICK = System.getenv("ORM_TEST_QUICK") != null;
 
     private enum Failure { NONE, INNER, OUTER }
 
