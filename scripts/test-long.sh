@@ -26,13 +26,17 @@ large=(
   TestKeysAreKeptForTheRetentionAtAnyRate TestAFullMemoryRejectsTransactionsAndKeepsKeys
   TestNewLeaderFollowsOnlyPlausibleClockJumps TestHorizonAdvancesInAnIdleCluster
   TestWaitingTransactionsAreSmall TestADamagedNodeRefusesOrAnswersCorrectly TestLogEntriesPerTransaction
+  TestFailingDeliveriesAreSetAsideAndDoNotDelayOthers TestOutageLeaksNothingAndDelaysNoOtherParticipant
+  TestTheHorizonWaitsForUncheckedCommits TestHorizonWaitsForEveryNameOfAMarkerTable TestARestartedLeaderChecksItsClock
+  TestBrokenStreamsAreReopenedWithBackoff TestRollingMigrationToWAL TestFollowerRecoversFromInterruptedSnapshot
 )
 # These check the test tools rather than the coordinator, or are variants of a test that runs here.
 # "make test-race" runs them.
 tools=(
   TestInterruptedRunCleansUp TestKilledRunLeavesNothingBehind TestBankStopsAfterEnoughFailovers TestCutLinksCauseUnknownOutcomes
   TestChaosLeavesNothing TestSerializableIsolationAloneHasCycles
-  TestBankWithFailovers TestTutorialScriptCleansUpAfterAnInterruptedStart
+  TestAuditDetectsALeftoverPreparedTransaction TestBank TestBankWithFailovers
+  TestTutorialScriptCleansUpAfterAnInterruptedStart
 )
 
 # A renamed test would make this script slower without any other sign.
@@ -52,18 +56,14 @@ race() { CGO_ENABLED=1 run "$@" -race -exec "'$PWD/scripts/race-exec.sh'"; }
 # builds its servers with it.
 suites() { run -skip "$(pattern "${tools[@]}")" "$@"; }
 
-# The other packages run only their skipped tests. Those include a run of the conformance suite for
-# MySQL but none for PostgreSQL, so that one is added.
+# The other packages run only their skipped tests.
 skipped_tests() {
-  local package name packages=() names=() status=0
+  local package name packages=() names=()
   while read -r package name; do
     [[ $package == "$harness"/* || $package == "$tests"/* || " ${concurrent[*]} " == *" $package "* ]] && continue
-    names+=("$name")
-    [ "$package" = ./participants/postgres ] || packages+=("$package")
+    names+=("$name") packages+=("$package")
   done <"$postponed" || return
-  race -run "$(pattern TestConformance "${names[@]}")" ./participants/postgres &
-  race -run "$(pattern "${names[@]}")" "${packages[@]}" || status=1
-  wait $! && return "$status"
+  race -p 3 -run "$(pattern "${names[@]}")" "${packages[@]}"
 }
 
 # The suites mostly wait and the race detector mostly computes, so they run side by side. Only two
