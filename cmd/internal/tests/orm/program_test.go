@@ -107,6 +107,9 @@ func prepare(order int64, card string) step {
 // raise throws an error of the user's own.
 func raise() step { return step{Op: "raise"} }
 
+// abort calls tx.abort. The program reports "aborted", whether the block then returns or raises that error.
+func abort() step { return step{Op: "abort"} }
+
 // nested calls the library inside an ORM block that is already open.
 func nested() step { return step{Op: "nested"} }
 

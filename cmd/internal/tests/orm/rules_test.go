@@ -25,6 +25,7 @@ var rules = []scenario{
 		w.wantBeliefTrue(t, p, order(id, add(id, validCard)), got)
 	}},
 	{"IgnoredErrorAborts", ignoredErrors},
+	{"AbortOnRequest", abortOnRequest},
 	{"StrayCommit", strayStatements("COMMIT")},
 	{"StrayRollback", strayStatements("ROLLBACK")},
 	{"StrayCommitAndRollback", strayStatements("COMMIT", "ROLLBACK")},
@@ -74,6 +75,28 @@ func ignoredErrors(t *testing.T, w *world, p *program, id int64) {
 		commit()
 		w.wantBeliefTrue(t, p, r, got)
 	}
+}
+
+func abortOnRequest(t *testing.T, w *world, p *program, id int64) {
+	for _, steps := range [][]step{
+		{hook(orders, id), add(id, validCard), abort()},
+		{prepare(id, validCard), abort()},
+		{prepare(id, declinedCard).caught(), abort()},
+		{abort(), prepare(id, validCard)},
+	} {
+		r := withKey(id, order(id, steps...))
+		r.Attempts = 2
+		got := w.verify(t, p, r, "aborted")
+		equal(t, "the runs and the hooks", []int{got.Runs, len(got.Hooks)}, []int{1, 0})
+	}
+	w.verify(t, p, order(id, abort(), raise()), "user_error")
+
+	header, commit := w.host(t)
+	p.run(t, request{Join: header, Databases: []string{orders}, Steps: []step{insert(orders, id)}}, "joined")
+	got := p.run(t, joining(header, id, abort()), "aborted")
+	commit()
+	w.wantBeliefTrue(t, p, order(id), got)
+	equal(t, "whether the key was free", w.verify(t, p, withKey(id, order(id)), "committed").Ran, true)
 }
 
 // strayStatements ends the transaction of "billing" behind the library's back, ignores all errors,

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"os"
 	"strconv"
 	"strings"
@@ -22,7 +21,6 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
-	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -199,7 +197,7 @@ func (w *world) newProgram(t testing.TB, s stack, proxied bool) *program {
 	}
 	ordersAt, billingAt := w.reach(t, w.orders.address), w.reach(t, w.billing.address)
 	if s.pgbouncer {
-		ordersAt = w.startPgBouncer(t)
+		ordersAt = w.startPgBouncer(t, 20)
 		billingAt = ordersAt
 	}
 	if proxied {
@@ -226,45 +224,6 @@ func (w *world) startPrograms(t testing.TB, stacks []stack, proxied bool) []*pro
 	starting.Wait()
 	check(t, errors.Join(errs...))
 	return programs
-}
-
-// startPgBouncer starts a pooler in transaction mode for both databases, and returns its address.
-// Round robin gives a client a different server session for each transaction whenever it can.
-func (w *world) startPgBouncer(t testing.TB) string {
-	supervisor, err := testcluster.New(must(t, installed.pgbouncer), "")
-	check(t, err)
-	t.Cleanup(func() { check(t, supervisor.Close()) })
-	address := ports.ForTest(t)
-	config := fmt.Sprintf(`[databases]
-orders = host=127.0.0.1 port=%d user=app
-billing = host=127.0.0.1 port=%d user=app
-[pgbouncer]
-listen_addr = 127.0.0.1
-listen_port = %d
-unix_socket_dir =
-auth_type = any
-pool_mode = transaction
-min_pool_size = 3
-server_round_robin = 1
-`, port(t, w.orders.address), port(t, w.billing.address), port(t, address))
-	if os.Getuid() == 0 {
-		config += "user = nobody\n" // PgBouncer refuses to run as root.
-	}
-	file := supervisor.Path("pgbouncer.ini")
-	check(t, os.WriteFile(file, []byte(config), 0o644))
-	process, err := supervisor.Start("pgbouncer", file)
-	check(t, err)
-	poll.NoError(t, "PgBouncer to listen", func() error {
-		if !process.Alive() {
-			t.Fatalf("PgBouncer exited:\n%s", supervisor.Logs())
-		}
-		conn, err := net.Dial("tcp", address)
-		if err != nil {
-			return err
-		}
-		return conn.Close()
-	})
-	return address
 }
 
 // killLeader kills the leader and calls next while the cluster has none. It returns when another
