@@ -97,8 +97,9 @@ var importRules = []importRule{
 	{"transport/client", "transport/api/... transport/certs transport/internal/deadlock transport/internal/grpcerr fsm/group fsm/txn participants/input"},
 	{"transport/branch", "transport/api/..."},
 	{"transport/branch/internal/sqlbranch", "transport/branch"},
-	{"transport/branch/decreepg", "participants/postgres/pgerr transport/branch transport/branch/internal/sqlbranch transport/api/... participants/marker"},
-	{"transport/branch/decreesql", "participants/mysql/mysqlerr transport/branch transport/branch/internal/sqlbranch transport/client transport/api/... participants/marker"},
+	{"transport/branch/internal/sqlblock", "transport/branch/internal/sqlbranch transport/client transport/api/..."},
+	{"transport/branch/decreepg", "participants/postgres/pgerr transport/branch transport/branch/internal/... transport/client transport/api/... participants/marker"},
+	{"transport/branch/decreesql", "participants/mysql/mysqlerr transport/branch transport/branch/internal/... transport/client transport/api/... participants/marker"},
 	{"transport/branch/decreegorm", "transport/branch/decreesql transport/client"},
 	// decreepg and decreesql share this test suite.
 	{"transport/branch/branchtest", "transport/branch transport/api/... participants participants/grpc participants/marker participants/participanttest participants/participanttest/databases fsm/txn"},

@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -46,6 +47,23 @@ func (t *Tx) AddPrepared(ctx context.Context, b Branch, result any) error {
 	})
 }
 
+// AbortOnReturn makes the transaction of a block abort when its function returns. It makes no
+// call. The function is not run again, and [Transact] returns its value together with an
+// *[AbortedError], or with the function's own error. The error is [ErrSealed] if the function has
+// already returned, or if t does not belong to a block; use [Tx.Abort] there.
+func (t *Tx) AbortOnReturn(reason string) error {
+	a := t.added
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.closed || !t.inBlock {
+		return &Error{Reason: ErrSealed, TxID: t.ID, Message: "a block can be aborted only while its function is running"}
+	}
+	if a.aborted == nil {
+		a.aborted = &AbortedError{TxID: t.ID, Reason: AbortReason{Code: AbortClient, Detail: cmp.Or(reason, "the application aborted the block")}}
+	}
+	return nil
+}
+
 // addOnce calls add if b is valid and is its participant's first branch, and records the result.
 func (t *Tx) addOnce(ctx context.Context, b Branch, add func() error) error {
 	return t.added.record(b.participant, false, func() error {
@@ -68,10 +86,11 @@ func duplicateBranch(participant string) error {
 
 // additions records every call that adds a branch, so that a block never commits without one.
 type additions struct {
-	mu     sync.Mutex
-	calls  []*addition           // guarded by mu
-	held   []*decreev1.NewBranch // guarded by mu; to be sent with Commit
-	closed bool                  // guarded by mu; the block's function has returned
+	mu      sync.Mutex
+	calls   []*addition           // guarded by mu
+	held    []*decreev1.NewBranch // guarded by mu; to be sent with Commit
+	closed  bool                  // guarded by mu; the block's function has returned
+	aborted error                 // guarded by mu; set by AbortOnReturn
 }
 
 type addition struct {
@@ -101,6 +120,9 @@ func (a *additions) admit(this *addition) (err error) {
 	if a.closed && !this.repeatable {
 		return &Error{Reason: ErrSealed, Message: "cannot add a branch after the transaction's function has returned"}
 	}
+	if a.aborted != nil {
+		return a.aborted
+	}
 	for _, earlier := range a.calls {
 		if earlier.participant == this.participant && !(earlier.repeatable && this.repeatable) {
 			err = duplicateBranch(this.participant)
@@ -126,6 +148,12 @@ func (a *additions) close() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.closed = true
+}
+
+func (a *additions) requestedAbort() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.aborted
 }
 
 // missing returns an error if a call has not added its branch. A repeatable call may fail as

@@ -100,7 +100,11 @@ func (t *Tx) commitPrepared(ctx context.Context, value Value) (Result, error) {
 func (t *Tx) fail(ctx context.Context, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
 	defer cancel()
-	r, err := t.Abort(ctx, cause.Error())
+	reason := cause.Error()
+	if requested, ok := cause.(*AbortedError); ok && cause == t.added.requestedAbort() {
+		reason = requested.Reason.Detail
+	}
+	r, err := t.Abort(ctx, reason)
 	if errors.Is(err, ErrCommitted) && t.secret == "" {
 		return &UnknownError{TxID: t.ID, Err: err}
 	}

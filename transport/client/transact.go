@@ -22,8 +22,9 @@ type Cluster interface {
 
 // Transact calls f in an interactive transaction, and commits if f returns nil. If f fails
 // or panics, Transact aborts. It also aborts if a branch could not be added and f ignored the
-// error. f must not call Commit or Abort, and by returning nil it states that it has prepared
-// every branch in [Tx.External]. The packages decreesql and decreegorm do that for you.
+// error. f must not call Commit or Abort, but can call [Tx.AbortOnReturn]. By returning nil it
+// states that it has prepared every branch in [Tx.External]. The packages decreesql, decreepg and
+// decreegorm do that for you.
 // A Transact inside another block is a separate transaction, and commits independently.
 //
 // With a key, f's value is stored with the commit as JSON of at most 4 KiB. If the key has
@@ -115,6 +116,8 @@ func transact[T any](ctx context.Context, c Cluster, o BeginOptions, s Sessions,
 			return a.value, r, nil
 		case a.tx == nil || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrDamaged):
 			return none, r, err
+		case a.tx.added.requestedAbort() != nil:
+			return a.value, r, err
 		}
 		a.tx.rerun.confirm(r)
 		switch why, forbidden := a.tx.rerun.forbids(); {
@@ -192,7 +195,7 @@ func (a *blockAttempt[T]) prepare(ctx context.Context) error {
 			return err
 		}
 		a.ran = true
-		if a.value, err = a.f(ctx, a.tx); err == nil && a.options.Key != "" {
+		if a.value, err = a.f(ctx, a.tx); err == nil && a.options.Key != "" && a.tx.added.requestedAbort() == nil {
 			a.stored, err = ValueOf(a.value)
 		}
 		return err
@@ -246,7 +249,7 @@ func (t *Tx) runOn(ctx context.Context, s Sessions, f func(context.Context) erro
 	err := s.Run(ctx, t, func(ctx context.Context) error {
 		workErr = f(ctx)
 		t.added.close()
-		workErr = cmp.Or(workErr, t.added.missing(), t.early.failure(), context.Cause(ctx))
+		workErr = cmp.Or(workErr, t.added.requestedAbort(), t.added.missing(), t.early.failure(), context.Cause(ctx))
 		t.external.mayBePrepared.Store(workErr == nil)
 		return workErr
 	})

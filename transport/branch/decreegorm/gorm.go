@@ -17,8 +17,10 @@ package decreegorm
 import (
 	"context"
 	"fmt"
+	"maps"
 
 	"gorm.io/gorm"
+	"gorm.io/gorm/clause"
 
 	"github.com/decree-tx/decree/transport/branch/decreesql"
 	"github.com/decree-tx/decree/transport/client"
@@ -103,7 +105,39 @@ func (dbs Databases) bind(ctx context.Context, tx *decreesql.Tx) *Tx {
 		// A session with a context has its own copies of the configuration and the statement.
 		handle := db.WithContext(ctx)
 		handle.ConnPool, handle.Statement.ConnPool = tx.DB(name), tx.DB(name)
-		handles[name] = handle
+		handles[name] = withoutStatementCache(handle)
 	}
 	return &Tx{Tx: tx, handles: handles}
+}
+
+// withoutStatementCache makes a session with PrepareStmt run its statements directly. GORM shares
+// one cache among all sessions, but database/sql does not let a block's transaction and the pool
+// use each other's statements.
+//
+// Registering a callback would race with the application's queries, and some libraries need the
+// ConnPool to be a *sql.Tx. A scope covers raw SQL, and the clause builders cover sessions with
+// NewDB, which drop the scopes.
+func withoutStatementCache(db *gorm.DB) *gorm.DB {
+	bypass := func(s *gorm.Statement) {
+		for cached, ok := s.ConnPool.(*gorm.PreparedStmtTX); ok; cached, ok = s.ConnPool.(*gorm.PreparedStmtTX) {
+			s.ConnPool = cached.Tx
+		}
+	}
+	db.ClauseBuilders = maps.Clone(db.ClauseBuilders)
+	for _, name := range []string{"SELECT", "INSERT", "UPDATE", "DELETE"} {
+		build := db.ClauseBuilders[name]
+		if build == nil {
+			build = clause.Clause.Build
+		}
+		db.ClauseBuilders[name] = func(c clause.Clause, builder clause.Builder) {
+			if s, ok := builder.(*gorm.Statement); ok {
+				bypass(s)
+			}
+			build(c, builder)
+		}
+	}
+	return db.Scopes(func(db *gorm.DB) *gorm.DB {
+		bypass(db.Statement)
+		return db
+	}).Session(&gorm.Session{})
 }

@@ -283,9 +283,8 @@ type guardedTx struct {
 }
 
 func (g *guardedTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	const alreadyFailed = "25P02"
 	tag, err := g.Tx.Exec(ctx, sql, args...)
-	if pgerr.Code(err) != alreadyFailed {
+	if pgerr.Code(err) != inFailedTransaction {
 		g.failure = err
 	}
 	return tag, err

@@ -1,6 +1,11 @@
 // Package decreepg lets a service's own PostgreSQL database take part in decree
-// transactions, using pgx. It supports prepared transactions and the try-confirm-cancel
-// pattern.
+// transactions, using pgx. It supports transaction blocks, single prepared transactions and
+// the try-confirm-cancel pattern.
+//
+// # Blocks
+//
+// [Transact] runs a function with a pgx.Tx on each of several pools, and commits all of them or
+// none. Most applications need nothing else.
 //
 // # Prepared transactions
 //

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
+	"github.com/decree-tx/decree/transport/branch/internal/sqlblock"
 )
 
 // A session lets the application's function use a connection that has an open transaction. The
@@ -110,8 +111,8 @@ func (s *session) refused() error {
 
 // onStatement is onConn for a call that runs the statement in query.
 func (s *session) onStatement(query string, call func(driver.Conn) error) error {
-	if s.postgres && endsTransaction(query) {
-		_ = guardedTx{s}.refuse(errEndStatement) // onConn returns it.
+	if s.postgres && sqlblock.EndsTransaction(query) {
+		_ = guardedTx{s}.refuse(sqlblock.ErrEndStatement) // onConn returns it.
 	}
 	s.mu.Lock()
 	timedOut := s.timedOut
@@ -187,7 +188,6 @@ func (e guardedTx) refuse(why error) error {
 
 var (
 	errNotCommitted = errors.New("do not call Commit on a branch's transaction; decree ends it")
-	errEndStatement = errors.New("do not run COMMIT or ROLLBACK in a branch's transaction; decree ends it")
 	errRolledBack   = errors.New("the function rolled its transaction back, or its context ended")
 )
 

@@ -3,14 +3,12 @@ package decreesql
 import (
 	"context"
 	"database/sql"
-	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
+	"github.com/decree-tx/decree/transport/branch/internal/sqlblock"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -54,7 +52,7 @@ func isolationName(level sql.IsolationLevel) string {
 
 // ErrNested means that a transaction block was opened inside another transaction. The inner
 // block would commit even if the outer transaction rolled back.
-var ErrNested = errors.New("decree: cannot open a transaction block inside another transaction; pass the open transaction to the inner code instead")
+var ErrNested = sqlblock.ErrNested
 
 // Transact calls f with an open transaction on each database, and commits all of them or
 // none. When it returns nil, the changes are visible to the application's other
@@ -65,7 +63,7 @@ var ErrNested = errors.New("decree: cannot open a transaction block inside anoth
 // [client.Transact] for the value and the errors. If ctx belongs to a block that is still
 // open, Transact returns [ErrNested].
 func Transact[T any](ctx context.Context, c client.Cluster, dbs Databases, o Options, f func(context.Context, *Tx) (T, error)) (T, client.Result, error) {
-	if outer, ok := ctx.Value(blockKey{}).(*Tx); ok && !outer.closed.Load() {
+	if sqlblock.Inside(ctx) {
 		var none T
 		return none, client.Result{}, ErrNested
 	}
@@ -73,8 +71,8 @@ func Transact[T any](ctx context.Context, c client.Cluster, dbs Databases, o Opt
 		Key: o.Key, Timeout: o.Timeout, External: dbs.names(),
 		Attempts: o.Attempts, Isolation: isolationName(o.Isolation), LockTimeout: o.LockTimeout,
 	}
-	b := &block{dbs: dbs}
-	return client.TransactOn(ctx, c, begin, b, func(ctx context.Context, _ *client.Tx) (T, error) { return f(ctx, b.tx) })
+	b := dbs.block()
+	return client.TransactOn(ctx, c, begin, b, func(ctx context.Context, tx *client.Tx) (T, error) { return f(ctx, &Tx{tx, b.Conns()}) })
 }
 
 // Join is like [Transact], but takes part in a transaction that another service began.
@@ -91,23 +89,19 @@ func Join(ctx context.Context, c client.Cluster, dbs Databases, header string, f
 // JoinWith is like [Join], but takes options.
 func JoinWith(ctx context.Context, c client.Cluster, dbs Databases, header string, o JoinOptions, f func(context.Context, *Tx) error) error {
 	join := client.BeginOptions{External: dbs.names(), Isolation: isolationName(o.Isolation), LockTimeout: o.LockTimeout}
-	b := &block{dbs: dbs}
-	return client.JoinOn(ctx, c, header, join, b, func(ctx context.Context, _ *client.Tx) error { return f(ctx, b.tx) })
+	b := dbs.block()
+	return client.JoinOn(ctx, c, header, join, b, func(ctx context.Context, tx *client.Tx) error { return f(ctx, &Tx{tx, b.Conns()}) })
 }
 
 // names are sorted so that all blocks take connections in the same order, and cannot
 // deadlock on exhausted pools.
 func (dbs Databases) names() []string { return slices.Sorted(maps.Keys(dbs)) }
 
-// blockKey is the context key of the enclosing block's *Tx.
-type blockKey struct{}
-
 // A Tx is the transaction that [Transact] and [Join] pass to their function. It is safe for
 // concurrent use, and is valid until the function returns.
 type Tx struct {
-	global   *client.Tx
-	branches []*blockBranch // not modified once the function has started
-	closed   atomic.Bool
+	global *client.Tx
+	conns  sqlblock.Conns[*blockConn]
 }
 
 // ID returns the txid.
@@ -120,14 +114,7 @@ func (t *Tx) Header() string { return t.global.Header() }
 // DB returns the open transaction on a participant's database. Calling its Commit or
 // Rollback method, or running such a statement, aborts the whole transaction. DB panics if
 // the participant is not one of the block's [Databases].
-func (t *Tx) DB(participant string) *sql.Tx {
-	for _, b := range t.branches {
-		if b.participant == participant {
-			return b.session.tx
-		}
-	}
-	panic(fmt.Sprintf("decree: %q is not one of the databases of this transaction block", participant))
-}
+func (t *Tx) DB(participant string) *sql.Tx { return t.conns.Of(participant).session.tx }
 
 // Add adds a branch that decree runs at commit, such as a message. The payload is encoded
 // with encoding/json. Each participant can have only one branch. If Add fails, the transaction
@@ -142,3 +129,6 @@ func (t *Tx) Add(ctx context.Context, participant string, payload any) error {
 func (t *Tx) Prepare(ctx context.Context, participant string, payload, result any) error {
 	return t.global.AddPrepared(ctx, client.JSON(participant, payload), result)
 }
+
+// Abort is [client.Tx.AbortOnReturn].
+func (t *Tx) Abort(reason string) error { return t.global.AbortOnReturn(reason) }

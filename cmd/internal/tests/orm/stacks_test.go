@@ -20,13 +20,14 @@ type support struct {
 var goStacks = []support{
 	{name: "sql", postgres: true, mysql: true},
 	{name: "gorm", postgres: true, mysql: true},
+	{name: "pgx", postgres: true},
 	{name: "pq", postgres: true, long: true}, // database/sql with lib/pq instead of pgx
 }
 
 // quickStacks are the stacks that the flag -quick runs. They include each implementation of the calls
 // to decree. The libraries' own tests still run, with their adapters.
 var quickStacks = map[databases.Engine][]string{
-	databases.Postgres: {"django+pgbouncer", "sqlalchemy-async", "knex", "jdbc", "gorm"},
+	databases.Postgres: {"django+pgbouncer", "sqlalchemy-async", "knex", "jdbc", "gorm", "pgx"},
 	databases.MySQL:    {"sqlalchemy", "typeorm", "sql"},
 }
 

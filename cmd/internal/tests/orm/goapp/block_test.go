@@ -162,6 +162,8 @@ func TestBlocks(t *testing.T) {
 	t.Run("PostgreSQL", s.testGORM)
 	t.Run("pgx", func(t *testing.T) { s.testDriver(t, "pgx") })
 	t.Run("pq", func(t *testing.T) { s.testDriver(t, "postgres") })
+	t.Run("GORM parity", s.testGORMParity)
+	t.Run("pgx pools", s.testPgx)
 	t.Run("key", s.testKey)
 	t.Run("panic", s.testPanic)
 	t.Run("nesting", s.testNesting)
@@ -174,6 +176,7 @@ func TestBlocks(t *testing.T) {
 	s.other = "stock"
 	if databases.MySQLOrMariaDB() == databases.MySQL {
 		t.Run("MySQL", s.testGORM)
+		t.Run("MySQL parity", s.testGORMParity)
 		t.Run("MySQL driver", func(t *testing.T) { s.testDriver(t, "mysql") })
 	} else {
 		t.Run("MariaDB", s.testMariaDB)

@@ -1,5 +1,5 @@
 // Command goapp is the Go application that the ORM scenario suite drives. Its argument is the
-// stack: sql (with pgx), pq (with lib/pq) or gorm. It reads one JSON request per line, runs it
+// stack: sql (with pgx), pq (with lib/pq), gorm or pgx. It reads one JSON request per line, runs it
 // through the public packages, and writes one JSON response per line.
 package main
 
@@ -121,7 +121,7 @@ func main() {
 
 func serve(ctx context.Context) error {
 	if len(os.Args) != 2 {
-		return errors.New("usage: goapp sql|pq|gorm")
+		return errors.New("usage: goapp sql|pq|gorm|pgx")
 	}
 	a := &app{in: bufio.NewScanner(os.Stdin), out: json.NewEncoder(os.Stdout), cancel: func() {}}
 	defer a.watchSignals()()
@@ -242,7 +242,7 @@ type run struct {
 }
 
 func (r *run) block(ctx context.Context) error {
-	body := func(ctx context.Context, tx *decreesql.Tx, tables tables) (json.RawMessage, error) {
+	body := func(ctx context.Context, tx transaction, tables tables) (json.RawMessage, error) {
 		r.Ran, r.Runs, r.hooks = true, r.Runs+1, nil
 		if tx != nil {
 			r.TxID = tx.ID()
@@ -271,7 +271,7 @@ func (r *run) after(ctx context.Context) error {
 	if r.Outcome != "committed" {
 		r.hooks = nil
 	}
-	// Neither stack has after-commit hooks. Applications put such code after the block.
+	// No stack has after-commit hooks. Applications put such code after the block.
 	for _, hook := range r.hooks {
 		note, err := r.stack.table(hook.DB).read(ctx, hook.ID)
 		if err != nil {
@@ -281,7 +281,7 @@ func (r *run) after(ctx context.Context) error {
 	}
 	for _, s := range r.req.After {
 		s.ID += r.offset
-		err := r.stack.plain(ctx, []string{s.DB}, func(ctx context.Context, _ *decreesql.Tx, tables tables) (json.RawMessage, error) {
+		err := r.stack.plain(ctx, []string{s.DB}, func(ctx context.Context, _ transaction, tables tables) (json.RawMessage, error) {
 			return nil, r.step(ctx, nil, tables, s)
 		})
 		if err != nil && !s.Catch {
@@ -291,7 +291,7 @@ func (r *run) after(ctx context.Context) error {
 	return nil
 }
 
-func (r *run) steps(ctx context.Context, tx *decreesql.Tx, tables tables, steps []step) error {
+func (r *run) steps(ctx context.Context, tx transaction, tables tables, steps []step) error {
 	for _, s := range steps {
 		s.ID += r.offset
 		if s.Run != 0 && s.Run != r.Runs {
@@ -304,7 +304,7 @@ func (r *run) steps(ctx context.Context, tx *decreesql.Tx, tables tables, steps 
 	return nil
 }
 
-func (r *run) step(ctx context.Context, tx *decreesql.Tx, tables tables, s step) error {
+func (r *run) step(ctx context.Context, tx transaction, tables tables, s step) error {
 	switch s.Op {
 	case "insert":
 		note, err := r.note(s)
@@ -319,7 +319,7 @@ func (r *run) step(ctx context.Context, tx *decreesql.Tx, tables tables, s step)
 	case "sql":
 		return tables(s.DB).exec(ctx, s.SQL)
 	case "query":
-		value, err := firstValue(tables(s.DB).query(ctx, s.SQL))
+		value, err := tables(s.DB).query(ctx, s.SQL)
 		if err != nil {
 			return err
 		}
@@ -328,6 +328,8 @@ func (r *run) step(ctx context.Context, tx *decreesql.Tx, tables tables, s step)
 		_ = tables(s.DB).insert(ctx, s.ID, "duplicate")
 	case "raise":
 		return errUser
+	case "abort":
+		return tx.Abort("")
 	case "add":
 		return tx.Add(ctx, s.Participant, s.JSON)
 	case "prepare":

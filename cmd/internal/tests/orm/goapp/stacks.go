@@ -29,14 +29,24 @@ type table interface {
 	// read returns nil if the row does not exist.
 	read(ctx context.Context, id int64) (*string, error)
 	exec(ctx context.Context, statement string) error
-	query(ctx context.Context, statement string) (*sql.Rows, error)
+	// query returns the first column of the first row, or nil if there is no row.
+	query(ctx context.Context, statement string) (*string, error)
 }
 
 // tables returns the table of a participant's database.
 type tables func(participant string) table
 
-// A body is the user's function. Its Tx is nil in plain transactions.
-type body func(context.Context, *decreesql.Tx, tables) (json.RawMessage, error)
+// A transaction has the methods that the blocks of all packages share.
+type transaction interface {
+	ID() string
+	Header() string
+	Add(ctx context.Context, participant string, payload any) error
+	Prepare(ctx context.Context, participant string, payload, result any) error
+	Abort(reason string) error
+}
+
+// A body is the user's function. Its transaction is nil if it runs without decree.
+type body func(context.Context, transaction, tables) (json.RawMessage, error)
 
 // A stack has one method for each way of running a body on some of its databases.
 type stack interface {
@@ -55,6 +65,9 @@ type stack interface {
 const poolSize = 2
 
 func openStack(name string, decree *client.Client, urls map[string]string) (stack, error) {
+	if name == "pgx" {
+		return openPgx(decree, urls)
+	}
 	s := sqlStack{decree: decree, dbs: decreesql.Databases{}, mysql: map[string]bool{}}
 	for participant, address := range urls {
 		driver, dsn, err := dataSource(address)
@@ -82,7 +95,7 @@ func openStack(name string, decree *client.Client, urls map[string]string) (stac
 	case "gorm":
 		return openGORM(s)
 	}
-	return nil, fmt.Errorf("unknown stack %q: expected sql, pq or gorm", name)
+	return nil, fmt.Errorf("unknown stack %q: expected sql, pq, gorm or pgx", name)
 }
 
 func dataSource(address string) (driver, dsn string, err error) {
@@ -149,8 +162,8 @@ func (t sqlTable) exec(ctx context.Context, statement string) error {
 	return err
 }
 
-func (t sqlTable) query(ctx context.Context, statement string) (*sql.Rows, error) {
-	return t.db.QueryContext(ctx, statement)
+func (t sqlTable) query(ctx context.Context, statement string) (*string, error) {
+	return firstValue(t.db.QueryContext(ctx, statement))
 }
 
 func (s sqlStack) resize(connections int) {
@@ -200,10 +213,14 @@ func (s sqlStack) plain(ctx context.Context, names []string, f body) error {
 	return nil
 }
 
-// nested uses a block as the outer transaction, because the compiler already rejects a
-// *sql.Tx passed as a *sql.DB.
 func (s sqlStack) nested(ctx context.Context, names []string, f body) error {
-	_, _, err := s.transact(ctx, names, decreesql.Options{}, func(ctx context.Context, _ *decreesql.Tx, _ tables) (json.RawMessage, error) {
+	return nestBlocks(ctx, s, names, f)
+}
+
+// nestBlocks uses a block as the outer transaction, because the compiler already rejects a
+// transaction passed as a pool.
+func nestBlocks(ctx context.Context, s stack, names []string, f body) error {
+	_, _, err := s.transact(ctx, names, decreesql.Options{}, func(ctx context.Context, _ transaction, _ tables) (json.RawMessage, error) {
 		value, _, err := s.transact(ctx, names, decreesql.Options{}, f)
 		return value, err
 	})
@@ -259,8 +276,8 @@ func (t gormTable) exec(ctx context.Context, statement string) error {
 	return t.db.WithContext(ctx).Exec(statement).Error
 }
 
-func (t gormTable) query(ctx context.Context, statement string) (*sql.Rows, error) {
-	return t.db.WithContext(ctx).Raw(statement).Rows()
+func (t gormTable) query(ctx context.Context, statement string) (*string, error) {
+	return firstValue(t.db.WithContext(ctx).Raw(statement).Rows())
 }
 
 func (s gormStack) resize(connections int) { s.pools.resize(connections) }

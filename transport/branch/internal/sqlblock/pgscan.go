@@ -1,12 +1,12 @@
-package decreesql
+package sqlblock
 
 import "strings"
 
-// endsTransaction reports whether any of the PostgreSQL statements in query would end the open
+// EndsTransaction reports whether any of the PostgreSQL statements in query would end the open
 // transaction. This must be known before the query is sent, because the statements after a
 // ROLLBACK commit automatically, even those in the same query. A procedure or a DO block cannot
 // end a transaction that began with BEGIN.
-func endsTransaction(query string) bool {
+func EndsTransaction(query string) bool {
 	s := pgScanner{query}
 	inBody := false // between BEGIN ATOMIC and its END
 	for token := s.next(); token != ""; token = s.next() {
