@@ -114,7 +114,7 @@ func (c *templateCache) branch(participant string, number int, o participants.Br
 	r, registered := c.view.Participant(participant)
 	driver, ok := c.drivers[r.Driver].(participants.TemplateDriver)
 	switch {
-	case !ok && registered && o != participants.BranchOptions{}:
+	case !ok && registered && (o.Isolation != "" || o.LockTimeout != 0):
 		return nil, fmt.Errorf("%w: isolation and lock_timeout need a PostgreSQL or MySQL participant, and %q is not one", ErrInvalid, participant)
 	case !ok:
 		return nil, nil

@@ -73,6 +73,9 @@ type BranchOptions struct {
 	Isolation string
 	// LockTimeout limits each wait for a lock. Zero means the participant's setting.
 	LockTimeout time.Duration
+	// OwnPrepare means that the application may prepare the branch with a statement of its own,
+	// instead of [BranchSQL.Prepare]. PostgreSQL then does not refuse a COMMIT in the branch.
+	OwnPrepare bool
 }
 
 // TemplateDriver is a SQLDriver whose statements an application can reuse, and so

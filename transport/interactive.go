@@ -137,7 +137,7 @@ func (s *Server) beginMessage(req *decreev1.BeginRequest, r coordinator.Result, 
 		return m, nil
 	}
 	for i := range req.GetExternal() {
-		b, err := s.enlistMessage(t, i+1, o)
+		b, err := s.enlistMessage(t, i+1, allowOwnPrepare(o, req.GetTemplate()))
 		if err != nil {
 			return nil, err
 		}
@@ -222,7 +222,7 @@ func (s *transactions) Enlist(ctx context.Context, req *decreev1.EnlistRequest) 
 				return nil, s.errorWithValues(ctx, id, branch, err)
 			}
 			number := t.Branch(branch.Participant)
-			m, err := s.enlistMessage(t, number, options)
+			m, err := s.enlistMessage(t, number, allowOwnPrepare(options, req.GetCallId()))
 			if req.GetPrepare() {
 				m.Result = t.Result(number)
 			}

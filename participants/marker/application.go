@@ -26,6 +26,9 @@ type Application struct {
 	// Serializable makes a PostgreSQL branch fail to begin at any other isolation level, and
 	// take the lock that [Postgres.Witness] looks for.
 	Serializable bool
+	// OwnPrepare lets the application run PREPARE TRANSACTION instead of the prepare statements.
+	// PostgreSQL then cannot refuse a COMMIT, because whatever stops one also stops the other.
+	OwnPrepare bool
 }
 
 // Template holds the statements of an application's branch in any transaction, with the
@@ -41,7 +44,7 @@ const (
 	weakIsolation = "this decree participant is serializable, so set the isolation level of the block or the connection to serializable"
 	strayCommit   = "decree refused a COMMIT inside a transaction block, and rolled the branch back"
 	// guardCursor appears in the error `cursor "..." does not exist`. A name has at most 63 bytes.
-	guardCursor = `"decree branch (do not commit or roll back inside the block)"`
+	guardCursor = "decree branch (do not commit or roll back inside the block)"
 
 	txidNanos = "{millis}000000"
 )
@@ -68,8 +71,9 @@ func (b Branch) fill(statements []string) []string {
 	return statements
 }
 
-// ApplicationSQL returns the statements of [Postgres.Template] for one transaction.
+// ApplicationSQL returns the statements of [Postgres.Template] for one transaction, with OwnPrepare set.
 func (p Postgres) ApplicationSQL(a Application) (begin, prepare []string) {
+	a.OwnPrepare = true
 	t := p.Template(a, "")
 	return a.Branch.fill(t.Begin), a.Branch.fill(t.Prepare)
 }
@@ -96,6 +100,17 @@ func (p Postgres) Template(a Application, isolation string) Template {
 	state += fmt.Sprintf(` WHEN (SELECT horizon FROM %sdecree_fence WHERE texteq(cluster, '%s')) > %s OR NOT pg_try_advisory_xact_lock({lock}) THEN %s ELSE 'prepared' END`,
 		p.qualifier, a.Branch.Cluster, txidNanos, raise(alreadyUsed))
 
+	// A COMMIT runs the query of a cursor WITH HOLD, and so fails and rolls back.
+	hold := "WITH HOLD"
+	if a.OwnPrepare {
+		hold = "WITHOUT HOLD"
+	}
+	// The cursor is missing if the transaction was ended, but also after CLOSE ALL. The lock from
+	// the marker row tells these apart.
+	closeGuard := "DO " + quote(fmt.Sprintf(`DECLARE guard refcursor = %s; BEGIN CLOSE guard; EXCEPTION WHEN invalid_cursor_name THEN`+
+		` IF NOT EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = to_regclass(%s) AND mode = 'RowExclusiveLock') THEN RAISE; END IF; END`,
+		quote(guardCursor), quote(p.qualifier+"decree_branch")))
+
 	var begin []string
 	if isolation != "" {
 		begin = append(begin, "SET TRANSACTION ISOLATION LEVEL "+isolation)
@@ -103,17 +118,16 @@ func (p Postgres) Template(a Application, isolation string) Template {
 	return Template{
 		Begin: append(begin,
 			fmt.Sprintf("SET LOCAL lock_timeout = %d", a.lockTimeoutIn(time.Millisecond)),
-			// A COMMIT runs the query of a cursor WITH HOLD, and so fails and rolls back.
-			"DECLARE "+guardCursor+" CURSOR WITH HOLD FOR SELECT "+raise(strayCommit),
+			fmt.Sprintf(`DECLARE "%s" CURSOR %s FOR SELECT %s`, guardCursor, hold, raise(strayCommit)),
 			// A tombstone must not cause a unique violation, which applications take to mean that
 			// their own row exists. The outer INSERT only raises the error.
 			fmt.Sprintf(`WITH marker AS (INSERT INTO %sdecree_branch (gid, state) VALUES (%s, %s) ON CONFLICT DO NOTHING RETURNING 1)`+
 				` INSERT INTO %[1]sdecree_branch SELECT %[4]s WHERE NOT EXISTS (TABLE marker)`, p.qualifier, gid, state, raise(alreadyUsed)),
 		),
-		// CLOSE fails if the transaction was ended, and after a swallowed error, where PREPARE
+		// closeGuard fails if the transaction was ended, and after a swallowed error, where PREPARE
 		// TRANSACTION would roll back silently. synchronous_commit is set last, so that the
 		// application cannot lower it again: a failover would lose the branch.
-		Prepare:  []string{"CLOSE " + guardCursor, "SET LOCAL synchronous_commit = on", "PREPARE TRANSACTION " + gid, "BEGIN READ ONLY"},
+		Prepare:  []string{closeGuard, "SET LOCAL synchronous_commit = on", "PREPARE TRANSACTION " + gid, "BEGIN READ ONLY"},
 		Discard:  []string{"ROLLBACK", "ROLLBACK PREPARED " + gid, "BEGIN READ ONLY"},
 		LockName: nameLockPrefix + a.gid(),
 	}

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -47,11 +48,11 @@ func mustFail(t *testing.T, conn *pgx.Conn, words string, statements ...string) 
 func applicationBranch(t testing.TB, p *participant) (participants.Branch, participants.BranchSQL) {
 	t.Helper()
 	b := phaseTwo(branchOf(nil))
-	sql, err := Driver{}.BranchSQL(p.registration, b)
+	template, err := Driver{}.BranchTemplate(p.registration, b.Cluster, b.Number, participants.BranchOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return b, sql
+	return b, template.Fill(b.TxID).BranchSQL
 }
 
 // wantConfirmation expects a yes vote if words is empty, and otherwise a no vote with them.
@@ -105,6 +106,20 @@ func TestBranchSQLCommitsAndLeavesTheSessionUnchanged(t *testing.T) {
 	mustCommit(t, p, b)
 	if got := db.query(`SELECT string_agg(state, ' ') FROM "Books".decree_branch`); got != marker.Prepared || db.count("tea") != 1 {
 		t.Fatalf("marker rows %q and count %d, want one marker and 1", got, db.count("tea"))
+	}
+}
+
+func TestBranchSQLWorksWithTheApplicationsCursors(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	db.exec(`CREATE SCHEMA "Books"`)
+	p, conn := mustOpen(t, db.registered(map[string]any{"schema": "Books"})), db.connect()
+	mustRun(t, conn, "DECLARE earlier CURSOR WITH HOLD FOR SELECT 1")
+	for _, statement := range []string{"RESET ALL", "FETCH earlier", "CLOSE ALL"} {
+		b, sql := applicationBranch(t, p)
+		mustRun(t, conn, slices.Concat([]string{"BEGIN"}, sql.Begin, []string{statement}, sql.Prepare, []string{"COMMIT"})...)
+		wantConfirmation(t, p, b, "")
+		mustCommit(t, p, b)
 	}
 }
 

@@ -34,6 +34,7 @@ func (t Templates) For(cluster string, number int, o participants.BranchOptions)
 	}
 	sql := t.Build(marker.Application{
 		Branch: name, Identity: t.Identity, LockTimeout: cmp.Or(o.LockTimeout, t.LockTimeout), Serializable: t.Serializable,
+		OwnPrepare: o.OwnPrepare,
 	}, o.Isolation)
 	return participants.BranchTemplate{
 		BranchSQL: participants.BranchSQL{Dialect: t.Dialect, Begin: sql.Begin, Prepare: sql.Prepare, Rollback: sql.Rollback},
@@ -47,12 +48,12 @@ func (t Templates) For(cluster string, number int, o participants.BranchOptions)
 	}, nil
 }
 
-// BranchSQL returns a driver's template with the default options, filled in for one branch.
+// BranchSQL returns a driver's template with only OwnPrepare set, filled in for one branch.
 func BranchSQL(d participants.TemplateDriver, r participants.Registration, b participants.Branch) (participants.BranchSQL, error) {
 	if _, err := NameOf(b); err != nil {
 		return participants.BranchSQL{}, err
 	}
-	t, err := d.BranchTemplate(r, b.Cluster, b.Number, participants.BranchOptions{})
+	t, err := d.BranchTemplate(r, b.Cluster, b.Number, participants.BranchOptions{OwnPrepare: true})
 	return t.Fill(b.TxID).BranchSQL, err
 }
 

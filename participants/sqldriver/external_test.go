@@ -24,7 +24,7 @@ func TestFilledTemplateEqualsApplicationSQL(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	template, err := templates.For(name.Cluster, name.Number, participants.BranchOptions{})
+	template, err := templates.For(name.Cluster, name.Number, participants.BranchOptions{OwnPrepare: true})
 	if err != nil {
 		t.Fatal(err)
 	}
