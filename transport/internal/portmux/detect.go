@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -67,7 +68,10 @@ func (c *Conn) handshake(cfg *tls.Config) (Protocol, error) {
 	}})
 	if err := secured.Handshake(); err != nil {
 		if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil {
-			answerPlain(plain.Conn)
+			sendLast(c.Conn, plainAnswer)
+		} else if !errors.Is(err, os.ErrDeadlineExceeded) {
+			// With TLS 1.3 the client may have sent its request. Only the alert proves that it did not run.
+			sendLast(c.Conn, "")
 		}
 		return "", fmt.Errorf("TLS handshake: %w", err)
 	}
@@ -153,18 +157,20 @@ const (
 	// received HTTP/1.1, and the SDK recognizes that error.
 	plainAnswer = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n" +
 		"This port speaks TLS. Connect with the cluster's CA certificate (--ca, DECREE_CA).\n"
-	// plainTimeout and plainBytes limit how long answerPlain takes and how much it reads.
-	plainTimeout = time.Second
-	plainBytes   = 64 << 10
+	// drainTimeout and drainBytes limit how long sendLast takes and how much it reads.
+	drainTimeout = time.Second
+	drainBytes   = 4 << 20
 )
 
-// answerPlain sends plainAnswer, and reads on until the caller stops: closing a connection
-// with unread data would discard the answer.
-func answerPlain(conn net.Conn) {
-	conn.SetDeadline(time.Now().Add(plainTimeout))
-	conn.Write([]byte(plainAnswer))
+// sendLast sends text, and reads on until the client stops. Closing a connection with unread data
+// resets it, and the client can then lose what it has not read yet.
+func sendLast(conn net.Conn, text string) {
+	conn.SetDeadline(time.Now().Add(drainTimeout))
+	if text != "" {
+		conn.Write([]byte(text))
+	}
 	if half, ok := conn.(interface{ CloseWrite() error }); ok {
 		half.CloseWrite()
 	}
-	io.Copy(io.Discard, io.LimitReader(conn, plainBytes))
+	io.Copy(io.Discard, io.LimitReader(conn, drainBytes))
 }

@@ -4,12 +4,10 @@ package orm
 
 import (
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
-	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
@@ -27,11 +25,8 @@ func TestEndpointForms(t *testing.T) {
 			config := testcluster.Config{Nodes: 1}
 			var paths, texts []string
 			if scheme == "https" {
-				certificates, err := testcerts.New(filepath.Join(t.TempDir(), "certs"), testcerts.LongLife)
-				check(t, err)
-				t.Cleanup(func() { check(t, certificates.Close()) })
-				config.Certs = certificates
-				paths = certificates.OperatorEnv()
+				config.Certs = newCertificates(t)
+				paths = config.Certs.OperatorEnv()
 				for _, variable := range paths {
 					name, path, _ := strings.Cut(variable, "=")
 					text, err := os.ReadFile(path)

@@ -132,6 +132,8 @@ func runJUnit(t *testing.T, dir string, args ...string) {
 	check(t, w.billing.server.Exec(t.Context(), "", "GRANT XA_RECOVER_ADMIN ON *.* TO app"))
 	env := slices.Concat(java.env, w.newProgram(t, stack{}, false).env,
 		[]string{"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP, "DECREE_TOKEN=" + token, "DECREE_CA=" + w.cluster.Operator().CA})
+	rejected := newCertificates(t).Operator()
+	env = append(env, "REJECTED_CERT="+rejected.Certificate, "REJECTED_KEY="+rejected.Key)
 	check(t, maven(dir, env, args...))
 	w.settle(t)
 }

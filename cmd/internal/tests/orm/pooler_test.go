@@ -38,15 +38,19 @@ func TestSaturatedPooler(t *testing.T) {
 			t.Cleanup(func() { check(t, <-rival) })
 			for _, reversed := range []bool{false, true} {
 				first := w.lastID.Add(blocks) - blocks + 1
-				r := order(first)
-				if reversed {
-					slices.Reverse(r.Databases)
-					slices.Reverse(r.Steps)
+				if p.language != "java" {
+					r := orderWithHooks(first, reversed)
+					r.Repeat, r.Clients = blocks, workers
+					p.run(t, r, "committed")
 				}
-				r.Steps = append(r.Steps, hook(billing, first), hook(orders, first))
-				r.Repeat, r.Clients = blocks, workers
-				p.run(t, r, "committed")
 				for id := range int64(blocks) {
+					if p.language == "java" { // Its program runs one request at a time.
+						r := orderWithHooks(first+id, reversed)
+						if !reversed {
+							r.Attempts = 1 // This makes it a block. A JTA transaction takes its connections in the order of use.
+						}
+						p.run(t, r, "committed")
+					}
 					w.wantRows(t, first+id, true)
 				}
 			}
@@ -55,11 +59,21 @@ func TestSaturatedPooler(t *testing.T) {
 	}
 }
 
+func orderWithHooks(id int64, billingFirst bool) request {
+	r := order(id)
+	if billingFirst {
+		slices.Reverse(r.Databases)
+		slices.Reverse(r.Steps)
+	}
+	r.Steps = append(r.Steps, hook(billing, id), hook(orders, id))
+	return r
+}
+
 // wantAborts checks that a block also ends after an error and after a no vote.
 func (w *world) wantAborts(t *testing.T, p *program) {
 	id := w.newID()
-	p.run(t, order(id, raise()), "user_error")
-	p.run(t, order(id, add(id, declinedCard)), "aborted")
+	p.run(t, withKey(id, order(id, raise())), "user_error")
+	p.run(t, withKey(id, order(id, add(id, declinedCard))), "aborted")
 	w.wantRows(t, id, false)
 }
 

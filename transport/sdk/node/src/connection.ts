@@ -7,6 +7,7 @@ import { type Endpoint, Endpoints } from "./endpoints.js";
 import { RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
 import { milliseconds } from "./options.js";
 import type { Values } from "./outcome.js";
+import { rejectsCertificate } from "./tls.js";
 
 export interface ClientOptions {
   /** The HTTP URLs of the nodes. The default is the comma-separated list in DECREE_ENDPOINTS, which can also have HOST:PORT. */
@@ -54,6 +55,7 @@ interface Failure {
   temporary: boolean;
   mayHaveRun: boolean;
   retryAfterMs?: number;
+  badCertificate?: boolean;
 }
 
 // The pause between attempts doubles from the first value to the second, which is about one election.
@@ -107,6 +109,7 @@ export class Connection {
     const deadline = performance.now() + this.#patienceMs + (call.extraMs ?? 0);
     let { txid } = call;
     let inDoubt = false;
+    let badCertificates = 0;
     for (let attempt = 0; ; attempt++) {
       const node = this.#endpoints.current;
       const sentAt = performance.now();
@@ -127,7 +130,10 @@ export class Connection {
         const longestMs = deadline - now - (now - sentAt) - Math.min(this.#patienceMs / 10, 1000);
         pauseMs = longestMs > error.delayMs ? Math.ceil(Math.min(error.pauseMs(attempt), longestMs)) : Infinity;
       } else if (temporary) this.#endpoints.onFailure(node);
-      if (!temporary || performance.now() + pauseMs >= deadline) {
+      // If every node rejects the certificate, an attempt that the deadline interrupts would only add doubt.
+      badCertificates = reply.badCertificate ? badCertificates + 1 : 0;
+      const marginMs = badCertificates >= this.#endpoints.count ? this.#requestTimeoutMs / 2 : 0;
+      if (!temporary || performance.now() + pauseMs + marginMs >= deadline) {
         if (call.commits && inDoubt && !(call.conclusive ?? CONCLUSIVE).includes(error.reason)) throw new UnknownError(txid, error);
         throw temporary && error.reason !== "KEY_IN_PROGRESS" ? new UnavailableError(txid, error) : error;
       }
@@ -145,9 +151,13 @@ export class Connection {
       const request = (node.tls ? https : http).request(options);
       const timer = setTimeout(() => request.destroy(new Error(`no response in ${Math.round(timeoutMs)} ms`)), timeoutMs);
       let connected = false;
-      const fail = (cause: Error & { code?: string }) => {
-        const message = `cannot reach ${node.origin}: ${cause.message || cause.code}`;
-        resolve({ error: new RejectedError("UNAVAILABLE", message), temporary: true, mayHaveRun: connected });
+      const fail = (cause: Error & { code?: string; reason?: string }) => {
+        const badCertificate = !request.reusedSocket && rejectsCertificate(cause);
+        const why = badCertificate
+          ? `the TLS handshake failed (${cause.reason ?? cause.message}); check that the cert is current and belongs to this cluster`
+          : cause.message || cause.code;
+        const error = new RejectedError("UNAVAILABLE", `cannot reach ${node.origin}: ${why}`);
+        resolve({ error, temporary: true, mayHaveRun: connected && !badCertificate, badCertificate });
       };
       request.on("socket", (socket) => {
         if (request.reusedSocket) connected = true;

@@ -1,8 +1,7 @@
-import { readFileSync } from "node:fs";
 import http from "node:http";
-import https from "node:https";
 import { urlToHttpOptions } from "node:url";
 import type { ClientOptions } from "./connection.js";
+import { Certificates, RenewingAgent } from "./tls.js";
 
 /** One node, with its kept-alive connections. */
 export interface Endpoint {
@@ -24,9 +23,8 @@ export class Endpoints {
   current: Endpoint;
 
   constructor(options: ClientOptions, hasToken: boolean) {
-    const ca = pem(options.ca ?? process.env.DECREE_CA);
-    const cert = pem(options.cert ?? process.env.DECREE_CERT);
-    const key = pem(options.key ?? process.env.DECREE_KEY);
+    const certificates = new Certificates(options);
+    const { ca, cert, key } = certificates.current();
     const secure = Boolean(hasToken || ca || cert);
     let urls = (options.endpoints ?? process.env.DECREE_ENDPOINTS?.split(",") ?? []).map((url) => url.trim()).filter(Boolean);
     if (urls.length === 0) throw new TypeError("no endpoints: pass endpoints or set DECREE_ENDPOINTS");
@@ -40,13 +38,17 @@ export class Endpoints {
       const url = new URL(text);
       const { hostname, port, auth } = urlToHttpOptions(url);
       const pooling = { keepAlive: true, timeout: IDLE_MS };
-      const agent = tls ? new https.Agent({ ...pooling, ca, cert, key }) : new http.Agent(pooling);
+      const agent = tls ? new RenewingAgent(pooling, certificates) : new http.Agent(pooling);
       const pathPrefix = url.pathname.replace(/\/+$/, "");
       return { origin: url.origin, tls, pathPrefix, options: { method: "POST", hostname, port, auth, agent }, failedAt: -Infinity };
     });
     if (secure && !tls) throw new TypeError("tokens and certificates require https:// endpoints");
     if (!cert !== !key) throw new TypeError("a client certificate needs both cert and key");
     this.current = this.#all[0]!;
+  }
+
+  get count(): number {
+    return this.#all.length;
   }
 
   /** Calls that fail on the same node at the same time all move to the same next node. */
@@ -68,13 +70,4 @@ export class Endpoints {
     const i = this.#all.indexOf(node);
     return [...this.#all.slice(i + 1), ...this.#all.slice(0, i)];
   }
-}
-
-/** Returns the PEM text of a setting that is either that text or the path of a file. */
-function pem(setting: string | Uint8Array | undefined): string | undefined {
-  if (!setting) return undefined;
-  if (typeof setting !== "string") return Buffer.from(setting).toString();
-  const text = setting.includes("-----BEGIN") ? setting : readFileSync(setting, "utf8");
-  if (text && !text.includes("-----BEGIN")) throw new TypeError(`"${setting}" is not a PEM file`);
-  return text;
 }

@@ -56,6 +56,11 @@ export class UnavailableError extends DecreeError {
 /** The library was used in a way that cannot be atomic, such as inside an open ORM transaction. */
 export class RefusedError extends DecreeError {}
 
+// A minifier renames classes, but not the keys of an object.
+for (const [value, type] of Object.entries({ DecreeError, AbortedError, UnknownError, DamagedError, RejectedError, UnavailableError, RefusedError })) {
+  Object.defineProperty(type, "name", { value });
+}
+
 /** Reports whether the cluster rejected a request for one of these reasons. */
 export function isRejection(error: unknown, ...reasons: string[]): error is RejectedError {
   return error instanceof RejectedError && reasons.includes(error.reason);

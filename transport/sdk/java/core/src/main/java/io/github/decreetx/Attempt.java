@@ -41,6 +41,9 @@ final class Attempt implements DecreeTransaction {
     private final List<Branch> branches = new CopyOnWriteArrayList<>();
     /** The first error that rules out a commit, whatever the application does. */
     private final AtomicReference<RuntimeException> failure = new AtomicReference<>();
+    /** Unlike a failure, this lets the application go on running statements. */
+    private volatile AbortedException requestedAbort;
+    private volatile String abortReason = "the application rolled back";
     /** Changes to COMMITTING and ENDED under the monitor, which keeps a timeout from interfering with a commit. */
     private volatile Phase phase = Phase.RUNNING;
 
@@ -79,7 +82,7 @@ final class Attempt implements DecreeTransaction {
                 for (ParticipantDataSource source : sources) {
                     branches.add(new Branch(source));
                 }
-                inParallel(i -> () -> branches.get(i).begin(opening.branches().get(i)));
+                beginBranches(opening.branches());
             }
             return opening.replay();
         } catch (SQLException | RuntimeException e) {
@@ -128,8 +131,12 @@ final class Attempt implements DecreeTransaction {
     private void distribute() throws SQLException {
         if (!protocol.begun()) {
             List<BranchSql> sql = protocol.begin(null, names(), remaining(), !branches.isEmpty()).branches();
-            inParallel(i -> () -> branches.get(i).begin(sql.get(i)));
+            beginBranches(sql);
         }
+    }
+
+    private void beginBranches(List<BranchSql> sql) throws SQLException {
+        inParallel(i -> () -> branches.get(i).begin(sql.get(i)));
     }
 
     /** Throws unless the application may still run statements. */
@@ -148,11 +155,11 @@ final class Attempt implements DecreeTransaction {
     }
 
     boolean failed() {
-        return failure.get() != null;
+        return failure() != null;
     }
 
     RuntimeException failure() {
-        return failure.get();
+        return abortRequested() ? requestedAbort : failure.get();
     }
 
     /** Returns how long to wait before the work runs again, given the number of runs so far. */
@@ -198,11 +205,24 @@ final class Attempt implements DecreeTransaction {
         }, true);
     }
 
+    @Override
+    public synchronized void abort(String reason) {
+        if (phase != Phase.RUNNING) {
+            throw new RefusedException("the transaction has ended");
+        }
+        abortReason = reason != null ? reason : abortReason;
+        requestedAbort = new AbortedException(protocol.distributed() ? protocol.txid() : null, "client", abortReason, false, null);
+    }
+
+    boolean abortRequested() {
+        return requestedAbort != null;
+    }
+
     private <T> T call(Supplier<T> action, boolean needsDecree) {
         lock.lock();
         try {
             if (failed()) {
-                throw failure.get();
+                throw failure();
             }
             if (phase != Phase.RUNNING) {
                 throw new RefusedException("the transaction has ended");
@@ -214,7 +234,7 @@ final class Attempt implements DecreeTransaction {
                 return action.get();
             } catch (SQLException | RuntimeException e) {
                 fail(explain(e));
-                throw failure.get();
+                throw failure();
             }
         } finally {
             lock.unlock();
@@ -243,7 +263,7 @@ final class Attempt implements DecreeTransaction {
             phase = Phase.PREPARING;
             expireIfDue();
             if (failed()) {
-                throw abort(failure.get());
+                throw abortWith(failure());
             }
             boolean local;
             try {
@@ -253,7 +273,7 @@ final class Attempt implements DecreeTransaction {
                 }
                 synchronized (this) {
                     if (failed()) {
-                        throw failure.get();
+                        throw failure();
                     }
                     phase = Phase.COMMITTING;
                 }
@@ -322,7 +342,7 @@ final class Attempt implements DecreeTransaction {
     }
 
     /** Aborts a transaction that this process cannot have committed, and returns the error that reports it. */
-    RuntimeException abort(RuntimeException cause) {
+    RuntimeException abortWith(RuntimeException cause) {
         lock.lock();
         try {
             return abortAfter(cause, null);
@@ -334,7 +354,7 @@ final class Attempt implements DecreeTransaction {
     /** The step names what the library was doing with a database, or is null. */
     private RuntimeException abortAfter(Exception cause, String step) {
         // The error's message is not sent, because it can contain the application's data.
-        String reason = step == null ? "the application rolled back" : step + " failed with " + cause.getClass().getSimpleName();
+        String reason = step == null ? abortReason : step + " failed with " + cause.getClass().getSimpleName();
         boolean mayBePrepared = branches.stream().anyMatch(Branch::mayBePrepared);
         rollBack(reason, cause instanceof UnavailableException);
         // The calling service can still commit a joined branch that may be prepared.
@@ -345,7 +365,7 @@ final class Attempt implements DecreeTransaction {
             return aborted.error(cause);
         }
         if (cause instanceof SQLException && failed()) {
-            return failure.get(); // A timeout has closed the connection.
+            return failure(); // A timeout has closed the connection.
         }
         // After an abort by decree, the library's statements report only a closed connection or a used branch.
         if (cause instanceof SQLException && aborted != null && !String.valueOf(aborted.reason().get("detail")).contains(reason)) {
@@ -437,12 +457,22 @@ final class Attempt implements DecreeTransaction {
         return Duration.ofNanos(deadline - System.nanoTime());
     }
 
-    /** Runs a step for each branch, and waits for all of them, so that no statement is still running during a rollback. */
+    /**
+     * Runs a step for each branch, and waits for all of them, so that no statement is still running during a rollback. Branches
+     * that may have to wait for a pooler take turns, because they would otherwise get its connections in any order.
+     */
     private void inParallel(IntFunction<Branch.Step> steps) throws SQLException {
         List<CompletableFuture<Exception>> errors = new ArrayList<>();
+        CompletableFuture<Exception> turn = CompletableFuture.completedFuture(null);
         for (int i = 0; i < branches.size(); i++) {
             Branch.Step step = steps.apply(i);
-            errors.add(CompletableFuture.supplyAsync(step::errorOrNull, i == branches.size() - 1 ? Runnable::run : executor));
+            Executor where = i == branches.size() - 1 ? Runnable::run : executor;
+            if (branches.get(i).mayWaitForPooler()) {
+                turn = turn.thenApplyAsync(error -> error != null ? error : step.errorOrNull(), where);
+                errors.add(turn);
+            } else {
+                errors.add(CompletableFuture.supplyAsync(step::errorOrNull, where));
+            }
         }
         List<Exception> results = errors.stream().map(CompletableFuture::join).toList();
         for (int i = 0; i < results.size(); i++) {

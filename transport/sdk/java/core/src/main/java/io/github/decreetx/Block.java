@@ -111,7 +111,8 @@ public final class Block {
                 if (withheld != null) {
                     throw withheld;
                 }
-                if (run >= attempts || !SqlErrors.isRetryable(e) || !Cluster.pause(transaction.attempt.pauseMs(run))) {
+                if (run >= attempts || transaction.attempt.abortRequested() || !SqlErrors.isRetryable(e)
+                        || !Cluster.pause(transaction.attempt.pauseMs(run))) {
                     throw e;
                 }
             }

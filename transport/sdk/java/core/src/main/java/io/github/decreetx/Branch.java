@@ -42,7 +42,7 @@ final class Branch {
     /** Held during each call of the application, so that none can overlap with the library's statements or follow them. */
     private final ReentrantLock inUse = new ReentrantLock();
     private volatile Statement running;
-    private boolean used; // guarded by inUse
+    private volatile boolean used;
     private boolean released; // guarded by this
     private State state = State.NEW;
     private BranchSql sql;
@@ -147,6 +147,11 @@ final class Branch {
         } finally {
             inUse.unlock();
         }
+    }
+
+    /** A pooler in front of PostgreSQL assigns its connection at the first statement of a transaction. */
+    boolean mayWaitForPooler() {
+        return postgres && sql == null && !used;
     }
 
     boolean mayBePrepared() {

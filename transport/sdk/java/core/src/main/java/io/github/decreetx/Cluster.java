@@ -4,7 +4,6 @@ import java.io.IOException;
 import java.math.BigDecimal;
 import java.net.ConnectException;
 import java.net.URI;
-import java.net.http.HttpClient;
 import java.net.http.HttpConnectTimeoutException;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
@@ -17,7 +16,6 @@ import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
-import javax.net.ssl.SSLHandshakeException;
 
 /** Sends requests to a cluster over kept-alive connections, and moves to the next node when one fails. */
 final class Cluster {
@@ -40,7 +38,7 @@ final class Cluster {
     final Duration briefTimeout;
 
     private final Endpoints endpoints;
-    private final HttpClient http;
+    private final Http http;
     private final String token;
     private final Path tokenFile;
     private final Duration patience;
@@ -72,7 +70,8 @@ final class Cluster {
     }
 
     /** The outcome of a request to one node, which has either a body or an error. */
-    private record Reply(Map<String, Object> body, RejectedException error, boolean temporary, boolean mayHaveRun, long retryAfterMs) {}
+    private record Reply(Map<String, Object> body, RejectedException error, boolean temporary, boolean mayHaveRun, long retryAfterMs,
+            boolean failedHandshake) {}
 
     Cluster(Decree.Builder options) {
         token = options.token;
@@ -82,12 +81,7 @@ final class Cluster {
         briefTimeout = requestTimeout.dividedBy(2);
         boolean hasPem = options.ca != null || options.cert != null || options.key != null;
         endpoints = new Endpoints(options.endpoints, hasPem || options.sslContext != null || token != null || tokenFile != null);
-        // The tasks of this client never block, so they can run on the thread that has the data.
-        HttpClient.Builder builder = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).executor(Runnable::run);
-        if (options.sslContext != null || hasPem) {
-            builder.sslContext(options.sslContext != null ? options.sslContext : Pem.context(options.ca, options.cert, options.key));
-        }
-        http = builder.build();
+        http = new Http(options, hasPem);
         authorization(); // A missing file is reported now.
     }
 
@@ -101,6 +95,7 @@ final class Cluster {
         long limitMs = (call.brief ? briefTimeout : requestTimeout.plus(call.work)).toMillis();
         String txid = call.txid;
         boolean inDoubt = false;
+        int failedHandshakes = 0;
         boolean interrupted = false;
         try {
             for (int attempt = 0; ; attempt++) {
@@ -131,7 +126,10 @@ final class Cluster {
                 }
                 long pauseMs = busy != null ? busyPauseMs(busy, attempt, sentAt, deadline)
                         : call.brief ? 0 : Math.max(backoffMs(attempt), reply.retryAfterMs());
-                if (!reply.temporary() || pauseMs >= millisUntil(deadline) || call.brief && attempt + 1 >= endpoints.size()) {
+                // If the handshake fails with every node, an attempt that the deadline interrupts would only add doubt.
+                failedHandshakes = reply.failedHandshake() ? failedHandshakes + 1 : 0;
+                long marginMs = failedHandshakes >= endpoints.size() ? briefTimeout.toMillis() : 0;
+                if (!reply.temporary() || pauseMs + marginMs >= millisUntil(deadline) || call.brief && attempt + 1 >= endpoints.size()) {
                     if (call.conclusive != null && inDoubt && !call.conclusive.contains(error.reason())) {
                         throw new UnknownOutcomeException(txid, error);
                     }
@@ -195,7 +193,7 @@ final class Cluster {
             request.header("Grpc-Timeout", Math.min(timeoutMs * 9 / 10 + 1, 99_999_999) + "m");
         }
         try {
-            HttpResponse<String> response = http.send(request.build(), head -> {
+            HttpResponse<String> response = http.client().send(request.build(), head -> {
                 var body = HttpResponse.BodySubscribers.ofString(StandardCharsets.UTF_8);
                 body.getBody().toCompletableFuture().orTimeout(timeoutMs, TimeUnit.MILLISECONDS); // The other timeout ends at the headers.
                 return body;
@@ -208,10 +206,11 @@ final class Cluster {
             if (e instanceof InterruptedException) {
                 Thread.currentThread().interrupt();
             }
-            boolean unsent = e instanceof ConnectException || e instanceof HttpConnectTimeoutException || e instanceof SSLHandshakeException;
-            String why = e instanceof ConnectException && e.getMessage() == null ? "no connection" : e.toString();
+            String handshake = Http.handshakeFailure(e);
+            boolean unsent = e instanceof ConnectException || e instanceof HttpConnectTimeoutException || handshake != null;
+            String why = handshake != null ? handshake : e instanceof ConnectException && e.getMessage() == null ? "no connection" : e.toString();
             var error = new RejectedException("UNAVAILABLE", node + ": " + why, null);
-            return new Reply(null, error, true, !unsent || JDK_REPEATS_POSTS, 0);
+            return new Reply(null, error, true, !unsent || JDK_REPEATS_POSTS, 0, handshake != null);
         }
     }
 
@@ -225,7 +224,7 @@ final class Cluster {
             body = Map.of(); // The response comes from a proxy, and only its status is meaningful.
         }
         if (status == 200 && !body.isEmpty()) {
-            return new Reply(body, null, false, true, 0);
+            return new Reply(body, null, false, true, 0, false);
         }
         String reason = status == 501 ? "UNIMPLEMENTED" : Objects.requireNonNullElse(Json.text(body, "reason"), "HTTP_" + status);
         String message = Objects.requireNonNullElse(Json.text(body, "message"),
@@ -236,7 +235,7 @@ final class Cluster {
         long retryAfter = response.headers().firstValue("Retry-After").filter(s -> s.matches("\\d{1,6}")).map(Long::valueOf).orElse(0L);
         Busy busy = reason.equals("BUSY") ? Busy.parse(body, retryAfter * 1000) : null;
         var error = new RejectedException(reason, message, Json.text(body, "txid"), Json.object(body.get("values")), busy);
-        return new Reply(null, error, temporary, mayHaveRun, retryAfter * 1000);
+        return new Reply(null, error, temporary, mayHaveRun, retryAfter * 1000, false);
     }
 
     private static long millisUntil(long deadline) {

@@ -1,7 +1,7 @@
 package io.github.decreetx;
 
 /**
- * What a transaction can do beyond JTA. Each method makes it a decree transaction, even if it uses only one database. If one
+ * What a transaction can do beyond JTA. Each method but abort makes it a decree transaction, even with one database. If one
  * fails, the transaction aborts even if you catch the exception. {@link Json} describes payloads and results.
  */
 public interface DecreeTransaction {
@@ -19,4 +19,12 @@ public interface DecreeTransaction {
 
     /** Prepares a branch now and returns its result. Throws AbortedException if the participant votes no. */
     Object prepare(String participant, Object payload);
+
+    /**
+     * Marks the transaction for rollback, like JTA's setRollbackOnly, with a reason that decree records. A block is not run again,
+     * and throws AbortedException when its function returns.
+     */
+    default void abort(String reason) {
+        throw new UnsupportedOperationException("abort"); // Applications may have their own implementations for tests.
+    }
 }

@@ -168,13 +168,13 @@ final class JtaTransaction implements Transaction {
         }
     }
 
-    /** Aborts and runs the callbacks. It returns the error of {@link Attempt#abort}. */
+    /** Aborts and runs the callbacks. It returns the error of {@link Attempt#abortWith}. */
     RuntimeException finishRollback(RuntimeException cause) {
         synchronized (this) {
             status = Status.STATUS_ROLLING_BACK;
         }
         // A callback may have failed with the outcome of another transaction, which says nothing about this one.
-        RuntimeException error = attempt.abort(statusAfter(cause) == Status.STATUS_ROLLEDBACK ? cause
+        RuntimeException error = attempt.abortWith(statusAfter(cause) == Status.STATUS_ROLLEDBACK ? cause
                 : new AbortedException(null, "client", "a callback failed: " + cause.getMessage(), false, cause));
         afterCompletion(statusAfter(error));
         return error;

@@ -11,6 +11,7 @@ import java.security.KeyFactory;
 import java.security.KeyStore;
 import java.security.PrivateKey;
 import java.security.PublicKey;
+import java.security.Signature;
 import java.security.cert.Certificate;
 import java.security.cert.CertificateFactory;
 import java.security.spec.PKCS8EncodedKeySpec;
@@ -23,17 +24,48 @@ import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManagerFactory;
 
 /** Builds a TLS context from settings that are each PEM text, the path of a PEM file, or null. */
-final class Pem {
+record Pem(String ca, String cert, String key) {
     private static final Pattern KEY = Pattern.compile("-----BEGIN (RSA |EC )?PRIVATE KEY-----([A-Za-z0-9+/=\\s]+)-----END");
     private static final int SEQUENCE = 0x30;
     private static final int OCTET_STRING = 0x04;
 
-    private Pem() {}
-
-    static SSLContext context(String ca, String cert, String key) {
+    Pem {
         if ((cert == null) != (key == null)) {
             throw new IllegalArgumentException("a client certificate needs both cert and key");
         }
+    }
+
+    /** Returns the settings with the contents of their files. */
+    Pem read() {
+        return new Pem(ca == null ? null : read("ca", ca), cert == null ? null : read("cert", cert), key == null ? null : read("key", key));
+    }
+
+    /** Throws unless the key belongs to the certificate, which a key store does not check. */
+    void checkPair() {
+        if (cert == null) {
+            return;
+        }
+        try {
+            PublicKey publicKey = certificates("cert", cert)[0].getPublicKey();
+            Signature signature = Signature.getInstance(switch (publicKey.getAlgorithm()) {
+                case "EC" -> "SHA256withECDSA";
+                case "RSA" -> "SHA256withRSA";
+                default -> publicKey.getAlgorithm();
+            });
+            signature.initSign(privateKey(read("key", key), publicKey));
+            signature.update((byte) 0);
+            byte[] signed = signature.sign();
+            signature.initVerify(publicKey);
+            signature.update((byte) 0);
+            if (!signature.verify(signed)) {
+                throw new IllegalArgumentException("the key does not belong to the cert");
+            }
+        } catch (GeneralSecurityException e) {
+            throw new IllegalArgumentException("cannot use the cert and key: " + e.getMessage(), e);
+        }
+    }
+
+    SSLContext context() {
         try {
             TrustManagerFactory trust = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
             KeyStore authorities = null;

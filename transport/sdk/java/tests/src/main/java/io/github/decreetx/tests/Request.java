@@ -158,6 +158,7 @@ final class Request {
             case "query" -> reads.add(JdbcStack.query(stack.source(db), text(step, "sql")));
             case "swallow" -> swallow(db, id);
             case "raise" -> throw new UserError();
+            case "abort" -> stack.decree().current().abort("sold out");
             case "add" -> stack.decree().current().add(text(step, "participant"), plain(step.get("json")));
             case "prepare" -> prepared.add(stack.decree().current().prepare(text(step, "participant"), plain(step.get("json"))));
             case "hook" -> stack.afterCommit(() -> hooks.add(readElsewhere(db, id)));

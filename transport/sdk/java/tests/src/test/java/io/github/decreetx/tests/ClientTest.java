@@ -8,6 +8,7 @@ import io.github.decreetx.Decree;
 import io.github.decreetx.RefusedException;
 import io.github.decreetx.RejectedException;
 import io.github.decreetx.Result;
+import io.github.decreetx.UnavailableException;
 import jakarta.transaction.RollbackException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -44,6 +45,14 @@ class ClientTest {
                 .isInstanceOfSatisfying(RejectedException.class, e -> assertThat(e.reason()).isEqualTo("TRANSACTION_COMMITTED"));
         assertThatThrownBy(() -> decree.submit(Map.of("payments", Map.of("order", id, "card", "declined"))))
                 .isInstanceOfSatisfying(AbortedException.class, e -> assertThat(e.values()).containsKey("message"));
+    }
+
+    @Test
+    void rejectedCertificateLeavesNoDoubt() {
+        try (Decree rejected = Clients.builder().cert(System.getenv("REJECTED_CERT")).key(System.getenv("REJECTED_KEY")).build()) {
+            assertThatThrownBy(() -> rejected.submit(Map.of("payments", Map.of("order", id))))
+                    .isInstanceOf(UnavailableException.class).hasMessageContaining("TLS handshake failed");
+        }
     }
 
     @Test
