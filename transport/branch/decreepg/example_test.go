@@ -17,6 +17,24 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
+// This example writes to two databases, which are registered as "orders" and "billing". Code from
+// sqlc takes the same transactions, as in queries.WithTx(tx.DB("orders")).
+func ExampleTransact() {
+	order := func(ctx context.Context, decree *client.Client, orders, billing *pgxpool.Pool) (int64, error) {
+		dbs := decreepg.Databases{"orders": orders, "billing": billing}
+		id, _, err := decreepg.Transact(ctx, decree, dbs, decreepg.Options{Key: "order-4711"},
+			func(ctx context.Context, tx *decreepg.Tx) (id int64, err error) {
+				if err := tx.DB("orders").QueryRow(ctx, "INSERT INTO purchase (item) VALUES ('tea') RETURNING id").Scan(&id); err != nil {
+					return 0, err
+				}
+				_, err = tx.DB("billing").Exec(ctx, "INSERT INTO invoice (purchase) VALUES ($1)", id)
+				return id, err
+			})
+		return id, err
+	}
+	_ = order
+}
+
 // This example inserts an order in the application's own database, atomically with any
 // other enlisted branches. The database is registered as the participant "orders" with the
 // driver "postgres".
