@@ -16,6 +16,7 @@ import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import javax.net.ssl.SSLHandshakeException;
 
 /** Sends requests to a cluster over kept-alive connections, and moves to the next node when one fails. */
 final class Cluster {
@@ -71,7 +72,7 @@ final class Cluster {
 
     /** The outcome of a request to one node, which has either a body or an error. */
     private record Reply(Map<String, Object> body, RejectedException error, boolean temporary, boolean mayHaveRun, long retryAfterMs,
-            boolean failedHandshake) {}
+            boolean badCertificate) {}
 
     Cluster(Decree.Builder options) {
         token = options.token;
@@ -95,7 +96,7 @@ final class Cluster {
         long limitMs = (call.brief ? briefTimeout : requestTimeout.plus(call.work)).toMillis();
         String txid = call.txid;
         boolean inDoubt = false;
-        int failedHandshakes = 0;
+        int badCertificates = 0;
         boolean interrupted = false;
         try {
             for (int attempt = 0; ; attempt++) {
@@ -126,9 +127,9 @@ final class Cluster {
                 }
                 long pauseMs = busy != null ? busyPauseMs(busy, attempt, sentAt, deadline)
                         : call.brief ? 0 : Math.max(backoffMs(attempt), reply.retryAfterMs());
-                // If the handshake fails with every node, an attempt that the deadline interrupts would only add doubt.
-                failedHandshakes = reply.failedHandshake() ? failedHandshakes + 1 : 0;
-                long marginMs = failedHandshakes >= endpoints.size() ? briefTimeout.toMillis() : 0;
+                // If every node rejects the certificate, an attempt that the deadline interrupts would only add doubt.
+                badCertificates = reply.badCertificate() ? badCertificates + 1 : 0;
+                long marginMs = badCertificates >= endpoints.size() ? briefTimeout.toMillis() : 0;
                 if (!reply.temporary() || pauseMs + marginMs >= millisUntil(deadline) || call.brief && attempt + 1 >= endpoints.size()) {
                     if (call.conclusive != null && inDoubt && !call.conclusive.contains(error.reason())) {
                         throw new UnknownOutcomeException(txid, error);
@@ -206,11 +207,12 @@ final class Cluster {
             if (e instanceof InterruptedException) {
                 Thread.currentThread().interrupt();
             }
-            String handshake = Http.handshakeFailure(e);
-            boolean unsent = e instanceof ConnectException || e instanceof HttpConnectTimeoutException || handshake != null;
-            String why = handshake != null ? handshake : e instanceof ConnectException && e.getMessage() == null ? "no connection" : e.toString();
+            String rejection = Http.certificateRejection(e);
+            boolean unsent = e instanceof ConnectException || e instanceof HttpConnectTimeoutException || e instanceof SSLHandshakeException
+                    || rejection != null;
+            String why = rejection != null ? rejection : e instanceof ConnectException && e.getMessage() == null ? "no connection" : e.toString();
             var error = new RejectedException("UNAVAILABLE", node + ": " + why, null);
-            return new Reply(null, error, true, !unsent || JDK_REPEATS_POSTS, 0, handshake != null);
+            return new Reply(null, error, true, !unsent || JDK_REPEATS_POSTS, 0, rejection != null);
         }
     }
 

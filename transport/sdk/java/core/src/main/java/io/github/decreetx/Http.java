@@ -7,7 +7,6 @@ import java.util.concurrent.atomic.AtomicLong;
 import java.util.regex.Pattern;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLException;
-import javax.net.ssl.SSLHandshakeException;
 
 /** Supplies the HTTP client, and replaces it when the certificate files change. The JDK closes a client that is no longer used. */
 final class Http {
@@ -52,11 +51,11 @@ final class Http {
         return (context == null ? builder : builder.sslContext(context)).build();
     }
 
-    /** Describes a failed handshake, which proves that the node has not read the request. It returns null for other errors. */
-    static String handshakeFailure(Exception error) {
+    /** Describes a rejected client certificate, which proves that the node has not read the request. Otherwise it returns null. */
+    static String certificateRejection(Exception error) {
         for (Throwable e = error; e != null; e = e.getCause()) {
-            if (error instanceof SSLHandshakeException || e instanceof SSLException && REJECTED_CERTIFICATE.matcher(e.toString()).find()) {
-                return "the TLS handshake failed (" + e.getMessage() + "); check that the ca, cert and key are current and belong to this cluster";
+            if (e instanceof SSLException && REJECTED_CERTIFICATE.matcher(e.toString()).find()) {
+                return "the TLS handshake failed (" + e.getMessage() + "); check that the cert is current and belongs to this cluster";
             }
         }
         return null;
