@@ -149,25 +149,32 @@ func backendTime(b *testing.B, db *testDatabase, n int, call func()) time.Durati
 	call() // opens any connection that is missing
 	pids := strings.Fields(db.query(`SELECT string_agg(pid::text, ' ') FROM pg_stat_activity` +
 		` WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()`))
-	total := func() (sum time.Duration) {
+	measure := func() map[string]time.Duration {
+		times := map[string]time.Duration{}
 		for _, pid := range pids {
 			var used time.Duration
 			stat, err := os.ReadFile("/proc/" + pid + "/schedstat")
 			if err == nil {
 				_, err = fmt.Sscan(string(stat), &used)
 			}
-			if err != nil {
-				b.Fatal(err)
+			if err == nil { // The driver's check of its server has a short session of its own.
+				times[pid] = used
 			}
-			sum += used
 		}
-		return sum
+		return times
 	}
-	before := total()
+	before := measure()
 	for range n {
 		call()
 	}
-	return total() - before
+	var sum time.Duration
+	for pid, used := range measure() {
+		sum += used - before[pid]
+	}
+	if sum == 0 {
+		b.Fatal("cannot read the sessions' CPU time from /proc")
+	}
+	return sum
 }
 
 // runConcurrently makes n calls in total from the given number of goroutines, and returns the elapsed time.
