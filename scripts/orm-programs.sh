@@ -16,8 +16,8 @@ Usage: scripts/orm-programs.sh python | python-oldest | node | node-oldest | jav
 
 Prints a directory for PATH:
 
-  python   has python with the drivers and ORMs from PyPI, ruff and mypy; python-oldest has the
-           oldest versions that the library supports, and no linters
+  python   has python with the drivers and ORMs from PyPI, Redis, ruff and mypy; python-oldest has
+           the oldest versions that the library supports, and no linters
   node     has node and npm; node-oldest has the oldest version that the library supports
   java     has mvn, which finds a JDK in that directory or on the system
 
@@ -80,7 +80,7 @@ java_directory() {
 # python_directory VERSION newest|oldest prints the directory of a Python that has those requirements.
 python_directory() {
   requirements=$(dirname "$0")/../transport/sdk/python/tests/requirements-$2.txt
-  environment python "python=$1" pip setuptools mysqlclient=2.2 # PyPI has no Linux wheel of mysqlclient.
+  environment python "python=$1" pip setuptools redis-server mysqlclient=2.2 # PyPI has no Linux wheel of mysqlclient.
 }
 
 requirements=

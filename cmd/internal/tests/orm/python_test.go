@@ -78,7 +78,7 @@ func TestPythonUnitTests(t *testing.T) {
 	ordersDB, billingDB := startDatabase(t, databases.Postgres, orders), startDatabase(t, databases.MySQL, billing)
 	check(t, billingDB.server.Exec(t.Context(), "", "GRANT XA_RECOVER_ADMIN, PROCESS ON *.* TO app"))
 	check(t, ordersDB.server.Exec(t.Context(), "", "ALTER ROLE app CREATEDB")) // Django creates its test databases.
-	env := slices.Concat(python.env, []string{"DECREE_BIN=" + must(t, installed.decree),
+	env := slices.Concat(python.env, []string{"DECREE_BIN=" + must(t, installed.decree), "PGBOUNCER_BIN=" + must(t, installed.pgbouncer),
 		"ORDERS_URL=" + ordersDB.url(ordersDB.address), "BILLING_URL=" + billingDB.url(billingDB.address)})
 	unittest := []string{"-m", "unittest"}
 	_, err := run(installed.source(pythonLibrary+"/tests"), env, python.args[0], unittest...)
