@@ -89,6 +89,43 @@ class EveryStack(Rules):
                 self.assertEqual((caught.exception.code, caught.exception.participant), ("vote", "bank-a"))
             self.assert_written(False)
 
+    def test_abort_rolls_back_without_an_exception_even_after_a_caught_failure(self):
+        for failure in (
+            lambda _: None,
+            lambda tx: self.assertRaises(decree.Aborted, tx.prepare, "bank-a", deposit("empty", -1)),
+            lambda _: self.assertRaises(self.stack.error, self.stack.insert_now, "orders", self.id, "duplicate"),
+        ):
+            with requests() as sent, self.block() as tx:
+                self.write()
+                self.stack.hook(tx, "orders", self.fail)
+                failure(tx)
+                tx.abort("sold out")
+                self.assertRaisesRegex(decree.Aborted, "sold out", tx.add, "courier", {})
+            self.assertEqual((tx.result, dict(sent)["abort"]["reason"]), (None, "sold out"))
+            self.assert_written(False)
+            self.assertRaises(decree.Refused, tx.abort)
+
+    def test_run_raises_after_abort_without_a_retry_and_frees_the_key(self):
+        def conflict():
+            self.stack.sql("orders", "DO $$ BEGIN RAISE SQLSTATE '40001'; END $$")
+
+        for then, error in ((object, decree.Aborted), (conflict, self.stack.error)):
+            work = mock.Mock(side_effect=lambda tx, then=then: self.write() or tx.abort("é" * 100_000) or then())
+            with self.assertNoLogs("decree"):
+                self.assertRaises(error, self.block().run, work, key=f"key-{self.id}", attempts=3)
+            self.assertEqual(work.call_count, 1)
+            self.assert_written(False)
+        self.assertFalse(self.block().run(self.write, key=f"key-{self.id}").replayed)
+
+    def test_abort_in_a_joined_block_aborts_its_caller(self):
+        with self.assertRaisesRegex(decree.Aborted, "sold out"), self.stack.block() as caller:
+            with self.stack.join(caller.header, **self.stack.handles) as tx:
+                self.write()
+                tx.abort("sold out")
+            returned = True
+        self.assertTrue(returned)
+        self.assert_written(False)
+
     def test_a_swallowed_sql_error_aborts(self):
         with self.assertRaises(self.stack.error), self.block():
             self.write()

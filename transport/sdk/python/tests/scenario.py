@@ -103,6 +103,8 @@ def emit(message):
 class Run:
     """One execution of a request. offset is added to every row ID."""
 
+    aborted = False
+
     def __init__(self, stack, client, request, offset):
         self.stack, self.client, self.request, self.offset = stack, client, request, offset
         self.response = {"ran": False, "runs": 0, "replayed": False, "reads": [], "hooks": [], "prepared": []}
@@ -126,6 +128,9 @@ class Run:
                     stack.insert_now(db, id, "duplicate")
             case "raise":
                 raise UserError("the application failed")
+            case "abort":
+                tx.abort()
+                self.aborted = True
             case "add":
                 tx.add(step["participant"], step["json"])
             case "prepare":
@@ -147,7 +152,9 @@ class Run:
         try:
             write()
             self.response["late"] = "accepted"
-        except self.stack.error:
+        except Exception as error:
+            if not isinstance(error, (decree.Refused, self.stack.error)):
+                raise
             self.response["late"] = "rejected"
 
     def work(self, tx):
@@ -180,13 +187,16 @@ class Run:
             Interrupted.armed = True
             if request.get("join"):
                 with stack.join(request["join"], client=self.client, **handles) as tx:
-                    return {"outcome": "joined", "value": self.work(tx)}
+                    value = self.work(tx)
+                return {"outcome": "aborted" if self.aborted else "joined", "value": value}
             block = stack.block(client=self.client, timeout=(request.get("timeout_ms") or 30000) / 1000, **handles)
             if request.get("key") or request.get("attempts"):
                 result = block.run(self.work, key=request.get("key") or None, attempts=request.get("attempts") or 1)
                 return {"outcome": "committed", **vars(result)}
             with block as tx:
                 value = self.work(tx)
+            if not tx.result:
+                return {"outcome": "aborted", "value": value}
             return {"outcome": "committed", **vars(tx.result), "value": value}
 
     def respond(self):

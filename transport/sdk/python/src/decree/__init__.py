@@ -52,6 +52,6 @@ else:
 
     def __getattr__(name):
         # Each of these modules imports its own stack, so it is loaded only when it is used.
-        if name in ("adapter", "asyncpg", "django", "psycopg", "sqlalchemy"):
+        if name in ("adapter", "asyncpg", "django", "fastapi", "psycopg", "sqlalchemy"):
             return importlib.import_module(f".{name}", __name__)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

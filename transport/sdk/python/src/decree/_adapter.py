@@ -32,6 +32,8 @@ class Adapter(ABC, Generic[T]):
 
     _sql: Statements
     _opened = False
+    # Whether the application's work has ended, so that any further statement is late.
+    _sealed = False
     # The lists of statements to run before a rollback, by their names in _sql.
     _undo_steps: Sequence[str] = ()
     # Why the branch cannot commit, even if the application has caught this error.
@@ -108,6 +110,8 @@ class Adapter(ABC, Generic[T]):
         refuse_late_task()  # It could belong to an earlier attempt.
         if isinstance(sql, bytes):
             sql = sql.decode(errors="replace")
+        if self._sealed:
+            raise Refused(f"the block of transaction {self._sql.txid} has ended", self._sql.txid)
         if self._failure or not self.driver or self.driver.status() == IDLE:
             self.refuse()
         if isinstance(sql, str) and ends_transaction(sql, self._sql.postgres):
@@ -119,7 +123,7 @@ class Adapter(ABC, Generic[T]):
         return await result if isinstance(result, CoroutineType) else result
 
     async def _open(self) -> None:
-        await self._call(self.check)  # This fails if two participants were given the same connection.
+        await self._call(self.check)  # Another task may have used the connection while the block waited.
         self._opened = True
         await self._call(self.open)
 

@@ -33,6 +33,8 @@ class Attempt(Generic[X]):
     def __init__(self, tx: X, branches: Mapping[str, Adapter[Any]], interruptions: list[BaseException]) -> None:
         self.tx, self.named, self.io = tx, branches, tx._client._io
         self.branches = list(branches.values())
+        # To avoid deadlocks on busy pools, the attempt never waits for a connection while it holds a later one.
+        self.by_name = [branches[name] for name in sorted(branches)]
         self.phase = Phase.CONNECTING
         #: Whether it failed in a way that another run of the function can overcome.
         self.retryable = False
@@ -69,22 +71,46 @@ class Attempt(Generic[X]):
                 raise Refused(f"participant {name!r} is not a SQL database; use tx.add for it", tx.txid)
             branch._sql = Statements(sql, tx.txid)
         tx._enlisted.update(self.named)
-        for name in sorted(self.named):
-            await self.named[name]._open()
-        self.phase = Phase.BEGINNING
-        if tx._begin:
-            tx._begin.on_expiry = self._disconnect
-        await execute(self.branches, "begin")
+        await self._begin_in_order()
         if tx._begin:
             tx._begin.poll()
         if refusal := tx._refusal():
             await tx._raise(refusal)
+        if tx._begin and tx._begin.expired:  # A branch that was opened since then is still connected.
+            raise tx._timed_out()
         for branch in self.branches:
             branch.guard()
         self.phase = Phase.WORKING
 
+    async def _begin_in_order(self) -> None:
+        """Takes the connections and begins the branches.
+
+        A pooler such as PgBouncer assigns a server connection at a transaction's first statement, and
+        opening a connection can run one. A PostgreSQL branch therefore begins before the next one is opened.
+        """
+        opened = []
+        for i, branch in enumerate(self.by_name):
+            self.phase = Phase.CONNECTING
+            await branch._open()
+            opened.append(branch)
+            for later in self.by_name[i + 1 :]:
+                await later._call(later.check)  # This fails if two participants were given the same connection.
+            if branch._sql.postgres or branch is self.by_name[-1]:
+                self.phase = Phase.BEGINNING
+                if self.tx._begin:
+                    self.tx._begin.on_expiry = self._disconnect
+                await execute(opened, "begin")
+                opened = []
+        self.phase = Phase.BEGINNING
+        # With several such branches the order costs a round trip, which the empty COMMIT can pay for, because
+        # screen stops late statements too. psycopg2 would not notice that PREPARE has ended its transaction.
+        if len(postgres := [branch for branch in self.branches if branch._sql.postgres]) > 1:
+            for branch in postgres:
+                if branch.driver and branch.driver.overlaps:
+                    branch._sql.omit_empty_transaction()
+
     async def finish(self) -> None:
-        """Prepares the branches and, unless the transaction is joined, commits."""
+        """Prepares the branches and, unless the transaction is joined, commits. After tx.abort, it aborts instead."""
         tx = self.tx
         try:
             await self._flush()
@@ -98,6 +124,8 @@ class Attempt(Generic[X]):
             await self.io.protect(self._release(), self.interruptions)
         except BaseException as error:
             if not await self.fail(error):
+                if error is tx._requested_abort:
+                    return
                 raise
         try:
             for hook in tx._hooks:
@@ -174,7 +202,7 @@ class Attempt(Generic[X]):
         self.phase = Phase.FLUSHING
         # A flush runs listeners, which can call tx.add or write to a session that was already flushed.
         for _ in range(MAX_FLUSHES):
-            for failure in (tx._failure, *[branch._failure for branch in self.branches]):
+            for failure in (tx._requested_abort, tx._failure, *[branch._failure for branch in self.branches]):
                 if failure:
                     raise failure
             if not [branch for branch in self.branches if await branch._call(branch.flush)]:
@@ -188,6 +216,7 @@ class Attempt(Generic[X]):
         tx._open = False
         for branch in self.branches:
             branch.seal()
+            branch._sealed = True
         if tx._joined and (tx._hooks or any(branch.has_hooks() for branch in self.branches)):
             message = "a joined transaction cannot have after-commit hooks, because it ends before the decision"
             raise Refused(f"{message}; use tx.add, or a hook in the calling service", tx.txid)
@@ -212,8 +241,17 @@ class Attempt(Generic[X]):
 
     async def _release(self) -> None:
         """Ends the empty transactions that follow PREPARE, and runs the ORMs' hooks. No failure changes the outcome."""
-        # If a driver does not know the status, its ORM would send a second COMMIT.
-        parallel = [b for b in self.branches if b.driver and b.driver.overlaps and b.driver.status() is not None]
+        parallel = []
+        for branch in self.branches:
+            branch._sealed = False
+            # If a driver does not know the status, its ORM would send a second COMMIT.
+            if not (driver := branch.driver) or driver.status() is None:
+                continue
+            if branch._sql.reopens and driver.overlaps:
+                parallel.append(branch)
+            # The rollback sends nothing, unless a late statement has bypassed the ORM and begun a transaction.
+            elif not await self._try(driver.commit if branch._sql.reopens else driver.rollback):
+                await self._try(branch._close)
         try:
             await execute(parallel, "commit")
         except BaseException as error:
@@ -251,11 +289,12 @@ class Attempt(Generic[X]):
         await self._try(self._close_begin)
         begin = self.tx._begin
         for branch in self.branches:  # This comes first, because branches that share a session roll back together.
+            branch._sealed = False  # The ORM may roll back to its savepoints.
             if aborted and begin and not begin.succeeded and self.phase >= Phase.PREPARING:
                 branch._undo_steps = (*branch._undo_steps, "discard")  # decree may not know the branch.
             elif begin and begin.expired and self.phase < Phase.PREPARING:
                 await self._try(branch._close)
-        for branch in reversed(self.branches):
+        for branch in reversed(self.by_name):  # After PREPARE, a statement may have to wait for a pooler.
             if not await self._try(branch._roll_back):
                 await self._try(branch._close)
                 await self._try(branch._release, False)
@@ -282,8 +321,12 @@ class Attempt(Generic[X]):
     def _explain(self, error: BaseException, confirmed: Aborted | None) -> BaseException:
         """Decides what the caller sees after an abort, and whether the block may run again."""
         tx = self.tx
-        if tx._joined and self.phase >= Phase.PREPARING and not confirmed:
+        # A branch that is not prepared stops the calling service's commit, and so does an exception.
+        committable = self.phase >= Phase.PREPARING or (error is tx._requested_abort and not self.branches)
+        if tx._joined and committable and not confirmed:
             return Unknown("the abort is unconfirmed, so the calling service may still commit this work", tx.txid)
+        if tx._requested_abort:
+            return error
         if tx._begin and tx._begin.expired:
             confirmed = tx._timed_out()
         retryable = restartable = False

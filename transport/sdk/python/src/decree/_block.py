@@ -179,6 +179,8 @@ class BaseBlock(Generic[T, X]):
             if attempt:
                 try:
                     value = await _call(attempt, function, key is not None)
+                    if attempt.tx._requested_abort:  # A Result always stands for a commit.
+                        raise attempt.tx._requested_abort
                     assert attempt.tx.result
                     return replace(attempt.tx.result, value=value)
                 except Exception:
@@ -218,7 +220,7 @@ async def _call(attempt: Attempt[X], function: Callable[[X], Any], store: bool) 
         if inspect.iscoroutine(value):
             value.close()
             raise Refused("the function is asynchronous, so its work would run after the commit")
-        if store:
+        if store and not tx._requested_abort:
             # The first call returns the same types as a replay does.
             value = tx._commit_request["value"] = json.loads(json.dumps(value, allow_nan=False))
     except BaseException as error:

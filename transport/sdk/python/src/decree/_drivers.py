@@ -38,6 +38,10 @@ class Driver:
             cursor.execute(sql)
         cursor.close()
 
+    async def commit(self) -> None:
+        """Is called only if overlaps is false."""
+        self.connection.commit()
+
     async def rollback(self) -> None:
         self.connection.rollback()
 
@@ -207,7 +211,10 @@ class Asyncpg(AsyncDriver):
         await protocol.query("; ".join(statements), None)
 
     async def rollback(self) -> None:
-        await self.run(["ROLLBACK"], False)
+        if self.idle_status() == IDLE:
+            self.track(None)
+        else:
+            await self.run(["ROLLBACK"], False)
 
     def idle_status(self) -> int:
         if self.connection.is_closed():

@@ -65,6 +65,13 @@ class Statements:
     def __init__(self, sql: JSON, txid: str) -> None:
         self.sql, self.txid = sql, txid
         self.postgres = sql["dialect"] == "postgres"
+        #: Whether "prepare" ends by opening an empty read-only transaction.
+        self.reopens = True
+
+    def omit_empty_transaction(self) -> None:
+        *statements, last = self.sql["prepare"]
+        if last == "BEGIN READ ONLY":
+            self.sql, self.reopens = self.sql | {"prepare": statements}, False
 
     def __getitem__(self, step: str) -> list[str]:
         statements = self.sql.get(step) or ()

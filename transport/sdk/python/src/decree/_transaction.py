@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
+from dataclasses import replace
 from typing import Any, NoReturn
 
 from ._begin import Begin
@@ -34,6 +35,7 @@ class BaseTransaction:
         self._hooks: list[Callable[[], object]] = []
         self._enlisted: set[str] = set()
         self._failure: BaseException | None = None
+        self._requested_abort: Aborted | None = None
         self._refused_call: Rejected | None = None
         self._open = True
         # Whether the block has prepared a branch early, or has read the header with which another service can.
@@ -61,12 +63,26 @@ class BaseTransaction:
         self._check_open()
         self._hooks.append(hook)
 
+    def abort(self, reason: str = "") -> None:
+        """Makes the block roll back everywhere when it ends. decree records the reason.
+
+        A with statement or a decorated function then ends without an exception, but `run` raises Aborted.
+        It does no I/O, and is not awaited.
+        """
+        self._check_open()
+        if not self._requested_abort:
+            detail = str(reason or "the application called tx.abort")
+            message = f"transaction {self.txid} was aborted: {detail}"
+            self._requested_abort = Aborted(message, self.txid, "client", "", detail)
+
     def _check_open(self) -> None:
         if not self._open:
             raise Refused(f"the block of transaction {self.txid} has ended", self.txid)
 
     async def _enlist(self, participant: str, branch: JSON, **options: object) -> JSON:
         self._check_open()
+        if self._requested_abort:
+            raise replace(self._requested_abort)
         try:
             # An older cluster would take a second identical branch for a retry, and run it only once.
             if participant in self._enlisted:
@@ -171,7 +187,7 @@ class BaseTransaction:
     async def _abort(self, cause: BaseException | None, patience: float | None = None, **body: str) -> Aborted:
         """Aborts the transaction and returns decree's confirmation. Without one, it raises an error."""
         if cause is not None:
-            body["reason"] = abort_reason(cause)
+            body["reason"] = self._requested_abort.detail if self._requested_abort else abort_reason(cause)
         try:
             self._result_of(await self._call("abort", body, patience=patience))
         except Aborted as aborted:
