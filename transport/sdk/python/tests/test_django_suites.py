@@ -1,4 +1,4 @@
-"""Runs the test suite of a Django project that has adopted decree, without a cluster."""
+"""Runs the test suites of two Django projects: one without a cluster, and one with plugins."""
 
 import os
 import subprocess
@@ -18,7 +18,15 @@ class Suites(unittest.TestCase):
         self.assertIn(summary, done.stdout + done.stderr)
 
     def test_passes_with_the_runner_of_django(self):
-        self.check(["django", "test", "--noinput", "suite"], "Ran 11 tests")
+        self.check(["django", "test", "--noinput", "suite"], "Ran 13 tests")
 
     def test_passes_with_pytest_django(self):
-        self.check(["pytest", "-p", "no:cacheprovider", "suite.py"], "12 passed")
+        self.check(["pytest", "-p", "no:cacheprovider", "suite.py"], "14 passed")
+
+
+class Plugins(unittest.TestCase):
+    def test_plugins_see_the_same_in_a_block_as_in_atomic(self):
+        # Django's settings and the plugins' patches are global, so these tests need their own process.
+        command = [sys.executable, "-m", "unittest", "django_plugins.parity"]
+        done = subprocess.run(command, cwd=PROJECT.parent, capture_output=True, text=True)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)

@@ -38,6 +38,9 @@ class Adapter(ABC, Generic[T]):
     _undo_steps: Sequence[str] = ()
     # Why the branch cannot commit, even if the application has caught this error.
     _failure: Refused | None = None
+    # The outcome at the time of release. Neither is set if it is unknown, or if a calling service will decide it.
+    _committed = False
+    _aborted_by: BaseException | None = None
 
     def __init__(self, database: T) -> None:
         """Takes the value that the application gave for a participant. It does no I/O."""

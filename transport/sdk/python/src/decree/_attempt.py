@@ -172,6 +172,8 @@ class Attempt(Generic[X]):
             return verdict
         # After Unknown or Damaged, an abort cannot be delivered or cannot change anything.
         aborted = self._outcome(verdict) == "aborted"
+        for branch in self.branches:
+            branch._aborted_by = verdict if aborted else None
         try:
             await self._roll_back(aborted)
             return await self._abort(verdict) if aborted else verdict
@@ -243,7 +245,7 @@ class Attempt(Generic[X]):
         """Ends the empty transactions that follow PREPARE, and runs the ORMs' hooks. No failure changes the outcome."""
         parallel = []
         for branch in self.branches:
-            branch._sealed = False
+            branch._sealed, branch._committed = False, self.tx.result is not None
             # If a driver does not know the status, its ORM would send a second COMMIT.
             if not (driver := branch.driver) or driver.status() is None:
                 continue
@@ -262,6 +264,7 @@ class Attempt(Generic[X]):
         for branch in self.branches:
             if not await self._try(branch._release, True):
                 await self._try(branch._close)
+                await self._try(branch._release, True)
         await self._try(self._close_begin)
         for branch in self.branches:
             await self._run_hook(branch._call, branch.run_hooks)

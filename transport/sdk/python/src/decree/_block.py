@@ -250,7 +250,7 @@ class Block(BaseBlock[T, Transaction]):
             raise Refused("the function is asynchronous or a generator, so its work would run after the commit")
 
         async def call(*args: Any, **options: Any) -> Any:
-            return await _call(await self._open(), lambda _: self._check_value(function(*args, **options)), False)
+            return await _call(await self._open(), lambda tx: self._check_value(tx, function(*args, **options)), False)
 
         @functools.wraps(function)
         def decorated(*args: P.args, **options: P.kwargs) -> R:
@@ -259,8 +259,8 @@ class Block(BaseBlock[T, Transaction]):
 
         return decorated
 
-    def _check_value(self, value: R) -> R:
-        """Raises an exception if a decorated function has returned a value that must abort the transaction."""
+    def _check_value(self, tx: Transaction, value: R) -> R:
+        """Aborts the transaction if the value that a decorated function has returned stands for a failure."""
         return value
 
     def run(self, function: Callable[[Transaction], Any], *, key: str | None = None, attempts: int = 1) -> Result:

@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
-from dataclasses import replace
+from copy import copy
 from typing import Any, NoReturn
 
 from ._begin import Begin
@@ -82,7 +82,7 @@ class BaseTransaction:
     async def _enlist(self, participant: str, branch: JSON, **options: object) -> JSON:
         self._check_open()
         if self._requested_abort:
-            raise replace(self._requested_abort)
+            raise copy(self._requested_abort)
         try:
             # An older cluster would take a second identical branch for a retry, and run it only once.
             if participant in self._enlisted:

@@ -1,8 +1,13 @@
-"""Transaction blocks for Django, on PostgreSQL and MySQL."""
+"""Transaction blocks for Django, on PostgreSQL and MySQL.
 
-import functools
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+Each branch is one Atomic, which is entered once and left once, even if its connection is lost. Plugins
+such as query caches patch these two calls, and keep a stack of their own that must stay balanced.
+"""
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from copy import copy
+from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 from django.db import Error, connections, transaction
@@ -11,8 +16,9 @@ from django.http.response import HttpResponseBase
 from ._block import Block, checked
 from ._cluster import Cluster
 from ._drivers import IN_ERROR, Driver
-from ._errors import Refused
+from ._errors import Aborted, Refused
 from ._simulation import SimulatedClient, Simulation
+from ._transaction import Transaction
 from .adapter import Adapter, Stack, driver_for
 
 __all__ = ["Simulation", "atomic", "join", "simulate"]
@@ -24,11 +30,14 @@ IN_TRANSACTION = (
     "database {!r} is already in a transaction; call decree outside of atomic(). With ATOMIC_REQUESTS, "
     "make the block the view's outermost decorator, or mark the view with non_atomic_requests"
 )
+USE_ABORT = "to roll back without an exception, call decree.current().abort() inside the block"
 
 
 class _Adapter(Adapter[str]):
-    # This is set for as long as the branch is responsible for the connection.
+    # The Atomic, until it is left.
     block: Any = None
+    # The on_commit hooks that exist once the Atomic is entered, such as a plugin's, and those that the block adds.
+    earlier_hooks: Sequence[Any] = ()
     hooks: Sequence[Any] = ()
 
     def __init__(self, alias: str) -> None:
@@ -53,6 +62,7 @@ class _Adapter(Adapter[str]):
     def open(self) -> None:
         self.block = transaction.atomic(self.alias, durable=True)
         self.block.__enter__()
+        self.earlier_hooks = list(self.connection.run_on_commit)
         self.driver = driver_for(self.connection.connection)
 
     def guard(self) -> None:
@@ -67,33 +77,70 @@ class _Adapter(Adapter[str]):
             raise error
 
     def flush(self) -> bool:
-        # This raises after set_rollback(True) or a caught ORM error, before any branch is prepared.
-        self.connection.validate_no_broken_transaction()
+        try:  # This raises after set_rollback(True) or a caught ORM error, before any branch is prepared.
+            self.connection.validate_no_broken_transaction()
+        except transaction.TransactionManagementError as error:
+            error.args = (f"{error} Nothing was committed; {USE_ABORT}.",)
+            raise
         return False
 
     def seal(self) -> None:
-        # Django would drop the hooks if the empty COMMIT failed, and would otherwise run them while
-        # the other databases are still read-only.
-        self.hooks, self.connection.run_on_commit = self.connection.run_on_commit, []
+        # Django would run the application's hooks before the Atomics of the other databases are left.
+        self.hooks = self.connection.run_on_commit[len(self.earlier_hooks) :]
+        del self.connection.run_on_commit[len(self.earlier_hooks) :]
 
     def has_hooks(self) -> bool:
         return bool(self.hooks)
 
     def release(self, committed: bool) -> None:
-        if not self.driver or self.connection.closed_in_transaction:
-            self.close()
-        if self.block:
-            if not committed:
-                self.connection.set_rollback(True)
-            self.block.__exit__(None, None, None)
-            if self.connection.in_atomic_block:  # An inner atomic() was never left.
+        """Leaves the Atomic so that plugins see decree's outcome, whatever happens to the connection.
+
+        Django would take a failure of the empty COMMIT for a rollback, and would reconnect to restore
+        autocommit. Both calls are therefore intercepted, and a failure is raised afterwards.
+        """
+        if not self.block:
+            return
+        connection = self.connection
+        # A savepoint belongs to an inner atomic() that was never left.
+        if not self.driver or connection.closed_in_transaction or connection.savepoint_ids:
+            self.disconnect()
+        connection.run_on_commit, connection.needs_rollback = [], False
+        failures: list[BaseException] = []
+
+        def if_connected(method: Callable[..., None], *args: object) -> None:
+            try:
+                if connection.connection is not None:
+                    method(*args)
+            except BaseException as error:
+                failures.append(error)
                 self.disconnect()
-            self.unguard()
+
+        def set_autocommit(method: Callable[..., None], *args: object) -> None:
+            intercepted.close()
+            if_connected(method, *args)
+            if self._committed:
+                self.run(self.earlier_hooks)
+
+        with ExitStack() as intercepted:
+            intercepted.enter_context(_intercept(connection, "_commit", if_connected))
+            intercepted.enter_context(_intercept(connection, "set_autocommit", set_autocommit))
+            self.leave()
+        if failures:
+            raise failures[0]
+
+    def leave(self) -> None:
+        """Passes an exception only after a certain abort, so that caches drop every row that may have changed."""
+        if self.wrap in self.connection.execute_wrappers:
+            self.connection.execute_wrappers.remove(self.wrap)
+        block, error = self.block, self._aborted_by
+        self.block = self.driver = None
+        if error is None:
+            block.__exit__(None, None, None)
+        else:
+            block.__exit__(type(error), error, error.__traceback__)
 
     def close(self) -> None:
-        if self.block:
-            self.disconnect()
-            self.unguard()
+        self.disconnect()
 
     def disconnect(self) -> None:
         """Makes Django connect again for the next statement, which resets the rest of its state."""
@@ -102,17 +149,28 @@ class _Adapter(Adapter[str]):
         connection.atomic_blocks, connection.savepoint_ids = [], []
         with suppress(Error):
             connection.close()
-        connection.connection = None
-
-    def unguard(self) -> None:
-        if self.wrap in self.connection.execute_wrappers:
-            self.connection.execute_wrappers.remove(self.wrap)
-        self.block = self.driver = None
+        connection.connection, connection.closed_in_transaction = None, False
 
     def run_hooks(self) -> None:
-        if self.hooks:
-            self.connection.run_on_commit = self.hooks
+        self.run(self.hooks)
+
+    def run(self, hooks: Sequence[Any]) -> None:
+        if hooks:
+            self.connection.run_on_commit = list(hooks)
             self.connection.run_and_clear_commit_hooks()
+
+
+@contextmanager
+def _intercept(connection: Any, name: str, wrapper: Callable[..., None]) -> Iterator[None]:
+    """Turns the calls of one connection's method into wrapper(method, *args)."""
+    patched = vars(connection).get(name)
+    try:
+        setattr(connection, name, partial(wrapper, getattr(connection, name)))
+        yield
+    finally:
+        vars(connection).pop(name, None)
+        if patched:
+            setattr(connection, name, patched)
 
 
 class _IdleDriver(Driver):
@@ -136,27 +194,25 @@ class _SimulatedAdapter(_Adapter):
             raise Refused(IN_TRANSACTION.format(self.alias))
 
     def open(self) -> None:
-        self.earlier_hooks = len(self.connection.run_on_commit)
         block = transaction.atomic(self.alias, durable=True)
         block.__enter__()
         self.block, self.driver = block, _IdleDriver(None)
+        self.earlier_hooks = list(self.connection.run_on_commit)
 
     def flush(self) -> bool:
-        if driver_for(self.connection.connection).status() == IN_ERROR:
+        if _has_failed(self.connection) and not self.connection.needs_rollback:
             with self.connection.cursor() as cursor:
                 cursor.execute("SELECT 1")  # This fails as PREPARE TRANSACTION would.
         return super().flush()
 
-    def seal(self) -> None:
-        hooks = self.connection.run_on_commit
-        self.hooks, self.connection.run_on_commit = hooks[self.earlier_hooks :], hooks[: self.earlier_hooks]
-
     def release(self, committed: bool) -> None:
-        if block := self.block:
-            self.unguard()
+        if self.block:
             if not committed:
                 self.connection.set_rollback(True)
-            block.__exit__(None, None, None)
+            self.leave()
+
+    def close(self) -> None:
+        pass  # The test's own transaction needs the connection.
 
     def run_hooks(self) -> None:
         if self.connection.in_atomic_block:  # They wait for captureOnCommitCallbacks, as all hooks in a TestCase do.
@@ -180,8 +236,9 @@ def _test_case_blocks(connection: Any) -> list[Any]:
     return [block for block in getattr(connection, "atomic_blocks", ()) if block._from_testcase]
 
 
-class _ErrorResponse(Exception):
-    """Aborts the transaction of a decorated view, and carries the response that the view returned."""
+def _has_failed(connection: Any) -> bool:
+    # Django does not notice an error in a raw statement.
+    return connection.needs_rollback or driver_for(connection.connection).status() == IN_ERROR
 
 
 class _Block(Block[str]):
@@ -190,25 +247,22 @@ class _Block(Block[str]):
             return await checked(_SimulatedAdapter, self._databases), SimulatedClient(simulation)
         return await super()._resources()
 
-    def _check_value(self, value: R) -> R:
-        # Django REST framework turns a view's exception into a response, and marks that with `exception`.
-        if isinstance(value, HttpResponseBase) and value.status_code >= 400:
-            rolling_back = any(connections[alias].needs_rollback for alias in self._databases.values())
-            if rolling_back or getattr(value, "exception", False):
-                raise _ErrorResponse(value)
+    def _check_value(self, tx: Transaction, value: R) -> R:
+        if not isinstance(value, HttpResponseBase) or tx._requested_abort:
+            return value
+        if value.status_code >= 400:
+            failed = tx._failure or any(_has_failed(connections[alias]) for alias in self._databases.values())
+            # Django REST framework turns a view's exception into a response, and marks that with `exception`.
+            if failed or getattr(value, "exception", False):
+                tx.abort(f"the view responded with status {value.status_code}")
+        elif isinstance(tx._failure, Aborted):  # The page may claim a success.
+            error = copy(tx._failure)
+            error.message += f"; the view caught this and responded with status {value.status_code}; {USE_ABORT}"
+            raise error.with_traceback(tx._failure.__traceback__)
         return value
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
-        in_transaction = super().__call__(function)
-
-        @functools.wraps(function)
-        def decorated(*args: P.args, **options: P.kwargs) -> R:
-            try:
-                return in_transaction(*args, **options)
-            except _ErrorResponse as error:
-                response: R = error.args[0]
-                return response
-
+        decorated = super().__call__(function)
         # A view is exempt from ATOMIC_REQUESTS in the databases of its block.
         exempt = getattr(function, "_non_atomic_requests", ())
         vars(decorated)["_non_atomic_requests"] = {*exempt, *self._databases.values()}

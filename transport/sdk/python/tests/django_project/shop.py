@@ -4,8 +4,10 @@ import os
 from urllib.parse import urlsplit
 
 from django.db import connections, transaction
-from django.http import JsonResponse
+from django.http import HttpResponse, JsonResponse
 from django.urls import path
+from django.utils.decorators import method_decorator
+from django.views import View
 
 import decree
 
@@ -59,4 +61,28 @@ def checkout(request, id):
     return JsonResponse({"order": id})
 
 
-urlpatterns = [path("checkout/<int:id>", checkout)]
+class FrameworkCheckout(View):
+    """Stands for a shop framework's view, which turns every failure into a page with status 200."""
+
+    def post(self, request, id):
+        try:
+            self.pay(id)
+            with transaction.atomic():
+                write(id)
+        except Exception:
+            self.recover()
+            return HttpResponse("try again")
+        return HttpResponse("thank you")
+
+
+@method_decorator(transaction.non_atomic_requests, name="dispatch")
+@method_decorator(block(), name="post")
+class PaidCheckout(FrameworkCheckout):
+    def pay(self, id):
+        decree.current().prepare("payments", {"order": id})
+
+    def recover(self):
+        decree.current().abort("no order was placed")
+
+
+urlpatterns = [path("checkout/<int:id>", checkout), path("pay/<int:id>", PaidCheckout.as_view())]

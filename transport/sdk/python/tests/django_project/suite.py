@@ -45,8 +45,33 @@ class InTestCase(TestCase):
             return HttpResponse(status=status)
 
         self.assertEqual(view(409).status_code, 409)
-        self.assertRaises(transaction.TransactionManagementError, view, 200)
+        self.assertRaisesRegex(transaction.TransactionManagementError, r"abort\(\)", view, 200)
         self.assertEqual(shop.rows(), [[], []])
+
+    def test_a_handled_decline_returns_an_error_response_and_another_page_needs_abort(self):
+        @shop.block()
+        def view(status, abort=False):
+            shop.write(1)
+            transaction.on_commit(self.fail)
+            self.assertRaises(decree.Aborted, decree.current().prepare, "payments", {})
+            if abort:
+                decree.current().abort()
+            return HttpResponse(status=status)
+
+        decline = mock.Mock(side_effect=decree.Aborted("declined"))
+        with decree.django.simulate(payments=decline), self.captureOnCommitCallbacks(execute=True):
+            self.assertEqual(view(402).status_code, 402)
+            for status in (200, 302):
+                self.assertRaisesRegex(decree.Aborted, r"declined.*abort\(\)", view, status)
+                self.assertEqual(view(status, abort=True).status_code, status)
+        self.assertEqual(shop.rows(), [[], []])
+
+    def test_a_payment_does_not_commit_if_the_framework_swallows_the_failure_of_its_order(self):
+        shop.write(1)
+        for id, page, paid in ((1, b"try again", []), (2, b"thank you", [("payments", {"order": 2})])):
+            with decree.django.simulate(payments=lambda _: {}) as simulation:
+                self.assertEqual((self.client.post(f"/pay/{id}").content, simulation.committed), (page, paid))
+        self.assertEqual(shop.rows(), [[1, 2], [1, 2]])
 
     def test_an_exception_undoes_only_the_block(self):
         shop.write(1)
