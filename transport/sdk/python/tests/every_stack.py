@@ -126,6 +126,15 @@ class EveryStack(Rules):
         self.assertTrue(returned)
         self.assert_written(False)
 
+    def test_an_unconfirmed_abort_is_unknown_if_the_caller_can_still_commit(self):
+        client = self.enterContext(self.stack.Client())
+        with self.stack.block() as caller:
+            joined = self.stack.join(caller.header, client=client)
+            with self.assertRaises(decree.Unknown), self.assertLogs("decree"), joined as tx:
+                tx.add("courier", {})
+                client._post = mock.Mock(side_effect=decree.Unavailable("down"))
+                tx.abort()
+
     def test_a_swallowed_sql_error_aborts(self):
         with self.assertRaises(self.stack.error), self.block():
             self.write()
