@@ -92,6 +92,11 @@ class _Adapter(Adapter[str]):
     def has_hooks(self) -> bool:
         return bool(self.hooks)
 
+    async def _undo(self) -> None:
+        if self.connection.closed_in_transaction:
+            self.driver = None  # Django's pool may have given the connection to another thread.
+        await super()._undo()
+
     def release(self, committed: bool) -> None:
         """Leaves the Atomic so that plugins see decree's outcome, whatever happens to the connection.
 

@@ -297,6 +297,14 @@ class Parity(unittest.TestCase):
                     caller.abort()
             self.assert_fresh(rows, note)
 
+    def test_a_connection_that_the_application_has_given_back_is_not_rolled_back(self):
+        with ExitStack() as patches, block() as tx:
+            returned = connections["default"].connection
+            connections["default"].close()
+            rollback = patches.enter_context(mock.patch.object(returned, "rollback"))
+            tx.abort()
+        rollback.assert_not_called()
+
     def test_a_late_write_below_the_orm_does_not_commit(self):
         rows = Rows()
 

@@ -39,8 +39,12 @@ def start(resources):
         participants[name] = {"driver": "postgres", "dsn": f"env:{db}", "catalogue": {}}
     pooled = resources.enter_context(servers.pgbouncer(urls, size=2))
     redis = servers.server(lambda port: [REDIS, "--bind", "127.0.0.1", "--port", str(port), "--save", ""])
+    databases = {alias: database(pooled[name]) for name, alias in ALIASES.items()}
+    if django.VERSION >= (5, 1):
+        databases["default"]["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 10}}
+        resources.callback(lambda: connections["default"].close_pool())
     settings.configure(
-        DATABASES={alias: database(pooled[name]) for name, alias in ALIASES.items()},
+        DATABASES=databases,
         INSTALLED_APPS=APPS,
         MIGRATION_MODULES={app.rpartition(".")[2]: None for app in APPS},
         CACHEOPS_REDIS={"host": "127.0.0.1", "port": resources.enter_context(redis)},
@@ -48,6 +52,7 @@ def start(resources):
         CACHALOT_ONLY_CACHABLE_TABLES=["django_plugins_cachalot"],
         PGTRIGGER_INSTALL_ON_MIGRATE=True,
         REST_FRAMEWORK={"DEFAULT_AUTHENTICATION_CLASSES": []},
+        SECRET_KEY="test",
         USE_TZ=True,
     )
     django.setup()
