@@ -260,7 +260,7 @@ class _Block(Block[str]):
             # Django REST framework turns a view's exception into a response, and marks that with `exception`.
             if failed or getattr(value, "exception", False):
                 tx.abort(f"the view responded with status {value.status_code}")
-        elif isinstance(tx._failure, Aborted):  # The page may claim a success.
+        elif isinstance(tx._failure, Aborted):  # The response may claim a success.
             error = copy(tx._failure)
             error.message += f"; the view caught this and responded with status {value.status_code}; {USE_ABORT}"
             raise error.with_traceback(tx._failure.__traceback__)
