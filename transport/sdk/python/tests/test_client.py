@@ -7,6 +7,7 @@ import asyncio
 import json
 import os
 import pickle
+import shutil
 import socket
 import subprocess
 import tempfile
@@ -413,6 +414,39 @@ class SecuredCluster(unittest.TestCase):
     def test_does_not_trust_an_unknown_authority(self):
         with self.assertRaisesRegex(decree.Unavailable, "CERTIFICATE_VERIFY_FAILED"):
             self.add(self.Client(self.urls, token=self.dev["token"]), "untrusted")
+
+    def foreign_files(self):
+        """Returns an authority, a certificate and a key that the cluster does not know."""
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for command in (["ca"], ["issue", "client", "web"]):
+            subprocess.run([DECREE, "cert", *command, "--dir", directory], check=True, capture_output=True)
+        return [directory / name for name in ("ca.pem", "client-web.pem", "client-web.key")]
+
+    def test_a_rejected_certificate_is_not_an_unknown_outcome(self):
+        _, cert, key = self.foreign_files()
+        client = self.client(cert=cert, key=key)
+        # The node closes the connection while the larger request is still being sent.
+        for size in (1, 8_000_000):
+            with (
+                mock.patch("decree._cluster.backoff", return_value=3600),  # Each node is tried once.
+                self.assertRaisesRegex(decree.Unavailable, "handshake failed.*check that cert"),
+            ):
+                client.submit({"bank-a": "x" * size})
+
+    def test_new_connections_use_the_last_good_files(self):
+        ca, cert, key = self.foreign_files()
+        foreign = cert.read_text()
+        client = self.enterContext(self.Client(self.urls, ca=ca, cert=cert, key=key))
+        self.assertRaisesRegex(decree.Unavailable, "check that ca", self.add, client, "renewed")
+        for name, file in (("ca", ca), ("certificate", cert), ("key", key)):
+            shutil.copy(self.dev[name], file)
+        self.add(client, "renewed")
+        for damage in (lambda: cert.write_text(foreign), lambda: cert.write_text(foreign[:200]), cert.unlink):
+            damage()
+            client.close()
+            with self.assertLogs("decree", "WARNING"):
+                result = self.add(client, "renewed")
+        self.assertEqual(result.results, {"bank-a": {"renewed": "4"}})
 
     def test_key_is_replayed_and_abort_has_its_reason(self):
         client = self.client(token=self.dev["token"])

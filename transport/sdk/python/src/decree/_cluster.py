@@ -11,10 +11,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from ._errors import Rejected, Unavailable, Unknown
-from ._http import CONNECT_TIMEOUT, PEM, Node, Response, is_network_error, tls_context
+from ._http import CONNECT_TIMEOUT, Node, Response, is_network_error
 from ._io import IO
 from ._messages import decode, encode, rejection
 from ._protocol import JSON, Templates, is_permanent, rejected_with
+from ._tls import PEM, Credentials
 
 # The search for the leader skips a node for this many seconds after it has failed.
 AVOID_FAILED_NODE = 30.0
@@ -67,7 +68,7 @@ class Cluster:
         secure = token or token_file or ca or cert
         if listed == env("DECREE_ENDPOINTS"):
             urls = [url if "://" in url else f"{'https' if secure else 'http'}://{url}" for url in urls]
-        tls = tls_context(ca, cert, key) if any(urlsplit(url).scheme == "https" for url in urls) else None
+        tls = Credentials(ca, cert, key) if any(urlsplit(url).scheme == "https" for url in urls) else None
         self._nodes = [Node(url, tls, self._io) for url in urls]
         if secure and not all(node.tls for node in self._nodes):
             raise ValueError("tokens and certificates require TLS: use https:// in every endpoint")
@@ -151,9 +152,11 @@ class Cluster:
             conclusive = {"TRANSACTION_ABORTED"}
         data = encode(body)
         following, failures, uncertain, untrusted = self._preferred, 0, False, set()
+        handshakes: dict[Node, str] = {}  # These are the nodes whose last attempt failed in the handshake.
         while True:
             node, connection, wait, started = following, None, 0.0, time.perf_counter()
             last: BaseException
+            handshakes.pop(node, None)
             try:
                 connection = node.take_idle() or await node.connect(timeout)
                 await connection.send(path, headers, data, timeout)
@@ -163,9 +166,12 @@ class Cluster:
                 last = error
                 if connection:
                     connection.close()
+                if connection and not connection.was_rejected(error):
                     uncertain = True
-                elif isinstance(error, ssl.SSLCertVerificationError):
-                    untrusted.add(node)
+                elif node.tls and isinstance(error, ssl.SSLError):
+                    handshakes[node] = node.tls.explain(error)
+                    if isinstance(error, ssl.SSLCertVerificationError):
+                        untrusted.add(node)
                 if not is_network_error(error, started, timeout if connection else min(timeout, CONNECT_TIMEOUT)):
                     raise
             else:
@@ -199,10 +205,14 @@ class Cluster:
             if time.monotonic() + wait >= deadline or len(untrusted) == len(self._nodes):
                 break
             await self._io.sleep(wait)
+        why = f"{node.url}: {last}"
+        if handshakes and not isinstance(last, Rejected):  # A node that is down must not hide a bad certificate.
+            node, explanation = handshakes.popitem()
+            why = f"{node.url}: {explanation}"
         if commits and uncertain:
-            raise Unknown(f"the transaction may or may not have committed: {node.url}: {last}", txid) from last
+            raise Unknown(f"the transaction may or may not have committed: {why}", txid) from last
         if isinstance(last, Rejected) and last.reason == "KEY_IN_PROGRESS":
             raise last
-        unavailable = Unavailable(f"no node could serve the request: {node.url}: {last}", txid)
+        unavailable = Unavailable(f"no node could serve the request: {why}", txid)
         unavailable.busy = rejected_with(last, "BUSY")
         raise unavailable from last

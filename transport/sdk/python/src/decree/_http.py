@@ -5,19 +5,15 @@ import re
 import select
 import socket
 import ssl
-import tempfile
 import time
 from collections import deque
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, urlsplit
 
 from ._io import IO
-
-#: The path of a PEM file, or its text.
-PEM = str | os.PathLike[str] | None
+from ._tls import Credentials, is_handshake_alert
 
 # A node that is down may drop packets silently, and the next node should be tried soon.
 CONNECT_TIMEOUT = 3.0
@@ -48,6 +44,8 @@ class Connection:
         self.buffer = bytearray()
         #: How many seconds each wait for the node may take.
         self.timeout = CONNECT_TIMEOUT
+        #: Whether the node may still reject the handshake. In TLS 1.3, only its first response rules that out.
+        self.handshaking = bool(node.tls)
 
     def close(self) -> None:
         self.socket.close()
@@ -74,8 +72,17 @@ class Connection:
             f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
         )
         rest = memoryview(head.encode("latin-1") + body)
-        while rest:
-            rest = rest[await self.node.io.transfer(self.socket, timeout, partial(self.socket.send, rest), True) :]
+        try:
+            while rest:
+                rest = rest[await self.node.io.transfer(self.socket, timeout, partial(self.socket.send, rest), True) :]
+        except (ConnectionError, ssl.SSLError):
+            if self.handshaking:
+                await self._recv()  # This raises the alert, if the node sent one before it closed the connection.
+            raise
+
+    def was_rejected(self, error: BaseException) -> bool:
+        """Reports whether the error proves that the handshake failed, so that the node has not read the request."""
+        return self.handshaking and is_handshake_alert(error)
 
     async def receive(self) -> Response:
         """Reads a response. It raises OSError if the response is incomplete or malformed."""
@@ -129,6 +136,7 @@ class Connection:
         if not (data := await self._recv()):
             raise ConnectionError("the connection was closed before the response was complete")
         self.buffer += data
+        self.handshaking = False
 
     async def _recv(self) -> bytes:
         return await self.node.io.transfer(self.socket, self.timeout, partial(self.socket.recv, 65536))
@@ -137,7 +145,7 @@ class Connection:
 class Node:
     """One endpoint and its idle connections."""
 
-    def __init__(self, url: str, tls: ssl.SSLContext | None, io: IO) -> None:
+    def __init__(self, url: str, tls: Credentials | None, io: IO) -> None:
         self.io, parts = io, urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
             raise ValueError(f"endpoint {url!r} must have the form http://HOST:PORT or https://HOST:PORT")
@@ -154,11 +162,12 @@ class Node:
 
     async def connect(self, timeout: float) -> Connection:
         timeout = min(timeout, CONNECT_TIMEOUT)
+        context = await self.io.offload(self.tls.context) if self.tls else None
         sock = await self.io.connect(self.address, timeout)
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if self.tls:
-                sock = self.tls.wrap_socket(sock, server_hostname=self.address[0], do_handshake_on_connect=False)
+            if context:
+                sock = context.wrap_socket(sock, server_hostname=self.address[0], do_handshake_on_connect=False)
                 await self.io.transfer(sock, timeout, sock.do_handshake)
         except BaseException:
             sock.close()
@@ -183,30 +192,3 @@ def is_network_error(error: BaseException, started: float, timeout: float) -> bo
     if isinstance(error, TimeoutError) and error.errno is None:
         return time.perf_counter() - started > 0.9 * timeout
     return isinstance(error, OSError)
-
-
-def tls_context(ca: PEM, cert: PEM, key: PEM) -> ssl.SSLContext:
-    def is_text(pem: PEM) -> bool:
-        return isinstance(pem, str) and "-----BEGIN " in pem
-
-    def path_of(pem: str | os.PathLike[str]) -> str | os.PathLike[str]:
-        if not is_text(pem):
-            return pem
-        # The ssl module loads a client certificate only from files. Only this user can read the directory.
-        path = Path(files.enter_context(tempfile.TemporaryDirectory()), "client.pem")
-        path.write_text(str(pem))
-        return path
-
-    for pem in (ca, cert, cert and key):
-        if pem and not is_text(pem):
-            os.stat(pem)  # Unlike the ssl module, this names a file that is missing.
-    if is_text(ca):
-        # Bundles have comments that are not ASCII, which cadata rejects.
-        context = ssl.create_default_context(cadata=str(ca).encode("ascii", "ignore").decode())
-    else:
-        context = ssl.create_default_context(cafile=ca or None)
-    context.set_alpn_protocols(["http/1.1"])
-    if cert:
-        with ExitStack() as files:
-            context.load_cert_chain(path_of(cert), path_of(key) if key else None)
-    return context
