@@ -15,6 +15,7 @@ import (
 var pythonStacks = []support{
 	{name: "psycopg", postgres: true},
 	{name: "sqlalchemy", postgres: true, mysql: true},
+	{name: "sqlmodel", postgres: true, mysql: true, long: true}, // with helpers that commit
 	{name: "django", postgres: true, mysql: true},
 	{name: "django+pgbouncer", postgres: true},
 	{name: "asyncpg", postgres: true},

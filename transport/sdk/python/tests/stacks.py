@@ -160,17 +160,6 @@ class SQLAlchemy(Stack):
         import sqlalchemy
         from sqlalchemy import orm
 
-        def model():
-            class Base(orm.DeclarativeBase):
-                pass
-
-            class Item(Base):
-                __tablename__ = "item"
-                id = orm.mapped_column(sqlalchemy.BigInteger, primary_key=True, autoincrement=False)
-                note = orm.mapped_column(sqlalchemy.String(200))
-
-            return Item
-
         def engine(url):
             scheme, rest = url.split("://")
             if scheme == "mysql":
@@ -181,9 +170,20 @@ class SQLAlchemy(Stack):
 
         self.error, self.event = sqlalchemy.exc.SQLAlchemyError, sqlalchemy.event
         self.listeners, self.text = [], sqlalchemy.text
-        self.models = {db: model() for db in urls}
+        self.models = {db: self.model(sqlalchemy, orm) for db in urls}
         self.engines, self.others = ({db: engine(url) for db, url in urls.items()} for _ in range(2))
         self.configure(orm)
+
+    def model(self, sqlalchemy, orm):
+        class Base(orm.DeclarativeBase):
+            pass
+
+        class Item(Base):
+            __tablename__ = "item"
+            id = orm.mapped_column(sqlalchemy.BigInteger, primary_key=True, autoincrement=False)
+            note = orm.mapped_column(sqlalchemy.String(200))
+
+        return Item
 
     def create_engine(self, url, **options):
         import sqlalchemy
@@ -247,6 +247,34 @@ class SQLAlchemyBinds(SQLAlchemy):
 
     def plain(self, db):
         return nullcontext() if self.sessions[db].in_transaction() else super().plain(db)
+
+
+class SQLModel(SQLAlchemy):
+    """Its insert commits, as the CRUD helpers of many applications do."""
+
+    def model(self, sqlalchemy, orm):
+        import sqlmodel
+
+        class Base(sqlmodel.SQLModel, registry=orm.registry()):
+            pass
+
+        class Item(Base, table=True):
+            id: int = sqlmodel.Field(primary_key=True, sa_type=sqlalchemy.BigInteger)
+            note: str
+
+        return Item
+
+    def configure(self, orm):
+        import sqlmodel
+
+        self.block, self.join = decree.sqlalchemy.transaction, decree.sqlalchemy.join
+        self.sessions = {db: sqlmodel.Session(engine) for db, engine in self.engines.items()}
+        self.handles = {db: decree.sqlalchemy.flush_on_commit(session) for db, session in self.sessions.items()}
+
+    def insert(self, db, id, note):
+        super().insert(db, id, note)
+        if not self.sessions[db]._trans_context_manager:  # A commit would end the transaction of plain.
+            self.sessions[db].commit()
 
 
 class AsyncSQLAlchemy(AsyncStack, SQLAlchemy):
@@ -396,6 +424,7 @@ STACKS = {
     "sqlalchemy-binds": SQLAlchemyBinds,
     "sqlalchemy-async": AsyncSQLAlchemy,
     "sqlalchemy-async-psycopg": AsyncSQLAlchemyPsycopg,
+    "sqlmodel": SQLModel,
     "django": Django,
     "peewee": Peewee,
 }

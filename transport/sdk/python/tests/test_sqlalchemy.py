@@ -187,6 +187,39 @@ class EverySession(EveryStack):
         with self.stack.block(orders=handle):
             self.assertEqual(session.execute(query).one(), ("repeatable read", "acme"))
 
+    def test_the_write_of_a_begin_listener_is_in_the_branch(self):
+        def audit(_session, _transaction, connection):
+            connection.exec_driver_sql(f"INSERT INTO item VALUES ({self.id}, 'note')")
+
+        for session in self.stack.sessions.values():
+            self.stack.listeners.append((session, "after_begin", audit))
+            sqlalchemy.event.listen(*self.stack.listeners[-1])
+        self.assertRaises(decree.Aborted, self.block().run, lambda tx: tx.add("flaky", {}))
+        self.assert_written(False)
+        self.block(isolation="repeatable read").run(lambda _: None)
+        self.assert_written(True)
+
+    def test_flush_on_commit_lasts_only_for_the_block(self):
+        handles = {db: decree.sqlalchemy.flush_on_commit(handle) for db, handle in self.stack.handles.items()}
+
+        def helper():
+            for db, session in self.stack.sessions.items():
+                session.add(item := self.stack.models[db](id=self.id, note="note"))
+                bridge.Sync(self.stack.handles[db]).commit()
+                self.assertTrue(sqlalchemy.inspect(item).expired)
+
+        with self.stack.block(**handles):
+            helper()
+            self.assert_written(False)
+        self.assert_written(True)
+        self.id = next(ids)
+        with self.assertRaisesRegex(self.stack.error, "rolled back"), self.stack.block(**handles):
+            helper()
+            self.stack.sessions["orders"].rollback()
+        self.assert_written(False)
+        helper()
+        self.assert_written(True)
+
     def test_refuses_autocommit_and_twophase(self):
         engine = self.stack.others["orders"]
         autocommit = self.session(bind=engine.execution_options(isolation_level="AUTOCOMMIT"))
@@ -228,7 +261,7 @@ class SQLAlchemy(EverySession, unittest.TestCase):
         self.assertEqual(dropped_by_alembic(self.stack.others["orders"]), {"item"})
 
     def test_the_filter_in_the_manual_hides_the_tables_from_alembic(self):
-        page, names = (Path(__file__).resolve().parents[4] / "docs/build/python.md").read_text(), {}
+        page, names = (Path(__file__).resolve().parents[4] / "docs/build/sqlalchemy.md").read_text(), {}
         exec(page[page.index("def include_name") :].partition("\n\n")[0], names)
         for engine in self.stack.others.values():
             self.assertIn("decree_branch", dropped_by_alembic(engine))

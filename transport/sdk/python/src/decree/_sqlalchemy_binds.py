@@ -1,7 +1,8 @@
 """Finds the Session and the engine that the application means for each participant."""
 
 from collections.abc import Mapping
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
 
 from sqlalchemy import Connection, Engine, table, update
 from sqlalchemy.exc import UnboundExecutionError
@@ -10,15 +11,26 @@ from sqlalchemy.orm import Session
 from ._errors import Refused
 
 Bind = Engine | Connection
+S = TypeVar("S", covariant=True)
 
 # A session that routes its statements sends this one to its primary.
 _A_WRITE = update(table("decree_branch"))
+
+
+@dataclass(frozen=True)
+class FlushOnCommit(Generic[S]):
+    """A participant's value, for a session whose commit method only flushes while the block is open."""
+
+    value: S
+    #: Whether the block continues the session's open transaction, which _sqlalchemy_handover has checked.
+    continues: bool = False
 
 
 def resolve(databases: Mapping[str, Any], asynchronous: bool) -> dict[str, tuple[Session, Bind]]:
     """Each value is a session or a scoped session, alone or in a pair with one of its engines."""
     found: dict[str, tuple[Session, Bind]] = {}
     for name, value in databases.items():
+        value = value.value if isinstance(value, FlushOnCommit) else value
         given, engine = value if isinstance(value, tuple) and len(value) == 2 else (value, None)
         session = _session(given, asynchronous)
         bind = _primary(name, session) if engine is None else getattr(engine, "sync_engine", engine)

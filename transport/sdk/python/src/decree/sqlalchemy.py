@@ -1,7 +1,8 @@
 """Transaction blocks for SQLAlchemy's Session and AsyncSession, on PostgreSQL and MySQL."""
 
+import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias, TypeVar
 
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import PendingRollbackError
@@ -9,11 +10,13 @@ from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.orm.session import SessionTransactionState
 from sqlalchemy.util import await_only, greenlet_spawn
 
+from ._adapter import execute
+from ._attempt import MAX_FLUSHES
 from ._drivers import AsyncDriver, Asyncpg, Driver
 from ._errors import Refused
 from ._io import run
 from ._protocol import may_write
-from ._sqlalchemy_binds import Bind, resolve
+from ._sqlalchemy_binds import Bind, FlushOnCommit, resolve
 from ._transaction import log
 from .adapter import Adapter, AsyncStack, Stack, driver_for
 
@@ -23,8 +26,20 @@ if TYPE_CHECKING:  # Importing these needs greenlet.
 T = TypeVar("T")
 _Session: TypeAlias = "Session | scoped_session[Any]"
 _AsyncSession: TypeAlias = "AsyncSession | async_scoped_session[Any]"
+_Value: TypeAlias = "_Session | tuple[_Session, Engine]"
+_AsyncValue: TypeAlias = "_AsyncSession | tuple[_AsyncSession, AsyncEngine]"
 
+_CHANGES_ROWS = re.compile(r"\s*(?:/\*.*?\*/\s*)?(?:insert|update|delete|replace)\b", re.IGNORECASE | re.DOTALL)
 READ_ONLY = {"postgresql": "SET TRANSACTION READ ONLY", "mysql": "START TRANSACTION READ ONLY"}
+
+
+def _listeners_of(target: Any, name: str) -> Any:
+    """Returns the list to which event.listen would append, without the inspection and registry that make it slow."""
+    collection = getattr(target.dispatch, name).for_modify(target.dispatch)
+    if isinstance(target, Connection):
+        target._has_events = True
+    # A connection's own listeners are joined with those of its engine.
+    return getattr(collection, "local", collection).listeners
 
 
 class _SessionWork:
@@ -34,26 +49,32 @@ class _SessionWork:
     opened = flushed = False
     # This is true while the block itself runs the before_commit listeners.
     preparing = False
+    # FlushOnCommit describes these two.
+    flushes_on_commit = continues = False
 
     def __init__(self, session: Session) -> None:
         self.session = session
         self.adapters: list[_Adapter[Any]] = []
         self.listeners: list[tuple[Any, Callable[..., Any]]] = []
+        # The session's own attribute "commit", if the application has set one.
+        self.own_commit = vars(session).get("commit")
 
     def open(self) -> None:
-        if not self.opened:
-            self.opened = True
-            self.block = self.session.begin()
-            self.listen(self.session, "before_commit", self.refuse_session_commit)
-            self.listen(self.session, "after_begin", self.after_begin)
+        if self.opened:
+            return
+        self.opened, session = True, self.session
+        self.block = (self.continues and session.get_transaction()) or session.begin()
+        self.block._decree_block = True
+        self.listen(session, "before_commit", self.refuse_session_commit)
+        self.listen(session, "after_transaction_create", self.after_transaction_create)
+        self.listen(session, "after_begin", self.after_begin)
+        for connection, *_ in set(self.block._connections.values()):
+            self.after_begin(session, self.block, connection)
+        if self.flushes_on_commit:
+            vars(session)["commit"] = self.flush_instead_of_commit
 
     def listen(self, target: Any, name: str, listener: Callable[..., Any]) -> None:
-        """Does what event.listen does, without the inspection and the registry that make it slow."""
-        collection = getattr(target.dispatch, name).for_modify(target.dispatch)
-        if isinstance(target, Connection):
-            target._has_events = True
-        # A connection's own listeners are joined with those of its engine.
-        listeners = getattr(collection, "local", collection).listeners
+        listeners = _listeners_of(target, name)
         self.listeners.append((listeners, listener))
         listeners.append(listener)
 
@@ -62,19 +83,48 @@ class _SessionWork:
             if listener in listeners:
                 listeners.remove(listener)
         self.listeners.clear()
+        if vars(self.session).get("commit") == self.flush_instead_of_commit:
+            del vars(self.session)["commit"]
+            if self.own_commit:
+                vars(self.session)["commit"] = self.own_commit
+
+    def flush_instead_of_commit(self) -> None:
+        """Leaves the session's objects as Session.commit would, and the transaction open."""
+        session = self.session
+        if self.block._state is SessionTransactionState.CLOSED:
+            self.refuse_after_rollback()
+        while savepoint := session.get_nested_transaction():
+            savepoint.commit()
+        if not self.block.is_active:
+            self.block._raise_for_prerequisite_state("commit", self.block._state)
+        # A listener can make more changes, which the expiry would discard.
+        for _ in range(MAX_FLUSHES):
+            session.flush()
+            if session._is_clean():
+                break
+        else:
+            self.adapters[0].refuse(f"the session still has changes after {MAX_FLUSHES} flushes; check its listeners")
+        if session.expire_on_commit:
+            session.expire_all()
 
     def refuse_session_commit(self, session: Session) -> None:
         if not session.in_nested_transaction() and not self.preparing:
-            raise Refused("session.commit() would commit one database alone; use session.flush() in the block")
+            raise Refused(
+                "session.commit() would commit one database alone; use session.flush() in the block, "
+                "or give the block decree.sqlalchemy.flush_on_commit(session)"
+            )
+
+    def after_transaction_create(self, _session: Session, block: Any) -> None:
+        if not block.parent:
+            # By the time of after_begin, the session would have waited for a connection out of order.
+            block._connection_for_bind = self.refuse_after_rollback
+
+    def refuse_after_rollback(self, *_: Any, **_options: Any) -> NoReturn:
+        self.adapters[0].refuse("the session was rolled back inside the block, so this work is not in the branch")
 
     def after_begin(self, _session: Session, block: Any, connection: Connection) -> None:
-        first = self.adapters[0]
         if block.nested:
             return
-        if block is not self.block:
-            # The session keeps this connection even if the application catches the error.
-            self.listen(connection, "before_cursor_execute", first.before_execute)
-            first.refuse("the session was rolled back inside the block, so this work is not in the branch")
         if not any(adapter.bind in (connection, connection.engine) for adapter in self.adapters):
             # This is a replica or another database. A function could write, which only the server can see.
             own_transaction = block._connections[connection][3] and not connection._is_autocommit_isolation()
@@ -113,6 +163,16 @@ class _SessionWork:
         for adapter in self.adapters:
             adapter._failure = None  # SQLAlchemy first rolls back to any open savepoints.
         try:
+            # These statements can wait for a pooler, and SQLAlchemy would take the connections in any order.
+            for adapter in reversed(self.adapters):
+                if "discard" in adapter._undo_steps:
+                    adapter.wait(adapter._undo())
+            # These are the calls with which `with session.begin()` ends, so the listeners see the same events.
+            state = self.block and self.block._state
+            if state is SessionTransactionState.ACTIVE:
+                self.block.rollback()
+            elif state is SessionTransactionState.DEACTIVE and not self.flushed and self.session._is_clean():
+                self.block.close()
             self.session.rollback()
         except BaseException:
             self.close()
@@ -148,10 +208,19 @@ class _SessionWork:
             log.warning("transaction %s: ignoring an error in the final, empty COMMIT: %r", txid, error)
 
 
+class _WatchedEngine:
+    """Stands in for an engine while a session takes a connection from it."""
+
+    def __init__(self, engine: Engine, watch: Callable[[Connection], Connection]) -> None:
+        self.connect = lambda: watch(engine.connect())
+
+
 class _Adapter(Adapter[T]):
     """One connection of a session."""
 
     asynchronous = False
+    # This is true while open runs the application's listeners, until one of them needs the branch to begin.
+    watching = False
 
     def __init__(self, work: _SessionWork, bind: Bind) -> None:
         self.work, self.bind = work, bind
@@ -161,10 +230,13 @@ class _Adapter(Adapter[T]):
     @classmethod
     def for_attempt(cls, databases: Mapping[str, T]) -> Mapping[str, Adapter[T]]:
         works: dict[Session, _SessionWork] = {}
-        return {
-            name: cls(works.get(session) or works.setdefault(session, _SessionWork(session)), bind)
-            for name, (session, bind) in resolve(databases, cls.asynchronous).items()
-        }
+        adapters = {}
+        for name, (session, bind) in sorted(resolve(databases, cls.asynchronous).items()):
+            work = works.get(session) or works.setdefault(session, _SessionWork(session))
+            if isinstance(value := databases[name], FlushOnCommit):
+                work.flushes_on_commit, work.continues = True, value.continues
+            adapters[name] = cls(work, bind)
+        return {name: adapters[name] for name in databases}
 
     def wait(self, work: Coroutine[Any, Any, None]) -> None:
         """Runs a coroutine from inside one of SQLAlchemy's synchronous calls."""
@@ -172,7 +244,7 @@ class _Adapter(Adapter[T]):
 
     def check(self) -> None:
         session, bind = self.work.session, self.bind
-        if (session.in_transaction() and not self.work.opened) or (
+        if (session.in_transaction() and not self.work.opened and not self.work.continues) or (
             isinstance(bind, Connection) and bind.in_transaction()
         ):
             raise Refused("the session is already in a transaction; commit or roll back first")
@@ -181,8 +253,41 @@ class _Adapter(Adapter[T]):
 
     def open(self) -> None:
         self.work.open()
-        self.connection = self.work.session.connection({"bind": self.bind})
-        raw = self.connection.connection.dbapi_connection
+        self.set_isolation = [s for s in self._sql.sql["begin"] if s.startswith("SET TRANSACTION ISOLATION")]
+        bind: Any = self.bind
+        if (self.set_isolation or not self._sql.postgres) and bind not in self.work.block._connections:
+            # No event comes between the session's call of Engine.connect and the application's listeners.
+            bind = self.watch(bind) if isinstance(bind, Connection) else _WatchedEngine(bind, self.watch)
+        try:
+            self.attach(self.work.session.connection({"bind": bind}))
+        finally:
+            self.watching = False
+
+    def watch(self, connection: Connection) -> Connection:
+        self.watching = True
+        self.work.listen(connection, "before_cursor_execute", self.before_listener_statement)
+        return connection
+
+    def before_listener_statement(self, connection: Connection, _cursor: Any, sql: str, values: Any, *_: Any) -> Any:
+        """Handles a statement of a begin or after_begin listener.
+
+        These come before the branch's own statements, so that they can still use SET TRANSACTION.
+        """
+        if self.watching and (self._sql.postgres or _CHANGES_ROWS.match(sql)):
+            self.watching = False
+            self.attach(connection)
+            # PostgreSQL cannot change the level after a query. MySQL's list would commit an earlier write.
+            whole = self._sql.sql
+            now, later = (self.set_isolation, whole["begin"]) if self._sql.postgres else (whole["begin"], [])
+            self._sql.sql = whole | {"begin": now}
+            self.wait(execute([self], "begin"))
+            self._sql.sql = whole | {"begin": later}
+        return sql, values
+
+    def attach(self, connection: Connection) -> None:
+        if self.driver:
+            return
+        self.connection, raw = connection, connection.connection.dbapi_connection
         if getattr(raw, "autocommit", False) is True:
             raise Refused("the engine's isolation level is AUTOCOMMIT, so its writes cannot be undone")
         self.driver = self.driver_for(raw)
@@ -221,6 +326,9 @@ class _Adapter(Adapter[T]):
 
     def seal(self) -> None:
         self.work.block._state = SessionTransactionState.PREPARED
+
+    def can_reopen(self) -> bool:
+        return not self.work.continues  # The rollback has also undone the work that preceded the block.
 
     def has_hooks(self) -> bool:
         return bool(self.work.session.dispatch.after_commit)
@@ -292,8 +400,16 @@ class _Asyncpg(Asyncpg):
             self.wrapper._handle_exception(error)
 
 
-_stack: "Stack[_Session | tuple[_Session, Engine]]" = Stack(_Adapter)
-_async_stack: "AsyncStack[_AsyncSession | tuple[_AsyncSession, AsyncEngine]]" = AsyncStack(_AsyncAdapter)
+def flush_on_commit(value: T) -> FlushOnCommit[T]:
+    """Wraps a participant's session, or its pair of session and engine, for code that calls session.commit().
+
+    While the block is open, that call flushes and expires the objects. The work commits with the block.
+    """
+    return FlushOnCommit(value)
+
+
+_stack: "Stack[_Value | FlushOnCommit[_Value]]" = Stack(_Adapter)
+_async_stack: "AsyncStack[_AsyncValue | FlushOnCommit[_AsyncValue]]" = AsyncStack(_AsyncAdapter)
 
 #: The value of each participant's keyword is a session, or (session, engine) if the session has several engines.
 transaction, join = _stack.transaction, _stack.join
