@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from . import adapter as adapter
     from . import asyncpg as asyncpg
     from . import django as django
+    from . import fastapi as fastapi
     from . import psycopg as psycopg
     from . import sqlalchemy as sqlalchemy
 else:

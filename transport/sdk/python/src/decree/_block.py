@@ -16,6 +16,7 @@ from ._begin import Begin, TaskBegin, ThreadBegin
 from ._client import AsyncClient, Client
 from ._cluster import Cluster, backoff, busy_pause
 from ._errors import Aborted, Error, Refused, Rejected, record_outcome
+from ._fastapi_exit import end_before_response
 from ._io import run
 from ._messages import Result, identify, result_of
 from ._protocol import JSON, Template
@@ -161,6 +162,7 @@ class BaseBlock(Generic[T, X]):
         if self._entered:
             raise Refused("this block is already open; create a new one for each with statement")
         self._entered = await self._open()
+        end_before_response(self._entered.tx)
         return self._entered.tx
 
     async def _exit(self, error: BaseException | None) -> None:

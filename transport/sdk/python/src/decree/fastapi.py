@@ -1,0 +1,166 @@
+"""A FastAPI dependency that runs a request in a block, for the sessions of SQLAlchemy and SQLModel."""
+
+import inspect
+import math
+from asyncio import CancelledError
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Annotated, Any, TypeVar, get_args
+
+import fastapi
+from anyio import CapacityLimiter, to_thread
+from anyio.lowlevel import RunVar
+from sqlalchemy.util import ThreadLocalRegistry, greenlet_spawn
+
+from . import sqlalchemy
+from ._client import AsyncClient, Client
+from ._errors import Refused, record_outcome
+from ._io import AsyncIO
+from ._protocol import settings
+from ._sqlalchemy_binds import FlushOnCommit, resolve
+from ._sqlalchemy_handover import hand_over, holds_connection, read_again, record_statements
+from ._transaction import AsyncTransaction, Transaction, latest
+
+__all__ = ["async_transaction", "transaction"]
+
+T = TypeVar("T")
+
+# This many requests for each dependency can wait for connections in threads. AnyIO's own pool has the same size.
+MAX_WAITING_THREADS = 40
+
+
+def transaction(
+    *,
+    client: Client | None = None,
+    timeout: float = 30,
+    isolation: str | None = None,
+    lock_timeout: float | None = None,
+    **sessions: object,
+) -> Callable[..., Awaitable[Transaction]]:
+    """Returns a dependency whose block commits after the response is serialized and before it is sent.
+
+    Each other keyword names a participant, and declares its session as the endpoints do: Depends(get_db), or an
+    Annotated type that has it. Give a pair of that and an engine if the session has several engines.
+    Inside the block, session.commit() only flushes. An exception or session.rollback() aborts it.
+    """
+    options = {"client": client, "timeout": timeout, "isolation": isolation, "lock_timeout": lock_timeout}
+    waiting: RunVar[CapacityLimiter] = RunVar("decree_waiting_threads")
+    return _dependency(lambda values: _request(values, options, waiting), sessions, options)
+
+
+def async_transaction(
+    *,
+    client: AsyncClient | None = None,
+    timeout: float = 30,
+    isolation: str | None = None,
+    lock_timeout: float | None = None,
+    **sessions: object,
+) -> Callable[..., Awaitable[AsyncTransaction]]:
+    """Returns a dependency for AsyncSessions. See transaction."""
+    options = {"client": client, "timeout": timeout, "isolation": isolation, "lock_timeout": lock_timeout}
+    return _dependency(lambda values: _async_request(values, options), sessions, options)
+
+
+def _dependency(
+    block: Callable[[dict[str, Any]], Any], sessions: Mapping[str, Any], options: Mapping[str, Any]
+) -> Callable[..., Awaitable[Any]]:
+    settings(options["isolation"], options["lock_timeout"])  # A mistake should stop the application's start.
+    pairs = {name: value if isinstance(value, tuple) else (value, None) for name, value in sessions.items()}
+
+    async def around_endpoint(**given: Any) -> AsyncIterator[Any]:
+        values = {name: (given[f"session{i}"], engine) for i, (name, (_, engine)) in enumerate(pairs.items())}
+        async with block(values) as tx:
+            yield tx
+
+    vars(around_endpoint)["__signature__"] = inspect.Signature(
+        [
+            inspect.Parameter(f"session{i}", inspect.Parameter.KEYWORD_ONLY, default=_declaration(name, declared))
+            for i, (name, (declared, _)) in enumerate(pairs.items())
+        ]
+    )
+
+    # The scope belongs to a use of a dependency. This second one keeps the application from forgetting it.
+    before_response = _before_response(around_endpoint)
+
+    async def decree_transaction(tx: Annotated[Any, before_response]) -> Any:
+        return tx
+
+    record_statements()
+    return decree_transaction
+
+
+def _declaration(name: str, declared: Any) -> Any:
+    """A bare function is not accepted, because FastAPI gives each scope of a dependency its own session."""
+    for item in reversed([declared, *get_args(getattr(declared, "__value__", declared))]):
+        if isinstance(item, fastapi.params.Depends) and item.dependency:
+            if not item.use_cache:
+                raise Refused(f"participant {name!r}: with use_cache=False, the endpoint would get another session")
+            return item
+    raise TypeError(f"expected {name}=Depends(get_session), or an Annotated type that has it, not {declared!r}")
+
+
+def _before_response(dependency: Callable[..., Any]) -> Any:
+    if "scope" in inspect.signature(fastapi.Depends).parameters:
+        return fastapi.Depends(dependency, scope="function")
+    if (0, 106) <= tuple(map(int, fastapi.__version__.split(".")[:2])) < (0, 118):
+        return fastapi.Depends(dependency)
+    raise Refused(f"FastAPI {fastapi.__version__} ends every dependency after the response; upgrade to 0.121 or later")
+
+
+@asynccontextmanager
+async def _async_request(values: Mapping[str, Any], options: Mapping[str, Any]) -> AsyncIterator[AsyncTransaction]:
+    participants = resolve(values, asynchronous=True)
+    continued = await greenlet_spawn(hand_over, participants, bool(options["isolation"]))
+    databases: Any = {name: FlushOnCommit(values[name], pair[0] in continued) for name, pair in participants.items()}
+    async with sqlalchemy.async_transaction(**options, **databases) as tx:
+        if options["isolation"]:
+            await greenlet_spawn(read_again, participants)
+        yield tx
+
+
+@asynccontextmanager
+async def _request(
+    values: Mapping[str, Any], options: Mapping[str, Any], waiting: RunVar[CapacityLimiter]
+) -> AsyncIterator[Transaction]:
+    """Runs a synchronous block in threads that do not count against FastAPI's pool.
+
+    Otherwise, the requests that wait for a connection could take every thread from those that have one.
+    """
+    for name, (session, _) in values.items():
+        if isinstance(getattr(session, "registry", None), ThreadLocalRegistry):
+            raise Refused(f"participant {name!r}: a request changes threads, so yield a Session, not a scoped_session")
+    participants, continued = resolve(values, asynchronous=False), set()
+    if any(session.in_transaction() for session, _ in participants.values()):
+        continued = await _in_thread(lambda: hand_over(participants, bool(options["isolation"])))
+    databases: Any = {name: FlushOnCommit(pair, pair[0] in continued) for name, pair in participants.items()}
+    block = sqlalchemy.transaction(**options, **databases)
+    if not waiting.get(None):
+        waiting.set(CapacityLimiter(MAX_WAITING_THREADS))
+    holds = any(holds_connection(*pair) for pair in participants.values())
+    try:
+        tx = await _in_thread(block.__enter__, None if holds else waiting.get())
+        latest.set(tx)  # The thread had a copy of the context, and the endpoint will get another.
+        if options["isolation"]:
+            await _in_thread(lambda: read_again(participants))
+        yield tx
+    except BaseException as error:
+        if block._entered:
+            await _in_thread(partial(block.__exit__, type(error), error, None))
+        raise
+    try:
+        await _in_thread(partial(block.__exit__, None, None, None))
+    except CancelledError as cancellation:
+        record_outcome(cancellation, tx.txid, "committed" if tx.result else "unknown")
+        raise
+
+
+async def _in_thread(function: Callable[[], T], limiter: CapacityLimiter | None = None) -> T:
+    """Holds back a cancellation until the function has ended, because FastAPI closes the sessions next."""
+    cancellations: list[BaseException] = []
+    try:
+        work = to_thread.run_sync(function, limiter=limiter or CapacityLimiter(1))
+        return await AsyncIO().protect(work, cancellations, math.inf)
+    finally:
+        if cancellations:
+            raise cancellations[0]
