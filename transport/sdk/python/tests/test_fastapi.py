@@ -248,6 +248,19 @@ class Sync(bridge.InLoop, unittest.TestCase):
         self.serve(work, lambda _: databases.admin.execute(update), isolation="repeatable read")
         self.post(201, BOTH)
         self.assertEqual(notes(self.user)[0], "concurrent+request")
+        self.engines["orders"].update_execution_options(isolation_level="REPEATABLE READ")
+        self.serve(work, lambda _: databases.admin.execute(update))
+        with self.assertWarnsRegex(RuntimeWarning, "out of order"):
+            self.assertIn("could not serialize", str(self.post(500, NEITHER).error))
+
+    def test_one_session_can_have_both_engines(self):
+        def work(r):
+            r.orders.connection({"bind": self.engines["billing"]}).exec_driver_sql(stacks.INSERT % (r.id, "'note'"))
+            return create(r.orders, r.id)
+
+        billing = self.Orders, self.engines["billing"]
+        self.serve(work, dependency=self.transaction(orders=self.Orders, billing=billing))
+        self.post(201, BOTH)
 
     def test_serves_more_requests_than_connections_behind_a_pooler(self):
         self.connect(URLS | self.enterContext(pgbouncer({db: u for db, u in URLS.items() if u.startswith("postgres")})))
