@@ -78,7 +78,7 @@ def _detects_conflicts(connection: Connection) -> bool:
 def hand_over(participants: Mapping[str, tuple[Session, Bind]], isolated: bool) -> set[Session]:
     """Ends the transactions that have only read. It returns the sessions that have work for the block to continue.
 
-    isolated tells whether the block sets an isolation level.
+    isolated is true if the block sets an isolation level.
     """
     continued = set()
     for session, name in {session: name for name, (session, _) in participants.items()}.items():
