@@ -41,7 +41,7 @@ func (s *Server) parseBranchOptions(isolation string, lockTimeout *durationpb.Du
 }
 
 // allowOwnPrepare returns the options for the statements of one branch. A program for 0.3.0 may run its own
-// PREPARE TRANSACTION, and sends no options, template ID or call ID. The libraries take their statements from the
+// PREPARE TRANSACTION, and sends no options, template ID or call ID. The blocks take their statements from the
 // template or send a call ID, and so keep the guard against COMMIT.
 func allowOwnPrepare(o participants.BranchOptions, templateOrCallID string) participants.BranchOptions {
 	o.OwnPrepare = o == participants.BranchOptions{} && templateOrCallID == ""

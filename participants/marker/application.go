@@ -101,15 +101,17 @@ func (p Postgres) Template(a Application, isolation string) Template {
 		p.qualifier, a.Branch.Cluster, txidNanos, raise(alreadyUsed))
 
 	// A COMMIT runs the query of a cursor WITH HOLD, and so fails and rolls back.
-	hold := "WITH HOLD"
+	hold, checkGuard := "WITH HOLD", []string{`CLOSE "` + guardCursor + `"`}
 	if a.OwnPrepare {
-		hold = "WITHOUT HOLD"
+		// This cursor can stay open. After CLOSE ALL, the lock from the marker row shows that the
+		// transaction is still the same. MOVE runs the query without returning its row.
+		hold, checkGuard = "WITHOUT HOLD", []string{
+			fmt.Sprintf(`DECLARE decree_check CURSOR FOR SELECT CASE WHEN EXISTS (SELECT FROM pg_cursors WHERE name = %s) THEN NULL WHEN NOT EXISTS`+
+				` (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = to_regclass(%s) AND mode = 'RowExclusiveLock') THEN %s END`,
+				quote(guardCursor), quote(p.qualifier+"decree_branch"), raise(guardCursor)),
+			"MOVE decree_check",
+		}
 	}
-	// The cursor is missing if the transaction was ended, but also after CLOSE ALL. The lock from
-	// the marker row tells these apart.
-	closeGuard := "DO " + quote(fmt.Sprintf(`DECLARE guard refcursor = %s; BEGIN CLOSE guard; EXCEPTION WHEN invalid_cursor_name THEN`+
-		` IF NOT EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = to_regclass(%s) AND mode = 'RowExclusiveLock') THEN RAISE; END IF; END`,
-		quote(guardCursor), quote(p.qualifier+"decree_branch")))
 
 	var begin []string
 	if isolation != "" {
@@ -124,10 +126,10 @@ func (p Postgres) Template(a Application, isolation string) Template {
 			fmt.Sprintf(`WITH marker AS (INSERT INTO %sdecree_branch (gid, state) VALUES (%s, %s) ON CONFLICT DO NOTHING RETURNING 1)`+
 				` INSERT INTO %[1]sdecree_branch SELECT %[4]s WHERE NOT EXISTS (TABLE marker)`, p.qualifier, gid, state, raise(alreadyUsed)),
 		),
-		// closeGuard fails if the transaction was ended, and after a swallowed error, where PREPARE
+		// checkGuard fails if the transaction was ended, and after a swallowed error, where PREPARE
 		// TRANSACTION would roll back silently. synchronous_commit is set last, so that the
 		// application cannot lower it again: a failover would lose the branch.
-		Prepare:  []string{closeGuard, "SET LOCAL synchronous_commit = on", "PREPARE TRANSACTION " + gid, "BEGIN READ ONLY"},
+		Prepare:  append(checkGuard, "SET LOCAL synchronous_commit = on", "PREPARE TRANSACTION "+gid, "BEGIN READ ONLY"),
 		Discard:  []string{"ROLLBACK", "ROLLBACK PREPARED " + gid, "BEGIN READ ONLY"},
 		LockName: nameLockPrefix + a.gid(),
 	}

@@ -116,7 +116,11 @@ func TestBranchSQLWorksWithTheApplicationsCursors(t *testing.T) {
 	p, conn := mustOpen(t, db.registered(map[string]any{"schema": "Books"})), db.connect()
 	mustRun(t, conn, "DECLARE earlier CURSOR WITH HOLD FOR SELECT 1")
 	for _, statement := range []string{"RESET ALL", "FETCH earlier", "CLOSE ALL"} {
-		b, sql := applicationBranch(t, p)
+		b := phaseTwo(branchOf(nil))
+		sql, err := Driver{}.BranchSQL(p.registration, b)
+		if err != nil {
+			t.Fatal(err)
+		}
 		mustRun(t, conn, slices.Concat([]string{"BEGIN"}, sql.Begin, []string{statement}, sql.Prepare, []string{"COMMIT"})...)
 		wantConfirmation(t, p, b, "")
 		mustCommit(t, p, b)

@@ -48,7 +48,7 @@ type blockConn struct {
 func (b *blockConn) Begin(ctx context.Context) error {
 	tx, err := b.conn.BeginTx(ctx, pgx.TxOptions{
 		BeginQuery:  "BEGIN;\n" + strings.Join(b.sql.GetBegin(), ";\n"),
-		CommitQuery: strings.Join(sqlblock.LeavingIdle(b.sql.GetPrepare()), ";\n"),
+		CommitQuery: strings.Join(sqlblock.PrepareSQL(b.sql, false), ";\n"),
 	})
 	switch {
 	case pgerr.Code(err) == uniqueViolation:
@@ -73,8 +73,14 @@ func (b *blockConn) Finish(ctx context.Context) error {
 	return nil
 }
 
-func (b *blockConn) Prepare(ctx context.Context) error {
-	err := b.handle.Tx.Commit(ctx)
+func (b *blockConn) Prepare(ctx context.Context) (err error) {
+	if b.handle.state.closedAll.Load() {
+		if _, err = b.conn.Exec(ctx, strings.Join(sqlblock.PrepareSQL(b.sql, true), ";\n")); err == nil {
+			_ = b.handle.Tx.Rollback(ctx) // This only closes the pgx.Tx.
+		}
+	} else {
+		err = b.handle.Tx.Commit(ctx)
+	}
 	if err == nil {
 		b.conn.Release()
 	}

@@ -3,6 +3,7 @@ package decreepg
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -25,7 +26,8 @@ type blockTx struct {
 
 // blockState is shared by a transaction and its savepoints.
 type blockState struct {
-	finished atomic.Bool // the function may no longer use the connection
+	finished  atomic.Bool // the function may no longer use the connection
+	closedAll atomic.Bool // the function has run CLOSE ALL
 
 	mu      sync.Mutex // held during each call, so that none can start during the prepare
 	refused error      // guarded by mu; the function tried to end the transaction
@@ -35,7 +37,9 @@ type blockState struct {
 // guard makes a call that sends these statements, unless it must be refused.
 func guard[T any](t *blockTx, call func() (T, error), statements ...string) (result T, err error) {
 	s := t.state
-	s.mu.Lock()
+	if !s.mu.TryLock() {
+		return result, errors.New("conn busy: a pgx.Tx runs one call at a time")
+	}
 	defer s.mu.Unlock()
 	switch {
 	case s.finished.Load():
@@ -46,6 +50,9 @@ func guard[T any](t *blockTx, call func() (T, error), statements ...string) (res
 	case t.Conn().PgConn().TxStatus() == idle: // The function has used Conn.
 		s.refused = sqlbranch.ErrEnded
 	default:
+		if slices.ContainsFunc(statements, sqlblock.ClosesAllCursors) {
+			s.closedAll.Store(true)
+		}
 		if result, err = call(); pgerr.Code(err) != inFailedTransaction {
 			s.failure = err
 		}

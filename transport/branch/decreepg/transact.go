@@ -2,6 +2,8 @@ package decreepg
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -38,8 +40,8 @@ type JoinOptions struct {
 var ErrNested = sqlblock.ErrNested
 
 // Transact calls f with an open transaction on each database, and commits all of them or none.
-// The transaction aborts if f returns an error or panics, or if it ignores the error of a
-// statement outside a nested transaction. See [client.Transact] for the value and the errors.
+// The transaction aborts if f returns an error or panics, or if it ignores an error from the
+// server outside a nested transaction. See [client.Transact] for the value and the errors.
 // If ctx belongs to a block that is still open, Transact returns [ErrNested].
 func Transact[T any](ctx context.Context, c client.Cluster, dbs Databases, o Options, f func(context.Context, *Tx) (T, error)) (T, client.Result, error) {
 	if sqlblock.Inside(ctx) {
@@ -51,7 +53,10 @@ func Transact[T any](ctx context.Context, c client.Cluster, dbs Databases, o Opt
 		Attempts: o.Attempts, Isolation: string(o.Isolation), LockTimeout: o.LockTimeout,
 	}
 	b := dbs.block()
-	return client.TransactOn(ctx, c, begin, b, func(ctx context.Context, tx *client.Tx) (T, error) { return f(ctx, &Tx{tx, b.Conns()}) })
+	return client.TransactOn(ctx, c, begin, b, func(ctx context.Context, tx *client.Tx) (T, error) {
+		value, err := f(ctx, &Tx{tx, b.Conns()})
+		return value, withContextError(ctx, err)
+	})
 }
 
 // Join is like [Transact], but takes part in a transaction that another service began.
@@ -65,7 +70,18 @@ func Join(ctx context.Context, c client.Cluster, dbs Databases, header string, f
 func JoinWith(ctx context.Context, c client.Cluster, dbs Databases, header string, o JoinOptions, f func(context.Context, *Tx) error) error {
 	join := client.BeginOptions{External: slices.Sorted(maps.Keys(dbs)), Isolation: string(o.Isolation), LockTimeout: o.LockTimeout}
 	b := dbs.block()
-	return client.JoinOn(ctx, c, header, join, b, func(ctx context.Context, tx *client.Tx) error { return f(ctx, &Tx{tx, b.Conns()}) })
+	return client.JoinOn(ctx, c, header, join, b, func(ctx context.Context, tx *client.Tx) error {
+		return withContextError(ctx, f(ctx, &Tx{tx, b.Conns()}))
+	})
+}
+
+// withContextError explains a function's error after its context has ended. The block then closes
+// the connections, and pgx may notice that first.
+func withContextError(ctx context.Context, err error) error {
+	if err == nil || ctx.Err() == nil || errors.Is(err, ctx.Err()) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ctx.Err(), err)
 }
 
 // A Tx is the transaction that [Transact] and [Join] pass to their function. It is valid until

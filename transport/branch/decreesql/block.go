@@ -55,7 +55,7 @@ func (b *blockConn) Finish(context.Context) error {
 }
 
 func (b *blockConn) Prepare(ctx context.Context) error {
-	err := b.exec(ctx, sqlblock.LeavingIdle(b.sql.GetPrepare()))
+	err := b.exec(ctx, sqlblock.PrepareSQL(b.sql, b.session.closedAll.Load()))
 	if err == nil {
 		_ = b.conn.Close()
 	}

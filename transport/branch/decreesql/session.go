@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"regexp"
 	"sync"
+	"sync/atomic"
 
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/transport/branch/internal/sqlblock"
@@ -39,6 +40,8 @@ type session struct {
 	// postgres makes the session refuse statements that end the transaction, as MySQL itself
 	// does in an XA transaction. It is set before the first statement.
 	postgres bool
+	// closedAll records that the function has run CLOSE ALL.
+	closedAll atomic.Bool
 
 	mu       sync.Mutex
 	failed   error // the first statement error or attempt to end the transaction
@@ -113,6 +116,9 @@ func (s *session) refused() error {
 func (s *session) onStatement(query string, call func(driver.Conn) error) error {
 	if s.postgres && sqlblock.EndsTransaction(query) {
 		_ = guardedTx{s}.refuse(sqlblock.ErrEndStatement) // onConn returns it.
+	}
+	if s.postgres && sqlblock.ClosesAllCursors(query) {
+		s.closedAll.Store(true)
 	}
 	s.mu.Lock()
 	timedOut := s.timedOut

@@ -20,6 +20,7 @@ import (
 func TestBranchesWithoutALibrary(t *testing.T) {
 	t.Parallel()
 	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
+	check(t, w.orders.server.Exec(t.Context(), orders, "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC"))
 	c, err := client.New(client.Config{Endpoints: []string{w.cluster.Nodes[0].Endpoint}})
 	check(t, err)
 	defer c.Close()
@@ -37,7 +38,7 @@ func TestBranchesWithoutALibrary(t *testing.T) {
 	} {
 		endings := []string{"CLOSE ALL", "ROLLBACK AND CHAIN", "PREPARE"}
 		if call == "enlist with a call ID" { // This is how the libraries join.
-			endings[2] = "COMMIT"
+			endings = []string{"ROLLBACK AND CHAIN", "COMMIT"}
 		}
 		for _, ending := range endings {
 			t.Run(call+"/"+ending, func(t *testing.T) {

@@ -26,6 +26,9 @@ var rules = []scenario{
 	}},
 	{"IgnoredErrorAborts", ignoredErrors},
 	{"AbortOnRequest", abortOnRequest},
+	{"CloseAll", func(t *testing.T, w *world, p *program, id int64) {
+		w.verify(t, p, withKey(id, order(id, execute(orders, "CLOSE ALL"))), "committed")
+	}},
 	{"StrayCommit", strayStatements("COMMIT")},
 	{"StrayRollback", strayStatements("ROLLBACK")},
 	{"StrayCommitAndRollback", strayStatements("COMMIT", "ROLLBACK")},

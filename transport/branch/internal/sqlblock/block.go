@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -202,12 +203,17 @@ func inParallel[T any](items []T, f func(T) error) error {
 	return errors.Join(errs...)
 }
 
-// LeavingIdle changes statements that end in an empty read-only transaction so that they end
-// in none. That transaction stops late writes, which a finished [Conn] already refuses.
-func LeavingIdle(statements []string) []string {
+// PrepareSQL returns the statements that prepare a branch. It leaves out the empty read-only
+// transaction at their end, because a finished [Conn] already refuses late writes. closedAll means
+// that the application has closed all cursors, including the one that the first statement names.
+func PrepareSQL(sql *decreev1.BranchSQL, closedAll bool) []string {
+	statements := slices.Clone(sql.GetPrepare())
+	if closedAll && len(statements) > 0 && strings.HasPrefix(statements[0], "CLOSE ") {
+		statements[0] = "CLOSE ALL"
+	}
 	last := len(statements) - 1
 	if last > 0 && (statements[last] == "BEGIN READ ONLY" || statements[last] == "START TRANSACTION READ ONLY") {
 		return statements[:last]
 	}
-	return append(slices.Clip(statements), "ROLLBACK")
+	return append(statements, "ROLLBACK")
 }

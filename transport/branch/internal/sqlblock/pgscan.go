@@ -29,6 +29,23 @@ func EndsTransaction(query string) bool {
 	return false
 }
 
+// ClosesAllCursors reports whether one of the PostgreSQL statements in query is CLOSE ALL.
+func ClosesAllCursors(query string) bool {
+	s := pgScanner{query}
+	for token := s.next(); token != ""; token = s.next() {
+		if isKeyword(token, "CLOSE") && isKeyword(s.next(), "ALL") {
+			return true
+		}
+		if token != ";" && !strings.Contains(s.rest, ";") {
+			return false
+		}
+		for token != ";" && token != "" {
+			token = s.next()
+		}
+	}
+	return false
+}
+
 // startsEnding reports whether a statement ends the transaction, given its first token and a
 // scanner for the rest.
 func startsEnding(first string, s pgScanner) bool {

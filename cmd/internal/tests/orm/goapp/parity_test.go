@@ -145,8 +145,7 @@ func (s *shopTest) testPgx(t *testing.T) {
 		check(t, errorOf(db.Exec(ctx, insertOne)))
 		cancel()
 		check(t, errorOf(pool.Exec(ctx, insertOne)))
-		_, _ = db.Exec(ctx, insertTwo)
-		return nil
+		return errorOf(db.Exec(ctx, insertTwo))
 	})
 	if rows := s.takeRows(t); !errors.Is(err, context.Canceled) || len(rows) != 1 {
 		t.Errorf("a canceled block returned %v and left %v", err, rows)

@@ -87,7 +87,10 @@ public final class Block {
      * result has the {@link Json JSON form} of what the function returned, which must be at most 4 KiB.
      */
     public <E extends Exception> Result<Object> runOnce(String key, Work<?, E> work) throws E {
-        return retry(Decree.checkKey(key), tx -> Json.parse(storable(work.run(tx)).toString()));
+        return retry(Decree.checkKey(key), tx -> {
+            Object value = work.run(tx);
+            return tx instanceof Attempt attempt && attempt.abortRequested() ? null : Json.parse(storable(value).toString());
+        });
     }
 
     /**

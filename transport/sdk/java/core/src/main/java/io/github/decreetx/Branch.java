@@ -37,6 +37,8 @@ final class Branch {
     final ParticipantDataSource source;
     final Connection connection;
     final boolean postgres;
+    /** Set if the application has run CLOSE ALL, so that decree's cursor can no longer be closed by name. */
+    volatile boolean closedAllCursors;
 
     private final boolean autoCommit;
     /** Held during each call of the application, so that none can overlap with the library's statements or follow them. */
@@ -100,6 +102,9 @@ final class Branch {
     void prepare(BranchSql statements) throws SQLException {
         List<String> all = new ArrayList<>(statements == null ? List.of() : beginning(statements));
         all.addAll(sql.prepare());
+        if (closedAllCursors && statements == null) {
+            all.replaceAll(statement -> statement.startsWith("CLOSE ") ? "CLOSE ALL" : statement);
+        }
         state = State.PREPARING;
         mayBePrepared = true;
         execute(all);

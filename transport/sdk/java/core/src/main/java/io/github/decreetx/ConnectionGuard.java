@@ -111,6 +111,9 @@ final class ConnectionGuard implements InvocationHandler {
         if (args != null && args[0] instanceof String sql && SqlText.endsTransaction(branch.postgres, sql)) {
             throw refuse("do not send COMMIT or ROLLBACK in a JTA transaction; the transaction manager ends it");
         }
+        if (branch.postgres && args != null && args[0] instanceof String sql && SqlText.closesAllCursors(sql)) {
+            branch.closedAllCursors = true;
+        }
         return branch.use(this::check, receiver instanceof Statement statement ? statement : null, () -> forward(receiver, method, args));
     }
 

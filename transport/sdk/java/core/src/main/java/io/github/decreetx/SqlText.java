@@ -4,11 +4,12 @@ import java.util.Locale;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
-/** Finds the statements in an application's SQL that would end its transaction. */
+/** Finds the statements in an application's SQL that would end its transaction or close decree's cursor. */
 final class SqlText {
     private static final String[] KEYWORDS = {"commit", "rollback", "end", "abort", "prepare"};
     private static final Pattern ENDING =
             Pattern.compile("(?:commit|end|abort|prepare transaction(?! as | \\()|rollback(?!(?: work| transaction)? to )) ");
+    private static final Pattern CLOSE_ALL = Pattern.compile("close all ");
     private static final Pattern FUNCTION = Pattern.compile("create (or replace )?(function|procedure) ");
     private static final String NAME_START = "a-z_\\x{80}-\\x{10ffff}";
     /** A token is a line comment, the start of a block comment or of an escape string, a dollar quote, a word, or one other character. */
@@ -34,19 +35,24 @@ final class SqlText {
         String lower = sql.toLowerCase(Locale.ROOT);
         for (String keyword : KEYWORDS) {
             if (lower.contains(keyword)) {
-                return new SqlText(lower).scan(postgres);
+                return new SqlText(lower).scan(postgres, ENDING);
             }
         }
         return false;
     }
 
-    private boolean scan(boolean postgres) {
+    static boolean closesAllCursors(String sql) {
+        String lower = sql.toLowerCase(Locale.ROOT);
+        return lower.contains("close") && new SqlText(lower).scan(true, CLOSE_ALL);
+    }
+
+    private boolean scan(boolean postgres, Pattern wanted) {
         StringBuilder head = new StringBuilder();
         String previous = "";
         boolean inFunctionBody = false;
         for (String token = nextToken(); token != null; token = nextToken()) {
             if (token.equals(";")) {
-                if (ENDING.matcher(head).lookingAt() || !postgres) {
+                if (wanted.matcher(head).lookingAt() || !postgres) {
                     break;
                 }
                 if (!inFunctionBody) {
@@ -63,7 +69,7 @@ final class SqlText {
             }
             previous = token;
         }
-        return ENDING.matcher(head).lookingAt();
+        return wanted.matcher(head).lookingAt();
     }
 
     /** Returns PostgreSQL's next token that is not a comment, or null. Of quoted text, it returns only the opening quote. */
