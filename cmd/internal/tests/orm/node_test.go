@@ -18,6 +18,8 @@ var nodeStacks = []support{
 	{name: "mysql2", mysql: true},
 	{name: "drizzle", postgres: true, mysql: true},
 	{name: "typeorm", postgres: true, mysql: true},
+	{name: "typeorm-ambient", postgres: true, mysql: true},
+	{name: "drizzle-postgres-js", postgres: true},
 	{name: "sequelize", postgres: true, mysql: true},
 	{name: "kysely", postgres: true, mysql: true},
 	{name: "pg-promise", postgres: true, long: true}, // the manual's example of an adapter
@@ -73,9 +75,20 @@ func (in *installation) installNode() (launcher, error) {
 func testNodeAdapters(t *testing.T, w *world) {
 	node := must(t, installed.node)
 	env := slices.Concat(node.env, w.newProgram(t, stack{}, false).env)
-	for _, file := range []string{"adapters.mjs", "orms.mjs"} {
-		_, err := run(filepath.Dir(node.args[1]), env, node.args[0], file)
-		check(t, err)
+	runFiles := func(env []string, files ...string) {
+		for _, file := range files {
+			_, err := run(filepath.Dir(node.args[1]), env, node.args[0], file)
+			check(t, err)
+		}
+	}
+	runFiles(env, "adapters.mjs", "orms.mjs")
+	if w.billing.isPostgres() {
+		runFiles(env, "ambient.mjs", "nestjs.mjs")
+		// A block inside a method of typeorm-transactional needs a second connection.
+		pooler := w.startPgBouncer(t, 2)
+		runFiles(append(env, "ORDERS_URL="+w.orders.url(pooler), "BILLING_URL="+w.billing.url(pooler)), "parity.mjs")
+	} else if !*quick {
+		runFiles(env, "ambient.mjs", "parity.mjs")
 	}
 }
 

@@ -1,3 +1,4 @@
+import { withoutRedirection } from "./ambient.js";
 import type { BlockContext, Database, Session } from "./database.js";
 import { type BranchSQL, filler } from "./templates.js";
 
@@ -5,6 +6,9 @@ import { type BranchSQL, filler } from "./templates.js";
 const EMPTY_TRANSACTION = /^(BEGIN|START TRANSACTION) READ ONLY$/;
 // A connection that was taken out of order is held at most this long before the earlier ones have arrived.
 const OUT_OF_ORDER_MS = 50;
+// After that, the pools are evidently busy, and blocks keep to the order for this long.
+const IN_ORDER_MS = 10_000;
+let inOrderUntil = 0;
 
 /** Runs the library's statements for one database of a block. */
 export class Branch {
@@ -32,8 +36,8 @@ export class Branch {
     return this.#state === "prepared";
   }
 
-  get handle(): object {
-    return this.#session!.handle;
+  get session(): Session {
+    return this.#session!;
   }
 
   /**
@@ -41,16 +45,22 @@ export class Branch {
    * With eager set, it asks at once, and gives the connection back if the earlier ones do not arrive at about the same time.
    */
   async connect(earlier: Promise<unknown> | undefined, eager: boolean): Promise<void> {
-    if (earlier && eager) {
-      const session = await this.database.open(this.block);
+    if (earlier && eager && performance.now() >= inOrderUntil) {
+      const session = await this.#open();
       if (await succeedsWithin(earlier, OUT_OF_ORDER_MS)) {
         this.#session = session;
         return;
       }
       await quietly(() => session.close());
+      await earlier;
+      inOrderUntil = performance.now() + IN_ORDER_MS;
     }
     await earlier;
-    this.#session = await this.database.open(this.block);
+    this.#session = await this.#open();
+  }
+
+  #open(): Promise<Session> {
+    return withoutRedirection(() => this.database.open(this.block));
   }
 
   begin(): Promise<void> {
@@ -80,6 +90,10 @@ export class Branch {
     await this.#used?.afterCommit?.();
   }
 
+  async afterRollback(failure: Error): Promise<void> {
+    await quietly(() => this.#used?.afterRollback?.(failure));
+  }
+
   async prepare(): Promise<void> {
     const { prepare = [] } = this.sql;
     const needsCommit = this.database.managed || !EMPTY_TRANSACTION.test(prepare.at(-1) ?? "");
@@ -97,7 +111,7 @@ export class Branch {
     if (session) this.#closed = this.#close(session, failure, discard);
     await this.#closed;
     // The session is already closed if it was managed, or if sql.prepare failed.
-    if (discard && !session) await quietly(async () => this.#close(await this.database.open(this.block), failure, true));
+    if (discard && !session) await quietly(async () => this.#close(await this.#open(), failure, true));
   }
 
   async #close(session: Session, failure: Error | undefined, discard: boolean): Promise<void> {

@@ -1,11 +1,12 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
+import { inAmbientBlock } from "./ambient.js";
 import { busyCause } from "./busy.js";
 import { backoffMs, type ClientOptions, Connection } from "./connection.js";
 import type { Database } from "./database.js";
 import { DamagedError, RefusedError, RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
 import { type BlockSettings, checkKey, duration, type JoinOptions, settingsOf, type TransactionOptions } from "./options.js";
-import { type Decision, type KeyOutcome, type Result, resultOf } from "./outcome.js";
+import { type Decision, errorOf, type KeyOutcome, type Result, resultOf } from "./outcome.js";
 import { Protocol } from "./protocol.js";
 import { isRetryable } from "./retry.js";
 import { Templates } from "./templates.js";
@@ -41,6 +42,9 @@ export type Handles<O> = {
 } & { tx: Transaction };
 
 type Work<O, T> = (handles: Handles<O>) => T | Promise<T>;
+
+/** How an attempt ended. A replay has no attempt, and neither has a failure to begin. */
+type Ending<T> = { attempt?: Attempt } & ({ result: Result<T> } | { result?: undefined; error: unknown });
 
 // The server's limit for a stored value, which is checked here before anything is prepared.
 const MAX_VALUE_BYTES = 4096;
@@ -118,26 +122,36 @@ export class Client {
 
   /** Runs work in a transaction on each database, commits all or none of them, and returns what work returned. */
   async transaction<O extends TransactionOptions, T>(options: O, work: Work<O, T>): Promise<T> {
-    return (await this.transactionWithResult(options, work)).value;
+    const ending = await this.#run(options, work);
+    return ending.result ? ending.result.value : valueAfterAbort<T>(ending.error, ending.attempt);
   }
 
-  /** Like transaction, but also returns the txid, the results, and whether the commit was replayed or is still owed. */
+  /** Like transaction, but also returns the txid, the results, and whether the commit was replayed or is still owed. After tx.abort(), it throws AbortedError. */
   async transactionWithResult<O extends TransactionOptions, T>(options: O, work: Work<O, T>): Promise<Result<T>> {
+    const ending = await this.#run(options, work);
+    if (!ending.result) throw ending.error;
+    return ending.result;
+  }
+
+  async #run<O extends TransactionOptions, T>(options: O, work: Work<O, T>): Promise<Ending<T>> {
     const settings = settingsOf(options, false);
-    for (let attempt = 1; ; attempt++) {
-      const commit = await this.#runOnce(settings, work).catch(async (error: unknown) => {
-        if (attempt >= settings.attempts || !isRetryable(error)) throw error;
-        await sleep(busyCause(error)?.pauseMs(attempt - 1) ?? backoffMs(attempt));
-      });
-      if (commit) {
-        // A conflict in a hook must not cause another attempt.
-        await commit.attempt?.afterCommit();
-        return commit.result;
+    if (settings.ambient && inAmbientBlock()) {
+      throw new RefusedError("an ambient block inside another would commit separately; remove the inner block, or start it with outsideTransaction()");
+    }
+    for (let count = 1; ; count++) {
+      const ending = await this.#runOnce(settings, work).catch((error: unknown): Ending<T> => ({ error }));
+      if (ending.result) {
+        await ending.attempt?.afterCommit();
+        return ending;
       }
+      const { error, attempt } = ending;
+      await attempt?.afterRollback(error);
+      if (count >= settings.attempts || attempt?.requestedAbort || !isRetryable(error)) return ending;
+      await sleep(busyCause(error)?.pauseMs(count - 1) ?? backoffMs(count));
     }
   }
 
-  async #runOnce<O, T>(settings: BlockSettings, work: Work<O, T>, wait = false): Promise<{ result: Result<T>; attempt?: Attempt }> {
+  async #runOnce<O, T>(settings: BlockSettings, work: Work<O, T>, wait = false): Promise<Ending<T>> {
     const protocol = new Protocol(this.#connection, this.#templates, settings);
     wait ||= protocol.mustWait;
     const replay = await (wait ? protocol.begin() : protocol.beginWithoutWaiting());
@@ -152,15 +166,19 @@ export class Client {
       await attempt.prepare();
     } catch (error) {
       const reported = attempt.withholdRerun(await attempt.fail(error));
-      if (wait || !attempt.suspectsTemplate || reported instanceof DamagedError) throw reported;
+      if (wait || !attempt.suspectsTemplate || reported instanceof DamagedError) return { error: reported, attempt };
       protocol.dropTemplate();
       await sleep(busyCause(protocol.beginError)?.pauseMs(0) ?? 0);
       return this.#runOnce(settings, work, true);
     }
-    const decision = await attempt.commit(stored).catch((error: unknown) => {
-      throw attempt.withholdRerun(error);
-    });
-    return { result: { ...resultOf(decision, value), replayed: false }, attempt };
+    let decision: Decision;
+    try {
+      decision = await attempt.commit(stored);
+    } catch (error) {
+      return { error: attempt.withholdRerun(error), attempt };
+    }
+    const error = errorOf(decision);
+    return error ? { error, attempt } : { result: { ...resultOf(decision, value), replayed: false }, attempt };
   }
 
   /**
@@ -185,7 +203,9 @@ export class Client {
       await attempt.close();
       return value;
     } catch (error) {
-      throw await attempt.fail(error);
+      const reported = await attempt.fail(error);
+      await attempt.afterRollback(reported);
+      return valueAfterAbort<T>(reported, attempt);
     }
   }
 
@@ -193,6 +213,12 @@ export class Client {
   close(): void {
     this.#connection.close();
   }
+}
+
+/** Returns the function's value if the attempt failed only because of tx.abort(), and throws the error otherwise. */
+function valueAfterAbort<T>(error: unknown, attempt?: Attempt): T {
+  if (!attempt?.requestedAbort || error !== attempt.requestedAbort.error) throw error;
+  return attempt.requestedAbort.value as T;
 }
 
 function branchesOf(payloads: Record<string, unknown>): { participant: string; json: unknown }[] {

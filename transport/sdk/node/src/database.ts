@@ -1,5 +1,6 @@
 // The adapters describe each ORM by the few members that they use. The library therefore imports
 // no ORM, and each handle has the type that the application's version of the ORM gives it.
+import type { Redirection } from "./ambient.js";
 import type { Isolation } from "./options.js";
 
 /** The SQL dialect of a database. It must be the driver with which the participant is registered. */
@@ -14,6 +15,8 @@ export interface BlockContext {
   readonly isolation?: Isolation;
   /** Whether the block joined another service's transaction. It then ends before the decision, so the adapter must refuse after-commit hooks. */
   readonly joined: boolean;
+  /** Whether the function's queries on the ORM's own objects must run in the branch too. */
+  readonly ambient?: boolean;
   /**
    * Throws if a statement of the application must not run. The adapter must call it for every statement, and then give the
    * statement to the driver without awaiting anything. Nothing else keeps a late statement from committing alone.
@@ -28,6 +31,10 @@ export interface BlockContext {
 export interface Session<H = object> {
   /** What the application's function receives. All of its statements must pass `check` and run on this connection. */
   handle: H;
+  /** Whether the function gets the handle itself, whose identity hooks may compare, instead of a proxy that refuses any late use. */
+  unwrapped?: boolean;
+  /** How a built-in adapter takes part in an ambient block. Other adapters use `around`. */
+  redirection?: Redirection;
   /**
    * Runs the library's SQL unchanged and without the check, after every statement that has passed the check. It must reject if
    * the SQL fails. On PostgreSQL the text can have several statements. Calls do not overlap.
@@ -49,23 +56,28 @@ export interface Session<H = object> {
    * in a joined block. Its error reaches the application, and does not cause another attempt.
    */
   afterCommit?(): Promise<void>;
+  /** Runs the ORM's rollback hooks, once the sessions are closed and decree has been told. Its errors are ignored. */
+  afterRollback?(failure: Error): Promise<void>;
 }
 
 /** A database on which the application runs a branch. An adapter, such as pg(), is a function that returns one. */
 export class Database<H = object> {
   readonly managed: boolean;
+  readonly ambient: boolean;
 
   /**
    * @param open Takes a connection to the primary that is not in a transaction. If it fails, it must give the connection back.
    * The library may call it more than once for a block.
    * @param options.managed Whether the ORM sends BEGIN in `open`, and COMMIT or ROLLBACK in `close`, according to `failure`.
    * By default the library sends them, and the ORM must not. A managed session is closed before the decision.
+   * @param options.ambient Whether the adapter supports ambient blocks.
    */
   constructor(
     readonly dialect: Dialect,
     readonly open: (block: BlockContext) => Promise<Session<H>>,
-    options: { managed?: boolean } = {},
+    options: { managed?: boolean; ambient?: boolean } = {},
   ) {
     this.managed = options.managed ?? false;
+    this.ambient = options.ambient ?? false;
   }
 }

@@ -6,6 +6,7 @@ export { pg } from "./adapters/pg.js";
 export { prisma } from "./adapters/prisma.js";
 export { sequelize } from "./adapters/sequelize.js";
 export { typeorm } from "./adapters/typeorm.js";
+export { currentTransaction, outsideTransaction } from "./ambient.js";
 export { Client } from "./client.js";
 export type { Handles, ReadOptions, ReadResult, SubmitOptions } from "./client.js";
 export type { ClientOptions } from "./connection.js";

@@ -1,10 +1,13 @@
 import { Database } from "./database.js";
+import { RefusedError } from "./errors.js";
 
 const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"] as const;
 export type Isolation = (typeof ISOLATION_LEVELS)[number];
 
 /** A property that holds an adapter names a participant, even if an option has the same name. */
 interface BranchOptions {
+  /** Whether the function's queries on the ORM's own objects, such as injected repositories, are part of the transaction. */
+  ambient?: boolean | Database;
   /** The isolation level in each database. The default is the connection's level. */
   isolation?: Isolation | Database;
   /** How long a statement may wait for a lock. The default is the participant's lock_timeout, normally 2,000. */
@@ -19,14 +22,14 @@ export interface TransactionOptions extends BranchOptions {
   timeoutMs?: number;
   /** How often the function may run if it meets a conflict or a retryable abort. The default is 1. */
   attempts?: number | Database;
-  [participant: string]: Database | string | number | undefined;
+  [participant: string]: Database | string | number | boolean | undefined;
 }
 
 /** Every other property names a participant and holds its adapter. */
 export interface JoinOptions extends BranchOptions {
   /** How long the function may need. It only sets Prisma's time limit. The default is 60,000. */
   timeoutMs?: number;
-  [participant: string]: Database | Isolation | number | undefined;
+  [participant: string]: Database | Isolation | number | boolean | undefined;
 }
 
 /** The validated options of a block. */
@@ -34,6 +37,7 @@ export interface BlockSettings {
   key?: string;
   timeoutMs: number;
   attempts: number;
+  ambient: boolean;
   /** The fields that :begin and :enlist have in common. */
   branchOptions: { isolation?: Isolation; lock_timeout?: string };
   /** Sorted by name, which is the order in which they are connected. */
@@ -44,7 +48,7 @@ export interface BlockSettings {
 const DEFAULT_TIMEOUT_MS = 60_000;
 /** The longest delay that setTimeout accepts. */
 export const LONGEST_TIMER_MS = 2 ** 31 - 1;
-const JOIN_OPTIONS = ["timeoutMs", "isolation", "lockTimeoutMs"];
+const JOIN_OPTIONS = ["timeoutMs", "isolation", "lockTimeoutMs", "ambient"];
 const TRANSACTION_OPTIONS = [...JOIN_OPTIONS, "key", "attempts"];
 
 export function settingsOf(options: TransactionOptions, joined: boolean): BlockSettings {
@@ -64,7 +68,13 @@ export function settingsOf(options: TransactionOptions, joined: boolean): BlockS
   if (isolation !== undefined && !ISOLATION_LEVELS.includes(isolation)) {
     throw new TypeError(`isolation must be one of "${ISOLATION_LEVELS.join('", "')}", not "${isolation}"`);
   }
+  const ambient = unlessDatabase(options.ambient) ?? false;
+  if (typeof ambient !== "boolean") throw new TypeError("ambient must be true or false");
+  for (const [name, database] of databases) {
+    if (ambient && !database.ambient) throw new RefusedError(`the adapter of "${name}" does not support ambient blocks; remove the option, and pass the handle to your queries`);
+  }
   return {
+    ambient,
     key: joined ? undefined : checkKey(options.key),
     timeoutMs: milliseconds("timeoutMs", options.timeoutMs ?? DEFAULT_TIMEOUT_MS),
     attempts,

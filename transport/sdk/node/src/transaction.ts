@@ -1,3 +1,4 @@
+import { noteStatement, runAmbient } from "./ambient.js";
 import { Branch } from "./branch.js";
 import { busyCause } from "./busy.js";
 import { CONCLUSIVE } from "./connection.js";
@@ -21,16 +22,22 @@ export interface Transaction {
   add(participant: string, payload: unknown): Promise<void>;
   /** Prepares a branch now and returns its result. Throws AbortedError if the participant votes no. */
   prepare<T = unknown>(participant: string, payload: unknown): Promise<T>;
+  /** Makes the block roll back when the function returns, and still return the function's value. decree records the reason. */
+  abort(reason?: string): void;
 }
 
 // The library rolls back this long after decree's timeout. That is before decree terminates the
 // connection, two seconds after the abort, which would cost Prisma 6 a slot in its pool.
 const GRACE_MS = 1000;
+// A reason is shortened so that its size cannot make :abort fail.
+const MAX_REASON_LENGTH = 256;
 
 /** One attempt at a transaction in this process, which either began it or joined it with a secret. */
 export class Attempt {
   /** Whether the attempt failed before the function ran, because of a refusal or perhaps an outdated template. */
   suspectsTemplate = false;
+  /** Set by tx.abort(). The attempt fails with this error once the function has returned the value. */
+  requestedAbort?: { error: AbortedError; value?: unknown };
 
   readonly #branches: Branch[] = [];
   readonly #participants = new Set<string>();
@@ -52,7 +59,7 @@ export class Attempt {
     protocol.onBeginError = (error) => this.#cancel(error);
   }
 
-  /** Takes the connections, and begins each branch as soon as it has one. */
+  /** Takes the connections and begins the branches, in the order of their names. */
   async open(): Promise<void> {
     const { txid, joined, branches } = this.protocol;
     const limitMs = Math.min(this.settings.timeoutMs + GRACE_MS, LONGEST_TIMER_MS);
@@ -76,11 +83,15 @@ export class Attempt {
     const firstManaged = this.#branches.findIndex(({ database }) => database.managed);
     await allOrFirstError(this.#branches.map(async (branch, i) => {
       // A managed session arrives only after its BEGIN, so waiting for one before asking for the next would add a round trip.
-      await (earlier = branch.connect(earlier, branch.database.managed && i > firstManaged));
-      await branch.begin().catch((error: unknown) => {
+      const { managed, dialect } = branch.database;
+      const connected = branch.connect(earlier, managed && i > firstManaged);
+      const begun = connected.then(() => branch.begin().catch((error: unknown) => {
         this.suspectsTemplate = true;
         throw this.#failure ?? error;
-      });
+      }));
+      // A pooler assigns the server's connection only at BEGIN, so the next branch has to wait for the response.
+      earlier = dialect === "postgres" && !managed ? begun : connected;
+      await begun;
     }));
   }
 
@@ -108,24 +119,38 @@ export class Attempt {
       },
       add: (participant, json) => call(participant, json),
       prepare: (participant, json) => call(participant, json, true),
+      abort: (reason) => {
+        checkRunning();
+        const detail = reason ? String(reason) : "the application called abort()";
+        this.requestedAbort ??= { error: new AbortedError(tx.txid, { code: "client", detail, retry: false }) };
+      },
     };
     const handles: Record<string, unknown> = { tx };
-    for (const { name, handle } of this.#branches) handles[name] = guard(handle, checkRunning);
+    for (const { name, session } of this.#branches) handles[name] = session.unwrapped ? session.handle : guard(session.handle, checkRunning);
     let value!: T;
+    const stopIfAborted = async () => {
+      if (!this.requestedAbort) return;
+      this.requestedAbort.value = value;
+      await Promise.allSettled(this.#calls);
+      throw this.requestedAbort.error;
+    };
     const runWork = async () => {
       value = await work(handles as H);
       // A query that was started but not awaited takes a few microtasks to pass through its ORM.
       await new Promise((resolve) => process.nextTick(resolve));
+      await stopIfAborted();
     };
+    const runInORMs = this.#branches.reduceRight((inner, branch) => () => branch.around(inner), runWork);
     try {
       this.#phase = "running";
-      await this.#branches.reduceRight((inner, branch) => () => branch.around(inner), runWork)();
+      await (this.settings.ambient ? runAmbient(tx, this.#branches.flatMap(({ session }) => session.redirection ?? []), runInORMs) : runInORMs());
     } catch (error) {
       // After a refusal, the function may have failed only because its connections were taken away.
-      throw busyCause(this.#failure) ? this.#failure : unwrap(error);
+      throw busyCause(this.#failure) && !this.requestedAbort ? this.#failure : unwrap(error);
     } finally {
       this.#phase = "ended";
     }
+    await stopIfAborted(); // A before-commit hook can abort too.
     await Promise.all(this.#calls);
     return value;
   }
@@ -163,6 +188,10 @@ export class Attempt {
     return allOrFirstError(this.#branches.map((branch) => branch.afterCommit()));
   }
 
+  async afterRollback(error: unknown): Promise<void> {
+    await Promise.all(this.#branches.map((branch) => branch.afterRollback(asError(error))));
+  }
+
   /** Rolls back and aborts a transaction that this process cannot have committed, and returns the error to throw. */
   async fail(error: unknown): Promise<unknown> {
     const { txid, joined, beginError } = this.protocol;
@@ -170,11 +199,12 @@ export class Attempt {
     const inLibrary = this.#phase === "opening" || this.#phase === "preparing";
     // The error's message is not sent, because it can contain the application's data.
     const reason = `${inLibrary ? `${this.#phase} a ${joined ? "joined " : ""}branch` : "the application"} failed with ${failure.name}`;
-    const decision = await this.#abort(failure, reason);
+    const decision = await this.#abort(failure, this.requestedAbort?.error.reason.detail?.slice(0, MAX_REASON_LENGTH) ?? reason);
     await this.close(failure, !this.protocol.confirmed && decision?.outcome !== "committed");
     if (isRejection(error, "TRANSACTION_ABORTED")) return this.#explain(error, decision);
-    // The calling service can still commit a joined branch that may be prepared.
-    if (decision ? decision.outcome === "committed" : joined && this.#phase === "preparing") return new UnknownError(txid, failure);
+    // The calling service can still commit a joined branch that may be prepared, or a joined block that has no branch to withhold.
+    const callerCanCommit = joined && (this.#phase === "preparing" || (error === this.requestedAbort?.error && this.#branches.length === 0));
+    if (decision ? decision.outcome === "committed" : callerCanCommit) return new UnknownError(txid, failure);
     // After an abort by decree, the library's statements report only a closed connection or a used branch.
     const abortedEarlier = inLibrary && !beginError && decision?.reason && !decision.reason.detail?.includes(reason);
     if (abortedEarlier) this.suspectsTemplate = false;
@@ -212,12 +242,14 @@ export class Attempt {
 
   /** Rolls back first, because delivery would wait for the locks. A branch that may have to be discarded keeps its connection. */
   async #abort(failure: Error, reason: string): Promise<Decision | undefined> {
-    const closing = this.#branches.filter(({ prepared }) => this.protocol.confirmed || !prepared);
+    // A managed session cannot stay, because its empty transaction holds a pooler's connection while an earlier branch may wait for one.
+    const closing = this.#branches.filter(({ prepared, database }) => this.protocol.confirmed || !prepared || database.managed);
     await Promise.all(closing.map((branch) => branch.close(failure)));
     return this.protocol.abort(reason, "delivery");
   }
 
   async #enlist(participant: string, json: unknown, prepare?: true): Promise<unknown> {
+    if (this.requestedAbort) throw new AbortedError(this.protocol.txid, this.requestedAbort.error.reason);
     if (this.#failure) throw this.#failure;
     if (this.#participants.has(participant)) {
       throw new RejectedError("DUPLICATE_BRANCH", `participant "${participant}" already has a branch; combine its work into one payload`, this.protocol.txid);
@@ -247,9 +279,12 @@ export class Attempt {
       if (sql && endsTransaction(dialect, sql)) {
         fail(new RefusedError("do not send COMMIT or ROLLBACK in this transaction; return to commit it, or throw to abort it", this.protocol.txid));
       }
+      if (sql !== undefined) noteStatement(block);
     };
     const { txid, joined } = this.protocol;
-    return { txid, limitMs, isolation: this.settings.branchOptions.isolation, joined, check, fail };
+    const { ambient, branchOptions: { isolation } } = this.settings;
+    const block = { txid, limitMs, isolation, joined, ambient, check, fail };
+    return block;
   }
 
   /** Frees the locks without waiting for the function, which may hang while decree does not know the transaction. */
@@ -259,7 +294,8 @@ export class Attempt {
   }
 
   #tooLate(): Error {
-    return new RefusedError("the transaction's function has ended; await every call that it makes", this.protocol.txid);
+    const advice = this.settings.ambient ? ", or start background work with outsideTransaction()" : "";
+    return new RefusedError(`the transaction's function has ended; await every call that it makes${advice}`, this.protocol.txid);
   }
 
   /** Adds the reason for an abort, which a TRANSACTION_ABORTED error does not include. */

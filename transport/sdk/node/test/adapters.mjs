@@ -5,7 +5,7 @@ import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promi
 import { decree, newID, onMySQL, open, url } from "./setup.mjs";
 import { stacks } from "./stacks.mjs";
 
-const NESTING = ["knex", "drizzle", "typeorm", "sequelize", "kysely"];
+const NESTING = ["knex", "drizzle", "typeorm", "sequelize", "kysely", ...(onMySQL ? [] : ["drizzle-postgres-js"])];
 
 for (const name of [...NESTING, ...(onMySQL ? ["mysql2"] : ["pg", "prisma", "prisma7", "pg-promise"])]) {
   describe(name, () => {

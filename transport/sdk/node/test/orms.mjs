@@ -2,20 +2,12 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { drizzle, kysely, mysql2, sequelize, typeorm } from "@decree-tx/client";
-import { decree, newID, onMySQL, open, url } from "./setup.mjs";
+import { decree, newID, onMySQL, openFor, outOfStock, refused, url } from "./setup.mjs";
 import { stacks } from "./stacks.mjs";
 
-const refused = (message = /./) => ({ name: "RefusedError", message });
-const outOfStock = () => Promise.reject(new Error("out of stock"));
 const conflict = () => Object.assign(new Error("deadlock"), { code: "40P01" });
 // A replica that is another database shows any statement that reaches it, because it lacks the branch's rows.
 const replicaURL = url.replace(/billing$/, onMySQL ? "information_schema" : "postgres");
-
-async function openFor(t, name, options) {
-  const db = await open(name, options);
-  t.after(() => db.close());
-  return db;
-}
 
 async function collect(rows) {
   const all = [];

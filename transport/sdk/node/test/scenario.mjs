@@ -1,6 +1,7 @@
 // The scenario program that cmd/internal/tests/orm drives: node scenario.mjs [MODULE] STACK.
 // It reads one JSON request per line, runs it through the ORM and the installed library, and
 // prints one JSON response per line. MODULE is the path of a file that exports stacks, as stacks.mjs does.
+import { AsyncResource } from "node:async_hooks";
 import { subscribe } from "node:diagnostics_channel";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
@@ -42,6 +43,7 @@ async function openDatabases(max) {
 }
 const closeDatabases = () => Promise.all(Object.values(databases).map((database) => database.close()));
 await openDatabases(POOL_SIZE);
+const ambient = Object.values(databases).some((database) => database.ambient);
 const client = new decree.Client();
 const print = (message) => console.log(JSON.stringify(message));
 
@@ -68,8 +70,10 @@ async function readNote(name, id, handle = databases[name].root) {
 async function runStep(step, handles, { response, offset, pending, afterBlock }) {
   const { op, participant, json } = step;
   const id = (step.id ?? 0) + offset;
-  const { tx, [step.db]: handle } = handles;
   const database = databases[step.db];
+  // In an ambient block, the steps use nothing that the function receives.
+  const tx = handles.tx && ambient ? decree.currentTransaction() : handles.tx;
+  const handle = tx && ambient ? database?.root : handles[step.db];
   switch (op) {
     case "insert":
       return database.insert(handle, id, step.note_from ? String(response.prepared.at(-1)[step.note_from]) : (step.note ?? ""));
@@ -85,6 +89,9 @@ async function runStep(step, handles, { response, offset, pending, afterBlock })
       return database.insert(handle, id, "duplicate").catch(() => {});
     case "raise":
       throw new UserError("the application's own error");
+    case "abort":
+      response.outcome = "aborted";
+      return tx.abort();
     case "add":
       return tx.add(participant, json);
     case "prepare":
@@ -94,9 +101,9 @@ async function runStep(step, handles, { response, offset, pending, afterBlock })
       return database.afterCommit ? pending.push(database.afterCommit(handle, hook)) : afterBlock.push(hook);
     }
     case "late_write":
-      onCommit = () => pending.push(database.insert(handle, id, "late").then(() => "accepted", () => "rejected").then((late) => {
+      onCommit = AsyncResource.bind(() => pending.push(database.insert(handle, id, "late").then(() => "accepted", () => "rejected").then((late) => {
         response.late = late;
-      }));
+      })));
       return;
     case "pause":
       print({ paused: tx.header, txid: tx.txid });
@@ -150,7 +157,8 @@ async function runBlock(request, steps, state) {
   if (request.attempts) options.attempts = request.attempts;
   if (request.isolation) options.isolation = request.isolation;
   if (request.lock_timeout_ms) options.lockTimeoutMs = request.lock_timeout_ms;
-  if (request.join) return { outcome: "joined", value: await client.join(request.join, options, work) };
+  if (ambient) options.ambient = true;
+  if (request.join) return { value: await client.join(request.join, options, work), outcome: response.outcome ?? "joined" };
   const { txid, value, replayed } = await client.transactionWithResult({ ...options, key: request.key || undefined }, work);
   for (const hook of state.afterBlock) await hook();
   return { outcome: "committed", txid, value, replayed };

@@ -1,4 +1,4 @@
-// What adapters.mjs and orms.mjs share. They run beside an installed copy of the package, with the same environment as scenario.mjs.
+// What the tests with real ORMs share. They run beside an installed copy of the package, with the same environment as scenario.mjs.
 import { randomInt } from "node:crypto";
 import { Client } from "@decree-tx/client";
 import { stacks } from "./stacks.mjs";
@@ -7,6 +7,15 @@ export const decree = new Client();
 export const url = process.env.BILLING_URL;
 export const onMySQL = url.startsWith("mysql:");
 export const newID = () => randomInt(2 ** 40, 2 ** 47);
+export const refused = (message = /./) => ({ name: "RefusedError", message });
+export const outOfStock = () => Promise.reject(new Error("out of stock"));
+
+/** Like open, but closes the stack after the test. */
+export async function openFor(t, name, options) {
+  const db = await open(name, options);
+  t.after(() => db.close());
+  return db;
+}
 
 /** Opens a stack on "billing", and adds functions that run a block or a joined block on it and look for a committed row. */
 export async function open(name, options) {

@@ -122,6 +122,32 @@ export const stacks = {
     };
   },
 
+  async "drizzle-postgres-js"(url, { max }) {
+    const { eq, sql } = await import("drizzle-orm");
+    const { drizzle } = await import("drizzle-orm/postgres-js");
+    const { pgTable, bigint, text } = await import("drizzle-orm/pg-core");
+    const item = pgTable("item", { id: bigint("id", { mode: "number" }).primaryKey(), note: text("note") });
+    // Notices would go to standard output, and the injected faults would make the pool wait longer and longer before it reconnects.
+    const pool = (await import("postgres")).default(url, { max, onnotice() {}, backoff: () => 0 });
+    const root = drizzle(pool, { schema: { item } });
+    // postgres.js describes a statement with parameters in a round trip of its own, which the suite would count against the library.
+    const inline = (value) => sql`${value}`.inlineParams();
+    return {
+      root,
+      item,
+      adapter: decree.drizzle,
+      insert: async (db, id, note) => db.insert(item).values({ id: inline(id), note: inline(note) }),
+      read: async (db, id) => db.query.item.findFirst({ where: eq(item.id, id) }),
+      raw: async (db, text) => db.execute(sql.raw(text)),
+      rows: async (db, text) => db.execute(sql.raw(text)),
+      nest: (tx, work) => tx.transaction(work),
+      close: () => pool.end({ timeout: 0 }),
+      plain: (work) => root.transaction(work),
+    };
+  },
+
+  "typeorm-ambient": async (url, options) => ({ ...(await stacks.typeorm(url, options)), ambient: true }),
+
   async typeorm(url, { max, ...options }) {
     const { DataSource, EntitySchema } = await import("typeorm");
     const item = new EntitySchema({ name: "item", columns: { id: { type: "bigint", primary: true }, note: { type: "varchar" } } });

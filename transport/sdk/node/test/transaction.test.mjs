@@ -92,3 +92,33 @@ test("a joined service prepares with the secret and never commits", async (t) =>
   assert.deepEqual(requests, [{ branch: { participant: "orders" }, external: true, secret: SECRET }]);
   assert.equal(steps(), ":enlist BEGIN MARK PREPARE COMMIT release");
 });
+
+test("tx.abort rolls back and returns the function's value, without storing it or running again", async (t) => {
+  const { client, orders, requests, steps } = await setUp(t, [begun, aborted(true)]);
+  const value = await client.transaction({ orders, key: "order-1", attempts: 3 }, async ({ tx }) => {
+    tx.abort("declined");
+    await assert.rejects(tx.add("events", {}), { name: "AbortedError" });
+    return { id: 7n, tx };
+  });
+  assert.deepEqual([value.id, requests[1].reason, steps()], [7n, "declined", ":begin BEGIN MARK ROLLBACK release :abort"]);
+  assert.throws(() => value.tx.abort(), { name: "RefusedError" });
+});
+
+test("tx.abort returns the value after a caught no vote", async (t) => {
+  const { client } = await setUp(t, [begun, failure(409, "TRANSACTION_ABORTED"), aborted()]);
+  assert.equal(await client.transaction({}, ({ tx }) => tx.prepare("payments", {}).catch(() => (tx.abort(), 402))), 402);
+});
+
+test("tx.abort does not hide an error, damage, or the lack of a result", async (t) => {
+  const { client, run } = await setUp(t, [begun, aborted(), begun, aborted(), begun, { ...aborted(), damage: "heuristic-commit" }]);
+  await assert.rejects(run(({ tx }) => tx.abort("declined")), { name: "AbortedError", message: /declined/ });
+  await assert.rejects(client.transaction({ attempts: 2 }, ({ tx }) => (tx.abort(), Promise.reject({ code: "40001" }))), { code: "40001" });
+  await assert.rejects(client.transaction({}, ({ tx }) => tx.abort()), { name: "DamagedError" });
+});
+
+test("tx.abort in a joined block returns only if the caller cannot commit", async (t) => {
+  const { client } = await setUp(t, [aborted(), failure(403, "PERMISSION_DENIED")]);
+  const join = () => client.join(header, {}, ({ tx }) => (tx.abort(), 402));
+  assert.equal(await join(), 402);
+  await assert.rejects(join(), { name: "UnknownError" });
+});

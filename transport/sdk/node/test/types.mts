@@ -5,6 +5,7 @@ import type { Prisma, PrismaClient } from "@prisma/client";
 import type { MySql2Database } from "drizzle-orm/mysql2";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
 import { integer, pgTable, withReplicas } from "drizzle-orm/pg-core";
+import type { PostgresJsDatabase } from "drizzle-orm/postgres-js";
 import type { Knex } from "knex";
 import type { Kysely, Transaction as KyselyTransaction } from "kysely";
 import type { Pool as CallbackPool } from "mysql2";
@@ -12,6 +13,7 @@ import type { Pool as MysqlPool, PoolConnection } from "mysql2/promise";
 import type { Pool, PoolClient } from "pg";
 import type { Sequelize, Transaction as SequelizeTransaction } from "sequelize";
 import type { DataSource, EntityManager } from "typeorm";
+import { initializeTransactionalContext } from "typeorm-transactional";
 
 // This is false if only one of the types is any.
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
@@ -97,4 +99,12 @@ export async function ownAdapter(decree: Client, open: () => Promise<Session<Dat
   await decree.transaction({ own: new Database("postgres", open) }, ({ own }) => [own, true satisfies Same<typeof own, Date>]);
   // @ts-expect-error There is no such dialect.
   new Database("sqlite", open);
+}
+
+export async function ambient(decree: Client, source: DataSource, db: PostgresJsDatabase): Promise<void> {
+  const orders = typeorm(source, { transactional: initializeTransactionalContext() });
+  await decree.transaction({ orders, billing: drizzle(db), ambient: true }, (handles) => {
+    true satisfies Same<keyof typeof handles, "orders" | "billing" | "tx">;
+    return handles.billing.execute("SELECT 1");
+  });
 }

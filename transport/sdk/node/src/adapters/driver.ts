@@ -1,5 +1,6 @@
 // Most ORMs send their statements through a pg client or a mysql2 connection. Their adapters give the ORM a view of that
 // connection which checks each statement, including those of savepoints and of builders that were created earlier.
+import { randomUUID } from "node:crypto";
 import type { BlockContext, Dialect } from "../database.js";
 import { RefusedError } from "../errors.js";
 
@@ -10,7 +11,7 @@ export interface DriverConnection {
   off(event: "error", listener: () => void): unknown;
 }
 
-type Method = (...args: unknown[]) => unknown;
+export type Method = (...args: unknown[]) => unknown;
 type MysqlConnection = DriverConnection & Record<"execute" | "prepare" | "promise", Method>;
 
 /** A connection that a block has taken from its pool. */
@@ -96,6 +97,20 @@ export function failOnDeadlock(block: BlockContext, error: unknown): void {
     if ((error as { errno?: number } | undefined)?.errno === MYSQL_DEADLOCK) block.fail(error);
   } catch {
     // The caller reports the error.
+  }
+}
+
+/** Runs work in a savepoint, for an ORM that cannot do so itself. */
+export async function savepoint<T>(execute: (sql: string) => Promise<unknown>, work: () => Promise<T>): Promise<T> {
+  const name = `SAVEPOINT decree_${randomUUID().replaceAll("-", "")}`;
+  await execute(name);
+  try {
+    const value = await work();
+    await execute(`RELEASE ${name}`);
+    return value;
+  } catch (error) {
+    await execute(`ROLLBACK TO ${name}`);
+    throw error;
   }
 }
 

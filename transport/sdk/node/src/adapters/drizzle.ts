@@ -1,8 +1,10 @@
-import { Database } from "../database.js";
+import { intercept, nest, type Redirection } from "../ambient.js";
+import { type BlockContext, Database } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { requireMethod } from "./driver.js";
 import { mysql2, type PromisePool } from "./mysql2.js";
 import { pg, type PgPool } from "./pg.js";
+import { postgresJs, type Sql } from "./postgres-js.js";
 
 interface Drizzle<T> {
   transaction(run: (tx: T) => Promise<never>): Promise<unknown>;
@@ -17,8 +19,8 @@ interface DrizzleSession<T> extends Drizzle<T> {
 const ENTITY_KIND = Symbol.for("drizzle:entityKind");
 
 /**
- * Runs a branch in a Drizzle transaction. The database must come from drizzle-orm/node-postgres or drizzle-orm/mysql2, and
- * have a pool. The handle is the `tx` of `db.transaction`.
+ * Runs a branch in a Drizzle transaction. The database must come from drizzle-orm/node-postgres, drizzle-orm/postgres-js or
+ * drizzle-orm/mysql2, and have a pool. The handle is the `tx` of `db.transaction`.
  */
 export function drizzle<T extends object>(db: Drizzle<T> & { selectDistinct: unknown }): Database<T> {
   requireMethod("drizzle", "a Drizzle database", db, "selectDistinct");
@@ -27,8 +29,8 @@ export function drizzle<T extends object>(db: Drizzle<T> & { selectDistinct: unk
   const { session } = db as unknown as { session: DrizzleSession<T> };
   const driver = driverOf(session);
   return new Database(driver.dialect, async (block) => {
-    const own = Object.create(session) as DrizzleSession<T>;
-    const handle = await transactionOf(own);
+    if (block.ambient && "$primary" in db) throw new RefusedError("an ambient block cannot redirect the reads of withReplicas; pass the handle to your queries", block.txid);
+    const handle = await transactionOf(Object.create(session) as DrizzleSession<T>);
     const rollback = (handle as { rollback(): never }).rollback.bind(handle);
     // Drizzle's method only throws, so the block would commit if the application caught the error.
     Reflect.set(handle, "rollback", () => {
@@ -39,21 +41,34 @@ export function drizzle<T extends object>(db: Drizzle<T> & { selectDistinct: unk
       }
     });
     const opened = await driver.open(block);
-    own.client = opened.handle;
-    return { ...opened, handle };
-  });
+    (handle as { session: DrizzleSession<T> }).session.client = opened.handle;
+    return { ...opened, handle, redirection: block.ambient ? redirect(session, handle, opened.redirection!, block) : undefined };
+  }, { ambient: true });
+}
+
+/** The driver redirects the queries, including those that were prepared earlier. This adds db.transaction. */
+function redirect(session: object, handle: object, { root, methods }: Redirection, block: BlockContext): Redirection {
+  intercept(session, ["transaction"], () => root);
+  let count = 0;
+  const transaction = (work: () => Promise<never>, config?: { isolationLevel?: string }) => {
+    // Drizzle names a savepoint after its depth, so each transaction gets its own range of depths.
+    const parent = Object.create(handle, { nestedIndex: { value: 1000 * ++count } }) as Drizzle<unknown>;
+    return nest(block, config?.isolationLevel, () => parent.transaction(work));
+  };
+  return { root, methods: { ...methods, transaction } };
 }
 
 function driverOf(session: DrizzleSession<unknown>): Database {
   const kind = String(Reflect.get(session.constructor, ENTITY_KIND));
   if (kind === "NodePgSession") return pg(session.client as PgPool);
+  if (kind === "PostgresJsSession") return postgresJs(session.client as Sql);
   if (kind === "MySql2Session") return mysql2(session.client as PromisePool);
-  throw new RefusedError(`drizzle() supports drizzle-orm/node-postgres and drizzle-orm/mysql2, but this database has a ${kind}`);
+  throw new RefusedError(`drizzle() supports drizzle-orm/node-postgres, drizzle-orm/postgres-js and drizzle-orm/mysql2, but this database has a ${kind}`);
 }
 
 /** Drizzle creates its transaction object only between BEGIN and COMMIT, so it gets a client that drops both. */
 async function transactionOf<T>(session: DrizzleSession<T>): Promise<T> {
-  session.client = { query: () => Promise.resolve([{}]) };
+  session.client = { query: () => Promise.resolve([{}]), begin: (run: (client: object) => unknown) => run({}) };
   session.logger = { logQuery() {} };
   const tx = await session.transaction((created) => Promise.resolve(created as never));
   delete session.logger;

@@ -1,6 +1,7 @@
+import { intercept, nest, type Redirection, refuseConnection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { disconnect, type DriverConnection, lease, override, refuseEnd, sqlOf } from "./driver.js";
+import { disconnect, type DriverConnection, lease, type Method, override, refuseEnd, sqlOf } from "./driver.js";
 
 interface KnexTransaction {
   commit(): PromiseLike<unknown>;
@@ -18,12 +19,17 @@ interface Knex<T> {
   transactionProvider(config: { connection: unknown }): () => Promise<T>;
 }
 
+interface Internals {
+  client: { pool: object; runner: Method; transaction(work: unknown, config: object): PromiseLike<unknown> };
+  context: object;
+}
+
 /** Runs a branch in a knex transaction, on PostgreSQL or MySQL. The handle is a Knex.Transaction. */
 export function knex<T extends KnexTransaction>(db: Knex<T>): Database<T> {
   if (!db.client) throw new TypeError("knex() needs a knex instance; use pg() for a pg Pool");
   if (db.isTransaction) throw new RefusedError("knex() needs the knex instance, not a transaction that is already open");
   const dialect = db.client.dialect.replace("postgresql", "postgres") as Dialect;
-  return new Database(dialect, (block) => open(db, dialect, block));
+  return new Database(dialect, (block) => open(db, dialect, block), { ambient: true });
 }
 
 async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, block: BlockContext): Promise<Session<T>> {
@@ -52,6 +58,13 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
     throw error;
   });
   running = true;
+  // knex would report a late query only as "already complete".
+  const { client } = trx as unknown as Knex<T>;
+  const acquire = client.acquireConnection.bind(client);
+  client.acquireConnection = async () => {
+    block.check();
+    return acquire();
+  };
 
   const [commit, rollback] = [trx.commit.bind(trx), trx.rollback.bind(trx)];
   trx.commit = trx.rollback = () => refuseEnd(block);
@@ -66,6 +79,8 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
   }
   return {
     handle: trx,
+    unwrapped: true,
+    redirection: block.ambient ? redirect(db as unknown as Internals, trx as unknown as Internals, block) : undefined,
     execute: leased.execute,
     async close(failure, dirty) {
       running = false;
@@ -74,4 +89,19 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
       await ended;
     },
   };
+}
+
+/** The copies that withUserParams makes have their own clients, with the same prototype and pool. */
+function redirect({ client, context }: Internals, trx: Internals, block: BlockContext): Redirection {
+  intercept(Object.getPrototypeOf(client) as Internals["client"], ["runner", "acquireConnection"], ({ pool }) => pool);
+  intercept(context, ["_transaction"], () => client.pool);
+  const methods = {
+    runner: trx.client.runner.bind(trx.client),
+    acquireConnection: () => refuseConnection(block),
+    _transaction(work: unknown, config: { isolationLevel?: string }) {
+      if (!work) block.fail(new RefusedError("in an ambient block, knex.transaction() needs a callback", block.txid));
+      return nest(block, config.isolationLevel, () => trx.client.transaction(work, config));
+    },
+  };
+  return { root: client.pool, methods };
 }

@@ -1,8 +1,9 @@
 // Kysely keeps its pool and the driver's connection private, so this adapter works with Kysely's own DatabaseConnection.
 import type { EventEmitter } from "node:events";
+import { stillOpen } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { failOnDeadlock, override, requireMethod } from "./driver.js";
+import { failOnDeadlock, override, requireMethod, savepoint } from "./driver.js";
 
 interface Kysely<T> {
   readonly isTransaction: boolean;
@@ -61,7 +62,7 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
     block.check(query.sql);
     yield* connection.streamQuery(query, ...options);
   };
-  const outermost: Level = { depth: 0 };
+  const outermost: Level = {};
   Object.assign(handle, { transaction: savepoints(handle, outermost, block, (sql) => view.executeQuery(raw(sql))) });
   const execute = (sql: string) => connection.executeQuery(raw(sql));
   return {
@@ -71,7 +72,7 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
       await work();
       // Kysely queues the statements of a transaction. This waits for those that the function did not await.
       await handle.getExecutor().provideConnection(() => Promise.resolve());
-      if (outermost.nesting) block.fail(new RefusedError("a nested transaction is still open; await it", block.txid));
+      if (outermost.nesting) block.fail(stillOpen(block.txid));
     },
     async close(_, dirty) {
       // Only the server can close the connection. The second statement fails once the driver has noticed, and the pool then drops it.
@@ -101,7 +102,6 @@ function transactionOn(db: Internals, view: Connection): Promise<Internals> {
 
 /** The transaction or one of its savepoints. */
 interface Level {
-  depth: number;
   /** Whether it has an open savepoint. */
   nesting?: boolean;
 }
@@ -114,20 +114,9 @@ function savepoints(handle: object, level: Level, block: BlockContext, run: (sql
   const execute = async (work: (trx: object) => Promise<unknown>) => {
     // Rolling back to one savepoint would also undo the work of the other.
     if (level.nesting) block.fail(new RefusedError("nested transactions cannot overlap; await each one, and nest further on the handle that it passes", block.txid));
-    const inner: Level = { depth: level.depth + 1 };
-    const savepoint = `SAVEPOINT decree_${inner.depth}`;
     level.nesting = true;
-    await run(savepoint).catch((error: unknown) => {
-      level.nesting = false;
-      throw error;
-    });
     try {
-      const value = await work(override(handle, { transaction: savepoints(handle, inner, block, run) }));
-      await run(`RELEASE ${savepoint}`);
-      return value;
-    } catch (error) {
-      await run(`ROLLBACK TO ${savepoint}`);
-      throw error;
+      return await savepoint(run, () => work(override(handle, { transaction: savepoints(handle, {}, block, run) })));
     } finally {
       level.nesting = false;
     }

@@ -1,6 +1,7 @@
+import { intercept, refuseConnection } from "../ambient.js";
 import { Database } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { type DriverConnection, lease } from "./driver.js";
+import { type DriverConnection, lease, type Method } from "./driver.js";
 
 interface PromiseConnection {
   release(): void;
@@ -18,12 +19,20 @@ export function mysql2<C extends PromiseConnection>(pool: PromisePool<C>): Datab
   if (!pool?.pool) {
     throw new RefusedError("a pool from mysql2/promise is needed, not a single connection or a cluster; for a callback pool, pass pool.promise()");
   }
-  return new Database("mysql", async (block) => {
+  return new Database<C>("mysql", async (block) => {
+    if (block.ambient) {
+      // Each call of promise() creates another wrapper of the same pool.
+      intercept(Object.getPrototypeOf(pool) as PromisePool, ["query", "execute"], (wrapper) => wrapper.pool);
+      intercept(pool.pool, ["getConnection"]);
+    }
     const pooled = await pool.getConnection();
     const { connection } = pooled as unknown as { connection: DriverConnection & { promise(): C } };
     const leased = lease(connection, "mysql", block);
+    const handle = leased.checked.promise() as C & Record<"query" | "execute", Method>;
+    const methods = { query: handle.query.bind(handle), execute: handle.execute.bind(handle), getConnection: () => refuseConnection(block) };
     return {
-      handle: leased.checked.promise(),
+      handle,
+      redirection: { root: pool.pool, methods },
       execute: leased.execute,
       close(_, dirty) {
         leased.end(dirty);
@@ -31,5 +40,5 @@ export function mysql2<C extends PromiseConnection>(pool: PromisePool<C>): Datab
         else pooled.release();
       },
     };
-  });
+  }, { ambient: true });
 }

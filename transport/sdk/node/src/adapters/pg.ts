@@ -1,6 +1,8 @@
+import { AsyncResource } from "node:async_hooks";
+import { intercept, refuseConnection } from "../ambient.js";
 import { Database } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { type DriverConnection, lease } from "./driver.js";
+import { type DriverConnection, lease, type Method } from "./driver.js";
 
 interface PgClient extends DriverConnection {
   query(sql: string): Promise<unknown>;
@@ -20,9 +22,13 @@ export function pg<C extends PgClient>(pool: PgPool<C>): Database<C> {
     throw new RefusedError("a pg Pool is needed, because a single client may already be in a transaction");
   }
   return new Database("postgres", async (block) => {
+    if (block.ambient) intercept(pool, ["query", "connect"]);
     const client = await pool.connect();
     const leased = lease(client, "postgres", block);
+    // A callback would otherwise run in the context of the socket, outside the block.
+    const query: Method = (...args) => (leased.checked.query as Method)(...args.map((arg) => (typeof arg === "function" ? AsyncResource.bind(arg as Method) : arg)));
     return {
+      redirection: { root: pool, methods: { query, connect: () => refuseConnection(block) } },
       handle: leased.checked,
       execute: leased.execute,
       close(_, dirty = false) {
@@ -30,5 +36,5 @@ export function pg<C extends PgClient>(pool: PgPool<C>): Database<C> {
         client.release(dirty);
       },
     };
-  });
+  }, { ambient: true });
 }

@@ -1,9 +1,10 @@
 // Prisma gives no access to its connection. Its public hook, a query extension, is bypassed by $parent and changes what
 // $parent means to other extensions. This adapter therefore wraps two internal methods, which Prisma 6 and 7 share.
+import { intercept, nest, type Redirection, refuseConnection } from "../ambient.js";
 import { type BlockContext, Database, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { LONGEST_TIMER_MS } from "../options.js";
-import { sqlOf } from "./driver.js";
+import { savepoint, sqlOf } from "./driver.js";
 
 interface TransactionInfo {
   kind: "itx" | "batch";
@@ -32,6 +33,7 @@ interface Internals extends PrismaClient {
   /** The client from which extended clients and transaction handles inherit. */
   _originalClient?: Internals;
   _createPrismaPromise(run: (transaction?: TransactionInfo) => unknown): PrismaPromise;
+  _createItxClient(transaction: TransactionInfo, scope?: string, state?: { stack: string[] }): Internals;
   _executeRequest: (this: Internals, request: Request) => Promise<unknown>;
   _transactionWithArray: (this: Internals, batch: { promises: PrismaPromise[] }) => Promise<unknown>;
 }
@@ -63,8 +65,8 @@ export function prisma<P extends Record<keyof PrismaClient, unknown>>(db: P): Da
   if (!root?._executeRequest || !root._transactionWithArray || !root._createPrismaPromise) {
     throw new RefusedError("prisma() does not support this version of Prisma; use Prisma 6 or 7");
   }
-  const branches = intercepted.get(root) ?? intercept(root);
-  return new Database("postgres", (block) => open(client, branches, block) as Promise<Session<PrismaTransaction<P>>>, { managed: true });
+  const branches = intercepted.get(root) ?? checkOperations(root);
+  return new Database("postgres", (block) => open(client, branches, block) as Promise<Session<PrismaTransaction<P>>>, { managed: true, ambient: true });
 }
 
 function open(client: Internals, branches: Branches, block: BlockContext): Promise<Session> {
@@ -76,11 +78,10 @@ function open(client: Internals, branches: Branches, block: BlockContext): Promi
       branches.set(library.id, { block, library, running });
       opened({
         handle: tx,
+        redirection: block.ambient ? redirect(client._originalClient!, tx, branches, block) : undefined,
         async execute(sql) {
           await Promise.allSettled(running);
-          // This is $executeRawUnsafe without the application's extensions, which could change or repeat the statement.
-          const args = { query: sql, parameters: "[]" };
-          return tx._executeRequest({ transaction: library, action: "executeRaw", args, clientMethod: "$executeRawUnsafe", dataPath: [] });
+          return executeRaw(tx, library, sql);
         },
         async close(failure) {
           await Promise.allSettled(running);
@@ -97,8 +98,40 @@ function open(client: Internals, branches: Branches, block: BlockContext): Promi
   });
 }
 
+/** This is $executeRawUnsafe without the application's extensions, which could change or repeat the statement. */
+function executeRaw(tx: Internals, transaction: TransactionInfo, query: string): Promise<unknown> {
+  return tx._executeRequest({ transaction, action: "executeRaw", args: { query, parameters: "[]" }, clientMethod: "$executeRawUnsafe", dataPath: [] });
+}
+
+/** Gives the block's transaction to the operations of the client and of all its extended clients. */
+function redirect(root: Internals, tx: Internals, branches: Branches, block: BlockContext): Redirection {
+  // The handle of a separate block inside this one keeps its own transaction.
+  const isOther = (client: Internals) => branches.get(transactionOf(client)?.id)?.block.ambient === false;
+  const originals = intercept(root, ["_executeRequest", "_transactionWithCallback", "_transactionWithArray"], (client) => !isOther(client) && root);
+  const transaction = transactionOf(tx)!;
+  type Nested = { options?: { isolationLevel?: string } };
+  const nested = ({ options }: Nested, work: () => Promise<unknown>) =>
+    nest(block, options?.isolationLevel, () => savepoint((sql) => executeRaw(tx, transaction, sql), work));
+  const methods = {
+    _executeRequest(this: Internals, request: Request) {
+      const used = request.transaction ?? transaction;
+      if (!branches.has(used.id)) {
+        block.check();
+        refuseConnection(block);
+      }
+      return originals.get("_executeRequest")!.call(this, { ...request, transaction: used });
+    },
+    _transactionWithCallback(this: Internals, call: Nested & { callback(tx: Internals): Promise<unknown> }) {
+      // The new handle has the extensions of the client that was called.
+      return nested(call, () => call.callback(transactionOf(this) ? this : this._createItxClient(transaction, "", { stack: [] })));
+    },
+    _transactionWithArray: (call: Nested & { promises: PrismaPromise[] }) => nested(call, () => runInOrder(call.promises, transaction)),
+  };
+  return { root, methods };
+}
+
 /** Checks the operations of blocks on this client. All others pass through unchanged. */
-function intercept(root: Internals): Branches {
+function checkOperations(root: Internals): Branches {
   const branches: Branches = new Map();
   intercepted.set(root, branches);
   const { _executeRequest: execute, _transactionWithArray: runBatch } = root;
@@ -111,7 +144,7 @@ function intercept(root: Internals): Branches {
     }
     const branch = branches.get(transaction?.id);
     if (!branch || transaction === branch.library) return execute.call(this, request);
-    branch.block.check(action.endsWith("Raw") ? sqlOf(Array.isArray(args) ? args[0] : args) : undefined);
+    branch.block.check(action.endsWith("Raw") ? sqlOf(Array.isArray(args) ? args[0] : args) ?? "" : "");
     const operation = execute.call(this, request);
     branch.running.add(operation);
     return operation.finally(() => branch.running.delete(operation));

@@ -1,6 +1,6 @@
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { dialectOf, type DriverConnection, lease, override, refuseEnd, requireIsolation, requireMethod } from "./driver.js";
+import { dialectOf, type DriverConnection, lease, type Method, override, refuseEnd, requireIsolation, requireMethod, sqlOf } from "./driver.js";
 
 interface Sequelize<T> {
   getDialect(): string;
@@ -17,8 +17,8 @@ interface Transaction {
   savepoints: Transaction[];
   connection: Connection;
   finished?: "commit" | "rollback";
-  commit(): unknown;
-  rollback(): unknown;
+  commit(): Promise<void>;
+  rollback(): Promise<void>;
   afterCommit(hook: (transaction: Transaction) => unknown): void;
 }
 
@@ -56,8 +56,13 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
   connection.uuid = transaction.id;
   const leased = lease(connection, dialect, override(block, { check: (sql?: string) => check(block, sql) }));
   transaction.connection = leased.checked;
-  transaction.commit = transaction.rollback = () => refuseEnd(block);
+  const end = deferEnd(transaction, block);
   const hooks: (() => unknown)[] = [];
+  let hooksRun: Promise<void> | undefined;
+  const runHooks = () => (hooksRun ??= (async () => {
+    for (const hook of hooks) await hook();
+  })());
+  transaction.afterCommit(runHooks);
   let closed = false;
 
   /** Applies to the transaction and all of its savepoints, whose hooks Sequelize would run as soon as they are released. */
@@ -84,6 +89,7 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
   };
   return {
     handle: adopt(transaction),
+    unwrapped: true,
     execute: leased.execute,
     around: (work) => withAmbient(db.constructor._cls, transaction, block, work),
     close(_, dirty) {
@@ -92,10 +98,32 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
       connection.uuid = undefined;
       return Promise.resolve(dirty ? db.connectionManager.destroyConnection(connection) : db.connectionManager.releaseConnection(connection));
     },
-    async afterCommit() {
-      transaction.finished = "commit";
-      for (const hook of hooks) await hook();
-    },
+    afterCommit: () => end("commit").then(runHooks),
+    afterRollback: () => end("rollback"),
+  };
+}
+
+/** Refuses commit and rollback, and returns a function that calls one of them, for the plugins that wrap them. It sends nothing and never fails. */
+function deferEnd(transaction: Transaction, block: BlockContext): (method: "commit" | "rollback") => Promise<void> {
+  let outcome: string;
+  for (const method of ["commit", "rollback"] as const) {
+    const original = transaction[method].bind(transaction);
+    transaction[method] = () => (outcome === method ? original() : refuseEnd(block));
+  }
+  return async (method) => {
+    outcome = method;
+    const query = (...args: unknown[]) => {
+      if (!/\b(COMMIT|ROLLBACK);$/.test(sqlOf(args[0]) ?? "")) block.check();
+      (args.at(-1) as Method)(null, { rows: [] });
+      return { setMaxListeners() {} }; // Sequelize calls this on the query object of mysql2.
+    };
+    // Sequelize does not release a connection that has no uuid.
+    transaction.connection = override(transaction.connection, { query, uuid: undefined });
+    try {
+      await transaction[method]();
+    } catch {
+      transaction.finished = method;
+    }
   };
 }
 

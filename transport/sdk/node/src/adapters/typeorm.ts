@@ -1,71 +1,180 @@
+// The query runner goes through its own startTransaction, and then commitTransaction or rollbackTransaction. The library sends
+// the real statements, so the runner's are dropped, and its COMMIT stays pending until decree has decided.
+import { AsyncLocalStorage } from "node:async_hooks";
+import { captureContext, type Context, stillOpen, withoutRedirection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { dialectOf, disconnect, type DriverConnection, lease, refuseRelease, requireIsolation, requireMethod } from "./driver.js";
+import { dialectOf, disconnect, type DriverConnection, lease, refuseEnd, refuseRelease, requireIsolation, requireMethod } from "./driver.js";
+import { redirect } from "./typeorm-ambient.js";
+import { findPlugin, pinRepositories, type TransactionalContext } from "./typeorm-transactional.js";
 
-type TransactionEvent = `${"before" | "after"}Transaction${"Start" | "Commit" | "Rollback"}`;
+export interface Manager {
+  queryRunner?: QueryRunner;
+  transaction(...args: unknown[]): Promise<unknown>;
+}
 
-interface QueryRunner<M> {
-  readonly manager: M;
+export interface QueryRunner {
+  manager: Manager;
   readonly broadcaster: { broadcast(event: string, ...args: unknown[]): Promise<void> };
+  transactionDepth: number;
   connect(): Promise<DriverConnection>;
   release(): Promise<void>;
+  query(sql: string, ...args: unknown[]): Promise<unknown>;
+  startTransaction(isolation?: string): Promise<void>;
+  commitTransaction(): Promise<void>;
+  rollbackTransaction(): Promise<void>;
 }
 
 interface DataSource<M> {
   readonly options: { type: string; isolationLevel?: string };
   readonly manager: M;
-  readonly subscribers: { [E in TransactionEvent]?: (event: never) => unknown }[];
+  readonly subscribers: { afterTransactionCommit?: unknown }[];
   createQueryRunner(mode: "master"): unknown;
 }
 
-/** Runs a branch in a TypeORM transaction, on PostgreSQL or MySQL. The handle is an EntityManager. */
-export function typeorm<M extends object>(source: DataSource<M>): Database<M> {
-  requireMethod("typeorm", "a DataSource, not an EntityManager or a QueryRunner", source, "createQueryRunner");
-  const dialect = dialectOf("typeorm", source.options.type);
-  return new Database(dialect, (block) => open(source, dialect, block));
+export interface Source extends DataSource<Manager> {
+  createQueryRunner(mode: "master"): QueryRunner;
+  createEntityManager(runner: QueryRunner): Manager;
 }
 
-async function open<M>(source: DataSource<M>, dialect: Dialect, block: BlockContext): Promise<Session<M>> {
+export interface TypeormOptions {
+  /** What typeorm-transactional's initializeTransactionalContext returned. It is needed only in a bundled application. */
+  transactional?: TransactionalContext;
+}
+
+/** The runner whose outcome the calling subscriber is handling. Only that code may use the runner after the block. */
+const announcing = new AsyncLocalStorage<QueryRunner>();
+
+/** Runs a branch in a TypeORM transaction, on PostgreSQL or MySQL. The handle is an EntityManager. */
+export function typeorm<M extends object>(source: DataSource<M>, options: TypeormOptions = {}): Database<M> {
+  requireMethod("typeorm", "a DataSource, not an EntityManager or a QueryRunner", source, "createQueryRunner");
+  const dialect = dialectOf("typeorm", source.options.type);
+  return new Database(dialect, (block) => open(source as unknown as Source, dialect, block, options) as Promise<Session<M>>, { ambient: true });
+}
+
+async function open(source: Source, dialect: Dialect, block: BlockContext, options: TypeormOptions): Promise<Session> {
   requireIsolation(block, source.options.isolationLevel);
   if (block.joined && source.subscribers.some((subscriber) => subscriber.afterTransactionCommit)) {
     throw new RefusedError("a joined transaction ends before the decision, so its DataSource cannot have a subscriber with afterTransactionCommit", block.txid);
   }
-  const runner = source.createQueryRunner("master") as QueryRunner<M>;
-  const connection = await runner.connect();
+  const plugin = await findPlugin(source, block, options.transactional);
+  // A second runner holds the branch's connection, which must return to the pool before the subscribers run.
+  const [holder, runner] = [source.createQueryRunner("master"), source.createQueryRunner("master")];
+  const connection = await holder.connect();
   const leased = lease(connection, dialect, block);
-  const release = runner.release.bind(runner);
-  runner.connect = () => Promise.resolve(leased.checked);
-  runner.release = refuseRelease;
-  // TypeORM also announces the release of a savepoint as a commit.
-  const broadcast = runner.broadcaster.broadcast.bind(runner.broadcaster);
-  runner.broadcaster.broadcast = (event, ...args) => (event === "AfterTransactionCommit" ? Promise.resolve() : broadcast(event, ...args));
-
-  // After the branch has ended, subscribers get the DataSource's own manager, which has the whole pool.
-  const notify = async (event: TransactionEvent, manager: M) => {
-    const argument = { connection: source, dataSource: source, queryRunner: runner, manager };
-    for (const subscriber of source.subscribers) await subscriber[event]?.(argument as never);
-  };
-  let started = false;
+  const transaction = new RunnerTransaction(source, runner, leased.checked, block);
+  pinRepositories(source, runner.manager);
   return {
     handle: runner.manager,
+    unwrapped: true,
+    redirection: block.ambient ? { ...redirect(source, runner, block), suspended: () => plugin?.suspended() ?? false } : undefined,
     execute: leased.execute,
-    async around(work) {
-      Object.assign(runner, { isTransactionActive: true, transactionDepth: 1 });
-      started = true;
-      await notify("beforeTransactionStart", runner.manager);
-      await notify("afterTransactionStart", runner.manager);
-      await work();
-      await notify("beforeTransactionCommit", runner.manager);
-    },
-    async close(failure, dirty) {
+    around: (work) => (plugin ? plugin.run(runner.manager, () => transaction.run(work)) : transaction.run(work)),
+    close(_, dirty) {
       leased.end(dirty);
       if (dirty) disconnect(connection);
-      Object.assign(runner, { isTransactionActive: false, transactionDepth: 0 });
-      await release();
-      if (!failure || !started) return;
-      // Nothing waits for these, because a subscriber's query could need a lock that another branch still holds.
-      notify("beforeTransactionRollback", source.manager).then(() => notify("afterTransactionRollback", source.manager)).catch(() => {});
+      return holder.release();
     },
-    afterCommit: () => notify("afterTransactionCommit", source.manager),
+    afterCommit: () => transaction.end().finally(() => plugin?.end()),
+    afterRollback: (failure) => transaction.end(failure).finally(() => plugin?.end(failure)),
   };
+}
+
+class RunnerTransaction {
+  /** Replaces the runner's next statement that ends the transaction. */
+  #onEnd?: { sql: string; run(): Promise<unknown> };
+  #starting = false;
+  #committing?: Promise<void>;
+  #decide?: (failure?: Error) => void;
+  /** The context of the block's caller, once the outcome is known. */
+  #caller?: Context;
+  /** The depths at which savepoints were released and not announced yet. */
+  #released: number[] = [];
+  readonly #release: () => Promise<void>;
+  readonly #broadcast: QueryRunner["broadcaster"]["broadcast"];
+
+  constructor(private readonly source: Source, private readonly runner: QueryRunner, connection: DriverConnection, private readonly block: BlockContext) {
+    const [connect, query] = [runner.connect.bind(runner), runner.query.bind(runner)];
+    const broadcast = (this.#broadcast = runner.broadcaster.broadcast.bind(runner.broadcaster));
+    const inSubscriber = () => announcing.getStore() === runner;
+    this.#release = runner.release.bind(runner);
+    runner.release = refuseRelease;
+    runner.connect = async () => {
+      if (inSubscriber()) return withoutRedirection(connect);
+      block.check();
+      return connection;
+    };
+    runner.query = async (sql, ...args) => {
+      if (inSubscriber()) return query(sql, ...args);
+      if (this.#starting && /^(START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/.test(sql)) return [];
+      if (sql === this.#onEnd?.sql) return this.#onEnd.run();
+      block.check();
+      return query(sql, ...args);
+    };
+    runner.broadcaster.broadcast = (event, ...args) => (inSubscriber() || !event.includes("Transaction") ? broadcast(event, ...args) : this.#announce(event));
+  }
+
+  /** Starts the transaction, runs work, and takes the commit as far as its COMMIT statement. */
+  async run(work: () => Promise<void>): Promise<void> {
+    const { runner, block } = this;
+    this.#starting = true;
+    await runner.startTransaction();
+    await work();
+    if (block.ambient && runner.transactionDepth > 1) block.fail(stillOpen(block.txid));
+    block.check();
+    runner.transactionDepth = 1;
+    await new Promise<void>((reached, failed) => {
+      const run = () => new Promise<void>((commit, abort) => {
+        if (this.#decide) refuseEnd(block);
+        this.#decide = (failure) => (failure ? abort(failure) : commit());
+        reached();
+      });
+      this.#onEnd = { sql: "COMMIT", run };
+      this.#committing = runner.commitTransaction();
+      this.#committing.then(() => failed(stillOpen(block.txid)), failed);
+    });
+  }
+
+  /** Completes the commit, or rolls back. A subscriber's query takes a new connection from the pool. */
+  async end(failure?: Error): Promise<void> {
+    this.#caller = captureContext();
+    try {
+      await this.#announceReleased(failure ? "AfterTransactionRollback" : "AfterTransactionCommit", 0);
+    } finally {
+      this.#decide?.(failure);
+      await (failure ? this.#rollBack() : this.#committing!).finally(this.#release);
+    }
+  }
+
+  async #rollBack(): Promise<void> {
+    await this.#committing?.catch(() => {});
+    this.#onEnd = { sql: "ROLLBACK", run: () => Promise.resolve([]) };
+    this.runner.transactionDepth = 1;
+    await this.runner.rollbackTransaction();
+  }
+
+  /** TypeORM announces the release of a savepoint as a commit. That has to wait until the work is known to be kept or undone. */
+  async #announce(event: string): Promise<void> {
+    const depth = this.runner.transactionDepth;
+    if (event === "AfterTransactionStart") this.#starting = false;
+    if (event === "AfterTransactionCommit" && !this.#caller) {
+      this.#released = [...this.#released.map((each) => Math.min(each, depth)), depth];
+      return;
+    }
+    if (event === "AfterTransactionRollback") await this.#announceReleased(event, depth);
+    await this.#notify(event);
+  }
+
+  async #announceReleased(event: string, depth: number): Promise<void> {
+    while ((this.#released.at(-1) ?? -Infinity) > depth) {
+      this.#released.pop();
+      await this.#notify(event);
+    }
+  }
+
+  #notify(event: string): Promise<void> {
+    // AsyncLocalStorage slows every promise on older versions of Node, so it is used only for subscribers.
+    if (!this.#caller || this.source.subscribers.length === 0) return this.#broadcast(event);
+    return this.#caller(() => announcing.run(this.runner, this.#broadcast, event));
+  }
 }

@@ -1,0 +1,164 @@
+// These tests run data code that uses only the ORM's own objects inside ambient blocks.
+import assert from "node:assert/strict";
+import { after, before, describe, test } from "node:test";
+import { currentTransaction, outsideTransaction } from "@decree-tx/client";
+import { decree, newID, onMySQL, open, openFor, outOfStock, refused } from "./setup.mjs";
+
+function gate() {
+  let open;
+  return Object.assign(new Promise((resolve) => (open = resolve)), { open });
+}
+
+for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["pg", "prisma", "prisma7", "drizzle-postgres-js"])]) {
+  describe(`ambient ${name}`, () => {
+    let db;
+    before(async () => (db = await open(name)));
+    after(() => db.close());
+    const run = (work, settings) => db.run(work, { ambient: true, ...settings });
+    const write = (id, handle = db.root) => db.insert(handle, id, "tea");
+    const aborting = (work) => assert.rejects(run(async (handles) => outOfStock(await work(handles))), /out of stock/);
+    /** Gives the program a new ID for each of the wanted results, which say whether its row must exist afterwards. */
+    const check = (title, want, program) => test(title, async () => {
+      const ids = want.map(newID);
+      await program(...ids);
+      assert.deepEqual(await Promise.all(ids.map(db.exists)), want);
+    });
+
+    check("concurrent blocks and other queries do not mix", Array.from({ length: 12 }, (_, i) => i % 3 > 0), (...ids) =>
+      Promise.all(ids.map((id, i) => (i % 3 === 2 ? write(id) : run(async ({ tx }) => {
+        await write(id);
+        assert.ok(await db.exists(id));
+        assert.equal(currentTransaction(), tx);
+        if (i % 3 === 0) tx.abort();
+      })))));
+
+    check("work that outlives the block is refused, unless it leaves the block", [false, false, true], async (late, nested, detached) => {
+      const ended = gate();
+      const jobs = await run(() => [
+        assert.rejects(ended.then(() => write(late)), (error) => /outsideTransaction/.test((error.cause ?? error).message)),
+        assert.rejects(ended.then(() => db.plain((handle) => write(nested, handle))), refused()),
+        outsideTransaction(() => ended.then(() => write(detached))),
+      ]);
+      ended.open();
+      await Promise.all(jobs);
+    });
+
+    check("outsideTransaction and a block with handles commit separately", [true, true, false], (outside, inner, outer) => aborting(async () => {
+      await outsideTransaction(() => write(outside));
+      await db.run(({ billing }) => write(inner, billing).then(() => write(outer)));
+      await assert.rejects(run(assert.fail), refused(/inside another/));
+    }));
+
+    check("a joined block can be ambient", [true, false], async (...ids) => {
+      for (const id of ids) {
+        await decree.transaction({}, async ({ tx }) => {
+          await decree.join(tx.header, { billing: db.adapter(db.root), ambient: true }, () => write(id));
+          if (id === ids[1]) tx.abort();
+        });
+      }
+    });
+
+    if (name === "pg") {
+      check("a query's callback stays in the block", [false], (id) => aborting(() => new Promise((done) => db.root.query("SELECT 1", () => done(write(id))))));
+    }
+    if (name === "pg" || name === "mysql2") {
+      check("taking another connection aborts", [false], (id) => assert.rejects(run(() => db.plain((handle) => write(id, handle)).catch(() => {})), refused(/another connection/)));
+      return;
+    }
+
+    check("an abort undoes the application's own transaction", [false], (id) => aborting(() => db.plain((handle) => write(id, handle))));
+
+    check("the application's transactions nest as savepoints", [true, false, false, true], (a, b, c, d) => run(() => db.plain(async (handle) => {
+      await write(a, handle);
+      await assert.rejects(db.plain(async () => {
+        await write(b);
+        await assert.rejects(db.plain(() => write(c).then(() => write(a))));
+        await outOfStock();
+      }), /out of stock/);
+      await write(d);
+    })));
+
+    check("concurrent transactions take turns", [true, false, true, false], (...ids) =>
+      run(() => Promise.allSettled(ids.map((id, i) => db.plain((handle) => write(id, handle).then(() => i % 2 && outOfStock()))))));
+
+    check("a rollback that would undo a concurrent write aborts the block", [false, false], (earlier, concurrent) => assert.rejects(run(async () => {
+      await write(earlier);
+      const opened = gate();
+      const written = opened.then(() => write(concurrent));
+      await db.plain(() => (opened.open(), written.then(outOfStock))).catch(() => {});
+    }), /out of stock/));
+
+    check("a transaction that is still open aborts the block", [false], (id) =>
+      assert.rejects(run(() => new Promise((done) => void db.plain(() => write(id).then(done).then(gate)))), refused(/still open/)));
+
+    test("a nested transaction cannot silently get a weaker isolation level", async () => {
+      const work = async () => {};
+      const serializable = () => db.root.$transaction?.(work, { isolationLevel: "Serializable" })
+        ?? (name === "typeorm" ? db.root.transaction("SERIALIZABLE", work) : db.root.transaction(work, { isolationLevel: "serializable" }));
+      await assert.rejects(run(serializable), refused(/isolation option/));
+      await run(serializable, { isolation: "serializable" });
+    });
+
+    if (name.startsWith("drizzle")) {
+      check("a statement that was prepared earlier takes part", [false], (id) => {
+        const statement = db.root.insert(db.item).values({ id, note: "tea" }).prepare("earlier");
+        return aborting(() => statement.execute());
+      });
+    }
+
+    if (name === "knex") {
+      check("batchInsert and a copy with user parameters take part", [false, false], (a, b) => {
+        const copy = db.root.withUserParams({});
+        return aborting(() => write(a, copy).then(() => db.root.batchInsert("item", [{ id: b, note: "tea" }])));
+      });
+    }
+
+    if (name.startsWith("prisma")) {
+      check("an extension that wraps each query in a batch takes part", [false, true], async (undone, kept) => {
+        const inBatch = async ({ args, query }) => (await db.root.$transaction([db.root.$executeRaw`SELECT set_config('app.tenant', '1', true)`, query(args)]))[1];
+        const extended = db.root.$extends({ query: { $allModels: { $allOperations: inBatch } } });
+        await aborting(() => write(undone, extended));
+        await run(() => write(kept, extended));
+      });
+    }
+
+    if (name.startsWith("prisma") || name === "typeorm") {
+      check("a transaction that began before the block is refused inside it", [false], (id) =>
+        db.plain((earlier) => assert.rejects(run(() => write(id, earlier)), refused(/earlier transaction/))));
+    }
+
+    if (name === "typeorm") {
+      check("repositories and builders that were created earlier take part", [false, false, false], (a, b, c) => {
+        const repository = db.root.getRepository("item").extend({});
+        const builder = repository.createQueryBuilder().insert().values({ id: b, note: "tea" });
+        return aborting(() => Promise.all([repository.save({ id: a, note: "tea" }), builder.execute(), repository.manager.transaction((handle) => write(c, handle))]));
+      });
+
+      async function manually(id, end, meanwhile) {
+        const runner = db.root.createQueryRunner();
+        await runner.connect();
+        await runner.startTransaction();
+        await runner.manager.save("item", { id, note: "tea" });
+        await meanwhile?.();
+        await runner[`${end}Transaction`]();
+        await runner.release();
+      }
+
+      check("a query runner's transaction is a savepoint", [false, true, true, false], async (a, b, c, d) => {
+        await run(() => manually(a, "rollback").then(() => Promise.all([manually(b, "commit"), manually(c, "commit")])));
+        await aborting(() => manually(d, "commit"));
+      });
+
+      check("a query runner's rollback cannot undo other code's write", [false, false], (a, b) =>
+        assert.rejects(run(() => manually(a, "rollback", () => write(b)).catch(() => {})), refused(/also undo/)));
+    }
+  });
+}
+
+test("other adapters refuse the option, and other blocks have no current transaction", async (t) => {
+  for (const name of ["sequelize", "kysely"]) {
+    const db = await openFor(t, name);
+    await assert.rejects(db.run(assert.fail, { ambient: true }), refused(/"billing" does not support ambient/));
+    await assert.rejects(db.run(currentTransaction), refused(/ambient: true/));
+  }
+});

@@ -1,0 +1,72 @@
+// A NestJS application that writes an order and its invoice to two databases. Its service knows nothing about decree.
+import { AbortedError, Client, currentTransaction, typeorm } from "@decree-tx/client";
+import {
+  Body, type CallHandler, ConflictException, Controller, type ExecutionContext, Injectable, Module, type NestInterceptor, Post, UseInterceptors,
+} from "@nestjs/common";
+import { InjectDataSource, InjectRepository, TypeOrmModule } from "@nestjs/typeorm";
+import { lastValueFrom, of } from "rxjs";
+import { Column, DataSource, Entity, PrimaryColumn, Repository } from "typeorm";
+
+@Entity("item")
+class Item {
+  @PrimaryColumn("bigint") id!: number;
+  @Column() note!: string;
+}
+
+@Injectable()
+class OrdersService {
+  constructor(
+    @InjectRepository(Item) private readonly orders: Repository<Item>,
+    @InjectRepository(Item, "billing") private readonly invoices: Repository<Item>,
+  ) {}
+
+  async place(id: number, note: string): Promise<Item> {
+    const order = await this.orders.save({ id, note });
+    await this.invoices.insert({ id, note });
+    return order;
+  }
+}
+
+const decree = new Client();
+
+@Injectable()
+export class Atomic implements NestInterceptor {
+  constructor(
+    @InjectDataSource() private readonly orders: DataSource,
+    @InjectDataSource("billing") private readonly billing: DataSource,
+  ) {}
+
+  async intercept(_: ExecutionContext, next: CallHandler) {
+    const options = { orders: typeorm(this.orders), billing: typeorm(this.billing), ambient: true };
+    try {
+      return of(await decree.transaction(options, () => lastValueFrom(next.handle())));
+    } catch (error) {
+      throw error instanceof AbortedError ? new ConflictException(error.reason.code) : error;
+    }
+  }
+}
+
+@Controller("orders")
+class OrdersController {
+  constructor(private readonly service: OrdersService) {}
+
+  @Post()
+  @UseInterceptors(Atomic)
+  async create(@Body() body: { id: number; note: string; preview?: boolean }) {
+    const order = await this.service.place(body.id, body.note);
+    if (body.preview) currentTransaction().abort("only a preview");
+    return order;
+  }
+}
+
+@Module({
+  imports: [
+    TypeOrmModule.forRoot({ type: "postgres", url: process.env.ORDERS_URL, entities: [Item], poolSize: 2 }),
+    TypeOrmModule.forRoot({ name: "billing", type: "postgres", url: process.env.BILLING_URL, entities: [Item], poolSize: 2 }),
+    TypeOrmModule.forFeature([Item]),
+    TypeOrmModule.forFeature([Item], "billing"),
+  ],
+  controllers: [OrdersController],
+  providers: [OrdersService],
+})
+export class AppModule {}

@@ -1,0 +1,48 @@
+// These tests run the NestJS example, which "npm run setup" compiles, and @nestjs-cls/transactional.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { ClsPluginTransactional, Propagation, TransactionHost } from "@nestjs-cls/transactional";
+import { TransactionalAdapterTypeOrm } from "@nestjs-cls/transactional-adapter-typeorm";
+import { NestFactory } from "@nestjs/core";
+import { getDataSourceToken } from "@nestjs/typeorm";
+import { ClsModule } from "nestjs-cls";
+import { AppModule } from "./nestjs-example.mjs";
+import { newID, openFor, outOfStock, refused } from "./setup.mjs";
+
+const options = { logger: false, abortOnError: false, forceCloseConnections: true };
+
+test("each concurrent request to the example commits in both databases or in neither", async (t) => {
+  const app = await NestFactory.create(AppModule, options);
+  t.after(() => app.close());
+  await app.listen(0, "127.0.0.1");
+  const sources = [undefined, "billing"].map((name) => app.get(getDataSourceToken(name)));
+  const cases = [{ want: [201, 1, 1] }, { preview: true, want: [201, 0, 0] }, { invoiced: true, want: [500, 0, 0] }];
+  await Promise.all([...cases, ...cases, ...cases].map(async ({ preview, invoiced, want }) => {
+    const id = newID();
+    if (invoiced) await sources[1].query("INSERT INTO item VALUES ($1, 'earlier')", [id]);
+    const body = JSON.stringify({ id, note: "tea", preview });
+    const { status } = await fetch(`${await app.getUrl()}/orders`, { method: "POST", headers: { "content-type": "application/json" }, body });
+    assert.deepEqual([status, ...await Promise.all(sources.map((source) => source.manager.countBy("item", { id, note: "tea" })))], want);
+  }));
+});
+
+test("@nestjs-cls/transactional runs inside an ambient block, and is refused around one", async (t) => {
+  const db = await openFor(t, "typeorm");
+  const imports = [{ module: class Sources {}, providers: [{ provide: "source", useValue: db.root }], exports: ["source"] }];
+  const plugin = new ClsPluginTransactional({ imports, adapter: new TransactionalAdapterTypeOrm({ dataSourceToken: "source" }) });
+  const app = await NestFactory.createApplicationContext({ module: class App {}, imports: [ClsModule.forRoot({ plugins: [plugin] })] }, options);
+  t.after(() => app.close());
+  const host = app.get(TransactionHost);
+  const ids = [newID(), newID(), newID()];
+  const write = (i) => db.insert(host.tx, ids[i], "tea");
+  const run = (work) => db.run(work, { ambient: true });
+  const service = () => write(0).then(() => host.withTransaction(async () => {
+    await write(1);
+    await assert.rejects(host.withTransaction(Propagation.Nested, () => write(2).then(outOfStock)), /out of stock/);
+  }));
+  await host.withTransaction(() => assert.rejects(run(service), refused(/earlier transaction/)));
+  await assert.rejects(run(() => service().then(outOfStock)), /out of stock/);
+  assert.deepEqual(await Promise.all(ids.map(db.exists)), [false, false, false]);
+  await run(service);
+  assert.deepEqual(await Promise.all(ids.map(db.exists)), [true, true, false]);
+});

@@ -1,0 +1,160 @@
+// Each program runs in its ORM's own transaction and in a block. The rows, the hooks in order and the error must be the same.
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { outsideTransaction, typeorm } from "@decree-tx/client";
+import { decree, newID, onMySQL, openFor, outOfStock, refused } from "./setup.mjs";
+
+const programs = {
+  commit: (db, handle, [a]) => db.insert(handle, a, "tea"),
+  "own error": (db, handle, [a]) => db.insert(handle, a, "tea").then(outOfStock),
+  "duplicate key": (db, handle, [a]) => db.insert(handle, a, "tea").then(() => db.insert(handle, a, "again")),
+  async "failed savepoint"(db, handle, [a, b]) {
+    await db.insert(handle, a, "tea");
+    await db.nest?.(handle, (nested) => db.insert(nested, b, "tea").then(outOfStock)).catch(() => {});
+  },
+};
+
+// Each function installs hooks that write to the log. It can return another one, which runs first in the transaction.
+const observers = {
+  typeorm(db, log) {
+    let handle;
+    const events = ["Start", "Commit", "Rollback"].flatMap((step) => [`beforeTransaction${step}`, `afterTransaction${step}`]);
+    db.root.subscribers.push(Object.fromEntries([...events, "afterInsert"].map((event) => [event, async ({ manager, queryRunner }) => {
+      if (event.startsWith("after")) await queryRunner.query("SELECT 1");
+      log(event, manager === handle, queryRunner.isTransactionActive, queryRunner.transactionDepth);
+    }])));
+    return (manager) => (handle = manager);
+  },
+  sequelize(db, log) {
+    db.item.afterCreate((_, { transaction }) => transaction.afterCommit((same) => log("afterCommit", same === transaction, transaction.finished)));
+    return (transaction) => {
+      for (const method of ["commit", "rollback"]) {
+        const original = transaction[method];
+        transaction[method] = () => original.call(transaction).then(() => log(method, transaction.finished));
+      }
+    };
+  },
+  knex(db, log) {
+    db.root.on("query", ({ sql }) => log(sql.split(" ")[0]));
+    return (trx) => trx.executionPromise.then(() => log("committed", trx.isCompleted()), (error) => log("rolled back", error.name));
+  },
+  kysely(db, log) {
+    db.root = db.root.withPlugin({ transformQuery: ({ node }) => log(node.kind) && node, transformResult: async ({ result }) => log("result") && result });
+    db.plain = (work) => db.root.transaction().execute(work);
+    db.nest = undefined; // Kysely's own transactions do not nest.
+  },
+  drizzle(db, log) {
+    db.root.session.logger.logQuery = (sql) => /^(begin|commit|rollback)$/.test(sql) || log(sql.split(" ")[0]);
+    db.root.session.options.logger = db.root.session.logger;
+  },
+};
+if (!onMySQL) {
+  observers["drizzle-postgres-js"] = observers.drizzle;
+  observers.prisma = observers.prisma7 = (db, log) => {
+    db.root = db.root.$extends({ query: { $allOperations: ({ operation, args, query, __internalParams }) => log(operation, __internalParams.transaction?.kind) && query(args) } });
+    db.plain = (work) => db.root.$transaction(work, { maxWait: 60_000, timeout: 600_000 });
+  };
+}
+
+async function observe(db, events, run) {
+  const ids = [newID(), newID()];
+  events.length = 0;
+  const error = await run(ids).then(() => undefined, ({ name, code }) => [name, code]);
+  await nextTurn(); // typeorm-transactional runs its hooks then.
+  assert.notEqual(events.length, 0);
+  return { error, events: [...events], rows: await Promise.all(ids.map(db.exists)) };
+}
+
+for (const [name, install] of Object.entries(observers)) {
+  test(`a block looks like the transaction of ${name}`, async (t) => {
+    const db = await openFor(t, name, { max: 1 });
+    const events = [];
+    const begin = install(db, (...event) => events.push(event.join()));
+    const billing = db.adapter(db.root);
+    for (const [title, program] of Object.entries(programs)) {
+      const work = (ids) => (handle) => (begin?.(handle), program(db, handle, ids));
+      const want = await observe(db, events, (ids) => db.plain(work(ids)));
+      for (const ambient of new Set([false, billing.ambient])) {
+        const got = await observe(db, events, (ids) => decree.transaction({ billing, ambient }, (handles) => work(ids)(handles.billing)));
+        assert.deepEqual({ title, ambient, ...got }, { title, ambient, ...want });
+      }
+    }
+  });
+}
+
+describe("TypeORM's subscribers", () => {
+  test("every savepoint is announced once its outcome is known", async (t) => {
+    const db = await openFor(t, "typeorm");
+    const events = [];
+    const note = (event) => ({ queryRunner }) => void events.push(queryRunner.isTransactionActive ? event : event.toUpperCase());
+    db.root.subscribers.push({ afterTransactionCommit: note("commit"), afterTransactionRollback: note("rollback") });
+    for (const [end, want] of [[() => {}, "commit COMMIT"], [(tx) => tx.abort(), "rollback ROLLBACK"], [(tx) => tx.add("unregistered", {}), "rollback ROLLBACK"]]) {
+      await db.run(async ({ billing, tx }) => {
+        await db.nest(billing, () => {});
+        await db.nest(billing, (nested) => db.nest(nested, () => {}).then(outOfStock)).catch(() => {});
+        events.push("end");
+        await end(tx);
+      }).catch(() => {});
+      assert.equal(events.splice(0).join(" "), `rollback rollback end ${want}`);
+    }
+  });
+
+  test("other code cannot use the runner while a subscriber does", async (t) => {
+    const db = await openFor(t, "typeorm");
+    let late;
+    const announced = new Promise((resolve) => db.root.subscribers.push({ afterTransactionRollback: () => (resolve(), late) }));
+    await db.run(({ billing, tx }) => {
+      late = assert.rejects(announced.then(() => db.insert(billing, newID(), "late")), refused());
+      tx.abort();
+    });
+    await late;
+  });
+
+  test("concurrent blocks in two databases can all query after their commit", async (t) => {
+    const [db, other] = [await openFor(t, "typeorm", { max: 6 }), await openFor(t, "typeorm", { max: 6, type: "postgres", url: process.env.ORDERS_URL })];
+    let seen = 0;
+    const subscriber = {
+      afterInsert: ({ queryRunner, entity }) => void (queryRunner.data.id = entity.id),
+      afterTransactionCommit: async ({ manager, queryRunner }) => await manager.findOneBy("item", queryRunner.data) && seen++,
+    };
+    for (const { root } of [db, other]) root.subscribers.push(subscriber);
+    const write = (id) => Promise.all([db, other].map((each) => each.insert(each.root, id, "tea")));
+    await Promise.all(Array.from({ length: 12 }, () => db.run(() => write(newID()), { orders: typeorm(other.root), ambient: true })));
+    assert.equal(seen, 24);
+  });
+});
+
+// The plugin changes TypeORM's prototypes, so these tests come last.
+for (const storageDriver of ["ASYNC_LOCAL_STORAGE", "CLS_HOOKED"]) for (const ambient of [false, true]) {
+  test(`typeorm-transactional with ${storageDriver}${ambient ? " in ambient blocks" : ""}`, async (t) => {
+    const { default: plugin } = await import("typeorm-transactional");
+    (await import("typeorm-transactional/dist/storage/index.js")).storage.driver = undefined; // It would keep its first driver.
+    plugin.initializeTransactionalContext({ storageDriver });
+    const db = await openFor(t, "typeorm", { max: 3 });
+    plugin.addTransactionalDataSource(db.root);
+    t.after(() => plugin.deleteDataSourceByName("default"));
+    const injected = db.root.getRepository("item");
+    const events = [];
+    const run = (work) => db.run(work, { ambient });
+    const method = (id, propagation, repository = injected) => plugin.runInTransaction(async () => {
+      for (const hook of ["Commit", "Rollback", "Complete"]) plugin[`runOnTransaction${hook}`]((error) => events.push(`${hook} ${error?.message}`));
+      await repository.save({ id, note: "tea" });
+    }, { propagation });
+
+    for (const propagation of Object.values(plugin.Propagation)) for (const end of [() => {}, outOfStock]) {
+      const work = ([a, b]) => () => method(a).then(() => method(b, propagation)).then(nextTurn).then(() => end(events.push("end")));
+      const want = await observe(db, events, (ids) => plugin.runInTransaction(work(ids)));
+      assert.deepEqual({ propagation, ...await observe(db, events, (ids) => run(work(ids))) }, { propagation, ...want });
+    }
+
+    const rows = async (program) => (await observe(db, events, program)).rows;
+    const concurrent = ([a, b]) => Promise.allSettled([run(() => method(a)), run(() => method(b).then(outOfStock))]);
+    assert.deepEqual(await rows((ids) => plugin.runInTransaction(() => concurrent(ids).then(outOfStock))), [true, false], "blocks inside a method");
+    const fromHandle = ([a]) => run(({ billing }) => method(a, "REQUIRES_NEW", billing.getRepository("item").extend({})).then(outOfStock));
+    assert.deepEqual(await rows(fromHandle), [false, false], "a repository of the handle");
+    const separately = ([a, b]) => run(() => outsideTransaction(() => method(a)).then(() => db.plain((handle) => db.insert(handle, b, "tea"))).then(outOfStock));
+    if (ambient) assert.deepEqual(await rows(separately), [true, false]);
+    await assert.rejects(db.join(() => method(newID())), refused(/runOnTransactionCommit/));
+  });
+}
