@@ -90,7 +90,7 @@ export function intercept<T extends object>(target: T, names: string[], rootOf: 
     Reflect.set(target, name, function (this: T, ...args: unknown[]): unknown {
       const redirection = storage.getStore()?.redirections.get(rootOf(this));
       const replacement = redirection?.suspended?.() ? undefined : redirection?.methods[name];
-      return Reflect.apply(replacement ?? original, this, args);
+      return Reflect.apply(replacement ?? original, this, args) as unknown;
     });
   }
   return originals;

@@ -7,7 +7,7 @@ const EMPTY_TRANSACTION = /^(BEGIN|START TRANSACTION) READ ONLY$/;
 // A connection that was taken out of order is held at most this long before the earlier ones have arrived.
 const OUT_OF_ORDER_MS = 50;
 // After that, the pools are evidently busy, and blocks keep to the order for this long.
-const IN_ORDER_MS = 10_000;
+const IN_ORDER_MS = 1000;
 let inOrderUntil = 0;
 
 /** Runs the library's statements for one database of a block. */

@@ -91,6 +91,13 @@ for (const name of [...NESTING, ...(onMySQL ? ["mysql2"] : ["pg", "prisma", "pri
     if (!onMySQL) {
       // PostgreSQL cannot prepare a transaction that has sent a notification.
       test("writes that outlive a failed PREPARE do not commit", () => abortWhileWriting(({ billing }) => db.raw(billing, "NOTIFY orders")));
+
+      test("a failed PREPARE does not affect the blocks that wait for its connection", async () => {
+        await Promise.all(Array.from({ length: 3 }, () => [
+          assert.rejects(run(({ billing }) => db.raw(billing, "NOTIFY orders"))),
+          run(({ billing }) => db.insert(billing, newID(), "tea")),
+        ]).flat());
+      });
     }
 
     // Prisma 6.19 never returns a broken connection to its pool, with or without decree.

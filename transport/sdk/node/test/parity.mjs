@@ -111,6 +111,16 @@ describe("TypeORM's subscribers", () => {
     await late;
   });
 
+  test("a subscriber's work may outlive the block, and the runner is released for other code", async (t) => {
+    const db = await openFor(t, "typeorm", { max: 1 });
+    const id = newID();
+    let saved;
+    db.root.subscribers.push({ afterTransactionCommit: ({ manager }) => void (saved ??= manager.save("item", { id, note: "tea" })) });
+    assert.ok((await db.run(({ billing }) => billing.queryRunner)).isReleased);
+    await saved;
+    assert.ok(await db.exists(id));
+  });
+
   test("concurrent blocks in two databases can all query after their commit", async (t) => {
     const [db, other] = [await openFor(t, "typeorm", { max: 6 }), await openFor(t, "typeorm", { max: 6, type: "postgres", url: process.env.ORDERS_URL })];
     let seen = 0;

@@ -43,7 +43,7 @@ export function drizzle<T extends object>(db: Drizzle<T> & { selectDistinct: unk
     const opened = await driver.open(block);
     (handle as { session: DrizzleSession<T> }).session.client = opened.handle;
     return { ...opened, handle, redirection: block.ambient ? redirect(session, handle, opened.redirection!, block) : undefined };
-  }, { ambient: true });
+  }, { managed: driver.managed, ambient: true });
 }
 
 /** The driver redirects the queries, including those that were prepared earlier. This adds db.transaction. */

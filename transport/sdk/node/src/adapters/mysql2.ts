@@ -1,4 +1,4 @@
-import { intercept, refuseConnection } from "../ambient.js";
+import { intercept, refuseConnection, withoutRedirection } from "../ambient.js";
 import { Database } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { type DriverConnection, lease, type Method } from "./driver.js";
@@ -23,13 +23,19 @@ export function mysql2<C extends PromiseConnection>(pool: PromisePool<C>): Datab
     if (block.ambient) {
       // Each call of promise() creates another wrapper of the same pool.
       intercept(Object.getPrototypeOf(pool) as PromisePool, ["query", "execute"], (wrapper) => wrapper.pool);
-      intercept(pool.pool, ["getConnection"]);
+      intercept(pool.pool, ["getConnection", "releaseConnection"]);
     }
     const pooled = await pool.getConnection();
     const { connection } = pooled as unknown as { connection: DriverConnection & { promise(): C } };
     const leased = lease(connection, "mysql", block);
     const handle = leased.checked.promise() as C & Record<"query" | "execute", Method>;
-    const methods = { query: handle.query.bind(handle), execute: handle.execute.bind(handle), getConnection: () => refuseConnection(block) };
+    const methods = {
+      query: handle.query.bind(handle),
+      execute: handle.execute.bind(handle),
+      getConnection: () => refuseConnection(block),
+      // If the connection was closed, the pool calls getConnection for the next caller in its queue.
+      releaseConnection: (released: object) => withoutRedirection(() => (pool.pool as { releaseConnection: Method }).releaseConnection(released)),
+    };
     return {
       handle,
       redirection: { root: pool.pool, methods },

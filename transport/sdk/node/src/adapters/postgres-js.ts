@@ -1,4 +1,4 @@
-// This is the part of a postgres.js transaction that Drizzle uses, on a reserved connection.
+// This is the part of a postgres.js transaction that Drizzle uses.
 import { intercept, refuseConnection } from "../ambient.js";
 import { type BlockContext, Database, type Session } from "../database.js";
 import { requireMethod, savepoint } from "./driver.js";
@@ -6,78 +6,105 @@ import { requireMethod, savepoint } from "./driver.js";
 /** A query passes itself to its handler when it is first awaited. */
 interface Query extends Promise<unknown> {
   handler: (query: Query) => void;
-  reject(error: unknown): void;
+  reject(error: Error): void;
 }
 
-interface Reserved {
+interface Client {
   unsafe(sql: string, ...args: unknown[]): Query;
-  release(): void;
-}
-
-/** A connection of postgres.js 3. */
-interface Connection {
-  onclose: ((error: Error) => void) | null;
-  terminate(): void;
 }
 
 export interface Sql {
-  reserve(): Promise<Reserved>;
+  reserve(): Promise<Client & { release(): void }>;
+  begin(run: (client: Client) => Promise<void>): Promise<unknown>;
 }
+
+interface Connection {
+  client: Client;
+  close: Session["close"];
+  /** The options of the library's statements. */
+  options?: object;
+  /** Set once nothing may be sent any more. Version 3 would send it on the connection that it reopens for other callers. */
+  lost?: Error;
+}
+
+type DriverError = Error & { code?: string; severity?: string; syscall?: string };
 
 const IN_FAILED_TRANSACTION = "25P02";
 
 export function postgresJs(pool: Sql): Database {
   requireMethod("drizzle", "a pool of postgres.js 3.4 or later", pool, "reserve");
-  return new Database("postgres", (block) => open(pool, block), { ambient: true });
+  // In version 3, which has no stats, reserve() can wait forever after the pool has closed a connection.
+  const managed = !("stats" in pool);
+  return new Database("postgres", (block) => open(pool, managed, block), { managed, ambient: true });
 }
 
-async function open(pool: Sql, block: BlockContext): Promise<Session> {
-  if (block.ambient) intercept(pool, ["unsafe", "begin", "reserve"]);
-  const reserved = await pool.reserve();
-  const running = new Set<Query>();
-  let connection: Connection | undefined, lost: Error | undefined, lastError: unknown;
+/** The pool closes a connection that is released in a transaction. */
+async function reserve(pool: Sql): Promise<Connection> {
+  const client = await pool.reserve();
+  return { client, close: () => client.release() };
+}
 
-  // Version 3 reopens a lost connection for other callers, and would run the block's next statements there.
-  const onexecute = (used: Connection) => {
-    connection = used;
-    used.onclose = (error) => {
-      lost = error;
+function begin(pool: Sql, running: Set<Query>): Promise<Connection> {
+  return new Promise((opened, failed) => {
+    let connection: Connection | undefined;
+    // The pool would take the connection back after a failed PREPARE, and the ROLLBACK would then end another caller's transaction.
+    // This flag, which reserve() sets, prevents that.
+    let reservation: { release?: boolean } = {};
+    const onexecute = (used: { reserved: object }) => (reservation = Object.assign(used.reserved, { release: true }));
+    const ended = pool.begin((client) => new Promise((commit, rollback) => {
+      const close = async (failure?: Error) => {
+        if (connection!.lost) return;
+        reservation.release = false;
+        if (failure) rollback(failure);
+        else commit();
+        await ended;
+      };
+      opened((connection = { client, close, options: { onexecute } }));
+    })).catch((error: Error) => {
+      if (!connection) return failed(error);
+      connection.lost = error;
       for (const query of running) query.reject(error);
-    };
-    return true;
+    });
+  });
+}
+
+async function open(pool: Sql, managed: boolean, block: BlockContext): Promise<Session> {
+  if (block.ambient) intercept(pool, ["unsafe", "begin", "reserve"]);
+  const running = new Set<Query>();
+  const connection = await (managed ? begin(pool, running) : reserve(pool));
+  const { client, close } = connection;
+  let lastError: Error | undefined;
+  const onError = (error: DriverError) => {
+    if (error.code !== IN_FAILED_TRANSACTION) lastError = error;
+    if (error.severity === "FATAL" || error.syscall || error.code === "CONNECTION_CLOSED") connection.lost = error;
   };
   const checking = (query: Query, check?: () => void) => {
     const { handler } = query;
+    // The query's own then method would start it.
+    void Promise.prototype.then.call(query, undefined, (error: DriverError) => running.has(query) && onError(error)).then(() => running.delete(query));
     query.handler = Object.assign(() => {
       try {
         check?.();
-        if (lost) throw lost;
+        if (connection.lost) throw connection.lost;
       } catch (error) {
-        return query.reject(error);
+        return query.reject(error as Error);
       }
       running.add(query);
-      void query.catch((error: { code?: string }) => error.code === IN_FAILED_TRANSACTION || (lastError = error)).then(() => running.delete(query));
       handler(query);
     }, handler);
     return query;
   };
   // Like postgres.js, this reports the error that the application has swallowed.
-  const explain = (error: { code?: string }) => {
+  const explain = (error: DriverError) => {
     throw (error.code === IN_FAILED_TRANSACTION && lastError) || error;
   };
-  const unsafe = (sql: string, ...args: unknown[]) => checking(reserved.unsafe(sql, ...args), () => block.check(sql));
+  const unsafe = (sql: string, ...args: unknown[]) => checking(client.unsafe(sql, ...args), () => block.check(sql));
   const handle: object = { unsafe, savepoint: (work: (client: object) => Promise<unknown>) => savepoint((sql) => unsafe(sql).catch(explain), () => work(handle)) };
   const refuse = () => refuseConnection(block);
   return {
     handle,
     redirection: { root: pool, methods: { unsafe, begin: refuse, reserve: refuse } },
-    execute: (sql) => checking(reserved.unsafe(sql, [], { onexecute })).catch(explain),
-    close(_, dirty) {
-      if (lost) return;
-      if (connection) connection.onclose = null;
-      // Version 4 closes a connection that is released in a transaction.
-      if (dirty && connection) connection.terminate();
-      else reserved.release();
-    },
+    execute: (sql) => checking(client.unsafe(sql, [], connection.options)).catch(explain),
+    close,
   };
 }

@@ -42,6 +42,8 @@ export interface TypeormOptions {
   transactional?: TransactionalContext;
 }
 
+const START = /^(BEGIN$|START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/;
+
 /** The runner whose outcome the calling subscriber is handling. Only that code may use the runner after the block. */
 const announcing = new AsyncLocalStorage<QueryRunner>();
 
@@ -70,7 +72,8 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
     redirection: block.ambient ? { ...redirect(source, runner, block), suspended: () => plugin?.suspended() ?? false } : undefined,
     execute: leased.execute,
     around: (work) => (plugin ? plugin.run(runner.manager, () => transaction.run(work)) : transaction.run(work)),
-    close(_, dirty) {
+    close(failure, dirty) {
+      if (block.joined && !failure) transaction.finished = true;
       leased.end(dirty);
       if (dirty) disconnect(connection);
       return holder.release();
@@ -80,7 +83,30 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
   };
 }
 
+/** Returns a query method that holds a connection only during its statements and transactions, so that it cannot deadlock with a block. */
+function pooledQuery(source: Source): QueryRunner["query"] {
+  let current: QueryRunner | undefined;
+  let running = 0;
+  let inTransaction = false;
+  return async (sql, ...args) => {
+    const runner = (current ??= source.createQueryRunner("master"));
+    running++;
+    if (sql === "COMMIT" || sql === "ROLLBACK") inTransaction = false;
+    try {
+      const result = await runner.query(sql, ...args);
+      inTransaction ||= START.test(sql);
+      return result;
+    } finally {
+      if (--running === 0 && !inTransaction) {
+        current = undefined;
+        await runner.release();
+      }
+    }
+  };
+}
+
 class RunnerTransaction {
+  finished = false;
   /** Replaces the runner's next statement that ends the transaction. */
   #onEnd?: { sql: string; run(): Promise<unknown> };
   #starting = false;
@@ -97,16 +123,19 @@ class RunnerTransaction {
     const [connect, query] = [runner.connect.bind(runner), runner.query.bind(runner)];
     const broadcast = (this.#broadcast = runner.broadcaster.broadcast.bind(runner.broadcaster));
     const inSubscriber = () => announcing.getStore() === runner;
+    const queryOnPool = pooledQuery(source);
+    // Lazy relations use the pool once their runner is released. A subscriber's work may continue after that.
+    Object.defineProperty(runner, "isReleased", { get: () => this.finished && !inSubscriber(), set() {} });
     this.#release = runner.release.bind(runner);
     runner.release = refuseRelease;
     runner.connect = async () => {
-      if (inSubscriber()) return withoutRedirection(connect);
+      if (inSubscriber() && !this.finished) return withoutRedirection(connect);
       block.check();
       return connection;
     };
     runner.query = async (sql, ...args) => {
-      if (inSubscriber()) return query(sql, ...args);
-      if (this.#starting && /^(START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/.test(sql)) return [];
+      if (inSubscriber()) return withoutRedirection(() => queryOnPool(sql, ...args));
+      if (this.#starting && START.test(sql)) return [];
       if (sql === this.#onEnd?.sql) return this.#onEnd.run();
       block.check();
       return query(sql, ...args);
@@ -135,14 +164,14 @@ class RunnerTransaction {
     });
   }
 
-  /** Completes the commit, or rolls back. A subscriber's query takes a new connection from the pool. */
+  /** Completes the commit, or rolls back. */
   async end(failure?: Error): Promise<void> {
     this.#caller = captureContext();
     try {
       await this.#announceReleased(failure ? "AfterTransactionRollback" : "AfterTransactionCommit", 0);
     } finally {
       this.#decide?.(failure);
-      await (failure ? this.#rollBack() : this.#committing!).finally(this.#release);
+      await (failure ? this.#rollBack() : this.#committing!).finally(this.#release).finally(() => (this.finished = true));
     }
   }
 
