@@ -56,7 +56,7 @@ export interface Session<H = object> {
    * in a joined block. Its error reaches the application, and does not cause another attempt.
    */
   afterCommit?(): Promise<void>;
-  /** Runs the ORM's rollback hooks, once the sessions are closed and decree has been told. Its errors are ignored. */
+  /** Runs the ORM's rollback hooks, once the sessions are closed and the calls to decree have ended. Its errors are ignored. */
   afterRollback?(failure: Error): Promise<void>;
 }
 

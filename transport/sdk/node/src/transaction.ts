@@ -29,8 +29,8 @@ export interface Transaction {
 // The library rolls back this long after decree's timeout. That is before decree terminates the
 // connection, two seconds after the abort, which would cost Prisma 6 a slot in its pool.
 const GRACE_MS = 1000;
-// A reason is shortened so that its size cannot make :abort fail.
-const MAX_REASON_LENGTH = 256;
+// A reason is shortened and made valid UTF-8, so that it cannot make :abort fail.
+const MAX_REASON_BYTES = 256;
 
 /** One attempt at a transaction in this process, which either began it or joined it with a secret. */
 export class Attempt {
@@ -199,7 +199,8 @@ export class Attempt {
     const inLibrary = this.#phase === "opening" || this.#phase === "preparing";
     // The error's message is not sent, because it can contain the application's data.
     const reason = `${inLibrary ? `${this.#phase} a ${joined ? "joined " : ""}branch` : "the application"} failed with ${failure.name}`;
-    const decision = await this.#abort(failure, this.requestedAbort?.error.reason.detail?.slice(0, MAX_REASON_LENGTH) ?? reason);
+    const requested = this.requestedAbort?.error.reason.detail;
+    const decision = await this.#abort(failure, requested ? Buffer.from(requested).toString("utf8", 0, MAX_REASON_BYTES) : reason);
     await this.close(failure, !this.protocol.confirmed && decision?.outcome !== "committed");
     if (isRejection(error, "TRANSACTION_ABORTED")) return this.#explain(error, decision);
     // The calling service can still commit a joined branch that may be prepared, or a joined block that has no branch to withhold.

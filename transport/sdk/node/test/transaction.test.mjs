@@ -104,6 +104,12 @@ test("tx.abort rolls back and returns the function's value, without storing it o
   assert.throws(() => value.tx.abort(), { name: "RefusedError" });
 });
 
+test("a long reason for tx.abort is shortened to valid text", async (t) => {
+  const { client, requests } = await setUp(t, [begun, aborted()]);
+  await client.transaction({}, ({ tx }) => tx.abort(`a${"\u{1F375}".repeat(900)}`));
+  assert.ok(requests[1].reason.isWellFormed() && requests[1].reason.length <= 256);
+});
+
 test("tx.abort returns the value after a caught no vote", async (t) => {
   const { client } = await setUp(t, [begun, failure(409, "TRANSACTION_ABORTED"), aborted()]);
   assert.equal(await client.transaction({}, ({ tx }) => tx.prepare("payments", {}).catch(() => (tx.abort(), 402))), 402);
