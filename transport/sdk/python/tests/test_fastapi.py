@@ -316,6 +316,16 @@ class Sync(bridge.InLoop, unittest.TestCase):
         self.serve(with_a_failing_hook, dependency=self.own_dependency(), first=True)
         self.assertIsInstance(self.post(201 if ENDS_LATE else 500, BOTH).error, ZeroDivisionError)
 
+    @unittest.skipUnless(ENDS_LATE, "this FastAPI ends dependencies before the response")
+    def test_a_block_in_an_own_dependency_keeps_an_error_response(self):
+        def work(r):
+            place_order(r)
+            self.assertRaises(decree.Aborted, r.tx.prepare, "flaky", {})
+            return JSONResponse("try another card", 400)
+
+        self.serve(work, dependency=self.own_dependency(), first=True)
+        self.assertEqual(notes(self.post(400, NEITHER).id), NEITHER)
+
     @unittest.skipUnless(ENDS_LATE, "this FastAPI ends dependencies before the background tasks")
     def test_a_block_in_an_own_dependency_stays_open_for_background_tasks(self):
         def work(r):

@@ -87,6 +87,8 @@ def _arrange(tx: BaseTransaction, frames: Iterable[FrameType]) -> None:
         if error is not None or not tx._open:  # After an exception, FastAPI ends every dependency first.
             return
         response = sender.f_locals.get("response")
+        if getattr(response, "status_code", 0) >= 400:  # It claims no success, so an abort must not replace it.
+            return
         background = getattr(response, "background", None)
         # A stream or a background task may still use the block, or a later dependency.
         if not hasattr(response, "body") or getattr(background, "tasks", background):
