@@ -19,6 +19,7 @@ from sqlalchemy import event, orm
 from sqlalchemy.ext import asyncio as aio
 
 import decree
+from decree.adapter import Adapter, Stack, driver_for
 
 SESSION_EVENTS = [
     *("after_transaction_create", "after_begin", "before_flush", "after_flush", "after_flush_postexec"),
@@ -229,6 +230,29 @@ class Psycopg(unittest.TestCase):
         jobs = [(next(databases.ids), variant) for variant in list(variants) * 2]
         self.concurrently(run, jobs)
         self.assertEqual([self.rows(id) for id, _ in jobs], [expected[program] for _, (program, *_) in jobs])
+
+
+class OwnAdapter(unittest.TestCase):
+    """It is in this module because it needs two participants on PostgreSQL."""
+
+    def test_an_adapter_can_leave_the_drivers_own_transaction_after_a_commit(self):
+        class Native(Adapter):
+            check = guard = lambda _: None
+
+            def open(self):
+                self.stack, self.driver = ExitStack(), driver_for(self.database)
+                self.stack.enter_context(self.database.transaction())
+
+            def release(self, committed):
+                self.stack.close()
+
+            def close(self):
+                self.database.close()
+
+        connections = {db: self.enterContext(psycopg.connect(url)) for db, url in URLS.items()}
+        with self.assertNoLogs("decree"):
+            Stack(Native).transaction(**connections).run(lambda _: None)
+        self.assertEqual([connection.closed for connection in connections.values()], [False, False])
 
 
 @unittest.skipIf(os.environ.get("ORM_TEST_QUICK"), "another class covers this adapter")

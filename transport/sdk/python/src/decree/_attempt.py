@@ -251,8 +251,7 @@ class Attempt(Generic[X]):
                 continue
             if branch._sql.reopens and driver.overlaps:
                 parallel.append(branch)
-            # The rollback sends nothing, unless a late statement has bypassed the ORM and begun a transaction.
-            elif not await self._try(driver.commit if branch._sql.reopens else driver.rollback):
+            elif not await self._try(driver.commit if branch._sql.reopens else driver.ensure_idle):
                 await self._try(branch._close)
         try:
             await execute(parallel, "commit")

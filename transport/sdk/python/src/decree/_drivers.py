@@ -45,6 +45,11 @@ class Driver:
     async def rollback(self) -> None:
         self.connection.rollback()
 
+    async def ensure_idle(self) -> None:
+        """Follows a PREPARE that left no transaction. A late statement that bypassed the ORM may have begun one."""
+        if self.status() != IDLE:
+            await self.rollback()
+
     async def drain(self) -> None:
         """Waits for statements that an interrupted finish has left running, if that is possible."""
 
@@ -215,6 +220,9 @@ class Asyncpg(AsyncDriver):
             self.track(None)
         else:
             await self.run(["ROLLBACK"], False)
+
+    async def ensure_idle(self) -> None:
+        await self.rollback()  # asyncpg does not notice that PREPARE has ended its transaction.
 
     def idle_status(self) -> int:
         if self.connection.is_closed():
