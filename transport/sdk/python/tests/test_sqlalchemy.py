@@ -47,6 +47,17 @@ class EverySession(EveryStack):
         with self.assertRaises(sqlalchemy.exc.IntegrityError), self.block():
             self.stack.insert("billing", self.id, "duplicate")
 
+    def test_a_rollback_listener_can_add_to_the_next_transaction(self):
+        session = self.stack.sessions["orders"]
+        for end in (lambda _: 1 / 0, lambda tx: tx.add("flaky", {})):
+            id = next(ids)
+            sqlalchemy.event.listen(
+                session, "after_soft_rollback", lambda *_, id=id: self.stack.insert("orders", id, "failed"), once=True
+            )
+            self.assertRaises((ZeroDivisionError, decree.Aborted), self.block().run, end)
+            session.commit()
+            self.assertEqual(databases.admin.execute(stacks.SELECT % id).fetchall(), [("failed",)])
+
     def test_savepoints_work(self):
         with self.block():
             for db, session in self.stack.sessions.items():

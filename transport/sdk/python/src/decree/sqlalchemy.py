@@ -115,7 +115,7 @@ class _SessionWork:
             )
 
     def after_transaction_create(self, _session: Session, block: Any) -> None:
-        if not block.parent:
+        if self.opened and not block.parent:  # A listener of the final rollback may start the next transaction.
             # By the time of after_begin, the session would have waited for a connection out of order.
             block._connection_for_bind = self.refuse_after_rollback
 
@@ -123,7 +123,7 @@ class _SessionWork:
         self.adapters[0].refuse("the session was rolled back inside the block, so this work is not in the branch")
 
     def after_begin(self, _session: Session, block: Any, connection: Connection) -> None:
-        if block.nested:
+        if block.nested or not self.opened:
             return
         if not any(adapter.bind in (connection, connection.engine) for adapter in self.adapters):
             # This is a replica or another database. A function could write, which only the server can see.
@@ -142,7 +142,10 @@ class _SessionWork:
 
     def flush(self) -> bool:
         if not self.block.is_active:
-            raise PendingRollbackError("the session was rolled back inside the block, so it cannot commit")
+            raise PendingRollbackError(
+                "the session was rolled back inside the block, so it cannot commit; "
+                "call tx.abort() to end without an error, or use begin_nested() to undo part of the work"
+            )
         if not self.flushed:
             # This is the first half of Session.commit: it runs the before_commit listeners and flushes
             # until the session is clean. With flush() alone, their writes would come after PREPARE.
@@ -173,7 +176,8 @@ class _SessionWork:
                 self.block.rollback()
             elif state is SessionTransactionState.DEACTIVE and not self.flushed and self.session._is_clean():
                 self.block.close()
-            self.session.rollback()
+            else:
+                self.session.rollback()
         except BaseException:
             self.close()
             raise
