@@ -110,7 +110,7 @@ class EveryStack(Rules):
             self.stack.sql("orders", "DO $$ BEGIN RAISE SQLSTATE '40001'; END $$")
 
         for then, error in ((object, decree.Aborted), (conflict, self.stack.error)):
-            work = mock.Mock(side_effect=lambda tx, then=then: self.write() or tx.abort("é" * 100_000) or then())
+            work = mock.Mock(side_effect=lambda tx, then=then: self.write() or tx.abort("é\ud800" * 10**6) or then())
             with self.assertNoLogs("decree"):
                 self.assertRaises(error, self.block().run, work, key=f"key-{self.id}", attempts=3)
             self.assertEqual(work.call_count, 1)

@@ -17,6 +17,9 @@ from ._protocol import JSON, rejected_with
 
 log = logging.getLogger("decree")
 
+# decree keeps this many bytes of an abort's reason.
+MAX_REASON = 512
+
 
 class BaseTransaction:
     """What Transaction and AsyncTransaction have in common."""
@@ -72,6 +75,8 @@ class BaseTransaction:
         self._check_open()
         if not self._requested_abort:
             detail = str(reason or "the application called tx.abort")
+            # decree would reject an enormous or invalid text, and keep the prepared branches until the timeout.
+            detail = detail[:MAX_REASON].encode(errors="replace").decode()
             message = f"transaction {self.txid} was aborted: {detail}"
             self._requested_abort = Aborted(message, self.txid, "client", "", detail)
 
