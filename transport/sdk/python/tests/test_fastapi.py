@@ -26,6 +26,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 from sqlmodel.ext.asyncio.session import AsyncSession
 
 import decree
+from decree._sqlalchemy_handover import _warn_of_other_session
 
 setUpModule = databases.set_up_module
 ENDS_LATE = tuple(map(int, fastapi.__version__.split(".")[:2])) >= (0, 118)
@@ -302,6 +303,28 @@ class Sync(bridge.InLoop, unittest.TestCase):
         get_session = self.get_session(None)
         self.assertRaises(TypeError, self.transaction, orders=get_session)
         self.assertRaises(decree.Refused, self.transaction, orders=Depends(get_session, use_cache=False))
+
+    def test_rejects_an_endpoint_that_would_run_after_the_block(self):
+        def endpoint():
+            yield self.fail()
+
+        self.app = fastapi.FastAPI(dependencies=[Depends(self.transaction(**self.sessions))])
+        self.app.post("/{id}")(endpoint)
+        self.assertRegex(str(self.post(500, NEITHER).error), "the endpoint is a generator")
+        self.assertRaisesRegex(TypeError, r"\.run\(", self.transaction, **self.sessions, attempts=3)
+
+    def test_warns_once_if_a_second_session_commits_a_write(self):
+        def work(r, write):
+            with sqlmodel.Session(self.engines["orders"]) as other, other.begin():
+                other.add(Item(id=next(ids), note="note")) if write else other.get(Item, self.user)
+            r.tasks.add_task(self.handler(lambda: (create(r.orders, next(ids)), r.orders.close())))
+            return place_order(r)
+
+        _warn_of_other_session.cache_clear()
+        for write, logs in ((False, self.assertNoLogs), (True, self.assertLogs), (True, self.assertNoLogs)):
+            self.serve(lambda r, write=write: work(r, write))
+            with logs("decree"):
+                self.post(201, BOTH)
 
     def test_a_block_in_an_own_dependency_ends_before_the_response(self):
         def with_a_failing_hook(r):

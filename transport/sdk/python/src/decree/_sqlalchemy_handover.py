@@ -3,12 +3,16 @@
 The session took its connection out of order, so it should give it back. That is harmless only if the
 transaction has done nothing but read. A database cannot report that: PostgreSQL does not list a custom
 setting such as a tenant, and MySQL shows writes only to privileged users. So the statements are recorded.
+
+The same listener notices a session of the request that was not handed over, and so commits alone.
 """
 
 import re
 import warnings
 import weakref
 from collections.abc import Mapping
+from contextvars import ContextVar
+from functools import cache, partial
 from typing import Any
 
 from sqlalchemy import Connection, event, inspect
@@ -17,6 +21,7 @@ from sqlalchemy.orm import Session
 from ._errors import Refused
 from ._protocol import may_write
 from ._sqlalchemy_binds import Bind
+from ._transaction import BaseTransaction, log
 from .sqlalchemy import _listeners_of
 
 # A transaction with more distinct statements is assumed to have done more than read.
@@ -32,6 +37,9 @@ _HARMLESS = re.compile(
     "|over|select|sum|then|trim|union|upper|using|varchar|when|where",
     re.IGNORECASE,
 )
+
+# The request's transaction, and the names of its participants by engine.
+_request: ContextVar[tuple[BaseTransaction, dict[Bind, str]]] = ContextVar("decree_request")
 
 
 def record_statements() -> None:
@@ -56,6 +64,29 @@ def _after_begin(_session: Session, transaction: Any, connection: Connection) ->
         return sql, parameters
 
     _listeners_of(connection, "before_cursor_execute").append(record)
+    _listeners_of(connection, "commit").append(partial(_before_other_commit, statements))
+
+
+def watch_other_sessions(tx: BaseTransaction, participants: Mapping[str, tuple[Session, Bind]]) -> None:
+    _request.set((tx, {bind: name for name, (_, bind) in participants.items()}))
+
+
+def _before_other_commit(statements: set[str], connection: Connection) -> None:
+    if not (request := _request.get(None)):
+        return
+    tx, names = request
+    if tx._open and connection.engine in names and any(map(may_write, statements)):
+        _warn_of_other_session(names[connection.engine])
+
+
+@cache  # The commit may be deliberate, as for an audit log, so one warning is enough.
+def _warn_of_other_session(participant: str) -> None:
+    log.warning(
+        "participant %r: a second session has committed during a request, and an abort will not undo that; use the "
+        "session that decree's dependency was given, with the same scope and not below Security(..., scopes=...)",
+        participant,
+        stack_info=True,
+    )
 
 
 def _is_plain_read(sql: str) -> bool:

@@ -11,6 +11,7 @@ from typing import Annotated, Any, TypeVar, get_args
 import fastapi
 from anyio import CapacityLimiter, to_thread
 from anyio.lowlevel import RunVar
+from fastapi.requests import HTTPConnection
 from sqlalchemy.util import ThreadLocalRegistry, greenlet_spawn
 
 from . import sqlalchemy
@@ -19,7 +20,7 @@ from ._errors import Refused, record_outcome
 from ._io import AsyncIO
 from ._protocol import settings
 from ._sqlalchemy_binds import FlushOnCommit, resolve
-from ._sqlalchemy_handover import hand_over, holds_connection, read_again, record_statements
+from ._sqlalchemy_handover import hand_over, holds_connection, read_again, record_statements, watch_other_sessions
 from ._transaction import AsyncTransaction, Transaction, latest
 
 __all__ = ["async_transaction", "transaction"]
@@ -68,13 +69,17 @@ def _dependency(
     settings(options["isolation"], options["lock_timeout"])  # A mistake should stop the application's start.
     pairs = {name: value if isinstance(value, tuple) else (value, None) for name, value in sessions.items()}
 
-    async def around_endpoint(**given: Any) -> AsyncIterator[Any]:
+    async def around_endpoint(request: HTTPConnection, **given: Any) -> AsyncIterator[Any]:
+        endpoint = request.scope.get("endpoint")
+        if inspect.isgeneratorfunction(endpoint) or inspect.isasyncgenfunction(endpoint):
+            raise Refused("the endpoint is a generator, so its work would run after the commit; open a block inside it")
         values = {name: (given[f"session{i}"], engine) for i, (name, (_, engine)) in enumerate(pairs.items())}
         async with block(values) as tx:
             yield tx
 
     vars(around_endpoint)["__signature__"] = inspect.Signature(
-        [
+        [inspect.Parameter("request", inspect.Parameter.KEYWORD_ONLY, annotation=HTTPConnection)]
+        + [
             inspect.Parameter(f"session{i}", inspect.Parameter.KEYWORD_ONLY, default=_declaration(name, declared))
             for i, (name, (declared, _)) in enumerate(pairs.items())
         ]
@@ -97,6 +102,8 @@ def _declaration(name: str, declared: Any) -> Any:
             if not item.use_cache:
                 raise Refused(f"participant {name!r}: with use_cache=False, the endpoint would get another session")
             return item
+    if name in ("attempts", "key"):
+        raise TypeError(f"a dependency cannot repeat or skip its endpoint; call .run(function, {name}=...) in it")
     raise TypeError(f"expected {name}=Depends(get_session), or an Annotated type that has it, not {declared!r}")
 
 
@@ -114,6 +121,7 @@ async def _async_request(values: Mapping[str, Any], options: Mapping[str, Any]) 
     continued = await greenlet_spawn(hand_over, participants, bool(options["isolation"]))
     databases: Any = {name: FlushOnCommit(values[name], pair[0] in continued) for name, pair in participants.items()}
     async with sqlalchemy.async_transaction(**options, **databases) as tx:
+        watch_other_sessions(tx, participants)
         if options["isolation"]:
             await greenlet_spawn(read_again, participants)
         yield tx
@@ -141,6 +149,7 @@ async def _request(
     try:
         tx = await _in_thread(block.__enter__, None if holds else waiting.get())
         latest.set(tx)  # The thread had a copy of the context, and the endpoint will get another.
+        watch_other_sessions(tx, participants)
         if options["isolation"]:
             await _in_thread(lambda: read_again(participants))
         yield tx
