@@ -18,6 +18,7 @@ import stacks
 from block_rules import requests
 from bridge import wait
 from databases import TABLE, URLS, ids
+from django.http import HttpResponse
 from every_stack import EveryAsyncStack, EveryStack
 
 import decree
@@ -191,6 +192,17 @@ class Django(EveryStack, unittest.TestCase):
                 with suppress(self.stack.error), self.stack.plain(db):
                     self.stack.insert(db, self.id, "duplicate")
         self.assert_written(True)
+
+    def test_a_view_keeps_its_error_response_after_a_lost_connection(self):
+        @self.block()
+        def view():
+            self.write()
+            with suppress(self.stack.error):
+                self.stack.sql("orders", "SELECT pg_terminate_backend(pg_backend_pid())")
+            return HttpResponse(status=503)
+
+        self.assertEqual(view().status_code, 503)
+        self.assert_written(False)
 
     def test_a_hook_can_write_to_any_database(self):
         with self.block() as tx:

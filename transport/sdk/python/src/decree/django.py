@@ -15,7 +15,7 @@ from django.http.response import HttpResponseBase
 
 from ._block import Block, checked
 from ._cluster import Cluster
-from ._drivers import IN_ERROR, Driver
+from ._drivers import IN_ERROR, UNKNOWN, Driver
 from ._errors import Aborted, Refused
 from ._simulation import SimulatedClient, Simulation
 from ._transaction import Transaction
@@ -243,7 +243,7 @@ def _test_case_blocks(connection: Any) -> list[Any]:
 
 def _has_failed(connection: Any) -> bool:
     # Django does not notice an error in a raw statement.
-    return connection.needs_rollback or driver_for(connection.connection).status() == IN_ERROR
+    return connection.needs_rollback or driver_for(connection.connection).status() in (IN_ERROR, UNKNOWN)
 
 
 class _Block(Block[str]):
