@@ -16,6 +16,13 @@ class Protocol(unittest.TestCase):
         lock = int.from_bytes(hashlib.sha256(f"a{txid}".encode()).digest()[:8], "big", signed=True)
         self.assertEqual(sql["begin"], [f"{txid}; {0x01890A5DAC96} {lock}"])
 
+    def test_closes_all_cursors_only_after_the_application_has(self):
+        template = {"dialect": "postgres", "prepare": ["CLOSE guard"]}
+        for query, want in (("SELECT 1; close /**/ all", "CLOSE ALL"), ("SELECT '; CLOSE ALL'", "CLOSE guard")):
+            sql = Statements(template, "")
+            sql.allow_close_all(query)
+            self.assertEqual(sql["prepare"], [want])
+
     def test_keeps_a_bounded_number_of_templates(self):
         templates = Templates()
         for shape in range(2 * MAX_TEMPLATES):

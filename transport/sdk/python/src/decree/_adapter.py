@@ -117,8 +117,10 @@ class Adapter(ABC, Generic[T]):
             raise Refused(f"the block of transaction {self._sql.txid} has ended", self._sql.txid)
         if self._failure or not self.driver or self.driver.status() == IDLE:
             self.refuse()
-        if isinstance(sql, str) and ends_transaction(sql, self._sql.postgres):
-            self.refuse()
+        if isinstance(sql, str):
+            if ends_transaction(sql, self._sql.postgres):
+                self.refuse()
+            self._sql.allow_close_all(sql)
 
     async def _call(self, method: Callable[..., Any], *args: object) -> Any:
         """Calls one of the methods that may wait."""

@@ -73,6 +73,12 @@ class Statements:
         if last == "BEGIN READ ONLY":
             self.sql, self.reopens = self.sql | {"prepare": statements}, False
 
+    def allow_close_all(self, sql: str) -> None:
+        """If the application's SQL closes all cursors, "prepare" can no longer close its own by name."""
+        if self.postgres and "close" in sql.lower() and _CLOSE_ALL.search(_QUOTED.sub(" ", sql)):
+            prepare = ["CLOSE ALL" if s.startswith("CLOSE ") else s for s in self.sql["prepare"]]
+            self.sql = self.sql | {"prepare": prepare}
+
     def __getitem__(self, step: str) -> list[str]:
         statements = self.sql.get(step) or ()
         if self.postgres and step in ("begin", "prepare"):
@@ -132,6 +138,7 @@ _QUOTED = re.compile(
     rf"""{_COMMENT}|\be'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(?<![\w$])(\$\w*\$).*?\1""", re.IGNORECASE | re.DOTALL
 )
 _END = r"\s*(?:commit|abort|rollback(?!\s+(?:work\s+|transaction\s+)?to\b))\b"
+_CLOSE_ALL = re.compile(r"(?:^|;)\s*close\s+all\b", re.IGNORECASE)
 _MAY_END = re.compile(r"\s*(?:commit|abort|rollback|end|--|/\*)", re.IGNORECASE)
 # After a semicolon, END can also close the body of a function.
 _FIRST_ENDS, _LATER_ENDS = re.compile(rf"{_END}|\s*end\b", re.IGNORECASE), re.compile(f";{_END}", re.IGNORECASE)

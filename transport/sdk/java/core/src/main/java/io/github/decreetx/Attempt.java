@@ -41,7 +41,7 @@ final class Attempt implements DecreeTransaction {
     private final List<Branch> branches = new CopyOnWriteArrayList<>();
     /** The first error that rules out a commit, whatever the application does. */
     private final AtomicReference<RuntimeException> failure = new AtomicReference<>();
-    /** Unlike a failure, this lets the application go on running statements. */
+    /** Unlike a failure, this lets the application continue to run statements. */
     private volatile AbortedException requestedAbort;
     private volatile String abortReason = "the application rolled back";
     /** Changes to COMMITTING and ENDED under the monitor, which keeps a timeout from interfering with a commit. */
