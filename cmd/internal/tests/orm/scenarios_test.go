@@ -77,6 +77,9 @@ var scenarios = []scenario{
 		equal(t, "the number of hooks that ran after an abort", len(got.Hooks), 0)
 		got = p.run(t, order(id, hook(orders, id), hook(billing, id)), "committed")
 		equal(t, "what the hooks read", got.Hooks, []string{note, note})
+		id = w.newID() // In Java, a key makes it a block.
+		got = p.run(t, withKey(id, order(id, hook(orders, id))), "committed")
+		equal(t, "what the hook read with a key", got.Hooks, []string{note})
 	}},
 	{"ReadYourOwnWrites", func(t *testing.T, w *world, p *program, id int64) {
 		r := order(id, read(orders, id), read(billing, id))
