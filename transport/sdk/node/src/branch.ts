@@ -12,6 +12,9 @@ let inOrderUntil = 0;
 
 /** Runs the library's statements for one database of a block. */
 export class Branch {
+  /** Whether the application has sent CLOSE ALL, so that the cursor which sql.prepare closes may be gone. */
+  closedCursors = false;
+
   readonly #fill: (statement: string) => string;
   #session?: Session;
   /** The session in which the function ran. It stays here after it is closed, for its hooks. */
@@ -95,7 +98,8 @@ export class Branch {
   }
 
   async prepare(): Promise<void> {
-    const { prepare = [] } = this.sql;
+    const prepare = [...(this.sql.prepare ?? [])];
+    if (this.closedCursors && prepare[0]?.startsWith("CLOSE ")) prepare[0] = "CLOSE ALL";
     const needsCommit = this.database.managed || !EMPTY_TRANSACTION.test(prepare.at(-1) ?? "");
     this.#state = "preparing";
     await this.#run(needsCommit ? prepare : prepare.slice(0, -1));

@@ -13,13 +13,21 @@ const HEAD_LENGTH = 40;
  * differently, so only the first statement is read there.
  */
 export function endsTransaction(dialect: string, sql: string): boolean {
-  if (!KEYWORD.test(sql)) return false;
+  return KEYWORD.test(sql) && hasStatement(dialect, sql, ENDING);
+}
+
+/** Reports whether SQL has PostgreSQL's CLOSE ALL, which also closes the cursor that sql.begin opens. */
+export function closesAllCursors(dialect: string, sql: string): boolean {
+  return dialect === "postgres" && /\bclose\b/i.test(sql) && hasStatement(dialect, sql, /^close all $/);
+}
+
+function hasStatement(dialect: string, sql: string, start: RegExp): boolean {
   let head = "";
   let previous = "";
   let inFunctionBody = false;
   for (const token of tokens(sql)) {
     if (token === ";") {
-      if (ENDING.test(head) || dialect !== "postgres") break;
+      if (start.test(head) || dialect !== "postgres") break;
       if (!inFunctionBody) head = "";
     } else if (head.length < HEAD_LENGTH) {
       head += `${token} `;
@@ -29,7 +37,7 @@ export function endsTransaction(dialect: string, sql: string): boolean {
     if (token === "end" && (previous === ";" || previous === "atomic")) inFunctionBody = false;
     previous = token;
   }
-  return ENDING.test(head);
+  return start.test(head);
 }
 
 /** Yields PostgreSQL's tokens in lower case, without comments. Of quoted text, it yields only the opening quote. */

@@ -8,7 +8,7 @@ import { type BlockSettings, LONGEST_TIMER_MS } from "./options.js";
 import { type Decision, errorOf, reasonOf } from "./outcome.js";
 import type { Protocol } from "./protocol.js";
 import { isRetryable } from "./retry.js";
-import { endsTransaction } from "./sql.js";
+import { closesAllCursors, endsTransaction } from "./sql.js";
 
 /** The HTTP header that carries a transaction to another service. It is in lower case, as in Node's request.headers. */
 export const HEADER = "decree-transaction";
@@ -71,7 +71,7 @@ export class Attempt {
         throw new RefusedError(`participant "${name}" is registered as ${registered}, but its adapter is for ${database.dialect}`, txid);
       }
       this.#participants.add(name);
-      this.#branches.push(new Branch(name, database, sql, txid, this.#context(sql.dialect, limitMs)));
+      this.#branches.push(new Branch(name, database, sql, txid, this.#context(i, sql.dialect, limitMs)));
     }
     // A joined block does not know the transaction's timeout, so it only replaces the limit of an ORM that has one.
     if (this.#branches.some(({ database }) => !joined || database.managed)) {
@@ -269,7 +269,7 @@ export class Attempt {
     }
   }
 
-  #context(dialect: string, limitMs: number): BlockContext {
+  #context(index: number, dialect: string, limitMs: number): BlockContext {
     const fail = (error: unknown) => {
       this.#failure ??= asError(error);
       throw error;
@@ -280,6 +280,7 @@ export class Attempt {
       if (sql && endsTransaction(dialect, sql)) {
         fail(new RefusedError("do not send COMMIT or ROLLBACK in this transaction; return to commit it, or throw to abort it", this.protocol.txid));
       }
+      if (sql && closesAllCursors(dialect, sql)) this.#branches[index]!.closedCursors = true;
       if (sql !== undefined) noteStatement(block);
     };
     const { txid, joined } = this.protocol;

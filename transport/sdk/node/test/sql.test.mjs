@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { endsTransaction } from "../dist/sql.js";
+import { closesAllCursors, endsTransaction } from "../dist/sql.js";
 
 test("statements that end a transaction are found", () => {
   for (const sql of [
@@ -11,6 +11,11 @@ test("statements that end a transaction are found", () => {
     "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; END; END",
   ]) assert.ok(endsTransaction("postgres", sql), sql);
   assert.ok(endsTransaction("mysql", "rollback;"));
+});
+
+test("CLOSE ALL is found outside quoted text", () => {
+  for (const sql of ["CLOSE ALL", "SELECT 1; close /* every one */ all; SELECT 2"]) assert.ok(closesAllCursors("postgres", sql), sql);
+  for (const sql of ['CLOSE "all"', "CLOSE all_rows", "SELECT '; CLOSE ALL'", "-- CLOSE ALL"]) assert.ok(!closesAllCursors("postgres", sql), sql);
 });
 
 test("savepoints, quoted text and function bodies do not end a transaction", () => {
