@@ -152,19 +152,26 @@ for (const storageDriver of ["ASYNC_LOCAL_STORAGE", "CLS_HOOKED"]) for (const am
       await repository.save({ id, note: "tea" });
     }, { propagation });
 
+    const rows = async (program) => (await observe(db, events, program)).rows;
+    const fromHandle = ([a]) => run(({ billing }) => method(a, "REQUIRES_NEW", billing.getRepository("item").extend({})).then(outOfStock));
+    assert.deepEqual(await rows(fromHandle), [false, false], "a repository of the handle");
+    if (!ambient) {
+      assert.deepEqual(await rows(([a, b]) => run(() => method(a).then(() => injected.save({ id: b, note: "audit" })).then(outOfStock))), [true, true]);
+      const inMethod = ([a, b]) => run(({ billing }) => method(a, "REQUIRED", billing.withRepository(injected)).then(() => method(b))).then(outOfStock);
+      assert.deepEqual(await rows((ids) => plugin.runInTransaction(() => inMethod(ids))), [true, false]);
+      return db.join(() => method(newID()));
+    }
+
     for (const propagation of Object.values(plugin.Propagation)) for (const end of [() => {}, outOfStock]) {
       const work = ([a, b]) => () => method(a).then(() => method(b, propagation)).then(nextTurn).then(() => end(events.push("end")));
       const want = await observe(db, events, (ids) => plugin.runInTransaction(work(ids)));
       assert.deepEqual({ propagation, ...await observe(db, events, (ids) => run(work(ids))) }, { propagation, ...want });
     }
 
-    const rows = async (program) => (await observe(db, events, program)).rows;
     const concurrent = ([a, b]) => Promise.allSettled([run(() => method(a)), run(() => method(b).then(outOfStock))]);
     assert.deepEqual(await rows((ids) => plugin.runInTransaction(() => concurrent(ids).then(outOfStock))), [true, false], "blocks inside a method");
-    const fromHandle = ([a]) => run(({ billing }) => method(a, "REQUIRES_NEW", billing.getRepository("item").extend({})).then(outOfStock));
-    assert.deepEqual(await rows(fromHandle), [false, false], "a repository of the handle");
     const separately = ([a, b]) => run(() => outsideTransaction(() => method(a)).then(() => db.plain((handle) => db.insert(handle, b, "tea"))).then(outOfStock));
-    if (ambient) assert.deepEqual(await rows(separately), [true, false]);
-    await assert.rejects(db.join(() => method(newID())), refused(/runOnTransactionCommit/));
+    assert.deepEqual(await rows(separately), [true, false]);
+    await assert.rejects(db.join(() => method(newID()), { ambient }), refused(/runOnTransactionCommit/));
   });
 }

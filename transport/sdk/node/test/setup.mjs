@@ -23,7 +23,7 @@ export async function open(name, options) {
   return {
     ...db,
     run: (work, settings) => decree.transaction({ billing: db.adapter(db.root), ...settings }, work),
-    join: (work) => decree.transaction({}, ({ tx }) => decree.join(tx.header, { billing: db.adapter(db.root) }, work)),
+    join: (work, settings) => decree.transaction({}, ({ tx }) => decree.join(tx.header, { billing: db.adapter(db.root), ...settings }, work)),
     exists: async (id) => Boolean(await db.read(db.root, id)),
   };
 }

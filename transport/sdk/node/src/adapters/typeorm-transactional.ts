@@ -1,5 +1,5 @@
 // typeorm-transactional sends every repository to the manager in its own context, and keeps its hooks in an emitter there.
-// A block sets both, as a method with Propagation.REQUIRES_NEW does.
+// An ambient block sets both, as a method with Propagation.REQUIRES_NEW does.
 import { AsyncLocalStorage } from "node:async_hooks";
 import { EventEmitter } from "node:events";
 import { captureContext, type Context } from "../ambient.js";
@@ -35,7 +35,6 @@ export async function findPlugin(source: object, block: BlockContext, context?: 
     if (module?.getDataSourceByName(name) === source) context = module.getTransactionalContext();
   }
   if (context) return new Plugin(context, `${SOURCE_NAME}/${name}`, block);
-  if (!block.ambient) return undefined;
   const advice = "pass the result of initializeTransactionalContext() as typeorm(source, { transactional })";
   throw new RefusedError(`the application's copy of typeorm-transactional cannot be imported; ${advice}`, block.txid);
 }

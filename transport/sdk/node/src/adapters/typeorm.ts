@@ -38,7 +38,7 @@ export interface Source extends DataSource<Manager> {
 }
 
 export interface TypeormOptions {
-  /** What typeorm-transactional's initializeTransactionalContext returned. It is needed only in a bundled application. */
+  /** What typeorm-transactional's initializeTransactionalContext returned. Only ambient blocks need it, in a bundled application. */
   transactional?: TransactionalContext;
 }
 
@@ -59,7 +59,7 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
   if (block.joined && source.subscribers.some((subscriber) => subscriber.afterTransactionCommit)) {
     throw new RefusedError("a joined transaction ends before the decision, so its DataSource cannot have a subscriber with afterTransactionCommit", block.txid);
   }
-  const plugin = await findPlugin(source, block, options.transactional);
+  const plugin = block.ambient ? await findPlugin(source, block, options.transactional) : undefined;
   // A second runner holds the branch's connection, which must return to the pool before the subscribers run.
   const [holder, runner] = [source.createQueryRunner("master"), source.createQueryRunner("master")];
   const connection = await holder.connect();
