@@ -32,14 +32,33 @@ interface Scope {
   outside: Context;
   redirections: Map<unknown, Redirection>;
   level: Level;
+  /** The savepoints whose functions have started the calling code. */
+  startedBy?: Savepoint[];
+}
+
+/** What has happened during a savepoint that replaces one of the application's transactions. */
+interface Savepoint {
+  block: BlockContext;
+  /** How many statements concurrent code has run. */
+  foreign: number;
+  /** That count at each SAVEPOINT statement of the transaction itself, by name. */
+  foreignAt: Map<string, number>;
+  undidForeign?: boolean;
+  /** Whether the transaction's function has thrown. */
+  failed?: boolean;
 }
 
 type Method = (...args: unknown[]) => unknown;
 
+/** Wraps a transaction's function. Once it has thrown, the statements of code that it left running are refused. */
+type Track = <A extends unknown[], R>(work: (...args: A) => R | PromiseLike<R>) => (...args: A) => Promise<R>;
+
+const SAVEPOINT = /^(rollback to )?savepoint (\w+)/i;
+
 const storage = new AsyncLocalStorage<Scope | undefined>();
 const intercepted = new WeakMap<object, Map<string, Method>>();
-/** The open savepoints of each branch, and whether concurrent code has run a statement during each. */
-const savepoints = new WeakMap<BlockContext, Map<Level, boolean>>();
+/** The open savepoints of each branch. */
+const savepoints = new WeakMap<BlockContext, Map<Level, Savepoint>>();
 
 /** Returns the `tx` of the ambient block that the calling code runs in. Throws RefusedError if there is none. */
 export function currentTransaction(): Transaction {
@@ -100,22 +119,26 @@ export function intercept<T extends object>(target: T, names: string[], rootOf: 
  * Runs one of the application's transactions, given a function that runs it as a savepoint. Concurrent ones take turns, because
  * savepoints cannot overlap. All databases share one queue, so that two transactions cannot wait for each other.
  */
-export async function nest<T>(block: BlockContext, isolation: string | undefined, savepoint: () => PromiseLike<T>): Promise<T> {
+export async function nest<T>(block: BlockContext, isolation: string | undefined, savepoint: (track: Track) => PromiseLike<T>): Promise<T> {
   block.check();
+  refuseAfterFailure(block);
   requireIncludedIsolation(block, isolation);
   const [parent] = openLevels();
-  if (!parent) return await savepoint();
+  if (!parent) return await savepoint((work) => async (...args) => await work(...args));
   const level: Level = { parent, pending: 0 };
-  const open = savepoints.get(block) ?? new Map<Level, boolean>();
+  const open = savepoints.get(block) ?? new Map<Level, Savepoint>();
+  const state: Savepoint = { block, foreign: 0, foreignAt: new Map() };
   savepoints.set(block, open);
   parent.pending++;
   const result = storage.run({ ...storage.getStore()!, level }, async () => {
-    await parent.queue;
-    open.set(level, false);
     try {
-      return await savepoint();
+      await waitForTurn(block, parent.queue);
+      open.set(level, state);
+      const value = await savepoint((work) => (...args) => runTracked(state, () => work(...args)));
+      if (state.undidForeign) refuseSharedRollback(block);
+      return value;
     } catch (error) {
-      if (open.get(level)) refuseSharedRollback(block, error);
+      if (state.foreign > 0) refuseSharedRollback(block, error);
       throw error;
     } finally {
       open.delete(level);
@@ -128,10 +151,45 @@ export async function nest<T>(block: BlockContext, isolation: string | undefined
   return result;
 }
 
+/** The earlier transaction may itself be waiting for this one, which would otherwise keep the block from ever returning. */
+async function waitForTurn(block: BlockContext, turn: Promise<unknown> = Promise.resolve()): Promise<void> {
+  const expired = await new Promise((resolve) => {
+    const timer = setTimeout(resolve, block.limitMs, true);
+    void turn.then(() => resolve(false)).finally(() => clearTimeout(timer));
+  });
+  block.check();
+  if (expired) block.fail(stillOpen(block.txid));
+}
+
+function runTracked<T>(savepoint: Savepoint, work: () => T | PromiseLike<T>): Promise<T> {
+  const scope = storage.getStore()!;
+  return storage.run({ ...scope, startedBy: [...(scope.startedBy ?? []), savepoint] }, async () => {
+    try {
+      return await work();
+    } catch (error) {
+      savepoint.failed = true;
+      throw error;
+    }
+  });
+}
+
+/** A statement that followed the rollback to its savepoint would commit with the block. */
+function refuseAfterFailure(block: BlockContext): void {
+  if (!storage.getStore()?.startedBy?.some((savepoint) => savepoint.failed && savepoint.block === block)) return;
+  throw new RefusedError("the nested transaction that started this query has failed; await every call that it makes", block.txid);
+}
+
 /** Records that the calling code runs a statement, which the rollback of another's savepoint would undo. */
-export function noteStatement(block: BlockContext): void {
+export function noteStatement(block: BlockContext, sql: string): void {
   const open = savepoints.get(block);
-  for (const level of open?.keys() ?? []) if (!openLevels().includes(level)) open!.set(level, true);
+  if (!open) return;
+  refuseAfterFailure(block);
+  const [, rollback, name] = SAVEPOINT.exec(sql) ?? [];
+  for (const [level, savepoint] of open) {
+    if (!openLevels().includes(level)) savepoint.foreign++;
+    else if (name && rollback) savepoint.undidForeign ||= savepoint.foreign > (savepoint.foreignAt.get(name) ?? 0);
+    else if (name) savepoint.foreignAt.set(name, savepoint.foreign);
+  }
 }
 
 /** Returns the levels that the calling code is in, innermost first. */

@@ -281,7 +281,7 @@ export class Attempt {
         fail(new RefusedError("do not send COMMIT or ROLLBACK in this transaction; return to commit it, or throw to abort it", this.protocol.txid));
       }
       if (sql && closesAllCursors(dialect, sql)) this.#branches[index]!.closedCursors = true;
-      if (sql !== undefined) noteStatement(block);
+      if (sql !== undefined) noteStatement(block, sql);
     };
     const { txid, joined } = this.protocol;
     const { ambient, branchOptions: { isolation } } = this.settings;

@@ -1,6 +1,7 @@
 // These tests run data code that uses only the ORM's own objects inside ambient blocks.
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { currentTransaction, outsideTransaction } from "@decree-tx/client";
 import { decree, newID, onMySQL, open, openFor, outOfStock, refused } from "./setup.mjs";
 
@@ -88,6 +89,27 @@ for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["p
       await db.plain(() => (opened.open(), written.then(outOfStock))).catch(() => {});
     }), /out of stock/));
 
+    if (name === "knex" || name.startsWith("drizzle")) {
+      check("a rollback inside a successful transaction cannot undo a concurrent write", [false, true], async (during, earlier) => {
+        const concurrently = (id, work) => run(() => {
+          const opened = gate();
+          const written = opened.then(() => write(id));
+          return db.plain((handle) => work(handle, () => (opened.open(), written)).catch(() => {}));
+        });
+        await assert.rejects(concurrently(during, (handle, other) => db.nest(handle, () => other().then(outOfStock))), refused(/also undo/));
+        await concurrently(earlier, (handle, other) => other().then(() => db.nest(handle, outOfStock)));
+        if (name === "knex") await assert.rejects(concurrently(during, (trx, other) => other().then(() => trx.rollback())), refused(/also undo/));
+      });
+    }
+
+    check("a failed transaction cannot write after its rollback", [false, true], (late, kept) => run(async () => {
+      const failed = gate();
+      let written;
+      await db.plain((handle) => Promise.all([outOfStock(), (written = failed.then(() => write(late, handle)))])).catch(failed.open);
+      await assert.rejects(written);
+      await write(kept);
+    }));
+
     check("a transaction that is still open aborts the block", [false], (id) =>
       assert.rejects(run(() => new Promise((done) => void db.plain(() => write(id).then(done).then(gate)))), refused(/still open/)));
 
@@ -114,6 +136,17 @@ for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["p
     }
 
     if (name.startsWith("prisma")) {
+      check("an operation with several statements stays on one side of a savepoint", [true, false], (kept, undone) => run(async () => {
+        const start = (id) => {
+          const operation = db.root.item.upsert({ where: { id }, create: { id, note: "tea" }, update: {} }).then();
+          return nextTurn([operation]);
+        };
+        const operations = await start(kept);
+        await db.plain(() => Promise.all(operations).then(outOfStock)).catch(() => {});
+        await db.plain(async () => outOfStock(operations.push(...await start(undone)))).catch(() => {});
+        await Promise.all(operations);
+      }));
+
       check("an extension that wraps each query in a batch takes part", [false, true], async (undone, kept) => {
         const inBatch = async ({ args, query }) => (await db.root.$transaction([db.root.$executeRaw`SELECT set_config('app.tenant', '1', true)`, query(args)]))[1];
         const extended = db.root.$extends({ query: { $allModels: { $allOperations: inBatch } } });
@@ -134,6 +167,11 @@ for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["p
         return aborting(() => Promise.all([repository.save({ id: a, note: "tea" }), builder.execute(), repository.manager.transaction((handle) => write(c, handle))]));
       });
 
+      test("transactions that wait for each other fail at the timeout", () => assert.rejects(run(() => {
+        const both = [db.plain(() => both[1]), db.plain(async () => {})];
+        return Promise.all(both);
+      }, { timeoutMs: 500 }), { name: "AbortedError" }));
+
       async function manually(id, end, meanwhile) {
         const runner = db.root.createQueryRunner();
         await runner.connect();
@@ -141,13 +179,17 @@ for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["p
         await runner.manager.save("item", { id, note: "tea" });
         await meanwhile?.();
         await runner[`${end}Transaction`]();
+        if (runner.isTransactionActive) await runner.rollbackTransaction();
         await runner.release();
+        await assert.rejects(runner.query("SELECT 1"), /already released/);
       }
 
       check("a query runner's transaction is a savepoint", [false, true, true, false], async (a, b, c, d) => {
         await run(() => manually(a, "rollback").then(() => Promise.all([manually(b, "commit"), manually(c, "commit")])));
         await aborting(() => manually(d, "commit"));
       });
+
+      check("a query runner's transaction can overlap with another", [true, true], (a, b) => run(() => Promise.all([manually(a, "commit"), db.plain(() => write(b))])));
 
       check("a query runner's rollback cannot undo other code's write", [false, false], (a, b) =>
         assert.rejects(run(() => manually(a, "rollback", () => write(b)).catch(() => {})), refused(/also undo/)));

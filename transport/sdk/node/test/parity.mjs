@@ -121,6 +121,16 @@ describe("TypeORM's subscribers", () => {
     assert.ok(await db.exists(id));
   });
 
+  for (const ambient of [false, true]) test(`a subscriber can run a transaction after the commit${ambient ? " of an ambient block" : ""}`, async (t) => {
+    const db = await openFor(t, "typeorm", { max: 1 });
+    const ids = [newID(), newID()];
+    const pending = [...ids];
+    const afterTransactionCommit = ({ manager }) => Promise.all(pending.splice(0).map((id) => manager.transaction((own) => db.insert(own, id, "tea"))));
+    db.root.subscribers.push({ afterTransactionCommit });
+    await db.run(({ billing }) => db.nest(billing, () => {}), { ambient });
+    assert.deepEqual(await Promise.all(ids.map(db.exists)), [true, true]);
+  });
+
   test("concurrent blocks in two databases can all query after their commit", async (t) => {
     const [db, other] = [await openFor(t, "typeorm", { max: 6 }), await openFor(t, "typeorm", { max: 6, type: "postgres", url: process.env.ORDERS_URL })];
     let seen = 0;
@@ -170,6 +180,15 @@ for (const storageDriver of ["ASYNC_LOCAL_STORAGE", "CLS_HOOKED"]) for (const am
 
     const concurrent = ([a, b]) => Promise.allSettled([run(() => method(a)), run(() => method(b).then(outOfStock))]);
     assert.deepEqual(await rows((ids) => plugin.runInTransaction(() => concurrent(ids).then(outOfStock))), [true, false], "blocks inside a method");
+    const besideSeparate = ([a, b]) => run(async () => {
+      let separate;
+      const finish = await new Promise((opened) => {
+        separate = plugin.runInTransaction(() => method(a).then(() => new Promise(opened)), { propagation: "REQUIRES_NEW" });
+      });
+      await method(b).finally(finish);
+      await separate.then(outOfStock);
+    });
+    assert.deepEqual(await rows(besideSeparate), [true, false], "a write during a separate transaction");
     const separately = ([a, b]) => run(() => outsideTransaction(() => method(a)).then(() => db.plain((handle) => db.insert(handle, b, "tea"))).then(outOfStock));
     assert.deepEqual(await rows(separately), [true, false]);
     await assert.rejects(db.join(() => method(newID()), { ambient }), refused(/runOnTransactionCommit/));

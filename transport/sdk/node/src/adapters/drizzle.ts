@@ -53,7 +53,7 @@ function redirect(session: object, handle: object, { root, methods }: Redirectio
   const transaction = (work: () => Promise<never>, config?: { isolationLevel?: string }) => {
     // Drizzle names a savepoint after its depth, so each transaction gets its own range of depths.
     const parent = Object.create(handle, { nestedIndex: { value: 1000 * ++count } }) as Drizzle<unknown>;
-    return nest(block, config?.isolationLevel, () => parent.transaction(work));
+    return nest(block, config?.isolationLevel, (track) => parent.transaction(track(work)));
   };
   return { root, methods: { ...methods, transaction } };
 }

@@ -109,9 +109,11 @@ function redirect(root: Internals, tx: Internals, branches: Branches, block: Blo
   const isOther = (client: Internals) => branches.get(transactionOf(client)?.id)?.block.ambient === false;
   const originals = intercept(root, ["_executeRequest", "_transactionWithCallback", "_transactionWithArray"], (client) => !isOther(client) && root);
   const transaction = transactionOf(tx)!;
+  const { running } = branches.get(transaction.id)!;
+  const execute = (sql: string) => Promise.allSettled(running).then(() => executeRaw(tx, transaction, sql));
   type Nested = { options?: { isolationLevel?: string } };
   const nested = ({ options }: Nested, work: () => Promise<unknown>) =>
-    nest(block, options?.isolationLevel, () => savepoint((sql) => executeRaw(tx, transaction, sql), work));
+    nest(block, options?.isolationLevel, (track) => savepoint(execute, track(work)));
   const methods = {
     _executeRequest(this: Internals, request: Request) {
       const used = request.transaction ?? transaction;

@@ -1,15 +1,17 @@
 // Repositories, query builders and the DataSource itself all ask createQueryRunner for a connection.
 import { intercept, nest, type Redirection, refuseConnection, refuseSharedRollback, requireIncludedIsolation } from "../ambient.js";
 import type { BlockContext } from "../database.js";
-import { override, refuseEnd } from "./driver.js";
+import { RefusedError } from "../errors.js";
+import { type Method, override, refuseEnd } from "./driver.js";
+import { pinRepositories } from "./typeorm-transactional.js";
 import type { QueryRunner, Source } from "./typeorm.js";
 
 /** What the views of one runner share. */
 interface Shared {
   statements: number;
-  /** Settles when the last start or end of a savepoint has finished. TypeORM miscounts them if they overlap. */
-  queue: Promise<unknown>;
 }
+
+const SAVEPOINT = /^(RELEASE |ROLLBACK TO )?SAVEPOINT typeorm_\d+$/;
 
 /** Sends the DataSource's work to the block's runner. */
 export function redirect(source: Source, runner: QueryRunner, block: BlockContext): Redirection {
@@ -20,12 +22,21 @@ export function redirect(source: Source, runner: QueryRunner, block: BlockContex
 
   const { manager } = runner;
   const [query, savepoint] = [runner.query.bind(runner), manager.transaction.bind(manager)];
-  const shared: Shared = { statements: 0, queue: Promise.resolve() };
-  runner.query = (...args) => {
+  const shared: Shared = { statements: 0 };
+  let depth = 0;
+  runner.query = (sql, ...args) => {
     shared.statements++;
-    return query(...args);
+    const match = SAVEPOINT.exec(sql);
+    if (!match) return query(sql, ...args);
+    // TypeORM counts a savepoint only after the response, so it gives concurrent ones the wrong numbers.
+    const ends = Boolean(match[1]);
+    return query(sql.replace(/\d+$/, String(ends ? depth-- : ++depth)), ...args).catch((error: unknown) => {
+      depth += ends ? 1 : -1;
+      throw error;
+    });
   };
-  const transaction = (...args: unknown[]) => nest(block, typeof args[0] === "string" ? args[0] : undefined, () => savepoint(...args));
+  const transaction = (...args: unknown[]) => nest(block, typeof args[0] === "string" ? args[0] : undefined,
+    (track) => savepoint(...args.map((arg) => (typeof arg === "function" ? track(arg as Method) : arg))));
   manager.transaction = transaction;
   const createQueryRunner = () => viewOf(source, runner, block, shared);
   return { root: source, methods: { transaction, createQueryRunner, connect: () => refuseConnection(block) } };
@@ -37,40 +48,50 @@ function viewOf(source: Source, runner: QueryRunner, block: BlockContext, shared
   const foreign = () => shared.statements - own;
   /** For each open savepoint, how many statements other code had run before it. */
   const open: number[] = [];
-  const inTurn = (step: () => Promise<void>) => {
-    const result = shared.queue.then(() => {
-      block.check();
-      return step();
-    });
-    shared.queue = result.catch(() => {});
-    return result;
-  };
+  let started = false;
+  let released = false;
   const members = {
     manager: runner.manager,
-    release: () => Promise.resolve(),
-    query(sql: string, ...args: unknown[]) {
+    // Applications read this to decide whether they still have to roll back.
+    get isTransactionActive() {
+      return !started || open.length > 0;
+    },
+    get isReleased() {
+      return released || runner.isReleased;
+    },
+    release() {
+      released = true;
+      return Promise.resolve();
+    },
+    async query(sql: string, ...args: unknown[]) {
+      if (released) throw new RefusedError("this query runner was already released", block.txid);
       own++;
       return runner.query(sql, ...args);
     },
-    startTransaction: (isolation?: string) => inTurn(async () => {
+    async startTransaction(isolation?: string) {
+      block.check();
       requireIncludedIsolation(block, isolation);
+      started = true;
       open.push(foreign());
       await runner.startTransaction.call(view);
-    }),
-    commitTransaction: () => inTurn(async () => {
+    },
+    async commitTransaction() {
+      block.check();
       if (open.length === 0) refuseEnd(block);
       await runner.commitTransaction.call(view);
       open.pop();
-    }),
-    rollbackTransaction: () => inTurn(async () => {
-      const before = open.pop() ?? refuseEnd(block);
-      await runner.rollbackTransaction.call(view);
+    },
+    async rollbackTransaction() {
+      block.check();
+      const before = open.at(-1) ?? refuseEnd(block);
+      await runner.rollbackTransaction.call(view).finally(() => open.pop());
       if (foreign() !== before) refuseSharedRollback(block);
-    }),
+    },
   };
   const view: QueryRunner = override(runner, members);
   const { manager } = runner;
   members.manager = source.createEntityManager(view);
   runner.manager = manager; // The new manager has assigned itself to the runner.
+  pinRepositories(source, members.manager);
   return view;
 }

@@ -2,7 +2,6 @@
 // An ambient block sets both, as a method with Propagation.REQUIRES_NEW does.
 import { AsyncLocalStorage } from "node:async_hooks";
 import { EventEmitter } from "node:events";
-import { captureContext, type Context } from "../ambient.js";
 import type { BlockContext } from "../database.js";
 import { RefusedError } from "../errors.js";
 
@@ -25,6 +24,8 @@ const HOOKS = "@transactional/hook";
 let loaded: Promise<Module | undefined> | undefined;
 /** The txid of the block to which an emitter belongs. */
 const owners = new WeakMap<object, string>();
+/** The drivers that fork has changed, and the stores that it has created. */
+const forked = new WeakSet<object>();
 
 /** Returns the plugin if the DataSource was added to it. */
 export async function findPlugin(source: object, block: BlockContext, context?: TransactionalContext): Promise<Plugin | undefined> {
@@ -42,7 +43,6 @@ export async function findPlugin(source: object, block: BlockContext, context?: 
 class Plugin {
   readonly #hooks = new EventEmitter().setMaxListeners(0);
   #manager?: object;
-  #inside?: Context;
 
   constructor(private readonly context: TransactionalContext, private readonly key: string, private readonly block: BlockContext) {
     owners.set(this.#hooks, block.txid);
@@ -56,7 +56,6 @@ class Plugin {
     return fork(this.context, () => {
       this.context.set(this.key, (this.#manager = manager));
       this.context.set(HOOKS, this.#hooks);
-      this.#inside = captureContext();
       return work();
     });
   }
@@ -67,9 +66,8 @@ class Plugin {
     return Boolean(this.#manager && hooks && owners.get(hooks) !== this.block.txid);
   }
 
-  /** After an abort, the manager stays in the context, so that code which is still running cannot commit alone. */
-  async end(failure?: Error): Promise<void> {
-    if (!failure) await this.#inside?.(() => this.context.set(this.key, null)).catch(() => {});
+  /** The manager stays in the context, so that code which is still running cannot commit alone. */
+  end(failure?: Error): void {
     setImmediate(() => {
       if (failure) this.#hooks.emit("rollback", failure);
       else this.#hooks.emit("commit");
@@ -78,11 +76,20 @@ class Plugin {
   }
 }
 
-/** The driver for AsyncLocalStorage shares one store among all calls inside a method, so concurrent blocks need copies of it. */
+/**
+ * The driver for AsyncLocalStorage shares one store among all calls inside a method, so a separate transaction would capture
+ * the block's concurrent writes. Each block, and each method inside one, therefore gets a copy.
+ */
 function fork(driver: TransactionalContext, work: () => Promise<void>): Promise<void> {
   const { store, context } = driver as unknown as { store: { storage?: Map<string, unknown> }; context: unknown };
   if (!(context instanceof AsyncLocalStorage)) return driver.run(work);
-  return context.run(Object.assign(Object.create(store), { layers: [], storage: new Map(store.storage) }), work);
+  if (!forked.has(driver)) {
+    const run = driver.run.bind(driver);
+    driver.run = (method) => (forked.has(context.getStore() as object) ? fork(driver, method) : run(method));
+  }
+  const copy = Object.assign(Object.create(store) as object, { layers: [], storage: new Map(store.storage) });
+  forked.add(driver).add(copy);
+  return context.run(copy, work);
 }
 
 /** Keeps the repositories of a block's handle in its branch, whichever transaction the plugin's context has. */

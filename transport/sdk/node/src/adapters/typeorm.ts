@@ -16,6 +16,7 @@ export interface Manager {
 export interface QueryRunner {
   manager: Manager;
   readonly broadcaster: { broadcast(event: string, ...args: unknown[]): Promise<void> };
+  readonly isReleased: boolean;
   transactionDepth: number;
   connect(): Promise<DriverConnection>;
   release(): Promise<void>;
@@ -34,6 +35,7 @@ interface DataSource<M> {
 
 export interface Source extends DataSource<Manager> {
   createQueryRunner(mode: "master"): QueryRunner;
+  transaction(...args: unknown[]): Promise<unknown>;
   createEntityManager(runner: QueryRunner): Manager;
 }
 
@@ -66,10 +68,14 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
   const leased = lease(connection, dialect, block);
   const transaction = new RunnerTransaction(source, runner, leased.checked, block);
   pinRepositories(source, runner.manager);
+  const redirection = block.ambient ? { ...redirect(source, runner, block), suspended: () => plugin?.suspended() ?? false } : undefined;
+  // After the decision there is no branch to hold a savepoint, so a subscriber gets a transaction of its own.
+  const nested = runner.manager.transaction.bind(runner.manager);
+  runner.manager.transaction = (...args) => (announcing.getStore() === runner ? withoutRedirection(() => source.transaction(...args)) : nested(...args));
   return {
     handle: runner.manager,
     unwrapped: true,
-    redirection: block.ambient ? { ...redirect(source, runner, block), suspended: () => plugin?.suspended() ?? false } : undefined,
+    redirection,
     execute: leased.execute,
     around: (work) => (plugin ? plugin.run(runner.manager, () => transaction.run(work)) : transaction.run(work)),
     close(failure, dirty) {
