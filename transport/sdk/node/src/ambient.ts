@@ -69,6 +69,7 @@ export function currentTransaction(): Transaction {
 
 /** Runs work outside the ambient block, if there is one. Its queries commit on their own, and it may outlive the block. */
 export async function outsideTransaction<T>(work: () => T | PromiseLike<T>): Promise<T> {
+  if (typeof work !== "function") throw new TypeError("outsideTransaction() needs a function, not a promise or a query");
   return await (storage.getStore()?.outside(work) ?? work());
 }
 

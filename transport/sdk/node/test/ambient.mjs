@@ -46,6 +46,7 @@ for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["p
 
     check("outsideTransaction and a block with handles commit separately", [true, true, false], (outside, inner, outer) => aborting(async () => {
       await outsideTransaction(() => write(outside));
+      await assert.rejects(outsideTransaction(Promise.resolve()), /needs a function/);
       await db.run(({ billing }) => write(inner, billing).then(() => write(outer)));
       await assert.rejects(run(assert.fail), refused(/inside another/));
     }));

@@ -83,6 +83,14 @@ for (const [name, install] of Object.entries(observers)) {
   });
 }
 
+for (const [name, method] of [["knex", "raw"], ["typeorm", "query"]]) {
+  test(`a method can be destructured from the handle of ${name}`, async (t) => {
+    const [db, id] = [await openFor(t, name), newID()];
+    await db.run(({ billing: { [method]: query } }) => query(`INSERT INTO item (id, note) VALUES (${id}, 'tea')`));
+    assert.ok(await db.exists(id));
+  });
+}
+
 describe("TypeORM's subscribers", () => {
   test("every savepoint is announced once its outcome is known", async (t) => {
     const db = await openFor(t, "typeorm");

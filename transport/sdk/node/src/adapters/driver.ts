@@ -159,6 +159,19 @@ export function override<T extends object>(target: T, members: object): T {
   });
 }
 
+/** Lets the application destructure the methods of an unwrapped handle, as it can those of any other. */
+export function bindMethods<T extends object>(handle: T): T {
+  const binding = { apply: (method: Method, self: unknown, args: unknown[]) => method.apply(self ?? handle, args) };
+  for (const owner of typeof handle === "function" ? [handle] : [handle, Object.getPrototypeOf(handle) as object]) {
+    for (const name of Object.getOwnPropertyNames(owner)) {
+      const property = Object.getOwnPropertyDescriptor(owner, name)!;
+      if (typeof property.value !== "function" || !property.configurable || name === "constructor") continue;
+      Object.defineProperty(handle, name, { ...property, value: new Proxy(Reflect.get(handle, name) as Method, binding) });
+    }
+  }
+  return handle;
+}
+
 /** Returns the SQL in the first argument of a query method. A pg-query-stream keeps it in its cursor. */
 export function sqlOf(query: unknown): string | undefined {
   if (typeof query === "string") return query;

@@ -1,7 +1,7 @@
 import { intercept, nest, type Redirection, refuseConnection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { disconnect, type DriverConnection, lease, type Method, override, refuseEnd, sqlOf } from "./driver.js";
+import { bindMethods, disconnect, type DriverConnection, lease, type Method, override, refuseEnd, sqlOf } from "./driver.js";
 
 interface KnexTransaction {
   commit(): PromiseLike<unknown>;
@@ -78,7 +78,7 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
     });
   }
   return {
-    handle: trx,
+    handle: bindMethods(trx),
     unwrapped: true,
     redirection: block.ambient ? redirect(db as unknown as Internals, trx as unknown as Internals, block) : undefined,
     execute: leased.execute,

@@ -4,7 +4,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { captureContext, type Context, stillOpen, withoutRedirection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { dialectOf, disconnect, type DriverConnection, lease, refuseEnd, refuseRelease, requireIsolation, requireMethod } from "./driver.js";
+import { bindMethods, dialectOf, disconnect, type DriverConnection, lease, refuseEnd, refuseRelease, requireIsolation, requireMethod } from "./driver.js";
 import { redirect } from "./typeorm-ambient.js";
 import { findPlugin, pinRepositories, type TransactionalContext } from "./typeorm-transactional.js";
 
@@ -73,7 +73,7 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
   const nested = runner.manager.transaction.bind(runner.manager);
   runner.manager.transaction = (...args) => (announcing.getStore() === runner ? withoutRedirection(() => source.transaction(...args)) : nested(...args));
   return {
-    handle: runner.manager,
+    handle: bindMethods(runner.manager),
     unwrapped: true,
     redirection,
     execute: leased.execute,
