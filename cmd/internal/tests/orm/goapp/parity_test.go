@@ -138,6 +138,8 @@ func (s *shopTest) testPgx(t *testing.T) {
 		}
 	}
 
+	wantIgnoredConflictRetried(t, stack)
+
 	// The function is still running when another connection writes the same row.
 	canceled, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -165,6 +167,20 @@ func (s *shopTest) testPgx(t *testing.T) {
 	rows, _ := ended.DB("billing").Query(ctx, insertOne)
 	if late := ended.Abort(""); !errors.Is(late, client.ErrSealed) || !errors.Is(rows.Err(), pgx.ErrTxClosed) {
 		t.Errorf("after the block, Abort returned %v and Query %v", late, rows.Err())
+	}
+}
+
+// The error of the statement that follows an ignored conflict says only that the transaction has failed.
+func wantIgnoredConflictRetried(t *testing.T, s pgxStack) {
+	runs := 0
+	_, _, err := decreepg.Transact(t.Context(), s.decree, s.dbs, decreepg.Options{Attempts: 2}, func(ctx context.Context, tx *decreepg.Tx) (any, error) {
+		if runs++; runs == 1 {
+			_, _ = tx.DB("billing").Exec(ctx, "DO 'BEGIN RAISE serialization_failure; END'")
+		}
+		return tx.DB("billing").Exec(ctx, "SELECT 1")
+	})
+	if err != nil || runs != 2 {
+		t.Errorf("a block that ignored a conflict returned %v after %d runs, want a commit after 2", err, runs)
 	}
 }
 
