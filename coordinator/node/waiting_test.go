@@ -35,6 +35,7 @@ func TestWaitingTransactionsAreSmall(t *testing.T) {
 		var pending sync.WaitGroup
 		pending.Add(n)
 		waiters := make([]coordinator.Waiter, n)
+		preallocateGoroutines(2 * n)
 		heap, goroutines := settledHeap(), runtime.NumGoroutine()
 		for i := range waiters {
 			err := leader.Coordinator.SubmitAsync(coordinator.Submission{
@@ -73,7 +74,18 @@ func payloadOf(i int) []byte {
 	return p
 }
 
+// preallocateGoroutines keeps goroutine records out of the measurement. The runtime reuses them but never frees
+// them, and in virtual time the timers of all transactions start their goroutines at once.
+func preallocateGoroutines(n int) {
+	var all sync.WaitGroup
+	for range n {
+		all.Go(func() { time.Sleep(time.Nanosecond) })
+	}
+	all.Wait()
+}
+
 func settledHeap() int {
+	synctest.Wait()
 	runtime.GC()
 	runtime.GC()
 	var m runtime.MemStats

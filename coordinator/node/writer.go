@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -252,7 +253,7 @@ func (w *writer) awaitInFlight() {
 // completeOldest waits for the oldest entry in flight and reports the results of its proposals.
 func (w *writer) completeOldest() {
 	f := w.inFlight[0]
-	w.inFlight = append(w.inFlight[:0], w.inFlight[1:]...)
+	w.inFlight = slices.Delete(w.inFlight, 0, 1) // clears the last slot, which would keep a batch in memory
 	defer f.cancel()
 	_, response, err := f.pending.Wait(f.ctx)
 	if err == nil {

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/coordinator"
@@ -50,6 +52,24 @@ func TestWriterFailsQueuedProposalsOnClose(t *testing.T) {
 			t.Errorf("proposal %d was answered %d times", n, times)
 		}
 	}
+}
+
+func TestWriterReleasesAppliedCommands(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := startBench(t, 1, true).writer
+		time.Sleep(time.Second) // A later entry, such as a delayed receipt, would hide a leak.
+		synctest.Wait()
+		payload := make([]byte, 1024)
+		reference := weak.Make(&payload[0])
+		applied := make(chan struct{})
+		w.Propose(w.epoch(), txn.Enlist{ID: newID(), Branch: txn.NewBranch("a", payload)}, func(*txn.Transaction, error) { close(applied) })
+		<-applied
+		synctest.Wait()
+		runtime.GC()
+		if reference.Value() != nil {
+			t.Error("the payload of an applied command is still reachable")
+		}
+	})
 }
 
 func TestWriterBatchesUpToTheEntryLimits(t *testing.T) {

@@ -188,7 +188,7 @@ func (p *pool) shareOpenSessions() {
 	}
 	p.evictReaders()
 	switch {
-	case p.dialer.servers.OnlyOpenConnections(): // Closing one would not make room for another.
+	case p.dialer.servers.OnlyOpenConnections(): // A closed connection could not be replaced.
 	case p.reserve != nil:
 		p.reserve.gate.Limit(1)
 		for p.reserve.open() > 1 && p.reserve.closeIdle() {
@@ -316,7 +316,7 @@ func (p *pool) trim(now time.Time) {
 		n++
 	}
 	old := append([]*session(nil), p.idle[:n]...)
-	p.idle = append(p.idle[:0], p.idle[n:]...)
+	p.idle = slices.Delete(p.idle, 0, n)
 	p.mu.Unlock()
 	for _, s := range old {
 		s.close()
