@@ -109,11 +109,11 @@ export class Connection {
     const deadline = performance.now() + this.#patienceMs + (call.extraMs ?? 0);
     let { txid } = call;
     let inDoubt = false;
-    let badCertificates = 0;
+    let minTimeoutMs = 1;
     for (let attempt = 0; ; attempt++) {
       const node = this.#endpoints.current;
       const sentAt = performance.now();
-      const timeoutMs = Math.max(1, Math.min(this.#requestTimeoutMs + (call.workMs ?? 0), deadline - performance.now()));
+      const timeoutMs = Math.max(minTimeoutMs, Math.min(this.#requestTimeoutMs + (call.workMs ?? 0), deadline - performance.now()));
       if (call.sendsTimeout) headers["grpc-timeout"] = `${Math.min(Math.ceil(timeoutMs * NODE_SHARE), MAX_GRPC_TIMEOUT)}m`;
       const reply = await this.#attempt(node, { ...node.options, path: node.pathPrefix + path, headers }, body, timeoutMs, call.onSent);
       if ("response" in reply) return reply.response as T;
@@ -130,10 +130,9 @@ export class Connection {
         const longestMs = deadline - now - (now - sentAt) - Math.min(this.#patienceMs / 10, 1000);
         pauseMs = longestMs > error.delayMs ? Math.ceil(Math.min(error.pauseMs(attempt), longestMs)) : Infinity;
       } else if (temporary) this.#endpoints.onFailure(node);
-      // If every node rejects the certificate, an attempt that the deadline interrupts would only add doubt.
-      badCertificates = reply.badCertificate ? badCertificates + 1 : 0;
-      const marginMs = badCertificates >= this.#endpoints.count ? this.#requestTimeoutMs / 2 : 0;
-      if (!temporary || performance.now() + pauseMs + marginMs >= deadline) {
+      // The last attempt gets time for its rejection, because one that the deadline interrupts would have an unknown outcome.
+      if (reply.badCertificate) minTimeoutMs = Math.min(this.#requestTimeoutMs, this.#patienceMs) / 2;
+      if (!temporary || performance.now() + pauseMs >= deadline) {
         if (call.commits && inDoubt && !(call.conclusive ?? CONCLUSIVE).includes(error.reason)) throw new UnknownError(txid, error);
         throw temporary && error.reason !== "KEY_IN_PROGRESS" ? new UnavailableError(txid, error) : error;
       }

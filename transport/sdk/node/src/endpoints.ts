@@ -47,10 +47,6 @@ export class Endpoints {
     this.current = this.#all[0]!;
   }
 
-  get count(): number {
-    return this.#all.length;
-  }
-
   /** Calls that fail on the same node at the same time all move to the same next node. */
   onFailure(node: Endpoint): void {
     node.failedAt = performance.now();

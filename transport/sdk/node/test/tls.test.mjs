@@ -21,8 +21,7 @@ test("a rejected client certificate leaves no doubt about the outcome", async (t
   t.after(() => child.kill() && exited);
   const { nodes, ca } = JSON.parse((await createInterface(child.stdout)[Symbol.asyncIterator]().next()).value);
   const [cert, key] = ["pem", "key"].map((type) => join(cwd, "certs", `client-web.${type}`));
-  const client = new Client({ endpoints: nodes.map((node) => `https://${node.http}`), ca, cert, key, requestTimeoutMs: 120_000 });
-  for (const size of [1, 200_000]) {
-    await assert.rejects(client.submit({ "bank-a": "x".repeat(size) }), { name: "UnavailableError", message: /handshake failed.*check that the cert/ });
-  }
+  const client = new Client({ endpoints: nodes.map((node) => `https://${node.http}`), ca, cert, key, requestTimeoutMs: 120_000, patienceMs: 10_000 });
+  const rejection = { name: "UnavailableError", message: /handshake failed.*check that the cert/ };
+  await Promise.all([1, 200_000].map((size) => assert.rejects(client.submit({ "bank-a": "x".repeat(size) }), rejection)));
 });

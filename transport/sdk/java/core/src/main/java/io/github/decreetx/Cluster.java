@@ -96,14 +96,14 @@ final class Cluster {
         long limitMs = (call.brief ? briefTimeout : requestTimeout.plus(call.work)).toMillis();
         String txid = call.txid;
         boolean inDoubt = false;
-        int badCertificates = 0;
+        long minTimeoutMs = 1;
         boolean interrupted = false;
         try {
             for (int attempt = 0; ; attempt++) {
                 interrupted |= Thread.interrupted();
                 String node = endpoints.current();
                 long sentAt = System.nanoTime();
-                Reply reply = exchange(node, call, authorization, Math.max(1, Math.min(limitMs, millisUntil(deadline))));
+                Reply reply = exchange(node, call, authorization, Math.max(minTimeoutMs, Math.min(limitMs, millisUntil(deadline))));
                 RejectedException error = reply.error();
                 boolean served = !reply.temporary() || error.reason().equals("KEY_IN_PROGRESS");
                 Busy busy = Busy.of(error);
@@ -127,10 +127,11 @@ final class Cluster {
                 }
                 long pauseMs = busy != null ? busyPauseMs(busy, attempt, sentAt, deadline)
                         : call.brief ? 0 : Math.max(backoffMs(attempt), reply.retryAfterMs());
-                // If every node rejects the certificate, an attempt that the deadline interrupts would only add doubt.
-                badCertificates = reply.badCertificate() ? badCertificates + 1 : 0;
-                long marginMs = badCertificates >= endpoints.size() ? briefTimeout.toMillis() : 0;
-                if (!reply.temporary() || pauseMs + marginMs >= millisUntil(deadline) || call.brief && attempt + 1 >= endpoints.size()) {
+                if (reply.badCertificate()) {
+                    // The last attempt gets time for its rejection, because one that the deadline interrupts would have an unknown outcome.
+                    minTimeoutMs = Math.max(1, Math.min(briefTimeout.toMillis(), patience.toMillis() / 2));
+                }
+                if (!reply.temporary() || pauseMs >= millisUntil(deadline) || call.brief && attempt + 1 >= endpoints.size()) {
                     if (call.conclusive != null && inDoubt && !call.conclusive.contains(error.reason())) {
                         throw new UnknownOutcomeException(txid, error);
                     }

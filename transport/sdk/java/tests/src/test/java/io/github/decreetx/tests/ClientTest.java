@@ -49,7 +49,8 @@ class ClientTest {
 
     @Test
     void rejectedCertificateLeavesNoDoubt() {
-        try (Decree rejected = Clients.builder().cert(System.getenv("REJECTED_CERT")).key(System.getenv("REJECTED_KEY")).build()) {
+        try (Decree rejected = Clients.builder().cert(System.getenv("REJECTED_CERT")).key(System.getenv("REJECTED_KEY"))
+                .patience(Duration.ofSeconds(15)).build()) {
             assertThatThrownBy(() -> rejected.submit(Map.of("payments", Map.of("order", id))))
                     .isInstanceOf(UnavailableException.class).hasMessageContaining("TLS handshake failed");
         }
