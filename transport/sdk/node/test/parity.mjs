@@ -1,5 +1,6 @@
 // Each program runs in its ORM's own transaction and in a block. The rows, the hooks in order and the error must be the same.
 import assert from "node:assert/strict";
+import { EventEmitter, once } from "node:events";
 import { describe, test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { outsideTransaction, typeorm } from "@decree-tx/client";
@@ -91,7 +92,40 @@ for (const [name, method] of [["knex", "raw"], ["typeorm", "query"]]) {
   });
 }
 
+test("the failure of a plugin that wraps Sequelize's commit is a warning", async (t) => {
+  const [db, id] = [await openFor(t, "sequelize"), newID()];
+  const [warn, hook] = [t.mock.method(process, "emitWarning", () => {}), t.mock.fn()];
+  await db.run(({ billing }) => {
+    billing.commit = outOfStock;
+    billing.afterCommit(hook);
+    return db.insert(billing, id, "tea");
+  });
+  assert.match(warn.mock.calls.map((call) => call.arguments[0]).join(), /has committed.*out of stock/);
+  assert.deepEqual([hook.mock.callCount(), await db.exists(id)], [1, true]);
+});
+
 describe("TypeORM's subscribers", () => {
+  for (const ambient of [false, true]) test(`a worker can use the manager of a committed${ambient ? " ambient" : ""} block, but blocks cannot`, async (t) => {
+    const db = await openFor(t, "typeorm", { max: 2 });
+    const [a, b, c] = [newID(), newID(), newID()];
+    const queue = new EventEmitter();
+    db.root.subscribers.push({ afterTransactionCommit: ({ manager }) => queue.emit("job", manager, manager.getRepository("item")) });
+    const worker = once(queue, "job").then(async ([manager, items]) => {
+      await items.save({ id: a, note: "tea" });
+      await manager.transaction((own) => db.insert(own, b, "tea"));
+      assert.equal(await items.createQueryBuilder().whereInIds([a, b]).getCount(), 2);
+      return manager;
+    });
+    const write = (manager) => manager.query(`INSERT INTO item (id, note) VALUES (${c}, 'late')`);
+    let late, aborted;
+    await db.run(() => void (late = assert.rejects(worker.then(write), /released|ended/)), { ambient });
+    await Promise.all([worker, late]);
+    await assert.rejects(db.run(() => worker.then(write), { ambient }), /released/);
+    await db.run(({ billing, tx }) => ((aborted = billing), tx.abort()), { ambient });
+    await assert.rejects(write(aborted), /released/);
+    assert.deepEqual(await Promise.all([a, b, c].map(db.exists)), [true, true, false]);
+  });
+
   test("every savepoint is announced once its outcome is known", async (t) => {
     const db = await openFor(t, "typeorm");
     const events = [];

@@ -98,12 +98,15 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
       connection.uuid = undefined;
       return Promise.resolve(dirty ? db.connectionManager.destroyConnection(connection) : db.connectionManager.releaseConnection(connection));
     },
-    afterCommit: () => end("commit").then(runHooks),
+    afterCommit: () => end("commit").then(runHooks, async (error: unknown) => {
+      await runHooks(); // This throws if the error came from a hook.
+      process.emitWarning(`transaction ${block.txid} has committed, but a plugin that wraps commit() failed: ${String(error)}`);
+    }),
     afterRollback: () => end("rollback"),
   };
 }
 
-/** Refuses commit and rollback, and returns a function that calls one of them, for the plugins that wrap them. It sends nothing and never fails. */
+/** Refuses commit and rollback, and returns a function that calls one of them, for the plugins that wrap them. It sends nothing. */
 function deferEnd(transaction: Transaction, block: BlockContext): (method: "commit" | "rollback") => Promise<void> {
   let outcome: string;
   for (const method of ["commit", "rollback"] as const) {
@@ -121,7 +124,7 @@ function deferEnd(transaction: Transaction, block: BlockContext): (method: "comm
     transaction.connection = override(transaction.connection, { query, uuid: undefined });
     try {
       await transaction[method]();
-    } catch {
+    } finally {
       transaction.finished = method;
     }
   };

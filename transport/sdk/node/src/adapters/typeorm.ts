@@ -4,13 +4,14 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { captureContext, type Context, stillOpen, withoutRedirection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { bindMethods, dialectOf, disconnect, type DriverConnection, lease, refuseEnd, refuseRelease, requireIsolation, requireMethod } from "./driver.js";
+import { bindMethods, dialectOf, disconnect, type DriverConnection, lease, type Method, refuseEnd, refuseRelease, requireIsolation, requireMethod } from "./driver.js";
 import { redirect } from "./typeorm-ambient.js";
 import { findPlugin, pinRepositories, type TransactionalContext } from "./typeorm-transactional.js";
 
 export interface Manager {
   queryRunner?: QueryRunner;
   transaction(...args: unknown[]): Promise<unknown>;
+  createQueryBuilder(...args: unknown[]): unknown;
 }
 
 export interface QueryRunner {
@@ -48,6 +49,8 @@ const START = /^(BEGIN$|START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/;
 
 /** The runner whose outcome the calling subscriber is handling. Only that code may use the runner after the block. */
 const announcing = new AsyncLocalStorage<QueryRunner>();
+/** Marks the code that a block's function has started, if its DataSource has a subscriber for commits. */
+const startedByBlock = new AsyncLocalStorage<boolean>();
 
 /** Runs a branch in a TypeORM transaction, on PostgreSQL or MySQL. The handle is an EntityManager. */
 export function typeorm<M extends object>(source: DataSource<M>, options: TypeormOptions = {}): Database<M> {
@@ -58,7 +61,8 @@ export function typeorm<M extends object>(source: DataSource<M>, options: Typeor
 
 async function open(source: Source, dialect: Dialect, block: BlockContext, options: TypeormOptions): Promise<Session> {
   requireIsolation(block, source.options.isolationLevel);
-  if (block.joined && source.subscribers.some((subscriber) => subscriber.afterTransactionCommit)) {
+  const observed = source.subscribers.some((subscriber) => subscriber.afterTransactionCommit);
+  if (block.joined && observed) {
     throw new RefusedError("a joined transaction ends before the decision, so its DataSource cannot have a subscriber with afterTransactionCommit", block.txid);
   }
   const plugin = block.ambient ? await findPlugin(source, block, options.transactional) : undefined;
@@ -72,21 +76,41 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
   // After the decision there is no branch to hold a savepoint, so a subscriber gets a transaction of its own.
   const nested = runner.manager.transaction.bind(runner.manager);
   runner.manager.transaction = (...args) => (announcing.getStore() === runner ? withoutRedirection(() => source.transaction(...args)) : nested(...args));
+  const run = (work: () => Promise<void>) => (observed ? startedByBlock.run(true, () => transaction.run(work)) : transaction.run(work));
   return {
     handle: bindMethods(runner.manager),
     unwrapped: true,
     redirection,
     execute: leased.execute,
-    around: (work) => (plugin ? plugin.run(runner.manager, () => transaction.run(work)) : transaction.run(work)),
+    around: (work) => (plugin ? plugin.run(runner.manager, () => run(work)) : run(work)),
     close(failure, dirty) {
       if (block.joined && !failure) transaction.finished = true;
       leased.end(dirty);
       if (dirty) disconnect(connection);
       return holder.release();
     },
-    afterCommit: () => transaction.end().finally(() => plugin?.end()),
+    afterCommit() {
+      if (observed) keepManagerUsable(source, runner);
+      return transaction.end().finally(() => plugin?.end());
+    },
     afterRollback: (failure) => transaction.end(failure).finally(() => plugin?.end(failure)),
   };
+}
+
+/**
+ * A subscriber may pass the manager of a committed block to a worker, for which it then uses the pool. The manager is also the
+ * block's handle, so the code of this block and of later ones is still refused.
+ */
+function keepManagerUsable(source: Source, runner: QueryRunner): void {
+  const { manager } = runner;
+  const onPool = () => !startedByBlock.getStore() && announcing.getStore() !== runner;
+  Object.defineProperty(manager, "queryRunner", { get: () => (onPool() ? undefined : runner) });
+  for (const name of ["transaction", "createQueryBuilder"] as const) {
+    const original: Method = manager[name].bind(manager);
+    // A repository passes the runner that it was created with.
+    const value: Method = (...args) => (onPool() ? source.manager[name](...args.filter((arg) => arg !== runner)) : original(...args));
+    Object.defineProperty(manager, name, { value, configurable: true, writable: true });
+  }
 }
 
 /** Returns a query method that holds a connection only during its statements and transactions, so that it cannot deadlock with a block. */
