@@ -51,6 +51,9 @@ func (q *participantQueue) readRegistration() {
 	traits := q.t.drivers.Traits(r.Driver)
 	q.revision, q.keys, q.timeout, q.journal = r.Revision, traits.Keys, q.t.drivers.Timeout(r), q.t.drivers.KeepsJournal(r)
 	q.last, q.validate = q.t.drivers.PreparesLast(r), q.t.drivers.Serializable(r)
+	if q.xa, q.deliveries.AcknowledgeWithin = traits.XA, 0; q.xa {
+		q.deliveries.AcknowledgeWithin = q.recovery.Grace
+	}
 	q.deliveries.Slots, q.deliveries.MaxRun = q.t.cfg.DeliveriesInFlight, traits.MaxRun
 	if q.keys != nil {
 		q.deliveries.Slots *= orderedSlots
@@ -134,6 +137,7 @@ func (q *participantQueue) removeDelivery(id txn.TxID) {
 
 // retryAll makes all queued deliveries due.
 func (q *participantQueue) retryAll() {
+	q.readRegistration()
 	q.deliveries.RetryAll(time.Now())
 	q.dispatchDeliveries()
 }

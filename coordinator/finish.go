@@ -102,6 +102,8 @@ func (t *term) unfinished() remaining {
 	}
 	for name, q := range t.queues {
 		switch s := q.deliveries.Stats(); {
+		case q.xa && s.Waiting > 0:
+			left.unreached = append(left.unreached, name)
 		case s.Queued+s.SetAside+s.Calls == 0:
 		case s.Calls > 0 || s.Queued > 0 && s.Failures < finishMaxFailures && !time.Now().Before(s.ThrottledUntil):
 			left.reached++

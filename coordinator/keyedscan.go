@@ -86,6 +86,9 @@ func (s *orphanScanner) keyedScanDue(q *participantQueue) bool {
 // endSuperseded ends the orphans at a participant whose key has a run in this term.
 func (s *orphanScanner) endSuperseded(q *participantQueue) error {
 	t := s.t
+	if t.isXA(q.name) {
+		return nil // See RecoverXA.
+	}
 	prepared, err := q.listPrepared(t.ctx)
 	if err != nil {
 		return err

@@ -20,13 +20,14 @@ import (
 // arrives after its transaction has finished.
 type orphanScanner struct {
 	t     *term
+	began time.Time             // set once, when the term begins
 	found map[string]scanResult // the last scan of each participant; guarded by term.mu
 	keyed keyedScan             // guarded by term.mu
 }
 
 func newOrphanScanner(t *term) *orphanScanner {
 	return &orphanScanner{
-		t: t, found: make(map[string]scanResult),
+		t: t, began: time.Now(), found: make(map[string]scanResult),
 		keyed: keyedScan{keys: make(map[txn.KeyHash]struct{}), due: make(map[string]bool)},
 	}
 }
@@ -45,9 +46,21 @@ type leftBranches struct {
 	example string
 }
 
+// The reasons for which a branch is left to an operator.
+const (
+	leftToOtherGroup = "it belongs to another group"
+	leftUnresolved   = "its outcome has expired or was lost (see decree tx unresolved)"
+	leftContradicted = "an operator resolved it against the decision"
+	leftRepaired     = "an operator has already repaired its lost commit; roll it back if this database has that repair"
+)
+
 func (l *leftBranches) add(b orphan, why string) {
 	if l.count++; l.count == 1 || b.txid.Before(l.oldest) {
-		l.oldest, l.example = b.txid, truncateDetail(fmt.Sprintf("branch %d of transaction %s, because %s", b.number, b.txid, why))
+		name := "the branch" // An XID has no branch number.
+		if b.number > 0 {
+			name = fmt.Sprint("branch ", b.number)
+		}
+		l.oldest, l.example = b.txid, truncateDetail(fmt.Sprintf("%s of transaction %s, because %s", name, b.txid, why))
 	}
 }
 
@@ -138,6 +151,9 @@ type orphan struct {
 
 // scan ends all orphans at a participant. It waits up to grace for the openings of new transactions.
 func (s *orphanScanner) scan(ctx context.Context, name string, grace time.Duration) error {
+	if s.t.isXA(name) {
+		return nil // See RecoverXA.
+	}
 	q := s.t.queueFor(name)
 	prepared, err := q.listPrepared(ctx)
 	if err != nil {
@@ -237,13 +253,13 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 		err := s.end(ctx, q, b, left)
 		switch {
 		case errors.Is(err, txn.ErrOtherGroup): // no leader of this cluster prepares such a branch
-			left.add(b, "it belongs to another group")
+			left.add(b, leftToOtherGroup)
 			logger.Error("a branch prepared under this cluster's id belongs to another group's transaction; commit or roll it back manually at the participant",
 				"txid", b.txid, "participant", q.name, "branch", b.number, "error", err)
 			continue
 		case errors.Is(err, txn.ErrExpired), errors.Is(err, txn.ErrLost):
 			unresolved = append(unresolved, b)
-			left.add(b, "its outcome has expired or was lost (see decree tx unresolved)")
+			left.add(b, leftUnresolved)
 			continue
 		case err == nil:
 			failures = 0
@@ -280,7 +296,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 	switch txn.Orphan(tx, q.name, b.number, b.disclaimed) {
 	case 0:
 		if txn.Contradicted(tx, q.name, b.number) {
-			left.add(b, "an operator resolved it against the decision")
+			left.add(b, leftContradicted)
 			logger.Error("a branch is still prepared although an operator resolved it against the decision; commit or roll it back manually")
 		} else if b.ownerErr != nil {
 			left.add(b, "it belongs to "+txn.Claimant(tx, q.name, b.number)+", whose database this may be a copy of")
@@ -290,7 +306,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 		return nil
 	case txn.CommitBranch:
 		if repairedByHand(tx, q.name) {
-			left.add(b, "an operator has already repaired its lost commit; roll it back if this database has that repair")
+			left.add(b, leftRepaired)
 			logger.Error("a branch is prepared again after an operator repaired its lost commit; commit or roll it back manually")
 			return nil
 		}
@@ -322,6 +338,9 @@ func repairedByHand(tx *txn.Transaction, participant string) bool {
 
 // listPrepared asks the participant for this cluster's prepared branches.
 func (q *participantQueue) listPrepared(ctx context.Context) (found []participants.Branch, err error) {
+	if q.t.isXA(q.name) {
+		return q.listReported(ctx)
+	}
 	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
 	defer cancel()
 	err = q.driver.call(ctx, func(p participants.Participant) error {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator/internal/admission"
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -34,6 +35,7 @@ type participantQueue struct {
 	journal     bool                          // new branches need a journal
 	last        bool                          // new branches are prepared last
 	validate    bool                          // new branches must pass validation
+	xa          bool                          // the application makes the deliveries
 	keys        func(payload []byte) []string // nil unless commits are ordered by key
 
 	unfinished *btree.BTreeG[txn.TxID] // transactions with a branch here that has not ended
@@ -56,6 +58,7 @@ type participantQueue struct {
 	deliveryTimer     *time.Timer  // for delivery.Acts.WakeAt
 	deciding          []*drive     // have proposed a commit with keys, in log order; see sequenceCommits
 	commits           recentCommits
+	recovery          xarecovery.Tracker // used only with xa
 
 	asideLog, failureLog, omittedResultLog logLimiter
 }
@@ -84,6 +87,7 @@ func newParticipantQueue(t *term, name string) *participantQueue {
 	q.maxPrepares, q.load = t.cfg.PreparesInFlight, t.admitter.NewParticipant(name, t.cfg.PreparesInFlight)
 	r, _ := t.view.Participant(name)
 	_, q.connecting = t.drivers[r.Driver].(participants.SQLDriver)
+	q.recovery.Grace = 2 * t.cfg.OrphanGrace
 	q.commits.round = make(chan struct{}, 1)
 	q.deliveries.Config = delivery.Config{Slots: t.cfg.DeliveriesInFlight, Timeout: t.cfg.DeliveryTimeout, Backoff: t.backoffPolicy()}
 	return q

@@ -240,6 +240,7 @@ func notOwed(b txn.Branch) error {
 func (q *participantQueue) retryNow(id txn.TxID) {
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
+	q.recovery.Forget(id)
 	q.deliveries.RetryNow(id, time.Now())
 	q.dispatchDeliveries()
 }

@@ -244,6 +244,8 @@ func (t *term) checkParticipant(b *txn.Branch) error {
 		return &BusyError{What: fmt.Sprintf("too many bytes are waiting to be delivered to %q", participant), RetryAfter: 2 * time.Second}
 	case b.Resendable && t.view.DamagedBytes(participant) >= maxOwedBytes:
 		return &BusyError{What: fmt.Sprintf("too many bytes are kept for damaged deliveries to %q; resend or resolve them", participant), RetryAfter: 2 * time.Second}
+	case q.xa && !b.External:
+		return fmt.Errorf("%w: %q is an xa participant, so it takes no payload; use its resource in the application's JTA transaction", ErrInvalid, participant)
 	case b.External && b.Mode != txn.Prepared:
 		return fmt.Errorf("%w: an application cannot run its own branch at %q because that participant does not support prepare", ErrInvalid, participant)
 	}

@@ -21,7 +21,7 @@ type Template struct {
 }
 
 // Template returns the template for some participants. It is zero until all nodes are upgraded, and if one of
-// the participants has no [participants.TemplateDriver].
+// the participants is neither an XA participant nor has a [participants.TemplateDriver].
 func (c *Coordinator) Template(external []string, o participants.BranchOptions) (Template, error) {
 	t := c.current()
 	if t == nil {
@@ -116,6 +116,10 @@ func (c *templateCache) branch(participant string, number int, o participants.Br
 	switch {
 	case !ok && registered && (o.Isolation != "" || o.LockTimeout != 0):
 		return nil, fmt.Errorf("%w: isolation and lock_timeout need a PostgreSQL or MySQL participant, and %q is not one", ErrInvalid, participant)
+	case !ok && c.drivers.Traits(r.Driver).XA:
+		return &cachedTemplate{BranchTemplate: participants.BranchTemplate{
+			BranchSQL: participants.BranchSQL{Dialect: "xa"}, XID: c.view.ClusterID(), Scope: "xa",
+		}}, nil
 	case !ok:
 		return nil, nil
 	}

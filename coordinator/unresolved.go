@@ -254,7 +254,12 @@ func (q *participantQueue) askStatus(ctx context.Context, p participants.StatusR
 
 // findPrepared looks for a transaction among a participant's prepared branches.
 func (q *participantQueue) findPrepared(ctx context.Context, p participants.Participant, id txn.TxID) (found []Evidence, err error) {
-	prepared, err := p.Recover(ctx, q.t.view.ClusterID())
+	var prepared []participants.Branch
+	if q.t.isXA(q.name) {
+		prepared, err = q.listReported(ctx)
+	} else {
+		prepared, err = p.Recover(ctx, q.t.view.ClusterID())
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -170,7 +170,7 @@ func (d *drive) owesAny(mode txn.Mode) bool {
 func (d *drive) expectsAnswerBy(by time.Time) bool {
 	for i, b := range d.Branches() {
 		q := d.t.queue(b.Participant)
-		if b.Mode != txn.Deferred && d.Owes(i+1) && !q.deliveryStatus(d.id).SetAside && q.deliveries.Stats().ThrottledUntil.Before(by) {
+		if b.Mode != txn.Deferred && d.Owes(i+1) && !q.xa && !q.deliveryStatus(d.id).SetAside && q.deliveries.Stats().ThrottledUntil.Before(by) {
 			return true
 		}
 	}
@@ -178,10 +178,10 @@ func (d *drive) expectsAnswerBy(by time.Time) bool {
 }
 
 // onlyStalledDeliveries reports whether every remaining delivery of a decided transaction is stalled (see
-// delivery.Status). mu is held.
+// delivery.Status) or waits for the application. mu is held.
 func (d *drive) onlyStalledDeliveries() bool {
 	for i, b := range d.Branches() {
-		if d.Owes(i+1) && !d.t.queue(b.Participant).deliveryStatus(d.id).Stalled {
+		if d.Owes(i+1) && !d.t.queue(b.Participant).deliveryStatus(d.id).Stalled && !d.waitsForApplication(i+1) {
 			return false
 		}
 	}

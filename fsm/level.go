@@ -81,9 +81,11 @@ const (
 	LevelSerializable Level = 20
 	// LevelRetention adds SetRetention.
 	LevelRetention Level = 21
+	// LevelXA changes no encoding. Nodes at this level have the xa driver, whose branches applications acknowledge.
+	LevelXA Level = 22
 
 	// Newest is the highest level that this binary supports.
-	Newest = LevelRetention
+	Newest = LevelXA
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.

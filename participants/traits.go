@@ -54,6 +54,13 @@ type Traits struct {
 	// MaxRun is the most branches that one call of [RunCommitter.CommitRun] may have. It is 0 or 1 if the
 	// driver's participants do not implement that method.
 	MaxRun int
+
+	// XA means that decree cannot reach the resource. Applications prepare and finish its branches, which stay
+	// owed until one of them acknowledges that.
+	XA bool
+	// PresumesCommit reports whether a committed transaction's XA branch counts as committed if it is gone
+	// without an acknowledgement. Otherwise that is damage (R9).
+	PresumesCommit func(config []byte) bool
 }
 
 // TraitsDriver is implemented by drivers whose [Traits] are not the zero value.
@@ -94,6 +101,11 @@ func (d Drivers) PreparesLast(r Registration) bool {
 // Serializable returns [Traits.Serializable] for r.
 func (d Drivers) Serializable(r Registration) bool {
 	return ask(d.Traits(r.Driver).Serializable, r.Config)
+}
+
+// PresumesCommit returns [Traits.PresumesCommit] for r.
+func (d Drivers) PresumesCommit(r Registration) bool {
+	return ask(d.Traits(r.Driver).PresumesCommit, r.Config)
 }
 
 // Level returns [Traits.Level] for r.

@@ -65,6 +65,10 @@ func (c limitedClient) check(request any) error {
 		return cmp.Or(c.checkExternal(r.GetBegin().GetExternal()...), c.checkBranches(r.GetBranch()))
 	case *decreev1.CommitRequest:
 		return cmp.Or(c.checkExternal(r.GetBegin().GetExternal()...), c.checkBranches(r.GetBranches()...))
+	case *decreev1.RecoverBranchesRequest:
+		return c.checkExternal(r.GetParticipant())
+	case *decreev1.AcknowledgeBranchesRequest:
+		return c.checkExternal(r.GetParticipant())
 	case *decreev1.AbortRequest:
 		// A client can always abort. Without the Begin request, the abort writes a tombstone and
 		// calls no participant.

@@ -278,7 +278,7 @@ func (s *transactions) Commit(ctx context.Context, req *decreev1.CommitRequest) 
 			if err != nil {
 				return nil, err
 			}
-			return &decreev1.CommitResponse{Result: resultMessage(r)}, nil
+			return s.commitMessage(r), nil
 		},
 		remote: rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Commit, req),
 	}
@@ -287,7 +287,7 @@ func (s *transactions) Commit(ctx context.Context, req *decreev1.CommitRequest) 
 		if !ok || (r.Decision() == txn.Abort && !call.mayHaveRun) || r.CheckBranches(added) != nil {
 			return nil, false
 		}
-		return &decreev1.CommitResponse{Result: resultMessage(r)}, true
+		return s.commitMessage(r), true
 	}
 	answer, err := callLeader(ctx, s.Server, call)
 	if err != nil && call.mayHaveRun && reasonOf(err) == reasonAborted {

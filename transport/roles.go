@@ -44,6 +44,9 @@ var methodRoles = map[string]roles{
 	decreev1.Transactions_Watch_FullMethodName:      observers,
 	decreev1.Timelines_GetTimeline_FullMethodName:   observers,
 
+	decreev1.XA_RecoverBranches_FullMethodName:     users,
+	decreev1.XA_AcknowledgeBranches_FullMethodName: users,
+
 	// An export holds back vacuum for as long as it is open.
 	decreev1.Reads_Read_FullMethodName:     users,
 	decreev1.Reads_Export_FullMethodName:   operators,

@@ -36,6 +36,8 @@ var permissions = []struct {
 	{"decree.v1.Transactions/Get", "cor", []string{"GET /v1/transactions/{txid}"}},
 	{"decree.v1.Transactions/List", "cor", []string{"GET /v1/transactions"}},
 	{"decree.v1.Transactions/Watch", "cor", []string{"GET /v1/transactions:watch"}},
+	{"decree.v1.XA/RecoverBranches", "co", []string{"POST /v1/xa/{participant}:recover"}},
+	{"decree.v1.XA/AcknowledgeBranches", "co", []string{"POST /v1/xa/{participant}:acknowledge"}},
 	{"decree.v1.Timelines/GetTimeline", "cor", []string{"GET /v1/transactions/{txid}/timeline"}},
 
 	{"decree.v1.Reads/Read", "co", []string{"POST /v1/reads"}},

@@ -131,6 +131,7 @@ func (s *Server) newGRPC() *grpc.Server {
 	}
 	g := recordingServer{grpc.NewServer(options...), s}
 	decreev1.RegisterTransactionsServer(g, &transactions{Server: s})
+	decreev1.RegisterXAServer(g, &xaBranches{Server: s})
 	decreev1.RegisterDumpsServer(g, &dumps{Server: s})
 	decreev1.RegisterReadsServer(g, &reads{Server: s})
 	decreev1.RegisterTimelinesServer(g, &timelines{Server: s})

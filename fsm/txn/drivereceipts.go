@@ -67,10 +67,15 @@ func (d *Drive) forgetResentReceipts(next *Transaction) {
 // AwaitedBy returns the branches that the commit of a deferred branch must wait for: those of mode Prepared that
 // are not known to have committed. A message could otherwise arrive before its row can be read. A branch
 // that has lost its commit is awaited until an operator resolves it as committed, or resends the deferred branch.
-func (d *Drive) AwaitedBy(branch int) (awaited []int) {
+func (d *Drive) AwaitedBy(branch int) []int {
 	if b := &d.branches[branch-1]; b.Mode != Deferred || b.Resends > 0 || !d.Decided() || !b.Owed() {
 		return nil
 	}
+	return d.Uncommitted()
+}
+
+// Uncommitted returns the branches of mode Prepared that are not known to have committed. The decision must be commit.
+func (d *Drive) Uncommitted() (awaited []int) {
 	for i := range d.branches {
 		b := &d.branches[i]
 		committed := b.damage(Commit) == ReceiptNone && (!b.Owed() || normalizeReceipt(Commit, d.receipts[i]) == Done)

@@ -18,6 +18,8 @@ http:
     - {selector: decree.v1.Transactions.List, get: /v1/transactions}
     - {selector: decree.v1.Transactions.Watch, get: "/v1/transactions:watch"}
     - {selector: decree.v1.Reads.Read, post: /v1/reads, body: "*"}
+    - {selector: decree.v1.XA.RecoverBranches, post: "/v1/xa/{participant}:recover", body: "*"}
+    - {selector: decree.v1.XA.AcknowledgeBranches, post: "/v1/xa/{participant}:acknowledge", body: "*"}
     - {selector: decree.v1.Timelines.GetTimeline, get: "/v1/transactions/{txid}/timeline"}
     - {selector: decree.v1.Live.Look, get: /v1/live}
     - {selector: decree.v1.Live.WatchCluster, get: "/v1/live:watch"}

@@ -197,6 +197,10 @@ func outageEffect(p *decreev1.Participant) string {
 		waiting = "1 transaction is waiting for it."
 	}
 	switch {
+	case p.GetDriver() == "xa" && n == 0:
+		return "Nothing is lost, but any branch that is prepared there keeps its locks."
+	case p.GetDriver() == "xa":
+		return waiting + " Prepared branches keep their locks."
 	case isDatabase(p) && n == 0:
 		return "Transactions that use it abort." + unchecked
 	case isDatabase(p):
@@ -225,7 +229,7 @@ func MissingTables(failure string) string {
 
 // silent matches the errors of a participant that does not respond, as opposed to one that rejects
 // requests.
-var silent = regexp.MustCompile(`(?i)refused$|unreachable|no such host|deadline|time(d )?out|reset by peer|EOF|no answer|starting or stopping|deliveries to it fail|go on once`)
+var silent = regexp.MustCompile(`(?i)refused$|unreachable|no such host|deadline|time(d )?out|reset by peer|EOF|no answer|starting or stopping|deliveries to it fail|go on once|reporting to decree`)
 
 // Silent reports whether cause indicates that a participant needs to be started. For any other
 // cause, it is running and needs to be fixed.
@@ -242,6 +246,8 @@ func remedy(p *decreev1.Participant, failure string) string {
 	}
 	at := hostingNode.FindStringSubmatch(failure)
 	switch driver := p.GetDriver(); {
+	case driver == "xa":
+		return "Run an instance of the application that can reach both " + name + " and decree; it finishes the branches automatically."
 	case expiry.MatchString(failure):
 		return "Issue a new one (decree cert issue participant " + name + " --replace) and replace its files; decree retries automatically."
 	case at != nil:

@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants/sim"
 	"github.com/decree-tx/decree/participants/sqldriver"
 	"github.com/decree-tx/decree/participants/statements"
+	"github.com/decree-tx/decree/participants/xa"
 )
 
 // The names of the gRPC and HTTP drivers.
@@ -40,5 +41,6 @@ func ForNode(node string, networks remote.Networks) participants.Drivers {
 		"rabbitmq": message.RabbitMQ(networks),
 		"service":  service.Driver{Networks: networks},
 		"sim":      &sim.Driver{Node: node},
+		"xa":       xa.Driver{},
 	}
 }

@@ -275,6 +275,7 @@ func (s *Scheduler) RetryNow(id txn.TxID, now time.Time) {
 // RetryAll makes all queued deliveries due, and no longer counts the participant as down. A pause that
 // the participant has asked for still applies.
 func (s *Scheduler) RetryAll(now time.Time) {
+	s.recheckBlocked() // The participant may have been replaced with one that can be called.
 	s.health.reset()
 	s.regular.expedite(now)
 	s.aside.expedite(now)

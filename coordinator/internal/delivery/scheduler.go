@@ -36,6 +36,8 @@ type Config struct {
 	Timeout time.Duration // of one call
 	MaxRun  int           // how many commits of one key a call may carry; 0 means 1
 	Backoff Backoff
+	// AcknowledgeWithin is set if the application makes the deliveries. None is sent, and each is stalled after this time.
+	AcknowledgeWithin time.Duration
 }
 
 // Delivery is the commit or abort of one branch. A transaction has at most one at a participant.
@@ -110,7 +112,8 @@ type Scheduler struct {
 	order                keyOrder
 	health               health
 	pace                 pace
-	outgoing             []Call // reused by Dispatch
+	awaited              []awaitedEntry // oldest first
+	outgoing             []Call         // reused by Dispatch
 	stalled, lastStalled []txn.TxID
 }
 
@@ -151,6 +154,9 @@ func (s *Scheduler) Add(d Delivery, now time.Time) {
 		s.entries[d.ID] = e
 		s.order.add(e)
 		s.pace.added(d)
+		if s.AcknowledgeWithin > 0 {
+			s.awaited = append(s.awaited, awaitedEntry{e, now.Add(s.AcknowledgeWithin)})
+		}
 	}
 	s.SetDatabases(d.ID, d.Databases)
 	e.suspended = false
@@ -215,6 +221,10 @@ func (s *Scheduler) Hold(position uint64) { s.holds, s.holdPosition = s.holds+1,
 // EndHold ends one hold.
 func (s *Scheduler) EndHold() {
 	s.holds--
+	s.recheckBlocked()
+}
+
+func (s *Scheduler) recheckBlocked() {
 	var waiting []*entry
 	for _, e := range s.entries {
 		if e.state == blocked {
@@ -232,7 +242,8 @@ func (s *Scheduler) EndHold() {
 func (s *Scheduler) Dispatch(now time.Time) Acts {
 	clear(s.outgoing)
 	s.pace.setMax(s.Slots, now)
-	a := Acts{Calls: s.outgoing[:0], Stalled: s.stalled}
+	overdueAt := s.markOverdue(now)
+	a := Acts{Calls: s.outgoing[:0], Stalled: s.stalled, WakeAt: overdueAt}
 	s.stalled, s.lastStalled = s.lastStalled[:0], s.stalled
 	for {
 		e, at := s.next(now)

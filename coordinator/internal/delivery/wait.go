@@ -16,11 +16,12 @@ const (
 	Response Reason = "response"
 
 	// It is blocked.
-	Log      Reason = "log"       // the leader must learn whether a command for the transaction was logged
-	Prepare  Reason = "prepare"   // the branch's prepare is still in flight
-	Database Reason = "database"  // a database of the same transaction has not acknowledged the commit
-	Read     Reason = "read"      // a consistent read is opening its snapshots
-	KeyOrder Reason = "key-order" // an earlier commit with the same key has not ended
+	Log         Reason = "log"         // the leader must learn whether a command for the transaction was logged
+	Application Reason = "application" // only the application can reach the participant
+	Prepare     Reason = "prepare"     // the branch's prepare is still in flight
+	Database    Reason = "database"    // a database of the same transaction has not acknowledged the commit
+	Read        Reason = "read"        // a consistent read is opening its snapshots
+	KeyOrder    Reason = "key-order"   // an earlier commit with the same key has not ended
 
 	// It is queued.
 	SetAside Reason = "set-aside" // it keeps failing although the participant is up, and is retried slowly
@@ -36,6 +37,7 @@ var gates = [...]struct {
 	closed func(*Scheduler, *entry) bool
 }{
 	{Log, func(_ *Scheduler, e *entry) bool { return e.suspended }},
+	{Application, func(s *Scheduler, _ *entry) bool { return s.AcknowledgeWithin > 0 }},
 	{Prepare, func(_ *Scheduler, e *entry) bool { return e.Preparing }},
 	{Database, func(_ *Scheduler, e *entry) bool { return e.Databases != Committed }},
 	{Read, (*Scheduler).isHeld},

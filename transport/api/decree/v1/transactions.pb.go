@@ -1724,8 +1724,10 @@ func (x *EnlistResponse) GetResult() []byte {
 // The statements with which an application runs a branch on its own connection. Each one
 // is a single statement without parameters. Run the statements of each list in order.
 type BranchSQL struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Dialect string                 `protobuf:"bytes,1,opt,name=dialect,proto3" json:"dialect,omitempty"` // "postgres" or "mysql"
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "postgres" or "mysql". It is "xa" for a participant with that driver, which has no
+	// statements, and whose template has the cluster's ID in xid.
+	Dialect string `protobuf:"bytes,1,opt,name=dialect,proto3" json:"dialect,omitempty"`
 	// Run these first, inside a database transaction that has just been opened.
 	Begin []string `protobuf:"bytes,2,rep,name=begin,proto3" json:"begin,omitempty"`
 	// Run these after the application's own statements. They prepare the branch and leave
@@ -1741,7 +1743,7 @@ type BranchSQL struct {
 	// Set only in a template. Replace {txid} in this text and take its SHA-256. The value of
 	// {lock} is the first eight bytes as a signed big-endian integer, in decimal.
 	LockName string `protobuf:"bytes,6,opt,name=lock_name,json=lockName,proto3" json:"lock_name,omitempty"`
-	// Set only in a MySQL template without an isolation level. An application that does not know
+	// Set in a MySQL template without an isolation level. An application that does not know
 	// yet whether it will need decree can run XA START with this ID. It then either commits in one
 	// phase, or runs adopt instead of begin, which turns its transaction into this branch.
 	Xid   string   `protobuf:"bytes,7,opt,name=xid,proto3" json:"xid,omitempty"`
@@ -2060,8 +2062,11 @@ func (*CommitRequest_Value) isCommitRequest_Stored() {}
 func (*CommitRequest_RawValue) isCommitRequest_Stored() {}
 
 type CommitResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Result *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
+	// Set if the transaction has branches at xa participants, and one of decree's own databases
+	// is still missing the commit. The application must leave its message brokers to recovery.
+	HoldMessages  bool `protobuf:"varint,2,opt,name=hold_messages,json=holdMessages,proto3" json:"hold_messages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2101,6 +2106,13 @@ func (x *CommitResponse) GetResult() *Result {
 		return x.Result
 	}
 	return nil
+}
+
+func (x *CommitResponse) GetHoldMessages() bool {
+	if x != nil {
+		return x.HoldMessages
+	}
+	return false
 }
 
 type AbortRequest struct {
@@ -3147,9 +3159,10 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\traw_value\x18\x05 \x01(\fH\x00R\brawValue\x120\n" +
 	"\bbranches\x18\x06 \x03(\v2\x14.decree.v1.NewBranchR\bbranches\x12-\n" +
 	"\x05begin\x18\a \x01(\v2\x17.decree.v1.BeginRequestR\x05beginB\b\n" +
-	"\x06stored\";\n" +
+	"\x06stored\"`\n" +
 	"\x0eCommitResponse\x12)\n" +
-	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\"\xce\x01\n" +
+	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\x12#\n" +
+	"\rhold_messages\x18\x02 \x01(\bR\fholdMessages\"\xce\x01\n" +
 	"\fAbortRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12#\n" +

@@ -1,0 +1,127 @@
+package transport
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm/txn"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+)
+
+// xaCoordinator is separate from Coordinator, which programs outside this module may implement.
+type xaCoordinator interface {
+	RecoverXA(ctx context.Context, participant string, scan coordinator.XAScan) (coordinator.XAWork, error)
+	AcknowledgeXA(ctx context.Context, participant string, reports []coordinator.XAReport) ([]coordinator.XAReceipt, error)
+}
+
+var errNoXA = status.Error(codes.Unimplemented, "this server has no XA participants")
+
+// xaBranches serves decree.v1.XA.
+type xaBranches struct {
+	decreev1.UnimplementedXAServer
+	*Server
+}
+
+// RecoverBranches implements the RPC.
+func (s *xaBranches) RecoverBranches(ctx context.Context, req *decreev1.RecoverBranchesRequest) (*decreev1.RecoverBranchesResponse, error) {
+	c, ok := s.cfg.Coordinator.(xaCoordinator)
+	if !ok {
+		return nil, errNoXA
+	}
+	var bad invalidError
+	scan := coordinator.XAScan{Messages: req.GetMessages(), Error: clean(req.GetError())}
+	for _, id := range withinBulk("prepared", req.GetPrepared(), &bad) {
+		scan.Prepared = append(scan.Prepared, parseTxID(id, &bad))
+	}
+	for _, id := range withinBulk("running", req.GetRunning(), &bad) {
+		scan.Running = append(scan.Running, parseTxID(id, &bad))
+	}
+	if err := bad.err(); err != nil {
+		return nil, refuse(err, "")
+	}
+	return callLeader(ctx, s.Server, &leaderCall[*decreev1.RecoverBranchesResponse]{
+		budget: callBudget,
+		local: func(ctx context.Context) (*decreev1.RecoverBranchesResponse, error) {
+			m := &decreev1.RecoverBranchesResponse{Cluster: s.cfg.Machine.ClusterID()}
+			if req.GetCluster() != m.GetCluster() {
+				_, err := c.AcknowledgeXA(ctx, req.GetParticipant(), nil) // This only checks the participant.
+				return m, err
+			}
+			work, err := c.RecoverXA(ctx, req.GetParticipant(), scan)
+			for _, id := range work.Commit {
+				m.Commit = append(m.Commit, id.String())
+			}
+			for _, id := range work.Rollback {
+				m.Rollback = append(m.Rollback, id.String())
+			}
+			return m, err
+		},
+		remote: rpc(decreev1.NewXAClient, decreev1.XAClient.RecoverBranches, req),
+	})
+}
+
+var xaEndings = []coordinator.XAEnding{coordinator.XACommitted, coordinator.XARolledBack, coordinator.XAUnknown, coordinator.XAMissing, coordinator.XAFailed}
+
+// AcknowledgeBranches implements the RPC.
+func (s *xaBranches) AcknowledgeBranches(ctx context.Context, req *decreev1.AcknowledgeBranchesRequest) (*decreev1.AcknowledgeBranchesResponse, error) {
+	c, ok := s.cfg.Coordinator.(xaCoordinator)
+	if !ok {
+		return nil, errNoXA
+	}
+	var bad invalidError
+	var reports []coordinator.XAReport
+	for i, b := range withinBulk("branches", req.GetBranches(), &bad) {
+		ending := coordinator.XAEnding(b.GetEnding())
+		if !slices.Contains(xaEndings, ending) {
+			bad.add(reasonInvalidRequest, fmt.Sprintf("branches[%d].ending", i), "invalid value %.32q; use one of %q", ending, xaEndings)
+		}
+		reports = append(reports, coordinator.XAReport{
+			ID: parseTxID(b.GetTxid(), &bad), Ending: ending, Detail: clean(b.GetDetail()), FirstAttempt: b.GetFirstAttempt(),
+		})
+	}
+	if err := bad.err(); err != nil {
+		return nil, refuse(err, "")
+	}
+	return callLeader(ctx, s.Server, &leaderCall[*decreev1.AcknowledgeBranchesResponse]{
+		budget: callBudget,
+		local: func(ctx context.Context) (*decreev1.AcknowledgeBranchesResponse, error) {
+			if own := s.cfg.Machine.ClusterID(); req.GetCluster() != own {
+				return nil, fmt.Errorf("%w: the branches belong to the cluster %.64q, but this is %q; check the endpoints", coordinator.ErrInvalid, req.GetCluster(), own)
+			}
+			receipts, err := c.AcknowledgeXA(ctx, req.GetParticipant(), reports)
+			m := &decreev1.AcknowledgeBranchesResponse{}
+			for i, r := range receipts {
+				m.Branches = append(m.Branches, &decreev1.EndingReceipt{Txid: reports[i].ID.String(), Recorded: r.Recorded, Damaged: r.Damaged})
+			}
+			return m, err
+		},
+		remote: rpc(decreev1.NewXAClient, decreev1.XAClient.AcknowledgeBranches, req),
+	})
+}
+
+// withinBulk returns a request's list, or nothing if it is too long.
+func withinBulk[T any](field string, list []T, bad *invalidError) []T {
+	if len(list) > coordinator.MaxBulk {
+		bad.add(reasonTooLarge, field, "%d entries exceeds the limit of %d; send them in several requests", len(list), coordinator.MaxBulk)
+		return nil
+	}
+	return list
+}
+
+// commitMessage is the response to Commit. It tells an application with XA branches if a database is still missing the commit.
+func (s *Server) commitMessage(r coordinator.Result) *decreev1.CommitResponse {
+	owesXA, owesDatabase := false, r.Transaction.Damage() != txn.ReceiptNone
+	for _, name := range r.Owed {
+		if p, _ := s.cfg.Machine.Participant(name); s.cfg.Drivers.Traits(p.Driver).XA {
+			owesXA = true
+		} else if p.Mode == txn.Prepared {
+			owesDatabase = true
+		}
+	}
+	return &decreev1.CommitResponse{Result: resultMessage(r), HoldMessages: r.Decision() == txn.Commit && owesXA && owesDatabase}
+}
