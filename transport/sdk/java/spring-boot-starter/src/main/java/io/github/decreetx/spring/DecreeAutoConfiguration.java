@@ -3,39 +3,58 @@ package io.github.decreetx.spring;
 import io.github.decreetx.Decree;
 import io.github.decreetx.DecreeException;
 import io.github.decreetx.DecreeTransactionManager;
+import java.lang.reflect.Method;
+import java.time.temporal.ChronoUnit;
+import java.util.List;
+import java.util.Optional;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnExpression;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
-import org.springframework.boot.context.properties.PropertyMapper;
+import org.springframework.boot.convert.DurationStyle;
 import org.springframework.boot.health.autoconfigure.contributor.ConditionalOnEnabledHealthIndicator;
 import org.springframework.boot.health.contributor.Health;
 import org.springframework.boot.health.contributor.HealthIndicator;
-import org.springframework.boot.transaction.autoconfigure.TransactionAutoConfiguration;
-import org.springframework.boot.transaction.autoconfigure.TransactionManagerCustomizers;
-import org.springframework.boot.transaction.autoconfigure.TransactionProperties;
-import org.springframework.boot.transaction.jta.autoconfigure.JtaAutoConfiguration;
+import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.core.env.Environment;
 import org.springframework.orm.jpa.AbstractEntityManagerFactoryBean;
+import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.jta.JtaTransactionManager;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
+import org.springframework.util.StringUtils;
 
-/** Makes decree the JTA transaction manager of a Spring Boot application. */
-@AutoConfiguration(before = {JtaAutoConfiguration.class, TransactionAutoConfiguration.class}, beforeName = {
+/** Makes decree the JTA transaction manager of a Spring Boot application. Classes that moved between Boot 3 and 4 are named twice. */
+@AutoConfiguration(beforeName = {
+    "org.springframework.boot.autoconfigure.transaction.jta.JtaAutoConfiguration",
+    "org.springframework.boot.autoconfigure.transaction.TransactionAutoConfiguration",
+    "org.springframework.boot.autoconfigure.jdbc.DataSourceTransactionManagerAutoConfiguration",
+    "org.springframework.boot.autoconfigure.orm.jpa.HibernateJpaAutoConfiguration",
+    "org.springframework.boot.transaction.jta.autoconfigure.JtaAutoConfiguration",
+    "org.springframework.boot.transaction.autoconfigure.TransactionAutoConfiguration",
     "org.springframework.boot.jdbc.autoconfigure.DataSourceTransactionManagerAutoConfiguration",
     "org.springframework.boot.hibernate.autoconfigure.HibernateJpaAutoConfiguration"})
 @ConditionalOnBooleanProperty(name = "spring.jta.enabled", matchIfMissing = true)
-@EnableConfigurationProperties({DecreeProperties.class, TransactionProperties.class})
+@EnableConfigurationProperties(DecreeProperties.class)
 public final class DecreeAutoConfiguration {
+    private static final List<String> CUSTOMIZERS = List.of(
+            "org.springframework.boot.autoconfigure.transaction.TransactionManagerCustomizers",
+            "org.springframework.boot.transaction.autoconfigure.TransactionManagerCustomizers");
+
     @Bean
     @ConditionalOnMissingBean
-    Decree decree(DecreeProperties properties, TransactionProperties transactions, ObjectProvider<JtaTransactionManager> manager) {
+    Decree decree(DecreeProperties properties, Environment environment, ObjectProvider<JtaTransactionManager> manager) {
         Decree.Builder builder = properties.builder().scope(new SpringScope(manager));
-        PropertyMapper.get().from(transactions::getDefaultTimeout).when(timeout -> timeout.toMillis() > 0).to(builder::timeout);
+        Optional.ofNullable(environment.getProperty("spring.transaction.default-timeout")).filter(StringUtils::hasText)
+                .map(text -> DurationStyle.detectAndParse(text, ChronoUnit.SECONDS)).filter(timeout -> timeout.toMillis() > 0)
+                .ifPresent(builder::timeout);
         return builder.build();
     }
 
@@ -47,10 +66,16 @@ public final class DecreeAutoConfiguration {
     /** If the application has another bean with this name, SetupCheck explains the problem. */
     @Bean
     @ConditionalOnMissingBean(value = JtaTransactionManager.class, name = "transactionManager")
-    JtaTransactionManager transactionManager(DecreeTransactionManager jta, ObjectProvider<TransactionManagerCustomizers> customizers) {
+    JtaTransactionManager transactionManager(DecreeTransactionManager jta, ApplicationContext beans) {
         JtaTransactionManager manager = new JtaTransactionManager(jta, jta);
         manager.setTransactionSynchronizationRegistry(jta);
-        customizers.ifAvailable(all -> all.customize(manager));
+        for (String name : CUSTOMIZERS) {
+            if (ClassUtils.isPresent(name, beans.getClassLoader())) {
+                Class<?> type = ClassUtils.resolveClassName(name, beans.getClassLoader());
+                Method customize = ClassUtils.getMethod(type, "customize", TransactionManager.class);
+                beans.getBeanProvider(type).ifAvailable(all -> ReflectionUtils.invokeMethod(customize, all, manager));
+            }
+        }
         return manager;
     }
 
@@ -93,14 +118,30 @@ public final class DecreeAutoConfiguration {
         @Bean
         @ConditionalOnEnabledHealthIndicator("decree")
         HealthIndicator decreeHealthIndicator(Decree decree) {
+            return () -> problem(decree).map(error -> Health.down().withDetail("error", error)).orElseGet(Health::up).build();
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "org.springframework.boot.actuate.health.HealthIndicator")
+    static class Boot3HealthConfiguration {
+        @Bean
+        @ConditionalOnExpression("${management.health.decree.enabled:${management.health.defaults.enabled:true}}")
+        org.springframework.boot.actuate.health.HealthIndicator decreeHealthIndicator(Decree decree) {
             return () -> {
-                try {
-                    decree.check();
-                    return Health.up().build();
-                } catch (DecreeException | IllegalArgumentException e) {
-                    return Health.down().withDetail("error", e.getMessage()).build();
-                }
+                var health = org.springframework.boot.actuate.health.Health.up();
+                problem(decree).ifPresent(error -> health.down().withDetail("error", error));
+                return health.build();
             };
+        }
+    }
+
+    private static Optional<String> problem(Decree decree) {
+        try {
+            decree.check();
+            return Optional.empty();
+        } catch (DecreeException | IllegalArgumentException e) {
+            return Optional.of(e.getMessage());
         }
     }
 }

@@ -6,11 +6,12 @@ import java.time.Duration;
 import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import org.springframework.boot.context.properties.ConfigurationProperties;
-import org.springframework.boot.context.properties.PropertyMapper;
 import org.springframework.boot.context.properties.bind.DefaultValue;
 import org.springframework.boot.convert.DurationUnit;
+import org.springframework.util.StringUtils;
 
 /**
  * The properties that start with "decree". Those that are not described here are the settings of {@link Decree.Builder}.
@@ -26,16 +27,15 @@ record DecreeProperties(@DefaultValue Map<String, String> participants, @Default
 
     Decree.Builder builder() {
         Decree.Builder builder = Decree.builder();
-        PropertyMapper map = PropertyMapper.get();
-        map.from(endpoints).to(builder::endpoints);
-        map.from(tokenFile).whenHasText().as(Path::of).to(builder::tokenFile);
-        map.from(token).whenHasText().to(builder::token);
-        map.from(ca).whenHasText().to(builder::ca);
-        map.from(cert).whenHasText().to(builder::cert);
-        map.from(key).whenHasText().to(builder::key);
-        map.from(patience).to(builder::patience);
-        map.from(requestTimeout).to(builder::requestTimeout);
-        map.from(lockTimeout).to(builder::lockTimeout);
+        Optional.ofNullable(endpoints).ifPresent(builder::endpoints);
+        Optional.ofNullable(tokenFile).filter(StringUtils::hasText).map(Path::of).ifPresent(builder::tokenFile);
+        Optional.ofNullable(token).filter(StringUtils::hasText).ifPresent(builder::token);
+        Optional.ofNullable(ca).filter(StringUtils::hasText).ifPresent(builder::ca);
+        Optional.ofNullable(cert).filter(StringUtils::hasText).ifPresent(builder::cert);
+        Optional.ofNullable(key).filter(StringUtils::hasText).ifPresent(builder::key);
+        Optional.ofNullable(patience).ifPresent(builder::patience);
+        Optional.ofNullable(requestTimeout).ifPresent(builder::requestTimeout);
+        Optional.ofNullable(lockTimeout).ifPresent(builder::lockTimeout);
         return builder;
     }
 

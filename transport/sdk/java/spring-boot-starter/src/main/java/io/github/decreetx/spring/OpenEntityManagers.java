@@ -1,14 +1,16 @@
 package io.github.decreetx.spring;
 
 import jakarta.persistence.EntityManagerFactory;
-import jakarta.persistence.PersistenceUnitTransactionType;
+import jakarta.persistence.SynchronizationType;
 import java.util.List;
+import java.util.Map;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ConcurrentReferenceHashMap;
 
 /**
  * Makes the EntityManager of open-in-view join each transaction at its start, as JpaTransactionManager does. Under JTA, Spring
@@ -38,8 +40,20 @@ final class OpenEntityManagers implements BeanPostProcessor, TransactionExecutio
 
     /** This is a class of its own, so that the rest loads without JPA. */
     private static final class Jpa {
+        private static final Map<EntityManagerFactory, Boolean> USES_JTA = new ConcurrentReferenceHashMap<>();
+
+        /** Before version 3.2, JPA has no getTransactionType, but a resource-local factory must reject a synchronization type. */
+        private static boolean usesJta(EntityManagerFactory factory) {
+            try {
+                factory.createEntityManager(SynchronizationType.UNSYNCHRONIZED).close();
+                return true;
+            } catch (IllegalStateException e) {
+                return false;
+            }
+        }
+
         static void join(Object resource) {
-            if (resource instanceof EntityManagerFactory factory && factory.getTransactionType() == PersistenceUnitTransactionType.JTA) {
+            if (resource instanceof EntityManagerFactory factory && USES_JTA.computeIfAbsent(factory, Jpa::usesJta)) {
                 EntityManagerFactoryUtils.getTransactionalEntityManager(factory);
             }
         }
