@@ -16,6 +16,7 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.IntFunction;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 
 /**
  * The databases and other participants of one transaction in this process.
@@ -39,6 +40,8 @@ final class Attempt implements DecreeTransaction {
     private final Executor executor;
     private final long deadline;
     private final List<Branch> branches = new CopyOnWriteArrayList<>();
+    /** The connections that are not expected to prepare, such as read-only ones. One that has written becomes a branch at the commit. */
+    private final List<Branch> readers = new CopyOnWriteArrayList<>();
     /** The first error that rules out a commit, whatever the application does. */
     private final AtomicReference<RuntimeException> failure = new AtomicReference<>();
     /** Unlike a failure, this lets the application continue to run statements. */
@@ -80,7 +83,7 @@ final class Attempt implements DecreeTransaction {
                     : protocol.begin(key, names, remaining(), false);
             if (opening.replay() == null) {
                 for (ParticipantDataSource source : sources) {
-                    branches.add(new Branch(source));
+                    branches.add(new Branch(source.currentTarget()));
                 }
                 beginBranches(opening.branches());
             }
@@ -97,20 +100,82 @@ final class Attempt implements DecreeTransaction {
         lock.lock();
         try {
             checkUsable();
-            for (Branch branch : branches) {
-                if (branch.source == source) {
+            for (Branch branch : connections()) {
+                if (branch.source.sharesPoolWith(source)) {
                     return branch;
                 }
             }
             Branch branch = new Branch(source);
-            branches.add(branch);
             try {
-                start(branch);
+                place(branch);
             } catch (SQLException | RuntimeException e) {
                 fail(explain(e));
             }
             checkUsable();
             return branch;
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    List<Branch> connections() {
+        return readers.isEmpty() ? branches : Stream.concat(branches.stream(), readers.stream()).toList();
+    }
+
+    private void place(Branch branch) throws SQLException {
+        readers.add(branch);
+        if (branch.startsAsReader(protocol::isSerializable)) {
+            branch.startPlain(settings.isolation());
+        } else {
+            promote(branch);
+        }
+    }
+
+    private void promote(Branch reader) throws SQLException {
+        branches.add(reader);
+        readers.remove(reader);
+        if (reader.canPrepare()) {
+            start(reader);
+        }
+    }
+
+    /** Changes the read-only mode of a connection that has run no statement, and decides again whether it is a reader. */
+    void setReadOnly(Branch branch, boolean readOnly) throws SQLException {
+        lock.lock();
+        try {
+            checkUsable();
+            // A MySQL branch has its position in its XA ID, so only the last branch can leave.
+            if (!readers.contains(branch) && (protocol.begun() || branches.indexOf(branch) != branches.size() - 1)) {
+                branch.connection.setReadOnly(readOnly);
+                return;
+            }
+            try {
+                branch.reset(readOnly);
+                if (!readers.remove(branch)) {
+                    branches.remove(branch);
+                    participants.remove(branch.source.name);
+                }
+                place(branch);
+            } catch (SQLException | RuntimeException e) {
+                fail(explain(e));
+            }
+            checkUsable();
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    /** Gives a connection another participant's name, unless decree already knows it under its first one. */
+    void rename(Branch branch, ParticipantDataSource renamed) {
+        lock.lock();
+        try {
+            if (readers.contains(branch)) {
+                branch.source = renamed;
+            } else if (!protocol.begun()) {
+                participants.remove(branch.source.name);
+                branch.source = renamed;
+                claim(renamed.name);
+            }
         } finally {
             lock.unlock();
         }
@@ -130,6 +195,7 @@ final class Attempt implements DecreeTransaction {
     /** Begins the transaction at decree now instead of at the commit. */
     private void distribute() throws SQLException {
         if (!protocol.begun()) {
+            branches.forEach(Branch::checkCanPrepare);
             List<BranchSql> sql = protocol.begin(null, names(), remaining(), !branches.isEmpty()).branches();
             beginBranches(sql);
         }
@@ -267,9 +333,17 @@ final class Attempt implements DecreeTransaction {
             }
             boolean local;
             try {
+                for (Branch reader : readers) {
+                    if (reader.hasWritten()) {
+                        promote(reader);
+                    }
+                }
                 local = canCommitLocally();
                 if (!local) {
                     prepareBranches();
+                }
+                for (Branch reader : readers) {
+                    reader.endReader();
                 }
                 synchronized (this) {
                     if (failed()) {
@@ -307,6 +381,7 @@ final class Attempt implements DecreeTransaction {
     }
 
     private void prepareBranches() throws SQLException {
+        branches.forEach(Branch::checkCanPrepare);
         List<BranchSql> sql = protocol.begun() ? null : protocol.beginAtCommit(names(), remaining());
         try {
             inParallel(i -> () -> branches.get(i).prepare(sql == null ? null : sql.get(i)));
@@ -379,7 +454,7 @@ final class Attempt implements DecreeTransaction {
             phase = phase == Phase.RUNNING ? Phase.PREPARING : phase; // Refuse late statements, but keep the timeout.
         }
         // This comes first, because decree's delivery would wait for the locks.
-        for (Branch branch : branches) {
+        for (Branch branch : connections()) {
             branch.rollback();
             branch.release();
         }
@@ -438,7 +513,7 @@ final class Attempt implements DecreeTransaction {
         if (System.nanoTime() - deadline >= 0 && (phase == Phase.RUNNING || phase == Phase.PREPARING)) {
             String detail = "it timed out after " + settings.timeout().toMillis() + " ms";
             fail(new AbortedException(protocol.distributed() ? protocol.txid() : null, "timeout", detail, true, null));
-            branches.forEach(branch -> branch.killOnce(executor));
+            connections().forEach(branch -> branch.killOnce(executor));
         }
     }
 
@@ -446,7 +521,7 @@ final class Attempt implements DecreeTransaction {
         synchronized (this) {
             phase = Phase.ENDED;
         }
-        branches.forEach(Branch::release);
+        connections().forEach(Branch::release);
     }
 
     private List<String> names() {

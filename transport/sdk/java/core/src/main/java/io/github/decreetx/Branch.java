@@ -9,13 +9,15 @@ import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.Function;
 
 /**
  * A transaction's connection to one database. It starts as a local transaction, and can become a branch of a decree transaction
  * at any time before the commit. Only {@link #killOnce} and {@link #use} may be called without the lock of its Attempt.
  */
 final class Branch {
-    private enum State { NEW, LOCAL, BEGUN, PREPARING, PREPARED, ENDED }
+    /** PLAIN is an ordinary JDBC transaction, which only PostgreSQL can still prepare. */
+    private enum State { NEW, PLAIN, LOCAL, BEGUN, PREPARING, PREPARED, ENDED }
 
     interface Action<T> {
         T run() throws SQLException;
@@ -34,21 +36,27 @@ final class Branch {
         }
     }
 
-    final ParticipantDataSource source;
+    volatile ParticipantDataSource source;
     final Connection connection;
     final boolean postgres;
     /** Set if the application has run CLOSE ALL, so that decree's cursor can no longer be closed by name. */
     volatile boolean closedAllCursors;
 
+    private final Database database;
     private final boolean autoCommit;
+    private boolean readOnly;
+    private volatile boolean hasStatements;
+    private volatile boolean mayHaveWritten;
     /** Held during each call of the application, so that none can overlap with the library's statements or follow them. */
     private final ReentrantLock inUse = new ReentrantLock();
     private volatile Statement running;
     private volatile boolean used;
     private boolean released; // guarded by this
-    private State state = State.NEW;
+    private volatile State state = State.NEW;
     private BranchSql sql;
     private String xid;
+    /** The application may go back to this level after its statements, to restore the connection. */
+    private int highestIsolation;
     private boolean mayBePrepared;
     /** Whether the connection's state is unknown, so that it must not return to its pool. */
     private boolean broken;
@@ -57,16 +65,112 @@ final class Branch {
     /** Takes a connection from the pool. */
     Branch(ParticipantDataSource source) throws SQLException {
         this.source = source;
-        connection = source.pool.getConnection();
+        connection = source.connect();
         try {
-            postgres = source.isPostgres(connection);
+            database = source.database(connection);
+            postgres = database.postgres;
             autoCommit = connection.getAutoCommit();
-            if (postgres) { // On MySQL this would cost two round trips, and XA START makes it unnecessary.
-                connection.setAutoCommit(false);
-            }
+            readOnly = database.isReadOnly(connection);
+            // MySQL's driver does not notice XA START. With autocommit on, it would change hosts or reconnect in mid-transaction.
+            connection.setAutoCommit(false);
         } catch (SQLException | RuntimeException e) {
             quietly(connection::close);
             throw e;
+        }
+    }
+
+    /** The function says whether a participant is serializable, and returns null if it is not known to be registered. */
+    boolean startsAsReader(Function<String, Boolean> isSerializable) throws SQLException {
+        if (!canPrepare() || !readOnly && source.declared) {
+            return !canPrepare();
+        }
+        Boolean serializable = isSerializable.apply(source.name);
+        if (serializable == null) {
+            return !postgres || connection.getTransactionIsolation() != Connection.TRANSACTION_SERIALIZABLE;
+        }
+        return readOnly && !serializable; // decree must validate even the reads of a serializable participant.
+    }
+
+    /** Starts an ordinary JDBC transaction. The isolation level is that of a block, or null. */
+    void startPlain(String isolation) throws SQLException {
+        state = State.PLAIN;
+        if (isolation != null) {
+            execute(List.of("SET TRANSACTION ISOLATION LEVEL " + isolation.replaceAll("[^A-Za-z]", " ")));
+        }
+    }
+
+    boolean canPrepare() {
+        return postgres || database.mysql && state != State.PLAIN;
+    }
+
+    void checkCanPrepare() {
+        if (!canPrepare()) {
+            throw new RefusedException("the " + database.product + " database \"" + source.name + "\" cannot commit together with another "
+                    + "resource or with a key" + (database.mysql ? ", because it was read-only or not known to decree when the transaction "
+                    + "first used it; register a participant with that name"
+                    : " through an ordinary pool; use its XADataSource, or set decree.test-mode=true in tests"));
+        }
+    }
+
+    /** Records that the application creates or runs a statement. The text is null if the call has none. */
+    void recordStatement(String text, boolean updates) {
+        hasStatements = true;
+        if (state == State.PLAIN && !postgres && !mayHaveWritten) {
+            mayHaveWritten = updates || text != null && !SqlText.onlyReads(text);
+        }
+    }
+
+    boolean hasStatements() {
+        return hasStatements;
+    }
+
+    /** Returns whether an error has ended a transaction whose commit would still succeed, with only the later statements. */
+    boolean isLostAfter(SQLException error) {
+        return state == State.PLAIN && !postgres && SqlErrors.endsTransaction(error);
+    }
+
+    /** Returns whether a reader has changed or locked rows. Only PostgreSQL can be asked; elsewhere its statements decide. */
+    boolean hasWritten() throws SQLException {
+        inUse.lock();
+        try {
+            return postgres ? used && database.ask(connection, "SELECT (txid_current_if_assigned() IS NOT NULL)::int").equals("1")
+                    : mayHaveWritten && !(database.mysql && readOnly && connection.isReadOnly());
+        } finally {
+            inUse.unlock();
+        }
+    }
+
+    void endReader() throws SQLException {
+        connection.commit();
+        state = State.ENDED;
+        release();
+    }
+
+    /** Ends a transaction that is still empty, so that it can start again in another mode. */
+    void reset(boolean newReadOnly) throws SQLException {
+        rollback();
+        connection.setReadOnly(newReadOnly);
+        readOnly = newReadOnly;
+        state = State.NEW;
+    }
+
+    /** MySQL accepts a new level at any time, but applies it only to the next transaction. An empty one therefore starts again. */
+    void setIsolation(int level) throws SQLException {
+        State before = state;
+        if (!database.mysql || before == State.PLAIN && !hasStatements) {
+            connection.setTransactionIsolation(level);
+        } else if (hasStatements) {
+            highestIsolation = Math.max(highestIsolation, connection.getTransactionIsolation());
+            if (level > highestIsolation) {
+                throw new SQLException("MySQL cannot raise the isolation level of a running transaction; set it before the first statement", "25001");
+            }
+            connection.setTransactionIsolation(level);
+        } else {
+            highestIsolation = connection.getTransactionIsolation();
+            connection.setTransactionIsolation(level);
+            rollback();
+            state = before;
+            execute(before == State.LOCAL ? List.of("XA START " + xid) : sql.begin());
         }
     }
 
@@ -74,7 +178,7 @@ final class Branch {
     void startLocal(String mysqlXid) throws SQLException {
         state = State.LOCAL;
         xid = mysqlXid;
-        if (!postgres) {
+        if (database.mysql) {
             execute(List.of("XA START " + xid));
         }
     }
@@ -112,6 +216,7 @@ final class Branch {
     }
 
     private List<String> beginning(BranchSql statements) {
+        checkCanPrepare();
         String dialect = postgres ? "postgres" : "mysql";
         if (!dialect.equals(statements.dialect())) {
             throw new RefusedException("the DataSource of \"" + source.name + "\" is a " + dialect
@@ -129,16 +234,18 @@ final class Branch {
 
     /** Commits a local transaction. It throws UnknownOutcomeException if it may have committed, and SQLException if it has not. */
     void commitLocal() throws SQLException {
-        if (!postgres) {
+        if (database.mysql && state != State.PLAIN) {
             execute(List.of("XA END " + xid));
         }
         inUse.lock();
         try {
-            if (!postgres) {
+            if (!canPrepare()) {
+                connection.commit();
+            } else if (!postgres) {
                 execute(List.of("XA COMMIT " + xid + " ONE PHASE"));
             } else if (used) {
                 // After an error that the application has caught, COMMIT alone would roll back and report success.
-                try (PreparedStatement commit = connection.prepareStatement("SELECT 1;COMMIT")) {
+                try (PreparedStatement commit = database.unfiltered(connection).prepareStatement("SELECT 1;COMMIT")) {
                     commit.execute();
                 }
             }
@@ -170,7 +277,7 @@ final class Branch {
         }
         inUse.lock();
         try {
-            if (postgres) {
+            if (!database.mysql || state == State.PLAIN) {
                 broken |= !quietly(connection::rollback);
             } else if (state == State.LOCAL) {
                 attempt("XA END " + xid);
@@ -193,7 +300,7 @@ final class Branch {
         if (mayBePrepared) {
             quietly(() -> {
                 Branch other = new Branch(source);
-                if (!postgres || quietly(() -> other.connection.setAutoCommit(true))) {
+                if (quietly(() -> other.connection.setAutoCommit(true))) {
                     sql.discard().forEach(other::attempt);
                 }
                 other.release();
@@ -211,7 +318,7 @@ final class Branch {
         }
         inUse.lock();
         try {
-            if (broken || killed.get() || postgres && !quietly(this::restoreAutoCommit)) {
+            if (broken || killed.get() || !quietly(this::restoreAutoCommit)) {
                 quietly(() -> connection.abort(Runnable::run));
                 quietly(() -> connection.createStatement().close()); // A pool evicts a connection when it sees such an error.
             }
@@ -222,8 +329,9 @@ final class Branch {
     }
 
     private void restoreAutoCommit() throws SQLException {
-        if (!connection.getAutoCommit()) {
-            connection.rollback(); // Turning autocommit on would commit. The driver sends nothing if no transaction is open.
+        boolean ended = state == State.ENDED || state == State.PREPARED;
+        if (!(database.mysql && ended) && !connection.getAutoCommit()) {
+            connection.rollback(); // Turning autocommit on would commit. PostgreSQL's driver sends nothing if no transaction is open.
         }
         connection.setAutoCommit(autoCommit);
     }
@@ -249,7 +357,7 @@ final class Branch {
     /** PostgreSQL takes several statements in one round trip and stops at the first error. MySQL's driver does not allow that. */
     private void execute(List<String> statements) throws SQLException {
         inUse.lock();
-        try (Statement statement = connection.createStatement()) {
+        try (Statement statement = database.unfiltered(connection).createStatement()) {
             statement.setEscapeProcessing(false);
             running = statement;
             for (String batch : postgres ? List.of(String.join(";", statements)) : statements) {

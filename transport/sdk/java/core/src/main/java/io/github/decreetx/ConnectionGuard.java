@@ -68,7 +68,17 @@ final class ConnectionGuard implements InvocationHandler {
                 return false;
             case "getWarnings", "clearWarnings":
                 return owner.isOpen() ? forward(target, method, args) : null;
+            case "setTransactionIsolation":
+                return branch.use(this::check, null, () -> {
+                    branch.setIsolation((Integer) args[0]);
+                    return null;
+                });
             default:
+                if (name.equals("setReadOnly") && !branch.hasStatements() && (Boolean) args[0] != target.isReadOnly()) {
+                    check();
+                    owner.attempt.setReadOnly(branch, (Boolean) args[0]);
+                    return null;
+                }
                 if (name.equals("setAutoCommit") && !(Boolean) args[0]) {
                     return null;
                 }
@@ -114,7 +124,10 @@ final class ConnectionGuard implements InvocationHandler {
         if (branch.postgres && args != null && args[0] instanceof String sql && SqlText.closesAllCursors(sql)) {
             branch.closedAllCursors = true;
         }
-        return branch.use(this::check, receiver instanceof Statement statement ? statement : null, () -> forward(receiver, method, args));
+        return branch.use(this::check, receiver instanceof Statement statement ? statement : null, () -> {
+            branch.recordStatement(args != null && args[0] instanceof String sql ? sql : null, WRITES.contains(method.getName()));
+            return forward(receiver, method, args);
+        });
     }
 
     /** A thread without a transaction may work for one that is not suspended. */

@@ -14,9 +14,10 @@ import javax.sql.DataSource;
 public final class ParticipantDataSource implements DataSource {
     final String name;
     final DataSource pool;
+    final boolean declared = true;
 
     private final DecreeTransactionManager manager;
-    private volatile Boolean postgres;
+    private volatile Database database;
 
     ParticipantDataSource(String name, DataSource pool, DecreeTransactionManager manager) {
         this.name = name;
@@ -45,15 +46,23 @@ public final class ParticipantDataSource implements DataSource {
         return ConnectionGuard.outside(manager, pool.getConnection(user, password));
     }
 
-    boolean isPostgres(Connection connection) throws SQLException {
-        if (postgres == null) {
-            String product = connection.getMetaData().getDatabaseProductName();
-            if (!product.matches("PostgreSQL|MySQL|MariaDB")) {
-                throw new SQLException("the DataSource of \"" + name + "\" is " + product + ", but decree supports PostgreSQL and MySQL");
-            }
-            postgres = product.equals("PostgreSQL");
+    ParticipantDataSource currentTarget() {
+        return this;
+    }
+
+    boolean sharesPoolWith(ParticipantDataSource other) {
+        return this == other;
+    }
+
+    Connection connect() throws SQLException {
+        return pool.getConnection();
+    }
+
+    Database database(Connection connection) throws SQLException {
+        if (database == null) {
+            database = new Database(connection);
         }
-        return postgres;
+        return database;
     }
 
     @Override

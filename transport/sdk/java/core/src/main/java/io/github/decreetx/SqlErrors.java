@@ -32,6 +32,11 @@ final class SqlErrors {
         return false;
     }
 
+    /** Returns whether the database has rolled the transaction back, or the connection was lost. */
+    static boolean endsTransaction(SQLException error) {
+        return String.valueOf(error.getSQLState()).matches("(40|08)...");
+    }
+
     /** Returns whether the error of a COMMIT proves a rollback. After any other, such as a lost connection, it may have committed. */
     static boolean provesRollback(SQLException error) {
         return REFUSED_COMMIT.matcher(String.valueOf(error.getSQLState())).matches();

@@ -4,13 +4,15 @@ import java.util.Locale;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
-/** Finds the statements in an application's SQL that would end its transaction or close decree's cursor. */
+/** Finds the statements in an application's SQL that would end its transaction, close decree's cursor, or write. */
 final class SqlText {
     private static final String[] KEYWORDS = {"commit", "rollback", "end", "abort", "prepare"};
     private static final Pattern ENDING =
             Pattern.compile("(?:commit|end|abort|prepare transaction(?! as | \\()|rollback(?!(?: work| transaction)? to )) ");
     private static final Pattern CLOSE_ALL = Pattern.compile("close all ");
     private static final Pattern FUNCTION = Pattern.compile("create (or replace )?(function|procedure) ");
+    private static final Pattern QUERY = Pattern.compile("(?:select|with|values|show|\\() ");
+    private static final Pattern CHANGE = Pattern.compile("\\b(?:insert|update|delete|merge|into)\\b|;\\s*\\S");
     private static final String NAME_START = "a-z_\\x{80}-\\x{10ffff}";
     /** A token is a line comment, the start of a block comment or of an escape string, a dollar quote, a word, or one other character. */
     private static final Pattern TOKEN = Pattern.compile(
@@ -39,6 +41,12 @@ final class SqlText {
             }
         }
         return false;
+    }
+
+    /** Returns whether the text is one query. Databases quote differently, so a word such as UPDATE counts even inside quotes. */
+    static boolean onlyReads(String sql) {
+        String lower = sql.toLowerCase(Locale.ROOT);
+        return new SqlText(lower).scan(false, QUERY) && !CHANGE.matcher(lower).find();
     }
 
     static boolean closesAllCursors(String sql) {

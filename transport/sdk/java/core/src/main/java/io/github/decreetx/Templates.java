@@ -13,6 +13,8 @@ final class Templates {
     private static final int MAX_TEMPLATES = 256;
     private static final long ELECTION_PAUSE_MS = 100;
     private static final long LOOKUP_PAUSE_MS = 1000;
+    /** A router can have thousands of pools that are never registered, so decree is asked about those less and less often. */
+    private static final long MAX_LOOKUP_PAUSE_MS = 60_000;
 
     private final Cluster cluster;
     private final Executor executor;
@@ -113,23 +115,24 @@ final class Templates {
     /** A local transaction must work while decree is down, so only the first request of the process is awaited, and only briefly. */
     private <T> T learn(Map<String, T> known, String participant) {
         if (!known.containsKey(participant)) {
-            lookups.computeIfAbsent(participant, name -> lookUp(name, executor)
+            lookups.computeIfAbsent(participant, name -> lookUp(name, 0)
                     .completeOnTimeout(null, cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS)).join();
         }
         return known.get(participant);
     }
 
     /** Makes one request, and keeps trying in the background if it fails, until the client is closed. */
-    private CompletableFuture<Void> lookUp(String participant, Executor when) {
+    private CompletableFuture<Void> lookUp(String participant, long pauseMs) {
         return CompletableFuture.runAsync(() -> {
             try {
                 fetch(List.of(participant));
             } catch (DecreeException | IllegalArgumentException e) {
                 if (!closed) {
-                    lookUp(participant, CompletableFuture.delayedExecutor(LOOKUP_PAUSE_MS, TimeUnit.MILLISECONDS, executor));
+                    long longer = RejectedException.matches(e, "UNKNOWN_PARTICIPANT") ? pauseMs : 0;
+                    lookUp(participant, Math.min(LOOKUP_PAUSE_MS + longer, MAX_LOOKUP_PAUSE_MS));
                 }
             }
-        }, when);
+        }, CompletableFuture.delayedExecutor(pauseMs, TimeUnit.MILLISECONDS, executor));
     }
 
     void close() {
