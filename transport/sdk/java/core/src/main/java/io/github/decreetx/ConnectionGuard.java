@@ -9,8 +9,10 @@ import java.sql.DatabaseMetaData;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.BooleanSupplier;
 
 /** Stands between the application and a connection, and refuses every statement that would run in the wrong transaction or end it. */
 final class ConnectionGuard implements InvocationHandler {
@@ -22,7 +24,8 @@ final class ConnectionGuard implements InvocationHandler {
     private final Branch branch;
     private final Connection target;
     private final Connection handle;
-    private final Set<Statement> statements = ConcurrentHashMap.newKeySet();
+    /** The open statements, each with the SQL that it was prepared with, or with an empty string. */
+    private final Map<Statement, String> statements = new ConcurrentHashMap<>();
     private volatile boolean closed;
 
     private ConnectionGuard(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Connection target) {
@@ -41,15 +44,47 @@ final class ConnectionGuard implements InvocationHandler {
         return new ConnectionGuard(manager, owner, branch, branch.connection).handle;
     }
 
+    /** Returns a connection that takes the real one only when it is needed, as a lazy proxy in front of a router would. */
+    static Connection deferred(Branch.Action<Connection> source) {
+        return (Connection) proxy(Connection.class, new InvocationHandler() {
+            private Connection real;
+            private boolean closed;
+
+            @Override
+            public Object invoke(Object proxy, Method method, Object[] args) throws SQLException {
+                if (isAboutProxy(proxy, method, args)) {
+                    return answerForProxy(proxy, method, args, real);
+                }
+                if (real == null) {
+                    closed |= method.getName().equals("close");
+                    switch (method.getName()) {
+                        case "close", "getWarnings", "clearWarnings":
+                            return null;
+                        case "isClosed":
+                            return closed;
+                        case "getAutoCommit":
+                            return false;
+                        default:
+                            if (closed) {
+                                throw new SQLException("the connection is closed", "08003");
+                            }
+                            real = source.run();
+                    }
+                }
+                return forward(real, method, args);
+            }
+        });
+    }
+
     @Override
     public Object invoke(Object proxy, Method method, Object[] args) throws SQLException {
         String name = method.getName();
         if (isAboutProxy(proxy, method, args)) {
-            return answerForProxy(proxy, method, args);
+            return answerForProxy(proxy, method, args, target);
         }
         if (Statement.class.isAssignableFrom(method.getReturnType())) {
             Statement statement = (Statement) guarded(target, method, args);
-            statements.add(statement);
+            statements.put(statement, args != null && args[0] instanceof String sql ? sql : "");
             return wrap(method.getReturnType(), statement, null);
         }
         if (owner == null) {
@@ -58,7 +93,7 @@ final class ConnectionGuard implements InvocationHandler {
         switch (name) {
             case "close":
                 closed = true;
-                for (Statement statement : statements) {
+                for (Statement statement : statements.keySet()) {
                     statement.close();
                 }
                 return null;
@@ -85,7 +120,8 @@ final class ConnectionGuard implements InvocationHandler {
                 if (name.equals("commit") || name.equals("setAutoCommit") || name.equals("abort") || name.equals("rollback") && args == null) {
                     throw refuse("do not call Connection." + name + " in a JTA transaction; the transaction manager ends it");
                 }
-                return wrap(method.getReturnType(), branch.use(this::check, null, () -> forward(target, method, args)), null);
+                Branch.Step check = () -> check(() -> name.matches("(get|is|create)[A-Z].*"));
+                return wrap(method.getReturnType(), branch.use(check, null, () -> forward(target, method, args)), null);
         }
     }
 
@@ -102,7 +138,7 @@ final class ConnectionGuard implements InvocationHandler {
         return value == null || !wraps ? value : proxy(type, (proxy, method, args) -> {
             String name = method.getName();
             if (isAboutProxy(proxy, method, args)) {
-                return answerForProxy(proxy, method, args);
+                return answerForProxy(proxy, method, args, target);
             }
             if (statement && name.equals("close")) {
                 statements.remove(value);
@@ -118,22 +154,40 @@ final class ConnectionGuard implements InvocationHandler {
             check();
             return forward(receiver, method, args);
         }
-        if (args != null && args[0] instanceof String sql && SqlText.endsTransaction(branch.postgres, sql)) {
+        String sql = args != null && args[0] instanceof String text ? text : null;
+        if (sql != null && SqlText.endsTransaction(branch.postgres, sql)) {
             throw refuse("do not send COMMIT or ROLLBACK in a JTA transaction; the transaction manager ends it");
         }
-        if (branch.postgres && args != null && args[0] instanceof String sql && SqlText.closesAllCursors(sql)) {
+        if (branch.postgres && sql != null && SqlText.closesAllCursors(sql)) {
             branch.closedAllCursors = true;
         }
-        return branch.use(this::check, receiver instanceof Statement statement ? statement : null, () -> {
-            branch.recordStatement(args != null && args[0] instanceof String sql ? sql : null, WRITES.contains(method.getName()));
-            return forward(receiver, method, args);
+        boolean updates = WRITES.contains(method.getName());
+        BooleanSupplier onlyReads = () -> method.getName().equals("createStatement")
+                || !updates && SqlText.onlyReads(sql != null ? sql : statements.getOrDefault(receiver, ""));
+        return branch.use(() -> check(onlyReads), receiver instanceof Statement statement ? statement : null, () -> {
+            branch.recordStatement(sql, updates);
+            try {
+                return forward(receiver, method, args);
+            } catch (SQLException e) {
+                if (branch.isLostAfter(e)) {
+                    owner.attempt.fail(new AbortedException(null, "database", String.valueOf(e.getMessage()), SqlErrors.isRetryable(e), e));
+                }
+                throw e;
+            }
         });
     }
 
-    /** A thread without a transaction may work for one that is not suspended. */
     private void check() throws SQLException {
+        check(() -> false);
+    }
+
+    /**
+     * A thread without a transaction may work for one that is not suspended. A suspended transaction may still read, because its
+     * entities load their lazy associations on its connection.
+     */
+    private void check(BooleanSupplier onlyReads) throws SQLException {
         JtaTransaction current = manager.current();
-        if (current != owner && (current != null || owner.suspended)) {
+        if (current != owner && (owner != null && owner.suspended ? !onlyReads.getAsBoolean() : current != null)) {
             var refused = new RefusedException("this connection was not taken in the thread's current transaction, so its statements "
                     + "would not be part of it; get the connection from the DataSource after the transaction has begun");
             if (current != null) {
@@ -162,7 +216,7 @@ final class ConnectionGuard implements InvocationHandler {
         return method.getDeclaringClass() == Object.class || method.getName().equals("unwrap") && ((Class<?>) args[0]).isInstance(proxy);
     }
 
-    private Object answerForProxy(Object proxy, Method method, Object[] args) {
+    private static Object answerForProxy(Object proxy, Method method, Object[] args, Connection target) {
         return switch (method.getName()) {
             case "equals" -> proxy == args[0];
             case "hashCode" -> System.identityHashCode(proxy);
@@ -175,7 +229,7 @@ final class ConnectionGuard implements InvocationHandler {
         return Proxy.newProxyInstance(ConnectionGuard.class.getClassLoader(), new Class<?>[] {type}, handler);
     }
 
-    private static Object forward(Object receiver, Method method, Object[] args) throws SQLException {
+    static Object forward(Object receiver, Method method, Object[] args) throws SQLException {
         try {
             return method.invoke(receiver, args);
         } catch (InvocationTargetException e) {

@@ -12,17 +12,56 @@ import javax.sql.DataSource;
  * the pool. Outside a transaction, they behave as the pool's own. {@link Decree#dataSource} creates one.
  */
 public final class ParticipantDataSource implements DataSource {
+    /** Set while the library takes a connection, so that an undeclared source behind the pool does not enlist it a second time. */
+    private static final ThreadLocal<Boolean> CONNECTING = new ThreadLocal<>();
+
     final String name;
     final DataSource pool;
-    final boolean declared = true;
+    final DecreeTransactionManager manager;
+    /** Whether the application has said that the name is a participant's. */
+    final boolean declared;
+    final PoolState state;
 
-    private final DecreeTransactionManager manager;
-    private volatile Database database;
+    private volatile Routing routing;
+
+    /** All sources that a router creates for one pool share this. */
+    static final class PoolState {
+        private final boolean routed;
+        private volatile Database database;
+
+        PoolState(boolean routed) {
+            this.routed = routed;
+        }
+    }
 
     ParticipantDataSource(String name, DataSource pool, DecreeTransactionManager manager) {
+        this(name, pool, manager, true, new PoolState(false));
+    }
+
+    ParticipantDataSource(String name, DataSource pool, DecreeTransactionManager manager, boolean declared, PoolState state) {
         this.name = name;
         this.pool = pool;
         this.manager = manager;
+        this.declared = declared;
+        this.state = state;
+    }
+
+    /**
+     * Wraps a pool that need not be a participant. Any transaction can read it, and one that uses nothing else can write to it.
+     * The name has to be registered only for a write that commits together with another resource.
+     */
+    public static ParticipantDataSource undeclared(Decree decree, String name, DataSource pool) {
+        return new ParticipantDataSource(name, pool, decree.transactionManager(), false, new PoolState(false));
+    }
+
+    /** Returns false if {@link #undeclared} has created this source. */
+    public boolean isDeclared() {
+        return declared;
+    }
+
+    /** Says that the pool routes between other pools. Call it before the first transaction. */
+    public void setRouter(Router router) {
+        routing = new Routing(this, router);
     }
 
     /** Returns the name under which the database is registered with decree. */
@@ -33,9 +72,13 @@ public final class ParticipantDataSource implements DataSource {
     @Override
     public Connection getConnection() throws SQLException {
         JtaTransaction transaction = manager.current();
-        return transaction == null
-                ? ConnectionGuard.outside(manager, pool.getConnection())
-                : ConnectionGuard.inside(manager, transaction, transaction.attempt.branchFor(this));
+        if (!declared && (transaction == null || CONNECTING.get() != null)) {
+            return pool.getConnection();
+        }
+        if (transaction == null) {
+            return ConnectionGuard.outside(manager, pool.getConnection());
+        }
+        return routing != null ? routing.getConnection(transaction) : guard(transaction, transaction.attempt.branchFor(this));
     }
 
     @Override
@@ -46,23 +89,42 @@ public final class ParticipantDataSource implements DataSource {
         return ConnectionGuard.outside(manager, pool.getConnection(user, password));
     }
 
-    ParticipantDataSource currentTarget() {
-        return this;
+    Connection guard(JtaTransaction transaction, Branch branch) {
+        return ConnectionGuard.inside(manager, transaction, branch);
+    }
+
+    ParticipantDataSource currentTarget() throws SQLException {
+        return routing == null ? this : routing.currentTarget();
     }
 
     boolean sharesPoolWith(ParticipantDataSource other) {
-        return this == other;
+        return state == other.state;
     }
 
     Connection connect() throws SQLException {
-        return pool.getConnection();
+        Boolean before = CONNECTING.get();
+        CONNECTING.set(true);
+        try {
+            Connection connection = pool.getConnection();
+            if (state.routed) {
+                try {
+                    connection.getMetaData(); // A lazy proxy must connect while the router still makes the same choice.
+                } catch (SQLException | RuntimeException e) {
+                    connection.close();
+                    throw e;
+                }
+            }
+            return connection;
+        } finally {
+            CONNECTING.set(before);
+        }
     }
 
     Database database(Connection connection) throws SQLException {
-        if (database == null) {
-            database = new Database(connection);
+        if (state.database == null) {
+            state.database = new Database(connection);
         }
-        return database;
+        return state.database;
     }
 
     @Override

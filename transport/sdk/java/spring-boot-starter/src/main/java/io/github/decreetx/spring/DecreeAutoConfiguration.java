@@ -10,6 +10,7 @@ import java.util.Optional;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
@@ -24,7 +25,6 @@ import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.core.env.Environment;
-import org.springframework.orm.jpa.AbstractEntityManagerFactoryBean;
 import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.util.ClassUtils;
@@ -80,8 +80,14 @@ public final class DecreeAutoConfiguration {
     }
 
     @Bean
-    static DataSourceWrapper decreeDataSourceWrapper(ObjectProvider<Decree> decree, ObjectProvider<DecreeProperties> properties) {
-        return new DataSourceWrapper(decree, properties);
+    static DataSourceWrapper decreeDataSourceWrapper(ObjectProvider<Decree> decree, ObjectProvider<DecreeProperties> properties,
+            ConfigurableListableBeanFactory beans) {
+        return new DataSourceWrapper(decree, properties, beans);
+    }
+
+    @Bean
+    static HiddenPools decreeHiddenPools(ObjectProvider<DataSourceWrapper> wrapper, ConfigurableListableBeanFactory beans) {
+        return new HiddenPools(wrapper, beans);
     }
 
     @Bean
@@ -97,18 +103,9 @@ public final class DecreeAutoConfiguration {
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = {"org.springframework.orm.jpa.AbstractEntityManagerFactoryBean", "org.hibernate.Session"})
     static class HibernateConfiguration {
-        /** A factory may name the JTA platform of another manager, or none, because Hibernate detects Narayana and Atomikos. */
         @Bean
-        static BeanPostProcessor decreeJtaPlatform(ObjectProvider<DecreeTransactionManager> manager) {
-            return new BeanPostProcessor() {
-                @Override
-                public Object postProcessBeforeInitialization(Object bean, String name) {
-                    if (bean instanceof AbstractEntityManagerFactoryBean factory) {
-                        factory.getJpaPropertyMap().put("hibernate.transaction.jta.platform", new HibernatePlatform(manager.getObject()));
-                    }
-                    return bean;
-                }
-            };
+        static HibernateSetup decreeJtaPlatform(ConfigurableListableBeanFactory beans) {
+            return new HibernateSetup(beans);
         }
     }
 

@@ -17,16 +17,16 @@ import org.springframework.util.StringUtils;
  * The properties that start with "decree". Those that are not described here are the settings of {@link Decree.Builder}.
  *
  * @param participants the name of a DataSource bean for each participant
- * @param excludedDataSources the DataSource beans whose statements are not meant to be part of JTA transactions
+ * @param excludedDataSources the DataSource beans, or beans with a JdbcTemplate, whose statements are not meant to be part of JTA transactions
  */
 @ConfigurationProperties("decree")
 record DecreeProperties(@DefaultValue Map<String, String> participants, @DefaultValue Set<String> excludedDataSources,
         List<String> endpoints, String token, String tokenFile, String ca, String cert, String key,
         @DurationUnit(ChronoUnit.SECONDS) Duration patience, @DurationUnit(ChronoUnit.SECONDS) Duration requestTimeout,
-        @DurationUnit(ChronoUnit.SECONDS) Duration lockTimeout) {
+        @DurationUnit(ChronoUnit.SECONDS) Duration lockTimeout, boolean testMode) {
 
     Decree.Builder builder() {
-        Decree.Builder builder = Decree.builder();
+        Decree.Builder builder = Decree.builder().testMode(testMode);
         Optional.ofNullable(endpoints).ifPresent(builder::endpoints);
         Optional.ofNullable(tokenFile).filter(StringUtils::hasText).map(Path::of).ifPresent(builder::tokenFile);
         Optional.ofNullable(token).filter(StringUtils::hasText).ifPresent(builder::token);

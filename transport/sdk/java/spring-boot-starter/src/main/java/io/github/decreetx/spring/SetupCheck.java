@@ -9,11 +9,12 @@ import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.transaction.NotSupportedException;
 import jakarta.transaction.SystemException;
-import java.sql.SQLException;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import javax.sql.DataSource;
+import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.SmartInitializingSingleton;
@@ -46,6 +47,7 @@ final class SetupCheck implements SmartInitializingSingleton {
     @Override
     public void afterSingletonsInstantiated() {
         checkDataSources();
+        warnOfRisks();
         // Without decree's transaction manager, no EntityManagerFactory can join a transaction.
         if (checkTransactionManagers() && HAS_JPA) {
             new Jpa().checkFactories();
@@ -76,7 +78,8 @@ final class SetupCheck implements SmartInitializingSingleton {
         sources.forEach((name, source) -> {
             if (!isExcluded(source) && !takesPart(source)) {
                 problems.add("The DataSource \"" + name + "\" would commit each statement separately, outside the transaction. Set "
-                        + "decree.participants.NAME=" + name + " with its participant's name, or list it in decree.excluded-data-sources.");
+                        + "decree.participants.NAME=" + name + " with its participant's name, or list it in decree.excluded-data-sources. "
+                        + "If it chooses between several databases, make each of its pools a participant instead.");
             }
         });
     }
@@ -87,23 +90,40 @@ final class SetupCheck implements SmartInitializingSingleton {
     }
 
     private boolean takesPart(DataSource source) {
-        if (source instanceof AbstractRoutingDataSource router && !isWrapped(router)) {
+        if (DataSourceWrapper.takesPart(source, wrapper -> true)) {
+            return true;
+        }
+        if (source instanceof AbstractRoutingDataSource router) { // Its class is final, so it has no wrapper.
             DataSource fallback = router.getResolvedDefaultDataSource();
             return router.getResolvedDataSources().values().stream().allMatch(target -> takesPart(target) || isExcluded(target))
                     && (fallback == null || takesPart(fallback) || isExcluded(fallback));
         }
-        if (source instanceof DelegatingDataSource delegating && !isWrapped(delegating)) {
-            return takesPart(delegating.getTargetDataSource());
-        }
-        try {
-            return source != null && source.isWrapperFor(ParticipantDataSource.class);
-        } catch (SQLException e) {
-            return false;
+        return source instanceof DelegatingDataSource delegating ? takesPart(delegating.getTargetDataSource())
+                : SpringRouter.unwrap(source, ParticipantDataSource.class) != null;
+    }
+
+    /** These setups give right results in some applications, so they cannot be refused. */
+    private void warnOfRisks() {
+        Log log = LogFactory.getLog(SetupCheck.class);
+        beans.getBeansOfType(DataSource.class, false, false).forEach((name, source) -> {
+            if (properties.participants().containsValue(name) && SpringRouter.find(source) == null && holdsPools(source)) {
+                log.warn("The DataSource \"" + name + "\" holds several pools, and decree cannot see which one it chooses, so a transaction "
+                        + "stays in the first. Extend AbstractRoutingDataSource, or make each pool a participant.");
+            }
+        });
+        if (beans.containsBean("neo4jTemplate")) {
+            log.warn("Spring Boot creates no Neo4jTransactionManager beside a JTA manager, and a JTA rollback does not undo writes to Neo4j. "
+                    + "Declare one, and name it in the transactional methods that use Neo4j.");
         }
     }
 
-    private boolean isWrapped(DataSource source) {
-        return properties.participants().values().stream().anyMatch(name -> beans.containsBean(name) && beans.getBean(name) == source);
+    private static boolean holdsPools(DataSource source) {
+        try {
+            return Arrays.stream(ClassUtils.getUserClass(source).getDeclaredFields())
+                    .anyMatch(field -> field.getGenericType().getTypeName().matches("java\\.util\\..*(Map|List)<.*DataSource>"));
+        } catch (TypeNotPresentException | LinkageError e) {
+            return false;
+        }
     }
 
     /** Returns whether a plain transactional method uses decree. */

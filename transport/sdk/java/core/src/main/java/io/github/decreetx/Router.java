@@ -1,0 +1,25 @@
+package io.github.decreetx;
+
+import java.sql.SQLException;
+import javax.sql.DataSource;
+
+/** Tells the library which pool a routing DataSource chooses. It is meant for framework integrations, and must be safe for concurrent use. */
+public interface Router {
+    /**
+     * One choice of a router.
+     *
+     * @param pool identifies the database; it is null if the library must leave the connection alone
+     * @param source supplies the connection, and is either the pool or a DataSource in front of it
+     * @param key the lookup key, which is also the name of the pool's participant, or null
+     * @param fallback whether the thread has chosen no pool, so that this is the default one
+     */
+    record Route(DataSource pool, DataSource source, String key, boolean fallback) {}
+
+    /** Returns the choice for the calling thread, or null if the thread has made none and there is no default. */
+    Route route() throws SQLException;
+
+    /** Returns whether the choice is made at a connection's first statement instead of in getConnection. */
+    default boolean isLazy() {
+        return false;
+    }
+}

@@ -1,0 +1,130 @@
+package io.github.decreetx;
+
+import jakarta.transaction.RollbackException;
+import jakarta.transaction.Synchronization;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Collections;
+import java.util.Map;
+import java.util.Objects;
+import java.util.WeakHashMap;
+import javax.sql.DataSource;
+
+/**
+ * Gives a transaction one connection for each pool behind a routing DataSource. A pool's participant is named by its lookup key.
+ *
+ * <p>A router can also be declared as one participant. A transaction then uses that name as long as it stays in one database, and
+ * stays on its connection if the router moves to a replica or loses its key. It is safe for concurrent use.
+ */
+final class Routing {
+    private final ParticipantDataSource front;
+    private final Router router;
+    /** The keys are weak, because tenants come and go. */
+    private final Map<DataSource, ParticipantDataSource.PoolState> pools = Collections.synchronizedMap(new WeakHashMap<>());
+    /** For each pool, whether other pools have the same data. */
+    private final Map<Object, Map<Object, Boolean>> mirrors = Collections.synchronizedMap(new WeakHashMap<>());
+
+    Routing(ParticipantDataSource front, Router router) {
+        this.front = front;
+        this.router = router;
+    }
+
+    /** The first choice of a declared router in one transaction. */
+    private static final class FirstUse implements Synchronization {
+        final Router.Route route;
+        final Branch branch;
+        volatile boolean onlyDatabase = true;
+        volatile boolean flushing;
+
+        FirstUse(Router.Route route, Branch branch) {
+            this.route = route;
+            this.branch = branch;
+        }
+
+        @Override
+        public void beforeCompletion() {
+            flushing = true;
+        }
+
+        @Override
+        public void afterCompletion(int status) {}
+    }
+
+    Connection getConnection(JtaTransaction transaction) throws SQLException {
+        return router.isLazy() ? ConnectionGuard.deferred(() -> connect(transaction)) : connect(transaction);
+    }
+
+    ParticipantDataSource currentTarget() throws SQLException {
+        return target(required(router.route()), true);
+    }
+
+    private Connection connect(JtaTransaction transaction) throws SQLException {
+        Router.Route route = router.route();
+        if (front.declared) {
+            return front.guard(transaction, declaredBranch(transaction, route));
+        }
+        return required(route).pool() == null ? route.source().getConnection()
+                : front.guard(transaction, transaction.attempt.branchFor(target(route, false)));
+    }
+
+    private Branch declaredBranch(JtaTransaction transaction, Router.Route route) throws SQLException {
+        Attempt attempt = transaction.attempt;
+        attempt.checkUsable();
+        FirstUse first = (FirstUse) transaction.resources.get(this);
+        if (first == null) {
+            first = new FirstUse(route, attempt.branchFor(target(required(route), true)));
+            transaction.resources.put(this, first);
+            try {
+                transaction.registerSynchronization(first);
+            } catch (RollbackException | IllegalStateException e) {
+                first.flushing = e instanceof IllegalStateException; // Otherwise there will be no flush.
+            }
+            return first.branch;
+        }
+        // A method often clears its tenant before it returns, which is before JPA flushes.
+        if (first.onlyDatabase && (route == null || route.fallback() && first.flushing)) {
+            return first.branch;
+        }
+        ParticipantDataSource target = target(required(route), false);
+        if (target.sharesPoolWith(first.branch.source) || mirrors(target, first.branch)) {
+            return first.branch;
+        }
+        if (first.onlyDatabase) {
+            first.onlyDatabase = false;
+            try {
+                attempt.rename(first.branch, target(first.route, false));
+            } catch (RejectedException e) {
+                attempt.fail(e);
+            }
+        }
+        if (target.name.equals(first.branch.source.name)) {
+            attempt.fail(new RefusedException("the router of \"" + front.name + "\" chose a second database in one transaction, and both "
+                    + "would be the participant \"" + target.name + "\"; make each of its pools a participant instead of the router"));
+        }
+        return attempt.branchFor(target);
+    }
+
+    private boolean mirrors(ParticipantDataSource target, Branch branch) throws SQLException {
+        Map<Object, Boolean> known = mirrors.computeIfAbsent(branch.source.state, pool -> Collections.synchronizedMap(new WeakHashMap<>()));
+        if (!known.containsKey(target.state)) {
+            try (Connection probe = target.connect()) {
+                known.put(target.state, branch.use(() -> { }, null, () -> target.database(probe).mirrors(probe, branch.connection)));
+            }
+        }
+        return known.get(target.state);
+    }
+
+    private ParticipantDataSource target(Router.Route route, boolean declared) {
+        String name = declared ? front.name : Objects.requireNonNullElse(route.key(), front.name);
+        return new ParticipantDataSource(name, route.source(), front.manager, declared,
+                pools.computeIfAbsent(route.pool(), pool -> new ParticipantDataSource.PoolState(true)));
+    }
+
+    private Router.Route required(Router.Route route) throws SQLException {
+        if (route == null) {
+            front.connect().close(); // The application may expect its router's own error.
+            throw new SQLException("the router of \"" + front.name + "\" has no pool for this thread; set its lookup key first");
+        }
+        return route;
+    }
+}

@@ -1,0 +1,131 @@
+package io.github.decreetx.spring;
+
+import io.github.decreetx.Decree;
+import java.lang.ref.WeakReference;
+import java.util.Collections;
+import java.util.Comparator;
+import java.util.Map;
+import java.util.Set;
+import java.util.WeakHashMap;
+import java.util.function.Consumer;
+import java.util.stream.Stream;
+import javax.sql.DataSource;
+import org.apache.commons.logging.LogFactory;
+import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.jdbc.support.JdbcAccessor;
+import org.springframework.transaction.TransactionExecution;
+import org.springframework.transaction.TransactionExecutionListener;
+import org.springframework.transaction.jta.JtaTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ReflectionUtils;
+
+/**
+ * Looks after pools that are not beans. One behind a JdbcTemplate or JdbcClient that a bean holds is wrapped under that bean's name.
+ * Any other is out of reach, but Spring records its connection, so it is reported when a transaction first uses it.
+ */
+final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton, TransactionExecutionListener {
+    /** The longest path leads from a bean through a map, a JdbcClient and a NamedParameterJdbcTemplate to a JdbcTemplate. */
+    private static final int MAX_DEPTH = 4;
+
+    private final ObjectProvider<DataSourceWrapper> wrapper;
+    private final ConfigurableListableBeanFactory beans;
+    /** Templates that share a pool must share its connection too. The values are weak because they refer to their keys. */
+    private final Map<DataSource, WeakReference<DataSource>> wrapped = new WeakHashMap<>(); // guarded by this
+    private final Set<DataSource> excluded = Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
+    private final Set<DataSource> checked = Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
+    private volatile boolean started;
+
+    HiddenPools(ObjectProvider<DataSourceWrapper> wrapper, ConfigurableListableBeanFactory beans) {
+        this.wrapper = wrapper;
+        this.beans = beans;
+    }
+
+    @Override
+    public void afterSingletonsInstantiated() {
+        // Exclusions come first, because several beans can hold one template.
+        Stream.of(beans.getSingletonNames()).sorted(Comparator.comparing(name -> !wrapper.getObject().isExcludedName(name)))
+                .forEach(name -> wrapPools(beans.getSingleton(name), name));
+        started = true;
+    }
+
+    @Override
+    public Object postProcessAfterInitialization(Object bean, String name) {
+        if (bean instanceof JtaTransactionManager manager) {
+            manager.addListener(this);
+        } else if (started) {
+            wrapPools(bean, name);
+        }
+        return bean;
+    }
+
+    private void wrapPools(Object bean, String name) {
+        findTemplates(bean, 0, template -> {
+            DataSource pool = template.getDataSource();
+            if (wrapper.getObject().isExcludedName(name)) {
+                excluded.add(pool);
+            } else if (pool != null && !isCovered(pool)) {
+                template.setDataSource(wrap(name, pool));
+            }
+        });
+    }
+
+    private boolean isCovered(DataSource pool) {
+        return excluded.contains(pool) || wrapper.getObject().isCovered(pool);
+    }
+
+    private synchronized DataSource wrap(String name, DataSource pool) {
+        DataSource source = wrapped.containsKey(pool) ? wrapped.get(pool).get() : null;
+        if (source == null) {
+            source = wrapper.getObject().undeclared(name, pool);
+            wrapped.put(pool, new WeakReference<>(source));
+        }
+        return source;
+    }
+
+    private static void findTemplates(Object candidate, int depth, Consumer<JdbcAccessor> action) {
+        Object holder = SpringRouter.withoutProxy(candidate);
+        if (holder instanceof JdbcAccessor template) {
+            action.accept(template);
+        } else if (holder instanceof Map<?, ?> map && depth == 1) {
+            map.values().forEach(value -> findTemplates(value, depth + 1, action));
+        } else if (holder != null && depth < MAX_DEPTH) {
+            try {
+                ReflectionUtils.doWithFields(holder.getClass(), field -> findTemplates(field.get(holder), depth + 1, action),
+                        field -> field.getGenericType().getTypeName().contains("org.springframework.jdbc.core.") && field.trySetAccessible());
+            } catch (IllegalStateException | TypeNotPresentException | LinkageError e) {
+                LogFactory.getLog(HiddenPools.class).trace("A field's type is not on the class path", e);
+            }
+        }
+    }
+
+    @Override
+    public void afterBegin(TransactionExecution transaction, Throwable failure) {
+        if (failure == null && started && TransactionSynchronizationManager.isSynchronizationActive()) {
+            TransactionSynchronizationManager.registerSynchronization(new Report());
+        }
+    }
+
+    private final class Report implements TransactionSynchronization {
+        /** This must run before Spring releases the connections. */
+        @Override
+        public int getOrder() {
+            return HIGHEST_PRECEDENCE;
+        }
+
+        @Override
+        public void beforeCompletion() {
+            TransactionSynchronizationManager.getResourceMap().forEach((key, value) -> {
+                if (key instanceof DataSource pool && value instanceof ConnectionHolder && checked.add(pool) && !isCovered(pool)) {
+                    LogFactory.getLog(HiddenPools.class).error("The transaction " + TransactionSynchronizationManager.getCurrentTransactionName()
+                            + " used a " + pool.getClass().getName() + " that decree does not manage, so a rollback does not undo its writes. "
+                            + "Wrap it with Decree.dataSource, or make it a bean in decree.participants or decree.excluded-data-sources.");
+                }
+            });
+        }
+    }
+}

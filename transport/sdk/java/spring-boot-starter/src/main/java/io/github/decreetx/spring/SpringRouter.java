@@ -1,0 +1,133 @@
+package io.github.decreetx.spring;
+
+import io.github.decreetx.Router;
+import java.lang.reflect.Method;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.function.Predicate;
+import java.util.stream.Stream;
+import javax.sql.DataSource;
+import org.apache.commons.logging.LogFactory;
+import org.springframework.aop.framework.AopProxyUtils;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
+
+/**
+ * Follows a DataSource through Spring's routers and proxies to the pool that the thread would get its connection from.
+ *
+ * @param leftAlone matches the pools that are excluded, or that take part in transactions by themselves
+ */
+record SpringRouter(DataSource front, Predicate<DataSource> leftAlone) implements Router {
+    /** A router's choice is a protected method. The second name is that of the dynamic-datasource library. */
+    private static final ClassValue<Optional<Method>> CHOICE = new ClassValue<>() {
+        @Override
+        protected Optional<Method> computeValue(Class<?> type) {
+            return Stream.of("determineTargetDataSource", "determineDataSource", "getTargetDataSource")
+                    .map(name -> ReflectionUtils.findMethod(type, name))
+                    .filter(method -> method != null && method.getDeclaringClass() != DelegatingDataSource.class
+                            && DataSource.class.isAssignableFrom(method.getReturnType())).findFirst();
+        }
+    };
+    private static final Method KEY = ReflectionUtils.findMethod(AbstractRoutingDataSource.class, "determineCurrentLookupKey");
+
+    /** Returns the first router at or behind a DataSource, or null. */
+    static DataSource find(DataSource source) {
+        DataSource bare = (DataSource) withoutProxy(source);
+        if (bare == null || CHOICE.get(ClassUtils.getUserClass(bare)).isPresent()) {
+            return bare;
+        }
+        DataSource next = bare instanceof DelegatingDataSource delegating ? delegating.getTargetDataSource()
+                : unwrap(bare, AbstractRoutingDataSource.class);
+        return find(next);
+    }
+
+    static Object withoutProxy(Object bean) {
+        Object target = bean == null ? null : AopProxyUtils.getSingletonTarget(bean);
+        return target == null ? bean : withoutProxy(target);
+    }
+
+    /** Returns null if the source wraps no such object, or cannot say so without a lookup key. */
+    static <T> T unwrap(DataSource source, Class<T> type) {
+        try {
+            return source != null && source.isWrapperFor(type) ? source.unwrap(type) : null;
+        } catch (SQLException | RuntimeException e) {
+            return null;
+        }
+    }
+
+    @Override
+    public boolean isLazy() {
+        DataSource source = front;
+        while (source instanceof DelegatingDataSource delegating && !(source instanceof LazyConnectionDataSourceProxy) && find(source) != source) {
+            source = delegating.getTargetDataSource();
+        }
+        return source instanceof LazyConnectionDataSourceProxy;
+    }
+
+    @Override
+    public Route route() {
+        DataSource pool = front;
+        DataSource source = front;
+        List<String> keys = new ArrayList<>();
+        boolean fallback = false;
+        for (DataSource router = find(pool); router != null; router = find(pool)) {
+            Route step = choose(router);
+            if (step == null) {
+                return null;
+            }
+            pool = step.pool();
+            fallback |= step.fallback();
+            Optional.ofNullable(step.key()).ifPresent(keys::add);
+            // A router that balances load would choose another pool if it was asked again.
+            if (source == router && ClassUtils.getMethod(router.getClass(), "getConnection", new Class<?>[0]).getDeclaringClass()
+                    == AbstractRoutingDataSource.class) {
+                source = pool;
+            }
+            if (leftAlone.test(pool)) {
+                return new Route(null, source, null, fallback);
+            }
+        }
+        return new Route(pool, source, keys.isEmpty() ? null : String.join("-", keys), fallback);
+    }
+
+    private static Route choose(DataSource router) {
+        Method choice = CHOICE.get(ClassUtils.getUserClass(router)).orElseThrow();
+        if (!(router instanceof AbstractRoutingDataSource spring)) {
+            return call(choice, router) instanceof DataSource pool ? new Route(pool, pool, null, false) : null;
+        }
+        Object key = null;
+        try {
+            key = call(KEY, router);
+        } catch (RuntimeException e) {
+            LogFactory.getLog(SpringRouter.class).trace("The router has no lookup key", e);
+        }
+        boolean standard = choice.getDeclaringClass() == AbstractRoutingDataSource.class;
+        DataSource listed = standard && key != null ? spring.getResolvedDataSources().get(key) : null;
+        try {
+            DataSource pool = listed != null ? listed : (DataSource) call(choice, router);
+            boolean fallback = listed == null && (standard || key == null) && pool == spring.getResolvedDefaultDataSource();
+            return pool == null ? null : new Route(pool, pool, fallback ? keyOfDefault(spring) : Objects.toString(key, null), fallback);
+        } catch (RuntimeException e) {
+            if (key == null) {
+                return null;
+            }
+            throw e;
+        }
+    }
+
+    private static String keyOfDefault(AbstractRoutingDataSource router) {
+        return router.getResolvedDataSources().entrySet().stream().filter(entry -> entry.getValue() == router.getResolvedDefaultDataSource())
+                .map(entry -> String.valueOf(entry.getKey())).findFirst().orElse(null);
+    }
+
+    private static Object call(Method method, Object router) {
+        ReflectionUtils.makeAccessible(method);
+        return ReflectionUtils.invokeMethod(method, router);
+    }
+}
