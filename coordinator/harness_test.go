@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/xa"
 )
 
 // rig runs a coordinator with an in-memory log and fake participants, in the virtual time of a synctest
@@ -62,7 +63,7 @@ func runWithDriver(t *testing.T, cfg Config, async bool, wrap func(participants.
 		r.log.participants["mail"] = participants.Registration{Name: "mail", Driver: "mailbox", Mode: txn.Deferred, Revision: 1}
 		logger := hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: testWriter{t}})
 		var err error
-		r.c, err = New(cfg, r.log, r.log, participants.Drivers{"fake": wrap(r.fakes), "mailbox": r.mail}, logger)
+		r.c, err = New(cfg, r.log, r.log, participants.Drivers{"fake": wrap(r.fakes), "mailbox": r.mail, "xa": xa.Driver{}}, logger)
 		if err != nil {
 			t.Fatal(err)
 		}

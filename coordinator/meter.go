@@ -229,6 +229,11 @@ func (c *Coordinator) Loads() []Load {
 		if l.RecentFailures, l.RecentTransactions = q.recent.failing(time.Now()); l.RecentFailures > 0 {
 			l.RecentError, l.RecentRefused = q.recent.lastError, q.recent.mostlyRefused(l.RecentTransactions)
 		}
+		if t.isXA(q.name) && time.Since(t.orphans.began) >= q.recovery.Grace {
+			if err := q.recovery.Check(time.Now()); err != nil { // No delivery can succeed, so it counts as down.
+				l.Failures, l.LastError, l.FailingSince = delivery.DownAfter, err.Error(), t.clock.ClusterTime(q.recovery.Scanned)
+			}
+		}
 		loads = append(loads, l)
 	}
 	return loads

@@ -71,6 +71,9 @@ func (c *Coordinator) Deliveries(id txn.TxID) []Delivery {
 		all[i] = Delivery{Branch: b.Branch, Vote: b.Vote, Attempts: b.Attempts, Next: d.nextAttempt(i)}
 		if b.Answered == 0 {
 			all[i].LastError = b.LastError
+			if q := t.queue(d.counted[i].Participant); q.xa { // It can be stalled without a failed attempt.
+				all[i].LastError = q.deliveryStatus(id).LastError
+			}
 			all[i].WaitsForDatabase = d.Decided() && d.databasesOf(b.Branch) == delivery.Stalled
 		}
 	}

@@ -51,7 +51,7 @@ func (c *Coordinator) AcknowledgeXA(ctx context.Context, participant string, rep
 	if err != nil {
 		return nil, err
 	}
-	// A deposed leader would drop the only proof of a commit that its successor has decided or found missing.
+	// A deposed leader would drop the only proof of a commit that its successor has decided.
 	if slices.ContainsFunc(reports, func(r XAReport) bool { return t.decidedState(r.ID) == nil }) {
 		if err := t.log.Barrier(ctx); err != nil {
 			return nil, err

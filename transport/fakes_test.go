@@ -587,3 +587,11 @@ func submission() *decreev1.SubmitRequest {
 		{Participant: "bank-b", Content: &decreev1.NewBranch_Payload{Payload: []byte("credit")}},
 	}}
 }
+
+func (c *fakeCoordinator) RecoverXA(context.Context, string, coordinator.XAScan) (coordinator.XAWork, error) {
+	return coordinator.XAWork{}, nil
+}
+
+func (c *fakeCoordinator) AcknowledgeXA(context.Context, string, []coordinator.XAReport) ([]coordinator.XAReceipt, error) {
+	return nil, nil
+}

@@ -82,13 +82,15 @@ func externalCalls(t *testing.T, conn *grpc.ClientConn, participant string) map[
 	begin := &decreev1.BeginRequest{Txid: id, External: []string{participant}, Started: true, Secret: joinSecret, Template: "t"}
 	b := &decreev1.NewBranch{Participant: participant}
 	return map[string]error{
-		"begin":             errorOf(api.Begin(ctx, begin)),
-		"template":          errorOf(api.Begin(ctx, &decreev1.BeginRequest{External: begin.GetExternal(), TemplateOnly: true})),
-		"enlist":            errorOf(api.Enlist(ctx, &decreev1.EnlistRequest{Txid: id, Branch: b, External: true})),
-		"join":              errorOf(api.Enlist(ctx, &decreev1.EnlistRequest{Txid: id, Branch: b, External: true, Secret: joinSecret})),
-		"begin in enlist":   errorOf(api.Enlist(ctx, &decreev1.EnlistRequest{Txid: id, Branch: payloadBranch("stock", "{}"), Begin: begin})),
-		"begin in external": errorOf(api.Enlist(ctx, &decreev1.EnlistRequest{Txid: id, Branch: &decreev1.NewBranch{Participant: "orders"}, External: true, Begin: begin})),
-		"begin in commit":   errorOf(api.Commit(ctx, &decreev1.CommitRequest{Txid: id, Begin: begin})),
+		"begin":              errorOf(api.Begin(ctx, begin)),
+		"template":           errorOf(api.Begin(ctx, &decreev1.BeginRequest{External: begin.GetExternal(), TemplateOnly: true})),
+		"enlist":             errorOf(api.Enlist(ctx, &decreev1.EnlistRequest{Txid: id, Branch: b, External: true})),
+		"join":               errorOf(api.Enlist(ctx, &decreev1.EnlistRequest{Txid: id, Branch: b, External: true, Secret: joinSecret})),
+		"begin in enlist":    errorOf(api.Enlist(ctx, &decreev1.EnlistRequest{Txid: id, Branch: payloadBranch("stock", "{}"), Begin: begin})),
+		"begin in external":  errorOf(api.Enlist(ctx, &decreev1.EnlistRequest{Txid: id, Branch: &decreev1.NewBranch{Participant: "orders"}, External: true, Begin: begin})),
+		"xa recovery":        errorOf(decreev1.NewXAClient(conn).RecoverBranches(ctx, &decreev1.RecoverBranchesRequest{Participant: participant})),
+		"xa acknowledgement": errorOf(decreev1.NewXAClient(conn).AcknowledgeBranches(ctx, &decreev1.AcknowledgeBranchesRequest{Participant: participant})),
+		"begin in commit":    errorOf(api.Commit(ctx, &decreev1.CommitRequest{Txid: id, Begin: begin})),
 	}
 }
 
@@ -152,6 +154,7 @@ func TestGrantKnowsEveryFieldThatNamesAParticipant(t *testing.T) {
 		"decree.v1.EnlistRequest.branch": true, "decree.v1.EnlistRequest.external": true, "decree.v1.BeginRequest.external": true,
 		"decree.v1.EnlistRequest.begin": true, "decree.v1.CommitRequest.begin": true, "decree.v1.AbortRequest.begin": true,
 		"decree.v1.SubmitManyRequest.submissions": true, "decree.v1.Submission.request": true, "decree.v1.NewBranch.participant": true,
+		"decree.v1.RecoverBranchesRequest.participant": true, "decree.v1.AcknowledgeBranchesRequest.participant": true,
 		// These only filter the client's own transactions.
 		"decree.v1.ListRequest.participant": true, "decree.v1.WatchRequest.participant": true,
 	}

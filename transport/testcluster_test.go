@@ -25,6 +25,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/xa"
 	"github.com/decree-tx/decree/transport"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -151,7 +152,7 @@ func (x *testCluster) start(id string, deliveryTimeout time.Duration) *member {
 	m := &member{id: id, api: g.Addr().String(), web: "http://" + h.Addr().String(), served: make(chan error, 1)}
 	member := x.net.Config(id)
 	member.APIAddress = m.api
-	drivers := participants.Drivers{"fake": x.fakes, "verbatim": verbatimFakes{x.fakes}, "broker": &x.broker}
+	drivers := participants.Drivers{"fake": x.fakes, "verbatim": verbatimFakes{x.fakes}, "broker": &x.broker, "xa": xa.Driver{}}
 	m.node, err = node.Open(x.ctx(), node.Config{Cluster: member, Drivers: drivers, Coordinator: coordinator.Config{
 		DeliveryTimeout: deliveryTimeout, BackoffCap: 100 * time.Millisecond, ScanInterval: 200 * time.Millisecond,
 	}})

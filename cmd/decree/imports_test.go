@@ -66,6 +66,7 @@ var importRules = []importRule{
 	{"participants/participanttest/databases", "participants/loopback/ports"},
 	{"participants/participanttest/brokers", "participants/loopback/ports"},
 	{"participants/internal/oauth", "participants participants/http"},
+	{"participants/xa", "participants participants/input"},
 	{"participants/message", "participants participants/http participants/internal/oauth participants/input participants/remote fsm/txn participants/loopback"},
 	// This package has both the client and the server.
 	{"participants/grpc", "participants participants/input participants/remote fsm/txn transport/api/decree/participant/... transport/api/decree/window participants/loopback"},
@@ -81,7 +82,7 @@ var importRules = []importRule{
 	{"cluster/clustertest", "cluster cluster/internal/storage"},
 	// The simulator, chaos and the bank share one history format.
 	{"coordinator/linearizability", ""},
-	{"coordinator/sim", "coordinator/linearizability coordinator/node coordinator cluster cluster/clustertest fsm fsm/txn participants participants/participanttest"},
+	{"coordinator/sim", "participants/xa coordinator/linearizability coordinator/node coordinator cluster cluster/clustertest fsm fsm/txn participants participants/participanttest"},
 	{"transport", "coordinator cluster fsm fsm/txn participants participants/input participants/statements transport/api/... transport/certs transport/access participants/loopback transport/troubles transport/internal/... fsm/group"},
 	{"transport/internal/apijson", "transport/api/... participants/input"},
 	{"transport/internal/budget", ""},

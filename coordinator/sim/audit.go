@@ -31,6 +31,7 @@ func (w *World) finish() {
 	if w.plan.Databases {
 		w.settleDatabases()
 	}
+	w.settleXA()
 	w.readAfterRepair()
 	if !w.await(finishTimeout, w.allFinished) {
 		w.violation("not finished after %s: %s", finishTimeout, w.unfinished())
@@ -118,6 +119,7 @@ func (w *World) audit() {
 		w.auditKeyedRequest(req, procs)
 	}
 	w.auditReads(procs[0])
+	w.auditXA(procs)
 	for _, name := range participantNames {
 		f := w.fakes[name]
 		for _, v := range f.Violations() {

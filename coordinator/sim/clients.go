@@ -338,6 +338,11 @@ func (c *client) checkDelivered(r coordinator.Result) {
 
 // stateOf returns a participant's status for a branch.
 func (w *World) stateOf(participant string, id txn.TxID, number int) participants.Status {
+	if w.fakes[participant] == nil {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		return w.xa[id][participant].state
+	}
 	return w.fakes[participant].State(w.branch(id, number))
 }
 

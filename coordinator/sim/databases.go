@@ -95,7 +95,7 @@ func (w *World) checkDamage(node string, d coordinator.Damage) {
 		db.reported[d.TxID] = true
 	}
 	w.mu.Unlock()
-	if !lost {
+	if !lost && !slices.Contains(xaResources, d.Participant) { // auditXA checks those
 		w.violation("%s reports damage of %s at %s: %s, %s", node, d.TxID, d.Participant, d.Receipt, d.Evidence)
 	}
 }

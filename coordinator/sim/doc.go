@@ -13,6 +13,9 @@
 // In one of five worlds, two participants are databases that lose their latest commits and sometimes get them
 // back. Exactly the missing commits must be reported as damage, before any read of that database succeeds.
 //
+// In the other two, an application has XA resources, and its instances die or freeze at any step. Every branch must
+// follow the decision or be reported as damage, and no message may commit before its rows.
+//
 // Clients also run consistent reads at any node that believes that it is the leader. A successful read must
 // have seen exactly the commits up to its position, which must cover every commit that a client had learned of
 // before the read began (R16). A read may fail only with a retryable error, and it must succeed once the faults

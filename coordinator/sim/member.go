@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/xa"
 )
 
 // member is a node of the cluster. It persists across restarts, each of which creates a new process.
@@ -126,7 +127,7 @@ func (proc *process) config() node.Config {
 			ReceiptDelay: 10 * time.Millisecond, Meter: sequentialMeter{&proc.world.sequential},
 			OnDamage: func(d coordinator.Damage) { proc.world.checkDamage(m.id, d) },
 		},
-		Drivers: participants.Drivers{driverName: proc.driver()},
+		Drivers: participants.Drivers{driverName: proc.driver(), "xa": xa.Driver{}},
 		Logger:  hclog.NewNullLogger(),
 	}
 	if m.initial {

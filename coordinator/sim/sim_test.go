@@ -49,7 +49,7 @@ func TestFailovers(t *testing.T) {
 	fmt.Printf("level 3: %d worlds, seeds from %d\n", worlds, first) // printed first, in case of a panic
 	for n := range worlds {
 		p := Plan{Seed: first + uint64(n), Failovers: min(*perWorld, *failovers-n**perWorld)}
-		p.HotRows, p.Databases = p.Seed%5 < 2, p.Seed%5 == 2
+		p.HotRows, p.Databases, p.XA = p.Seed%5 < 2, p.Seed%5 == 2, p.Seed%5 > 2
 		t.Run(fmt.Sprint(p.Seed), func(world *testing.T) {
 			world.Parallel()
 			if t.Failed() { // One seed is enough to reproduce a failure.
@@ -97,6 +97,14 @@ func TestDamageMatchesLostCommitsWithoutFailovers(t *testing.T) {
 	p.Seed += p.Seed % 2 // With some odd seeds, the nodes begin as a release that cannot check commits.
 	if tally, _ := runWorld(t, p); tally.LostCommits == 0 {
 		t.Errorf("seed %d: no commit was lost", p.Seed)
+	}
+}
+
+func TestOtherInstancesRecoverXABranches(t *testing.T) {
+	p := Plan{Seed: drawSeed(), Failovers: 150, Calm: true, XA: true}
+	p.Seed += p.Seed % 2 // With some odd seeds, the nodes begin as a release without the xa driver.
+	if tally, _ := runWorld(t, p); tally.RecoveredXA == 0 || tally.RecoveredXA == tally.BranchesXA {
+		t.Errorf("seed %d: recovery committed %d of %d branches", p.Seed, tally.RecoveredXA, tally.BranchesXA)
 	}
 }
 
@@ -282,6 +290,7 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	fmt.Fprintf(&b, "%d node starts, %d terms without a fault, %d interrupted snapshot transfers, %d restarts with an unsynced write\n",
 		total.Starts, total.Spontaneous, total.Halves, total.Unsynced)
 	fmt.Fprintf(&b, "%d power cuts inside a flush of the history, %d inside a transfer of it\n", total.InFlush, total.InTransfer)
+	fmt.Fprintf(&b, "%d XA branches were to commit, and recovery committed %d\n", total.BranchesXA, total.RecoveredXA)
 	fmt.Fprintf(&b, "databases lost %d commits and got %d back\n", total.LostCommits, total.Restored)
 	fmt.Fprintf(&b, "%d processes ran on a copy of a disk\n", total.Copies)
 	fmt.Fprintf(&b, "failovers by the step that they interrupted (transactions at that step):")

@@ -73,6 +73,8 @@ type Tally struct {
 	Reads, ReadsServed, DeposedReads int
 	// Commits that a database lost, and that it got back.
 	LostCommits, Restored int
+	// XA branches of committed transactions, and those that another instance committed.
+	BranchesXA, RecoveredXA int
 }
 
 func (t *Tally) init() {
@@ -106,6 +108,8 @@ func (t *Tally) Add(o Tally) {
 	t.Committed += o.Committed
 	t.Aborted += o.Aborted
 	t.Never += o.Never
+	t.BranchesXA += o.BranchesXA
+	t.RecoveredXA += o.RecoveredXA
 	t.Histories += o.Histories
 	t.Calls += o.Calls
 	t.Orders += o.Orders

@@ -32,6 +32,8 @@ type Plan struct {
 	HotRows bool
 	// Databases makes two participants databases that lose commits. It cannot be combined with HotRows.
 	Databases bool
+	// XA adds an application with two XA resources.
+	XA bool
 
 	beforeAudit func(*World) // lets a test corrupt the world to check that the audit notices
 }
@@ -79,20 +81,21 @@ type World struct {
 	openReaders atomic.Int64 // read-only transactions at participants
 
 	mu             sync.Mutex
-	members        map[string]*member     // guarded by mu
-	violations     []string               // guarded by mu
-	events         []string               // guarded by mu
-	contents       map[txn.TxID][]content // guarded by mu: every content that was submitted under each txid
-	neverSealed    map[txn.TxID]bool      // guarded by mu: transactions whose clients never requested a commit
-	waitingClients map[txn.TxID]int       // guarded by mu: the number of clients that wait for each txid
-	keyedRequests  []*keyedRequest        // guarded by mu
-	scripted       map[effect]bool        // guarded by mu: keyed branches whose responses are already scripted
-	effects        map[effect]string      // guarded by mu: payloads of commits that took effect
-	commits        map[string][]txn.TxID  // guarded by mu: at each participant, in the order that they took effect
-	reported       []txn.TxID             // guarded by mu: commits, in the order that clients learned of them
-	reads          []consistentRead       // guarded by mu
-	clientCount    int                    // guarded by mu: running clients
-	Tally                                 // guarded by mu
+	members        map[string]*member         // guarded by mu
+	violations     []string                   // guarded by mu
+	events         []string                   // guarded by mu
+	contents       map[txn.TxID][]content     // guarded by mu: every content that was submitted under each txid
+	neverSealed    map[txn.TxID]bool          // guarded by mu: transactions whose clients never requested a commit
+	waitingClients map[txn.TxID]int           // guarded by mu: the number of clients that wait for each txid
+	keyedRequests  []*keyedRequest            // guarded by mu
+	scripted       map[effect]bool            // guarded by mu: keyed branches whose responses are already scripted
+	effects        map[effect]string          // guarded by mu: payloads of commits that took effect
+	commits        map[string][]txn.TxID      // guarded by mu: at each participant, in the order that they took effect
+	reported       []txn.TxID                 // guarded by mu: commits, in the order that clients learned of them
+	reads          []consistentRead           // guarded by mu
+	xa             map[txn.TxID]xaTransaction // guarded by mu
+	clientCount    int                        // guarded by mu: running clients
+	Tally                                     // guarded by mu
 
 	// Owned by the goroutine that calls Run.
 	nextNode   int
@@ -151,7 +154,7 @@ func newWorld(p Plan) *World {
 		network: clustertest.NewNetwork(), fakes: participanttest.Fakes{}, recorder: linearizability.NewRecorder(),
 		members: map[string]*member{}, contents: map[txn.TxID][]content{}, neverSealed: map[txn.TxID]bool{},
 		waitingClients: map[txn.TxID]int{}, effects: map[effect]string{}, scripted: map[effect]bool{},
-		commits: map[string][]txn.TxID{},
+		commits: map[string][]txn.TxID{}, xa: map[txn.TxID]xaTransaction{},
 	}
 	w.Tally.init()
 	if p.Databases {
@@ -323,6 +326,9 @@ func (w *World) round() {
 		in := between(w.rng, 0, window)
 		w.startRead(in, nil)
 		w.startRead(in+between(w.rng, 0, 4*time.Millisecond), nil)
+	}
+	if w.plan.XA {
+		w.startXA(between(w.rng, 0, window))
 	}
 	w.sleep(between(w.rng, 0, window))
 	if w.rng.IntN(2) == 0 {

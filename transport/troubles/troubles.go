@@ -89,7 +89,7 @@ func Endpoints(failed []string, membersUp, restored bool) Trouble {
 var damages = map[decreev1.Receipt][2]string{
 	decreev1.Receipt_RECEIPT_HEURISTIC_ABORT:  {"rolled back or lost a branch that should have committed.", "That participant is missing the change."},
 	decreev1.Receipt_RECEIPT_HEURISTIC_COMMIT: {"committed a branch that should have been rolled back.", "That participant has a change that it should not have."},
-	decreev1.Receipt_RECEIPT_HEURISTIC_HAZARD: {"cannot determine the outcome of a prepared branch: it was ended manually, or the data was restored.", "The change may be lost at that participant."},
+	decreev1.Receipt_RECEIPT_HEURISTIC_HAZARD: {"cannot determine the outcome of a prepared branch: it was ended manually, the data was restored, or an application stopped while finishing it.", "The change may be lost at that participant."},
 }
 
 // Damage returns a Trouble for each damaged branch of t that no operator has resolved.
@@ -247,7 +247,7 @@ func remedy(p *decreev1.Participant, failure string) string {
 	at := hostingNode.FindStringSubmatch(failure)
 	switch driver := p.GetDriver(); {
 	case driver == "xa":
-		return "Run an instance of the application that can reach both " + name + " and decree; it finishes the branches automatically."
+		return RunApplication(name)
 	case expiry.MatchString(failure):
 		return "Issue a new one (decree cert issue participant " + name + " --replace) and replace its files; decree retries automatically."
 	case at != nil:
@@ -257,6 +257,11 @@ func remedy(p *decreev1.Participant, failure string) string {
 	default:
 		return verb + name + serviceAddress(p) + "; decree retries automatically."
 	}
+}
+
+// RunApplication is the advice for an XA participant whose branches nobody finishes.
+func RunApplication(name string) string {
+	return "Run an instance of the application that can reach both " + name + " and decree; it finishes the branches automatically."
 }
 
 // expiry matches the error for a service's expired certificate, and captures the time.

@@ -46,6 +46,10 @@ func (e *checker) participant(ctx context.Context, p *decreev1.Participant) {
 		e.report("participant", name, Skip, "", "embedded in the nodes (%s)", cmp.Or(p.GetIdentity(), p.GetDriver()))
 		return
 	}
+	if p.GetDriver() == "xa" {
+		e.report("participant", name, Skip, "", "only the application connects to it; see decree participant check %s", name)
+		return
+	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	seen, err := e.reach(ctx, p)

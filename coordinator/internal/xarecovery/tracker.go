@@ -98,23 +98,28 @@ func (t *Tracker) Leave(id txn.TxID, why string) { t.track(id).left = why }
 // Forget drops a branch, and any instance's claim to it.
 func (t *Tracker) Forget(id txn.TxID) { delete(t.branches, id) }
 
-// Prepared returns the branches that recent scans have listed, each with the reason from Leave if there is one. It
-// returns an error if there was no such scan.
-func (t *Tracker) Prepared(now time.Time) (map[txn.TxID]string, error) {
+// Check returns an error unless an instance has recently scanned the resource.
+func (t *Tracker) Check(now time.Time) error {
 	switch {
 	case t.recent(t.Scanned, now):
+		return nil
 	case t.recent(t.failed, now):
-		return nil, fmt.Errorf("the application cannot scan the resource: %s", t.lastError)
+		return fmt.Errorf("the application cannot scan the resource: %s", t.lastError)
 	default:
-		return nil, errors.New("no instance of the application is reporting to decree")
+		return errors.New("no instance of the application is reporting to decree")
 	}
+}
+
+// Prepared returns the branches that recent scans have listed, each with the reason from Leave if there is one.
+// The error is that of Check.
+func (t *Tracker) Prepared(now time.Time) (map[txn.TxID]string, error) {
 	prepared := map[txn.TxID]string{}
 	for id, b := range t.branches {
 		if t.recent(b.lastListed, now) {
 			prepared[id] = b.left
 		}
 	}
-	return prepared, nil
+	return prepared, t.Check(now)
 }
 
 func (t *Tracker) recent(at, now time.Time) bool { return now.Before(at.Add(t.Grace)) }

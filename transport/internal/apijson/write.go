@@ -39,6 +39,7 @@ var newFields = map[protoreflect.FullName]bool{
 	"decree.v1.BranchSQL.adopt":                  true,
 	"decree.v1.BranchSQL.serializable":           true,
 	"decree.v1.Branch.result":                    true,
+	"decree.v1.CommitResponse.hold_messages":     true,
 	"decree.v1.EnlistResponse.result":            true,
 	"decree.v1.Result.value":                     true,
 	"decree.v1.CheckResponse.warnings":           true,

@@ -76,10 +76,13 @@ function delivering(x, branches, what, done) {
   const first = troubled.reduce((a, b) => (since(b) < since(a) ? b : a));
   const error = cause(first.error || first.last_error || loads.get(first.participant)?.last_error || "");
   const away = !error || silent.test(error);
+  const remedy = error.startsWith("no instance of the application")
+    ? `Run an instance of the application that can reach both ${first.participant} and decree; it finishes the branches automatically.`
+    : `${away ? "Start" : "Fix"} ${first.participant}; decree retries automatically.`;
   const others = troubled.filter((b) => b.participant !== first.participant);
   return {
     problem: `${first.participant} has been ${away ? "unreachable" : "failing"} for ${spoken(now() - since(first))}${error && `: ${error}`}.${others.length ? ` Delivery to ${of(others)} is also failing.` : ""}`,
-    lost, remedy: `${away ? "Start" : "Fix"} ${first.participant}; decree retries automatically.`, participant: first.participant,
+    lost, remedy, participant: first.participant,
   };
 }
 
@@ -124,7 +127,7 @@ function aborted(reason) {
 const damages = {
   RECEIPT_HEURISTIC_ABORT: ["rolled back or lost a branch that should have committed", "That participant is missing the change."],
   RECEIPT_HEURISTIC_COMMIT: ["committed a branch that should have been rolled back", "That participant has a change that it should not have."],
-  RECEIPT_HEURISTIC_HAZARD: ["cannot determine the outcome of a prepared branch: it was ended manually, or the data was restored", "The change may be lost at that participant."],
+  RECEIPT_HEURISTIC_HAZARD: ["cannot determine the outcome of a prepared branch: it was ended manually, the data was restored, or an application stopped while finishing it", "The change may be lost at that participant."],
 };
 
 const unknownRequest = ["may or may not have carried out a request", "decree has kept the request but does not retry it."];

@@ -150,7 +150,7 @@ func (f *registrationFlags) register(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar(&f.target, "target", "", "`host:port` of a gRPC service; shorthand for --driver grpc --config")
 	flags.StringVar(&f.url, "url", "", "base `URL` of an HTTP service; shorthand for --driver http --config")
-	flags.StringVar(&f.driver, "driver", "", "the participant's driver: grpc, http, kafka, kv, mysql, nats, postgres, rabbitmq, service or sim")
+	flags.StringVar(&f.driver, "driver", "", "the participant's driver: grpc, http, kafka, kv, mysql, nats, postgres, rabbitmq, service, sim or xa")
 	flags.StringVar(&f.config, "config", "", "the driver's configuration, `JSON` or @file")
 	flags.StringVar(&f.dsn, "dsn", "", "where each node reads the database's connection string: `env:NAME` or file:/PATH")
 	flags.StringVar(&f.catalogue, "catalogue", "", "the named SQL statements that transactions may run, `JSON` or @file")

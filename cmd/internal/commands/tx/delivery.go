@@ -133,7 +133,8 @@ const deliveryListHelp = `Lists the commits and aborts that have not succeeded. 
 
 The column WAIT REASON says why a delivery is not being sent at the moment, for example backoff,
 pause or key-order. It is "response" while an attempt is in flight, and "database" for a message
-or notification that waits until its transaction's databases have the commit.`
+or notification that waits until its transaction's databases have the commit. It is
+"application" at an xa participant, whose branches only the application can finish.`
 
 func deliveryListCommand(env *cli.Env) *cobra.Command {
 	var filter deliveryFilter

@@ -62,7 +62,9 @@ func undelivered(t *decreev1.Transaction, now time.Time, what, done string) trou
 		}
 	}
 	found := troubles.Trouble{Lost: "Nothing is lost: the decision to " + what + " is stored.", Remedy: "Fix " + troubles.And(failing) + "; decree retries automatically."}
-	if troubles.Silent(cause) {
+	if strings.HasPrefix(cause, "no instance of the application") {
+		found.Remedy = troubles.RunApplication(failing[0])
+	} else if troubles.Silent(cause) {
 		found.Remedy = "Start " + troubles.And(failing) + "; decree retries automatically."
 	}
 	// The time is the age of this decision. The participant may have been down for much longer.

@@ -1,0 +1,28 @@
+package webui
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+)
+
+func TestUnacknowledgedXABranchIsShown(t *testing.T) {
+	t.Parallel()
+	x := startPlainNodes(t, testcluster.Config{Nodes: 1})
+	x.decree("participant", "put", "broker", "--driver", "xa")
+	p, id := open(t, newBrowser(t), x.url(x.Nodes[0])+"/#/", desk), newTxID(t)
+	for _, call := range [][2]string{
+		{":begin", `{"txid": "` + id + `", "external": ["broker"]}`},
+		{"/" + id + ":commit", `{"votes": [{"branch": 1, "vote": "commit"}]}`},
+	} {
+		p.run(chromedp.Evaluate(fmt.Sprintf(`fetch("/v1/transactions%s", {method: "POST", body: %q})`, call[0], call[1]), nil, awaited))
+	}
+	p.reads("#banner, .concerns", "no instance of the application is reporting")
+	p.goTo("#/tx/" + id)
+	p.reads(".verdict", "Run an instance of the application")
+	p.goTo("#/deliveries/broker")
+	p.reads("main", "no instance of the application has acknowledged")
+}

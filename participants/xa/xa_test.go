@@ -1,0 +1,17 @@
+package xa
+
+import "testing"
+
+func TestConfiguration(t *testing.T) {
+	traits := Driver{}.Traits()
+	for config, want := range map[string]bool{``: false, `{}`: false, `{"missing": "damage"}`: false, `{"missing": "committed"}`: true} {
+		if c := []byte(config); (Driver{}).Check(c) != nil || traits.PresumesCommit(c) != want || (traits.Promise(c) != "") != want {
+			t.Errorf("%s must be valid, with a presumed commit and a promise: %t", config, want)
+		}
+	}
+	for _, config := range []string{`{"missing": "commit"}`, `{"missing": true}`, `{"dsn": "env:X"}`, `[]`} {
+		if (Driver{}).Check([]byte(config)) == nil {
+			t.Errorf("%s was accepted", config)
+		}
+	}
+}
