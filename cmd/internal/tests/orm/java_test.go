@@ -112,6 +112,16 @@ func TestJavaLibrary(t *testing.T) {
 	})
 }
 
+// TestJavaLibraryOnSpringBoot3 runs the starter's tests with the same jars on the oldest supported Spring Boot.
+func TestJavaLibraryOnSpringBoot3(t *testing.T) {
+	t.Parallel()
+	skipIfEmpty(t, stacks(names(javaStacks)...))
+	tests := filepath.Join(t.TempDir(), "tests")
+	check(t, installed.copy(javaLibrary+"/tests", tests))
+	editPOM(t, tests, `(spring-boot-starter-parent</artifactId>\s*<version>)[^<]+`, "${1}3.5.16")
+	runJUnit(t, tests, "test", "--activate-profiles", "boot3", "-Dtest=StarterTest,RoutingTest,OpenInViewTest,EmbeddedDatabaseTest*")
+}
+
 // editPOM replaces a regular expression in a Maven project's pom.xml.
 func editPOM(t *testing.T, dir, pattern, replacement string) {
 	t.Helper()

@@ -14,7 +14,7 @@ import javax.sql.DataSource;
  * Gives a transaction one connection for each pool behind a routing DataSource. A pool's participant is named by its lookup key.
  *
  * <p>A router can also be declared as one participant. A transaction then uses that name as long as it stays in one database, and
- * stays on its connection if the router moves to a replica or loses its key. It is safe for concurrent use.
+ * stays on its connection if the router moves to a replica. It is safe for concurrent use.
  */
 final class Routing {
     private final ParticipantDataSource front;
@@ -29,7 +29,7 @@ final class Routing {
         this.router = router;
     }
 
-    /** The first choice of a declared router in one transaction. */
+    /** The first choice of a router in one transaction. */
     private static final class FirstUse implements Synchronization {
         final Router.Route route;
         final Branch branch;
@@ -60,19 +60,27 @@ final class Routing {
 
     private Connection connect(JtaTransaction transaction) throws SQLException {
         Router.Route route = router.route();
-        if (front.declared) {
-            return front.guard(transaction, declaredBranch(transaction, route));
+        if (route != null && route.pool() == null && !keepsFirst(transaction, route)) {
+            if (transaction.resources.get(this) instanceof FirstUse first) {
+                first.onlyDatabase = false;
+            }
+            return route.source().getConnection();
         }
-        return required(route).pool() == null ? route.source().getConnection()
-                : front.guard(transaction, transaction.attempt.branchFor(target(route, false)));
+        return front.guard(transaction, branchFor(transaction, route));
     }
 
-    private Branch declaredBranch(JtaTransaction transaction, Router.Route route) throws SQLException {
+    /** A method often clears its tenant before it returns, which is before JPA flushes. */
+    private boolean keepsFirst(JtaTransaction transaction, Router.Route route) {
+        return transaction.resources.get(this) instanceof FirstUse first && first.onlyDatabase
+                && (route == null || route.fallback() && first.flushing);
+    }
+
+    private Branch branchFor(JtaTransaction transaction, Router.Route route) throws SQLException {
         Attempt attempt = transaction.attempt;
         attempt.checkUsable();
         FirstUse first = (FirstUse) transaction.resources.get(this);
         if (first == null) {
-            first = new FirstUse(route, attempt.branchFor(target(required(route), true)));
+            first = new FirstUse(route, attempt.branchFor(target(required(route), front.declared)));
             transaction.resources.put(this, first);
             try {
                 transaction.registerSynchronization(first);
@@ -81,12 +89,11 @@ final class Routing {
             }
             return first.branch;
         }
-        // A method often clears its tenant before it returns, which is before JPA flushes.
-        if (first.onlyDatabase && (route == null || route.fallback() && first.flushing)) {
+        if (keepsFirst(transaction, route)) {
             return first.branch;
         }
         ParticipantDataSource target = target(required(route), false);
-        if (target.sharesPoolWith(first.branch.source) || mirrors(target, first.branch)) {
+        if (target.sharesPoolWith(first.branch.source) || front.declared && mirrors(target, first.branch)) {
             return first.branch;
         }
         if (first.onlyDatabase) {

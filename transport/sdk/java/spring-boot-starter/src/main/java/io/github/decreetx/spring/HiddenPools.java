@@ -28,7 +28,7 @@ import org.springframework.util.ReflectionUtils;
  * Looks after pools that are not beans. One behind a JdbcTemplate or JdbcClient that a bean holds is wrapped under that bean's name.
  * Any other is out of reach, but Spring records its connection, so it is reported when a transaction first uses it.
  */
-final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton, TransactionExecutionListener {
+final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton, TransactionExecutionListener, SpringScope.Listener {
     /** The longest path leads from a bean through a map, a JdbcClient and a NamedParameterJdbcTemplate to a JdbcTemplate. */
     private static final int MAX_DEPTH = 4;
 
@@ -105,7 +105,14 @@ final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton
 
     @Override
     public void afterBegin(TransactionExecution transaction, Throwable failure) {
-        if (failure == null && started && TransactionSynchronizationManager.isSynchronizationActive()) {
+        if (failure == null) {
+            afterBlockBegin();
+        }
+    }
+
+    @Override
+    public void afterBlockBegin() {
+        if (started && TransactionSynchronizationManager.isSynchronizationActive()) {
             TransactionSynchronizationManager.registerSynchronization(new Report());
         }
     }

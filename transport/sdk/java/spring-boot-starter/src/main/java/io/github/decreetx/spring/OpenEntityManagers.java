@@ -16,7 +16,7 @@ import org.springframework.util.ConcurrentReferenceHashMap;
  * Makes the EntityManager of open-in-view join each transaction at its start, as JpaTransactionManager does. Under JTA, Spring
  * joins it only when it is used, so a change to an entity that was loaded earlier would be neither committed nor rolled back.
  */
-final class OpenEntityManagers implements BeanPostProcessor, TransactionExecutionListener {
+final class OpenEntityManagers implements BeanPostProcessor, TransactionExecutionListener, SpringScope.Listener {
     @Override
     public Object postProcessAfterInitialization(Object bean, String name) {
         if (bean instanceof JtaTransactionManager manager) {
@@ -28,11 +28,12 @@ final class OpenEntityManagers implements BeanPostProcessor, TransactionExecutio
     @Override
     public void afterBegin(TransactionExecution transaction, Throwable failure) {
         if (failure == null) {
-            join();
+            afterBlockBegin();
         }
     }
 
-    static void join() {
+    @Override
+    public void afterBlockBegin() {
         if (SetupCheck.HAS_JPA && !TransactionSynchronizationManager.getResourceMap().isEmpty()) {
             List.copyOf(TransactionSynchronizationManager.getResourceMap().keySet()).forEach(Jpa::join);
         }

@@ -13,13 +13,19 @@ import org.springframework.transaction.support.TransactionSynchronizationUtils;
 
 /** Opens a Spring transaction scope for a block's transaction, so that all code in the block shares one EntityManager and can register callbacks. */
 record SpringScope(ObjectProvider<JtaTransactionManager> managers) implements Block.Scope {
+    /** Spring does not call afterBegin for a block's transaction, so a TransactionExecutionListener can also implement this. */
+    interface Listener {
+        void afterBlockBegin();
+    }
+
     @Override
     public <T, E extends Exception> T run(Block.Work<T, E> work, DecreeTransaction tx) throws E {
         JtaTransactionManager manager = managers.getObject();
         TransactionStatus status = manager.getTransaction(TransactionDefinition.withDefaults());
         T value;
         try {
-            OpenEntityManagers.join();
+            manager.getTransactionExecutionListeners().stream().filter(Listener.class::isInstance).map(Listener.class::cast)
+                    .forEach(Listener::afterBlockBegin);
             value = work.run(tx);
         } catch (Exception | Error e) {
             manager.rollback(status);

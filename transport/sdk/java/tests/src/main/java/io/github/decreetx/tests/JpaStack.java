@@ -9,13 +9,13 @@ import javax.sql.DataSource;
 import org.springframework.boot.Banner;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
-import org.springframework.boot.transaction.autoconfigure.TransactionAutoConfiguration;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -23,7 +23,8 @@ import org.springframework.transaction.support.TransactionTemplate;
 /** Spring Data JPA with Hibernate, under Spring's JtaTransactionManager. */
 record JpaStack(ConfigurableApplicationContext beans) implements Stack {
     @Configuration(proxyBeanMethods = false)
-    @ImportAutoConfiguration({DecreeAutoConfiguration.class, TransactionAutoConfiguration.class})
+    @ImportAutoConfiguration(DecreeAutoConfiguration.class)
+    @EnableTransactionManagement
     static class WithDecree {
         @Bean
         DataSource orders() {

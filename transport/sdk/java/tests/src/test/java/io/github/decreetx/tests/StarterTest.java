@@ -9,17 +9,13 @@ import java.util.Map;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
-import org.springframework.boot.health.contributor.HealthIndicator;
-import org.springframework.boot.health.contributor.Status;
-import org.springframework.boot.hibernate.autoconfigure.HibernateJpaAutoConfiguration;
-import org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration;
-import org.springframework.boot.jdbc.autoconfigure.DataSourceTransactionManagerAutoConfiguration;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.ApplicationContext;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.jta.JtaTransactionManager;
 
@@ -28,7 +24,7 @@ class StarterTest {
     private ApplicationContext beans;
 
     private final ApplicationContextRunner runner = new ApplicationContextRunner()
-            .withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class, DataSourceTransactionManagerAutoConfiguration.class))
+            .withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class, Boot.JDBC_TRANSACTIONS))
             .withPropertyValues(Clients.REQUEST_TIMEOUT).withInitializer(context -> beans = context);
     private final ApplicationContextRunner withOrders =
             runner.withBean("orders", HikariDataSource.class, () -> Pools.open("orders")).withPropertyValues("decree.participants.orders=orders");
@@ -55,11 +51,11 @@ class StarterTest {
 
     @Test
     void worksWithBootsOwnDataSourceAndJpa() {
-        runner.withConfiguration(AutoConfigurations.of(DataSourceAutoConfiguration.class, HibernateJpaAutoConfiguration.class))
+        runner.withConfiguration(AutoConfigurations.of(Boot.DATA_SOURCE, Boot.JPA))
                 .withPropertyValues("spring.datasource.url=" + Pools.url("orders"), "decree.participants.orders=dataSource").run(context -> {
                     assertThat(context).hasSingleBean(EntityManagerFactory.class).hasSingleBean(HikariDataSource.class);
                     assertThat(context.getBean(PlatformTransactionManager.class)).isExactlyInstanceOf(JtaTransactionManager.class);
-                    assertThat(context.getBean(HealthIndicator.class).health().getStatus()).isEqualTo(Status.UP);
+                    assertThat(Boot.health(context)).isEqualTo("UP");
                 });
     }
 
@@ -68,7 +64,7 @@ class StarterTest {
         // The database's port is one that this test owns, and that is not decree.
         String notDecree = Pools.url("orders").split("/")[2];
         withOrders.withPropertyValues("decree.endpoints=" + notDecree, "decree.request-timeout=2s")
-                .run(context -> assertThat(context.getBean(HealthIndicator.class).health().getStatus()).isEqualTo(Status.DOWN));
+                .run(context -> assertThat(Boot.health(context)).isEqualTo("DOWN"));
     }
 
     @Test
@@ -79,6 +75,20 @@ class StarterTest {
     @Test
     void replacesAnotherManagersPlatform() {
         withEntities(true, Map.of("hibernate.transaction.jta.platform", "JBossTS")).run(context -> assertThat(context).hasNotFailed());
+    }
+
+    @Test
+    void handBuiltFactoryJoinsTransactions() {
+        withOrders.withBean("entities", EntityManagerFactory.class, () -> {
+            var factory = JpaSetup.entities("orders", source("orders"));
+            factory.afterPropertiesSet();
+            return factory.getObject();
+        }).run(context -> {
+            long id = Rows.newId();
+            var entities = SharedEntityManagerCreator.createSharedEntityManager(context.getBean(EntityManagerFactory.class));
+            new JpaStack(context).transaction(0, () -> entities.merge(new Item(id, "tea")));
+            assertThat(Rows.where(id)).isEqualTo("orders");
+        });
     }
 
     @Test

@@ -1,0 +1,216 @@
+package io.github.decreetx.tests;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import com.zaxxer.hikari.HikariDataSource;
+import io.github.decreetx.spring.DecreeAutoConfiguration;
+import jakarta.persistence.EntityManagerFactory;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.boot.autoconfigure.AutoConfigurations;
+import org.springframework.boot.test.context.runner.ApplicationContextRunner;
+import org.springframework.boot.test.system.CapturedOutput;
+import org.springframework.boot.test.system.OutputCaptureExtension;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.support.GenericApplicationContext;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.core.simple.JdbcClient;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import org.springframework.orm.jpa.SharedEntityManagerCreator;
+
+/** Checks routers, and pools that are not beans when the application starts. */
+class RoutingTest {
+    private final ApplicationContextRunner runner = new ApplicationContextRunner()
+            .withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class)).withPropertyValues(Clients.REQUEST_TIMEOUT)
+            .withInitializer(context -> beans = context);
+    private final Shards shards = new Shards();
+    private final long id = Rows.newId();
+    private ConfigurableApplicationContext beans;
+    private String key;
+
+    class Shards extends AbstractRoutingDataSource {
+        final Map<Object, Object> pools = new HashMap<>();
+
+        Shards() {
+            setTargetDataSources(pools);
+        }
+
+        @Override
+        protected Object determineCurrentLookupKey() {
+            return key;
+        }
+    }
+
+    record Reports(JdbcClient sql) {}
+
+    /** The form says whether the bean is declared as a participant, and which proxy is in front of the router. */
+    private ApplicationContextRunner withRouter(String form, Map<String, DataSource> pools) {
+        shards.pools.putAll(pools);
+        shards.initialize();
+        DataSource front = form.contains("lazy") ? new LazyConnectionDataSourceProxy(shards)
+                : form.contains("delegating") ? new DelegatingDataSource(shards) : shards;
+        ApplicationContextRunner setup = runner.withBean("router", DataSource.class, () -> front);
+        return form.contains("declared") ? setup.withPropertyValues("decree.participants.orders=router") : setup;
+    }
+
+    private DataSource at(String shard) {
+        key = shard;
+        return beans.getBean("router", DataSource.class);
+    }
+
+    private String insertion() {
+        return "INSERT INTO item VALUES (" + id + ", 'tea')";
+    }
+
+    private int insert(DataSource source) throws SQLException {
+        try (Connection connection = source.getConnection()) {
+            return connection.createStatement().executeUpdate(insertion());
+        }
+    }
+
+    private void commit(Callable<?> work) {
+        new JpaStack(beans).transaction(0, work);
+    }
+
+    private void rollBack(Callable<?> work) {
+        assertThatThrownBy(() -> commit(() -> {
+            work.call();
+            throw new ArithmeticException();
+        })).isInstanceOf(ArithmeticException.class);
+    }
+
+    private void assertAtomic(String databases, Callable<?> work) {
+        rollBack(work);
+        assertThat(Rows.where(id)).isEmpty();
+        commit(work);
+        assertThat(Rows.where(id)).isEqualTo(databases);
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"plain", "lazy", "delegating", "declared", "declared lazy", "declared delegating"})
+    void eachShardGetsItsRow(String form) {
+        withRouter(form, Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING))
+                .run(context -> assertAtomic("orders billing", () -> insert(at("orders")) + insert(at("billing"))));
+    }
+
+    @Test
+    void declaredRouterCanStartInAnotherShard() {
+        withRouter("declared", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING))
+                .run(context -> assertAtomic("orders billing", () -> insert(at("billing")) + insert(at("orders"))));
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"lazy", "declared lazy"})
+    void lazyProxyChoosesAtTheFirstStatement(String form) {
+        withRouter(form, Map.of("a", Rows.ORDERS, "b", Rows.BILLING)).run(context -> assertAtomic("billing", () -> {
+            Connection connection = at("a").getConnection();
+            key = "b";
+            return connection.createStatement().executeUpdate(insertion());
+        }));
+    }
+
+    @ParameterizedTest
+    @CsvSource({"plain, orders", "plain, billing", "declared, orders", "declared, billing"})
+    void tenantAddedLaterNeedsNoRegistration(String form, String database) {
+        withRouter(form, Map.of()).run(context -> {
+            context.getBean(Shards.class).pools.put("Acme Ltd", database.equals("orders") ? Rows.ORDERS : Rows.BILLING);
+            context.getBean(Shards.class).afterPropertiesSet();
+            assertAtomic(database, () -> insert(at("Acme Ltd")));
+        });
+    }
+
+    @ParameterizedTest
+    @CsvSource({"orders, acme, orders", "acme, billing, billing"})
+    void unregisteredShardCanBeReadButNotWrittenBesideAnother(String postgres, String mysql, String registered) {
+        withRouter("plain", Map.of(postgres, Rows.ORDERS, mysql, Rows.BILLING)).run(context -> {
+            assertThatThrownBy(() -> commit(() -> insert(at("acme")) + insert(at(registered)))).hasStackTraceContaining("acme");
+            assertAtomic(registered, () -> JdbcStack.query(at("acme"), "SELECT count(*) FROM item") + insert(at(registered)));
+        });
+    }
+
+    @Test
+    void declaredRouterReadsItsOwnWritesInsteadOfAReplica() {
+        try (HikariDataSource replica = Pools.open("orders")) {
+            replica.setJdbcUrl(replica.getJdbcUrl() + "&ApplicationName=replica");
+            replica.setReadOnly(true);
+            withRouter("declared", Map.of("primary", Rows.ORDERS, "replica", replica)).run(context -> assertAtomic("orders", () -> {
+                insert(at("primary"));
+                return assertThat(JdbcStack.query(at("replica"), "SELECT note FROM item WHERE id = " + id)).isEqualTo("tea");
+            }));
+        }
+    }
+
+    @ParameterizedTest
+    @CsvSource({"declared, false", "declared, true", "plain, false", "plain, true"})
+    void tenantCanBeClearedBeforeTheFlush(String form, boolean hasDefault) {
+        key = "acme";
+        if (hasDefault) {
+            shards.setDefaultTargetDataSource(Rows.BILLING);
+        }
+        withRouter(form, Map.of("acme", Rows.ORDERS))
+                .withBean(LocalContainerEntityManagerFactoryBean.class, () -> JpaSetup.entities("orders", at("acme"))).run(context -> {
+                    var entities = SharedEntityManagerCreator.createSharedEntityManager(context.getBean(EntityManagerFactory.class));
+                    assertAtomic("orders", () -> {
+                        key = "acme";
+                        entities.merge(new Item(id, "tea"));
+                        return at(null);
+                    });
+                });
+    }
+
+    @Test
+    void routerLeavesParticipantsAndExcludedPoolsAlone() {
+        runner.withBean("first", DataSource.class, () -> Pools.open("orders")).withBean("audit", DataSource.class, () -> Pools.open("billing"))
+                .withBean("inner", Shards.class, () -> {
+                    shards.pools.putAll(Map.of("a", beans.getBean("first"), "b", beans.getBean("audit")));
+                    return shards;
+                }).withBean("router", DataSource.class, () -> new DelegatingDataSource(beans.getBean(Shards.class)))
+                .withPropertyValues("decree.participants.orders=first", "decree.excluded-data-sources=audit").run(context -> {
+                    rollBack(() -> insert(at("a")) + insert(at("b")));
+                    assertThat(Rows.where(id)).isEqualTo("billing");
+                });
+    }
+
+    @Test
+    void poolsBehindTemplatesTakePart() {
+        runner.withBean("orders", JdbcTemplate.class, () -> new JdbcTemplate(Rows.ORDERS))
+                .withBean("billing", Reports.class, () -> new Reports(JdbcClient.create(Rows.BILLING)))
+                .run(context -> assertAtomic("orders billing", () -> context.getBean(JdbcTemplate.class).update(insertion())
+                        + context.getBean(Reports.class).sql().sql(insertion()).update()));
+    }
+
+    @Test
+    void excludedTemplateKeepsItsRows() {
+        runner.withBean("audit", JdbcTemplate.class, () -> new JdbcTemplate(Rows.ORDERS)).withPropertyValues("decree.excluded-data-sources=audit")
+                .run(context -> rollBack(() -> context.getBean(JdbcTemplate.class).update(insertion())));
+        assertThat(Rows.where(id)).isEqualTo("orders");
+    }
+
+    @Test
+    void beanAddedLaterTakesPart() {
+        runner.run(context -> {
+            ((GenericApplicationContext) beans).registerBean("late", HikariDataSource.class, () -> Pools.open("orders"));
+            assertAtomic("orders", () -> insert(context.getBean("late", HikariDataSource.class)));
+        });
+    }
+
+    @Test
+    @ExtendWith(OutputCaptureExtension.class)
+    void poolOutOfReachIsReported(CapturedOutput output) {
+        runner.run(context -> rollBack(() -> new JdbcTemplate(Rows.ORDERS).update(insertion())));
+        assertThat(output).contains("a rollback does not undo its writes");
+    }
+}
