@@ -1,0 +1,123 @@
+//go:build orm && unix
+
+package orm
+
+import (
+	"slices"
+	"syscall"
+	"testing"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+)
+
+// jmsListeners is the number of listener threads in each worker.
+const jmsListeners = 4
+
+func TestJMS(t *testing.T) {
+	t.Parallel()
+	skipIfEmpty(t, stacks("spring-data-jpa"))
+	project := buildJMSProject(t, "decree")
+	t.Run("Starter", func(t *testing.T) {
+		t.Parallel()
+		w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
+		ledger := startDatabase(t, databases.MariaDB, "ledger")
+		check(t, ledger.server.Exec(t.Context(), "", "CREATE USER recovery IDENTIFIED BY 'other'; GRANT SELECT ON ledger.* TO recovery"))
+		w.put(t, "ledger", "xa", nil)
+		w.put(t, "stock", "xa", nil)
+		env := slices.Concat(must(t, installed.java).env, w.newProgram(t, stack{}, false).env,
+			[]string{"LEDGER_URL=jdbc:mariadb://" + ledger.address + "/ledger?user=app&password=secret"})
+		check(t, maven(project, env, "compiler:testCompile", "surefire:test", "-P", "decree"))
+	})
+	t.Run("Kills", func(t *testing.T) {
+		t.Parallel()
+		testJMSKills(t, startJMSWorld(t, newWorld(t, databases.Postgres), project))
+	})
+	if !*quick {
+		t.Run("AdministratorRollbackIsDamage", func(t *testing.T) {
+			t.Parallel()
+			testJMSRollback(t, startJMSWorld(t, newWorld(t, databases.Postgres), project))
+		})
+	}
+}
+
+// testJMSKills sends a batch of messages for each fault, and injects the fault while workers handle it.
+func testJMSKills(t *testing.T, w *jmsWorld) {
+	worker := w.startWorker(t, "decree", jmsListeners)
+	w.awaitBroker(t, "idle polls", func(s brokerState) bool { return s.OnePhaseCommits >= jmsListeners })
+	equal(t, "the transactions at decree after idle polls", len(w.transactions(t)), 0)
+
+	replace := func() {
+		worker.kill()
+		w.command(t, "drop-commits?false")
+		worker = w.startWorker(t, "decree", jmsListeners)
+	}
+	killLeader := func() { w.killLeader(t, func() {}) }
+	killBoth := func() { w.killLeader(t, replace) }
+	killBeforeCommit := func() {
+		w.sendAndDropCommit(t)
+		replace()
+	}
+	// The other worker has to finish the frozen one's branches, which then tries to finish them too.
+	freeze := func() {
+		check(t, worker.Signal(syscall.SIGSTOP))
+		w.awaitBroker(t, "recovery during the freeze", func(s brokerState) bool { return s.Prepared == 0 && s.Requests <= jmsListeners })
+		check(t, worker.Signal(syscall.SIGCONT))
+	}
+	faults, batch := []func(){killLeader, killBeforeCommit}, int64(100)
+	if full() {
+		faults, batch = slices.Repeat([]func(){killLeader, replace, killBoth, freeze, killBeforeCommit}, 4), 500
+		w.startWorker(t, "decree", jmsListeners)
+	}
+	w.command(t, "record-replies")
+	for _, fault := range faults {
+		before := w.sent
+		w.send(t, batch-before%batch)
+		poll.Until(t, "workers to start on the batch", func() bool { return w.orders.count(t, "handled") >= before+batch/10 })
+		fault()
+	}
+	w.awaitBroker(t, "empty queues", func(s brokerState) bool { return s.Requests+s.Replies+s.Prepared == 0 })
+	w.settle(t)
+	for _, rows := range []string{"handled", "reply", "(SELECT DISTINCT id FROM handled) ids", "(SELECT DISTINCT id FROM reply) ids"} {
+		equal(t, "the rows of "+rows, w.orders.count(t, rows), w.sent)
+	}
+	equal(t, "the replies that arrived before their rows", w.orders.count(t, "reply WHERE NOT had_row"), 0)
+	equal(t, "the damaged transactions", w.damaged(t), 0)
+	t.Logf("%d messages, %d faults", w.sent, len(faults))
+}
+
+// testJMSRollback checks that Artemis reports a heuristic outcome, as "missing: committed" requires.
+func testJMSRollback(t *testing.T, w *jmsWorld) {
+	worker := w.startWorker(t, "decree", 1)
+	w.sendAndDropCommit(t)
+	worker.kill()
+	equal(t, "the transactions at decree", len(w.transactions(t)), 1)
+	equal(t, "the heuristic outcomes", w.command(t, "roll-back-prepared").Heuristic, 1)
+	w.command(t, "drop-commits?false")
+	w.startWorker(t, "decree", 1)
+	w.awaitBroker(t, "recovery to forget the branch", func(s brokerState) bool { return s.Heuristic == 0 })
+	equal(t, "the damaged transactions", w.damaged(t), 1)
+}
+
+// sendAndDropCommit returns when a committed transaction's branch is left prepared in the broker.
+func (w *jmsWorld) sendAndDropCommit(t *testing.T) {
+	before := w.command(t, "drop-commits?true").DroppedCommits
+	w.send(t, 1)
+	w.awaitBroker(t, "a commit", func(s brokerState) bool { return s.DroppedCommits > before })
+}
+
+func (w *jmsWorld) transactions(t *testing.T) []*decreev1.Transaction {
+	response, err := w.cluster.Client.List(t.Context(), &decreev1.ListRequest{})
+	check(t, err)
+	return response.GetTransactions()
+}
+
+func (w *jmsWorld) damaged(t *testing.T) int {
+	leader, _, err := w.cluster.AwaitLeader(t.Context(), 0, nil)
+	check(t, err)
+	status, err := w.cluster.Status(t.Context(), leader)
+	check(t, err)
+	return int(status.GetDamaged())
+}

@@ -1,0 +1,108 @@
+package io.github.decreetx.jmstests;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.awaitility.Awaitility.await;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import com.zaxxer.hikari.HikariDataSource;
+import io.github.decreetx.spring.DecreeAutoConfiguration;
+import io.github.decreetx.spring.DecreeXaAutoConfiguration;
+import jakarta.jms.ConnectionFactory;
+import java.lang.reflect.Proxy;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import javax.sql.DataSource;
+import javax.sql.XADataSource;
+import javax.transaction.xa.XAException;
+import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
+import org.h2.jdbcx.JdbcDataSource;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.mariadb.jdbc.MariaDbDataSource;
+import org.springframework.aop.support.AopUtils;
+import org.springframework.boot.autoconfigure.AutoConfigurations;
+import org.springframework.boot.jdbc.XADataSourceWrapper;
+import org.springframework.boot.test.context.runner.ApplicationContextRunner;
+import org.springframework.context.annotation.Bean;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.jta.JtaTransactionManager;
+import org.springframework.transaction.support.TransactionTemplate;
+
+/** Uses H2, MariaDB and a cluster, in an application that calls the wrapper itself. */
+class XaDataSourceTest {
+    @TempDir static Path dir;
+    private static final Set<String> RECOVERY_USERS = ConcurrentHashMap.newKeySet();
+    private static volatile boolean failCommits;
+
+    private final ApplicationContextRunner application = new ApplicationContextRunner().withUserConfiguration(Databases.class)
+            .withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class, DecreeXaAutoConfiguration.class))
+            .withPropertyValues("decree.xa.data-sources.stock.bean=h2", "decree.xa.data-sources.stock.pool-size=1",
+                    "decree.xa.data-sources.ledger.bean=mariadb", "decree.xa.data-sources.ledger.pool-size=1",
+                    "decree.xa.data-sources.ledger.recovery-user=recovery", "decree.xa.data-sources.ledger.recovery-password=other");
+
+    static class Databases {
+        @Bean
+        DataSource h2(XADataSourceWrapper wrapper) throws Exception {
+            var source = new JdbcDataSource();
+            source.setURL("jdbc:h2:" + dir.resolve("stock"));
+            return wrapper.wrapDataSource(intercept(XADataSource.class, source));
+        }
+
+        @Bean
+        DataSource mariadb(XADataSourceWrapper wrapper) throws Exception {
+            return wrapper.wrapDataSource(intercept(XADataSource.class, new MariaDbDataSource(System.getenv("LEDGER_URL"))));
+        }
+    }
+
+    private static <T> T intercept(Class<T> type, Object target) {
+        return type.cast(Proxy.newProxyInstance(XaDataSourceTest.class.getClassLoader(), new Class<?>[] {type}, (proxy, method, args) -> {
+            if (failCommits && method.getName().equals("commit")) {
+                throw new XAException(XAException.XAER_RMFAIL);
+            }
+            if (method.getName().equals("getXAConnection") && args != null) {
+                RECOVERY_USERS.add((String) args[0]);
+            }
+            Object result = AopUtils.invokeJoinpointUsingReflection(target, method, args);
+            return method.getName().startsWith("getXA") ? intercept(method.getReturnType(), result) : result;
+        }));
+    }
+
+    @Test
+    void poolLeavesPreparedBranchToRecovery() {
+        application.run(beans -> {
+            var transaction = new TransactionTemplate(beans.getBean(JtaTransactionManager.class));
+            List<JdbcTemplate> databases = beans.getBeanProvider(DataSource.class).stream().map(JdbcTemplate::new).toList();
+            assertEquals(1, beans.getBean("h2", DataSource.class).unwrap(HikariDataSource.class).getMaximumPoolSize());
+            databases.forEach(sql -> sql.execute("CREATE TABLE entry (id int PRIMARY KEY)"));
+            for (int id : List.of(1, 2, 3)) {
+                failCommits = id == 1;
+                transaction.executeWithoutResult(status -> {
+                    databases.forEach(sql -> sql.update("INSERT INTO entry VALUES (?)", id));
+                    if (id == 2) {
+                        status.setRollbackOnly();
+                    }
+                });
+            }
+            databases.forEach(sql -> sql.update("INSERT INTO entry VALUES (4)"));
+            await().atMost(Duration.ofMinutes(1)).untilAsserted(() -> databases.forEach(
+                    sql -> assertEquals(List.of(1, 3, 4), sql.queryForList("SELECT id FROM entry ORDER BY id", Integer.class))));
+            assertEquals(Set.of("recovery"), RECOVERY_USERS);
+        });
+    }
+
+    @Test
+    void wrappedBeanNeedsParticipant() {
+        application.withPropertyValues("decree.xa.data-sources.stock.bean=typo")
+                .run(beans -> assertThat(beans).getFailure().hasMessageContaining("\"h2\" wraps an XA resource"));
+    }
+
+    @Test
+    void participantNeedsWrappedBean() {
+        application.withPropertyValues("decree.xa.connection-factories.broker.bean=plain")
+                .withBean("plain", ConnectionFactory.class, () -> new ActiveMQConnectionFactory("vm://0"))
+                .run(beans -> assertThat(beans).getFailure().hasMessageContaining("would stay outside transactions"));
+    }
+}

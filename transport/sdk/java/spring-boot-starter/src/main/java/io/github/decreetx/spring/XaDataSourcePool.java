@@ -1,0 +1,186 @@
+package io.github.decreetx.spring;
+
+import com.zaxxer.hikari.HikariDataSource;
+import io.github.decreetx.Decree;
+import io.github.decreetx.DecreeTransactionManager;
+import io.github.decreetx.XaParticipant;
+import jakarta.transaction.RollbackException;
+import jakarta.transaction.Status;
+import jakarta.transaction.Synchronization;
+import jakarta.transaction.SystemException;
+import java.sql.Connection;
+import java.sql.DatabaseMetaData;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.concurrent.atomic.AtomicBoolean;
+import javax.sql.DataSource;
+import javax.sql.XAConnection;
+import javax.sql.XADataSource;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.support.JdbcUtils;
+
+/** Pools the connections of an XADataSource with HikariCP, and enlists one for each transaction. */
+class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
+    private final HikariDataSource pool = new HikariDataSource();
+    private final DecreeTransactionManager manager;
+    private final XaParticipant participant;
+
+    XaDataSourcePool(Decree decree, String name, XaProperties.Resource settings, XADataSource source) {
+        manager = decree.transactionManager();
+        participant = decree.xaParticipant(name, XaParticipant.Kind.DATABASE, () -> {
+            XAConnection connection = settings.recoveryUser() == null
+                    ? source.getXAConnection() : source.getXAConnection(settings.recoveryUser(), settings.recoveryPassword());
+            try {
+                return new XaParticipant.Connection(connection.getXAResource(), connection::close);
+            } catch (SQLException | RuntimeException e) {
+                connection.close();
+                throw e;
+            }
+        });
+        pool.setPoolName(name);
+        pool.setDataSource(XaProxy.of(DataSource.class, source, call -> switch (call.name()) {
+            case "getConnection" -> new Physical(source.getXAConnection()).open();
+            case "isWrapperFor" -> ((Class<?>) call.args()[0]).isInstance(source);
+            case "unwrap" -> {
+                if (!((Class<?>) call.args()[0]).isInstance(source)) {
+                    throw new SQLException("the XADataSource is not an instance of " + call.args()[0]);
+                }
+                yield source;
+            }
+            default -> XADataSource.class.getMethod(call.name(), call.method().getParameterTypes()).invoke(source, call.args());
+        }));
+        if (settings.poolSize() != null) {
+            pool.setMaximumPoolSize(settings.poolSize());
+        }
+        setTargetDataSource(pool);
+    }
+
+    @Override
+    public Connection getConnection() throws SQLException {
+        if (manager.getStatus() == Status.STATUS_NO_TRANSACTION) {
+            return pool.getConnection();
+        }
+        Lease lease = (Lease) manager.getResource(this);
+        if (lease == null) {
+            lease = enlist();
+            manager.putResource(this, lease);
+        }
+        return lease.newHandle();
+    }
+
+    private Lease enlist() throws SQLException {
+        Connection connection = pool.getConnection();
+        try {
+            Physical physical = connection.unwrap(Physical.class);
+            physical.guard = new XaGuard(participant, physical.connection.getXAResource());
+            Lease lease = new Lease(pool, connection, physical.guard);
+            if (!manager.getTransaction().enlistResource(physical.guard.resource())) {
+                throw new SQLException("the transaction refused the connection");
+            }
+            manager.registerInterposedSynchronization(lease);
+            return lease;
+        } catch (RollbackException | SystemException | SQLException | RuntimeException e) {
+            pool.evictConnection(connection);
+            throw new SQLException("cannot add \"" + pool.getPoolName() + "\" to the transaction: " + e.getMessage(), e);
+        }
+    }
+
+    @Override
+    public boolean isWrapperFor(Class<?> type) throws SQLException {
+        return type == XaParticipant.class || super.isWrapperFor(type);
+    }
+
+    @Override
+    public <T> T unwrap(Class<T> type) throws SQLException {
+        return type == XaParticipant.class ? type.cast(participant) : super.unwrap(type);
+    }
+
+    @Override
+    public void close() {
+        pool.close();
+    }
+
+    /** A transaction's connection, which stays out of the pool until the transaction has completed. */
+    private record Lease(HikariDataSource pool, Connection connection, XaGuard guard) implements Synchronization {
+        Connection newHandle() {
+            AtomicBoolean closed = new AtomicBoolean();
+            return XaProxy.of(Connection.class, connection, call -> {
+                if (endsTransaction(call)) {
+                    throw new SQLException("cannot call " + call.name() + " on a connection in a JTA transaction", "2D000");
+                }
+                return switch (call.name()) {
+                    case "close" -> closed.getAndSet(true);
+                    case "isClosed" -> closed.get() || connection.isClosed();
+                    case "getAutoCommit", "setAutoCommit" -> false;
+                    case "isWrapperFor" -> call.args()[0] == XaParticipant.class || (boolean) call.proceed();
+                    default -> forward(call, call.proxy());
+                };
+            });
+        }
+
+        private static boolean endsTransaction(XaProxy.Call call) {
+            return call.name().equals("commit") || call.name().equals("rollback") && call.args().length == 0
+                    || call.name().equals("setAutoCommit") && (boolean) call.args()[0];
+        }
+
+        private Object forward(XaProxy.Call call, Object handle) throws Throwable {
+            Object result = switch (call.name()) {
+                case "getConnection" -> handle;
+                case "close", "isClosed", "cancel", "abort", "getWarnings", "clearWarnings" -> call.proceed();
+                default -> guard.run(call, SQLException::new);
+            };
+            Class<?> type = call.method().getReturnType();
+            boolean canWrite = Statement.class.isAssignableFrom(type) || type == ResultSet.class || type == DatabaseMetaData.class;
+            return canWrite && result != null ? XaProxy.of(type, result, next -> forward(next, handle)) : result;
+        }
+
+        @Override
+        public void beforeCompletion() {}
+
+        @Override
+        public void afterCompletion(int status) {
+            if (guard.isInDoubt()) {
+                // Eviction disconnects without a rollback. MariaDB lets recovery finish the branch only after that.
+                pool.evictConnection(connection);
+            } else {
+                JdbcUtils.closeConnection(connection);
+            }
+        }
+    }
+
+    /** Presents an XAConnection to HikariCP as an ordinary connection. */
+    private static final class Physical {
+        private final XAConnection connection;
+        private volatile XaGuard guard; // of the latest transaction
+
+        Physical(XAConnection connection) {
+            this.connection = connection;
+        }
+
+        Connection open() throws SQLException {
+            try {
+                Connection handle = connection.getConnection();
+                return XaProxy.of(Connection.class, handle, call -> switch (call.name()) {
+                    case "unwrap" -> call.args()[0] == Physical.class ? this : call.proceed();
+                    case "close" -> {
+                        disconnect(handle);
+                        yield null;
+                    }
+                    default -> call.proceed();
+                });
+            } catch (SQLException | RuntimeException e) {
+                connection.close();
+                throw e;
+            }
+        }
+
+        private void disconnect(Connection handle) throws Exception {
+            if (guard != null && guard.isInDoubt() && handle.getClass().getName().startsWith("org.h2.")) {
+                // H2 rolls back a prepared branch when its XAConnection closes, but keeps it when the session closes.
+                ((AutoCloseable) handle.getClass().getMethod("getSession").invoke(handle)).close();
+            }
+            connection.close();
+        }
+    }
+}

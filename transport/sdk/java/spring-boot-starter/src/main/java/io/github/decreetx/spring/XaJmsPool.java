@@ -1,0 +1,151 @@
+package io.github.decreetx.spring;
+
+import io.github.decreetx.Decree;
+import io.github.decreetx.DecreeTransactionManager;
+import io.github.decreetx.XaParticipant;
+import jakarta.jms.Connection;
+import jakarta.jms.ConnectionFactory;
+import jakarta.jms.JMSContext;
+import jakarta.jms.JMSException;
+import jakarta.jms.MessageConsumer;
+import jakarta.jms.MessageProducer;
+import jakarta.jms.Session;
+import jakarta.jms.TransactionInProgressException;
+import jakarta.jms.XAConnection;
+import jakarta.jms.XAConnectionFactory;
+import jakarta.jms.XASession;
+import jakarta.transaction.Status;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import org.messaginghub.pooled.jms.JmsPoolConnection;
+import org.messaginghub.pooled.jms.JmsPoolXAConnectionFactory;
+import org.springframework.aop.support.AopUtils;
+import org.springframework.jms.support.JmsUtils;
+
+/** Pools the connections and XA sessions of a broker with pooled-jms, which enlists each session that is created in a transaction. */
+class XaJmsPool implements ConnectionFactory, JmsSessions.Enlisting, AutoCloseable {
+    private final JmsPoolXAConnectionFactory pool = new JmsPoolXAConnectionFactory();
+    private final XAConnectionFactory provider;
+    private final DecreeTransactionManager manager;
+    private final XaParticipant participant;
+
+    XaJmsPool(Decree decree, String name, XaProperties.Resource settings, XAConnectionFactory provider) {
+        this.provider = provider;
+        manager = decree.transactionManager();
+        participant = decree.xaParticipant(name, XaParticipant.Kind.MESSAGES, () -> {
+            XAConnection connection = settings.recoveryUser() == null
+                    ? provider.createXAConnection() : provider.createXAConnection(settings.recoveryUser(), settings.recoveryPassword());
+            try {
+                return new XaParticipant.Connection(connection.createXASession().getXAResource(), connection);
+            } catch (JMSException | RuntimeException e) {
+                connection.close();
+                throw e;
+            }
+        });
+        pool.setTransactionManager(manager);
+        pool.setConnectionFactory(XaProxy.of(XAConnectionFactory.class, provider, this::guardResult));
+        if (settings.poolSize() != null) {
+            pool.setMaxConnections(settings.poolSize());
+        }
+    }
+
+    private Object guardResult(XaProxy.Call call) throws Throwable {
+        return switch (call.name()) {
+            case "createXAConnection" -> XaProxy.of(XAConnection.class, call.proceed(), this::guardResult);
+            case "createXASession" -> guardSession((XASession) call.proceed());
+            default -> call.proceed();
+        };
+    }
+
+    private XASession guardSession(XASession session) {
+        XaGuard guard = new XaGuard(participant, session.getXAResource());
+        return XaProxy.of(XASession.class, session, call -> {
+            if (call.name().equals("getXAResource")) {
+                return guard.resource();
+            }
+            if (guard.isInDoubt() && !call.name().equals("close")) {
+                // The pool discards a session that it cannot reset.
+                throw new jakarta.jms.IllegalStateException("the session's transaction has ended");
+            }
+            Object result = call.proceed();
+            if (!(result instanceof MessageProducer || result instanceof MessageConsumer)) {
+                return result;
+            }
+            return XaProxy.of(call.method().getReturnType(), result, use -> use.name().equals("send") || use.name().startsWith("receive")
+                    ? guard.run(use, jakarta.jms.IllegalStateException::new) : use.proceed());
+        });
+    }
+
+    @Override
+    public Connection createConnection() throws JMSException {
+        return createConnection(null, null);
+    }
+
+    @Override
+    public Connection createConnection(String user, String password) throws JMSException {
+        JmsPoolConnection connection = (JmsPoolConnection) pool.createConnection(user, password);
+        Set<Session> localSessions = ConcurrentHashMap.newKeySet();
+        return XaProxy.of(Connection.class, connection, call -> {
+            if (call.name().equals("createSession")) {
+                return inTransaction() ? enlistedSession(call) : localSession(connection.getConnection(), call, localSessions);
+            }
+            if (call.name().equals("close")) {
+                localSessions.forEach(JmsUtils::closeSession);
+            }
+            return call.proceed();
+        }, JmsSessions.Enlisting.class);
+    }
+
+    /** Spring commits a transacted session after the pool has taken it back, and ignores only this exception. */
+    private static Session enlistedSession(XaProxy.Call create) throws Throwable {
+        return XaProxy.of(XASession.class, create.proceed(), call -> switch (call.name()) {
+            case "commit", "rollback" -> throw new TransactionInProgressException("the session is part of a JTA transaction");
+            default -> call.proceed();
+        });
+    }
+
+    /** Bypasses the pool, which would turn a transacted session into one that acknowledges each message at once. */
+    private static Session localSession(Connection connection, XaProxy.Call create, Set<Session> open) throws Throwable {
+        Session session = (Session) AopUtils.invokeJoinpointUsingReflection(connection, create.method(), create.args());
+        open.add(session);
+        return XaProxy.of(Session.class, session, call -> {
+            if (call.name().equals("close")) {
+                open.remove(session);
+            }
+            return call.proceed();
+        });
+    }
+
+    @Override
+    public JMSContext createContext() {
+        return contexts().createContext();
+    }
+
+    @Override
+    public JMSContext createContext(int mode) {
+        return contexts().createContext(mode);
+    }
+
+    @Override
+    public JMSContext createContext(String user, String password) {
+        return contexts().createContext(user, password);
+    }
+
+    @Override
+    public JMSContext createContext(String user, String password, int mode) {
+        return contexts().createContext(user, password, mode);
+    }
+
+    private ConnectionFactory contexts() {
+        return !inTransaction() && provider instanceof ConnectionFactory local ? local : pool;
+    }
+
+    private boolean inTransaction() {
+        return manager.getStatus() != Status.STATUS_NO_TRANSACTION;
+    }
+
+    @Override
+    public void close() {
+        pool.stop();
+    }
+}

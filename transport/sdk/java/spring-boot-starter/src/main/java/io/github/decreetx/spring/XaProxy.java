@@ -1,0 +1,33 @@
+package io.github.decreetx.spring;
+
+import java.lang.reflect.Method;
+import java.lang.reflect.Proxy;
+import java.util.Arrays;
+import org.springframework.aop.support.AopUtils;
+
+/** Intercepts the calls to an object of a JDBC driver or a JMS provider. */
+interface XaProxy {
+    Object handle(Call call) throws Throwable;
+
+    record Call(Object proxy, Object target, Method method, Object[] args) {
+        String name() {
+            return method.getName();
+        }
+
+        Object proceed() throws Throwable {
+            return AopUtils.invokeJoinpointUsingReflection(target, method, args);
+        }
+    }
+
+    /** Returns a proxy that implements the given interfaces and is equal only to itself. */
+    static <T> T of(Class<T> type, Object target, XaProxy handler, Class<?>... others) {
+        Class<?>[] types = Arrays.copyOf(others, others.length + 1);
+        types[others.length] = type;
+        return type.cast(Proxy.newProxyInstance(XaProxy.class.getClassLoader(), types, (proxy, method, args) -> switch (method.getName()) {
+            case "equals" -> proxy == args[0];
+            case "hashCode" -> System.identityHashCode(proxy);
+            case "toString" -> target.toString();
+            default -> handler.handle(new Call(proxy, target, method, args == null ? new Object[0] : args));
+        }));
+    }
+}
