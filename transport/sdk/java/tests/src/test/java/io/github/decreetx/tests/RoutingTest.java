@@ -107,6 +107,13 @@ class RoutingTest {
     }
 
     @Test
+    void eachShardCanHaveATemplate() {
+        withRouter("plain", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING)).run(context -> assertAtomic("orders billing",
+                () -> new JdbcTemplate(new DelegatingDataSource(at("orders"))).update(insertion())
+                        + new JdbcTemplate(new DelegatingDataSource(at("billing"))).update(insertion())));
+    }
+
+    @Test
     void declaredRouterCanStartInAnotherShard() {
         withRouter("declared", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING))
                 .run(context -> assertAtomic("orders billing", () -> insert(at("billing")) + insert(at("orders"))));
