@@ -10,7 +10,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
-	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/client"
 )
 
 // jmsListeners is the number of listener threads in each worker.
@@ -47,7 +47,7 @@ func TestJMS(t *testing.T) {
 func testJMSKills(t *testing.T, w *jmsWorld) {
 	worker := w.startWorker(t, "decree", jmsListeners)
 	w.awaitBroker(t, "idle polls", func(s brokerState) bool { return s.OnePhaseCommits >= jmsListeners })
-	equal(t, "the transactions at decree after idle polls", len(w.transactions(t)), 0)
+	equal(t, "the transactions at decree after idle polls", w.countTransactions(t, client.Filter{}), 0)
 
 	replace := func() {
 		worker.kill()
@@ -84,7 +84,7 @@ func testJMSKills(t *testing.T, w *jmsWorld) {
 		equal(t, "the rows of "+rows, w.orders.count(t, rows), w.sent)
 	}
 	equal(t, "the replies that arrived before their rows", w.orders.count(t, "reply WHERE NOT had_row"), 0)
-	equal(t, "the damaged transactions", w.damaged(t), 0)
+	equal(t, "the damaged transactions", w.countTransactions(t, client.Filter{Damaged: true}), 0)
 	t.Logf("%d messages, %d faults", w.sent, len(faults))
 }
 
@@ -93,12 +93,12 @@ func testJMSRollback(t *testing.T, w *jmsWorld) {
 	worker := w.startWorker(t, "decree", 1)
 	w.sendAndDropCommit(t)
 	worker.kill()
-	equal(t, "the transactions at decree", len(w.transactions(t)), 1)
+	equal(t, "the transactions at decree", w.countTransactions(t, client.Filter{}), 1)
 	equal(t, "the heuristic outcomes", w.command(t, "roll-back-prepared").Heuristic, 1)
 	w.command(t, "drop-commits?false")
 	w.startWorker(t, "decree", 1)
 	w.awaitBroker(t, "recovery to forget the branch", func(s brokerState) bool { return s.Heuristic == 0 })
-	equal(t, "the damaged transactions", w.damaged(t), 1)
+	equal(t, "the damaged transactions", w.countTransactions(t, client.Filter{Damaged: true}), 1)
 }
 
 // sendAndDropCommit returns when a committed transaction's branch is left prepared in the broker.
@@ -108,16 +108,10 @@ func (w *jmsWorld) sendAndDropCommit(t *testing.T) {
 	w.awaitBroker(t, "a commit", func(s brokerState) bool { return s.DroppedCommits > before })
 }
 
-func (w *jmsWorld) transactions(t *testing.T) []*decreev1.Transaction {
-	response, err := w.cluster.Client.List(t.Context(), &decreev1.ListRequest{})
-	check(t, err)
-	return response.GetTransactions()
-}
-
-func (w *jmsWorld) damaged(t *testing.T) int {
-	leader, _, err := w.cluster.AwaitLeader(t.Context(), 0, nil)
-	check(t, err)
-	status, err := w.cluster.Status(t.Context(), leader)
-	check(t, err)
-	return int(status.GetDamaged())
+func (w *jmsWorld) countTransactions(t *testing.T, filter client.Filter) (n int) {
+	for _, err := range w.cluster.Client.List(t.Context(), filter) {
+		check(t, err)
+		n++
+	}
+	return n
 }
