@@ -1,22 +1,16 @@
 package io.github.decreetx;
 
-import java.sql.Connection;
 import java.sql.SQLException;
-import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.ReentrantLock;
-import java.util.function.IntFunction;
 import java.util.function.Supplier;
-import java.util.stream.Stream;
+import javax.transaction.xa.XAResource;
 
 /**
  * The databases and other participants of one transaction in this process.
@@ -31,6 +25,8 @@ import java.util.stream.Stream;
  *   <li>If decree was needed earlier, for a key, a header, an early prepare or a lock timeout, :begin was called then. The
  *       databases became branches at that point, and each later one does when it is first used.
  * </ul>
+ *
+ * <p>An XA resource counts as a database here. decree cannot reach it, so this process carries out the decision there.
  */
 final class Attempt implements DecreeTransaction {
     private enum Phase { RUNNING, PREPARING, COMMITTING, ENDED }
@@ -39,9 +35,8 @@ final class Attempt implements DecreeTransaction {
     private final Settings settings;
     private final Executor executor;
     private final long deadline;
-    private final List<Branch> branches = new CopyOnWriteArrayList<>();
-    /** The connections that are not expected to prepare, such as read-only ones. One that has written becomes a branch at the commit. */
-    private final List<Branch> readers = new CopyOnWriteArrayList<>();
+    private final Branches branches;
+    private final XaBranches xa;
     /** The first error that rules out a commit, whatever the application does. */
     private final AtomicReference<RuntimeException> failure = new AtomicReference<>();
     /** Unlike a failure, this lets the application continue to run statements. */
@@ -52,7 +47,6 @@ final class Attempt implements DecreeTransaction {
 
     /** Guards the fields below, the protocol and the branches. */
     private final ReentrantLock lock = new ReentrantLock();
-    private final Set<String> participants = new HashSet<>();
     /** The branches that :commit carries. */
     private final List<Object> added = new ArrayList<>();
     /** Whether the application has prepared a branch early, or has read the header with which another service can. */
@@ -67,6 +61,8 @@ final class Attempt implements DecreeTransaction {
         this.settings = settings;
         this.executor = executor;
         deadline = System.nanoTime() + settings.timeout().toNanos();
+        xa = new XaBranches(protocol);
+        branches = new Branches(protocol, settings, executor, deadline, xa);
     }
 
     /**
@@ -76,18 +72,7 @@ final class Attempt implements DecreeTransaction {
     Decision open(String key, List<ParticipantDataSource> sources) {
         lock.lock();
         try {
-            List<String> names = sources.stream().map(source -> source.name).toList();
-            participants.addAll(names);
-            Protocol.Opening opening = protocol.joined()
-                    ? new Protocol.Opening(names.stream().map(protocol::enlistDatabase).toList(), null)
-                    : protocol.begin(key, names, remaining(), false);
-            if (opening.replay() == null) {
-                for (ParticipantDataSource source : sources) {
-                    branches.add(new Branch(source.currentTarget()));
-                }
-                beginBranches(opening.branches());
-            }
-            return opening.replay();
+            return branches.open(key, sources);
         } catch (SQLException | RuntimeException e) {
             throw abortAfter(e, "opening a branch");
         } finally {
@@ -107,7 +92,7 @@ final class Attempt implements DecreeTransaction {
             }
             Branch branch = new Branch(source);
             try {
-                place(branch);
+                branches.place(branch);
             } catch (SQLException | RuntimeException e) {
                 fail(explain(e));
             }
@@ -119,24 +104,7 @@ final class Attempt implements DecreeTransaction {
     }
 
     List<Branch> connections() {
-        return readers.isEmpty() ? branches : Stream.concat(branches.stream(), readers.stream()).toList();
-    }
-
-    private void place(Branch branch) throws SQLException {
-        readers.add(branch);
-        if (branch.startsAsReader(protocol::isSerializable)) {
-            branch.startPlain(settings.isolation());
-        } else {
-            promote(branch);
-        }
-    }
-
-    private void promote(Branch reader) throws SQLException {
-        branches.add(reader);
-        readers.remove(reader);
-        if (reader.canPrepare()) {
-            start(reader);
-        }
+        return branches.connections();
     }
 
     /** Changes the read-only mode of a connection that has run no statement, and decides again whether it is a reader. */
@@ -144,18 +112,12 @@ final class Attempt implements DecreeTransaction {
         lock.lock();
         try {
             checkUsable();
-            // A MySQL branch has its position in its XA ID, so only the last branch can leave.
-            if (!readers.contains(branch) && (protocol.begun() || branches.indexOf(branch) != branches.size() - 1)) {
+            if (!branches.canRestart(branch)) {
                 branch.connection.setReadOnly(readOnly);
                 return;
             }
             try {
-                branch.reset(readOnly);
-                if (!readers.remove(branch)) {
-                    branches.remove(branch);
-                    participants.remove(branch.source.name);
-                }
-                place(branch);
+                branches.restart(branch, readOnly);
             } catch (SQLException | RuntimeException e) {
                 fail(explain(e));
             }
@@ -169,40 +131,32 @@ final class Attempt implements DecreeTransaction {
     void rename(Branch branch, ParticipantDataSource renamed) {
         lock.lock();
         try {
-            if (readers.contains(branch)) {
-                branch.source = renamed;
-            } else if (!protocol.begun()) {
-                participants.remove(branch.source.name);
-                branch.source = renamed;
-                claim(renamed.name);
-            }
+            branches.rename(branch, renamed);
         } finally {
             lock.unlock();
         }
     }
 
-    private void start(Branch branch) throws SQLException {
-        claim(branch.source.name);
-        if (protocol.begun()) {
-            branch.begin(protocol.enlistDatabase(branch.source.name));
-        } else if (branches.size() > 1 && settings.lockTimeout() != null) {
-            distribute();
-        } else {
-            branch.startLocal(branch.postgres ? null : protocol.xid(names()));
-        }
+    /** Starts or continues a resource's branch. A failure rules out the commit. */
+    void enlist(XAResource resource, Supplier<XaParticipant> owner) {
+        call(() -> {
+            branches.enlist(resource, owner);
+            return null;
+        }, false);
     }
 
-    /** Begins the transaction at decree now instead of at the commit. */
-    private void distribute() throws SQLException {
-        if (!protocol.begun()) {
-            branches.forEach(Branch::checkCanPrepare);
-            List<BranchSql> sql = protocol.begin(null, names(), remaining(), !branches.isEmpty()).branches();
-            beginBranches(sql);
+    /** Returns false if the resource is not enlisted. A failure rules out the commit. */
+    boolean delist(XAResource resource, int flag) {
+        lock.lock();
+        try {
+            XaBranch branch = xa.find(resource);
+            return branch != null && branch.end(flag);
+        } catch (AbortedException e) {
+            fail(e);
+            throw e;
+        } finally {
+            lock.unlock();
         }
-    }
-
-    private void beginBranches(List<BranchSql> sql) throws SQLException {
-        inParallel(i -> () -> branches.get(i).begin(sql.get(i)));
     }
 
     /** Throws unless the application may still run statements. */
@@ -295,7 +249,7 @@ final class Attempt implements DecreeTransaction {
             }
             try {
                 if (needsDecree) {
-                    distribute();
+                    branches.distribute();
                 }
                 return action.get();
             } catch (SQLException | RuntimeException e) {
@@ -308,15 +262,8 @@ final class Attempt implements DecreeTransaction {
     }
 
     private Map<String, Object> newBranch(String participant, Object payload) {
-        claim(participant);
+        branches.claim(participant);
         return Map.of("participant", participant, "json", Json.of(payload));
-    }
-
-    private void claim(String participant) {
-        if (!participants.add(participant)) {
-            throw new RejectedException("DUPLICATE_BRANCH",
-                    "participant \"" + participant + "\" already has a branch; combine its work into one payload", protocol.txid());
-        }
     }
 
     /**
@@ -333,30 +280,19 @@ final class Attempt implements DecreeTransaction {
             }
             boolean local;
             try {
-                for (Branch reader : readers) {
-                    if (reader.hasWritten()) {
-                        promote(reader);
-                    }
-                }
-                local = canCommitLocally();
-                if (!local) {
-                    prepareBranches();
-                }
-                for (Branch reader : readers) {
-                    reader.endReader();
-                }
+                local = branches.prepare(!added.isEmpty());
                 synchronized (this) {
                     if (failed()) {
                         throw failure();
                     }
                     phase = Phase.COMMITTING;
                 }
-                if (!local) {
-                    branches.forEach(Branch::release); // decree needs none of them, and may keep this thread waiting.
-                } else if (!branches.isEmpty()) {
-                    branches.get(0).commitLocal();
+                if (local) {
+                    branches.commitLocally();
+                } else {
+                    connections().forEach(Branch::release); // decree needs none of them, and may keep this thread waiting.
                 }
-            } catch (UnknownOutcomeException e) {
+            } catch (UnknownOutcomeException | DamagedException e) {
                 throw e;
             } catch (SQLException | RuntimeException e) {
                 throw abortAfter(e, "preparing a branch");
@@ -368,33 +304,10 @@ final class Attempt implements DecreeTransaction {
         }
     }
 
-    private boolean canCommitLocally() throws SQLException {
-        if (protocol.begun() || branches.size() > 1 || !added.isEmpty()) {
-            return false;
-        }
-        if (branches.isEmpty() || !branches.get(0).postgres) {
-            return true;
-        }
-        Boolean serializable = protocol.isSerializable(branches.get(0).source.name);
-        // While the setting is unknown, only a connection at this level can belong to an application that relies on it.
-        return serializable != null ? !serializable : branches.get(0).connection.getTransactionIsolation() != Connection.TRANSACTION_SERIALIZABLE;
-    }
-
-    private void prepareBranches() throws SQLException {
-        branches.forEach(Branch::checkCanPrepare);
-        List<BranchSql> sql = protocol.begun() ? null : protocol.beginAtCommit(names(), remaining());
-        try {
-            inParallel(i -> () -> branches.get(i).prepare(sql == null ? null : sql.get(i)));
-        } catch (SQLException | RuntimeException e) {
-            protocol.dropTemplate();
-            throw e;
-        }
-    }
-
     private Result<Object> decide(Json value) {
         Decision decision;
         try {
-            decision = protocol.commit(value, added);
+            decision = protocol.commit(value, added, xa.readOnly());
         } catch (UnknownOutcomeException e) {
             // The rejection of a repeated :commit does not prove that the first one failed, but a confirmed abort does.
             boolean rejected = e.getCause() instanceof RejectedException cause
@@ -411,9 +324,17 @@ final class Attempt implements DecreeTransaction {
             throw abortAfter(e, null);
         }
         aborted = decision.aborted() ? decision : null;
+        List<String> finished = decision.committed() ? xa.commit(Json.flag(decision.fields(), "hold_messages")) : List.of();
+        if (decision.aborted()) {
+            xa.rollBackPrepared();
+        }
+        if (xa.damage() != null) {
+            throw xa.damage();
+        }
         // This call has decided the transaction, even if a retry has made decree report a replay.
         Result<Object> result = decision.result();
-        return new Result<>(result.txid(), result.value(), result.results(), result.owed(), false);
+        List<String> owed = result.owed().stream().filter(name -> !finished.contains(name)).toList();
+        return new Result<>(result.txid(), result.value(), result.results(), owed, false);
     }
 
     /** Aborts a transaction that this process cannot have committed, and returns the error that reports it. */
@@ -430,11 +351,14 @@ final class Attempt implements DecreeTransaction {
     private RuntimeException abortAfter(Exception cause, String step) {
         // The error's message is not sent, because it can contain the application's data.
         String reason = step == null ? abortReason : step + " failed with " + cause.getClass().getSimpleName();
-        boolean mayBePrepared = branches.stream().anyMatch(Branch::mayBePrepared);
+        boolean mayBePrepared = connections().stream().anyMatch(Branch::mayBePrepared);
         rollBack(reason, cause instanceof UnavailableException);
         // The calling service can still commit a joined branch that may be prepared.
         if (aborted != null ? aborted.committed() : protocol.joined() && mayBePrepared) {
             return new UnknownOutcomeException(protocol.txid(), cause);
+        }
+        if (xa.damage() != null) {
+            return xa.damage();
         }
         if (aborted != null && aborted.damaged()) {
             return aborted.error(cause);
@@ -458,13 +382,17 @@ final class Attempt implements DecreeTransaction {
             branch.rollback();
             branch.release();
         }
+        xa.rollBackUnprepared();
         if (protocol.distributed() && (aborted == null || !Json.flag(Json.object(aborted.fields().get("result")), "delivered"))) {
             Decision latest = protocol.abort(reason, "delivery", brief);
             aborted = latest != null ? latest : aborted;
         }
+        if (aborted == null || aborted.aborted()) {
+            xa.rollBackPrepared();
+        }
         // decree rolls back only the branches of a :begin that it has accepted.
         if (!protocol.joined() && (aborted == null || aborted.aborted() && !protocol.begun())) {
-            branches.forEach(Branch::discard);
+            connections().forEach(Branch::discard);
         }
         end();
     }
@@ -514,6 +442,7 @@ final class Attempt implements DecreeTransaction {
             String detail = "it timed out after " + settings.timeout().toMillis() + " ms";
             fail(new AbortedException(protocol.distributed() ? protocol.txid() : null, "timeout", detail, true, null));
             connections().forEach(branch -> branch.killOnce(executor));
+            xa.expire(executor);
         }
     }
 
@@ -522,41 +451,6 @@ final class Attempt implements DecreeTransaction {
             phase = Phase.ENDED;
         }
         connections().forEach(Branch::release);
-    }
-
-    private List<String> names() {
-        return branches.stream().map(branch -> branch.source.name).toList();
-    }
-
-    private Duration remaining() {
-        return Duration.ofNanos(deadline - System.nanoTime());
-    }
-
-    /**
-     * Runs a step for each branch, and waits for all of them, so that no statement is still running during a rollback. Branches
-     * that may have to wait for a pooler take turns, because they would otherwise get its connections in any order.
-     */
-    private void inParallel(IntFunction<Branch.Step> steps) throws SQLException {
-        List<CompletableFuture<Exception>> errors = new ArrayList<>();
-        CompletableFuture<Exception> turn = CompletableFuture.completedFuture(null);
-        for (int i = 0; i < branches.size(); i++) {
-            Branch.Step step = steps.apply(i);
-            Executor where = i == branches.size() - 1 ? Runnable::run : executor;
-            if (branches.get(i).mayWaitForPooler()) {
-                turn = turn.thenApplyAsync(error -> error != null ? error : step.errorOrNull(), where);
-                errors.add(turn);
-            } else {
-                errors.add(CompletableFuture.supplyAsync(step::errorOrNull, where));
-            }
-        }
-        List<Exception> results = errors.stream().map(CompletableFuture::join).toList();
-        for (int i = 0; i < results.size(); i++) {
-            if (results.get(i) instanceof SQLException e) {
-                String message = "the database of \"" + branches.get(i).source.name + "\" reported: " + e.getMessage();
-                throw new SQLException(message, e.getSQLState(), e.getErrorCode(), e);
-            } else if (results.get(i) != null) {
-                throw (RuntimeException) results.get(i);
-            }
-        }
+        xa.release();
     }
 }

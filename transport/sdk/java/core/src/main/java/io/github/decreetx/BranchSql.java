@@ -34,7 +34,7 @@ record BranchSql(String dialect, List<String> begin, List<String> adopt, List<St
                 xid == null ? null : one.apply(xid), null, serializable);
     }
 
-    private static long hash(String text) {
+    static long hash(String text) {
         try {
             return ByteBuffer.wrap(MessageDigest.getInstance("SHA-256").digest(text.getBytes(StandardCharsets.UTF_8))).getLong();
         } catch (NoSuchAlgorithmException e) {

@@ -37,6 +37,8 @@ final class Cluster {
 
     /** How long a brief call waits for one node. */
     final Duration briefTimeout;
+    /** In test mode there are no nodes, and every call is refused. */
+    final boolean testMode;
 
     private final Endpoints endpoints;
     private final Http http;
@@ -81,6 +83,12 @@ final class Cluster {
         requestTimeout = options.requestTimeout;
         briefTimeout = requestTimeout.dividedBy(2);
         boolean hasPem = options.ca != null || options.cert != null || options.key != null;
+        testMode = options.testMode;
+        if (testMode) {
+            endpoints = null;
+            http = null;
+            return;
+        }
         endpoints = new Endpoints(options.endpoints, hasPem || options.sslContext != null || token != null || tokenFile != null);
         http = new Http(options, hasPem);
         authorization(); // A missing file is reported now.
@@ -91,6 +99,9 @@ final class Cluster {
      * decree's answer shows the outcome. The thread's interrupt status is set again afterwards.
      */
     Map<String, Object> send(Call call) {
+        if (testMode) {
+            throw new RefusedException("this call needs a decree cluster, which test mode does not use; turn test mode off, and run \"decree dev\"");
+        }
         String authorization = authorization();
         long deadline = System.nanoTime() + (call.brief ? briefTimeout.multipliedBy(endpoints.size()) : patience.plus(call.work)).toNanos();
         long limitMs = (call.brief ? briefTimeout : requestTimeout.plus(call.work)).toMillis();

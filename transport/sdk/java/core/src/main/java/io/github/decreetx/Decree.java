@@ -7,6 +7,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ThreadFactory;
@@ -26,6 +27,7 @@ public final class Decree implements AutoCloseable {
     private final Cluster cluster;
     private final Templates templates;
     private final DecreeTransactionManager manager;
+    private final Executor workers;
     private final ScheduledExecutorService timer;
     private final Map<String, ParticipantDataSource> sources = new ConcurrentHashMap<>();
 
@@ -35,13 +37,17 @@ public final class Decree implements AutoCloseable {
             thread.setDaemon(true);
             return thread;
         };
-        var workers = Executors.newCachedThreadPool(threads); // Its threads end when they have been idle for a minute.
+        workers = Executors.newCachedThreadPool(threads); // Its threads end when they have been idle for a minute.
         scope = options.scope;
         cluster = new Cluster(options);
         templates = new Templates(cluster, workers);
         manager = new DecreeTransactionManager(cluster, templates, workers, new Settings(options.timeout, options.lockTimeout, null));
         timer = Executors.newSingleThreadScheduledExecutor(threads);
         timer.scheduleWithFixedDelay(manager::expireTransactions, TIMEOUT_CHECK_MS, TIMEOUT_CHECK_MS, TimeUnit.MILLISECONDS);
+        if (options.testMode) {
+            System.getLogger(Decree.class.getName()).log(System.Logger.Level.WARNING,
+                    "decree is in test mode: the resources of a transaction commit one after another, which is not atomic");
+        }
     }
 
     /** Returns a builder whose defaults come from the DECREE_ environment variables. */
@@ -63,6 +69,21 @@ public final class Decree implements AutoCloseable {
         return source;
     }
 
+    /**
+     * Lets transactions enlist the XAResources of the participant that is registered under this name with the driver xa. Until the client
+     * is closed, it also finishes the branches that any instance has left there, on a connection from the connector. It does not block.
+     */
+    public XaParticipant xaParticipant(String name, XaParticipant.Kind kind, XaParticipant.Connector recovery) {
+        var participant = new XaParticipant(Objects.requireNonNull(name), Objects.requireNonNull(kind),
+                Objects.requireNonNull(recovery, "an XA resource needs a connection for recovery"), cluster, workers);
+        manager.checkNotClosed();
+        if (sources.containsKey(name) || manager.xaParticipants.putIfAbsent(name, participant) != null) {
+            throw new IllegalArgumentException("participant \"" + name + "\" already has a DataSource or an XA resource");
+        }
+        participant.start(cluster, workers);
+        return participant;
+    }
+
     ParticipantDataSource registered(String participant) {
         ParticipantDataSource source = sources.get(participant);
         if (source == null) {
@@ -82,10 +103,14 @@ public final class Decree implements AutoCloseable {
     }
 
     /**
-     * Checks that the leader answers this client and knows the participant of every DataSource. It tries each node once, for at
+     * Checks that the leader answers this client and knows the participant of every DataSource and XA resource. It tries each node once, for at
      * most half of the request timeout. Throws UnavailableException if none can serve it, and another DecreeException for a wrong setting.
      */
     public void check() {
+        if (cluster.testMode) {
+            return;
+        }
+        manager.xaParticipants.values().forEach(participant -> participant.client.identify());
         if (sources.isEmpty()) {
             templates.fetch(List.of());
         }
@@ -173,7 +198,10 @@ public final class Decree implements AutoCloseable {
         return key;
     }
 
-    /** Refuses new transactions and stops enforcing timeouts. Open transactions can still end. It does not close the pools. */
+    /**
+     * Refuses new transactions, stops timeouts and XA recovery, and waits until decree knows which XA branches have committed. Open
+     * transactions can still end. It does not close the pools.
+     */
     @Override
     public void close() {
         manager.close();
@@ -194,6 +222,7 @@ public final class Decree implements AutoCloseable {
         Duration requestTimeout = Duration.ofSeconds(10);
         Duration timeout = Duration.ofSeconds(60);
         Duration lockTimeout;
+        boolean testMode;
         Block.Scope scope = new Block.Scope() {
             @Override
             public <T, E extends Exception> T run(Block.Work<T, E> work, DecreeTransaction tx) throws E {
@@ -278,6 +307,15 @@ public final class Decree implements AutoCloseable {
         /** Sets what runs around the function of each block. It is meant for framework integrations. */
         public Builder scope(Block.Scope value) {
             scope = Objects.requireNonNull(value);
+            return this;
+        }
+
+        /**
+         * Lets an application's tests run without a cluster. The resources of a transaction then commit one after another, which is not
+         * atomic, and nothing is recovered. Calls that need a cluster, such as a block with a key, throw RefusedException.
+         */
+        public Builder testMode(boolean value) {
+            testMode = value;
             return this;
         }
 

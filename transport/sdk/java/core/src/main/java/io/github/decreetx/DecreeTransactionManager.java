@@ -13,12 +13,14 @@ import jakarta.transaction.TransactionManager;
 import jakarta.transaction.TransactionSynchronizationRegistry;
 import jakarta.transaction.UserTransaction;
 import java.time.Duration;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
+import javax.transaction.xa.XAResource;
 
 /**
  * The three interfaces of Jakarta Transactions, which {@link Decree#transactionManager} returns. It is safe for concurrent use.
@@ -27,6 +29,8 @@ import java.util.function.Consumer;
  * heuristic exception for damage. The cause is a {@link DecreeException} or the error of a callback.
  */
 public final class DecreeTransactionManager implements TransactionManager, UserTransaction, TransactionSynchronizationRegistry {
+    final Map<String, XaParticipant> xaParticipants = new ConcurrentHashMap<>();
+
     private final Cluster cluster;
     private final Templates templates;
     private final Executor executor;
@@ -53,9 +57,7 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
     }
 
     JtaTransaction begin(Settings settings, Consumer<Protocol> setUp) {
-        if (closed) {
-            throw new IllegalStateException("the decree client is closed");
-        }
+        checkNotClosed();
         Protocol protocol = new Protocol(cluster, templates, settings);
         setUp.accept(protocol);
         JtaTransaction transaction = new JtaTransaction(this, new Attempt(protocol, settings, executor));
@@ -196,7 +198,25 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
         open.forEach(transaction -> transaction.attempt.expireIfDue());
     }
 
+    /** Returns the participant whose recovery can finish the branches of a resource, and throws RefusedException if there is none. */
+    XaParticipant participantOf(XAResource resource) {
+        if (resource instanceof NamedResource named && xaParticipants.get(named.participant.name()) == named.participant) {
+            return named.participant;
+        }
+        return xaParticipants.values().stream().filter(participant -> participant.recovers(resource)).findAny().orElseThrow(() ->
+                new RefusedException("decree cannot enlist the XAResource " + NamedResource.unwrap(resource).getClass().getName()
+                        + ", because no recovery connection could finish its branch if this process died. Declare it with Decree.xaParticipant and "
+                        + "enlist the result of XaParticipant.wrap, or use Spring Boot's XADataSourceWrapper or XAConnectionFactoryWrapper"));
+    }
+
+    void checkNotClosed() {
+        if (closed) {
+            throw new IllegalStateException("the decree client is closed");
+        }
+    }
+
     void close() {
         closed = true;
+        xaParticipants.values().forEach(XaParticipant::close);
     }
 }

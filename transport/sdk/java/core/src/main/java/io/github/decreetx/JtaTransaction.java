@@ -15,6 +15,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.atomic.AtomicBoolean;
+import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 
 /** Gives an Attempt the status, the callbacks and the exceptions of JTA. There is one object for each transaction. */
@@ -57,10 +58,7 @@ final class JtaTransaction implements Transaction {
 
     @Override
     public synchronized void registerSynchronization(Synchronization callback) throws RollbackException {
-        checkOpen();
-        if (getStatus() == Status.STATUS_MARKED_ROLLBACK) {
-            throw new RollbackException("the transaction is marked for rollback");
-        }
+        checkCanCommit();
         ordinary.add(Objects.requireNonNull(callback));
     }
 
@@ -70,19 +68,35 @@ final class JtaTransaction implements Transaction {
     }
 
     @Override
-    public boolean enlistResource(XAResource resource) throws SystemException {
-        checkOpen();
-        var refused = new RefusedException("decree cannot enlist the XAResource " + resource.getClass().getName() + ", because it could "
-                + "not reach it to finish the transaction if this process died. For PostgreSQL or MySQL, use an ordinary pool without XA, "
-                + "wrapped with Decree.dataSource. For a message broker, register it with decree and call Decree.current().add");
-        attempt.fail(refused);
-        throw withCause(new SystemException(refused.getMessage()), refused);
+    public boolean enlistResource(XAResource resource) throws RollbackException, SystemException {
+        Objects.requireNonNull(resource);
+        checkCanCommit();
+        try {
+            attempt.enlist(resource, () -> manager.participantOf(resource));
+            return true;
+        } catch (RuntimeException e) {
+            if (e.getCause() instanceof XAException cause && XaErrors.isRollback(cause)) {
+                throw withCause(new RollbackException(e.getMessage()), e);
+            }
+            throw withCause(new SystemException(e.getMessage()), e);
+        }
     }
 
     @Override
-    public boolean delistResource(XAResource resource, int flag) {
+    public boolean delistResource(XAResource resource, int flag) throws SystemException {
         checkOpen();
-        return false; // No resource can have been enlisted.
+        if (flag != XAResource.TMSUCCESS && flag != XAResource.TMSUSPEND && flag != XAResource.TMFAIL) {
+            throw new SystemException("the flag is " + flag + "; it must be TMSUCCESS, TMSUSPEND or TMFAIL");
+        }
+        try {
+            boolean delisted = attempt.delist(resource, flag);
+            if (delisted && flag == XAResource.TMFAIL) {
+                setRollbackOnly();
+            }
+            return delisted;
+        } catch (AbortedException e) {
+            throw withCause(new SystemException(e.getMessage()), e);
+        }
     }
 
     @Override
@@ -98,7 +112,7 @@ final class JtaTransaction implements Transaction {
         } catch (UnknownOutcomeException e) {
             throw withCause(new SystemException(e.getMessage()), e);
         } catch (DamagedException e) {
-            if (e.committed() && attempt.allBranchesRolledBack()) {
+            if (e.committed() && e.damage().equals("heuristic-abort") && attempt.allBranchesRolledBack()) {
                 throw withCause(new HeuristicRollbackException(e.getMessage()), e);
             }
             throw withCause(new HeuristicMixedException(e.getMessage()), e);
@@ -220,6 +234,13 @@ final class JtaTransaction implements Transaction {
             } catch (RuntimeException e) {
                 LOG.log(Level.WARNING, "An afterCompletion callback failed, which does not change the transaction's outcome", e);
             }
+        }
+    }
+
+    private void checkCanCommit() throws RollbackException {
+        checkOpen();
+        if (getStatus() == Status.STATUS_MARKED_ROLLBACK) {
+            throw withCause(new RollbackException("the transaction is marked for rollback"), attempt.failure());
         }
     }
 

@@ -2,8 +2,8 @@ package io.github.decreetx;
 
 import java.security.SecureRandom;
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.HexFormat;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -27,8 +27,8 @@ final class Protocol {
     /** The :begin request that :commit and :abort carry if there was no separate call. */
     private volatile Map<String, Object> carriedBegin;
     private List<String> external = List.of();
-    /** The numbers of the branches that this process runs and votes for. */
-    private final List<Long> numbers = new ArrayList<>();
+    /** The numbers of the branches that this process runs and votes for, by participant. */
+    private final Map<String, Long> numbers = new LinkedHashMap<>();
 
     /** The response to :begin, which has either the statements of the branches or the decision of an earlier attempt. */
     record Opening(List<BranchSql> branches, Decision replay) {}
@@ -42,6 +42,10 @@ final class Protocol {
     /** Returns the txid, or null if none has been needed yet. */
     String txid() {
         return txid;
+    }
+
+    boolean testMode() {
+        return cluster.testMode;
     }
 
     boolean joined() {
@@ -76,13 +80,16 @@ final class Protocol {
     /** Returns the XA ID for the last of these participants. Without one from decree, the transaction can only stay local. */
     String xid(List<String> participants) {
         int last = participants.size() - 1;
+        if (testMode()) {
+            return "'" + chooseTxid() + "','local" + last + "'";
+        }
         String xid = last == 0 ? templates.firstXid(participants.get(0)) : templates.get(participants).branches().get(last).xid();
         return (xid != null ? xid : "'{txid}','local'").replace("{txid}", chooseTxid());
     }
 
     /** Returns whether a participant is registered as serializable, or null if that is unknown. */
     Boolean isSerializable(String participant) {
-        return templates.isSerializable(participant);
+        return testMode() ? Boolean.FALSE : templates.isSerializable(participant);
     }
 
     /** Opens the transaction and waits for the response. The key may be null. */
@@ -135,8 +142,15 @@ final class Protocol {
         Map<String, Object> request = Json.members("branch", Map.of("participant", participant), "external", true);
         request.putAll(branchOptions());
         Map<String, Object> response = enlist(request);
-        numbers.add((Long) response.get("branch"));
+        numbers.put(participant, (Long) response.get("branch"));
         return BranchSql.parse(response.get("sql"));
+    }
+
+    /** Returns the cluster's ID, or null if the participant does not have the driver xa. */
+    String enlistXa(String participant) {
+        Map<String, Object> response = enlist(Json.members("branch", Map.of("participant", participant), "external", true));
+        numbers.put(participant, (Long) response.get("branch"));
+        return "xa".equals(Json.object(response.get("sql")).get("dialect")) ? Json.text(response, "cluster") : null;
     }
 
     Map<String, Object> enlist(Map<String, Object> request) {
@@ -145,8 +159,9 @@ final class Protocol {
         return cluster.send(call);
     }
 
-    Decision commit(Json value, List<Object> added) {
-        List<Map<String, Object>> votes = numbers.stream().map(number -> Json.members("branch", number, "vote", "commit")).toList();
+    Decision commit(Json value, List<Object> added, List<String> readOnly) {
+        List<Map<String, Object>> votes = numbers.entrySet().stream()
+                .map(e -> Json.members("branch", e.getValue(), "vote", readOnly.contains(e.getKey()) ? "read_only" : "commit")).toList();
         Cluster.Call call = call("commit", Json.members("votes", votes, "value", value, "branches", added));
         call.conclusive = Set.of("TRANSACTION_ABORTED");
         return new Decision(cluster.send(call));
@@ -181,7 +196,7 @@ final class Protocol {
         RANDOM.nextBytes(bytes);
         secret = HexFormat.of().formatHex(bytes);
         external = participants;
-        IntStream.rangeClosed(1, participants.size()).forEach(number -> numbers.add((long) number));
+        IntStream.rangeClosed(1, participants.size()).forEach(number -> numbers.put(participants.get(number - 1), (long) number));
         return Json.members("key", key, "txid", key == null ? chooseTxid() : null, "secret", secret, "timeout", Cluster.seconds(timeout),
                 "external", participants);
     }
@@ -199,7 +214,7 @@ final class Protocol {
     }
 
     /** A version 7 UUID is a version 4 UUID whose first 48 bits are the Unix time in milliseconds. */
-    private String chooseTxid() {
+    String chooseTxid() {
         if (txid == null) {
             UUID random = UUID.randomUUID();
             long high = System.currentTimeMillis() << 16 | 0x7000 | random.getMostSignificantBits() & 0xfff;

@@ -38,7 +38,7 @@ final class Templates {
         }
 
         List<BranchSql> fill(String txid) {
-            return branches.stream().map(branch -> branch.fill(txid)).toList();
+            return branches.stream().map(branch -> "xa".equals(branch.dialect()) ? branch : branch.fill(txid)).toList();
         }
     }
 
@@ -90,7 +90,7 @@ final class Templates {
     }
 
     void remember(List<String> participants, Template template) {
-        if (!participants.isEmpty() && template.branches().get(0).xid() != null) {
+        if (!participants.isEmpty() && template.branches().get(0).xid() != null && !"xa".equals(template.branches().get(0).dialect())) {
             firstXids.put(participants.get(0), template.branches().get(0).xid());
         }
         for (int i = 0; i < participants.size(); i++) {

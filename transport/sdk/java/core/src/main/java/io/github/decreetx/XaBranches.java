@@ -1,0 +1,178 @@
+package io.github.decreetx;
+
+import java.lang.System.Logger.Level;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Comparator;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicInteger;
+import javax.transaction.xa.XAResource;
+
+/**
+ * The XA resources of one transaction. Each has its own XID, because many drivers cannot join a branch from a second connection. decree has
+ * one branch for all XIDs of a participant. Only {@link #expire} may be called without the lock of the Attempt.
+ */
+final class XaBranches {
+    private final Protocol protocol;
+    private final List<XaBranch> branches = new CopyOnWriteArrayList<>();
+    private final Map<XaParticipant, BranchId.Namespace> participants = new LinkedHashMap<>();
+    /** The participants for which decree may expect an acknowledgement that has not been queued yet. */
+    private final List<XaParticipant> owing = new ArrayList<>();
+    private final AtomicInteger sequence = new AtomicInteger();
+    private DamagedException damage;
+
+    XaBranches(Protocol protocol) {
+        this.protocol = protocol;
+    }
+
+    int size() {
+        return branches.size();
+    }
+
+    List<String> names() {
+        return participants.keySet().stream().map(XaParticipant::name).toList();
+    }
+
+    /** Returns a resource's branch, or null. */
+    XaBranch find(XAResource resource) {
+        return branches.stream().filter(branch -> NamedResource.unwrap(branch.resource) == NamedResource.unwrap(resource)).findAny().orElse(null);
+    }
+
+    void start(XaParticipant participant, XAResource resource, Duration timeout) {
+        if (protocol.joined()) {
+            throw new RefusedException("a joined block cannot use the XA resource \"" + participant.name()
+                    + "\", because the block ends before the decision; use the resource in the service that starts the transaction");
+        }
+        BranchId.Namespace namespace = participants.computeIfAbsent(participant, XaParticipant::namespace);
+        String txid = protocol.chooseTxid();
+        var branch = new XaBranch(participant, resource, () -> namespace.create(txid, sequence.incrementAndGet()));
+        branch.start(timeout);
+        branches.add(branch);
+    }
+
+    void endWork() {
+        branches.forEach(branch -> branch.end(XAResource.TMSUCCESS));
+    }
+
+    /** Throws if an XID names no cluster, because recovery would never find its branch. */
+    void checkCanPrepare() {
+        participants.forEach((participant, namespace) -> {
+            if (namespace.cluster() == null) {
+                RejectedException rejection = participant.client.rejection();
+                throw rejection != null ? new RejectedException(rejection.reason(), rejection.getMessage(), null) : startedTooEarly(participant);
+            }
+        });
+    }
+
+    /** Makes sure that decree will have a branch for each participant. The template has their parts of :begin, or is null after a :begin. */
+    void announce(List<BranchSql> template) {
+        owing.addAll(participants.keySet());
+        for (int i = 0; i < owing.size(); i++) {
+            XaParticipant participant = owing.get(i);
+            participant.client.running.add(protocol.txid());
+            String cluster = template == null ? protocol.enlistXa(participant.name()) : template.get(i).xid();
+            if (!participants.get(participant).cluster().equals(cluster)) {
+                protocol.dropTemplate();
+                participant.client.identify(); // This throws if the participant now has another driver.
+                throw startedTooEarly(participant);
+            }
+        }
+    }
+
+    private static AbortedException startedTooEarly(XaParticipant participant) {
+        return new AbortedException(null, "unavailable", "it started in the XA resource \"" + participant.name() + "\" before this process had "
+                + "reached the decree cluster, so it could not include another resource; run it again", true, null);
+    }
+
+    void prepare() {
+        branches.forEach(XaBranch::prepare);
+    }
+
+    /** Returns the participants that have nothing to commit. */
+    List<String> readOnly() {
+        return participants.keySet().stream().filter(participant -> prepared(participant).isEmpty()).map(XaParticipant::name).toList();
+    }
+
+    void commitOnePhase() {
+        branches.get(0).commitOnePhase(protocol.txid());
+    }
+
+    /** Commits the databases and then the messages, and returns the participants that have committed. Recovery finishes the others. */
+    List<String> commit(boolean holdMessages) {
+        List<String> committed = new ArrayList<>();
+        boolean hold = holdMessages;
+        for (XaParticipant participant : participants.keySet().stream().sorted(Comparator.comparing(XaParticipant::kind)).toList()) {
+            boolean database = participant.kind() == XaParticipant.Kind.DATABASE;
+            if (prepared(participant).isEmpty() || (database || !hold) && finish(participant, true)) {
+                committed.add(participant.name());
+            } else {
+                hold |= database;
+            }
+        }
+        return committed;
+    }
+
+    void rollBackUnprepared() {
+        branches.forEach(XaBranch::rollBackUnprepared);
+    }
+
+    /** It must be called only if the transaction can never commit. */
+    void rollBackPrepared() {
+        participants.keySet().forEach(participant -> finish(participant, false));
+    }
+
+    /** Returns whether the participant has carried out the decision. */
+    private boolean finish(XaParticipant participant, boolean commit) {
+        var ending = new XaEnding(participants.get(participant).cluster(), protocol.txid(), commit, false);
+        List<XaBranch> prepared = prepared(participant);
+        if (prepared.isEmpty()) {
+            ending.add(XaEnding.Outcome.ROLLED_BACK);
+        }
+        // An interrupt must not keep a driver from carrying out the decision.
+        boolean interrupted = Thread.interrupted();
+        // After a crash before this line, another instance finishes the branches. After a crash between it and the acknowledgement,
+        // nothing proves a commit, and the registration says whether that is damage (R9).
+        prepared.forEach(branch -> branch.finish(ending));
+        boolean failed = ending.outcome() == XaEnding.Outcome.FAILED;
+        boolean damaged = false;
+        if (!owing.remove(participant)) {
+            damaged = ending.mayBeDamage() || failed && commit; // Test mode has no recovery.
+        } else if (ending.mayBeDamage() || ending.needsForget()) {
+            damaged = participant.client.acknowledgeNow(ending);
+        } else {
+            participant.client.acknowledgeLater(ending);
+        }
+        if (failed) {
+            XaErrors.LOG.log(Level.WARNING, "A branch at \"" + participant.name() + "\" is left to recovery: " + ending.toJson());
+        }
+        if (interrupted) {
+            Thread.currentThread().interrupt();
+        }
+        damage = damage == null && damaged ? ending.damage() : damage;
+        return !failed && !damaged;
+    }
+
+    /** Returns the first ending against the decision, or null. */
+    DamagedException damage() {
+        return damage;
+    }
+
+    void expire(Executor executor) {
+        branches.forEach(branch -> branch.expireOnce(executor));
+    }
+
+    /** Leaves the branches that are still prepared to recovery. It can be repeated. */
+    void release() {
+        branches.forEach(XaBranch::release);
+        owing.forEach(participant -> participant.client.running.remove(protocol.txid()));
+        owing.clear();
+    }
+
+    private List<XaBranch> prepared(XaParticipant participant) {
+        return branches.stream().filter(branch -> branch.participant == participant && branch.isPrepared()).toList();
+    }
+}

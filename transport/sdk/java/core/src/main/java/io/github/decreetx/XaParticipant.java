@@ -1,0 +1,111 @@
+package io.github.decreetx;
+
+import java.sql.SQLException;
+import java.util.Objects;
+import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
+import javax.sql.XAConnection;
+import javax.sql.XADataSource;
+import javax.transaction.xa.XAException;
+import javax.transaction.xa.XAResource;
+
+/**
+ * A resource manager that is registered with the driver xa, such as a JMS broker. decree keeps the decisions, and the instances of the
+ * application carry them out. {@link Decree#xaParticipant} creates one. It is safe for concurrent use.
+ */
+public final class XaParticipant {
+    /** Messages commit after databases, so that the receiver of a message finds its rows. */
+    public enum Kind { DATABASE, MESSAGES }
+
+    /** Opens connections for recovery. In every instance, it must reach the resource manager that the transactions use. */
+    @FunctionalInterface
+    public interface Connector {
+        /** Opens a new connection outside any pool. Several threads may call it at once. */
+        Connection connect() throws Exception;
+
+        /** Returns a connector for a database. */
+        static Connector of(XADataSource source) {
+            Objects.requireNonNull(source);
+            return () -> {
+                XAConnection connection = source.getXAConnection();
+                try {
+                    return new Connection(connection.getXAResource(), connection::close);
+                } catch (SQLException | RuntimeException e) {
+                    XaErrors.quietly(connection::close);
+                    throw e;
+                }
+            };
+        }
+    }
+
+    /** A connection for recovery. The library calls the closer after an error, and when the client is closed. */
+    public record Connection(XAResource resource, AutoCloseable closer) {
+        public Connection {
+            Objects.requireNonNull(resource);
+            Objects.requireNonNull(closer);
+        }
+    }
+
+    final XaClient client;
+    final XaRecovery recovery;
+
+    private final String name;
+    private final Kind kind;
+
+    XaParticipant(String name, Kind kind, Connector connector, Cluster cluster, Executor executor) {
+        this.name = name;
+        this.kind = kind;
+        client = new XaClient(cluster, executor, name, kind == Kind.MESSAGES);
+        recovery = new XaRecovery(name, connector, client, executor);
+    }
+
+    /** A transaction with one resource must work while decree is down, so it waits only briefly for the first calls. */
+    void start(Cluster cluster, Executor executor) {
+        recovery.identified.completeOnTimeout(null, cluster.testMode ? 0 : cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS);
+        recovery.connected.completeOnTimeout(null, 2 * cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS);
+        executor.execute(cluster.testMode ? () -> XaErrors.quietly(recovery::connect) : recovery::run);
+    }
+
+    /** Returns the name under which the resource is registered with decree. */
+    public String name() {
+        return name;
+    }
+
+    public Kind kind() {
+        return kind;
+    }
+
+    /** Marks a resource as this participant's, for Transaction.enlistResource. Keep the result for as long as the resource. */
+    public XAResource wrap(XAResource resource) {
+        return new NamedResource(this, Objects.requireNonNull(resource));
+    }
+
+    /**
+     * Returns the XADataSource to give to a pool. Its resources are already {@link #wrap wrapped}. If a transaction times out or leaves
+     * its branch to recovery, the connection reports itself as closed, so that nobody can write outside the branch or end it by accident.
+     */
+    public XADataSource guard(XADataSource source) {
+        return XaConnectionGuard.dataSource(this, Objects.requireNonNull(source));
+    }
+
+    BranchId.Namespace namespace() {
+        recovery.identified.join();
+        return client.namespace();
+    }
+
+    /** Returns whether the recovery connection reaches the branches of a resource that is not wrapped, or that a pool has wrapped again. */
+    boolean recovers(XAResource resource) {
+        recovery.connected.join();
+        XAResource own = recovery.resource();
+        try {
+            return own != null && (resource.isSameRM(NamedResource.unwrap(own)) || resource.isSameRM(wrap(own)));
+        } catch (XAException | RuntimeException e) {
+            return false;
+        }
+    }
+
+    void close() {
+        recovery.close();
+        client.close();
+    }
+}

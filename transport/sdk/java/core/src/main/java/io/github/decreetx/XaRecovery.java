@@ -1,0 +1,248 @@
+package io.github.decreetx;
+
+import java.lang.System.Logger.Level;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.Collections;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicReference;
+import javax.transaction.xa.XAException;
+import javax.transaction.xa.XAResource;
+import javax.transaction.xa.Xid;
+
+/**
+ * Finishes the branches that any instance has left at one participant. Each pass lists the prepared branches, reports them, and does
+ * what decree responds. All of the policy is in the server. Each participant has its own threads, so one that hangs delays no other.
+ */
+final class XaRecovery {
+    /** The server's grace period is five times as long. */
+    private static final long INTERVAL_MS = 2000;
+    /** After this many intervals, a pass loses its connection and another one starts. */
+    private static final int HUNG_INTERVALS = 15;
+    /** Bounds the threads of a driver that keeps hanging even after its connection is closed. */
+    private static final int MAX_PASSES = 8;
+
+    /** These complete when the first attempt to reach decree or the resource has ended. */
+    final CompletableFuture<Void> identified = new CompletableFuture<>();
+    final CompletableFuture<Void> connected = new CompletableFuture<>();
+
+    private final String name;
+    private final XaParticipant.Connector connector;
+    private final XaClient client;
+    private final Executor executor;
+    private final AtomicReference<XaParticipant.Connection> connection = new AtomicReference<>();
+    /** The branches whose JDBC connections must not be closed while they are prepared. */
+    private final Set<BranchId> held = ConcurrentHashMap.newKeySet();
+    private final Semaphore passes = new Semaphore(MAX_PASSES);
+    private final CompletableFuture<Void> closed = new CompletableFuture<>();
+    private volatile CompletableFuture<Void> pass = CompletableFuture.completedFuture(null);
+    private volatile boolean failing;
+
+    XaRecovery(String name, XaParticipant.Connector connector, XaClient client, Executor executor) {
+        this.name = name;
+        this.connector = connector;
+        this.client = client;
+        this.executor = executor;
+    }
+
+    /** Starts passes until it is closed. It never calls the resource itself. */
+    void run() {
+        XaErrors.quietly(client::identify);
+        identified.complete(null);
+        int waited = 0;
+        while (!closed.isDone()) {
+            if (!pass.isDone() && ++waited >= HUNG_INTERVALS) {
+                XaParticipant.Connection hung = connection.getAndSet(null);
+                executor.execute(() -> closeQuietly(hung));
+                pass.complete(null);
+            }
+            if (pass.isDone() && passes.tryAcquire()) {
+                waited = 0;
+                pass = CompletableFuture.runAsync(this::runPass, executor);
+            } else {
+                reportError("the resource is not responding");
+            }
+            await(closed, INTERVAL_MS);
+        }
+    }
+
+    private void runPass() {
+        XaParticipant.Connection own = null;
+        try {
+            own = connect();
+            recover(own.resource());
+            if (failing) {
+                XaErrors.LOG.log(Level.INFO, "Recovery of the XA resource \"" + name + "\" works again");
+            }
+            failing = false;
+        } catch (DecreeException e) {
+            logFailure(e.getMessage());
+        } catch (Exception e) {
+            logFailure(XaErrors.describe(e));
+            reportError(XaErrors.describe(e));
+            disconnect(own);
+        } finally {
+            passes.release();
+            if (closed.isDone()) {
+                disconnect(own);
+            }
+        }
+    }
+
+    private void recover(XAResource resource) throws Exception {
+        BranchId.Namespace namespace = client.namespace();
+        List<BranchId> heldBefore = List.copyOf(held);
+        List<Xid> listed = scan(resource);
+        for (BranchId xid : heldBefore) {
+            if (!listed.contains(xid) && held.remove(xid)) {
+                xid.connection.destroy();
+            }
+        }
+        List<String> prepared = new ArrayList<>(listed.stream().map(namespace::txidOf).filter(Objects::nonNull).distinct().toList());
+        Collections.shuffle(prepared); // If the report is cut short, branches that wait for an operator must not hide the others.
+        Map<String, Object> work = client.report(namespace.cluster(), prepared, null);
+        Exception failure = null;
+        for (String verb : List.of("commit", "rollback")) {
+            for (String txid : Json.texts(work.get(verb))) {
+                // This process may have started to finish the branch since the report.
+                if (!closed.isDone() && client.running.add(txid)) {
+                    var ending = new XaEnding(namespace.cluster(), txid, verb.equals("commit"), true);
+                    finish(resource, namespace, ending);
+                    failure = ending.outcome() == XaEnding.Outcome.FAILED ? ending.error() : failure;
+                }
+            }
+        }
+        if (failure != null) {
+            throw failure; // The next attempt gets a new connection.
+        }
+    }
+
+    private void finish(XAResource resource, BranchId.Namespace namespace, XaEnding ending) throws XAException {
+        try {
+            List<Xid> xids = scan(resource).stream().filter(xid -> ending.txid.equals(namespace.txidOf(xid))).toList();
+            for (Xid xid : xids) {
+                if (xid != xids.get(0)) {
+                    scan(resource); // H2 silently ignores a rollback that does not directly follow a scan.
+                }
+                ending.finish(resource, xid, () -> scan(resource));
+            }
+        } catch (XAException | RuntimeException e) {
+            client.running.remove(ending.txid);
+            throw e;
+        }
+        XaErrors.LOG.log(Level.INFO, "Recovery has handled a branch at \"" + name + "\": " + ending.toJson());
+        if (ending.needsForget()) {
+            client.acknowledgeNow(ending);
+        } else {
+            client.acknowledgeLater(ending);
+        }
+    }
+
+    /** Some resources return their branches in parts, and others return all of them for every call. */
+    private static List<Xid> scan(XAResource resource) throws XAException {
+        Map<String, Xid> found = new LinkedHashMap<>();
+        boolean more = addNew(found, resource.recover(XAResource.TMSTARTRSCAN));
+        while (more) {
+            more = addNew(found, resource.recover(XAResource.TMNOFLAGS));
+        }
+        addNew(found, resource.recover(XAResource.TMENDRSCAN));
+        return new ArrayList<>(found.values());
+    }
+
+    private static boolean addNew(Map<String, Xid> found, Xid[] part) {
+        int before = found.size();
+        for (Xid xid : part == null ? new Xid[0] : part) {
+            found.put(xid.getFormatId() + Arrays.toString(xid.getGlobalTransactionId()) + Arrays.toString(xid.getBranchQualifier()), xid);
+        }
+        return found.size() > before;
+    }
+
+    /** Lists the branches on a new connection, because a pass may be using the usual one. */
+    List<Xid> scanSeparately() throws Exception {
+        XaParticipant.Connection own = connector.connect();
+        try {
+            return scan(own.resource());
+        } finally {
+            closeQuietly(own);
+        }
+    }
+
+    /** Returns the resource of the recovery connection, or null if there is none now. */
+    XAResource resource() {
+        XaParticipant.Connection current = connection.get();
+        return current == null ? null : current.resource();
+    }
+
+    void closeWhenFinished(BranchId xid) {
+        held.add(xid);
+    }
+
+    XaParticipant.Connection connect() throws Exception {
+        try {
+            XaParticipant.Connection current = connection.get();
+            if (current != null) {
+                return current;
+            }
+            XaParticipant.Connection opened = connector.connect();
+            if (!connection.compareAndSet(null, opened)) {
+                closeQuietly(opened);
+                throw new IllegalStateException("connecting took so long that another connection has replaced this one");
+            }
+            return opened;
+        } finally {
+            connected.complete(null);
+        }
+    }
+
+    private void disconnect(XaParticipant.Connection own) {
+        if (connection.compareAndSet(own, null)) {
+            closeQuietly(own);
+        }
+    }
+
+    private static void closeQuietly(XaParticipant.Connection own) {
+        if (own != null) {
+            XaErrors.quietly(own.closer()::close);
+        }
+    }
+
+    /** The report also renews this process's claim to its running transactions. */
+    private void reportError(String error) {
+        XaErrors.quietly(() -> client.report(client.namespace().cluster(), List.of(), error));
+    }
+
+    private void logFailure(String error) {
+        if (!failing && !closed.isDone()) {
+            XaErrors.LOG.log(Level.WARNING, "Recovery of the XA resource \"" + name + "\" failed, and will be retried: " + error);
+        }
+        failing = true;
+    }
+
+    private static void await(CompletableFuture<Void> event, long millis) {
+        try {
+            event.get(millis, TimeUnit.MILLISECONDS);
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+        } catch (ExecutionException | TimeoutException e) {
+            XaErrors.LOG.log(Level.TRACE, "A wait ended without its event", e);
+        }
+    }
+
+    /** Waits briefly for the current pass, so that a branch that it is committing is also acknowledged. */
+    void close() {
+        closed.complete(null);
+        await(pass, INTERVAL_MS);
+        await(CompletableFuture.runAsync(() -> disconnect(connection.get()), executor), INTERVAL_MS);
+    }
+}
