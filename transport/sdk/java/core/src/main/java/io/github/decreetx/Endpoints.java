@@ -26,7 +26,8 @@ final class Endpoints {
         }
         if (urls.isEmpty()) {
             throw new IllegalArgumentException(
-                    "no decree endpoints: set DECREE_ENDPOINTS, the Spring property decree.endpoints, or Builder.endpoints");
+                    "no decree endpoints: set DECREE_ENDPOINTS, the Spring property decree.endpoints, or Builder.endpoints"
+                            + "; tests can set decree.test-mode=true instead");
         }
         current = urls.get(0);
         if (urls.stream().anyMatch(url -> url.startsWith("https:") != usesTls())) {

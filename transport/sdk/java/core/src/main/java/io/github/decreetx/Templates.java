@@ -128,7 +128,7 @@ final class Templates {
                 fetch(List.of(participant));
             } catch (DecreeException | IllegalArgumentException e) {
                 if (!closed) {
-                    long longer = RejectedException.matches(e, "UNKNOWN_PARTICIPANT") ? pauseMs : 0;
+                    long longer = e instanceof RejectedException ? pauseMs : 0;
                     lookUp(participant, Math.min(LOOKUP_PAUSE_MS + longer, MAX_LOOKUP_PAUSE_MS));
                 }
             }
