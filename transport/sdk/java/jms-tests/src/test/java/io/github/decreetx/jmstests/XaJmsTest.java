@@ -1,19 +1,29 @@
 package io.github.decreetx.jmstests;
 
 import static org.awaitility.Awaitility.await;
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import io.github.decreetx.DecreeTransactionManager;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSContext;
-import jakarta.jms.JMSException;
 import jakarta.jms.Message;
 import jakarta.jms.MessageProducer;
 import jakarta.jms.Session;
+import jakarta.jms.XASession;
+import jakarta.transaction.Synchronization;
 import java.sql.SQLException;
 import java.time.Duration;
+import javax.transaction.xa.XAResource;
+import javax.transaction.xa.Xid;
+import org.apache.activemq.artemis.core.server.ServerSession;
+import org.apache.activemq.artemis.core.server.embedded.EmbeddedActiveMQ;
+import org.apache.activemq.artemis.core.transaction.impl.XidImpl;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -24,6 +34,47 @@ import org.springframework.jms.core.JmsTemplate;
 class XaJmsTest extends JmsRules {
     @Autowired DecreeTransactionManager manager;
     @Autowired JdbcTemplate sql;
+    @Autowired EmbeddedActiveMQ artemis;
+
+    /** Returns the broker's side of the only session that has a consumer on the queue. */
+    private ServerSession sessionOf(String queue) {
+        return artemis.getActiveMQServer().getSessions().stream().filter(session -> session.getServerConsumers().stream()
+                .anyMatch(consumer -> consumer.getQueue().getName().toString().equals(queue))).findAny().orElseThrow();
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void poolDiscardsSessionOnlyIfItsBranchIsPrepared(boolean prepared) throws Exception {
+        manager.begin();
+        ServerSession remote;
+        Xid other = new XidImpl("branch".getBytes(), 1, "other".getBytes());
+        try (var connection = factory.createConnection()) {
+            XASession session = (XASession) connection.createSession();
+            session.createConsumer(session.createQueue("pooled"));
+            remote = sessionOf("pooled");
+            XAResource resource = session.getXAResource();
+            // Test mode has no recovery, so this leaves a branch prepared just before the pool takes the session back.
+            manager.registerInterposedSynchronization(new Synchronization() {
+                @Override
+                public void beforeCompletion() {}
+
+                @Override
+                public void afterCompletion(int status) {
+                    if (prepared) {
+                        assertDoesNotThrow(() -> {
+                            resource.start(other, XAResource.TMNOFLAGS);
+                            resource.end(other, XAResource.TMSUCCESS);
+                            resource.prepare(other);
+                        });
+                    }
+                }
+            });
+        } finally {
+            manager.commit();
+        }
+        assertEquals(prepared, remote.isClosed());
+        assertEquals(prepared, artemis.getActiveMQServer().getResourceManager().getPreparedTransactions().contains(other));
+    }
 
     @Test
     void contextJoinsTransaction() {
@@ -55,10 +106,14 @@ class XaJmsTest extends JmsRules {
             MessageProducer producer = session.createProducer(session.createQueue("late"));
             Message message = session.createTextMessage("tea");
             var insert = database.prepareStatement("INSERT INTO late VALUES (1)");
+            producer.send(message);
+            session.createConsumer(session.createQueue("late"));
+            Xid branch = sessionOf("late").getCurrentTransaction().getXid();
             await().atMost(Duration.ofMinutes(2)).untilAsserted(() -> {
-                assertThrows(JMSException.class, () -> producer.send(message));
                 assertThrows(SQLException.class, insert::execute);
+                assertNull(artemis.getActiveMQServer().getResourceManager().getTransaction(branch));
             });
+            producer.send(message);
         } finally {
             manager.setTransactionTimeout(0);
             manager.rollback();

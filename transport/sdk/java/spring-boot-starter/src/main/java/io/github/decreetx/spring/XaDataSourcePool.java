@@ -17,6 +17,7 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import javax.sql.DataSource;
 import javax.sql.XAConnection;
 import javax.sql.XADataSource;
+import javax.transaction.xa.XAResource;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.support.JdbcUtils;
 
@@ -38,9 +39,10 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
                 throw e;
             }
         });
+        XADataSource guarded = participant.guard(source);
         pool.setPoolName(name);
         pool.setDataSource(XaProxy.of(DataSource.class, source, call -> switch (call.name()) {
-            case "getConnection" -> new Physical(source.getXAConnection()).open();
+            case "getConnection" -> Physical.open(guarded.getXAConnection());
             case "isWrapperFor" -> ((Class<?>) call.args()[0]).isInstance(source);
             case "unwrap" -> {
                 if (!((Class<?>) call.args()[0]).isInstance(source)) {
@@ -73,9 +75,8 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
         Connection connection = pool.getConnection();
         try {
             Physical physical = connection.unwrap(Physical.class);
-            physical.guard = new XaGuard(participant, physical.connection.getXAResource());
-            Lease lease = new Lease(pool, connection, physical.guard);
-            if (!manager.getTransaction().enlistResource(physical.guard.resource())) {
+            Lease lease = new Lease(pool, connection, physical);
+            if (!manager.getTransaction().enlistResource(physical.resource())) {
                 throw new SQLException("the transaction refused the connection");
             }
             manager.registerInterposedSynchronization(lease);
@@ -102,7 +103,7 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
     }
 
     /** A transaction's connection, which stays out of the pool until the transaction has completed. */
-    private record Lease(HikariDataSource pool, Connection connection, XaGuard guard) implements Synchronization {
+    private record Lease(HikariDataSource pool, Connection connection, Physical physical) implements Synchronization {
         Connection newHandle() {
             AtomicBoolean closed = new AtomicBoolean();
             return XaProxy.of(Connection.class, connection, call -> {
@@ -124,15 +125,12 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
                     || call.name().equals("setAutoCommit") && (boolean) call.args()[0];
         }
 
-        private Object forward(XaProxy.Call call, Object handle) throws Throwable {
-            Object result = switch (call.name()) {
-                case "getConnection" -> handle;
-                case "close", "isClosed", "cancel", "abort", "getWarnings", "clearWarnings" -> call.proceed();
-                default -> guard.run(call, SQLException::new);
-            };
+        /** Hides HikariCP's connection, because closing that would return it to the pool in the middle of the transaction. */
+        private static Object forward(XaProxy.Call call, Object handle) throws Throwable {
+            Object result = call.name().equals("getConnection") ? handle : call.proceed();
             Class<?> type = call.method().getReturnType();
-            boolean canWrite = Statement.class.isAssignableFrom(type) || type == ResultSet.class || type == DatabaseMetaData.class;
-            return canWrite && result != null ? XaProxy.of(type, result, next -> forward(next, handle)) : result;
+            boolean hasParent = Statement.class.isAssignableFrom(type) || type == ResultSet.class || type == DatabaseMetaData.class;
+            return hasParent && result != null ? XaProxy.of(type, result, next -> forward(next, handle)) : result;
         }
 
         @Override
@@ -140,8 +138,7 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
 
         @Override
         public void afterCompletion(int status) {
-            if (guard.isInDoubt()) {
-                // Eviction disconnects without a rollback. MariaDB lets recovery finish the branch only after that.
+            if (physical.isClosed()) {
                 pool.evictConnection(connection);
             } else {
                 JdbcUtils.closeConnection(connection);
@@ -150,21 +147,14 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
     }
 
     /** Presents an XAConnection to HikariCP as an ordinary connection. */
-    private static final class Physical {
-        private final XAConnection connection;
-        private volatile XaGuard guard; // of the latest transaction
-
-        Physical(XAConnection connection) {
-            this.connection = connection;
-        }
-
-        Connection open() throws SQLException {
+    private record Physical(Connection handle, XAResource resource) {
+        static Connection open(XAConnection connection) throws SQLException {
             try {
-                Connection handle = connection.getConnection();
-                return XaProxy.of(Connection.class, handle, call -> switch (call.name()) {
-                    case "unwrap" -> call.args()[0] == Physical.class ? this : call.proceed();
+                Physical physical = new Physical(connection.getConnection(), connection.getXAResource());
+                return XaProxy.of(Connection.class, physical.handle, call -> switch (call.name()) {
+                    case "unwrap" -> call.args()[0] == Physical.class ? physical : call.proceed();
                     case "close" -> {
-                        disconnect(handle);
+                        connection.close();
                         yield null;
                     }
                     default -> call.proceed();
@@ -175,12 +165,13 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
             }
         }
 
-        private void disconnect(Connection handle) throws Exception {
-            if (guard != null && guard.isInDoubt() && handle.getClass().getName().startsWith("org.h2.")) {
-                // H2 rolls back a prepared branch when its XAConnection closes, but keeps it when the session closes.
-                ((AutoCloseable) handle.getClass().getMethod("getSession").invoke(handle)).close();
+        /** The participant's guard reports a connection as closed if its branch has timed out or is still prepared. */
+        boolean isClosed() {
+            try {
+                return handle.isClosed();
+            } catch (SQLException e) {
+                return true;
             }
-            connection.close();
         }
     }
 }

@@ -7,8 +7,6 @@ import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSContext;
 import jakarta.jms.JMSException;
-import jakarta.jms.MessageConsumer;
-import jakarta.jms.MessageProducer;
 import jakarta.jms.Session;
 import jakarta.jms.TransactionInProgressException;
 import jakarta.jms.XAConnection;
@@ -17,6 +15,8 @@ import jakarta.jms.XASession;
 import jakarta.transaction.Status;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicBoolean;
+import javax.transaction.xa.XAResource;
 import org.messaginghub.pooled.jms.JmsPoolConnection;
 import org.messaginghub.pooled.jms.JmsPoolXAConnectionFactory;
 import org.springframework.aop.support.AopUtils;
@@ -57,22 +57,26 @@ class XaJmsPool implements ConnectionFactory, JmsSessions.Enlisting, AutoCloseab
         };
     }
 
+    /** Names the session's resource. If its branch may still be prepared, the session refuses to be reset, so the pool discards it. */
     private XASession guardSession(XASession session) {
-        XaGuard guard = new XaGuard(participant, session.getXAResource());
-        return XaProxy.of(XASession.class, session, call -> {
-            if (call.name().equals("getXAResource")) {
-                return guard.resource();
-            }
-            if (guard.isInDoubt() && !call.name().equals("close")) {
-                // The pool discards a session that it cannot reset.
-                throw new jakarta.jms.IllegalStateException("the session's transaction has ended");
+        AtomicBoolean unfinished = new AtomicBoolean();
+        XAResource resource = participant.wrap(XaProxy.of(XAResource.class, session.getXAResource(), call -> {
+            if (call.name().equals("end")) {
+                unfinished.set(true);
             }
             Object result = call.proceed();
-            if (!(result instanceof MessageProducer || result instanceof MessageConsumer)) {
-                return result;
+            switch (call.name()) {
+                case "prepare" -> unfinished.set(!result.equals(XAResource.XA_RDONLY));
+                case "start", "commit", "rollback" -> unfinished.set(false);
+                default -> { }
             }
-            return XaProxy.of(call.method().getReturnType(), result, use -> use.name().equals("send") || use.name().startsWith("receive")
-                    ? guard.run(use, jakarta.jms.IllegalStateException::new) : use.proceed());
+            return result;
+        }));
+        return XaProxy.of(XASession.class, session, call -> {
+            if (unfinished.get() && !call.name().equals("close")) {
+                throw new jakarta.jms.IllegalStateException("the session's transaction has ended");
+            }
+            return call.name().equals("getXAResource") ? resource : call.proceed();
         });
     }
 
