@@ -16,16 +16,14 @@
       <artifactId>decree-jta</artifactId>
       <version>${project.version}</version>
     </dependency>
-    <!-- A dependency that is not optional must exist in both Spring Boot 3 and 4. This one enables @Transactional in both. -->
+    <!-- A dependency that is not optional must exist in both Spring Boot 3 and 4. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-starter-jdbc</artifactId>
-      <exclusions>
-        <exclusion>
-          <groupId>com.zaxxer</groupId>
-          <artifactId>HikariCP</artifactId>
-        </exclusion>
-      </exclusions>
+      <artifactId>spring-boot-starter</artifactId>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-jdbc</artifactId>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>

@@ -16,6 +16,7 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProp
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnExpression;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingClass;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.boot.convert.DurationStyle;
 import org.springframework.boot.health.autoconfigure.contributor.ConditionalOnEnabledHealthIndicator;
@@ -24,9 +25,14 @@ import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Lazy;
 import org.springframework.core.env.Environment;
 import org.springframework.transaction.TransactionManager;
+import org.springframework.transaction.annotation.AbstractTransactionManagementConfiguration;
+import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.jta.JtaTransactionManager;
+import org.springframework.transaction.support.TransactionOperations;
+import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 import org.springframework.util.StringUtils;
@@ -98,6 +104,24 @@ public final class DecreeAutoConfiguration {
     @Bean
     SetupCheck decreeSetupCheck(Decree decree, DecreeProperties properties, ListableBeanFactory beans) {
         return new SetupCheck(decree, properties, beans);
+    }
+
+    /** Spring Boot 4 has these in a module that the starter cannot depend on. Without them, Spring would ignore Transactional. */
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnMissingClass({"org.springframework.boot.autoconfigure.transaction.TransactionAutoConfiguration",
+        "org.springframework.boot.transaction.autoconfigure.TransactionAutoConfiguration"})
+    static class WithoutTransactionModule {
+        @Bean
+        @Lazy
+        @ConditionalOnMissingBean(TransactionOperations.class)
+        TransactionTemplate transactionTemplate(JtaTransactionManager manager) {
+            return new TransactionTemplate(manager);
+        }
+
+        @Configuration(proxyBeanMethods = false)
+        @ConditionalOnMissingBean(AbstractTransactionManagementConfiguration.class)
+        @EnableTransactionManagement
+        static class Annotations {}
     }
 
     @Configuration(proxyBeanMethods = false)

@@ -9,6 +9,7 @@ import java.util.Map;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
+import org.springframework.boot.test.context.FilteredClassLoader;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.ApplicationContext;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
@@ -17,7 +18,9 @@ import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.interceptor.TransactionInterceptor;
 import org.springframework.transaction.jta.JtaTransactionManager;
+import org.springframework.transaction.support.TransactionTemplate;
 
 /** Checks which setups the starter accepts. */
 class StarterTest {
@@ -57,6 +60,12 @@ class StarterTest {
                     assertThat(context.getBean(PlatformTransactionManager.class)).isExactlyInstanceOf(JtaTransactionManager.class);
                     assertThat(Boot.health(context)).isEqualTo("UP");
                 });
+    }
+
+    @Test
+    void enablesTransactionsWithoutBootsModule() {
+        withOrders.withClassLoader(new FilteredClassLoader(name -> name.endsWith(".TransactionAutoConfiguration")))
+                .run(context -> assertThat(context).hasSingleBean(TransactionInterceptor.class).hasSingleBean(TransactionTemplate.class));
     }
 
     @Test
