@@ -69,7 +69,9 @@ final class JtaTransaction implements Transaction {
 
     @Override
     public boolean enlistResource(XAResource resource) throws RollbackException, SystemException {
-        Objects.requireNonNull(resource);
+        if (resource == null) {
+            throw new SystemException("the XAResource is null");
+        }
         checkCanCommit();
         try {
             attempt.enlist(resource, () -> manager.participantOf(resource));
@@ -101,10 +103,6 @@ final class JtaTransaction implements Transaction {
 
     @Override
     public void commit() throws RollbackException, HeuristicMixedException, HeuristicRollbackException, SystemException {
-        if (status == Status.STATUS_ROLLEDBACK) {
-            manager.leave(this);
-            throw new RollbackException("the transaction was already rolled back");
-        }
         checkNotInBlock();
         claimCompletion();
         try {
@@ -123,10 +121,6 @@ final class JtaTransaction implements Transaction {
 
     @Override
     public void rollback() throws SystemException {
-        if (status == Status.STATUS_ROLLEDBACK) {
-            manager.leave(this);
-            return;
-        }
         checkNotInBlock();
         claimCompletion();
         RuntimeException error = finishRollback(new AbortedException(null, "client", "the application rolled it back", false, null));

@@ -13,6 +13,7 @@ import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
 import jakarta.transaction.SystemException;
 import jakarta.transaction.Transaction;
+import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Statement;
@@ -21,6 +22,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.FutureTask;
+import javax.transaction.xa.XAResource;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -31,6 +33,10 @@ import org.postgresql.xa.PGXADataSource;
 /** Checks the requirements of Jakarta Transactions 2.0 and of its API documentation. */
 class SpecificationTest {
     private static final JdbcStack STACK = new JdbcStack(Clients.builder().build());
+    private static final XAResource UNUSED = (XAResource) Proxy.newProxyInstance(
+            SpecificationTest.class.getClassLoader(), new Class<?>[] {XAResource.class}, (proxy, method, args) -> {
+                throw new AssertionError("unexpected call of " + method.getName());
+            });
 
     private final DecreeTransactionManager manager = STACK.decree().transactionManager();
     private final long id = Rows.newId();
@@ -99,6 +105,23 @@ class SpecificationTest {
         assertThatThrownBy(first::rollback).isInstanceOf(IllegalStateException.class);
     }
 
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void endedTransactionsRefuseCalls(boolean committed) throws Exception {
+        manager.begin();
+        Transaction ended = manager.getTransaction();
+        if (committed) {
+            manager.commit();
+        } else {
+            manager.rollback();
+        }
+        for (ThrowingCallable call : List.<ThrowingCallable>of(ended::commit, ended::rollback, () -> ended.registerSynchronization(recorder("a")),
+                () -> ended.enlistResource(UNUSED), () -> ended.delistResource(UNUSED, XAResource.TMSUCCESS))) {
+            assertThatThrownBy(call).isInstanceOf(IllegalStateException.class);
+        }
+        assertThat(ended.getStatus()).isEqualTo(committed ? Status.STATUS_COMMITTED : Status.STATUS_ROLLEDBACK);
+    }
+
     @Test
     void callbacksRunInOrderAndInTheTransaction() throws Exception {
         manager.begin();
@@ -142,6 +165,7 @@ class SpecificationTest {
         assertThat(manager.getStatus()).isEqualTo(Status.STATUS_MARKED_ROLLBACK);
         assertThat(manager.getRollbackOnly()).isTrue();
         assertThatThrownBy(() -> manager.getTransaction().registerSynchronization(recorder("a"))).isInstanceOf(RollbackException.class);
+        assertThatThrownBy(() -> manager.getTransaction().enlistResource(UNUSED)).isInstanceOf(RollbackException.class);
         manager.registerInterposedSynchronization(recorder("b"));
         assertThatThrownBy(manager::commit).isInstanceOf(RollbackException.class);
         assertThat(events).containsExactly("after b " + Status.STATUS_ROLLEDBACK);
@@ -156,6 +180,10 @@ class SpecificationTest {
             transaction.rollback();
             return null;
         });
+        for (ThrowingCallable call : List.<ThrowingCallable>of(manager::getRollbackOnly, () -> manager.getResource("a"),
+                () -> manager.putResource("a", 1), () -> manager.registerInterposedSynchronization(recorder("a")))) {
+            assertThatThrownBy(call).isInstanceOf(IllegalStateException.class);
+        }
         assertThatThrownBy(this::insertBoth).isInstanceOf(SQLException.class);
         assertThatThrownBy(manager::commit).isInstanceOf(RollbackException.class);
     }
@@ -192,7 +220,7 @@ class SpecificationTest {
     }
 
     @Test
-    void xaResourcesAreRefused() throws Exception {
+    void xaResourcesWithoutRecoveryAreRefused() throws Exception {
         var source = new PGXADataSource();
         source.setUrl(Pools.url("orders"));
         var connection = source.getXAConnection();
