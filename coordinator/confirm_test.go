@@ -99,3 +99,17 @@ func TestACommitThatWasRepairedByHandIsNotAppliedAgain(t *testing.T) {
 		r.wantAfterScans("a", b, participants.StatusPrepared)
 	})
 }
+
+// The scan's commit is the database's newest, so it may be the only one that a second loss removes.
+func TestACommitByTheOrphanScanIsConfirmedLater(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		b := r.finishedCommit()
+		r.c.current().queueFor("a").driver.checksCommits.Store(true)
+		r.fakes["a"].Lose(b)
+		r.fakes["a"].Stage(b)
+		r.wantAfterScans("a", b, participants.StatusCommitted)
+		if !r.inspectTerm(func(t *term) bool { return len(t.queue("a").commits.Newest()) == 1 }) {
+			r.t.Error("the commit is not among the recent ones")
+		}
+	})
+}

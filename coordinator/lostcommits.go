@@ -115,13 +115,18 @@ func (q *participantQueue) commitAgain(ctx context.Context, tx *txn.Transaction,
 	_, b := q.storedDelivery(tx, branch)
 	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
 	defer cancel()
-	if err := q.driver.call(ctx, func(p participants.Participant) error { return p.Commit(ctx, b) }); err != nil {
-		return err
-	}
+	defer q.watchCommit(BranchID{ID: tx.ID, Branch: branch})
+	return q.driver.call(ctx, func(p participants.Participant) error { return p.Commit(ctx, b) })
+}
+
+// watchCommit follows an attempt to commit a branch again. Even if the response was lost, that may now be the
+// database's newest commit, and so the first one that it would lose. It takes mu.
+func (q *participantQueue) watchCommit(id BranchID) {
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
-	q.commits.Add(BranchID{ID: tx.ID, Branch: branch}) // It is now the database's newest commit.
-	return nil
+	if q.driver.checksCommits.Load() {
+		q.commits.Add(id)
+	}
 }
 
 func reportLoss(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {

@@ -311,6 +311,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 			return nil
 		}
 		defer q.beginRepair()()
+		defer q.watchCommit(BranchID{ID: b.txid, Branch: b.number})
 		call, done = participants.Participant.Commit, "committed an orphaned branch"
 	default:
 		if tx.Decision() == txn.Commit {
