@@ -161,7 +161,7 @@ final class Protocol {
 
     Decision commit(Json value, List<Object> added, List<String> readOnly) {
         List<Map<String, Object>> votes = numbers.entrySet().stream()
-                .map(e -> Json.members("branch", e.getValue(), "vote", readOnly.contains(e.getKey()) ? "read_only" : "commit")).toList();
+                .map(e -> Json.members("branch", e.getValue(), "vote", readOnly.contains(e.getKey()) ? "read-only" : "commit")).toList();
         Cluster.Call call = call("commit", Json.members("votes", votes, "value", value, "branches", added));
         call.conclusive = Set.of("TRANSACTION_ABORTED");
         return new Decision(cluster.send(call));

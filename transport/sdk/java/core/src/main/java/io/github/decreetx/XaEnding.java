@@ -68,7 +68,7 @@ final class XaEnding {
             case XAException.XA_HEURRB -> Outcome.ROLLED_BACK;
             case XAException.XA_HEURMIX, XAException.XA_HEURHAZ -> Outcome.UNKNOWN;
             // By the standard, both mean that the branch is gone. However, MariaDB reports the first while another session holds the
-            // branch, and H2 reports the second for every error.
+            // branch, and some drivers report the second for any error.
             case XAException.XAER_NOTA, XAException.XAER_RMERR -> isGone(xid, scan) ? afterLoss() : Outcome.FAILED;
             default -> Outcome.FAILED;
         };
