@@ -109,6 +109,9 @@ final class ConnectionGuard implements InvocationHandler {
                     return null;
                 });
             default:
+                if (name.equals("isWrapperFor") && args[0] == ParticipantDataSource.class) {
+                    return true;
+                }
                 if (name.equals("setReadOnly") && !branch.hasStatements() && (Boolean) args[0] != target.isReadOnly()) {
                     check();
                     owner.attempt.setReadOnly(branch, (Boolean) args[0]);

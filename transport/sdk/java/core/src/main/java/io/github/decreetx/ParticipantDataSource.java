@@ -34,6 +34,17 @@ public final class ParticipantDataSource implements DataSource {
         }
     }
 
+    /** An undeclared pool has turned out to be the application's own wrapper around a participant, so it needs no branch. */
+    private static final class AlreadyEnlisted extends SQLException {
+        private static final long serialVersionUID = 1;
+
+        final transient Connection connection;
+
+        AlreadyEnlisted(Connection connection) {
+            this.connection = connection;
+        }
+    }
+
     ParticipantDataSource(String name, DataSource pool, DecreeTransactionManager manager) {
         this(name, pool, manager, true, new PoolState(false));
     }
@@ -78,7 +89,14 @@ public final class ParticipantDataSource implements DataSource {
         if (transaction == null) {
             return ConnectionGuard.outside(manager, pool.getConnection());
         }
-        return routing != null ? routing.getConnection(transaction) : guard(transaction, transaction.attempt.branchFor(this));
+        Branch.Action<Connection> enlist = () -> {
+            try {
+                return routing != null ? routing.connect(transaction) : guard(transaction, transaction.attempt.branchFor(this));
+            } catch (AlreadyEnlisted e) {
+                return e.connection;
+            }
+        };
+        return routing != null && routing.isLazy() ? ConnectionGuard.deferred(enlist) : enlist.run();
     }
 
     @Override
@@ -106,15 +124,18 @@ public final class ParticipantDataSource implements DataSource {
         CONNECTING.set(true);
         try {
             Connection connection = pool.getConnection();
-            if (state.routed) {
-                try {
+            try {
+                if (state.routed) {
                     connection.getMetaData(); // A lazy proxy must connect while the router still makes the same choice.
-                } catch (SQLException | RuntimeException e) {
-                    connection.close();
-                    throw e;
                 }
+                if (declared || !connection.isWrapperFor(ParticipantDataSource.class) && !connection.isWrapperFor(XaParticipant.class)) {
+                    return connection;
+                }
+            } catch (SQLException | RuntimeException e) {
+                connection.close();
+                throw e;
             }
-            return connection;
+            throw new AlreadyEnlisted(connection);
         } finally {
             CONNECTING.set(before);
         }

@@ -50,15 +50,15 @@ final class Routing {
         public void afterCompletion(int status) {}
     }
 
-    Connection getConnection(JtaTransaction transaction) throws SQLException {
-        return router.isLazy() ? ConnectionGuard.deferred(() -> connect(transaction)) : connect(transaction);
+    boolean isLazy() {
+        return router.isLazy();
     }
 
     ParticipantDataSource currentTarget() throws SQLException {
         return target(required(router.route()), true);
     }
 
-    private Connection connect(JtaTransaction transaction) throws SQLException {
+    Connection connect(JtaTransaction transaction) throws SQLException {
         Router.Route route = router.route();
         if (route != null && route.pool() == null && !keepsFirst(transaction, route)) {
             if (transaction.resources.get(this) instanceof FirstUse first) {

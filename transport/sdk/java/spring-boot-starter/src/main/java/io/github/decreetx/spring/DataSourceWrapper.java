@@ -132,12 +132,10 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
     /** Marks the proxies of this class. It is public because they are defined in the package of their pool. */
     public interface Wrapped {}
 
-    private static Object keepClass(DataSource pool, DataSource wrapper) {
-        if (Modifier.isFinal(pool.getClass().getModifiers())) {
-            return wrapper;
-        }
+    /** The proxy gets its connections from the wrapper, and passes other calls to the pool. */
+    static ProxyFactory proxy(DataSource pool, DataSource wrapper) {
         ProxyFactory proxy = new ProxyFactory(pool);
-        proxy.setProxyTargetClass(true);
+        proxy.setProxyTargetClass(!Modifier.isFinal(pool.getClass().getModifiers()));
         proxy.addInterface(Wrapped.class);
         proxy.addAdvice((MethodInterceptor) call -> {
             Method method = WRAPPED_METHODS.contains(call.getMethod().getName())
@@ -145,7 +143,14 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
                     : null;
             return method == null ? call.proceed() : AopUtils.invokeJoinpointUsingReflection(wrapper, method, call.getArguments());
         });
-        Object result = proxy.getProxy();
+        return proxy;
+    }
+
+    private static Object keepClass(DataSource pool, DataSource wrapper) {
+        if (Modifier.isFinal(pool.getClass().getModifiers())) {
+            return wrapper;
+        }
+        Object result = proxy(pool, wrapper).getProxy();
         if (pool instanceof AbstractRoutingDataSource && pool.getClass().isInstance(result)) {
             // Applications reach into their own routers' maps of pools, and the fields of a proxy would be null.
             ReflectionUtils.doWithFields(pool.getClass(), field -> {

@@ -11,11 +11,15 @@ import java.util.function.Consumer;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.apache.commons.logging.LogFactory;
+import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.aop.support.DelegatingIntroductionInterceptor;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.core.InfrastructureProxy;
 import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.jdbc.datasource.SmartDataSource;
 import org.springframework.jdbc.support.JdbcAccessor;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
@@ -68,7 +72,7 @@ final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton
             DataSource pool = template.getDataSource();
             if (wrapper.getObject().isExcludedName(name)) {
                 excluded.add(pool);
-            } else if (pool != null && !isCovered(pool)) {
+            } else if (pool != null && !(pool instanceof SmartDataSource) && !isCovered(pool)) {
                 template.setDataSource(wrap(name, pool));
             }
         });
@@ -81,7 +85,11 @@ final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton
     private synchronized DataSource wrap(String name, DataSource pool) {
         DataSource source = wrapped.containsKey(pool) ? wrapped.get(pool).get() : null;
         if (source == null) {
-            source = wrapper.getObject().undeclared(name, pool);
+            // The application may run local transactions on the pool itself, and the template must still find their connections.
+            ProxyFactory proxy = DataSourceWrapper.proxy(pool, wrapper.getObject().undeclared(name, pool));
+            proxy.addAdvice(new DelegatingIntroductionInterceptor((InfrastructureProxy) () -> pool));
+            source = (DataSource) proxy.getProxy();
+            checked.add(pool);
             wrapped.put(pool, new WeakReference<>(source));
         }
         return source;
@@ -128,9 +136,10 @@ final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton
         public void beforeCompletion() {
             TransactionSynchronizationManager.getResourceMap().forEach((key, value) -> {
                 if (key instanceof DataSource pool && value instanceof ConnectionHolder && checked.add(pool) && !isCovered(pool)) {
-                    LogFactory.getLog(HiddenPools.class).error("The transaction " + TransactionSynchronizationManager.getCurrentTransactionName()
-                            + " used a " + pool.getClass().getName() + " that decree does not manage, so a rollback does not undo its writes. "
-                            + "Wrap it with Decree.dataSource, or make it a bean in decree.participants or decree.excluded-data-sources.");
+                    LogFactory.getLog(HiddenPools.class).error("A transaction used a " + pool.getClass().getName()
+                            + " that decree does not manage, so a rollback does not undo its writes. "
+                            + "Wrap it with Decree.dataSource, or make it a bean in decree.participants or decree.excluded-data-sources.",
+                            new Throwable("The transaction ended here."));
                 }
             });
         }

@@ -26,10 +26,13 @@ import org.springframework.context.support.GenericApplicationContext;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.core.simple.JdbcClient;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
+import org.springframework.transaction.support.TransactionTemplate;
 
 /** Checks routers, and pools that are not beans when the application starts. */
 class RoutingTest {
@@ -114,9 +117,10 @@ class RoutingTest {
     }
 
     @Test
-    void declaredRouterCanStartInAnotherShard() {
-        withRouter("declared", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING))
-                .run(context -> assertAtomic("orders billing", () -> insert(at("billing")) + insert(at("orders"))));
+    void declaredRouterRollsBackIfItsKeysAreNotParticipants() {
+        withRouter("declared", Map.of("east", Rows.ORDERS, "west", Rows.BILLING)).run(context ->
+                assertThatThrownBy(() -> commit(() -> insert(at("east")) + insert(at("west")))).hasStackTraceContaining("register a participant"));
+        assertThat(Rows.where(id)).isEmpty();
     }
 
     @ParameterizedTest
@@ -197,6 +201,29 @@ class RoutingTest {
                 .withBean("billing", Reports.class, () -> new Reports(JdbcClient.create(Rows.BILLING)))
                 .run(context -> assertAtomic("orders billing", () -> context.getBean(JdbcTemplate.class).update(insertion())
                         + context.getBean(Reports.class).sql().sql(insertion()).update()));
+    }
+
+    @Test
+    void templateStaysInItsPoolsLocalTransaction() {
+        runner.withBean(JdbcTemplate.class, () -> new JdbcTemplate(Rows.ORDERS))
+                .run(context -> new TransactionTemplate(new JdbcTransactionManager(Rows.ORDERS)).executeWithoutResult(status -> {
+                    context.getBean(JdbcTemplate.class).update(insertion());
+                    status.setRollbackOnly();
+                }));
+        assertThat(Rows.where(id)).isEmpty();
+    }
+
+    @Test
+    void templateCanUseItsOwnWrapperAroundAParticipant() {
+        DataSource opaque = new DriverManagerDataSource() {
+            @Override
+            public Connection getConnection() throws SQLException {
+                return beans.getBean(DataSource.class).getConnection();
+            }
+        };
+        runner.withBean("pool", DataSource.class, () -> Pools.open("orders")).withPropertyValues("decree.participants.orders=pool")
+                .withBean(JdbcTemplate.class, () -> new JdbcTemplate(opaque))
+                .run(context -> assertAtomic("orders", () -> context.getBean(JdbcTemplate.class).update(insertion())));
     }
 
     @Test
