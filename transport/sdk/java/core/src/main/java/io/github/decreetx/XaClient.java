@@ -87,7 +87,7 @@ final class XaClient {
             return new RejectedException(error.reason(), "the XA resource \"" + name + "\" is not registered with decree; add \"" + name
                     + ": {driver: xa}\" to a file, and run \"decree participant apply -f FILE\"", null);
         }
-        if (RejectedException.matches(error, "UNIMPLEMENTED", "NOT_FOUND", "HTTP_404")) {
+        if (RejectedException.matches(error, "UNIMPLEMENTED", "NO_SUCH_METHOD")) {
             return new RejectedException("UNIMPLEMENTED", "this cluster is too old for XA resources; upgrade all of its nodes", null);
         }
         return error;

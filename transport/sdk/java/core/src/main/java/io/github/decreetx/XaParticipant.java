@@ -51,18 +51,22 @@ public final class XaParticipant {
 
     private final String name;
     private final Kind kind;
+    /** A program that exits without closing its client would otherwise lose its last acknowledgements. */
+    private final Thread shutdownHook;
 
     XaParticipant(String name, Kind kind, Connector connector, Cluster cluster, Executor executor) {
         this.name = name;
         this.kind = kind;
         client = new XaClient(cluster, executor, name, kind == Kind.MESSAGES);
         recovery = new XaRecovery(name, connector, client, executor);
+        shutdownHook = new Thread(client::close, "decree");
     }
 
     /** A transaction with one resource must work while decree is down, so it waits only briefly for the first calls. */
     void start(Cluster cluster, Executor executor) {
         recovery.identified.completeOnTimeout(null, cluster.testMode ? 0 : cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS);
         recovery.connected.completeOnTimeout(null, 2 * cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS);
+        Runtime.getRuntime().addShutdownHook(shutdownHook);
         executor.execute(cluster.testMode ? () -> XaErrors.quietly(recovery::connect) : recovery::run);
     }
 
@@ -107,5 +111,6 @@ public final class XaParticipant {
     void close() {
         recovery.close();
         client.close();
+        XaErrors.quietly(() -> Runtime.getRuntime().removeShutdownHook(shutdownHook));
     }
 }

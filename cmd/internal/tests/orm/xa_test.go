@@ -1,0 +1,30 @@
+//go:build orm
+
+package orm
+
+import (
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+)
+
+// TestJavaXAResources runs the JUnit tests of XA resources. They have their own cluster because they cause damage,
+// and they all run at once because many wait for recovery.
+func TestJavaXAResources(t *testing.T) {
+	t.Parallel()
+	skipIfEmpty(t, stacks(names(javaStacks)...))
+	java := must(t, installed.java)
+	w := startWorld(t, databases.MariaDB, testcluster.Config{Nodes: 1})
+	const login, parallel = "?user=app&password=secret", "-Djunit.jupiter.execution.parallel."
+	env := slices.Concat(java.env, []string{
+		"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP,
+		"POSTGRES_URL=jdbc:postgresql://" + w.orders.address + "/" + orders + login,
+		"MARIADB_URL=jdbc:mariadb://" + w.billing.address + "/" + billing + login,
+		"H2_DIR=" + t.TempDir(),
+	})
+	check(t, maven(filepath.Join(installed.dir, "java"), env, "surefire:test", "-Dtest=**/xa/*IT", "-DtempDir=surefire-xa",
+		parallel+"enabled=true", parallel+"mode.default=concurrent", parallel+"config.strategy=fixed", parallel+"config.fixed.parallelism=48"))
+}
