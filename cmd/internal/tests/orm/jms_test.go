@@ -25,8 +25,8 @@ func TestJMS(t *testing.T) {
 		w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
 		ledger := startDatabase(t, databases.MariaDB, "ledger")
 		check(t, ledger.server.Exec(t.Context(), "", "CREATE USER recovery IDENTIFIED BY 'other'; GRANT SELECT ON ledger.* TO recovery"))
-		w.put(t, "ledger", "xa", nil)
-		w.put(t, "stock", "xa", nil)
+		w.putXAResource(t, "ledger", nil)
+		w.putXAResource(t, "stock", nil)
 		env := slices.Concat(must(t, installed.java).env, w.newProgram(t, stack{}, false).env,
 			[]string{"LEDGER_URL=jdbc:mariadb://" + ledger.address + "/ledger?user=app&password=secret"})
 		check(t, maven(project, env, "compiler:testCompile", "surefire:test", "-P", "decree"))

@@ -13,10 +13,13 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/types/known/structpb"
+
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
 // A jmsWorld adds an Artemis broker to a world, as the participant "broker".
@@ -53,9 +56,17 @@ func startJMSWorld(t testing.TB, base *world, project string, env ...string) *jm
 	// The tables have no unique key, which would hide a second delivery.
 	check(t, w.orders.server.Exec(t.Context(), orders,
 		"SET ROLE app; CREATE TABLE handled (id bigint); CREATE INDEX ON handled (id); CREATE TABLE reply (id bigint, had_row boolean)"))
-	w.put(t, "broker", "xa", map[string]any{"missing": "committed"})
+	w.putXAResource(t, "broker", map[string]any{"missing": "committed"})
 	w.startJVM(t, "Broker", "tcp://"+w.broker, fmt.Sprint(port(t, w.control)), w.jdbcURL(t, w.orders))
 	return w
+}
+
+// putXAResource does not wait for the participant, which is reachable only once an application runs.
+func (w *world) putXAResource(t testing.TB, name string, config map[string]any) {
+	fields, err := structpb.NewStruct(config)
+	check(t, err)
+	_, err = w.cluster.Admin.PutParticipant(t.Context(), &decreev1.Participant{Name: name, Driver: "xa", Config: fields})
+	check(t, err)
 }
 
 func (w *jmsWorld) command(t testing.TB, format string, args ...any) (state brokerState) {
