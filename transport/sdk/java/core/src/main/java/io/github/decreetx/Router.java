@@ -3,7 +3,7 @@ package io.github.decreetx;
 import java.sql.SQLException;
 import javax.sql.DataSource;
 
-/** Tells the library which pool a routing DataSource chooses. It is meant for framework integrations, and must be safe for concurrent use. */
+/** Reports which pool a routing DataSource chooses. It is meant for framework integrations, and must be safe for concurrent use. */
 public interface Router {
     /**
      * One choice of a router.

@@ -101,7 +101,8 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
     static boolean takesPart(DataSource source, Predicate<ParticipantDataSource> accepted) {
         if (!(source instanceof Wrapped || source instanceof ParticipantDataSource)) {
             if (isPlainDelegate(source)) {
-                return SpringRouter.find(source) == null && isXa(source) || takesPart(((DelegatingDataSource) source).getTargetDataSource(), accepted);
+                return SpringRouter.find(source) == null && isXa(source)
+                        || takesPart(((DelegatingDataSource) source).getTargetDataSource(), accepted);
             }
             if (SpringRouter.find(source) == source) {
                 return false;

@@ -21,7 +21,7 @@ import org.springframework.util.ReflectionUtils;
 /**
  * Follows a DataSource through Spring's routers and proxies to the pool that the thread would get its connection from.
  *
- * @param leftAlone matches the pools that are excluded, or that take part in transactions by themselves
+ * @param leftAlone matches the pools that are excluded, or that already take part in transactions
  */
 record SpringRouter(DataSource front, Predicate<DataSource> leftAlone) implements Router {
     /** A router's choice is a protected method. The second name is that of the dynamic-datasource library. */
