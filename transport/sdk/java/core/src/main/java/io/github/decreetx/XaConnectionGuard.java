@@ -58,7 +58,8 @@ final class XaConnectionGuard {
     static XADataSource dataSource(XaParticipant participant, XADataSource source) {
         return proxy(XADataSource.class, source, (self, method, arguments) -> {
             Object result = invoke(source, method, arguments);
-            return result instanceof XAConnection opened ? new XaConnectionGuard(participant, opened).guard(XAConnection.class, opened, null) : result;
+            return result instanceof XAConnection opened
+                    ? new XaConnectionGuard(participant, opened).guard(XAConnection.class, opened, null) : result;
         });
     }
 

@@ -86,7 +86,7 @@ public final class XaParticipant {
 
     /**
      * Returns the XADataSource to give to a pool. Its resources are already {@link #wrap wrapped}. If a transaction times out or leaves
-     * its branch to recovery, the connection reports itself as closed, so that nobody can write outside the branch or end it by accident.
+     * its branch to recovery, the connection reports itself as closed, so that no later call writes outside the branch or ends it.
      */
     public XADataSource guard(XADataSource source) {
         return XaConnectionGuard.dataSource(this, Objects.requireNonNull(source));

@@ -32,7 +32,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.mariadb.jdbc.MariaDbXid;
 
-/** Checks the calls that XA resources get, and what the application and decree are told after each error code. */
+/** Checks the calls that XA resources get, and the outcome that the application and decree receive after each error code. */
 class FaultsIT {
     private final FaultyResource rows = new FaultyResource();
     private final FaultyResource broker = new FaultyResource();
