@@ -119,7 +119,11 @@ func TestJavaLibraryOnSpringBoot3(t *testing.T) {
 	tests := filepath.Join(t.TempDir(), "tests")
 	check(t, installed.copy(javaLibrary+"/tests", tests))
 	editPOM(t, tests, `(spring-boot-starter-parent</artifactId>\s*<version>)[^<]+`, "${1}3.5.16")
-	runJUnit(t, tests, "test", "--activate-profiles", "boot3", "-Dtest=StarterTest,RoutingTest,OpenInViewTest,EmbeddedDatabaseTest*")
+	selected := "-Dtest=StarterTest,RoutingTest,OpenInViewTest"
+	if !*quick {
+		selected += ",EmbeddedDatabaseTest*"
+	}
+	runJUnit(t, tests, "test", "--activate-profiles", "boot3", selected)
 }
 
 // editPOM replaces a regular expression in a Maven project's pom.xml.

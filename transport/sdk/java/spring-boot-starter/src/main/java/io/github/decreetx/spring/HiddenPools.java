@@ -10,9 +10,10 @@ import java.util.WeakHashMap;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
+import org.aopalliance.intercept.MethodInterceptor;
 import org.apache.commons.logging.LogFactory;
+import org.springframework.aop.RawTargetAccess;
 import org.springframework.aop.framework.ProxyFactory;
-import org.springframework.aop.support.DelegatingIntroductionInterceptor;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.BeanPostProcessor;
@@ -43,6 +44,12 @@ final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton
     private final Set<DataSource> excluded = Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
     private final Set<DataSource> checked = Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
     private volatile boolean started;
+
+    /** Spring binds connections to the wrapped object. Without RawTargetAccess, a proxy would return itself instead. */
+    public interface SameResource extends InfrastructureProxy, RawTargetAccess {
+        @Override
+        Object getWrappedObject();
+    }
 
     HiddenPools(ObjectProvider<DataSourceWrapper> wrapper, ConfigurableListableBeanFactory beans) {
         this.wrapper = wrapper;
@@ -87,7 +94,8 @@ final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton
         if (source == null) {
             // The application may run local transactions on the pool itself, and the template must still find their connections.
             ProxyFactory proxy = DataSourceWrapper.proxy(pool, wrapper.getObject().undeclared(name, pool));
-            proxy.addAdvice(new DelegatingIntroductionInterceptor((InfrastructureProxy) () -> pool));
+            proxy.addInterface(SameResource.class);
+            proxy.addAdvice((MethodInterceptor) call -> call.getMethod().getName().equals("getWrappedObject") ? pool : call.proceed());
             source = (DataSource) proxy.getProxy();
             checked.add(pool);
             wrapped.put(pool, new WeakReference<>(source));
