@@ -86,6 +86,9 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
 
     private void bind(ConnectionFactory factory, boolean block) {
         JmsResourceHolder outer = (JmsResourceHolder) TransactionSynchronizationManager.getResource(factory);
+        if (outer instanceof Binding) {
+            return; // Spring Boot also adds this listener to the manager, so it can be called twice.
+        }
         if (TransactionSynchronizationManager.isSynchronizationActive() && (factory instanceof Enlisting || !isTransacted(outer))) {
             Binding binding = new Binding(factory, outer, block);
             TransactionSynchronizationManager.registerSynchronization(binding);
