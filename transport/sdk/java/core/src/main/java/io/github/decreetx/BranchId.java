@@ -14,7 +14,7 @@ import javax.transaction.xa.Xid;
 final class BranchId implements Xid {
     /** "dcXA" in ASCII. */
     private static final int FORMAT = 0x64635841;
-    /** A longer name would leave no room for the sequence number in 64 bytes. */
+    /** A longer name and the sequence number might not fit into 64 bytes. */
     private static final Pattern READABLE_NAME = Pattern.compile("[\\w.-]{1,53}");
     private static final Pattern GLOBAL = Pattern.compile("([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\\.(.+)");
     private static final Pattern QUALIFIER = Pattern.compile("\\d+\\.(.+)");

@@ -22,7 +22,7 @@ final class XaErrors {
         return code(error) >= XAException.XA_RBBASE && code(error) <= XAException.XA_RBEND;
     }
 
-    /** Returns whether the resource keeps the branch until it is told to forget it. */
+    /** Returns whether the resource keeps the branch until a call of forget. */
     static boolean isHeuristic(Exception error) {
         return code(error) >= XAException.XA_HEURMIX && code(error) <= XAException.XA_HEURHAZ;
     }
