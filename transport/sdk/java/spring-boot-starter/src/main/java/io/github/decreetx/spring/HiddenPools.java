@@ -66,7 +66,7 @@ final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton
 
     @Override
     public Object postProcessAfterInitialization(Object bean, String name) {
-        if (bean instanceof JtaTransactionManager manager) {
+        if (bean instanceof JtaTransactionManager manager && !manager.getTransactionExecutionListeners().contains(this)) {
             manager.addListener(this);
         } else if (started) {
             wrapPools(bean, name);

@@ -19,7 +19,7 @@ import org.springframework.util.ConcurrentReferenceHashMap;
 final class OpenEntityManagers implements BeanPostProcessor, TransactionExecutionListener, SpringScope.Listener {
     @Override
     public Object postProcessAfterInitialization(Object bean, String name) {
-        if (bean instanceof JtaTransactionManager manager) {
+        if (bean instanceof JtaTransactionManager manager && !manager.getTransactionExecutionListeners().contains(this)) {
             manager.addListener(this);
         }
         return bean;
