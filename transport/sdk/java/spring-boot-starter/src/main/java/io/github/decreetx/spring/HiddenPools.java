@@ -1,6 +1,5 @@
 package io.github.decreetx.spring;
 
-import io.github.decreetx.Decree;
 import java.lang.ref.WeakReference;
 import java.util.Collections;
 import java.util.Comparator;
