@@ -68,7 +68,8 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
 
     @Override
     public void commit() throws RollbackException, HeuristicMixedException, HeuristicRollbackException, SystemException {
-        if (leaveIfRolledBack()) {
+        if (getStatus() == Status.STATUS_ROLLEDBACK) { // Another thread has rolled it back.
+            current.remove();
             throw new RollbackException("the transaction was already rolled back");
         }
         required().commit();
@@ -76,18 +77,7 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
 
     @Override
     public void rollback() throws SystemException {
-        if (!leaveIfRolledBack()) {
-            required().rollback();
-        }
-    }
-
-    /** The thread that owns a transaction still has to end it after another thread has rolled it back. */
-    private boolean leaveIfRolledBack() {
-        boolean rolledBack = getStatus() == Status.STATUS_ROLLEDBACK;
-        if (rolledBack) {
-            current.remove();
-        }
-        return rolledBack;
+        required().rollback();
     }
 
     @Override
@@ -144,12 +134,12 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
 
     @Override
     public void putResource(Object key, Object value) {
-        unfinished().resources.put(Objects.requireNonNull(key), value);
+        required().resources.put(Objects.requireNonNull(key), value);
     }
 
     @Override
     public Object getResource(Object key) {
-        return unfinished().resources.get(Objects.requireNonNull(key));
+        return required().resources.get(Objects.requireNonNull(key));
     }
 
     @Override
@@ -164,7 +154,7 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
 
     @Override
     public boolean getRollbackOnly() {
-        int status = unfinished().getStatus();
+        int status = required().getStatus();
         return status == Status.STATUS_MARKED_ROLLBACK || status == Status.STATUS_ROLLING_BACK || status == Status.STATUS_ROLLEDBACK;
     }
 
@@ -181,14 +171,6 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
         JtaTransaction transaction = current.get();
         if (transaction == null) {
             throw new IllegalStateException("this thread has no transaction; make the call in a transactional method or a block");
-        }
-        return transaction;
-    }
-
-    private JtaTransaction unfinished() {
-        JtaTransaction transaction = required();
-        if (!open.contains(transaction)) {
-            throw new IllegalStateException("another thread has ended this thread's transaction");
         }
         return transaction;
     }

@@ -121,6 +121,10 @@ final class JtaTransaction implements Transaction {
 
     @Override
     public void rollback() throws SystemException {
+        if (status == Status.STATUS_ROLLEDBACK) {
+            manager.leave(this);
+            return;
+        }
         checkNotInBlock();
         claimCompletion();
         RuntimeException error = finishRollback(new AbortedException(null, "client", "the application rolled it back", false, null));

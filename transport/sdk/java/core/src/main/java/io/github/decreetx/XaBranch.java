@@ -23,7 +23,6 @@ final class XaBranch {
     private final ReentrantLock lock = new ReentrantLock();
     private volatile BranchId xid;
     private volatile State state = State.ACTIVE;
-    private boolean enforcesTimeout;
 
     XaBranch(XaParticipant participant, XAResource resource, Supplier<BranchId> ids) {
         this.participant = participant;
@@ -36,7 +35,7 @@ final class XaBranch {
         // Only one thread may use a JMS session, so the broker should enforce the timeout. Some databases would apply it even to a
         // prepared branch. The extra second lets the library notice the timeout first.
         if (participant.kind() == XaParticipant.Kind.MESSAGES) {
-            XaErrors.quietly(() -> enforcesTimeout = resource.setTransactionTimeout((int) timeout.toSeconds() + 1));
+            XaErrors.quietly(() -> resource.setTransactionTimeout((int) timeout.toSeconds() + 1));
         }
         step("start", () -> resource.start(xid, XAResource.TMNOFLAGS));
     }
@@ -171,9 +170,9 @@ final class XaBranch {
         state = State.ENDED;
     }
 
-    /** Frees the branch's locks in the background, unless it is prepared. It can be repeated. */
+    /** Frees a database's locks in the background, unless it is prepared. It can be repeated. */
     void expireOnce(Executor executor) {
-        if (!expired.getAndSet(true) && !enforcesTimeout) {
+        if (!expired.getAndSet(true) && participant.kind() == XaParticipant.Kind.DATABASE) {
             executor.execute(() -> XaErrors.quietly(() -> step("roll back", this::expire)));
         }
     }

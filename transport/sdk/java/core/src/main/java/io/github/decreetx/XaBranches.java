@@ -24,6 +24,7 @@ final class XaBranches {
     private final List<XaParticipant> owing = new ArrayList<>();
     private final AtomicInteger sequence = new AtomicInteger();
     private DamagedException damage;
+    private long deadline; // of the transaction, as a value of System.nanoTime
 
     XaBranches(Protocol protocol) {
         this.protocol = protocol;
@@ -50,6 +51,7 @@ final class XaBranches {
         BranchId.Namespace namespace = participants.computeIfAbsent(participant, XaParticipant::namespace);
         String txid = protocol.chooseTxid();
         var branch = new XaBranch(participant, resource, () -> namespace.create(txid, sequence.incrementAndGet()));
+        deadline = System.nanoTime() + timeout.toNanos();
         branch.start(timeout);
         branches.add(branch);
     }
@@ -73,7 +75,7 @@ final class XaBranches {
         owing.addAll(participants.keySet());
         for (int i = 0; i < owing.size(); i++) {
             XaParticipant participant = owing.get(i);
-            participant.client.running.add(protocol.txid());
+            participant.client.running.addUntil(protocol.txid(), deadline);
             String cluster = template == null ? protocol.enlistXa(participant.name()) : template.get(i).xid();
             if (!participants.get(participant).cluster().equals(cluster)) {
                 protocol.dropTemplate();

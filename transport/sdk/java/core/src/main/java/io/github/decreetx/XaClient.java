@@ -7,9 +7,7 @@ import java.util.Collection;
 import java.util.List;
 import java.util.Map;
 import java.util.Queue;
-import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
@@ -28,7 +26,7 @@ final class XaClient {
     private static final long RETRY_MS = 250;
 
     /** The transactions that this process is preparing, finishing or acknowledging. decree does not give them to recovery. */
-    final Set<String> running = ConcurrentHashMap.newKeySet();
+    final XaClaims running = new XaClaims();
 
     private final Cluster cluster;
     private final Executor executor;
@@ -67,7 +65,7 @@ final class XaClient {
         Map<String, Object> response;
         try {
             response = send("recover", true, Json.members("cluster", clusterId, "messages", messages,
-                    "prepared", prepared.stream().limit(MAX_LIST).toList(), "running", running.stream().limit(MAX_LIST).toList(),
+                    "prepared", prepared.stream().limit(MAX_LIST).toList(), "running", running.list(MAX_LIST),
                     "error", error == null ? null : shorten(error)));
         } catch (RejectedException e) {
             RejectedException explained = explain(e);

@@ -27,6 +27,7 @@ final class XaEnding {
     private final boolean recovering;
     private final List<XaErrors.Call> forgets = new ArrayList<>();
     private Outcome outcome;
+    private boolean anyFailed;
     private Exception error;
 
     XaEnding(String cluster, String txid, boolean commit, boolean recovering) {
@@ -92,8 +93,11 @@ final class XaEnding {
 
     /** Adds the outcome of one XID. */
     void add(Outcome next) {
+        anyFailed |= next == Outcome.FAILED;
         if (outcome == null || outcome == next || outcome == decided && isInconclusive(next)) {
             outcome = next;
+        } else if (isInconclusive(outcome) && isInconclusive(next)) {
+            outcome = Outcome.FAILED; // Another instance may have finished both.
         } else if (next != decided || !isInconclusive(outcome)) {
             outcome = Outcome.UNKNOWN;
         }
@@ -122,7 +126,9 @@ final class XaEnding {
 
     /** It must not be called before decree has recorded the ending, because the resource has the only other record. */
     void forget() {
-        forgets.forEach(XaErrors::quietly);
+        if (!anyFailed) { // Recovery would otherwise find only the remaining XID, and report the whole branch as committed.
+            forgets.forEach(XaErrors::quietly);
+        }
     }
 
     DamagedException damage() {

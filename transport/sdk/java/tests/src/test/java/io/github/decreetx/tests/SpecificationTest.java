@@ -112,10 +112,12 @@ class SpecificationTest {
         Transaction ended = manager.getTransaction();
         if (committed) {
             manager.commit();
+            assertThatThrownBy(ended::rollback).isInstanceOf(IllegalStateException.class);
         } else {
             manager.rollback();
+            ended.rollback(); // Error handlers rely on being able to repeat it.
         }
-        for (ThrowingCallable call : List.<ThrowingCallable>of(ended::commit, ended::rollback, () -> ended.registerSynchronization(recorder("a")),
+        for (ThrowingCallable call : List.<ThrowingCallable>of(ended::commit, () -> ended.registerSynchronization(recorder("a")),
                 () -> ended.enlistResource(UNUSED), () -> ended.delistResource(UNUSED, XAResource.TMSUCCESS))) {
             assertThatThrownBy(call).isInstanceOf(IllegalStateException.class);
         }
@@ -180,10 +182,8 @@ class SpecificationTest {
             transaction.rollback();
             return null;
         });
-        for (ThrowingCallable call : List.<ThrowingCallable>of(manager::getRollbackOnly, () -> manager.getResource("a"),
-                () -> manager.putResource("a", 1), () -> manager.registerInterposedSynchronization(recorder("a")))) {
-            assertThatThrownBy(call).isInstanceOf(IllegalStateException.class);
-        }
+        assertThat(manager.getRollbackOnly()).isTrue();
+        assertThatThrownBy(() -> manager.registerInterposedSynchronization(recorder("a"))).isInstanceOf(IllegalStateException.class);
         assertThatThrownBy(this::insertBoth).isInstanceOf(SQLException.class);
         assertThatThrownBy(manager::commit).isInstanceOf(RollbackException.class);
     }

@@ -10,6 +10,7 @@ import io.github.decreetx.RefusedException;
 import io.github.decreetx.RejectedException;
 import io.github.decreetx.Result;
 import io.github.decreetx.XaParticipant.Kind;
+import jakarta.transaction.HeuristicMixedException;
 import jakarta.transaction.HeuristicRollbackException;
 import jakarta.transaction.RollbackException;
 import jakarta.transaction.Synchronization;
@@ -223,6 +224,45 @@ class FaultsIT {
         assertThat(rows.calls).doesNotContain("rollback");
         assertThat(rows.listed).isEmpty();
         assertThat(broker.listed).isEmpty();
+    }
+
+    @Test
+    void messagesAreLeftToRecoveryIfDecreeHoldsThem() throws Exception {
+        try (Link link = new Link()) {
+            link.holdsMessages = true;
+            start(link.client());
+            decree.check();
+            link.losesRequests = ".*:recover";
+            begin(rows, broker).commit();
+            assertThat(rows.calls).endsWith("commit");
+            assertThat(broker.calls).endsWith("prepare");
+            decree.close();
+        }
+    }
+
+    @Test
+    void recoveryOfOneConnectionDoesNotHideTheHeuristicOfAnother() throws Exception {
+        Transaction transaction = begin(rows);
+        var first = new FaultyResource();
+        var second = new FaultyResource();
+        var participant = first.declare(decree, Cluster.register("two", Map.of()), Kind.DATABASE);
+        transaction.enlistResource(participant.wrap(first));
+        transaction.enlistResource(participant.wrap(second));
+        first.failOnce("commit", "XA_HEURRB");
+        second.failOnce("commit", "XAER_RMFAIL");
+        assertThatThrownBy(manager::commit).isInstanceOf(HeuristicMixedException.class);
+        assertThat(first.calls).doesNotContain("forget");
+    }
+
+    @Test
+    void recoveryTakesOverFromACallThatOutlastsTheTimeout() throws Exception {
+        begin(rows, broker).commit();
+        Thread owner = Thread.currentThread();
+        broker.onCall = call -> Cluster.eventually(
+                () -> assertThat(Thread.currentThread() != owner || !call.equals("prepare") || rows.listed.isEmpty()).isTrue());
+        manager.setTransactionTimeout(5);
+        assertThat(commit(rows, broker)).isEqualTo("RollbackException");
+        assertThat(rows.calls.stream().filter("rollback"::equals)).hasSize(2); // by recovery, and then by the owner
     }
 
     @Test

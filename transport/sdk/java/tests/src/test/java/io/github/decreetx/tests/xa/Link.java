@@ -17,6 +17,7 @@ final class Link implements AutoCloseable {
     /** Regular expressions for the paths whose requests or responses are lost. */
     volatile String losesRequests = "";
     volatile String losesResponses = "";
+    volatile boolean holdsMessages;
 
     private final HttpServer server = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
     private final ExecutorService threads = Executors.newCachedThreadPool();
@@ -41,7 +42,8 @@ final class Link implements AutoCloseable {
                 exchange.sendResponseHeaders(502, -1);
             } else {
                 exchange.sendResponseHeaders(response.statusCode(), 0);
-                exchange.getResponseBody().write(response.body().getBytes(StandardCharsets.UTF_8));
+                String text = holdsMessages ? "{\"hold_messages\":true," + response.body().substring(1) : response.body();
+                exchange.getResponseBody().write(text.getBytes(StandardCharsets.UTF_8));
             }
         }
     }
