@@ -16,7 +16,7 @@ import java.util.function.BooleanSupplier;
 
 /** Stands between the application and a connection, and refuses every statement that would run in the wrong transaction or end it. */
 final class ConnectionGuard implements InvocationHandler {
-    private static final Set<String> WRITES = Set.of("addBatch", "insertRow", "updateRow", "deleteRow");
+    static final Set<String> WRITES = Set.of("addBatch", "insertRow", "updateRow", "deleteRow");
 
     private final DecreeTransactionManager manager;
     /** These two are null for a connection that was taken outside a transaction. */
@@ -184,11 +184,21 @@ final class ConnectionGuard implements InvocationHandler {
         check(() -> false);
     }
 
+    private void check(BooleanSupplier onlyReads) throws SQLException {
+        checkOwner(manager, owner, onlyReads);
+        if (owner != null) {
+            owner.attempt.checkUsable();
+        }
+        if (closed) {
+            throw new SQLException("the connection is closed", "08003");
+        }
+    }
+
     /**
      * A thread without a transaction may work for one that is not suspended. A suspended transaction may still read, because its
      * entities load their lazy associations on its connection.
      */
-    private void check(BooleanSupplier onlyReads) throws SQLException {
+    static void checkOwner(DecreeTransactionManager manager, JtaTransaction owner, BooleanSupplier onlyReads) throws SQLException {
         JtaTransaction current = manager.current();
         if (current != owner && (owner != null && owner.suspended ? !onlyReads.getAsBoolean() : current != null)) {
             var refused = new RefusedException("this connection was not taken in the thread's current transaction, so its statements "
@@ -197,12 +207,6 @@ final class ConnectionGuard implements InvocationHandler {
                 current.attempt.fail(refused);
             }
             throw new SQLException(refused.getMessage(), "25000", refused);
-        }
-        if (owner != null) {
-            owner.attempt.checkUsable();
-        }
-        if (closed) {
-            throw new SQLException("the connection is closed", "08003");
         }
     }
 
@@ -215,11 +219,11 @@ final class ConnectionGuard implements InvocationHandler {
         return new SQLException(message, "2D000", refused);
     }
 
-    private static boolean isAboutProxy(Object proxy, Method method, Object[] args) {
+    static boolean isAboutProxy(Object proxy, Method method, Object[] args) {
         return method.getDeclaringClass() == Object.class || method.getName().equals("unwrap") && ((Class<?>) args[0]).isInstance(proxy);
     }
 
-    private static Object answerForProxy(Object proxy, Method method, Object[] args, Connection target) {
+    static Object answerForProxy(Object proxy, Method method, Object[] args, Connection target) {
         return switch (method.getName()) {
             case "equals" -> proxy == args[0];
             case "hashCode" -> System.identityHashCode(proxy);
@@ -228,7 +232,7 @@ final class ConnectionGuard implements InvocationHandler {
         };
     }
 
-    private static Object proxy(Class<?> type, InvocationHandler handler) {
+    static Object proxy(Class<?> type, InvocationHandler handler) {
         return Proxy.newProxyInstance(ConnectionGuard.class.getClassLoader(), new Class<?>[] {type}, handler);
     }
 

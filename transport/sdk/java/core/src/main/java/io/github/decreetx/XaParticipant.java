@@ -92,6 +92,14 @@ public final class XaParticipant {
         return XaConnectionGuard.dataSource(this, Objects.requireNonNull(source));
     }
 
+    /**
+     * Returns the handle that a pool should give out for a connection. It refuses statements from any transaction other than the
+     * thread's current one, in which the pool must have enlisted the connection. A suspended transaction may still read.
+     */
+    public static java.sql.Connection guardHandle(DecreeTransactionManager manager, java.sql.Connection connection) {
+        return manager.current() == null ? ConnectionGuard.outside(manager, connection) : new XaHandleGuard(manager, connection).handle;
+    }
+
     BranchId.Namespace namespace() {
         recovery.identified.join();
         return client.namespace();

@@ -14,8 +14,10 @@ import jakarta.jms.MessageProducer;
 import jakarta.jms.Session;
 import jakarta.jms.XASession;
 import jakarta.transaction.Synchronization;
+import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.List;
 import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
 import org.apache.activemq.artemis.core.server.ServerSession;
@@ -28,6 +30,9 @@ import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jms.core.JmsTemplate;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.UnexpectedRollbackException;
+import org.springframework.transaction.support.TransactionTemplate;
 
 @SpringBootTest(classes = JmsRules.Application.class, properties = {
     "decree.xa.connection-factories.broker.bean=jmsConnectionFactory", "decree.xa.data-sources.stock.bean=dataSource"})
@@ -77,6 +82,24 @@ class XaJmsTest extends JmsRules {
     }
 
     @Test
+    void connectionWritesOnlyInItsOwnTransaction() throws Exception {
+        sql.execute("CREATE TABLE owned (id int)");
+        try (var early = sql.getDataSource().getConnection(); var insert = early.prepareStatement("INSERT INTO owned VALUES (1)")) {
+            assertThrows(UnexpectedRollbackException.class, () -> transaction.execute(status -> assertThrows(SQLException.class, insert::execute)));
+            insert.execute();
+        }
+        var inner = new TransactionTemplate(transaction.getTransactionManager());
+        inner.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
+        transaction.execute(outer -> sql.execute((Connection connection) -> {
+            var insert = connection.prepareStatement("INSERT INTO owned VALUES (2)");
+            inner.execute(status -> assertDoesNotThrow(() -> connection.prepareStatement("SELECT id FROM owned").execute()));
+            assertThrows(UnexpectedRollbackException.class, () -> inner.execute(status -> assertThrows(SQLException.class, insert::execute)));
+            return insert.execute();
+        }));
+        assertEquals(List.of(1, 2), sql.queryForList("SELECT id FROM owned ORDER BY id", Integer.class));
+    }
+
+    @Test
     void contextJoinsTransaction() {
         transaction.executeWithoutResult(status -> {
             try (JMSContext context = factory.createContext()) {
@@ -118,6 +141,8 @@ class XaJmsTest extends JmsRules {
             manager.setTransactionTimeout(0);
             manager.rollback();
         }
+        transaction.executeWithoutResult(status -> jms.convertAndSend("late", "next")); // It may reuse the session.
+        assertEquals("next", jms.receiveAndConvert("late"));
         assertEmpty("late");
         assertEquals(0, sql.queryForObject("SELECT count(*) FROM late", Integer.class));
     }

@@ -9,10 +9,7 @@ import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
 import jakarta.transaction.SystemException;
 import java.sql.Connection;
-import java.sql.DatabaseMetaData;
-import java.sql.ResultSet;
 import java.sql.SQLException;
-import java.sql.Statement;
 import java.util.concurrent.atomic.AtomicBoolean;
 import javax.sql.DataSource;
 import javax.sql.XAConnection;
@@ -61,14 +58,14 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
     @Override
     public Connection getConnection() throws SQLException {
         if (manager.getStatus() == Status.STATUS_NO_TRANSACTION) {
-            return pool.getConnection();
+            return XaParticipant.guardHandle(manager, pool.getConnection());
         }
         Lease lease = (Lease) manager.getResource(this);
         if (lease == null) {
             lease = enlist();
             manager.putResource(this, lease);
         }
-        return lease.newHandle();
+        return XaParticipant.guardHandle(manager, lease.newHandle());
     }
 
     private Lease enlist() throws SQLException {
@@ -115,7 +112,7 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
                     case "isClosed" -> closed.get() || connection.isClosed();
                     case "getAutoCommit", "setAutoCommit" -> false;
                     case "isWrapperFor" -> call.args()[0] == XaParticipant.class || (boolean) call.proceed();
-                    default -> forward(call, call.proxy());
+                    default -> call.proceed();
                 };
             });
         }
@@ -123,14 +120,6 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
         private static boolean endsTransaction(XaProxy.Call call) {
             return call.name().equals("commit") || call.name().equals("rollback") && call.args().length == 0
                     || call.name().equals("setAutoCommit") && (boolean) call.args()[0];
-        }
-
-        /** Hides HikariCP's connection, because closing that would return it to the pool in the middle of the transaction. */
-        private static Object forward(XaProxy.Call call, Object handle) throws Throwable {
-            Object result = call.name().equals("getConnection") ? handle : call.proceed();
-            Class<?> type = call.method().getReturnType();
-            boolean hasParent = Statement.class.isAssignableFrom(type) || type == ResultSet.class || type == DatabaseMetaData.class;
-            return hasParent && result != null ? XaProxy.of(type, result, next -> forward(next, handle)) : result;
         }
 
         @Override
