@@ -9,6 +9,7 @@ import io.github.decreetx.DecreeTransactionManager;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.Message;
 import jakarta.jms.MessageListener;
+import jakarta.transaction.Synchronization;
 import java.io.IOException;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
@@ -55,6 +56,13 @@ abstract class JmsRules {
         }
 
         @Bean
+        DefaultJmsListenerContainerFactory withManager(ConnectionFactory factory, JtaTransactionManager manager) {
+            var listeners = withoutManager(factory);
+            listeners.setTransactionManager(manager);
+            return listeners;
+        }
+
+        @Bean
         JmsListenerConfigurer cachingFactory(ConnectionFactory factory, JtaTransactionManager manager, Listener listener) {
             var listeners = withoutManager(factory);
             listeners.setTransactionManager(manager);
@@ -87,6 +95,27 @@ abstract class JmsRules {
         private final Map<String, Integer> deliveries = new ConcurrentHashMap<>();
         @Autowired JmsTemplate jms;
         @Autowired DecreeTransactionManager manager;
+
+        @JmsListener(destination = "flush", containerFactory = "withManager")
+        public void flush(String replyTo) {
+            int delivery = deliveries.merge(replyTo, 1, Integer::sum);
+            sendInFlush(replyTo, delivery > 1);
+        }
+
+        /** Sends from the JTA callback in which Hibernate runs PostPersist methods. */
+        public Void sendInFlush(String queue, boolean commits) {
+            manager.registerInterposedSynchronization(new Synchronization() {
+                @Override
+                public void beforeCompletion() {
+                    jms.convertAndSend(queue, commits ? "committed" : "aborted");
+                    Assert.state(commits, "a constraint is violated");
+                }
+
+                @Override
+                public void afterCompletion(int status) {}
+            });
+            return null;
+        }
 
         @JmsListener(destination = "boot")
         @JmsListener(destination = "withoutManager", containerFactory = "withoutManager")
@@ -151,6 +180,32 @@ abstract class JmsRules {
             return null;
         });
         assertEquals("committed", jms.receiveAndConvert("block"));
+    }
+
+    @Test
+    void sendDuringLastFlushFollowsOutcome() {
+        Listener listener = beans.getBean(Listener.class);
+        assertThrows(RuntimeException.class, () -> transaction.execute(status -> listener.sendInFlush("flushed", false)));
+        assertThrows(RuntimeException.class, () -> decree.block().run(tx -> listener.sendInFlush("flushed", false)));
+        transaction.execute(status -> listener.sendInFlush("flushed", true));
+        decree.block().run(tx -> listener.sendInFlush("flushed", true));
+        jms.convertAndSend("flush", "flushed");
+        for (int i = 0; i < 3; i++) {
+            assertEquals("committed", jms.receiveAndConvert("flushed"));
+        }
+        assertEquals(Map.of(), TransactionSynchronizationManager.getResourceMap());
+    }
+
+    @Test
+    void rollbackUndoesForwardedBatch() {
+        jms.convertAndSend("batch", "tea");
+        jms.convertAndSend("batch", "milk");
+        transaction.executeWithoutResult(status -> {
+            jms.convertAndSend("forwarded", jms.receiveAndConvert("batch"));
+            jms.convertAndSend("forwarded", jms.receiveAndConvert("batch"));
+            status.setRollbackOnly();
+        });
+        assertEmpty("forwarded");
     }
 
     @Test

@@ -1,15 +1,116 @@
 package io.github.decreetx.jmstests;
 
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 
 import com.zaxxer.hikari.HikariDataSource;
+import jakarta.jms.Connection;
+import jakarta.jms.ConnectionFactory;
+import jakarta.jms.JMSException;
+import jakarta.jms.MessageListener;
+import jakarta.jms.Session;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.jms.connection.CachingConnectionFactory;
+import org.springframework.jms.connection.SingleConnectionFactory;
+import org.springframework.jms.core.JmsTemplate;
+import org.springframework.jms.listener.DefaultMessageListenerContainer;
+import org.springframework.util.Assert;
 
-@SpringBootTest(classes = JmsRules.Application.class, properties = "decree.participants.orders=dataSource")
+@SpringBootTest(classes = JmsRules.Application.class, properties = {
+    "decree.participants.orders=dataSource", "decree.excluded-connection-factories=excluded"})
 class LocalJmsTest extends JmsRules {
+    private final List<DefaultMessageListenerContainer> containers = new ArrayList<>();
+
+    private <T> T initialize(String name, T bean) {
+        beans.getAutowireCapableBeanFactory().initializeBean(bean, name);
+        return bean;
+    }
+
+    private DefaultMessageListenerContainer listen(ConnectionFactory source, String queue, MessageListener listener) {
+        var container = new DefaultMessageListenerContainer();
+        container.setConnectionFactory(source);
+        container.setTransactionManager(transaction.getTransactionManager());
+        container.setDestinationName(queue);
+        container.setReceiveTimeout(100);
+        container.setMessageListener(listener);
+        containers.add(initialize(queue, container));
+        container.start();
+        return container;
+    }
+
+    @AfterEach
+    void stopListeners() {
+        containers.forEach(DefaultMessageListenerContainer::shutdown);
+    }
+
+    private ConnectionFactory provider() {
+        return ((CachingConnectionFactory) factory).getTargetConnectionFactory();
+    }
+
+    private Object ask() {
+        jms.convertAndSend("question", "tea?");
+        return jms.receiveAndConvert("answer");
+    }
+
+    @Test
+    void transactionCanWaitForReply() {
+        listen(provider(), "question", message -> jms.convertAndSend("answer", "yes"));
+        assertEquals("yes yes", transaction.execute(status -> ask() + " " + ask()));
+
+        var deliveries = new AtomicInteger();
+        listen(factory, "asking", message -> {
+            jms.convertAndSend("asked", ask() + " " + deliveries.incrementAndGet());
+            Assert.state(deliveries.get() > 1, "try again");
+        });
+        jms.convertAndSend("asking", "tea");
+        assertEquals("yes 2", jms.receiveAndConvert("asked"));
+    }
+
+    @Test
+    void transactedTemplateNeverSendsEarly() {
+        var template = new JmsTemplate(factory);
+        template.setSessionTransacted(true);
+        jms.convertAndSend("unrelated", "tea");
+        transaction.executeWithoutResult(status -> {
+            template.convertAndSend("early", "tea");
+            template.receive("unrelated");
+            status.setRollbackOnly();
+        });
+        assertEmpty("early");
+    }
+
+    @Test
+    void providerWithoutTransactionsUsesOrdinarySessions() {
+        ConnectionFactory refusing = initialize("refusing", new SingleConnectionFactory(provider()) {
+            @Override
+            protected Session getSession(Connection connection, Integer mode) throws JMSException {
+                if (mode == Session.SESSION_TRANSACTED) {
+                    throw new JMSException("SQSSession does not support transacted");
+                }
+                return null;
+            }
+        });
+        var template = new JmsTemplate(refusing);
+        listen(refusing, "ordinary", message -> template.convertAndSend("ordinaryReply", "yes"));
+        transaction.executeWithoutResult(status -> template.convertAndSend("ordinary", "tea"));
+        assertEquals("yes", jms.receiveAndConvert("ordinaryReply"));
+    }
+
+    @Test
+    void listenerOfExcludedFactoryIsUnchanged() {
+        var target = new SingleConnectionFactory(provider());
+        var excluded = initialize("excluded", new CachingConnectionFactory(target));
+        assertFalse(listen(excluded, "idle", message -> { }).isSessionTransacted());
+        assertFalse(listen(target, "idle", message -> { }).isSessionTransacted());
+    }
+
     @Test
     void springBootKeepsItsUsualPools() {
         assertInstanceOf(HikariDataSource.class, beans.getBean(DataSource.class));

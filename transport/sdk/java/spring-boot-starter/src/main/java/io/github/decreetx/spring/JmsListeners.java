@@ -1,5 +1,7 @@
 package io.github.decreetx.spring;
 
+import jakarta.jms.Connection;
+import jakarta.jms.ConnectionFactory;
 import jakarta.jms.Session;
 import java.lang.reflect.Modifier;
 import org.aopalliance.intercept.MethodInterceptor;
@@ -7,6 +9,7 @@ import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.core.InfrastructureProxy;
 import org.springframework.jms.config.DefaultJmsListenerContainerFactory;
 import org.springframework.jms.config.JmsListenerContainerFactory;
 import org.springframework.jms.config.JmsListenerEndpointRegistry;
@@ -14,6 +17,7 @@ import org.springframework.jms.config.MethodJmsListenerEndpoint;
 import org.springframework.jms.listener.DefaultMessageListenerContainer;
 import org.springframework.transaction.annotation.AnnotationTransactionAttributeSource;
 import org.springframework.transaction.jta.JtaTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronizationUtils;
 
 /**
  * Makes transactional listeners acknowledge a message only when their transaction commits. Spring Boot turns transacted sessions
@@ -45,12 +49,13 @@ record JmsListeners(JmsSessions sessions) implements BeanPostProcessor {
     }
 
     private <T> T configure(T candidate, Object endpoint) {
-        if (!(candidate instanceof DefaultMessageListenerContainer container) || AopUtils.isAopProxy(container)) {
+        if (!(candidate instanceof DefaultMessageListenerContainer container) || AopUtils.isAopProxy(container)
+                || sessions.isExcluded(container.getConnectionFactory())) {
             return candidate;
         }
         Object manager = new DirectFieldAccessor(container).getPropertyValue("transactionManager"); // Its getter is protected.
         if (manager instanceof JtaTransactionManager) {
-            container.setSessionTransacted(true);
+            makeTransacted(container);
             container.setTransactionName(JmsSessions.listenerTransaction(container.getConnectionFactory()));
             // A cached session would commit before the transaction. A non-durable subscription keeps it, or it would miss messages.
             if (cachesSession(container) && (!container.isPubSubDomain() || container.isSubscriptionDurable())) {
@@ -61,11 +66,24 @@ record JmsListeners(JmsSessions sessions) implements BeanPostProcessor {
             }
         } else if (manager == null && isTransactional(endpoint)) {
             if (container.getSessionAcknowledgeMode() == Session.AUTO_ACKNOWLEDGE) {
-                container.setSessionTransacted(true);
+                makeTransacted(container);
             }
             sessions.warnOnce();
         }
         return candidate;
+    }
+
+    private void makeTransacted(DefaultMessageListenerContainer container) {
+        ConnectionFactory factory = container.getConnectionFactory();
+        if (!container.isSessionTransacted() && factory != null && !(factory instanceof JmsSessions.Enlisting)) {
+            // Spring binds the session of an InfrastructureProxy to the original factory, where templates look for it.
+            container.setConnectionFactory(XaProxy.like(ConnectionFactory.class, factory, call -> switch (call.name()) {
+                case "getWrappedObject" -> TransactionSynchronizationUtils.unwrapResourceIfNecessary(factory);
+                case "createConnection" -> sessions.transacted((Connection) call.proceed(), true);
+                default -> call.proceed();
+            }, InfrastructureProxy.class));
+        }
+        container.setSessionTransacted(true);
     }
 
     private static boolean cachesSession(DefaultMessageListenerContainer container) {

@@ -4,12 +4,17 @@ import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSException;
 import jakarta.jms.Session;
+import jakarta.transaction.Status;
+import jakarta.transaction.Synchronization;
+import jakarta.transaction.TransactionSynchronizationRegistry;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.jms.connection.JmsResourceHolder;
+import org.springframework.jms.connection.SingleConnectionFactory;
 import org.springframework.jms.connection.SynchedLocalTransactionFailedException;
 import org.springframework.jms.core.JmsTemplate;
 import org.springframework.jms.support.JmsUtils;
@@ -18,6 +23,7 @@ import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionSynchronizationUtils;
 
 /**
  * Gives each transaction a transacted session for every connection factory that it uses. Without XA, the session commits just after
@@ -32,6 +38,8 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
     private final List<ConnectionFactory> excluded = new CopyOnWriteArrayList<>();
     private final CopyOnWriteArrayList<ConnectionFactory> factories = new CopyOnWriteArrayList<>();
     private final AtomicBoolean warned = new AtomicBoolean();
+    private final AtomicBoolean warnedOfRefusal = new AtomicBoolean();
+    private volatile TransactionSynchronizationRegistry registry;
 
     JmsSessions(List<String> excludedNames) {
         this.excludedNames = excludedNames;
@@ -39,13 +47,15 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
 
     /** Returns the name for the transactions of a listener container, which opens its own session with this factory. */
     static String listenerTransaction(ConnectionFactory factory) {
-        return "JMS listener " + System.identityHashCode(factory);
+        return "JMS listener "
+                + System.identityHashCode(factory == null ? null : TransactionSynchronizationUtils.unwrapResourceIfNecessary(factory));
     }
 
     @Override
     public Object postProcessAfterInitialization(Object bean, String name) {
         if (bean instanceof JtaTransactionManager manager) {
             manager.addListener(this);
+            registry = manager.getTransactionSynchronizationRegistry();
         } else if (bean instanceof ConnectionFactory factory) {
             if (excludedNames.contains(name)) {
                 excluded.add(factory);
@@ -60,6 +70,38 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
     private void include(ConnectionFactory factory) {
         if (factory != null && !excluded.contains(factory)) {
             factories.addIfAbsent(factory);
+        }
+    }
+
+    /** Spring Boot gives its listeners the target of a caching factory. */
+    boolean isExcluded(ConnectionFactory factory) {
+        return !factories.contains(factory) && excluded.stream().anyMatch(
+                bean -> bean == factory || bean instanceof SingleConnectionFactory cache && cache.getTargetConnectionFactory() == factory);
+    }
+
+    /**
+     * Returns a connection that opens transacted sessions instead of ordinary ones.
+     *
+     * @param forListener whether a request for a transacted session comes from {@link JmsListeners} and not from the application
+     */
+    Connection transacted(Connection connection, boolean forListener) {
+        return XaProxy.like(Connection.class, connection, call -> {
+            if (!call.name().equals("createSession") || call.args().length != 2) {
+                return call.proceed();
+            }
+            if (connection instanceof Enlisting) {
+                return connection.createSession(true, Session.SESSION_TRANSACTED);
+            }
+            warnOnce();
+            boolean requested = !forListener && (boolean) call.args()[0];
+            return requested ? call.proceed() : JmsLocalSession.open(connection, (int) call.args()[1], this::warnOfRefusal);
+        });
+    }
+
+    private void warnOfRefusal() {
+        if (!warnedOfRefusal.getAndSet(true)) {
+            LogFactory.getLog(JmsSessions.class).warn("A JMS provider refuses transacted sessions, so a rollback does not undo its sends "
+                    + "and receives. To turn this warning off, list its bean in decree.excluded-connection-factories.");
         }
     }
 
@@ -79,6 +121,13 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
         }
     }
 
+    /** Spring has unbound a listener's session by now, but an ORM's callbacks can still send messages during the last flush. */
+    @Override
+    public void beforeCommit(TransactionExecution transaction) {
+        factories.stream().filter(factory -> listenerTransaction(factory).equals(transaction.getTransactionName()))
+                .forEach(factory -> bind(factory, false));
+    }
+
     @Override
     public void afterBlockBegin() {
         factories.forEach(factory -> bind(factory, true));
@@ -86,22 +135,40 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
 
     private void bind(ConnectionFactory factory, boolean block) {
         JmsResourceHolder outer = (JmsResourceHolder) TransactionSynchronizationManager.getResource(factory);
-        if (outer instanceof Binding) {
+        Object key = registry == null ? null : registry.getTransactionKey();
+        if (outer instanceof Binding other && Objects.equals(other.key, key)) {
             return; // Spring Boot also adds this listener to the manager, so it can be called twice.
         }
-        if (TransactionSynchronizationManager.isSynchronizationActive() && (factory instanceof Enlisting || !isTransacted(outer))) {
-            Binding binding = new Binding(factory, outer, block);
+        boolean needed = factory instanceof Enlisting || outer == null || outer instanceof Binding || !isTransacted(outer.getSession());
+        if (needed && TransactionSynchronizationManager.isSynchronizationActive()) {
+            Binding binding = new Binding(factory, outer, key, block);
+            if (key != null && registry.getTransactionStatus() == Status.STATUS_ACTIVE) {
+                registry.registerInterposedSynchronization(new Unbinder(binding));
+            }
             TransactionSynchronizationManager.registerSynchronization(binding);
             binding.resume();
         }
     }
 
     /** A listener's own transacted session stays in use, because it commits the replies together with the received message. */
-    private static boolean isTransacted(JmsResourceHolder holder) {
+    private static boolean isTransacted(Session session) {
         try {
-            return holder != null && holder.getSession() != null && holder.getSession().getTransacted();
+            return session != null && session.getTransacted();
         } catch (JMSException e) {
             return true; // The session is broken, so a send will report the error.
+        }
+    }
+
+    /** Ends a binding after the last flush, and before the JTA callbacks that run outside the transaction. */
+    private record Unbinder(Binding binding) implements Synchronization {
+        @Override
+        public void beforeCompletion() {}
+
+        @Override
+        public void afterCompletion(int status) {
+            if (TransactionSynchronizationManager.getResource(binding.factory) == binding) {
+                binding.unbind();
+            }
         }
     }
 
@@ -109,29 +176,37 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
     private final class Binding extends JmsResourceHolder implements TransactionSynchronization {
         private final ConnectionFactory factory;
         private final JmsResourceHolder outer;
+        private final Object key;
         private final boolean block;
         private boolean completing;
         private boolean committed;
 
-        Binding(ConnectionFactory factory, JmsResourceHolder outer, boolean block) {
+        Binding(ConnectionFactory factory, JmsResourceHolder outer, Object key, boolean block) {
             super(factory);
             this.factory = factory;
             this.outer = outer;
+            this.key = key;
             this.block = block;
         }
 
         @Override
+        public Connection getConnection() {
+            try {
+                if (super.getConnection() == null) {
+                    addConnection(transacted(factory.createConnection(), false));
+                }
+                return super.getConnection();
+            } catch (JMSException e) {
+                throw JmsUtils.convertJmsAccessException(e);
+            }
+        }
+
+        /** A template opens the session with its own settings, except in a block's last flush, which runs after Spring's scope. */
+        @Override
         public Session getSession() {
             try {
-                if (getConnection() == null) {
-                    addConnection(factory.createConnection());
-                }
-                if (super.getSession() == null) {
-                    Connection connection = getConnection();
-                    addSession(connection.createSession(true, Session.SESSION_TRANSACTED), connection);
-                    if (!(connection instanceof Enlisting)) {
-                        warnOnce();
-                    }
+                if (super.getSession() == null && !TransactionSynchronizationManager.isSynchronizationActive()) {
+                    addSession(getConnection().createSession(false, Session.AUTO_ACKNOWLEDGE), getConnection());
                 }
                 return super.getSession();
             } catch (JMSException e) {
@@ -164,17 +239,19 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
             return HIGHEST_PRECEDENCE;
         }
 
-        @Override
-        public void beforeCompletion() {
+        void unbind() {
             expose(outer);
             completing = true;
         }
 
         @Override
         public void afterCommit() {
+            unbind();
             committed = true;
             try {
-                commitAll();
+                if (isTransacted(super.getSession())) {
+                    commitAll();
+                }
             } catch (JMSException e) {
                 throw new SynchedLocalTransactionFailedException("The transaction has committed, but its JMS session has not", e);
             }
@@ -182,6 +259,7 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
 
         @Override
         public void afterCompletion(int status) {
+            unbind();
             try {
                 // A joined block never learns its outcome, so it would otherwise lose every message that it sends.
                 if (!committed && (status == STATUS_COMMITTED || block && status == STATUS_UNKNOWN)) {

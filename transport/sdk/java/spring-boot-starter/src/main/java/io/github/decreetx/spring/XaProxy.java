@@ -1,15 +1,18 @@
 package io.github.decreetx.spring;
 
 import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.lang.reflect.Proxy;
 import java.util.Arrays;
+import java.util.stream.Stream;
 import org.springframework.aop.support.AopUtils;
+import org.springframework.util.ClassUtils;
 
 /** Intercepts the calls to an object of a JDBC driver or a JMS provider. */
 interface XaProxy {
     Object handle(Call call) throws Throwable;
 
-    record Call(Object proxy, Object target, Method method, Object[] args) {
+    record Call(Object target, Method method, Object[] args) {
         String name() {
             return method.getName();
         }
@@ -17,6 +20,13 @@ interface XaProxy {
         Object proceed() throws Throwable {
             return AopUtils.invokeJoinpointUsingReflection(target, method, args);
         }
+    }
+
+    /** Like {@link #of}, but the proxy also has the target's public interfaces. */
+    static <T> T like(Class<T> type, T target, XaProxy handler, Class<?>... others) {
+        Class<?>[] own = ClassUtils.getAllInterfacesForClass(target.getClass(), XaProxy.class.getClassLoader());
+        return of(type, target, handler, Stream.concat(Stream.of(own), Stream.of(others)).distinct()
+                .filter(other -> other != type && Modifier.isPublic(other.getModifiers())).toArray(Class<?>[]::new));
     }
 
     /** Returns a proxy that implements the given interfaces and is equal only to itself. */
@@ -27,7 +37,7 @@ interface XaProxy {
             case "equals" -> proxy == args[0];
             case "hashCode" -> System.identityHashCode(proxy);
             case "toString" -> target.toString();
-            default -> handler.handle(new Call(proxy, target, method, args == null ? new Object[0] : args));
+            default -> handler.handle(new Call(target, method, args == null ? new Object[0] : args));
         }));
     }
 }
