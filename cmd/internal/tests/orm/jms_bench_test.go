@@ -16,12 +16,12 @@ import (
 // pooled-jms and Agroal, and each has its own broker and database. Each iteration times a backlog on
 // both, so a change in the machine's load affects both. The figures are medians of the iterations.
 func BenchmarkJMS(b *testing.B) {
-	const listeners, backlog = 10, 500 // Agroal's pool has 10 connections.
+	const listeners, backlog, warmUp = 10, 500, 10_000 // Agroal's pool has 10 connections.
 	links := &network{t: b}
 	start := func(b *testing.B, config testcluster.Config, manager string, args ...string) *jmsWorld {
 		w := startJMSWorld(b, startWorld(b, databases.Postgres, config), buildJMSProject(b, manager+",agroal"), "JDK_JAVA_OPTIONS=")
 		w.startWorker(b, manager, listeners, args...)
-		for range springWarmUp / backlog {
+		for range warmUp / backlog {
 			w.rate(b, backlog)
 		}
 		return w
