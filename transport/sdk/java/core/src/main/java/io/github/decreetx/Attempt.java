@@ -126,11 +126,11 @@ final class Attempt implements DecreeTransaction {
         }
     }
 
-    /** Gives a connection another participant's name, unless decree already knows it under its first one. */
-    void rename(Branch branch, ParticipantDataSource renamed) {
+    /** Renames a router's first connection if it and the second one are both participants, unless decree already knows its name. */
+    void rename(Branch branch, ParticipantDataSource renamed, String second) {
         lock.lock();
         try {
-            branches.rename(branch, renamed);
+            branches.rename(branch, renamed, second);
         } finally {
             lock.unlock();
         }

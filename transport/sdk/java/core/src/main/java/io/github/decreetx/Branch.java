@@ -1,5 +1,6 @@
 package io.github.decreetx;
 
+import java.sql.BatchUpdateException;
 import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.SQLException;
@@ -16,6 +17,8 @@ import java.util.function.Function;
  * at any time before the commit. Only {@link #killOnce} and {@link #use} may be called without the lock of its Attempt.
  */
 final class Branch {
+    private static final String HAS_WRITTEN = "SELECT (txid_current_if_assigned() IS NOT NULL)::int";
+
     /** PLAIN is an ordinary JDBC transaction, which only PostgreSQL can still prepare. */
     private enum State { NEW, PLAIN, LOCAL, BEGUN, PREPARING, PREPARED, ENDED }
 
@@ -86,7 +89,7 @@ final class Branch {
         }
         Boolean serializable = isSerializable.apply(source.name);
         if (serializable == null) {
-            return !postgres || connection.getTransactionIsolation() != Connection.TRANSACTION_SERIALIZABLE;
+            return !postgres || source.state.optional || connection.getTransactionIsolation() != Connection.TRANSACTION_SERIALIZABLE;
         }
         return readOnly && !serializable; // decree must validate even the reads of a serializable participant.
     }
@@ -112,12 +115,52 @@ final class Branch {
         }
     }
 
-    /** Records that the application creates or runs a statement. The text is null if the call has none. */
-    void recordStatement(String text, boolean updates) {
+    /** Records that the application creates or runs a statement. */
+    void recordStatement() {
         hasStatements = true;
-        if (state == State.PLAIN && !postgres && !mayHaveWritten) {
-            mayHaveWritten = updates || text != null && !SqlText.onlyReads(text);
+    }
+
+    /** Runs a statement of the application, and records whether a reader has written. The text is empty if it is unknown. */
+    Object runStatement(String text, Action<Object> call) throws SQLException {
+        if (state != State.PLAIN || postgres) {
+            return isOptional() && !SqlText.controlsTransaction(text) ? runInSavepoint(call) : call.run();
         }
+        boolean writes = mayHaveWritten || !SqlText.onlyReads(text);
+        mayHaveWritten |= writes && !isOptional(); // A failed batch can leave rows behind.
+        Object result = call.run();
+        mayHaveWritten = writes;
+        return result;
+    }
+
+    /** Code with a pool of its own expects autocommit, where an error undoes one statement. PostgreSQL would undo all of them. */
+    private Object runInSavepoint(Action<Object> call) throws SQLException {
+        execute(List.of("SAVEPOINT decree_statement"));
+        try {
+            Object result = call.run();
+            mayHaveWritten = database.ask(connection, HAS_WRITTEN + ";RELEASE decree_statement").equals("1");
+            return result;
+        } catch (SQLException e) {
+            attempt("ROLLBACK TO decree_statement;RELEASE decree_statement");
+            if (mayHaveWritten || !"25001".equals(e.getSQLState()) || e instanceof BatchUpdateException) {
+                throw e;
+            }
+        }
+        connection.setAutoCommit(true); // A statement such as CREATE DATABASE cannot run in a transaction.
+        try {
+            return call.run();
+        } finally {
+            connection.setAutoCommit(false);
+        }
+    }
+
+    /** Returns whether this connection is no participant's, and may commit separately. */
+    boolean isOptional() {
+        return state == State.PLAIN && source.state.optional;
+    }
+
+    /** Returns whether the transaction can commit even if this connection fails. */
+    boolean isDispensable() {
+        return isOptional() && !mayHaveWritten;
     }
 
     boolean hasStatements() {
@@ -126,15 +169,17 @@ final class Branch {
 
     /** Returns whether an error has ended a transaction whose commit would still succeed, with only the later statements. */
     boolean isLostAfter(SQLException error) {
-        return state == State.PLAIN && !postgres && SqlErrors.endsTransaction(error);
+        return state == State.PLAIN && !postgres && !isDispensable() && SqlErrors.endsTransaction(error);
     }
 
     /** Returns whether a reader has changed or locked rows. Only PostgreSQL can be asked; elsewhere its statements decide. */
     boolean hasWritten() throws SQLException {
         inUse.lock();
         try {
-            return postgres ? used && database.ask(connection, "SELECT (txid_current_if_assigned() IS NOT NULL)::int").equals("1")
-                    : mayHaveWritten && !(database.mysql && readOnly && connection.isReadOnly());
+            if (postgres) {
+                mayHaveWritten = used && database.ask(connection, HAS_WRITTEN).equals("1");
+            }
+            return mayHaveWritten && !(database.mysql && readOnly && connection.isReadOnly());
         } finally {
             inUse.unlock();
         }
@@ -157,16 +202,17 @@ final class Branch {
     /** MySQL accepts a new level at any time, but applies it only to the next transaction. An empty one therefore starts again. */
     void setIsolation(int level) throws SQLException {
         State before = state;
+        if (database.mysql) {
+            highestIsolation = Math.max(highestIsolation, connection.getTransactionIsolation());
+        }
         if (!database.mysql || before == State.PLAIN && !hasStatements) {
             connection.setTransactionIsolation(level);
         } else if (hasStatements) {
-            highestIsolation = Math.max(highestIsolation, connection.getTransactionIsolation());
             if (level > highestIsolation) {
-                throw new SQLException("MySQL cannot raise the isolation level of a running transaction; set it before the first statement", "25001");
+                source.warnOnce("MySQL cannot raise the isolation level of a running transaction. Set it before the first statement.");
             }
             connection.setTransactionIsolation(level);
         } else {
-            highestIsolation = connection.getTransactionIsolation();
             connection.setTransactionIsolation(level);
             rollback();
             state = before;

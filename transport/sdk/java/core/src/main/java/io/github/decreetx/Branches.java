@@ -72,7 +72,10 @@ final class Branches {
         place(branch);
     }
 
-    void rename(Branch branch, ParticipantDataSource renamed) {
+    void rename(Branch branch, ParticipantDataSource renamed, String second) {
+        if (!isRegistered(second) || !isRegistered(renamed.name)) {
+            return;
+        }
         if (readers.contains(branch)) {
             branch.source = renamed;
         } else if (!protocol.begun()) {
@@ -80,6 +83,14 @@ final class Branches {
             branch.source = renamed;
             claim(renamed.name);
         }
+    }
+
+    private boolean isRegistered(String participant) {
+        return protocol.isSerializable(participant) != null;
+    }
+
+    private boolean isNameTaken(Branch reader) {
+        return !reader.source.declared && participants.contains(reader.source.name);
     }
 
     void enlist(XAResource resource, Supplier<XaParticipant> owner) {
@@ -97,7 +108,7 @@ final class Branches {
 
     void place(Branch branch) throws SQLException {
         readers.add(branch);
-        if (branch.startsAsReader(protocol::isSerializable)) {
+        if (isNameTaken(branch) || branch.startsAsReader(protocol::isSerializable)) {
             branch.startPlain(settings.isolation());
         } else {
             promote(branch);
@@ -105,6 +116,10 @@ final class Branches {
     }
 
     private void promote(Branch reader) throws SQLException {
+        if (isNameTaken(reader)) {
+            throw new RefusedException("a transaction wrote to a second database, and both would be the participant \"" + reader.source.name
+                    + "\"; make each pool a participant instead of their router");
+        }
         branches.add(reader);
         readers.remove(reader);
         if (reader.canPrepare()) {
@@ -145,9 +160,21 @@ final class Branches {
 
     /** Does everything that comes before the decision, and returns true if {@link #commitLocally} can make it without decree. */
     boolean prepare(boolean hasAddedBranches) throws SQLException {
+        List<Branch> writers = new ArrayList<>();
         for (Branch reader : readers) {
-            if (reader.hasWritten()) {
-                promote(reader);
+            runOrDrop(reader, () -> {
+                if (reader.hasWritten()) {
+                    writers.add(reader);
+                }
+            });
+        }
+        boolean alone = !hasAddedBranches && !protocol.begun() && branches.size() + writers.size() + xa.size() == 1;
+        for (Branch writer : writers) {
+            if (alone || !writer.isOptional() || writer.canPrepare() && isRegistered(writer.source.name) && !isNameTaken(writer)) {
+                promote(writer);
+            } else {
+                writer.source.warnOnce("This pool is not a known participant, so its writes commit just before the rest of a transaction, "
+                        + "which is not atomic. Register a participant with this name, or list the bean in decree.excluded-data-sources.");
             }
         }
         xa.endWork();
@@ -158,9 +185,23 @@ final class Branches {
             xa.prepare();
         }
         for (Branch reader : readers) {
-            reader.endReader();
+            runOrDrop(reader, reader::endReader);
         }
         return local;
+    }
+
+    private void runOrDrop(Branch reader, Branch.Step step) throws SQLException {
+        try {
+            step.run();
+        } catch (SQLException e) {
+            if (!reader.isDispensable()) {
+                throw e;
+            }
+            reader.source.warnOnce("A connection failed after it had run only queries, so its transaction continues without it.");
+            reader.rollback();
+            reader.release();
+            readers.remove(reader);
+        }
     }
 
     /** Commits the only resource. In test mode there can be several, which commit in turn. */

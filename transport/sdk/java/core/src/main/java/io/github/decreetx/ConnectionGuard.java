@@ -8,15 +8,18 @@ import java.sql.Connection;
 import java.sql.DatabaseMetaData;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Savepoint;
 import java.sql.Statement;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.BooleanSupplier;
+import java.util.function.Consumer;
 
 /** Stands between the application and a connection, and refuses every statement that would run in the wrong transaction or end it. */
 final class ConnectionGuard implements InvocationHandler {
     static final Set<String> WRITES = Set.of("addBatch", "insertRow", "updateRow", "deleteRow");
+    private static final Set<String> LOCAL_CONTROL = Set.of("getAutoCommit", "setAutoCommit", "commit");
 
     private final DecreeTransactionManager manager;
     /** These two are null for a connection that was taken outside a transaction. */
@@ -24,24 +27,29 @@ final class ConnectionGuard implements InvocationHandler {
     private final Branch branch;
     private final Connection target;
     private final Connection handle;
+    /** Receives the SQL of each statement. It may be null. */
+    private final Consumer<String> onStatement;
     /** The open statements, each with the SQL that it was prepared with, or with an empty string. */
     private final Map<Statement, String> statements = new ConcurrentHashMap<>();
     private volatile boolean closed;
+    /** Where the application's own transaction on a private pool began, or null. */
+    private volatile Savepoint localStart;
 
-    private ConnectionGuard(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Connection target) {
+    private ConnectionGuard(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Connection target, Consumer<String> onStatement) {
         this.manager = manager;
         this.owner = owner;
         this.branch = branch;
         this.target = target;
+        this.onStatement = onStatement;
         handle = (Connection) proxy(Connection.class, this);
     }
 
     static Connection outside(DecreeTransactionManager manager, Connection connection) {
-        return new ConnectionGuard(manager, null, null, connection).handle;
+        return new ConnectionGuard(manager, null, null, connection, null).handle;
     }
 
-    static Connection inside(DecreeTransactionManager manager, JtaTransaction owner, Branch branch) {
-        return new ConnectionGuard(manager, owner, branch, branch.connection).handle;
+    static Connection inside(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Consumer<String> onStatement) {
+        return new ConnectionGuard(manager, owner, branch, branch.connection, onStatement).handle;
     }
 
     /** Returns a connection that takes the real one only when it is needed, as a lazy proxy in front of a router would. */
@@ -90,6 +98,10 @@ final class ConnectionGuard implements InvocationHandler {
         if (owner == null) {
             return forward(target, method, args);
         }
+        if (branch.isOptional() && !branch.source.state.routed
+                && (LOCAL_CONTROL.contains(name) || name.equals("rollback") && args == null && localStart != null)) {
+            return name.equals("getAutoCommit") ? (Object) (localStart == null) : branch.use(this::check, null, () -> controlLocal(name, args));
+        }
         switch (name) {
             case "close":
                 closed = true;
@@ -128,6 +140,19 @@ final class ConnectionGuard implements InvocationHandler {
         }
     }
 
+    /** Runs the application's own transaction on a private pool. Its rollback must keep the writes that came before it. */
+    private Object controlLocal(String call, Object[] args) throws SQLException {
+        if (call.equals("rollback")) {
+            target.rollback(localStart);
+        } else if (args != null && !(Boolean) args[0]) {
+            localStart = localStart != null ? localStart : target.setSavepoint();
+        } else if (call.equals("commit") || localStart != null) {
+            target.commit();
+            localStart = call.equals("commit") ? target.setSavepoint() : null;
+        }
+        return null;
+    }
+
     /** Wraps the objects that can run SQL or lead back to the connection. The parent is the statement that it came from, or null. */
     private Object wrap(Class<?> type, Object value, Object parent) {
         if (type == Connection.class) {
@@ -164,13 +189,16 @@ final class ConnectionGuard implements InvocationHandler {
         if (branch.postgres && sql != null && SqlText.closesAllCursors(sql)) {
             branch.closedAllCursors = true;
         }
-        boolean updates = WRITES.contains(method.getName());
-        BooleanSupplier onlyReads = () -> method.getName().equals("createStatement")
-                || !updates && SqlText.onlyReads(sql != null ? sql : statements.getOrDefault(receiver, ""));
+        if (onStatement != null && sql != null) {
+            onStatement.accept(sql);
+        }
+        String text = WRITES.contains(method.getName()) ? "" : sql != null ? sql : statements.getOrDefault(receiver, "");
+        BooleanSupplier onlyReads = () -> method.getName().equals("createStatement") || SqlText.onlyReads(text);
+        Branch.Action<Object> call = () -> forward(receiver, method, args);
         return branch.use(() -> check(onlyReads), receiver instanceof Statement statement ? statement : null, () -> {
-            branch.recordStatement(sql, updates);
+            branch.recordStatement();
             try {
-                return forward(receiver, method, args);
+                return receiver == target || method.getName().equals("addBatch") ? call.run() : branch.runStatement(text, call);
             } catch (SQLException e) {
                 if (branch.isLostAfter(e)) {
                     owner.attempt.fail(new AbortedException(null, "database", String.valueOf(e.getMessage()), SqlErrors.isRetryable(e), e));

@@ -60,7 +60,18 @@ final class Database {
             return true;
         }
         String system = "SELECT system_identifier FROM pg_control_system()";
-        return isReadOnly(own) && (!postgres || ask(own, system).equals(ask(other, system)));
+        return (isReadOnly(own) || mysql && rejectsWrites(own)) && (!postgres || ask(own, system).equals(ask(other, system)));
+    }
+
+    /** Many MySQL replicas are protected only by read_only, or by the privileges of their user. */
+    private boolean rejectsWrites(Connection connection) throws SQLException {
+        boolean onlyReads = true;
+        try (Statement statement = unfiltered(connection).createStatement(); ResultSet grants = statement.executeQuery("SHOW GRANTS")) {
+            while (grants.next()) {
+                onlyReads &= grants.getString(1).matches("GRANT ((USAGE|SELECT|PROCESS|SHOW \\w+|REPLICATION \\w+),? )+ON .*");
+            }
+        }
+        return onlyReads || ask(connection, "SELECT @@read_only").matches("1|ON");
     }
 
     /** Returns the connection for the library's own statements, which Druid's SQL firewall cannot parse. The application's stay filtered. */
@@ -83,9 +94,11 @@ final class Database {
         return connection.isWrapperFor(type) ? ConnectionGuard.forward(connection.unwrap(type), method, args) : null;
     }
 
-    /** Runs a query that returns one value. */
+    /** Returns the one value of a query. On PostgreSQL, other statements can follow it. */
     String ask(Connection connection, String query) throws SQLException {
-        try (Statement statement = unfiltered(connection).createStatement(); ResultSet row = statement.executeQuery(query)) {
+        try (Statement statement = unfiltered(connection).createStatement()) {
+            statement.execute(query);
+            ResultSet row = statement.getResultSet();
             row.next();
             return row.getString(1);
         }

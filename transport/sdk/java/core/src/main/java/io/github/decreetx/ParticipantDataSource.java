@@ -4,6 +4,9 @@ import java.io.PrintWriter;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Consumer;
 import java.util.logging.Logger;
 import javax.sql.DataSource;
 
@@ -26,11 +29,15 @@ public final class ParticipantDataSource implements DataSource {
 
     /** All sources that a router creates for one pool share this. */
     static final class PoolState {
-        private final boolean routed;
+        final boolean routed;
+        /** Whether the pool may commit separately from other resources if its participant is not registered. */
+        final boolean optional;
+        private final Set<String> warnings = ConcurrentHashMap.newKeySet();
         private volatile Database database;
 
-        PoolState(boolean routed) {
+        PoolState(boolean routed, boolean optional) {
             this.routed = routed;
+            this.optional = optional;
         }
     }
 
@@ -46,7 +53,7 @@ public final class ParticipantDataSource implements DataSource {
     }
 
     ParticipantDataSource(String name, DataSource pool, DecreeTransactionManager manager) {
-        this(name, pool, manager, true, new PoolState(false));
+        this(name, pool, manager, true, new PoolState(false, false));
     }
 
     ParticipantDataSource(String name, DataSource pool, DecreeTransactionManager manager, boolean declared, PoolState state) {
@@ -58,11 +65,11 @@ public final class ParticipantDataSource implements DataSource {
     }
 
     /**
-     * Wraps a pool that need not be a participant. Any transaction can read it, and one that uses nothing else can write to it.
-     * The name has to be registered only for a write that commits together with another resource.
+     * Wraps a pool that need not be a participant. It commits and rolls back with the thread's transaction, but a commit together
+     * with another resource is atomic only if the name is registered.
      */
     public static ParticipantDataSource undeclared(Decree decree, String name, DataSource pool) {
-        return new ParticipantDataSource(name, pool, decree.transactionManager(), false, new PoolState(false));
+        return new ParticipantDataSource(name, pool, decree.transactionManager(), false, new PoolState(false, true));
     }
 
     /** Returns false if {@link #undeclared} has created this source. */
@@ -73,6 +80,13 @@ public final class ParticipantDataSource implements DataSource {
     /** Says that the pool routes between other pools. Call it before the first transaction. */
     public void setRouter(Router router) {
         routing = new Routing(this, router);
+    }
+
+    /** Tells a router that an ORM has queued a write, which belongs in the pool that the thread has chosen now. */
+    public void recordQueuedWrite() {
+        if (routing != null && manager.current() != null) {
+            routing.recordQueuedWrite(manager.current());
+        }
     }
 
     /** Returns the name under which the database is registered with decree. */
@@ -91,7 +105,7 @@ public final class ParticipantDataSource implements DataSource {
         }
         Branch.Action<Connection> enlist = () -> {
             try {
-                return routing != null ? routing.connect(transaction) : guard(transaction, transaction.attempt.branchFor(this));
+                return routing != null ? routing.connect(transaction) : guard(transaction, transaction.attempt.branchFor(this), null);
             } catch (AlreadyEnlisted e) {
                 return e.connection;
             }
@@ -107,8 +121,14 @@ public final class ParticipantDataSource implements DataSource {
         return ConnectionGuard.outside(manager, pool.getConnection(user, password));
     }
 
-    Connection guard(JtaTransaction transaction, Branch branch) {
-        return ConnectionGuard.inside(manager, transaction, branch);
+    Connection guard(JtaTransaction transaction, Branch branch, Consumer<String> onStatement) {
+        return ConnectionGuard.inside(manager, transaction, branch, onStatement);
+    }
+
+    void warnOnce(String message) {
+        if (state.warnings.add(message)) {
+            System.getLogger(Decree.class.getName()).log(System.Logger.Level.WARNING, "DataSource \"" + name + "\": " + message);
+        }
     }
 
     ParticipantDataSource currentTarget() throws SQLException {

@@ -18,6 +18,11 @@ public interface Router {
     /** Returns the choice for the calling thread, or null if the thread has made none and there is no default. */
     Route route() throws SQLException;
 
+    /** Returns whether a write to this pool may commit separately from other resources if its participant is not registered. */
+    default boolean isOptional(DataSource pool) {
+        return false;
+    }
+
     /** Returns whether the choice is made at a connection's first statement instead of in getConnection. */
     default boolean isLazy() {
         return false;

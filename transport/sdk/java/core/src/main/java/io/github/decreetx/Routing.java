@@ -30,11 +30,14 @@ final class Routing {
     }
 
     /** The first choice of a router in one transaction. */
-    private static final class FirstUse implements Synchronization {
+    private final class FirstUse implements Synchronization {
         final Router.Route route;
         final Branch branch;
         volatile boolean onlyDatabase = true;
         volatile boolean flushing;
+        /** The router's choices when an ORM last queued a write and when the commit began. Both can be null. */
+        volatile Router.Route queued;
+        volatile Router.Route atCommit;
 
         FirstUse(Router.Route route, Branch branch) {
             this.route = route;
@@ -44,6 +47,11 @@ final class Routing {
         @Override
         public void beforeCompletion() {
             flushing = true;
+            atCommit = peek();
+            if (onlyDatabase && queued != null && !queued.fallback() && queued.pool() != route.pool() && !queued.equals(atCommit)) {
+                front.warnOnce("An entity was saved under a lookup key that changed again before the commit, so it goes to the "
+                        + "transaction's first database. Flush before you change the key.");
+            }
         }
 
         @Override
@@ -66,13 +74,38 @@ final class Routing {
             }
             return route.source().getConnection();
         }
-        return front.guard(transaction, branchFor(transaction, route));
+        Branch branch = branchFor(transaction, route);
+        return front.guard(transaction, branch, sql -> warnIfKeyIsIgnored((FirstUse) transaction.resources.get(this), route, sql));
     }
 
-    /** A method often clears its tenant before it returns, which is before JPA flushes. */
+    /** This cannot be an error, because an application may keep a connection on purpose while it changes the key. */
+    private void warnIfKeyIsIgnored(FirstUse first, Router.Route taken, String sql) {
+        Router.Route now = first != null && first.onlyDatabase && taken != null && !SqlText.onlyReads(sql) ? peek() : null;
+        if (now != null && !now.fallback() && now.pool() != taken.pool() && now.pool() != first.route.pool()) {
+            front.warnOnce("The lookup key has changed, but a write went to the transaction's first database, because JdbcTemplate or other code "
+                    + "kept its connection. To use two shards, give each a template on its own DelegatingDataSource.");
+        }
+    }
+
+    void recordQueuedWrite(JtaTransaction transaction) {
+        if (transaction.resources.get(this) instanceof FirstUse first && !first.flushing) {
+            first.queued = peek();
+        }
+    }
+
+    /** Returns the router's choice or null. The application has not asked for a connection, so it must not get the router's error. */
+    private Router.Route peek() {
+        try {
+            return router.route();
+        } catch (SQLException | RuntimeException e) {
+            return null;
+        }
+    }
+
+    /** A method often clears or restores its tenant before JPA flushes. A key under which nothing was queued does not move the flush. */
     private boolean keepsFirst(JtaTransaction transaction, Router.Route route) {
         return transaction.resources.get(this) instanceof FirstUse first && first.onlyDatabase
-                && (route == null || route.fallback() && first.flushing);
+                && (route == null || first.flushing && (route.fallback() || route.equals(first.atCommit) && !route.equals(first.queued)));
     }
 
     private Branch branchFor(JtaTransaction transaction, Router.Route route) throws SQLException {
@@ -96,17 +129,13 @@ final class Routing {
         if (target.sharesPoolWith(first.branch.source) || front.declared && mirrors(target, first.branch)) {
             return first.branch;
         }
-        if (first.onlyDatabase) {
-            first.onlyDatabase = false;
+        first.onlyDatabase = false;
+        if (first.branch.source.declared) {
             try {
-                attempt.rename(first.branch, target(first.route, false));
+                attempt.rename(first.branch, target(first.route, false), target.name);
             } catch (RejectedException e) {
                 attempt.fail(e);
             }
-        }
-        if (target.name.equals(first.branch.source.name)) {
-            attempt.fail(new RefusedException("the router of \"" + front.name + "\" chose a second database in one transaction, and both "
-                    + "would be the participant \"" + target.name + "\"; make each of its pools a participant instead of the router"));
         }
         return attempt.branchFor(target);
     }
@@ -124,7 +153,7 @@ final class Routing {
     private ParticipantDataSource target(Router.Route route, boolean declared) {
         String name = declared ? front.name : Objects.requireNonNullElse(route.key(), front.name);
         return new ParticipantDataSource(name, route.source(), front.manager, declared,
-                pools.computeIfAbsent(route.pool(), pool -> new ParticipantDataSource.PoolState(true)));
+                pools.computeIfAbsent(route.pool(), pool -> new ParticipantDataSource.PoolState(true, router.isOptional(pool))));
     }
 
     private Router.Route required(Router.Route route) throws SQLException {

@@ -10,6 +10,7 @@ final class SqlText {
     private static final Pattern ENDING =
             Pattern.compile("(?:commit|end|abort|prepare transaction(?! as | \\()|rollback(?!(?: work| transaction)? to )) ");
     private static final Pattern CLOSE_ALL = Pattern.compile("close all ");
+    private static final Pattern CONTROL = Pattern.compile("(?:savepoint|release|rollback|set transaction) ");
     private static final Pattern FUNCTION = Pattern.compile("create (or replace )?(function|procedure) ");
     private static final Pattern QUERY = Pattern.compile("(?:select|with|values|show|\\() ");
     private static final Pattern CHANGE = Pattern.compile("\\b(?:insert|update|delete|merge|into)\\b|;\\s*\\S");
@@ -47,6 +48,11 @@ final class SqlText {
     static boolean onlyReads(String sql) {
         String lower = sql.toLowerCase(Locale.ROOT);
         return new SqlText(lower).scan(false, QUERY) && !CHANGE.matcher(lower).find();
+    }
+
+    /** Returns whether a savepoint around the text would change its meaning. */
+    static boolean controlsTransaction(String sql) {
+        return new SqlText(sql.toLowerCase(Locale.ROOT)).scan(true, CONTROL);
     }
 
     static boolean closesAllCursors(String sql) {

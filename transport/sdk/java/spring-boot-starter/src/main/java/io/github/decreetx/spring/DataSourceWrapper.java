@@ -64,22 +64,33 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
         if (participants.isEmpty()) {
             boolean unchecked = SpringRouter.find(pool) instanceof AbstractRoutingDataSource || started || properties.getObject().testMode()
                     || beans.containsBeanDefinition(name) && beans.isPrototype(name);
-            return unchecked && !isCovered(pool) && canReplace(pool, name) ? keepClass(pool, undeclared(name, pool)) : bean;
+            return unchecked && !isCovered(pool) && canReplace(pool, name) ? keepClass(pool, undeclared(name, pool, initialShards(pool))) : bean;
         }
         if (participants.size() > 1) {
             throw new IllegalStateException("decree.participants gives the bean \"" + name + "\" several names: " + participants);
         }
         ParticipantDataSource wrapper = decree.getObject().dataSource(participants.get(0), pool);
         if (SpringRouter.find(pool) != null) {
-            wrapper.setRouter(new SpringRouter(pool, target -> false));
+            wrapper.setRouter(new SpringRouter(pool, target -> false, target -> false));
         }
         return keepClass(pool, wrapper);
     }
 
-    DataSource undeclared(String name, DataSource pool) {
+    private List<DataSource> initialShards(DataSource source) {
+        try {
+            return !started && SpringRouter.find(source) instanceof AbstractRoutingDataSource router
+                    ? List.copyOf(router.getResolvedDataSources().values()) : List.of();
+        } catch (IllegalStateException e) {
+            return List.of(); // The router keeps its pools elsewhere.
+        }
+    }
+
+    /** A write to one of the shards commits atomically or not at all. Any other pool may commit separately. */
+    DataSource undeclared(String name, DataSource pool, List<DataSource> shards) {
         ParticipantDataSource wrapper = ParticipantDataSource.undeclared(decree.getObject(), name, pool);
         if (SpringRouter.find(pool) != null) {
-            wrapper.setRouter(new SpringRouter(pool, target -> isExcluded(target) || takesPart(target, ParticipantDataSource::isDeclared)));
+            wrapper.setRouter(new SpringRouter(pool, target -> isExcluded(target) || takesPart(target, ParticipantDataSource::isDeclared),
+                    target -> !shards.contains(target)));
         }
         return wrapper;
     }

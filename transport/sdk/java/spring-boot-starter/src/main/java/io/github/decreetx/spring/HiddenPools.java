@@ -3,6 +3,7 @@ package io.github.decreetx.spring;
 import java.lang.ref.WeakReference;
 import java.util.Collections;
 import java.util.Comparator;
+import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.WeakHashMap;
@@ -92,7 +93,7 @@ final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton
         DataSource source = wrapped.containsKey(pool) ? wrapped.get(pool).get() : null;
         if (source == null) {
             // The application may run local transactions on the pool itself, and the template must still find their connections.
-            ProxyFactory proxy = DataSourceWrapper.proxy(pool, wrapper.getObject().undeclared(name, pool));
+            ProxyFactory proxy = DataSourceWrapper.proxy(pool, wrapper.getObject().undeclared(name, pool, List.of()));
             proxy.addInterface(SameResource.class);
             proxy.addAdvice((MethodInterceptor) call -> call.getMethod().getName().equals("getWrappedObject") ? pool : call.proceed());
             source = (DataSource) proxy.getProxy();

@@ -22,8 +22,9 @@ import org.springframework.util.ReflectionUtils;
  * Follows a DataSource through Spring's routers and proxies to the pool that the thread would get its connection from.
  *
  * @param leftAlone matches the pools that are excluded, or that already take part in transactions
+ * @param optional matches the pools that may commit separately if they are not registered
  */
-record SpringRouter(DataSource front, Predicate<DataSource> leftAlone) implements Router {
+record SpringRouter(DataSource front, Predicate<DataSource> leftAlone, Predicate<DataSource> optional) implements Router {
     /** A router's choice is a protected method. The second name is that of the dynamic-datasource library. */
     private static final ClassValue<Optional<Method>> CHOICE = new ClassValue<>() {
         @Override
@@ -59,6 +60,11 @@ record SpringRouter(DataSource front, Predicate<DataSource> leftAlone) implement
         } catch (SQLException | RuntimeException e) {
             return null;
         }
+    }
+
+    @Override
+    public boolean isOptional(DataSource pool) {
+        return optional.test(pool);
     }
 
     @Override

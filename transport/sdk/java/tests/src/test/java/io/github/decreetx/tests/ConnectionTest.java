@@ -105,7 +105,7 @@ class ConnectionTest {
         assertThat(count(billing)).isEqualTo("0");
         insert(Rows.BILLING, id);
         assertThat(count(billing)).isEqualTo("1");
-        assertThatThrownBy(() -> connection.setTransactionIsolation(Connection.TRANSACTION_SERIALIZABLE)).hasMessageContaining("cannot raise");
+        connection.setTransactionIsolation(Connection.TRANSACTION_SERIALIZABLE); // This is too late, and only logs a warning.
         connection.setTransactionIsolation(Connection.TRANSACTION_REPEATABLE_READ);
         insert(source("orders"), id);
         manager.commit();

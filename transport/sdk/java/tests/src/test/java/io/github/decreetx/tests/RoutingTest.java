@@ -23,6 +23,7 @@ import org.springframework.boot.test.system.CapturedOutput;
 import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.support.GenericApplicationContext;
+import org.springframework.dao.DuplicateKeyException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.core.simple.JdbcClient;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
@@ -180,6 +181,95 @@ class RoutingTest {
                         return at(null);
                     });
                 });
+    }
+
+    @ParameterizedTest
+    @CsvSource({"declared, orders", "declared, billing", "plain, orders", "plain, billing"})
+    void flushFollowsOnlyAKeyUnderWhichAnEntityWasSaved(String form, String savedAt) {
+        withRouter(form, Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING))
+                .withBean(LocalContainerEntityManagerFactoryBean.class, () -> JpaSetup.entities("orders", at("orders"))).run(context -> {
+                    var entities = SharedEntityManagerCreator.createSharedEntityManager(context.getBean(EntityManagerFactory.class));
+                    assertAtomic(savedAt, () -> {
+                        key = "orders";
+                        entities.find(Item.class, id);
+                        key = savedAt;
+                        entities.persist(new Item(id, "tea"));
+                        return at("billing");
+                    });
+                });
+    }
+
+    @Test
+    void declaredRouterKeepsItsNameAfterALookupElsewhere() {
+        withRouter("declared", Map.of("master", Rows.ORDERS, "other", Rows.BILLING))
+                .withBean("second", DataSource.class, () -> Pools.open("billing")).withPropertyValues("decree.participants.billing=second")
+                .run(context -> assertAtomic("orders billing", () -> insert(at("master")) + JdbcStack.query(at("other"), "SELECT 1")
+                        + insert(context.getBean("second", DataSource.class))));
+    }
+
+    @Test
+    @ExtendWith(OutputCaptureExtension.class)
+    void templateThatIgnoresANewKeyIsReported(CapturedOutput output) {
+        withRouter("declared", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING)).run(context -> rollBack(() -> {
+            new JdbcTemplate(at("orders")).update("DELETE FROM item WHERE id = " + id);
+            assertThat(output).doesNotContain("The lookup key has changed");
+            return new JdbcTemplate(at("billing")).update(insertion());
+        }));
+        assertThat(output).containsOnlyOnce("The lookup key has changed");
+    }
+
+    /** The template's pool leads to the database that is not the participant's. */
+    private ApplicationContextRunner withPrivatePoolBeside(String participant) {
+        return runner.withBean("main", DataSource.class, () -> Pools.open(participant))
+                .withPropertyValues("decree.participants." + participant + "=main")
+                .withBean("audit", JdbcTemplate.class, () -> new JdbcTemplate(participant.equals("orders") ? Rows.BILLING : Rows.ORDERS));
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"orders", "billing"})
+    @ExtendWith(OutputCaptureExtension.class)
+    void privatePoolWritesBesideAParticipantDespiteCaughtErrors(String participant, CapturedOutput output) {
+        withPrivatePoolBeside(participant).run(context -> assertAtomic("orders billing", () -> {
+            JdbcTemplate audit = context.getBean(JdbcTemplate.class);
+            audit.execute(participant.equals("orders") ? "SET @rate = 1" : "VACUUM item");
+            assertThatThrownBy(() -> audit.execute("SELECT * FROM missing")).hasMessageContaining("missing");
+            audit.update(insertion());
+            assertThatThrownBy(() -> audit.update(insertion())).isInstanceOf(DuplicateKeyException.class);
+            return insert(context.getBean(DataSource.class));
+        }));
+        assertThat(output).containsOnlyOnce("which is not atomic");
+    }
+
+    @ParameterizedTest
+    @CsvSource({"orders, KILL CONNECTION_ID()", "billing, SELECT pg_terminate_backend(pg_backend_pid())"})
+    void lostPrivateConnectionAbortsOnlyAfterAWrite(String participant, String disconnect) {
+        withPrivatePoolBeside(participant).run(context -> {
+            JdbcTemplate audit = context.getBean(JdbcTemplate.class);
+            Callable<Integer> work = () -> {
+                assertThatThrownBy(() -> audit.execute(disconnect)).hasCauseInstanceOf(SQLException.class);
+                assertThatThrownBy(() -> audit.execute("SELECT 1")).hasCauseInstanceOf(SQLException.class);
+                return insert(context.getBean(DataSource.class));
+            };
+            assertThatThrownBy(() -> commit(() -> audit.update(insertion()) + work.call())).hasStackTraceContaining("AbortedException");
+            assertAtomic(participant, work);
+        });
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"orders", "billing"})
+    void privatePoolRunsItsOwnTransactions(String participant) {
+        withPrivatePoolBeside(participant).run(context -> commit(() -> {
+            JdbcTemplate audit = context.getBean(JdbcTemplate.class);
+            var local = new TransactionTemplate(new JdbcTransactionManager(audit.getDataSource()));
+            audit.update(insertion());
+            local.executeWithoutResult(status -> {
+                audit.update("DELETE FROM item WHERE id = " + id);
+                status.setRollbackOnly();
+            });
+            local.executeWithoutResult(status -> audit.update("UPDATE item SET note = 'milk' WHERE id = " + id));
+            return insert(context.getBean(DataSource.class));
+        }));
+        assertThat(Rows.where(id)).isEqualTo("orders billing");
     }
 
     @Test
