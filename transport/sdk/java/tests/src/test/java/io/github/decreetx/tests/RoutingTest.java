@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.zaxxer.hikari.HikariDataSource;
+import io.github.decreetx.Decree;
 import io.github.decreetx.spring.DecreeAutoConfiguration;
 import jakarta.persistence.EntityManagerFactory;
 import java.sql.Connection;
@@ -11,7 +12,10 @@ import java.sql.SQLException;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.Callable;
+import java.util.logging.Level;
+import java.util.logging.Logger;
 import javax.sql.DataSource;
+import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -42,6 +46,8 @@ class RoutingTest {
             .withInitializer(context -> beans = context);
     private final Shards shards = new Shards();
     private final long id = Rows.newId();
+    private final Logger logger = Logger.getLogger(Decree.class.getName());
+    private final StringBuffer warnings = new StringBuffer();
     private ConfigurableApplicationContext beans;
     private String key;
 
@@ -59,6 +65,16 @@ class RoutingTest {
     }
 
     record Reports(JdbcClient sql) {}
+
+    /** Whether the JDK's log reaches the console depends on which applications have run before. */
+    @BeforeEach
+    void recordWarnings() {
+        logger.setLevel(Level.WARNING);
+        logger.setFilter(entry -> {
+            warnings.append(entry.getMessage());
+            return true;
+        });
+    }
 
     /** The form says whether the bean is declared as a participant, and which proxy is in front of the router. */
     private ApplicationContextRunner withRouter(String form, Map<String, DataSource> pools) {
@@ -208,14 +224,13 @@ class RoutingTest {
     }
 
     @Test
-    @ExtendWith(OutputCaptureExtension.class)
-    void templateThatIgnoresANewKeyIsReported(CapturedOutput output) {
+    void templateThatIgnoresANewKeyIsReported() {
         withRouter("declared", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING)).run(context -> rollBack(() -> {
             new JdbcTemplate(at("orders")).update("DELETE FROM item WHERE id = " + id);
-            assertThat(output).doesNotContain("The lookup key has changed");
+            assertThat(warnings).doesNotContain("The lookup key has changed");
             return new JdbcTemplate(at("billing")).update(insertion());
         }));
-        assertThat(output).containsOnlyOnce("The lookup key has changed");
+        assertThat(warnings).containsOnlyOnce("The lookup key has changed");
     }
 
     /** The template's pool leads to the database that is not the participant's. */
@@ -227,8 +242,7 @@ class RoutingTest {
 
     @ParameterizedTest
     @ValueSource(strings = {"orders", "billing"})
-    @ExtendWith(OutputCaptureExtension.class)
-    void privatePoolWritesBesideAParticipantDespiteCaughtErrors(String participant, CapturedOutput output) {
+    void privatePoolWritesBesideAParticipantDespiteCaughtErrors(String participant) {
         withPrivatePoolBeside(participant).run(context -> assertAtomic("orders billing", () -> {
             JdbcTemplate audit = context.getBean(JdbcTemplate.class);
             audit.execute(participant.equals("orders") ? "SET @rate = 1" : "VACUUM item");
@@ -237,7 +251,7 @@ class RoutingTest {
             assertThatThrownBy(() -> audit.update(insertion())).isInstanceOf(DuplicateKeyException.class);
             return insert(context.getBean(DataSource.class));
         }));
-        assertThat(output).containsOnlyOnce("which is not atomic");
+        assertThat(warnings).containsOnlyOnce("which is not atomic");
     }
 
     @ParameterizedTest
