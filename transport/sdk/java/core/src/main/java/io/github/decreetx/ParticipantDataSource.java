@@ -82,7 +82,7 @@ public final class ParticipantDataSource implements DataSource {
         routing = new Routing(this, router);
     }
 
-    /** Tells a router that an ORM has queued a write, which belongs in the pool that the thread has chosen now. */
+    /** Notifies a router that an ORM has queued a write, which belongs in the pool that the thread has chosen now. */
     public void recordQueuedWrite() {
         if (routing != null && manager.current() != null) {
             routing.recordQueuedWrite(manager.current());

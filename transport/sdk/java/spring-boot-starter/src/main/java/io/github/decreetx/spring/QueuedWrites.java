@@ -16,7 +16,7 @@ import org.hibernate.event.spi.PersistEventListener;
 import org.hibernate.integrator.spi.Integrator;
 import org.hibernate.service.spi.SessionFactoryServiceRegistry;
 
-/** Tells a router about persist and remove, which run no statement until the flush. Hibernate loads this as a service. */
+/** Notifies a router about persist and remove, which run no statement until the flush. Hibernate loads this as a service. */
 public final class QueuedWrites implements Integrator {
     @Override
     public void integrate(Metadata metadata, BootstrapContext context, SessionFactoryImplementor factory) {
