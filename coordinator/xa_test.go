@@ -181,6 +181,22 @@ func TestXAMessagesAreRecoveredAfterTheRows(t *testing.T) {
 	})
 }
 
+func TestOperatorCanDiscardXAMessagesButNotRows(t *testing.T) {
+	runWithXA(t, func(r *rig) {
+		id := r.commitXA(r.id(), []string{"db", "jms"}).Transaction.ID
+		for i, name := range []string{"db", "jms"} {
+			r.wantXAWork(name, listing(id), XAWork{})
+			if _, err := r.c.Resolve(background, txn.Resolve{ID: id, Branch: i + 1, As: txn.Abort}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(xaGrace)
+		r.wantXAWork("db", listing(id), XAWork{})
+		r.wantXAWork("jms", listing(id), XAWork{Rollback: []txn.TxID{id}})
+		r.wantXAReceipt("jms", XAReport{ID: id, Ending: XARolledBack}, true)
+	})
+}
+
 func TestUnloggedXAAcknowledgementFails(t *testing.T) {
 	runWithXA(t, func(r *rig) {
 		id := r.commitXA(r.id(), []string{"db"}).Transaction.ID

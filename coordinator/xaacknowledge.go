@@ -213,5 +213,5 @@ func (q *participantQueue) correctXAReceipt(ctx context.Context, tx *txn.Transac
 		}
 		return false, err
 	}
-	return b.Receipt.Heuristic() && b.Resolved != tx.Decision(), nil
+	return b.Receipt.Heuristic() && b.Resolved != tx.Decision() || txn.Contradicted(tx, q.name, n), nil
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file tells applications which branches to finish at XA participants, which the leader cannot call. It takes the
+// This file chooses the branches that applications finish at XA participants, which the leader cannot call. It takes the
 // place of both the retries and the orphan scan. xaacknowledge.go records the results.
 
 // XAScan is what one instance of an application has found at an XA participant.
@@ -133,6 +133,8 @@ func (q *participantQueue) nextXAStep(id txn.TxID) (kind txn.WorkKind, presume b
 	}
 	switch n := tx.Branch(q.name); {
 	case n == 0:
+	case q.recovery.Messages && tx.Branches[n-1].Resolved == txn.Abort: // An operator has discarded the messages.
+		return txn.AbortBranch, false
 	case txn.Contradicted(tx, q.name, n):
 		q.recovery.Leave(id, leftContradicted)
 		return 0, false

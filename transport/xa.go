@@ -113,7 +113,7 @@ func withinBulk[T any](field string, list []T, bad *invalidError) []T {
 	return list
 }
 
-// commitMessage is the response to Commit. It tells an application with XA branches if a database is still missing the commit.
+// commitMessage is the response to Commit. XA messages must wait while a database is still missing the commit.
 func (s *Server) commitMessage(r coordinator.Result) *decreev1.CommitResponse {
 	owesXA, owesDatabase := false, r.Transaction.Damage() != txn.ReceiptNone
 	for _, name := range r.Owed {

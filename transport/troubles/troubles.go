@@ -259,7 +259,7 @@ func remedy(p *decreev1.Participant, failure string) string {
 	}
 }
 
-// RunApplication is the advice for an XA participant whose branches nobody finishes.
+// RunApplication is the advice for an XA participant whose branches no instance finishes.
 func RunApplication(name string) string {
 	return "Run an instance of the application that can reach both " + name + " and decree; it finishes the branches automatically."
 }

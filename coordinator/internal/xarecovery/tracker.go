@@ -1,7 +1,7 @@
 // Package xarecovery decides when a branch at an XA participant is given to an instance of the application to finish.
 //
 // Every instance regularly reports the branches that the resource has prepared, and those that it is working on itself.
-// A branch is given out once nobody has worked on it for a grace period, and to one instance at a time. None of this
+// A branch is given out once no instance has worked on it for a grace period, and to one instance at a time. None of this
 // affects a decision that is in the log. It keeps recovery from aborting live transactions, and from mistaking a
 // branch that another instance has just committed for a lost one. A new leader starts with an empty [Tracker].
 package xarecovery
