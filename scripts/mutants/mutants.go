@@ -125,7 +125,7 @@ var mutants = []mutant{
 	{
 		name: "message-before-its-row", rules: "R9", levels: "1", test: "coordinator.TestMessageFollowsTheCommitsOfAllDatabases",
 		breaks: "A message is published before its transaction's databases have committed.",
-		in:     "fsm/txn Drive.AwaitedBy", from: "!committed", to: "!committed && false",
+		in:     "fsm/txn Drive.Uncommitted", from: "!committed", to: "!committed && false",
 	},
 	{
 		name: "vote-not-confirmed", rules: "R13", levels: "1", test: "coordinator.TestYesVoteThatIsNotConfirmedAborts",
