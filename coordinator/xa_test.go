@@ -242,3 +242,15 @@ func TestXAAndOtherParticipantsAreNotInterchangeable(t *testing.T) {
 		}
 	})
 }
+
+func TestFollowerRefusesXACalls(t *testing.T) {
+	runWithXA(t, func(r *rig) {
+		r.depose()
+		_, scan := r.c.RecoverXA(background, "db", listing())
+		_, acknowledge := r.c.AcknowledgeXA(background, "db", nil)
+		if !errors.Is(scan, ErrNotLeader) || !errors.Is(acknowledge, ErrNotLeader) {
+			t.Errorf("got %v and %v, want ErrNotLeader", scan, acknowledge)
+		}
+		r.lead()
+	})
+}
