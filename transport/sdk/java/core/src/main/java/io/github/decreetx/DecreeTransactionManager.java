@@ -13,11 +13,15 @@ import jakarta.transaction.TransactionManager;
 import jakarta.transaction.TransactionSynchronizationRegistry;
 import jakarta.transaction.UserTransaction;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import javax.transaction.xa.XAResource;
@@ -207,10 +211,31 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
         if (resource instanceof NamedResource named && xaParticipants.get(named.participant.name()) == named.participant) {
             return named.participant;
         }
-        return xaParticipants.values().stream().filter(participant -> participant.recovers(resource)).findAny().orElseThrow(() ->
-                new RefusedException("decree cannot enlist the XAResource " + NamedResource.unwrap(resource).getClass().getName()
-                        + ", because no recovery connection could finish its branch if this process died. Declare it with Decree.xaParticipant and "
-                        + "enlist the result of XaParticipant.wrap, or use Spring Boot's XADataSourceWrapper or XAConnectionFactoryWrapper"));
+        // The resource is not wrapped, or a pool has wrapped it again.
+        return xaParticipants.values().stream().filter(participant -> participant.recovers(participant.recovery.resource(), resource)).findAny()
+                .orElseGet(() -> connectAndFind(resource));
+    }
+
+    /** Recovery has no connection at startup, or between an error and its next pass. */
+    private XaParticipant connectAndFind(XAResource resource) {
+        Map<XaParticipant, CompletableFuture<XAResource>> pending = new HashMap<>();
+        xaParticipants.values().forEach(participant -> pending.put(participant, participant.recovery.connect()
+                .thenApply(XaParticipant.Connection::resource).orTimeout(2 * cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS)));
+        StringBuilder errors = new StringBuilder();
+        while (!pending.isEmpty()) {
+            XaErrors.quietly(CompletableFuture.anyOf(pending.values().toArray(CompletableFuture<?>[]::new))::join);
+            XaParticipant next = pending.keySet().stream().filter(participant -> pending.get(participant).isDone()).findAny().orElseThrow();
+            try {
+                if (next.recovers(pending.remove(next).join(), resource)) {
+                    return next;
+                }
+            } catch (CompletionException e) {
+                errors.append(". If it belongs to \"" + next.name() + "\", fix that recovery connection, which failed with " + XaErrors.describe(e));
+            }
+        }
+        throw new RefusedException("decree cannot enlist the XAResource " + NamedResource.unwrap(resource).getClass().getName()
+                + ", because no recovery connection could finish its branch if this process died. Declare it with Decree.xaParticipant and "
+                + "enlist the result of XaParticipant.wrap, or use Spring Boot's XADataSourceWrapper or XAConnectionFactoryWrapper" + errors);
     }
 
     void checkNotClosed() {

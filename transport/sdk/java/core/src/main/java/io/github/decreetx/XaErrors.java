@@ -1,6 +1,7 @@
 package io.github.decreetx;
 
 import java.lang.System.Logger.Level;
+import java.util.concurrent.CompletionException;
 import javax.transaction.xa.XAException;
 
 /** Classifies and describes the errors of XA resources. */
@@ -36,7 +37,7 @@ final class XaErrors {
 
     static String describe(Exception error) {
         if (!(error instanceof XAException)) {
-            return error.toString();
+            return error instanceof CompletionException && error.getCause() instanceof Exception cause ? describe(cause) : error.toString();
         }
         String name = switch (code(error)) {
             case XAException.XA_HEURCOM -> "XA_HEURCOM";

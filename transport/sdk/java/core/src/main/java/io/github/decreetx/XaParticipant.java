@@ -62,12 +62,13 @@ public final class XaParticipant {
         shutdownHook = new Thread(client::close, "decree");
     }
 
-    /** A transaction with one resource must work while decree is down, so it waits only briefly for the first calls. */
+    /** A transaction with one resource must work while decree is down, so it waits only briefly for the first call. */
     void start(Cluster cluster, Executor executor) {
         recovery.identified.completeOnTimeout(null, cluster.testMode ? 0 : cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS);
-        recovery.connected.completeOnTimeout(null, 2 * cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS);
         Runtime.getRuntime().addShutdownHook(shutdownHook);
-        executor.execute(cluster.testMode ? () -> XaErrors.quietly(recovery::connect) : recovery::run);
+        if (!cluster.testMode) {
+            executor.execute(recovery::run);
+        }
     }
 
     /** Returns the name under which the resource is registered with decree. */
@@ -105,10 +106,8 @@ public final class XaParticipant {
         return client.namespace();
     }
 
-    /** Returns whether the recovery connection reaches the branches of a resource that is not wrapped, or that a pool has wrapped again. */
-    boolean recovers(XAResource resource) {
-        recovery.connected.join();
-        XAResource own = recovery.resource();
+    /** Returns whether own, the resource of a recovery connection or null, reaches the branches of another resource. */
+    boolean recovers(XAResource own, XAResource resource) {
         try {
             return own != null && (resource.isSameRM(NamedResource.unwrap(own)) || resource.isSameRM(wrap(own)));
         } catch (XAException | RuntimeException e) {

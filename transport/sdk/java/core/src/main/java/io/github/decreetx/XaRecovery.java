@@ -10,13 +10,13 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
-import java.util.concurrent.atomic.AtomicReference;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
@@ -33,21 +33,21 @@ final class XaRecovery {
     /** Bounds the threads of a driver that keeps hanging even after its connection is closed. */
     private static final int MAX_PASSES = 8;
 
-    /** These complete when the first attempt to reach decree or the resource has ended. */
+    /** Completes when the first attempt to reach decree has ended. */
     final CompletableFuture<Void> identified = new CompletableFuture<>();
-    final CompletableFuture<Void> connected = new CompletableFuture<>();
 
     private final String name;
     private final XaParticipant.Connector connector;
     private final XaClient client;
     private final Executor executor;
-    private final AtomicReference<XaParticipant.Connection> connection = new AtomicReference<>();
     /** The branches whose JDBC connections must not be closed while they are prepared. */
     private final Set<BranchId> held = ConcurrentHashMap.newKeySet();
     private final Semaphore passes = new Semaphore(MAX_PASSES);
     private final CompletableFuture<Void> closed = new CompletableFuture<>();
     private volatile CompletableFuture<Void> pass = CompletableFuture.completedFuture(null);
     private volatile boolean failing;
+    /** The recovery connection, which may still be opening, or null. It changes under the monitor. */
+    private volatile CompletableFuture<XaParticipant.Connection> connection;
 
     XaRecovery(String name, XaParticipant.Connector connector, XaClient client, Executor executor) {
         this.name = name;
@@ -63,8 +63,7 @@ final class XaRecovery {
         int waited = 0;
         while (!closed.isDone()) {
             if (!pass.isDone() && ++waited >= HUNG_INTERVALS) {
-                XaParticipant.Connection hung = connection.getAndSet(null);
-                executor.execute(() -> closeQuietly(hung));
+                disconnect(connection);
                 pass.complete(null);
             }
             if (pass.isDone() && passes.tryAcquire()) {
@@ -78,10 +77,9 @@ final class XaRecovery {
     }
 
     private void runPass() {
-        XaParticipant.Connection own = null;
+        CompletableFuture<XaParticipant.Connection> own = connect();
         try {
-            own = connect();
-            recover(own.resource());
+            recover(own.join().resource());
             if (failing) {
                 XaErrors.LOG.log(Level.INFO, "Recovery of the XA resource \"" + name + "\" works again");
             }
@@ -89,14 +87,13 @@ final class XaRecovery {
         } catch (DecreeException e) {
             logFailure(e.getMessage());
         } catch (Exception e) {
-            logFailure(XaErrors.describe(e));
-            reportError(XaErrors.describe(e));
-            disconnect(own);
+            if (!closed.isDone()) {
+                logFailure(XaErrors.describe(e));
+                reportError(XaErrors.describe(e));
+            }
+            disconnect(own).join();
         } finally {
             passes.release();
-            if (closed.isDone()) {
-                disconnect(own);
-            }
         }
     }
 
@@ -180,41 +177,42 @@ final class XaRecovery {
 
     /** Returns the resource of the recovery connection, or null if there is none now. */
     XAResource resource() {
-        XaParticipant.Connection current = connection.get();
-        return current == null ? null : current.resource();
+        CompletableFuture<XaParticipant.Connection> current = connection;
+        return current != null && current.isDone() && !current.isCompletedExceptionally() ? current.join().resource() : null;
     }
 
     void closeWhenFinished(BranchId xid) {
         held.add(xid);
     }
 
-    XaParticipant.Connection connect() throws Exception {
-        try {
-            XaParticipant.Connection current = connection.get();
-            if (current != null) {
-                return current;
-            }
-            XaParticipant.Connection opened = connector.connect();
-            if (!connection.compareAndSet(null, opened)) {
-                closeQuietly(opened);
-                throw new IllegalStateException("connecting took so long that another connection has replaced this one");
-            }
-            return opened;
-        } finally {
-            connected.complete(null);
+    /** Returns the recovery connection, and opens it if necessary. Callers share an attempt, so a driver that hangs holds only one thread. */
+    synchronized CompletableFuture<XaParticipant.Connection> connect() {
+        if (closed.isDone()) {
+            return CompletableFuture.failedFuture(new RefusedException("the decree client is closed"));
         }
+        if (connection == null || connection.isCompletedExceptionally()) {
+            connection = CompletableFuture.supplyAsync(() -> {
+                try {
+                    return Objects.requireNonNull(connector.connect(), "the connector returned null");
+                } catch (Exception e) {
+                    throw new CompletionException(e);
+                }
+            }, executor);
+        }
+        return connection;
     }
 
-    private void disconnect(XaParticipant.Connection own) {
-        if (connection.compareAndSet(own, null)) {
-            closeQuietly(own);
+    /** Closes a connection in the background once it has opened, unless another call has done so. */
+    private synchronized CompletableFuture<Void> disconnect(CompletableFuture<XaParticipant.Connection> own) {
+        if (own == null || own != connection) {
+            return CompletableFuture.completedFuture(null);
         }
+        connection = null;
+        return own.thenAcceptAsync(XaRecovery::closeQuietly, executor).exceptionally(neverOpened -> null);
     }
 
     private static void closeQuietly(XaParticipant.Connection own) {
-        if (own != null) {
-            XaErrors.quietly(own.closer()::close);
-        }
+        XaErrors.quietly(own.closer()::close);
     }
 
     /** The report also renews this process's claim to its running transactions. */
@@ -241,8 +239,10 @@ final class XaRecovery {
 
     /** Waits briefly for the current pass, so that a branch that it is committing is also acknowledged. */
     void close() {
-        closed.complete(null);
+        synchronized (this) {
+            closed.complete(null);
+        }
         await(pass, INTERVAL_MS);
-        await(CompletableFuture.runAsync(() -> disconnect(connection.get()), executor), INTERVAL_MS);
+        await(disconnect(connection), INTERVAL_MS);
     }
 }

@@ -9,6 +9,7 @@ import io.github.decreetx.DecreeTransactionManager;
 import io.github.decreetx.RefusedException;
 import io.github.decreetx.RejectedException;
 import io.github.decreetx.Result;
+import io.github.decreetx.XaParticipant;
 import io.github.decreetx.XaParticipant.Kind;
 import jakarta.transaction.HeuristicMixedException;
 import jakarta.transaction.HeuristicRollbackException;
@@ -17,6 +18,7 @@ import jakarta.transaction.Synchronization;
 import jakarta.transaction.SystemException;
 import jakarta.transaction.Transaction;
 import java.nio.charset.StandardCharsets;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -212,7 +214,7 @@ class FaultsIT {
     @Test
     void messagesWaitUntilRecoveryHasCommittedTheRows() throws Exception {
         List<Xid> early = new CopyOnWriteArrayList<>();
-        broker.onCall = call -> early.addAll(call.equals("commit") && broker.listed.size() <= rows.listed.size() ? rows.listed : Set.of());
+        broker.onCommit = xid -> rows.listed.stream().filter(row -> Cluster.txid(row).equals(Cluster.txid(xid))).forEach(early::add);
         List<String> txids = new ArrayList<>();
         for (String code : List.of("XAER_RMFAIL", "XA_RETRY", "XAER_PROTO", "XAER_INVAL", "unchecked")) {
             rows.failOnce("commit", code);
@@ -301,6 +303,46 @@ class FaultsIT {
         released.complete(null);
         decree.close();
         assertThat(rows.listed).containsExactlyInAnyOrderElementsOf(foreign);
+    }
+
+    @Test
+    void resourceEnlistsWhileRecoveryIsDisconnectedAndAnotherCannotConnect() throws Exception {
+        start(Cluster.client());
+        var connecting = new CompletableFuture<Void>();
+        var released = new CompletableFuture<XaParticipant.Connection>();
+        decree.xaParticipant(Cluster.register("hung", Map.of()), Kind.DATABASE, () -> {
+            connecting.complete(null);
+            return released.join();
+        });
+        connecting.join();
+        var other = new FaultyResource();
+        other.onCall = call -> {
+            if (call.equals("recover")) {
+                throw new IllegalStateException("the connection is broken");
+            }
+        };
+        var disconnected = new CompletableFuture<Void>();
+        decree.xaParticipant(Cluster.register("other", Map.of()), Kind.DATABASE,
+                () -> new XaParticipant.Connection(other, () -> disconnected.complete(null)));
+        disconnected.join();
+        assertThat(commit(rows, other)).isEqualTo("committed");
+
+        decree.close();
+        var closed = new CompletableFuture<Void>();
+        released.complete(new XaParticipant.Connection(new FaultyResource(), () -> closed.complete(null)));
+        Cluster.eventually(() -> assertThat(closed).isDone());
+    }
+
+    @Test
+    void refusalExplainsWhyRecoveryCannotConnect() throws Exception {
+        start(Cluster.client());
+        var other = new FaultyResource();
+        decree.xaParticipant(Cluster.register("other", Map.of()), Kind.DATABASE, () -> {
+            throw new SQLException("wrong password");
+        });
+        assertThatThrownBy(() -> begin(other)).isInstanceOf(SystemException.class).hasMessageContaining("with java.sql.SQLException: wrong password");
+        manager.rollback();
+        assertThat(other.calls).isEmpty();
     }
 
     @Test

@@ -3,6 +3,7 @@ package io.github.decreetx.tests.xa;
 import io.github.decreetx.Decree;
 import io.github.decreetx.XaParticipant;
 import io.github.decreetx.XaParticipant.Kind;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -22,10 +23,12 @@ final class FaultyResource implements XAResource {
     final Set<Xid> listed = ConcurrentHashMap.newKeySet();
     final AtomicInteger connections = new AtomicInteger();
     volatile Consumer<String> onCall = call -> { };
+    volatile Consumer<Xid> onCommit = xid -> { };
     volatile int vote = XA_OK;
     volatile Xid last;
 
-    private final Map<String, Integer> faults = new ConcurrentHashMap<>();
+    /** Each thread has its own faults, so that recovery cannot take one that is meant for a transaction. */
+    private final ThreadLocal<Map<String, Integer>> faults = ThreadLocal.withInitial(HashMap::new);
     private final Map<Xid, Integer> heuristics = new ConcurrentHashMap<>();
 
     XaParticipant declare(Decree decree, String name, Kind kind) {
@@ -35,9 +38,9 @@ final class FaultyResource implements XAResource {
         });
     }
 
-    /** Makes the next such call fail. The code is the name of a constant of XAException, or "unchecked". */
+    /** Makes this thread's next such call fail. The code is the name of a constant of XAException, or "unchecked". */
     void failOnce(String call, String code) throws ReflectiveOperationException {
-        faults.put(call, code.equals("unchecked") ? 0 : XAException.class.getField(code).getInt(null));
+        faults.get().put(call, code.equals("unchecked") ? 0 : XAException.class.getField(code).getInt(null));
     }
 
     String txid() {
@@ -47,7 +50,7 @@ final class FaultyResource implements XAResource {
     private void call(String name, Xid xid) throws XAException {
         onCall.accept(name);
         calls.add(name);
-        Integer code = heuristics.containsKey(xid) ? heuristics.get(xid) : faults.remove(name);
+        Integer code = heuristics.containsKey(xid) ? heuristics.get(xid) : faults.get().remove(name);
         if (code == null) {
             return;
         } else if (code == 0) {
@@ -83,6 +86,7 @@ final class FaultyResource implements XAResource {
 
     @Override
     public void commit(Xid xid, boolean onePhase) throws XAException {
+        onCommit.accept(xid);
         call(onePhase ? "one-phase" : "commit", xid);
         if (!onePhase && !listed.remove(xid)) {
             throw new XAException(XAException.XAER_NOTA);
