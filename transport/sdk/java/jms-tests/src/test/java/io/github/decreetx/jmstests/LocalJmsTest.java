@@ -3,6 +3,7 @@ package io.github.decreetx.jmstests;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertNull;
 
 import com.zaxxer.hikari.HikariDataSource;
 import jakarta.jms.Connection;
@@ -10,10 +11,13 @@ import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSException;
 import jakarta.jms.MessageListener;
 import jakarta.jms.Session;
+import jakarta.jms.TextMessage;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
+import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
+import org.apache.activemq.artemis.jms.client.ActiveMQSession;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.test.context.SpringBootTest;
@@ -71,6 +75,64 @@ class LocalJmsTest extends JmsRules {
         });
         jms.convertAndSend("asking", "tea");
         assertEquals("yes 2", jms.receiveAndConvert("asked"));
+    }
+
+    @Test
+    void transactionCanDiscardOldRepliesBeforeItAsks() {
+        listen(provider(), "price", message -> jms.convertAndSend("quote", "new"));
+        jms.convertAndSend("quote", "old");
+        var immediate = new JmsTemplate(factory);
+        immediate.setReceiveTimeout(JmsTemplate.RECEIVE_TIMEOUT_NO_WAIT);
+        transaction.executeWithoutResult(status -> {
+            assertEquals("old", jms.receiveAndConvert("quote"));
+            assertNull(immediate.receive("quote"));
+            for (int i = 0; i < 2; i++) {
+                jms.convertAndSend("price", "tea?");
+                assertEquals("new", jms.receiveAndConvert("quote"));
+            }
+        });
+    }
+
+    @Test
+    void sessionKeepsTheClassOfItsProvider() {
+        var template = new JmsTemplate(initialize("uncached", provider()));
+        for (String outcome : List.of("aborted", "committed")) {
+            transaction.executeWithoutResult(status -> {
+                template.send("cast", session -> {
+                    assertFalse(((ActiveMQSession) session).getCoreSession().isClosed());
+                    return session.createTextMessage(outcome);
+                });
+                if (outcome.equals("aborted")) {
+                    status.setRollbackOnly();
+                }
+            });
+        }
+        assertEquals("committed", jms.receiveAndConvert("cast"));
+    }
+
+    /** Its final method would find a null field in a subclass that forwards to it. */
+    public static class FinalMethodSession extends ActiveMQSession {
+        FinalMethodSession(ActiveMQSession session) throws JMSException {
+            super(new ActiveMQConnectionFactory(), session.getConnection(), true, false, Session.SESSION_TRANSACTED, false, false,
+                    session.getCoreSession(), TYPE_GENERIC_SESSION);
+        }
+
+        @Override
+        public final TextMessage createTextMessage(String text) throws JMSException {
+            return super.createTextMessage(text);
+        }
+    }
+
+    @Test
+    void sessionWithFinalMethodsWorks() {
+        var template = new JmsTemplate(initialize("final", new SingleConnectionFactory(provider()) {
+            @Override
+            protected Session getSession(Connection connection, Integer mode) throws JMSException {
+                return new FinalMethodSession((ActiveMQSession) connection.createSession(true, mode));
+            }
+        }));
+        transaction.executeWithoutResult(status -> template.convertAndSend("final", "tea"));
+        assertEquals("tea", jms.receiveAndConvert("final"));
     }
 
     @Test

@@ -23,7 +23,10 @@ import javax.transaction.xa.Xid;
 import org.apache.activemq.artemis.core.server.ServerSession;
 import org.apache.activemq.artemis.core.server.embedded.EmbeddedActiveMQ;
 import org.apache.activemq.artemis.core.transaction.impl.XidImpl;
+import org.junit.jupiter.api.MethodOrderer;
+import org.junit.jupiter.api.Order;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.TestMethodOrder;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -36,6 +39,7 @@ import org.springframework.transaction.support.TransactionTemplate;
 
 @SpringBootTest(classes = JmsRules.Application.class, properties = {
     "decree.xa.connection-factories.broker.bean=jmsConnectionFactory", "decree.xa.data-sources.stock.bean=dataSource"})
+@TestMethodOrder(MethodOrderer.OrderAnnotation.class)
 class XaJmsTest extends JmsRules {
     @Autowired DecreeTransactionManager manager;
     @Autowired JdbcTemplate sql;
@@ -97,6 +101,13 @@ class XaJmsTest extends JmsRules {
             return insert.execute();
         }));
         assertEquals(List.of(1, 2), sql.queryForList("SELECT id FROM owned ORDER BY id", Integer.class));
+    }
+
+    @Test
+    @Order(Integer.MAX_VALUE)
+    void closedFactoryRefusesConnections() throws Exception {
+        ((AutoCloseable) factory).close();
+        assertThrows(jakarta.jms.IllegalStateException.class, factory::createConnection);
     }
 
     @Test

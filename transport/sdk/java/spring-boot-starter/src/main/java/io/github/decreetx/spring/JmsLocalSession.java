@@ -24,6 +24,8 @@ final class JmsLocalSession implements XaProxy {
     private Session receiver;
     /** The destination and selector of a consumer that came before any send. It receives more work, and not replies. */
     private List<Object> input;
+    /** Whether that consumer had emptied its destination before the first send, as code that discards old replies does. */
+    private boolean drained;
 
     private JmsLocalSession(Connection connection) throws JMSException {
         this.connection = connection;
@@ -42,13 +44,13 @@ final class JmsLocalSession implements XaProxy {
                 return transacted;
             } catch (JMSException | JMSRuntimeException | UnsupportedOperationException refusal) {
                 onRefusal.run();
-                return XaProxy.like(Session.class, ordinary, call -> call.name().equals("commit") ? null : call.proceed());
+                return XaProxy.subclass(Session.class, ordinary, call -> call.name().equals("commit") ? null : call.proceed());
             }
         }
     }
 
     private Session proxy() {
-        return XaProxy.like(Session.class, first, this);
+        return XaProxy.subclass(Session.class, first, this);
     }
 
     private Session openTransacted() throws JMSException {
@@ -65,8 +67,11 @@ final class JmsLocalSession implements XaProxy {
             return forward(call, sender);
         }
         if (MessageConsumer.class.isAssignableFrom(type)) {
-            beforeReceive(Arrays.asList(call.args()));
-            return forward(call, receiver);
+            List<Object> source = Arrays.asList(call.args());
+            beforeReceive(source);
+            MessageConsumer consumer = (MessageConsumer) forward(call, receiver);
+            return sender == null && source.equals(input) && type.isInterface()
+                    ? XaProxy.subclass(MessageConsumer.class, consumer, this::receiveInput) : consumer;
         }
         if (sender == null || receiver == null) {
             return call.proceed();
@@ -90,12 +95,20 @@ final class JmsLocalSession implements XaProxy {
         return null;
     }
 
+    private Object receiveInput(Call call) throws Throwable {
+        Object result = call.proceed();
+        if (sender == null && call.name().startsWith("receive")) {
+            drained = result == null;
+        }
+        return result;
+    }
+
     private void beforeReceive(List<Object> source) throws JMSException {
         if (receiver == null) {
             receiver = sender == null ? first : openTransacted();
             input = sender == null ? source : null;
         }
-        if (sender != null && !source.equals(input)) {
+        if (sender != null && (drained || !source.equals(input))) {
             try {
                 sender.commit();
             } catch (TransactionInProgressException e) {

@@ -88,6 +88,9 @@ class XaJmsPool implements ConnectionFactory, JmsSessions.Enlisting, AutoCloseab
     @Override
     public Connection createConnection(String user, String password) throws JMSException {
         JmsPoolConnection connection = (JmsPoolConnection) pool.createConnection(user, password);
+        if (connection == null) { // This is how a stopped pool responds.
+            throw new jakarta.jms.IllegalStateException("the connection factory of \"" + participant.name() + "\" is closed");
+        }
         Set<Session> localSessions = ConcurrentHashMap.newKeySet();
         return XaProxy.of(Connection.class, connection, call -> {
             if (call.name().equals("createSession")) {

@@ -5,11 +5,27 @@ import java.lang.reflect.Modifier;
 import java.lang.reflect.Proxy;
 import java.util.Arrays;
 import java.util.stream.Stream;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.util.ClassUtils;
 
 /** Intercepts the calls to an object of a JDBC driver or a JMS provider. */
 interface XaProxy {
+    /** A final method would run on the proxy's own empty fields. A class in a signed or sealed jar may not be extensible either. */
+    ClassValue<Boolean> EXTENSIBLE = new ClassValue<>() {
+        @Override
+        protected Boolean computeValue(Class<?> type) {
+            try {
+                return !Modifier.isFinal(type.getModifiers()) && Stream.of(type.getMethods()).noneMatch(method ->
+                        method.getDeclaringClass() != Object.class && (method.getModifiers() & (Modifier.FINAL | Modifier.STATIC)) == Modifier.FINAL)
+                        && type.isInstance(subclassFactory(type).getProxy(type.getClassLoader()));
+            } catch (RuntimeException | LinkageError e) {
+                return false;
+            }
+        }
+    };
+
     Object handle(Call call) throws Throwable;
 
     record Call(Object target, Method method, Object[] args) {
@@ -20,6 +36,24 @@ interface XaProxy {
         Object proceed() throws Throwable {
             return AopUtils.invokeJoinpointUsingReflection(target, method, args);
         }
+    }
+
+    /** Like {@link #like}, but the proxy also extends the target's class if that is possible, because applications cast to it. */
+    static <T> T subclass(Class<T> type, T target, XaProxy handler) {
+        if (!EXTENSIBLE.get(target.getClass())) {
+            return like(type, target, handler);
+        }
+        ProxyFactory proxy = subclassFactory(target.getClass());
+        proxy.setTarget(target);
+        proxy.addAdvice((MethodInterceptor) call -> handler.handle(new Call(target, call.getMethod(), call.getArguments())));
+        return type.cast(proxy.getProxy(target.getClass().getClassLoader()));
+    }
+
+    private static ProxyFactory subclassFactory(Class<?> type) {
+        ProxyFactory proxy = new ProxyFactory();
+        proxy.setTargetClass(type);
+        proxy.setProxyTargetClass(true);
+        return proxy;
     }
 
     /** Like {@link #of}, but the proxy also has the target's public interfaces. */
