@@ -94,6 +94,17 @@ class LocalJmsTest extends JmsRules {
     }
 
     @Test
+    void callbackCanOpenItsConsumerBeforeItAsks() {
+        listen(provider(), "order", message -> jms.convertAndSend("receipt", "paid"));
+        assertEquals("paid", transaction.execute(status -> jms.execute(session -> {
+            try (var consumer = session.createConsumer(session.createQueue("receipt"))) {
+                session.createProducer(session.createQueue("order")).send(session.createTextMessage("tea"));
+                return consumer.receive(jms.getReceiveTimeout()).getBody(String.class);
+            }
+        }, true)));
+    }
+
+    @Test
     void sessionKeepsTheClassOfItsProvider() {
         var template = new JmsTemplate(initialize("uncached", provider()));
         for (String outcome : List.of("aborted", "committed")) {

@@ -22,10 +22,11 @@ final class JmsLocalSession implements XaProxy {
     private final Session first;
     private Session sender;
     private Session receiver;
-    /** The destination and selector of a consumer that came before any send. It receives more work, and not replies. */
+    /**
+     * The destination and selector that supplied a message before any send, or null. It supplies more work, and not replies. A
+     * destination that was emptied does not count, because the code may have been discarding old replies.
+     */
     private List<Object> input;
-    /** Whether that consumer had emptied its destination before the first send, as code that discards old replies does. */
-    private boolean drained;
 
     private JmsLocalSession(Connection connection) throws JMSException {
         this.connection = connection;
@@ -67,11 +68,14 @@ final class JmsLocalSession implements XaProxy {
             return forward(call, sender);
         }
         if (MessageConsumer.class.isAssignableFrom(type)) {
+            if (receiver == null) {
+                receiver = sender == null ? first : openTransacted();
+            }
             List<Object> source = Arrays.asList(call.args());
-            beforeReceive(source);
             MessageConsumer consumer = (MessageConsumer) forward(call, receiver);
-            return sender == null && source.equals(input) && type.isInterface()
-                    ? XaProxy.subclass(MessageConsumer.class, consumer, this::receiveInput) : consumer;
+            Object proxy = XaProxy.subclass(MessageConsumer.class, consumer,
+                    use -> use.name().startsWith("receive") ? receive(source, use) : use.proceed());
+            return type.isInstance(proxy) ? proxy : consumer; // A provider's own method may return a final class.
         }
         if (sender == null || receiver == null) {
             return call.proceed();
@@ -95,26 +99,19 @@ final class JmsLocalSession implements XaProxy {
         return null;
     }
 
-    private Object receiveInput(Call call) throws Throwable {
-        Object result = call.proceed();
-        if (sender == null && call.name().startsWith("receive")) {
-            drained = result == null;
-        }
-        return result;
-    }
-
-    private void beforeReceive(List<Object> source) throws JMSException {
-        if (receiver == null) {
-            receiver = sender == null ? first : openTransacted();
-            input = sender == null ? source : null;
-        }
-        if (sender != null && (drained || !source.equals(input))) {
+    private Object receive(List<Object> source, Call call) throws Throwable {
+        if (sender != null && !source.equals(input)) {
             try {
                 sender.commit();
             } catch (TransactionInProgressException e) {
                 // The application's own pool has enlisted the session.
             }
         }
+        Object message = call.proceed();
+        if (sender == null && (input == null || input.equals(source))) {
+            input = message == null ? null : source;
+        }
+        return message;
     }
 
     private static Object forward(Call call, Session session) throws Throwable {

@@ -9,6 +9,7 @@ import org.aopalliance.intercept.MethodInterceptor;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
 
 /** Intercepts the calls to an object of a JDBC driver or a JMS provider. */
 interface XaProxy {
@@ -17,8 +18,9 @@ interface XaProxy {
         @Override
         protected Boolean computeValue(Class<?> type) {
             try {
-                return !Modifier.isFinal(type.getModifiers()) && Stream.of(type.getMethods()).noneMatch(method ->
-                        method.getDeclaringClass() != Object.class && (method.getModifiers() & (Modifier.FINAL | Modifier.STATIC)) == Modifier.FINAL)
+                int kind = Modifier.FINAL | Modifier.STATIC | Modifier.PRIVATE;
+                return !Modifier.isFinal(type.getModifiers()) && Stream.of(ReflectionUtils.getAllDeclaredMethods(type))
+                        .noneMatch(method -> method.getDeclaringClass() != Object.class && (method.getModifiers() & kind) == Modifier.FINAL)
                         && type.isInstance(subclassFactory(type).getProxy(type.getClassLoader()));
             } catch (RuntimeException | LinkageError e) {
                 return false;
