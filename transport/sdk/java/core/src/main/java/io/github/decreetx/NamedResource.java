@@ -1,15 +1,20 @@
 package io.github.decreetx;
 
+import java.util.concurrent.TimeUnit;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
 
 /** An XAResource that knows its participant. */
 class NamedResource implements XAResource {
+    /** A session can lose its timeout when it reconnects, so the timeout is sent again this often. */
+    private static final long TIMEOUT_REFRESH_NANOS = TimeUnit.SECONDS.toNanos(5);
+
     final XaParticipant participant;
     private final XAResource target;
     /** The timeout that the resource has accepted. Setting it again would cost a round trip in each transaction. */
     private volatile int timeout = -1;
+    private volatile long timeoutSentAt;
 
     NamedResource(XaParticipant participant, XAResource target) {
         this.participant = participant;
@@ -67,7 +72,11 @@ class NamedResource implements XAResource {
 
     @Override
     public boolean setTransactionTimeout(int seconds) throws XAException {
-        boolean accepted = seconds >= 0 && seconds == timeout || target.setTransactionTimeout(seconds);
+        if (seconds >= 0 && seconds == timeout && System.nanoTime() - timeoutSentAt < TIMEOUT_REFRESH_NANOS) {
+            return true;
+        }
+        boolean accepted = target.setTransactionTimeout(seconds);
+        timeoutSentAt = System.nanoTime();
         timeout = accepted ? seconds : -1;
         return accepted;
     }

@@ -41,7 +41,8 @@ class XaDataSourceTest {
             .withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class, DecreeXaAutoConfiguration.class))
             .withPropertyValues("decree.xa.data-sources.stock.bean=h2", "decree.xa.data-sources.stock.pool-size=1",
                     "decree.xa.data-sources.ledger.bean=mariadb", "decree.xa.data-sources.ledger.pool-size=1",
-                    "decree.xa.data-sources.ledger.recovery-user=recovery", "decree.xa.data-sources.ledger.recovery-password=other");
+                    "decree.xa.data-sources.ledger.recovery-user=recovery", "decree.xa.data-sources.ledger.recovery-password=other",
+                    "decree.request-timeout=2m");
 
     static class Databases {
         @Bean

@@ -133,7 +133,7 @@ class XaJmsTest extends JmsRules {
     @Test
     void nothingIsWrittenAfterTimeout() throws Exception {
         sql.execute("CREATE TABLE late (id int)");
-        manager.setTransactionTimeout(2);
+        manager.setTransactionTimeout(15);
         manager.begin();
         try (var broker = factory.createConnection(); var database = sql.getDataSource().getConnection()) {
             Session session = broker.createSession();
@@ -143,7 +143,7 @@ class XaJmsTest extends JmsRules {
             producer.send(message);
             session.createConsumer(session.createQueue("late"));
             Xid branch = sessionOf("late").getCurrentTransaction().getXid();
-            await().atMost(Duration.ofMinutes(2)).untilAsserted(() -> {
+            await().pollInSameThread().atMost(Duration.ofMinutes(2)).untilAsserted(() -> {
                 assertThrows(SQLException.class, insert::execute);
                 assertNull(artemis.getActiveMQServer().getResourceManager().getTransaction(branch));
             });

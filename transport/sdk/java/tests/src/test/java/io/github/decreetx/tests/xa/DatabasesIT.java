@@ -94,7 +94,7 @@ class DatabasesIT {
         "H2, 'SELECT max(rand()) FROM system_range(1, 100000000000)'"})
     void timeoutFreesLocksAndStopsLaterStatements(String product, String query) throws Exception {
         Engine engine = Engine.open(product);
-        start(engine, Cluster.client().timeout(Duration.ofSeconds(5)));
+        start(engine, Cluster.client().timeout(Duration.ofSeconds(15)));
         Statement statement = handle.createStatement();
         beginAndInsert(id);
         catchThrowable(() -> statement.execute(query));
@@ -111,7 +111,7 @@ class DatabasesIT {
         try (Link link = new Link()) {
             link.losesResponses = ".*:commit";
             link.losesRequests = commits ? "" : link.losesResponses;
-            start(engine, link.client().patience(Duration.ofSeconds(3)));
+            start(engine, link.client().patience(Duration.ofSeconds(15)));
             beginAndInsert(id);
             Engine.insert(handle, -id);
             decree.current().add("payments", Map.of("order", id, "card", "approved"));

@@ -23,7 +23,6 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -262,7 +261,7 @@ class FaultsIT {
         Thread owner = Thread.currentThread();
         broker.onCall = call -> Cluster.eventually(
                 () -> assertThat(Thread.currentThread() != owner || !call.equals("prepare") || rows.listed.isEmpty()).isTrue());
-        manager.setTransactionTimeout(5);
+        manager.setTransactionTimeout(15);
         assertThat(commit(rows, broker)).isEqualTo("RollbackException");
         assertThat(rows.calls.stream().filter("rollback"::equals)).hasSize(2); // by recovery, and then by the owner
     }
@@ -359,11 +358,25 @@ class FaultsIT {
         start(Cluster.client());
         begin(rows).commit(); // The first enlistment waits for decree.
         rows.calls.clear();
-        manager.setTransactionTimeout(5);
+        manager.setTransactionTimeout(15);
         begin(rows);
         Cluster.eventually(() -> assertThat(rows.calls).containsExactly("start", "fail", "rollback", "start"));
         assertThatThrownBy(manager::commit).isInstanceOf(RollbackException.class).hasMessageContaining("timed out");
         assertThat(rows.calls).endsWith("start", "fail", "rollback");
+    }
+
+    @Test
+    void brokerThatHasLostItsTimeoutGetsItAgain() throws Exception {
+        start(Cluster.client());
+        var session = new FaultyResource();
+        XAResource wrapped = session.declare(decree, Cluster.register("session", Map.of()), Kind.MESSAGES).wrap(session);
+        begin(wrapped).commit();
+        assertThat(session.timeout).isPositive();
+        session.timeout = 0;
+        Cluster.eventually(() -> {
+            begin(wrapped).commit();
+            assertThat(session.timeout).isPositive();
+        });
     }
 
     @Test

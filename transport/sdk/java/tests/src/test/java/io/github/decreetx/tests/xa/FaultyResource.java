@@ -25,6 +25,7 @@ final class FaultyResource implements XAResource {
     volatile Consumer<String> onCall = call -> { };
     volatile Consumer<Xid> onCommit = xid -> { };
     volatile int vote = XA_OK;
+    volatile int timeout;
     volatile Xid last;
 
     /** Each thread has its own faults, so that recovery cannot take one that is meant for a transaction. */
@@ -119,11 +120,12 @@ final class FaultyResource implements XAResource {
 
     @Override
     public int getTransactionTimeout() {
-        return 0;
+        return timeout;
     }
 
     @Override
     public boolean setTransactionTimeout(int seconds) {
-        return false;
+        timeout = seconds;
+        return true;
     }
 }
