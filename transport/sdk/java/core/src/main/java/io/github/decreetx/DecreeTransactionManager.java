@@ -21,7 +21,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
-import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import javax.transaction.xa.XAResource;
@@ -216,17 +215,17 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
                 .orElseGet(() -> connectAndFind(resource));
     }
 
-    /** Recovery has no connection at startup, or between an error and its next pass. */
+    /** Recovery has no connection at startup, or between an error and its next pass. After a restart, it has a stale one. */
     private XaParticipant connectAndFind(XAResource resource) {
-        Map<XaParticipant, CompletableFuture<XAResource>> pending = new HashMap<>();
-        xaParticipants.values().forEach(participant -> pending.put(participant, participant.recovery.connect()
-                .thenApply(XaParticipant.Connection::resource).orTimeout(2 * cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS)));
+        Map<XaParticipant, CompletableFuture<Boolean>> pending = new HashMap<>();
+        xaParticipants.values().forEach(participant -> pending.put(participant,
+                participant.recovery.matches(own -> participant.recovers(own, resource), 2 * cluster.briefTimeout.toMillis())));
         StringBuilder errors = new StringBuilder();
         while (!pending.isEmpty()) {
             XaErrors.quietly(CompletableFuture.anyOf(pending.values().toArray(CompletableFuture<?>[]::new))::join);
             XaParticipant next = pending.keySet().stream().filter(participant -> pending.get(participant).isDone()).findAny().orElseThrow();
             try {
-                if (next.recovers(pending.remove(next).join(), resource)) {
+                if (pending.remove(next).join()) {
                     return next;
                 }
             } catch (CompletionException e) {

@@ -17,6 +17,7 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.function.Predicate;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
@@ -43,6 +44,7 @@ final class XaRecovery {
     /** The branches whose JDBC connections must not be closed while they are prepared. */
     private final Set<BranchId> held = ConcurrentHashMap.newKeySet();
     private final Semaphore passes = new Semaphore(MAX_PASSES);
+    private final Semaphore probes = new Semaphore(MAX_PASSES);
     private final CompletableFuture<Void> closed = new CompletableFuture<>();
     private volatile CompletableFuture<Void> pass = CompletableFuture.completedFuture(null);
     private volatile boolean failing;
@@ -181,12 +183,38 @@ final class XaRecovery {
         return current != null && current.isDone() && !current.isCompletedExceptionally() ? current.join().resource() : null;
     }
 
+    /** Tests the recovery connection and then a new one, because a resource such as ActiveMQ Classic changes its identity when it restarts. */
+    CompletableFuture<Boolean> matches(Predicate<XAResource> test, long millis) {
+        return connect().thenApplyAsync(own -> test.test(own.resource()) || matchesSeparately(test, millis), executor)
+                .orTimeout(millis, TimeUnit.MILLISECONDS);
+    }
+
+    private boolean matchesSeparately(Predicate<XAResource> test, long millis) {
+        try {
+            if (!probes.tryAcquire(millis, TimeUnit.MILLISECONDS)) {
+                throw new TimeoutException();
+            }
+            XaParticipant.Connection own = null;
+            try {
+                own = connector.connect();
+                return test.test(own.resource());
+            } finally {
+                if (own != null) {
+                    closeQuietly(own);
+                }
+                probes.release();
+            }
+        } catch (Exception e) {
+            throw new CompletionException(e);
+        }
+    }
+
     void closeWhenFinished(BranchId xid) {
         held.add(xid);
     }
 
     /** Returns the recovery connection, and opens it if necessary. Callers share an attempt, so a driver that hangs holds only one thread. */
-    synchronized CompletableFuture<XaParticipant.Connection> connect() {
+    private synchronized CompletableFuture<XaParticipant.Connection> connect() {
         if (closed.isDone()) {
             return CompletableFuture.failedFuture(new RefusedException("the decree client is closed"));
         }

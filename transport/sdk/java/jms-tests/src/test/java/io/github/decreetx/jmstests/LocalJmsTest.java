@@ -4,20 +4,31 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.zaxxer.hikari.HikariDataSource;
+import io.github.decreetx.Decree;
+import io.github.decreetx.XaParticipant;
 import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSException;
+import jakarta.jms.Message;
 import jakarta.jms.MessageListener;
+import jakarta.jms.QueueRequestor;
+import jakarta.jms.QueueSession;
 import jakarta.jms.Session;
 import jakarta.jms.TextMessage;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
+import org.apache.activemq.ActiveMQXAConnectionFactory;
 import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
 import org.apache.activemq.artemis.jms.client.ActiveMQSession;
+import org.apache.activemq.broker.BrokerService;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.test.context.SpringBootTest;
@@ -30,7 +41,10 @@ import org.springframework.util.Assert;
 @SpringBootTest(classes = JmsRules.Application.class, properties = {
     "decree.participants.orders=dataSource", "decree.excluded-connection-factories=excluded"})
 class LocalJmsTest extends JmsRules {
+    private static final String CLASSIC_URL = "vm://localhost?create=false";
+
     private final List<DefaultMessageListenerContainer> containers = new ArrayList<>();
+    private BrokerService classic;
 
     private <T> T initialize(String name, T bean) {
         beans.getAutowireCapableBeanFactory().initializeBean(bean, name);
@@ -50,8 +64,11 @@ class LocalJmsTest extends JmsRules {
     }
 
     @AfterEach
-    void stopListeners() {
+    void stopListenersAndBroker() throws Exception {
         containers.forEach(DefaultMessageListenerContainer::shutdown);
+        if (classic != null) {
+            classic.stop();
+        }
     }
 
     private ConnectionFactory provider() {
@@ -102,6 +119,76 @@ class LocalJmsTest extends JmsRules {
                 return consumer.receive(jms.getReceiveTimeout()).getBody(String.class);
             }
         }, true)));
+    }
+
+    private JmsTemplate startClassic() throws Exception {
+        classic = new BrokerService();
+        classic.setPersistent(false);
+        classic.setUseJmx(false);
+        classic.start();
+        var template = new JmsTemplate(initialize("classic", new org.apache.activemq.ActiveMQConnectionFactory(CLASSIC_URL)));
+        template.setReceiveTimeout(jms.getReceiveTimeout());
+        return template;
+    }
+
+    @Test
+    void classicReceivesTwiceFromOneQueue() throws Exception {
+        var template = startClassic();
+        template.convertAndSend("batch", "tea");
+        template.convertAndSend("batch", "milk");
+        transaction.executeWithoutResult(status -> {
+            assertEquals("tea", template.receiveAndConvert("batch"));
+            assertEquals("milk", template.receiveAndConvert("batch"));
+            status.setRollbackOnly();
+        });
+        assertEquals(Set.of("tea", "milk"), Set.of(template.receiveAndConvert("batch"), template.receiveAndConvert("batch")));
+    }
+
+    @Test
+    void classicConsumerAcceptsListener() throws Exception {
+        var template = startClassic();
+        template.convertAndSend("pushed", "tea");
+        assertEquals("tea", transaction.execute(status -> template.execute(session -> {
+            var received = new CompletableFuture<Message>();
+            session.createConsumer(session.createQueue("pushed")).setMessageListener(received::complete);
+            return ((TextMessage) received.orTimeout(2, TimeUnit.MINUTES).join()).getText();
+        }, true)));
+    }
+
+    @Test
+    void requestorCanCloseItsSessionAndDeleteItsQueue() throws Exception {
+        var template = startClassic();
+        listen(template.getConnectionFactory(), "echo", message -> template.execute(session -> {
+            session.createProducer(message.getJMSReplyTo()).send(message);
+            return null;
+        }));
+        transaction.executeWithoutResult(status -> template.convertAndSend("echoed", template.<String>execute(session -> {
+            var requestor = new QueueRequestor((QueueSession) session, session.createQueue("echo"));
+            var reply = (TextMessage) requestor.request(session.createTextMessage("tea"));
+            requestor.close();
+            return reply.getText();
+        }, true)));
+        assertEquals("tea", template.receiveAndConvert("echoed"));
+    }
+
+    @Test
+    void unwrappedResourceEnlistsAfterItsBrokerRestarts() throws Exception {
+        var source = new ActiveMQXAConnectionFactory(CLASSIC_URL);
+        try (var client = Decree.builder().testMode(true).build()) {
+            client.xaParticipant("broker", XaParticipant.Kind.MESSAGES, () -> {
+                var recovery = source.createXAConnection();
+                return new XaParticipant.Connection(recovery.createXASession().getXAResource(), recovery::close);
+            });
+            for (int i = 0; i < 2; i++) {
+                startClassic();
+                try (var connection = source.createXAConnection()) {
+                    client.transactionManager().begin();
+                    assertTrue(client.transactionManager().getTransaction().enlistResource(connection.createXASession().getXAResource()));
+                    client.transactionManager().commit();
+                }
+                classic.stop();
+            }
+        }
     }
 
     @Test

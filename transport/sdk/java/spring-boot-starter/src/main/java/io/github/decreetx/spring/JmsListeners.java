@@ -79,7 +79,7 @@ record JmsListeners(JmsSessions sessions) implements BeanPostProcessor {
             // Spring binds the session of an InfrastructureProxy to the original factory, where templates look for it.
             container.setConnectionFactory(XaProxy.like(ConnectionFactory.class, factory, call -> switch (call.name()) {
                 case "getWrappedObject" -> TransactionSynchronizationUtils.unwrapResourceIfNecessary(factory);
-                case "createConnection" -> sessions.transacted((Connection) call.proceed(), true);
+                case "createConnection" -> sessions.transacted((Connection) call.proceed(), true, () -> false);
                 default -> call.proceed();
             }, InfrastructureProxy.class));
         }

@@ -4,12 +4,19 @@ import jakarta.jms.Connection;
 import jakarta.jms.JMSException;
 import jakarta.jms.JMSRuntimeException;
 import jakarta.jms.MessageConsumer;
+import jakarta.jms.MessageListener;
 import jakarta.jms.MessageProducer;
+import jakarta.jms.Queue;
 import jakarta.jms.Session;
+import jakarta.jms.TemporaryQueue;
+import jakarta.jms.TemporaryTopic;
 import jakarta.jms.TransactionInProgressException;
 import java.util.Arrays;
 import java.util.List;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.BooleanSupplier;
 import org.springframework.aop.support.AopUtils;
+import org.springframework.beans.BeanWrapperImpl;
 import org.springframework.jms.support.JmsUtils;
 
 /**
@@ -18,29 +25,34 @@ import org.springframework.jms.support.JmsUtils;
  */
 final class JmsLocalSession implements XaProxy {
     private final Connection connection;
+    /** Is true while the session belongs to a transaction, and never for the session of a listener container. */
+    private final BooleanSupplier bound;
     /** Becomes the sender or the receiver, whichever is needed first. */
     private final Session first;
     private Session sender;
     private Session receiver;
+    /** Receives from temporary destinations. It is not transacted, because ActiveMQ Classic could not delete them before the commit. */
+    private Session temporary;
     /**
      * The destination and selector that supplied a message before any send, or null. It supplies more work, and not replies. A
      * destination that was emptied does not count, because the code may have been discarding old replies.
      */
     private List<Object> input;
 
-    private JmsLocalSession(Connection connection) throws JMSException {
+    private JmsLocalSession(Connection connection, BooleanSupplier bound) throws JMSException {
         this.connection = connection;
+        this.bound = bound;
         first = openTransacted();
     }
 
     /** If the provider has no transactions, this calls onRefusal and returns an ordinary session with the given mode. */
-    static Session open(Connection connection, int acknowledgeMode, Runnable onRefusal) throws JMSException {
+    static Session open(Connection connection, int acknowledgeMode, BooleanSupplier bound, Runnable onRefusal) throws JMSException {
         try {
-            return new JmsLocalSession(connection).proxy();
+            return new JmsLocalSession(connection, bound).proxy();
         } catch (JMSException | JMSRuntimeException | UnsupportedOperationException e) {
             Session ordinary = connection.createSession(false, acknowledgeMode);
             try {
-                Session transacted = new JmsLocalSession(connection).proxy(); // The first error may have been a lost connection.
+                Session transacted = new JmsLocalSession(connection, bound).proxy(); // The first error may have been a lost connection.
                 JmsUtils.closeSession(ordinary);
                 return transacted;
             } catch (JMSException | JMSRuntimeException | UnsupportedOperationException refusal) {
@@ -68,14 +80,14 @@ final class JmsLocalSession implements XaProxy {
             return forward(call, sender);
         }
         if (MessageConsumer.class.isAssignableFrom(type)) {
-            if (receiver == null) {
-                receiver = sender == null ? first : openTransacted();
+            return createConsumer(call);
+        }
+        if (call.name().equals("close")) {
+            JmsUtils.closeSession(temporary);
+            temporary = null;
+            if (bound.getAsBoolean()) {
+                return null; // A QueueRequestor closes its session, which still has to commit.
             }
-            List<Object> source = Arrays.asList(call.args());
-            MessageConsumer consumer = (MessageConsumer) forward(call, receiver);
-            Object proxy = XaProxy.subclass(MessageConsumer.class, consumer,
-                    use -> use.name().startsWith("receive") ? receive(source, use) : use.proceed());
-            return type.isInstance(proxy) ? proxy : consumer; // A provider's own method may return a final class.
         }
         if (sender == null || receiver == null) {
             return call.proceed();
@@ -97,6 +109,47 @@ final class JmsLocalSession implements XaProxy {
             }
         }
         return null;
+    }
+
+    private Object createConsumer(Call call) throws Throwable {
+        Session session = sessionFor(call.args()[0]);
+        Call opening = bound.getAsBoolean() ? withoutPrefetch(call) : call;
+        List<Object> source = Arrays.asList(call.args());
+        MessageConsumer consumer = (MessageConsumer) forward(opening, session);
+        var current = new AtomicReference<Object>(consumer);
+        Object proxy = XaProxy.subclass(MessageConsumer.class, consumer, use -> {
+            if (use.name().equals("setMessageListener") && opening != call && current.get() == consumer) {
+                consumer.close(); // A listener needs prefetching.
+                current.set(forward(call, session));
+            }
+            Call actual = new Call(current.get(), use.method(), use.args());
+            return use.name().startsWith("receive") ? receive(source, actual) : actual.proceed();
+        });
+        return call.method().getReturnType().isInstance(proxy) ? proxy : consumer; // A provider's own method may return a final class.
+    }
+
+    private Session sessionFor(Object destination) throws JMSException {
+        if (bound.getAsBoolean() && (destination instanceof TemporaryQueue || destination instanceof TemporaryTopic)) {
+            if (temporary == null) {
+                temporary = connection.createSession(false, Session.AUTO_ACKNOWLEDGE);
+            }
+            return temporary;
+        }
+        if (receiver == null) {
+            receiver = sender == null ? first : openTransacted();
+        }
+        return receiver;
+    }
+
+    /** ActiveMQ Classic keeps a closed consumer until the commit. If it prefetched, it would take the messages of the next receive. */
+    private Call withoutPrefetch(Call call) throws JMSException {
+        Object[] args = call.args().clone();
+        if (!(args[0] instanceof Queue queue) || !queue.getClass().getName().equals("org.apache.activemq.command.ActiveMQQueue")
+                || new BeanWrapperImpl(queue).getPropertyValue("options") != null || args[args.length - 1] instanceof MessageListener) {
+            return call;
+        }
+        args[0] = first.createQueue(queue.getQueueName() + "?consumer.prefetchSize=0");
+        return new Call(call.target(), call.method(), args);
     }
 
     private Object receive(List<Object> source, Call call) throws Throwable {

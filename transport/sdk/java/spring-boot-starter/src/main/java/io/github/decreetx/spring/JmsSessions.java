@@ -11,6 +11,7 @@ import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.BooleanSupplier;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.jms.connection.JmsResourceHolder;
@@ -83,8 +84,9 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
      * Returns a connection that opens transacted sessions instead of ordinary ones.
      *
      * @param forListener whether a request for a transacted session comes from {@link JmsListeners} and not from the application
+     * @param bound whether the sessions now belong to a transaction that will close them
      */
-    Connection transacted(Connection connection, boolean forListener) {
+    Connection transacted(Connection connection, boolean forListener, BooleanSupplier bound) {
         return XaProxy.like(Connection.class, connection, call -> {
             if (!call.name().equals("createSession") || call.args().length != 2) {
                 return call.proceed();
@@ -94,7 +96,7 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
             }
             warnOnce();
             boolean requested = !forListener && (boolean) call.args()[0];
-            return requested ? call.proceed() : JmsLocalSession.open(connection, (int) call.args()[1], this::warnOfRefusal);
+            return requested ? call.proceed() : JmsLocalSession.open(connection, (int) call.args()[1], bound, this::warnOfRefusal);
         });
     }
 
@@ -193,7 +195,7 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
         public Connection getConnection() {
             try {
                 if (super.getConnection() == null) {
-                    addConnection(transacted(factory.createConnection(), false));
+                    addConnection(transacted(factory.createConnection(), false, () -> !completing));
                 }
                 return super.getConnection();
             } catch (JMSException e) {
