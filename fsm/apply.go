@@ -57,10 +57,11 @@ type Result struct {
 	// Transaction is the transaction after the command, which is unchanged if Err is set. It is nil
 	// if the transaction is unknown.
 	Transaction *txn.Transaction
-	Due         []txn.Work   // the work that the leader must do as a result
-	Participant *Participant // the registration that a PutParticipant stored, with its revision
-	Collected   int          // the number of transactions that a Collect removed from memory
-	Err         error        // set if the command was rejected and changed nothing
+	Due         []txn.Work         // the work that the leader must do as a result
+	Members     []*txn.Transaction // those that a CommitBatch committed
+	Participant *Participant       // the registration that a PutParticipant stored, with its revision
+	Collected   int                // the number of transactions that a Collect removed from memory
+	Err         error              // set if the command was rejected and changed nothing
 }
 
 // ApplyBatch implements raft.BatchingFSM. A batch can include configuration entries, and Raft
@@ -156,7 +157,7 @@ func (m *Machine) applyEntry(l *raft.Log, e Entry, out *Applied) (changed []*txn
 		at := txn.At{Cluster: m.state.cluster, Index: l.Index} // An earlier command may have set the group.
 		var moved bool
 		if *r, moved = m.state.applyCommand(at, c); moved {
-			changed = append(changed, r.Transaction)
+			changed = append(append(changed, r.Transaction), r.Members...)
 		}
 		if failed, ok := r.Err.(readError); ok {
 			return nil, failed.error
@@ -171,6 +172,8 @@ func (s *state) applyCommand(at txn.At, c Command) (r Result, moved bool) {
 	switch c := c.(type) {
 	case Audited:
 		return s.applyAudited(at, c)
+	case txn.CommitBatch:
+		return s.commitBatch(at, c)
 	case txn.Command:
 		return s.step(at, c)
 	default:

@@ -96,6 +96,8 @@ func commandFromProto(pb *fsmpb.Command) (Command, error) {
 		})
 	case *fsmpb.Command_Decide:
 		return named("decide", kind.Decide, decideFromProto)
+	case *fsmpb.Command_CommitBatch:
+		return named("commit batch", kind.CommitBatch, commitBatchFromProto)
 	case *fsmpb.Command_Presume:
 		return named("presume", kind.Presume, presumeFromProto)
 	case *fsmpb.Command_Arbitrate:

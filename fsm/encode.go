@@ -37,6 +37,8 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 		return &fsmpb.Command{Kind: &fsmpb.Command_Resend{Resend: saveRecordToProto(txn.SaveRecord(c))}}, nil
 	case txn.Decide:
 		return &fsmpb.Command{Kind: &fsmpb.Command_Decide{Decide: decideToProto(c)}}, nil
+	case txn.CommitBatch:
+		return &fsmpb.Command{Kind: &fsmpb.Command_CommitBatch{CommitBatch: commitBatchToProto(c)}}, nil
 	case txn.Presume:
 		return &fsmpb.Command{Kind: &fsmpb.Command_Presume{Presume: &fsmpb.Presume{Txid: c.ID[:]}}}, nil
 	case txn.Arbitrate:
@@ -203,6 +205,9 @@ func transactionRecord(t *txn.Transaction) *fsmpb.Record {
 		Results:     resultsToProto(t.Results()),
 		Secret:      t.Secret(),
 		Value:       t.Value(),
+	}
+	if _, batched := t.Batch(); batched {
+		pb.Batch = t.Extra.Batch[:]
 	}
 	if !t.Tombstone() {
 		pb.Fingerprint = t.Fingerprint[:]

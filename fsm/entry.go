@@ -50,7 +50,7 @@ type Entry struct {
 	Commands []Command
 }
 
-// Command is one of txn.Stage, txn.Enlist, txn.Prepare, txn.RecordVote, txn.SaveRecord, txn.Decide,
+// Command is one of txn.Stage, txn.Enlist, txn.Prepare, txn.RecordVote, txn.SaveRecord, txn.Decide, txn.CommitBatch,
 // txn.Presume, txn.Arbitrate, txn.Resolve, txn.Acknowledge, txn.ReportLoss, [Lead], [PutParticipant], [DeleteParticipant],
 // [SetLineage], [Collect], [SetRetention], [RaiseLevel], [SetGroup], [AcceptKeys] and [Audited], each as a value and not as a pointer.
 type Command any

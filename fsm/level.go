@@ -83,9 +83,11 @@ const (
 	LevelRetention Level = 21
 	// LevelXA changes no encoding. Nodes at this level have the xa driver, whose branches applications acknowledge.
 	LevelXA Level = 22
+	// LevelBatch adds txn.CommitBatch and the batch of a transaction. Nodes at this level read statements with "batch".
+	LevelBatch Level = 23
 
 	// Newest is the highest level that this binary supports.
-	Newest = LevelXA
+	Newest = LevelBatch
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
@@ -116,6 +118,8 @@ func NeededLevel(c Command) Level {
 			return LevelVerify
 		}
 		return LevelFailover
+	case txn.CommitBatch:
+		return LevelBatch
 	case SetGroup:
 		return LevelGroup
 	case SetRetention:

@@ -134,7 +134,7 @@ func fillTransaction(t *txn.Transaction, pb *fsmpb.Transaction) (err error) {
 			return err
 		}
 	}
-	if pb.Key != "" || len(pb.Results) > 0 || pb.Secret != "" || len(pb.Value) > 0 {
+	if pb.Key != "" || len(pb.Results) > 0 || pb.Secret != "" || len(pb.Value) > 0 || len(pb.Batch) > 0 {
 		t.Extra = &txn.Extra{Secret: pb.Secret}
 		if t.Extra.Value, err = valueFromProto(pb.Value); err != nil {
 			return err
@@ -144,6 +144,11 @@ func fillTransaction(t *txn.Transaction, pb *fsmpb.Transaction) (err error) {
 		}
 		if t.Extra.Results, err = resultsFromProto(pb.Results); err != nil {
 			return err
+		}
+	}
+	if len(pb.Batch) > 0 {
+		if t.Extra.Batch, err = idFromProto(pb.Batch); err != nil {
+			return fmt.Errorf("batch: %w", err)
 		}
 	}
 	for _, s := range []struct {

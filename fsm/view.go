@@ -32,6 +32,9 @@ func (m *Machine) HoldsBlocks() bool { return m.Level() >= LevelBlock }
 // the values of a rejection.
 func (m *Machine) HoldsResends() bool { return m.Level() >= LevelResend }
 
+// HoldsBatches reports whether the log can hold a txn.CommitBatch.
+func (m *Machine) HoldsBatches() bool { return m.Level() >= LevelBatch }
+
 // DamagedBytes returns the size of the payloads that finished transactions keep for a participant's damaged
 // branches.
 func (m *Machine) DamagedBytes(participant string) int {

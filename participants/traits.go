@@ -39,6 +39,9 @@ type Traits struct {
 	// Serializable reports whether each branch must pass validation before its transaction commits. The
 	// driver's participants must implement [Validator].
 	Serializable func(config []byte) bool
+	// Batches reports whether any branch may be a member of a batch. The driver's participants must implement
+	// [Batcher], and must be able to list their prepared branches.
+	Batches func(config []byte) bool
 
 	// ResultPolicy says what happens to a branch whose result cannot be stored.
 	ResultPolicy ResultPolicy
@@ -102,6 +105,9 @@ func (d Drivers) PreparesLast(r Registration) bool {
 func (d Drivers) Serializable(r Registration) bool {
 	return ask(d.Traits(r.Driver).Serializable, r.Config)
 }
+
+// Batches returns [Traits.Batches] for r.
+func (d Drivers) Batches(r Registration) bool { return ask(d.Traits(r.Driver).Batches, r.Config) }
 
 // PresumesCommit returns [Traits.PresumesCommit] for r.
 func (d Drivers) PresumesCommit(r Registration) bool {

@@ -86,6 +86,7 @@ func transactionMessage(t *txn.Transaction, live []coordinator.Delivery) *decree
 		Finished:    stampMessage(t.Finished),
 		Key:         t.Key(),
 		Owner:       t.Owner.String(),
+		Batch:       batchOf(t),
 	}
 	if t.Timeout > 0 {
 		m.Timeout = durationpb.New(t.Timeout)
@@ -183,4 +184,15 @@ func durationOf(field string, d *durationpb.Duration, most time.Duration, bad *i
 		return v
 	}
 	return 0
+}
+
+// batchOf returns the txid of the batch that a transaction is or has committed in, or "".
+func batchOf(t *txn.Transaction) string {
+	if id, batched := t.Batch(); batched {
+		return id.String()
+	}
+	if t.ID.IsBatch() {
+		return t.ID.String()
+	}
+	return ""
 }

@@ -129,6 +129,7 @@ type Command struct {
 	//	*Command_ReportLoss
 	//	*Command_Resend
 	//	*Command_SetRetention
+	//	*Command_CommitBatch
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -369,6 +370,15 @@ func (x *Command) GetSetRetention() *Retention {
 	return nil
 }
 
+func (x *Command) GetCommitBatch() *CommitBatch {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_CommitBatch); ok {
+			return x.CommitBatch
+		}
+	}
+	return nil
+}
+
 type isCommand_Kind interface {
 	isCommand_Kind()
 }
@@ -461,6 +471,10 @@ type Command_SetRetention struct {
 	SetRetention *Retention `protobuf:"bytes,23,opt,name=set_retention,json=setRetention,proto3,oneof"` // from version 21
 }
 
+type Command_CommitBatch struct {
+	CommitBatch *CommitBatch `protobuf:"bytes,24,opt,name=commit_batch,json=commitBatch,proto3,oneof"` // from version 23
+}
+
 func (*Command_Lead) isCommand_Kind() {}
 
 func (*Command_Stage) isCommand_Kind() {}
@@ -505,6 +519,120 @@ func (*Command_Resend) isCommand_Kind() {}
 
 func (*Command_SetRetention) isCommand_Kind() {}
 
+func (*Command_CommitBatch) isCommand_Kind() {}
+
+type CommitBatch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	Participants  []string               `protobuf:"bytes,2,rep,name=participants,proto3" json:"participants,omitempty"`
+	Members       []*Member              `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommitBatch) Reset() {
+	*x = CommitBatch{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitBatch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitBatch) ProtoMessage() {}
+
+func (x *CommitBatch) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitBatch.ProtoReflect.Descriptor instead.
+func (*CommitBatch) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *CommitBatch) GetTxid() []byte {
+	if x != nil {
+		return x.Txid
+	}
+	return nil
+}
+
+func (x *CommitBatch) GetParticipants() []string {
+	if x != nil {
+		return x.Participants
+	}
+	return nil
+}
+
+func (x *CommitBatch) GetMembers() []*Member {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+type Member struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	Results       []*BranchResult        `protobuf:"bytes,2,rep,name=results,proto3" json:"results,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Member) Reset() {
+	*x = Member{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Member) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Member) ProtoMessage() {}
+
+func (x *Member) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Member.ProtoReflect.Descriptor instead.
+func (*Member) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Member) GetTxid() []byte {
+	if x != nil {
+		return x.Txid
+	}
+	return nil
+}
+
+func (x *Member) GetResults() []*BranchResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
 type Lead struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -515,7 +643,7 @@ type Lead struct {
 
 func (x *Lead) Reset() {
 	*x = Lead{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[2]
+	mi := &file_fsmpb_fsm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -527,7 +655,7 @@ func (x *Lead) String() string {
 func (*Lead) ProtoMessage() {}
 
 func (x *Lead) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[2]
+	mi := &file_fsmpb_fsm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -540,7 +668,7 @@ func (x *Lead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lead.ProtoReflect.Descriptor instead.
 func (*Lead) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{2}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Lead) GetNode() string {
@@ -573,7 +701,7 @@ type Stage struct {
 
 func (x *Stage) Reset() {
 	*x = Stage{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[3]
+	mi := &file_fsmpb_fsm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -585,7 +713,7 @@ func (x *Stage) String() string {
 func (*Stage) ProtoMessage() {}
 
 func (x *Stage) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[3]
+	mi := &file_fsmpb_fsm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -598,7 +726,7 @@ func (x *Stage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stage.ProtoReflect.Descriptor instead.
 func (*Stage) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{3}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Stage) GetTxid() []byte {
@@ -667,7 +795,7 @@ type Enlist struct {
 
 func (x *Enlist) Reset() {
 	*x = Enlist{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[4]
+	mi := &file_fsmpb_fsm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -679,7 +807,7 @@ func (x *Enlist) String() string {
 func (*Enlist) ProtoMessage() {}
 
 func (x *Enlist) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[4]
+	mi := &file_fsmpb_fsm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -692,7 +820,7 @@ func (x *Enlist) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enlist.ProtoReflect.Descriptor instead.
 func (*Enlist) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{4}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Enlist) GetTxid() []byte {
@@ -722,7 +850,7 @@ type Prepare struct {
 
 func (x *Prepare) Reset() {
 	*x = Prepare{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[5]
+	mi := &file_fsmpb_fsm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -734,7 +862,7 @@ func (x *Prepare) String() string {
 func (*Prepare) ProtoMessage() {}
 
 func (x *Prepare) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[5]
+	mi := &file_fsmpb_fsm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -747,7 +875,7 @@ func (x *Prepare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepare.ProtoReflect.Descriptor instead.
 func (*Prepare) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{5}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Prepare) GetTxid() []byte {
@@ -796,7 +924,7 @@ type RecordVote struct {
 
 func (x *RecordVote) Reset() {
 	*x = RecordVote{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[6]
+	mi := &file_fsmpb_fsm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -808,7 +936,7 @@ func (x *RecordVote) String() string {
 func (*RecordVote) ProtoMessage() {}
 
 func (x *RecordVote) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[6]
+	mi := &file_fsmpb_fsm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -821,7 +949,7 @@ func (x *RecordVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordVote.ProtoReflect.Descriptor instead.
 func (*RecordVote) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{6}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RecordVote) GetTxid() []byte {
@@ -851,7 +979,7 @@ type SaveRecord struct {
 
 func (x *SaveRecord) Reset() {
 	*x = SaveRecord{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[7]
+	mi := &file_fsmpb_fsm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -863,7 +991,7 @@ func (x *SaveRecord) String() string {
 func (*SaveRecord) ProtoMessage() {}
 
 func (x *SaveRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[7]
+	mi := &file_fsmpb_fsm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -876,7 +1004,7 @@ func (x *SaveRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveRecord.ProtoReflect.Descriptor instead.
 func (*SaveRecord) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{7}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SaveRecord) GetTxid() []byte {
@@ -918,7 +1046,7 @@ type BranchVote struct {
 
 func (x *BranchVote) Reset() {
 	*x = BranchVote{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[8]
+	mi := &file_fsmpb_fsm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -930,7 +1058,7 @@ func (x *BranchVote) String() string {
 func (*BranchVote) ProtoMessage() {}
 
 func (x *BranchVote) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[8]
+	mi := &file_fsmpb_fsm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -943,7 +1071,7 @@ func (x *BranchVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchVote.ProtoReflect.Descriptor instead.
 func (*BranchVote) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{8}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BranchVote) GetBranch() uint32 {
@@ -981,7 +1109,7 @@ type Decide struct {
 
 func (x *Decide) Reset() {
 	*x = Decide{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[9]
+	mi := &file_fsmpb_fsm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -993,7 +1121,7 @@ func (x *Decide) String() string {
 func (*Decide) ProtoMessage() {}
 
 func (x *Decide) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[9]
+	mi := &file_fsmpb_fsm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1006,7 +1134,7 @@ func (x *Decide) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decide.ProtoReflect.Descriptor instead.
 func (*Decide) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{9}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Decide) GetTxid() []byte {
@@ -1061,7 +1189,7 @@ type BranchResult struct {
 
 func (x *BranchResult) Reset() {
 	*x = BranchResult{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[10]
+	mi := &file_fsmpb_fsm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1073,7 +1201,7 @@ func (x *BranchResult) String() string {
 func (*BranchResult) ProtoMessage() {}
 
 func (x *BranchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[10]
+	mi := &file_fsmpb_fsm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1086,7 +1214,7 @@ func (x *BranchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchResult.ProtoReflect.Descriptor instead.
 func (*BranchResult) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{10}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BranchResult) GetBranch() uint32 {
@@ -1112,7 +1240,7 @@ type Presume struct {
 
 func (x *Presume) Reset() {
 	*x = Presume{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[11]
+	mi := &file_fsmpb_fsm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1124,7 +1252,7 @@ func (x *Presume) String() string {
 func (*Presume) ProtoMessage() {}
 
 func (x *Presume) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[11]
+	mi := &file_fsmpb_fsm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1137,7 +1265,7 @@ func (x *Presume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Presume.ProtoReflect.Descriptor instead.
 func (*Presume) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{11}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Presume) GetTxid() []byte {
@@ -1158,7 +1286,7 @@ type Arbitrate struct {
 
 func (x *Arbitrate) Reset() {
 	*x = Arbitrate{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[12]
+	mi := &file_fsmpb_fsm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1170,7 +1298,7 @@ func (x *Arbitrate) String() string {
 func (*Arbitrate) ProtoMessage() {}
 
 func (x *Arbitrate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[12]
+	mi := &file_fsmpb_fsm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1183,7 +1311,7 @@ func (x *Arbitrate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Arbitrate.ProtoReflect.Descriptor instead.
 func (*Arbitrate) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{12}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Arbitrate) GetTxid() []byte {
@@ -1217,7 +1345,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[13]
+	mi := &file_fsmpb_fsm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1357,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[13]
+	mi := &file_fsmpb_fsm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1370,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{13}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Acknowledge) GetTxid() []byte {
@@ -1271,7 +1399,7 @@ type Resolve struct {
 
 func (x *Resolve) Reset() {
 	*x = Resolve{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[14]
+	mi := &file_fsmpb_fsm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1283,7 +1411,7 @@ func (x *Resolve) String() string {
 func (*Resolve) ProtoMessage() {}
 
 func (x *Resolve) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[14]
+	mi := &file_fsmpb_fsm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1296,7 +1424,7 @@ func (x *Resolve) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolve.ProtoReflect.Descriptor instead.
 func (*Resolve) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{14}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Resolve) GetTxid() []byte {
@@ -1330,7 +1458,7 @@ type BranchReceipt struct {
 
 func (x *BranchReceipt) Reset() {
 	*x = BranchReceipt{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[15]
+	mi := &file_fsmpb_fsm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1342,7 +1470,7 @@ func (x *BranchReceipt) String() string {
 func (*BranchReceipt) ProtoMessage() {}
 
 func (x *BranchReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[15]
+	mi := &file_fsmpb_fsm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1355,7 +1483,7 @@ func (x *BranchReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchReceipt.ProtoReflect.Descriptor instead.
 func (*BranchReceipt) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{15}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BranchReceipt) GetBranch() uint32 {
@@ -1386,7 +1514,7 @@ type PutParticipant struct {
 
 func (x *PutParticipant) Reset() {
 	*x = PutParticipant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[16]
+	mi := &file_fsmpb_fsm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1526,7 @@ func (x *PutParticipant) String() string {
 func (*PutParticipant) ProtoMessage() {}
 
 func (x *PutParticipant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[16]
+	mi := &file_fsmpb_fsm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1539,7 @@ func (x *PutParticipant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutParticipant.ProtoReflect.Descriptor instead.
 func (*PutParticipant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{16}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PutParticipant) GetName() string {
@@ -1471,7 +1599,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[17]
+	mi := &file_fsmpb_fsm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1611,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[17]
+	mi := &file_fsmpb_fsm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,7 +1624,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{17}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Lineage) GetRecord() []byte {
@@ -1553,7 +1681,7 @@ type SetLineage struct {
 
 func (x *SetLineage) Reset() {
 	*x = SetLineage{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[18]
+	mi := &file_fsmpb_fsm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1565,7 +1693,7 @@ func (x *SetLineage) String() string {
 func (*SetLineage) ProtoMessage() {}
 
 func (x *SetLineage) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[18]
+	mi := &file_fsmpb_fsm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1578,7 +1706,7 @@ func (x *SetLineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLineage.ProtoReflect.Descriptor instead.
 func (*SetLineage) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{18}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetLineage) GetParticipant() string {
@@ -1621,7 +1749,7 @@ type ReportLoss struct {
 
 func (x *ReportLoss) Reset() {
 	*x = ReportLoss{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[19]
+	mi := &file_fsmpb_fsm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1633,7 +1761,7 @@ func (x *ReportLoss) String() string {
 func (*ReportLoss) ProtoMessage() {}
 
 func (x *ReportLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[19]
+	mi := &file_fsmpb_fsm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1646,7 +1774,7 @@ func (x *ReportLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportLoss.ProtoReflect.Descriptor instead.
 func (*ReportLoss) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{19}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReportLoss) GetTxid() []byte {
@@ -1679,7 +1807,7 @@ type DeleteParticipant struct {
 
 func (x *DeleteParticipant) Reset() {
 	*x = DeleteParticipant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[20]
+	mi := &file_fsmpb_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1691,7 +1819,7 @@ func (x *DeleteParticipant) String() string {
 func (*DeleteParticipant) ProtoMessage() {}
 
 func (x *DeleteParticipant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[20]
+	mi := &file_fsmpb_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1704,7 +1832,7 @@ func (x *DeleteParticipant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteParticipant.ProtoReflect.Descriptor instead.
 func (*DeleteParticipant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeleteParticipant) GetName() string {
@@ -1725,7 +1853,7 @@ type Collect struct {
 
 func (x *Collect) Reset() {
 	*x = Collect{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[21]
+	mi := &file_fsmpb_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1737,7 +1865,7 @@ func (x *Collect) String() string {
 func (*Collect) ProtoMessage() {}
 
 func (x *Collect) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[21]
+	mi := &file_fsmpb_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1750,7 +1878,7 @@ func (x *Collect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Collect.ProtoReflect.Descriptor instead.
 func (*Collect) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Collect) GetLimit() uint32 {
@@ -1778,7 +1906,7 @@ type Retention struct {
 
 func (x *Retention) Reset() {
 	*x = Retention{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	mi := &file_fsmpb_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1790,7 +1918,7 @@ func (x *Retention) String() string {
 func (*Retention) ProtoMessage() {}
 
 func (x *Retention) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	mi := &file_fsmpb_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1803,7 +1931,7 @@ func (x *Retention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retention.ProtoReflect.Descriptor instead.
 func (*Retention) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Retention) GetPeriod() int64 {
@@ -1831,7 +1959,7 @@ type RaiseLevel struct {
 
 func (x *RaiseLevel) Reset() {
 	*x = RaiseLevel{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[23]
+	mi := &file_fsmpb_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1843,7 +1971,7 @@ func (x *RaiseLevel) String() string {
 func (*RaiseLevel) ProtoMessage() {}
 
 func (x *RaiseLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[23]
+	mi := &file_fsmpb_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1856,7 +1984,7 @@ func (x *RaiseLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaiseLevel.ProtoReflect.Descriptor instead.
 func (*RaiseLevel) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RaiseLevel) GetLevel() uint32 {
@@ -1876,7 +2004,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[24]
+	mi := &file_fsmpb_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1888,7 +2016,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[24]
+	mi := &file_fsmpb_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1901,7 +2029,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -1921,7 +2049,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[25]
+	mi := &file_fsmpb_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1933,7 +2061,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[25]
+	mi := &file_fsmpb_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1946,7 +2074,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Group) GetNumber() uint32 {
@@ -1973,7 +2101,7 @@ type AcceptKeys struct {
 
 func (x *AcceptKeys) Reset() {
 	*x = AcceptKeys{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[26]
+	mi := &file_fsmpb_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1985,7 +2113,7 @@ func (x *AcceptKeys) String() string {
 func (*AcceptKeys) ProtoMessage() {}
 
 func (x *AcceptKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[26]
+	mi := &file_fsmpb_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1998,7 +2126,7 @@ func (x *AcceptKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptKeys.ProtoReflect.Descriptor instead.
 func (*AcceptKeys) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 // Audited is an operator's action on the record; the command is there where the log
@@ -2017,7 +2145,7 @@ type Audited struct {
 
 func (x *Audited) Reset() {
 	*x = Audited{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[27]
+	mi := &file_fsmpb_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2029,7 +2157,7 @@ func (x *Audited) String() string {
 func (*Audited) ProtoMessage() {}
 
 func (x *Audited) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[27]
+	mi := &file_fsmpb_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2042,7 +2170,7 @@ func (x *Audited) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audited.ProtoReflect.Descriptor instead.
 func (*Audited) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Audited) GetWho() string {
@@ -2110,7 +2238,7 @@ type Branch struct {
 
 func (x *Branch) Reset() {
 	*x = Branch{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[28]
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2122,7 +2250,7 @@ func (x *Branch) String() string {
 func (*Branch) ProtoMessage() {}
 
 func (x *Branch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[28]
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2135,7 +2263,7 @@ func (x *Branch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Branch.ProtoReflect.Descriptor instead.
 func (*Branch) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Branch) GetParticipant() string {
@@ -2257,7 +2385,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[29]
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +2397,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[29]
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,7 +2410,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Reason) GetCode() uint32 {
@@ -2338,7 +2466,7 @@ type Stamp struct {
 
 func (x *Stamp) Reset() {
 	*x = Stamp{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2350,7 +2478,7 @@ func (x *Stamp) String() string {
 func (*Stamp) ProtoMessage() {}
 
 func (x *Stamp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2363,7 +2491,7 @@ func (x *Stamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stamp.ProtoReflect.Descriptor instead.
 func (*Stamp) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Stamp) GetIndex() uint64 {
@@ -2404,13 +2532,14 @@ type Transaction struct {
 	Results       []*BranchResult        `protobuf:"bytes,13,rep,name=results,proto3" json:"results,omitempty"` // from version 9
 	Secret        string                 `protobuf:"bytes,14,opt,name=secret,proto3" json:"secret,omitempty"`   // from version 11
 	Value         []byte                 `protobuf:"bytes,15,opt,name=value,proto3" json:"value,omitempty"`     // from version 11
+	Batch         []byte                 `protobuf:"bytes,16,opt,name=batch,proto3" json:"batch,omitempty"`     // from version 23
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	mi := &file_fsmpb_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2422,7 +2551,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	mi := &file_fsmpb_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2435,7 +2564,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Transaction) GetTxid() []byte {
@@ -2543,6 +2672,13 @@ func (x *Transaction) GetValue() []byte {
 	return nil
 }
 
+func (x *Transaction) GetBatch() []byte {
+	if x != nil {
+		return x.Batch
+	}
+	return nil
+}
+
 type Participant struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2558,7 +2694,7 @@ type Participant struct {
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[32]
+	mi := &file_fsmpb_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2570,7 +2706,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[32]
+	mi := &file_fsmpb_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2583,7 +2719,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Participant) GetName() string {
@@ -2654,7 +2790,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[33]
+	mi := &file_fsmpb_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2666,7 +2802,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[33]
+	mi := &file_fsmpb_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2679,7 +2815,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Audit) GetNumber() uint64 {
@@ -2772,7 +2908,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[34]
+	mi := &file_fsmpb_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2784,7 +2920,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[34]
+	mi := &file_fsmpb_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2797,7 +2933,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Record) GetKind() isRecord_Kind {
@@ -2931,7 +3067,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[35]
+	mi := &file_fsmpb_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2943,7 +3079,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[35]
+	mi := &file_fsmpb_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2956,7 +3092,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Header) GetVersion() uint32 {
@@ -3082,7 +3218,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[36]
+	mi := &file_fsmpb_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3094,7 +3230,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[36]
+	mi := &file_fsmpb_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3107,7 +3243,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *History) GetFinished() []*Period {
@@ -3135,7 +3271,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[37]
+	mi := &file_fsmpb_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3147,7 +3283,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[37]
+	mi := &file_fsmpb_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3160,7 +3296,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Period) GetFirst() int64 {
@@ -3196,7 +3332,7 @@ type Trailer struct {
 
 func (x *Trailer) Reset() {
 	*x = Trailer{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[38]
+	mi := &file_fsmpb_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3344,7 @@ func (x *Trailer) String() string {
 func (*Trailer) ProtoMessage() {}
 
 func (x *Trailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[38]
+	mi := &file_fsmpb_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3357,7 @@ func (x *Trailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trailer.ProtoReflect.Descriptor instead.
 func (*Trailer) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Trailer) GetParticipants() uint64 {
@@ -3263,7 +3399,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x03R\x04time\x12\x18\n" +
 	"\ahorizon\x18\x04 \x01(\x03R\ahorizon\x12/\n" +
-	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\xc7\t\n" +
+	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\x85\n" +
+	"\n" +
 	"\aCommand\x12&\n" +
 	"\x04lead\x18\x01 \x01(\v2\x10.decree.fsm.LeadH\x00R\x04lead\x12)\n" +
 	"\x05stage\x18\x02 \x01(\v2\x11.decree.fsm.StageH\x00R\x05stage\x12,\n" +
@@ -3293,8 +3430,16 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\vreport_loss\x18\x15 \x01(\v2\x16.decree.fsm.ReportLossH\x00R\n" +
 	"reportLoss\x120\n" +
 	"\x06resend\x18\x16 \x01(\v2\x16.decree.fsm.SaveRecordH\x00R\x06resend\x12<\n" +
-	"\rset_retention\x18\x17 \x01(\v2\x15.decree.fsm.RetentionH\x00R\fsetRetentionB\x06\n" +
-	"\x04kind\"4\n" +
+	"\rset_retention\x18\x17 \x01(\v2\x15.decree.fsm.RetentionH\x00R\fsetRetention\x12<\n" +
+	"\fcommit_batch\x18\x18 \x01(\v2\x17.decree.fsm.CommitBatchH\x00R\vcommitBatchB\x06\n" +
+	"\x04kind\"s\n" +
+	"\vCommitBatch\x12\x12\n" +
+	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\"\n" +
+	"\fparticipants\x18\x02 \x03(\tR\fparticipants\x12,\n" +
+	"\amembers\x18\x03 \x03(\v2\x12.decree.fsm.MemberR\amembers\"P\n" +
+	"\x06Member\x12\x12\n" +
+	"\x04txid\x18\x01 \x01(\fR\x04txid\x122\n" +
+	"\aresults\x18\x02 \x03(\v2\x18.decree.fsm.BranchResultR\aresults\"4\n" +
 	"\x04Lead\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\"\xf1\x01\n" +
@@ -3436,7 +3581,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
-	"\x04time\x18\x03 \x01(\x03R\x04time\"\x82\x04\n" +
+	"\x04time\x18\x03 \x01(\x03R\x04time\"\x98\x04\n" +
 	"\vTransaction\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\rR\x05state\x12 \n" +
@@ -3453,7 +3598,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x03key\x18\f \x01(\tR\x03key\x122\n" +
 	"\aresults\x18\r \x03(\v2\x18.decree.fsm.BranchResultR\aresults\x12\x16\n" +
 	"\x06secret\x18\x0e \x01(\tR\x06secret\x12\x14\n" +
-	"\x05value\x18\x0f \x01(\fR\x05value\"\xcc\x01\n" +
+	"\x05value\x18\x0f \x01(\fR\x05value\x12\x14\n" +
+	"\x05batch\x18\x10 \x01(\fR\x05batch\"\xcc\x01\n" +
 	"\vParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06driver\x18\x02 \x01(\tR\x06driver\x12\x16\n" +
@@ -3525,108 +3671,113 @@ func file_fsmpb_fsm_proto_rawDescGZIP() []byte {
 	return file_fsmpb_fsm_proto_rawDescData
 }
 
-var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Entry)(nil),             // 0: decree.fsm.Entry
 	(*Command)(nil),           // 1: decree.fsm.Command
-	(*Lead)(nil),              // 2: decree.fsm.Lead
-	(*Stage)(nil),             // 3: decree.fsm.Stage
-	(*Enlist)(nil),            // 4: decree.fsm.Enlist
-	(*Prepare)(nil),           // 5: decree.fsm.Prepare
-	(*RecordVote)(nil),        // 6: decree.fsm.RecordVote
-	(*SaveRecord)(nil),        // 7: decree.fsm.SaveRecord
-	(*BranchVote)(nil),        // 8: decree.fsm.BranchVote
-	(*Decide)(nil),            // 9: decree.fsm.Decide
-	(*BranchResult)(nil),      // 10: decree.fsm.BranchResult
-	(*Presume)(nil),           // 11: decree.fsm.Presume
-	(*Arbitrate)(nil),         // 12: decree.fsm.Arbitrate
-	(*Acknowledge)(nil),       // 13: decree.fsm.Acknowledge
-	(*Resolve)(nil),           // 14: decree.fsm.Resolve
-	(*BranchReceipt)(nil),     // 15: decree.fsm.BranchReceipt
-	(*PutParticipant)(nil),    // 16: decree.fsm.PutParticipant
-	(*Lineage)(nil),           // 17: decree.fsm.Lineage
-	(*SetLineage)(nil),        // 18: decree.fsm.SetLineage
-	(*ReportLoss)(nil),        // 19: decree.fsm.ReportLoss
-	(*DeleteParticipant)(nil), // 20: decree.fsm.DeleteParticipant
-	(*Collect)(nil),           // 21: decree.fsm.Collect
-	(*Retention)(nil),         // 22: decree.fsm.Retention
-	(*RaiseLevel)(nil),        // 23: decree.fsm.RaiseLevel
-	(*SetGroup)(nil),          // 24: decree.fsm.SetGroup
-	(*Group)(nil),             // 25: decree.fsm.Group
-	(*AcceptKeys)(nil),        // 26: decree.fsm.AcceptKeys
-	(*Audited)(nil),           // 27: decree.fsm.Audited
-	(*Branch)(nil),            // 28: decree.fsm.Branch
-	(*Reason)(nil),            // 29: decree.fsm.Reason
-	(*Stamp)(nil),             // 30: decree.fsm.Stamp
-	(*Transaction)(nil),       // 31: decree.fsm.Transaction
-	(*Participant)(nil),       // 32: decree.fsm.Participant
-	(*Audit)(nil),             // 33: decree.fsm.Audit
-	(*Record)(nil),            // 34: decree.fsm.Record
-	(*Header)(nil),            // 35: decree.fsm.Header
-	(*History)(nil),           // 36: decree.fsm.History
-	(*Period)(nil),            // 37: decree.fsm.Period
-	(*Trailer)(nil),           // 38: decree.fsm.Trailer
+	(*CommitBatch)(nil),       // 2: decree.fsm.CommitBatch
+	(*Member)(nil),            // 3: decree.fsm.Member
+	(*Lead)(nil),              // 4: decree.fsm.Lead
+	(*Stage)(nil),             // 5: decree.fsm.Stage
+	(*Enlist)(nil),            // 6: decree.fsm.Enlist
+	(*Prepare)(nil),           // 7: decree.fsm.Prepare
+	(*RecordVote)(nil),        // 8: decree.fsm.RecordVote
+	(*SaveRecord)(nil),        // 9: decree.fsm.SaveRecord
+	(*BranchVote)(nil),        // 10: decree.fsm.BranchVote
+	(*Decide)(nil),            // 11: decree.fsm.Decide
+	(*BranchResult)(nil),      // 12: decree.fsm.BranchResult
+	(*Presume)(nil),           // 13: decree.fsm.Presume
+	(*Arbitrate)(nil),         // 14: decree.fsm.Arbitrate
+	(*Acknowledge)(nil),       // 15: decree.fsm.Acknowledge
+	(*Resolve)(nil),           // 16: decree.fsm.Resolve
+	(*BranchReceipt)(nil),     // 17: decree.fsm.BranchReceipt
+	(*PutParticipant)(nil),    // 18: decree.fsm.PutParticipant
+	(*Lineage)(nil),           // 19: decree.fsm.Lineage
+	(*SetLineage)(nil),        // 20: decree.fsm.SetLineage
+	(*ReportLoss)(nil),        // 21: decree.fsm.ReportLoss
+	(*DeleteParticipant)(nil), // 22: decree.fsm.DeleteParticipant
+	(*Collect)(nil),           // 23: decree.fsm.Collect
+	(*Retention)(nil),         // 24: decree.fsm.Retention
+	(*RaiseLevel)(nil),        // 25: decree.fsm.RaiseLevel
+	(*SetGroup)(nil),          // 26: decree.fsm.SetGroup
+	(*Group)(nil),             // 27: decree.fsm.Group
+	(*AcceptKeys)(nil),        // 28: decree.fsm.AcceptKeys
+	(*Audited)(nil),           // 29: decree.fsm.Audited
+	(*Branch)(nil),            // 30: decree.fsm.Branch
+	(*Reason)(nil),            // 31: decree.fsm.Reason
+	(*Stamp)(nil),             // 32: decree.fsm.Stamp
+	(*Transaction)(nil),       // 33: decree.fsm.Transaction
+	(*Participant)(nil),       // 34: decree.fsm.Participant
+	(*Audit)(nil),             // 35: decree.fsm.Audit
+	(*Record)(nil),            // 36: decree.fsm.Record
+	(*Header)(nil),            // 37: decree.fsm.Header
+	(*History)(nil),           // 38: decree.fsm.History
+	(*Period)(nil),            // 39: decree.fsm.Period
+	(*Trailer)(nil),           // 40: decree.fsm.Trailer
 }
 var file_fsmpb_fsm_proto_depIdxs = []int32{
 	1,  // 0: decree.fsm.Entry.commands:type_name -> decree.fsm.Command
-	2,  // 1: decree.fsm.Command.lead:type_name -> decree.fsm.Lead
-	3,  // 2: decree.fsm.Command.stage:type_name -> decree.fsm.Stage
-	4,  // 3: decree.fsm.Command.enlist:type_name -> decree.fsm.Enlist
-	5,  // 4: decree.fsm.Command.prepare:type_name -> decree.fsm.Prepare
-	9,  // 5: decree.fsm.Command.decide:type_name -> decree.fsm.Decide
-	11, // 6: decree.fsm.Command.presume:type_name -> decree.fsm.Presume
-	13, // 7: decree.fsm.Command.acknowledge:type_name -> decree.fsm.Acknowledge
-	16, // 8: decree.fsm.Command.put_participant:type_name -> decree.fsm.PutParticipant
-	20, // 9: decree.fsm.Command.delete_participant:type_name -> decree.fsm.DeleteParticipant
-	21, // 10: decree.fsm.Command.collect:type_name -> decree.fsm.Collect
-	23, // 11: decree.fsm.Command.raise_level:type_name -> decree.fsm.RaiseLevel
-	12, // 12: decree.fsm.Command.arbitrate:type_name -> decree.fsm.Arbitrate
-	27, // 13: decree.fsm.Command.audited:type_name -> decree.fsm.Audited
-	14, // 14: decree.fsm.Command.resolve:type_name -> decree.fsm.Resolve
-	24, // 15: decree.fsm.Command.set_group:type_name -> decree.fsm.SetGroup
-	26, // 16: decree.fsm.Command.accept_keys:type_name -> decree.fsm.AcceptKeys
-	6,  // 17: decree.fsm.Command.record_vote:type_name -> decree.fsm.RecordVote
-	7,  // 18: decree.fsm.Command.save_record:type_name -> decree.fsm.SaveRecord
-	18, // 19: decree.fsm.Command.set_lineage:type_name -> decree.fsm.SetLineage
-	19, // 20: decree.fsm.Command.report_loss:type_name -> decree.fsm.ReportLoss
-	7,  // 21: decree.fsm.Command.resend:type_name -> decree.fsm.SaveRecord
-	22, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
-	28, // 23: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
-	29, // 24: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
-	28, // 25: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
-	8,  // 26: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	28, // 27: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
-	8,  // 28: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	29, // 29: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	28, // 30: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
-	10, // 31: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
-	15, // 32: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	17, // 33: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	17, // 34: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	25, // 35: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 36: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	28, // 37: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	29, // 38: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	30, // 39: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	30, // 40: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	30, // 41: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	10, // 42: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	17, // 43: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	35, // 44: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	32, // 45: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	31, // 46: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	38, // 47: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	33, // 48: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	36, // 49: decree.fsm.Record.history:type_name -> decree.fsm.History
-	25, // 50: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	22, // 51: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
-	37, // 52: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	37, // 53: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	54, // [54:54] is the sub-list for method output_type
-	54, // [54:54] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	4,  // 1: decree.fsm.Command.lead:type_name -> decree.fsm.Lead
+	5,  // 2: decree.fsm.Command.stage:type_name -> decree.fsm.Stage
+	6,  // 3: decree.fsm.Command.enlist:type_name -> decree.fsm.Enlist
+	7,  // 4: decree.fsm.Command.prepare:type_name -> decree.fsm.Prepare
+	11, // 5: decree.fsm.Command.decide:type_name -> decree.fsm.Decide
+	13, // 6: decree.fsm.Command.presume:type_name -> decree.fsm.Presume
+	15, // 7: decree.fsm.Command.acknowledge:type_name -> decree.fsm.Acknowledge
+	18, // 8: decree.fsm.Command.put_participant:type_name -> decree.fsm.PutParticipant
+	22, // 9: decree.fsm.Command.delete_participant:type_name -> decree.fsm.DeleteParticipant
+	23, // 10: decree.fsm.Command.collect:type_name -> decree.fsm.Collect
+	25, // 11: decree.fsm.Command.raise_level:type_name -> decree.fsm.RaiseLevel
+	14, // 12: decree.fsm.Command.arbitrate:type_name -> decree.fsm.Arbitrate
+	29, // 13: decree.fsm.Command.audited:type_name -> decree.fsm.Audited
+	16, // 14: decree.fsm.Command.resolve:type_name -> decree.fsm.Resolve
+	26, // 15: decree.fsm.Command.set_group:type_name -> decree.fsm.SetGroup
+	28, // 16: decree.fsm.Command.accept_keys:type_name -> decree.fsm.AcceptKeys
+	8,  // 17: decree.fsm.Command.record_vote:type_name -> decree.fsm.RecordVote
+	9,  // 18: decree.fsm.Command.save_record:type_name -> decree.fsm.SaveRecord
+	20, // 19: decree.fsm.Command.set_lineage:type_name -> decree.fsm.SetLineage
+	21, // 20: decree.fsm.Command.report_loss:type_name -> decree.fsm.ReportLoss
+	9,  // 21: decree.fsm.Command.resend:type_name -> decree.fsm.SaveRecord
+	24, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
+	2,  // 23: decree.fsm.Command.commit_batch:type_name -> decree.fsm.CommitBatch
+	3,  // 24: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
+	12, // 25: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
+	30, // 26: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
+	31, // 27: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
+	30, // 28: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
+	10, // 29: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
+	30, // 30: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
+	10, // 31: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
+	31, // 32: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	30, // 33: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	12, // 34: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
+	17, // 35: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
+	19, // 36: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	19, // 37: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	27, // 38: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 39: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	30, // 40: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	31, // 41: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	32, // 42: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	32, // 43: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	32, // 44: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	12, // 45: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	19, // 46: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	37, // 47: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	34, // 48: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	33, // 49: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	40, // 50: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	35, // 51: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	38, // 52: decree.fsm.Record.history:type_name -> decree.fsm.History
+	27, // 53: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	24, // 54: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
+	39, // 55: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	39, // 56: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	57, // [57:57] is the sub-list for method output_type
+	57, // [57:57] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }
@@ -3657,8 +3808,9 @@ func file_fsmpb_fsm_proto_init() {
 		(*Command_ReportLoss)(nil),
 		(*Command_Resend)(nil),
 		(*Command_SetRetention)(nil),
+		(*Command_CommitBatch)(nil),
 	}
-	file_fsmpb_fsm_proto_msgTypes[34].OneofWrappers = []any{
+	file_fsmpb_fsm_proto_msgTypes[36].OneofWrappers = []any{
 		(*Record_Header)(nil),
 		(*Record_Participant)(nil),
 		(*Record_Transaction)(nil),
@@ -3672,7 +3824,7 @@ func file_fsmpb_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsmpb_fsm_proto_rawDesc), len(file_fsmpb_fsm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   39,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

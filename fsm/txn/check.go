@@ -25,6 +25,8 @@ func (t *Transaction) Check() error {
 		return errors.New("the transaction is Active, but not interactive")
 	case t.Key() != "" && (t.Tombstone() && !t.Interactive || CheckKey(t.Key()) != nil || !matchesKey(t.ID, t.Owner, t.Key())):
 		return fmt.Errorf("the key %q does not belong to this transaction", t.Key())
+	case t.extra().Batch != TxID{} && (t.Interactive || t.Decision() != Commit):
+		return fmt.Errorf("the transaction is %s, but has a batch", t.State)
 	case t.Secret() != "" && (!t.Interactive || CheckSecret(t.Secret()) != nil):
 		return errors.New("the transaction has an invalid secret")
 	case t.Value() != nil && (!t.Interactive || t.State == Active || t.Decision() == Abort || len(t.Value()) > MaxValue):

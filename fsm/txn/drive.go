@@ -32,6 +32,9 @@ type Drive struct {
 	began      uint64 // Contention.clock when the drive was opened; 0 if it was resumed
 	sequential bool   // a prepare was held back because of contention
 
+	member bool   // it leaves its prepares to a batch
+	first  string // see RunAlone
+
 	unvalidated []int // the serializable branches, until all of them have passed validation
 	validating  bool  // their validation has been requested
 
@@ -175,13 +178,14 @@ func (d *Drive) setBranches(branches []Branch) {
 	}
 }
 
-// OnOwnProposal handles the result of a command that this drive proposed: a Stage, RecordVote, Decide or
+// OnOwnProposal handles the result of a command that this drive proposed: a Stage, CommitBatch, RecordVote, Decide or
 // Acknowledge. tx is the state after the command, and err is the reason if it was rejected.
 func (d *Drive) OnOwnProposal(c Command, f Fate, tx *Transaction, err error) Acts {
 	if d.stopped {
 		return Acts{}
 	}
-	if _, ok := c.(Stage); ok {
+	switch c.(type) {
+	case Stage, CommitBatch:
 		return d.onStageResult(f, tx, err)
 	}
 	return d.onCommandResult(c, f, tx, err)
@@ -333,7 +337,7 @@ func (d *Drive) setState(tx *Transaction) {
 // request appends w to calls unless it was already requested. It also skips a prepare if a decision has been
 // proposed, or if the prepare must wait for another branch's vote.
 func (d *Drive) request(calls []Work, w Work) []Work {
-	if w.Branch == 0 || d.requested[w.Branch-1] == w.Kind || w.Kind == PrepareBranch && (d.proposing || d.mustWait(w.Branch)) {
+	if w.Branch == 0 || d.requested[w.Branch-1] == w.Kind || w.Kind == PrepareBranch && (d.proposing || d.member || d.mustWait(w.Branch)) {
 		return calls
 	}
 	d.requested[w.Branch-1] = w.Kind

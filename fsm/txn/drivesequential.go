@@ -10,16 +10,24 @@ func (d *Drive) mustWait(branch int) bool {
 		return !d.othersVotedYes(branch)
 	}
 	participant := d.branches[branch-1].Participant
-	if !d.policy.Contention.Sequential(participant) {
+	if d.first == "" && !d.policy.Contention.Sequential(participant) {
 		return false
 	}
 	for i := range d.branches {
-		if b := &d.branches[i]; !b.Last && d.policy.Contention.preparesBefore(b.Participant, participant) && !d.ballot.hasVoted(i+1) {
+		if b := &d.branches[i]; !b.Last && d.preparesBefore(b.Participant, participant) && !d.ballot.hasVoted(i+1) {
 			d.sequential = true
 			return true
 		}
 	}
 	return false
+}
+
+// preparesBefore reports whether participant a must have voted before b is asked to prepare.
+func (d *Drive) preparesBefore(a, b string) bool {
+	if d.first == "" {
+		return d.policy.Contention.preparesBefore(a, b)
+	}
+	return b != d.first && (a == d.first || a < b)
 }
 
 // othersVotedYes reports whether it is the turn of a branch that is prepared last. It also waits for validation,

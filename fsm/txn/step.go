@@ -17,7 +17,7 @@ func (at At) stamp() Stamp { return Stamp{Index: at.Index, Epoch: at.Epoch, At: 
 // The caller must therefore read the outcome from the returned state, never from what it proposed. An error
 // means that the command was rejected and changed nothing.
 //
-// The caller must have checked the entry's epoch with [Cluster.Admit].
+// The caller must have checked the entry's epoch with [Cluster.Admit]. A [CommitBatch] goes to [StepBatch] instead.
 func Step(at At, t *Transaction, c Command) (*Transaction, []Work, error) {
 	next, err := step(at, t, c)
 	if err != nil {

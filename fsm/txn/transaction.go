@@ -293,6 +293,8 @@ type Extra struct {
 	Secret string
 	// Value is what the client stored when it sealed the transaction. An abort drops it.
 	Value []byte
+	// Batch is the batch in which the transaction committed, or zero.
+	Batch TxID
 }
 
 // extra returns a copy of the transaction's Extra.
@@ -306,7 +308,7 @@ func (t *Transaction) extra() Extra {
 // setExtra replaces the Extra of t, which must be an unshared copy.
 func (t *Transaction) setExtra(e Extra) {
 	t.Extra = nil
-	if e.Key != "" || len(e.Results) > 0 || e.Secret != "" || len(e.Value) > 0 {
+	if e.Key != "" || len(e.Results) > 0 || e.Secret != "" || len(e.Value) > 0 || e.Batch != (TxID{}) {
 		t.Extra = new(e)
 	}
 }
@@ -343,7 +345,7 @@ func (t *Transaction) Result(branch int) []byte {
 	return nil
 }
 
-// dropResults removes the results and the value from t, which must be an unshared copy.
+// dropResults removes the results, the value and the batch from t, which must be an unshared copy.
 func (t *Transaction) dropResults() { t.setExtra(Extra{Key: t.Key(), Secret: t.Secret()}) }
 
 func sizeOf(results []BranchResult) (n int) {

@@ -2674,7 +2674,10 @@ type Transaction struct {
 	Key         string                 `protobuf:"bytes,11,opt,name=key,proto3" json:"key,omitempty"` // the idempotency key; see SubmitRequest.key
 	// The identity that began the transaction, such as "client/shop". It is empty if the
 	// cluster did not authenticate the caller.
-	Owner         string `protobuf:"bytes,12,opt,name=owner,proto3" json:"owner,omitempty"`
+	Owner string `protobuf:"bytes,12,opt,name=owner,proto3" json:"owner,omitempty"`
+	// The txid of the batch in which the transaction committed. It is empty if the transaction ran
+	// alone. A batch is listed as a transaction too, and has its own txid here.
+	Batch         string `protobuf:"bytes,13,opt,name=batch,proto3" json:"batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2789,6 +2792,13 @@ func (x *Transaction) GetKey() string {
 func (x *Transaction) GetOwner() string {
 	if x != nil {
 		return x.Owner
+	}
+	return ""
+}
+
+func (x *Transaction) GetBatch() string {
+	if x != nil {
+		return x.Batch
 	}
 	return ""
 }
@@ -3205,7 +3215,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd7\x03\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xed\x03\n" +
 	"\vTransaction\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12&\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x10.decree.v1.StateR\x05state\x12 \n" +
@@ -3219,7 +3229,8 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\bfinished\x18\n" +
 	" \x01(\v2\x10.decree.v1.StampR\bfinished\x12\x10\n" +
 	"\x03key\x18\v \x01(\tR\x03key\x12\x14\n" +
-	"\x05owner\x18\f \x01(\tR\x05owner\"\xd7\x01\n" +
+	"\x05owner\x18\f \x01(\tR\x05owner\x12\x14\n" +
+	"\x05batch\x18\r \x01(\tR\x05batch\"\xd7\x01\n" +
 	"\vListRequest\x12(\n" +
 	"\x06states\x18\x01 \x03(\x0e2\x10.decree.v1.StateR\x06states\x12 \n" +
 	"\vparticipant\x18\x02 \x01(\tR\vparticipant\x12\x18\n" +
