@@ -133,6 +133,7 @@ func (p *participant) setUp(ctx context.Context, conn *pgconn.PgConn, dsn string
 	if err := info.check(p.registration.Identity); err != nil {
 		return p.servers.WrongServer(fmt.Errorf("%w: %w", errWrongServer, err))
 	}
+	p.readCommitted.Store(s.isolation == readCommitted)
 	return p.admit(ctx, s)
 }
 
@@ -203,12 +204,12 @@ func (s *session) identify(ctx context.Context, isolation string) (serverInfo, e
 	s.server.MaxConnections, _ = strconv.Atoi(r.text(9))
 	s.server.LoginConnections, _ = strconv.Atoi(r.text(10))
 	s.begin = "BEGIN"
-	if isolation != "read committed" { // the session's default, and naming it costs the server time
+	if isolation != readCommitted { // the session's default, and naming it costs the server time
 		s.begin += " ISOLATION LEVEL " + isolation
 	}
 	// A DEFERRABLE transaction could block until others end.
 	s.beginReadOnly = "BEGIN ISOLATION LEVEL " + isolation + " READ ONLY NOT DEFERRABLE"
-	s.serializable = isolation == "serializable"
+	s.isolation, s.serializable = isolation, isolation == "serializable"
 	return serverInfo{
 		identity: r.text(0),
 		recovery: r.bool(1),

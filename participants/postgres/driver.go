@@ -48,7 +48,7 @@ func (Driver) Check(config []byte) error {
 
 // Traits implements [participants.TraitsDriver].
 func (Driver) Traits() participants.Traits {
-	return participants.Traits{NamesResults: namesResults, NamesTypes: namesTypes, Serializable: serializable, Level: level}
+	return participants.Traits{NamesResults: namesResults, NamesTypes: namesTypes, Serializable: serializable, Batches: batches, Level: level}
 }
 
 func namesResults(config []byte) bool {
@@ -91,6 +91,8 @@ type participant struct {
 	cfg          Config
 	sql          marker.Postgres
 	checked      map[string]string // checked forms, by statement name
+	batchSQL     marker.PostgresBatch
+	batchable    map[string]*batchableStatement // by statement name
 	log          hclog.Logger
 	alarm        *alarm
 	pool         *pgxpool.Pool
@@ -120,6 +122,10 @@ type participant struct {
 	scanLocks    atomic.Bool           // pg_locks is cheaper to read than pg_class; see unlogged.go
 	noStandby    atomic.Pointer[error] // set while a synchronous standby is known to be missing
 
+	readCommitted atomic.Bool                     // the newest connection runs branches at that level
+	constraints   atomic.Pointer[constraintModes] // as last read; never nil
+	passesEnded   atomic.Uint64                   // the last epoch for which endEarlierPasses succeeded
+
 	hints kindHints
 }
 
@@ -138,6 +144,8 @@ func (d Driver) newParticipant(r participants.Registration, cfg Config, log hclo
 		cfg:          cfg,
 		sql:          sql,
 		checked:      checkedStatements(cfg.Catalogue),
+		batchSQL:     sql.Batch(),
+		batchable:    batchableStatements(cfg.Catalogue),
 		sessionGate:  sqldriver.NewGate(cfg.MaxConnections),
 		prepareGate:  sqldriver.NewGate(cfg.MaxConnections - reserved(cfg.MaxConnections)),
 		readers:      newReaderPool(),
@@ -148,6 +156,7 @@ func (d Driver) newParticipant(r participants.Registration, cfg Config, log hclo
 		standbysSuspected: make(chan struct{}, 1),
 		validations:       make(chan *validation, maxWitnessed),
 	}
+	p.constraints.Store(&constraintModes{})
 	p.fences = sqldriver.NewFences(log, p.raiseFence)
 	p.servers = sqldriver.NewServers(r, log, p.fences.Reset)
 	p.servers.UseDSN(p.cfg.DSN, d.WorkingDSNs)

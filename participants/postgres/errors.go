@@ -39,6 +39,12 @@ const (
 	adminShutdown           = "57P01" // pg_terminate_backend or a server shutdown
 )
 
+// serverError returns the server's error in err, or nil.
+func serverError(err error) *pgconn.PgError {
+	e, _ := errors.AsType[*pgconn.PgError](err)
+	return e
+}
+
 // endsSession reports whether the server has ended the session with this error.
 func endsSession(e *pgconn.PgError) bool {
 	return e.SeverityUnlocalized != "ERROR" && (e.SeverityUnlocalized != "" || e.Severity != "ERROR")

@@ -21,8 +21,8 @@ func (p *participant) housekeep() {
 	var due map[string]txn.Time
 	for async.Sleep(p.ctx, forgetInterval) && p.share.AwaitVisit(p.ctx) {
 		p.readers.closeIdle()
-		if err := p.withSession(p.ctx, func(s *session) error { return p.chooseUnloggedCheck(p.ctx, s) }); err != nil {
-			p.log.Debug("failed to compare the sizes of pg_class and pg_locks; will retry", "error", err)
+		if err := p.withSession(p.ctx, func(s *session) error { return p.readSchema(p.ctx, s) }); err != nil {
+			p.log.Debug("failed to read the system catalogs; will retry", "error", err)
 		}
 		due = p.fences.DeleteExpired(p.ctx, due, p.forget)
 	}
@@ -55,6 +55,7 @@ func (p *participant) raiseFence(ctx context.Context, cluster string, received p
 		a, err := s.query(ctx, p.sql.RaiseFence, cluster, int64(received.Epoch), int64(received.Horizon))
 		if err == nil {
 			stored, err = parseFence(a.rows[0], 0)
+			p.endEarlierPasses(ctx, s, cluster, received.Epoch)
 		}
 		return err
 	})

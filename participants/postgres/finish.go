@@ -147,7 +147,7 @@ func (p *participant) tryAbort(ctx context.Context, s *session, b branch, end st
 	case !ended && seen.worker:
 		// A prepare is still running. It could wait for locks for a long time, and would then have to be rolled
 		// back anyway.
-		return false, explainKill(p.terminateWorker(ctx, s, b, end))
+		return false, explainKill(s.terminate(ctx, end, b.name.PostgresLock()))
 	case !ended:
 		return false, nil
 	}
@@ -155,16 +155,16 @@ func (p *participant) tryAbort(ctx context.Context, s *session, b branch, end st
 	return damage == nil, damage
 }
 
-// terminateWorker terminates the session that is running a branch. A session that has changed its role must
+// terminate runs a query that terminates other sessions. A session that has changed its role must
 // switch back to its login role to signal that login's other sessions.
-func (p *participant) terminateWorker(ctx context.Context, s *session, b branch, end string) error {
-	_, err := s.query(ctx, end, b.name.PostgresLock())
+func (s *session) terminate(ctx context.Context, end string, args ...any) error {
+	_, err := s.query(ctx, end, args...)
 	if pgerr.Code(err) != permissionDenied || s.role == "none" {
 		return err
 	}
 	batch := s.batch(ctx)
 	batch.exec(`SELECT set_config('role', 'none', true)`)
-	batch.query(end, b.name.PostgresLock())
+	batch.query(end, args...)
 	responses, err := batch.send()
 	if err != nil {
 		return err

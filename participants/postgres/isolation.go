@@ -5,6 +5,8 @@ import (
 	"fmt"
 )
 
+const readCommitted = "read committed"
+
 // defaultIsolationQuery returns the database's quoted name, the default level of a role that has no setting of
 // its own, and the logins whose own setting is weaker than serializable. The level is NULL if the DSN or a
 // setting of this role hides the server's. Superusers are left out, because a managed service has its own, which

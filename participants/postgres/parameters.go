@@ -116,10 +116,10 @@ func (b *batch) plain(st statement) {
 	b.steps = append(b.steps, step{kind: execStep})
 }
 
-// checked adds a checked form that the session has parsed under name. Its parameters keep their
-// types, so the guard has to pass only once.
-func (b *batch) checked(name string, st statement) {
-	args := st.Args
+// guarded adds a statement in a form that the session caches. Its parameters keep their types, so
+// the guard has to pass only once.
+func (b *batch) guarded(kind stepKind, form string, st statement) {
+	name, args := b.cachedName(form), st.Args
 	if st.hints != nil {
 		var k kinds
 		k, args = st.expected()
@@ -127,7 +127,7 @@ func (b *batch) checked(name string, st statement) {
 			b.guard(name, step{kind: guardStep, kinds: k, name: name})
 		}
 	}
-	b.cached(checkedStep, st.checked, args)
+	b.cached(kind, form, args)
 }
 
 // guard adds the guard of a parsed statement. Its failure is reported as that of the statement.

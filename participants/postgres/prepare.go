@@ -61,37 +61,71 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	if err != nil {
 		return participants.No("%v", err), nil
 	}
-	if missing := p.noStandby.Load(); missing != nil {
-		return participants.Vote{}, fmt.Errorf("prepare %s: %w", b.Name(), *missing)
-	}
 	w := work{branch: branch{b, name}, tracked: p.prepares.Begin(b)}
 	defer w.tracked.End()
+	var vote participants.Vote
+	err = p.withPrepareTurn(ctx, w, func() (err error) {
+		vote, err = p.vote(ctx, w)
+		return err
+	})
+	if err != nil {
+		return participants.Vote{}, fmt.Errorf("prepare %s: %w", b.Name(), err)
+	}
+	return vote, nil
+}
+
+// withPrepareTurn runs call once the branch has passed the prepare gate and the fence. If call returns
+// errLastConnection, the branch queues again.
+func (p *participant) withPrepareTurn(ctx context.Context, w work, call func() error) error {
+	if missing := p.noStandby.Load(); missing != nil {
+		return *missing
+	}
 	for retry := backoff(0); ; {
-		vote, err := p.queueAndVote(ctx, w)
-		if err == nil {
-			return vote, nil
+		w.tracked.Queued()
+		entered := p.prepareGate.Enter(ctx)
+		w.tracked.Working()
+		if !entered {
+			return fmt.Errorf("no connection is free: %w", context.Cause(ctx))
 		}
+		_, err := p.fences.Admit(ctx, w.Branch)
+		if err == nil {
+			err = call()
+		}
+		p.prepareGate.Leave()
 		if !errors.Is(err, errLastConnection) || !retry.wait(ctx) {
-			return participants.Vote{}, fmt.Errorf("prepare %s: %w", b.Name(), err)
+			return err
 		}
 	}
 }
 
-func (p *participant) queueAndVote(ctx context.Context, w work) (participants.Vote, error) {
-	w.tracked.Queued()
-	entered := p.prepareGate.Enter(ctx)
-	w.tracked.Working()
-	if !entered {
-		return participants.Vote{}, fmt.Errorf("no connection is free: %w", context.Cause(ctx))
+// withPrepareSession runs call on a session that commits and aborts can spare, and rolls back what it leaves open.
+func (p *participant) withPrepareSession(ctx context.Context, w work, call func(*session) error) error {
+	return p.withSessionFor(ctx, w.tracked, func(s *session) error {
+		defer p.preparing.Add(-1)
+		if err := p.keepSpare(ctx, p.preparing.Add(1)); err != nil {
+			return err
+		}
+		if p.share.Overdrawn() {
+			return errLastConnection
+		}
+		defer s.rollback(ctx)
+		return call(s)
+	})
+}
+
+// interruptibly returns the error of run, or that of ctx if it ends meanwhile. In that case the branch may be
+// prepared anyway, and the abort will find it.
+func (p *participant) interruptibly(ctx context.Context, s *session, w work, run func(context.Context) error) (err error) {
+	if !p.runBranch(ctx, s, w, func(ctx context.Context) { err = run(ctx) }) {
+		return err
 	}
-	defer p.prepareGate.Leave()
-	return p.vote(ctx, w)
+	if s.unreplicated {
+		p.suspectStandbys()
+	}
+	return context.Cause(ctx)
 }
 
 func (p *participant) vote(ctx context.Context, w work) (participants.Vote, error) {
-	if _, err := p.fences.Admit(ctx, w.Branch); err != nil {
-		return participants.Vote{}, err
-	}
 	run := p.runAndPrepare
 	if parsed, err := p.parse(w.Payload); err != nil {
 		run = func(context.Context, *session, work) (participants.Vote, error) {
@@ -139,7 +173,11 @@ func (p *participant) parse(payload []byte) ([]statement, error) {
 	}
 	work := make([]statement, len(parsed))
 	for i, st := range parsed {
-		if err := errors.Join(checkStatement(st.SQL), checkTypes(st)); err != nil {
+		err := checkTypes(st)
+		if st.Name == "" { // Config.Validate has checked the catalogue.
+			err = errors.Join(checkStatement(st.SQL), err)
+		}
+		if err != nil {
 			return nil, fmt.Errorf("statement %d: %w", i+1, err)
 		}
 		work[i] = statement{Statement: st, checked: p.checked[st.Name]}
@@ -152,21 +190,11 @@ func (p *participant) parse(payload []byte) ([]statement, error) {
 
 // tryPrepare makes one attempt to run a branch, and records the vote if it is no.
 func (p *participant) tryPrepare(ctx context.Context, w work, run func(context.Context, *session, work) (participants.Vote, error)) (vote participants.Vote, err error) {
-	err = p.withSessionFor(ctx, w.tracked, func(s *session) (err error) {
-		defer p.preparing.Add(-1)
-		if err := p.keepSpare(ctx, p.preparing.Add(1)); err != nil {
+	err = p.withPrepareSession(ctx, w, func(s *session) error {
+		err := p.interruptibly(ctx, s, w, func(ctx context.Context) (err error) {
+			vote, err = run(ctx, s, w)
 			return err
-		}
-		if p.share.Overdrawn() {
-			return errLastConnection
-		}
-		defer s.rollback(ctx)
-		if p.runBranch(ctx, s, w, func(ctx context.Context) { vote, err = run(ctx, s, w) }) {
-			if s.unreplicated {
-				p.suspectStandbys()
-			}
-			return context.Cause(ctx) // the branch may be prepared anyway; the abort will find it
-		}
+		})
 		if err == nil && vote.Kind == txn.VoteAbort {
 			if strings.Contains(vote.Reason, "(SQLSTATE "+pgerr.LockNotAvailable+")") {
 				s.rollback(ctx)
@@ -241,7 +269,7 @@ func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (pa
 		return participants.Vote{}, err
 	}
 	epoch := int64(w.Epoch)
-	prepare := "PREPARE TRANSACTION '" + w.name.GID() + "'"
+	prepare := w.prepareSQL()
 
 	s.unreplicated = false
 	b := s.batch(ctx)
@@ -298,7 +326,7 @@ func (b *batch) statements(w work) (serverChecksRows bool) {
 	for _, st := range w.statements {
 		name, tried := b.s.parsed[st.checked]
 		if name != "" && !w.reparse {
-			b.checked(name, st)
+			b.guarded(checkedStep, st.checked, st)
 			continue
 		}
 		b.plain(st)

@@ -92,7 +92,7 @@ func (p *participant) inspect(ctx context.Context) error {
 	err := p.withOwnSession(ctx, func(s *session) (err error) {
 		found, err = probeSession(ctx, s, p.registration, p.registration.Identity, p.cfg, p.severalHosts.Load(), p.log)
 		if err == nil {
-			err = p.chooseUnloggedCheck(ctx, s)
+			err = p.readSchema(ctx, s)
 		}
 		return err
 	})
@@ -107,6 +107,14 @@ func (p *participant) inspect(ctx context.Context) error {
 		p.log.Warn(warning)
 	}
 	return nil
+}
+
+// readSchema refreshes what the participant remembers about the database's tables.
+func (p *participant) readSchema(ctx context.Context, s *session) error {
+	if err := p.chooseUnloggedCheck(ctx, s); err != nil {
+		return err
+	}
+	return p.readConstraintModes(ctx, s)
 }
 
 // inspection collects a database's problems and warnings.
@@ -144,7 +152,7 @@ func (i *inspection) run(ctx context.Context, registered string) error {
 	}
 	steps := []func(context.Context) error{i.checkSettings, i.checkConnectionLimits, i.checkOtherRoles, i.checkOtherWriters}
 	if wrongServer == nil {
-		steps = append(steps, i.checkFailover, i.checkCutOver, i.checkCatalogue, i.checkTables) // tables last, so that their SQL ends the message
+		steps = append(steps, i.checkFailover, i.checkCutOver, i.checkCatalogue, i.checkBatches, i.checkTables) // tables last, so that their SQL ends the message
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {

@@ -32,6 +32,9 @@ const (
 	// the prepare.
 	runDeferred = `SET CONSTRAINTS ALL IMMEDIATE`
 
+	// discardSequences clears currval and lastval, which even a rollback keeps.
+	discardSequences = `DISCARD SEQUENCES`
+
 	// resetRest undoes what RESET ALL does not. Its first column is true if the SQL left prepared statements
 	// behind. Those cannot be dropped in bulk without dropping the driver's own, so the connection is closed.
 	resetRest = `SELECT EXISTS (SELECT FROM pg_prepared_statement() WHERE from_sql), pg_advisory_unlock_all(), ` + sessionSettings
@@ -61,7 +64,7 @@ func (b *batch) finalChecks(w work, unloggedCheck string) int {
 // prepare rejects them.
 func (b *batch) resetSession() int {
 	b.exec("RESET ALL")
-	b.exec("DISCARD SEQUENCES")
+	b.exec(discardSequences)
 	b.query(resetRest+", "+restoreRole, b.s.user, b.s.role)
 	return 3
 }
@@ -78,8 +81,11 @@ func finalCheckVote(e *pgconn.PgError) participants.Vote {
 	return abortVote("prepare", e)
 }
 
-// idle is the server's status for a session that is not in a transaction.
-const idle = 'I'
+// The server's status for a session.
+const (
+	idle          = 'I' // not in a transaction
+	inTransaction = 'T' // in a transaction that has not failed
+)
 
 // rollback rolls back the session's open transaction, if any. If that fails, the connection is closed later and
 // the server rolls back.

@@ -67,7 +67,7 @@ func (b *batch) returns(st statements.Statement) {
 		b.returned = &returned{}
 	}
 	b.returned.statements = append(b.returned.statements, st)
-	b.steps[len(b.steps)-1].kind = returnStep
+	b.steps[len(b.steps)-1] = step{kind: returnStep, returned: b.returned}
 }
 
 // result returns the encoded rows, or "" if no statement returns any. An error is a reason to vote no.
@@ -80,8 +80,8 @@ func (r *returned) result() (string, error) {
 
 // returnRows reads the rows of the next statement that returns them. If they cannot be returned, it cancels the
 // statement instead of reading what may be millions of rows.
-func (b *batch) returnRows(rows *pgconn.ResultReader) {
-	r, fields := b.returned, rows.FieldDescriptions()
+func (b *batch) returnRows(r *returned, rows *pgconn.ResultReader) {
+	fields := rows.FieldDescriptions()
 	st := r.statements[0]
 	r.statements = r.statements[1:]
 	if r.err == nil {

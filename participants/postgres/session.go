@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -18,15 +19,18 @@ import (
 type session struct {
 	conn *pgconn.PgConn // set once
 
-	// parsed maps SQL to the name of its cached statement on the server, for the driver's own statements and
-	// for checked forms. The name is empty if the server could not parse a checked form.
+	// parsed maps SQL to the name of its cached statement on the server, for the driver's own statements, those of
+	// members, and checked forms. The name is empty if the server could not parse a checked form.
 	parsed       map[string]string
 	nameCount    int      // statement names are never reused
 	toDeallocate []string // statements to drop with the next batch
-	// guarded has the parameter kinds that a guard has confirmed, by the name of the checked form.
+	// paramTypes has the parameter types of the cached statements other than checked forms, by SQL.
+	paramTypes map[string][]uint32
+	// guarded has the parameter kinds that a guard has confirmed, by the name of the cached statement.
 	guarded map[string]kinds
 	// The statements that begin a branch, and the user and role that it runs as; set by identify.
 	begin, beginReadOnly    string
+	isolation               string
 	serializable            bool
 	user, role              string
 	databaseOID, databaseID string // its OID and its identity; set by identify
@@ -53,7 +57,7 @@ type session struct {
 const sessionKey = "decree"
 
 func newSession(conn *pgconn.PgConn) *session {
-	s := &session{conn: conn, parsed: map[string]string{}, guarded: map[string]kinds{}, uncount: func() {}}
+	s := &session{conn: conn, parsed: map[string]string{}, paramTypes: map[string][]uint32{}, guarded: map[string]kinds{}, uncount: func() {}}
 	conn.CustomData()[sessionKey] = s
 	return s
 }
@@ -110,7 +114,8 @@ type batch struct {
 	ctx      context.Context
 	pipeline *pgconn.Pipeline
 	steps    []step
-	returned *returned // nil if no statement returns rows to the client
+	parsing  map[string]string // the names of the statements that the current part caches, by SQL
+	returned *returned         // nil if no statement returns rows to the client
 }
 
 type stepKind uint8
@@ -134,6 +139,8 @@ type step struct {
 	sql   string
 	name  string // the statement that is parsed, or the checked form that is guarded
 	kinds kinds  // what a guard expects
+
+	returned *returned // where a returnStep puts its rows
 }
 
 // response is the server's response to one statement of a batch.
@@ -168,6 +175,7 @@ func (s *session) deallocate(sql string) {
 	s.toDeallocate = append(s.toDeallocate, s.parsed[sql])
 	delete(s.guarded, s.parsed[sql])
 	delete(s.parsed, sql)
+	delete(s.paramTypes, sql)
 }
 
 // query adds a statement and keeps its rows. Each connection parses it only once.
@@ -177,12 +185,27 @@ func (b *batch) query(sql string, args ...any) { b.cached(queryStep, sql, args) 
 func (b *batch) exec(sql string, args ...any) { b.cached(execStep, sql, args) }
 
 func (b *batch) cached(kind stepKind, sql string, args []any) {
-	name, ok := b.s.parsed[sql]
-	if !ok {
-		name = b.parse(parseStep, sql) // repeated for each use in this batch, because an earlier one may be skipped
-	}
-	b.pipeline.SendQueryPrepared(name, texts(args), nil, nil)
+	b.pipeline.SendQueryPrepared(b.cachedName(sql), texts(args), nil, nil)
 	b.steps = append(b.steps, step{kind: kind})
+}
+
+// cachedName returns the name of a cached statement, and parses it first if necessary. That is repeated in each
+// part, because an earlier part may be skipped.
+func (b *batch) cachedName(sql string) string {
+	name := cmp.Or(b.s.parsed[sql], b.parsing[sql])
+	if name == "" {
+		if b.parsing == nil {
+			b.parsing = map[string]string{}
+		}
+		name = b.parse(parseStep, sql)
+		b.parsing[sql] = name
+	}
+	return name
+}
+
+// canCache reports whether the connection has cached a statement or has room for it.
+func (b *batch) canCache(sql string) bool {
+	return len(b.s.parsed)+len(b.parsing) < maxParsed || b.s.parsed[sql] != "" || b.parsing[sql] != ""
 }
 
 // cacheChecked parses a checked form for later batches.
@@ -213,6 +236,7 @@ func (b *batch) describe(sql string) {
 
 // endPart sends a Sync message, which commits an implicit transaction and stops the skipping after an error.
 func (b *batch) endPart() {
+	clear(b.parsing)
 	b.pipeline.SendPipelineSync()
 	b.steps = append(b.steps, step{kind: endPartStep})
 }
@@ -242,7 +266,7 @@ func (b *batch) send() ([]response, error) {
 
 func (b *batch) readResponses() ([]response, error) {
 	var (
-		responses  []response
+		responses  = make([]response, 0, len(b.steps))
 		failure    error // the error in the current part
 		unreported bool  // failure came from a parse or guard, and belongs to the next statement
 		guard      bool  // the unreported failure came from a guard
@@ -295,20 +319,22 @@ func (b *batch) readResponse(st step) (response, error) {
 			a.rows = append(a.rows, copyRow(r.Values()))
 		}
 		if st.kind == returnStep {
-			b.returnRows(r)
+			b.returnRows(st.returned, r)
 		}
 		a.tag, err = r.Close()
 	}
-	var pgErr *pgconn.PgError
-	switch {
+	switch pgErr := serverError(err); {
 	case err == nil:
+		if st.kind == parseStep {
+			b.s.paramTypes[st.sql] = a.described.ParamOIDs
+		}
 		if st.kind == parseStep || st.kind == cacheStep {
 			b.s.parsed[st.sql] = st.name
 		}
 		if st.kind == guardStep && st.name != "" {
 			b.s.guarded[st.name] = st.kinds
 		}
-	case errors.As(err, &pgErr) && !endsSession(pgErr) && !statementsOutOfSync(pgErr):
+	case pgErr != nil && !endsSession(pgErr) && !statementsOutOfSync(pgErr):
 		a.err = pgErr
 	default:
 		return response{}, err

@@ -19,6 +19,8 @@ type branch struct {
 	name marker.Branch
 }
 
+func (b branch) prepareSQL() string { return "PREPARE TRANSACTION '" + b.name.GID() + "'" }
+
 // branchState is the state of a branch in the database.
 type branchState struct {
 	prepared   bool // it is in pg_prepared_xacts
@@ -90,7 +92,7 @@ func parseRecord(r row, column int) (participants.Record, error) {
 }
 
 // record returns the branch's record. It returns false if the branch is being prepared or finished right now,
-// so the caller should read it again.
+// or is a member of a prepared batch, so the caller should read it again.
 func (v branchState) record(digest txn.Digest) (participants.Record, bool) {
 	switch {
 	case v.row.Status != participants.StatusUnknown:
@@ -128,27 +130,21 @@ func (p *participant) Status(ctx context.Context, b participants.Branch) (status
 	if err != nil {
 		return participants.StatusUnknown, err
 	}
-	err = p.withSession(ctx, func(s *session) error {
-		for retry := backoff(0); ; {
-			seen, err := p.readState(ctx, s, branch{b, name})
-			if err != nil {
-				return err
-			}
-			if rec, settled := seen.record(b.Digest); settled {
-				status = rec.Status
-				return nil
-			}
-			if seen.prepared { // by an application that did not take the name's lock
-				status = participants.StatusPrepared
-				return nil
-			}
-			if !retry.wait(ctx) {
-				return context.Cause(ctx)
-			}
+	for retry := backoff(0); err == nil; { // The wait holds no connection, because it can last as long as a batch is prepared.
+		var seen branchState
+		err = p.withSession(ctx, func(s *session) (err error) {
+			seen, err = p.readState(ctx, s, branch{b, name})
+			return err
+		})
+		switch rec, settled := seen.record(b.Digest); {
+		case err != nil:
+		case settled:
+			return rec.Status, nil
+		case seen.prepared: // by an application that did not take the name's lock
+			return participants.StatusPrepared, nil
+		case !retry.wait(ctx):
+			err = context.Cause(ctx)
 		}
-	})
-	if err != nil {
-		return participants.StatusUnknown, fmt.Errorf("status of %s: %w", b.Name(), err)
 	}
-	return status, nil
+	return participants.StatusUnknown, fmt.Errorf("status of %s: %w", b.Name(), err)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 // This file validates the reads of a prepared branch with a witness, which is a SERIALIZABLE transaction that tries
@@ -47,9 +48,15 @@ func serializable(config []byte) bool {
 	return err == nil && c.Serializable
 }
 
-// level implements [participants.Traits.Level]. Older nodes reject the setting even if it is false.
+// level implements [participants.Traits.Level]. Older nodes reject a setting even if it is false.
 func level(config []byte) (int, string) {
-	const levelSerializable = 20 // fsm.LevelSerializable
+	const (
+		levelSerializable = 20 // fsm.LevelSerializable
+		levelBatches      = 23 // fsm.LevelBatches
+	)
+	if statements.MentionsBatch(config) {
+		return levelBatches, `"batch"`
+	}
 	var c struct{ Serializable json.RawMessage }
 	if json.Unmarshal(config, &c) == nil && c.Serializable != nil {
 		return levelSerializable, `"serializable"`

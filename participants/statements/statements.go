@@ -52,6 +52,9 @@ type Entry struct {
 	// Returns is the key for the statement's rows in the branch's result; see [Results]. If it is
 	// empty, the rows are not returned.
 	Returns string `json:"returns,omitempty"`
+	// Batch lets the statement share one database transaction with those of concurrent submissions.
+	// Only the PostgreSQL driver supports it.
+	Batch bool `json:"batch,omitempty"`
 }
 
 // Statement is one statement to run.

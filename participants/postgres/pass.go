@@ -1,0 +1,299 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
+)
+
+// A pass sends all members of a batch in one pipeline, with statements between them that reset the session.
+//
+// The prepare follows in another round trip, so a pass needs no checked forms. It runs on what the driver last knew
+// about parameter types and constraints, and verifies that from the responses. If anything was outdated, it starts
+// again. The driver also checks the row counts, so a wrong count does not stop the pipeline.
+//
+// An SQL error does stop it. The pass then continues behind that member in a new transaction, only to find the other
+// failures.
+
+const (
+	// searchWindow is the number of members in each pipeline after an SQL error. The server discards all that
+	// follow the next error, so sending the whole rest each time would take quadratic work.
+	searchWindow = 16
+	// maxModeChanges limits how often one pass starts again because the deferrable constraints have changed.
+	maxModeChanges = 3
+
+	// beginMember restores the role, which RESET ALL leaves alone, and shortens the lock timeout.
+	beginMember = `SELECT ` + restoreRole + `, set_config('lock_timeout', $3, true)`
+)
+
+// errOutdated makes a pass start again. Each cause can occur only a limited number of times.
+var errOutdated = errors.New("the pass relied on outdated information")
+
+// pass runs the members of a batch on one session. It is used by one goroutine.
+type pass struct {
+	p         *participant
+	s         *session
+	branch    branch        // the batch's own
+	members   [][]statement // nil for one that must not run
+	beginArgs []any         // of beginMember
+
+	// These record why the pass has started again. The keys are the names of statements.
+	uncached    map[string]bool
+	learned     map[string]kinds
+	modeChanges int
+
+	// These belong to the current attempt.
+	modes    constraintModes
+	verified map[string]bool // the statements that the current transaction has described
+	outcome  participants.Pass
+}
+
+// sentMember describes the responses that a member has in a pipeline.
+type sentMember struct {
+	described []bool // for each statement, whether a description precedes it
+	boundary  int    // the number of responses after the statements
+	returned  *returned
+}
+
+func newPass(p *participant, s *session, b branch, members [][]statement) *pass {
+	timeout := min(participants.BatchLockTimeout, time.Duration(p.cfg.LockTimeout))
+	return &pass{
+		p: p, s: s, branch: b, members: members, beginArgs: []any{s.user, s.role, milliseconds(timeout)},
+		uncached: map[string]bool{}, learned: map[string]kinds{}, verified: map[string]bool{},
+	}
+}
+
+// run makes the pass and leaves its transaction open. It sends no further pipeline once cancelled returns an error.
+func (r *pass) run(ctx context.Context, cancelled func() error) (participants.Pass, error) {
+	if err := r.p.servers.Writable(); err != nil {
+		return participants.Pass{}, err
+	}
+	for {
+		if err := r.attempt(ctx, cancelled); !errors.Is(err, errOutdated) {
+			slices.Sort(r.outcome.Failed)
+			if !r.outcome.Clean() {
+				r.outcome.Results = nil
+			}
+			return r.outcome, err
+		}
+		if r.modeChanges > maxModeChanges {
+			return participants.Pass{}, errors.New("the database's deferrable constraints keep changing")
+		}
+	}
+}
+
+func (r *pass) attempt(ctx context.Context, cancelled func() error) error {
+	r.outcome, r.modes = participants.Pass{}, *r.p.constraints.Load()
+	waiting := make([]int, 0, len(r.members))
+	for i, m := range r.members {
+		if m == nil || r.s.isolation != readCommitted || r.modes.obstacle != "" {
+			r.outcome.Failed = append(r.outcome.Failed, i)
+		} else {
+			waiting = append(waiting, i)
+		}
+	}
+	for n, begin := len(waiting), true; n > 0 && r.outcome.Blocked == nil; {
+		if err := cancelled(); err != nil {
+			return err
+		}
+		done, err := r.runPipeline(ctx, waiting[:n], begin)
+		if err != nil {
+			return err
+		}
+		waiting = waiting[done:]
+		n, begin = min(len(waiting), searchWindow), r.s.conn.TxStatus() != inTransaction
+	}
+	return nil
+}
+
+// runPipeline runs some members in one round trip, and returns how many of them the server has reached.
+func (r *pass) runPipeline(ctx context.Context, indexes []int, begin bool) (done int, err error) {
+	r.s.used = true
+	pipe, opening := r.s.batch(ctx), 0
+	if begin {
+		opening = r.addBegin(pipe)
+	}
+	sent := make([]sentMember, len(indexes))
+	for n, i := range indexes {
+		sent[n] = r.addMember(pipe, r.members[i])
+	}
+	if r.outcome.Clean() {
+		pipe.query(deferrableQuery) // By now, the members' locks keep the constraints of their tables from changing.
+	}
+	responses, err := pipe.send()
+	if err != nil {
+		return 0, err
+	}
+	if err := firstError(responses[:opening]); err != nil {
+		return 0, r.p.explainRefusal(ctx, r.s, r.branch, err)
+	}
+	responses = responses[opening:]
+	for n, i := range indexes {
+		own := responses[:sent[n].responses()]
+		responses = responses[len(own):]
+		if err := r.checkMember(i, sent[n], own); err != nil || firstError(own) != nil {
+			return n + 1, err
+		}
+	}
+	if r.outcome.Clean() {
+		if err = responses[0].err; err == nil {
+			err = r.checkModes(parseConstraintModes(responses[0].rows[0]))
+		}
+	}
+	return len(indexes), err
+}
+
+// addBegin adds the statements that start a new transaction, and returns their number. The batch's own marker row
+// checks the fence before any row is locked, and lets an abort find the session.
+func (r *pass) addBegin(pipe *batch) (n int) {
+	clear(r.verified)
+	if r.s.conn.TxStatus() != idle {
+		pipe.exec("ROLLBACK")
+		pipe.exec(discardSequences)
+		n = 2
+	}
+	b := r.branch
+	pipe.exec(r.s.begin)
+	pipe.exec(r.p.batchSQL.LockEpoch, marker.PostgresEpochArgs(b.Cluster, b.Epoch)...)
+	pipe.exec(r.p.sql.Insert, b.name.PostgresArgs(b.Digest, new(int64(b.Epoch)))...)
+	pipe.exec(beginMember, r.beginArgs...)
+	return n + 4
+}
+
+// addMember adds a member's statements and the boundary that follows it.
+//
+// A cached statement keeps its parameter types when a table changes, so the server also describes its SQL afresh.
+// That locks the tables, and so is needed only once in a transaction, unless the member has another search_path.
+func (r *pass) addMember(pipe *batch, member []statement) sentMember {
+	sent := sentMember{described: make([]bool, len(member))}
+	pipe.returned = nil
+	defaultPath := true
+	for n, st := range member {
+		if k, ok := r.learned[st.Name]; ok {
+			st.kinds = k
+		}
+		info := r.p.batchable[st.Name]
+		if info.cacheable && !r.uncached[st.Name] && pipe.canCache(st.SQL) {
+			if sent.described[n] = !defaultPath || !r.verified[st.Name]; sent.described[n] {
+				pipe.describe(st.SQL)
+				r.verified[st.Name] = r.verified[st.Name] || defaultPath
+			}
+			pipe.guarded(execStep, st.SQL, st)
+		} else {
+			pipe.plain(st)
+		}
+		pipe.returns(st.Statement)
+		defaultPath = defaultPath && info.keepsPath
+	}
+	sent.returned, sent.boundary = pipe.returned, r.addBoundary(pipe)
+	return sent
+}
+
+// addBoundary adds the statements that separate two members, and returns their number. Deferred triggers run first,
+// so that they have their own member's settings.
+func (r *pass) addBoundary(pipe *batch) (n int) {
+	if r.modes.deferrable {
+		pipe.exec(runDeferred)
+		n++
+	}
+	pipe.exec("RESET ALL")
+	pipe.exec(discardSequences)
+	pipe.exec(beginMember, r.beginArgs...)
+	return n + 3 + pipe.restoreConstraints(r.modes)
+}
+
+func (m sentMember) responses() int {
+	n := len(m.described) + m.boundary
+	for _, described := range m.described {
+		if described {
+			n++
+		}
+	}
+	return n
+}
+
+// checkMember adds a member to the outcome, or returns errOutdated.
+func (r *pass) checkMember(i int, sent sentMember, responses []response) error {
+	failure := serverError(firstError(responses))
+	result, err := sent.returned.result()
+	failed := failure != nil || err != nil
+	for n, st := range r.members[i] {
+		var fresh *pgconn.StatementDescription
+		if sent.described[n] {
+			fresh, responses = responses[0].described, responses[1:]
+		}
+		if err := r.checkTypes(st, fresh, responses[0]); err != nil {
+			return err
+		}
+		failed = failed || st.ExpectRows != nil && *st.ExpectRows != responses[0].tag.RowsAffected()
+		responses = responses[1:]
+	}
+	switch {
+	case r.modes.immediate != "" && serverError(responses[len(responses)-1].err) != nil:
+		return r.checkModes(constraintModes{}) // A constraint has lost its name. The next attempt reads the new ones.
+	case failure != nil && waitedForLock(failure):
+		r.outcome.Blocked = []int{i}
+	case failed:
+		r.outcome.Failed = append(r.outcome.Failed, i)
+	case result != "":
+		if r.outcome.Results == nil {
+			r.outcome.Results = make([]string, len(r.members))
+		}
+		r.outcome.Results[i] = result
+	}
+	return nil
+}
+
+// checkTypes returns errOutdated if a statement was sent with the wrong types. fresh is its description, or nil.
+func (r *pass) checkTypes(st statement, fresh *pgconn.StatementDescription, a response) error {
+	e := serverError(a.err)
+	if types, cached := r.s.paramTypes[st.SQL]; cached && !r.uncached[st.Name] {
+		columnsChanged := e != nil && e.Routine == "RevalidateCachedQuery"
+		if columnsChanged || fresh != nil && !slices.Equal(types, fresh.ParamOIDs) {
+			r.s.deallocate(st.SQL)
+			r.uncached[st.Name] = true
+			return errOutdated
+		}
+	}
+	if _, again := r.learned[st.Name]; e == nil || !a.guard || again {
+		return nil
+	}
+	if found, ok := foundKinds(e); ok {
+		if vote, _ := st.learn(found); vote.Kind != txn.VoteAbort {
+			r.learned[st.Name] = found
+			return errOutdated
+		}
+	}
+	return nil
+}
+
+// checkModes returns errOutdated unless the attempt has assumed the given modes.
+func (r *pass) checkModes(found constraintModes) error {
+	if found == r.modes {
+		return nil
+	}
+	r.p.constraints.Store(&found)
+	r.modeChanges++
+	return errOutdated
+}
+
+// waitedForLock is false for NOWAIT, which has the SQLSTATE of a lock timeout.
+func waitedForLock(e *pgconn.PgError) bool {
+	return e.Code == pgerr.LockNotAvailable && e.Routine == "ProcessInterrupts" || e.Code == pgerr.DeadlockDetected
+}
+
+func firstError(responses []response) (err error) {
+	for _, a := range responses {
+		err = cmp.Or(err, a.err)
+	}
+	return err
+}
