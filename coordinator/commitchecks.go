@@ -175,7 +175,7 @@ func (w *databaseWatch) list(ctx context.Context, step commitcheck.List) ([]*txn
 func (w *databaseWatch) withdraw(ctx context.Context, step commitcheck.Withdraw) error {
 	for _, one := range step {
 		w.t.logger.Warn("a commit that was reported as lost is in the database again", "txid", one.Command.Transaction(), "participant", w.name)
-		if _, err := w.t.Resolve(ctx, one.Command); err != nil {
+		if _, err := w.t.propose(ctx, one.Command); err != nil {
 			return err
 		}
 		if err := w.perform(ctx, one.Then).Err; err != nil {

@@ -39,6 +39,9 @@ func (q *participantQueue) addDelivery(d *drive, w txn.Work) {
 	if q.keys != nil && w.Kind == txn.CommitBranch {
 		owed.Keys = q.keys(branch.Payload)
 	}
+	if batch := q.t.batchOf(tx, q.name); batch != nil && q.owesCommit(batch) {
+		owed.Batch = batch.ID
+	}
 	q.deliveries.Add(owed, time.Now())
 }
 
@@ -272,6 +275,7 @@ func (q *participantQueue) deliveryEnded(c *call, followers int, err error) {
 	q.t.reads.deliveryChanged(q, c.d.id)
 	q.dispatch()
 	q.t.admitter.run()
+	q.t.batches.run()
 }
 
 // decidedDrive returns a decided transaction's current drive, or nil. The drive may have been replaced or
@@ -298,7 +302,31 @@ func (q *participantQueue) deliveryAcknowledged(c *call, damage *participants.He
 		q.commits.Add(BranchID{ID: d.id, Branch: c.work.Branch})
 	}
 	q.meter.Called(c.work.Kind, result, took)
+	if receipt == txn.Done && c.work.Kind == txn.CommitBranch {
+		q.acknowledgeMembers(c)
+	}
 	d.acknowledged(c.work.Branch, receipt)
+}
+
+// acknowledgeMembers gives the receipt of a batch to its members. Their marker rows are part of its commit (R9).
+func (q *participantQueue) acknowledgeMembers(c *call) {
+	for _, m := range q.deliveries.EndBatch(c.d.id, true) {
+		if d := q.t.decidedDrive(m.ID); d != nil {
+			d.recording.Branch(m.Work.Branch).DeliverySent(q.t.clock.At(c.sentAt))
+			d.acknowledged(m.Work.Branch, txn.Done)
+		}
+		q.t.reads.deliveryChanged(q, m.ID)
+	}
+}
+
+// releaseMembers lets the members of a damaged or resolved batch ask for their own marker rows.
+func (q *participantQueue) releaseMembers(batch txn.TxID) {
+	if !q.deliveries.HasMembers(batch) {
+		return
+	}
+	if tx, ok := q.t.view.Transaction(batch); !ok || !q.owesCommit(tx) {
+		q.deliveries.EndBatch(batch, false)
+	}
 }
 
 // deliveryFailed classifies a driver's error for the scheduler, and logs what the scheduler concludes.

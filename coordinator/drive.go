@@ -28,7 +28,9 @@ type drive struct {
 	bytes     int              // the payload bytes that count in term.bytes until the decision
 
 	admission driveAdmission
-	resumed   bool // the drive was built from a sealed transaction in the log
+	resumed   bool         // the drive was built from a sealed transaction in the log
+	member    *batchMember // until the decision, if the transaction may join a batch
+	batch     *batch       // set if this drive has started a batch
 
 	// Used until the decision.
 	deadline        time.Time
@@ -60,8 +62,8 @@ func newDrive(t *term, id txn.TxID, core *txn.Drive) *drive { return &drive{Driv
 
 // begin creates the drive of a new transaction, and starts it unless it has to wait for admission. It returns a
 // BusyError if the transaction could not finish in time. running means that an application has already started
-// the branches of an interactive transaction. mu is held.
-func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool) (*drive, error) {
+// the branches of an interactive transaction. batchAt comes from batchDatabases. mu is held.
+func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool, batchAt []string) (*drive, error) {
 	d := newDrive(t, s.ID, nil)
 	d.deadline = time.Now().Add(s.Timeout)
 	if !s.Interactive {
@@ -76,6 +78,7 @@ func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool) (*drive
 	}
 	d.beginTrace(client)
 	s.Branches = d.withTrace(s.Branches)
+	t.batches.arrive(d, s.Branches, batchAt)
 	acts := d.open(s, running)
 	d.recording.Begin(t.clock.Now(), false)
 	d.register()
@@ -93,13 +96,20 @@ func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool) (*drive
 // Otherwise the prepares are sent once the staging is applied (R4). mu is held.
 func (d *drive) open(s txn.Stage, running bool) (acts txn.Acts) {
 	d.t.advanceContention()
-	d.Drive, acts = d.t.policy.Open(s, running || !s.Interactive && !d.admission.queued && d.t.allRecover(s.Branches))
+	eager := running || !s.Interactive && !d.admission.queued && d.t.allRecover(s.Branches)
+	if eager && d.joinQueue() {
+		d.Drive, acts = d.t.policy.OpenMember(s)
+	} else {
+		d.Drive, acts = d.t.policy.Open(s, eager)
+	}
 	return acts
 }
 
 // start carries out the actions that open has returned. mu is held.
 func (d *drive) start(acts txn.Acts, running bool) {
-	if running || len(acts.Calls) > 0 && (d.PreparedSequentially() || d.t.expectFastVotes(d.Branches())) {
+	if d.AwaitsBatch() {
+		d.holdStaging(&acts, min(memberStagingHold, time.Until(d.deadline)))
+	} else if running || len(acts.Calls) > 0 && (d.PreparedSequentially() || d.t.expectFastVotes(d.Branches())) {
 		d.holdStaging(&acts, stagingHold)
 	}
 	d.carryOut(acts, nil)
@@ -145,12 +155,14 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 		d.finish()
 	}
 	d.t.admitter.run()
+	d.t.batches.run()
 }
 
 // write proposes one of the drive's commands, and passes the result to the txn.Drive when it arrives. mu is
 // held.
 func (d *drive) write(c txn.Command) {
 	d.noteProposal(c)
+	_, commitsBatch := c.(txn.CommitBatch)
 	d.t.log.Propose(d.t.epoch, c, func(tx *txn.Transaction, err error) {
 		d.t.mu.Lock()
 		defer d.t.mu.Unlock()
@@ -161,9 +173,11 @@ func (d *drive) write(c txn.Command) {
 		if acts.End == txn.AwaitBarrier && fateOf(err) == txn.Refused {
 			d.t.logger.Error("the state machine refused a command", "txid", d.id, "command", fmt.Sprintf("%T", c), "error", err)
 		}
-		d.carryOut(acts, err)
+		if d.carryOut(acts, err); commitsBatch {
+			d.batch.commitEnded(fateOf(err))
+		}
 	})
-	if decision, decides := c.(txn.Decide); decides {
+	if decision, decides := c.(txn.Decide); decides || commitsBatch {
 		if decision.Decision == txn.Commit {
 			d.expectCommit(d.Branches())
 		}
@@ -369,6 +383,7 @@ func (d *drive) stopPreparing() {
 	}
 	d.startedPrepares = nil
 	d.freeTickets(true)
+	d.leaveQueue()
 }
 
 // stagingHold is the longest that a staging waits for votes. It is about how long a database takes to prepare

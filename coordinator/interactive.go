@@ -144,11 +144,11 @@ func (t *term) admitOpening(o Opening, by txn.Owner) (accepted, error) {
 	}
 	switch {
 	case o.Key != "":
-		return t.admitKeyed(s, o.Trace, nil)
+		return t.admitKeyed(s, o.Trace, payloadCheck{})
 	case o.StartedFrom != "":
-		return t.admit(s, o.Trace, &o, nil)
+		return t.admit(s, o.Trace, &o, payloadCheck{})
 	}
-	return t.admit(s, o.Trace, nil, nil)
+	return t.admit(s, o.Trace, nil, payloadCheck{})
 }
 
 // Enlist adds a branch to an Active transaction and returns once that is replicated. Transaction.Branch

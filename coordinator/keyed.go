@@ -17,7 +17,7 @@ import (
 // a lock conflict or an unavailable participant.
 
 // admitKeyed is admit for a submission with a key. It generates the txid.
-func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error) (accepted, error) {
+func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloads payloadCheck) (accepted, error) {
 	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -42,11 +42,11 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error
 			return accepted{drive: d}, nil
 		}
 	}
-	if err := cmp.Or(t.checkNewTransaction(s), payloadErr); err != nil {
+	if err := cmp.Or(t.checkNewTransaction(s), payloads.err); err != nil {
 		t.cfg.Meter.Refused(err)
 		return accepted{}, err
 	}
-	d, err := t.begin(s, client, false)
+	d, err := t.begin(s, client, false, payloads.batchAt)
 	if err != nil {
 		return accepted{}, err
 	}

@@ -57,7 +57,7 @@ func (s *orphanScanner) stopKeyedScans() {
 // scanKeyed ends the orphans of retried keys at one participant for as long as scans are due.
 func (s *orphanScanner) scanKeyed(q *participantQueue) {
 	for s.keyedScanDue(q) {
-		switch err := s.endSuperseded(q); {
+		switch err := s.endEarly(q, s.superseded); {
 		case errors.Is(err, errors.ErrUnsupported): // it is never prepared before staging, so it has no such orphans (R4)
 			return
 		case err != nil: // the regular scan warns about it
@@ -83,8 +83,14 @@ func (s *orphanScanner) keyedScanDue(q *participantQueue) bool {
 	return true
 }
 
-// endSuperseded ends the orphans at a participant whose key has a run in this term.
-func (s *orphanScanner) endSuperseded(q *participantQueue) error {
+// superseded reports whether a txid's key has a run in this term. mu is held.
+func (s *orphanScanner) superseded(id txn.TxID) bool {
+	_, retried := s.keyed.keys[id.KeyHash()]
+	return retried
+}
+
+// endEarly ends the orphans at a participant that no retry can take over. It calls abandoned with mu held.
+func (s *orphanScanner) endEarly(q *participantQueue, abandoned func(txn.TxID) bool) error {
 	t := s.t
 	if t.isXA(q.name) {
 		return nil // See RecoverXA.
@@ -96,8 +102,7 @@ func (s *orphanScanner) endSuperseded(q *participantQueue) error {
 	cluster := t.view.Cluster()
 	t.mu.Lock()
 	prepared = slices.DeleteFunc(prepared, func(b participants.Branch) bool {
-		_, retried := s.keyed.keys[b.TxID.KeyHash()]
-		return !retried || t.live[b.TxID] != nil || neverPresumed(cluster, b.TxID)
+		return !abandoned(b.TxID) || t.live[b.TxID] != nil || neverPresumed(cluster, b.TxID)
 	})
 	t.mu.Unlock()
 	orphans, err := s.confirm(t.ctx, q, prepared)

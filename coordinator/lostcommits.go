@@ -46,6 +46,11 @@ func (c *Coordinator) repairCommits(ctx context.Context, participant string, rep
 			found.Completed++
 		}
 	}
+	missing := len(repair.Lost)
+	if repair.Lost, err = t.queueFor(participant).completeBatches(ctx, repair.Lost); err != nil {
+		return found, err
+	}
+	found.Completed += missing - len(repair.Lost)
 	found.Lost, found.Unknown = len(repair.Lost), repair.Unknown
 	_, err = c.eachBranch(ctx, commitcheck.BranchesAt(participant, repair.Lost...), reportLoss)
 	return found, err

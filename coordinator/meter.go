@@ -48,6 +48,8 @@ type Decided struct {
 	InOrder, LockWait, Deadlock bool
 	// Tombstone marks the abort of a txid that was never staged (R6).
 	Tombstone bool
+	// Batched means that the transaction committed in a batch. The batch itself is not reported.
+	Batched bool
 }
 
 // CallResult is how one call to a participant ended.
@@ -114,6 +116,9 @@ func (d *drive) noteProposal(c txn.Command) {
 		if c.Decision == txn.Commit {
 			failpoint("after-votes")
 		}
+	case txn.CommitBatch:
+		d.recording.DecisionProposed(d.t.clock.Now())
+		failpoint("after-votes")
 	case txn.Acknowledge:
 		failpoint("before-receipts")
 	}
@@ -130,21 +135,22 @@ func (d *drive) noteHeldBack() {
 
 // noteDecision counts a decision once, unless an earlier leader or drive has done so. mu is held.
 func (d *drive) noteDecision(tx *txn.Transaction) {
-	if tx.Decided.Epoch != d.t.epoch || tx.Resends() > 0 || !d.recording.Decided(d.t.clock.Now()) {
+	if tx.Decided.Epoch != d.t.epoch || tx.Resends() > 0 || !d.recording.Decided(d.t.clock.Now()) || d.id.IsBatch() {
 		return
 	}
 	phases, prepares := d.recording.Phases(), d.recording.Prepares(make([]timeline.PrepareSummary, 0, 8))
 	d.noteResults(tx, prepares)
+	_, batched := tx.Batch()
 	d.t.cfg.Meter.Decided(Decided{
 		TxID: d.id, Decision: tx.Decision(), Reason: tx.Reason.Code, Preparing: phases.Preparing, Deciding: phases.Deciding,
-		InOrder: d.PreparedSequentially(), Deadlock: tx.Reason.Deadlock(),
+		InOrder: d.PreparedSequentially(), Deadlock: tx.Reason.Deadlock(), Batched: batched,
 		LockWait: slices.ContainsFunc(prepares, func(p timeline.PrepareSummary) bool { return p.WaitedForLock }),
 	})
 }
 
 // noteDelivery counts the end of a transaction once, and logs the transaction if it was slow. mu is held.
 func (d *drive) noteDelivery() {
-	if !d.recording.Delivered(d.t.clock.Now()) {
+	if !d.recording.Delivered(d.t.clock.Now()) || d.id.IsBatch() {
 		return
 	}
 	p := d.recording.Phases()
@@ -168,7 +174,7 @@ func (d *drive) noteDelivery() {
 func (t *term) noteTombstone(c txn.Command, tx *txn.Transaction, err error) {
 	switch c.(type) {
 	case txn.Presume, txn.Decide:
-		if err == nil && tx.Tombstone() && t.live[tx.ID] == nil {
+		if err == nil && tx.Tombstone() && t.live[tx.ID] == nil && !tx.ID.IsBatch() {
 			t.cfg.Meter.Decided(Decided{TxID: tx.ID, Decision: txn.Abort, Reason: tx.Reason.Code, Tombstone: true})
 		}
 	}

@@ -24,6 +24,9 @@ func (d *drive) acknowledged(number int, r txn.Receipt) {
 	d.updateDeferred()
 	d.notifyDelivered()
 	d.freeSlot(number)
+	if d.HasAllReceipts() {
+		d.endBatch()
+	}
 	failpoint("between-deliveries")
 }
 

@@ -18,6 +18,9 @@ func (t *term) resolve(ctx context.Context, command txn.Command) (*txn.Transacti
 	if err != nil {
 		return t.propose(ctx, command) // The state machine rejects it, and records that in the audit trail.
 	}
+	if err := t.checkBatchResolved(tx, id.Branch); err != nil {
+		return nil, err
+	}
 	action := newDeliveryAction(ctx, t, tx, id.Branch)
 	var answers <-chan commandResult
 	err = betweenAttempts(ctx, func() error {

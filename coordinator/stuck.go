@@ -89,6 +89,8 @@ func (q *participantQueue) describeDelivery(id txn.TxID) (s StuckDelivery, stuck
 	switch stats := q.deliveries.Stats(); {
 	case status.Reason == delivery.Database:
 		s.LastError = q.whyWaiting(id)
+	case status.Behind != nil && status.Reason == delivery.Batch:
+		s.LastError = "waits for its batch, " + status.Behind.ID.String() + ": " + q.whyWaiting(status.Behind.ID)
 	case status.Behind != nil && !status.Failing:
 		s.LastError = "waits for an earlier message with the same key, in transaction " + status.Behind.ID.String() +
 			": " + q.whyWaiting(status.Behind.ID)

@@ -75,13 +75,19 @@ func (c *Coordinator) accept(s *Submission) (accepted, error) {
 		return accepted{}, err
 	}
 	branches, payloadErr := c.verbatimBranches(t, *s)
-	payloadErr = cmp.Or(payloadErr, t.checkPayloads(branches))
+	payloads := payloadCheck{cmp.Or(payloadErr, t.checkPayloads(branches)), t.batchDatabases(branches)}
 	stage := txn.Stage{ID: s.ID, Branches: branches, Timeout: s.Timeout, Owner: s.Owner, Key: s.Key}
 	client := txn.NewTraceContext(s.Traceparent, s.Tracestate)
 	if s.Key != "" {
-		return t.admitKeyed(stage, client, payloadErr)
+		return t.admitKeyed(stage, client, payloads)
 	}
-	return t.admit(stage, client, nil, payloadErr)
+	return t.admit(stage, client, nil, payloads)
+}
+
+// payloadCheck is what the drivers have said about the payloads of a submission.
+type payloadCheck struct {
+	err     error    // rejects only a new transaction
+	batchAt []string // see batchDatabases
 }
 
 // verbatimBranches returns the branches of s with the payloads that their drivers get. It does not modify the
@@ -119,10 +125,9 @@ func (t *term) checkPayloads(branches []txn.Branch) error {
 }
 
 // admit starts a drive for a transaction, or returns the existing drive or finished transaction with its
-// txid. payloadErr is the result of validating the payloads, and rejects only a new transaction. If admit
-// returns an error, nothing was proposed or sent to a participant. started is the opening of a block whose
-// branches are already running, or nil.
-func (t *term) admit(s txn.Stage, client txn.TraceContext, started *Opening, payloadErr error) (accepted, error) {
+// txid. If it returns an error, nothing was proposed or sent to a participant. started is the opening of a block
+// whose branches are already running, or nil.
+func (t *term) admit(s txn.Stage, client txn.TraceContext, started *Opening, payloads payloadCheck) (accepted, error) {
 	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -144,12 +149,12 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, started *Opening, pay
 		}
 		return accepted{drive: d, finished: finished}, nil
 	}
-	if err := cmp.Or(t.checkNewTransaction(s), payloadErr, t.templates.check(started)); err != nil {
+	if err := cmp.Or(t.checkNewTransaction(s), payloads.err, t.templates.check(started)); err != nil {
 		t.cfg.Meter.Refused(err)
 		return accepted{}, err
 	}
 	failpoint("before-stage")
-	d, err = t.begin(s, client, started != nil)
+	d, err = t.begin(s, client, started != nil, payloads.batchAt)
 	return accepted{drive: d, started: true}, err
 }
 

@@ -33,6 +33,7 @@ type term struct {
 
 	// The jobs that keep their own state, also set once by newTerm. Each type says what guards its fields.
 	admitter  *admitter
+	batches   *batchQueues
 	orphans   *orphanScanner
 	reads     *readRounds
 	pauses    *dumpPauses
@@ -72,6 +73,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	}
 	t.workers.MaxIdle = maxIdleWorkers
 	t.admitter = &admitter{t: t}
+	t.batches = &batchQueues{t: t, queues: make(map[string]*batchQueue)}
 	t.orphans = newOrphanScanner(t)
 	t.reads = newReadRounds(t)
 	t.pauses = &dumpPauses{t: t}
@@ -108,6 +110,7 @@ func (t *term) takeOver() {
 		t.logger.Error("transactions were undecided when the cluster was restored; an operator must decide them (decree tx unresolved)", "transactions", held)
 	}
 	t.work.Go(t.orphans.run)
+	t.work.Go(t.orphans.scanBatches)
 }
 
 // countHeld counts a transaction that only an operator may decide (R15) as unfinished at its participants, so
@@ -254,6 +257,7 @@ func (d *drive) finish() {
 func (d *drive) unregister() {
 	d.stopPreparing()
 	d.freeTickets(false)
+	d.endBatch()
 	delete(d.t.live, d.id)
 	d.t.keys.remove(d)
 	d.t.receipts.remove(d)
@@ -269,6 +273,7 @@ func (d *drive) unregister() {
 // branchEnded stops counting a transaction as unfinished at the participant. mu is held.
 func (q *participantQueue) branchEnded(id txn.TxID) {
 	q.unfinished.Delete(id)
+	q.releaseMembers(id)
 	q.t.reads.deliveryChanged(q, id)
 }
 

@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -73,7 +72,7 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 		return nil, nil, false, err
 	}
 	defer done()
-	prepared, unreachable := resolver{t}.allPrepared(ctx)
+	prepared, unreachable := resolver{t}.preparedAt(ctx, participantNames(t.view))
 	if err := t.log.Barrier(ctx); err != nil {
 		return nil, nil, false, err
 	}
@@ -100,7 +99,7 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 		slices.SortFunc(u.Evidence, compareEvidence)
 		list = append(list, *u)
 	}
-	slices.SortFunc(list, func(a, b Unresolved) int { return bytes.Compare(a.ID[:], b.ID[:]) })
+	slices.SortFunc(list, compareUnresolved)
 	if len(list) > MaxUnresolved {
 		return list[:MaxUnresolved], unreachable, true, nil
 	}
@@ -116,11 +115,11 @@ func compareEvidence(a, b Evidence) int {
 	return cmp.Or(cmp.Compare(a.Participant, b.Participant), cmp.Compare(a.Branch, b.Branch))
 }
 
-// allPrepared asks every participant for its prepared branches.
-func (r resolver) allPrepared(ctx context.Context) (prepared map[string][]participants.Branch, unreachable map[string]error) {
+// preparedAt asks participants for their prepared branches.
+func (r resolver) preparedAt(ctx context.Context, names []string) (prepared map[string][]participants.Branch, unreachable map[string]error) {
 	prepared, unreachable = make(map[string][]participants.Branch), make(map[string]error)
 	var mu sync.Mutex
-	forEachParticipant(ctx, participantNames(r.t.view), func(name string) {
+	forEachParticipant(ctx, names, func(name string) {
 		found, err := r.t.queueFor(name).listPrepared(ctx)
 		mu.Lock()
 		defer mu.Unlock()
@@ -276,7 +275,7 @@ func (q *participantQueue) findPrepared(ctx context.Context, p participants.Part
 
 // Resolve logs an operator's statement of a branch's outcome, and returns the new state. The command is a
 // txn.Resolve or wraps one. Delivery to that branch then stops (R10), and clients no longer wait for a call
-// in flight. Errors are txn.ErrUndecided, txn.ErrResolved, txn.ErrSettled, [ErrChanged] and those of [Log].
+// in flight. Errors are txn.ErrUndecided, txn.ErrResolved, txn.ErrSettled, [ErrChanged], [ErrBatchFirst] and those of [Log].
 func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -302,6 +301,9 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]
 		return nil, err
 	}
 	defer done()
+	if err := (resolver{t}).checkBatchesDecided(ctx, commands); err != nil {
+		return nil, err
+	}
 	var decided []*txn.Transaction
 	var unknown []txn.TxID // transactions whose branches are not known
 	for _, command := range commands {

@@ -79,6 +79,7 @@ const (
 	reasonCommitted           = "TRANSACTION_COMMITTED"
 	reasonUndecided           = "NOT_DECIDED"
 	reasonResolved            = "BRANCH_RESOLVED"
+	reasonBatchFirst          = "BATCH_FIRST"
 	reasonSettled             = "BRANCH_SETTLED"
 	reasonChanged             = "BRANCH_CHANGED"
 	reasonNotFound            = "NOT_FOUND"
@@ -143,6 +144,7 @@ var refusals = [...]refusal{
 	{txn.ErrUndecided, codes.FailedPrecondition, reasonUndecided},
 	{txn.ErrResolved, codes.FailedPrecondition, reasonResolved},
 	{txn.ErrSettled, codes.FailedPrecondition, reasonSettled},
+	{coordinator.ErrBatchFirst, codes.FailedPrecondition, reasonBatchFirst},
 	{coordinator.ErrChanged, codes.FailedPrecondition, reasonChanged},
 	{txn.ErrVotedTwice, codes.InvalidArgument, reasonInvalidRequest},
 	{coordinator.ErrTemplateStale, codes.FailedPrecondition, reasonTemplateStale},

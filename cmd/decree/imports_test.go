@@ -76,6 +76,7 @@ var importRules = []importRule{
 	{"participants/*", "participants participants/input fsm/txn"},
 	{"coordinator", "fsm/txn fsm/failpoints participants coordinator/internal/..."},
 	{"coordinator/internal/commitcheck", "fsm/txn participants"},
+	{"coordinator/internal/batching", "fsm/txn participants"},
 	{"coordinator/internal/delivery", "fsm/txn coordinator/internal/admission"},
 	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator coordinator/internal/commitcheck cluster fsm fsm/txn fsm/group participants"},

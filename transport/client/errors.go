@@ -54,6 +54,7 @@ const (
 	ErrCommitted        = Reason("TRANSACTION_COMMITTED")
 	ErrNotDecided       = Reason("NOT_DECIDED")     // the transaction is not decided yet
 	ErrResolved         = Reason("BRANCH_RESOLVED") // an operator already recorded a different outcome
+	ErrBatchFirst       = Reason("BATCH_FIRST")     // a batch must be resolved or decided first
 	ErrSettled          = Reason("BRANCH_SETTLED")  // the branch does not need resolving
 	ErrChanged          = Reason("BRANCH_CHANGED")  // the delivery has changed since the operator saw it
 	ErrNotFound         = Reason("NOT_FOUND")       // the transaction was not found, but may still run

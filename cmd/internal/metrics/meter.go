@@ -21,7 +21,7 @@ type meter struct {
 	outcomes  [txn.ReasonRefused + 1]prometheus.Counter // by abort reason; ReasonNone counts commits
 	refused   *prometheus.CounterVec
 
-	inOrder, lockWaits, deadlocks prometheus.Counter
+	batched, inOrder, lockWaits, deadlocks prometheus.Counter
 
 	calls   *prometheus.CounterVec
 	latency *prometheus.HistogramVec
@@ -74,6 +74,7 @@ func newMeter(r prometheus.Registerer) *meter {
 		return c
 	}
 	m := &meter{
+		batched:   counter("transactions_batched_total", "Transactions that committed as members of a batch."),
 		inOrder:   counter("prepared_in_order_total", "Transactions whose branches were prepared one at a time because of contention."),
 		lockWaits: counter("lock_waits_total", "Transactions that were seen waiting for a lock. Waits of a few milliseconds are usually missed."),
 		deadlocks: counter("deadlock_aborts_total", "Transactions that this leader aborted to break a deadlock."),
@@ -125,6 +126,9 @@ func (m *meter) Decided(d coordinator.Decided) {
 	}
 	if int(reason) < len(m.outcomes) {
 		m.outcomes[reason].Inc()
+	}
+	if d.Batched {
+		m.batched.Inc()
 	}
 	if d.InOrder {
 		m.inOrder.Inc()

@@ -18,6 +18,7 @@
 //   - A commit is sent only after all earlier commits that share a key with it have ended, or in one
 //     run behind them (order.go).
 //   - A deferred commit is not sent before the databases of its transaction have committed.
+//   - The commit of a member is not sent while its batch is owed a commit (batch.go).
 //   - During a hold, no commit that was decided after the hold's position is sent (R16).
 //   - While a delivery is queued, a call is in flight or Acts.WakeAt is set, so none is forgotten.
 package delivery
@@ -56,6 +57,8 @@ type Delivery struct {
 	Preparing bool
 	// Databases is the state of the commits that a deferred branch must follow.
 	Databases Databases
+	// Batch is the batch that holds the branch's changes, until EndBatch. It is zero if there is none.
+	Batch txn.TxID
 }
 
 // Databases says whether the databases of a transaction have committed.
@@ -101,7 +104,8 @@ type entry struct {
 type Scheduler struct {
 	Config
 
-	entries map[txn.TxID]*entry // all that have not ended
+	entries map[txn.TxID]*entry   // all that have not ended
+	members map[txn.TxID][]*entry // by the batch that they wait for
 	serial  uint64
 
 	regular, aside       queue // the queued entries
@@ -153,6 +157,7 @@ func (s *Scheduler) Add(d Delivery, now time.Time) {
 		e = &entry{Delivery: d, serial: s.nextSerial()}
 		s.entries[d.ID] = e
 		s.order.add(e)
+		s.addMember(e)
 		s.pace.added(d)
 		if s.AcknowledgeWithin > 0 {
 			s.awaited = append(s.awaited, awaitedEntry{e, now.Add(s.AcknowledgeWithin)})
@@ -167,7 +172,7 @@ func (s *Scheduler) Add(d Delivery, now time.Time) {
 		}
 		s.place(e)
 	}
-	if s.health.unresponsive(now) || e.Databases == Stalled {
+	if s.health.unresponsive(now) || e.Databases == Stalled || s.failingBatch(e) != nil {
 		s.stalled = append(s.stalled, e.ID)
 	}
 }
@@ -243,6 +248,7 @@ func (s *Scheduler) Dispatch(now time.Time) Acts {
 	clear(s.outgoing)
 	s.pace.setMax(s.Slots, now)
 	overdueAt := s.markOverdue(now)
+	s.stallMembers()
 	a := Acts{Calls: s.outgoing[:0], Stalled: s.stalled, WakeAt: overdueAt}
 	s.stalled, s.lastStalled = s.lastStalled[:0], s.stalled
 	for {

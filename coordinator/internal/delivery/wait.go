@@ -19,6 +19,7 @@ const (
 	Log         Reason = "log"         // the leader must learn whether a command for the transaction was logged
 	Application Reason = "application" // only the application can reach the participant
 	Prepare     Reason = "prepare"     // the branch's prepare is still in flight
+	Batch       Reason = "batch"       // the batch in which the transaction committed has not been acknowledged
 	Database    Reason = "database"    // a database of the same transaction has not acknowledged the commit
 	Read        Reason = "read"        // a consistent read is opening its snapshots
 	KeyOrder    Reason = "key-order"   // an earlier commit with the same key has not ended
@@ -39,6 +40,7 @@ var gates = [...]struct {
 	{Log, func(_ *Scheduler, e *entry) bool { return e.suspended }},
 	{Application, func(s *Scheduler, _ *entry) bool { return s.AcknowledgeWithin > 0 }},
 	{Prepare, func(_ *Scheduler, e *entry) bool { return e.Preparing }},
+	{Batch, func(_ *Scheduler, e *entry) bool { return e.Batch != txn.TxID{} }},
 	{Database, func(_ *Scheduler, e *entry) bool { return e.Databases != Committed }},
 	{Read, (*Scheduler).isHeld},
 	// This gate must be last: a follower may be sent if KeyOrder is its only closed gate.
@@ -88,7 +90,7 @@ type Status struct {
 	Next      time.Time
 	// InDoubt counts the failed attempts that may have taken effect.
 	InDoubt uint32
-	// Behind is the failing delivery that this one waits for because of its keys, or nil.
+	// Behind is the failing delivery that this one waits for because of its batch or its keys, or nil.
 	Behind *Delivery
 	// Stalled is set if the delivery is not expected to succeed soon: it has failed, it is behind one
 	// that has, its databases are stalled, or its participant is down or has asked for a pause.
@@ -105,7 +107,7 @@ func (s *Scheduler) Status(id txn.TxID, now time.Time) Status {
 	if status.Failing && e.state == queued {
 		status.Next = s.dueAt(e)
 	}
-	if ahead := s.order.failingAhead(e, maxLanesSearched); ahead != nil {
+	if ahead := cmp.Or(s.failingBatch(e), s.order.failingAhead(e, maxLanesSearched)); ahead != nil {
 		status.Behind = &ahead.Delivery
 	}
 	status.Stalled = s.isStalled(e, now)
@@ -113,7 +115,7 @@ func (s *Scheduler) Status(id txn.TxID, now time.Time) Status {
 }
 
 func (s *Scheduler) isStalled(e *entry, now time.Time) bool {
-	return e.failed || e.Databases == Stalled || s.health.unresponsive(now) || s.order.failingAhead(e, maxLanesSearched) != nil
+	return e.failed || e.Databases == Stalled || s.health.unresponsive(now) || s.failingBatch(e) != nil || s.order.failingAhead(e, maxLanesSearched) != nil
 }
 
 // CountStalled returns the number of deliveries whose Status is Stalled. Unlike Stats, it may visit every delivery.

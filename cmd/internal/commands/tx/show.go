@@ -117,6 +117,10 @@ func showTransaction(env *cli.Env, t *decreev1.Transaction) {
 	if t.GetInteractive() {
 		kind = "interactive"
 	}
+	batch := t.GetBatch()
+	if batch != "" && batch == t.GetTxid() {
+		kind, batch = "batch", ""
+	}
 	retry := ""
 	if t.GetReason() != nil {
 		retry = retryText(t.GetReason().GetRetry(), t.GetReason().GetNoRerun())
@@ -127,6 +131,7 @@ func showTransaction(env *cli.Env, t *decreev1.Transaction) {
 		"owner", t.GetOwner(),
 		"state", stateText(t.GetState()),
 		"kind", kind,
+		"batch", batch,
 		"timeout", t.GetTimeout().AsDuration().String(),
 		"reason", reasonText(t.GetReason()),
 		"values", string(t.GetReason().GetValues()),

@@ -1,0 +1,282 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/decree-tx/decree/coordinator/internal/admission"
+	"github.com/decree-tx/decree/coordinator/internal/batching"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// batch takes a batch from its first pass to its decision (R18). Its drive then delivers that like any other.
+type batch struct {
+	*batching.Batch // guarded by term.mu
+	queue           *batchQueue
+	d               *drive
+}
+
+// batchCall is one pass at one database.
+type batchCall struct {
+	queue   *participantQueue
+	branch  participants.Branch
+	members []participants.Branch
+
+	ran  chan struct{}      // closed when the pass has a result or has failed
+	pass *participants.Pass // nil if it has failed
+	err  error              // valid when the call has returned
+}
+
+var errNoBatches = errors.New("the participant no longer runs batches")
+
+// startBatch creates the drive of a batch, and runs its passes on a goroutine of the term. mu is held.
+func (q *batchQueue) startBatch(formed *batching.Batch) {
+	t, now := q.all.t, time.Now()
+	id := t.newBatchID()
+	d := newDrive(t, id, t.policy.OpenBatch(id, q.databases))
+	d.batch, d.deadline = &batch{formed, q, d}, now.Add(t.cfg.PrepareTimeout)
+	d.recording.Begin(t.clock.At(now), false)
+	d.register()
+	for _, m := range formed.Members {
+		driveOf(m).releaseAdmission(now)
+		if m.Deadline.Before(d.deadline) {
+			d.deadline = m.Deadline
+		}
+	}
+	d.requestTicket(admission.Request{Force: true}, d.Branches(), 0) // It replaces the ticket of its first member.
+	t.work.Go(d.batch.run)
+}
+
+// newBatchID returns an unused txid of this cluster's group. mu is held.
+func (t *term) newBatchID() txn.TxID {
+	for now, cluster := t.log.Now(), t.view.Cluster(); ; {
+		if id := txn.BatchID(now, rand.Uint32()); cluster.Group.Takes(id) && t.live[id] == nil {
+			return id
+		}
+	}
+}
+
+// run makes passes until one is prepared or the batch is dissolved.
+func (b *batch) run() {
+	t, began := b.d.t, time.Now()
+	ctx, cancel := context.WithDeadline(t.ctx, b.d.deadline)
+	defer cancel()
+	tooSlow := time.AfterFunc(time.Until(b.Deadline), cancel)
+	defer tooSlow.Stop()
+	next, calls := b.pass(ctx, tooSlow)
+	for next == batching.Repeat {
+		next, calls = b.pass(ctx, tooSlow)
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case t.ended:
+	case next == batching.Prepare:
+		b.decide(calls, began)
+	default: // Nothing was prepared, so the batch needs no decision.
+		b.d.fail(txn.ErrUnknown)
+		b.d.finish()
+		b.dissolve()
+	}
+}
+
+// pass runs the members at every database, and then prepares or rolls back at all of them.
+func (b *batch) pass(ctx context.Context, tooSlow *time.Timer) (next batching.Step, calls []*batchCall) {
+	calls, inOrder := b.newCalls()
+	chosen := make(chan struct{})
+	var running sync.WaitGroup
+	for i, c := range calls {
+		running.Go(func() {
+			c.run(ctx, func() bool {
+				<-chosen
+				return next == batching.Prepare
+			})
+		})
+		if inOrder {
+			if <-c.ran; c.pass == nil || len(c.pass.Blocked) > 0 {
+				calls = calls[:i+1]
+				break
+			}
+		}
+	}
+	for _, c := range calls {
+		<-c.ran
+	}
+	if next = b.afterPass(calls); next == batching.Prepare && !tooSlow.Stop() {
+		next = batching.Dissolve
+	}
+	close(chosen)
+	running.Wait()
+	return next, calls
+}
+
+// newCalls builds the calls of the next pass. It takes mu.
+func (b *batch) newCalls() (calls []*batchCall, inOrder bool) {
+	t := b.d.t
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ended {
+		return nil, false
+	}
+	now := time.Now()
+	for i, own := range b.d.Branches() {
+		q := t.queue(own.Participant)
+		c := &batchCall{queue: q, branch: q.branch(b.d.id, i+1, own), ran: make(chan struct{})}
+		b.d.recording.Branch(i + 1).PrepareSent(t.clock.At(now))
+		c.members = make([]participants.Branch, len(b.Members))
+		for j, m := range b.Members {
+			member := m.Owner.(*batchMember)
+			n := slices.IndexFunc(member.branches, func(b txn.Branch) bool { return b.Participant == q.name })
+			branch := c.branch
+			branch.TxID, branch.Number, branch.Digest, branch.Payload = m.ID, n+1, member.branches[n].Digest, member.branches[n].Payload
+			if c.members[j] = branch; member.d.AwaitsBatch() {
+				member.d.recording.Branch(n + 1).PrepareSent(t.clock.At(now))
+			}
+		}
+		calls = append(calls, c)
+	}
+	return calls, b.InOrder(now) || b.contended()
+}
+
+// contended reports whether other transactions prepare these databases in name order. mu is held.
+func (b *batch) contended() bool {
+	return slices.ContainsFunc(b.queue.databases, b.d.t.contention.Sequential)
+}
+
+func (c *batchCall) run(ctx context.Context, prepare func() bool) {
+	c.err = c.queue.driver.call(ctx, func(p participants.Participant) error {
+		batcher, ok := p.(participants.Batcher)
+		if !ok {
+			return errNoBatches
+		}
+		return batcher.RunBatch(ctx, c.branch, c.members, func(pass participants.Pass) bool {
+			c.pass = &pass
+			close(c.ran)
+			return prepare()
+		})
+	})
+	if c.pass == nil {
+		c.queue.t.logger.Debug("a batch could not run, so its members run alone", "participant", c.queue.name, "error", c.err)
+		close(c.ran)
+	}
+}
+
+// afterPass returns the next step, and starts the members that have to run alone. It takes mu.
+func (b *batch) afterPass(calls []*batchCall) batching.Step {
+	t := b.d.t
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ended || slices.ContainsFunc(calls, func(c *batchCall) bool { return c.pass == nil }) {
+		return batching.Dissolve
+	}
+	passes, resultBytes := make([]participants.Pass, len(calls)), make([]int, len(b.Members))
+	for i, c := range calls {
+		passes[i] = *c.pass
+		for member, result := range c.pass.Results {
+			if resultBytes[member] += len(result); len(result) > txn.MaxResult || resultBytes[member] > txn.MaxResults {
+				passes[i].Failed = append(passes[i].Failed, member)
+			}
+		}
+	}
+	next, removals := b.AfterPass(passes, time.Now())
+	for _, r := range removals {
+		if b.contended() {
+			r.First = 0
+		}
+		d := driveOf(r.Member)
+		d.carryOut(d.RunAlone(b.queue.databases[r.First]), nil)
+	}
+	return next
+}
+
+// decide proposes the decision of a batch whose prepares have ended. mu is held.
+func (b *batch) decide(calls []*batchCall, began time.Time) {
+	d, now := b.d, time.Now()
+	var why txn.Reason
+	for i, c := range calls {
+		vote, failure := participants.Yes(), txn.Reason{}
+		if c.err != nil {
+			vote, failure = participants.Vote{}, prepareFailedReason(d.id, i+1, c.err)
+			failure.Detail = participants.Unquote(failure.Detail)
+		}
+		why = cmp.Or(why, failure)
+		c.queue.deliveries.PrepareEnded(d.id, vote.Kind)
+		c.queue.meter.Called(txn.PrepareBranch, prepareResult(vote, c.err), now.Sub(began))
+		d.freePlace(i+1, vote, now)
+		d.recording.Branch(i+1).Voted(cmp.Or(vote.Kind, txn.VoteAbort), failure.Detail, d.t.clock.At(now))
+	}
+	failpoint("after-prepare")
+	var acts txn.Acts
+	if why.Code != txn.ReasonNone {
+		acts = d.AbortBatch(why)
+	} else {
+		acts = d.CommitBatch(b.stageMembers(calls))
+	}
+	if _, commits := acts.Propose.(txn.CommitBatch); !commits {
+		d.carryOut(acts, nil)
+		b.dissolve()
+		return
+	}
+	for i, m := range b.Members {
+		member := driveOf(m)
+		for _, c := range calls {
+			member.recording.Branch(c.members[i].Number).Voted(txn.VoteCommit, "", d.t.clock.At(now))
+		}
+		member.recording.DecisionProposed(d.t.clock.At(now))
+		member.expectCommit(member.Branches())
+	}
+	b.Prepared()
+	b.queue.markDue()
+	d.carryOut(acts, nil)
+}
+
+// stageMembers writes the members' stagings (R4), and returns their drives and results. mu is held.
+func (b *batch) stageMembers(calls []*batchCall) (members []*txn.Drive, results [][]txn.BranchResult) {
+	members, results = make([]*txn.Drive, len(b.Members)), make([][]txn.BranchResult, len(b.Members))
+	for i, m := range b.Members {
+		driveOf(m).writeHeldStaging()
+		members[i] = driveOf(m).Drive
+		for _, c := range calls {
+			if c.pass.Results != nil && c.pass.Results[i] != "" {
+				results[i] = append(results[i], txn.BranchResult{Branch: c.members[i].Number, Result: []byte(c.pass.Results[i])})
+			}
+		}
+	}
+	return members, results
+}
+
+// commitEnded gives the members the fate of the batch's commit. mu is held.
+func (b *batch) commitEnded(fate txn.Fate) {
+	for _, m := range b.Members {
+		d := driveOf(m)
+		if d.t.live[d.id] != d {
+			continue
+		}
+		tx, _ := d.t.view.Transaction(d.id)
+		if d.carryOut(d.OnBatchResult(fate, tx), nil); d.AwaitsBatch() {
+			d.withdrawCommit()
+		}
+	}
+	b.dissolve()
+}
+
+// dissolve runs the undecided members alone. mu is held.
+func (b *batch) dissolve() {
+	runAlone(b.Dissolve(time.Now()))
+	b.queue.all.run()
+}
+
+// endBatch tells the queue that a batch holds no more locks. It does nothing for other drives. mu is held.
+func (d *drive) endBatch() {
+	if d.batch != nil {
+		d.batch.End(time.Now())
+		d.batch.queue.markDue()
+	}
+}

@@ -1,0 +1,161 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// A member leaves no trace in a database while its batch is only prepared. Every kind of recovery in this file
+// therefore settles the batch first.
+
+// ErrBatchFirst rejects an operator's action on a transaction whose changes may be in an unsettled batch.
+var ErrBatchFirst = errors.New("a batch must be settled first")
+
+// batchScanPause is the time between the scans of scanBatches.
+const batchScanPause = 250 * time.Millisecond
+
+// batchingParticipants returns the participants whose registration allows batches.
+func (t *term) batchingParticipants() (names []string) {
+	for _, r := range t.view.Participants() {
+		if t.drivers.Batches(r) {
+			names = append(names, r.Name)
+		}
+	}
+	return names
+}
+
+// scanBatches ends the previous leader's orphaned batches until the first regular scan. No retry can take them over,
+// and they usually lock a hot row. It is repeated because a prepare of that leader may still be on its way.
+func (s *orphanScanner) scanBatches() {
+	t := s.t
+	for names := t.batchingParticipants(); len(names) > 0 && time.Since(s.began) < t.cfg.OrphanGrace; {
+		forEachParticipant(t.ctx, names, func(name string) {
+			if err := s.endEarly(t.queueFor(name), txn.TxID.IsBatch); err != nil { // The regular scan warns about it.
+				t.logger.Debug("cannot scan for orphaned batches", "participant", name, "error", err)
+			}
+		})
+		if !async.Sleep(t.ctx, batchScanPause) {
+			return
+		}
+	}
+}
+
+// batchOf returns the batch in which a transaction committed at a participant, or nil.
+func (t *term) batchOf(tx *txn.Transaction, participant string) *txn.Transaction {
+	if id, batched := tx.Batch(); batched {
+		if batch, ok := t.view.Transaction(id); ok && batch.Branch(participant) != 0 {
+			return batch
+		}
+	}
+	return nil
+}
+
+// completeBatches commits the batches of missing commits if they are only prepared, and returns the commits that are
+// still missing afterwards.
+func (q *participantQueue) completeBatches(ctx context.Context, missing []*txn.Transaction) (lost []*txn.Transaction, err error) {
+	var batches []*txn.Transaction
+	for _, tx := range missing {
+		batch := q.t.batchOf(tx, q.name)
+		if batch != nil && !slices.ContainsFunc(batches, func(other *txn.Transaction) bool { return other.ID == batch.ID }) {
+			batches = append(batches, batch)
+		}
+	}
+	if len(batches) == 0 {
+		return missing, nil
+	}
+	statuses, err := q.commitStatuses(ctx, commitcheck.BranchesAt(q.name, batches...))
+	if err != nil {
+		return nil, err
+	}
+	for i, batch := range batches {
+		n := batch.Branch(q.name)
+		if statuses[i] != participants.StatusPrepared || repairedByHand(batch, q.name) || txn.Contradicted(batch, q.name, n) {
+			continue
+		}
+		if err := q.commitAgain(ctx, batch, n); err != nil && damageIn(err) == nil {
+			return nil, err
+		}
+	}
+	if statuses, err = q.commitStatuses(ctx, commitcheck.BranchesAt(q.name, missing...)); err != nil {
+		return nil, err
+	}
+	for i, tx := range missing {
+		if statuses[i] != participants.StatusCommitted {
+			lost = append(lost, tx)
+		}
+	}
+	return lost, nil
+}
+
+// checkBatchResolved refuses to resolve a member's branch while decree may still commit its batch, which would
+// repeat the changes that the operator has repaired.
+func (t *term) checkBatchResolved(tx *txn.Transaction, branch int) error {
+	name := tx.Branches[branch-1].Participant
+	batch := t.batchOf(tx, name)
+	if batch == nil {
+		return nil
+	}
+	if b := batch.Branches[batch.Branch(name)-1]; b.Receipt == txn.Done || b.Resolved != txn.Undecided {
+		return nil
+	}
+	return fmt.Errorf("%w: the transaction committed in batch %s; resolve that batch's branch at %q, and then this one", ErrBatchFirst, batch.ID, name)
+}
+
+// checkBatchesDecided refuses to decide a transaction without evidence while a prepared batch is unresolved. Only
+// the outcome of that batch shows which transactions were its members (R15).
+func (r resolver) checkBatchesDecided(ctx context.Context, commands []txn.Command) error {
+	batch, found := r.unresolvedBatch(ctx)
+	for _, c := range commands {
+		id := c.Transaction()
+		if !found || id.IsBatch() || !r.needsOperator(id) {
+			continue
+		}
+		u, err := r.t.Evidence(ctx, id)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(u.Evidence, func(e Evidence) bool { return e.Status != participants.StatusUnknown }) {
+			return fmt.Errorf("%w: transaction %s may be a member of batch %s; decide that batch on its own, and then look at the evidence again", ErrBatchFirst, id, batch)
+		}
+	}
+	return nil
+}
+
+func (r resolver) unresolvedBatch(ctx context.Context) (id txn.TxID, found bool) {
+	prepared, _ := r.preparedAt(ctx, r.t.batchingParticipants())
+	for _, branches := range prepared {
+		for _, b := range branches {
+			if b.TxID.IsBatch() && r.needsOperator(b.TxID) {
+				return b.TxID, true
+			}
+		}
+	}
+	return id, false
+}
+
+func (r resolver) needsOperator(id txn.TxID) bool {
+	if tx, known := r.t.view.Transaction(id); known {
+		return r.t.view.Cluster().Held(tx)
+	}
+	return neverPresumed(r.t.view.Cluster(), id)
+}
+
+// compareUnresolved sorts batches before other transactions, and each kind by age.
+func compareUnresolved(a, b Unresolved) int {
+	switch {
+	case a.ID.IsBatch() == b.ID.IsBatch():
+		return slices.Compare(a.ID[:], b.ID[:])
+	case a.ID.IsBatch():
+		return -1
+	default:
+		return 1
+	}
+}

@@ -1,0 +1,207 @@
+// Package batching decides which submissions share a prepared transaction. It has no clock, lock or goroutine.
+//
+// Each set of databases has one [Queue]. The caller reports events with the time, and then carries out what
+// [Queue.Next] returns. A submission moves through these states, and can end in any of them:
+//
+//	arrived ──▶ waiting ──▶ in a batch ──▶ removed
+//	   │           │            │
+//	   └───────────┴────────────┴──▶ alone
+//
+// Nothing waits for a batch to fill. A submission runs alone if its queue is idle, and those that arrive meanwhile
+// form the next batch. batch.go decides what follows each pass, and choice.go suspends batches that do not pay.
+package batching
+
+import (
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+const (
+	// MaxBytes bounds the payloads of a batch, which may be sent several times (R14).
+	MaxBytes = 256 << 10
+	// maxInFlight lets one batch run while the previous one is decided and delivered.
+	maxInFlight = 2
+	// A submission spends at most maxWait in the queue and maxRun in the passes of its batch. Each is also
+	// limited to one part of its remaining time, so that it can still run alone.
+	maxWait  = time.Second
+	maxRun   = 500 * time.Millisecond
+	timePart = 4
+)
+
+type state uint8
+
+const (
+	arrived state = iota // it waits for admission
+	waiting
+	inBatch
+	removed // it runs alone because it failed or was blocked in a batch
+	alone   // it runs alone for another reason, and the next batch waits for it
+	ended
+)
+
+// Member is a submission that may join a batch.
+type Member struct {
+	Owner    any // for the caller
+	ID       txn.TxID
+	Bytes    int
+	Deadline time.Time
+
+	state    state
+	released bool // it has been in Acts.Release
+	leaveAt  time.Time
+}
+
+func (m *Member) limit(longest time.Duration, now time.Time) time.Time {
+	return now.Add(min(longest, m.Deadline.Sub(now)/timePart))
+}
+
+// Queue forms the batches of one set of databases. The zero value is ready for use.
+type Queue struct {
+	waiting  []*Member
+	leaveAt  time.Time // no later than that of any waiting member
+	running  *Batch    // the batch that is not prepared yet
+	inFlight int       // batches from their start to their delivery
+
+	alone      int       // members in that state
+	aloneUntil time.Time // when they stop delaying the next batch, unless another one ends
+	unlockedAt time.Time // when a batch, or a member that ran alone, last ended
+	orderUntil time.Time // see Batch.InOrder
+	choice     choice
+}
+
+// Acts is the work that Next has made due.
+type Acts struct {
+	Alone []*Member // they must prepare their own branches
+	// Release lists members that no longer need their admission, because their batch needs only one.
+	Release []*Member
+	Start   *Batch
+	WakeAt  time.Time // when to call Next again if no event comes first, or zero
+}
+
+// Arrive counts a submission from before its admission until End.
+func (q *Queue) Arrive(now time.Time) { q.choice.arrive(now) }
+
+// Admit reports whether an admitted submission waits for a batch. If not, it runs alone.
+func (q *Queue) Admit(m *Member, now time.Time) (waits bool) {
+	if q.choice.suspended || len(q.waiting) == 0 && q.inFlight == 0 && !q.awaitsAlone(now) {
+		q.runAlone([]*Member{m}, now)
+		return false
+	}
+	m.state, m.leaveAt = waiting, m.limit(maxWait, now)
+	q.push(m)
+	return true
+}
+
+func (q *Queue) push(m *Member) {
+	if len(q.waiting) == 0 || m.leaveAt.Before(q.leaveAt) {
+		q.leaveAt = m.leaveAt
+	}
+	q.waiting = append(q.waiting, m)
+}
+
+// End reports that a submission was decided, or was dropped without a decision. It is idempotent.
+func (q *Queue) End(m *Member, decided bool, now time.Time) {
+	switch m.state {
+	case ended:
+		return
+	case waiting:
+		q.waiting = slices.DeleteFunc(q.waiting, func(other *Member) bool { return other == m })
+	case alone:
+		if q.alone--; now.Before(q.aloneUntil) {
+			q.aloneUntil = now.Add(participants.BatchLockTimeout)
+		}
+		fallthrough
+	case removed:
+		q.unlockedAt = now
+	}
+	// The last batches before a suspension say nothing about running alone.
+	q.choice.leave(decided && (m.state != inBatch || !q.choice.suspended), now)
+	m.state = ended
+}
+
+// Idle reports whether no submission and no batch is in progress.
+func (q *Queue) Idle() bool { return q.choice.present == 0 && q.inFlight == 0 }
+
+// Suspended reports whether the last comparison found that batches are slower.
+func (q *Queue) Suspended() bool { return q.choice.suspended != q.choice.trial }
+
+// awaitsAlone reports whether members that run alone delay the next batch. On a hot row, it would only time out
+// behind them. They count only while they keep ending, because they may be waiting for an outside lock.
+func (q *Queue) awaitsAlone(now time.Time) bool { return q.alone > 0 && now.Before(q.aloneUntil) }
+
+func (q *Queue) runAlone(members []*Member, now time.Time) []*Member {
+	for _, m := range members {
+		m.state = alone
+		q.alone++
+		q.aloneUntil = now.Add(participants.BatchLockTimeout)
+	}
+	return members
+}
+
+// Next returns the work that is due. Call it after every event, and at Acts.WakeAt.
+func (q *Queue) Next(now time.Time) (a Acts) {
+	if len(q.waiting) == 0 {
+		return a
+	}
+	free := q.running == nil && q.inFlight < maxInFlight && !q.awaitsAlone(now)
+	switch {
+	case q.choice.suspended, free && len(q.waiting) == 1 && q.inFlight == 0:
+		a.Alone = q.runAlone(q.take(func(*Member) bool { return true }), now)
+	case free && len(q.waiting) > 1:
+		a.Start = q.start(now)
+	case !now.Before(q.leaveAt):
+		a.Alone = q.runAlone(q.take(func(m *Member) bool { return !now.Before(m.leaveAt) }), now)
+	}
+	if len(q.waiting) == 0 {
+		return a
+	}
+	// The first member keeps its admission for the next batch. So do those that will not fit into that batch,
+	// which bounds the queue.
+	for _, m := range q.waiting[1:min(len(q.waiting), txn.MaxMembers)] {
+		if !m.released {
+			m.released, a.Release = true, append(a.Release, m)
+		}
+	}
+	if a.WakeAt = q.leaveAt; q.awaitsAlone(now) && q.aloneUntil.Before(a.WakeAt) {
+		a.WakeAt = q.aloneUntil
+	}
+	return a
+}
+
+// take removes the waiting members that wanted selects.
+func (q *Queue) take(wanted func(*Member) bool) (taken []*Member) {
+	all := q.waiting
+	q.waiting = nil
+	for _, m := range all {
+		if wanted(m) {
+			taken = append(taken, m)
+		} else {
+			q.push(m)
+		}
+	}
+	return taken
+}
+
+func (q *Queue) start(now time.Time) *Batch {
+	count, bytes := 0, 0
+	b := &Batch{queue: q, Deadline: now.Add(maxRun)}
+	b.Members = q.take(func(m *Member) bool {
+		count, bytes = count+1, bytes+m.Bytes
+		return count == 1 || count <= txn.MaxMembers && bytes <= MaxBytes
+	})
+	// Messages of one log entry are published in txid order, so that must be the order of execution.
+	slices.SortFunc(b.Members, func(a, b *Member) int { return slices.Compare(a.ID[:], b.ID[:]) })
+	for _, m := range b.Members {
+		m.state = inBatch
+		if limit := m.limit(maxRun, now); limit.Before(b.Deadline) {
+			b.Deadline = limit
+		}
+	}
+	q.running = b
+	q.inFlight++
+	q.choice.batchStarted(now)
+	return b
+}
