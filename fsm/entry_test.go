@@ -74,6 +74,9 @@ func everyCommand() []Command {
 		txn.ReportLoss{ID: someID, Branch: 2, Withdraw: true},
 		SetLineage{Participant: "orders", New: Lineage{Scope: 1 << 63, Horizon: 7}},
 		txn.Prepare{ID: someID, Branches: []txn.Branch{traced}, CommitBranches: 2},
+		txn.CommitBatch{ID: txn.BatchID(beginning, 7), Participants: []string{"bank", "shop"}, Members: []txn.Member{
+			{ID: someID, Results: []txn.BranchResult{{Branch: 2, Result: []byte("41")}}}, {ID: idAt(beginning, 2)},
+		}},
 	}
 }
 
@@ -136,12 +139,22 @@ func TestBadCommandsAreNeverProposed(t *testing.T) {
 	}
 	stage := func(b ...txn.Branch) txn.Stage { return txn.Stage{ID: someID, Branches: b} }
 	abort := txn.Reason{Code: txn.ReasonTimeout}
+	member := txn.Member{ID: someID}
+	batch := func(participant string, m ...txn.Member) txn.CommitBatch {
+		return txn.CommitBatch{ID: txn.BatchID(beginning, 1), Participants: []string{participant}, Members: m}
+	}
 	long := strings.Repeat("x", MaxNameBytes+1)
 	for name, c := range map[string]struct {
 		command Command
 		want    string
 	}{
 		"nothing":                        {nil, "not a command"},
+		"an empty batch":                 {batch("bank"), "0 members"},
+		"too many members":               {batch("bank", make([]txn.Member, txn.MaxMembers+1)...), "expected 1 to"},
+		"a repeated member":              {batch("bank", member, member), "repeated"},
+		"unsorted members":               {batch("bank", txn.Member{ID: idAt(beginning, 2)}, member), "not sorted"},
+		"a member without a txid":        {batch("bank", txn.Member{}), "member 1"},
+		"a long name in a batch":         {batch(long, member), "participant"},
 		"a pointer":                      {&txn.Presume{ID: someID}, "not a command"},
 		"no txid":                        {txn.Presume{}, "wrong UUID version"},
 		"stage, no txid":                 {txn.Stage{}, "wrong UUID version"},

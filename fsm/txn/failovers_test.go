@@ -11,6 +11,7 @@ package txn_test
 //     branch takes effect twice (R11), and none stays prepared (R6, R13).
 //   - At most one run of a key commits, and its results come from the branches that took effect (R11).
 //   - Only a transaction that waited for a lock is aborted for a deadlock.
+//   - All of that holds for batches and their members (R18).
 //
 // Each world runs from one seed on one goroutine, so a failure can be replayed exactly, with a trace:
 //
@@ -99,7 +100,7 @@ func TestFailovers(t *testing.T) {
 	}
 	t.Logf("seeds from %d", first)
 	began := time.Now()
-	total := stats{failuresByStep: map[string]int{}}
+	total := newStats()
 	var (
 		mu   sync.Mutex
 		next atomic.Uint64
@@ -131,7 +132,7 @@ func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 	if *seedFlag != 0 {
 		first, worlds, trace = *seedFlag, 1, t.Output()
 	}
-	total := stats{failuresByStep: map[string]int{}}
+	total := newStats()
 	for n := range worlds {
 		s, failure := simulateWith(first+n, trace, func(w *world) { w.runHot(30) })
 		if failure != "" {
@@ -144,6 +145,25 @@ func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 	if total.deadlocks == 0 || total.sequential == 0 {
 		t.Error("no deadlock was broken, or nothing was prepared sequentially")
 	}
+}
+
+// The test runs worlds with batches until each event has happened several times.
+func TestBatchesMeetEveryFault(t *testing.T) {
+	const maxWorlds = 2000
+	total, seed, worlds := newStats(), firstSeed()/4*4+2, 0
+	for _, event := range batchEvents {
+		for ; total.batches[event] < 5 || total.failovers < *failovers/10; seed += 4 {
+			if worlds++; worlds > maxWorlds && total.batches[event] < 5 {
+				t.Fatalf("in %d worlds, it happened %d times that %s", worlds, total.batches[event], event)
+			}
+			s, failure := simulate(seed, nil)
+			if failure != "" {
+				t.Fatalf("world %d: %s\n%s", seed, failure, saveTrace(seed))
+			}
+			total.add(s)
+		}
+	}
+	t.Logf("%d worlds: %v", worlds, total.batches)
 }
 
 // In this rare world, a client's abort reaches the log before the Stage of a run that has a key.
@@ -186,6 +206,7 @@ func (s *stats) report(t *testing.T, took time.Duration) {
 			t.Errorf("none of %d leaders failed at: %s", s.failovers, step)
 		}
 	}
+	t.Logf("batches: %v", s.batches)
 	if s.committed == 0 || s.aborted == 0 || s.staleEntries == 0 || s.late == 0 || s.finalAnswers == 0 {
 		t.Error("the run had no commits, aborts, stale entries, late messages or final answers for keys")
 	}

@@ -80,7 +80,11 @@ func (w *world) newTxClient() *txClient {
 
 func (w *world) newBranches() []txn.Branch {
 	var list []txn.Branch
-	for _, i := range w.rng.Perm(resources)[:1+w.rng.IntN(resources)] {
+	chosen := w.rng.Perm(resources)[:1+w.rng.IntN(resources)]
+	if w.hasBatches && w.chance(800) { // Only submissions with the same participants share a batch.
+		chosen = w.rng.Perm(2)
+	}
+	for _, i := range chosen {
 		list = append(list, txn.NewBranch(w.resources[i].name, []byte{byte(w.rng.IntN(256))}))
 	}
 	return list
@@ -238,6 +242,9 @@ func (w *world) checkAnswer(id txn.TxID, a answer) {
 		w.violate("R15: for %s a client received %s, but an earlier answer was %s", w.name(id), a.tx.Decision(), before)
 	}
 	w.reported[id] = a.tx.Decision()
+	if batch, ok := a.tx.Batch(); ok {
+		w.reported[batch] = txn.Commit
+	}
 	if !a.delivered {
 		return
 	}

@@ -36,6 +36,7 @@ type leader struct {
 
 	drives         []*drive // oldest first
 	stopped        []*drive
+	members        []*drive           // waiting for a batch
 	held           []*txn.Transaction // in doubt since before a restore
 	barrierPending bool
 	inquiries      []func() // fail the callers' requests if the leader stops
@@ -51,6 +52,7 @@ type drive struct {
 	tries          int
 	firstReceiptAt txn.Time
 	flushing       bool
+	members        []*drive // of a batch
 }
 
 // answer is the response to a caller.
@@ -205,7 +207,13 @@ func (l *leader) begin(s txn.Stage) *drive {
 	eager := !slices.ContainsFunc(s.Branches, func(b txn.Branch) bool { return !l.w.resource(b.Participant).canList })
 	l.contention.Advance(l.clock())
 	core, acts := l.contention.Open(s, eager)
+	if l.w.hasBatches && eager && !s.Interactive && !l.w.chance(200) {
+		core, acts = txn.Policy{Contention: &l.contention}.OpenMember(s)
+	}
 	d := &drive{Drive: core, id: s.ID}
+	if d.AwaitsBatch() {
+		l.join(d)
+	}
 	l.drives = append(l.drives, d)
 	l.setDeadline(d, s.Timeout)
 	l.execute(d, acts, nil)
@@ -242,7 +250,7 @@ func (l *leader) execute(d *drive, a txn.Acts, err error) {
 
 func (l *leader) propose(d *drive, c txn.Command) {
 	switch c.(type) {
-	case txn.Decide:
+	case txn.Decide, txn.CommitBatch:
 		l.w.atStep(l, "the decision is proposed")
 	case txn.Acknowledge:
 		l.w.atStep(l, "receipts are proposed")
@@ -250,6 +258,9 @@ func (l *leader) propose(d *drive, c txn.Command) {
 	l.write(c, func(tx *txn.Transaction, err error) {
 		if !l.over() {
 			l.execute(d, d.OnOwnProposal(c, fateOf(err), tx, err), err)
+			if _, ok := c.(txn.CommitBatch); ok {
+				l.onBatchResult(d, fateOf(err))
+			}
 		}
 	})
 }
@@ -391,6 +402,9 @@ func (l *leader) enqueue(d *drive, call txn.Work, wait time.Duration) {
 func (l *leader) prepare(d *drive, r *resource, call txn.Work) {
 	w := l.w
 	w.atStep(l, "a prepare is sent")
+	if d.id.IsBatch() {
+		w.violate("R18: %s is prepared a second time", w.name(d.id))
+	}
 	if d.Transaction() == nil && !r.canList {
 		w.violate("R4: a prepare of %s was sent before staging, to %s which cannot list", w.name(d.id), r.name)
 	}

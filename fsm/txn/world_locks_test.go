@@ -199,7 +199,7 @@ func (w *world) auditDeadlock(tx *txn.Transaction) {
 // bursts that is long enough for parallel prepares to return. It panics with a violation.
 func (w *world) runHot(bursts int) {
 	w.faultsOff, w.hasRestores, w.manualEnds, w.expiresHistory = true, false, false, false
-	w.lockTimeout = 2 * time.Second
+	w.lockTimeout, w.hasBatches = 2*time.Second, false
 	for _, r := range w.resources {
 		r.reportsWaits = true
 	}

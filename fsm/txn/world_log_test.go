@@ -90,12 +90,15 @@ var errRefused = errors.New("unknown participant")
 
 // apply applies one command and checks the invariants of the step.
 func (w *world) apply(at txn.At, c txn.Command) (*txn.Transaction, error) {
+	if batch, ok := c.(txn.CommitBatch); ok {
+		return w.applyBatch(at, batch)
+	}
 	id := c.Transaction()
 	prev := w.states[id]
 	next, _, err := txn.Step(at, prev, c)
 	if _, staging := c.(txn.Stage); staging && err == nil && next != prev {
 		err = txn.CheckRun(lastRun(w.states, nameOf(next)), next)
-		if err == nil && w.chance(10) {
+		if err == nil && (w.chance(10) || w.hasBatches && w.chance(50)) {
 			w.stats.refused++
 			err = errRefused
 		}
@@ -104,9 +107,15 @@ func (w *world) apply(at txn.At, c txn.Command) (*txn.Transaction, error) {
 		w.logf("entry %d: %T of %s is refused: %v", at.Index, c, w.name(id), err)
 		return prev, err
 	}
-	if next == prev {
-		return prev, nil
+	if next != prev {
+		w.change(at, prev, next, c)
 	}
+	return next, nil
+}
+
+// change checks and stores a transaction's new state.
+func (w *world) change(at txn.At, prev, next *txn.Transaction, c txn.Command) {
+	id := next.ID
 	w.logf("entry %d: %s %s -> %s", at.Index, w.name(id), stateOf(prev), next.State)
 	if problem := next.Check(); problem != nil {
 		w.violate("invalid state: %s of %s: %v", next.State, w.name(id), problem)
@@ -127,7 +136,6 @@ func (w *world) apply(at txn.At, c txn.Command) (*txn.Transaction, error) {
 	w.checkAfterRestore(prev, next, c)
 	w.checkKey(prev, next)
 	w.put(prev, next)
-	return next, nil
 }
 
 func stateOf(tx *txn.Transaction) string {
@@ -288,6 +296,9 @@ func (l *leader) send() {
 	}
 	l.inFlight = append(l.inFlight, e)
 	l.lastCommitAt = max(l.lastCommitAt, l.w.now).Add(l.w.latency())
+	if l.w.hasBatches && l.w.chance(100) { // A batch can then be prepared before its members are staged.
+		l.lastCommitAt = l.lastCommitAt.Add(l.w.upTo(30 * time.Millisecond))
+	}
 	l.w.after(l.lastCommitAt.Sub(l.w.now), func() { l.commitEntry(e) })
 	if l.w.chance(5) { // the proposal times out, but its entry still commits
 		l.w.after(l.w.upTo(time.Millisecond), func() { l.answer(e, nil, nil) })

@@ -76,6 +76,10 @@ func (w *world) operatorDecision(id txn.TxID) txn.Decision {
 		return proven
 	case w.now < w.restored.Add(maxMessageDelay+callTimeout):
 		return txn.Undecided
+	case id.IsBatch(): // Even if it is prepared everywhere, a client may have received the abort of a member.
+		return txn.Abort
+	case slices.ContainsFunc(w.candidateBranches(id), func(k placedBranch) bool { return k.at.inBatch(k.branchID) }):
+		return txn.Undecided // Batches are decided first.
 	case tx != nil && tx.State == txn.Preparing && w.allPrepared(tx) && w.rng.IntN(2) == 0:
 		return txn.Commit
 	default:

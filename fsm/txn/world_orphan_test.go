@@ -67,5 +67,6 @@ func (l *leader) endOrphan(r *resource, b branchID) {
 		end(tx, nil)
 		return
 	}
+	l.w.countIfBatch(b.txid, "an orphan is aborted")
 	l.command(txn.Presume{ID: b.txid}, end)
 }

@@ -35,6 +35,8 @@ type resource struct {
 	ranIn           map[branchID]uint64   // the epoch of the branch's latest run
 	reruns          bool                  // it cannot repeat a prepared branch's result, so it reruns the branch for a new leader
 
+	batches map[branchID][]batchedBranch // the contents of the batches that were sent to it
+
 	reportsWaits bool
 	queues       [hotRows][]branchID // by row; the first branch holds the lock
 	requests     []*lockRequest      // in order of arrival
@@ -42,7 +44,7 @@ type resource struct {
 
 func newResource(w *world, name string) *resource {
 	return &resource{
-		w: w, name: name, canList: w.rng.IntN(4) > 0,
+		w: w, name: name, canList: w.rng.IntN(4) > 0, batches: map[branchID][]batchedBranch{},
 		records: map[branchID]participants.Record{}, effects: map[branchID]int{}, committedDigest: map[branchID]txn.Digest{}, endedManually: map[branchID]bool{},
 		results: map[branchID][]string{}, ranIn: map[branchID]uint64{}, reruns: w.rng.IntN(4) == 0,
 	}
@@ -92,6 +94,9 @@ func (r *resource) handle(op txn.WorkKind, b participants.Branch) (vote particip
 	}
 	r.fence = fence
 	k := branchID{b.TxID, b.Number}
+	if r.inBatch(k) {
+		return vote, errInBatch
+	}
 	before := r.records[k]
 	switch op {
 	case txn.PrepareBranch:
@@ -144,6 +149,9 @@ func (r *resource) endManually() {
 }
 
 func (r *resource) prepare(k branchID, b participants.Branch) participants.Vote {
+	if k.txid.IsBatch() {
+		return r.prepareBatch(k, b)
+	}
 	v, known := r.records[k].Prepare(r.fence, b)
 	switch {
 	case known && v.Kind == txn.VoteCommit && r.reruns && r.records[k].Status == participants.StatusPrepared && b.Epoch > r.ranIn[k]:
@@ -217,5 +225,6 @@ func (r *resource) set(k branchID, after participants.Record) {
 		r.prepared = slices.Insert(r.prepared, place, k)
 	} else {
 		r.prepared = slices.Delete(r.prepared, place, place+1)
+		r.endMembers(k)
 	}
 }

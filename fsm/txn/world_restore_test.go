@@ -86,6 +86,13 @@ func (w *world) recoveredState(l *leader) backup {
 		}
 		b.cluster = cluster
 		for _, p := range e.proposals {
+			if c, ok := p.command.(txn.CommitBatch); ok {
+				changed, _ := stepBatch(txn.At{Cluster: cluster, Index: b.index}, b.states, c)
+				for _, tx := range changed {
+					b.states[tx.ID] = tx
+				}
+				continue
+			}
 			id := p.command.Transaction()
 			if next, _, err := txn.Step(txn.At{Cluster: cluster, Index: b.index}, b.states[id], p.command); err == nil {
 				b.states[id] = next
@@ -161,6 +168,9 @@ func (w *world) recordLost(tx, copied *txn.Transaction) {
 	if tx.State.Decided() {
 		w.stats.lost++
 	}
+	if tx.Decision() == txn.Commit {
+		w.countIfBatch(tx.ID, "a restore loses a commit")
+	}
 }
 
 // checkAfterRestore checks that a restored cluster neither runs nor decides a transaction in doubt. An operator
@@ -189,6 +199,7 @@ func (w *world) checkAfterRestore(prev, next *txn.Transaction, c txn.Command) {
 		w.violate("R15: an operator decides %s of %s, but it was observed to be %s", next.Decision(), w.name(id), was.State)
 	}
 	w.stats.arbitrations++
+	w.countIfBatch(id, "an operator decides")
 	w.lost[id] = next
 }
 

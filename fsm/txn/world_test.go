@@ -83,6 +83,9 @@ type world struct {
 	lockTimeout time.Duration
 	waited      map[txn.TxID]bool // transactions that have waited for a lock
 
+	hasBatches bool
+	batches    uint32 // how many were started
+
 	failAtStep string // the step at which the leader fails next; empty if a timer decides
 	faultsOff  bool
 	stats      stats
@@ -97,12 +100,18 @@ type stats struct {
 	refused, forgotten, damaged          int
 	unwritten                            int
 	deadlocks, sequential, lockTimeouts  int
-	restores, lost, arbitrations         int // restores, the decisions that they lost, and operators' decisions
-	leftPrepared                         int // prepared branches that only an operator can end
+	restores, lost, arbitrations         int            // restores, the decisions that they lost, and operators' decisions
+	leftPrepared                         int            // prepared branches that only an operator can end
+	batches                              map[string]int // by batchEvents
 	failuresByStep                       map[string]int
 }
 
+func newStats() stats { return stats{failuresByStep: map[string]int{}, batches: map[string]int{}} }
+
 func (s *stats) add(o stats) {
+	for event, n := range o.batches {
+		s.batches[event] += n
+	}
 	s.failovers += o.failovers
 	s.transactions += o.transactions
 	s.committed += o.committed
@@ -140,7 +149,7 @@ func newWorld(seed uint64, trace io.Writer) *world {
 		names:  map[txn.TxID]string{},
 		states: map[txn.TxID]*txn.Transaction{},
 		last:   map[txn.TxID]*txn.Transaction{},
-		stats:  stats{failuresByStep: map[string]int{}},
+		stats:  newStats(),
 
 		lost: map[txn.TxID]*txn.Transaction{}, reported: map[txn.TxID]txn.Decision{}, reusedTxids: map[txn.TxID]bool{},
 		waited: map[txn.TxID]bool{},
@@ -150,6 +159,7 @@ func newWorld(seed uint64, trace io.Writer) *world {
 	for i := range resources {
 		w.resources = append(w.resources, newResource(w, []string{"bank", "shop", "hotel"}[i]))
 	}
+	w.hasBatches = seed%4 == 2
 	if seed%4 == 0 { // Other worlds draw no random numbers here, so regression seeds stay valid.
 		w.lockTimeout = shortLockTimeout
 		for _, r := range w.resources {
