@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -38,7 +39,7 @@ func (c *Coordinator) BranchSQL(tx *txn.Transaction, number int, o participants.
 		return sql, ErrNotLeader
 	}
 	name := tx.Branches[number-1].Participant
-	b, err := t.templates.branch(name, number, o)
+	b, err := t.templates.branch(name, number, o, false) // The caller could not recover from a missing procedure.
 	if b != nil {
 		return b.Fill(tx.ID), nil
 	}
@@ -56,8 +57,11 @@ type templateCache struct {
 	view    View // view and drivers are set once by newTerm
 	drivers participants.Drivers
 
-	mu      sync.Mutex
-	entries map[templateKey]*cachedTemplate // guarded by mu
+	aborts atomic.Uint64 // counts clients' aborts, any of which may be due to a missing procedure
+
+	mu         sync.Mutex
+	procedures map[string]*procedureState      // by participant; guarded by mu
+	entries    map[templateKey]*cachedTemplate // guarded by mu
 }
 
 // maxCachedTemplates bounds the cache, because clients choose a part of its keys. A full cache is emptied.
@@ -68,6 +72,7 @@ type templateKey struct {
 	revision    uint64
 	number      int
 	options     participants.BranchOptions
+	procedure   bool
 }
 
 type cachedTemplate struct {
@@ -82,7 +87,7 @@ func (c *templateCache) template(external []string, o participants.BranchOptions
 	var template Template
 	scope, statements := []byte(c.view.ClusterID()), []byte{}
 	for i, name := range external {
-		b, err := c.branch(name, i+1, o)
+		b, err := c.branch(name, i+1, o, true)
 		if b == nil {
 			return Template{}, err
 		}
@@ -110,7 +115,7 @@ func (c *templateCache) check(o *Opening) error {
 }
 
 // branch returns the template of one branch, or nil if the participant has none.
-func (c *templateCache) branch(participant string, number int, o participants.BranchOptions) (*cachedTemplate, error) {
+func (c *templateCache) branch(participant string, number int, o participants.BranchOptions, allowProcedure bool) (*cachedTemplate, error) {
 	r, registered := c.view.Participant(participant)
 	driver, ok := c.drivers[r.Driver].(participants.TemplateDriver)
 	switch {
@@ -123,13 +128,16 @@ func (c *templateCache) branch(participant string, number int, o participants.Br
 	case !ok:
 		return nil, nil
 	}
-	key := templateKey{participant, r.Revision, number, o}
+	key, build := templateKey{participant, r.Revision, number, o, false}, driver.BranchTemplate
+	if faster, ok := driver.(participants.ProcedureDriver); ok && allowProcedure && c.procedure(r).found.Load() {
+		key.procedure, build = true, faster.ProcedureTemplate
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if b := c.entries[key]; b != nil {
 		return b, nil
 	}
-	template, err := driver.BranchTemplate(r, c.view.ClusterID(), number, o)
+	template, err := build(r, c.view.ClusterID(), number, o)
 	if err != nil {
 		return nil, fmt.Errorf("%w: statements for %q: %w", ErrInvalid, participant, err)
 	}

@@ -88,6 +88,22 @@ type TemplateDriver interface {
 	BranchTemplate(r Registration, cluster string, number int, o BranchOptions) (BranchTemplate, error)
 }
 
+// ProcedureDriver is a TemplateDriver with a faster form of its templates, which calls a stored
+// procedure. Its participants implement [ProcedureChecker].
+type ProcedureDriver interface {
+	TemplateDriver
+	// ProcedureTemplate is like BranchTemplate, and has the same scope. Its Begin fails in a
+	// database without the procedure.
+	ProcedureTemplate(r Registration, cluster string, number int, o BranchOptions) (BranchTemplate, error)
+}
+
+// ProcedureChecker is implemented by the participants of a [ProcedureDriver].
+type ProcedureChecker interface {
+	// HasProcedure asks the database whether every application can call the procedure. It changes
+	// nothing, and is safe for concurrent use.
+	HasProcedure(ctx context.Context) (bool, error)
+}
+
 // Scope returns the [BranchTemplate.Scope] of a registration, or its identity if the driver has no templates.
 func (d Drivers) Scope(r Registration) string {
 	if driver, ok := d[r.Driver].(TemplateDriver); ok {

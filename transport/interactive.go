@@ -24,6 +24,13 @@ import (
 // and batch jobs must request more.
 const defaultInteractiveTimeout = time.Minute
 
+// templateRefresher is an optional part of [Coordinator].
+type templateRefresher interface {
+	RefreshTemplate(ctx context.Context, external []string, o participants.BranchOptions) (coordinator.Template, error)
+}
+
+var _ templateRefresher = (*coordinator.Coordinator)(nil)
+
 // Begin implements the RPC.
 func (s *transactions) Begin(ctx context.Context, req *decreev1.BeginRequest) (*decreev1.BeginResponse, error) {
 	req.Key = keyOfCall(ctx, req)
@@ -40,6 +47,9 @@ func (s *transactions) Begin(ctx context.Context, req *decreev1.BeginRequest) (*
 				return nil, err
 			}
 			template, err := s.cfg.Coordinator.Template(o.External, options)
+			if c, ok := s.cfg.Coordinator.(templateRefresher); ok && err == nil && template.ID != req.GetTemplate() {
+				template, err = c.RefreshTemplate(ctx, o.External, options)
+			}
 			if err != nil {
 				return nil, err
 			}

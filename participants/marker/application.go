@@ -47,6 +47,8 @@ const (
 	guardCursor = "decree branch (do not commit or roll back inside the block)"
 
 	txidNanos = "{millis}000000"
+	// postgresPlace is the part of a database's identity after the colon.
+	postgresPlace = `concat((pg_control_system()).system_identifier, '/', current_database())`
 )
 
 func (a Application) gid() string {
@@ -82,24 +84,31 @@ func (p Postgres) ApplicationSQL(a Application) (begin, prepare []string) {
 // transaction, so they work through a pooler in transaction mode. isolation must be a
 // level in SQL, such as "READ COMMITTED", or empty for the connection's own.
 func (p Postgres) Template(a Application, isolation string) Template {
-	// Plain SQL cannot raise an error, but the error for an unknown setting (42704) quotes
-	// its name. Unlike a failing cast, the planner does not evaluate it ahead of time.
-	raise := func(message string) string { return "current_setting(" + quote(message) + ")" }
-	gid := quote(a.gid())
-
 	state := "CASE"
 	if _, place, ok := strings.Cut(a.Identity, ":"); ok {
-		state += fmt.Sprintf(` WHEN concat((pg_control_system()).system_identifier, '/', current_database()) <> %s THEN %s`,
-			postgresText(place), raise(wrongDatabase))
+		state += fmt.Sprintf(` WHEN %s <> %s THEN %s`, postgresPlace, postgresText(place), postgresRaise(wrongDatabase))
 	}
 	if a.Serializable {
 		state += fmt.Sprintf(` WHEN NOT %s THEN %s WHEN NOT pg_try_advisory_xact_lock({lock}%s) THEN %s`,
-			isSerializable, raise(weakIsolation), p.serializableMask, raise(alreadyUsed))
+			isSerializable, postgresRaise(weakIsolation), p.serializableMask, postgresRaise(alreadyUsed))
 	}
 	// Unlike =, texteq keeps the planner from considering an index for this tiny table.
 	state += fmt.Sprintf(` WHEN (SELECT horizon FROM %sdecree_fence WHERE texteq(cluster, '%s')) > %s OR NOT pg_try_advisory_xact_lock({lock}) THEN %s ELSE 'prepared' END`,
-		p.qualifier, a.Branch.Cluster, txidNanos, raise(alreadyUsed))
+		p.qualifier, a.Branch.Cluster, txidNanos, postgresRaise(alreadyUsed))
+	// A tombstone must not cause a unique violation, which applications take to mean that
+	// their own row exists. The outer INSERT only raises the error.
+	mark := fmt.Sprintf(`WITH marker AS (INSERT INTO %sdecree_branch (gid, state) VALUES (%s, %s) ON CONFLICT DO NOTHING RETURNING 1)`+
+		` INSERT INTO %[1]sdecree_branch SELECT %[4]s WHERE NOT EXISTS (TABLE marker)`, p.qualifier, quote(a.gid()), state, postgresRaise(alreadyUsed))
+	return p.template(a, isolation, mark)
+}
 
+// postgresRaise returns an expression that fails. Plain SQL cannot raise an error, but the error for an unknown
+// setting (42704) quotes its name. Unlike a failing cast, the planner does not evaluate it ahead of time.
+func postgresRaise(message string) string { return "current_setting(" + quote(message) + ")" }
+
+// template returns the branch's statements, given the one that writes the marker row.
+func (p Postgres) template(a Application, isolation, mark string) Template {
+	gid := quote(a.gid())
 	// A COMMIT runs the query of a cursor WITH HOLD, and so fails and rolls back.
 	hold, checkGuard := "WITH HOLD", []string{`CLOSE "` + guardCursor + `"`}
 	if a.OwnPrepare {
@@ -108,7 +117,7 @@ func (p Postgres) Template(a Application, isolation string) Template {
 		hold, checkGuard = "WITHOUT HOLD", []string{
 			fmt.Sprintf(`DECLARE decree_check CURSOR FOR SELECT CASE WHEN EXISTS (SELECT FROM pg_cursors WHERE name = %s) THEN NULL WHEN NOT EXISTS`+
 				` (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = to_regclass(%s) AND mode = 'RowExclusiveLock') THEN %s END`,
-				quote(guardCursor), quote(p.qualifier+"decree_branch"), raise(guardCursor)),
+				quote(guardCursor), quote(p.qualifier+"decree_branch"), postgresRaise(guardCursor)),
 			"MOVE decree_check",
 		}
 	}
@@ -120,11 +129,8 @@ func (p Postgres) Template(a Application, isolation string) Template {
 	return Template{
 		Begin: append(begin,
 			fmt.Sprintf("SET LOCAL lock_timeout = %d", a.lockTimeoutIn(time.Millisecond)),
-			fmt.Sprintf(`DECLARE "%s" CURSOR %s FOR SELECT %s`, guardCursor, hold, raise(strayCommit)),
-			// A tombstone must not cause a unique violation, which applications take to mean that
-			// their own row exists. The outer INSERT only raises the error.
-			fmt.Sprintf(`WITH marker AS (INSERT INTO %sdecree_branch (gid, state) VALUES (%s, %s) ON CONFLICT DO NOTHING RETURNING 1)`+
-				` INSERT INTO %[1]sdecree_branch SELECT %[4]s WHERE NOT EXISTS (TABLE marker)`, p.qualifier, gid, state, raise(alreadyUsed)),
+			fmt.Sprintf(`DECLARE "%s" CURSOR %s FOR SELECT %s`, guardCursor, hold, postgresRaise(strayCommit)),
+			mark,
 		),
 		// checkGuard fails if the transaction was ended, and after a swallowed error, where PREPARE
 		// TRANSACTION would roll back silently. synchronous_commit is set last, so that the

@@ -90,6 +90,11 @@ type Postgres struct {
 	// current role, whether it holds the name lock (which shows that it ran Insert), and whether
 	// the server replicates synchronously. Arguments: gid, name lock.
 	Confirm string
+	// ConfirmMarked is a short form of Confirm for several branches. It returns a row for each that is
+	// prepared in this database, with its gid, whether the login can end it and it holds the name lock,
+	// and whether the server replicates synchronously. Arguments: an array of gids, an array of their
+	// name locks, the database's OID.
+	ConfirmMarked string
 	// Note records the server's identifier and the 64-bit transaction ID of a prepared branch that
 	// may have no marker row. Arguments: [Branch.PostgresNoteKey], gid.
 	Note string
@@ -206,11 +211,12 @@ func NewPostgres(schema string) (Postgres, error) {
 			` (SELECT classid::bigint << 32 | objid::bigint FROM pg_locks` + postgresAdvisory + `)`),
 
 		// The joins of the view pg_prepared_xacts cost more than the rest of this query.
-		Confirm: `SELECT dbid, pg_get_userbyid(ownerid),` +
-			` pg_get_userbyid(ownerid) = current_user OR pg_has_role(session_user, ownerid,` +
-			` CASE WHEN current_setting('server_version_num')::int >= 160000 THEN 'SET' ELSE 'MEMBER' END), current_user,` +
+		Confirm: `SELECT dbid, pg_get_userbyid(ownerid), ` + mayEndPrepared + `, current_user,` +
 			` NOT pg_try_advisory_xact_lock_shared($2), current_setting('synchronous_standby_names') <> ''` +
 			` FROM pg_prepared_xact() WHERE gid = $1`,
+		// With = ANY, a plan for the actual array would look cheaper, and the server would plan every call.
+		ConfirmMarked: `SELECT gid, ` + mayEndPrepared + ` AND NOT pg_try_advisory_xact_lock_shared(($2::bigint[])[array_position($1::text[], gid)]),` +
+			` current_setting('synchronous_standby_names') <> '' FROM pg_prepared_xact() WHERE dbid = $3 AND array_position($1::text[], gid) > 0`,
 		// The view has only the low 32 bits of the ID. The rest follows from the ID of
 		// this transaction, which is less than 2^31 later.
 		Note: in(`INSERT INTO @decree_branch (gid, state, reason) SELECT $1, 'note',` +
@@ -241,6 +247,9 @@ var postgresSchema = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,62}$`)
 
 const (
 	isSerializable = `current_setting('transaction_isolation') = 'serializable'`
+	// mayEndPrepared is true for a row of pg_prepared_xact() that the login can end, if necessary after SET ROLE.
+	mayEndPrepared = `(pg_get_userbyid(ownerid) = current_user OR pg_has_role(session_user, ownerid,` +
+		` CASE WHEN current_setting('server_version_num')::int >= 160000 THEN 'SET' ELSE 'MEMBER' END))`
 	// postgresTablesLock is an arbitrary key that other applications are unlikely to use.
 	postgresTablesLock = "6009914532137"
 	// postgresAdvisory selects this database's advisory locks with one 64-bit key. Those with two

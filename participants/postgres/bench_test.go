@@ -85,6 +85,15 @@ func BenchmarkApplicationBranch(b *testing.B) {
 		send(app, "PREPARE TRANSACTION '"+id.String()+"'")
 		send(coordinator, "COMMIT PREPARED '"+id.String()+"'")
 	}
+	called := func() {
+		br, sql := procedureBranch(b, p, "")
+		send(app, sql.Begin...)
+		insert(br.TxID)
+		send(app, sql.Prepare...)
+		wantConfirmation(b, p, br, "")
+		mustCommit(b, p, br)
+		send(app, "COMMIT")
+	}
 	block := func() {
 		br, sql := applicationBranch(b, p)
 		send(app, append([]string{"BEGIN"}, sql.Begin...)...)
@@ -104,15 +113,16 @@ func BenchmarkApplicationBranch(b *testing.B) {
 		wantConfirmation(b, p, br, "")
 		mustCommit(b, p, br)
 	}
-	var used [3]time.Duration
+	var used [4]time.Duration
 	const turn = 50
 	for left := b.N; left > 0; left -= turn {
-		for i, call := range []func(){bare, block, floor} {
+		for i, call := range []func(){bare, block, floor, called} {
 			used[i] += backendTime(b, db, min(left, turn), call)
 		}
 	}
 	b.ReportMetric(float64(used[0].Microseconds())/float64(b.N), "bare-server-µs")
 	b.ReportMetric(float64(used[1].Microseconds())/float64(b.N), "branch-server-µs")
+	b.ReportMetric(float64(used[3].Microseconds())/float64(b.N), "procedure-server-µs")
 	b.ReportMetric(used[1].Seconds()/used[0].Seconds(), "ratio")
 	b.ReportMetric(used[2].Seconds()/used[0].Seconds(), "floor-ratio")
 }

@@ -127,6 +127,8 @@ type participant struct {
 	passesEnded   atomic.Uint64                   // the last epoch for which endEarlierPasses succeeded
 
 	hints kindHints
+
+	confirmations confirmations
 }
 
 var _ interface {

@@ -24,6 +24,13 @@ func (d Driver) BranchSQL(r participants.Registration, b participants.Branch) (p
 
 // BranchTemplate implements [participants.TemplateDriver].
 func (Driver) BranchTemplate(r participants.Registration, cluster string, number int, o participants.BranchOptions) (participants.BranchTemplate, error) {
+	return buildTemplate(r, cluster, number, o, marker.Postgres.Template)
+}
+
+// templateForm is one of the methods of marker.Postgres that return a template.
+type templateForm func(sql marker.Postgres, a marker.Application, isolation string) marker.Template
+
+func buildTemplate(r participants.Registration, cluster string, number int, o participants.BranchOptions, form templateForm) (participants.BranchTemplate, error) {
 	cfg, err := parseConfig(r.Config)
 	if err != nil {
 		return participants.BranchTemplate{}, err
@@ -34,18 +41,27 @@ func (Driver) BranchTemplate(r participants.Registration, cluster string, number
 	}
 	return sqldriver.Templates{
 		Dialect: "postgres", Identity: r.Identity, Schema: cmp.Or(cfg.Schema, marker.PostgresSchema),
-		LockTimeout: time.Duration(cfg.LockTimeout), Serializable: cfg.Serializable, Build: sql.Template,
+		LockTimeout: time.Duration(cfg.LockTimeout), Serializable: cfg.Serializable,
+		Build: func(a marker.Application, isolation string) marker.Template { return form(sql, a, isolation) },
 	}.For(cluster, number, o)
 }
 
 // ConfirmPrepared implements [participants.Confirmer]. It takes one round trip for
 // a branch that began with decree's marker statement, and a second one if replication is synchronous.
+// Concurrent calls share both.
 func (p *participant) ConfirmPrepared(ctx context.Context, b participants.Branch) (vote participants.Vote, err error) {
 	p.share.Touch()
 	if err := cmp.Or(p.servers.Ready(ctx), p.servers.Writable()); err != nil {
 		return participants.Vote{}, err
 	}
 	name, err := sqldriver.NameOf(b)
+	confirmed := false
+	if err == nil {
+		confirmed, err = p.confirmInGroup(ctx, branch{b, name})
+	}
+	if confirmed {
+		return participants.Yes(), nil
+	}
 	if err == nil {
 		err = p.withSession(ctx, func(s *session) (err error) {
 			vote, err = p.confirm(ctx, s, branch{b, name})
@@ -58,6 +74,7 @@ func (p *participant) ConfirmPrepared(ctx context.Context, b participants.Branch
 	return vote, nil
 }
 
+// confirm checks one branch. Unlike a group, it explains a no vote, and accepts a branch without a marker row.
 func (p *participant) confirm(ctx context.Context, s *session, b branch) (participants.Vote, error) {
 	gid := b.name.GID()
 	found, err := s.query(ctx, p.sql.Confirm, gid, b.name.PostgresLock())

@@ -32,7 +32,7 @@ func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclo
 }
 
 // ProbeWarnings implements [participants.WarningProber]. It creates the marker
-// tables if they are missing and the role is allowed to.
+// tables and the procedure if they are missing and the role is allowed to.
 func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (string, []string, error) {
 	cfg, err := parseConfig(r.Config)
 	if err != nil {
@@ -72,7 +72,14 @@ func probe(ctx context.Context, r participants.Registration, required string, cf
 		sessions = append(sessions, newSession(conn))
 	}
 	defer closeAll(ctx, sessions)
-	return probeSession(ctx, likelyPrimary(ctx, sessions, r.Database), r, required, cfg, several, log)
+	s := likelyPrimary(ctx, sessions, r.Database)
+	found, err := probeSession(ctx, s, r, required, cfg, several, log)
+	if err == nil && found.badStatements == nil {
+		if err := s.installProcedure(ctx, cfg.Schema); err != nil {
+			log.Info("cannot create an optional procedure, so blocks use a slower statement", "procedure", marker.PostgresProcedure, "error", err)
+		}
+	}
+	return found, err
 }
 
 func probeSession(ctx context.Context, s *session, r participants.Registration, required string, cfg Config, severalHosts bool, log hclog.Logger) (findings, error) {

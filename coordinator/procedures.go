@@ -1,0 +1,92 @@
+package coordinator
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/decree-tx/decree/participants"
+)
+
+// This file decides whether a participant's templates call a stored procedure.
+//
+// They do so only after the leader has found the procedure in the database. If it disappears, a branch fails to
+// begin, so its library aborts and asks for a new template. The leader looks again before it answers that request.
+
+const (
+	// procedureTimeout limits how long a request for a template waits for a database.
+	procedureTimeout = 500 * time.Millisecond
+	// procedureMaxAge is how long an answer is used at most, even if no client aborts.
+	procedureMaxAge = time.Minute
+)
+
+// procedureState is what the leader knows about the procedure of one registration.
+type procedureState struct {
+	revision uint64 // set once
+	found    atomic.Bool
+
+	mu      sync.Mutex // guards the fields below; held during a check, so that concurrent requests share it
+	checked time.Time
+	aborts  uint64 // templateCache.aborts when the check started
+}
+
+// RefreshTemplate is Template for a client that lacks the current template. It may first wait briefly for the
+// participants' databases, to learn which form of the statements they can run.
+func (c *Coordinator) RefreshTemplate(ctx context.Context, external []string, o participants.BranchOptions) (Template, error) {
+	// Other requests use the answer too, so this one must not cancel the check.
+	t, ctx, done, err := c.enterTerm(context.WithoutCancel(ctx))
+	if err != nil {
+		return Template{}, err
+	}
+	defer done()
+	var checks sync.WaitGroup
+	for _, name := range external {
+		r, _ := t.view.Participant(name)
+		if state := t.templates.procedure(r); state != nil {
+			checks.Go(func() { t.checkProcedure(ctx, name, state) })
+		}
+	}
+	checks.Wait()
+	return t.templates.template(external, o)
+}
+
+// checkProcedure asks the database, unless the last answer is still good. A failure counts as a missing procedure.
+func (t *term) checkProcedure(ctx context.Context, participant string, state *procedureState) {
+	aborts := t.templates.aborts.Load()
+	state.mu.Lock()
+	defer state.mu.Unlock()
+	if doubted := state.found.Load() && state.aborts < aborts; !doubted && time.Since(state.checked) < procedureMaxAge {
+		return
+	}
+	state.checked, state.aborts = time.Now(), t.templates.aborts.Load()
+	ctx, cancel := context.WithTimeout(ctx, procedureTimeout)
+	defer cancel()
+	found := false
+	err := t.queueFor(participant).driver.call(ctx, func(p participants.Participant) (err error) {
+		if checker, ok := p.(participants.ProcedureChecker); ok {
+			found, err = checker.HasProcedure(ctx)
+		}
+		return err
+	})
+	if err != nil {
+		t.logger.Debug("cannot look for a participant's stored procedure, so blocks use plain statements", "participant", participant, "error", err)
+	}
+	state.found.Store(found && err == nil)
+}
+
+// procedure returns the state for a registration, or nil if its driver has no procedure.
+func (c *templateCache) procedure(r participants.Registration) *procedureState {
+	if _, ok := c.drivers[r.Driver].(participants.ProcedureDriver); !ok {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.procedures == nil {
+		c.procedures = map[string]*procedureState{}
+	}
+	if state := c.procedures[r.Name]; state == nil || state.revision != r.Revision {
+		c.procedures[r.Name] = &procedureState{revision: r.Revision}
+	}
+	return c.procedures[r.Name]
+}
