@@ -42,7 +42,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -167,7 +167,7 @@ chaos: ## inject faults at every protocol step for 500 failovers, and audit the 
 
 bench: build databases ## run the benchmarks on an idle machine, or some of them (BENCH='--only databases')
 	$(BIN) bench suite $(BENCH)
-	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench check-bench serializable-bench overload-bench)
+	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench check-bench serializable-bench overload-bench batch-bench)
 
 # The build tag keeps these tests out of every other target. They mostly wait, so all stacks run at once.
 orm-test: databases ## test the Python, Node, Java and Go libraries with real ORMs, or some of them (ORM='-run MySQL -stacks knex')
@@ -196,6 +196,9 @@ serializable-bench: databases ## measure what serializable participants cost in 
 
 overload-bench: build databases ## compare this version with 0.4.0 under overload (seven minutes), or a part (OVERLOAD='-bench Overload/Backlog')
 	$(GO) test -C cmd/internal/harness/bench -vet=off -run '^$$' -bench Overload -benchtime 1x -timeout $(TIMEOUT) $(OVERLOAD)
+
+batch-bench: build databases ## compare batched transfers with unbatched ones and Narayana (seven minutes), or a part (BATCH='-bench Batches/HotRow -narayana=false')
+	$(GO) test -C cmd/internal/harness/bench -vet=off -run '^$$' -bench Batches -benchtime 1x -timeout $(TIMEOUT) $(BATCH)
 
 page-test: build ## test the web UI in Chromium against three nodes
 	scripts/chromium.sh

@@ -22,7 +22,7 @@ import (
 
 var (
 	apiBinary  = flag.String("binary", "../../../../bin/decree", "the program that the benchmarks measure")
-	apiProfile = flag.Duration("leader-profile", 0, "write a CPU profile of this length to leader.pprof during BenchmarkLeaderCPU")
+	apiProfile = flag.Duration("leader-profile", 0, "write a CPU profile of this length to leader.pprof during BenchmarkLeaderCPU, or to bin/LOAD.pprof during BenchmarkBatches")
 )
 
 // BenchmarkLeaderCPU reports the CPU time that the leader of three real nodes spends on a transaction

@@ -56,9 +56,8 @@ type shop struct {
 	clients [shopClients]testcluster.SubmitFunc
 }
 
-func startShop(b *testing.B, binary string) *shop {
-	// The driver recommends this number of slots for its default of 32 connections.
-	server := databases.ForTest(b, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "64"}})
+// startDefaultNodes starts three nodes, and waits until they have their newest level.
+func startDefaultNodes(b *testing.B, binary string) *testcluster.Cluster {
 	supervisor, err := testcluster.New(binary, "")
 	mustSucceed(b, err)
 	c := &cluster{supervisor: supervisor}
@@ -67,8 +66,16 @@ func startShop(b *testing.B, binary string) *shop {
 	defer cancel()
 	mustSucceed(b, c.startNodes(Defaults()))
 	mustSucceed(b, c.awaitNewestLevel(ctx))
-	s := &shop{Cluster: c.groups[0], b: b}
+	return c.groups[0]
+}
+
+func startShop(b *testing.B, binary string) *shop {
+	// The driver recommends this number of slots for its default of 32 connections.
+	server := databases.ForTest(b, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "64"}})
+	ctx := b.Context()
+	s := &shop{Cluster: startDefaultNodes(b, binary), b: b}
 	for i := range s.clients {
+		var err error
 		s.clients[i], err = s.DialWithoutRetries()
 		mustSucceed(b, err)
 	}

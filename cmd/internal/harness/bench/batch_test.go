@@ -1,0 +1,123 @@
+package bench
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"os"
+	"slices"
+	"testing"
+	"text/tabwriter"
+	"time"
+)
+
+var (
+	batchRounds   = flag.Int("batch-rounds", 5, "the number of rounds of BenchmarkBatches")
+	batchTurn     = flag.Duration("turn", 1500*time.Millisecond, "how long each side of BenchmarkBatches runs in a round")
+	batchNarayana = flag.Bool("narayana", true, "compare with Narayana in BenchmarkBatches")
+)
+
+const (
+	batchWarmUp = 2 * time.Second
+	// rampUp is the start of a turn, which is not timed because all clients begin at once.
+	rampUp = 250 * time.Millisecond
+)
+
+// batchLoad is a closed loop of transfers between two PostgreSQL servers.
+type batchLoad struct {
+	name, goal    string
+	clients, rows int
+	rejected      float64 // the share of transfers that would overdraw their account
+	condition     string  // is added to the WHERE clause of both statements
+	outside       string  // SQL that another session repeats in the payer's database
+	narayana      []int   // the numbers of clients with which Narayana runs
+}
+
+// BenchmarkBatches compares the same transfers with and without "batch", and on Narayana. Each load has its own nodes
+// and servers. The sides take turns, so that all see the same noise. A missed goal is not an error, but a wrong sum is.
+func BenchmarkBatches(b *testing.B) {
+	const noLoss = "0.9 times the unbatched rate"
+	for _, l := range []batchLoad{
+		{name: "Spread", clients: 64, rows: defaultRows, narayana: []int{64}, goal: "2.5 times the unbatched rate and Narayana's"},
+		{name: "HotRow", clients: 64, rows: 1, narayana: []int{1, 2, 4, 8, 64}, goal: "6 times the unbatched rate, and 5 times Narayana's best"},
+		{name: "HotRejected", clients: 64, rows: 1, rejected: 0.1, goal: "3 times the unbatched rate"},
+		{name: "OneClient", clients: 1, rows: defaultRows, goal: "at most 1.05 times the unbatched latency"},
+		{name: "HalfRejected", clients: 64, rows: defaultRows, rejected: 0.5, goal: noLoss},
+		{name: "Slow", clients: 64, rows: defaultRows, condition: " AND pg_sleep(0.005) IS NOT NULL", goal: noLoss},
+		{name: "Analyze", clients: 64, rows: defaultRows, outside: "ANALYZE account; COMMIT; SELECT pg_sleep(0.1)", goal: noLoss},
+		{name: "Locked", clients: 64, rows: defaultRows, goal: noLoss, // a different 1% of the rows every half second
+			outside: "SELECT FROM account TABLESAMPLE BERNOULLI (1) FOR UPDATE SKIP LOCKED; SELECT pg_sleep(0.5)"},
+	} {
+		b.Run(l.name, l.compare)
+	}
+}
+
+// side is one way to run a load.
+type side struct {
+	name     string
+	database string
+	pids     []int // of the nodes or the JVM
+	run      func(length time.Duration) []response
+	turns    []turnFigures
+}
+
+// turnFigures has latencies in milliseconds, and CPU times in microseconds for each commit.
+type turnFigures struct{ rate, p50, p99, batched, managerCPU, databaseCPU, aborts float64 }
+
+func (s *side) rate() Figure {
+	return FigureOver(s.turns, func(t turnFigures) float64 { return t.rate })
+}
+
+func (l batchLoad) compare(b *testing.B) {
+	w := startBatchWorld(b, l)
+	sides := []*side{w.decreeSide("batched", true), w.decreeSide("unbatched", false)}
+	if *batchNarayana && len(l.narayana) > 0 {
+		sides = append(sides, w.narayanaSides()...)
+	}
+	for _, s := range sides[:2] {
+		w.measure(s, batchWarmUp)
+	}
+	order := slices.Clone(sides)
+	for range *batchRounds {
+		for _, s := range order {
+			s.turns = append(s.turns, w.measure(s, *batchTurn))
+		}
+		slices.Reverse(order)
+	}
+	l.report(sides)
+	b.ReportMetric(0, "ns/op")
+	if *apiProfile > 0 {
+		w.profileLeader(sides[0])
+	}
+	w.audit()
+}
+
+// report prints the medians of the rounds. A ratio is the median of the rounds' ratios.
+func (l batchLoad) report(sides []*side) {
+	fmt.Printf("\n%s (goal: %s)\n", l.name, l.goal)
+	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
+	fmt.Fprintln(table, "\tcommits/s\trange\tp50 ms\tp99 ms\tbatched\tnodes or JVM µs\tPostgreSQL µs\tmost other aborts\t")
+	for _, s := range sides {
+		fmt.Fprintf(table, "%s\t%.0f\t%.0f-%.0f\t%.2f\t%.1f\t%.0f%%\t%.0f\t%.0f\t%.0f\t\n", s.name, s.rate().Median, s.rate().Least, s.rate().Most,
+			FigureOver(s.turns, func(t turnFigures) float64 { return t.p50 }).Median,
+			FigureOver(s.turns, func(t turnFigures) float64 { return t.p99 }).Median,
+			FigureOver(s.turns, func(t turnFigures) float64 { return 100 * t.batched }).Median,
+			FigureOver(s.turns, func(t turnFigures) float64 { return t.managerCPU }).Median,
+			FigureOver(s.turns, func(t turnFigures) float64 { return t.databaseCPU }).Median,
+			FigureOver(s.turns, func(t turnFigures) float64 { return t.aborts }).Most)
+	}
+	table.Flush()
+	baselines := []*side{sides[1]}
+	if narayana := sides[2:]; len(narayana) > 0 {
+		baselines = append(baselines, slices.MaxFunc(narayana, func(a, b *side) int { return cmp.Compare(a.rate().Median, b.rate().Median) }))
+	}
+	for _, baseline := range baselines {
+		var rates, latencies []float64
+		for i, t := range sides[0].turns {
+			rates, latencies = append(rates, t.rate/baseline.turns[i].rate), append(latencies, t.p50/baseline.turns[i].p50)
+		}
+		rate := figureOf(rates)
+		fmt.Printf("  against %s: %.2f times the rate (%.2f-%.2f), %.2f times the median latency\n",
+			baseline.name, rate.Median, rate.Least, rate.Most, figureOf(latencies).Median)
+	}
+}
