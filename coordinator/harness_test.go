@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -389,6 +390,10 @@ func (l *memLog) apply(q queued, sameEntry bool) (*txn.Transaction, error) {
 		l.index++
 	}
 	l.entries[fmt.Sprintf("%T", q.c)]++
+	if c, ok := q.c.(txn.CommitBatch); ok {
+		tx, err := l.commitBatch(c)
+		return tx, cmp.Or(f.err, err)
+	}
 	id := q.c.Transaction()
 	tx, _, err := txn.Step(txn.At{Cluster: l.cluster, Index: l.index}, l.state[id], q.c)
 	if _, staged := q.c.(txn.Stage); staged && err == nil && tx != l.state[id] && tx.Key() != "" {
@@ -404,6 +409,22 @@ func (l *memLog) apply(q queued, sameEntry bool) (*txn.Transaction, error) {
 	}
 	return tx, err
 }
+
+func (l *memLog) commitBatch(c txn.CommitBatch) (*txn.Transaction, error) {
+	var members []*txn.Transaction
+	for _, m := range c.Members {
+		members = append(members, l.state[m.ID])
+	}
+	tx, members, err := txn.StepBatch(txn.At{Cluster: l.cluster, Index: l.index}, l.state[c.ID], members, c)
+	if err == nil {
+		for _, next := range append(members, tx) {
+			l.state[next.ID] = next
+		}
+	}
+	return tx, err
+}
+
+func (l *memLog) HoldsBatches() bool { return !l.hasOldNode }
 
 func (l *memLog) Now() txn.Time { return txn.Time(time.Now().UnixNano()) }
 

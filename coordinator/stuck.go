@@ -295,7 +295,7 @@ func (c *Coordinator) ResolveDeliveries(ctx context.Context, ids []BranchID, as 
 const MaxBulk = 1000
 
 // eachBranch runs an action on up to MaxBulk branches concurrently, so that their commands share log
-// entries.
+// entries. Batches go before the others, which may be their members.
 func (c *Coordinator) eachBranch(ctx context.Context, ids []BranchID, act func(context.Context, *term, *txn.Transaction, int) error) ([]error, error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -304,13 +304,18 @@ func (c *Coordinator) eachBranch(ctx context.Context, ids []BranchID, act func(c
 	defer done()
 	skipped := make([]error, len(ids))
 	var work sync.WaitGroup
-	for i, id := range ids {
-		tx, err := t.decidedBranch(id)
-		if skipped[i] = err; err == nil {
-			work.Go(func() { skipped[i] = act(ctx, t, tx, id.Branch) })
+	for _, batches := range []bool{true, false} {
+		for i, id := range ids {
+			if id.ID.IsBatch() != batches {
+				continue
+			}
+			tx, err := t.decidedBranch(id)
+			if skipped[i] = err; err == nil {
+				work.Go(func() { skipped[i] = act(ctx, t, tx, id.Branch) })
+			}
 		}
+		work.Wait()
 	}
-	work.Wait()
 	for _, err := range skipped {
 		if fate := fateOf(err); fate == txn.Unclear || fate == txn.Unwritten {
 			return nil, err

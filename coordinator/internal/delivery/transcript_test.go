@@ -23,6 +23,7 @@ var start = time.Unix(1_700_000_000, 0)
 //	ack NAME followers=N                 a call succeeds
 //	fail NAME times=N                    flags: undeliverable, throttle=D; time passes between attempts
 //	databases NAME                       flags, also for commit: committing, stalled
+//	end-batch NAME                       flag: committed; its members were added with batch=NAME
 //	postpone NAME throttle=D             the driver asks to be called again after D
 //	vote NAME, suspend NAME, remove NAME, retry NAME, hold position=N, end-hold
 //	wake                                 time passes until Acts.WakeAt
@@ -58,11 +59,12 @@ func nameOf(id txn.TxID) string { return strings.TrimRight(string(id[:]), "\x00"
 func (tr *transcript) play(t *testing.T, d *datadriven.TestData) {
 	var index, before, position uint64
 	var keys []string
+	var batch string
 	var throttle time.Duration
 	followers, times := 0, 1
 	for key, value := range map[string]any{
 		"slots": &tr.Slots, "run": &tr.MaxRun, "index": &index, "before": &before, "position": &position,
-		"keys": &keys, "throttle": &throttle, "followers": &followers, "times": &times,
+		"keys": &keys, "throttle": &throttle, "followers": &followers, "times": &times, "batch": &batch,
 	} {
 		d.MaybeScanArgs(t, key, value)
 	}
@@ -77,7 +79,7 @@ func (tr *transcript) play(t *testing.T, d *datadriven.TestData) {
 	case "commit", "abort":
 		kind := map[string]txn.WorkKind{"commit": txn.CommitBranch, "abort": txn.AbortBranch}[d.Cmd]
 		for _, id := range ids {
-			tr.Add(Delivery{id, txn.Work{Kind: kind, Branch: 1}, index, slices.Clone(keys), d.HasArg("deferred"), d.HasArg("inherited"), d.HasArg("preparing"), databasesIn(d)}, tr.now)
+			tr.Add(Delivery{id, txn.Work{Kind: kind, Branch: 1}, index, slices.Clone(keys), d.HasArg("deferred"), d.HasArg("inherited"), d.HasArg("preparing"), databasesIn(d), idOf(batch)}, tr.now)
 		}
 		if !d.HasArg("unsequenced") {
 			tr.Sequence(index + 1)
@@ -103,6 +105,10 @@ func (tr *transcript) play(t *testing.T, d *datadriven.TestData) {
 		tr.finish(t, ids[0], r)
 	case "databases":
 		tr.SetDatabases(ids[0], databasesIn(d))
+	case "end-batch":
+		for _, member := range tr.EndBatch(ids[0], d.HasArg("committed")) {
+			fmt.Fprintf(&tr.out, "acknowledge %s\n", nameOf(member.ID))
+		}
 	case "postpone":
 		tr.finish(t, ids[0], Result{Outcome: Postponed, Wait: throttle})
 	case "vote":

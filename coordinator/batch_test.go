@@ -1,0 +1,229 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest"
+)
+
+// batchDriver adds batches to the fakes. A member's payload says what happens to it, and its result is its txid.
+type batchDriver struct{ participants.Driver }
+
+type batchFake struct{ *participanttest.Fake }
+
+func (batchDriver) Traits() participants.Traits {
+	return participants.Traits{Batches: func([]byte) bool { return true }}
+}
+
+func (d batchDriver) Open(_ context.Context, r participants.Registration, _ hclog.Logger) (participants.Participant, error) {
+	return batchFake{d.Driver.(participanttest.Fakes)[r.Name]}, nil
+}
+
+func (batchFake) Close() error                  { return nil }
+func (batchFake) Batchable(payload []byte) bool { return string(payload) != "raw" }
+
+// Commit fails for a member, because the fake has no marker rows.
+func (f batchFake) Commit(ctx context.Context, b participants.Branch) error {
+	if f.State(b) == participants.StatusUnknown {
+		return errors.New("no record of the branch")
+	}
+	return f.Fake.Commit(ctx, b)
+}
+
+// batchStep is how long a pass and a prepare each take.
+const batchStep = 10 * time.Millisecond
+
+func (f batchFake) RunBatch(ctx context.Context, batch participants.Branch, members []participants.Branch, decide func(participants.Pass) bool) error {
+	var pass participants.Pass
+	for i, m := range members {
+		switch pass.Results = append(pass.Results, m.TxID.String()); string(m.Payload) {
+		case "fails":
+			pass.Failed = append(pass.Failed, i)
+		case "large":
+			pass.Results[i] = strings.Repeat("x", txn.MaxResult+1)
+		case "hangs":
+			<-ctx.Done()
+		}
+	}
+	if !async.Sleep(ctx, batchStep) || !decide(pass) {
+		return ctx.Err()
+	}
+	_, err := f.Prepare(ctx, batch)
+	async.Sleep(ctx, batchStep)
+	return err
+}
+
+func runWithBatches(t *testing.T, cfg Config, scenario func(*rig)) {
+	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return batchDriver{d} }, scenario)
+}
+
+// submitTogether submits a transfer that runs alone, and meanwhile one with each payload at b.
+func (r *rig) submitTogether(payloads ...string) (ids []txn.TxID, calls []*submission) {
+	for _, payload := range append([]string{"first"}, payloads...) {
+		s := transfer(r.id(), "b", "a")
+		s.Branches[0] = txn.NewBranch("b", []byte(payload))
+		ids, calls = append(ids, s.ID), append(calls, r.submit(background, s))
+		synctest.Wait()
+	}
+	return ids[1:], calls[1:]
+}
+
+// preparedBatch waits until the batch of submitTogether is prepared but has not voted, and returns its txid.
+func (r *rig) preparedBatch() txn.TxID {
+	time.Sleep(batchStep * 3 / 2)
+	prepared, _ := r.fakes["a"].Recover(background, r.log.ClusterID())
+	if len(prepared) != 1 || !prepared[0].TxID.IsBatch() {
+		r.t.Fatalf("got prepared branches %v, want one batch", prepared)
+	}
+	return prepared[0].TxID
+}
+
+// wantBatched checks that submissions commit, and which of them do so in a batch.
+func (r *rig) wantBatched(calls []*submission, want ...bool) {
+	r.t.Helper()
+	for i, c := range calls {
+		r.mustEnd(c, txn.Commit)
+		tx := c.result.Transaction
+		if _, batched := tx.Batch(); batched != want[i] || batched && string(tx.Result(2)) != tx.ID.String() || !c.result.Delivered {
+			r.t.Errorf("submission %d: batched is %t, delivered is %t, and the result is %q", i, batched, c.result.Delivered, tx.Result(2))
+		}
+	}
+	r.wantNothingLeft()
+}
+
+func (r *rig) wantNothingLeft() {
+	r.t.Helper()
+	time.Sleep(time.Second)
+	if driven, held := r.driven(), r.fakes["a"].Held()+r.fakes["b"].Held(); driven+held > 0 {
+		r.t.Errorf("%d drives and %d prepared branches are left", driven, held)
+	}
+	t := r.c.current()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, q := range t.batches.queues {
+		if used := t.queue("a").load.Stats(time.Now()).Used; !q.Idle() || used > 0 {
+			r.t.Errorf("the queue is not idle, or still has %d places", used)
+		}
+	}
+}
+
+func TestMemberThatFailsInABatchCanCommitAlone(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		ids, calls := r.submitTogether("ok", "fails", "ok", "raw", "large")
+		r.wantBatched(calls, true, false, true, false, false)
+		r.wantCalls("a", ids[0])
+	})
+}
+
+func TestBatchNeedsOnePlaceForAllMembers(t *testing.T) {
+	runWithBatches(t, Config{PreparesInFlight: 4}, func(r *rig) {
+		_, calls := r.submitTogether(slices.Repeat([]string{"ok"}, 3*txn.MaxMembers)...)
+		if r.wantBatched(calls, slices.Repeat([]bool{true}, len(calls))...); r.written("txn.CommitBatch") != 3 {
+			t.Errorf("got %d batches, want 3", r.written("txn.CommitBatch"))
+		}
+	})
+}
+
+func TestSlowMemberDissolvesItsBatch(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		_, calls := r.submitTogether("ok", "hangs", "ok")
+		r.wantBatched(calls, false, false, false)
+	})
+}
+
+func TestAbortOfAMemberAbortsOnlyItsPreparedBatch(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		ids, calls := r.submitTogether("ok", "ok", "ok")
+		batch := r.preparedBatch()
+		result, err := r.c.Abort(background, ids[0], "cancelled", WaitDecision)
+		r.mustDecide(result, err, txn.Abort)
+		if r.wantBatched(calls[1:], false, false); r.stored(batch).State != txn.Aborted {
+			t.Errorf("the batch is %s", r.stored(batch).State)
+		}
+	})
+}
+
+func TestMembersCommitOnceAfterAnUnknownOutcome(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		runWithBatches(t, Config{}, func(r *rig) {
+			r.log.injectFaults(func(c txn.Command) (f fault) {
+				if _, ok := c.(txn.CommitBatch); ok {
+					f = fault{lost, ErrOutcomeUnknown}
+				}
+				return f
+			})
+			ids, _ := r.submitTogether("ok", "ok")
+			batch := r.preparedBatch()
+			r.wantNothingLeft()
+			for _, id := range ids {
+				if n := r.fakes["a"].Effects(r.branch(batch, 1)) + r.fakes["a"].Effects(r.branch(id, 2)); n != 1 || r.stored(id).State != txn.Committed {
+					t.Errorf("lost=%t: a member is %s with %d effects", lost, r.stored(id).State, n)
+				}
+			}
+		})
+	}
+}
+
+func TestNewLeaderEndsAnOrphanedBatchAtOnce(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		r.submitTogether("ok", "ok")
+		r.preparedBatch()
+		r.depose()
+		r.lead()
+		r.wantNothingLeft()
+	})
+}
+
+func TestMemberIsResolvedOnlyAfterItsBatch(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		ids, calls := r.submitTogether("ok", "ok")
+		batch := r.preparedBatch()
+		r.fakes["a"].Script(participanttest.Commit, batch, slices.Repeat([]participanttest.Answer{{Err: errors.New("down")}}, 100)...)
+		if r.mustEnd(calls[0], txn.Commit); !slices.Equal(calls[0].result.Owed, []string{"a"}) {
+			t.Fatalf("the member is owed at %v, want a", calls[0].result.Owed)
+		}
+		if _, err := r.c.Resolve(background, txn.Resolve{ID: ids[0], Branch: 2, As: txn.Commit}); !errors.Is(err, ErrBatchFirst) || !strings.Contains(err.Error(), batch.String()) {
+			t.Fatalf("got %v, want a refusal that names the batch", err)
+		}
+		skipped, err := r.c.ResolveDeliveries(background, []BranchID{{ID: ids[0], Branch: 2}, {ID: ids[1], Branch: 2}, {ID: batch, Branch: 1}}, txn.Commit)
+		if err = errors.Join(append(skipped, err)...); err != nil || r.driven() > 0 {
+			t.Fatalf("resolving all together: %v, and %d drives are left", err, r.driven())
+		}
+	})
+}
+
+func TestOperatorDecidesBatchesFirstAfterARestore(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		other := r.id()
+		ids, _ := r.submitTogether("ok", "ok")
+		batch := r.preparedBatch()
+		r.depose()
+		r.fakes["a"].Stage(r.branch(other, 1))
+		r.log.mu.Lock()
+		r.log.cluster.Restored = txn.Restored{Epoch: 2, Until: r.log.Now()}
+		r.log.mu.Unlock()
+		r.lead()
+		if list, _, _, err := r.c.Unresolved(background); err != nil || len(list) != 2 || list[0].ID != batch {
+			t.Fatalf("got %v and %v, want the batch first", list, err)
+		}
+		for i, step := range []struct {
+			id   txn.TxID
+			want error
+		}{{ids[0], ErrBatchFirst}, {other, nil}, {batch, nil}, {ids[0], nil}} {
+			if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: step.id, Decision: txn.Abort}}); !errors.Is(err, step.want) {
+				t.Fatalf("decision %d: got %v, want %v", i, err, step.want)
+			}
+		}
+	})
+}
