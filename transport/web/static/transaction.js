@@ -88,7 +88,8 @@ function heading(p, answer, refresh) {
     !p.decided && p.deadline !== undefined && p.asOf !== undefined && ["Times out in", span(Math.max(0, p.deadline - p.asOf))],
     ["Started", `${day(p.start)} ${clock(p.start)}`],
     x.owner && ["Owner", h("a", { href: `#/tx${query({ owner: x.owner })}` }, x.owner)],
-    ["Type", x.interactive ? "interactive" : "one-shot"],
+    ["Type", x.interactive ? "interactive" : x.batch === x.txid ? "batch" : "one-shot"],
+    x.batch && x.batch !== x.txid && ["Batch", h("a", { href: `#/tx/${x.batch}` }, x.batch)],
     p.decided && ["Decision", `log entry ${p.decided.index}, epoch ${p.decided.epoch}`],
   ].filter(Boolean);
   return [
