@@ -21,6 +21,7 @@
 // On the Participant, to run transactions:
 //   - [Starter] makes a call without a goroutine.
 //   - [RunCommitter] commits several branches that share a key in one call.
+//   - [Batcher] runs the branches of several transactions in one prepared branch.
 //   - [Confirmer] checks that an application has prepared its branch.
 //   - [Validator] checks a branch's reads, so that transactions are serializable across participants.
 //   - [LockReporter] reports lock waits, so that decree can detect deadlocks.

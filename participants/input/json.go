@@ -139,6 +139,29 @@ func EachField(object []byte, fn func(name string, value []byte) error) error {
 	return end(d, text)
 }
 
+// Elements splits a JSON array from EachField without copying it. It returns nil for null.
+func Elements(value []byte) ([]stdjson.RawMessage, error) {
+	if !bytes.HasPrefix(value, []byte("[")) {
+		var none []stdjson.RawMessage
+		return nil, stdjson.Unmarshal(value, &none)
+	}
+	d := decoders.Get().(*jsontext.Decoder)
+	d.Reset(bytes.NewBuffer(value), fieldRules)
+	defer func() {
+		d.Reset(noText)
+		decoders.Put(d)
+	}()
+	elements := make([]stdjson.RawMessage, 0, 4)
+	_, err := d.ReadToken()
+	for err == nil && d.PeekKind() != ']' {
+		var element jsontext.Value
+		element, err = d.ReadValue()
+		behind := int(d.InputOffset())
+		elements = append(elements, value[behind-len(element):behind])
+	}
+	return elements, err
+}
+
 // String decodes a JSON string value from EachField.
 func String(value []byte) (string, error) {
 	if len(value) == 0 || value[0] != '"' {

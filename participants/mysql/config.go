@@ -105,8 +105,13 @@ func (c Config) Validate() error {
 	return errors.Join(problems...)
 }
 
+var errBatch = errors.New(`"batch": only PostgreSQL supports this setting, because MySQL and MariaDB cannot reset a session inside a transaction; remove it`)
+
 // checkEntry applies the rules for a request's SQL to a catalogue statement.
 func checkEntry(e statements.Entry) error {
+	if e.Batch {
+		return errBatch
+	}
 	c, err := compile(e.SQL)
 	if err == nil && len(c.parts)-1 != len(e.Params) {
 		err = fmt.Errorf("the statement has %d placeholders for %d params", len(c.parts)-1, len(e.Params))
@@ -132,6 +137,9 @@ func parseConfig(config []byte) (Config, error) {
 	err := input.Decode(config, &c)
 	if err == nil {
 		err = c.Validate()
+	}
+	if err == nil && statements.MentionsBatch(config) { // Older nodes cannot read even "batch": false.
+		err = fmt.Errorf("catalogue: %w", errBatch)
 	}
 	if err != nil {
 		return Config{}, fmt.Errorf("mysql configuration: %w", err)

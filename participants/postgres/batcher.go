@@ -9,8 +9,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
-	"github.com/decree-tx/decree/participants/statements"
 )
 
 // This file prepares batches of transactions, and pass.go runs their members. The type batch is unrelated: it is a
@@ -25,11 +25,7 @@ func batches(config []byte) bool {
 
 // Batchable implements [participants.Batcher]. It is false until a connection has shown the isolation level.
 func (p *participant) Batchable(payload []byte) bool {
-	if len(p.batchable) == 0 || !p.readCommitted.Load() || p.constraints.Load().obstacle != "" {
-		return false
-	}
-	parsed, err := p.cfg.Parse(payload)
-	return err == nil && !slices.ContainsFunc(parsed, func(st statements.Statement) bool { return p.batchable[st.Name] == nil })
+	return len(p.batchable) > 0 && p.readCommitted.Load() && p.constraints.Load().obstacle == "" && p.cfg.Batchable(payload)
 }
 
 // RunBatch implements [participants.Batcher].
@@ -107,6 +103,9 @@ func (p *participant) prepareBatch(ctx context.Context, s *session, w work, memb
 	pipe.exec(p.batchSQL.InsertMembers, marker.PostgresMemberArgs(w.Cluster, w.Epoch, members)...)
 	pipe.execOnce(w.prepareSQL())
 	responses, err := sendAll(pipe)
+	if pgerr.NoSlot(err) {
+		return errNoSlot
+	}
 	if err != nil {
 		return p.explainRefusal(ctx, s, w.branch, err)
 	}

@@ -1,12 +1,19 @@
 package postgres
 
 import (
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
@@ -115,5 +122,200 @@ func TestPassFindsEveryFailureAndLeavesNothing(t *testing.T) {
 	})
 	if n, rows := db.count("a"), db.query("SELECT count(*) FROM decree_branch WHERE state <> 'note'"); err != nil || n != 1000 || rows != "0" {
 		t.Errorf("the counter is %d with %s marker rows (%v), want 1000 and none", n, rows, err)
+	}
+}
+
+func TestMemberCallsWaitForThePreparedBatch(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	p := db.batcher("")
+	b, m := branchOf(nil), branchOf(named("add", "a"))
+	mustRunBatch(t, p, b, []participants.Branch{m})
+	for name, call := range map[string]func(context.Context, participants.Branch) error{
+		"commit": p.Commit, "abort": p.Abort,
+		"prepare": func(ctx context.Context, b participants.Branch) error { _, err := p.Prepare(ctx, b); return err },
+		"status":  func(ctx context.Context, b participants.Branch) error { _, err := p.Status(ctx, b); return err },
+	} {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		if err := call(ctx, m); err == nil || errors.As(err, new(*participants.Heuristic)) {
+			t.Errorf("%s returned %v, want no outcome", name, err)
+		}
+		cancel()
+	}
+	wantCommits(t, p, []participants.Branch{b, m}, participants.StatusPrepared, participants.StatusAborted)
+
+	var waiting sync.WaitGroup
+	before := p.pool.Stat().AcquireCount()
+	for range 4 { // more than there are connections
+		waiting.Go(func() {
+			if status, err := p.Status(callContext(t), m); err != nil || status != participants.StatusUnknown {
+				t.Errorf("the status after the abort of the batch is %s, %v", status, err)
+			}
+		})
+	}
+	poll.Until(t, "the calls to share the connections", func() bool { return p.pool.Stat().AcquireCount() > before+8 })
+	mustAbort(t, p, b)
+	waiting.Wait()
+	mustPrepare(t, p, m)
+	mustCommit(t, p, m)
+	if n := db.count("a"); n != 1 {
+		t.Errorf("the counter is %d, want 1", n)
+	}
+}
+
+func TestBatchIsNotPreparedIfAMemberMustNotRun(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	p := db.batcher("")
+	prepared, committed, aborted := branchOf(named("add", "a")), branchOf(named("add", "b")), branchOf(named("add", "c"))
+	mustPrepare(t, p, prepared)
+	mustPrepare(t, p, committed)
+	mustCommit(t, p, committed)
+	aborted.Horizon = aged(time.Hour)
+	mustAbort(t, p, aborted)
+	for i, m := range []participants.Branch{prepared, committed, aborted, branchAt(aged(2*time.Hour), nil)} {
+		m.Payload = named("add", "x")
+		err := p.RunBatch(callContext(t), branchOf(nil), append(membersOf(m.Payload), m), participants.Pass.Clean)
+		if !errors.Is(err, errBatchRefused) {
+			t.Fatalf("case %d: got %v, want a refusal", i, err)
+		}
+	}
+	mustAbort(t, p, prepared)
+	err := p.RunBatch(callContext(t), branchOf(nil), membersOf(named("add", "x")), func(participants.Pass) bool {
+		db.exec("UPDATE decree_fence SET epoch = 2")
+		return true
+	})
+	if !errors.Is(err, participants.ErrStaleEpoch) {
+		t.Errorf("a fenced leader got %v", err)
+	}
+}
+
+func TestIdlePassIsEndedByAnAbortOrANewEpoch(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	r := db.batchRole("CREATE ROLE $role_group ROLE $role; ALTER ROLE $role SET role = $role_group", "")
+	old, next := mustOpen(t, r), mustOpen(t, r)
+	for _, c := range []struct {
+		name   string
+		change func(*participants.Branch)
+		ended  bool
+	}{
+		{"another batch", func(b *participants.Branch) { b.TxID = branchOf(nil).TxID }, false},
+		{"another cluster", func(b *participants.Branch) { b.Cluster, b.Epoch = "c2", 5 }, false},
+		{"the batch", func(*participants.Branch) {}, true},
+		{"a new epoch", func(b *participants.Branch) { b.TxID, b.Epoch = branchOf(nil).TxID, 2 }, true},
+	} {
+		b, calls := branchOf(nil), 0
+		err := old.RunBatch(callContext(t), b, membersOf(named("add", "a")), func(participants.Pass) bool {
+			calls++
+			aborted := b
+			c.change(&aborted)
+			mustAbort(t, next, aborted)
+			return true
+		})
+		if calls != 1 || (err != nil) != c.ended || errors.Is(err, participants.ErrStaleEpoch) { // Only a live session sees the fence.
+			t.Fatalf("abort of %s: RunBatch called decide %d times and returned %v", c.name, calls, err)
+		}
+		if err == nil {
+			mustCommit(t, old, b)
+		}
+	}
+}
+
+func TestCancelledOrDisconnectedBatchIsNotRepeated(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	p := db.batcher(`"sleep": {"sql": "SELECT pg_sleep(600)"}`)
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan error)
+	go func() {
+		done <- p.RunBatch(ctx, branchOf(nil), membersOf(named("add", "a"), named("sleep"), named("sleep")), nil)
+	}()
+	const sessions = " FROM pg_stat_activity WHERE datname = current_database() AND "
+	poll.Until(t, "the member to run", func() bool { return db.query("SELECT count(*)"+sessions+"wait_event = 'PgSleep'") == "1" })
+	if tracked := p.prepares.Snapshot().Sessions; len(tracked) != 0 {
+		t.Errorf("LockWaits would examine the sessions %v", tracked)
+	}
+	cancel()
+	if err := <-done; !errors.Is(err, context.Canceled) {
+		t.Errorf("a cancelled batch returned %v", err)
+	}
+	calls := 0
+	err := p.RunBatch(callContext(t), branchOf(nil), membersOf(named("add", "b")), func(participants.Pass) bool {
+		calls++
+		db.exec("SELECT pg_terminate_backend(pid)" + sessions + "state = 'idle in transaction'")
+		return true
+	})
+	if calls != 1 || err == nil {
+		t.Errorf("RunBatch called decide %d times and returned %v", calls, err)
+	}
+}
+
+func TestBatchNeedsStandbysAndAPreparedSlot(t *testing.T) {
+	t.Parallel()
+	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "1"}}))
+	p := db.batcher(setConfig)
+	first := branchOf(nil)
+	mustRunBatch(t, p, first, membersOf(named("add", "a")))
+	members := membersOf(named("add", "b"), named("set", "synchronous_commit", "off", false))
+	if err := p.RunBatch(callContext(t), branchOf(nil), members, participants.Pass.Clean); !errors.Is(err, errNoSlot) {
+		t.Errorf("without a slot: %v", err)
+	}
+	mustCommit(t, p, first)
+	db.setStandbyNames("nobody")
+	defer db.cancelWaits()()
+	if err := p.RunBatch(callContext(t), branchOf(nil), members, participants.Pass.Clean); err == nil || !strings.Contains(err.Error(), "standby") {
+		t.Errorf("without a standby: %v", err)
+	}
+}
+
+func TestBatchSettingTraits(t *testing.T) {
+	for _, c := range []struct {
+		field, setting string
+		level          int
+		batches        bool
+	}{
+		{``, ``, 0, false},
+		{`, "batch": false`, ``, 23, false},
+		{`, "Batch": null`, ``, 23, false},
+		{`, "batch": true`, ``, 23, true},
+		{`, "batch": true`, `, "serializable": true`, 23, false},
+		{`, "batch": true`, `, "isolation": "repeatable read"`, 23, false},
+	} {
+		config := []byte(`{"dsn": "env:A", "catalogue": {"batch": {"sql": "SELECT 1"` + c.field + `}}` + c.setting + `}`)
+		if got, _ := level(config); got != c.level || batches(config) != c.batches {
+			t.Errorf("%s: level %d, batches %t", config, got, batches(config))
+		}
+	}
+}
+
+func TestRegistrationWarnsAboutBatchStatements(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	entries := batchCatalogue(t, "")
+	entries["alone"] = statements.Entry{SQL: "SELECT now()"}
+	entries["harmless"] = statements.Entry{SQL: "SELECT clock_timestamp() AS now", Batch: true}
+	differing := []string{"now()", "CURRENT_TIMESTAMP", "txid_current()", "pg_advisory_xact_lock(1)", "lastval()",
+		"FROM counter FOR UPDATE SKIP LOCKED", "FROM counter FOR UPDATE NOWAIT"}
+	for i, sql := range differing {
+		entries[fmt.Sprint("differs", i)] = statements.Entry{SQL: "SELECT " + sql, Batch: true}
+	}
+	r := db.registered(map[string]any{"catalogue": entries})
+	if got := warningsOf(t, r); strings.Count(got, `"batch"`) != len(differing) || strings.Count(got, "differs") != len(differing) {
+		t.Errorf("the warnings are:\n%s", got)
+	}
+	p := waitUsable(t, mustOpen(t, r))
+	if !p.Batchable(named("harmless")) || p.Batchable(named("alone")) {
+		t.Error("Batchable does not follow the catalogue")
+	}
+	wantFailed(t, p, []int{1}, named("harmless"), named("alone"))
+
+	db.exec("ALTER DATABASE " + db.database + " SET default_transaction_isolation = 'repeatable read'")
+	for _, r := range []participants.Registration{r, db.registered(map[string]any{"catalogue": entries, "serializable": true})} {
+		p := waitUsable(t, mustOpen(t, r))
+		if got := warningsOf(t, r); !strings.Contains(got, "has no effect") || p.Batchable(named("harmless")) {
+			t.Errorf("want no batches and a warning, got:\n%s", got)
+		}
+		wantFailed(t, p, []int{0}, named("harmless"))
 	}
 }

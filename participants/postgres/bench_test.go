@@ -238,3 +238,47 @@ func plainClient(b testing.TB, bank *testDatabase) func(ctx context.Context, cou
 		return err
 	}
 }
+
+// BenchmarkBatch measures the server's CPU time for each member of a full batch, from the pass to the commit, and for
+// the same branch alone.
+func BenchmarkBatch(b *testing.B) {
+	const dropDeferred = "ALTER TABLE owed DROP CONSTRAINT owed_name_fkey"
+	for _, c := range []struct {
+		name, setup, statement string
+		rows                   int
+	}{
+		{"spread", dropDeferred, "take", 100000},
+		{"hot", dropDeferred, "take", 1},
+		{"returns", dropDeferred, "take_returning", 100000},
+		{"deferred", "", "take", 100000},
+	} {
+		b.Run(c.name, func(b *testing.B) {
+			db := sharedDatabase(b)
+			db.exec("INSERT INTO counter SELECT 'a' || g, 1000000000 FROM generate_series(0, 99999) g; ANALYZE counter;" + c.setup)
+			p := db.batcher(`"take_returning": {"sql": "UPDATE counter SET n = n - $2 WHERE name = $1 RETURNING n", "params": ["name", "much"], "returns": "r"}`)
+			row := 0
+			next := func() []byte {
+				row = (row + 7919) % c.rows
+				return fmt.Appendf(nil, `{"statements":[{"name":%q,"args":["a%d",1]}]}`, c.statement, row)
+			}
+			const turn = 20
+			var batched, alone time.Duration
+			for b.Loop() {
+				batched += backendTime(b, db, turn, func() {
+					payloads := make([][]byte, txn.MaxMembers)
+					for i := range payloads {
+						payloads[i] = next()
+					}
+					wantFailed(b, p, nil, payloads...)
+				})
+				alone += backendTime(b, db, turn, func() {
+					br := branchOf(next())
+					mustPrepare(b, p, br)
+					mustCommit(b, p, br)
+				})
+			}
+			b.ReportMetric(float64(batched.Microseconds())/float64(b.N*turn*txn.MaxMembers), "member-server-µs")
+			b.ReportMetric(float64(alone.Microseconds())/float64(b.N*turn), "alone-server-µs")
+		})
+	}
+}

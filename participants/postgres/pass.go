@@ -30,9 +30,8 @@ const (
 	searchWindow = 16
 	// maxModeChanges limits how often one pass starts again because the deferrable constraints have changed.
 	maxModeChanges = 3
-
-	// beginMember restores the role, which RESET ALL leaves alone, and shortens the lock timeout.
-	beginMember = `SELECT ` + restoreRole + `, set_config('lock_timeout', $3, true)`
+	// usualSteps estimates the steps of a member in a pipeline, including its boundary.
+	usualSteps = 7
 )
 
 // errOutdated makes a pass start again. Each cause can occur only a limited number of times.
@@ -44,7 +43,7 @@ type pass struct {
 	s         *session
 	branch    branch        // the batch's own
 	members   [][]statement // nil for one that must not run
-	beginArgs []any         // of beginMember
+	limitWait string        // the statement that shortens the lock timeout
 
 	// These record why the pass has started again. The keys are the names of statements.
 	uncached    map[string]bool
@@ -67,7 +66,7 @@ type sentMember struct {
 func newPass(p *participant, s *session, b branch, members [][]statement) *pass {
 	timeout := min(participants.BatchLockTimeout, time.Duration(p.cfg.LockTimeout))
 	return &pass{
-		p: p, s: s, branch: b, members: members, beginArgs: []any{s.user, s.role, milliseconds(timeout)},
+		p: p, s: s, branch: b, members: members, limitWait: "SET LOCAL lock_timeout = " + milliseconds(timeout),
 		uncached: map[string]bool{}, learned: map[string]kinds{}, verified: map[string]bool{},
 	}
 }
@@ -119,6 +118,7 @@ func (r *pass) attempt(ctx context.Context, cancelled func() error) error {
 func (r *pass) runPipeline(ctx context.Context, indexes []int, begin bool) (done int, err error) {
 	r.s.used = true
 	pipe, opening := r.s.batch(ctx), 0
+	pipe.steps = slices.Grow(pipe.steps, usualSteps*(len(indexes)+1))
 	if begin {
 		opening = r.addBegin(pipe)
 	}
@@ -165,7 +165,7 @@ func (r *pass) addBegin(pipe *batch) (n int) {
 	pipe.exec(r.s.begin)
 	pipe.exec(r.p.batchSQL.LockEpoch, marker.PostgresEpochArgs(b.Cluster, b.Epoch)...)
 	pipe.exec(r.p.sql.Insert, b.name.PostgresArgs(b.Digest, new(int64(b.Epoch)))...)
-	pipe.exec(beginMember, r.beginArgs...)
+	pipe.exec(r.limitWait)
 	return n + 4
 }
 
@@ -199,7 +199,7 @@ func (r *pass) addMember(pipe *batch, member []statement) sentMember {
 }
 
 // addBoundary adds the statements that separate two members, and returns their number. Deferred triggers run first,
-// so that they have their own member's settings.
+// so that they have their own member's settings. Each of these costs the server a fraction of even a trivial SELECT.
 func (r *pass) addBoundary(pipe *batch) (n int) {
 	if r.modes.deferrable {
 		pipe.exec(runDeferred)
@@ -207,8 +207,13 @@ func (r *pass) addBoundary(pipe *batch) (n int) {
 	}
 	pipe.exec("RESET ALL")
 	pipe.exec(discardSequences)
-	pipe.exec(beginMember, r.beginArgs...)
-	return n + 3 + pipe.restoreConstraints(r.modes)
+	pipe.exec("RESET SESSION AUTHORIZATION") // RESET ALL leaves the user and the role alone.
+	if r.s.role != "none" {
+		pipe.exec("RESET ROLE") // Older servers do not return to the login's default role without it.
+		n++
+	}
+	pipe.exec(r.limitWait)
+	return n + 4 + pipe.restoreConstraints(r.modes)
 }
 
 func (m sentMember) responses() int {

@@ -52,10 +52,10 @@ func serializable(config []byte) bool {
 func level(config []byte) (int, string) {
 	const (
 		levelSerializable = 20 // fsm.LevelSerializable
-		levelBatches      = 23 // fsm.LevelBatches
+		levelBatch        = 23 // fsm.LevelBatch
 	)
 	if statements.MentionsBatch(config) {
-		return levelBatches, `"batch"`
+		return levelBatch, `"batch"`
 	}
 	var c struct{ Serializable json.RawMessage }
 	if json.Unmarshal(config, &c) == nil && c.Serializable != nil {

@@ -200,8 +200,8 @@ func (r *request) set(name string, value []byte) error {
 	if !strings.EqualFold(name, "statements") {
 		return r.item.set(name, value)
 	}
-	var list []json.RawMessage
-	if err := json.Unmarshal(value, &list); err != nil {
+	list, err := input.Elements(value)
+	if err != nil {
 		return errors.New(`"statements": expected an array`)
 	}
 	if list == nil {
@@ -357,8 +357,8 @@ func positional(raw json.RawMessage, types []Type) ([]any, error) {
 	if len(raw) == 0 {
 		return nil, nil
 	}
-	var values []json.RawMessage
-	if err := json.Unmarshal(raw, &values); err != nil {
+	values, err := input.Elements(raw)
+	if err != nil {
 		return nil, fmt.Errorf(`"args": %w`, err)
 	}
 	if len(values) > MaxArgs {
