@@ -27,7 +27,7 @@ export function state(x) {
 
 // identity leads with the idempotency key, because that is the name the application knows.
 export const identity = (x) => h("span", { class: "identity", title: x.key ? `${x.key} (${x.txid})` : x.txid },
-  x.key && h("strong", {}, x.key), h("code", {}, short(x.txid)));
+  x.key && h("strong", {}, x.key), x.batch === x.txid && h("em", {}, "batch"), h("code", {}, short(x.txid)));
 
 // why is the reason for a transaction's state, in a sentence.
 export function why(x) {

@@ -238,9 +238,13 @@ func transactionRow(t *decreev1.Transaction) []string {
 	if staged, finished := t.GetStaged().GetTime(), t.GetFinished().GetTime(); staged != nil && finished != nil {
 		took = finished.AsTime().Sub(staged.AsTime()).Round(time.Millisecond).String()
 	}
+	detail := cmp.Or(cli.DamageText(t.GetDamage()), listedVerdict(t, time.Now()), reasonText(t.GetReason()))
+	if t.GetBatch() == t.GetTxid() {
+		detail = strings.TrimSuffix("batch: "+detail, ": ")
+	}
 	return []string{
 		t.GetTxid(), listedState(t), strings.Join(names, ","), cli.FormatTime(cli.AsTime(t.GetStaged().GetTime())), took,
-		cmp.Or(cli.DamageText(t.GetDamage()), listedVerdict(t, time.Now()), reasonText(t.GetReason())),
+		detail,
 	}
 }
 
