@@ -31,6 +31,9 @@ func (w *World) finish() {
 	if w.plan.Databases {
 		w.settleDatabases()
 	}
+	if w.plan.Batches {
+		w.settleBank()
+	}
 	w.settleXA()
 	w.readAfterRepair()
 	if !w.await(finishTimeout, w.allFinished) {
@@ -120,6 +123,9 @@ func (w *World) audit() {
 	}
 	w.auditReads(procs[0])
 	w.auditXA(procs)
+	if w.plan.Batches {
+		w.auditBank(procs)
+	}
 	for _, name := range participantNames {
 		f := w.fakes[name]
 		for _, v := range f.Violations() {

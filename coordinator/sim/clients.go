@@ -341,6 +341,9 @@ func (w *World) stateOf(participant string, id txn.TxID, number int) participant
 	if w.fakes[participant] == nil {
 		w.mu.Lock()
 		defer w.mu.Unlock()
+		if w.plan.Batches {
+			return w.bank.ledgers[participant].status(marker{id, number})
+		}
 		return w.xa[id][participant].state
 	}
 	return w.fakes[participant].State(w.branch(id, number))

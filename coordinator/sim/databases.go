@@ -88,6 +88,10 @@ func (w *World) loseCommits(name string, failover bool) {
 
 // checkDamage accepts damage only for a commit that a database has lost.
 func (w *World) checkDamage(node string, d coordinator.Damage) {
+	if slices.Contains(ledgerNames, d.Participant) {
+		w.checkLedgerDamage(node, d)
+		return
+	}
 	w.mu.Lock()
 	db := w.databases[d.Participant]
 	lost := db != nil && db.everLost[d.TxID].Number == d.Branch

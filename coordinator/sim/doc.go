@@ -16,6 +16,10 @@
 // In the other two, an application has XA resources, and its instances die or freeze at any step. Every branch must
 // follow the decision or be reported as damage, and no message may commit before its rows.
 //
+// Every seventh world is instead a bank whose transfers run in batches (R18), through a rolling upgrade and
+// database crashes. Replaying the committed transfers one by one must give the balances, the clients' results and
+// the order of the messages. TestBatchesMeetEveryFeature also restores such worlds from backups.
+//
 // Clients also run consistent reads at any node that believes that it is the leader. A successful read must
 // have seen exactly the commits up to its position, which must cover every commit that a client had learned of
 // before the read began (R16). A read may fail only with a retryable error, and it must succeed once the faults

@@ -25,6 +25,7 @@ import (
 type member struct {
 	id       string
 	disk     *clustertest.Disk
+	dir      string // replaces the disk of a member that was restored from a backup
 	initial  bool
 	process  *process // guarded by World.mu; nil while the node is down
 	starting bool     // guarded by World.mu
@@ -127,8 +128,11 @@ func (proc *process) config() node.Config {
 			ReceiptDelay: 10 * time.Millisecond, Meter: sequentialMeter{&proc.world.sequential},
 			OnDamage: func(d coordinator.Damage) { proc.world.checkDamage(m.id, d) },
 		},
-		Drivers: participants.Drivers{driverName: proc.driver(), "xa": xa.Driver{}},
+		Drivers: participants.Drivers{driverName: proc.driver(), "xa": xa.Driver{}, "ledger": bankDriver{proc: proc}, "broker": bankDriver{proc: proc, broker: true}},
 		Logger:  hclog.NewNullLogger(),
+	}
+	if m.dir != "" {
+		c.Cluster.Storage, c.Cluster.Dir = nil, m.dir
 	}
 	if m.initial {
 		c.Cluster.Bind = proc.world.initialAddress(m.id)
@@ -269,7 +273,7 @@ func (w *World) crash(proc *process) {
 	}
 	applied := proc.node.Machine.AppliedIndex()
 	proc.kill()
-	if last := proc.member.disk.Last(); applied > last {
+	if last := proc.member.disk.Last(); applied > last && proc.member.dir == "" {
 		w.violation("%s has applied entry %d, but its log on disk ends at entry %d", proc.member.id, applied, last)
 	}
 	w.exits.Go(proc.awaitEnd)
@@ -309,7 +313,10 @@ func (w *World) nextLevel(m *member) fsm.Level {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	m.starts++
-	if w.plan.Seed%4 != 1 || !m.initial || m.starts > 1+int(m.id[1])%3 {
+	if w.plan.Batches && m.initial && m.starts == 1 {
+		return fsm.LevelBatch - 1
+	}
+	if w.plan.Batches || w.plan.Seed%4 != 1 || !m.initial || m.starts > 1+int(m.id[1])%3 {
 		return fsm.Newest
 	}
 	return fsm.LevelFirst

@@ -50,6 +50,9 @@ func TestFailovers(t *testing.T) {
 	for n := range worlds {
 		p := Plan{Seed: first + uint64(n), Failovers: min(*perWorld, *failovers-n**perWorld)}
 		p.HotRows, p.Databases, p.XA = p.Seed%5 < 2, p.Seed%5 == 2, p.Seed%5 > 2
+		if p.Seed%7 == 0 {
+			p = Plan{Seed: p.Seed, Failovers: p.Failovers, Batches: true}
+		}
 		t.Run(fmt.Sprint(p.Seed), func(world *testing.T) {
 			world.Parallel()
 			if t.Failed() { // One seed is enough to reproduce a failure.
@@ -209,7 +212,7 @@ func runWorld(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {
 			t.Error(v)
 		}
 		replay := fmt.Sprintf("go test ./coordinator/sim -run TestFailovers -sim.seed=%d -sim.failovers=%d -sim.world=%d", p.Seed, p.Failovers, p.Failovers)
-		if p.Calm {
+		if p.Calm || p.RestoreIn != "" {
 			replay = fmt.Sprintf("go test ./coordinator/sim -run %s -sim.seed=%d", t.Name(), p.Seed)
 		}
 		dir := artifactDir(t, p.Seed)
@@ -292,6 +295,7 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	fmt.Fprintf(&b, "%d power cuts inside a flush of the history, %d inside a transfer of it\n", total.InFlush, total.InTransfer)
 	fmt.Fprintf(&b, "%d XA branches were to commit, and recovery committed %d\n", total.BranchesXA, total.RecoveredXA)
 	fmt.Fprintf(&b, "databases lost %d commits and got %d back\n", total.LostCommits, total.Restored)
+	fmt.Fprintf(&b, "batches: %v\n", total.Batches)
 	fmt.Fprintf(&b, "%d processes ran on a copy of a disk\n", total.Copies)
 	fmt.Fprintf(&b, "failovers by the step that they interrupted (transactions at that step):")
 	for s := range steps {

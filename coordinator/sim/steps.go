@@ -75,9 +75,12 @@ type Tally struct {
 	LostCommits, Restored int
 	// XA branches of committed transactions, and those that another instance committed.
 	BranchesXA, RecoveredXA int
+	// Batches counts how often batches met each of the events in bank.go.
+	Batches map[string]int
 }
 
 func (t *Tally) init() {
+	t.Batches = map[string]int{}
 	t.Told, t.Faults, t.Ended = map[linearizability.Answer]int{}, map[string]int{}, map[string]int{}
 }
 
@@ -100,6 +103,9 @@ func (t *Tally) Add(o Tally) {
 	}
 	for a, n := range o.Told {
 		t.Told[a] += n
+	}
+	for event, n := range o.Batches {
+		t.Batches[event] += n
 	}
 	for f, n := range o.Faults {
 		t.Faults[f] += n
@@ -177,7 +183,7 @@ func (w *World) stepOf(leader *process, tx *txn.Transaction) Step {
 	}
 	ended, owed := 0, 0
 	for i, b := range tx.Branches {
-		if b.Vote == txn.VoteReadOnly {
+		if b.Vote == txn.VoteReadOnly || b.Mode == txn.Deferred {
 			continue
 		}
 		owed++

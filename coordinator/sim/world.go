@@ -34,6 +34,11 @@ type Plan struct {
 	Databases bool
 	// XA adds an application with two XA resources.
 	XA bool
+	// Batches replaces the usual clients with a bank whose transfers run in batches. The nodes begin as the
+	// release before batches.
+	Batches bool
+	// RestoreIn is a directory. If it is set, a world with Batches ends with two restores from a backup.
+	RestoreIn string
 
 	beforeAudit func(*World) // lets a test corrupt the world to check that the audit notices
 }
@@ -70,6 +75,7 @@ type World struct {
 	network    *clustertest.Network
 	fakes      participanttest.Fakes
 	databases  map[string]*database // set once; nil without Plan.Databases
+	bank       *bank                // set once; nil without Plan.Batches
 	recorder   *linearizability.Recorder
 	clients    sync.WaitGroup
 	exits      sync.WaitGroup // goroutines that wait for processes to exit
@@ -134,6 +140,11 @@ func Run(p Plan) *World {
 		p.beforeAudit(w)
 	}
 	w.audit()
+	for n := 0; n < 2 && p.Batches && p.RestoreIn != "" && len(w.Violations()) == 0; n++ {
+		if err := w.restoreBank(); err != nil {
+			w.violation("restore: %v", err)
+		}
+	}
 	w.stopAll()
 	return w
 }
@@ -159,6 +170,9 @@ func newWorld(p Plan) *World {
 	w.Tally.init()
 	if p.Databases {
 		w.databases = newDatabases()
+	}
+	if p.Batches {
+		w.bank = newBank(w)
 	}
 	w.network.Delay(delays(p.Seed))
 	for _, name := range participantNames {
@@ -223,6 +237,9 @@ func (w *World) bootstrap() {
 	for _, proc := range w.running() {
 		w.cluster = max(w.cluster, proc.node.Machine.ClusterID()) // a follower may not know it yet
 	}
+	if w.plan.Batches {
+		w.openBank()
+	}
 }
 
 // register registers a participant, and retries until the result is definite.
@@ -246,7 +263,7 @@ func (w *World) register(name string) {
 }
 
 func putParticipant(ctx context.Context, at *process, name string) error {
-	_, err := at.node.PutParticipant(ctx, fsm.Operator{Who: "sim"}, participants.Registration{Name: name, Driver: driverName, Config: []byte("{}")})
+	_, err := at.node.PutParticipant(ctx, fsm.Operator{Who: "sim"}, participants.Registration{Name: name, Driver: driverOf(name), Config: []byte("{}")})
 	return err
 }
 
@@ -302,6 +319,10 @@ func (w *World) round() {
 	// next.
 	w.rounds++
 	w.rng = rand.New(rand.NewPCG(w.plan.Seed, w.rounds<<16))
+	if w.plan.Batches {
+		w.bankRound()
+		return
+	}
 	if w.plan.calmAndHot() {
 		w.startHotClients(0)
 		w.startRead(w.shortDelay(), nil)

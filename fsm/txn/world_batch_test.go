@@ -61,9 +61,8 @@ func (l *leader) startBatch(names []string) {
 		return true
 	})
 	w.batches++
-	id := txn.BatchID(l.clock(), w.batches)
-	if len(members) == 0 || w.cluster.Lost(id) {
-		l.runAlone(members...)
+	id := txn.BatchID(max(l.clock(), w.cluster.Restored.Until.Add(time.Millisecond)), w.batches)
+	if len(members) == 0 {
 		return
 	}
 	slices.SortFunc(members, func(a, b *drive) int { return slices.Compare(a.id[:], b.id[:]) })

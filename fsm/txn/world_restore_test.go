@@ -201,6 +201,11 @@ func (w *world) checkAfterRestore(prev, next *txn.Transaction, c txn.Command) {
 	w.stats.arbitrations++
 	w.countIfBatch(id, "an operator decides")
 	w.lost[id] = next
+	for _, member := range w.lost { // No one has observed the commit of these either.
+		if batch, _ := member.Batch(); batch == id && next.Decision() == txn.Abort {
+			w.lost[member.ID] = member.InDoubt()
+		}
+	}
 }
 
 // seen reports whether a client received the decision, or a participant committed because of it.
