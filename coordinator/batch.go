@@ -55,7 +55,10 @@ func (q *batchQueue) startBatch(formed *batching.Batch) {
 
 // newBatchID returns an unused txid of this cluster's group. mu is held.
 func (t *term) newBatchID() txn.TxID {
-	for now, cluster := t.log.Now(), t.view.Cluster(); ; {
+	cluster := t.view.Cluster()
+	// After a restore, the log could neither commit nor abort an earlier txid (R15).
+	now := max(t.log.Now(), cluster.Restored.Until.Add(time.Millisecond))
+	for {
 		if id := txn.BatchID(now, rand.Uint32()); cluster.Group.Takes(id) && t.live[id] == nil {
 			return id
 		}
