@@ -123,7 +123,7 @@ func (r resolver) checkBatchesDecided(ctx context.Context, commands []txn.Comman
 			return err
 		}
 		if !slices.ContainsFunc(u.Evidence, func(e Evidence) bool { return e.Status != participants.StatusUnknown }) {
-			return fmt.Errorf("%w: transaction %s may be a member of batch %s; decide that batch on its own, and then look at the evidence again", ErrBatchFirst, id, batch)
+			return fmt.Errorf("%w: transaction %s may be a member of batch %s; decide that batch on its own, wait until it is no longer prepared, and then look at the evidence again", ErrBatchFirst, id, batch)
 		}
 	}
 	return nil
@@ -133,12 +133,19 @@ func (r resolver) unresolvedBatch(ctx context.Context) (id txn.TxID, found bool)
 	prepared, _ := r.preparedAt(ctx, r.t.batchingParticipants())
 	for _, branches := range prepared {
 		for _, b := range branches {
-			if b.TxID.IsBatch() && r.needsOperator(b.TxID) {
+			if b.TxID.IsBatch() && (r.needsOperator(b.TxID) || r.committedByOperator(b.TxID)) {
 				return b.TxID, true
 			}
 		}
 	}
 	return id, false
+}
+
+// committedByOperator reports whether a batch was committed without its members. They have no evidence until that
+// commit is delivered.
+func (r resolver) committedByOperator(id txn.TxID) bool {
+	tx, known := r.t.view.Transaction(id)
+	return known && tx.Decision() == txn.Commit && (tx.Tombstone() || tx.Staged != tx.Decided)
 }
 
 func (r resolver) needsOperator(id txn.TxID) bool {
