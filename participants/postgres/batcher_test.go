@@ -262,7 +262,7 @@ func TestBatchNeedsStandbysAndAPreparedSlot(t *testing.T) {
 		t.Errorf("without a slot: %v", err)
 	}
 	mustCommit(t, p, first)
-	db.setStandbyNames("nobody")
+	db.setStandbyNames("absent")
 	defer db.cancelWaits()()
 	if err := p.RunBatch(callContext(t), branchOf(nil), members, participants.Pass.Clean); err == nil || !strings.Contains(err.Error(), "standby") {
 		t.Errorf("without a standby: %v", err)

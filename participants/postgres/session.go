@@ -203,7 +203,7 @@ func (b *batch) cachedName(sql string) string {
 	return name
 }
 
-// canCache reports whether the connection has cached a statement or has room for it.
+// canCache reports whether the connection has cached a statement or may still do so.
 func (b *batch) canCache(sql string) bool {
 	return len(b.s.parsed)+len(b.parsing) < maxParsed || b.s.parsed[sql] != "" || b.parsing[sql] != ""
 }
