@@ -29,6 +29,8 @@ SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm
 MESSAGES := ./cmd/internal/tests/messages
 # The long run of random DBA operations.
 DBA_RUN  = $(TEST) -count=1 -v -timeout $(TIMEOUT) ./cmd/internal/harness/banktest -dba.operations=40 -dba.resume=15s $(if $(SEED),-dba.seed=$(SEED)) $(DBA)
+# The bank with batches. It has two failovers, or 200 with DECREE_TEST_FULL.
+BATCHED_BANK = $(TEST) -count=1 -timeout $(TIMEOUT) -run BatchedBank ./cmd/internal/harness/banktest
 # This application and the tests of the web UI are separate modules, which ./... does not match.
 GOAPP   := cmd/internal/tests/orm/goapp
 # Tests of databases and clusters mostly wait, so more packages run at once than there are cores,
@@ -42,7 +44,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos bank-batches chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -56,6 +58,7 @@ unit: ## run the tests that need no server or subprocess
 test: databases ## run the quick tests, with real databases
 	@mkdir -p bin
 	$(REPORT) -postponed $(POSTPONED) $(SHORT) $(QUICK)
+	$(BATCHED_BANK)
 
 test-short: ## run the quick tests, skipping those whose databases are not installed
 	$(REPORT) $(SHORT) $(QUICK)
@@ -80,7 +83,7 @@ test-race-slow: ## run the simulations, the storage tests and both log stores wi
 
 # These packages' enumerations are cut to a fixed part in make test-race. DECREE_TEST_FULL runs all.
 whole: databases ## run the full enumerations, without the race detector
-	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cluster/... ./fsm/... ./cmd/internal/harness/banktest
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) -skip BatchedBank ./cluster/... ./fsm/... ./cmd/internal/harness/banktest
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./participants/service/providertest
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) -run DamagedNode ./coordinator/node
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cmd/internal/tests/e2e -orders 200 -failovers 5
@@ -161,6 +164,9 @@ bank: build ## move money between real databases for a minute, with a hot accoun
 
 bank-chaos: build ## move money for 200 failovers, while nodes, databases, services and links fail
 	scripts/bank.sh --faults all --failovers 200 --workers 16 --pace 10ms
+
+bank-batches: databases ## batch transfers on a hot account through 200 failovers and 100 database crashes, and replay them
+	DECREE_TEST_FULL=1 $(BATCHED_BANK) -v $(if $(SEED),-batch.seed=$(SEED))
 
 chaos: ## inject faults at every protocol step for 500 failovers, and audit the result
 	scripts/chaos.sh --failovers 500 $(CHAOS)

@@ -57,8 +57,8 @@ run() { go run ./scripts/testreport go test "$@" -json -vet=off -count=1 -timeou
 race() { CGO_ENABLED=1 run "$@" -race -exec "'$PWD/scripts/race-exec.sh'"; }
 
 # The suites of the harness test other processes, which the race detector would not see. One e2e test
-# builds its servers with it.
-suites() { run -skip "$(pattern "${tools[@]}")" "$@"; }
+# builds its servers with it. "make test" has run the batched bank.
+suites() { run -skip "$(pattern "${tools[@]}" TestBatchedBankMatchesItsReplay)" "$@"; }
 
 # The other packages run only their skipped tests.
 skipped_tests() {

@@ -24,6 +24,7 @@ step model 'every state of the Spin model'
 step mutants 'the tests catch every mutant' make mutants MUTANTS='-j 2'
 step chaos 'every fault at every protocol step, with both log stores, until 500 leaders have failed'
 step chaos-tls 'three parts of the fault matrix with raft-wal on every node, over TLS' scripts/chaos.sh --parts 3 --log-store wal --tls
+step bank-batches 'batched transfers on a hot account match their replay after 200 failovers and 100 database crashes'
 step dba 'random promotions, moves, upgrades, restores and clones of PostgreSQL, MariaDB and MySQL, under load'
 step patroni 'switchovers, failovers and stray promotions under Patroni, under load'
 step serializable 'no dependency cycle in 100,000 transactions over three databases, while nodes and databases fail'

@@ -1,0 +1,219 @@
+package banktest
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/structpb"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/faults"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/client"
+)
+
+var (
+	batchSeed      = flag.Uint64("batch.seed", rand.Uint64(), "the seed of the batched bank's transfers and faults")
+	batchFailovers = flag.Int("batch.failovers", 2, "how many leaders of the batched bank fail; at least 200 with DECREE_TEST_FULL=1")
+)
+
+const (
+	// Every transfer is between the only account of the first database and one of the customers in the second.
+	customers    = 8
+	batchClients = 16
+	// maxAmount is large enough that several percent of the transfers would overdraw an account.
+	maxAmount = balance / 6
+
+	// The version of an account counts its committed transfers. The trigger reports the state that it rejects.
+	batchSchema = `CREATE TABLE account (id int PRIMARY KEY, balance bigint NOT NULL, version bigint NOT NULL);
+INSERT INTO account SELECT generate_series(0, %d), %d, 0;
+CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN RAISE 'overdraft of %% at version %%', OLD.balance, OLD.version; END $$;
+CREATE TRIGGER overdraft BEFORE UPDATE ON account FOR EACH ROW WHEN (NEW.balance < 0) EXECUTE FUNCTION reject()`
+	// With $3, an overdraft matches no row instead of raising an error. A batch notices the two in different ways.
+	batchMove = `UPDATE account SET balance = balance + $1, version = version + 1
+WHERE id = $2 AND NOT ($3 AND balance + $1 < 0) RETURNING balance::int, version::int`
+)
+
+var batchLedgers = [2]string{ledgerA, ledgerB}
+
+// batchedBank is a bank whose statements can be batched.
+type batchedBank struct {
+	*testBank
+	servers    [2]*databases.Server
+	lastCommit atomic.Pointer[transfer]
+	rejections atomic.Int64
+}
+
+// TestBatchedBankMatchesItsReplay moves money to and from a hot account while leaders and databases fail. Each
+// fault waits until batches commit again, because a queue can suspend batching.
+func TestBatchedBankMatchesItsReplay(t *testing.T) {
+	failovers := *batchFailovers
+	if os.Getenv("DECREE_TEST_FULL") == "1" {
+		failovers = max(failovers, 200)
+	}
+	t.Logf("-batch.seed=%d", *batchSeed)
+	random := rand.New(rand.NewPCG(*batchSeed, batchClients))
+	b := startBatchedBank(t)
+	stop := b.startClients()
+	var crashes int
+	for n := range failovers {
+		if deadline, ok := t.Deadline(); ok && time.Until(deadline) < time.Minute {
+			t.Errorf("the test's timeout leaves only time for the audit after %d of %d failovers", n, failovers)
+			failovers = n
+			break
+		}
+		began := time.Now()
+		b.awaitCommit("a commit", func(*transfer) bool { return true })
+		resumed := time.Since(began)
+		b.awaitBatch()
+		t.Logf("after %d failovers, the first commit took %.1f s and the first batch %.1f s", n, resumed.Seconds(), time.Since(began).Seconds())
+		time.Sleep(time.Duration(random.IntN(200)) * time.Millisecond) // This varies the step at which the fault strikes.
+		server := b.servers[random.IntN(2)]
+		switch n % 4 {
+		case 0:
+			b.failOver(false)
+		case 1: // The new leader starts without one database.
+			b.must(server.Kill())
+			b.failOver(false)
+			b.must(server.Restart(t.Context()))
+			crashes++
+		case 2:
+			b.failOver(true)
+		case 3: // The same leader has to recover.
+			b.must(server.Kill())
+			b.must(server.Restart(t.Context()))
+			crashes++
+			b.awaitCommit("a commit", func(*transfer) bool { return true })
+			b.failOver(false)
+		}
+	}
+	for range batchClients {
+		b.awaitBatch()
+	}
+	poll.Until(t, "some overdrafts", func() bool { return b.rejections.Load() >= 10 })
+	transfers := stop()
+	t.Logf("%d failovers, %d database crashes", failovers, crashes)
+	b.audit(transfers)
+}
+
+func startBatchedBank(t *testing.T) *batchedBank {
+	b := &batchedBank{testBank: startTestBank(t, 0)}
+	for i, accounts := range []int{1, customers} {
+		b.servers[i] = databases.ForTest(t, databases.Postgres, databases.Options{})
+		name, secret := batchLedgers[i], b.Cluster.Path(batchLedgers[i]+".dsn")
+		b.must(b.servers[i].Create(t.Context(), "bank"))
+		b.must(b.servers[i].Exec(t.Context(), "bank", fmt.Sprintf(batchSchema, accounts-1, balance)))
+		b.must(os.WriteFile(secret, []byte(b.servers[i].DSN("bank")), 0o600))
+		config, err := structpb.NewStruct(map[string]any{"dsn": "file:" + secret, "catalogue": map[string]any{"move": map[string]any{
+			"sql": batchMove, "params": []any{"amount", "id", "quiet"}, "expect_rows": 1, "returns": "account", "batch": true,
+		}}})
+		b.must(err)
+		poll.Until(t, "the cluster's level to allow batches", func() bool {
+			_, err = b.Cluster.Admin.PutParticipant(t.Context(), &decreev1.Participant{Name: name, Driver: "postgres", Config: config})
+			return !errors.Is(err, client.ErrLevel)
+		})
+		b.must(err)
+	}
+	return b
+}
+
+// startClients returns a function that waits for the outcomes of the transfers in progress, and returns all transfers.
+func (b *batchedBank) startClients() (stop func() []*transfer) {
+	var mu sync.Mutex
+	var all []*transfer // guarded by mu
+	var stopped atomic.Bool
+	var clients sync.WaitGroup
+	for c := range uint64(batchClients) {
+		clients.Go(func() {
+			random := rand.New(rand.NewPCG(*batchSeed, c))
+			for n := 0; !stopped.Load() && b.t.Context().Err() == nil; n++ {
+				tr, err := b.transfer(random, fmt.Sprintf("transfer-%d-%d", c, n))
+				if err != nil {
+					if b.t.Context().Err() == nil {
+						b.t.Errorf("a transfer got no outcome: %v", err)
+					}
+					return
+				}
+				mu.Lock()
+				all = append(all, tr)
+				mu.Unlock()
+			}
+		})
+	}
+	b.t.Cleanup(clients.Wait)
+	return func() []*transfer {
+		stopped.Store(true)
+		clients.Wait()
+		return all
+	}
+}
+
+// transfer submits a random transfer, with the key or with a txid, until its outcome is final.
+func (b *batchedBank) transfer(random *rand.Rand, key string) (tr *transfer, err error) {
+	amount := (1 + random.IntN(maxAmount)) * (2*random.IntN(2) - 1)
+	tr = &transfer{accounts: [2]int{0, random.IntN(customers)}, amounts: [2]int{amount, -amount}, quiet: random.IntN(2) == 0, sent: time.Now()}
+	for _, i := range random.Perm(2) {
+		move := map[string]any{"name": "move", "args": []any{tr.amounts[i], tr.accounts[i], tr.quiet}}
+		tr.request.Branches = append(tr.request.Branches, client.JSON(batchLedgers[i], map[string]any{"statements": []any{move}}))
+	}
+	if random.IntN(2) == 0 {
+		tr.request.Key = key
+	} else if tr.request.TxID, err = client.NewTxID(); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(b.t.Context(), poll.Timeout)
+	defer cancel()
+	for final := false; !final; final = tr.request.Key == "" || !tr.result.Reason.Retry {
+		if tr.result, err = b.Cluster.Client.Submit(ctx, tr.request); err != nil {
+			return nil, err
+		}
+	}
+	tr.answered = time.Now()
+	if tr.result.Outcome == client.Committed {
+		b.lastCommit.Store(tr)
+	} else if tr.rejected() {
+		b.rejections.Add(1)
+	}
+	return tr, nil
+}
+
+// awaitCommit waits for a matching transfer that was submitted after this call.
+func (b *batchedBank) awaitCommit(what string, matches func(*transfer) bool) {
+	b.t.Helper()
+	since := time.Now()
+	poll.Until(b.t, what, func() bool {
+		tr := b.lastCommit.Load()
+		return tr != nil && tr.sent.After(since) && matches(tr)
+	})
+}
+
+func (b *batchedBank) awaitBatch() {
+	b.t.Helper()
+	b.awaitCommit("a commit in a batch", func(tr *transfer) bool {
+		tx, err := b.Cluster.Admin.Get(b.t.Context(), tr.result.TxID)
+		return err == nil && tx.GetBatch() != ""
+	})
+}
+
+// failOver kills or pauses the leader until another node leads.
+func (b *batchedBank) failOver(pause bool) {
+	inject := faults.Kill
+	if pause {
+		inject = faults.Pause
+	}
+	leader, epoch := b.awaitLeader(0, nil)
+	undo, err := inject(leader.Process)
+	b.must(err)
+	b.awaitLeader(epoch, leader)
+	b.must(undo())
+}
