@@ -119,6 +119,7 @@ func (d *drive) noteProposal(c txn.Command) {
 	case txn.CommitBatch:
 		d.recording.DecisionProposed(d.t.clock.Now())
 		failpoint("after-votes")
+		failpoint("before-batch-commit")
 	case txn.Acknowledge:
 		failpoint("before-receipts")
 	}

@@ -74,6 +74,7 @@ func (s *orphanScanner) run() {
 		return s.scan(ctx, name, min(openingDelay, s.t.cfg.OrphanGrace))
 	}
 	for pause := s.t.cfg.OrphanGrace; async.Sleep(s.t.ctx, pause); {
+		failpoint("before-orphan-scan")
 		s.closeUnregistered()
 		unreachable := s.scanByServer(participantNames(s.t.view), scan)
 		s.stopKeyedScans()
