@@ -223,7 +223,12 @@ func (c *client) lockFromOutside(l *ledger) {
 func (w *World) crashLedger(l *ledger) {
 	w.sleep(between(w.rng, 0, 100*time.Millisecond))
 	w.mu.Lock()
-	keep := max(0, len(l.wal)-w.rng.IntN(10))
+	keep := max(0, len(l.wal)-w.rng.IntN(16))
+	for i := keep; i < len(l.wal); i++ { // The hardest case keeps the prepare of a batch, but not its commit.
+		if r := l.wal[i]; r.txid.IsBatch() && r.status == participants.StatusCommitted && w.rng.IntN(2) == 0 {
+			keep = i
+		}
+	}
 	gone := l.wal[keep:]
 	l.server += w.rng.IntN(2)
 	l.crash(keep)

@@ -39,6 +39,17 @@ func (c *client) checkTransferAnswer(t *bankTransfer, r coordinator.Result) {
 	}
 }
 
+// checkBatchEnded checks that a member's own commit is not sent before that of its batch has arrived.
+func (l *ledger) checkBatchEnded(b participants.Branch) {
+	l.w.mu.Lock()
+	holder := l.locks[markerOf(b)]
+	early := holder != nil && holder.txid != b.TxID && !l.rolledBack[holder.txid]
+	l.w.mu.Unlock()
+	if early {
+		l.w.violation("the commit of %s was sent while its batch %s was prepared", b.TxID, holder.txid)
+	}
+}
+
 // publish stores a message, whose receiver must be able to find the transfer's rows.
 func (w *World) publish(b participants.Branch) {
 	n := parsePosting(b.Payload).transfer

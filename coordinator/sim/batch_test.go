@@ -1,6 +1,12 @@
 package sim
 
-import "testing"
+import (
+	"slices"
+	"testing"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
 
 var batchEvents = []string{
 	memberCommitted, memberWithKey, memberMessage, failedOnOthers, blockedPass, batchAborted, batchInherited,
@@ -9,7 +15,11 @@ var batchEvents = []string{
 
 // The test runs worlds, every other one with cluster faults, until each event has happened several times.
 func TestBatchesMeetEveryFeature(t *testing.T) {
-	const times, maxWorlds = 3, 60
+	const maxWorlds = 60
+	times := 3
+	if quick() {
+		times = 1
+	}
 	var total Tally
 	first, worlds := drawSeed(), uint64(0)
 	for _, event := range batchEvents {
@@ -23,4 +33,34 @@ func TestBatchesMeetEveryFeature(t *testing.T) {
 		}
 	}
 	t.Logf("%d worlds from seed %d: %d committed, %d aborted; %v", worlds, first, total.Committed, total.Aborted, total.Batches)
+}
+
+// The members of such a batch look like lost commits. The orphan scan sometimes commits it before the check for lost
+// commits sees them, so the test repeats the failover.
+func TestRevertedBatchIsCommittedWithoutDamage(t *testing.T) {
+	runWorld(t, Plan{Seed: drawSeed(), Nodes: 3, Failovers: 8, Calm: true, Batches: true, beforeAudit: func(w *World) {
+		l := w.bank.ledgers[ledgerNames[0]]
+		for reverted, round := 0, 0; reverted < 8 && len(w.Violations()) == 0; round++ {
+			if round == 200 {
+				w.violation("only %d batches committed", reverted)
+			}
+			w.transfer(w.leader()) // This leader may have suspended batches.
+			w.sleep(between(w.rng, electionWait, 2*electionWait))
+			w.startTransfers()
+			w.clients.Wait()
+			w.settleBank()
+			w.mu.Lock()
+			for i, r := range slices.Backward(l.wal) {
+				if r.txid.IsBatch() && r.status == participants.StatusCommitted {
+					l.server++
+					l.crash(i)
+					reverted++
+					break
+				}
+			}
+			w.mu.Unlock()
+			w.startClient(0, txn.TxID{}, (*client).readLedgers) // It makes the leader notice the failover.
+			w.settleBank()
+		}
+	}})
 }

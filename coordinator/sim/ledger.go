@@ -18,7 +18,7 @@ import (
 
 const (
 	accounts       = 3
-	openingBalance = 20
+	openingBalance = 10
 )
 
 // posting is the payload of a branch. It fails if it would overdraw the account, and returns the new balance.

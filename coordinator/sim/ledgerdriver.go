@@ -248,6 +248,7 @@ func (c ledgerConnection) runPass(ctx context.Context, s *session, members []par
 // Commit implements participants.Participant.
 func (c ledgerConnection) Commit(ctx context.Context, b participants.Branch) error {
 	c.to.checkDecision(b, txn.Commit)
+	c.checkBatchEnded(b)
 	return c.end(ctx, b, participants.StatusCommitted, txn.HeuristicAbort)
 }
 

@@ -542,6 +542,36 @@ var mutants = []mutant{
 		in:     "coordinator/internal/commitcheck Round.Answer", from: "r.Suspect = true", to: "r.Suspect = false",
 	},
 	{
+		name: "batch-commits-a-decided-member", rules: "R18", levels: "1", test: "fsm.TestBatchThatCannotCommitChangesNothing",
+		breaks: "A batch commits although one of its members has a decision of its own.",
+		in:     "fsm/txn StepBatch", from: "m.State != Preparing || ", to: "",
+	},
+	{
+		name: "batch-members-share-results", rules: "R18", levels: "12", test: "coordinator/sim.TestBatchesMeetEveryFeature",
+		breaks: "Every member of a batch gets the first member's results instead of its own.",
+		in:     "fsm/txn StepBatch", from: "c.Members[i].Results", to: "c.Members[0].Results",
+	},
+	{
+		name: "batch-rejects-a-member", rules: "R18", levels: "1", test: "coordinator/sim.TestBatchesMeetEveryFeature",
+		breaks: "A member that fails in a batch is rejected instead of running alone.",
+		in:     "coordinator batch.afterPass", from: "d.RunAlone(b.queue.databases[r.First])", to: "d.RequestAbort(txn.Reason{Code: txn.ReasonVote, Branch: 1})",
+	},
+	{
+		name: "batch-prepares-an-unclean-pass", rules: "R18", levels: "1", test: "coordinator/sim.TestBatchesMeetEveryFeature",
+		breaks: "A pass is prepared although a member failed in it or was aborted.",
+		in:     "coordinator/internal/batching Batch.AfterPass", from: "len(b.Members) == ran", to: "len(b.Members) >= max(ran-1, 1)",
+	},
+	{
+		name: "batch-is-overtaken-by-its-members", rules: "R9", levels: "1", test: "coordinator/sim.TestBatchesMeetEveryFeature",
+		breaks: "A member's commit is sent while its batch is still prepared.",
+		in:     "coordinator participantQueue.addDelivery", from: "owed.Batch = batch.ID", to: "",
+	},
+	{
+		name: "batch-members-are-judged-first", rules: "R9", levels: "1", test: "coordinator/sim.TestRevertedBatchIsCommittedWithoutDamage",
+		breaks: "The members of a batch that is prepared again after a database failover are reported as lost.",
+		in:     "coordinator participantQueue.completeBatches", from: "len(batches) == 0", to: "true",
+	},
+	{
 		name: "promotion-takes-production", rules: "R9", levels: "1", test: "TestARivalTakesOverOnlyOnEvidence",
 		breaks: "A promoted standby replaces a primary that still works.",
 		in:     "participants/sqldriver choice.weigh", from: "state == participants.PrimaryReadOnly", to: "state >= participants.PrimaryReadOnly",
