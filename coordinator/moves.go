@@ -54,14 +54,15 @@ func (c *commitChecks) branches(ids []BranchID) (all []participants.Branch) {
 	return all
 }
 
-// mayCommit returns the participant's prepared branches that have not been aborted. It takes mu.
+// mayCommit returns the participant's prepared branches that have not been aborted. A batch stands for its members,
+// which look missing while it is prepared. It takes mu.
 func (q *participantQueue) mayCommit() (decided, undecided []BranchID) {
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
 	q.unfinished.Ascend(func(id txn.TxID) bool {
 		if d := q.t.live[id]; d != nil && d.Transaction() != nil {
 			switch n := d.Transaction().Branch(q.name); {
-			case n == 0 || !d.MayCommit(n):
+			case n == 0 || !d.MayCommit(n) || q.t.batchOf(d.Transaction(), q.name) != nil:
 			case d.Decided():
 				decided = append(decided, BranchID{ID: id, Branch: n})
 			default:
@@ -80,7 +81,10 @@ func (c *commitChecks) newestCommits(db commitcheck.Database) (ids []BranchID) {
 	for range expectedPages {
 		var page []*txn.Transaction
 		page, cursor = c.state.Commits(db.Name, false, cursor)
-		ids = commitcheck.BranchesAt(db.Name, slices.DeleteFunc(page, func(tx *txn.Transaction) bool { return !db.Expects(tx) })...)
+		ids = commitcheck.BranchesAt(db.Name, slices.DeleteFunc(page, func(tx *txn.Transaction) bool {
+			_, member := tx.Batch() // See mayCommit.
+			return member || !db.Expects(tx)
+		})...)
 		if len(ids) > 0 || cursor == (txn.TxID{}) {
 			break
 		}
