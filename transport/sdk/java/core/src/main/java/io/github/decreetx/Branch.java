@@ -255,6 +255,14 @@ final class Branch {
         if (closedAllCursors && statements == null) {
             all.replaceAll(statement -> statement.startsWith("CLOSE ") ? "CLOSE ALL" : statement);
         }
+        if (statements != null && sql.prepare().get(0).startsWith("CLOSE ")) {
+            // This cursor stops the application's COMMIT between the two lists, where nothing can run now.
+            String close = sql.prepare().get(0);
+            String declare = "DECLARE" + close.substring("CLOSE".length()) + " ";
+            if (all.removeIf(statement -> statement.startsWith(declare))) {
+                all.remove(close);
+            }
+        }
         state = State.PREPARING;
         mayBePrepared = true;
         execute(all);
