@@ -89,7 +89,11 @@ func (t *term) checkPrepared(ctx context.Context, id txn.TxID, branches []txn.Br
 	var calls sync.WaitGroup
 	for i, number := range numbers {
 		q, b := t.branchAt(id, branches, number)
-		calls.Go(func() { reasons[i] = q.checkPrepared(timed, b, check) })
+		calls.Add(1)
+		t.startOnWorker(func() {
+			defer calls.Done()
+			reasons[i] = q.checkPrepared(timed, b, check)
+		})
 	}
 	calls.Wait()
 	if ctx.Err() != nil || t.ctx.Err() != nil {
@@ -102,6 +106,22 @@ func (t *term) checkPrepared(ctx context.Context, id txn.TxID, branches []txn.Br
 	}
 	return txn.Reason{}, nil
 }
+
+// startOnWorker starts f on a goroutine whose stack has already grown, if there is one. The caller must wait for f.
+func (t *term) startOnWorker(f taskFunc) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ended { // The pool may be closed.
+		go f()
+		return
+	}
+	t.workers.Start(f)
+}
+
+// taskFunc adapts a function to async.Task.
+type taskFunc func()
+
+func (f taskFunc) Run() { f() }
 
 // checkPrepared returns a reason to abort unless the check votes yes.
 func (q *participantQueue) checkPrepared(ctx context.Context, b participants.Branch, check preparedCheck) txn.Reason {
