@@ -31,7 +31,7 @@ func (p Postgres) procedureBody() string {
 }
 
 // CreateProcedure returns the statements that install [PostgresProcedure]. It runs with its caller's
-// privileges, so the grant gives nobody access to the tables.
+// privileges, so the grant gives no role access to the tables.
 func (p Postgres) CreateProcedure() []string {
 	signature := p.qualifier + PostgresProcedure + "(branch text, name_lock bigint, cluster_id text, began bigint, place text, validated boolean)"
 	return []string{

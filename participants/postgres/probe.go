@@ -75,9 +75,7 @@ func probe(ctx context.Context, r participants.Registration, required string, cf
 	s := likelyPrimary(ctx, sessions, r.Database)
 	found, err := probeSession(ctx, s, r, required, cfg, several, log)
 	if err == nil && found.badStatements == nil {
-		if err := s.installProcedure(ctx, cfg.Schema); err != nil {
-			log.Info("cannot create an optional procedure, so blocks use a slower statement", "procedure", marker.PostgresProcedure, "error", err)
-		}
+		err = s.tryInstallProcedure(ctx, cfg.Schema, log)
 	}
 	return found, err
 }

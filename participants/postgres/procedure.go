@@ -3,6 +3,9 @@ package postgres
 import (
 	"context"
 	"fmt"
+	"strings"
+
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
@@ -36,13 +39,23 @@ func (p *participant) HasProcedure(ctx context.Context) (found bool, err error) 
 	return found, nil
 }
 
-// installProcedure creates or repairs the procedure. Nothing depends on it, so it waits only briefly for
-// locks, and not at all for standbys.
-func (s *session) installProcedure(ctx context.Context, schema string) error {
+// tryInstallProcedure logs the SQL for an administrator if the role cannot install the procedure. It fails only
+// if the schema's name is invalid.
+func (s *session) tryInstallProcedure(ctx context.Context, schema string, log hclog.Logger) error {
 	sql, err := marker.NewPostgres(schema)
 	if err != nil {
 		return err
 	}
+	if err := s.installProcedure(ctx, sql); err != nil {
+		log.Info("cannot create an optional procedure that makes blocks faster; the owner of decree_branch can run the SQL",
+			"error", err, "sql", strings.Join(sql.CreateProcedure(), ";\n")+";")
+	}
+	return nil
+}
+
+// installProcedure creates or repairs the procedure. Nothing depends on it, so it waits only briefly for
+// locks, and not at all for standbys.
+func (s *session) installProcedure(ctx context.Context, sql marker.Postgres) error {
 	if a, err := s.query(ctx, sql.FindProcedure()); err != nil || len(a.rows) > 0 {
 		return err
 	}
@@ -56,6 +69,6 @@ func (s *session) installProcedure(ctx context.Context, schema string) error {
 		b.execOnce(statement)
 	}
 	b.execOnce("COMMIT")
-	_, err = sendAll(b)
+	_, err := sendAll(b)
 	return err
 }

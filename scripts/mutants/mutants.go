@@ -492,6 +492,11 @@ var mutants = []mutant{
 		in:     "participants/marker Postgres.Template", from: "isSerializable,", to: `"true",`,
 	},
 	{
+		name: "procedure-ignores-isolation", rules: "R17", levels: "1", test: "participants/postgres.TestProcedureBeginsSerializableBranches",
+		breaks: "A branch that calls the marker procedure claims to be serializable at any isolation level.",
+		in:     "participants/marker Postgres.procedureBody", from: "isSerializable,", to: `"true",`,
+	},
+	{
 		name: "read-holds-nothing-back", rules: "R16", levels: "13", test: "coordinator.TestAReadSeesExactlyTheCommitsUpToItsPosition",
 		breaks: "Commits after the position of a consistent read are sent while it takes its snapshots.",
 		in:     "coordinator/internal/delivery Scheduler.isHeld", from: "s.holds > 0", to: "s.holds < 0",

@@ -57,6 +57,7 @@ func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
 	}
 	// After a failure a transaction may still be open, so the later parts cannot run.
 	ok = ok && t.Run("Joins", func(t *testing.T) { testJoins(t, w, programs) })
+	ok = ok && t.Run("DroppedProcedure", func(t *testing.T) { testDroppedProcedure(t, w, programs) })
 	ok = ok && t.Run("ChangedRegistration", func(t *testing.T) { testChangedRegistration(t, w, programs, staging) })
 	if !*quick || billingEngine == databases.Postgres { // Orders still kills a leader on MySQL.
 		ok = ok && t.Run("LeaderKilled", func(t *testing.T) { testLeaderKills(t, w, programs) })

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/marker"
 )
 
 // The tests in this file change a participant, so each runs on all programs at once.
@@ -50,6 +52,17 @@ func testChangedRegistration(t *testing.T, w *world, programs []*program, stagin
 	moveTo(w.orders)
 	for _, p := range programs {
 		w.wantUsable(t, p)
+	}
+}
+
+// testDroppedProcedure drops the marker procedure while every program has a template that calls it.
+func testDroppedProcedure(t *testing.T, w *world, programs []*program) {
+	check(t, w.orders.server.Exec(t.Context(), orders, "DROP PROCEDURE "+marker.PostgresProcedure))
+	for _, p := range programs {
+		if p.language == "java" { // It calls the procedure at the commit, when it is too late to start again.
+			w.verify(t, p, order(w.newID()), "committed", "aborted", "database_error")
+		}
+		w.verify(t, p, order(w.newID()), "committed")
 	}
 }
 

@@ -3,6 +3,7 @@
 package orm
 
 import (
+	"flag"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -15,18 +16,18 @@ import (
 
 // springWarmUp is the number of requests to a route before it is timed. HotSpot's optimizing compiler
 // waits for up to 15,000 calls of a method.
-const springWarmUp = 20_000
+var springWarmUp = flag.Int64("warm-up", 20_000, "the number of requests that warm up each JVM in BenchmarkSpring")
 
 // BenchmarkSpring sends requests to the Spring example on decree, and to the same example on Narayana
 // or, for one database, with Spring's JpaTransactionManager. Each iteration times both for a second,
 // so a change in the machine's load affects both. The figures are medians of the iterations.
 func BenchmarkSpring(b *testing.B) {
 	jars := map[string]string{"decree": buildSpringShop(b, "decree"), "narayana": buildSpringShop(b, "narayana")}
-	for _, delay := range []time.Duration{0, 5 * time.Millisecond} {
-		b.Run(map[bool]string{true: "Local", false: "Delayed"}[delay == 0], func(b *testing.B) {
+	for _, delays := range [][]time.Duration{{0}, {time.Millisecond, 5 * time.Millisecond}} {
+		b.Run(map[bool]string{true: "Local", false: "Delayed"}[delays[0] == 0], func(b *testing.B) {
 			links := &network{t: b}
 			var config testcluster.Config
-			if delay > 0 {
+			if delays[0] > 0 {
 				config.Proxy = links.proxy
 			}
 			w := startWorld(b, databases.Postgres, config)
@@ -43,11 +44,13 @@ func BenchmarkSpring(b *testing.B) {
 				b.Run(name, func(b *testing.B) {
 					links.delay.Store(0)
 					for _, s := range []*springShop{decree, baseline} {
-						s.rate(b, path, 16, func(done int64) bool { return done < springWarmUp })
+						s.rate(b, path, 16, func(done int64) bool { return done < *springWarmUp })
 					}
-					links.delay.Store(int64(delay))
-					for _, clients := range []int{1, 64} {
-						b.Run(fmt.Sprint(clients, "Clients"), func(b *testing.B) { compareRates(b, path, clients, decree, baseline) })
+					for _, delay := range delays {
+						links.delay.Store(int64(delay))
+						for _, clients := range []int{1, 64} {
+							b.Run(fmt.Sprint(clients, "Clients/", delay), func(b *testing.B) { compareRates(b, path, clients, decree, baseline) })
+						}
 					}
 				})
 			}
