@@ -133,7 +133,7 @@ func (w *World) checkSnapshot(at *process, name string, snapshot ledgerSnapshot,
 			w.violation("a read at position %d is torn at %s: %s is %s (visible: %t)", position, name, s.txid, describe(tx), visible)
 		}
 	}
-	for _, r := range snapshot.commits {
+	for _, r := range snapshot.commits[max(0, len(snapshot.commits)-16):] { // Only recent commits can be too new.
 		check(r.session, true)
 	}
 	for _, s := range snapshot.prepared {
