@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -32,6 +33,7 @@ type driveAdmission struct {
 	branches []admittedBranch // by branch; may be shorter than the drive's branches
 	queued   bool             // a submission that has not been admitted
 	calls    []txn.Work       // the prepares whose ticket is waiting
+	identity string           // replaces the owner, if set
 }
 
 type admittedBranch struct {
@@ -154,7 +156,7 @@ func (d *drive) requestTicket(r admission.Request, branches []txn.Branch, only i
 }
 
 func (d *drive) admissionRequest() admission.Request {
-	return admission.Request{Identity: d.Owner().String(), Timeout: d.Timeout(), Deadline: d.deadline}
+	return admission.Request{Identity: cmp.Or(d.admission.identity, d.Owner().String()), Timeout: d.Timeout(), Deadline: d.deadline}
 }
 
 // checkRoom returns a BusyError if a branch that is being enlisted would be refused when its turn to prepare came
@@ -227,7 +229,8 @@ func (d *drive) admitted() {
 // transactions ahead of it may be waiting for that branch's locks.
 func (d *drive) skipQueue() {
 	for _, b := range d.admission.branches {
-		if d.admission.queued && b.ticket != nil && b.ticket.Waiting() {
+		if (d.admission.queued || d.member != nil) && b.ticket != nil && b.ticket.Waiting() {
+			d.leaveQueue() // A batch would wait for those locks too.
 			d.t.admitter.Force(b.ticket, time.Now())
 			d.admitted()
 		}

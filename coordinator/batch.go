@@ -40,13 +40,13 @@ func (q *batchQueue) startBatch(formed *batching.Batch) {
 	t, now := q.all.t, time.Now()
 	id := t.newBatchID()
 	d := newDrive(t, id, t.policy.OpenBatch(id, q.databases))
-	d.batch, d.deadline = &batch{formed, q, d}, now.Add(t.cfg.PrepareTimeout)
+	d.batch = &batch{formed, q, d}
 	d.recording.Begin(t.clock.At(now), false)
 	d.register()
 	for _, m := range formed.Members {
-		driveOf(m).releaseAdmission(now)
-		if m.Deadline.Before(d.deadline) {
-			d.deadline = m.Deadline
+		member := driveOf(m)
+		if member.releaseAdmission(now); member.deadline.After(d.deadline) {
+			d.deadline = member.deadline
 		}
 	}
 	d.requestTicket(admission.Request{Force: true}, d.Branches(), 0) // It replaces the ticket of its first member.
@@ -68,7 +68,7 @@ func (t *term) newBatchID() txn.TxID {
 // run makes passes until one is prepared or the batch is dissolved.
 func (b *batch) run() {
 	t, began := b.d.t, time.Now()
-	ctx, cancel := context.WithDeadline(t.ctx, b.d.deadline)
+	ctx, cancel := context.WithDeadline(t.ctx, b.d.prepareDeadline(began))
 	defer cancel()
 	tooSlow := time.AfterFunc(time.Until(b.Deadline), cancel)
 	defer tooSlow.Stop()
@@ -276,7 +276,7 @@ func (b *batch) dissolve() {
 	b.queue.all.run()
 }
 
-// endBatch tells the queue that a batch holds no more locks. It does nothing for other drives. mu is held.
+// endBatch tells the queue not to wait for a batch any longer. It does nothing for other drives. mu is held.
 func (d *drive) endBatch() {
 	if d.batch != nil {
 		d.batch.End(time.Now())

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/admission"
 	"github.com/decree-tx/decree/coordinator/internal/batching"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -54,8 +55,11 @@ func driveOf(m *batching.Member) *drive { return m.Owner.(*batchMember).d }
 
 // batchDatabases returns the sorted databases of a submission that may join a batch, or nil. It parses the
 // payloads, so mu must not be held.
-func (t *term) batchDatabases(branches []txn.Branch) (names []string) {
-	if log, ok := t.view.(interface{ HoldsBatches() bool }); !ok || !log.HoldsBatches() || payloadBytes(branches) > batching.MaxBytes/2 {
+func (t *term) batchDatabases(branches []txn.Branch, timeout time.Duration) (names []string) {
+	if timeout < batching.MinTimeout || payloadBytes(branches) > batching.MaxBytes/2 {
+		return nil
+	}
+	if log, ok := t.view.(interface{ HoldsBatches() bool }); !ok || !log.HoldsBatches() {
 		return nil
 	}
 	for i := range branches {
@@ -80,7 +84,7 @@ func (t *term) batchDatabases(branches []txn.Branch) (names []string) {
 }
 
 // arrive gives a new drive to the queue of its databases, if it has any.
-func (s *batchQueues) arrive(d *drive, branches []txn.Branch, databases []string) {
+func (s *batchQueues) arrive(d *drive, stage txn.Stage, databases []string) {
 	if len(databases) == 0 || slices.ContainsFunc(databases, s.t.serializable) { // A batch is not validated (R17).
 		return
 	}
@@ -96,8 +100,8 @@ func (s *batchQueues) arrive(d *drive, branches []txn.Branch, databases []string
 		q = &batchQueue{all: s, databases: databases}
 		s.queues[key] = q
 	}
-	d.member = &batchMember{queue: q, d: d, branches: branches}
-	d.member.Member = batching.Member{Owner: d.member, ID: d.id, Bytes: payloadBytes(branches), Deadline: d.deadline}
+	d.member = &batchMember{queue: q, d: d, branches: stage.Branches}
+	d.member.Member = batching.Member{Owner: d.member, ID: d.id, Bytes: payloadBytes(stage.Branches), Patience: batching.Patience(stage.Timeout)}
 	now := time.Now()
 	if q.Arrive(now); q.Suspended() {
 		if _, ok := q.suspensionLog.allow(now, suspensionLogInterval); ok {
@@ -119,7 +123,7 @@ func (d *drive) joinQueue() bool {
 func (d *drive) leaveQueue() {
 	if m := d.member; m != nil {
 		d.member = nil
-		m.queue.End(&m.Member, d.Decided(), time.Now())
+		m.queue.End(&m.Member, d.Decided() && !d.Transaction().Reason.MayRetry(), time.Now())
 		m.queue.markDue()
 	}
 }
@@ -184,5 +188,5 @@ func (d *drive) releaseAdmission(now time.Time) {
 		}
 	}
 	d.freeTickets(false)
-	d.admission.branches = nil
+	d.admission.branches, d.admission.identity = nil, admission.Readmitted
 }

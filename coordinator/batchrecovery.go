@@ -123,7 +123,7 @@ func (r resolver) checkBatchesDecided(ctx context.Context, commands []txn.Comman
 			return err
 		}
 		if !slices.ContainsFunc(u.Evidence, func(e Evidence) bool { return e.Status != participants.StatusUnknown }) {
-			return fmt.Errorf("%w: transaction %s may be a member of batch %s; decide that batch on its own, wait until it is no longer prepared, and then look at the evidence again", ErrBatchFirst, id, batch)
+			return fmt.Errorf("%w: transaction %s may be a member of batch %s; decide that batch on its own, and look at the evidence again when it is no longer prepared", ErrBatchFirst, id, batch)
 		}
 	}
 	return nil
@@ -133,7 +133,9 @@ func (r resolver) unresolvedBatch(ctx context.Context) (id txn.TxID, found bool)
 	prepared, _ := r.preparedAt(ctx, r.t.batchingParticipants())
 	for _, branches := range prepared {
 		for _, b := range branches {
-			if b.TxID.IsBatch() && (r.needsOperator(b.TxID) || r.committedByOperator(b.TxID)) {
+			// Even after an operator's commit, the members have no evidence until that is delivered.
+			tx, known := r.t.view.Transaction(b.TxID)
+			if b.TxID.IsBatch() && neverPresumed(r.t.view.Cluster(), b.TxID) && (!known || tx.Decision() != txn.Abort) {
 				return b.TxID, true
 			}
 		}

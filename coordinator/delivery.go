@@ -86,6 +86,7 @@ func (q *participantQueue) dispatchDeliveries() {
 			if n := d.Transaction().Branch(q.name); n > 0 && d.Branches()[n-1].Mode == txn.Prepared {
 				d.updateDeferred() // it dispatches only other queues, so acts stays valid
 			}
+			d.endBatch()
 			d.notifyWaiters()
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/admission"
+	"github.com/decree-tx/decree/coordinator/internal/batching"
 	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -68,6 +69,9 @@ func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool, batchAt
 	d.deadline = time.Now().Add(s.Timeout)
 	if !s.Interactive {
 		r := admission.Request{Identity: s.Owner.String(), Timeout: s.Timeout, Deadline: d.deadline}
+		if batchAt != nil { // It gives its ticket back early, so admission does not know how long it needs.
+			r.Deadline = r.Deadline.Add(-batching.Patience(s.Timeout))
+		}
 		ticket := d.requestTicket(r, s.Branches, 0)
 		if ticket.Refusal != nil {
 			busy := t.admitter.busy(ticket.Refusal)
@@ -78,7 +82,7 @@ func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool, batchAt
 	}
 	d.beginTrace(client)
 	s.Branches = d.withTrace(s.Branches)
-	t.batches.arrive(d, s.Branches, batchAt)
+	t.batches.arrive(d, s, batchAt)
 	acts := d.open(s, running)
 	d.recording.Begin(t.clock.Now(), false)
 	d.register()

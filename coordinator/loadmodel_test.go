@@ -34,6 +34,8 @@ type model struct {
 	rejects   bool          // it fails a call for which no worker is free
 	slots     chan struct{} // the prepared slots of its server
 
+	batches *batchedRow // if set, the driver opens it instead
+
 	locked     atomic.Bool
 	hung, down atomic.Bool
 	deliveries atomic.Int64 // received while it was up
@@ -154,7 +156,14 @@ type models map[string]*model
 func (models) Check([]byte) error { return nil }
 
 func (m models) Open(_ context.Context, r participants.Registration, _ hclog.Logger) (participants.Participant, error) {
+	if row := m[r.Name].batches; row != nil {
+		return row, nil
+	}
 	return m[r.Name], nil
+}
+
+func (models) Traits() participants.Traits {
+	return participants.Traits{Batches: func([]byte) bool { return true }}
 }
 
 // loadRig is a rig whose clients do not wait for each other.

@@ -75,7 +75,7 @@ func (c *Coordinator) accept(s *Submission) (accepted, error) {
 		return accepted{}, err
 	}
 	branches, payloadErr := c.verbatimBranches(t, *s)
-	payloads := payloadCheck{cmp.Or(payloadErr, t.checkPayloads(branches)), t.batchDatabases(branches)}
+	payloads := payloadCheck{cmp.Or(payloadErr, t.checkPayloads(branches)), t.batchDatabases(branches, s.Timeout)}
 	stage := txn.Stage{ID: s.ID, Branches: branches, Timeout: s.Timeout, Owner: s.Owner, Key: s.Key}
 	client := txn.NewTraceContext(s.Traceparent, s.Tracestate)
 	if s.Key != "" {

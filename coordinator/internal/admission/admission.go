@@ -38,6 +38,10 @@ type Controller struct {
 	serial    uint64
 }
 
+// Readmitted is the identity of a request that was admitted before, and gave its ticket back to wait for a batch.
+// It goes before all others. There are few such requests, because no more are admitted while they wait.
+const Readmitted = "readmitted"
+
 // Request describes the branches that a transaction wants to start.
 type Request struct {
 	Identity string        // the client; identities take turns

@@ -157,7 +157,10 @@ func (c *Controller) Next(now time.Time) *Ticket {
 // nextAt admits the ticket whose turn it is at a resource. Smaller claims do not overtake one that does not fit yet.
 func (c *Controller) nextAt(r *resource, now time.Time) *Ticket {
 	for r.waiting > 0 {
-		i := slices.IndexFunc(r.groups, func(g *group) bool { return g.waiting > 0 })
+		i := slices.IndexFunc(r.groups, func(g *group) bool { return g.waiting > 0 && g.key.identity == Readmitted })
+		if i < 0 {
+			i = slices.IndexFunc(r.groups, func(g *group) bool { return g.waiting > 0 })
+		}
 		g := r.groups[i]
 		l, _ := g.lines.Min()
 		t := l.head()

@@ -65,6 +65,11 @@ func (b *Batch) AfterPass(passes []participants.Pass, now time.Time) (next Step,
 			remove(p.Blocked, 0)
 		}
 	}
+	if len(removals) > 0 && removals[0].First != removals[len(removals)-1].First {
+		for i := range removals {
+			removals[i].First = 0 // They could deadlock with each other.
+		}
+	}
 	if blocked {
 		q.orderUntil = now.Add(orderFor)
 	} else if failed {
@@ -100,7 +105,7 @@ func (b *Batch) Dissolve(now time.Time) []*Member {
 	return b.queue.runAlone(b.Members, now)
 }
 
-// End reports that the batch holds no more locks. It is idempotent.
+// End reports that the batch holds no more locks, or that its delivery is stalled. It is idempotent.
 func (b *Batch) End(now time.Time) {
 	if !b.ended {
 		b.Prepared()

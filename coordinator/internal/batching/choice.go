@@ -1,6 +1,10 @@
 package batching
 
-import "time"
+import (
+	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
+)
 
 const (
 	// A window ends once it has covered this much busy time and this many decisions.
@@ -14,39 +18,46 @@ const (
 	intervalGrowth   = 4
 	longestBatching  = 10 * time.Minute
 	longestSuspended = 30 * time.Second
-	// A latency differs clearly from another by this factor. The load has changed if that lasts for changedWindows.
-	clearFactor    = 2
+	// A score differs clearly from another by this factor. The load has changed if that lasts for changedWindows.
+	clearFactor    = 3
 	changedWindows = 3
 )
 
 // choice decides whether to batch by measuring both ways. Batches lose if many members fail, statements are slow,
 // rows are locked from outside, or the database has idle cores, and one comparison covers all of these causes.
 //
-// The measure is the mean time from arrival to decision. It follows from the number of submissions present and the
-// rate of decisions (Little's law), and so includes those that are stuck. For a fixed number of clients, it is
-// inversely proportional to the throughput.
-//
-// Now and then, and when the load changes, one window is a trial of the other way. The faster way continues.
+// Now and then, and when the load changes, one window is a trial of the other way. The better score continues.
 type choice struct {
 	suspended bool // in the current window
 	trial     bool
 	resuming  bool // no batch has started since the last suspension
 
-	present   int
+	present   int // submissions
 	countedAt time.Time
 	window    window
 
-	recent    time.Duration // the latency in the last window that was not a trial
-	usual     time.Duration // the winner's latency at the last trial
-	unusual   int           // consecutive windows that differed clearly from that
-	interval  time.Duration
-	nextTrial time.Time
+	recent       window // the last window that was not a trial
+	usual        window // the winner of the last trial
+	unusual      int    // consecutive windows that differed clearly from that
+	backlogLimit int    // the number of submissions at which a trial without batches is given up
+	interval     time.Duration
+	nextTrial    time.Time
 }
 
 type window struct {
 	busy      time.Duration
-	waited    time.Duration // summed over the submissions
+	waited    time.Duration // summed over the submissions, including those that are stuck
 	decisions int
+}
+
+func (w window) meanPresent() float64 { return float64(w.waited) / float64(w.busy) }
+
+func (w window) rate() float64 { return float64(w.decisions) / max(w.busy, 1).Seconds() }
+
+// score is the rate divided by the mean latency, which Kleinrock calls power. Neither is enough alone: the clients
+// set the rate while decree keeps up, and the admission sets the latency when it does not.
+func (w window) score() float64 {
+	return w.rate() * float64(w.decisions) / max(w.waited, 1).Seconds()
 }
 
 func (c *choice) count(now time.Time) {
@@ -58,14 +69,15 @@ func (c *choice) count(now time.Time) {
 	c.countedAt = now
 }
 
+// arrive also ends the window. A decision would be a bad time for that, because it may be only the first of its batch.
 func (c *choice) arrive(now time.Time) {
 	c.count(now)
-	// A window ends at an arrival, because a decision may be only the first of its batch.
-	if w := c.window; w.busy >= windowTime && w.decisions >= windowDecisions {
+	switch w := c.window; {
+	case c.trial && c.suspended && c.present > c.backlogLimit:
+		c.endTrial(window{}, now)
+	case w.busy >= windowTime && w.decisions >= windowDecisions && (!c.resuming || c.present < 2):
 		c.window = window{}
-		if float64(w.waited) >= minPresent*float64(w.busy) || c.trial {
-			c.review(w.waited/time.Duration(w.decisions), now)
-		}
+		c.review(w, now)
 	}
 	c.present++
 }
@@ -84,31 +96,45 @@ func (c *choice) batchStarted(now time.Time) {
 	}
 }
 
-func (c *choice) review(latency time.Duration, now time.Time) {
-	if c.trial {
-		c.endTrial(latency, now)
-		return
-	}
-	c.recent = latency
-	if latency > c.usual*clearFactor || c.suspended && latency < c.usual/clearFactor {
-		c.unusual++
-	} else {
-		c.unusual = 0
-	}
-	if c.trial = c.unusual == changedWindows || !now.Before(c.nextTrial); c.trial {
-		c.toggle()
+func (c *choice) review(w window, now time.Time) {
+	switch concurrent := w.meanPresent() >= minPresent; {
+	case c.trial && c.suspended && !concurrent: // The load has ended, which is no reason to suspend batches.
+		c.endTrial(c.recent, now)
+	case c.trial:
+		c.endTrial(w, now)
+	case concurrent:
+		c.recent, c.backlogLimit = w, 2*max(int(w.meanPresent()), c.present)+txn.MaxMembers
+		if c.loadChanged(w) {
+			c.unusual++
+		} else {
+			c.unusual = 0
+		}
+		if c.trial = c.unusual == changedWindows || !now.Before(c.nextTrial); c.trial {
+			c.toggle()
+		}
 	}
 }
 
-func (c *choice) endTrial(latency time.Duration, now time.Time) {
-	if latency < c.recent {
-		c.interval = 0
+// loadChanged compares a window with the last trial's winner. A backlog alone lowers the score too, but must not
+// stop the batches that are working it off.
+func (c *choice) loadChanged(w window) bool {
+	worse, better := w.score() < c.usual.score()/clearFactor, w.score() > c.usual.score()*clearFactor
+	if c.suspended {
+		return worse || better
+	}
+	return worse && w.rate() < c.usual.rate()*2/3
+}
+
+func (c *choice) endTrial(trial window, now time.Time) {
+	winner, loser := c.recent, trial
+	if trial.score() > c.recent.score() {
+		winner, loser, c.interval = trial, c.recent, 0
 	} else {
 		c.toggle()
 	}
-	c.trial, c.usual, c.unusual = false, min(latency, c.recent), 0
+	c.trial, c.usual, c.unusual = false, winner, 0
 	c.interval = max(c.interval*intervalGrowth, firstInterval)
-	if max(latency, c.recent) > c.usual*clearFactor {
+	if loser.score() < winner.score()/clearFactor {
 		c.interval *= intervalGrowth
 	}
 	if c.interval = min(c.interval, longestBatching); c.suspended {

@@ -24,11 +24,12 @@ const (
 	MaxBytes = 256 << 10
 	// maxInFlight lets one batch run while the previous one is decided and delivered.
 	maxInFlight = 2
-	// A submission spends at most maxWait in the queue and maxRun in the passes of its batch. Each is also
-	// limited to one part of its remaining time, so that it can still run alone.
-	maxWait  = time.Second
-	maxRun   = 500 * time.Millisecond
-	timePart = 4
+	// The bounds of Patience.
+	minPatience = 2 * participants.BatchLockTimeout
+	maxPatience = 500 * time.Millisecond
+	timeoutPart = 4
+	// MinTimeout is the shortest timeout with which a submission can afford to wait for a batch.
+	MinTimeout = timeoutPart * minPatience
 )
 
 type state uint8
@@ -47,23 +48,23 @@ type Member struct {
 	Owner    any // for the caller
 	ID       txn.TxID
 	Bytes    int
-	Deadline time.Time
+	Patience time.Duration
 
 	state    state
 	released bool // it has been in Acts.Release
-	leaveAt  time.Time
 }
 
-func (m *Member) limit(longest time.Duration, now time.Time) time.Time {
-	return now.Add(min(longest, m.Deadline.Sub(now)/timePart))
-}
+// Patience returns how long a submission waits for a queue that does not move, and then for a clean pass. That
+// leaves it time to run alone.
+func Patience(timeout time.Duration) time.Duration { return min(timeout/timeoutPart, maxPatience) }
 
 // Queue forms the batches of one set of databases. The zero value is ready for use.
 type Queue struct {
 	waiting  []*Member
-	leaveAt  time.Time // no later than that of any waiting member
-	running  *Batch    // the batch that is not prepared yet
-	inFlight int       // batches from their start to their delivery
+	patience time.Duration // no longer than that of any waiting member
+	movedAt  time.Time     // when the waiting members last came closer to their batch
+	running  *Batch        // the batch that is not prepared yet
+	inFlight int           // batches from their start to their delivery
 
 	alone      int       // members in that state
 	aloneUntil time.Time // when they stop delaying the next batch, unless another one ends
@@ -90,19 +91,23 @@ func (q *Queue) Admit(m *Member, now time.Time) (waits bool) {
 		q.runAlone([]*Member{m}, now)
 		return false
 	}
-	m.state, m.leaveAt = waiting, m.limit(maxWait, now)
+	if len(q.waiting) == 0 {
+		q.movedAt = now
+	}
+	m.state = waiting
 	q.push(m)
 	return true
 }
 
 func (q *Queue) push(m *Member) {
-	if len(q.waiting) == 0 || m.leaveAt.Before(q.leaveAt) {
-		q.leaveAt = m.leaveAt
+	if len(q.waiting) == 0 || m.Patience < q.patience {
+		q.patience = m.Patience
 	}
 	q.waiting = append(q.waiting, m)
 }
 
-// End reports that a submission was decided, or was dropped without a decision. It is idempotent.
+// End reports that a submission needs no more prepares. decided means a commit or a final rejection, because other
+// aborts must not make a way look fast. End is idempotent.
 func (q *Queue) End(m *Member, decided bool, now time.Time) {
 	switch m.state {
 	case ended:
@@ -111,7 +116,7 @@ func (q *Queue) End(m *Member, decided bool, now time.Time) {
 		q.waiting = slices.DeleteFunc(q.waiting, func(other *Member) bool { return other == m })
 	case alone:
 		if q.alone--; now.Before(q.aloneUntil) {
-			q.aloneUntil = now.Add(participants.BatchLockTimeout)
+			q.aloneUntil, q.movedAt = now.Add(participants.BatchLockTimeout), now
 		}
 		fallthrough
 	case removed:
@@ -152,8 +157,8 @@ func (q *Queue) Next(now time.Time) (a Acts) {
 		a.Alone = q.runAlone(q.take(func(*Member) bool { return true }), now)
 	case free && len(q.waiting) > 1:
 		a.Start = q.start(now)
-	case !now.Before(q.leaveAt):
-		a.Alone = q.runAlone(q.take(func(m *Member) bool { return !now.Before(m.leaveAt) }), now)
+	case now.Sub(q.movedAt) >= q.patience:
+		a.Alone = q.runAlone(q.take(func(m *Member) bool { return now.Sub(q.movedAt) >= m.Patience }), now)
 	}
 	if len(q.waiting) == 0 {
 		return a
@@ -165,7 +170,7 @@ func (q *Queue) Next(now time.Time) (a Acts) {
 			m.released, a.Release = true, append(a.Release, m)
 		}
 	}
-	if a.WakeAt = q.leaveAt; q.awaitsAlone(now) && q.aloneUntil.Before(a.WakeAt) {
+	if a.WakeAt = q.movedAt.Add(q.patience); q.awaitsAlone(now) && q.aloneUntil.Before(a.WakeAt) {
 		a.WakeAt = q.aloneUntil
 	}
 	return a
@@ -187,7 +192,7 @@ func (q *Queue) take(wanted func(*Member) bool) (taken []*Member) {
 
 func (q *Queue) start(now time.Time) *Batch {
 	count, bytes := 0, 0
-	b := &Batch{queue: q, Deadline: now.Add(maxRun)}
+	b, patience := &Batch{queue: q}, maxPatience
 	b.Members = q.take(func(m *Member) bool {
 		count, bytes = count+1, bytes+m.Bytes
 		return count == 1 || count <= txn.MaxMembers && bytes <= MaxBytes
@@ -195,12 +200,9 @@ func (q *Queue) start(now time.Time) *Batch {
 	// Messages of one log entry are published in txid order, so that must be the order of execution.
 	slices.SortFunc(b.Members, func(a, b *Member) int { return slices.Compare(a.ID[:], b.ID[:]) })
 	for _, m := range b.Members {
-		m.state = inBatch
-		if limit := m.limit(maxRun, now); limit.Before(b.Deadline) {
-			b.Deadline = limit
-		}
+		m.state, patience = inBatch, min(patience, m.Patience)
 	}
-	q.running = b
+	b.Deadline, q.running, q.movedAt = now.Add(patience), b, now
 	q.inFlight++
 	q.choice.batchStarted(now)
 	return b
