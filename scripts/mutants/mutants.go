@@ -563,8 +563,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "batch-prepares-an-unclean-pass", rules: "R18", levels: "1", test: "coordinator/sim.TestBatchesMeetEveryFeature",
-		breaks: "A pass is prepared although a member failed in it or was aborted.",
-		in:     "coordinator/internal/batching Batch.AfterPass", from: "len(b.Members) == ran", to: "len(b.Members) >= max(ran-1, 1)",
+		breaks: "A pass is prepared although a member failed in the second database.",
+		in:     "coordinator/internal/batching Batch.AfterPass", from: "remove(p.Failed, database)", to: "if database == 0 { remove(p.Failed, 0) }",
 	},
 	{
 		name: "batch-is-overtaken-by-its-members", rules: "R9", levels: "1", test: "coordinator/sim.TestBatchesMeetEveryFeature",
