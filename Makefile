@@ -166,7 +166,7 @@ bank-chaos: build ## move money for 200 failovers, while nodes, databases, servi
 	scripts/bank.sh --faults all --failovers 200 --workers 16 --pace 10ms
 
 bank-batches: databases ## batch transfers on a hot account through 200 failovers and 100 database crashes, and replay them
-	DECREE_TEST_FULL=1 $(BATCHED_BANK) -v $(if $(SEED),-batch.seed=$(SEED))
+	DECREE_TEST_FULL=1 $(BATCHED_BANK) -v -timeout 60m $(if $(SEED),-batch.seed=$(SEED))
 
 chaos: ## inject faults at every protocol step for 500 failovers, and audit the result
 	scripts/chaos.sh --failovers 500 $(CHAOS)

@@ -110,7 +110,7 @@ func (b *batchedBank) checkRecords(commits []*transfer) {
 }
 
 // replay runs the commits one by one, in the order in which they updated the hot account. Each must return what
-// its client was told in both databases.
+// its client received from both databases.
 func (b *batchedBank) replay(commits []*transfer) (histories [2][]accountHistory) {
 	for i, accounts := range []int{1, customers} {
 		for range accounts {

@@ -197,11 +197,21 @@ func (b *batchedBank) awaitCommit(what string, matches func(*transfer) bool) {
 	})
 }
 
+// awaitBatch waits for a commit in a batch. A queue can suspend batching for half a minute, so after many other
+// commits it moves the leadership, which starts a new queue.
 func (b *batchedBank) awaitBatch() {
 	b.t.Helper()
+	alone := map[*transfer]bool{}
 	b.awaitCommit("a commit in a batch", func(tr *transfer) bool {
-		tx, err := b.Cluster.Admin.Get(b.t.Context(), tr.result.TxID)
-		return err == nil && tx.GetBatch() != ""
+		if tx, err := b.Cluster.Admin.Get(b.t.Context(), tr.result.TxID); err != nil || tx.GetBatch() != "" {
+			return err == nil
+		}
+		if alone[tr] = true; len(alone) > 4*batchClients {
+			clear(alone)
+			leader, _ := b.awaitLeader(0, nil)
+			_ = b.Cluster.Admin.TransferLeadership(b.t.Context(), b.Cluster.Others(leader)[0].Name()) // A failure only prolongs the wait.
+		}
+		return false
 	})
 }
 
