@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -101,7 +102,11 @@ func (p *participant) leadGroup(ctx context.Context, g *confirmGroup) error {
 		synchronous := false
 		for _, r := range found.rows {
 			confirmed[r.text(0)] = r.bool(1)
-			synchronous = synchronous || r.bool(1) && r.bool(2)
+			synchronous = r.bool(2)
+		}
+		if synchronous && slices.ContainsFunc(gids, func(gid string) bool { return !confirmed[gid] }) {
+			clear(confirmed) // All members check on their own, so that a no vote does not wait for the standbys.
+			return nil
 		}
 		if err == nil {
 			_, err = p.voteOnceReplicated(ctx, s, g.members[0], synchronous)
