@@ -276,7 +276,7 @@ func (b *batch) dissolve() {
 	b.queue.all.run()
 }
 
-// endBatch tells the queue not to wait for a batch any longer. It does nothing for other drives. mu is held.
+// endBatch stops the queue from waiting for a batch. It does nothing for other drives. mu is held.
 func (d *drive) endBatch() {
 	if d.batch != nil {
 		d.batch.End(time.Now())

@@ -101,7 +101,7 @@ func (s *batchQueues) arrive(d *drive, stage txn.Stage, databases []string) {
 		s.queues[key] = q
 	}
 	d.member = &batchMember{queue: q, d: d, branches: stage.Branches}
-	d.member.Member = batching.Member{Owner: d.member, ID: d.id, Bytes: payloadBytes(stage.Branches), Patience: batching.Patience(stage.Timeout)}
+	d.member.Member = batching.Member{Owner: d.member, ID: d.id, Bytes: payloadBytes(stage.Branches), MaxWait: batching.MaxWait(stage.Timeout)}
 	now := time.Now()
 	if q.Arrive(now); q.Suspended() {
 		if _, ok := q.suspensionLog.allow(now, suspensionLogInterval); ok {

@@ -70,7 +70,7 @@ func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool, batchAt
 	if !s.Interactive {
 		r := admission.Request{Identity: s.Owner.String(), Timeout: s.Timeout, Deadline: d.deadline}
 		if batchAt != nil { // It gives its ticket back early, so admission does not know how long it needs.
-			r.Deadline = r.Deadline.Add(-batching.Patience(s.Timeout))
+			r.Deadline = r.Deadline.Add(-batching.MaxWait(s.Timeout))
 		}
 		ticket := d.requestTicket(r, s.Branches, 0)
 		if ticket.Refusal != nil {

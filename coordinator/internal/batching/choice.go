@@ -14,7 +14,7 @@ const (
 	minPresent = 1.5
 	// The time between trials starts at firstInterval, and grows while they confirm the choice. A trial without
 	// batches delays the clients of a hot row, so it becomes rare.
-	firstInterval    = 2 * time.Second
+	firstInterval    = time.Second
 	intervalGrowth   = 4
 	longestBatching  = 10 * time.Minute
 	longestSuspended = 30 * time.Second
@@ -41,7 +41,7 @@ type choice struct {
 	unusual      int    // consecutive windows that differed clearly from that
 	backlogLimit int    // the number of submissions at which a trial without batches is given up
 	interval     time.Duration
-	nextTrial    time.Time
+	sinceTrial   time.Duration // counts only concurrent load
 }
 
 type window struct {
@@ -74,10 +74,10 @@ func (c *choice) arrive(now time.Time) {
 	c.count(now)
 	switch w := c.window; {
 	case c.trial && c.suspended && c.present > c.backlogLimit:
-		c.endTrial(window{}, now)
+		c.endTrial(window{})
 	case w.busy >= windowTime && w.decisions >= windowDecisions && (!c.resuming || c.present < 2):
 		c.window = window{}
-		c.review(w, now)
+		c.review(w)
 	}
 	c.present++
 }
@@ -96,12 +96,12 @@ func (c *choice) batchStarted(now time.Time) {
 	}
 }
 
-func (c *choice) review(w window, now time.Time) {
+func (c *choice) review(w window) {
 	switch concurrent := w.meanPresent() >= minPresent; {
 	case c.trial && c.suspended && !concurrent: // The load has ended, which is no reason to suspend batches.
-		c.endTrial(c.recent, now)
+		c.endTrial(c.recent)
 	case c.trial:
-		c.endTrial(w, now)
+		c.endTrial(w)
 	case concurrent:
 		c.recent, c.backlogLimit = w, 2*max(int(w.meanPresent()), c.present)+txn.MaxMembers
 		if c.loadChanged(w) {
@@ -109,7 +109,8 @@ func (c *choice) review(w window, now time.Time) {
 		} else {
 			c.unusual = 0
 		}
-		if c.trial = c.unusual == changedWindows || !now.Before(c.nextTrial); c.trial {
+		c.sinceTrial += w.busy
+		if c.trial = c.unusual == changedWindows || c.sinceTrial >= c.interval; c.trial {
 			c.toggle()
 		}
 	}
@@ -125,22 +126,22 @@ func (c *choice) loadChanged(w window) bool {
 	return worse && w.rate() < c.usual.rate()*2/3
 }
 
-func (c *choice) endTrial(trial window, now time.Time) {
-	winner, loser := c.recent, trial
+func (c *choice) endTrial(trial window) {
+	c.trial, c.unusual = false, 0
 	if trial.score() > c.recent.score() {
-		winner, loser, c.interval = trial, c.recent, 0
+		// A second trial follows soon, because a stall or an outage may have decided this one.
+		c.usual, c.interval = trial, firstInterval
 	} else {
 		c.toggle()
-	}
-	c.trial, c.usual, c.unusual = false, winner, 0
-	c.interval = max(c.interval*intervalGrowth, firstInterval)
-	if loser.score() < winner.score()/clearFactor {
-		c.interval *= intervalGrowth
+		c.usual, c.interval = c.recent, max(c.interval, firstInterval)*intervalGrowth
+		if trial.score() < c.recent.score()/clearFactor {
+			c.interval *= intervalGrowth
+		}
 	}
 	if c.interval = min(c.interval, longestBatching); c.suspended {
 		c.interval = min(c.interval, longestSuspended)
 	}
-	c.nextTrial = now.Add(c.interval)
+	c.sinceTrial = 0
 }
 
 func (c *choice) toggle() { c.suspended, c.resuming = !c.suspended, c.suspended }

@@ -24,12 +24,12 @@ const (
 	MaxBytes = 256 << 10
 	// maxInFlight lets one batch run while the previous one is decided and delivered.
 	maxInFlight = 2
-	// The bounds of Patience.
-	minPatience = 2 * participants.BatchLockTimeout
-	maxPatience = 500 * time.Millisecond
-	timeoutPart = 4
+	// The bounds of MaxWait.
+	shortestWait = 2 * participants.BatchLockTimeout
+	longestWait  = 500 * time.Millisecond
+	timeoutPart  = 4
 	// MinTimeout is the shortest timeout with which a submission can afford to wait for a batch.
-	MinTimeout = timeoutPart * minPatience
+	MinTimeout = timeoutPart * shortestWait
 )
 
 type state uint8
@@ -45,23 +45,23 @@ const (
 
 // Member is a submission that may join a batch.
 type Member struct {
-	Owner    any // for the caller
-	ID       txn.TxID
-	Bytes    int
-	Patience time.Duration
+	Owner   any // for the caller
+	ID      txn.TxID
+	Bytes   int
+	MaxWait time.Duration
 
 	state    state
 	released bool // it has been in Acts.Release
 }
 
-// Patience returns how long a submission waits for a queue that does not move, and then for a clean pass. That
+// MaxWait returns how long a submission waits for a queue that does not move, and then for a clean pass. That
 // leaves it time to run alone.
-func Patience(timeout time.Duration) time.Duration { return min(timeout/timeoutPart, maxPatience) }
+func MaxWait(timeout time.Duration) time.Duration { return min(timeout/timeoutPart, longestWait) }
 
 // Queue forms the batches of one set of databases. The zero value is ready for use.
 type Queue struct {
 	waiting  []*Member
-	patience time.Duration // no longer than that of any waiting member
+	maxWait  time.Duration // no longer than that of any waiting member
 	movedAt  time.Time     // when the waiting members last came closer to their batch
 	running  *Batch        // the batch that is not prepared yet
 	inFlight int           // batches from their start to their delivery
@@ -100,8 +100,8 @@ func (q *Queue) Admit(m *Member, now time.Time) (waits bool) {
 }
 
 func (q *Queue) push(m *Member) {
-	if len(q.waiting) == 0 || m.Patience < q.patience {
-		q.patience = m.Patience
+	if len(q.waiting) == 0 || m.MaxWait < q.maxWait {
+		q.maxWait = m.MaxWait
 	}
 	q.waiting = append(q.waiting, m)
 }
@@ -157,8 +157,8 @@ func (q *Queue) Next(now time.Time) (a Acts) {
 		a.Alone = q.runAlone(q.take(func(*Member) bool { return true }), now)
 	case free && len(q.waiting) > 1:
 		a.Start = q.start(now)
-	case now.Sub(q.movedAt) >= q.patience:
-		a.Alone = q.runAlone(q.take(func(m *Member) bool { return now.Sub(q.movedAt) >= m.Patience }), now)
+	case now.Sub(q.movedAt) >= q.maxWait:
+		a.Alone = q.runAlone(q.take(func(m *Member) bool { return now.Sub(q.movedAt) >= m.MaxWait }), now)
 	}
 	if len(q.waiting) == 0 {
 		return a
@@ -170,7 +170,7 @@ func (q *Queue) Next(now time.Time) (a Acts) {
 			m.released, a.Release = true, append(a.Release, m)
 		}
 	}
-	if a.WakeAt = q.movedAt.Add(q.patience); q.awaitsAlone(now) && q.aloneUntil.Before(a.WakeAt) {
+	if a.WakeAt = q.movedAt.Add(q.maxWait); q.awaitsAlone(now) && q.aloneUntil.Before(a.WakeAt) {
 		a.WakeAt = q.aloneUntil
 	}
 	return a
@@ -192,7 +192,7 @@ func (q *Queue) take(wanted func(*Member) bool) (taken []*Member) {
 
 func (q *Queue) start(now time.Time) *Batch {
 	count, bytes := 0, 0
-	b, patience := &Batch{queue: q}, maxPatience
+	b, maxWait := &Batch{queue: q}, longestWait
 	b.Members = q.take(func(m *Member) bool {
 		count, bytes = count+1, bytes+m.Bytes
 		return count == 1 || count <= txn.MaxMembers && bytes <= MaxBytes
@@ -200,9 +200,9 @@ func (q *Queue) start(now time.Time) *Batch {
 	// Messages of one log entry are published in txid order, so that must be the order of execution.
 	slices.SortFunc(b.Members, func(a, b *Member) int { return slices.Compare(a.ID[:], b.ID[:]) })
 	for _, m := range b.Members {
-		m.state, patience = inBatch, min(patience, m.Patience)
+		m.state, maxWait = inBatch, min(maxWait, m.MaxWait)
 	}
-	b.Deadline, q.running, q.movedAt = now.Add(patience), b, now
+	b.Deadline, q.running, q.movedAt = now.Add(maxWait), b, now
 	q.inFlight++
 	q.choice.batchStarted(now)
 	return b

@@ -21,7 +21,7 @@ func newQueue() *testQueue { return &testQueue{now: time.Unix(1e9, 0)} }
 func (q *testQueue) submit(n int) (members []*Member) {
 	for range n {
 		q.serial--
-		m := &Member{ID: txn.BatchID(0, q.serial), Bytes: 100, Patience: Patience(time.Minute)}
+		m := &Member{ID: txn.BatchID(0, q.serial), Bytes: 100, MaxWait: MaxWait(time.Minute)}
 		q.Arrive(q.now)
 		q.Admit(m, q.now)
 		members = append(members, m)
