@@ -1,11 +1,39 @@
 package delivery
 
-import "github.com/decree-tx/decree/fsm/txn"
+import (
+	"slices"
+
+	"github.com/decree-tx/decree/fsm/txn"
+)
 
 // The commit of a batch commits its members. Their own commits are needed only if the batch has no such receipt,
 // and must not be sent earlier, because their marker rows are invisible while the batch is prepared.
 
-func (s *Scheduler) addMember(e *entry) {
+// awaitsBatch also holds back aborts. An abort cannot succeed while a prepared batch has its marker row, and the log
+// does not list the members of an aborted batch. So no other abort may take the slot of a batch's retry.
+func (s *Scheduler) awaitsBatch(e *entry) bool {
+	if e.Work.Kind == txn.CommitBranch {
+		return e.Batch != txn.TxID{}
+	}
+	return len(s.abortedBatches) > 0 && !e.ID.IsBatch() && (e.failed || s.health.down())
+}
+
+// releaseAborts stops waiting for the aborts of batches that have ended or keep failing.
+func (s *Scheduler) releaseAborts() {
+	if len(s.abortedBatches) == 0 {
+		return
+	}
+	s.abortedBatches = slices.DeleteFunc(s.abortedBatches, func(e *entry) bool { return e.state == ended || e.isAside() })
+	if len(s.abortedBatches) == 0 {
+		s.recheckBlocked()
+	}
+}
+
+// trackBatches records a new delivery if it is the abort of a batch or the commit of a member.
+func (s *Scheduler) trackBatches(e *entry) {
+	if e.Work.Kind == txn.AbortBranch && e.ID.IsBatch() {
+		s.abortedBatches = append(s.abortedBatches, e)
+	}
 	if e.Batch == (txn.TxID{}) {
 		return
 	}

@@ -116,6 +116,7 @@ type Scheduler struct {
 	order                keyOrder
 	health               health
 	pace                 pace
+	abortedBatches       []*entry       // see awaitsBatch
 	awaited              []awaitedEntry // oldest first
 	outgoing             []Call         // reused by Dispatch
 	stalled, lastStalled []txn.TxID
@@ -157,7 +158,7 @@ func (s *Scheduler) Add(d Delivery, now time.Time) {
 		e = &entry{Delivery: d, serial: s.nextSerial()}
 		s.entries[d.ID] = e
 		s.order.add(e)
-		s.addMember(e)
+		s.trackBatches(e)
 		s.pace.added(d)
 		if s.AcknowledgeWithin > 0 {
 			s.awaited = append(s.awaited, awaitedEntry{e, now.Add(s.AcknowledgeWithin)})
@@ -249,6 +250,7 @@ func (s *Scheduler) Dispatch(now time.Time) Acts {
 	s.pace.setMax(s.Slots, now)
 	overdueAt := s.markOverdue(now)
 	s.stallMembers()
+	s.releaseAborts()
 	a := Acts{Calls: s.outgoing[:0], Stalled: s.stalled, WakeAt: overdueAt}
 	s.stalled, s.lastStalled = s.lastStalled[:0], s.stalled
 	for {

@@ -19,7 +19,7 @@ const (
 	Log         Reason = "log"         // the leader must learn whether a command for the transaction was logged
 	Application Reason = "application" // only the application can reach the participant
 	Prepare     Reason = "prepare"     // the branch's prepare is still in flight
-	Batch       Reason = "batch"       // the batch in which the transaction committed has not been acknowledged
+	Batch       Reason = "batch"       // a batch that may hold the branch has not been acknowledged
 	Database    Reason = "database"    // a database of the same transaction has not acknowledged the commit
 	Read        Reason = "read"        // a consistent read is opening its snapshots
 	KeyOrder    Reason = "key-order"   // an earlier commit with the same key has not ended
@@ -40,7 +40,7 @@ var gates = [...]struct {
 	{Log, func(_ *Scheduler, e *entry) bool { return e.suspended }},
 	{Application, func(s *Scheduler, _ *entry) bool { return s.AcknowledgeWithin > 0 }},
 	{Prepare, func(_ *Scheduler, e *entry) bool { return e.Preparing }},
-	{Batch, func(_ *Scheduler, e *entry) bool { return e.Batch != txn.TxID{} }},
+	{Batch, (*Scheduler).awaitsBatch},
 	{Database, func(_ *Scheduler, e *entry) bool { return e.Databases != Committed }},
 	{Read, (*Scheduler).isHeld},
 	// This gate must be last: a follower may be sent if KeyOrder is its only closed gate.
