@@ -14,15 +14,16 @@ import (
 // It can commit about 100 transactions a second alone, and 600 in batches.
 type batchedRow struct {
 	*model
+	sync    time.Duration
 	lock    chan struct{}
 	holders sync.Map
 }
 
-const rowSync, rowUpdate = 4 * time.Millisecond, 700 * time.Microsecond
+const rowUpdate = 700 * time.Microsecond
 
 func newBatchedRow() *model {
 	m := &model{database: true, workers: 14, prepare: takes(0)}
-	m.batches = &batchedRow{model: m, lock: make(chan struct{}, 1)}
+	m.batches = &batchedRow{model: m, sync: 4 * time.Millisecond, lock: make(chan struct{}, 1)}
 	return m
 }
 
@@ -41,7 +42,7 @@ func (r *batchedRow) Prepare(ctx context.Context, b participants.Branch) (partic
 		return participants.Vote{}, ctx.Err()
 	}
 	r.holders.Store(b.TxID, true)
-	time.Sleep(rowUpdate + rowSync)
+	time.Sleep(rowUpdate + r.sync)
 	return participants.Yes(), nil
 }
 
@@ -63,12 +64,12 @@ func (r *batchedRow) RunBatch(_ context.Context, b participants.Branch, members 
 		return nil
 	}
 	r.holders.Store(b.TxID, true)
-	time.Sleep(rowSync)
+	time.Sleep(r.sync)
 	return nil
 }
 
 func (r *batchedRow) Commit(_ context.Context, b participants.Branch) error {
-	time.Sleep(rowSync)
+	time.Sleep(r.sync)
 	if _, held := r.holders.LoadAndDelete(b.TxID); held {
 		<-r.lock
 	}
@@ -94,5 +95,19 @@ func TestBatchesKeepUpWithFixedArrivalRates(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// Alone, each transaction would hold the row for longer than a batch waits for a lock.
+func TestBatchesKeepUpOnASlowDisk(t *testing.T) {
+	for _, sync := range []time.Duration{15 * time.Millisecond, 30 * time.Millisecond, 60 * time.Millisecond} {
+		underLoad(t, Config{}, only(newBatchedRow), func(t *testing.T, r *loadRig) {
+			r.models["p"].batches.sync = sync
+			load := r.arrive(3000, 20*time.Second, r.order("", usualTimeout, "p"))
+			r.clients.Wait()
+			if t.Logf("sync time %s: %s", sync, load); len(load.commits) < 2600 {
+				t.Error("want all but the overdrafts to commit")
+			}
+		})
 	}
 }

@@ -21,6 +21,8 @@ type Batch struct {
 
 	queue        *Queue
 	failedPasses int
+	preparedAt   time.Time
+	queued       bool // its last pass was blocked, but no member was to blame
 	ended        bool
 }
 
@@ -57,11 +59,12 @@ func (b *Batch) AfterPass(passes []participants.Pass, now time.Time) (next Step,
 		}
 	}
 	failed, blocked := false, false
+	// A member is not to blame if it may have waited for this queue's own work.
+	blamed := q.inFlight == 1 && now.Sub(q.unlockedAt) > q.turn()/2
 	for database, p := range passes {
 		failed, blocked = failed || len(p.Failed) > 0, blocked || len(p.Blocked) > 0
 		remove(p.Failed, database)
-		// A member is not to blame if it may have waited for this queue's own work.
-		if q.inFlight == 1 && now.Sub(q.unlockedAt) > participants.BatchLockTimeout/2 {
+		if blamed {
 			remove(p.Blocked, 0)
 		}
 	}
@@ -75,12 +78,17 @@ func (b *Batch) AfterPass(passes []participants.Pass, now time.Time) (next Step,
 	} else if failed {
 		b.failedPasses++
 	}
+	if b.queued && !blocked {
+		q.choice.window.slowLock = true
+	}
+	b.queued = blocked && !blamed
 	ran := len(b.Members)
 	b.dropOthers()
 	switch {
 	case len(b.Members) == ran && !blocked: // R18: only a clean pass is prepared
+		b.preparedAt = now
 		return Prepare, nil
-	case len(b.Members) < 2, b.failedPasses == maxFailedPasses:
+	case len(b.Members) < 2, b.failedPasses == maxFailedPasses, !now.Before(b.Deadline):
 		return Dissolve, removals
 	default:
 		return Repeat, removals
@@ -111,5 +119,8 @@ func (b *Batch) End(now time.Time) {
 		b.Prepared()
 		b.ended, b.queue.unlockedAt = true, now
 		b.queue.inFlight--
+		if !b.preparedAt.IsZero() {
+			b.queue.commitTime = max(now.Sub(b.preparedAt), b.queue.commitTime*3/4)
+		}
 	}
 }

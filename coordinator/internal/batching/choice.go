@@ -48,6 +48,9 @@ type window struct {
 	busy      time.Duration
 	waited    time.Duration // summed over the submissions, including those that are stuck
 	decisions int
+	// slowLock is set if a batch has waited long for the queue's own locks. Alone, each member would wait that long,
+	// so a trial could stall the clients for seconds.
+	slowLock bool
 }
 
 func (w window) meanPresent() float64 { return float64(w.waited) / float64(w.busy) }
@@ -102,7 +105,7 @@ func (c *choice) review(w window) {
 		c.endTrial(c.recent)
 	case c.trial:
 		c.endTrial(w)
-	case concurrent:
+	case concurrent && !w.slowLock:
 		c.recent, c.backlogLimit = w, 2*max(int(w.meanPresent()), c.present)+txn.MaxMembers
 		if c.loadChanged(w) {
 			c.unusual++

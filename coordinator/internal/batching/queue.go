@@ -52,6 +52,7 @@ type Member struct {
 
 	state    state
 	released bool // it has been in Acts.Release
+	aloneAt  time.Time
 }
 
 // MaxWait returns how long a submission waits for a queue that does not move, and then for a clean pass. That
@@ -66,10 +67,11 @@ type Queue struct {
 	running  *Batch        // the batch that is not prepared yet
 	inFlight int           // batches from their start to their delivery
 
-	alone      int       // members in that state
-	aloneUntil time.Time // when they stop delaying the next batch, unless another one ends
-	unlockedAt time.Time // when a batch, or a member that ran alone, last ended
-	orderUntil time.Time // see Batch.InOrder
+	alone      int           // members in that state
+	aloneUntil time.Time     // when they stop delaying the next batch, unless another one ends
+	unlockedAt time.Time     // when a batch, or a member that ran alone, last ended
+	commitTime time.Duration // of recent batches, from the prepare to the end
+	orderUntil time.Time     // see Batch.InOrder
 	choice     choice
 }
 
@@ -115,8 +117,11 @@ func (q *Queue) End(m *Member, decided bool, now time.Time) {
 	case waiting:
 		q.waiting = slices.DeleteFunc(q.waiting, func(other *Member) bool { return other == m })
 	case alone:
+		if q.commitTime == 0 && decided { // The first batch has no better estimate.
+			q.commitTime = now.Sub(m.aloneAt)
+		}
 		if q.alone--; now.Before(q.aloneUntil) {
-			q.aloneUntil, q.movedAt = now.Add(participants.BatchLockTimeout), now
+			q.aloneUntil, q.movedAt = now.Add(q.turn()), now
 		}
 		fallthrough
 	case removed:
@@ -137,11 +142,16 @@ func (q *Queue) Suspended() bool { return q.choice.suspended != q.choice.trial }
 // behind them. They count only while they keep ending, because they may be waiting for an outside lock.
 func (q *Queue) awaitsAlone(now time.Time) bool { return q.alone > 0 && now.Before(q.aloneUntil) }
 
+// turn returns the time within which the holder of a hot row should end. It is longer on slow disks and links.
+func (q *Queue) turn() time.Duration {
+	return min(max(3*q.commitTime, participants.BatchLockTimeout), longestWait)
+}
+
 func (q *Queue) runAlone(members []*Member, now time.Time) []*Member {
 	for _, m := range members {
-		m.state = alone
+		m.state, m.aloneAt = alone, now
 		q.alone++
-		q.aloneUntil = now.Add(participants.BatchLockTimeout)
+		q.aloneUntil = now.Add(q.turn())
 	}
 	return members
 }
