@@ -30,7 +30,7 @@ func resultMessage(r coordinator.Result) *decreev1.Result {
 func fillResult(m *decreev1.Result, r coordinator.Result) {
 	t := r.Transaction
 	m.Outcome, m.Delivered, m.Replayed = decreev1.Outcome(t.Decision()), r.Delivered, r.Replayed
-	m.Reason, m.Damage = reasonWithValues(t), decreev1.Receipt(t.Damage())
+	m.Reason, m.Damage, m.Batch = reasonWithValues(t), decreev1.Receipt(t.Damage()), batchOf(t)
 	if len(r.Owed) > 0 {
 		m.Owed = &decreev1.Owed{Participants: r.Owed}
 	}

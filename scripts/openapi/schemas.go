@@ -95,7 +95,7 @@ var leftOut = []protoreflect.FullName{
 	"decree.v1.ReadResponse.damaged", "decree.v1.BranchSQL.discard", "decree.v1.BranchSQL.lock_name",
 	"decree.v1.AbortReason.values", "decree.v1.AbortReason.no_rerun", "decree.v1.BranchSQL.xid", "decree.v1.BranchSQL.adopt",
 	"decree.v1.BranchSQL.serializable", "decree.v1.Transaction.owner", "decree.v1.StatusResponse.access_file_stale",
-	"decree.v1.CommitResponse.hold_messages", "decree.v1.Transaction.batch",
+	"decree.v1.CommitResponse.hold_messages", "decree.v1.Transaction.batch", "decree.v1.Result.batch",
 }
 
 // beginResponse has a summary only when it replays a result, and has its own txid field.

@@ -50,6 +50,7 @@ var newFields = map[protoreflect.FullName]bool{
 	"decree.v1.Transaction.key":                  true,
 	"decree.v1.StatusResponse.access_file_stale": true,
 	"decree.v1.Transaction.owner":                true,
+	"decree.v1.Result.batch":                     true,
 	"decree.v1.Transaction.batch":                true,
 
 	"decree.v1.Branch.resendable":         true,

@@ -607,7 +607,9 @@ type Result struct {
 	// seen the outcome before.
 	Replayed bool `protobuf:"varint,8,opt,name=replayed,proto3" json:"replayed,omitempty"`
 	// The value that the client stored with Commit. Only committed transactions have one.
-	Value         []byte `protobuf:"bytes,9,opt,name=value,proto3" json:"value,omitempty"`
+	Value []byte `protobuf:"bytes,9,opt,name=value,proto3" json:"value,omitempty"`
+	// The txid of the batch in which the transaction committed. It is empty if it ran alone.
+	Batch         string `protobuf:"bytes,10,opt,name=batch,proto3" json:"batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -703,6 +705,13 @@ func (x *Result) GetValue() []byte {
 		return x.Value
 	}
 	return nil
+}
+
+func (x *Result) GetBatch() string {
+	if x != nil {
+		return x.Batch
+	}
+	return ""
 }
 
 // The participants that have not yet acknowledged a decision.
@@ -3055,7 +3064,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x14\n" +
 	"\x05retry\x18\x05 \x01(\bR\x05retry\x12\x16\n" +
 	"\x06values\x18\x06 \x01(\fR\x06values\x12\x19\n" +
-	"\bno_rerun\x18\a \x01(\bR\anoRerun\"\x91\x03\n" +
+	"\bno_rerun\x18\a \x01(\bR\anoRerun\"\xa7\x03\n" +
 	"\x06Result\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12,\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2\x12.decree.v1.OutcomeR\aoutcome\x12\x1c\n" +
@@ -3065,7 +3074,9 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x04owed\x18\x06 \x01(\v2\x0f.decree.v1.OwedR\x04owed\x128\n" +
 	"\aresults\x18\a \x03(\v2\x1e.decree.v1.Result.ResultsEntryR\aresults\x12\x1a\n" +
 	"\breplayed\x18\b \x01(\bR\breplayed\x12\x14\n" +
-	"\x05value\x18\t \x01(\fR\x05value\x1a:\n" +
+	"\x05value\x18\t \x01(\fR\x05value\x12\x14\n" +
+	"\x05batch\x18\n" +
+	" \x01(\tR\x05batch\x1a:\n" +
 	"\fResultsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"*\n" +
