@@ -21,6 +21,9 @@ const (
 	// A score differs clearly from another by this factor. The load has changed if that lasts for changedWindows.
 	clearFactor    = 3
 	changedWindows = 3
+	// Batches use few connections, so a trial without them may first have to open more. It gets a second window
+	// unless it was slower by this factor.
+	coldFactor = 5
 )
 
 // choice decides whether to batch by measuring both ways. Batches lose if many members fail, statements are slow,
@@ -30,6 +33,7 @@ const (
 type choice struct {
 	suspended bool // in the current window
 	trial     bool
+	extended  bool // the trial is in its second window
 	resuming  bool // no batch has started since the last suspension
 
 	present   int // submissions
@@ -103,6 +107,8 @@ func (c *choice) review(w window) {
 	switch concurrent := w.meanPresent() >= minPresent; {
 	case c.trial && c.suspended && !concurrent: // The load has ended, which is no reason to suspend batches.
 		c.endTrial(c.recent)
+	case c.trial && c.suspended && !c.extended && w.score() <= c.recent.score() && w.rate() > c.recent.rate()/coldFactor:
+		c.extended = true
 	case c.trial:
 		c.endTrial(w)
 	case concurrent && !w.slowLock:
@@ -130,7 +136,7 @@ func (c *choice) loadChanged(w window) bool {
 }
 
 func (c *choice) endTrial(trial window) {
-	c.trial, c.unusual = false, 0
+	c.trial, c.extended, c.unusual = false, false, 0
 	if trial.score() > c.recent.score() {
 		// A second trial follows soon, because a stall or an outage may have decided this one.
 		c.usual, c.interval = trial, firstInterval
