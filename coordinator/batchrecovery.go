@@ -143,13 +143,6 @@ func (r resolver) unresolvedBatch(ctx context.Context) (id txn.TxID, found bool)
 	return id, false
 }
 
-// committedByOperator reports whether a batch was committed without its members. They have no evidence until that
-// commit is delivered.
-func (r resolver) committedByOperator(id txn.TxID) bool {
-	tx, known := r.t.view.Transaction(id)
-	return known && tx.Decision() == txn.Commit && (tx.Tombstone() || tx.Staged != tx.Decided)
-}
-
 func (r resolver) needsOperator(id txn.TxID) bool {
 	if tx, known := r.t.view.Transaction(id); known {
 		return r.t.view.Cluster().Held(tx)
