@@ -88,9 +88,10 @@ func TestStepsAreTheFailpoints(t *testing.T) {
 		}
 	}
 	here := names(allSteps(), func(s step) string { return s.name })
+	here = append(here, "before-batch-commit", "before-orphan-scan") // The end-to-end tests of batches use these.
 	slices.Sort(here)
 	slices.Sort(there)
-	if !slices.Equal(here, there) {
+	if there = slices.Compact(there); !slices.Equal(here, there) {
 		t.Errorf("the matrix has the steps %v, the code has the failpoints %v", here, there)
 	}
 }
