@@ -59,9 +59,8 @@ func testChangedRegistration(t *testing.T, w *world, programs []*program, stagin
 func testDroppedProcedure(t *testing.T, w *world, programs []*program) {
 	check(t, w.orders.server.Exec(t.Context(), orders, "DROP PROCEDURE "+marker.PostgresProcedure))
 	for _, p := range programs {
-		if p.language == "java" { // It calls the procedure at the commit, when it is too late to start again.
-			w.verify(t, p, order(w.newID()), "committed", "aborted", "database_error")
-		}
+		// A library starts again by itself only if the block began without waiting for decree.
+		w.verify(t, p, order(w.newID()), "committed", "aborted", "database_error")
 		w.verify(t, p, order(w.newID()), "committed")
 	}
 }
