@@ -20,8 +20,8 @@ type Batcher interface {
 	// meanwhile. If decide returns false, RunBatch rolls back and leaves no record of the batch or its members, so
 	// it can be called again for the same batch.
 	//
-	// decide returns true only for a clean pass. RunBatch then prepares the batch, and a nil error is a yes
-	// vote. The prepared branch includes each member's proof of commit, so the prepare fails if a member is
+	// decide returns true only for a clean pass. RunBatch then prepares the batch, and a nil error is
+	// a yes vote. The prepared branch includes each member's proof of commit, so the prepare fails if a member is
 	// already running, prepared, committed, aborted or expired. Until the batch has ended, Prepare, Commit and
 	// Abort of a member wait or return an error that is not a [Heuristic].
 	RunBatch(ctx context.Context, batch Branch, members []Branch, decide func(Pass) bool) error

@@ -59,7 +59,7 @@ func testChangedRegistration(t *testing.T, w *world, programs []*program, stagin
 func testDroppedProcedure(t *testing.T, w *world, programs []*program) {
 	check(t, w.orders.server.Exec(t.Context(), orders, "DROP PROCEDURE "+marker.PostgresProcedure))
 	for _, p := range programs {
-		// A library starts again by itself only if the block began without waiting for decree.
+		// A library starts again automatically only if the block began without waiting for decree.
 		w.verify(t, p, order(w.newID()), "committed", "aborted", "database_error")
 		w.verify(t, p, order(w.newID()), "committed")
 	}
