@@ -14,14 +14,18 @@ import (
 // configuration also cannot change before there is a leader. So if Peers differs from the addresses that the
 // founders agreed on, a node still advertises its original address, and translates the others' when it dials.
 
-// useOriginalAddress makes this node advertise the address that the founders agreed on. Call it before the
+// useOriginalAddress makes this node advertise the address with which it joined the cluster. Call it before the
 // mux accepts connections.
 func (n *Node) useOriginalAddress() {
-	founders := n.disk.identity().Founders
-	self, ok := n.cfg.self()
-	i := slices.IndexFunc(founders, func(f founder) bool { return f.ID == n.cfg.ID })
-	if ok && self.RaftAddress != "" && i >= 0 && len(founders) > 1 {
-		n.mux.advertise = address(founders[i].RaftAddress)
+	me := n.disk.identity()
+	var original string
+	if i := slices.IndexFunc(me.Founders, func(f founder) bool { return f.ID == me.ID }); i >= 0 && len(me.Founders) > 1 {
+		original = me.Founders[i].RaftAddress
+	} else if me.Phase == phaseMember {
+		original = n.roster.get().Address
+	}
+	if self, ok := n.cfg.self(); ok && self.RaftAddress != "" && original != "" {
+		n.mux.advertise = address(original)
 	}
 }
 
@@ -70,6 +74,9 @@ func (n *Node) connect(ctx context.Context, p Peer, next protocol) (*muxConn, in
 func (n *Node) dialRaft(ctx context.Context, p Peer) (net.Conn, error) {
 	if n.startedRaft() == nil {
 		return nil, errNotRunning
+	}
+	if n.behindAdmission() {
+		return nil, errBehindAdmission
 	}
 	conn, _, err := n.connect(ctx, p, protocolRaft)
 	if err != nil {

@@ -53,7 +53,7 @@ var validID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]*$`)
 
 // Peer identifies a node to the other nodes.
 type Peer struct {
-	ID          string // unique, and not reused with another disk; see [ErrEmptyDisk]
+	ID          string // unique in the cluster
 	RaftAddress string // host:port that the others dial
 }
 
@@ -68,9 +68,16 @@ type Config struct {
 	LogStore   LogStore // log format in Dir; default: the existing format, or BoltDB in an empty directory
 
 	// Peers lists the initial members, including this node, and must be the same on every node. After a
-	// node's first start, it is used only to find members whose addresses have changed. A node without Peers
-	// waits until a leader admits it (AddNode). In a single-node cluster the address may be empty.
+	// node's first start, it is used only to find members whose addresses have changed. An empty node without
+	// Peers, or whose peers already form a cluster, waits until a leader admits it (AddNode). In a single-node
+	// cluster the address may be empty.
 	Peers []Peer
+	// AutoAdmit makes such a node ask the leader of its Peers to admit it, and makes this node grant those requests
+	// while it is the leader. A removed node then erases its data at its next start, and asks too.
+	AutoAdmit bool
+	// OnWaiting, if set, is called by Open's goroutine, possibly several times, once it is clear that the node must
+	// wait to be admitted.
+	OnWaiting func()
 
 	// Level is the newest log format that this node's state machine can read, or 0 if the format is not
 	// versioned. It is reported to the other nodes. LevelInUse, if set, returns the format that the cluster
@@ -155,6 +162,9 @@ func (c Config) withDefaults() Config {
 			os.Exit(1)
 		}
 	}
+	if c.OnWaiting == nil {
+		c.OnWaiting = func() {}
+	}
 	if c.OnLogWrite == nil {
 		c.OnLogWrite = func(time.Duration) {}
 	}
@@ -165,6 +175,10 @@ func (c Config) withDefaults() Config {
 		}
 	}
 	return c
+}
+
+func (c Config) otherPeers() []Peer {
+	return slices.DeleteFunc(slices.Clone(c.Peers), func(p Peer) bool { return p.ID == c.ID })
 }
 
 // Validate returns all errors in the configuration, joined. It accepts zero values that have a default.

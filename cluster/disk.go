@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sync"
@@ -26,26 +27,16 @@ func openDisk(cfg Config) (*disk, error) {
 	if err := cfg.Storage.Sync(); err != nil {
 		return nil, err
 	}
-	found, err := cfg.Storage.Inspect()
+	me, err := inspect(cfg.Storage, cfg.ID)
 	if err != nil {
-		return nil, err
-	}
-	location, isNew := cfg.Storage.String(), found.Identity == nil
-	var me identity
-	if !isNew {
-		if me, err = parseIdentity(found.Identity, location, cfg.ID); err != nil {
-			return nil, err
-		}
-	}
-	if err := mayOpen(me, found, location); err != nil {
 		return nil, err
 	}
 	store, err := cfg.Storage.Open(cfg.Logger)
 	if err != nil {
 		return nil, err
 	}
-	d := &disk{name: location, store: store, snapshots: store.Snapshots(), me: me}
-	if err := d.prepare(cfg, isNew); err != nil {
+	d := &disk{name: cfg.Storage.String(), store: store, snapshots: store.Snapshots(), me: me}
+	if err := d.prepare(cfg, me.Phase == ""); err != nil {
 		return nil, errors.Join(err, store.Close())
 	}
 	return d, nil
@@ -55,17 +46,21 @@ func openDisk(cfg Config) (*disk, error) {
 // returns the disk's phase, or "" if the directory was never used. Its errors are those of Open, including
 // [ErrDirInUse].
 func InspectDir(dir, id string, log LogStore) (phase string, err error) {
-	found, err := storage.NewDir(dir, log).Inspect()
-	if err != nil || found.Identity == nil && !found.Used {
-		return "", err
-	}
-	var me identity
+	me, err := inspect(storage.NewDir(dir, log), id)
+	return string(me.Phase), err
+}
+
+// inspect checks a node's storage, and returns its identity, which is zero if it was never used.
+func inspect(s Storage, id string) (me identity, err error) {
+	found, unreadable := s.Inspect()
 	if found.Identity != nil {
-		if me, err = parseIdentity(found.Identity, dir, id); err != nil {
-			return "", err
-		}
+		me, err = parseIdentity(found.Identity, s.String(), id)
 	}
-	return string(me.Phase), mayOpen(me, found, dir)
+	// A removed node's files may be incomplete, because it crashed while it erased them.
+	if err = cmp.Or(unreadable, err); err != nil && me.Phase != phaseRemoved {
+		return identity{}, err
+	}
+	return me, mayOpen(me, found, s.String())
 }
 
 // mayOpen checks that the identity matches the log. It runs before anything is opened for writing, because a

@@ -39,6 +39,9 @@ var (
 	ErrNotInvited = errors.New("this node is not a member of the cluster")
 	// ErrRemoved means that the node was removed from its cluster. A running node passes it to Config.Exit.
 	ErrRemoved = errors.New("the node was removed from the cluster")
+	// ErrRemovedWhileRunning is an ErrRemoved for a process that has served as a member. With Config.AutoAdmit, an
+	// automatic restart would undo that removal.
+	ErrRemovedWhileRunning = fmt.Errorf("%w", ErrRemoved)
 )
 
 // ErrCommitConflict is passed to Config.Exit if a leader's log contradicts an entry that this node knows to be

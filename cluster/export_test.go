@@ -52,7 +52,7 @@ func NewTransport(network Network, address string, o TransportOptions) (t raft.T
 // Receive runs the transport's rpcFilter, if it has one, until ctx is done.
 func Receive(ctx context.Context, t raft.Transport, r *raft.Raft, log raft.LogStore, snapshots raft.SnapshotStore) {
 	if own, ok := t.(transport); ok {
-		newRPCFilter(r, log, snapshots, own, &commitGuard{stop: func(err error) { panic(err) }}).run(ctx)
+		newRPCFilter(r, log, snapshots, own, &commitGuard{stop: func(err error) { panic(err) }}, func(any) error { return nil }).run(ctx)
 	}
 }
 

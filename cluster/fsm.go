@@ -25,6 +25,7 @@ type fsmObserver struct {
 	mu        sync.Mutex
 	committed raft.Configuration // guarded by mu
 	index     uint64             // guarded by mu: the log index of committed
+	listed    uint64             // guarded by mu: the index of the last committed configuration with this node
 }
 
 func newFSMObserver(inner raft.FSM, d *disk, r *roster, g *commitGuard, onSnapshot func()) *fsmObserver {
@@ -114,12 +115,26 @@ func (s *fsmObserver) setCommitted(c raft.Configuration, index uint64) {
 	defer s.mu.Unlock()
 	if index > s.index {
 		s.committed, s.index = c, index
+		if lists(c, s.disk.identity().ID) {
+			s.listed = index
+		}
 	}
+}
+
+// listedSince reports whether a committed configuration at or after an index has included this node.
+func (s *fsmObserver) listedSince(index uint64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.listed >= index
 }
 
 // committedHas reports whether a node is in the committed configuration.
 func (s *fsmObserver) committedHas(id string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.ContainsFunc(s.committed.Servers, func(m raft.Server) bool { return string(m.ID) == id })
+	return lists(s.committed, id)
+}
+
+func lists(c raft.Configuration, id string) bool {
+	return slices.ContainsFunc(c.Servers, func(m raft.Server) bool { return string(m.ID) == id })
 }

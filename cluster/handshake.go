@@ -20,7 +20,7 @@ type hello struct {
 	From    string          `json:"from"`
 	To      string          `json:"to"` // the node that the sender expects at the other end
 	Cluster clusterIdentity `json:"cluster"`
-	// Disks has the sender's own directory, and those that it knows of the current members.
+	// Disks has the sender's own directory, and those that it knows of the current members and of recent admissions.
 	Disks map[string]memberDisk `json:"disks"`
 	// Process is a random ID that changes with each start. It is empty for a legacy peer.
 	Process string `json:"process"`
@@ -49,8 +49,9 @@ func (n *Node) hello(to string) *hello {
 	known := n.roster.get()
 	h := &hello{
 		From: n.cfg.ID, To: to, Cluster: known.Cluster, Process: n.processes.self,
-		Disks: map[string]memberDisk{n.cfg.ID: known.Disks[n.cfg.ID]},
+		Disks: known.recentAdmissions(),
 	}
+	h.Disks[n.cfg.ID] = known.Disks[n.cfg.ID]
 	for _, m := range n.Status().Members {
 		if d, ok := known.Disks[m.ID]; ok {
 			h.Disks[m.ID] = d
@@ -69,6 +70,9 @@ func (n *Node) handshake(ctx context.Context, p Peer, at string, next protocol) 
 	q.Hello, q.Next = n.hello(p.ID), next
 	if n.isLeader() {
 		q.Hello.Terms = n.guard.terms()
+	}
+	if next == protocolRaft {
+		conn.sent = q.Hello
 	}
 	a, err := exchange(ctx, conn, q)
 	if err == nil {
@@ -99,6 +103,9 @@ func (n *Node) checkResponse(ctx context.Context, conn *muxConn, p Peer, next pr
 	}
 	if err := n.verify(ctx, conn, p.ID, peer); err != nil {
 		return fmt.Errorf("%w: %w", ErrWrongNode, err)
+	}
+	if later := peer.Disks[n.cfg.ID]; a.Leader && later.Admitted > n.admittedAt() && later.Incarnation != n.disk.identity().Incarnation {
+		return fmt.Errorf("%w: %w", errRefused, errReplaced)
 	}
 	if next == protocolRaft && peer.disk().Admitted > n.Status().LastIndex {
 		// In this node's outdated configuration, the ID still stands for an earlier directory. The new one
@@ -153,18 +160,28 @@ func (n *Node) verify(ctx context.Context, conn *muxConn, want string, peer *hel
 	n.roster.update(func(s *rosterState) {
 		s.Upgraded[peer.From] = !peer.isLegacy()
 		if proven {
-			s.learn(n.cfg.ID, peer)
+			s.learn(n.cfg.ID, peer.Disks)
 		}
 	})
-	n.disconnectReplaced()
+	n.disconnectOutdated()
 	return nil
 }
 
-// disconnectReplaced closes the connections of directories that have been replaced since their handshake.
-func (n *Node) disconnectReplaced() {
-	disks := n.roster.get().Disks
-	n.mux.closeWhere(func(peer *hello) bool {
-		current, ok := disks[peer.From]
+// disconnectOutdated closes the connections of directories that have been replaced since their handshake.
+//
+// It also closes the outgoing Raft connections whose handshake predates an admission. A follower therefore learns of
+// a new directory before it receives the entry that gives it a vote, and never counts the former one instead.
+func (n *Node) disconnectOutdated() {
+	known := n.roster.get()
+	admissions := known.recentAdmissions()
+	n.mux.closeConns(func(c *muxConn) bool {
+		peer := c.peer.Load()
+		for id, d := range admissions {
+			if c.sent != nil && max(c.sent.Disks[id].Admitted, peer.Disks[id].Admitted) < d.Admitted {
+				return true
+			}
+		}
+		current, ok := known.Disks[peer.From]
 		return ok && len(peer.Disks) > 0 && !peer.disk().mayFollow(current)
 	})
 }

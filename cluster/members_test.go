@@ -164,38 +164,6 @@ func TestAddNodeRejectsInvalidRequests(t *testing.T) {
 	})
 }
 
-// n4 was a member and comes back with an empty disk. It does not start, and cannot be added until it is
-// removed.
-func TestAddNodeRefusesAKnownIDWithAnEmptyDisk(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T) {
-		c, js := threeNodes(t)
-		addNode(t, c, "n4")
-		c.Crash("n4")
-		c.Wipe("n4")
-		ctx, cancel := context.WithCancel(context.Background())
-		defer cancel()
-		var wg sync.WaitGroup
-		wg.Go(func() { c.OpenContext(ctx, "n4") })
-		time.Sleep(time.Second)
-		leader := c.WaitLeader()
-		if err := leader.AddNode(within(t, time.Minute), peer("n4")); !errors.Is(err, cluster.ErrEmptyDisk) {
-			t.Fatalf("got %v, want ErrEmptyDisk", err)
-		}
-		if c.Node("n4") != nil {
-			t.Fatal("n4 runs with an empty disk")
-		}
-		if err := leader.RemoveNode(within(t, time.Minute), "n4"); err != nil {
-			t.Fatal(err)
-		}
-		if err := leader.AddNode(within(t, time.Minute), peer("n4")); err != nil {
-			t.Fatal(err)
-		}
-		wg.Wait()
-		c.Apply([]byte("a"))
-		poll.Until(t, "n4 follows", func() bool { return js.of("n4").has("a") })
-	})
-}
-
 // A member of another cluster is not empty: it has that cluster's log and votes.
 func TestAddNodeRefusesAnotherClustersNode(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {

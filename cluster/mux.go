@@ -138,10 +138,15 @@ func (m *mux) dial(ctx context.Context, to string) (*muxConn, error) {
 
 // closeWhere closes the connections whose peers match.
 func (m *mux) closeWhere(match func(peer *hello) bool) {
+	m.closeConns(func(c *muxConn) bool { return match(c.peer.Load()) })
+}
+
+// closeConns closes the matching connections among those whose peer is known.
+func (m *mux) closeConns(match func(*muxConn) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for c := range m.conns {
-		if peer := c.peer.Load(); peer != nil && match(peer) {
+		if c.peer.Load() != nil && match(c) {
 			delete(m.conns, c)
 			c.Conn.Close()
 		}
@@ -189,6 +194,7 @@ type muxConn struct {
 	net.Conn
 	mux    *mux
 	peer   atomic.Pointer[hello] // nil until the other end is known
+	sent   *hello                // this node's hello on an outgoing Raft connection; set before peer
 	unread []byte                // bytes that Read returns first; owned by the reader
 }
 

@@ -41,8 +41,9 @@ type Node struct {
 	transfers      *transferWatch
 	changes        leaderChanges
 	terms          *terms
-	membershipLock chan struct{} // held during a membership change
-	admitted       chan struct{} // closed when a leader has admitted this empty node
+	membershipLock chan struct{}   // held during a membership change
+	admitted       context.Context // done once a leader has admitted this empty node
+	markAdmitted   context.CancelFunc
 
 	ctx    context.Context // canceled when the node closes or exits
 	cancel context.CancelFunc
@@ -50,6 +51,7 @@ type Node struct {
 
 	reconfiguring    sync.Mutex                // held while Raft's configuration is read and written back
 	receivingHistory atomic.Bool               // a history transfer is in progress
+	seeking          atomic.Bool               // seekAdmission has started
 	lastRefusal      atomic.Pointer[time.Time] // see logRefusal
 
 	mu        sync.Mutex
@@ -70,13 +72,13 @@ type testHooks struct {
 // Open starts a node and returns once the node may take part in Raft.
 //
 // A node that is already a member starts without contacting its peers. On its first start, a node waits for
-// every configured peer to respond or, if it has no peers, for a leader to admit it. ctx limits that wait.
-// Meanwhile the node reports its identity, but does not vote or store entries, because its empty disk may
-// have replaced one that voted (R15).
+// every configured peer to respond or, if it has no peers or they already form a cluster, for a leader to admit it.
+// ctx limits that wait. Meanwhile the node reports its identity, but does not vote or store entries, because
+// its empty disk may have replaced one that voted (R15).
 //
 // Callers can test for [ErrForeignDir], [ErrCorruptDir], [ErrDirInUse], [ErrLogStore], [ErrDataLost],
-// [ErrEmptyDisk], [ErrPeersDiffer], [ErrNotInvited], [ErrRemoved] and the context's error. After an error
-// nothing is left running.
+// [ErrPeersDiffer], [ErrRemoved] and the context's error, which comes with [ErrEmptyDisk] or [ErrNotInvited] if the
+// node was waiting to be admitted. After an error nothing is left running.
 func Open(ctx context.Context, cfg Config) (*Node, error) { return open(ctx, cfg, testHooks{}) }
 
 func open(ctx context.Context, cfg Config, s testHooks) (*Node, error) {
@@ -86,9 +88,10 @@ func open(ctx context.Context, cfg Config, s testHooks) (*Node, error) {
 	}
 	n := &Node{
 		cfg: cfg, log: cfg.Logger,
-		membershipLock: make(chan struct{}, 1), admitted: make(chan struct{}), closeDone: make(chan struct{}),
+		membershipLock: make(chan struct{}, 1), closeDone: make(chan struct{}),
 	}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
+	n.admitted, n.markAdmitted = context.WithCancel(context.Background())
 	n.barriers.do, n.readiness.do = n.runBarrier, n.checkReady
 	n.terms = newTerms(n)
 	n.transfers = n.newTransferWatch()
@@ -102,7 +105,7 @@ func open(ctx context.Context, cfg Config, s testHooks) (*Node, error) {
 // start opens the disk and the listener, waits until the node may join, and starts Raft.
 func (n *Node) start(ctx context.Context, s testHooks) error {
 	var err error
-	if n.disk, err = openDisk(n.cfg); err != nil {
+	if n.disk, err = n.openOrEraseDisk(ctx); err != nil {
 		return err
 	}
 	if n.cfg.History != nil {
@@ -134,6 +137,7 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 	}
 	n.work.Go(n.changes.watch(n))
 	n.work.Go(n.watchRemoval)
+	n.seekAdmission()
 	n.work.Go(n.watchProcesses)
 	n.work.Go(n.snapshotWhenDue)
 	n.work.Go(n.runElectionTimer)
@@ -174,7 +178,7 @@ func (n *Node) startRaft(s testHooks) error {
 	n.mu.Lock()
 	n.raft = r
 	n.mu.Unlock()
-	filter := newRPCFilter(r, logs, n.disk.snapshots, n.trans, n.guard)
+	filter := newRPCFilter(r, logs, n.disk.snapshots, n.trans, n.guard, n.checkAdmission)
 	n.mux.wg.Go(func() { filter.run(n.mux.ctx) })
 	return nil
 }
@@ -232,7 +236,7 @@ func (n *Node) checkAddress() error {
 	members := n.Status().Members
 	for _, m := range members {
 		if m.ID == n.cfg.ID && m.RaftAddress != string(n.mux.advertise) && len(members) > 1 {
-			return fmt.Errorf("the cluster has node %s at %s, but the node advertises %s: use the original address, or remove the node and add one with a new id",
+			return fmt.Errorf("the cluster has node %s at %s, but the node advertises %s: use the original address, or empty its data directory and add it again",
 				m.ID, m.RaftAddress, n.mux.advertise)
 		}
 	}

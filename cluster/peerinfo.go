@@ -28,6 +28,8 @@ type infoRequest struct {
 	Incarnation string `json:"incarnation"` // of the sender's disk
 	// Admit asks the node to join the sender's cluster. The node refuses unless it has the named disk.
 	Admit *admission `json:"admit,omitempty"`
+	// JoinAt asks the leader to admit the sender, which advertises this address.
+	JoinAt string `json:"join_at,omitempty"`
 	// Hello makes the request a handshake between members, after which the connection carries Next.
 	Hello *hello   `json:"hello,omitempty"`
 	Next  protocol `json:"next,omitempty"`
@@ -38,9 +40,10 @@ type admission struct {
 	ID          string `json:"id"`
 	Incarnation string `json:"incarnation"`
 	Lineage     string `json:"lineage,omitempty"` // of the sender's cluster
-	// Releases up to 0.4.0 send neither the cluster nor the index. See memberDisk.Admitted.
+	// Releases up to 0.4.0 send none of these. See memberDisk.Admitted.
 	Cluster *clusterIdentity `json:"cluster,omitempty"`
 	Index   uint64           `json:"index,omitempty"`
+	Term    uint64           `json:"term,omitempty"`
 }
 
 // infoResponse is a node's identity and status.
@@ -145,10 +148,13 @@ func (n *Node) answerInfoRequest(conn *muxConn) (next protocol) {
 		return protocolNone
 	}
 	var refusal error
-	if q.Hello != nil {
+	switch {
+	case q.Hello != nil:
 		next, refusal = q.Next, n.checkRequest(conn, q)
-	} else if q.Admit != nil {
+	case q.Admit != nil:
 		refusal = n.acceptAdmission(q)
+	case q.JoinAt != "":
+		refusal = n.answerAdmissionRequest(q)
 	}
 	a := n.describe(q)
 	if refusal != nil {

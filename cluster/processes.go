@@ -58,8 +58,17 @@ func (ps *processes) bind(ctx context.Context, conn *muxConn, peer *hello) error
 	return nil
 }
 
-// checkStopped returns nil if a process does not respond to a ping. It releases ps.mu while it waits.
-func (ps *processes) checkStopped(ctx context.Context, p *process) error {
+// responds reports whether a member's process responds on its existing connection, wherever its address leads now.
+func (ps *processes) responds(ctx context.Context, id string) bool {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	p := ps.current[id]
+	return p != nil && p.pings != nil && ps.ping(ctx, p)
+}
+
+// ping returns false if a process does not respond before the timeout, and true if it does or ctx ends. It releases
+// ps.mu while it waits.
+func (ps *processes) ping(ctx context.Context, p *process) bool {
 	conn, answered := p.pings, p.answered
 	ps.mu.Unlock()
 	// The timer outlives a caller with an early deadline, so that a later call finds the result.
@@ -74,7 +83,12 @@ func (ps *processes) checkStopped(ctx context.Context, p *process) error {
 	case <-ctx.Done():
 	}
 	ps.mu.Lock()
-	if ctx.Err() != nil || p.pings != conn {
+	return p.pings == conn
+}
+
+// checkStopped returns nil if a process does not respond to a ping. It releases ps.mu while it waits.
+func (ps *processes) checkStopped(ctx context.Context, p *process) error {
+	if !ps.ping(ctx, p) || ctx.Err() != nil {
 		return ctx.Err()
 	}
 	if time.Since(p.lastRefusal) > reportEvery {

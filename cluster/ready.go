@@ -24,8 +24,8 @@ var (
 	ErrCatchingUp = errors.New("the node is catching up")
 )
 
-// Ready returns nil if this node knows the leader and, within [ReadyWithin], applies everything that the
-// leader had committed at the time of the call. It is then safe to stop another node, because this one can
+// Ready returns nil if this node is a voter, knows the leader and, within [ReadyWithin], applies everything that
+// the leader had committed at the time of the call. It is then safe to stop another node, because this one can
 // take its place in the majority. Concurrent callers share one query to the leader.
 //
 // The error wraps [ErrNoLeader], [ErrCatchingUp], [ErrUnreachable] or the context's error.
@@ -43,6 +43,9 @@ func (n *Node) checkReady() error {
 		a, err := n.askMember(ctx, leader)
 		if err != nil {
 			return fmt.Errorf("leader %s: %w: %w", leader.ID, ErrUnreachable, err)
+		}
+		if !votesIn(a.Members, n.cfg.ID) {
+			return fmt.Errorf("%w: it has no vote yet", ErrCatchingUp)
 		}
 		committed = cmp.Or(a.CommitIndex, a.LastIndex)
 	}

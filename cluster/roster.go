@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -67,6 +68,9 @@ type rosterState struct {
 	Disks   map[string]memberDisk `json:"disks"` // by node ID, including this node's
 	// Upgraded has the IDs of the nodes that supported the handshake at the last contact.
 	Upgraded map[string]bool `json:"upgraded"`
+	// The leader's term and this node's advertised address at its admission. A founder has neither.
+	AdmissionTerm uint64 `json:"admission_term,omitempty"`
+	Address       string `json:"address,omitempty"`
 }
 
 // newRosterState returns what a node's identity alone says about its cluster.
@@ -120,7 +124,8 @@ func (r *roster) update(change func(*rosterState)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	old := r.state
-	s := rosterState{old.Cluster, maps.Clone(old.Disks), maps.Clone(old.Upgraded)}
+	s := old
+	s.Disks, s.Upgraded = maps.Clone(old.Disks), maps.Clone(old.Upgraded)
 	change(&s)
 	if s.Cluster.ID == old.Cluster.ID && maps.Equal(s.Disks, old.Disks) && maps.Equal(s.Upgraded, old.Upgraded) {
 		return
@@ -140,9 +145,24 @@ func (r *roster) store(s rosterState) error {
 	return r.disk.writeRecord(storage.RosterRecord, raw)
 }
 
-// learn records what a peer of this cluster has said about itself and the other members.
-func (s *rosterState) learn(self string, peer *hello) {
-	for id, d := range peer.Disks {
+// maxAnnounced keeps a hello far below maxFrame in a cluster that has used hundreds of node IDs.
+const maxAnnounced = 64
+
+// recentAdmissions returns the directories that were admitted last, whether or not they are members.
+func (s rosterState) recentAdmissions() map[string]memberDisk {
+	ids := slices.SortedFunc(maps.Keys(s.Disks), func(a, b string) int { return cmp.Compare(s.Disks[b].Admitted, s.Disks[a].Admitted) })
+	recent := map[string]memberDisk{}
+	for _, id := range ids[:min(len(ids), maxAnnounced)] {
+		if d := s.Disks[id]; d.Admitted > admittedUnknown {
+			recent[id] = d
+		}
+	}
+	return recent
+}
+
+// learn records the other nodes' directories, unless it knows later ones.
+func (s *rosterState) learn(self string, disks map[string]memberDisk) {
+	for id, d := range disks {
 		known, ok := s.Disks[id]
 		if id != self && (!ok || d.Admitted > known.Admitted) {
 			s.Disks[id] = d

@@ -35,6 +35,7 @@ type rpcFilter struct {
 	snapshots raft.SnapshotStore
 	trans     transport
 	guard     *commitGuard
+	refuse    func(command any) error // see Node.checkAdmission
 	toRaft    chan<- raft.RPC
 	responses chan raft.RPCResponse // the response to the one RPC that Raft is handling
 
@@ -46,9 +47,9 @@ type rpcFilter struct {
 	cancelReceive func()        // cancels the snapshot transfer in progress, if any
 }
 
-func newRPCFilter(r *raft.Raft, log raft.LogStore, snapshots raft.SnapshotStore, t transport, guard *commitGuard) *rpcFilter {
+func newRPCFilter(r *raft.Raft, log raft.LogStore, snapshots raft.SnapshotStore, t transport, guard *commitGuard, refuse func(any) error) *rpcFilter {
 	return &rpcFilter{
-		raft: r, log: log, snapshots: snapshots, trans: t, guard: guard, toRaft: t.toRaft, messages: t.NetworkTransport.Consumer(),
+		raft: r, log: log, snapshots: snapshots, trans: t, guard: guard, refuse: refuse, toRaft: t.toRaft, messages: t.NetworkTransport.Consumer(),
 		responses: make(chan raft.RPCResponse, 1), received: make(chan raft.RPC), cancelReceive: func() {},
 	}
 }
@@ -60,6 +61,10 @@ func (r *rpcFilter) run(ctx context.Context) {
 		m, ok := r.next(ctx)
 		if !ok {
 			return
+		}
+		if err := r.refuse(m.Command); err != nil {
+			m.Respond(nil, err)
+			continue
 		}
 		if err := r.guard.checkRPC(r.raft, r.log, m.Command); err != nil {
 			if s, ok := m.Reader.(*receivedSnapshot); ok {

@@ -126,8 +126,7 @@ func unreadable(err error) error {
 	if errors.Is(err, errNewer) {
 		return fmt.Errorf("%w: upgrade decree on this node and restart it; no data is lost", err)
 	}
-	return fmt.Errorf("cannot decode the entry: %w: the log on this node is corrupt or was not written by decree: "+
-		"add a node with a new id and an empty data directory, then remove this one", err)
+	return fmt.Errorf("cannot decode the entry: %w: the log on this node is corrupt or was not written by decree: %s", err, replaceAdvice)
 }
 
 // applyEntry applies one log entry and returns the transactions that it changed, in order. An error

@@ -84,8 +84,8 @@ func (m *Machine) store() *history.Store {
 }
 
 // replaceAdvice says what an operator can do about a damaged history.
-const replaceAdvice = `replace this node: start one with a new id and an empty data directory, add it with "decree cluster add", ` +
-	`and remove this one with "decree cluster remove"`
+const replaceAdvice = `replace this node: start it on an empty data directory while the other nodes run, ` +
+	`and admit it with "decree cluster add" unless auto_admit is set`
 
 // storeFailed adds advice for the operator to an error from the history store.
 func storeFailed(err error) error {

@@ -22,8 +22,8 @@ func TestUnreadableEntryStopsTheNode(t *testing.T) {
 		want []string
 	}{
 		"a newer version": {newer, []string{"log entry 3 of term 1", "too old for entry version 100", "upgrade decree"}},
-		"no entry":        {[]byte("garbage"), []string{"log entry 3 of term 1", "cannot decode", "add a node with a new id"}},
-		"an empty entry":  {nil, []string{"log entry 3 of term 1", "no version", "add a node with a new id"}},
+		"no entry":        {[]byte("garbage"), []string{"log entry 3 of term 1", "cannot decode", "replace this node"}},
+		"an empty entry":  {nil, []string{"log entry 3 of term 1", "no version", "replace this node"}},
 	} {
 		j := newJournal(t)
 		var halted error

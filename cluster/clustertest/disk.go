@@ -269,6 +269,15 @@ func (d *Disk) Inspect() (cluster.Contents, error) {
 	}, nil
 }
 
+// Erase empties a disk that no process has open.
+func (d *Disk) Erase() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	empty := NewDisk(d.name, 0)
+	d.durable, d.cached, d.unsynced, d.files = empty.durable, empty.cached, nil, nil
+	return nil
+}
+
 // Open implements cluster.Storage.
 func (d *Disk) Open(hclog.Logger) (cluster.Store, error) {
 	d.mu.Lock()

@@ -59,7 +59,7 @@ func (c *Client) CheckParticipant(ctx context.Context, name string) (*decreev1.C
 	return do(ctx, c, &call{mode: read}, rpc(decreev1.NewParticipantsClient, decreev1.ParticipantsClient.Check, req))
 }
 
-// AddNode adds an empty node with a new ID and waits until it is a voter. Like the other
+// AddNode adds a new or emptied node and waits until it is a voter. Like the other
 // membership changes, it is not retried if it may already have taken effect. In that case
 // it returns [ErrOutcomeUnknown] or [ErrUnavailable]; use [Client.Status] to check the
 // result.

@@ -90,7 +90,7 @@ func (d Dir) Inspect() (Contents, error) {
 		return Contents{}, err
 	}
 	if err := inspectSnapshots(d.dir); err != nil {
-		return Contents{}, err
+		return Contents{Identity: raw}, err
 	}
 	if raw == nil && exists(d.path(HistoryDir)) {
 		// Another cluster's records must not become this node's.
@@ -161,6 +161,22 @@ func (d Dir) Open(log hclog.Logger) (_ Store, err error) {
 	}
 	o.snapshots.mark = o.mark
 	return o, nil
+}
+
+// Erase deletes a node's data, and keeps all other files. The identity goes last, so that the directory does not
+// look unused after a crash.
+func (d Dir) Erase() error {
+	lock, err := lockDir(d.dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	for _, name := range slices.Backward(nodeFiles) {
+		if err := errors.Join(os.RemoveAll(d.path(name)), syncDir(d.dir)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // IsWAL reports whether s uses the WAL, which deletes any number of old entries with one metadata write.

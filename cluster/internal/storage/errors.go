@@ -20,7 +20,7 @@ var (
 )
 
 // ReplaceNodeAdvice is the advice that errors give when a node's data cannot be used.
-const ReplaceNodeAdvice = "remove the node and add one with a new id and an empty data directory"
+const ReplaceNodeAdvice = `to replace this node, start it on an empty data directory while the other nodes run, and admit it with "decree cluster add" unless auto_admit is set`
 
 // ExplainPanic converts a panic or memory fault, which bbolt raises on a damaged file, into an
 // [ErrCorruptDir] in *err. Use it as "defer ExplainPanic(path, &err)()" around code that reads a [Store].

@@ -75,6 +75,8 @@ type Server struct {
 	Peers Peers
 	// Join makes an empty node wait until a running cluster admits it.
 	Join bool
+	// AutoAdmit lets the leader admit an empty or removed node without an operator.
+	AutoAdmit bool
 
 	LogLevel  string // trace, debug, info, warn, error or off
 	LogFormat string // text or json
@@ -183,6 +185,7 @@ func (c *Server) settings() []setting {
 		{"insecure", boolean(&c.Insecure), "allow non-loopback addresses without TLS or authentication"},
 		{"peers", peers(&c.Peers), "initial members of a new cluster, including this node, as `id=host:port,...` with Raft addresses"},
 		{"join", boolean(&c.Join), "wait to be added to a running cluster (see decree cluster add)"},
+		{"auto-admit", boolean(&c.AutoAdmit), "admit empty nodes to the running cluster without an operator; a removed node erases its data when it restarts, and rejoins"},
 		{"log-level", word(&c.LogLevel), "log level: trace, debug, info, warn, error or off"},
 		{"log-format", word(&c.LogFormat), "log format: text or json"},
 		{"slow-transaction", duration(&c.SlowTransaction), "log the phases and branches of transactions that take at least this `time`; 0 disables it"},

@@ -9,7 +9,7 @@ import (
 // be equal on all nodes. Package node reports retention and max-retained itself.
 var sharedSettings = []string{
 	"default-timeout", "max-timeout", "prepare-timeout", "delivery-timeout",
-	"max-unfinished", "max-unfinished-per-participant", "max-payload", "participant-networks",
+	"max-unfinished", "max-unfinished-per-participant", "max-payload", "participant-networks", "auto-admit",
 }
 
 // Shared returns the values of the settings that should be equal on all nodes, by flag name.

@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/operator"
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/coordinator/node"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/failpoints"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/transport"
@@ -71,6 +72,7 @@ type Daemon struct {
 	operators *operator.Server // nil if the operator port is disabled
 
 	readiness readiness
+	removed   chan struct{} // closed when the node must become idle; see exitOrIdle
 }
 
 // Open starts the node. It blocks until the node can take part in its cluster or ctx ends. On a
@@ -85,7 +87,7 @@ func Open(ctx context.Context, cfg config.Server, o Options) (*Daemon, error) {
 	if o.Metrics == nil {
 		o.Metrics = metrics.New(metrics.Build{Version: o.Version})
 	}
-	d := &Daemon{cfg: cfg, logger: o.Logger, metrics: o.Metrics, serves: o.Serves}
+	d := &Daemon{cfg: cfg, logger: o.Logger, metrics: o.Metrics, serves: o.Serves, removed: make(chan struct{})}
 	var err error
 	if d.security, err = openSecurity(cfg, o.Logger); err != nil {
 		return nil, err
@@ -117,6 +119,10 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 	d.health = d.newMonitor(o)
 	nodeCfg := nodeConfig(cfg, o, d.advertisedAPI(), d.security)
 	nodeCfg.Cluster.SelfCheck = d.health.SelfCheck
+	nodeCfg.Cluster.Exit = d.exitOrIdle(o.Exit)
+	stopRefusing := func() {}
+	defer func() { stopRefusing() }()
+	nodeCfg.Cluster.OnWaiting = sync.OnceFunc(func() { stopRefusing = d.listeners.refuse() })
 	if d.node, err = node.Open(ctx, nodeCfg); err != nil {
 		return nameSetting(err, cfg)
 	}
@@ -181,6 +187,7 @@ func nodeConfig(cfg config.Server, o Options, api string, s *security) node.Conf
 			Dir:              cfg.DataDir,
 			LogStore:         cluster.LogStore(cfg.LogStore),
 			Peers:            peers,
+			AutoAdmit:        cfg.AutoAdmit,
 			Network:          s.network(),
 			HeartbeatTimeout: cfg.HeartbeatTimeout,
 			ElectionTimeout:  cfg.ElectionTimeout,
@@ -228,6 +235,14 @@ func orOff(a net.Addr) string {
 // Run serves until ctx ends or a listener fails. When ctx ends, it stops gracefully within
 // StopTimeout and returns nil. It always releases all resources.
 func (d *Daemon) Run(ctx context.Context) error {
+	err := d.run(ctx)
+	if async.IsClosed(d.removed) {
+		return d.idle(ctx)
+	}
+	return err
+}
+
+func (d *Daemon) run(ctx context.Context) error {
 	defer d.security.watch()()
 	counting, stopCounting := context.WithCancel(context.Background())
 	var counts sync.WaitGroup
@@ -244,12 +259,16 @@ func (d *Daemon) Run(ctx context.Context) error {
 	var failure error
 	select {
 	case <-ctx.Done():
+	case <-d.removed:
 	case failure = <-served:
 		served <- nil
 	}
 	stopMonitoring() // a node that closes its files and connections would report false faults
 	bound, cancel := context.WithTimeout(context.Background(), d.cfg.StopTimeout)
 	defer cancel()
+	if async.IsClosed(d.removed) {
+		cancel() // the node cannot serve the calls in flight, so their clients must retry elsewhere
+	}
 	d.stop(bound)
 	return errors.Join(failure, <-served)
 }

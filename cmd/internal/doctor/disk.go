@@ -94,16 +94,18 @@ func (e *checker) owner(dir string) {
 		e.report("data", dir, OK, "", "in use by a running process")
 	case errors.Is(err, cluster.ErrForeignDir):
 		e.report("data", dir, Fail, "a data directory belongs to one node permanently; correct --data-dir or --node-id", "%s", err)
+	case errors.Is(err, cluster.ErrRemoved) && e.Config.AutoAdmit && len(e.Config.Peers) > 1:
+		e.report("data", dir, Warn, "start the node only if it should erase this data and rejoin", "%s", cluster.ErrRemoved)
 	case errors.Is(err, cluster.ErrRemoved):
-		e.report("data", dir, Fail, "to reuse the machine, empty the directory and add the node with a new id (decree cluster add)", "%s", err)
+		e.report("data", dir, Fail, "to reuse the machine, empty the directory and add the node again (decree cluster add)", "%s", err)
 	case err != nil:
-		e.report("data", dir, Fail, "do not delete anything; if the log is lost, remove the node and add a new one with an empty directory", "%s", err)
+		e.report("data", dir, Fail, "do not delete anything; if the log is lost, start the node on an empty directory and add it again", "%s", err)
 	case phase == "":
 		e.fresh = true
 		e.report("data", dir, OK, "", "empty")
 	default:
 		if err := fsm.CheckHistory(filepath.Join(dir, cluster.HistoryDir)); err != nil {
-			e.report("data", dir, Fail, "do not delete anything; if the history is damaged, add a new node with an empty directory and remove this one", "%s", err)
+			e.report("data", dir, Fail, "do not delete anything; if the history is damaged, start the node on an empty directory and add it again", "%s", err)
 			return
 		}
 		e.report("data", dir, OK, "", "belongs to node %s (%s)", e.Config.NodeID, phase)

@@ -115,8 +115,8 @@ func (e *checker) checkPeer(m nodeInfo, alone bool) {
 	case m.ID != m.id:
 		e.report("peer", m.id, Fail, "correct --peers, or that node's --raft-addr", "node %s answers at %s", m.ID, m.address)
 	case m.Phase == "removed":
-		e.report("peer", m.id, Fail, "remove it from --peers, or add it again with a new id", "was removed from the cluster")
-	case len(m.Members) > 0 && !knowsUs && e.Config.NodeID != "":
+		e.report("peer", m.id, Fail, "remove it from --peers, or add it again with an empty directory", "was removed from the cluster")
+	case len(m.Members) > 0 && !knowsUs && e.Config.NodeID != "" && !e.Config.AutoAdmit:
 		e.report("peer", m.id, Fail, "add this node: decree cluster add "+e.Config.NodeID+" "+e.Config.AdvertisedRaft()+", or correct --peers",
 			"belongs to a cluster in which %s is not a member", e.Config.NodeID)
 	default:

@@ -180,7 +180,7 @@ export const handOver = (to) => confirm("Transfer leadership",
   (form) => send("POST", "/v1/cluster:transferLeadership", { id: to, reason: form.elements.reason.value }), [reason()]);
 
 export const removeNode = (id) => confirm("Remove a node",
-  ["The node leaves the cluster permanently. To rejoin, it needs a new ID and an empty data directory."], id, "Remove node",
+  ["The node leaves the cluster, and can rejoin only with an empty data directory. With auto_admit, it erases its data and rejoins at its next start."], id, "Remove node",
   (form) => send("DELETE", `/v1/cluster/nodes/${encodeURIComponent(id)}${because(form)}`), [reason()]);
 
 // firstTransaction registers a simulated participant, and shows a transaction with it.

@@ -26,7 +26,7 @@ func clusterCommand(env *cli.Env) *cobra.Command {
 		acceptKeysCommand(env),
 		cli.WithReason(&cobra.Command{
 			Use:     "add ID RAFT-ADDRESS",
-			Short:   "add an empty node that was started with --join",
+			Short:   "admit a new node, or a member that has lost its data directory",
 			Example: "  decree cluster add n4 10.0.0.4:7301",
 			Args:    cobra.ExactArgs(2),
 			RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -38,7 +38,7 @@ func clusterCommand(env *cli.Env) *cobra.Command {
 		}),
 		cli.WithReason(&cobra.Command{
 			Use:     "remove ID",
-			Short:   "permanently remove a node from the cluster",
+			Short:   "remove a node from the cluster",
 			Example: "  decree cluster remove n4",
 			Args:    cobra.ExactArgs(1),
 			RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

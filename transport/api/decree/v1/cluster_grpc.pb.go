@@ -33,7 +33,7 @@ const (
 type ClusterClient interface {
 	// Status returns the responding node's view of the cluster.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// AddNode adds an empty node with a new ID. The call waits until the node has caught up
+	// AddNode adds a new or emptied node. The call waits until the node has caught up
 	// and become a voter.
 	AddNode(ctx context.Context, in *AddNodeRequest, opts ...grpc.CallOption) (*AddNodeResponse, error)
 	// RemoveNode removes a node from the cluster. The node does not need to be reachable.
@@ -99,7 +99,7 @@ func (c *clusterClient) TransferLeadership(ctx context.Context, in *TransferLead
 type ClusterServer interface {
 	// Status returns the responding node's view of the cluster.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
-	// AddNode adds an empty node with a new ID. The call waits until the node has caught up
+	// AddNode adds a new or emptied node. The call waits until the node has caught up
 	// and become a voter.
 	AddNode(context.Context, *AddNodeRequest) (*AddNodeResponse, error)
 	// RemoveNode removes a node from the cluster. The node does not need to be reachable.

@@ -1,0 +1,154 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
+)
+
+// With Config.AutoAdmit, a node that has no vote keeps asking the leader to take the steps of AddNode. The leader
+// keeps no state between the requests, so the next one resumes after a failover or a restart of either node.
+
+// admissionTimeout limits the leader's work on one request. It allows for several queries of members that are down.
+const admissionTimeout = 4 * handshakeTimeout
+
+// seekAdmission starts, at most once, to ask for a vote whenever this node has none.
+func (n *Node) seekAdmission() {
+	if !n.cfg.AutoAdmit || n.seeking.Swap(true) {
+		return
+	}
+	n.work.Go(func() {
+		report := n.waitReporter("waiting for the leader to make this node a voter")
+		for async.Sleep(n.ctx, n.cfg.ElectionTimeout) {
+			if !votesIn(n.Status().Members, n.cfg.ID) || n.behindAdmission() {
+				report(n.requestAdmission())
+			}
+		}
+	})
+}
+
+func (n *Node) requestAdmission() error {
+	leader, err := n.findLeader(n.ctx, n.contacts())
+	if err != nil {
+		return err
+	}
+	q := n.infoRequest()
+	q.JoinAt = string(n.mux.advertise)
+	_, err = ask(n.ctx, n.cfg.Network, leader, q)
+	return err
+}
+
+var errNoLeaderFound = errors.New("no peer knows a leader: start a majority of the members with their data, or recover from the loss of a majority")
+
+// findLeader returns the address of a node that reports being the leader, and that is or leads one of these peers.
+func (n *Node) findLeader(ctx context.Context, peers []Peer) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.RPCTimeout)
+	defer cancel()
+	found := make(chan string, 1)
+	query := func(p Peer) (members []Member) {
+		for _, at := range n.addressesOf(p) {
+			a, err := ask(ctx, n.cfg.Network, at, infoRequest{})
+			if err != nil || a.ID != p.ID {
+				continue
+			}
+			if a.Leader {
+				select {
+				case found <- at:
+					cancel() // do not wait for the peers that are down
+				default:
+				}
+			}
+			return a.Members
+		}
+		return nil
+	}
+	askEach(peers, func(p Peer) (infoResponse, error) {
+		leader, known := find(query(p), func(m Member) bool { return m.Leader })
+		if known && !slices.Contains(peers, leader.Peer) {
+			query(leader.Peer)
+		}
+		return infoResponse{}, nil
+	})
+	if len(found) == 0 {
+		return "", errNoLeaderFound
+	}
+	return <-found, nil
+}
+
+// answerAdmissionRequest takes the sender as far toward a vote as it can go now.
+func (n *Node) answerAdmissionRequest(q infoRequest) error {
+	if !n.cfg.AutoAdmit {
+		return fmt.Errorf(`the leader %s does not have auto_admit: set it there, or run "decree cluster add %s %s"`, n.cfg.ID, q.ID, q.JoinAt)
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, admissionTimeout)
+	defer cancel()
+	p := Peer{ID: q.ID, RaftAddress: q.JoinAt}
+	return n.changeMembers(ctx, func() error {
+		a, err := n.askNewNode(ctx, p)
+		if err != nil {
+			return err
+		}
+		if a.Incarnation != q.Incarnation {
+			return fmt.Errorf("%w: check %s and its DNS record", ErrWrongNode, p.RaftAddress)
+		}
+		if err := n.addNonvoter(ctx, p, a); err != nil {
+			return err
+		}
+		// A long transfer must not keep operators from changing the members.
+		briefly, cancel := context.WithTimeout(ctx, n.cfg.ElectionTimeout)
+		defer cancel()
+		if n.awaitCatchUp(briefly, p) != nil {
+			return ErrCatchingUp
+		}
+		if err := n.promote(ctx, p); err != nil {
+			return err
+		}
+		n.log.Info("admitted a node as a voter", "member", p.ID, "address", p.RaftAddress)
+		return nil
+	})
+}
+
+// eraser is a [Storage] that can be emptied. Erase must delete the identity last.
+type eraser interface{ Erase() error }
+
+// openOrEraseDisk opens the storage. With AutoAdmit, it first erases that of a removed node. It waits for a leader
+// before it does, because this may be the last copy of the cluster's data.
+func (n *Node) openOrEraseDisk(ctx context.Context) (*disk, error) {
+	d, err := openDisk(n.cfg)
+	storage, erasable := n.cfg.Storage.(eraser)
+	peers := n.cfg.otherPeers()
+	if !errors.Is(err, ErrRemoved) || !n.cfg.AutoAdmit || !erasable || len(peers) == 0 {
+		return d, err
+	}
+	n.cfg.OnWaiting()
+	for report := n.waitReporter("this node was removed, and waits for a leader before it erases its data and rejoins"); ; {
+		_, err := n.findLeader(ctx, peers)
+		if err == nil {
+			break
+		}
+		report(err)
+		if !async.Sleep(ctx, n.cfg.ElectionTimeout) {
+			return nil, fmt.Errorf("%w, and is waiting for a leader: %w", ErrRemoved, ctx.Err())
+		}
+	}
+	n.log.Warn("erasing the data of this removed node, so that it can rejoin", "dir", n.cfg.Storage)
+	if err := storage.Erase(); err != nil {
+		return nil, fmt.Errorf("erase the data of a removed node: %w", err)
+	}
+	return openDisk(n.cfg)
+}
+
+// waitReporter returns a function that logs the reason for a wait, at most once in each reportEvery.
+func (n *Node) waitReporter(message string) func(reason error) {
+	var last time.Time
+	return func(reason error) {
+		if reason != nil && time.Since(last) >= reportEvery {
+			last = time.Now()
+			n.log.Warn(message, "reason", reason)
+		}
+	}
+}
