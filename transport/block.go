@@ -13,7 +13,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// This file has the fields of the interactive RPCs that transaction blocks use (docs/build/adapters.md).
+// This file has the fields of the interactive RPCs that transaction blocks use (transport/sdk/DESIGN.md).
 
 // maxCallID is the length limit of EnlistRequest.call_id, in bytes.
 const maxCallID = 64

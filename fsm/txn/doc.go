@@ -17,6 +17,6 @@
 //
 // A transaction is staged when its begin record is in the log, and sealed when no more branches can be added. A
 // receipt is a participant's acknowledgement of the decision, and damage is what XA calls a heuristic outcome.
-// A tombstone is a decision about a transaction whose content is unknown. docs/start/concepts.md has the full
+// A tombstone is a decision about a transaction whose content is unknown. docs/reference/glossary.md has the full
 // glossary, and coordinator/DESIGN.md states the rules R1 to R18.
 package txn

@@ -11,7 +11,7 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 )
 
-// This file implements docs/reference/blocks.md and the protocol in docs/build/adapters.md,
+// This file implements docs/reference/blocks.md and the protocol in transport/sdk/DESIGN.md,
 // apart from the work on the databases.
 
 // A Cluster opens and joins interactive transactions. *[Client] and *[Groups] implement it.

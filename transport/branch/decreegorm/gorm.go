@@ -12,6 +12,10 @@
 //
 // It is a thin layer over package decreesql, which documents the behaviour and the
 // requirements.
+//
+// GORM's PrepareStmt is accepted, and has no effect in a block. Do not turn it on inside
+// the block for raw SQL in a hook, in gorm.G or in another session with NewDB, where it
+// fails.
 package decreegorm
 
 import (

@@ -21,6 +21,9 @@ const ENTITY_KIND = Symbol.for("drizzle:entityKind");
 /**
  * Runs a branch in a Drizzle transaction. The database must come from drizzle-orm/node-postgres, drizzle-orm/postgres-js or
  * drizzle-orm/mysql2, and have a pool. The handle is the `tx` of `db.transaction`.
+ *
+ * Drizzle works with postgres.js 3.4 to 4.4. After the server has closed a connection, postgres.js 3.4.12 can fail one more query
+ * with the same error, with or without decree.
  */
 export function drizzle<T extends object>(db: Drizzle<T> & { selectDistinct: unknown }): Database<T> {
   requireMethod("drizzle", "a Drizzle database", db, "selectDistinct");

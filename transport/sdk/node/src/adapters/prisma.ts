@@ -55,6 +55,12 @@ const intercepted = new WeakMap<Internals, Branches>();
 /**
  * Runs a branch in an interactive Prisma transaction. The client must use the driver adapter for
  * PostgreSQL. The handle is a Prisma.TransactionClient, with the client's extensions.
+ *
+ * The driver adapter is needed because the library sends several statements in one query.
+ *
+ * On Prisma 7, `orders.$transaction(…)` on a handle runs in the branch. `db.$transaction([…])` on the client refuses a handle's
+ * queries, because Prisma would use another connection. This includes extensions that wrap each query in a batch, which need an
+ * ambient block.
  */
 export function prisma<P extends Record<keyof PrismaClient, unknown>>(db: P): Database<PrismaTransaction<P>> {
   if (typeof db.$connect !== "function") {

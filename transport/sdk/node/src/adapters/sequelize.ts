@@ -42,7 +42,15 @@ interface Internals {
 /** The txid of each transaction that a block has put in the namespace. */
 const ambientTxids = new WeakMap<object, string>();
 
-/** Runs a branch in a Sequelize 6 transaction, on PostgreSQL or MySQL. The handle is a Transaction, for the `transaction` option of queries. */
+/**
+ * Runs a branch in a Sequelize 6 transaction, on PostgreSQL or MySQL. The handle is a Transaction, for the `transaction` option
+ * of queries.
+ *
+ * The transaction differs from Sequelize's own in these ways:
+ *
+ * - The `afterCommit` hooks of a savepoint wait for the real commit.
+ * - A plugin that wraps `commit()` runs after the decision, so its failure is only a process warning.
+ */
 export function sequelize<T extends object>(db: Sequelize<T>): Database<T> {
   requireMethod("sequelize", "a Sequelize instance, not a model or a transaction", db, "getDialect");
   const dialect = dialectOf("sequelize", db.getDialect());

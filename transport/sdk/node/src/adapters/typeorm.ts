@@ -52,7 +52,23 @@ const announcing = new AsyncLocalStorage<QueryRunner>();
 /** Marks the code that a block's function has started, if its DataSource has a subscriber for commits. */
 const startedByBlock = new AsyncLocalStorage<boolean>();
 
-/** Runs a branch in a TypeORM transaction, on PostgreSQL or MySQL. The handle is an EntityManager. */
+/**
+ * Runs a branch in a TypeORM transaction, on PostgreSQL or MySQL. The handle is an EntityManager.
+ *
+ * Subscribers get the usual events, with these differences:
+ *
+ * - `afterTransactionCommit` for a savepoint waits for the real commit. If its work is undone, the event is
+ *   `afterTransactionRollback` instead.
+ * - The block's `beforeTransactionRollback` runs after the rollback, so its writes are kept.
+ * - Queries in `afterTransactionCommit` and the rollback events may use another connection, and `event.manager.transaction` is a
+ *   separate transaction there.
+ * - `afterTransactionCommit` can pass `event.manager` to a worker. With such a subscriber, the handle of a committed block uses
+ *   the pool for code outside blocks.
+ *
+ * With typeorm-transactional, `REQUIRES_NEW`, `NESTED` and `NOT_SUPPORTED` leave an ambient block, as they leave the plugin's own
+ * transactions.
+ * A block inside a `@Transactional()` method stays committed if the method fails later.
+ */
 export function typeorm<M extends object>(source: DataSource<M>, options: TypeormOptions = {}): Database<M> {
   requireMethod("typeorm", "a DataSource, not an EntityManager or a QueryRunner", source, "createQueryRunner");
   const dialect = dialectOf("typeorm", source.options.type);

@@ -2,6 +2,14 @@
 
 Each branch is one Atomic, which is entered once and left once, even if its connection is lost. Plugins
 such as query caches patch these two calls, and keep a stack of their own that must stay balanced.
+
+A block differs from transaction.atomic in these ways, besides those in docs/build/python.md:
+
+- Your `on_commit` hooks run after all databases have committed, one database after another in the order of the
+  keywords.
+- If a plugin fails while the `atomic()` ends, for example because its cache is down, the block logs the error
+  instead of raising it.
+- The library's own statements do not appear in `connection.queries` or in execute wrappers.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

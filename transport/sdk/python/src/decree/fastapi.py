@@ -1,4 +1,30 @@
-"""A FastAPI dependency that runs a request in a block, for the sessions of SQLAlchemy and SQLModel."""
+"""A FastAPI dependency that runs a request in a block, for the sessions of SQLAlchemy and SQLModel.
+
+The block aborts if the request or the response is invalid. On FastAPI 0.110, an invalid request instead commits
+what your dependencies have written. After tx.abort(), the endpoint's response is sent. The error of any other abort
+or of a failed commit goes to your exception handlers, even if the endpoint has caught a no vote. Since FastAPI
+0.121, the code after another dependency's `yield` runs after the block, unless that dependency comes later and has
+scope="function".
+
+FastAPI runs the route's `dependencies` first, and then the parameters from left to right. If an earlier dependency
+has used a session, that session is already in a transaction:
+
+- If it has only read, its connection returns to the pool. The objects stay loaded, and their unflushed changes
+  become part of the block. With `isolation`, their columns are read again.
+- If it has written, locked a row, changed a setting or called an uncommon SQL function, the block continues that
+  transaction on PostgreSQL. On MySQL, or with `isolation`, it raises Refused.
+
+The dependency judges this from the SQL text. If a view or a policy calls a function that writes, list the
+dependency first, or that write is rolled back.
+
+The block also continues a PostgreSQL transaction whose engine has a level above read committed. A continued
+transaction keeps its connection. If that is out of order, you get a `RuntimeWarning`, because requests can wait for
+each other on full pools. List the dependency first to avoid that.
+
+Also list it first if synchronous endpoints get more concurrent requests than you have threads and connections
+together. The block waits for connections outside FastAPI's thread pool. Your own dependency waits inside it, and
+can leave no thread for the requests that have a connection.
+"""
 
 import inspect
 import math

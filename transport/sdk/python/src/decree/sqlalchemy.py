@@ -1,4 +1,18 @@
-"""Transaction blocks for SQLAlchemy's Session and AsyncSession, on PostgreSQL and MySQL."""
+"""Transaction blocks for SQLAlchemy's Session and AsyncSession, on PostgreSQL and MySQL.
+
+For listeners, a block differs from `with session.begin()` in these ways:
+
+- A block takes its connections when it begins, so `after_begin` runs even if the session is not used.
+- decree's own statements cause no events, and `echo` does not show them.
+- The engine's `commit` event comes after decree's commit. Its listener cannot stop the transaction or add to it, so
+  use `before_commit`.
+- If you catch a failed flush or call `rollback()`, the block raises an error, whereas `session.begin()` ends
+  silently.
+- A listener that runs `SET LOCAL ROLE` needs a role with access to decree's tables.
+- After an unknown outcome, listeners see a rollback.
+
+An `after_commit` listener that runs SQL needs a session that is not part of the block.
+"""
 
 import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
