@@ -96,3 +96,33 @@ func (n *Node) Campaign() {
 	case <-n.ctx.Done():
 	}
 }
+
+// Admit admits a node without adding it, like a leader that fails in between.
+func (n *Node) Admit(ctx context.Context, p Peer) error {
+	a, err := n.askNewNode(ctx, p)
+	if err != nil {
+		return err
+	}
+	return n.admit(ctx, p, a.Incarnation)
+}
+
+// AddNonvoter is AddNode without the promotion.
+func (n *Node) AddNonvoter(ctx context.Context, p Peer) error {
+	a, err := n.askNewNode(ctx, p)
+	if err != nil {
+		return err
+	}
+	return n.addNonvoter(ctx, p, a)
+}
+
+// SendHeartbeat sends a heartbeat as the leader of a term.
+func (n *Node) SendHeartbeat(p Peer, term uint64) error {
+	q := &raft.AppendEntriesRequest{RPCHeader: n.trans.header, Term: term}
+	return n.trans.AppendEntries(raft.ServerID(p.ID), raft.ServerAddress(p.RaftAddress), q, new(raft.AppendEntriesResponse))
+}
+
+// RequestVote asks for a vote in the current term.
+func (n *Node) RequestVote(p Peer) error {
+	q := &raft.RequestVoteRequest{RPCHeader: n.trans.header, Term: n.raft.CurrentTerm()}
+	return n.trans.RequestVote(raft.ServerID(p.ID), raft.ServerAddress(p.RaftAddress), q, new(raft.RequestVoteResponse))
+}

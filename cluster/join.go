@@ -63,8 +63,8 @@ func (n *Node) foundOrAwaitAdmission(ctx context.Context) error {
 			if pause = n.cfg.ElectionTimeout; !n.cfg.AutoAdmit {
 				reportExcluded(err)
 			}
-		case errors.Is(err, ErrPeersDiffer):
-			return err
+		case errors.Is(err, ErrPeersDiffer) && !n.cfg.AutoAdmit:
+			return err // with AutoAdmit, it waits for stale names and for the settings of a cluster that grows
 		case time.Since(began) >= reportEvery:
 			reportMissing(err)
 		}

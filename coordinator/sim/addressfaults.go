@@ -130,7 +130,7 @@ func (w *World) runCopy(*process) repair {
 	w.repairAll()
 	settled := func() bool {
 		procs := w.running()
-		return w.adminCalls.Load() == 0 && len(procs) == len(w.all()) && allInContact(procs)
+		return w.adminCalls.Load() == 0 && len(w.awaitingVote()) == 0 && len(procs) == len(w.all()) && allInContact(procs)
 	}
 	if !w.await(leaderTimeout, settled) {
 		return nil

@@ -65,6 +65,9 @@ var faults = []fault{
 	{"a lagging node restarts and reaches itself", 3, electionWait, (*World).restartAtPeersAddress},
 	{"connections reach another cluster", 2, shortWait, (*World).meetOtherCluster},
 	{"a second process runs on a copy of a disk", 2, shortWait, (*World).runCopy},
+	{"a node loses its disk", 10, shortWait, (*World).loseDisk},
+	{"a node gets a lost disk back", 6, shortWait, (*World).returnDisk},
+	{"a lagging node reaches a replaced disk", 2, shortWait, (*World).runFormerDisk},
 	{"a node is added", 3, shortWait, (*World).addNode},
 	{"a node is removed", 2, shortWait, (*World).removeFollower},
 	{"the leader is removed", 3, leaderTimeout, (*World).removeLeader},
@@ -170,6 +173,10 @@ func (w *World) restart(m *member) {
 	off := w.clockOffset()
 	w.log("%s restarts%s", m.id, describeOffset(off))
 	w.disturbed = true
+	if m.former != nil {
+		w.startInBackground(m, off)
+		return
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), finishTimeout)
 	defer cancel()
 	switch err := w.start(ctx, m, off); {
@@ -228,11 +235,11 @@ func (w *World) crashAll(*process) repair {
 	return nil
 }
 
-// moveAll restarts all nodes at new addresses. Nodes that were added later cannot move, so it does nothing if
+// moveAll restarts all nodes at new addresses. Nodes without peers cannot move, so it does nothing if
 // there are any, and addNode does nothing after a move.
 func (w *World) moveAll(*process) repair {
 	for _, m := range w.all() {
-		if !m.initial {
+		if !m.initial || w.plan.LostDisks {
 			return nil
 		}
 	}
@@ -407,7 +414,7 @@ func votersAt(proc *process) int {
 // addNode starts a node without peers and asks the leader to add it. Both steps continue in the background
 // during later faults.
 func (w *World) addNode(leader *process) repair {
-	if votersAt(leader) >= maxVoters || len(w.all()) > maxVoters || w.moves > 0 {
+	if votersAt(leader) >= maxVoters || len(w.all()) > maxVoters || w.moves > 0 || w.plan.LostDisks {
 		return nil
 	}
 	m, off := w.newMember(), w.clockOffset()
@@ -439,7 +446,7 @@ func (w *World) removeLeader(leader *process) repair { return w.remove(leader, l
 // remove asks the leader to remove a node, which exits when it learns of that. At minVoters it adds one
 // instead.
 func (w *World) remove(leader *process, m *member) repair {
-	if votersAt(leader) <= minVoters {
+	if votersAt(leader) <= minVoters || w.plan.LostDisks {
 		return w.addNode(leader)
 	}
 	w.runAdminCall(func(ctx context.Context) { leader.node.Cluster.RemoveNode(ctx, m.id) })

@@ -30,6 +30,11 @@ type member struct {
 	process  *process // guarded by World.mu; nil while the node is down
 	starting bool     // guarded by World.mu
 	starts   int      // guarded by World.mu
+
+	// A member whose disk is swapped becomes a new member with these fields.
+	former      *clustertest.Disk // the previous disk; set once
+	admitted    bool              // owned by the goroutine that calls Run: it has had a vote since the swap
+	cancelStart func()            // owned by the same goroutine: ends a start that waits for admission
 }
 
 // process is one run of a member, from its start to its exit.
@@ -49,12 +54,17 @@ type process struct {
 func (w *World) newMember() *member {
 	m := &member{id: fmt.Sprintf("n%d", w.nextNode)}
 	w.nextNode++
-	m.disk = clustertest.NewDisk(m.id, w.rng.Uint64())
-	m.disk.Slow(100*time.Microsecond, time.Millisecond)
+	m.disk = w.newDisk(m.id)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.members[m.id] = m
 	return m
+}
+
+func (w *World) newDisk(name string) *clustertest.Disk {
+	disk := clustertest.NewDisk(name, w.rng.Uint64())
+	disk.Slow(100*time.Microsecond, time.Millisecond)
+	return disk
 }
 
 // all returns the members, sorted by ID.
@@ -119,7 +129,7 @@ func (proc *process) config() node.Config {
 			HeartbeatTimeout: heartbeat, ElectionTimeout: heartbeat, LeaderLease: lease,
 			RPCTimeout: rpcTimeout, StoreTimeout: storeTimeout,
 			SnapshotThreshold: snapshotThreshold, SnapshotInterval: snapshotInterval, TrailingLogs: trailingLogs,
-			Exit: proc.requestExit, Level: uint32(proc.maxLevel),
+			Exit: proc.requestExit, Level: uint32(proc.maxLevel), AutoAdmit: proc.world.plan.LostDisks,
 		},
 		Coordinator: coordinator.Config{
 			PrepareTimeout: proc.world.plan.prepareTimeout(), DeliveryTimeout: 200 * time.Millisecond,
@@ -240,8 +250,10 @@ func (w *World) exited(proc *process, err error) {
 	}
 	w.log("%s exits: %v", proc.member.id, err)
 	proc.kill()
-	if errors.Is(err, cluster.ErrRemoved) {
-		w.dropMember(proc.member)
+	if errors.Is(err, cluster.ErrRemoved) && (!w.plan.LostDisks || proc.member.former != nil) {
+		if proc.member.former == nil { // Otherwise it restarts and rejoins.
+			w.dropMember(proc.member)
+		}
 	} else if !strings.Contains(err.Error(), "the disk ") {
 		w.violation("%s exits: %v", proc.member.id, err)
 	}
@@ -316,7 +328,7 @@ func (w *World) nextLevel(m *member) fsm.Level {
 	if w.plan.Batches && m.initial && m.starts == 1 {
 		return fsm.LevelBatch - 1
 	}
-	if w.plan.Batches || w.plan.Seed%4 != 1 || !m.initial || m.starts > 1+int(m.id[1])%3 {
+	if w.plan.Batches || w.plan.Seed%4 != 1 || !m.initial || m.former != nil || m.starts > 1+int(m.id[1])%3 {
 		return fsm.Newest
 	}
 	return fsm.LevelFirst

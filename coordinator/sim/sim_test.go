@@ -50,6 +50,7 @@ func TestFailovers(t *testing.T) {
 	for n := range worlds {
 		p := Plan{Seed: first + uint64(n), Failovers: min(*perWorld, *failovers-n**perWorld)}
 		p.HotRows, p.Databases, p.XA = p.Seed%5 < 2, p.Seed%5 == 2, p.Seed%5 > 2
+		p.LostDisks = p.Seed%11%3 == 0
 		if p.Seed%7 == 0 {
 			p = Plan{Seed: p.Seed, Failovers: p.Failovers, Batches: true}
 		}
@@ -244,6 +245,9 @@ func (t Tally) check(test *testing.T) {
 			test.Errorf("in %d failovers it never happened that %s", t.Failovers, f.name)
 		}
 	}
+	if t.Failovers >= 2000 && t.ReturnedDisks == 0 {
+		test.Error("no lost disk ever came back")
+	}
 	if t.Failovers >= 2000 && t.Copies == 0 {
 		test.Error("no process ever ran on a copy of a disk")
 	}
@@ -297,6 +301,7 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	fmt.Fprintf(&b, "databases lost %d commits and got %d back\n", total.LostCommits, total.Restored)
 	fmt.Fprintf(&b, "batches: %v\n", total.Batches)
 	fmt.Fprintf(&b, "%d processes ran on a copy of a disk\n", total.Copies)
+	fmt.Fprintf(&b, "%d disks were lost, and %d came back\n", total.LostDisks, total.ReturnedDisks)
 	fmt.Fprintf(&b, "failovers by the step that they interrupted (transactions at that step):")
 	for s := range steps {
 		fmt.Fprintf(&b, " %s %d (%d)", s, total.Struck[s], total.At[s])

@@ -47,14 +47,16 @@ func (c stepCounts) String() string {
 
 // Tally holds the statistics of one or more worlds.
 type Tally struct {
-	Failovers   int
-	Spontaneous int // terms that began without a fault
-	Starts      int // node starts
-	Copies      int // processes that ran on a copy of a disk
-	Halves      int // snapshot transfers that were interrupted
-	Unsynced    int // followers that restarted with an unsynced write before a power cut
-	InFlush     int // power cuts inside a flush of the history
-	InTransfer  int // power cuts while a follower stored a history that it was sent
+	Failovers     int
+	Spontaneous   int // terms that began without a fault
+	Starts        int // node starts
+	Copies        int // processes that ran on a copy of a disk
+	LostDisks     int // members that restarted on an empty disk
+	ReturnedDisks int // processes that started on a disk after it was lost
+	Halves        int // snapshot transfers that were interrupted
+	Unsynced      int // followers that restarted with an unsynced write before a power cut
+	InFlush       int // power cuts inside a flush of the history
+	InTransfer    int // power cuts while a follower stored a history that it was sent
 	// For each step, Struck counts the failovers that interrupted a transaction there, and At counts those
 	// transactions.
 	Struck, At stepCounts
@@ -90,6 +92,8 @@ func (t *Tally) Add(o Tally) {
 	t.Spontaneous += o.Spontaneous
 	t.Starts += o.Starts
 	t.Copies += o.Copies
+	t.LostDisks += o.LostDisks
+	t.ReturnedDisks += o.ReturnedDisks
 	t.Halves += o.Halves
 	t.Unsynced += o.Unsynced
 	t.InFlush += o.InFlush

@@ -250,7 +250,22 @@ var mutants = []mutant{
 	{
 		name: "empty-disk-votes", rules: "R15", levels: "1", test: "TestLateFounderRejectsWipedPeer",
 		breaks: "A node with an empty disk rejoins under an id that the cluster knows.",
-		in:     "cluster Node.mayJoin", from: "case a.KnowsYou,", to: "case a.KnowsYou: return nil; case",
+		in:     "cluster Node.mayFound", from: "case excluded &&", to: "case false && excluded &&",
+	},
+	{
+		name: "admitted-node-votes-at-once", rules: "R15", levels: "1", test: "TestAnAdmittedNodeCannotBeCountedAsItsPredecessor",
+		breaks: "A node that has replaced a member responds to candidates and leaders that take it for that member.",
+		in:     "cluster rpcFilter.run", from: "r.refuse(m.Command)", to: "error(nil)",
+	},
+	{
+		name: "admission-is-not-announced", rules: "R15", levels: "1", test: "TestAFollowerLearnsOfANewDirectoryBeforeItCountsItsVote",
+		breaks: "A follower that has not met a member's new directory still accepts the former one.",
+		in:     "cluster Node.handshake", from: "conn.sent = q.Hello", to: "",
+	},
+	{
+		name: "replaced-disk-votes", rules: "R15", levels: "13", test: "TestTheFormerDirectoryOfAReplacedNodeIsRefused",
+		breaks: "A directory that was replaced votes again when it comes back.",
+		in:     "cluster memberDisk.mayFollow", from: "d.Incarnation == known.Incarnation", to: "true",
 	},
 	{
 		name: "barrier-counts-old-answers", rules: "R6", levels: "13", test: "TestLeaderWorkStartsAfterBarrier",
