@@ -28,6 +28,7 @@ checksum:
   name_template: SHA256SUMS
   algorithm: sha256
 
+# This needs syft in PATH. Pass --skip=sbom to build without it.
 sboms:
   - artifacts: archive
 

@@ -21,6 +21,7 @@ x-node: &node
 
 x-settings: &settings
   DECREE_PEERS: n1=n1:7301,n2=n2:7301,n3=n3:7301
+  DECREE_AUTO_ADMIT: "true"
   DECREE_RAFT_ADDR: 0.0.0.0:7301
   DECREE_GRPC_ADDR: 0.0.0.0:7101
   DECREE_HTTP_ADDR: 0.0.0.0:7201

@@ -3,8 +3,10 @@
 node_id: n1
 data_dir: /var/lib/decree
 
-# Use the same list on every node. A node reads it only at its first start.
+# Use the same list on every node.
 peers: n1=10.0.0.1:7301,n2=10.0.0.2:7301,n3=10.0.0.3:7301
+# A node that has lost its disk rejoins without an operator.
+auto_admit: true
 
 raft_addr: 10.0.0.1:7301
 grpc_addr: 10.0.0.1:7101
