@@ -124,7 +124,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: decree
-          image: decree:0.4.0 # add the name of your registry
+          image: decree:0.5.0 # add the name of your registry
           args:
             - server
             - --config=/etc/decree/decree.yaml
