@@ -33,6 +33,7 @@ func TestManifestsHaveTheNumber(t *testing.T) {
 		"transport/sdk/java/spring-boot-starter/pom.xml": mavenArtifact,
 		"transport/sdk/java/example/pom.xml":             mavenArtifact,
 		"transport/sdk/java/tutorial/pom.xml":            mavenArtifact,
+		"transport/sdk/java/jms-tests/pom.xml":           mavenArtifact,
 		"transport/sdk/java/tests/pom.xml":               mavenArtifact,
 	} {
 		if !checkCopies(t, filepath.Join(root, name), pattern) {
