@@ -96,9 +96,11 @@ func (n *Node) removeLostMember(ctx context.Context, m Member) error {
 	if err == nil || m.ID == n.cfg.ID || n.processes.responds(ctx, m.ID) {
 		return fmt.Errorf("%w at %s, where it still runs with its data: stop that node, or give the empty one another ID", ErrAlreadyMember, m.RaftAddress)
 	}
+	// The cluster reaches this node's level only when every member has been upgraded.
+	allUpgraded := n.cfg.LevelInUse != nil && n.cfg.LevelInUse() == n.cfg.Level
 	for _, other := range n.others(n.Status().Members) {
-		if upgraded, met := n.roster.get().Upgraded[other.ID]; met && !upgraded && other.ID != m.ID {
-			return fmt.Errorf("%w, and node %s runs a release that would still accept its former directory: make sure that no node can start on that directory, and remove %s first",
+		if !allUpgraded && !n.roster.get().Upgraded[other.ID] && other.ID != m.ID {
+			return fmt.Errorf("%w, and node %s may run a release that would still accept its former directory: make sure that no node can start on that directory, and remove %s first",
 				ErrEmptyDisk, other.ID, m.ID)
 		}
 	}

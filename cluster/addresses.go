@@ -75,9 +75,6 @@ func (n *Node) dialRaft(ctx context.Context, p Peer) (net.Conn, error) {
 	if n.startedRaft() == nil {
 		return nil, errNotRunning
 	}
-	if n.behindAdmission() {
-		return nil, errBehindAdmission
-	}
 	conn, _, err := n.connect(ctx, p, protocolRaft)
 	if err != nil {
 		return nil, err // avoids a non-nil net.Conn that holds a nil pointer

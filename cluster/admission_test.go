@@ -168,9 +168,7 @@ func TestAnAdmittedNodeCannotBeCountedAsItsPredecessor(t *testing.T) {
 			t.Fatal(err)
 		}
 		poll.Until(t, "n2 starts", func() bool { return c.Node("n2") != nil })
-		_, campaign := c.Node("n2").DialRaft(t.Context(), peer("n1"))
 		for what, err := range map[string]error{
-			"a campaign":                       campaign,
 			"an append from an earlier leader": leader.SendHeartbeat(peer("n2"), leader.Status().Term-1),
 			"a vote":                           leader.RequestVote(peer("n2")),
 		} {
@@ -282,5 +280,64 @@ func TestAClusterGrowsAgainWithRetainedVolumes(t *testing.T) {
 		makeLeader(t, c, "n5") // it is not among the peers of n1 and n2
 		loseDisks(t, c, "n1", "n2")
 		awaitReady(t, c, "n1", "n2")
+	})
+}
+
+func TestAReplacementDoesNotActOnItsPredecessorsConfiguration(t *testing.T) {
+	inMemory(t, nil, func(t *testing.T, c *clustertest.Cluster, _ *journals) {
+		leader := c.Node("n1")
+		loseDisks(t, c, "n2")
+		if err := leader.RemoveNode(t.Context(), "n2"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(manyElections)
+		if err := leader.Admit(t.Context(), peer("n2")); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		if err := leader.SendSoleVoterEntry(peer("n2")); err != nil {
+			t.Fatal(err)
+		}
+		c.Isolate("n2")
+		for range 2 {
+			time.Sleep(manyElections)
+			if s := c.Node("n2").Status(); s.LastIndex != 1 || s.Term != leader.Status().Term {
+				t.Fatalf("n2 has elected itself: %+v", s)
+			}
+			c.Crash("n2")
+			c.Start("n2")
+		}
+	})
+}
+
+func TestAStaleNameDoesNotBringInAnotherClustersNode(t *testing.T) {
+	inMemory(t, autoAdmit, func(t *testing.T, c *clustertest.Cluster, _ *journals) {
+		c.Crash("n2")
+		misroute(c, "other-n2", "other-n1", "n1")
+		n, err := cluster.Open(within(t, manyElections), cluster.Config{
+			ID: "n2", Bind: "other-n2:7000", Peers: []cluster.Peer{{ID: "n1", RaftAddress: "other-n1:7000"}, {ID: "n2", RaftAddress: "other-n2:7000"}},
+			AutoAdmit: true, Network: c.Network.Host("other-n2"), Storage: clustertest.NewDisk("other", 1), FSM: &journal{},
+		})
+		if err == nil {
+			n.Close(t.Context())
+			t.Error("the node was admitted")
+		}
+	})
+}
+
+func TestARemovedNodeKeepsTheLastCopyOfALostCluster(t *testing.T) {
+	inMemory(t, autoAdmit, func(t *testing.T, c *clustertest.Cluster, _ *journals) {
+		c.Start("n4")
+		awaitReady(t, c, "n4")
+		if err := c.Node("n1").RemoveNode(t.Context(), "n4"); err != nil {
+			t.Fatal(err)
+		}
+		c.WaitExit("n4")
+		c.Crash("n4")
+		loseDisks(t, c, c.IDs()...)
+		awaitReady(t, c, c.IDs()...)
+		if _, err := c.OpenContext(within(t, manyElections), "n4"); !errors.Is(err, cluster.ErrRemoved) || c.Disk("n4").Last() == 0 {
+			t.Errorf("got %v, want n4 to wait and keep its log", err)
+		}
 	})
 }

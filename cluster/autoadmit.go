@@ -38,17 +38,29 @@ func (n *Node) requestAdmission() error {
 	}
 	q := n.infoRequest()
 	q.JoinAt = string(n.mux.advertise)
-	_, err = ask(n.ctx, n.cfg.Network, leader, q)
+	if leader.info.Cluster == nil {
+		return fmt.Errorf(`the leader %s runs a release without auto_admit: run "decree cluster remove %s" if this node is a member, and then "decree cluster add %[2]s %s"`, leader.ID, q.ID, q.JoinAt)
+	}
+	a, err := ask(n.ctx, n.cfg.Network, leader.at, q)
+	if a.Added {
+		n.added.Store(true)
+	}
 	return err
 }
 
 var errNoLeaderFound = errors.New("no peer knows a leader: start a majority of the members with their data, or recover from the loss of a majority")
 
-// findLeader returns the address of a node that reports being the leader, and that is or leads one of these peers.
-func (n *Node) findLeader(ctx context.Context, peers []Peer) (string, error) {
+type foundLeader struct {
+	Peer
+	at   string // where it responded
+	info infoResponse
+}
+
+// findLeader returns a node that reports being the leader, and that is or leads one of these peers.
+func (n *Node) findLeader(ctx context.Context, peers []Peer) (foundLeader, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RPCTimeout)
 	defer cancel()
-	found := make(chan string, 1)
+	found := make(chan foundLeader, 1)
 	query := func(p Peer) (members []Member) {
 		for _, at := range n.addressesOf(p) {
 			a, err := ask(ctx, n.cfg.Network, at, infoRequest{})
@@ -57,7 +69,7 @@ func (n *Node) findLeader(ctx context.Context, peers []Peer) (string, error) {
 			}
 			if a.Leader {
 				select {
-				case found <- at:
+				case found <- foundLeader{p, at, a}:
 					cancel() // do not wait for the peers that are down
 				default:
 				}
@@ -74,20 +86,20 @@ func (n *Node) findLeader(ctx context.Context, peers []Peer) (string, error) {
 		return infoResponse{}, nil
 	})
 	if len(found) == 0 {
-		return "", errNoLeaderFound
+		return foundLeader{}, errNoLeaderFound
 	}
 	return <-found, nil
 }
 
-// answerAdmissionRequest takes the sender as far toward a vote as it can go now.
-func (n *Node) answerAdmissionRequest(q infoRequest) error {
+// answerAdmissionRequest takes the sender as far toward a vote as it can go now. added reports that it is a member.
+func (n *Node) answerAdmissionRequest(q infoRequest) (added bool, err error) {
 	if !n.cfg.AutoAdmit {
-		return fmt.Errorf(`the leader %s does not have auto_admit: set it there, or run "decree cluster add %s %s"`, n.cfg.ID, q.ID, q.JoinAt)
+		return false, fmt.Errorf(`the leader %s does not have auto_admit: set it there, or run "decree cluster add %s %s"`, n.cfg.ID, q.ID, q.JoinAt)
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, admissionTimeout)
 	defer cancel()
 	p := Peer{ID: q.ID, RaftAddress: q.JoinAt}
-	return n.changeMembers(ctx, func() error {
+	err = n.changeMembers(ctx, func() error {
 		a, err := n.askNewNode(ctx, p)
 		if err != nil {
 			return err
@@ -95,9 +107,18 @@ func (n *Node) answerAdmissionRequest(q infoRequest) error {
 		if a.Incarnation != q.Incarnation {
 			return fmt.Errorf("%w: check %s and its DNS record", ErrWrongNode, p.RaftAddress)
 		}
+		if a.Phase == phaseEmpty && !slices.ContainsFunc(a.Founders, n.isMemberAt) {
+			return fmt.Errorf("none of the peers %s has the address of a member of the cluster that responded: check peers and their DNS records", formatFounders(a.Founders))
+		}
+		if a.Phase != phaseEmpty && a.Cluster != nil {
+			if _, err := n.roster.get().Cluster.compare(*a.Cluster); err != nil {
+				return err
+			}
+		}
 		if err := n.addNonvoter(ctx, p, a); err != nil {
 			return err
 		}
+		added = n.fsm.committedHas(p.ID)
 		// A long transfer must not keep operators from changing the members.
 		briefly, cancel := context.WithTimeout(ctx, n.cfg.ElectionTimeout)
 		defer cancel()
@@ -110,36 +131,14 @@ func (n *Node) answerAdmissionRequest(q infoRequest) error {
 		n.log.Info("admitted a node as a voter", "member", p.ID, "address", p.RaftAddress)
 		return nil
 	})
+	return added, err
 }
 
-// eraser is a [Storage] that can be emptied. Erase must delete the identity last.
-type eraser interface{ Erase() error }
-
-// openOrEraseDisk opens the storage. With AutoAdmit, it first erases that of a removed node. It waits for a leader
-// before it does, because this may be the last copy of the cluster's data.
-func (n *Node) openOrEraseDisk(ctx context.Context) (*disk, error) {
-	d, err := openDisk(n.cfg)
-	storage, erasable := n.cfg.Storage.(eraser)
-	peers := n.cfg.otherPeers()
-	if !errors.Is(err, ErrRemoved) || !n.cfg.AutoAdmit || !erasable || len(peers) == 0 {
-		return d, err
-	}
-	n.cfg.OnWaiting()
-	for report := n.waitReporter("this node was removed, and waits for a leader before it erases its data and rejoins"); ; {
-		_, err := n.findLeader(ctx, peers)
-		if err == nil {
-			break
-		}
-		report(err)
-		if !async.Sleep(ctx, n.cfg.ElectionTimeout) {
-			return nil, fmt.Errorf("%w, and is waiting for a leader: %w", ErrRemoved, ctx.Err())
-		}
-	}
-	n.log.Warn("erasing the data of this removed node, so that it can rejoin", "dir", n.cfg.Storage)
-	if err := storage.Erase(); err != nil {
-		return nil, fmt.Errorf("erase the data of a removed node: %w", err)
-	}
-	return openDisk(n.cfg)
+// isMemberAt reports whether a configured peer has the ID and an address of a member.
+func (n *Node) isMemberAt(p founder) bool {
+	return slices.ContainsFunc(n.Status().Members, func(m Member) bool {
+		return m.ID == p.ID && slices.Contains(n.addressesOf(m.Peer), p.RaftAddress)
+	})
 }
 
 // waitReporter returns a function that logs the reason for a wait, at most once in each reportEvery.

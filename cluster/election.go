@@ -27,6 +27,10 @@ func (n *Node) runElectionTimer() {
 	}
 }
 
+// noElections is the heartbeat timeout of a node whose log ends before its admission. The old entries can list its
+// ID as the only voter, and it would then elect itself without asking any other node.
+const noElections = 10 * 365 * 24 * time.Hour
+
 // electionTimer tracks how long the leader has been silent.
 type electionTimer struct {
 	n           *Node
@@ -39,6 +43,9 @@ type electionTimer struct {
 func (t *electionTimer) check() time.Duration {
 	limit := t.n.cfg.HeartbeatTimeout
 	relaxed := 2 * limit
+	if t.n.behindAdmission() {
+		return limit / 4 // Raft keeps noElections
+	}
 	if t.n.raft.State() != raft.Follower {
 		t.n.setHeartbeatTimeout(limit)
 		return limit / 4

@@ -126,3 +126,16 @@ func (n *Node) RequestVote(p Peer) error {
 	q := &raft.RequestVoteRequest{RPCHeader: n.trans.header, Term: n.raft.CurrentTerm()}
 	return n.trans.RequestVote(raft.ServerID(p.ID), raft.ServerAddress(p.RaftAddress), q, new(raft.RequestVoteResponse))
 }
+
+// SendSoleVoterEntry sends the first entry of a cluster in which p, at an earlier address, was the only voter.
+func (n *Node) SendSoleVoterEntry(p Peer) error {
+	members := raft.Configuration{Servers: []raft.Server{
+		{ID: raft.ServerID(p.ID), Address: "earlier:7000"},
+		{ID: raft.ServerID(n.cfg.ID), Address: raft.ServerAddress(n.mux.advertise), Suffrage: raft.Nonvoter},
+	}}
+	q := &raft.AppendEntriesRequest{RPCHeader: n.trans.header, Term: n.raft.CurrentTerm(), Entries: []*raft.Log{
+		{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(members)},
+	}}
+	id, at := raft.ServerID(p.ID), raft.ServerAddress(p.RaftAddress)
+	return n.trans.NetworkTransport.AppendEntries(id, target(id, at), q, new(raft.AppendEntriesResponse))
+}

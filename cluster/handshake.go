@@ -91,6 +91,9 @@ func (n *Node) handshake(ctx context.Context, p Peer, at string, next protocol) 
 
 // checkResponse is the dialing node's half of the handshake.
 func (n *Node) checkResponse(ctx context.Context, conn *muxConn, p Peer, next protocol, a infoResponse) error {
+	if a.Phase == phaseEmpty && a.ID == p.ID {
+		return ErrEmptyDisk
+	}
 	if a.Phase == phaseEmpty {
 		return fmt.Errorf("the node there (%s) has an empty data directory and has not joined a cluster", a.ID)
 	}

@@ -52,6 +52,7 @@ type Node struct {
 	reconfiguring    sync.Mutex                // held while Raft's configuration is read and written back
 	receivingHistory atomic.Bool               // a history transfer is in progress
 	seeking          atomic.Bool               // seekAdmission has started
+	added            atomic.Bool               // a leader has told this process that its addition is committed
 	lastRefusal      atomic.Pointer[time.Time] // see logRefusal
 
 	mu        sync.Mutex
@@ -158,6 +159,9 @@ func (n *Node) startRaft(s testHooks) error {
 			return err
 		}
 	}
+	if last, err := n.disk.store.LastIndex(); err != nil || max(last, n.disk.newestSnapshot().Index) < n.admittedAt() {
+		conf.HeartbeatTimeout, conf.ElectionTimeout = noElections, noElections
+	}
 	var store stores = n.disk.store
 	if s.wrap != nil {
 		store = s.wrap(store)
@@ -233,7 +237,13 @@ func (n *Node) raftConfig() *raft.Config {
 
 // checkAddress fails if the Raft configuration lists this node at a different address.
 func (n *Node) checkAddress() error {
+	if n.behindAdmission() {
+		return nil // the configuration describes an earlier member with this ID
+	}
 	members := n.Status().Members
+	if len(n.cfg.Peers) == 1 && len(members) > 1 {
+		n.log.Warn("peers lists only this node, which would form a second cluster if it lost its disk: list all members")
+	}
 	for _, m := range members {
 		if m.ID == n.cfg.ID && m.RaftAddress != string(n.mux.advertise) && len(members) > 1 {
 			return fmt.Errorf("the cluster has node %s at %s, but the node advertises %s: use the original address, or empty its data directory and add it again",

@@ -74,8 +74,10 @@ type infoResponse struct {
 	Level uint32 `json:"level,omitempty"`
 	Error string `json:"error,omitempty"` // why the admission or the handshake was refused
 	Hello *hello `json:"hello,omitempty"` // set if the request had one
-	// Report is nil from releases up to 0.4.0.
-	Report *Report `json:"report,omitempty"`
+	Added bool   `json:"added,omitempty"` // the sender of JoinAt is in the committed configuration
+	// These are nil from releases up to 0.4.0.
+	Cluster *clusterIdentity `json:"cluster,omitempty"`
+	Report  *Report          `json:"report,omitempty"`
 
 	// Measured by the sender. They exclude opening and closing the connection.
 	asked time.Time
@@ -148,15 +150,17 @@ func (n *Node) answerInfoRequest(conn *muxConn) (next protocol) {
 		return protocolNone
 	}
 	var refusal error
+	var added bool
 	switch {
 	case q.Hello != nil:
 		next, refusal = q.Next, n.checkRequest(conn, q)
 	case q.Admit != nil:
 		refusal = n.acceptAdmission(q)
 	case q.JoinAt != "":
-		refusal = n.answerAdmissionRequest(q)
+		added, refusal = n.answerAdmissionRequest(q)
 	}
 	a := n.describe(q)
+	a.Added = added
 	if refusal != nil {
 		next, a.Error = protocolNone, refusal.Error()
 	}
@@ -180,7 +184,7 @@ func (n *Node) describe(q infoRequest) infoResponse {
 	s := n.Status()
 	a.Members, a.Term, a.LastIndex, a.CommitIndex, a.DiskLow = s.Members, s.Term, s.LastIndex, s.CommitIndex, s.Disk.Low
 	a.Leader, a.Clock = n.isLeader(), n.cfg.Wall().UnixNano()
-	a.Level, a.Report = n.cfg.Level, n.report()
+	a.Level, a.Report, a.Cluster = n.cfg.Level, n.report(), new(n.roster.get().Cluster)
 	a.KnowsYou = memberOf(s.Members, q.ID) || n.fsm.committedHas(q.ID)
 	if q.Hello != nil {
 		a.Hello = n.hello(q.Hello.From)

@@ -20,9 +20,13 @@ func (d *disk) readRecord(name string) []byte {
 	if !ok {
 		return nil
 	}
-	raw := s.ReadRecord(name)
+	return d.identity().checkRecord(s.ReadRecord(name))
+}
+
+// checkRecord returns a record without its checksum, or nil if that does not match.
+func (me identity) checkRecord(raw []byte) []byte {
 	end := len(raw) - crc32.Size
-	if end < 0 || binary.BigEndian.Uint32(raw[end:]) != d.recordChecksum(raw[:end]) {
+	if end < 0 || binary.BigEndian.Uint32(raw[end:]) != me.recordChecksum(raw[:end]) {
 		return nil
 	}
 	return raw[:end]
@@ -33,11 +37,11 @@ func (d *disk) writeRecord(name string, data []byte) error {
 	if !ok {
 		return nil
 	}
-	return s.WriteRecord(name, binary.BigEndian.AppendUint32(data, d.recordChecksum(data)))
+	return s.WriteRecord(name, binary.BigEndian.AppendUint32(data, d.identity().recordChecksum(data)))
 }
 
 // recordChecksum includes the incarnation, because an older release leaves the records behind when it recovers
 // a directory.
-func (d *disk) recordChecksum(data []byte) uint32 {
-	return crc32.Update(crc32.ChecksumIEEE([]byte(d.identity().Incarnation)), crc32.IEEETable, data)
+func (me identity) recordChecksum(data []byte) uint32 {
+	return crc32.Update(crc32.ChecksumIEEE([]byte(me.Incarnation)), crc32.IEEETable, data)
 }

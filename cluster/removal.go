@@ -82,7 +82,7 @@ func (n *Node) watchRemoval() {
 		}
 		_, led := n.Leader()
 		members := n.Status().Members
-		if led && memberOf(members, n.cfg.ID) {
+		if led && memberOf(members, n.cfg.ID) && !n.behindAdmission() {
 			leaderless = 0
 			continue
 		}
@@ -104,19 +104,21 @@ func (n *Node) askIfRemoved() error {
 		return nil // it is yet to be added
 	}
 	term := n.raft.CurrentTerm()
-	for _, r := range n.askAll(n.ctx, n.contacts()) {
-		switch {
-		case errors.Is(r.err, errReplaced):
-			return errReplaced
-		case r.err != nil || !r.info.Leader || r.info.Term < term || r.info.KnowsYou:
-		// Raft's commit index is zero until this process has led or followed a leader.
-		case n.raft.CommitIndex() > 0 && n.fsm.listedSince(n.admittedAt()):
-			return fmt.Errorf("%w (reported by leader %s)", ErrRemovedWhileRunning, r.info.ID)
-		default:
-			return fmt.Errorf("%w (reported by leader %s)", ErrRemoved, r.info.ID)
-		}
+	leader, err := n.findLeader(n.ctx, n.contacts())
+	if err != nil {
+		return nil
 	}
-	return nil
+	switch a, err := n.askMember(n.ctx, leader.Peer); {
+	case errors.Is(err, errReplaced):
+		return errReplaced
+	case err != nil || !a.Leader || a.Term < term || a.KnowsYou:
+		return nil
+	// Raft's commit index is zero until this process has led or followed a leader.
+	case n.added.Load() || n.raft.CommitIndex() > 0 && n.fsm.listedSince(n.admittedAt()):
+		return fmt.Errorf("%w (reported by leader %s)", ErrRemovedWhileRunning, a.ID)
+	default:
+		return fmt.Errorf("%w (reported by leader %s)", ErrRemoved, a.ID)
+	}
 }
 
 func (n *Node) stopRemoved(reason error) {

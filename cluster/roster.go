@@ -98,11 +98,14 @@ type roster struct {
 }
 
 func loadRoster(d *disk, log hclog.Logger) *roster {
-	r := &roster{disk: d, log: log}
-	if json.Unmarshal(d.readRecord(storage.RosterRecord), &r.state) != nil {
-		r.state = newRosterState(d.identity())
+	return &roster{disk: d, log: log, state: parseRoster(d.identity(), d.readRecord(storage.RosterRecord))}
+}
+
+func parseRoster(me identity, record []byte) (s rosterState) {
+	if json.Unmarshal(record, &s) != nil {
+		return newRosterState(me)
 	}
-	return r
+	return s
 }
 
 func (r *roster) get() rosterState {
@@ -160,11 +163,11 @@ func (s rosterState) recentAdmissions() map[string]memberDisk {
 	return recent
 }
 
-// learn records the other nodes' directories, unless it knows later ones.
+// learn records directories, unless it knows later ones. About itself, a node can only relearn when it was admitted.
 func (s *rosterState) learn(self string, disks map[string]memberDisk) {
 	for id, d := range disks {
 		known, ok := s.Disks[id]
-		if id != self && (!ok || d.Admitted > known.Admitted) {
+		if (id != self || d.Incarnation == known.Incarnation) && (!ok || d.Admitted > known.Admitted) {
 			s.Disks[id] = d
 		}
 	}

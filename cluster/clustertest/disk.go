@@ -269,6 +269,13 @@ func (d *Disk) Inspect() (cluster.Contents, error) {
 	}, nil
 }
 
+// ReadRecord returns a record of a disk that need not be open.
+func (d *Disk) ReadRecord(name string) []byte {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.cached.records[name]
+}
+
 // Erase empties a disk that no process has open.
 func (d *Disk) Erase() error {
 	d.mu.Lock()

@@ -258,6 +258,11 @@ var mutants = []mutant{
 		in:     "cluster rpcFilter.run", from: "r.refuse(m.Command)", to: "error(nil)",
 	},
 	{
+		name: "admitted-node-elects-itself", rules: "R15", levels: "1", test: "TestAReplacementDoesNotActOnItsPredecessorsConfiguration",
+		breaks: "A node that replays a log in which its ID was the only voter becomes a second leader.",
+		in:     "cluster electionTimer.check", from: "t.n.behindAdmission()", to: "false",
+	},
+	{
 		name: "admission-is-not-announced", rules: "R15", levels: "1", test: "TestAFollowerLearnsOfANewDirectoryBeforeItCountsItsVote",
 		breaks: "A follower that has not met a member's new directory still accepts the former one.",
 		in:     "cluster Node.handshake", from: "conn.sent = q.Hello", to: "",

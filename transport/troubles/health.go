@@ -48,6 +48,7 @@ var checks = []check{
 var remedies = map[decreev1.HealthCause]string{
 	decreev1.HealthCause_HEALTH_CAUSE_UNREACHABLE: "Check the process, the DNS record and the firewall for the Raft address of NODES.",
 	decreev1.HealthCause_HEALTH_CAUSE_WRONG_NODE:  "Correct the DNS record or the peers setting for NODES.",
+	decreev1.HealthCause_HEALTH_CAUSE_EMPTY:       "While a majority has its data, admit NODES with decree cluster add ID ADDRESS. Otherwise use decree cluster recover.",
 	decreev1.HealthCause_HEALTH_CAUSE_BEHIND:      "Let NODES catch up before you stop another node. If the gap does not shrink, check the disk and the network.",
 	decreev1.HealthCause_HEALTH_CAUSE_PARTICIPANT: "Provide any missing secrets on NODES; a new environment variable needs a restart.",
 	decreev1.HealthCause_HEALTH_CAUSE_PEER:        "Check DNS and the firewall on NODES.",
@@ -85,9 +86,13 @@ func Health(h *decreev1.Health, known []Trouble) (found []Trouble) {
 		}
 	}
 	if ids := voterIDs(h); len(ids) == 2 {
+		remedy := "Add a third node with decree cluster add."
+		if len(h.GetMembers()) > 2 {
+			remedy = "Let the new node catch up. Without auto_admit, decree cluster add then gives it a vote."
+		}
 		found = append(found, Trouble{
 			Kind: "voters", Subject: strings.Join(ids, ", "), Problem: "The cluster has only two voters, " + And(ids) + ", and stops if either fails.",
-			Lost: "Nothing is lost.", Remedy: "Add a third node with decree cluster add.",
+			Lost: "Nothing is lost.", Remedy: remedy,
 		})
 	}
 	return found

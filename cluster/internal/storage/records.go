@@ -15,8 +15,11 @@ const (
 )
 
 // ReadRecord returns a record, or nil if it cannot be read.
-func (o *dirStore) ReadRecord(name string) []byte {
-	raw, _ := os.ReadFile(filepath.Join(o.dir, name))
+func (o *dirStore) ReadRecord(name string) []byte { return Dir{dir: o.dir}.ReadRecord(name) }
+
+// ReadRecord returns a record of a directory that need not be open, or nil if it cannot be read.
+func (d Dir) ReadRecord(name string) []byte {
+	raw, _ := os.ReadFile(d.path(name))
 	return raw
 }
 

@@ -90,6 +90,8 @@ func (a *assessor) replicationFault(r cluster.MemberReport) *cluster.Fault {
 	switch {
 	case r.Err != nil && a.leaderReaches(r):
 		return nil // the fault is this node's own; see connectionFault
+	case errors.Is(r.Err, cluster.ErrEmptyDisk):
+		return Fault(decreev1.HealthCause_HEALTH_CAUSE_EMPTY, "it has an empty data directory, and waits at %s to be admitted", r.RaftAddress)
 	case errors.Is(r.Err, cluster.ErrWrongNode):
 		return Fault(decreev1.HealthCause_HEALTH_CAUSE_WRONG_NODE, "%v", r.Err)
 	case r.Err != nil:

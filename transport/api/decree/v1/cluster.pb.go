@@ -94,6 +94,7 @@ const (
 	HealthCause_HEALTH_CAUSE_CONFIG_FILE HealthCause = 11 // its configuration file is invalid
 	HealthCause_HEALTH_CAUSE_CHECK_STUCK HealthCause = 12 // reading its files does not finish
 	HealthCause_HEALTH_CAUSE_DUPLICATE   HealthCause = 13 // a second process runs on a copy of its data directory
+	HealthCause_HEALTH_CAUSE_EMPTY       HealthCause = 14 // it has lost its data directory, and waits to be admitted
 )
 
 // Enum value maps for HealthCause.
@@ -113,6 +114,7 @@ var (
 		11: "HEALTH_CAUSE_CONFIG_FILE",
 		12: "HEALTH_CAUSE_CHECK_STUCK",
 		13: "HEALTH_CAUSE_DUPLICATE",
+		14: "HEALTH_CAUSE_EMPTY",
 	}
 	HealthCause_value = map[string]int32{
 		"HEALTH_CAUSE_UNSPECIFIED": 0,
@@ -129,6 +131,7 @@ var (
 		"HEALTH_CAUSE_CONFIG_FILE": 11,
 		"HEALTH_CAUSE_CHECK_STUCK": 12,
 		"HEALTH_CAUSE_DUPLICATE":   13,
+		"HEALTH_CAUSE_EMPTY":       14,
 	}
 )
 
@@ -1480,7 +1483,7 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x0fHEALTH_STATE_OK\x10\x01\x12\x17\n" +
 	"\x13HEALTH_STATE_FAILED\x10\x02\x12\x18\n" +
 	"\x14HEALTH_STATE_PENDING\x10\x03\x12\x18\n" +
-	"\x14HEALTH_STATE_UNKNOWN\x10\x04*\x92\x03\n" +
+	"\x14HEALTH_STATE_UNKNOWN\x10\x04*\xaa\x03\n" +
 	"\vHealthCause\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_UNREACHABLE\x10\x01\x12\x1b\n" +
@@ -1496,7 +1499,8 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_CONFIG_FILE\x10\v\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_CHECK_STUCK\x10\f\x12\x1a\n" +
-	"\x16HEALTH_CAUSE_DUPLICATE\x10\r2\xb8\x02\n" +
+	"\x16HEALTH_CAUSE_DUPLICATE\x10\r\x12\x16\n" +
+	"\x12HEALTH_CAUSE_EMPTY\x10\x0e2\xb8\x02\n" +
 	"\aCluster\x12=\n" +
 	"\x06Status\x12\x18.decree.v1.StatusRequest\x1a\x19.decree.v1.StatusResponse\x12@\n" +
 	"\aAddNode\x12\x19.decree.v1.AddNodeRequest\x1a\x1a.decree.v1.AddNodeResponse\x12I\n" +
