@@ -43,7 +43,7 @@ func (m *Mistake) Error() string {
 
 // mistakeAt returns a Mistake at a byte offset in text.
 func mistakeAt(text []byte, offset int, format string, args ...any) *Mistake {
-	before := text[:min(offset, len(text))]
+	before := withLF(text[:min(offset, len(text))])
 	begin := bytes.LastIndexByte(before, '\n') + 1
 	return &Mistake{
 		Line:   bytes.Count(before, []byte("\n")) + 1,
@@ -97,6 +97,15 @@ func Unmark(saved []byte) []byte {
 		return text
 	}
 	return saved
+}
+
+// Lines is like Unmark, but also converts CR LF and CR line ends to LF. It is for line-based formats,
+// such as PEM and YAML. Secrets and payloads must keep their bytes.
+func Lines(saved []byte) []byte { return withLF(Unmark(saved)) }
+
+func withLF(text []byte) []byte {
+	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
+	return bytes.ReplaceAll(text, []byte("\r"), []byte("\n"))
 }
 
 // ReadFile reads a file and passes it through Unmark. It fails if the file is larger than most

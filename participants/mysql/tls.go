@@ -149,7 +149,7 @@ func readPEM(parameter, path string) ([]byte, error) {
 	} else if err != nil {
 		return nil, fmt.Errorf("DSN parameter %s: the file is larger than %d bytes", parameter, maxPEM)
 	}
-	return []byte(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(text))), nil
+	return input.Lines(text), nil
 }
 
 // unusedAuthority warns, as MySQL's clients do, if the DSN names an authority that its mode ignores.

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/input"
 )
 
 // References name the PEM files that secure a connection. Each may be empty.
@@ -67,12 +68,12 @@ func (r References) TLS(p PEM) (*tls.Config, error) {
 	}}
 	if p.CA != "" {
 		cfg.RootCAs = x509.NewCertPool()
-		if !cfg.RootCAs.AppendCertsFromPEM([]byte(p.CA)) {
+		if !cfg.RootCAs.AppendCertsFromPEM(input.Lines([]byte(p.CA))) {
 			return nil, fmt.Errorf("ca: %s contains no PEM certificate", r.CA)
 		}
 	}
 	if p.Certificate != "" {
-		pair, err := tls.X509KeyPair([]byte(p.Certificate), []byte(p.Key))
+		pair, err := tls.X509KeyPair(input.Lines([]byte(p.Certificate)), input.Lines([]byte(p.Key)))
 		if err != nil {
 			return nil, fmt.Errorf("certificate %s and key %s: %w", r.Certificate, r.Key, err)
 		}

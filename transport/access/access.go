@@ -200,7 +200,7 @@ func parse(raw []byte) (*table, error) {
 	t := &table{tokens: map[hash]certs.Identity{}, limits: map[certs.Identity]Limits{}, grants: map[certs.Identity]Grant{}}
 	var problems []error
 	number := 0
-	for line := range strings.Lines(string(raw)) {
+	for line := range strings.Lines(string(input.Lines(raw))) {
 		number++
 		line, _, _ = strings.Cut(line, "#")
 		fields := strings.Fields(line)

@@ -77,3 +77,16 @@ func TestInvalidGrantKeepsThePreviousOne(t *testing.T) {
 		}
 	}
 }
+
+func TestCommentEndsWithAnyLineEnd(t *testing.T) {
+	for _, end := range []string{"\n", "\r\n", "\r"} {
+		f, path := open(t, "# teams"+end+"client/web participants=orders"+end)
+		if g, limited := f.Grant(web); !limited || g.At("orders") != access.Full {
+			t.Errorf("%q: the grant is lost", end)
+		}
+		write(t, path, "# teams"+end+end+"client/web rate=x")
+		if err := f.Reload(); err == nil || !strings.Contains(err.Error(), "line 3") {
+			t.Errorf("%q: got %v, want an error in line 3", end, err)
+		}
+	}
+}

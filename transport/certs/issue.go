@@ -129,7 +129,7 @@ func (p Pair) parse() (*x509.Certificate, crypto.Signer, error) {
 	if !all[0].IsCA {
 		return nil, nil, errors.New("the certificate is not a CA certificate")
 	}
-	block, _ := pem.Decode(p.Key)
+	block, _ := pem.Decode(input.Lines(p.Key))
 	if block == nil {
 		return nil, nil, errors.New("the key is not in PEM format")
 	}

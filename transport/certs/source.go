@@ -278,7 +278,7 @@ func (f Files) parse(raw [3][]byte) (*contents, error) {
 		}
 	}
 	if f.Certificate != "" {
-		pair, err := tls.X509KeyPair(raw[1], raw[2])
+		pair, err := tls.X509KeyPair(input.Lines(raw[1]), input.Lines(raw[2]))
 		if err != nil {
 			return nil, mismatchError{fmt.Errorf("certificate %s and key %s: %w", f.Certificate, f.Key, err)}
 		}
@@ -296,6 +296,7 @@ func (f Files) parse(raw [3][]byte) (*contents, error) {
 // parseAuthorities reads a bundle. A damaged block is an error, because a missing authority
 // would be noticed only when it is needed.
 func parseAuthorities(bundle []byte) (all []*x509.Certificate, err error) {
+	bundle = input.Lines(bundle)
 	for {
 		var block *pem.Block
 		if block, bundle = pem.Decode(bundle); block == nil {

@@ -227,7 +227,7 @@ func ReadCertificate(pathOrText string) *x509.Certificate {
 	if !certs.IsPEM(pathOrText) {
 		content, _ = os.ReadFile(pathOrText) // An unreadable file has no certificate.
 	}
-	block, _ := pem.Decode(input.Unmark(content))
+	block, _ := pem.Decode(input.Lines(content))
 	if block == nil {
 		return nil
 	}

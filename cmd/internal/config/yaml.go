@@ -43,7 +43,7 @@ func readYAML(path string) (*yaml.Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	text = nonASCIISpace.ReplaceAll(text, []byte("$1 "))
+	text = nonASCIISpace.ReplaceAll(input.Lines(text), []byte("$1 "))
 	text = bareIPv6.ReplaceAll(text, []byte(`$1"$2"$3`))
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	var document yaml.Node
@@ -70,7 +70,7 @@ var nonASCIISpace = regexp.MustCompile(`(?m)^([ \t]*[\w.-]+:)[\x{A0}\x{202F}\x{3
 
 // bareIPv6 matches an unquoted address such as [::1]:7101, which YAML reads as a list followed by
 // stray text.
-var bareIPv6 = regexp.MustCompile(`(?m)^(\s*(?:-|[\w.-]+:)[ \t]+)(\[[0-9A-Fa-f:.]+(?:%[\w.-]+)?\]:\d+)([ \t\r]*(?:[ \t]#.*)?)$`)
+var bareIPv6 = regexp.MustCompile(`(?m)^(\s*(?:-|[\w.-]+:)[ \t]+)(\[[0-9A-Fa-f:.]+(?:%[\w.-]+)?\]:\d+)([ \t]*(?:[ \t]#.*)?)$`)
 
 var (
 	yamlError = regexp.MustCompile(`^yaml: (?:line (\d+): )?`)
@@ -114,7 +114,7 @@ func locateSyntaxError(text []byte, whole error) error {
 	if within > 0 && !parserError.MatchString(problem.Error()) {
 		within--
 	}
-	within = min(within, max(0, bytes.Count(bytes.TrimRight(entry, "\r\n"), []byte("\n"))))
+	within = min(within, max(0, bytes.Count(bytes.TrimRight(entry, "\n"), []byte("\n"))))
 	return &input.Mistake{
 		Line: first + within + 1,
 		Text: "invalid YAML: " + strings.TrimPrefix(problem.Error(), match[0]) + "; put quotes around a value with special characters",
@@ -122,4 +122,4 @@ func locateSyntaxError(text []byte, whole error) error {
 }
 
 // begins reports whether a line begins an entry of the top mapping.
-func begins(line []byte) bool { return !bytes.ContainsAny(line[:1], " \t\r\n#]}") }
+func begins(line []byte) bool { return !bytes.ContainsAny(line[:1], " \t\n#]}") }

@@ -35,7 +35,7 @@ func (e *checker) certificates(now time.Time) {
 	key, keyErr := os.ReadFile(c.TLSKey)
 	var pair tls.Certificate
 	if err = errors.Join(err, keyErr); err == nil {
-		pair, err = tls.X509KeyPair(input.Unmark(certificate), input.Unmark(key))
+		pair, err = tls.X509KeyPair(input.Lines(certificate), input.Lines(key))
 	}
 	if err != nil {
 		e.report("certificate", c.TLSCert, Fail, "set --tls-cert and --tls-key to a matching certificate and key", "%s", err)
@@ -43,7 +43,7 @@ func (e *checker) certificates(now time.Time) {
 	}
 	authorities, err := os.ReadFile(c.TLSCA)
 	pool := x509.NewCertPool()
-	if err == nil && !pool.AppendCertsFromPEM(input.Unmark(authorities)) {
+	if err == nil && !pool.AppendCertsFromPEM(input.Lines(authorities)) {
 		err = fmt.Errorf("%s contains no certificate", c.TLSCA)
 	}
 	if err != nil {

@@ -28,6 +28,7 @@ func readYAML(env *cli.Env, path string) (value any, err error) {
 	if err != nil {
 		return nil, err
 	}
+	content = input.Lines(content)
 	if value, err = decodeYAML(content); err != nil {
 		return nil, explainYAML(content, err)
 	}
