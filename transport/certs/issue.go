@@ -134,6 +134,12 @@ func (p Pair) parse() (*x509.Certificate, crypto.Signer, error) {
 		return nil, nil, errors.New("the key is not in PEM format")
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
+	switch block.Type { // Helm and cert-manager write these older formats.
+	case "EC PRIVATE KEY":
+		key, err = x509.ParseECPrivateKey(block.Bytes)
+	case "RSA PRIVATE KEY":
+		key, err = x509.ParsePKCS1PrivateKey(block.Bytes)
+	}
 	if err != nil {
 		return nil, nil, errors.New("cannot parse the key") // The original error could quote the key.
 	}
