@@ -1,5 +1,5 @@
 # Everything here needs Go, make and git. The race detector also needs a C compiler, and make lint and
-# the orm, dba and patroni targets need micromamba. What a script lacks beyond that, it installs or names.
+# the orm, dba, patroni and Kubernetes targets need micromamba. What a script lacks beyond that, it installs or names.
 
 GO      ?= go
 BIN     := bin/decree
@@ -44,7 +44,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos bank-batches chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos bank-batches chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -214,8 +214,14 @@ screenshots: build ## take the README's screenshots of the web UI
 	scripts/chromium.sh
 	$(REPORT) $(GO) test -C cmd/internal/tests/webui -json -count 1 -timeout 15m -run '^TestScreenshots$$' . -args -screenshots $(CURDIR)/transport/web/screenshots
 
-packages: ## check go install, the .deb under systemd, and the Kubernetes manifests
+packages: ## check go install, and the .deb under systemd
 	scripts/packages.sh
+
+chart: ## lint and render the Helm chart, and check that the Kubernetes manifest is current
+	scripts/kubernetes/check.sh
+
+manifest: ## generate scripts/kubernetes/decree.yaml from the Helm chart
+	scripts/kubernetes/manifest.sh >scripts/kubernetes/decree.yaml
 
 ci: ## run what CI runs, or some of its steps (STEPS='lint test')
 	.ci/run $(STEPS)

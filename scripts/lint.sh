@@ -66,13 +66,13 @@ no_directives() { ! git grep -n '// *nolint' -- '*.go'; }
 
 check gofmt formatted
 check 'no nolint directives' no_directives
-check 'go vet, build tags' go vet -tags failpoints,orm ./...
+check 'go vet, build tags' go vet -tags failpoints,orm,kubernetes ./...
 for module in . cmd/internal/tests/webui cmd/internal/tests/orm/goapp; do
   check "go vet in $module" go vet -C "$module" ./...
   check "staticcheck in $module" pinned "$module" staticcheck ./...
   check "go mod tidy in $module" tidy "$module"
 done
-check 'shell scripts' with shellcheck .ci/run scripts/*.sh participants/participanttest/databases/guard.sh transport/examples/*.sh
+check 'shell scripts' with shellcheck .ci/run scripts/*.sh scripts/kubernetes/*.sh participants/participanttest/databases/guard.sh transport/examples/*.sh
 check 'GitHub workflows' pinned . actionlint .github/workflows/*.yml
 check 'Python programs' python_programs
 check 'Python library' in_library python 'ruff check --quiet; ruff format --check --quiet; mypy --no-error-summary'

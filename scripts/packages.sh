@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks what decree is installed by, as far as that goes without an engine for containers:
-# go install from a module proxy, the systemd unit, the .deb in a throwaway system, and the
-# Kubernetes manifests. The configuration in each, and compose.yaml, are held by tests of
+# go install from a module proxy, the systemd unit, and the .deb in a throwaway system.
+# The configuration in each, and compose.yaml, are held by tests of
 # cmd/decree.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -68,12 +68,10 @@ debian_package() {
   unshare --mount scripts/systemd/boot.sh "$work"
 }
 
-kubernetes() { go run ./scripts/testreport go test -C scripts/kubernetes/check -json .; }
-
 # Bash ignores set -e in a command that is followed by ||, so the status is read afterwards.
 set +e
 failed=()
-for check in go_install systemd_unit debian_package kubernetes; do
+for check in go_install systemd_unit debian_package; do
   printf 'packages: %s\n' "$check"
   (set -e; "$check")
   status=$?

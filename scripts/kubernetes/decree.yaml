@@ -1,11 +1,5 @@
-# Three nodes with TLS, each on a separate machine. For the installation steps and what
-# has been tested, see docs/operate/deploying.md.
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: decree
-  labels: {app.kubernetes.io/name: decree}
-automountServiceAccountToken: false
+# Three nodes with TLS, for use without Helm. See docs/operate/kubernetes.md.
+# "make manifest" generates this file from the chart.
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -13,7 +7,8 @@ metadata:
   name: decree
   labels: {app.kubernetes.io/name: decree}
 data:
-  # Settings that differ between nodes are in the StatefulSet's args.
+  # A container of the previous version reads this file if it restarts during an upgrade, so new
+  # settings belong in the StatefulSet's args. The peers are here so that scaling restarts no pod.
   decree.yaml: |
     data_dir: /var/lib/decree
     peers: decree-0=decree-0.decree:7301,decree-1=decree-1.decree:7301,decree-2=decree-2.decree:7301
@@ -26,6 +21,21 @@ data:
     # replaces a preStop hook, for which the image has no shell.
     drain_delay: 5s
     stop_timeout: 20s
+  access: ""
+---
+# Only nodes may connect to the Raft port. Mutual TLS enforces this too.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: decree
+  labels: {app.kubernetes.io/name: decree}
+spec:
+  podSelector: {matchLabels: {app.kubernetes.io/name: decree}}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: grpc}, {port: http}]
+    - from: [{podSelector: {matchLabels: {app.kubernetes.io/name: decree}}}]
+      ports: [{port: raft}]
 ---
 # A DNS name for each node, published before the node is ready. Nodes use these names to
 # find each other, and so do SDK clients (decree-0.decree:7101,decree-1.decree:7101,...).
@@ -56,7 +66,7 @@ spec:
     - {name: grpc, port: 7101, targetPort: grpc, appProtocol: grpc}
     - {name: http, port: 7201, targetPort: http}
 ---
-# Only one of three nodes may be down, so evictions and upgrades wait until all are ready.
+# Only one node may be down, so evictions and upgrades wait until all are ready.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -66,19 +76,12 @@ spec:
   maxUnavailable: 1
   selector: {matchLabels: {app.kubernetes.io/name: decree}}
 ---
-# Only nodes may connect to the Raft port. Mutual TLS enforces this too.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
+apiVersion: v1
+kind: ServiceAccount
 metadata:
   name: decree
   labels: {app.kubernetes.io/name: decree}
-spec:
-  podSelector: {matchLabels: {app.kubernetes.io/name: decree}}
-  policyTypes: [Ingress]
-  ingress:
-    - ports: [{port: grpc}, {port: http}]
-    - from: [{podSelector: {matchLabels: {app.kubernetes.io/name: decree}}}]
-      ports: [{port: raft}]
+automountServiceAccountToken: false
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -91,10 +94,8 @@ spec:
   # All pods must start together, both the first time and after a full outage.
   podManagementPolicy: Parallel
   # With Parallel, a rolling update stops the last pod even if another is down, which loses
-  # the majority (Kubernetes 1.37 counts them first). Upgrade with upgrade.sh, which respects
-  # the PodDisruptionBudget.
+  # the majority. The chart's rollout job and upgrade.sh respect the PodDisruptionBudget instead.
   updateStrategy: {type: OnDelete}
-  # A node's volume is its identity, so it is never deleted automatically.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector: {matchLabels: {app.kubernetes.io/name: decree}}
   template:
@@ -104,6 +105,13 @@ spec:
       serviceAccountName: decree
       automountServiceAccountToken: false
       enableServiceLinks: false # its variables would begin with DECREE_
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
       terminationGracePeriodSeconds: 30 # longer than stop_timeout
       affinity:
         podAntiAffinity:
@@ -115,21 +123,20 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {matchLabels: {app.kubernetes.io/name: decree}}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
       containers:
         - name: decree
-          image: decree:0.5.0 # add the name of your registry
+          image: decree:0.5.0
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           args:
             - server
             - --config=/etc/decree/decree.yaml
             - --node-id=$(POD_NAME)
             - --grpc-advertise=$(POD_NAME).decree:7101
+            - --auto-admit
+            - --access-file=/etc/decree/access
             - --tls-cert=/etc/decree-certs/node-$(POD_NAME).pem
             - --tls-key=/etc/decree-certs/node-$(POD_NAME).key
           env:
@@ -153,20 +160,19 @@ spec:
             tcpSocket: {port: grpc}
             periodSeconds: 10
             failureThreshold: 6
-          resources: # see docs/operate/deploying.md
-            requests: {cpu: "1", memory: 1Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          resources:
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 1Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/decree}
             - {name: config, mountPath: /etc/decree, readOnly: true}
             - {name: certs, mountPath: /etc/decree-certs, readOnly: true}
       volumes:
         - name: config
-          configMap: {name: decree, items: [{key: decree.yaml, path: decree.yaml}]}
+          configMap: {name: decree, items: [{key: decree.yaml, path: decree.yaml}, {key: access, path: access}]}
         - name: certs
           secret: {secretName: decree-certs, defaultMode: 0440}
   volumeClaimTemplates:

@@ -10,7 +10,9 @@ evict() {
 {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "$pod"}}
 JSON
 }
-for pod in decree-2 decree-1 decree-0; do
+replicas=$(kubectl "$@" get statefulset decree --output 'jsonpath={.spec.replicas}')
+for ((n = replicas - 1; n >= 0; n--)); do
+  pod=decree-$n
   until evict "$@"; do sleep 5; done
   echo "$pod restarts"
 done

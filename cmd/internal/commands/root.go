@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/commands/cluster"
 	"github.com/decree-tx/decree/cmd/internal/commands/harness"
 	"github.com/decree-tx/decree/cmd/internal/commands/participant"
+	"github.com/decree-tx/decree/cmd/internal/commands/rollout"
 	"github.com/decree-tx/decree/cmd/internal/commands/server"
 	"github.com/decree-tx/decree/cmd/internal/commands/tx"
 	"github.com/decree-tx/decree/cmd/internal/daemon"
@@ -58,7 +59,7 @@ func newRoot(env *cli.Env) *cobra.Command {
 	root.AddCommand(cluster.NewCommands(env)...)
 	root.AddCommand(auth.NewCommands(env)...)
 	root.AddCommand(harness.NewCommands(env)...)
-	root.AddCommand(manCommand(), outputTopic())
+	root.AddCommand(manCommand(), rollout.NewCommand(env), outputTopic())
 	groupCommands(env, root)
 	complete(env, root)
 	cli.AddFlagAliases(root)

@@ -24,6 +24,7 @@ var (
 func TestManifestsHaveTheNumber(t *testing.T) {
 	for name, pattern := range map[string]*regexp.Regexp{
 		".goreleaser.yaml":                               regexp.MustCompile(`(version_template: )(\S+)`),
+		"scripts/kubernetes/chart/Chart.yaml":            regexp.MustCompile(`(\n(?:version|appVersion): )(\S+)`),
 		"scripts/kubernetes/decree.yaml":                 regexp.MustCompile(`(image: decree:)(\S+)`),
 		"transport/sdk/python/pyproject.toml":            regexp.MustCompile(`(\nversion = ")([^"]+)`),
 		"transport/sdk/node/package.json":                nodePackage,

@@ -1,0 +1,44 @@
+{{- /* Rules between values, and between the values and a running release. This file renders nothing. */}}
+{{- $name := .Release.Name }}
+{{- $tls := .Values.tls }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) }}
+{{- fail "the release name becomes a host name: use up to 52 letters, digits and hyphens, starting with a letter" }}
+{{- end }}
+{{- if and $tls.existingSecret $tls.issuerRef }}
+{{- fail "set only one of tls.existingSecret and tls.issuerRef" }}
+{{- end }}
+{{- if and (or $tls.perNode $tls.operatorSecret) (not $tls.existingSecret) }}
+{{- fail "tls.perNode and tls.operatorSecret require tls.existingSecret" }}
+{{- end }}
+{{- if and .Values.participants $tls.existingSecret (not $tls.operatorSecret) }}
+{{- fail "registering participants with tls.existingSecret requires tls.operatorSecret" }}
+{{- end }}
+{{- if eq (hasPrefix "/" .Values.backup.to) (empty .Values.backup.existingClaim) }}
+{{- fail "to back up to a volume, set both backup.existingClaim and a path in backup.to" }}
+{{- end }}
+{{- if and (or .Values.metrics.serviceMonitor .Values.metrics.alertRules) (not .Values.metrics.enabled) }}
+{{- fail "metrics.serviceMonitor and metrics.alertRules require metrics.enabled" }}
+{{- end }}
+
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+  {{- if and (include "decree.ownCA" $) (not (lookup "v1" "Secret" $.Release.Namespace (print $name "-ca"))) }}
+  {{- fail "the running nodes would not trust a new certificate authority: set tls.existingSecret or tls.issuerRef" }}
+  {{- end }}
+  {{- /* A node that has been removed from the cluster is not ready. */}}
+  {{- range untilStep (int $.Values.replicas) (int .spec.replicas) 1 }}
+    {{- $pod := printf "%s-%d" $name . }}
+    {{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
+      {{- if and (eq .type "Ready") (eq .status "True") }}
+      {{- fail (printf "%s is still a member: before you lower replicas, run \"decree cluster remove %s\" and wait until the pod is not ready" $pod $pod) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- if and .Values.restore.from .Release.IsInstall }}
+  {{- range until 7 }}
+    {{- with lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .) }}
+    {{- fail (printf "cannot restore, because the claim %s exists: use another release name, or delete the release's claims" .metadata.name) }}
+    {{- end }}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,28 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ include "decree.labels" . }}
+data:
+  # A container of the previous version reads this file if it restarts during an upgrade, so new
+  # settings belong in the StatefulSet's args. The peers are here so that scaling restarts no pod.
+  decree.yaml: |
+    data_dir: /var/lib/decree
+    {{- $peers := list }}
+    {{- range until (int .Values.replicas) }}
+    {{- $peers = printf "%[1]s-%[2]d=%[1]s-%[2]d.%[1]s:7301" $.Release.Name . | append $peers }}
+    {{- end }}
+    peers: {{ join "," $peers }}
+    raft_addr: 0.0.0.0:7301
+    grpc_addr: 0.0.0.0:7101
+    http_addr: 0.0.0.0:7201
+    tls_ca: /etc/decree-certs/ca.pem
+    log_format: json
+    # A terminating pod keeps serving while it is removed from the services. This
+    # replaces a preStop hook, for which the image has no shell.
+    drain_delay: 5s
+    stop_timeout: 20s
+  access: {{ default "" .Values.access | quote }}
+  {{- with .Values.participants }}
+  participants.json: {{ toJson . | quote }}
+  {{- end }}

@@ -1,0 +1,86 @@
+# The manual is docs/operate/kubernetes.md. Every object is named after the release.
+
+# Required: an image of this chart's version, such as registry.example.com/decree:VERSION.
+image: ""
+imagePullSecrets: [] # such as [{name: registry}]
+
+# 3, 5 or 7. Before you lower it, remove the highest nodes with "decree cluster remove".
+replicas: 3
+
+# By default the chart creates a certificate authority in the Secret RELEASE-ca, and an init container
+# issues each pod's certificate. To use other certificates, set issuerRef or existingSecret.
+tls:
+  # A cert-manager issuer that fills in ca.crt, such as {kind: Issuer, name: decree}. Anyone who can
+  # request its certificates can act as a node, so do not share it with other applications.
+  issuerRef: {}
+  # A Secret with ca.crt, tls.crt and tls.key. The certificate needs the node role, and the host names
+  # that clients use, such as *.RELEASE.NAMESPACE.svc.
+  existingSecret: ""
+  # Set this if existingSecret instead has ca.pem, and node-POD.pem and node-POD.key for each pod.
+  perNode: false
+  # With existingSecret, registering participants needs a Secret with an operator's ca.crt, tls.crt and
+  # tls.key. The nodes' certificates must then be valid for the host RELEASE-client.
+  operatorSecret: ""
+  # More DNS names for generated and cert-manager certificates, such as that of a load balancer.
+  extraHosts: []
+clusterDomain: cluster.local
+
+# Participants in the format of "decree participant apply". Each install and upgrade registers them.
+# Removing one here does not delete it from the cluster.
+#   orders: {driver: postgres, dsn: "file:/etc/decree-secrets/databases/orders", raw_sql: true}
+participants: {}
+
+# The names of Secrets to mount. Each key becomes the file /etc/decree-secrets/SECRET/KEY.
+secrets: []
+# Environment variables for the nodes and the restore, in the format of a container's env and envFrom.
+env: []
+envFrom: []
+
+# The text of the access file, which has token hashes and limits. A change restarts no pod.
+access: ""
+
+backup:
+  # s3://BUCKET/PREFIX, or an absolute path at which to mount existingClaim. Empty disables backups.
+  # Pass AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL through envFrom,
+  # or set up a web identity with serviceAccountAnnotations.
+  to: ""
+  existingClaim: "" # a ReadWriteMany claim
+  interval: 1h
+  keep: 24
+
+# Only "helm install" restores, and only if the release has no volumes.
+restore:
+  from: "" # a backup's URL or path, or its prefix or directory for the newest backup
+  skew: 5m # see "decree snapshot restore --help"
+
+metrics:
+  # Opens port 7501. It has no authentication, and also serves profiles and changes log levels.
+  enabled: false
+  # The NetworkPolicy peers that may connect to that port.
+  from:
+    - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
+  # These need the Prometheus Operator. The rules cover all releases, so enable them in only one.
+  serviceMonitor: false
+  alertRules: false
+  labels: {} # by which your Prometheus selects the two objects
+
+# Other settings from docs/reference/configuration.md, such as {retention: 7d}.
+settings: {}
+
+# Kubernetes does not let you change these after the installation.
+storage:
+  size: 20Gi
+  className: ""
+  accessMode: ReadWriteOncePod # use ReadWriteOnce if the volumes do not come from a CSI driver
+
+resources:
+  requests: {cpu: "1", memory: 1Gi}
+  limits: {memory: 2Gi}
+
+# Requires a different machine for each pod. Turn it off only for a trial.
+separateMachines: true
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+serviceAccountAnnotations: {}
