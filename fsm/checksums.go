@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/internal/history"
@@ -76,6 +77,14 @@ func (s *state) historyCheck(read history.Counts) HistoryCheck {
 		check.Missing = expected - has
 	}
 	return check
+}
+
+// HistoryScrubbed returns when the scrub last completed a pass, even before a restart, or the zero time.
+func (m *Machine) HistoryScrubbed() time.Time {
+	if store := m.store(); store != nil {
+		return store.Scrubbed()
+	}
+	return time.Time{}
 }
 
 // scrubPass begins a pass of the background scrub; see [history.Store.Scrub].

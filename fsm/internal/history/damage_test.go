@@ -224,7 +224,7 @@ func TestASweepDuringAScrubIsNotDamage(t *testing.T) {
 			defer f.Close()
 			f.fill(8000)
 			rests := 0
-			_, err := f.verify(f.contents(), func() error {
+			err := f.verify(newPass(f.contents()), func() error {
 				if rests++; rests == sweepAt+1 {
 					f.expire(noon.Add(7500 * time.Second))
 				}

@@ -98,7 +98,12 @@ func descend(it *pebble.Iterator, v View, next func(at int64) (span, error), vis
 // use the store. Each stretch has an iterator of its own, so that a long pause does not keep
 // replaced files on the disk.
 func (s *Store) walk(v View, after uint64, visit func(Record), pause func() error) error {
-	o := &pebble.IterOptions{PointKeyFilters: storedBetween(after, v.Index)}
+	return s.walkFrom(nil, v, after, visit, func([]byte) error { return pause() })
+}
+
+// walkFrom is a walk that starts at a key. pause gets the key at which it continues, or nil at the end.
+func (s *Store) walkFrom(key []byte, v View, after uint64, visit func(Record), pause func(next []byte) error) error {
+	o := &pebble.IterOptions{LowerBound: key, PointKeyFilters: storedBetween(after, v.Index)}
 	for more := after < v.Index; more; {
 		err := s.iterate(s.records, o, func(it *pebble.Iterator) error {
 			it.First()
@@ -111,6 +116,7 @@ func (s *Store) walk(v View, after uint64, visit func(Record), pause func() erro
 					visit(r)
 				}
 			}
+			o.LowerBound = nil
 			if more = it.Valid(); more {
 				o.LowerBound = bytes.Clone(it.Key())
 			}
@@ -119,7 +125,7 @@ func (s *Store) walk(v View, after uint64, visit func(Record), pause func() erro
 		if err != nil {
 			return fmt.Errorf("read the history: %w", err)
 		}
-		if err := pause(); err != nil {
+		if err := pause(o.LowerBound); err != nil {
 			return err
 		}
 	}

@@ -102,6 +102,8 @@ type Store struct {
 
 	recordTables, keyTables checkedTables
 
+	scrubbed atomic.Pointer[time.Time] // see Scrubbed; may hold nil
+
 	postings postings
 	sweeper
 }
