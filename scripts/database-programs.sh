@@ -15,7 +15,7 @@ mysql-8.0      conda-forge  mysql-server=8.0 mysql-client=8.0
 mysql-8.4      conda-forge  mysql-server=8.4 mysql-client=8.4
 mysql-9.7      sid          mysql-server-core mysql-client-core
 '
-# Message brokers, a connection pooler and a failover manager, which the tests take from here.
+# Message brokers, a connection pooler, a failover manager and an object store, which the tests take from here.
 brokers='
 nats-2         bookworm     nats-server
 nats-2.10      trixie       nats-server
@@ -24,6 +24,7 @@ rabbitmq-4     trixie       rabbitmq-server
 kafka-4.1      maven        org.apache.kafka:kafka_2.13:4.1.1 org.slf4j:slf4j-simple:1.7.36
 pgbouncer-1    trixie       pgbouncer
 patroni-4.1    conda-forge  python=3.12 pip psycopg2=2.9 etcd=3
+seaweedfs      conda-forge  seaweedfs=4
 '
 
 usage() {
@@ -180,6 +181,7 @@ if [[ ! -d $bin || $servers == *"$name "* && ! -x ${dump[0]} || $name == rabbitm
     mysql-*) programs=(mysqld mysql mysqldump) ;;
     nats-*) programs=(nats-server) ;;
     patroni-*) programs=(patroni patronictl etcd) ;;
+    seaweedfs) programs=(weed) ;;
     pgbouncer-*) programs=(pgbouncer) ;;
     rabbitmq-*) programs=(erlexec escript beam.smp erl_child_setup inet_gethost epmd memsup cpu_sup) ;;
   esac
@@ -202,13 +204,17 @@ if [[ ! -d $bin || $servers == *"$name "* && ! -x ${dump[0]} || $name == rabbitm
       said=$("$work/bin/kafka-java" -XX:TieredStopAtLevel=1 kafka.Kafka --version 2>&1) || fail "$name needs Java 17 or later: $said"
       said=${said##*$'\n'} # It logs a line first.
       ;;
+    seaweedfs)
+      link_programs
+      quietly "$work/bin/weed" version || fail "$name was unpacked, but does not run"
+      ;;
     *)
       link_programs
       said=$("$work/bin/${programs[0]}" --version) || fail "$name was unpacked, but does not run"
       ;;
   esac
   # A suite that is still worked on goes on to the next version.
-  [[ $name == *-newest || " $said" == *[\ v]"${name##*-}."* ]] || fail "$from does not provide the version of $name: $said"
+  [[ $name != *-[0-9]* || " $said" == *[\ v]"${name##*-}."* ]] || fail "$from does not provide the version of $name: $said"
   mv "$work/bin" "$bin"
 fi
 echo "$bin"

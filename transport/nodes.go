@@ -49,6 +49,9 @@ func redactHealth(h *decreev1.Health) {
 	for _, d := range h.GetDifferentSettings() {
 		d.Values = nil
 	}
+	if b := h.GetBackups(); b != nil {
+		b.Error = ""
+	}
 }
 
 // callerMessage lists the methods of decree's API that an identity's role may call.

@@ -189,3 +189,14 @@ groups:
           summary: "A certificate of {{ $labels.instance }} expires soon"
           description: "A node's certificate, or an authority that it trusts, expires within 14 days. After that, the node cannot make or accept connections."
           runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreecertificateexpires
+      - alert: DecreeBackupTooOld
+        # The timestamp is 0 until a backup succeeds. The range keeps the result of a former leader that is down.
+        expr: >-
+          time() - max by (job, cluster) (max_over_time(decree_backup_last_success_timestamp_seconds[1h]))
+          > 2 * max by (job, cluster) (decree_backup_interval_seconds)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "There is no recent backup"
+          description: "No scheduled backup has succeeded within two intervals. Transactions are not affected."
+          runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreebackuptooold

@@ -624,3 +624,30 @@ tests:
     alert_rule_test:
       - {eval_time: 1m, alertname: DecreeRequestsFailing, exp_alerts: []}
       - {eval_time: 2m, alertname: DecreeRequestsFailing, exp_alerts: []}
+  - name: DecreeBackupTooOld fires if backups stop or never succeed, but not after a failover or when they are turned off
+    interval: 1m
+    input_series:
+      - {series: 'decree_backup_interval_seconds{job="decree", cluster="never", instance="n1"}', values: '600x90'}
+      - {series: 'decree_backup_last_success_timestamp_seconds{job="decree", cluster="never", instance="n1"}', values: '0x90'}
+      - {series: 'decree_backup_interval_seconds{job="decree", cluster="stopped", instance="n1"}', values: '600x90'}
+      - {series: 'decree_backup_last_success_timestamp_seconds{job="decree", cluster="stopped", instance="n1"}', values: '0+60x30 1800x60'}
+      - {series: 'decree_backup_interval_seconds{job="decree", cluster="failover", instance="n2"}', values: '600x90'}
+      - {series: 'decree_backup_last_success_timestamp_seconds{job="decree", cluster="failover", instance="n1"}', values: '0+60x20 stale'}
+      - {series: 'decree_backup_last_success_timestamp_seconds{job="decree", cluster="failover", instance="n2"}', values: '0x42 2580+60x47'}
+      - {series: 'decree_backup_interval_seconds{job="decree", cluster="off", instance="n1"}', values: '600x10 stale'}
+      - {series: 'decree_backup_last_success_timestamp_seconds{job="decree", cluster="off", instance="n1"}', values: '0x10 stale'}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: DecreeBackupTooOld, exp_alerts: []}
+      - eval_time: 40m
+        alertname: DecreeBackupTooOld
+        exp_alerts:
+          - exp_labels: {"job": "decree", "cluster": "never", "severity": "warning"}
+            exp_annotations: &backup
+              summary: "There is no recent backup"
+              description: "No scheduled backup has succeeded within two intervals. Transactions are not affected."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreebackuptooold
+      - eval_time: 70m
+        alertname: DecreeBackupTooOld
+        exp_alerts:
+          - {exp_labels: {"job": "decree", "cluster": "never", "severity": "warning"}, exp_annotations: *backup}
+          - {exp_labels: {"job": "decree", "cluster": "stopped", "severity": "warning"}, exp_annotations: *backup}

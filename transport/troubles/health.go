@@ -85,6 +85,9 @@ func Health(h *decreev1.Health, known []Trouble) (found []Trouble) {
 			found = append(found, c.trouble(f, nodes[i]))
 		}
 	}
+	if h.GetBackups().GetOverdue() {
+		found = append(found, overdueBackup(h))
+	}
 	if ids := voterIDs(h); len(ids) == 2 {
 		remedy := "Add a third node with decree cluster add."
 		if len(h.GetMembers()) > 2 {
@@ -181,6 +184,9 @@ func Tolerance(best *decreev1.StatusResponse, h *decreev1.Health) string {
 func Notes(h *decreev1.Health, loads []*decreev1.Load) (notes []string) {
 	if ids := uncheckedIDs(h); len(ids) > 0 {
 		notes = append(notes, OneOrMore(ids, "runs", "run")+" an older version, which does not check whether it could lead or restart.")
+	}
+	if b := h.GetBackups(); b.GetError() != "" && !b.GetOverdue() {
+		notes = append(notes, "A recent backup exists, but the latest attempt had an error: "+b.GetError()+".")
 	}
 	for _, d := range h.GetDifferentSettings() {
 		var values []string

@@ -25,7 +25,7 @@ type Trouble struct {
 // of [Clients] come after such a trouble, but before mere warnings.
 func (t Trouble) Serious() bool {
 	switch t.Kind {
-	case "node", "disk-filling", "access-file", "delivery", "transaction", "replication", "leadership", "restart", "voters", "dsn":
+	case "node", "disk-filling", "access-file", "delivery", "transaction", "replication", "leadership", "restart", "voters", "dsn", "backup":
 		return false
 	}
 	return true

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/cmd/internal/backup"
 	"github.com/decree-tx/decree/cmd/internal/operator"
 	"github.com/decree-tx/decree/coordinator/node"
 	"github.com/decree-tx/decree/fsm"
@@ -128,6 +129,12 @@ type Server struct {
 	DiskHeadroom int
 	DiskReserve  int
 
+	// BackupTo is where the leader saves a backup every BackupInterval. The zero value disables
+	// that. BackupKeep is the number of this cluster's backups to keep there.
+	BackupTo       backup.Location
+	BackupInterval time.Duration
+	BackupKeep     int
+
 	// StopTimeout bounds a graceful stop, which transfers leadership and completes the calls in
 	// flight. For the first DrainDelay of that time the node serves normally but fails its health
 	// checks, so that load balancers can react.
@@ -159,6 +166,8 @@ func Default() Server {
 		MaxRetained:                 1_000_000,
 		DiskHeadroom:                cluster.DefaultDiskHeadroom,
 		DiskReserve:                 cluster.DefaultDiskReserve,
+		BackupInterval:              time.Hour,
+		BackupKeep:                  24,
 		StopTimeout:                 10 * time.Second,
 	}
 }
@@ -207,6 +216,9 @@ func (c *Server) settings() []setting {
 		{"max-retained", count(&c.MaxRetained), "number of recent transactions whose marker rows participants must keep"},
 		{"disk-headroom", size(&c.DiskHeadroom), "reject new transactions when the data directory has fewer free `bytes` than this"},
 		{"disk-reserve", size(&c.DiskReserve), "`bytes` reserved for this node's log, so that it can record decisions on a full disk"},
+		{"backup-to", location(&c.BackupTo), "save scheduled backups in this `location`, a directory or s3://bucket/prefix; empty disables them"},
+		{"backup-interval", duration(&c.BackupInterval), "`time` between scheduled backups"},
+		{"backup-keep", count(&c.BackupKeep), "number of scheduled backups to keep"},
 		{"stop-timeout", duration(&c.StopTimeout), "`time` limit for a graceful shutdown"},
 		{"drain-delay", duration(&c.DrainDelay), "`time` to keep serving at shutdown while health checks fail, so that load balancers can react"},
 	}
@@ -235,6 +247,7 @@ func (c Server) Validate() error {
 	p.oneOf("log-level", c.LogLevel, "trace", "debug", "info", "warn", "error", "off")
 	p.oneOf("log-format", c.LogFormat, "text", "json")
 	c.validateBounds(&p)
+	c.validateBackups(&p)
 	return errors.Join(p...)
 }
 

@@ -5,11 +5,12 @@ import (
 	"slices"
 )
 
-// sharedSettings decide which requests the cluster accepts, or where it may connect, while a node leads. They should
-// be equal on all nodes. Package node reports retention and max-retained itself.
+// sharedSettings decide which requests the cluster accepts, where it may connect and how it is backed up while a node leads.
+// They should be equal on all nodes. Package node reports retention and max-retained itself.
 var sharedSettings = []string{
 	"default-timeout", "max-timeout", "prepare-timeout", "delivery-timeout",
 	"max-unfinished", "max-unfinished-per-participant", "max-payload", "participant-networks", "auto-admit",
+	"backup-to", "backup-interval", "backup-keep",
 }
 
 // Shared returns the values of the settings that should be equal on all nodes, by flag name.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/decree-tx/decree/cmd/internal/backup"
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/cmd/internal/metrics"
 	"github.com/decree-tx/decree/fsm"
@@ -14,7 +15,7 @@ import (
 
 // Check returns what Open would reject although config.Server.Validate accepts it. It runs the code
 // that Open runs, but touches neither the ports nor the data directory. Settings that are missing
-// or invalid are left to Validate.
+// or invalid are left to Validate. It also checks the variables that backups to S3 need.
 //
 // unchecked has the files that the node may be able to read although this process cannot: those
 // that this user may not open, and all of them if none exists, as on another machine.
@@ -39,6 +40,14 @@ func Check(cfg config.Server) (problems, unchecked []*config.Problem) {
 	}
 	_, err := openAccess(cfg, nil)
 	add(accessSetting, err)
+	if cfg.BackupTo.Bucket != "" {
+		// The node may get its credentials from a service manager.
+		if err := backup.CheckEnvironment(os.Getenv); errors.Is(err, backup.ErrNoCredentials) || errors.Is(err, fs.ErrPermission) {
+			unchecked = append(unchecked, asProblems("backup-to", err)...)
+		} else {
+			problems = append(problems, asProblems("backup-to", err)...)
+		}
+	}
 	return problems, unchecked
 }
 

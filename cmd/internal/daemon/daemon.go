@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/cmd/internal/backup"
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/cmd/internal/health"
 	"github.com/decree-tx/decree/cmd/internal/logs"
@@ -68,6 +69,7 @@ type Daemon struct {
 	security  *security // nil without TLS
 	node      *node.Node
 	health    *health.Monitor
+	backups   *backup.Scheduler // nil without scheduled backups
 	server    *transport.Server
 	operators *operator.Server // nil if the operator port is disabled
 
@@ -137,7 +139,7 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 		Version:        o.Version,
 		Security:       d.security.ofAPI(cfg),
 		Pulse:          d.metrics.Pulse,
-		Health:         d.health.Health,
+		Health:         d.assess,
 		Page:           web.Handler(),
 		LeaderTimeout:  max(transport.DefaultLeaderTimeout, 2*(cfg.HeartbeatTimeout+cfg.ElectionTimeout)),
 		DefaultTimeout: cfg.DefaultTimeout,
@@ -157,6 +159,9 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 	}
 	if err == nil {
 		err = d.metrics.ObserveCertificates(d.security.expiry)
+	}
+	if err == nil {
+		err = d.scheduleBackups(o.Version)
 	}
 	if err != nil {
 		return errors.Join(err, d.node.Close(ctx))
@@ -249,6 +254,9 @@ func (d *Daemon) run(ctx context.Context) error {
 	counts.Go(func() { d.metrics.Run(counting) })
 	monitoring, stopMonitoring := context.WithCancel(counting)
 	counts.Go(func() { d.health.Run(monitoring) })
+	if d.backups != nil {
+		counts.Go(func() { d.backups.Run(monitoring) })
+	}
 	defer counts.Wait()
 	defer stopCounting()
 

@@ -3,7 +3,7 @@
 // node is running.
 //
 // The package defines the checks, their thresholds and their remedies. It repairs nothing, and
-// writes only temporary files in the data directory.
+// writes only temporary files in the data directory and the backup store.
 package doctor
 
 import (
@@ -64,6 +64,7 @@ func Run(ctx context.Context, p Target, onFinding func(Finding)) {
 	e.configuration()
 	e.disk()
 	e.certificates(time.Now())
+	e.backups(ctx)
 	e.openFiles()
 	e.ownNode(ctx)
 	e.ports(ctx)

@@ -257,13 +257,14 @@ func failure(f *cluster.Fault) *decreev1.HealthCheck {
 
 // Fault returns the reason for a failed check.
 func Fault(cause decreev1.HealthCause, format string, args ...any) *cluster.Fault {
-	return &cluster.Fault{Cause: int32(cause), Detail: oneLine(fmt.Sprintf(format, args...))}
+	return &cluster.Fault{Cause: int32(cause), Detail: OneLine(fmt.Sprintf(format, args...))}
 }
 
 // maxDetail limits an error in bytes, because a report must fit into one message between nodes.
 const maxDetail = 600
 
-func oneLine(text string) string {
+// OneLine shortens an error for a report.
+func OneLine(text string) string {
 	if text = strings.ReplaceAll(text, "\n", "; "); len(text) > maxDetail {
 		text = text[:maxDetail] + "…"
 	}

@@ -135,7 +135,7 @@ func (m *Monitor) ask(ctx context.Context) {
 	unreachable := map[string]string{}
 	for _, r := range reports {
 		if r.Err != nil {
-			unreachable[r.ID] = oneLine(r.Err.Error())
+			unreachable[r.ID] = OneLine(r.Err.Error())
 		}
 	}
 	m.mu.Lock()

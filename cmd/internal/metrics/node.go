@@ -29,11 +29,12 @@ type nodeMetric struct {
 
 // nodeState is what a node looked like at one scrape.
 type nodeState struct {
-	stats   fsm.Stats
-	status  cluster.Status
-	applied uint64
-	leads   bool
-	now     time.Time
+	stats    fsm.Stats
+	status   cluster.Status
+	applied  uint64
+	leads    bool
+	now      time.Time
+	scrubbed time.Time
 }
 
 func gauge(name, help string, read func(*nodeState) float64) nodeMetric {
@@ -97,6 +98,8 @@ var nodeMetrics = []nodeMetric{
 		func(m *nodeState) float64 { return m.status.Disk.LowIn.Seconds() }),
 	gauge("history_bytes", "Size of the finished transactions on this node's disk.",
 		func(m *nodeState) float64 { return float64(m.status.Disk.History) }),
+	gauge("history_scrub_completed_timestamp_seconds", "Unix time at which this node last finished verifying its whole history, or 0.",
+		func(m *nodeState) float64 { return unixSeconds(m.scrubbed) }),
 }
 
 // The per-participant series. Every node reports unfinished transactions, and only the leader
@@ -124,7 +127,7 @@ func (c nodeCollector) Collect(out chan<- prometheus.Metric) {
 	n := c.node
 	m := &nodeState{
 		stats: n.Machine.Stats(), status: n.Cluster.Status(), applied: n.Machine.AppliedIndex(),
-		leads: n.Coordinator.Leads(), now: time.Now(),
+		leads: n.Coordinator.Leads(), now: time.Now(), scrubbed: n.Machine.HistoryScrubbed(),
 	}
 	for _, r := range nodeMetrics {
 		out <- prometheus.MustNewConstMetric(r.desc, r.kind, r.read(m))

@@ -1,5 +1,5 @@
-// Package brokers starts real message brokers for tests. They listen on loopback, keep their data
-// in the test's temporary directory, and can be killed and restarted.
+// Package brokers starts real message brokers and an object store for tests. They listen on loopback, keep
+// their data in the test's temporary directory, and can be killed and restarted.
 package brokers
 
 import (

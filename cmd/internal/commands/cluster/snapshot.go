@@ -135,48 +135,27 @@ func (s *snapshotSave) writeFile(path string, force bool) (err error) {
 
 func showSaved(env *cli.Env, path string, s snapshotSave) {
 	if env.Out.IsJSON() {
-		env.Out.Object(struct {
-			File string `json:"file"`
-			backup.Header
-			backup.End
-		}{path, s.header, s.end})
+		env.Out.Object(backup.Loaded{File: path, Header: s.header, End: s.end})
 		return
 	}
 	env.Out.Linef("%s: cluster %s as of entry %d, epoch %d, %s; %d bytes", path, s.header.Cluster, s.header.Index,
 		s.header.Epoch, cli.FormatTime(s.header.Time), s.end.Bytes)
 }
 
-// readBackup opens a file and gives its state to load, which must read it to the end so that every
-// checksum is verified.
-func readBackup(path string, load func(io.Reader) error) (*backup.Reader, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	r, err := backup.NewReader(f)
-	if err == nil {
-		err = load(r)
-	}
-	if damage, ok := errors.AsType[*backup.DamageError](err); ok {
-		err = damage
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
-	}
-	return r, nil
-}
+const sourceHelp = `FILE is a path or s3://bucket/key. A directory or s3://bucket/prefix selects the newest verified
+backup that a cluster has saved there (see the server's --backup-to). The store's address and
+credentials come from the standard AWS_ environment variables.`
 
 func inspectCommand(env *cli.Env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "inspect FILE",
 		Short: "verify a snapshot file and summarize its contents",
-		Long:  "Reads the whole file, verifies every checksum, and checks that the history is complete. It\nneeds no server, and does not show payloads or the participants' connection settings.",
+		Long:  "Reads the whole file, verifies every checksum, and checks that the history is complete. It\nneeds no server, and does not show payloads or the participants' connection settings.\n\n" + sourceHelp,
 		Args:  cobra.ExactArgs(1),
-		RunE: func(_ *cobra.Command, args []string) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
 			done := env.Progress("reading the file")
 			var found fsm.Inspection
-			r, err := readBackup(args[0], func(from io.Reader) (err error) {
+			r, err := backup.Load(cmd.Context(), args[0], os.Getenv, func(from io.Reader) (err error) {
 				found, err = fsm.InspectBackup(from)
 				return err
 			})
@@ -187,7 +166,7 @@ func inspectCommand(env *cli.Env) *cobra.Command {
 			showInspection(env, inspect(r, found))
 			if n := found.History.Missing; n > 0 {
 				return fmt.Errorf("%s lacks about %d finished transactions, so the node that saved it has a damaged history: "+
-					"replace that node and save a new snapshot", args[0], n)
+					"replace that node and save a new snapshot", r.File, n)
 			}
 			return nil
 		},
@@ -196,8 +175,7 @@ func inspectCommand(env *cli.Env) *cobra.Command {
 
 // inspection summarizes a backup file, for text and JSON output.
 type inspection struct {
-	backup.Header
-	backup.End
+	backup.Loaded
 	Transactions int            `json:"transactions"`
 	Unfinished   int            `json:"unfinished"`
 	Damaged      int            `json:"damaged"`
@@ -213,11 +191,11 @@ type inspection struct {
 	History fsm.HistoryCheck `json:"history"`
 }
 
-func inspect(r *backup.Reader, found fsm.Inspection) inspection {
+func inspect(r backup.Loaded, found fsm.Inspection) inspection {
 	m := found.Machine
 	stats := m.Stats()
 	i := inspection{
-		Header: r.Header, End: r.End(),
+		Loaded:     r,
 		Unfinished: stats.Unfinished, Damaged: stats.Damaged, States: map[string]int{},
 		Group: m.Cluster().Group.String(), History: found.History,
 	}
@@ -256,6 +234,7 @@ func showInspection(env *cli.Env, i inspection) {
 		checked += fmt.Sprintf("; %d were stored before level %d and have none", n, fsm.LevelChecksums)
 	}
 	env.Out.Fields(
+		"file", i.File,
 		"cluster", i.Cluster,
 		"group", strings.TrimPrefix(i.Group, "group "),
 		"saved", cli.FormatTime(i.Saved)+" from "+i.Node+", decree "+i.Version,
@@ -283,7 +262,7 @@ func showInspection(env *cli.Env, i inspection) {
 const restoreHelp = `Creates the data directory of a single-node cluster from a snapshot file. It needs no running
 server. The directory must be empty or must not exist.
 
-` + lostHelp
+` + sourceHelp + "\n\n" + lostHelp
 
 func restoreCommand(env *cli.Env) *cobra.Command {
 	var r recoveryFlags
@@ -294,11 +273,11 @@ func restoreCommand(env *cli.Env) *cobra.Command {
 		Long:    restoreHelp,
 		Example: "  decree snapshot restore decree.snap --node-id n1 --data-dir /var/lib/decree --raft-advertise 10.0.0.1:7301",
 		Args:    cobra.ExactArgs(1),
-		RunE: func(_ *cobra.Command, args []string) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := r.check(); err != nil {
 				return err
 			}
-			return restore(env, args[0], id, cluster.LogStore(logStore), r)
+			return restore(cmd.Context(), env, args[0], id, cluster.LogStore(logStore), r)
 		},
 	}
 	flags := cmd.Flags()
@@ -312,7 +291,7 @@ func restoreCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-func restore(env *cli.Env, file, id string, log cluster.LogStore, r recoveryFlags) error {
+func restore(ctx context.Context, env *cli.Env, file, id string, log cluster.LogStore, r recoveryFlags) error {
 	var restored txn.Restored
 	err := cluster.RestoreWith(r.dir, func(historyDir string, write func(cluster.SingleNode) error) (err error) {
 		m := fsm.New(fsm.Options{Halt: func(error) {}}) // Restore returns the error.
@@ -321,12 +300,15 @@ func restore(env *cli.Env, file, id string, log cluster.LogStore, r recoveryFlag
 		}
 		defer func() { err = errors.Join(err, m.CloseHistory()) }()
 		done := env.Progress("reading the file")
-		read, err := readBackup(file, func(from io.Reader) error { return m.Restore(io.NopCloser(from)) })
+		read, err := backup.Load(ctx, file, os.Getenv, func(from io.Reader) error { return m.Restore(io.NopCloser(from)) })
 		if done(); err != nil {
 			return err
 		}
+		if read.File != file {
+			fmt.Fprintf(env.Stderr, "The newest verified backup is %s.\n", cli.Escape(read.File))
+		}
 		if r.age == 0 {
-			r.age = ageIfAhead(m.Cluster().Now.Std(), read.Header.Saved, time.Now())
+			r.age = ageIfAhead(m.Cluster().Now.Std(), read.Saved, time.Now())
 		}
 		if restored, err = confirmAndReopen(env, m, 0, r); err != nil {
 			return err

@@ -327,6 +327,7 @@ func showStatus(env *cli.Env, s clusterState, found []trouble) {
 		"leader", s.best.GetLeader(),
 		"nodes", s.nodesText(),
 		"tolerance", troubles.Tolerance(s.best, health),
+		"last backup", troubles.LastBackup(health),
 		"participants", s.participantsText(),
 		"transactions", strconv.FormatUint(s.best.GetUnfinished(), 10) + " unfinished, " + strconv.FormatUint(s.best.GetRetained(), 10) + " known",
 	}

@@ -3,6 +3,7 @@ package cluster
 import (
 	"slices"
 	"strings"
+	"time"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/troubles"
@@ -42,6 +43,7 @@ func (s clusterState) healthTroubles(others []trouble) (found []trouble) {
 type healthJSON struct {
 	FailureTolerance *uint32      `json:"failure_tolerance,omitempty"`
 	Members          []memberJSON `json:"members,omitempty"`
+	LastBackup       time.Time    `json:"last_backup,omitzero"`
 }
 
 // memberJSON has the state of each check: ok, failed, pending or unknown.
@@ -61,6 +63,9 @@ func newHealthJSON(h *decreev1.Health) (j healthJSON) {
 		return strings.ToLower(strings.TrimPrefix(c.GetState().String(), "HEALTH_STATE_"))
 	}
 	j.FailureTolerance = &h.FailureTolerance
+	if last := h.GetBackups().GetLastVerified(); last != nil {
+		j.LastBackup = last.AsTime()
+	}
 	for _, m := range h.GetMembers() {
 		j.Members = append(j.Members, memberJSON{m.GetId(), m.GetVoter(), state(m.GetReplicating()), state(m.GetCanLead()), state(m.GetCanRestart())})
 	}

@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"os"
+	"slices"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
@@ -111,7 +112,9 @@ them. decree doctor treats that as a failure, and also checks the data directory
 			for _, p := range unchecked {
 				env.Warn("warning: not checked: " + p.Error())
 			}
-			return configChecked(env, append(problems, rejected...), len(unchecked) > 0)
+			// A node starts without the credentials for its backups.
+			filesUnchecked := slices.ContainsFunc(unchecked, func(p *config.Problem) bool { return p.Setting != "backup-to" })
+			return configChecked(env, append(problems, rejected...), filesUnchecked)
 		},
 	}
 	cmd.Flags().SortFlags = false

@@ -171,6 +171,7 @@ func scrapeNode(t *testing.T) string {
 	cfg := config.Default()
 	cfg.NodeID, cfg.DataDir, cfg.Peers = "n1", filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: addresses[0]}}
 	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr, cfg.OperatorAddr = addresses[0], addresses[1], "", addresses[2]
+	cfg.BackupTo.Path = t.TempDir()
 	counts := metrics.New(metricsBuild())
 	if err := counts.ObserveRaft(); err != nil {
 		t.Fatal(err)

@@ -562,6 +562,7 @@ type Health struct {
 	FailureTolerance  uint32               `protobuf:"varint,1,opt,name=failure_tolerance,json=failureTolerance,proto3" json:"failure_tolerance,omitempty"`
 	Members           []*MemberHealth      `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`                                              // sorted by ID
 	DifferentSettings []*SettingDifference `protobuf:"bytes,3,rep,name=different_settings,json=differentSettings,proto3" json:"different_settings,omitempty"` // sorted by name
+	Backups           *Backups             `protobuf:"bytes,4,opt,name=backups,proto3" json:"backups,omitempty"`                                              // set only by a leader that takes scheduled backups
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -617,6 +618,74 @@ func (x *Health) GetDifferentSettings() []*SettingDifference {
 	return nil
 }
 
+func (x *Health) GetBackups() *Backups {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+// Backups is the state of the scheduled backups.
+type Backups struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	LastVerified  *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=last_verified,json=lastVerified,proto3" json:"last_verified,omitempty"` // when the newest verified backup began; unset if none is known
+	Overdue       bool                   `protobuf:"varint,2,opt,name=overdue,proto3" json:"overdue,omitempty"`                              // none is younger than two intervals, and the latest attempt has failed or is late
+	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`                                   // why the latest attempt failed; only operators and readers receive it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Backups) Reset() {
+	*x = Backups{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Backups) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Backups) ProtoMessage() {}
+
+func (x *Backups) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Backups.ProtoReflect.Descriptor instead.
+func (*Backups) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Backups) GetLastVerified() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastVerified
+	}
+	return nil
+}
+
+func (x *Backups) GetOverdue() bool {
+	if x != nil {
+		return x.Overdue
+	}
+	return false
+}
+
+func (x *Backups) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // MemberHealth holds the results of the checks of one member.
 type MemberHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -634,7 +703,7 @@ type MemberHealth struct {
 
 func (x *MemberHealth) Reset() {
 	*x = MemberHealth{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -646,7 +715,7 @@ func (x *MemberHealth) String() string {
 func (*MemberHealth) ProtoMessage() {}
 
 func (x *MemberHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -659,7 +728,7 @@ func (x *MemberHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberHealth.ProtoReflect.Descriptor instead.
 func (*MemberHealth) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MemberHealth) GetId() string {
@@ -710,7 +779,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -722,7 +791,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -735,7 +804,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *HealthCheck) GetState() HealthState {
@@ -770,7 +839,7 @@ type SettingDifference struct {
 
 func (x *SettingDifference) Reset() {
 	*x = SettingDifference{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -782,7 +851,7 @@ func (x *SettingDifference) String() string {
 func (*SettingDifference) ProtoMessage() {}
 
 func (x *SettingDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -795,7 +864,7 @@ func (x *SettingDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingDifference.ProtoReflect.Descriptor instead.
 func (*SettingDifference) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SettingDifference) GetName() string {
@@ -823,7 +892,7 @@ type SettingValue struct {
 
 func (x *SettingValue) Reset() {
 	*x = SettingValue{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -835,7 +904,7 @@ func (x *SettingValue) String() string {
 func (*SettingValue) ProtoMessage() {}
 
 func (x *SettingValue) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -848,7 +917,7 @@ func (x *SettingValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingValue.ProtoReflect.Descriptor instead.
 func (*SettingValue) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SettingValue) GetValue() string {
@@ -877,7 +946,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -889,7 +958,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -902,7 +971,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Caller) GetIdentity() string {
@@ -933,7 +1002,7 @@ type FailingRequests struct {
 
 func (x *FailingRequests) Reset() {
 	*x = FailingRequests{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[9]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1014,7 @@ func (x *FailingRequests) String() string {
 func (*FailingRequests) ProtoMessage() {}
 
 func (x *FailingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[9]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1027,7 @@ func (x *FailingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailingRequests.ProtoReflect.Descriptor instead.
 func (*FailingRequests) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FailingRequests) GetKind() string {
@@ -997,7 +1066,7 @@ type RequestFailure struct {
 
 func (x *RequestFailure) Reset() {
 	*x = RequestFailure{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[10]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1009,7 +1078,7 @@ func (x *RequestFailure) String() string {
 func (*RequestFailure) ProtoMessage() {}
 
 func (x *RequestFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[10]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1022,7 +1091,7 @@ func (x *RequestFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestFailure.ProtoReflect.Descriptor instead.
 func (*RequestFailure) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RequestFailure) GetReason() string {
@@ -1061,7 +1130,7 @@ type Restoration struct {
 
 func (x *Restoration) Reset() {
 	*x = Restoration{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[11]
+	mi := &file_decree_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1073,7 +1142,7 @@ func (x *Restoration) String() string {
 func (*Restoration) ProtoMessage() {}
 
 func (x *Restoration) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[11]
+	mi := &file_decree_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1086,7 +1155,7 @@ func (x *Restoration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restoration.ProtoReflect.Descriptor instead.
 func (*Restoration) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Restoration) GetTxidsLostUntil() *timestamppb.Timestamp {
@@ -1121,7 +1190,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[12]
+	mi := &file_decree_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1133,7 +1202,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[12]
+	mi := &file_decree_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1146,7 +1215,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AddNodeRequest) GetId() string {
@@ -1178,7 +1247,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[13]
+	mi := &file_decree_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1190,7 +1259,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[13]
+	mi := &file_decree_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1203,7 +1272,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 type RemoveNodeRequest struct {
@@ -1216,7 +1285,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[14]
+	mi := &file_decree_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1228,7 +1297,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[14]
+	mi := &file_decree_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1241,7 +1310,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RemoveNodeRequest) GetId() string {
@@ -1266,7 +1335,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[15]
+	mi := &file_decree_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +1347,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[15]
+	mi := &file_decree_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +1360,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 type TransferLeadershipRequest struct {
@@ -1304,7 +1373,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[16]
+	mi := &file_decree_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1316,7 +1385,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[16]
+	mi := &file_decree_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1329,7 +1398,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -1354,7 +1423,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[17]
+	mi := &file_decree_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1366,7 +1435,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[17]
+	mi := &file_decree_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1379,7 +1448,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 var File_decree_v1_cluster_proto protoreflect.FileDescriptor
@@ -1428,11 +1497,16 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\vrestoration\x18\x1a \x01(\v2\x16.decree.v1.RestorationR\vrestoration\x12*\n" +
 	"\x11access_file_stale\x18\x1c \x01(\bR\x0faccessFileStale\x12)\n" +
 	"\x06caller\x18\x1b \x01(\v2\x11.decree.v1.CallerR\x06caller\x12)\n" +
-	"\x06health\x18\x1d \x01(\v2\x11.decree.v1.HealthR\x06health\"\xb5\x01\n" +
+	"\x06health\x18\x1d \x01(\v2\x11.decree.v1.HealthR\x06health\"\xe3\x01\n" +
 	"\x06Health\x12+\n" +
 	"\x11failure_tolerance\x18\x01 \x01(\rR\x10failureTolerance\x121\n" +
 	"\amembers\x18\x02 \x03(\v2\x17.decree.v1.MemberHealthR\amembers\x12K\n" +
-	"\x12different_settings\x18\x03 \x03(\v2\x1c.decree.v1.SettingDifferenceR\x11differentSettings\"\xda\x01\n" +
+	"\x12different_settings\x18\x03 \x03(\v2\x1c.decree.v1.SettingDifferenceR\x11differentSettings\x12,\n" +
+	"\abackups\x18\x04 \x01(\v2\x12.decree.v1.BackupsR\abackups\"z\n" +
+	"\aBackups\x12?\n" +
+	"\rlast_verified\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\flastVerified\x12\x18\n" +
+	"\aoverdue\x18\x02 \x01(\bR\aoverdue\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\xda\x01\n" +
 	"\fMemberHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05voter\x18\x02 \x01(\bR\x05voter\x128\n" +
@@ -1521,7 +1595,7 @@ func file_decree_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_decree_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_decree_v1_cluster_proto_goTypes = []any{
 	(HealthState)(0),                   // 0: decree.v1.HealthState
 	(HealthCause)(0),                   // 1: decree.v1.HealthCause
@@ -1529,55 +1603,58 @@ var file_decree_v1_cluster_proto_goTypes = []any{
 	(*StatusRequest)(nil),              // 3: decree.v1.StatusRequest
 	(*StatusResponse)(nil),             // 4: decree.v1.StatusResponse
 	(*Health)(nil),                     // 5: decree.v1.Health
-	(*MemberHealth)(nil),               // 6: decree.v1.MemberHealth
-	(*HealthCheck)(nil),                // 7: decree.v1.HealthCheck
-	(*SettingDifference)(nil),          // 8: decree.v1.SettingDifference
-	(*SettingValue)(nil),               // 9: decree.v1.SettingValue
-	(*Caller)(nil),                     // 10: decree.v1.Caller
-	(*FailingRequests)(nil),            // 11: decree.v1.FailingRequests
-	(*RequestFailure)(nil),             // 12: decree.v1.RequestFailure
-	(*Restoration)(nil),                // 13: decree.v1.Restoration
-	(*AddNodeRequest)(nil),             // 14: decree.v1.AddNodeRequest
-	(*AddNodeResponse)(nil),            // 15: decree.v1.AddNodeResponse
-	(*RemoveNodeRequest)(nil),          // 16: decree.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 17: decree.v1.RemoveNodeResponse
-	(*TransferLeadershipRequest)(nil),  // 18: decree.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 19: decree.v1.TransferLeadershipResponse
-	(*timestamppb.Timestamp)(nil),      // 20: google.protobuf.Timestamp
-	(*Group)(nil),                      // 21: decree.v1.Group
+	(*Backups)(nil),                    // 6: decree.v1.Backups
+	(*MemberHealth)(nil),               // 7: decree.v1.MemberHealth
+	(*HealthCheck)(nil),                // 8: decree.v1.HealthCheck
+	(*SettingDifference)(nil),          // 9: decree.v1.SettingDifference
+	(*SettingValue)(nil),               // 10: decree.v1.SettingValue
+	(*Caller)(nil),                     // 11: decree.v1.Caller
+	(*FailingRequests)(nil),            // 12: decree.v1.FailingRequests
+	(*RequestFailure)(nil),             // 13: decree.v1.RequestFailure
+	(*Restoration)(nil),                // 14: decree.v1.Restoration
+	(*AddNodeRequest)(nil),             // 15: decree.v1.AddNodeRequest
+	(*AddNodeResponse)(nil),            // 16: decree.v1.AddNodeResponse
+	(*RemoveNodeRequest)(nil),          // 17: decree.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 18: decree.v1.RemoveNodeResponse
+	(*TransferLeadershipRequest)(nil),  // 19: decree.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 20: decree.v1.TransferLeadershipResponse
+	(*timestamppb.Timestamp)(nil),      // 21: google.protobuf.Timestamp
+	(*Group)(nil),                      // 22: decree.v1.Group
 }
 var file_decree_v1_cluster_proto_depIdxs = []int32{
 	2,  // 0: decree.v1.StatusResponse.nodes:type_name -> decree.v1.Node
-	20, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
-	20, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
-	21, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
-	11, // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
-	13, // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
-	10, // 6: decree.v1.StatusResponse.caller:type_name -> decree.v1.Caller
+	21, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
+	21, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
+	22, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
+	12, // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
+	14, // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
+	11, // 6: decree.v1.StatusResponse.caller:type_name -> decree.v1.Caller
 	5,  // 7: decree.v1.StatusResponse.health:type_name -> decree.v1.Health
-	6,  // 8: decree.v1.Health.members:type_name -> decree.v1.MemberHealth
-	8,  // 9: decree.v1.Health.different_settings:type_name -> decree.v1.SettingDifference
-	7,  // 10: decree.v1.MemberHealth.replicating:type_name -> decree.v1.HealthCheck
-	7,  // 11: decree.v1.MemberHealth.can_lead:type_name -> decree.v1.HealthCheck
-	7,  // 12: decree.v1.MemberHealth.can_restart:type_name -> decree.v1.HealthCheck
-	0,  // 13: decree.v1.HealthCheck.state:type_name -> decree.v1.HealthState
-	1,  // 14: decree.v1.HealthCheck.cause:type_name -> decree.v1.HealthCause
-	9,  // 15: decree.v1.SettingDifference.values:type_name -> decree.v1.SettingValue
-	12, // 16: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
-	20, // 17: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
-	3,  // 18: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
-	14, // 19: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
-	16, // 20: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
-	18, // 21: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
-	4,  // 22: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
-	15, // 23: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
-	17, // 24: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
-	19, // 25: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
-	22, // [22:26] is the sub-list for method output_type
-	18, // [18:22] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	7,  // 8: decree.v1.Health.members:type_name -> decree.v1.MemberHealth
+	9,  // 9: decree.v1.Health.different_settings:type_name -> decree.v1.SettingDifference
+	6,  // 10: decree.v1.Health.backups:type_name -> decree.v1.Backups
+	21, // 11: decree.v1.Backups.last_verified:type_name -> google.protobuf.Timestamp
+	8,  // 12: decree.v1.MemberHealth.replicating:type_name -> decree.v1.HealthCheck
+	8,  // 13: decree.v1.MemberHealth.can_lead:type_name -> decree.v1.HealthCheck
+	8,  // 14: decree.v1.MemberHealth.can_restart:type_name -> decree.v1.HealthCheck
+	0,  // 15: decree.v1.HealthCheck.state:type_name -> decree.v1.HealthState
+	1,  // 16: decree.v1.HealthCheck.cause:type_name -> decree.v1.HealthCause
+	10, // 17: decree.v1.SettingDifference.values:type_name -> decree.v1.SettingValue
+	13, // 18: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
+	21, // 19: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
+	3,  // 20: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
+	15, // 21: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
+	17, // 22: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
+	19, // 23: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
+	4,  // 24: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
+	16, // 25: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
+	18, // 26: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
+	20, // 27: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
+	24, // [24:28] is the sub-list for method output_type
+	20, // [20:24] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_cluster_proto_init() }
@@ -1592,7 +1669,7 @@ func file_decree_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_cluster_proto_rawDesc), len(file_decree_v1_cluster_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,9 +1,3 @@
-// Package backup reads and writes the file format for backups of a cluster's state.
-//
-// A file has three parts. The header identifies the cluster and the time of the backup. The state
-// follows in chunks, each with a checksum, so that corruption can be reported with its offset. The
-// trailer holds the size and digest of the state, and a file without one is truncated. The content
-// of the chunks belongs to the state machine and is opaque to this package.
 package backup
 
 import (
@@ -21,6 +15,11 @@ import (
 	"time"
 )
 
+// A file has three parts. The header identifies the cluster and the time of the backup. The state
+// follows in chunks, each with a checksum, so that corruption can be reported with its offset. The
+// trailer holds the size and digest of the state, and a file without one is truncated. The content
+// of the chunks belongs to the state machine and is opaque to this package.
+//
 // The file layout is as follows. All numbers are big-endian.
 //
 //	magic    8 bytes
@@ -156,7 +155,9 @@ type Reader struct {
 func NewReader(from io.Reader) (*Reader, error) {
 	r := &Reader{from: bufio.NewReaderSize(from, 64<<10), sum: sha256.New()}
 	start := make([]byte, len(magic)+4)
-	if _, err := io.ReadFull(r.from, start); err != nil || !bytes.HasPrefix(start, []byte(magic)) {
+	if _, err := io.ReadFull(r.from, start); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+		return nil, err
+	} else if err != nil || !bytes.HasPrefix(start, []byte(magic)) {
 		return nil, ErrNotASnapshot
 	}
 	r.at = int64(len(start))
@@ -207,8 +208,10 @@ func (r *Reader) finish() error {
 	if got := (End{r.n, hex.EncodeToString(r.sum.Sum(nil))}); got != end {
 		return &DamageError{r.at, fmt.Sprintf("the trailer records %d bytes with SHA-256 %s, but the file has %d bytes with SHA-256 %s", end.Bytes, end.SHA256, got.Bytes, got.SHA256)}
 	}
-	if _, err := r.from.ReadByte(); !errors.Is(err, io.EOF) {
+	if _, err := r.from.ReadByte(); err == nil {
 		return &DamageError{r.at, "unexpected data after the trailer"}
+	} else if !errors.Is(err, io.EOF) {
+		return err
 	}
 	r.end = &end
 	return nil
