@@ -21,6 +21,8 @@ type Inspection struct {
 	Leftovers []participants.Leftover
 	// Holders are other applications' sessions that hold locks there, if the driver can list them.
 	Holders []participants.Holder
+	// Locking are the oldest of this cluster's transactions that hold locks there.
+	Locking []LockingTransaction
 	// Replication warns of settings that let a failover of its resource lose commits.
 	Replication []string
 	// Server has any participants.DSNWarning and participants.CutOverWarning.
@@ -57,12 +59,12 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 	case err != nil:
 		return Inspection{}, err
 	}
-	holders, err := q.holders(ctx)
+	holders, locking, err := q.holders(ctx, prepared)
 	if err != nil { // not fatal, because the participant is reachable
 		q.t.logger.Debug("cannot determine which sessions hold locks at a participant", "participant", participant, "error", err)
 	}
 	return Inspection{
-		Recovers: q.driver.recovers(), Prepared: len(prepared), Leftovers: leftovers, Holders: holders,
+		Recovers: q.driver.recovers(), Prepared: len(prepared), Leftovers: leftovers, Holders: holders, Locking: locking,
 		Replication: replication, Server: q.serverWarnings(ctx),
 	}, nil
 }
@@ -108,19 +110,6 @@ func (q *participantQueue) checkResource(ctx context.Context) (warnings []string
 		return err
 	})
 	return warnings, err
-}
-
-// holders asks the participant for other applications' sessions that hold locks.
-func (q *participantQueue) holders(ctx context.Context) (found []participants.Holder, err error) {
-	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
-	defer cancel()
-	err = q.driver.call(ctx, func(p participants.Participant) error {
-		if lister, ok := p.(participants.HolderLister); ok {
-			found, err = lister.Holders(ctx)
-		}
-		return err
-	})
-	return found, err
 }
 
 // replaceTimeout limits how long Replace waits for the new resource to acknowledge the old one's pending

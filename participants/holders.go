@@ -41,3 +41,10 @@ func WarnOfHolders(all []Holder) (warnings []string) {
 	}
 	return warnings
 }
+
+// SessionFinder is implemented by participants that can find the session in which a branch runs.
+type SessionFinder interface {
+	// SessionOf returns the [Holder.Session] of a branch that has started and is not prepared yet.
+	// It returns "" for any other branch, and changes nothing.
+	SessionOf(ctx context.Context, b Branch) (string, error)
+}

@@ -178,6 +178,9 @@ func (s *registry) Check(ctx context.Context, req *decreev1.CheckRequest) (*decr
 				Prepared:  uint32(max(0, found.Prepared)),
 			}
 			warnings := slices.Concat(found.Server, found.Replication, participants.WarnOfLeftovers(found.Leftovers, time.Now()))
+			for _, holder := range found.Locking {
+				warnings = append(warnings, holder.Warning())
+			}
 			for _, warning := range append(warnings, participants.WarnOfHolders(found.Holders)...) {
 				answer.Warnings = append(answer.Warnings, clean(warning))
 			}

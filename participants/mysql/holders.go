@@ -7,9 +7,14 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-var _ participants.HolderLister = (*participant)(nil)
+var (
+	_ participants.HolderLister  = (*participant)(nil)
+	_ participants.SessionFinder = (*participant)(nil)
+)
 
 // holders selects this database's sessions that hold row locks and are not waiting for one. The
 // join omits prepared branches without a session, whose thread ID is 0.
@@ -44,4 +49,17 @@ func (p *participant) Holders(ctx context.Context) (found []participants.Holder,
 		return nil, fmt.Errorf("list sessions that hold locks: %w", err)
 	}
 	return found, nil
+}
+
+// SessionOf implements participants.SessionFinder.
+func (p *participant) SessionOf(ctx context.Context, b participants.Branch) (id string, err error) {
+	name, err := sqldriver.NameOf(b)
+	if err != nil {
+		return "", err
+	}
+	seen, err := p.readPrepared(ctx, name)
+	if owner, named := marker.ParseMySQLOwner(seen.owner); named && !seen.visible && !seen.listed {
+		id = fmt.Sprint(owner.Connection)
+	}
+	return id, err
 }

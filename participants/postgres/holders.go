@@ -7,9 +7,13 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-var _ participants.HolderLister = (*participant)(nil)
+var (
+	_ participants.HolderLister  = (*participant)(nil)
+	_ participants.SessionFinder = (*participant)(nil)
+)
 
 // holders lists other clients' sessions that hold a table lock which can block a writer, and are not waiting
 // for a lock themselves. Columns that the role may not see are NULL.
@@ -41,4 +45,20 @@ func (p *participant) Holders(ctx context.Context) (found []participants.Holder,
 		return nil, fmt.Errorf("list sessions that hold locks: %w", err)
 	}
 	return found, nil
+}
+
+// SessionOf implements participants.SessionFinder.
+func (p *participant) SessionOf(ctx context.Context, b participants.Branch) (id string, err error) {
+	name, err := sqldriver.NameOf(b)
+	if err != nil {
+		return "", err
+	}
+	err = p.withSession(ctx, func(s *session) error {
+		a, err := s.query(ctx, p.sql.Holders, name.GID(), name.PostgresLock(), name.PostgresContentLock(b.Digest))
+		if err == nil && a.rows[0].text(2) != "0" {
+			id = a.rows[0].text(2)
+		}
+		return err
+	})
+	return id, err
 }
