@@ -26,6 +26,8 @@ type Query struct {
 	// Before is an exclusive cursor: only lower ids are returned. Zero starts at the newest.
 	Before txn.TxID
 	Limit  int // the page size; at most 1000, and 100 if it is not positive
+	// Match, if set, must also accept a transaction. It must not call the Machine.
+	Match func(*txn.Transaction) bool
 }
 
 // List returns a page of transactions, newest id first. If more is true, set Before to next to get
@@ -70,7 +72,7 @@ func (q Query) selects(t *txn.Transaction) bool {
 	case q.Key != "" && t.Key() != q.Key:
 		return false
 	}
-	return true
+	return q.Match == nil || q.Match(t)
 }
 
 // unfinishedOnly reports whether the query selects only unfinished states.

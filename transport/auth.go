@@ -76,15 +76,15 @@ func forwarded(ctx context.Context) context.Context {
 type guard struct {
 	access          *access.File
 	limiter         *access.Limiter
-	lacksCatalogue  func(participant string) bool
+	server          *Server
 	unauthenticated unauthenticatedCalls
 }
 
-func newGuard(s Security, lacksCatalogue func(string) bool) *guard {
+func newGuard(s Security, server *Server) *guard {
 	if s.Certificates == nil {
 		return nil
 	}
-	return &guard{access: s.Access, limiter: access.NewLimiter(s.Access, s.Limits), lacksCatalogue: lacksCatalogue}
+	return &guard{access: s.Access, limiter: access.NewLimiter(s.Access, s.Limits), server: server}
 }
 
 // admission describes the caller of an admitted call.
@@ -109,6 +109,9 @@ func (g *guard) admit(ctx context.Context, method string) (a admission, err erro
 	}
 	if !row.has(a.who.Role) {
 		return a, refuse(deny(a.who, method, row), "")
+	}
+	if err := g.scopeOf(a.who).checkMethod(method); err != nil {
+		return a, refuse(err, "")
 	}
 	if a.node {
 		return a, nil // The node that the client called has applied the limits.
@@ -241,10 +244,26 @@ func (g *guard) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 		return nil, err
 	}
 	defer a.pass.Leave()
-	if err := g.checkGrant(a.who, req); err != nil {
+	ctx, sc := asCaller(ctx, a.who), g.scopeOf(a.who)
+	if err := g.checkRequest(ctx, sc, info.FullMethod, req); err != nil {
+		return nil, err
+	}
+	response, err := handler(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	if err := sc.filterResponse(info.FullMethod, response); err != nil {
 		return nil, refuse(err, "")
 	}
-	return handler(asCaller(ctx, a.who), req)
+	return response, nil
+}
+
+// checkRequest applies the caller's grant and scope to a request. The error is a gRPC status.
+func (g *guard) checkRequest(ctx context.Context, sc *scope, method string, req any) error {
+	if err := g.checkGrant(callerOf(ctx), req); err != nil {
+		return refuse(err, "")
+	}
+	return refuse(sc.checkRequest(ctx, method, req), "")
 }
 
 // stream is the interceptor for streams. A SubmitMany stream does not count against the caller's
@@ -260,18 +279,30 @@ func (g *guard) stream(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo
 		return handler(srv, endingStream{s, ctx})
 	}
 	defer a.pass.Leave()
-	return handler(srv, firstMessageStream{tokenStream{endingStream{s, ctx}, g, &a}})
+	return handler(srv, firstMessageStream{guardedStream{endingStream{s, ctx}, g, &a, info.FullMethod}})
 }
 
-// tokenStream sends nothing more once the token that opened it is revoked.
-type tokenStream struct {
+// guardedStream applies the current access file to each message. It sends nothing more once the
+// token that opened it is revoked.
+type guardedStream struct {
 	endingStream
-	guard *guard
-	from  *admission
+	guard  *guard
+	from   *admission
+	method string
 }
 
-func (s tokenStream) SendMsg(m any) error {
+func (s guardedStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	return s.guard.checkRequest(s.ctx, s.guard.scopeOf(s.from.who), s.method, m)
+}
+
+func (s guardedStream) SendMsg(m any) error {
 	if err := s.guard.checkToken(s.from); err != nil {
+		return refuse(err, "")
+	}
+	if err := s.guard.scopeOf(s.from.who).filterResponse(s.method, m); err != nil {
 		return refuse(err, "")
 	}
 	return s.ServerStream.SendMsg(m)

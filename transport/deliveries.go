@@ -49,6 +49,42 @@ type deliveries struct {
 
 // ListDeliveries implements the RPC.
 func (s *deliveries) ListDeliveries(ctx context.Context, req *decreev1.ListDeliveriesRequest) (*decreev1.ListDeliveriesResponse, error) {
+	sc := s.callerScope(ctx)
+	if sc == nil {
+		return s.leaderPage(ctx, req)
+	}
+	if name := req.GetParticipant(); name != "" && sc.lacks(name) {
+		return nil, refuse(sc.checkParticipants(name), "")
+	}
+	// The leader may not know the scope. Its page token could then name another team's delivery, and
+	// reveal that its error matches, so the token is made from the last delivery in the scope.
+	for {
+		page, err := s.leaderPage(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		page.Deliveries = slices.DeleteFunc(page.Deliveries, func(d *decreev1.Delivery) bool { return sc.lacks(d.GetParticipant()) })
+		switch n := len(page.Deliveries); {
+		case page.GetNextPageToken() == "":
+			return page, nil
+		case n > 0:
+			page.NextPageToken = cursorAfter(page.Deliveries[n-1]).token()
+			return page, nil
+		}
+		req.PageToken = page.GetNextPageToken()
+	}
+}
+
+func cursorAfter(d *decreev1.Delivery) (c deliveryCursor) {
+	c.id, _ = txn.ParseTxID(d.GetTxid()) // A node has formatted it.
+	if d.GetState() != decreev1.DeliveryState_DELIVERY_STATE_DAMAGED {
+		c.participant = d.GetParticipant()
+	}
+	return c
+}
+
+// leaderPage returns one page of the leader's deliveries.
+func (s *deliveries) leaderPage(ctx context.Context, req *decreev1.ListDeliveriesRequest) (*decreev1.ListDeliveriesResponse, error) {
 	var bad invalidError
 	from := parseDeliveryCursor(req.GetPageToken(), &bad)
 	if _, known := decreev1.DeliveryState_name[int32(req.GetState())]; !known {
@@ -84,7 +120,7 @@ func (s *deliveries) listDeliveries(req *decreev1.ListDeliveriesRequest, from de
 			answer.Deliveries = append(answer.Deliveries, deliveryMessage(d, pendingState(d)))
 		}
 		if len(pending) == size {
-			answer.NextPageToken = deliveryCursor{participant: answer.Deliveries[size-1].GetParticipant(), id: pending[size-1].Transaction.ID}.token()
+			answer.NextPageToken = cursorAfter(answer.Deliveries[size-1]).token()
 			return answer, nil
 		}
 		from = deliveryCursor{}

@@ -11,7 +11,8 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// This file limits clients to the participants that the access file grants them.
+// This file limits the branches of a client or operator to the participants that the access file
+// grants it. scope.go limits what else readers and operators can do.
 //
 // The node that receives a request checks it, and so does the leader, each against its own file.
 // A denial does not reveal whether a participant outside the grant exists.
@@ -22,13 +23,15 @@ type grantError string
 func (e grantError) Error() string { return string(e) }
 func (grantError) Unwrap() error   { return errDenied }
 
-// checkGrant returns an error if a request adds a branch that its caller may not use.
+// checkGrant returns an error if a request adds a branch that its caller may not use. It also
+// caps the request's timeout.
 func (g *guard) checkGrant(who certs.Identity, request any) error {
+	g.capTimeout(who, request)
 	grant, limited := g.access.Grant(who)
 	if !limited {
 		return nil
 	}
-	err := limitedClient{who, grant, g.lacksCatalogue}.check(request)
+	err := limitedClient{who, grant, g.server.lacksCatalogue}.check(request)
 	if keyed, ok := request.(keyedRequest); ok && err != nil && keyed.GetKey() != "" {
 		return fmt.Errorf("%w; if this key was sent before, inquire about it, because that request may have committed", err)
 	}
@@ -43,7 +46,7 @@ func (s *Server) lacksCatalogue(participant string) bool {
 	return registered && !isSQL
 }
 
-// limitedClient is a client that has a grant.
+// limitedClient is a caller that has a grant.
 type limitedClient struct {
 	who            certs.Identity
 	grant          access.Grant

@@ -277,7 +277,7 @@ func TestAccessFileReloadFailureIsReported(t *testing.T) {
 		if err := c.access.Reload(); (err != nil) != tt.want {
 			t.Fatalf("%s: %v", tt.content, err)
 		}
-		found := (&live{Server: leader.Server}).summarize([]*decreev1.View{{Status: leader.status()}}, time.Now()).GetTroubles()
+		found := (&live{Server: leader.Server}).summarize(nil, []*decreev1.View{{Status: leader.status()}}, time.Now()).GetTroubles()
 		if got := slices.ContainsFunc(found, func(t *decreev1.Trouble) bool { return t.GetKind() == "access-file" }); got != tt.want {
 			t.Errorf("%s: got %v", tt.content, found)
 		}

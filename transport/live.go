@@ -33,8 +33,9 @@ type live struct {
 }
 
 // Look implements the RPC.
-func (s *live) Look(_ context.Context, req *decreev1.LookRequest) (*decreev1.LookResponse, error) {
+func (s *live) Look(ctx context.Context, req *decreev1.LookRequest) (*decreev1.LookResponse, error) {
 	answer := &decreev1.LookResponse{View: s.view()}
+	s.callerScope(ctx).filterView(answer.GetView())
 	if req.GetHistory() {
 		answer.History, _ = s.history.after(0)
 	}
@@ -43,10 +44,7 @@ func (s *live) Look(_ context.Context, req *decreev1.LookRequest) (*decreev1.Loo
 
 func (s *live) view() *decreev1.View {
 	v := &decreev1.View{Node: s.observer.self, Status: s.status(), Leading: s.cfg.Coordinator.Leads()}
-	for t := range s.cfg.Machine.Open { // Txids sort by time, so the oldest comes first.
-		v.OldestTxid, v.OldestKey, v.Oldest = t.ID.String(), t.Key(), timeMessage(since(t))
-		break
-	}
+	s.setOldest(v, nil)
 	if s.cfg.Security.Certificates != nil {
 		for _, e := range s.cfg.Security.Certificates.Expiry() {
 			if e.Use == "certificate" {
@@ -71,6 +69,17 @@ func (s *live) view() *decreev1.View {
 		}
 	}
 	return v
+}
+
+// setOldest names the oldest unfinished transaction in a scope.
+func (s *Server) setOldest(v *decreev1.View, sc *scope) {
+	v.OldestTxid, v.OldestKey, v.Oldest = "", "", nil
+	for t := range s.cfg.Machine.Open { // Txids sort by time, so the oldest comes first.
+		if sc.sees(t) {
+			v.OldestTxid, v.OldestKey, v.Oldest = t.ID.String(), t.Key(), timeMessage(since(t))
+			return
+		}
+	}
 }
 
 // since returns when a transaction began. A tombstone that adopted branches was never staged, so it
@@ -135,7 +144,7 @@ func (s *live) WatchCluster(req *decreev1.WatchClusterRequest, stream grpc.Serve
 	defer pace.Stop()
 	var cursor int
 	for first := true; ; first = false {
-		update := s.summarize(s.clusterViews(stream.Context()), time.Now())
+		update := s.summarize(s.callerScope(stream.Context()), s.clusterViews(stream.Context()), time.Now())
 		if req.GetHistory() {
 			update.History, cursor = s.history.after(cursor)
 			if first {

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -23,22 +25,28 @@ type nodes struct {
 // Status implements the RPC. It returns this node's view of the cluster.
 func (s *nodes) Status(ctx context.Context, req *decreev1.StatusRequest) (*decreev1.StatusResponse, error) {
 	answer := s.status()
-	for _, kind := range answer.GetFailingRequests() {
-		for _, f := range kind.GetFailures() {
-			f.Message = "" // every role may call Status, and the message can be about another client's request
-		}
-	}
-	if s.guard != nil && !monitors.has(callerOf(ctx).Role) {
-		redactHealth(answer.GetHealth())
+	redactFailures(answer) // Every role may call Status.
+	if s.guard != nil && (!monitors.has(callerOf(ctx).Role) || s.callerScope(ctx) != nil) {
+		redactStatus(answer)
 	}
 	if req.GetCaller() && s.guard != nil {
-		answer.Caller = callerMessage(callerOf(ctx))
+		answer.Caller = s.guard.callerMessage(callerOf(ctx))
 	}
 	return answer, nil
 }
 
-// redactHealth removes the text that can name files, networks and other clients' participants.
-func redactHealth(h *decreev1.Health) {
+// redactFailures removes the messages of failed requests, which can be those of any client.
+func redactFailures(status *decreev1.StatusResponse) {
+	for _, kind := range status.GetFailingRequests() {
+		for _, f := range kind.GetFailures() {
+			f.Message = ""
+		}
+	}
+}
+
+// redactStatus removes the text that can name files, networks and other clients' participants.
+func redactStatus(status *decreev1.StatusResponse) {
+	h := status.GetHealth()
 	for _, m := range h.GetMembers() {
 		for _, check := range []*decreev1.HealthCheck{m.GetReplicating(), m.GetCanLead(), m.GetCanRestart()} {
 			if check != nil {
@@ -54,11 +62,18 @@ func redactHealth(h *decreev1.Health) {
 	}
 }
 
-// callerMessage lists the methods of decree's API that an identity's role may call.
-func callerMessage(who certs.Identity) *decreev1.Caller {
+// callerMessage describes an identity's limits, and the methods of decree's API that it may call.
+func (g *guard) callerMessage(who certs.Identity) *decreev1.Caller {
 	caller := &decreev1.Caller{Identity: who.String()}
+	if grant, limited := g.access.Grant(who); limited && !grant.All() {
+		caller.Limited, caller.Participants = true, grant.Entries()
+	}
+	if most, capped := g.access.MaxTimeout(who); capped {
+		caller.MaxTimeout = durationpb.New(most)
+	}
+	sc := g.scopeOf(who)
 	for method, row := range methodRoles {
-		if name, ours := strings.CutPrefix(method, "/decree.v1."); ours && row.has(who.Role) {
+		if name, ours := strings.CutPrefix(method, "/decree.v1."); ours && row.has(who.Role) && sc.checkMethod(method) == nil {
 			caller.Methods = append(caller.Methods, name)
 		}
 	}

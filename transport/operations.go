@@ -57,14 +57,22 @@ func (s *Server) auditOverride(ctx context.Context, action string, id txn.TxID, 
 }
 
 // ListAudit implements the RPC.
-func (s *operations) ListAudit(_ context.Context, req *decreev1.ListAuditRequest) (*decreev1.ListAuditResponse, error) {
-	page, more := s.cfg.Machine.Trail(req.GetAfter(), req.GetBefore(), int(min(req.GetPageSize(), maxPage)))
+func (s *operations) ListAudit(ctx context.Context, req *decreev1.ListAuditRequest) (*decreev1.ListAuditResponse, error) {
+	sc, size := s.callerScope(ctx), int(min(orDefault(req.GetPageSize(), defaultPage), maxPage))
 	answer := &decreev1.ListAuditResponse{}
-	for _, r := range page {
-		answer.Records = append(answer.Records, auditMessage(r))
-	}
-	if more {
-		answer.NextBefore = page[len(page)-1].Number
+	for before, more := req.GetBefore(), true; more; {
+		var page []fsm.Audit
+		page, more = s.cfg.Machine.Trail(req.GetAfter(), before, size+1)
+		for _, r := range page {
+			if before = r.Number; !sc.seesAudit(r) {
+				continue
+			}
+			if len(answer.Records) == size {
+				answer.NextBefore = answer.Records[size-1].GetNumber()
+				return answer, nil
+			}
+			answer.Records = append(answer.Records, auditMessage(r))
+		}
 	}
 	return answer, nil
 }

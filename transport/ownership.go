@@ -13,8 +13,8 @@ import (
 )
 
 // This file controls which transactions a caller can access. A client can access those that it
-// began, a participant those in which it has a branch, and operators and readers all of them. The
-// owner is replicated with the transaction (txn.Stage) and retained with its outcome. It is not
+// began, a participant those in which it has a branch, and operators and readers those in their scope.
+// The owner is replicated with the transaction (txn.Stage) and retained with its outcome. It is not
 // part of the fingerprint, so that a retry of a request from before an upgrade still matches.
 //
 // Another owner's transaction appears not to exist: the response is NOT_FOUND or an empty list. A

@@ -82,7 +82,7 @@ func (s *reads) damagedAt(ctx context.Context, names []string, position uint64) 
 			}) {
 				continue
 			}
-			if caller.Sees(t) {
+			if caller.Sees(t) && s.callerScope(ctx).sees(t) {
 				txids = append(txids, t.ID.String())
 			} else if !slices.Contains(txids, hiddenDamage) {
 				txids = append(txids, hiddenDamage)

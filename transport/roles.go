@@ -13,7 +13,8 @@ import (
 
 // This file defines which roles may call each method, over gRPC and HTTP alike. A method without an
 // entry is denied to every caller, and a test uses the service descriptors to find such methods.
-// ownership.go further restricts which transactions a caller can access.
+// ownership.go further restricts which transactions a caller can access, and scoperules.go what
+// limited readers and operators can do.
 
 // roles lists the roles that may call a method. A forwarded call is checked against the original
 // caller's role, not the node's.

@@ -99,7 +99,7 @@ func New(cfg Config) (*Server, error) {
 		workers:    &async.Pool{MaxIdle: maxIdleWorkers},
 		stopped:    make(chan struct{}),
 	}
-	s.guard = newGuard(cfg.Security, s.lacksCatalogue)
+	s.guard = newGuard(cfg.Security, s)
 	s.peers.open = func() *peerLink { return newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security) }
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.drained, s.release = context.WithCancel(context.Background())

@@ -192,7 +192,7 @@ func (c *streamCall) begin() error {
 	if req == nil {
 		req = &decreev1.SubmitRequest{} // Treat a missing request as an empty one.
 	}
-	if err := c.admit(); err != nil {
+	if err := c.admit(req); err != nil {
 		return refuse(err, req.GetTxid())
 	}
 	if err := c.submit.begin(req, coordinatorCaller(c.caller)); err != nil {
@@ -212,7 +212,7 @@ func (c *streamCall) begin() error {
 }
 
 // admit authorizes and rate-limits the caller, if the API is secured.
-func (c *streamCall) admit() (err error) {
+func (c *streamCall) admit(req *decreev1.SubmitRequest) (err error) {
 	from, g := c.stream.openedBy, c.stream.server.guard
 	if from == nil {
 		return nil
@@ -223,7 +223,7 @@ func (c *streamCall) admit() (err error) {
 	if err != nil {
 		return err
 	}
-	return g.checkGrant(c.caller, c.submission.GetRequest())
+	return g.checkGrant(c.caller, req)
 }
 
 // start passes the submission to the local coordinator if this node is the leader. No goroutine

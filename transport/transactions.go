@@ -336,6 +336,7 @@ func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*de
 		Key:         req.GetKey(),
 		Before:      parseCursor(req.GetPageToken(), &bad),
 		Limit:       int(min(orDefault(req.GetPageSize(), defaultPage), maxPage)),
+		Match:       s.callerScope(ctx).sees,
 	}
 	if err := bad.err(); err != nil {
 		return nil, refuse(err, "")

@@ -20,15 +20,16 @@ const (
 )
 
 // summarize derives the cluster's health and its troubles, the worst first, from the views of the nodes and
-// this node's own state. It sends no requests.
-func (s *live) summarize(views []*decreev1.View, now time.Time) *decreev1.WatchClusterResponse {
+// this node's own state, after it has limited both to a scope. It sends no requests.
+func (s *live) summarize(sc *scope, views []*decreev1.View, now time.Time) *decreev1.WatchClusterResponse {
 	best := views[0]
 	for _, v := range views {
+		sc.filterView(v)
 		if v.GetLeading() {
 			best = v
 		}
 	}
-	found := slices.Concat(nodeTroubles(best.GetStatus(), views, now), s.damages(), diskTroubles(views), s.participantTroubles(best.GetLoads(), now))
+	found := slices.Concat(nodeTroubles(best.GetStatus(), views, now), s.damages(sc), diskTroubles(views), s.participantTroubles(sc, best.GetLoads(), now))
 	statuses := make([]*decreev1.StatusResponse, len(views))
 	for i, v := range views {
 		statuses[i] = v.GetStatus()
@@ -96,22 +97,22 @@ func diskTroubles(views []*decreev1.View) (found []troubles.Trouble) {
 	return found
 }
 
-func (s *live) damages() []troubles.Trouble {
-	page, _, more := s.cfg.Machine.List(fsm.Query{Damaged: true, Limit: maxTransactionsScanned})
+func (s *live) damages(sc *scope) []troubles.Trouble {
+	page, _, more := s.cfg.Machine.List(fsm.Query{Damaged: true, Limit: maxTransactionsScanned, Match: sc.sees})
 	damaged := make([]*decreev1.Transaction, len(page))
 	for i, t := range page {
-		damaged[i] = transactionMessage(t, nil)
+		damaged[i] = sc.redact(transactionMessage(t, nil))
 	}
 	return troubles.Damages(damaged, more)
 }
 
 // participantTroubles reports participants that are down or did not answer their last transaction,
 // held locks, and transactions that are stuck for other reasons.
-func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found []troubles.Trouble) {
+func (s *live) participantTroubles(sc *scope, loads []*decreev1.Load, now time.Time) (found []troubles.Trouble) {
 	reported := map[string]bool{}
 	away := func(name, failure string, since time.Time) {
 		registered, ok := s.cfg.Machine.Participant(name)
-		if !ok || reported[name] {
+		if !ok || reported[name] || sc.lacks(name) {
 			return
 		}
 		if p, err := (&registry{Server: s.Server}).participantMessage(registered); err == nil {
@@ -129,7 +130,7 @@ func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found
 		}
 	}
 	locked := map[string]bool{}
-	decided := s.latest(txn.Committing, txn.Committed, txn.Aborting, txn.Aborted)
+	decided := s.latest(sc, txn.Committing, txn.Committed, txn.Aborting, txn.Aborted)
 	for _, r := range troubles.Refusals(decided, now, s.known) {
 		if r.Locked {
 			locked[r.Participant] = true
@@ -151,15 +152,15 @@ func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found
 	if len(loads) == 0 {
 		return found // Without a leader nothing is delivered, and no participant is at fault.
 	}
-	return append(found, troubles.Stuck(s.latest(txn.Committing, txn.Aborting), func(name string) bool { return reported[name] }, now)...)
+	return append(found, troubles.Stuck(s.latest(sc, txn.Committing, txn.Aborting), func(name string) bool { return reported[name] }, now)...)
 }
 
 // latest returns the newest transactions in the given states.
-func (s *live) latest(states ...txn.State) iter.Seq[*decreev1.Transaction] {
-	recent, _, _ := s.cfg.Machine.List(fsm.Query{States: states, Limit: maxTransactionsScanned})
+func (s *live) latest(sc *scope, states ...txn.State) iter.Seq[*decreev1.Transaction] {
+	recent, _, _ := s.cfg.Machine.List(fsm.Query{States: states, Limit: maxTransactionsScanned, Match: sc.sees})
 	return func(yield func(*decreev1.Transaction) bool) {
 		for _, t := range recent {
-			if !yield(transactionMessage(t, nil)) {
+			if !yield(sc.redact(transactionMessage(t, nil))) {
 				return
 			}
 		}
@@ -167,7 +168,7 @@ func (s *live) latest(states ...txn.State) iter.Seq[*decreev1.Transaction] {
 }
 
 // known returns a transaction from this node's state, or nil.
-func (s *live) known(txid string) *decreev1.Transaction {
+func (s *Server) known(txid string) *decreev1.Transaction {
 	id, err := txn.ParseTxID(txid)
 	t, known := s.cfg.Machine.Transaction(id)
 	if err != nil || !known {

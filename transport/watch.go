@@ -61,7 +61,9 @@ func (s *transactions) follow(ctx context.Context, one *txn.TxID, send func(*txn
 	confirmSubscription(ctx)
 	var last *txn.Transaction
 	if one != nil {
-		last, _ = s.visible(ctx, *one)
+		if t, ok := s.visible(ctx, *one); ok && s.callerScope(ctx).sees(t) {
+			last = t
+		}
 	}
 	if last != nil {
 		if err := send(last); err != nil {
@@ -73,7 +75,7 @@ func (s *transactions) follow(ctx context.Context, one *txn.TxID, send func(*txn
 		if err != nil {
 			return fmt.Errorf("watch: %w", err)
 		}
-		if !caller.Sees(t) || one != nil && last != nil && !later(t, last) {
+		if !caller.Sees(t) || !s.callerScope(ctx).sees(t) || one != nil && last != nil && !later(t, last) {
 			continue
 		}
 		if err := send(t); err != nil {

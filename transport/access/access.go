@@ -6,7 +6,8 @@
 //	operator/ada  token=sha256:9f86d081...
 //	client/web    token=sha256:2c26b46b... rate=500 burst=1000 in-flight=200
 //	client/batch  rate=50                   # identified by its certificate
-//	client/web    participants=orders,stock:catalogue
+//	client/web    participants=orders,stock:catalogue max-timeout=30s
+//	reader/shop   participants=orders
 //	client/*      participants=             # other clients may use no participant
 //
 // The file stores the SHA-256 of each token. A token is 32 random bytes ([NewToken]) and cannot be
@@ -26,6 +27,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -63,9 +65,10 @@ type hash [sha256.Size]byte
 
 // table is one parsed version of the file. It is immutable.
 type table struct {
-	tokens map[hash]certs.Identity
-	limits map[certs.Identity]Limits
-	grants map[certs.Identity]Grant
+	tokens      map[hash]certs.Identity
+	limits      map[certs.Identity]Limits
+	grants      map[certs.Identity]Grant
+	maxTimeouts map[certs.Identity]time.Duration
 }
 
 // File holds the last valid content of an access file. A nil File has no tokens and no limits.
@@ -197,7 +200,10 @@ func NewToken(who certs.Identity) (token, line string) {
 // parse parses the file and reports every invalid line. The errors quote no values, in case a line
 // has a token instead of its hash.
 func parse(raw []byte) (*table, error) {
-	t := &table{tokens: map[hash]certs.Identity{}, limits: map[certs.Identity]Limits{}, grants: map[certs.Identity]Grant{}}
+	t := &table{
+		tokens: map[hash]certs.Identity{}, limits: map[certs.Identity]Limits{},
+		grants: map[certs.Identity]Grant{}, maxTimeouts: map[certs.Identity]time.Duration{},
+	}
 	var problems []error
 	number := 0
 	for line := range strings.Lines(string(input.Lines(raw))) {
@@ -217,9 +223,9 @@ func parse(raw []byte) (*table, error) {
 // add adds one line.
 func (t *table) add(fields []string) error {
 	who, err := certs.Parse(fields[0])
-	if who == otherClients {
-		if len(fields) != 2 || !strings.HasPrefix(fields[1], "participants=") {
-			return errOtherClients
+	if who.Name == wildcard && canBeLimited(who.Role) {
+		if len(fields) == 1 || slices.ContainsFunc(fields[1:], func(field string) bool { return !isRestriction(field) }) {
+			return fmt.Errorf("%s takes participants= and max-timeout=, and no other setting", who)
 		}
 	} else if err != nil {
 		return errors.New(strings.ReplaceAll(err.Error(), "\n", "; ")) // Each line of the result is one mistake.
@@ -238,6 +244,8 @@ func (t *table) add(fields []string) error {
 			err = t.addToken(who, value)
 		case "participants":
 			err = t.addGrant(who, field)
+		case "max-timeout":
+			err = t.addMaxTimeout(who, value)
 		case "rate":
 			limits.Rate, err = positive(value)
 		case "burst":
@@ -245,14 +253,14 @@ func (t *table) add(fields []string) error {
 		case "in-flight":
 			limits.InFlight, err = count(value)
 		default:
-			err = errors.New("unknown setting; expected token=, participants=, rate=, burst= or in-flight=")
+			err = errors.New("unknown setting; expected token=, participants=, max-timeout=, rate=, burst= or in-flight=")
 		}
 		if err != nil {
 			return fmt.Errorf("%.20s: %w", name, err)
 		}
-		limited = limited || name != "token" && name != "participants"
+		limited = limited || name != "token" && !isRestriction(field)
 	}
-	if seen["token"] && seen["participants"] {
+	if seen["token"] && slices.ContainsFunc(fields[1:], isRestriction) {
 		return errGrantOnTokenLine
 	}
 	if !limited {

@@ -4,12 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
+	"time"
 
+	"github.com/decree-tx/decree/participants/input"
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// Permission is what a client may do at one participant.
+// Permission is what an identity may do at one participant.
 type Permission int
 
 const (
@@ -23,18 +26,25 @@ const (
 )
 
 const (
-	// wildcard stands for every participant, or every client, that is not named.
+	// wildcard stands for every participant, or every identity of a role, that is not named.
 	wildcard        = "*"
 	catalogueSuffix = ":catalogue"
 )
 
-// otherClients is the identity of the line that applies to clients without a grant of their own.
-var otherClients = certs.Identity{Role: certs.Client, Name: wildcard}
+func canBeLimited(r certs.Role) bool {
+	return r == certs.Client || r == certs.Reader || r == certs.Operator
+}
+
+// isRestriction reports whether a setting is one that ROLE/* can have, and a token's line cannot.
+func isRestriction(setting string) bool {
+	name, _, _ := strings.Cut(setting, "=")
+	return name == "participants" || name == "max-timeout"
+}
 
 // ParticipantName matches the names under which a participant can be registered.
 var ParticipantName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9._-]{0,62}$`)
 
-// Grant lists the participants that a client may use.
+// Grant lists the participants that an identity may use.
 type Grant struct {
 	permissions map[string]Permission // by participant name, or wildcard
 }
@@ -47,18 +57,68 @@ func (g Grant) At(participant string) Permission {
 	return g.permissions[wildcard]
 }
 
-// Grant returns the grant that limits an identity. It returns false if the identity may use
-// every participant.
+// All reports whether the grant allows everything at every participant.
+func (g Grant) All() bool { return g.permissions[wildcard] == Full }
+
+// Entries returns the grant's entries as they are written in the file, sorted.
+func (g Grant) Entries() (entries []string) {
+	for name, p := range g.permissions {
+		if p == Catalogue {
+			name += catalogueSuffix
+		}
+		entries = append(entries, name)
+	}
+	slices.Sort(entries)
+	return entries
+}
+
+// Grant returns the grant that limits an identity. It returns false if the identity has none, and
+// so may use every participant.
 func (f *File) Grant(who certs.Identity) (Grant, bool) {
-	if f == nil || who.Role != certs.Client {
+	if f == nil {
 		return Grant{}, false
 	}
-	grants := f.table.Load().grants
-	if g, ok := grants[who]; ok {
-		return g, true
+	return ownOrDefault(f.table.Load().grants, who)
+}
+
+// MaxTimeout returns the cap on an identity's timeouts, or false if it has none.
+func (f *File) MaxTimeout(who certs.Identity) (time.Duration, bool) {
+	if f == nil {
+		return 0, false
 	}
-	g, ok := grants[otherClients]
-	return g, ok
+	return ownOrDefault(f.table.Load().maxTimeouts, who)
+}
+
+// ownOrDefault returns an identity's setting, or else that of ROLE/*.
+func ownOrDefault[T any](settings map[certs.Identity]T, who certs.Identity) (T, bool) {
+	if own, ok := settings[who]; ok {
+		return own, true
+	}
+	byDefault, ok := settings[certs.Identity{Role: who.Role, Name: wildcard}]
+	return byDefault, ok
+}
+
+// RestrictionLine returns the line that gives an identity settings such as "participants=orders" and
+// "max-timeout=30s". It returns an error if a node would reject them.
+func RestrictionLine(who certs.Identity, settings ...string) (string, error) {
+	fields := append([]string{who.String()}, settings...)
+	t, _ := parse(nil) // An empty file is valid.
+	return strings.Join(fields, " "), t.add(fields)
+}
+
+func (t *table) addMaxTimeout(who certs.Identity, value string) error {
+	if who.Role != certs.Client && who.Role != certs.Operator {
+		return fmt.Errorf("the role %s runs no transactions; set it for a client or an operator", who.Role)
+	}
+	if _, twice := t.maxTimeouts[who]; twice {
+		return fmt.Errorf("already set for %s on another line", who)
+	}
+	most, err := input.ParseDuration(value)
+	if err != nil || most <= 0 {
+		return errors.New("must be a positive duration without spaces, such as 30s or 5m")
+	}
+	t.maxTimeouts[who] = most
+	return nil
 }
 
 // addGrant reads a participants setting. An empty value allows no participant.
@@ -67,8 +127,8 @@ func (t *table) addGrant(who certs.Identity, setting string) error {
 	if !ok {
 		return errors.New("expected a list, as in participants=orders,stock")
 	}
-	if who.Role != certs.Client {
-		return fmt.Errorf("only a client can be limited to participants, not the role %s", who.Role)
+	if !canBeLimited(who.Role) {
+		return fmt.Errorf("only a client, reader or operator can be limited to participants, not the role %s", who.Role)
 	}
 	if _, twice := t.grants[who]; twice {
 		return fmt.Errorf("already set for %s on another line; list all of its participants on one line", who)
@@ -86,18 +146,18 @@ func (t *table) addGrant(who certs.Identity, setting string) error {
 		if _, twice := g.permissions[name]; twice {
 			return fmt.Errorf("entry %d repeats an earlier participant", i+1)
 		}
+		if catalogueOnly && who.Role == certs.Reader {
+			return fmt.Errorf("entry %d has :catalogue, but a reader runs no statements; remove the suffix or the entry", i+1)
+		}
 		g.permissions[name] = Full
 		if catalogueOnly {
 			g.permissions[name] = Catalogue
 		}
 	}
-	if g.permissions[wildcard] == Full && len(g.permissions) > 1 {
+	if g.All() && len(g.permissions) > 1 {
 		return errors.New("* cannot be combined with other entries, because a misspelled name would give full access; list the participants, or use *:catalogue")
 	}
 	return nil
 }
 
-var (
-	errGrantOnTokenLine = errors.New("put participants= on a line without a token, or removing this token would lift the limit for the identity's other tokens")
-	errOtherClients     = errors.New("client/* takes participants= and no other setting")
-)
+var errGrantOnTokenLine = errors.New("put participants= and max-timeout= on a line without a token, or removing this token would lift the limit for the identity's other tokens")

@@ -3,6 +3,7 @@ package access_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
@@ -61,9 +62,15 @@ func TestInvalidGrantKeepsThePreviousOne(t *testing.T) {
 		"web participants=orders":                              "node; invalid name",
 		"client/web participant=orders":                        "unknown setting",
 		"client/web participants":                              "expected a list",
-		"operator/ada participants=orders":                     "only a client",
-		"reader/ada participants=orders":                       "only a client",
-		"reader/* participants=orders":                         "invalid name",
+		"participant/a participants=orders":                    "only a client",
+		"reader/ada participants=orders:catalogue":             "runs no statements",
+		"reader/ada max-timeout=1s":                            "runs no transactions",
+		"client/web max-timeout=30":                            "positive duration",
+		"client/web max-timeout=0s":                            "positive duration",
+		"client/web max-timeout=" + token:                      "positive duration",
+		"client/* max-timeout=1s\nclient/* max-timeout=2s":     "already set",
+		line + " max-timeout=1s":                               "on a line without a token",
+		"node/* participants=orders":                           "invalid name",
 		"client/* rate=5":                                      "no other setting",
 		strings.Replace(line, "web", "*", 1):                   "no other setting",
 		line + " participants=orders":                          "on a line without a token",
@@ -87,6 +94,22 @@ func TestCommentEndsWithAnyLineEnd(t *testing.T) {
 		write(t, path, "# teams"+end+end+"client/web rate=x")
 		if err := f.Reload(); err == nil || !strings.Contains(err.Error(), "line 3") {
 			t.Errorf("%q: got %v, want an error in line 3", end, err)
+		}
+	}
+}
+
+func TestEachSettingFallsBackToItsRole(t *testing.T) {
+	f, _ := open(t, "client/* max-timeout=30s\nclient/web participants=orders\nclient/batch max-timeout=1d\nreader/* participants=")
+	for name, want := range map[string]time.Duration{"client/web": 30 * time.Second, "client/batch": 24 * time.Hour, "reader/web": 0, "operator/web": 0} {
+		who, _ := certs.Parse(name)
+		if got, capped := f.MaxTimeout(who); got != want || capped != (want > 0) {
+			t.Errorf("%s: got the cap %s, want %s", who, got, want)
+		}
+		if _, limited := f.Grant(who); limited != (who == web || who.Role == certs.Reader) {
+			t.Errorf("%s: limited is %t", who, limited)
+		}
+		if _, own := f.Limits(who); own {
+			t.Errorf("%s has lost the default rate limits", who)
 		}
 	}
 }

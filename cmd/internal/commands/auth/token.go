@@ -1,6 +1,9 @@
 package auth
 
 import (
+	"strings"
+	"time"
+
 	"github.com/spf13/cobra"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
@@ -13,11 +16,11 @@ not stored. Give it to the client, and append the printed line, which contains o
 token's hash, to every node's access file (decree server --access-file). Nodes reload that
 file automatically. To rotate a token, append a new line and remove the old one later.
 
-A new client may use every participant. Other lines in the file limit it to some participants,
-or to their catalogue statements, and set its rate limits:
+A new identity has access to every participant. With --participants or --max-timeout, a second
+line is printed that limits the identity, whichever token or certificate it uses. Add that line
+only once. It can also have rate limits:
 
-  client/web  participants=orders,stock:catalogue
-  client/web  rate=500 burst=1000 in-flight=200`
+  client/web  participants=orders,stock:catalogue max-timeout=30s rate=500 burst=1000 in-flight=200`
 
 func tokenCommand(env *cli.Env) *cobra.Command {
 	group := &cobra.Command{
@@ -25,13 +28,18 @@ func tokenCommand(env *cli.Env) *cobra.Command {
 		Short: "create bearer tokens for clients without a certificate",
 		Long:  tokenHelp,
 	}
-	group.AddCommand(&cobra.Command{
-		Use:     "create ROLE NAME",
-		Short:   "create a token and its line for the access file",
-		Long:    tokenHelp,
-		Example: "  decree token create client web",
-		Args:    cobra.ExactArgs(2),
-		RunE: func(_ *cobra.Command, args []string) error {
+	var (
+		names      []string
+		maxTimeout time.Duration
+	)
+	create := &cobra.Command{
+		Use:   "create ROLE NAME",
+		Short: "create a token and its line for the access file",
+		Long:  tokenHelp,
+		Example: "  decree token create client web\n  decree token create client shop --participants orders,stock:catalogue --max-timeout 30s\n" +
+			"  decree token create reader shop --participants orders",
+		Args: cobra.ExactArgs(2),
+		RunE: func(cmd *cobra.Command, args []string) error {
 			who := certs.Identity{Role: certs.Role(args[0]), Name: args[1]}
 			if err := who.Validate(); err != nil {
 				return cli.UsageError(err)
@@ -39,20 +47,47 @@ func tokenCommand(env *cli.Env) *cobra.Command {
 			if who.Role == certs.Node {
 				return cli.Usagef("a node cannot use a token; issue a certificate with decree cert issue node %s", who.Name)
 			}
+			limits, err := limitsLine(cmd, who, names, maxTimeout)
+			if err != nil {
+				return cli.UsageError(err)
+			}
 			token, line := access.NewToken(who)
 			if env.Out.IsJSON() {
 				env.Out.Object(struct {
-					Token string `json:"token"`
-					Line  string `json:"line"`
-				}{token, line})
+					Token  string `json:"token"`
+					Line   string `json:"line"`
+					Limits string `json:"limits,omitempty"`
+				}{token, line, limits})
 				return nil
 			}
 			env.Out.Linef("token (give it only to %s):", who.String())
 			env.Out.Linef("  %s", token)
 			env.Out.Linef("line to add to every node's access file:")
 			env.Out.Linef("  %s", line)
+			if limits != "" {
+				env.Out.Linef("line with its limits, to add in the same change:")
+				env.Out.Linef("  %s", limits)
+			}
 			return nil
 		},
-	})
+	}
+	create.Flags().StringSliceVar(&names, "participants", nil, "limit a client, reader or operator to the participants with these `names`")
+	create.Flags().DurationVar(&maxTimeout, "max-timeout", 0, "cap the timeouts of a client or operator")
+	group.AddCommand(create)
 	return cli.AsGroup(group)
+}
+
+// limitsLine returns the access file's line for the flags that were given, or "" if there are none.
+func limitsLine(cmd *cobra.Command, who certs.Identity, names []string, maxTimeout time.Duration) (string, error) {
+	var settings []string
+	if cmd.Flags().Changed("participants") {
+		settings = append(settings, "participants="+strings.Join(names, ","))
+	}
+	if cmd.Flags().Changed("max-timeout") {
+		settings = append(settings, "max-timeout="+maxTimeout.String())
+	}
+	if len(settings) == 0 {
+		return "", nil
+	}
+	return access.RestrictionLine(who, settings...)
 }

@@ -341,6 +341,9 @@ func (s clusterState) wellText() string {
 	if s.hidden {
 		return "The participants were not checked, because that needs the role operator or reader."
 	}
+	if caller := s.best.GetCaller(); caller.GetLimited() {
+		return "Only the nodes and the participants of " + caller.GetIdentity() + " were checked."
+	}
 	if len(s.participants) == 0 {
 		return "No participants are registered yet. Add a database with decree participant put NAME --driver postgres --dsn env:VARIABLE, " +
 			"or see decree participant put --help"

@@ -9,6 +9,7 @@ package decreev1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -313,7 +314,8 @@ type StatusResponse struct {
 	Restoration *Restoration `protobuf:"bytes,26,opt,name=restoration,proto3" json:"restoration,omitempty"`
 	// True while this node cannot reload its access file, and applies an earlier version.
 	AccessFileStale bool `protobuf:"varint,28,opt,name=access_file_stale,json=accessFileStale,proto3" json:"access_file_stale,omitempty"`
-	// Set only if the request asked for it and the node authenticates its callers.
+	// Set if the request asked for it and the node authenticates its callers. The Live service sets it
+	// for a caller that is limited to some participants.
 	Caller *Caller `protobuf:"bytes,27,opt,name=caller,proto3" json:"caller,omitempty"`
 	// Whether the cluster would survive the next failure. Prefer the leader's assessment.
 	Health        *Health `protobuf:"bytes,29,opt,name=health,proto3" json:"health,omitempty"`
@@ -938,8 +940,14 @@ func (x *SettingValue) GetNodes() []string {
 type Caller struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Identity string                 `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"` // for example "reader/ada"
-	// The methods that the identity's role may call, sorted, such as "Transactions/Abort".
-	Methods       []string `protobuf:"bytes,2,rep,name=methods,proto3" json:"methods,omitempty"`
+	// The methods that the identity may call, sorted, such as "Transactions/Abort".
+	Methods []string `protobuf:"bytes,2,rep,name=methods,proto3" json:"methods,omitempty"`
+	// True if the access file limits the identity to some participants.
+	Limited bool `protobuf:"varint,3,opt,name=limited,proto3" json:"limited,omitempty"`
+	// The entries of that limit, sorted, such as "orders" and "stock:catalogue".
+	Participants []string `protobuf:"bytes,4,rep,name=participants,proto3" json:"participants,omitempty"`
+	// Longer timeouts are shortened to this one. It is unset if the identity has no cap.
+	MaxTimeout    *durationpb.Duration `protobuf:"bytes,5,opt,name=max_timeout,json=maxTimeout,proto3" json:"max_timeout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -984,6 +992,27 @@ func (x *Caller) GetIdentity() string {
 func (x *Caller) GetMethods() []string {
 	if x != nil {
 		return x.Methods
+	}
+	return nil
+}
+
+func (x *Caller) GetLimited() bool {
+	if x != nil {
+		return x.Limited
+	}
+	return false
+}
+
+func (x *Caller) GetParticipants() []string {
+	if x != nil {
+		return x.Participants
+	}
+	return nil
+}
+
+func (x *Caller) GetMaxTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.MaxTimeout
 	}
 	return nil
 }
@@ -1455,7 +1484,7 @@ var File_decree_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x17decree/v1/cluster.proto\x12\tdecree.v1\x1a\x16decree/v1/groups.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"g\n" +
+	"\x17decree/v1/cluster.proto\x12\tdecree.v1\x1a\x16decree/v1/groups.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"g\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
 	"\fraft_address\x18\x02 \x01(\tR\vraftAddress\x12\x14\n" +
@@ -1523,10 +1552,14 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x06values\x18\x02 \x03(\v2\x17.decree.v1.SettingValueR\x06values\":\n" +
 	"\fSettingValue\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\tR\x05value\x12\x14\n" +
-	"\x05nodes\x18\x02 \x03(\tR\x05nodes\">\n" +
+	"\x05nodes\x18\x02 \x03(\tR\x05nodes\"\xb8\x01\n" +
 	"\x06Caller\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x18\n" +
-	"\amethods\x18\x02 \x03(\tR\amethods\"r\n" +
+	"\amethods\x18\x02 \x03(\tR\amethods\x12\x18\n" +
+	"\alimited\x18\x03 \x01(\bR\alimited\x12\"\n" +
+	"\fparticipants\x18\x04 \x03(\tR\fparticipants\x12:\n" +
+	"\vmax_timeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"maxTimeout\"r\n" +
 	"\x0fFailingRequests\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x04R\x05total\x125\n" +
@@ -1620,6 +1653,7 @@ var file_decree_v1_cluster_proto_goTypes = []any{
 	(*TransferLeadershipResponse)(nil), // 20: decree.v1.TransferLeadershipResponse
 	(*timestamppb.Timestamp)(nil),      // 21: google.protobuf.Timestamp
 	(*Group)(nil),                      // 22: decree.v1.Group
+	(*durationpb.Duration)(nil),        // 23: google.protobuf.Duration
 }
 var file_decree_v1_cluster_proto_depIdxs = []int32{
 	2,  // 0: decree.v1.StatusResponse.nodes:type_name -> decree.v1.Node
@@ -1640,21 +1674,22 @@ var file_decree_v1_cluster_proto_depIdxs = []int32{
 	0,  // 15: decree.v1.HealthCheck.state:type_name -> decree.v1.HealthState
 	1,  // 16: decree.v1.HealthCheck.cause:type_name -> decree.v1.HealthCause
 	10, // 17: decree.v1.SettingDifference.values:type_name -> decree.v1.SettingValue
-	13, // 18: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
-	21, // 19: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
-	3,  // 20: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
-	15, // 21: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
-	17, // 22: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
-	19, // 23: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
-	4,  // 24: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
-	16, // 25: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
-	18, // 26: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
-	20, // 27: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
-	24, // [24:28] is the sub-list for method output_type
-	20, // [20:24] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	23, // 18: decree.v1.Caller.max_timeout:type_name -> google.protobuf.Duration
+	13, // 19: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
+	21, // 20: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
+	3,  // 21: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
+	15, // 22: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
+	17, // 23: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
+	19, // 24: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
+	4,  // 25: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
+	16, // 26: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
+	18, // 27: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
+	20, // 28: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
+	25, // [25:29] is the sub-list for method output_type
+	21, // [21:25] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_cluster_proto_init() }
