@@ -30,7 +30,8 @@ func SeaweedFS(t testing.TB, accessKey, secretKey string) *Server {
 	}
 	s.command = func() *exec.Cmd {
 		cmd := exec.Command("/bin/sh", arguments...)
-		cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir}
+		// By default a bucket gets seven volumes, and a new server stalls for 15 seconds after the first.
+		cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir, "WEED_MASTER_VOLUME_GROWTH_COPY_1=1"}
 		return cmd
 	}
 	s.begin()
