@@ -1,5 +1,5 @@
-// Who is using the web UI, and which methods of the API their role may call. The node enforces
-// the roles. The UI uses them only to leave out controls that would fail.
+// Who is using the web UI, and which methods of the API they may call. The node enforces
+// the roles and limits. The UI uses them only to leave out controls that would fail.
 
 import { get, session } from "./api.js";
 
@@ -27,6 +27,11 @@ export const access = {
   // allows reports whether to offer a method, such as "Transactions/Abort". Everything is offered
   // unless the node has named the caller's methods.
   allows(method) { return !this.caller || this.caller.methods.includes(method); },
+  // manages reports whether the caller has full access to a participant, and uses whether it has any.
+  manages(name) { return !this.caller?.limited || this.caller.participants.includes(name); },
+  uses(name) { return this.manages(name) || [`${name}:catalogue`, "*:catalogue"].some((x) => this.caller.participants.includes(x)); },
+  // partial is true if the cluster can have transactions that the caller does not see.
+  get partial() { return Boolean(this.caller?.limited) || !this.allows("Live/WatchCluster"); },
   onChange(f) { listeners.add(f); },
   async ask() {
     const mine = ++asks;

@@ -5,7 +5,7 @@ import { access } from "./access.js";
 import { session } from "./api.js";
 import { signIn } from "./actions.js";
 import { h, show, update } from "./dom.js";
-import { follow, live } from "./live.js";
+import { live } from "./live.js";
 import { overview } from "./overview.js";
 import { transactions } from "./transactions.js";
 import { transaction } from "./transaction.js";
@@ -16,7 +16,7 @@ import { headlines, told } from "./verdict.js";
 
 const screens = [
   { name: "Overview", path: "", key: "o", open: overview },
-  { name: "Transactions", path: "tx", key: "t", open: transactions },
+  { name: "Transactions", path: "tx", key: "t", open: transactions, needs: "Transactions/List" },
   { name: "Participants", path: "participants", key: "p", open: participants, needs: "Participants/List" },
   { name: "Deliveries", path: "deliveries", key: "l", open: deliveries, needs: "Deliveries/ListDeliveries" },
   { name: "Cluster", path: "cluster", key: "c", open: cluster, needs: "Live/WatchCluster" },
@@ -37,10 +37,11 @@ function welcome() {
 function route() {
   if (access.pending) return; // A screen must not show a button and then take it away.
   const [path, ...rest] = decodeURI(location.hash.replace(/^#\/?/, "")).split("?")[0].split("/");
-  const screen = screens.find((x) => x.path === path) ?? screens[0];
+  const offered = screens.filter((x) => !x.needs || access.allows(x.needs));
+  const screen = offered.find((x) => x.path === path) ?? screens[0];
   shown?.abort();
   shown = new AbortController();
-  update(document.getElementById("nav"), screens.filter((x) => !x.needs || access.allows(x.needs))
+  update(document.getElementById("nav"), offered
     .map((x) => h("a", { href: `#/${x.path}`, data: { key: x.name }, title: `g ${x.key}`, "aria-current": x === screen && "page" }, x.name)));
   if (signedOut()) {
     document.title = "Sign in · decree";
@@ -157,8 +158,7 @@ access.onChange(() => { tools(); route(); banner(); });
 // If the node did not answer, ask again when the connection is back.
 let previous = live.state;
 live.subscribe(() => {
-  if (previous === "lost" && live.state === "live" && access.state === undefined) access.ask();
+  if (previous === "lost" && live.state !== "lost" && access.state === undefined) access.ask();
   previous = live.state;
 }, new AbortController().signal);
-follow();
 access.ask();

@@ -1,11 +1,13 @@
 // The state that the nodes report once a second, and the samples of the last hour.
 
-import { events, now, session } from "./api.js";
+import { access } from "./access.js";
+import { events, get, now, session } from "./api.js";
 import { time } from "./dom.js";
 import { released } from "./hold.js";
 
 const HOUR = 3600 * 1000;
 const SILENCE = 5000; // without a message for so long, the connection is taken for dead
+const POLL = 2000;
 const listeners = new Set();
 
 export const live = {
@@ -65,9 +67,18 @@ function take({ views = [], troubles = [], notes = [], health, tolerance = "", h
   tell();
 }
 
+// statuses replaces the stream for a caller who may read only this node's status.
+async function* statuses(signal) {
+  for (;;) {
+    const status = await get("/v1/cluster", { signal });
+    yield { views: [{ node: status.node, status }] };
+    await new Promise((r) => setTimeout(r, POLL));
+  }
+}
+
 let attempt;
 
-export async function follow() {
+async function follow() {
   attempt?.abort();
   const mine = (attempt = new AbortController());
   for (let failures = 0; !mine.signal.aborted; failures++) {
@@ -76,7 +87,8 @@ export async function follow() {
     let watch = setTimeout(() => call.abort(), SILENCE);
     try {
       let first = true;
-      for await (const message of events("/v1/live:watch?history=true", call.signal)) {
+      const feed = access.allows("Live/WatchCluster") ? events("/v1/live:watch?history=true", call.signal) : statuses(call.signal);
+      for await (const message of feed) {
         failures = 0;
         clearTimeout(watch);
         watch = setTimeout(() => call.abort(), SILENCE);
@@ -98,7 +110,12 @@ export async function follow() {
   }
 }
 
-session.onChange(follow);
+// The next identity must not see the data of the previous one.
+session.onChange(() => {
+  attempt?.abort();
+  Object.assign(live, { state: "connecting", views: [], troubles: [], notes: [], health: undefined, history: [] });
+});
+access.onChange(follow);
 
 // The oldest unfinished transaction, and its age in ms.
 export function oldest() {

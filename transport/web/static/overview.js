@@ -1,5 +1,6 @@
 // The overview screen: current figures, the last hour's charts and the latest transactions.
 
+import { access } from "./access.js";
 import { get } from "./api.js";
 import { charts } from "./charts.js";
 import { tolerance } from "./cluster.js";
@@ -18,11 +19,12 @@ export function overview(main, signal) {
   const t = { rate: tile("Transactions/s"), p50: tile("Median latency"), p99: tile("p99 latency"), aborts: tile("Aborted"), open: tile("Unfinished"), oldest: tile("Oldest unfinished") };
   const led = h("p", { class: "led" });
   const attention = h("div", {});
-  const figures = [h("section", { class: "tiles", "aria-label": "Current figures" }, Object.values(t).map((x) => x.box)), charts(signal)];
+  const monitors = access.allows("Live/WatchCluster");
+  const figures = !monitors ? [] : [h("section", { class: "tiles", "aria-label": "Current figures" }, Object.values(t).map((x) => x.box)), charts(signal)];
   const latest = h("div", {});
   show(main,
     h("div", { class: "head" }, h("h1", {}, "Overview"), led),
-    attention, figures, latest);
+    limits(monitors), attention, figures, latest);
 
   live.subscribe(() => {
     const own = live.own;
@@ -30,9 +32,11 @@ export function overview(main, signal) {
     const leader = live.leader;
     const p = leader?.pulse;
     const some = p && Number(p.transactions) > 0;
-    update(led, leader
-      ? [h("span", { class: "dot good" }), `${leader.node} is the leader, epoch ${leader.status.epoch}`, h("span", { class: "dim" }, ` · connected to ${own.node}`)]
+    const leading = monitors ? leader?.node : own.status.leader;
+    update(led, leading
+      ? [h("span", { class: "dot good" }), `${leading} is the leader, epoch ${(leader ?? own).status.epoch}`, h("span", { class: "dim" }, ` · connected to ${own.node}`)]
       : [h("span", { class: "dot bad" }), "No leader", h("span", { class: "dim" }, ` · connected to ${own.node}`)]);
+    if (!monitors) return;
     update(t.rate.value, p ? rate(p.per_second) : "–");
     update(t.rate.more, p && duration(p.window) ? `over the last ${span(duration(p.window))}` : "");
     update(t.p50.value, some ? span(duration(p.p50)) : "–");
@@ -56,9 +60,10 @@ export function overview(main, signal) {
       const page = await get("/v1/transactions?page_size=8", { signal });
       const held = rows.length > 0 && inUse(latest); // rows stay under a pointer or a focus
       rows = held ? await Promise.all(rows.map((x) => renewed(x, signal))) : page.transactions;
-      const fresh = rows.length === 0;
+      const fresh = rows.length === 0 && !page.next_page_token;
       for (const f of figures) f.hidden = fresh;
       update(latest, fresh ? firstSteps("No transactions yet")
+        : rows.length === 0 ? h("p", { class: "empty" }, "None of the cluster's latest transactions is yours. ", h("a", { href: "#/tx" }, "Search older ones"))
         : h("section", { class: "card" }, h("h2", {}, "Latest transactions"), h("ul", { class: "latest" }, rows.map((x) => h("li", { data: { key: x.txid } }, h("a", { href: `#/tx/${x.txid}` },
           state(x), identity(x), h("span", { class: "names" }, x.branches.map((b) => b.participant).join(", ")),
           why(x) && h("span", { class: "why" }, why(x)), h("span", { class: "took dim" }, took(x))))))));
@@ -67,7 +72,20 @@ export function overview(main, signal) {
     }
     if (!signal.aborted) setTimeout(list, 2000);
   };
-  list();
+  if (access.allows("Transactions/List")) list();
+}
+
+// limits says which part of the cluster the caller sees, unless it sees everything.
+function limits(monitors) {
+  if (!access.partial) return undefined;
+  const { identity: who, limited, participants = [], max_timeout: cap } = access.caller;
+  const names = participants.map((x) => x.replace("*", "every other").replace(":catalogue", " (catalogue statements only)"));
+  const sees = monitors ? "sees only its participants and their transactions. The rates, latencies and counts are those of the whole cluster."
+    : access.allows("Transactions/List") ? "sees only the transactions that it started. Charts and the state of participants need a reader or operator token."
+    : "cannot list transactions. Sign in with a client, reader or operator token to see them.";
+  return h("section", { class: "card limits" }, h("h2", {}, "Your access"), h("p", {}, `${who} ${sees}`),
+    limited && h("p", {}, h("span", { class: "dim" }, "Participants: "), names.join(", ") || "none"),
+    cap && h("p", {}, h("span", { class: "dim" }, "Longest timeout: "), span(duration(cap))));
 }
 
 const rate = (n) => (n >= 100 ? count(Math.round(n)) : Number(n ?? 0).toFixed(n >= 10 ? 0 : 1));

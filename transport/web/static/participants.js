@@ -70,7 +70,7 @@ export function participants(main, signal, wanted) {
     const lead = live.leader;
     const loads = new Map((lead?.loads ?? []).map((l) => [l.participant, l]));
     if (all.length === 0) {
-      update(box, firstSteps("No participants are registered"));
+      update(box, firstSteps(access.partial ? "None of your participants is registered" : "No participants are registered"));
       return;
     }
     const rank = (p) => Math.min(3, health(loads.get(p.name)));

@@ -1,5 +1,6 @@
 // One transaction, as it came to where it is.
 
+import { access } from "./access.js";
 import { exactNumbers, get, query } from "./api.js";
 import { abort, examine, operator, resendBranch, resolve, showRequest } from "./actions.js";
 import { abridged, clock, count, day, h, passage, show, span, time, update, word } from "./dom.js";
@@ -71,6 +72,8 @@ export function transaction(main, signal, txid) {
   signal.addEventListener("abort", () => size.disconnect());
 }
 
+const mayAbort = (x) => x.owner === access.caller?.identity || x.branches.every((b) => access.uses(b.participant));
+
 function heading(p, answer, refresh) {
   const x = answer.transaction;
   const name = word(x.state, "STATE");
@@ -95,7 +98,7 @@ function heading(p, answer, refresh) {
   return [
     h("p", { class: "crumb" }, h("a", { href: "#/tx" }, "Transactions"), " / ", h("code", {}, x.txid), " ", copy),
     h("div", { class: "head" }, h("h1", { class: `outcome ${bad ? "damaged" : name}${v?.participant ? " stuck" : ""}` }, x.key && [h("span", { class: "tx-key" }, x.key), ": "], bad ? `${titles[name] ?? name}, damaged` : titles[name] ?? name),
-      !p.decided && operator("Transactions/Abort", "Abort…", async () => { if (await abort(x)) refresh(); }, { class: "danger-quiet" })),
+      !p.decided && mayAbort(x) && operator("Transactions/Abort", "Abort…", async () => { if (await abort(x)) refresh(); }, { class: "danger-quiet" })),
     said(v),
     h("dl", { class: "facts" }, facts.map(([k, v]) => h("div", {}, h("dt", {}, k), h("dd", {}, v)))),
   ];
@@ -126,7 +129,7 @@ function settled(p, b, tx, refresh, asked) {
   if (b.resolved && b.resolved !== "OUTCOME_UNSPECIFIED") return h("div", { class: "detail" }, `resolved by an operator: ${word(b.resolved, "OUTCOME")}`);
   const owed = b.acknowledged === undefined && !b.earlier && b.answered !== "VOTE_READ_ONLY";
   const damaged = b.outcome && b.outcome !== "RECEIPT_DONE";
-  if (!p.decided || !owed && !damaged) return undefined;
+  if (!p.decided || !owed && !damaged || !access.manages(b.participant)) return undefined;
   const delivery = { txid: tx.txid, branch: b.number, participant: b.participant, wait_reason: b.waits_for_database ? "database" : "" };
   const report = (work) => async () => {
     const result = await work();

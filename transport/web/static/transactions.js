@@ -276,7 +276,7 @@ export function transactions(main, signal) {
     owner.hidden = access.state === "open" && owners.options.length === 0 && !asked.get("owner");
     top.hidden = newer === 0 && list.scrollTop < ROW * 20;
     top.textContent = newer === 0 ? "Back to top" : `${newer < 100 ? newer : "100 or more"} new`;
-    const retained = Number((live.leader ?? live.own)?.status?.retained ?? 0);
+    const retained = access.partial ? 0 : Number((live.leader ?? live.own)?.status?.retained ?? 0);
     told.textContent = problem ? problem : loading && total === 0 ? "Loading…" : total === 0 ? "" : token === null ? `${count(total)} total` : `${count(total)}${retained ? ` of ${count(retained)}` : ""} loaded`;
     const filtered = find.value.trim() || kind.value || where.value || ownedBy || age.value || damaged.checked;
     update(none, total === 0 && !loading && (problem || filtered ? h("p", { class: "empty" }, problem || "No transactions match.") : firstSteps("No transactions yet")));

@@ -39,12 +39,12 @@ function heldBack(branches) {
   return held.length ? ` The delivery to ${of(held)} waits until the databases have the commit.` : "";
 }
 
-const mayResolve = () => access.allows("Operations/ResolveBranch");
+const mayResolve = (b) => access.allows("Operations/ResolveBranch") && access.manages(b.participant);
 
 const stranded = (held, dropped) => ({
   problem: `The delivery to ${of(held)} is held back, because the branch at ${dropped.participant} was resolved as aborted.`,
   lost: "It may announce a change that does not exist.",
-  remedy: mayResolve() ? "To discard it, resolve it as committed. To send it anyway, select Resend." : "Ask an operator to discard it or send it anyway.",
+  remedy: held.every(mayResolve) ? "To discard it, resolve it as committed. To send it anyway, select Resend." : "Ask an operator to discard it or send it anyway.",
 });
 
 const undecided = { lost: "Nothing has been committed yet.", remedy: "The transaction aborts automatically if it times out." };
@@ -137,8 +137,8 @@ function damage(damaged, branches) {
   const b = open[0] ?? damaged[0];
   const [problem, lost] = b.resendable && b.receipt === "RECEIPT_HEURISTIC_HAZARD" ? unknownRequest : damages[b.receipt] ?? damages[b.outcome] ?? damages.RECEIPT_HEURISTIC_HAZARD;
   const remedy = b.resendable
-    ? `Check the service's records, then ${mayResolve() ? "select Resend, or Resolve to record the outcome" : "ask an operator to resend or resolve the request"}.`
-    : `Repair the data at ${b.participant}, then ${mayResolve() ? "select Resolve" : "ask an operator"} to record the outcome.`;
+    ? `Check the service's records, then ${mayResolve(b) ? "select Resend, or Resolve to record the outcome" : "ask an operator to resend or resolve the request"}.`
+    : `Repair the data at ${b.participant}, then ${mayResolve(b) ? "select Resolve" : "ask an operator"} to record the outcome.`;
   return {
     problem: `${b.participant} ${problem}${b.evidence ? ` (${b.evidence})` : ""}.`, lost: lost + heldBack(branches),
     remedy: open.length ? remedy : "An operator has resolved the branch.", damaged: open.length > 0,

@@ -72,7 +72,7 @@ func TestRolesSeeOnlyTheButtonsThatTheyCanUse(t *testing.T) {
 	asReader.reads(".verdict", "then ask an operator to record the outcome")
 
 	t.Run("client", func(t *testing.T) {
-		p := open(t, signedIn(browser, shop), home+"#/tx/"+active, look{width: 1280, height: 860, refused: true})
+		p := open(t, signedIn(browser, shop), home+"#/tx/"+active, desk)
 		p.offers("Copy ID", "Abort…")
 		p.goTo("#/tx/" + damaged)
 		p.reads("h1", "damaged")
@@ -94,6 +94,42 @@ func TestRolesSeeOnlyTheButtonsThatTheyCanUse(t *testing.T) {
 		p := open(t, signedIn(browser, reader), older.URL+"/#/participants", look{width: 1280, height: 860, refused: true})
 		p.offers("Test connection", "Remove…")
 	})
+}
+
+func TestLimitedIdentitiesSeeTheirOwnPart(t *testing.T) {
+	t.Parallel()
+	shop, shopAccess := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
+	ada, adaAccess := access.NewToken(certs.Identity{Role: certs.Operator, Name: "shop"})
+	x := startNodes(t, testcluster.Config{Nodes: 1, Access: []string{
+		shopAccess, adaAccess, "client/shop participants=orders,stock:catalogue max-timeout=30s", "operator/shop participants=orders",
+	}})
+	for _, name := range []string{"orders", "billing"} {
+		x.decree("participant", "put", name, "--url", x.service.url+"/"+name)
+	}
+	own := x.submitAs(shop, "order-1", "orders={}")
+	shared := x.submitWithKey("refund-1", "delivery", "orders={}", branch("billing", behaviour{Heuristic: "abort"}))
+	x.submitWithKey("invoice-1", "delivery", "billing={}")
+	browser, home := newBrowser(t), x.url(x.Nodes[0])+"/"
+
+	g := newGallery(t, signedIn(browser, shop), home)
+	g.reads(".led", "is the leader")
+	g.reads(".limits", "orders, stock (catalogue statements only)")
+	g.reads(".latest", "order-1")
+	g.wants("no banner or chart", `!document.querySelector("#banner p, .plot")`)
+	g.see("client-overview")
+
+	g = newGallery(t, signedIn(browser, ada), home)
+	g.reads(".limits", "whole cluster")
+	g.reads(".latest", "refund-1")
+	g.see("limited-overview")
+	g.goTo("#/tx")
+	g.lists(shared, own)
+	g.goTo("#/participants")
+	g.offers("Test connection")
+	g.goTo("#/tx/" + shared)
+	g.reads(".verdict", "ask an operator")
+	g.offers("Copy ID")
+	g.see("limited-transaction")
 }
 
 func TestEverythingIsOfferedWithoutAuthentication(t *testing.T) {
