@@ -223,6 +223,12 @@ chart: ## lint and render the Helm chart, and check that the Kubernetes manifest
 manifest: ## generate scripts/kubernetes/decree.yaml from the Helm chart
 	scripts/kubernetes/manifest.sh >scripts/kubernetes/decree.yaml
 
+kubernetes: databases ## as root, test the chart under load on a real Kubernetes control plane (KUBERNETES='-run /Lifecycle')
+	scripts/install.sh ip iproute2 && scripts/install.sh jq jq && scripts/install.sh curl curl
+	helm=$$(scripts/kubernetes/programs.sh helm) && servers=$$(scripts/kubernetes/programs.sh control-plane) && \
+	store=$$(scripts/database-programs.sh seaweedfs) && PATH="$$helm:$$servers:$$store:$$PATH" \
+	$(GO) test -C cmd/internal/tests/kubernetes -vet=off -tags kubernetes -parallel 4 -timeout $(TIMEOUT) $(KUBERNETES)
+
 ci: ## run what CI runs, or some of its steps (STEPS='lint test')
 	.ci/run $(STEPS)
 

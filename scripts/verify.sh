@@ -11,6 +11,7 @@ export CI=true DECREE_TEST_FULL=1
 
 step check-generated 'the generated code matches the .proto files'
 step packages 'go install, and the Debian package under systemd'
+step kubernetes 'the Helm chart through upgrades, lost volumes, scaling and a restore, under load'
 step test-race 'all tests, most with the race detector' env -u DECREE_TEST_FULL make test-race
 step test-race-slow 'the simulations and storage tests, with the race detector'
 step whole 'the full enumerations, such as every crash point and every corrupted byte'

@@ -47,10 +47,11 @@ const UsualPort = 7100
 // Cluster is a set of nodes and the clients connected to them.
 type Cluster struct {
 	*Supervisor
-	Nodes  []*Node
-	Admin  *client.Client // has the operator role
-	Client *client.Client // for running transactions
-	cfg    Config
+	Nodes    []*Node
+	Admin    *client.Client // has the operator role
+	Client   *client.Client // for running transactions
+	cfg      Config
+	operator client.Security
 }
 
 // Node is one `decree server`.
@@ -71,6 +72,7 @@ func (s *Supervisor) StartCluster(cfg Config) (*Cluster, error) {
 	if err := c.writeAccess(); err != nil {
 		return nil, err
 	}
+	c.operator = c.cfg.Certs.Operator()
 	addresses, err := s.nodeAddresses(cfg, ports.Check)
 	if err != nil {
 		return nil, err
@@ -95,6 +97,20 @@ func (s *Supervisor) StartCluster(cfg Config) (*Cluster, error) {
 	return c, err
 }
 
+// Attach connects to nodes that something else runs, so they cannot be started or stopped. Each node
+// is named after its endpoint.
+func (s *Supervisor) Attach(endpoints []string, operator, application client.Security) (c *Cluster, err error) {
+	c = &Cluster{Supervisor: s, operator: operator}
+	for _, endpoint := range endpoints {
+		c.Nodes = append(c.Nodes, &Node{Process: &Process{name: endpoint}, Endpoint: endpoint})
+	}
+	if c.Admin, err = c.Dial(operator); err != nil {
+		return nil, err
+	}
+	c.Client, err = c.Dial(application)
+	return c, err
+}
+
 // writeAccess creates the access file and the certificates that Config.Access asks for.
 func (c *Cluster) writeAccess() (err error) {
 	if len(c.cfg.Access) == 0 {
@@ -111,7 +127,7 @@ func (c *Cluster) writeAccess() (err error) {
 }
 
 // Operator returns the certificate of Admin and the CA that it trusts. It is zero without TLS.
-func (c *Cluster) Operator() client.Security { return c.cfg.Certs.Operator() }
+func (c *Cluster) Operator() client.Security { return c.operator }
 
 func (c *Cluster) nodeID(i int) string { return fmt.Sprintf("%sn%d", c.cfg.Prefix, i+1) }
 
@@ -240,7 +256,7 @@ func (c *Cluster) Dial(as client.Security) (*client.Client, error) {
 
 // DialNode returns an operator client for a single node. The caller must close it.
 func (c *Cluster) DialNode(n *Node) (*client.Client, error) {
-	return client.New(client.Config{Endpoints: []string{n.Endpoint}, Security: c.cfg.Certs.Operator()})
+	return client.New(client.Config{Endpoints: []string{n.Endpoint}, Security: c.operator})
 }
 
 // Endpoints are the nodes' gRPC addresses.

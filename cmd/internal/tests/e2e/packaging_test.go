@@ -6,6 +6,7 @@ package e2e
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -77,6 +78,27 @@ func TestKubernetesConfiguration(t *testing.T) {
 		args[i] = strings.Replace(a, "/etc/decree/decree.yaml", file, 1)
 	}
 	checked(t, nil, args[1:]...)
+}
+
+func TestChartOffersEverySetting(t *testing.T) {
+	var schema struct {
+		Properties struct {
+			Settings struct{ Properties map[string]any }
+		}
+	}
+	readYAML(t, &schema, "scripts", "kubernetes", "chart", "values.schema.json")
+	offered := schema.Properties.Settings.Properties
+	ownedByChart := regexp.MustCompile(`^(config|node_id|data_dir|peers|join|auto_admit|insecure|access_file|stop_timeout|drain_delay|(raft|grpc|http|operator|tls|backup)_.*)$`)
+	for _, flag := range regexp.MustCompile(`(?m)^ {6}--([a-z-]+)`).FindAllStringSubmatch(run(t, "server", "--help").stdout, -1) {
+		name := strings.ReplaceAll(flag[1], "-", "_")
+		if offered[name] == nil && name != "color" && !ownedByChart.MatchString(name) {
+			t.Errorf("values.schema.json lacks the setting %s", name)
+		}
+		delete(offered, name)
+	}
+	for name := range offered {
+		t.Errorf("values.schema.json has the unknown setting %s", name)
+	}
 }
 
 // TestArchivePaths: to GoReleaser dst is a directory where src is a pattern, and else the
