@@ -20,7 +20,7 @@ func TestAccessByParticipant(t *testing.T) {
 	selected := stacks("psycopg", "pg", "gorm", "jdbc")
 	skipIfEmpty(t, selected)
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
-	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1, Access: []string{line, "client/shop participants=orders,billing"}})
+	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1, Access: []string{line, "client/shop participants=orders,billing max-timeout=25s"}})
 	var programs []*program
 	for _, s := range selected {
 		p := w.newProgram(t, s, false)
