@@ -1,6 +1,7 @@
 package troubles
 
 import (
+	"strings"
 	"testing"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -62,6 +63,16 @@ func TestHealthShowsAHandshakeErrorOfANodeThatSeemsDown(t *testing.T) {
 		h := &decreev1.Health{Members: []*decreev1.MemberHealth{{Id: "n2", Voter: true, Replicating: check}}}
 		if found := Health(h, []Trouble{Nodes([]string{"n2 (b:1)"})}); len(found) != want {
 			t.Errorf("%s: %v", detail, found)
+		}
+	}
+}
+
+func TestTwoVotersNeedNoFurtherNodeWhileAThirdCatchesUp(t *testing.T) {
+	members := []*decreev1.MemberHealth{{Id: "n1", Voter: true}, {Id: "n2", Voter: true}, {Id: "n3"}}
+	for size, want := range map[int]string{2: "Add a third node", 3: "Let the new node catch up"} {
+		found := Health(&decreev1.Health{Members: members[:size]}, nil)
+		if len(found) != 1 || !strings.HasPrefix(found[0].Remedy, want) {
+			t.Errorf("with %d members: %v", size, found)
 		}
 	}
 }

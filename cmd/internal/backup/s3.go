@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
 )
 
 const (
@@ -67,7 +68,9 @@ func (b bucket) put(ctx context.Context, name string, from io.Reader) error {
 	}
 	return b.with(func(c *minio.Client) error {
 		// A bucket with Object Lock requires a checksum, and MD5 is the one that every store accepts.
-		_, err := c.PutObject(ctx, b.at.Bucket, b.at.join(name).Path, body, size, minio.PutObjectOptions{PartSize: partBytes, SendContentMd5: true})
+		// The library streams to Google Cloud Storage in one request, for which it cannot compute it.
+		checksum := size >= 0 || !s3utils.IsGoogleEndpoint(*c.EndpointURL())
+		_, err := c.PutObject(ctx, b.at.Bucket, b.at.join(name).Path, body, size, minio.PutObjectOptions{PartSize: partBytes, SendContentMd5: checksum})
 		return err
 	})
 }

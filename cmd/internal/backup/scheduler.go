@@ -54,8 +54,8 @@ type Status struct {
 	Last     time.Time // when the newest verified backup began; zero if none is known
 	Err      error     // why the last attempt failed; nil if it succeeded
 	Failures uint64    // failed attempts since the process started
-	// Overdue is set if no backup is younger than two intervals. A new leader first gets one interval
-	// for its first attempt.
+	// Overdue is set if no backup is known to be younger than two intervals, and the last attempt
+	// has failed or has run for more than one interval.
 	Overdue bool
 }
 
@@ -127,6 +127,12 @@ func (s *Scheduler) attempt(ctx context.Context, series Series) (time.Time, erro
 	if time.Since(last) < s.Interval {
 		return last, nil
 	}
+	// Abandoned uploads could fill the store, and then no backup would get far enough to delete them.
+	for _, e := range all {
+		if e.Series == series && !e.verified && time.Since(e.saved) > timeout {
+			_ = s.Store.remove(ctx, e.name()) // The loop below tries again, and reports a failure.
+		}
+	}
 	latest, err := s.take(ctx, series)
 	if err != nil {
 		return time.Time{}, err
@@ -167,12 +173,12 @@ func (s *Scheduler) take(ctx context.Context, series Series) (entry, error) {
 	if err == nil {
 		err = s.verify(ctx, e, end)
 	}
+	if err == nil {
+		err = s.Store.writeText(ctx, e.name()+markerSuffix, end.SHA256+"\n")
+	}
 	if err != nil {
 		s.update(func() { s.status.Err = err }) // The store may hang again below.
 		_ = s.Store.remove(ctx, e.name())       // If this fails, the next backup deletes the file.
-		return entry{}, err
-	}
-	if err := s.Store.writeText(ctx, e.name()+markerSuffix, end.SHA256+"\n"); err != nil {
 		return entry{}, err
 	}
 	s.Logger.Info("saved and verified a backup", "file", s.Store.at.join(e.name()), "bytes", end.Bytes, "took", time.Since(e.saved).Round(time.Millisecond))

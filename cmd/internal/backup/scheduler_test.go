@@ -128,7 +128,7 @@ func TestRetentionDeletesOnlyOlderBackupsOfItsOwnSeries(t *testing.T) {
 		interrupted := entry{Series{"a", 0}, time.Now(), 1, false}
 		plant(t, dir, entry{Series{"b", 0}, time.Now(), 1, true})
 		plant(t, dir, entry{Series{"a", 7}, time.Now(), 1, true})
-		plant(t, dir, entry{Series{"a", 0}, time.Now(), 1 << 60, false})
+		plant(t, dir, entry{Series{"a", 0}, time.Now().Add(4 * time.Hour), 1 << 60, false})
 		for _, name := range []string{"decree-2026-05-02.snap", interrupted.name() + ".copy"} {
 			must(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
 		}
@@ -237,6 +237,20 @@ func TestAFailedBackupIsReportedAndReplacesNothing(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAbandonedUploadsAreDeletedFromAFullStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		plant(t, dir, entry{Series{"a", 0}, time.Now().Add(-3 * time.Hour), 1, true})
+		plant(t, dir, entry{Series{"a", 0}, time.Now().Add(-2 * time.Hour), 2, false})
+		plant(t, dir, entry{Series{"a", 0}, time.Now().Add(-time.Minute), 3, false}) // may still be in progress
+		plant(t, dir, entry{Series{"b", 0}, time.Now().Add(-4 * time.Hour), 1, false})
+		l := inDirectory(dir)
+		l.inject("full")
+		l.runFor(t, time.Minute)
+		wantBackups(t, dir, "21:00 23:59? 20:00?")
+	})
 }
 
 func TestAHangingStoreHoldsNeitherTheHistoryNorAShutdown(t *testing.T) {

@@ -239,7 +239,7 @@ func hintFor(err error) string {
 	case errors.Is(err, client.ErrOtherGroup):
 		return "this txid belongs to another group; pass that cluster's --endpoints (decree cluster status shows a cluster's group)"
 	case errors.Is(err, client.ErrNodeUnreachable):
-		return "check that the node was started with --join and that the leader can reach its --raft-addr"
+		return "check that the node was started with --join or the cluster's --peers, and that the leader can reach its --raft-addr"
 	case errors.Is(err, client.ErrWatchLagged):
 		return "the watch fell too far behind; use decree tx list for the current state, or decree tx watch TXID for one transaction"
 	case errors.Is(err, client.ErrUnauthenticated):

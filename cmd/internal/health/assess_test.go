@@ -73,6 +73,8 @@ func TestAssessment(t *testing.T) {
 		{"one of five is down", "n1", 5, 10, func(r round) { down(r); brokenLink(r) }, "1 more node can fail | " + n3Down},
 		{"wrong node", "n1", 3, 4, func(r round) { fail(r, 2, fmt.Errorf("%w: n2", cluster.ErrWrongNode)) },
 			"no node to spare | n3 is not replicating: " + cluster.ErrWrongNode.Error() + ": n2."},
+		{"a lost disk", "n1", 3, 4, func(r round) { r[2].RaftAddress = "c:7301"; fail(r, 2, cluster.ErrEmptyDisk) },
+			"no node to spare | n3 is not replicating: it has an empty data directory, and waits at c:7301 to be admitted."},
 		{"no heartbeats while idle", "n2", 3, 4, func(r round) { r[2].Follows = "" },
 			"no node to spare | n3 is not replicating: it receives no heartbeats from the leader, n1."},
 		{"a long election", "n2", 3, 10, func(r round) { r[0].Follows, r[2].Follows = "", "" }, "no node to spare (still checking)"},

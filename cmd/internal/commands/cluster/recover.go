@@ -140,7 +140,8 @@ func showRecovered(env *cli.Env, id, address, dir, replaced string, r txn.Restor
 	if replaced != "" {
 		env.Out.Linef("the previous contents are in %s", replaced)
 	}
-	env.Out.Linef("next: start it with decree server --node-id %s --data-dir %s --peers %s=%s, and with its --config if it has one; add nodes with empty directories (decree server --join, decree cluster add); then run decree tx unresolved", id, dir, id, address)
+	env.Out.Linef("next: start it with decree server --node-id %s --data-dir %s and its other settings, with all nodes in --peers, including %s=%s; "+
+		"start the others with empty directories, and run decree cluster add for each unless they have --auto-admit; then run decree tx unresolved", id, dir, id, address)
 }
 
 func recoverCommand(env *cli.Env) *cobra.Command {
