@@ -41,7 +41,7 @@ func (l LockingTransaction) Warning() string {
 	if tx.State.Decided() {
 		remedy = "To see why its decision has not been delivered, run decree tx show " + tx.ID.String()
 	}
-	return fmt.Sprintf("transaction %s began %s ago and holds locks in %s. %s", who, l.Age.Round(time.Second), where, remedy)
+	return participants.TransactionWarning + fmt.Sprintf("%s began %s ago and holds locks in %s. %s", who, l.Age.Round(time.Second), where, remedy)
 }
 
 // holders returns the other applications' sessions and this cluster's transactions that hold locks.

@@ -21,6 +21,9 @@ type Holder struct {
 // returns. It keeps warnings readable.
 const HoldersTold = 5
 
+// TransactionWarning begins each warning about a transaction of this cluster that holds locks.
+const TransactionWarning = "transaction "
+
 // HolderLister is implemented by participants that can list the sessions of
 // their resource.
 type HolderLister interface {
@@ -45,6 +48,6 @@ func WarnOfHolders(all []Holder) (warnings []string) {
 // SessionFinder is implemented by participants that can find the session in which a branch runs.
 type SessionFinder interface {
 	// SessionOf returns the [Holder.Session] of a branch that has started and is not prepared yet.
-	// It returns "" for any other branch, and changes nothing.
+	// It returns "" for any other branch, and for one that is waiting for a lock. It changes nothing.
 	SessionOf(ctx context.Context, b Branch) (string, error)
 }

@@ -28,6 +28,8 @@ import (
 // fakeCoordinator answers with what a test scripts; a method that is not scripted
 // commits.
 type fakeCoordinator struct {
+	startErr error
+
 	mu      sync.Mutex
 	leading bool
 	submits []coordinator.Submission
@@ -122,7 +124,7 @@ func (c *fakeCoordinator) BranchSQL(*txn.Transaction, int, participants.BranchOp
 	return participants.BranchTemplate{}, nil
 }
 
-func (c *fakeCoordinator) Start(context.Context, coordinator.Opening) error { return nil }
+func (c *fakeCoordinator) Start(context.Context, coordinator.Opening) error { return c.startErr }
 
 func (c *fakeCoordinator) Template([]string, participants.BranchOptions) (coordinator.Template, error) {
 	return coordinator.Template{}, nil

@@ -179,7 +179,11 @@ func (s *registry) Check(ctx context.Context, req *decreev1.CheckRequest) (*decr
 			}
 			warnings := slices.Concat(found.Server, found.Replication, participants.WarnOfLeftovers(found.Leftovers, time.Now()))
 			for _, holder := range found.Locking {
-				warnings = append(warnings, holder.Warning())
+				if s.callerScope(ctx).sees(holder.Transaction) {
+					warnings = append(warnings, holder.Warning())
+				} else if !slices.Contains(warnings, hiddenHolder) {
+					warnings = append(warnings, hiddenHolder)
+				}
 			}
 			for _, warning := range append(warnings, participants.WarnOfHolders(found.Holders)...) {
 				answer.Warnings = append(answer.Warnings, clean(warning))

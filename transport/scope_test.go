@@ -220,6 +220,48 @@ func TestScopeLimitsForwardedActions(t *testing.T) {
 	})
 }
 
+func TestLimitedOperatorAbortsItsBlockBeforeItIsLogged(t *testing.T) {
+	x := newTeams(t, shopScope, shopScope)
+	abort := func(id string) error {
+		begin := &decreev1.BeginRequest{Txid: id, Started: true, External: []string{"orders"}, Secret: joinSecret, Template: "t"}
+		return errorOf(decreev1.NewTransactionsClient(x.dial(x.follower, "operator/shop")).Abort(t.Context(), &decreev1.AbortRequest{Txid: id, Begin: begin}))
+	}
+	if err := abort(txid(t).String()); err != nil {
+		t.Errorf("its own block: %v", err)
+	}
+	if err := abort(x.foreign); status.Code(err) != codes.PermissionDenied {
+		t.Errorf("another team's transaction: %v", err)
+	}
+	x.leader.coordinator.startErr = coordinator.ErrInvalid
+	x.leader.coordinator.abort = func(ctx context.Context, id txn.TxID, _ string, _ coordinator.Wait) (coordinator.Result, error) {
+		if !coordinator.CallerOf(ctx).All {
+			return coordinator.Result{}, txn.ErrUnknown
+		}
+		return aborted(id, txn.Reason{Code: txn.ReasonClient}), nil
+	}
+	if err := abort(txid(t).String()); status.Code(err) != codes.NotFound {
+		t.Errorf("another team's unlogged block: %v", err)
+	}
+}
+
+func TestCheckDoesNotNameTheLockHoldersOfOtherTeams(t *testing.T) {
+	x := newTeams(t, shopScope, "")
+	x.leader.coordinator.check = func(context.Context, string) (found coordinator.Inspection, _ error) {
+		for _, text := range []string{x.own, x.foreign} {
+			id, _ := txidOf(text)
+			tx, _ := x.leader.cfg.Machine.Transaction(id)
+			found.Locking = append(found.Locking, coordinator.LockingTransaction{Transaction: tx})
+		}
+		return found, nil
+	}
+	for who, want := range map[string]string{"operator/shop": hiddenHolder, "operator/root": x.foreign} {
+		r, err := decreev1.NewParticipantsClient(x.dial(x.leader, who)).Check(t.Context(), &decreev1.CheckRequest{Name: "orders"})
+		if got := r.GetWarnings(); len(got) != 2 || !strings.Contains(got[0], x.own) || !strings.Contains(got[1], want) {
+			t.Errorf("%s gets %q, %v", who, got, err)
+		}
+	}
+}
+
 func TestScopedPagesSkipOtherTeams(t *testing.T) {
 	eitherNode(t, shopScope, func(t *testing.T, x *teams, n *testNode) {
 		x.commit(t, "billing")

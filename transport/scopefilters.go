@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -13,6 +14,9 @@ import (
 
 // hiddenText replaces an error or a reason, so that the caller still learns that there is one.
 const hiddenText = "the details are hidden by the access file"
+
+// hiddenHolder replaces the warning about a transaction of another participant in the same database.
+const hiddenHolder = participants.TransactionWarning + "of another team holds locks in this database. Ask an operator without limits to check this participant"
 
 func hide(texts ...*string) {
 	for _, text := range texts {

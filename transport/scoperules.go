@@ -132,7 +132,12 @@ func (sc *scope) checkParticipants(names ...string) error {
 
 // checkExport allows only PostgreSQL snapshots, because a dump of MySQL pauses every participant on its server.
 func (sc *scope) checkExport(_ context.Context, r *decreev1.ExportRequest) error {
-	r.MaxPause = nil
+	for _, name := range r.GetParticipants() {
+		if p, _ := sc.server.cfg.Machine.Participant(name); sc.has(name) && p.Driver == "mysql" {
+			return sc.deny("dump %s, which pauses every participant on its server", name)
+		}
+	}
+	r.MaxPause = nil // The leader may have a newer registration.
 	return sc.checkParticipants(r.GetParticipants()...)
 }
 
@@ -175,7 +180,7 @@ func (sc *scope) checkOwned(ctx context.Context, r blockRequest) error {
 	if err != nil || sc.owns(t) || t == nil && r.GetBegin() != nil {
 		return err
 	}
-	return sc.deny("commit or add to %s, which it did not begin", r.GetTxid())
+	return sc.deny("act as the owner of %s, which it did not begin", r.GetTxid())
 }
 
 func (sc *scope) checkEnlist(ctx context.Context, r *decreev1.EnlistRequest) error {
@@ -191,6 +196,8 @@ func (sc *scope) checkAbort(ctx context.Context, r *decreev1.AbortRequest) error
 		return sc.checkKey(r)
 	case r.GetSecret() != "":
 		return nil
+	case r.GetBegin() != nil:
+		return sc.checkOwned(ctx, r)
 	}
 	return sc.checkSubject(ctx, "abort", r.GetTxid(), sc.mayAbort)
 }
@@ -220,7 +227,7 @@ func (sc *scope) checkSubject(ctx context.Context, action, txid string, allowed 
 func (sc *scope) checkKey(r keyQuery) error {
 	unowned := func(t *txn.Transaction) bool { return !t.Owner.Known() }
 	if r.GetOwner() != sc.who.String() || slices.ContainsFunc(sc.server.cfg.Machine.LastRuns(r.GetKey()), unowned) {
-		return sc.deny("act on a key unless it names itself as the owner (a txid works for other transactions)")
+		return sc.deny("act on a key unless it names itself as the owner, as in --owner %s (a txid works for other transactions)", sc.who)
 	}
 	return nil
 }

@@ -58,8 +58,16 @@ func (p *participant) SessionOf(ctx context.Context, b participants.Branch) (id 
 		return "", err
 	}
 	seen, err := p.readPrepared(ctx, name)
-	if owner, named := marker.ParseMySQLOwner(seen.owner); named && !seen.visible && !seen.listed {
-		id = fmt.Sprint(owner.Connection)
+	owner, named := marker.ParseMySQLOwner(seen.owner)
+	if err != nil || !named || seen.visible || seen.listed {
+		return "", err
 	}
+	err = p.withSession(ctx, func(s *session) error {
+		waits, err := s.query(ctx, "SELECT 1 FROM information_schema.innodb_trx WHERE trx_mysql_thread_id = ? AND trx_state = 'LOCK WAIT'", int64(owner.Connection))
+		if err == nil && len(waits) == 0 {
+			id = fmt.Sprint(owner.Connection)
+		}
+		return err
+	})
 	return id, err
 }

@@ -55,8 +55,13 @@ func (p *participant) SessionOf(ctx context.Context, b participants.Branch) (id 
 	}
 	err = p.withSession(ctx, func(s *session) error {
 		a, err := s.query(ctx, p.sql.Holders, name.GID(), name.PostgresLock(), name.PostgresContentLock(b.Digest))
-		if err == nil && a.rows[0].text(2) != "0" {
-			id = a.rows[0].text(2)
+		if err != nil || a.rows[0].text(2) == "0" {
+			return err
+		}
+		pid := a.rows[0].text(2)
+		waits, err := s.query(ctx, "SELECT pid FROM pg_locks WHERE pid::text = $1 AND NOT granted", pid)
+		if err == nil && len(waits.rows) == 0 {
+			id = pid
 		}
 		return err
 	})

@@ -65,6 +65,8 @@ func (e *checker) participant(ctx context.Context, p *decreev1.Participant) {
 	for _, warning := range checked.GetWarnings() {
 		result, remedy := Warn, "contact the operator of that cluster"
 		switch {
+		case strings.HasPrefix(warning, participants.TransactionWarning):
+			continue // Running transactions hold locks, which is not a fault of the setup.
 		case strings.HasPrefix(warning, participants.DSNWarning):
 			remedy = "finish the move, or correct the DSN"
 		case strings.HasPrefix(warning, participants.CutOverWarning):

@@ -94,6 +94,28 @@ func (s *sharedRows) hold(c *client.Client, id int, ownConnection bool) (txid st
 	return tx.ID, err
 }
 
+// checkWaiterIsNotNamed expects a named transaction to leave the list when it waits for a locked row.
+func (s *sharedRows) checkWaiterIsNotNamed(id int) {
+	ctx := s.test.Context()
+	tx, err := s.free.BeginWith(ctx, client.BeginOptions{Timeout: time.Hour, LockTimeout: time.Hour, External: []string{"stock"}})
+	s.must(err)
+	session, err := s.db.BeginTx(ctx, nil)
+	s.must(err)
+	for _, statement := range tx.External()[0].SQL.GetBegin() {
+		_, err = session.ExecContext(ctx, statement)
+		s.must(err)
+	}
+	named := func() bool { return strings.Contains(s.asOperator("participant", "check", "stock"), tx.ID) }
+	poll.Until(s.test, "the check to name the idle transaction", named)
+	ended := make(chan error, 1)
+	go func() { _, err := session.ExecContext(ctx, updateItem(id)); ended <- err }()
+	poll.Until(s.test, "the check to omit the waiting transaction", func() bool { return !named() })
+	if len(ended) > 0 {
+		s.test.Fatalf("the transaction has stopped waiting: %v", <-ended)
+	}
+	s.asOperator("tx", "abort", tx.ID)
+}
+
 func TestLockHoldersAreNamedAndCapped(t *testing.T) {
 	long(t)
 	t.Parallel()
@@ -113,6 +135,9 @@ func TestLockHoldersAreNamedAndCapped(t *testing.T) {
 					rest, _, _ = strings.Cut(rest, "decree tx abort "+txid)
 					return strings.Contains(rest, place)
 				})
+				if i == 1 {
+					s.checkWaiterIsNotNamed(1 + i)
+				}
 				s.asOperator("tx", "abort", txid)
 			}
 			poll.NoError(t, "every row to be free", func() error { _, err := s.db.Exec("SELECT n FROM item FOR UPDATE NOWAIT"); return err })
