@@ -26,6 +26,8 @@ renders tls.issuerRef.name=ca,participants.a.driver=postgres decree:///node/decr
 renders tls.existingSecret=nodes,tls.operatorSecret=ada,participants.a.driver=postgres 'secretName: ada'
 renders metrics.enabled=true,metrics.serviceMonitor=true,metrics.alertRules=true 'alert: DecreeNoLeader'
 renders 'backup.to=/backups,backup.existingClaim=nfs,restore.from=/backups,secrets={a,b}' 'name: decree-restore'
+renders 'participants.a.driver=postgres,participants.a.dsn=file:/etc/decree-secrets/db/a,secrets={db}' 'secretName: "db"'
+renders $'access=# Teams\n\nclient/web rate=5\n' 'client/web rate=5'
 renders settings.max_retained=2000000,settings.retention=7d --max-retained=2000000
 
 rejects image= 'set image'
@@ -35,6 +37,12 @@ rejects settings.retension=7d retension
 rejects settings.retention=7 retention
 rejects settings.peers=a peers
 rejects participants.a.dsn=env:A driver
+rejects participants.a.driver=postgress driver
+rejects participants.a.driver=postgres,participants.a.dsn=postgres://u:password@host/db 'in a Secret'
+rejects participants.a.driver=postgres,participants.a.dsn=file:/etc/decree-secrets/db/a 'add it to secrets'
+rejects access=garbage 'line 1 of access'
+rejects backup.interval=0s interval
+rejects restore.from=/backups backup.existingClaim
 rejects backup.to=/backups backup.existingClaim
 rejects metrics.serviceMonitor=true metrics.enabled
 rejects tls.perNode=true tls.existingSecret

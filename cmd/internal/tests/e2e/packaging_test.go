@@ -4,13 +4,18 @@ package e2e
 // start with, up to what the reader has to fill in.
 
 import (
+	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/decree-tx/decree/cmd/internal/drivers"
 )
 
 func readYAML(t *testing.T, out any, path ...string) {
@@ -98,6 +103,17 @@ func TestChartOffersEverySetting(t *testing.T) {
 	}
 	for name := range offered {
 		t.Errorf("values.schema.json has the unknown setting %s", name)
+	}
+}
+
+func TestChartOffersEveryDriver(t *testing.T) {
+	var node any
+	readYAML(t, &node, "scripts", "kubernetes", "chart", "values.schema.json")
+	for _, key := range strings.Fields("properties participants additionalProperties properties driver enum") {
+		node = node.(map[string]any)[key]
+	}
+	if got, want := fmt.Sprint(node), fmt.Sprint(slices.Sorted(maps.Keys(drivers.All()))); got != want {
+		t.Errorf("values.schema.json has the drivers %s, want %s", got, want)
 	}
 }
 

@@ -16,6 +16,29 @@
 {{- if eq (hasPrefix "/" .Values.backup.to) (empty .Values.backup.existingClaim) }}
 {{- fail "to back up to a volume, set both backup.existingClaim and a path in backup.to" }}
 {{- end }}
+{{- with .Values.restore.from }}
+  {{- if and (hasPrefix "/" .) (not (and $.Values.backup.existingClaim (hasPrefix (clean $.Values.backup.to) .))) $.Release.IsInstall }}
+  {{- fail "a path in restore.from must be inside backup.to, where backup.existingClaim is mounted" }}
+  {{- end }}
+{{- end }}
+{{- /* The schema could check these references, but its error would show the secret. */}}
+{{- range $participant, $config := .Values.participants }}
+  {{- range $key, $value := pick $config "dsn" "password" "token" "credentials" "sign" }}
+    {{- if and $value (not (regexMatch "^(env:|file:/)" (toString $value))) }}
+    {{- fail (printf "participants.%s.%s must be env:NAME or file:/PATH: keep the value itself in a Secret" $participant $key) }}
+    {{- end }}
+  {{- end }}
+  {{- range regexFindAll "file:/etc/decree-secrets/[a-z0-9.-]+" (toJson $config) -1 }}
+    {{- if not (has (base .) $.Values.secrets) }}
+    {{- fail (printf "participants.%s refers to the Secret %s: add it to secrets" $participant (base .)) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- range $i, $line := regexSplit "\r\n?|\n" (default "" .Values.access) -1 }}
+  {{- if not (regexMatch `^[\s\x{feff}]*(#|$)|/` $line) }}
+  {{- fail (printf "line %d of access does not name an identity, such as client/web" (add1 $i)) }}
+  {{- end }}
+{{- end }}
 {{- if and (or .Values.metrics.serviceMonitor .Values.metrics.alertRules) (not .Values.metrics.enabled) }}
 {{- fail "metrics.serviceMonitor and metrics.alertRules require metrics.enabled" }}
 {{- end }}
