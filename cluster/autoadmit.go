@@ -129,6 +129,9 @@ func (n *Node) answerAdmissionRequest(q infoRequest) (added bool, err error) {
 			return err
 		}
 		n.log.Info("admitted a node as a voter", "member", p.ID, "address", p.RaftAddress)
+		if n.cfg.OnAdmitted != nil {
+			n.cfg.OnAdmitted(ctx, p)
+		}
 		return nil
 	})
 	return added, err

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -78,6 +79,8 @@ type Config struct {
 	// OnWaiting, if set, is called by Open's goroutine, possibly several times, once it is clear that the node must
 	// wait to be admitted.
 	OnWaiting func()
+	// OnAdmitted, if set, is called on the leader when AutoAdmit has made a node a voter.
+	OnAdmitted func(context.Context, Peer)
 
 	// Level is the newest log format that this node's state machine can read, or 0 if the format is not
 	// versioned. It is reported to the other nodes. LevelInUse, if set, returns the format that the cluster

@@ -121,6 +121,16 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	member.FSM, member.History = n.Machine, historyStore{n.Machine, cfg}
 	member.LevelInUse = func() uint32 { return uint32(n.Machine.Level()) }
 	member.Logger, member.Wall, member.Settings = n.logger, cfg.Wall, cfg.settings()
+	opened := make(chan struct{})
+	member.OnAdmitted = func(ctx context.Context, p cluster.Peer) {
+		select {
+		case <-opened:
+			if err := n.Note(ctx, fsm.Operator{Who: "node/" + member.ID, Why: "auto_admit"}, "add node", p.ID, p.RaftAddress); err != nil {
+				n.logger.Warn("cannot write the audit record of an admission", "member", p.ID, "error", err)
+			}
+		case <-ctx.Done():
+		}
+	}
 	var err error
 	if n.Cluster, err = cluster.Open(ctx, member); err != nil {
 		return nil, err
@@ -135,6 +145,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, errors.Join(err, n.Cluster.Close(ctx))
 	}
 	n.Cluster.Lead(n.lead)
+	close(opened)
 	running, stop := context.WithCancel(context.Background())
 	n.stop, n.background = stop, new(sync.WaitGroup)
 	n.background.Go(func() { n.takeSnapshots(running) })

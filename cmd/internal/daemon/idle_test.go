@@ -60,6 +60,10 @@ func TestARemovedNodeIsIdleUntilItRestartsAndRejoins(t *testing.T) {
 		all := members[0].daemon.node.Cluster.Status().Members
 		return len(all) == 3 && all[2].Voter
 	})
+	poll.Until(t, "the audit log has the admission", func() bool {
+		last, _ := members[0].daemon.node.Machine.Trail(0, 0, 1)
+		return len(last) == 1 && last[0].Action == "add node" && last[0].Target == m.id
+	})
 }
 
 func TestAnEmptyNodeTurnsClientsAwayUntilItIsAdmitted(t *testing.T) {
