@@ -155,7 +155,7 @@ func (n *Node) verify(ctx context.Context, conn *muxConn, want string, peer *hel
 	case peer.To != n.cfg.ID || peer.From == n.cfg.ID:
 		return fmt.Errorf("node %s has received a connection from %s that was meant for %s", n.cfg.ID, peer.From, peer.To)
 	case isKnown && !peer.disk().mayFollow(expected):
-		return fmt.Errorf("a process runs as node %s on a data directory that the cluster no longer uses: stop it permanently", peer.From)
+		return fmt.Errorf("a process runs as node %s on a data directory that the cluster no longer uses: that directory cannot rejoin", peer.From)
 	}
 	if err := n.processes.bind(ctx, conn, peer); err != nil {
 		return err

@@ -29,18 +29,18 @@ func (s *live) summarize(sc *scope, views []*decreev1.View, now time.Time) *decr
 			best = v
 		}
 	}
-	found := slices.Concat(nodeTroubles(best.GetStatus(), views, now), s.damages(sc), diskTroubles(views), s.participantTroubles(sc, best.GetLoads(), now))
 	statuses := make([]*decreev1.StatusResponse, len(views))
 	for i, v := range views {
 		statuses[i] = v.GetStatus()
 	}
+	health := troubles.BestHealth(best.GetStatus(), statuses)
+	found := slices.Concat(nodeTroubles(best.GetStatus(), views, health, now), s.damages(sc), diskTroubles(views), s.participantTroubles(sc, best.GetLoads(), now))
 	if clients := troubles.Clients(best.GetStatus(), statuses); slices.ContainsFunc(found, troubles.Trouble.Serious) {
 		found = append(found, clients...)
 	} else {
 		found = append(clients, found...)
 	}
 	found = append(found, troubles.AccessFiles(statuses)...)
-	health := troubles.BestHealth(best.GetStatus(), statuses)
 	found = append(found, troubles.Health(health, found)...)
 	notes := append(troubles.BottleneckNotes(best), troubles.Notes(health, best.GetLoads())...)
 	update := &decreev1.WatchClusterResponse{Views: views, Health: health, Tolerance: troubles.Tolerance(best.GetStatus(), health), Notes: notes}
@@ -50,7 +50,7 @@ func (s *live) summarize(sc *scope, views []*decreev1.View, now time.Time) *decr
 	return update
 }
 
-func nodeTroubles(best *decreev1.StatusResponse, views []*decreev1.View, now time.Time) (found []troubles.Trouble) {
+func nodeTroubles(best *decreev1.StatusResponse, views []*decreev1.View, health *decreev1.Health, now time.Time) (found []troubles.Trouble) {
 	members := map[string]*decreev1.Node{}
 	voters := 0
 	for _, n := range best.GetNodes() {
@@ -76,11 +76,11 @@ func nodeTroubles(best *decreev1.StatusResponse, views []*decreev1.View, now tim
 	slices.Sort(silent)
 	switch {
 	case voters > 0 && left < voters/2+1:
-		found = append(found, troubles.Majority(silent, voters))
+		found = append(found, troubles.Absent(silent, voters, true, health)...)
 	case best.GetLeader() == "" && len(found) == 0:
 		found = append(found, troubles.Leaderless())
 	case len(silent) > 0:
-		found = append(found, troubles.Nodes(silent))
+		found = append(found, troubles.Absent(silent, voters, false, health)...)
 	}
 	return found
 }

@@ -40,7 +40,7 @@ func TestNodeTroubles(t *testing.T) {
 		{"an expired certificate is rejected", best, []*decreev1.View{view("n1", ""), view("n3", "tls: certificate has expired")}, "The certificate of n3 has expired."},
 	} {
 		var told []string
-		for _, x := range nodeTroubles(c.best, c.views, now) {
+		for _, x := range nodeTroubles(c.best, c.views, nil, now) {
 			told = append(told, x.Problem+" "+x.Remedy)
 		}
 		if got := strings.Join(told, " "); !strings.HasPrefix(got, c.want) || got != "" && c.want == "" {

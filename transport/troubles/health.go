@@ -47,7 +47,7 @@ var checks = []check{
 // remedies says what to do about each cause. NODES stands for the nodes that have it.
 var remedies = map[decreev1.HealthCause]string{
 	decreev1.HealthCause_HEALTH_CAUSE_UNREACHABLE: "Check the process, the DNS record and the firewall for the Raft address of NODES.",
-	decreev1.HealthCause_HEALTH_CAUSE_WRONG_NODE:  "Correct the DNS record or the peers setting for NODES.",
+	decreev1.HealthCause_HEALTH_CAUSE_WRONG_NODE:  "Correct the DNS record or the peers setting for NODES. A node from before a restore needs an empty data directory.",
 	decreev1.HealthCause_HEALTH_CAUSE_EMPTY:       "While a majority has its data, admit NODES with decree cluster add ID ADDRESS. Otherwise use decree cluster recover.",
 	decreev1.HealthCause_HEALTH_CAUSE_BEHIND:      "Let NODES catch up before you stop another node. If the gap does not shrink, check the disk and the network.",
 	decreev1.HealthCause_HEALTH_CAUSE_PARTICIPANT: "Provide any missing secrets on NODES; a new environment variable needs a restart.",
@@ -125,6 +125,8 @@ func explained(m *decreev1.MemberHealth, f *decreev1.HealthCheck, known []Troubl
 	case decreev1.HealthCause_HEALTH_CAUSE_UNREACHABLE:
 		// Any other error, such as a refused handshake, says more than that the node is down.
 		return named("certificate") || named("node", "majority") && Silent(f.GetDetail())
+	case decreev1.HealthCause_HEALTH_CAUSE_EMPTY:
+		return named("node", "majority")
 	case decreev1.HealthCause_HEALTH_CAUSE_DISK:
 		return named("disk")
 	case decreev1.HealthCause_HEALTH_CAUSE_ACCESS_FILE:

@@ -80,7 +80,7 @@ func Endpoints(failed []string, membersUp, restored bool) Trouble {
 	}
 	if restored {
 		t.Lost = "The restored cluster keeps working."
-		t.Remedy += " Never start a node from before the restore."
+		t.Remedy += " Never start a node from before the restore with its old data; add it again with an empty data directory."
 	}
 	return t
 }

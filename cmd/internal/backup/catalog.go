@@ -110,5 +110,5 @@ func restorable(all []entry, at Location) ([]entry, error) {
 	for _, e := range append(rivals, current[0]) {
 		choices = append(choices, at.join(e.name()).String())
 	}
-	return nil, fmt.Errorf("%s has backups of several clusters, so name one; the newest of each are:\n  %s", at, strings.Join(choices, "\n  "))
+	return nil, fmt.Errorf("%s has backups of several clusters, so name one; the newest of each are %s", at, strings.Join(choices, " and "))
 }

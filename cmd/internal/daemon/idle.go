@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"sync"
 	"time"
@@ -17,9 +18,12 @@ func (d *Daemon) exitOrIdle(exit func(error)) func(error) {
 		return exit
 	}
 	return func(err error) {
-		if errors.Is(err, cluster.ErrRemovedWhileRunning) {
+		switch {
+		case errors.Is(err, cluster.ErrRemovedWhileRunning):
 			close(d.removed)
-		} else {
+		case errors.Is(err, cluster.ErrRemoved) && len(d.cfg.Peers) > 1:
+			exit(fmt.Errorf("%w; if you start it again, it erases its data and rejoins", err))
+		default:
 			exit(err)
 		}
 	}

@@ -30,7 +30,11 @@ func (e *checker) backups(ctx context.Context) {
 	ctx, cancel := context.WithTimeoutCause(ctx, probeTimeout, fmt.Errorf("no response within %s", probeTimeout))
 	defer cancel()
 	if err := backup.NewStore(to, os.Getenv).Probe(ctx); err != nil {
-		e.report("backups", "", Fail, "run doctor with the node's user and AWS_ variables; check backup-to and the store's permissions", "%v", err)
+		remedy := "make the directory writable for the node's user, and run doctor as that user"
+		if to.Bucket != "" {
+			remedy = "check that the store is reachable, that the bucket exists, and that the node's AWS_ variables are set and allow access"
+		}
+		e.report("backups", "", Fail, remedy, "%v", err)
 		return
 	}
 	e.report("backups", "", OK, "", "can list, write, read and delete in %s", to)

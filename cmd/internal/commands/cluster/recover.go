@@ -120,7 +120,7 @@ epoch %d with only this node.
 `, cli.FormatTime(m.Cluster().Now.Std()), cli.Escape(m.ClusterID()), m.Cluster().Epoch, stats.Retained, stats.Unfinished,
 		cli.FormatTime(r.Until.Std()), r.Epoch)
 	if ago := r.Until.Add(-skew).Sub(m.Cluster().Now); ago > 0 {
-		fmt.Fprintf(env.Stderr, "Up to %s of decisions are lost.\n", ago.Round(time.Second))
+		fmt.Fprintf(env.Stderr, "Up to %s of decisions are lost.\n", (ago + time.Second - 1).Truncate(time.Second))
 	}
 }
 

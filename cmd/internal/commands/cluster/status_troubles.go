@@ -76,9 +76,14 @@ func (s clusterState) nodeTroubles() []trouble {
 		found = append(found, t)
 	}
 	silent := s.silentNodes()
+	addAbsent := func(err error) {
+		for _, t := range troubles.Absent(silent, len(s.best.GetNodes()), stopped, s.health()) {
+			found = append(found, trouble{t, err})
+		}
+	}
 	switch {
 	case stopped && len(silent) > 0:
-		found = append(found, trouble{troubles.Majority(silent, len(s.best.GetNodes())), client.ErrUnavailable})
+		addAbsent(client.ErrUnavailable)
 	case stopped && len(expired) == 0:
 		found = append(found, trouble{troubles.Leaderless(), client.ErrUnavailable})
 	case s.singleLocalNode(): // The other default endpoints are not expected to respond.
@@ -87,7 +92,7 @@ func (s clusterState) nodeTroubles() []trouble {
 		// never run again. So only members are named as nodes to start.
 		failed := slices.DeleteFunc(s.failedEndpoints(), func(e string) bool { return slices.Contains(expired, e) })
 		if len(silent) > 0 && (len(silent) == len(failed) || s.askedPeers && len(expired) == 0) {
-			found = append(found, trouble{troubles.Nodes(silent), errTrouble})
+			addAbsent(errTrouble)
 		} else {
 			found = append(found, trouble{troubles.Endpoints(failed, len(silent) == 0, s.best.GetRestoration() != nil), errTrouble})
 		}
