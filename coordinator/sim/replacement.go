@@ -11,7 +11,7 @@ import (
 )
 
 // These faults occur in worlds with Plan.LostDisks. No operator acts: the nodes replace a member while the later
-// faults go on.
+// faults continue.
 
 // loseDisk restarts a random member on an empty disk.
 func (w *World) loseDisk(*process) repair {

@@ -37,7 +37,7 @@ type Plan struct {
 	// Batches replaces the usual clients with a bank whose transfers run in batches. The nodes begin as the
 	// release before batches.
 	Batches bool
-	// LostDisks makes nodes lose their disks and rejoin by themselves. No operator adds, removes or moves nodes.
+	// LostDisks makes nodes lose their disks and rejoin automatically. No operator adds, removes or moves nodes.
 	LostDisks bool
 	// RestoreIn is a directory. If it is set, a world with Batches ends with two restores from a backup.
 	RestoreIn string

@@ -6,7 +6,7 @@ set -euo pipefail
 
 case ${1-} in
   helm) packages=("kubernetes-helm=${HELM_VERSION:-4.2}") ;;
-  control-plane) packages=(kubernetes-{server,client}=1.34 etcd=3) ;;
+  control-plane) packages=(kubernetes-{server,client}'=1.34' 'etcd=3') ;;
   *) echo 'usage: programs.sh helm | control-plane' >&2; exit 2 ;;
 esac
 at=${XDG_CACHE_HOME:-$HOME/.cache}/decree-kubernetes/${packages[0]/=/-}
