@@ -29,7 +29,7 @@ durations as 500ms, 1h30m or 7d, and sizes as 512KiB. A path may start with ~/.
 
 To create a cluster, start every node with the same --peers. A node that starts with an empty
 data directory and finds its peers in a running cluster waits for "decree cluster add", as does
-one with --join. With --auto-admit on all nodes, the leader admits a node with --peers automatically.
+one with --join. With --auto-admit on all nodes, a node with --peers needs no such command.
 
 With --tls-cert, --tls-key and --tls-ca, the node uses TLS and authenticates callers by
 certificate ("decree cert") or token ("decree token"). Without them it listens only on
