@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/certs"
 )
 
 const shopScope = "operator/shop participants=orders,stock:catalogue\nreader/shop participants=orders"
@@ -259,6 +260,19 @@ func TestCheckDoesNotNameTheLockHoldersOfOtherTeams(t *testing.T) {
 		if got := r.GetWarnings(); len(got) != 2 || !strings.Contains(got[0], x.own) || !strings.Contains(got[1], want) {
 			t.Errorf("%s gets %q, %v", who, got, err)
 		}
+	}
+}
+
+func TestFailedScopeLookupIsNotAnUnknownTransaction(t *testing.T) {
+	x := newTeams(t, shopScope, shopScope)
+	x.leader.coordinator.lead(false)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	sc := x.follower.guard.scopeOf(certs.Identity{Role: certs.Operator, Name: "shop"})
+	// This request is allowed only if the leader says that the txid is unknown.
+	request := &decreev1.CommitRequest{Txid: txid(t).String(), Begin: &decreev1.BeginRequest{}}
+	if err := sc.checkOwned(ctx, request); err == nil {
+		t.Error("the request was allowed without a response from the leader")
 	}
 }
 
