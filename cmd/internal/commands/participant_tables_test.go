@@ -3,7 +3,6 @@ package commands
 import (
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -24,8 +23,6 @@ func TestDroppedMarkerTablesAreReportedAndRestored(t *testing.T) {
 		{databases.Postgres, "postgres", "decree_branch, decree_fence, decree_schema"},
 		{databases.MySQLOrMariaDB(), "mysql", "decree_branch, decree_fence, decree_resource"},
 	}
-	t.Setenv("DECREE_TEST_ENGINE", "")
-	os.Unsetenv("DECREE_TEST_ENGINE") // a node rejects unknown settings
 	for _, c := range cases {
 		t.Run(c.driver, func(t *testing.T) {
 			server := databases.ForTest(t, c.engine, databases.Options{})

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"path"
 	"path/filepath"
 	"strings"
@@ -133,8 +132,6 @@ func TestStatusOfALockThatASessionHolds(t *testing.T) {
 		t.Skip("starts database servers")
 	}
 	engines := []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()}
-	t.Setenv("DECREE_TEST_ENGINE", "")
-	os.Unsetenv("DECREE_TEST_ENGINE") // a node rejects unknown settings
 	node := newSingleNode(t)
 	node.startAndLead(t)
 	for _, engine := range engines {

@@ -35,6 +35,15 @@ func load(t *testing.T, args, environ []string, file string) (Server, error) {
 // enough has the required settings.
 var enough = []string{"--node-id", "n1", "--data-dir", "d", "--peers", "n1=127.0.0.1:7301"}
 
+func TestVariablesOfTestSuitesAreIgnored(t *testing.T) {
+	if _, err := load(t, enough, []string{"DECREE_TEST_FULL=1"}, ""); err != nil {
+		t.Error(err)
+	}
+	if _, err := load(t, enough, []string{"DECREE_TESTS=1"}, ""); err == nil {
+		t.Error("an unknown variable was accepted")
+	}
+}
+
 func TestPrecedence(t *testing.T) {
 	const file = "prepare_timeout: 1s\ndelivery_timeout: 1s\nstop_timeout: 1s\n"
 	environ := []string{"DECREE_PREPARE_TIMEOUT=2s", "DECREE_DELIVERY_TIMEOUT=2s", "DECREE_ENDPOINTS=x", "HOME=/"}

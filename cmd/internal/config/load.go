@@ -17,6 +17,8 @@ const (
 	envPrefix = "DECREE_"
 	fileFlag  = "config"
 	fileEnv   = envPrefix + "CONFIG"
+	// testPrefix marks the variables of test suites, which the servers that they start inherit.
+	testPrefix = envPrefix + "TEST_"
 )
 
 // Register adds a flag for each setting, and --config for the YAML file. The flags take any
@@ -47,7 +49,7 @@ func Reads(f *pflag.Flag) bool {
 
 // Load reads the flags that Register added, the environment (in os.Environ format), and the file
 // that they name. The error lists all parsing and validation problems. An unknown DECREE_ variable
-// is an error unless it is in ignored.
+// is an error unless it is in ignored or starts with DECREE_TEST_.
 func Load(flags *pflag.FlagSet, environ, ignored []string) (Server, error) {
 	c, _, problems := Explain(flags, environ, ignored)
 	errs := make([]error, len(problems))
@@ -91,7 +93,7 @@ func (r *reading) fromEnv(env map[string]string, ignored []string) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(env)) {
-		if !slices.Contains(known, name) {
+		if !slices.Contains(known, name) && !strings.HasPrefix(name, testPrefix) {
 			r.complain(origin{place: name}, unknownSetting(name, known))
 		}
 	}

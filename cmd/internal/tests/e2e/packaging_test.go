@@ -36,7 +36,7 @@ func checked(t *testing.T, env map[string]string, args ...string) {
 		t.Setenv(name, value)
 	}
 	if got := run(t, append([]string{"config", "check"}, args...)...); got.exit != exitOK {
-		t.Errorf("%v %v:\n%s", env, args, got.stderr)
+		t.Errorf("%v %v:\n%s%s", env, args, got.stdout, got.stderr)
 	}
 }
 
