@@ -130,7 +130,7 @@ func (w *databaseWatch) perform(ctx context.Context, step commitcheck.Step) (r c
 	case commitcheck.Query:
 		r.Statuses, r.Err = t.CommitStatuses(ctx, w.name, step)
 	case commitcheck.Remember:
-		r.Err = t.WatchCommits(ctx, w.name, step.Commits, step.Replace)
+		r.Err = t.rememberCommits(ctx, w.name, step)
 	case commitcheck.Repair:
 		r.Repaired, r.Err = t.repairCommits(ctx, w.name, step)
 	case commitcheck.Withdraw:

@@ -564,7 +564,7 @@ var mutants = []mutant{
 	{
 		name: "missing-commit-is-ignored", rules: "R9", levels: "13", test: "coordinator/node.TestALossIsReportedWithoutAnyFailover",
 		breaks: "A recent commit that a database no longer has does not start the full check.",
-		in:     "coordinator/internal/commitcheck Round.Answer", from: "r.Suspect = true", to: "r.Suspect = false",
+		in:     "coordinator/internal/commitcheck Round.Answer", from: "status != participants.StatusUnknown", to: "false",
 	},
 	{
 		name: "batch-commits-a-decided-member", rules: "R18", levels: "1", test: "fsm.TestBatchThatCannotCommitChangesNothing",

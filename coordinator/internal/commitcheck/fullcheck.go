@@ -2,7 +2,6 @@ package commitcheck
 
 import (
 	"cmp"
-	"slices"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -29,7 +28,7 @@ type fullCheck struct {
 
 	found    Verification
 	earlier  BranchID // see Watch.Earlier
-	primed   bool     // its newest intact commits have been passed to Remember
+	primed   uint64   // the last decision that prime has passed to Remember
 	failures int      // consecutive ones
 	// owed are commits that have no receipt in the log yet. The old server may have acknowledged them, so they
 	// are checked once the receipt is logged.
@@ -236,20 +235,17 @@ func (c *fullCheck) count(txs []*txn.Transaction, statuses []participants.Status
 	return intact, missing
 }
 
-// prime gives the confirmations the first intact commits that this check finds.
+// prime gives the confirmations a page's intact commits, unless they have newer ones. The pages are in the order of
+// txids, so the last decision is usually on the first, but can be on any.
 func (c *fullCheck) prime(intact []*txn.Transaction, next func() Step) Step {
-	if c.primed || len(intact) == 0 || !c.w.CanConfirm(c.db) {
+	commits := c.db.commitsOf(intact...)
+	if len(commits) == 0 || commits[len(commits)-1].Decided <= c.primed || !c.w.CanConfirm(c.db) {
 		return next()
 	}
-	return c.remember(intact, func() Step {
-		c.primed, c.w.primed = true, c.db.Revision
+	return c.w.write(Remember{Commits: commits}, func() Step {
+		c.primed, c.w.primed = commits[len(commits)-1].Decided, c.db.Revision
 		return next()
 	})
-}
-
-func (c *fullCheck) remember(intact []*txn.Transaction, next func() Step) Step {
-	slices.SortFunc(intact, func(a, b *txn.Transaction) int { return cmp.Compare(a.Decided.Index, b.Decided.Index) })
-	return c.w.write(Remember{Commits: BranchesAt(c.db.Name, intact...)}, next)
 }
 
 // repair takes the second look at missing commits and acts on it. After a failure it looks again.
@@ -263,7 +259,7 @@ func (c *fullCheck) repair(missing []*txn.Transaction, next func() Step) Step {
 			c.succeeded()
 			c.found.Add(Verification{CommitCheck: r.Repaired, Intact: len(repair.intact)})
 			if len(repair.intact) > 0 { // The confirmations dropped them, and they may be the newest.
-				return c.remember(repair.intact, next)
+				return c.w.write(Remember{Commits: c.db.commitsOf(repair.intact...)}, next)
 			}
 			return next()
 		})

@@ -1,8 +1,11 @@
 package commitcheck
 
 import (
+	"cmp"
 	"slices"
+	"sort"
 
+	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -17,12 +20,40 @@ const (
 // Recent has a database's recent commits. Each round of confirmation asks for the commits since the last round,
 // and again for the newest of that round: whenever data was lost, one of these is missing.
 //
+// Commits from the history are kept apart from those that the database has acknowledged in this term. After a
+// restore, either kind may be the database's newest, so neither may displace the other.
+//
 // Only Add and Begun may be called during a round. A round that fails is simply not finished.
 type Recent struct {
 	branches   []BranchID // in the order of their acknowledgements
+	remembered []Commit   // from the history, in the order of their decisions
 	overflowed bool
 	// begun counts the rounds, and finished is the number of the last one that was finished.
 	begun, finished uint64
+}
+
+// Commit is a committed branch from the history.
+type Commit struct {
+	BranchID
+	Decided uint64 // the log index of the decision
+}
+
+// commitsOf returns the database's branches of some committed transactions, in the order of their decisions.
+func (d Database) commitsOf(txs ...*txn.Transaction) []Commit {
+	commits := make([]Commit, len(txs))
+	for i, tx := range txs {
+		commits[i] = Commit{BranchID{tx.ID, tx.Branch(d.Name)}, tx.Decided.Index}
+	}
+	slices.SortFunc(commits, func(a, b Commit) int { return cmp.Compare(a.Decided, b.Decided) })
+	return commits
+}
+
+func branchesOf(commits []Commit) []BranchID {
+	ids := make([]BranchID, len(commits))
+	for i, c := range commits {
+		ids[i] = c.BranchID
+	}
+	return ids
 }
 
 // Add records that the database has acknowledged a commit.
@@ -37,13 +68,20 @@ func (r *Recent) Add(id BranchID) {
 // Remember adds the newest of some commits from the history.
 func (r *Recent) Remember(step Remember) {
 	if step.Replace {
-		r.branches, r.overflowed = nil, false
+		r.branches, r.remembered, r.overflowed = nil, nil, false
 	}
-	r.branches = slices.Concat(newest(step.Commits), r.branches)
+	for _, c := range newest(step.Commits) {
+		if !slices.Contains(newest(r.remembered), c) {
+			after := sort.Search(len(r.remembered), func(i int) bool { return r.remembered[i].Decided > c.Decided })
+			r.remembered = slices.Insert(r.remembered, after, c)
+		}
+	}
 }
 
 // Newest returns the commits that the database has acknowledged last.
-func (r *Recent) Newest() []BranchID { return slices.Clone(newest(r.branches)) }
+func (r *Recent) Newest() []BranchID {
+	return append(branchesOf(newest(r.remembered)), newest(r.branches)...)
+}
 
 // Begun returns the number of rounds that have begun.
 func (r *Recent) Begun() uint64 { return r.begun }
@@ -55,12 +93,15 @@ func (r *Recent) Begin(arrived uint64) *Round {
 		return nil
 	}
 	r.begun++
-	return &Round{Commits: r.branches, Suspect: r.overflowed}
+	return &Round{Commits: append(branchesOf(r.remembered), r.branches...), Suspect: r.overflowed, absent: map[BranchID]bool{}}
 }
 
 // Finish ends a round that has all of its answers. If the round is suspect, a full check must already be due.
 func (r *Recent) Finish(round *Round) {
-	r.branches = slices.Concat(newest(round.present), r.branches[len(round.Commits):])
+	asked := len(round.Commits) - len(r.remembered)
+	confirmed := slices.DeleteFunc(r.branches[:asked], func(id BranchID) bool { return round.absent[id] })
+	r.branches = slices.Concat(newest(confirmed), r.branches[asked:])
+	r.remembered = slices.Clone(newest(slices.DeleteFunc(r.remembered, func(c Commit) bool { return round.absent[c.BranchID] })))
 	r.finished, r.overflowed = r.begun, r.overflowed && !round.Suspect
 }
 
@@ -68,32 +109,18 @@ func (r *Recent) Finish(round *Round) {
 type Round struct {
 	Commits []BranchID // to ask for
 	Suspect bool       // the database may lack a commit
-	present []BranchID
+	absent  map[BranchID]bool
 }
 
 // Answer records the statuses of the next few commits.
 func (r *Round) Answer(commits []BranchID, statuses []participants.Status) {
 	for i, status := range statuses {
-		if status == participants.StatusCommitted {
-			r.present = append(r.present, commits[i])
-		} else if status != participants.StatusUnknown {
-			r.Suspect = true
+		if status != participants.StatusCommitted {
+			r.absent[commits[i]] = true
+			r.Suspect = r.Suspect || status != participants.StatusUnknown
 		}
 	}
 }
 
-// newest returns the last commits of a list, and the one with the highest txid. After a restore, that may be the
-// database's newest commit although it came from the history.
-func newest(commits []BranchID) []BranchID {
-	highest := 0
-	for i, c := range commits {
-		if !c.ID.Before(commits[highest].ID) {
-			highest = i
-		}
-	}
-	cut := max(0, len(commits)-keptCommits)
-	if highest < cut {
-		return append([]BranchID{commits[highest]}, commits[cut:]...)
-	}
-	return commits[cut:]
-}
+// newest returns the last commits of a list.
+func newest[T any](commits []T) []T { return commits[max(0, len(commits)-keptCommits):] }

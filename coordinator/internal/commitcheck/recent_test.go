@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -23,7 +24,7 @@ func wantRound(t *testing.T, r *Recent, want ...int) *Round {
 	return round
 }
 
-func TestRoundAsksAgainForTheLastCommitsAndTheHighestTxid(t *testing.T) {
+func TestRoundAsksAgainForTheLastCommits(t *testing.T) {
 	last := []int{3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18}
 	all := append([]int{1, 99, 2}, last...)
 	var r Recent
@@ -35,12 +36,12 @@ func TestRoundAsksAgainForTheLastCommitsAndTheHighestTxid(t *testing.T) {
 	r.Add(commits(50)[0])
 	round.Answer(round.Commits, slices.Repeat([]participants.Status{committed}, len(all)))
 	r.Finish(round)
-	wantRound(t, &r, slices.Concat([]int{99}, last, []int{50})...)
+	wantRound(t, &r, append(last, 50)...)
 }
 
 func TestOnlyAProvenAbsenceIsSuspect(t *testing.T) {
 	for status, want := range map[participants.Status]bool{committed: false, unknown: false, aborted: true, prepared: true} {
-		var round Round
+		round := new(Recent).Begin(0)
 		if round.Answer(commits(1), []participants.Status{status}); round.Suspect != want {
 			t.Errorf("%s: suspect is %t", status, round.Suspect)
 		}
@@ -75,8 +76,55 @@ func TestOverflowRequiresOneFullCheck(t *testing.T) {
 func TestRememberAddsOrReplacesCommits(t *testing.T) {
 	var r Recent
 	r.Add(commits(3)[0])
-	r.Remember(Remember{Commits: commits(1, 2)})
-	wantRound(t, &r, 1, 2, 3)
+	first, second := Commit{commits(2)[0], 10}, Commit{commits(1)[0], 20}
+	r.Remember(Remember{Commits: []Commit{second}})
+	r.Remember(Remember{Commits: []Commit{first, second}})
+	wantRound(t, &r, 2, 1, 3)
+	if got := numbers(r.Newest()); !slices.Equal(got, []int{2, 1, 3}) {
+		t.Errorf("the newest commits are %v", got)
+	}
 	r.Remember(Remember{Replace: true})
 	wantRound(t, &r)
+}
+
+// A txid can be much older than its commit, because clients choose it and transactions may run for long.
+// The simulator found the first case with seed 200012.
+func TestLossOfTheLastCommitIsNoticedWhateverItsTxid(t *testing.T) {
+	const total = 3 * keptCommits
+	for name, arrange := range map[string]func(*world){
+		"many earlier commits have come back": func(w *world) {
+			for n := 2; n <= total; n++ {
+				w.branch(n).Receipt = txn.HeuristicAbort
+			}
+		},
+		"it has come back after many acknowledgements": func(w *world) {
+			w.branch(1).Receipt = txn.HeuristicAbort
+			for n := 2; n <= total; n++ {
+				w.recent.Add(commits(n)[0])
+			}
+		},
+		"it is on a later page of the history": func(w *world) { w.pageSize = keptCommits },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t, slices.Repeat([]participants.Status{committed}, total)...)
+			w.log.Index++
+			w.history[0].Decided.Index = w.log.Index
+			arrange(w)
+			w.until("finished")
+			if w.confirm(); w.reg.due() {
+				t.Fatal("an intact database is suspect")
+			}
+			if kept := len(w.recent.Begin(w.recent.Begun()).Commits); kept > 2*keptCommits {
+				t.Errorf("%d confirmed commits are asked for again", kept)
+			}
+			w.status[1] = aborted
+			if w.confirm(); !w.reg.due() {
+				t.Error("the loss was not noticed")
+			}
+			w.until("idle")
+			if w.confirm(); w.reg.due() {
+				t.Error("the same loss required a second full check")
+			}
+		})
+	}
 }

@@ -44,7 +44,7 @@ func (d Database) Withdrawals(c Cluster, txs []*txn.Transaction, statuses []part
 			w.Command = txn.Resolve{ID: tx.ID, Branch: tx.Branch(d.Name), As: txn.Commit}
 		}
 		if c.LogsScope {
-			w.Then.Commits = BranchesAt(d.Name, tx)
+			w.Then.Commits = d.commitsOf(tx)
 		}
 		step = append(step, w)
 	}

@@ -47,8 +47,8 @@ type (
 
 	// Remember calls [Recent.Remember] between two rounds.
 	Remember struct {
-		Commits []BranchID // oldest first
-		Replace bool       // drop the present commits, which another marker table could not confirm
+		Commits []Commit // oldest first
+		Replace bool     // drop the present commits, which another marker table could not confirm
 	}
 
 	// Repair commits the prepared branches again and passes them to [Recent.Add], reports the lost ones as

@@ -143,7 +143,7 @@ func describe(step Step) string {
 		if s.Replace {
 			return "forget"
 		}
-		return fmt.Sprint("remember ", numbers(s.Commits))
+		return fmt.Sprint("remember ", numbers(branchesOf(s.Commits)))
 	case Repair:
 		return fmt.Sprintf("repair prepared=%v lost=%v", numbers(BranchesAt("db", s.Prepared...)), numbers(BranchesAt("db", s.Lost...)))
 	case Uncheckable:
