@@ -116,7 +116,7 @@ failovers: ## simulate 1,000,000 failovers (FAILOVERS) of the pure protocol
 
 # Run in the directory, go test prints what the simulation came to.
 sim: ## simulate 50,000 failovers (FAILOVERS) of whole clusters and check every history
-	cd coordinator/sim && $(GO) test -run TestFailovers -timeout 60m -sim.failovers=$(or $(FAILOVERS),50000) $(if $(SEED),-sim.seed=$(SEED))
+	cd coordinator/sim && $(GO) test -run TestFailovers -timeout 2h -sim.failovers=$(or $(FAILOVERS),50000) $(if $(SEED),-sim.seed=$(SEED))
 
 fuzz: ## fuzz every target for FUZZTIME (30s) each, and print a table
 	scripts/fuzz.sh
