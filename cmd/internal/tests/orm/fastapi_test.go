@@ -24,8 +24,10 @@ import (
 
 // TestFastAPIExample keeps 200 checkouts in progress in one process while the leader is killed. They
 // compete for twenty rows of stock, and one product sells out.
+//
+// It does not run in parallel. With a small share of the processor, the checkouts would spend their
+// timeouts in the queue for the example's ten connections.
 func TestFastAPIExample(t *testing.T) {
-	t.Parallel()
 	skipIfEmpty(t, stacks("sqlalchemy-async"))
 	const shoppers, products, plenty, scarce = 200, 20, 1_000_000, 5
 	failovers := 2

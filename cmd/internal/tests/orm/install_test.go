@@ -161,8 +161,10 @@ func (in *installation) copy(from, to string) error {
 	return nil
 }
 
-// commandTimeout only detects a hang. The slowest commands take about a minute on a busy machine.
-const commandTimeout = 8 * time.Minute
+// commandTimeout only detects a hang, early enough to print the command's output before the Makefile's
+// timeout. A library's own test suite shares the processor with every other test, so it can take almost
+// as long as the whole package.
+const commandTimeout = 25 * time.Minute
 
 // run runs a command in dir with additional environment variables, and returns the last line of
 // its output.
@@ -174,12 +176,12 @@ func run(dir string, env []string, name string, args ...string) (string, error) 
 	cmd.WaitDelay = time.Second // A child of a killed command may keep its output open.
 	cmd.Dir, cmd.Env, cmd.Stderr = dir, slices.Concat(testcluster.Environment(), env), &stderr
 	if *quick {
-		// The libraries' own tests run fewer combinations. A node would reject a name that begins with DECREE_.
+		// The libraries' own tests run fewer combinations.
 		cmd.Env = append(cmd.Env, "ORM_TEST_QUICK=1")
 	}
 	out, err := cmd.Output()
 	if err != nil {
-		return "", fmt.Errorf("%s: %w\n%s%s", cmd, err, out, &stderr)
+		return "", fmt.Errorf("%s: %w\n%s%s", cmd, errors.Join(err, ctx.Err()), out, &stderr)
 	}
 	text := strings.TrimSpace(string(out))
 	return text[strings.LastIndexByte(text, '\n')+1:], nil
