@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"os"
 
@@ -77,7 +78,9 @@ func (d *ConnectionFlags) applyDefaultTo(flags *pflag.FlagSet, endpoints []strin
 	if err != nil {
 		return config.Context{}
 	}
-	belongs, rejected := belongsTo(c, endpoints)
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+	defer cancel()
+	belongs, rejected := belongsTo(ctx, c, endpoints)
 	if rejected != nil {
 		d.notApplied = fmt.Sprintf("the context %s was not used for these endpoints (%s)", name, Escape(rejected.Error()))
 	}

@@ -34,7 +34,7 @@ type unreachableError struct{ error }
 //
 // The result only selects the settings. The client verifies each of its own connections against the
 // CA again, and never falls back to plaintext.
-func belongsTo(c config.Context, endpoints []string) (belongs bool, rejected error) {
+func belongsTo(ctx context.Context, c config.Context, endpoints []string) (belongs bool, rejected error) {
 	if c.CA == "" && c.Cert == "" && c.TokenFile == "" {
 		return false, nil
 	}
@@ -50,7 +50,7 @@ func belongsTo(c config.Context, endpoints []string) (belongs bool, rejected err
 		return false, nil
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan error, len(endpoints))
 	for _, endpoint := range endpoints {

@@ -39,7 +39,7 @@ func TestWhichEndpointsBelongToAContext(t *testing.T) {
 		{"unlisted, with the system's CAs", "", []string{down}, []string{secure}, false, false},
 		{"one is plaintext", ca, []string{secure}, []string{secure, plain}, false, false},
 	} {
-		belongs, rejected := belongsTo(config.Context{Endpoints: tt.saved, CA: tt.ca, TokenFile: "token"}, tt.given)
+		belongs, rejected := belongsTo(t.Context(), config.Context{Endpoints: tt.saved, CA: tt.ca, TokenFile: "token"}, tt.given)
 		if belongs != tt.belongs || (rejected != nil) != tt.rejected {
 			t.Errorf("%s: belongs is %t, rejected is %v", tt.name, belongs, rejected)
 		}
