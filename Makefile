@@ -177,7 +177,7 @@ bench: build databases ## run the benchmarks on an idle machine, or some of them
 
 # The build tag keeps these tests out of every other target. They mostly wait, so all stacks run at once.
 orm-test: databases ## test the Python, Node, Java and Go libraries with real ORMs, or some of them (ORM='-run MySQL -stacks knex')
-	$(TEST) -tags orm -count=1 -parallel 16 -timeout $(TIMEOUT) ./cmd/internal/tests/orm $(ORM)
+	$(TEST) -tags orm -count=1 -parallel 8 -timeout $(TIMEOUT) ./cmd/internal/tests/orm $(ORM)
 
 orm-bench: databases ## measure what decree adds to an order in each ORM, or a part (ORM='-bench Order/Delayed -stacks pg')
 	$(GO) test -vet=off -tags orm -run '^$$' -bench . -benchtime 5x ./cmd/internal/tests/orm $(ORM)
