@@ -170,6 +170,9 @@ func (w *World) restartIfDown(m *member) {
 }
 
 func (w *World) restart(m *member) {
+	if !w.isDown(m) {
+		return // An earlier start is still waiting for admission, or has just succeeded.
+	}
 	off := w.clockOffset()
 	w.log("%s restarts%s", m.id, describeOffset(off))
 	w.disturbed = true
