@@ -175,7 +175,7 @@ bench: build databases ## run the benchmarks on an idle machine, or some of them
 	$(BIN) bench suite $(BENCH)
 	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench check-bench serializable-bench overload-bench batch-bench)
 
-# The build tag keeps these tests out of every other target. They mostly wait, so all stacks run at once.
+# The build tag keeps these tests out of every other target. They often wait, so more run at once than there are cores.
 orm-test: databases ## test the Python, Node, Java and Go libraries with real ORMs, or some of them (ORM='-run MySQL -stacks knex')
 	$(TEST) -tags orm -count=1 -parallel 8 -timeout $(TIMEOUT) ./cmd/internal/tests/orm $(ORM)
 
