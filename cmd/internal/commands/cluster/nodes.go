@@ -215,6 +215,8 @@ func nodeRows(best *decreev1.StatusResponse, views []nodeView) [][]string {
 				row[1] = cli.RoleCatchingUp
 			}
 			row = append(row, answeredCells(v)...)
+		} else {
+			row = append(row, "", "", "", "", "", emptyMemberText(best.GetHealth(), n.GetId()))
 		}
 		rows = append(rows, padded(row))
 	}
@@ -227,6 +229,17 @@ func nodeRows(best *decreev1.StatusResponse, views []nodeView) [][]string {
 		}
 	}
 	return rows
+}
+
+// emptyMemberText describes a member that waits for admission, and returns "" for any other. Such a member closes
+// its clients' connections, so its endpoint's error does not give the cause.
+func emptyMemberText(h *decreev1.Health, id string) string {
+	for _, m := range h.GetMembers() {
+		if m.GetId() == id && m.GetReplicating().GetCause() == decreev1.HealthCause_HEALTH_CAUSE_EMPTY {
+			return "empty, and waiting to be admitted; see decree status"
+		}
+	}
+	return ""
 }
 
 func answeredCells(v nodeView) []string {
