@@ -81,7 +81,7 @@ within() {
 # of several ways, or says nothing at all.
 complete() {
   grep -q '^Full statespace search' "$work/$1/out" && grep -q 'pan: elapsed time' "$work/$1/out" &&
-    ! grep -qiE 'max search depth too small|not completed|out of memory|reached -DMEMLIM|hash-?compact|bit ?state|ended with' "$work/$1/out"
+    ! grep -qiE 'max search depth too small|not completed|out of memory|reached -DMEMLIM|hash-?compact|bit ?state|exited with' "$work/$1/out"
 }
 
 failed=()
@@ -102,7 +102,7 @@ judge() {
   printf '%-32s %-4s %-11s depth %4s %10s states\n' "$name" "$rule" "$verdict" \
     "$(figure "$name" '.*depth reached ([0-9]+).*')" "$(figure "$name" ' *([0-9.e+]+) states, stored.*')"
   if [ "$verdict" != found ] && [ "$verdict" != 'no error' ]; then
-    grep -E 'assertion|rror|ended|no time|Warning' "$work/$name/out" | head -n 3 || true
+    grep -E 'assertion|rror|exited|no time|Warning' "$work/$name/out" | head -n 3 || true
   fi
 }
 
