@@ -282,24 +282,29 @@ func TestEnlistFailsAfterTheTermEnds(t *testing.T) {
 // A prepare may precede its staging only if the participant can list its prepared branches (R4). That is
 // checked again when the prepare is sent, because the registration may have changed while it was queued.
 func TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover(t *testing.T) {
-	run(t, Config{PreparesInFlight: 1}, func(r *rig) {
-		r.log.latency = time.Second
-		first, second := r.id(), r.id()
-		release := make(chan struct{})
-		r.fakes["a"].Script(prepareOp, first, participanttest.Answer{Hold: release})
-		one := r.submit(background, transfer(first, "a"))
-		time.Sleep(5 * time.Second)
-		two := r.submit(background, transfer(second, "a"))
+	run(t, Config{}, func(r *rig) {
+		// After a deadlock, the prepare at b waits for the vote of a.
+		useHotRow(r.fakes, false)
+		holdsA, holdsB := r.submitDeadlock()
+		<-holdsA.done
+		<-holdsB.done
+		time.Sleep(10 * time.Millisecond)
 		synctest.Wait()
-		r.fakes["a"].Mute(true) // it can no longer list its prepared branches
+
+		r.log.latency = time.Second
+		id, release := r.id(), make(chan struct{})
+		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Hold: release})
+		submitted := r.submit(background, transfer(id, "a", "b"))
+		synctest.Wait()
+		r.wantCalls("a", id, prepareOp)
+		r.fakes["b"].Mute(true) // it can no longer list its prepared branches
 		close(release)
 		synctest.Wait()
-		if tx := r.stored(second); tx != nil {
+		if tx := r.stored(id); tx != nil {
 			t.Fatal("staged already: this test proves nothing")
 		}
-		r.wantCalls("a", second)
-		<-one.done
-		r.mustEnd(two, txn.Commit)
+		r.wantCalls("b", id)
+		r.mustEnd(submitted, txn.Commit)
 	})
 }
 

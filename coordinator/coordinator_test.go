@@ -46,17 +46,26 @@ func TestUnanimousYesVotesCommit(t *testing.T) {
 	})
 }
 
-// A commit is applied before any participant receives it (R2).
+// A commit is applied before any participant or the client receives it (R2).
 func TestNoCommitBeforeItsEntryIsApplied(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		id := r.id()
 		r.log.latency = time.Second
-		r.fakes["a"].OnCommit(func(participants.Branch) {
+		wantApplied := func(id txn.TxID, who string) {
 			if tx, ok := r.log.Transaction(id); !ok || tx.Decision() != txn.Commit {
-				t.Error("a received the commit before the decision was applied")
+				t.Errorf("%s received the commit before the decision was applied", who)
 			}
-		})
-		r.mustRun(transfer(id, "a", "b"), txn.Commit)
+		}
+		r.fakes["a"].OnCommit(func(b participants.Branch) { wantApplied(b.TxID, "a") })
+		for _, lastVote := range []time.Duration{0, 2 * time.Second} { // before and after the staging is applied
+			id := r.id()
+			r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Delay: lastVote})
+			s := transfer(id, "a", "b")
+			s.Wait = WaitDecision
+			r.mustRun(s, txn.Commit)
+			wantApplied(id, "the client")
+			time.Sleep(time.Minute)
+			r.wantCalls("a", id, prepareOp, commitOp)
+		}
 	})
 }
 

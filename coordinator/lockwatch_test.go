@@ -14,11 +14,15 @@ import (
 func withHotRow(t *testing.T, cfg Config, report bool, scenario func(r *rig)) {
 	t.Helper()
 	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver {
-		for _, f := range d.(participanttest.Fakes) {
-			f.UseLocks(participanttest.Locks{Rows: func(participants.Branch) []string { return []string{"hot"} }, Timeout: 2 * time.Second, Report: report})
-		}
+		useHotRow(d.(participanttest.Fakes), report)
 		return d
 	}, scenario)
+}
+
+func useHotRow(fakes participanttest.Fakes, report bool) {
+	for _, f := range fakes {
+		f.UseLocks(participanttest.Locks{Rows: func(participants.Branch) []string { return []string{"hot"} }, Timeout: 2 * time.Second, Report: report})
+	}
 }
 
 // submitDeadlock submits two transactions that each get one of the rows at a and b, and wait for the other.

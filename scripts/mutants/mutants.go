@@ -41,11 +41,11 @@ var mutants = []mutant{
 		in:     "coordinator/internal/commitcheck fullCheck.ask", from: "append(c.owed, tx.ID)", to: "c.owed[:0]",
 	},
 	{
-		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestRejectedDecisionIsRetriedWithBackoff",
+		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestNoCommitBeforeItsEntryIsApplied",
 		breaks: "Commit calls are sent when the decision is proposed, before it is applied.",
 		in:     "fsm/txn Drive.OnVote", from: "return Acts{Propose: d.consider(), Calls: d.nextPrepares(), Validate: d.nextValidations()}", to: `
 			a := Acts{Propose: d.consider(), Calls: d.nextPrepares(), Validate: d.nextValidations()}
-			if c, ok := a.Propose.(Decide); ok && c.Decision == Commit {
+			if c, ok := a.Propose.(Decide); ok && c.Decision == Commit && d.tx != nil {
 				for i := range d.branches {
 					a.Calls = d.request(a.Calls, Work{CommitBranch, i + 1})
 				}
@@ -362,9 +362,9 @@ var mutants = []mutant{
 		in:     "coordinator/node Proven.Apply", from: "len(p.recent) > maxInFlight", to: "len(p.recent) > 0",
 	},
 	{
-		name: "told-when-proposed", rules: "R2", levels: "13", test: "TestRejectedDecisionIsRetriedWithBackoff",
+		name: "told-when-proposed", rules: "R2", levels: "13", test: "TestNoCommitBeforeItsEntryIsApplied",
 		breaks: "The client receives the outcome when the decision is proposed.",
-		in:     "coordinator drive.write", from: "d.noteProposal(c)", to: "if _, decides := c.(txn.Decide); decides { d.decided = true; d.notifyWaiters() }",
+		in:     "coordinator drive.write", from: "d.noteProposal(c)", to: "if _, decides := c.(txn.Decide); decides && d.staged { d.decided = true; d.notifyWaiters() }",
 	},
 	{
 		name: "queued-prepare-does-not-wait", rules: "R4", levels: "1", test: "TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover",
@@ -599,6 +599,6 @@ var mutants = []mutant{
 	{
 		name: "promotion-takes-production", rules: "R9", levels: "1", test: "TestARivalTakesOverOnlyOnEvidence",
 		breaks: "A promoted standby replaces a primary that still works.",
-		in:     "participants/sqldriver choice.weigh", from: "state == participants.PrimaryReadOnly", to: "state >= participants.PrimaryReadOnly",
+		in:     "participants/sqldriver choice.weigh", from: "alone && state <= participants.PrimaryReadOnly", to: "alone",
 	},
 }
