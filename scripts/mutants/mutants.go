@@ -364,7 +364,15 @@ var mutants = []mutant{
 	{
 		name: "told-when-proposed", rules: "R2", levels: "13", test: "TestNoCommitBeforeItsEntryIsApplied",
 		breaks: "The client receives the outcome when the decision is proposed.",
-		in:     "coordinator drive.write", from: "d.noteProposal(c)", to: "if _, decides := c.(txn.Decide); decides && d.staged { d.decided = true; d.notifyWaiters() }",
+		in:     "coordinator drive.write", from: "d.noteProposal(c)", to: `
+			if c, ok := c.(txn.Decide); ok && c.Decision == txn.Commit && d.staged {
+				told := *d.Transaction()
+				told.State = txn.Committing
+				for w := d.waiters.first; w != nil; w = d.waiters.first {
+					d.waiters.remove(w)
+					w.finish(Result{Transaction: &told}, nil)
+				}
+			}`,
 	},
 	{
 		name: "queued-prepare-does-not-wait", rules: "R4", levels: "1", test: "TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover",
