@@ -173,6 +173,15 @@ func TestKeyIsRetriedAfterAnAbortBeforeStaging(t *testing.T) {
 	}
 }
 
+// In this rare world, a restore keeps one content of a reused txid. A branch of the other content holds a hot row
+// at a participant that cannot list its branches, and a client retries until an operator ends that branch.
+func TestOperatorFreesARowHeldByAReusedTxid(t *testing.T) {
+	s, failure := simulate(8332388737744079108, nil)
+	if failure != "" || s.leftPrepared != 0 {
+		t.Errorf("%d branches are left prepared; failure: %q", s.leftPrepared, failure)
+	}
+}
+
 // saveTrace replays a failed world, writes its trace to a file and returns the last lines.
 func saveTrace(seed uint64) string {
 	var trace bytes.Buffer

@@ -36,6 +36,9 @@ func (w *world) operate() {
 			w.resolveDamage(tx)
 		case w.lost[p.id] == nil && w.chance(5): // the wrong txid
 			w.leader.arbitrate(p.id, txn.Commit+txn.Decision(w.rng.IntN(2)))
+		case w.faultsOff && w.ambiguous(p.id) && tx.State.Finished():
+			// The log has no record of the branches of the txid's other content, which may still hold rows.
+			w.leader.endReported(p.id)
 		}
 	}
 }
@@ -171,7 +174,7 @@ func (l *leader) arbitrate(id txn.TxID, d txn.Decision) {
 	})
 }
 
-// endReported ends a tombstone's prepared branches at the participants that cannot list them.
+// endReported ends a finished transaction's prepared branches at the participants that cannot list them.
 func (l *leader) endReported(id txn.TxID) {
 	for _, r := range l.w.resources {
 		for n := 1; n <= resources && !r.canList; n++ {
