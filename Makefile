@@ -3,10 +3,9 @@
 
 GO      ?= go
 BIN     := bin/decree
-# These are the settings of goreleaser and the Dockerfile. Every build without the race detector
-# uses them, and so shares Go's build cache.
+# Every build uses the same settings, and so shares Go's build cache.
 export CGO_ENABLED := 0
-export GOFLAGS     := $(shell $(GO) env GOFLAGS) -trimpath
+export GOFLAGS     := $(shell GO='$(GO)' scripts/goflags.sh)
 # testreport prints the results and counts the skipped tests. Under CI it fails on a skip that is
 # not in .ci/skips.txt. The tests do not run vet, because make lint does.
 REPORT  := $(GO) run ./scripts/testreport

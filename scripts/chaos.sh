@@ -14,5 +14,5 @@ if [ -n "${CI-}" ] && [ "$(id -u)" = 0 ]; then
 fi
 
 bin=$top/bin/decree-failpoints
-(cd "$top" && CGO_ENABLED=0 "${GO:-go}" build -trimpath -ldflags=-s -tags failpoints -o "$bin" ./cmd/decree)
+(cd "$top" && CGO_ENABLED=0 GOFLAGS=$(scripts/goflags.sh) "${GO:-go}" build -ldflags=-s -tags failpoints -o "$bin" ./cmd/decree)
 exec "$bin" chaos "$@"

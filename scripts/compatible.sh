@@ -33,7 +33,7 @@ done
 
 # Without paths in them, the release's packages come from Go's build cache, whatever the
 # directory is called.
-GOFLAGS="$(go env GOFLAGS) -trimpath"
+GOFLAGS=$(scripts/goflags.sh)
 export GOFLAGS
 go build -C scripts/lint -o "$work/apidiff" golang.org/x/exp/cmd/apidiff
 

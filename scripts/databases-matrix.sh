@@ -29,7 +29,7 @@ servers=("$@")
 [ $# -gt 0 ] || mapfile -t servers < <(scripts/database-programs.sh --list)
 
 # Compiled as by make, whose build cache the tests then share.
-GOFLAGS="$(go env GOFLAGS) -trimpath"
+GOFLAGS=$(scripts/goflags.sh)
 export GOFLAGS CGO_ENABLED=0
 status=0
 table=()

@@ -38,7 +38,7 @@ func TestSkip(t *testing.T) {
 // TestRun uses the real go command, so that a change in the format of its events is noticed.
 func TestRun(t *testing.T) {
 	t.Chdir(t.TempDir())
-	t.Setenv("GOFLAGS", "-trimpath") // The caller's -count=1 would disable the cache that one case needs.
+	t.Setenv("GOFLAGS", "-trimpath -gcflags=all=-dwarf=false") // The caller's -count=1 would disable the cache that one case needs.
 	write := func(name, text string) {
 		t.Helper()
 		if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {

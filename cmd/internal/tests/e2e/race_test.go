@@ -16,7 +16,7 @@ import (
 func TestFailoverHasNoDataRace(t *testing.T) {
 	long(t)
 	t.Setenv("CGO_ENABLED", "1") // The race detector requires cgo.
-	binary, err := testcluster.Build(t.TempDir(), "-race", "-tags", "failpoints")
+	binary, err := testcluster.Build(t.TempDir(), "-race", "-tags", "failpoints,pebblegozstd") // See scripts/goflags.sh.
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -107,7 +107,7 @@ func (tut tutorial) block(t *testing.T, heading, kind string) string {
 func (tut tutorial) install(language string, commands []string) ([]string, error) {
 	switch language {
 	case "go":
-		return []string{"CGO_ENABLED=0", "GOFLAGS=-trimpath"}, nil // These settings reuse the build cache.
+		return []string{"CGO_ENABLED=0", "GOFLAGS=-trimpath " + os.Getenv("GOFLAGS")}, nil // These settings reuse the build cache.
 	case "java": // The other tests need the same "mvn install", so it runs only once.
 		java, err := installed.java()
 		return java.env, err
