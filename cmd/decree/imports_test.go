@@ -125,6 +125,8 @@ var importRules = []importRule{
 	{"scripts/testreport", ""},
 	{"cmd/internal/harness/...", libraries + " cmd/internal/harness/... cmd/internal/testcerts"},
 	{"cmd/internal/tests/...", libraries + " cmd/internal/harness/..."},
+	// This package is public. It is under cmd because it runs the same servers as the binary.
+	{"cmd/embedded", libraries + " cmd/internal/*"},
 	{"cmd/decree", "cmd/internal/commands cmd/internal/cli cmd/internal/threads"},
 	{"cmd/internal/commands", "cmd/internal/commands/* cmd/internal/cli cmd/internal/daemon cmd/internal/drivers transport/api/... transport/client"},
 	// Command groups share code through cli and the packages below, never through each other.

@@ -107,6 +107,9 @@ type Node struct {
 
 // Open starts a node. It blocks until the cluster has admitted the node, because a node with an empty disk must
 // not vote before that (R15). ctx applies only to the start.
+//
+// A new cluster needs Cluster.Peers on every node. Without them, an empty node waits for the leader of an
+// existing cluster to add it. To run a whole cluster in a program, use package cmd/embedded instead.
 func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err

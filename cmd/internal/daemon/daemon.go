@@ -1,5 +1,6 @@
 // Package daemon runs one coordinator node and its servers. The startup order exposes configuration
-// errors early, and the shutdown order minimizes disruption to clients.
+// errors early, and the shutdown order minimizes disruption to clients. [Local] runs three such nodes in
+// one process.
 package daemon
 
 import (
@@ -50,6 +51,9 @@ type Options struct {
 	// Exit ends the process immediately and does not return. It is called when continuing could
 	// violate a guarantee, for example after a failed fsync.
 	Exit func(error)
+
+	// onWaiting, if set, is called when Open finds that a leader must first admit the node.
+	onWaiting func()
 }
 
 // ErrPortInUse means that another process is listening on one of the node's addresses.
@@ -124,7 +128,12 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 	nodeCfg.Cluster.Exit = d.exitOrIdle(o.Exit)
 	stopRefusing := func() {}
 	defer func() { stopRefusing() }()
-	nodeCfg.Cluster.OnWaiting = sync.OnceFunc(func() { stopRefusing = d.listeners.refuse() })
+	nodeCfg.Cluster.OnWaiting = sync.OnceFunc(func() {
+		stopRefusing = d.listeners.refuse()
+		if o.onWaiting != nil {
+			o.onWaiting()
+		}
+	})
 	if d.node, err = node.Open(ctx, nodeCfg); err != nil {
 		return nameSetting(err, cfg)
 	}
@@ -272,6 +281,9 @@ func (d *Daemon) run(ctx context.Context) error {
 		served <- nil
 	}
 	stopMonitoring() // a node that closes its files and connections would report false faults
+	if errors.Is(context.Cause(ctx), errCrashed) {
+		return errors.Join(failure, d.crash(ctx), <-served)
+	}
 	bound, cancel := context.WithTimeout(context.Background(), d.cfg.StopTimeout)
 	defer cancel()
 	if async.IsClosed(d.removed) {

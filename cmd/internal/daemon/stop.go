@@ -34,6 +34,17 @@ func (d *Daemon) stop(ctx context.Context) {
 	}
 }
 
+// errCrashed, as the cause that ends Run's context, makes the node call crash instead of stop.
+var errCrashed = errors.New("a node crashed")
+
+// crash stops the node as abruptly as a process that keeps running can. Clients lose their connections,
+// and the peers have to notice the silence. ctx must have ended, so that leadership is not transferred.
+func (d *Daemon) crash(ctx context.Context) error {
+	d.readiness.stops()
+	d.server.Abort()
+	return d.node.Close(ctx)
+}
+
 // handOver transfers leadership if this node is the leader and there is another voter. It tries the
 // node with the most complete log first, and then each of the others twice, because a busy node may
 // miss the deadline.

@@ -20,27 +20,43 @@ const (
 
 const tries = 1000
 
-// claims holds a UDP socket for each reserved port number. That makes the reservation visible to
-// other processes while the TCP port stays free. The sockets are kept here so that the garbage
-// collector does not close them.
-var claims struct {
+// kept refers to the reservations of Free, so that the garbage collector does not close their sockets.
+var kept struct {
 	sync.Mutex
-	sockets []net.PacketConn
+	releases []func()
 }
 
-// Free returns n unused addresses. Until this process exits, Free does not return them again in
-// this or any other process, and each uses a file descriptor.
+// Free is like Reserve, but the reservation lasts until this process exits.
 func Free(n int) ([]string, error) {
-	var found []string
-	for failures := 0; len(found) < n; {
-		address := fmt.Sprintf("127.0.0.1:%d", lowest+rand.N(Limit-lowest))
-		if err := claim(address); err == nil {
-			found = append(found, address)
-		} else if failures++; failures == tries {
-			return nil, fmt.Errorf("no free port on 127.0.0.1: %w", err)
+	found, release, err := Reserve(n)
+	if err != nil {
+		return nil, err
+	}
+	kept.Lock()
+	defer kept.Unlock()
+	kept.releases = append(kept.releases, release)
+	return found, nil
+}
+
+// Reserve returns n unused addresses. Until release is called, this package does not return them
+// again in this or any other process, and each uses a file descriptor.
+func Reserve(n int) (found []string, release func(), err error) {
+	var sockets []net.PacketConn
+	release = func() {
+		for _, socket := range sockets {
+			socket.Close()
 		}
 	}
-	return found, nil
+	for failures := 0; len(found) < n; {
+		address := fmt.Sprintf("127.0.0.1:%d", lowest+rand.N(Limit-lowest))
+		if socket, err := claim(address); err == nil {
+			found, sockets = append(found, address), append(sockets, socket)
+		} else if failures++; failures == tries {
+			release()
+			return nil, nil, fmt.Errorf("no free port on 127.0.0.1: %w", err)
+		}
+	}
+	return found, release, nil
 }
 
 // TB is the part of testing.TB that ForTest uses.
@@ -59,18 +75,17 @@ func ForTest(t TB) string {
 	return found[0]
 }
 
-func claim(address string) error {
+// claim opens a UDP socket with the same port number. That makes the reservation visible to other
+// processes while the TCP port stays free.
+func claim(address string) (net.PacketConn, error) {
 	socket, err := net.ListenPacket("udp", address)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := Check(address); err != nil {
-		return errors.Join(err, socket.Close())
+		return nil, errors.Join(err, socket.Close())
 	}
-	claims.Lock()
-	defer claims.Unlock()
-	claims.sockets = append(claims.sockets, socket)
-	return nil
+	return socket, nil
 }
 
 // Check returns an error if a server cannot listen on address.

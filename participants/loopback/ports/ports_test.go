@@ -14,7 +14,7 @@ import (
 func TestAnAddressIsGivenOutOnce(t *testing.T) {
 	address := ForTest(t)
 	runtime.GC()
-	if claim(address) == nil {
+	if _, err := claim(address); err == nil {
 		t.Errorf("%s is given out again", address)
 	}
 	if err := Check(address); err != nil {
@@ -28,7 +28,7 @@ func TestAnAddressInUseIsNotGivenOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close() // the test is over
-	if claim(l.Addr().String()) == nil {
+	if _, err := claim(l.Addr().String()); err == nil {
 		t.Errorf("%s is given out", l.Addr())
 	}
 }

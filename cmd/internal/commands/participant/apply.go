@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -19,8 +18,8 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/drivers"
+	"github.com/decree-tx/decree/cmd/internal/registrations"
 	"github.com/decree-tx/decree/participants"
-	"github.com/decree-tx/decree/transport"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 	"github.com/decree-tx/decree/transport/troubles"
@@ -88,56 +87,15 @@ schema, the command restores them.`,
 
 // participantsFile reads a file of participants. The error lists every problem.
 func participantsFile(env *cli.Env, path string) ([]*decreev1.Participant, error) {
-	document, err := readYAML(env, path)
+	content, err := env.ReadFile(path)
 	if err != nil {
 		return nil, cli.Usagef("%s: %w", path, err)
 	}
-	byName, ok := document.(map[string]any)
-	if !ok {
-		return nil, cli.Usagef("%s: expected a map from participant names to settings, such as bank: {driver: kv, path: data/bank.db}", path)
-	}
-	var all []*decreev1.Participant
-	var problems []error
-	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		participant, err := participantFrom(name, byName[name])
-		if err != nil {
-			problems = append(problems, fmt.Errorf("%s: %s: %w", path, name, err))
-		}
-		all = append(all, participant)
-	}
-	if len(problems) > 0 {
-		return nil, cli.UsageError(errors.Join(problems...))
+	all, err := registrations.Parse(path, content)
+	if err != nil {
+		return nil, cli.UsageError(err)
 	}
 	return all, nil
-}
-
-// jsonPosition matches the position in a driver's error. It refers to the generated JSON, not to the
-// user's file.
-var jsonPosition = regexp.MustCompile(`line 1, column \d+: `)
-
-// participantFrom builds a registration from a driver name and its configuration fields.
-func participantFrom(name string, value any) (*decreev1.Participant, error) {
-	fields, ok := value.(map[string]any)
-	if !ok {
-		return nil, errors.New("expected a driver and its configuration, such as {driver: kv, path: data/mail.db}")
-	}
-	driver, ok := fields["driver"].(string)
-	if !ok {
-		return nil, errors.New("driver: missing")
-	}
-	delete(fields, "driver")
-	text, err := json.Marshal(fields)
-	if err != nil {
-		return nil, err
-	}
-	if err := drivers.All().Check(participants.Registration{Name: name, Driver: driver, Config: text}); err != nil {
-		return nil, errors.New(strings.ReplaceAll(jsonPosition.ReplaceAllString(err.Error(), ""), "\n", "; "))
-	}
-	config := &structpb.Struct{}
-	if err := transport.ReadJSON(text, config); err != nil {
-		return nil, err
-	}
-	return &decreev1.Participant{Name: name, Driver: driver, Config: config}, nil
 }
 
 // applyStep is what apply does with one participant.

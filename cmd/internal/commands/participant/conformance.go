@@ -21,6 +21,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/drivers"
+	"github.com/decree-tx/decree/cmd/internal/registrations"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/input"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -109,7 +110,11 @@ Run it against a test instance, because it leaves counters and finished branches
 
 // fillFlags sets flags from a file, except those given on the command line.
 func fillFlags(env *cli.Env, flags *pflag.FlagSet, path string) error {
-	document, err := readYAML(env, path)
+	var document any
+	content, err := env.ReadFile(path)
+	if err == nil {
+		document, err = registrations.Decode(content)
+	}
 	if err != nil {
 		return cli.Usagef("%s: %w", path, err)
 	}

@@ -7,8 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
@@ -19,15 +17,11 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/daemon"
 	"github.com/decree-tx/decree/cmd/internal/drivers"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
-	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
 )
-
-// devNodes is the smallest cluster size that survives the failure of one node.
-const devNodes = 3
 
 // devFlags holds the flags of "decree dev".
 type devFlags struct {
@@ -44,7 +38,7 @@ func devCommand(env *cli.Env) *cobra.Command {
 		Short: "run a local three-node cluster with sample participants",
 		Long: `Runs a three-node cluster in this process, with three participants. bank-a and bank-b are
 durable key-value stores, and courier is a simulated service. It prints example commands to
-run in another terminal.
+run in another terminal. One process gives no high availability, so use it for development.
 
 Press Ctrl-C to stop. Transactions in progress get one second to finish and are then aborted.
 Every reachable participant receives the decisions, so that no locks remain. A second Ctrl-C
@@ -74,7 +68,7 @@ exits immediately.`,
 const maxBasePort = 65000
 
 func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
-	dir, cleanup, err := devDirectory(flags.dir)
+	dir, cleanup, err := daemon.LocalDir(flags.dir, "decree-dev-")
 	if err != nil {
 		return err
 	}
@@ -86,59 +80,32 @@ func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
 	}
 	defer func() { err = errors.Join(err, security.Close()) }()
 
-	running, stop := context.WithCancel(context.WithoutCancel(ctx))
-	defer stop()
-	daemons, err := openDev(ctx, env, flags, dir, security)
+	logger, levels := cli.NewLogger(env.Stderr, flags.logLevel, "text")
+	cluster, err := daemon.StartLocal(ctx, daemon.LocalConfig{Dir: dir, BasePort: flags.port, Adjust: security.configure}, daemon.Options{
+		Drivers: drivers.All(),
+		Logger:  logger,
+		Levels:  levels,
+		Version: cli.ReadBuildInfo().String(),
+		Exit:    env.Fatal,
+	})
+	if err == nil {
+		defer func() { err = errors.Join(err, cluster.Close()) }()
+		err = announce(ctx, env, cluster, dir, security)
+	}
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil // The user stopped it during startup.
 		}
 		return err
 	}
-	ended := make(chan error, len(daemons))
-	for _, d := range daemons {
-		go func() { ended <- d.Run(running) }()
+	<-ctx.Done()
+	if !env.Out.IsJSON() {
+		env.Out.Linef("stopping")
 	}
-	err = announce(ctx, env, daemons, dir, security)
-	if err == nil {
-		<-ctx.Done()
-		if !env.Out.IsJSON() {
-			env.Out.Linef("stopping")
-		}
-		finishDev(env, daemons)
-	} else if ctx.Err() != nil {
-		err = nil
-	}
-	stop()
-	for range daemons {
-		err = errors.Join(err, <-ended)
-	}
-	return err
-}
-
-// devFinishTimeout bounds how long dev delivers to participants that answer slowly.
-const devFinishTimeout = 5 * time.Second
-
-// finishDev ends the transactions in progress. The whole cluster stops with this process, so no
-// other node could finish them.
-func finishDev(env *cli.Env, daemons []*daemon.Daemon) {
-	ctx, cancel := context.WithTimeout(context.Background(), devFinishTimeout)
-	defer cancel()
-	if err := daemon.Finish(ctx, daemons); err != nil {
+	if err := cluster.Finish(); err != nil {
 		fmt.Fprintf(env.Stderr, "decree: some transactions could not be finished: %s\n", cli.Escape(err.Error()))
 	}
-}
-
-// devDirectory returns the data directory and a function that removes it if it is temporary.
-func devDirectory(asked string) (dir string, cleanup func() error, err error) {
-	if asked == "" {
-		dir, err = os.MkdirTemp("", "decree-dev-")
-		return dir, func() error { return os.RemoveAll(dir) }, err
-	}
-	if dir, err = filepath.Abs(asked); err != nil {
-		return "", nil, err
-	}
-	return dir, func() error { return nil }, os.MkdirAll(dir, 0o755)
+	return nil
 }
 
 // devSecurity holds the credentials of nodes and users. It is empty without TLS.
@@ -169,108 +136,16 @@ func devCertificates(flags devFlags, dir string) (s devSecurity, err error) {
 	return s, nil
 }
 
-// openDev opens all nodes at the same time: on a first start each waits for the others.
-func openDev(ctx context.Context, env *cli.Env, flags devFlags, dir string, security devSecurity) ([]*daemon.Daemon, error) {
-	configs, err := devConfigs(flags, dir, security)
-	if err != nil {
-		return nil, err
-	}
-	logger, levels := cli.NewLogger(env.Stderr, flags.logLevel, "text")
-	options := daemon.Options{
-		Drivers: drivers.All(), // shared, so that embedded participants are the same for all nodes
-		Logger:  logger,
-		Levels:  levels,
-		Version: cli.ReadBuildInfo().String(),
-		Exit:    env.Fatal,
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	daemons := make([]*daemon.Daemon, len(configs))
-	failures := make([]error, len(configs))
-	var opening sync.WaitGroup
-	for i, cfg := range configs {
-		opening.Go(func() {
-			if daemons[i], failures[i] = daemon.Open(ctx, cfg, options); failures[i] != nil {
-				cancel() // the others would wait for this one
-			}
-		})
-	}
-	opening.Wait()
-	if err := firstCause(failures); err != nil {
-		for _, d := range daemons {
-			if d != nil {
-				d.Abandon()
-			}
-		}
-		return nil, err
-	}
-	return daemons, nil
-}
-
-// firstCause returns the startup errors, omitting those of nodes that were cancelled because
-// another node failed.
-func firstCause(failures []error) error {
-	var causes []error
-	for _, err := range failures {
-		if err != nil && !errors.Is(err, context.Canceled) {
-			causes = append(causes, err)
-		}
-	}
-	if len(causes) > 0 {
-		return errors.Join(causes...)
-	}
-	return errors.Join(failures...)
-}
-
-func devConfigs(flags devFlags, dir string, security devSecurity) ([]config.Server, error) {
-	address := func(block, node int) string {
-		if flags.port == 0 {
-			return "127.0.0.1:0"
-		}
-		return fmt.Sprintf("127.0.0.1:%d", flags.port+block+node)
-	}
-	raft := make([]string, devNodes)
-	for i := range raft {
-		raft[i] = address(200, i+1)
-	}
-	if flags.port == 0 {
-		// Peers must know one another's addresses before any of them listens.
-		var err error
-		if raft, err = ports.Free(devNodes); err != nil {
-			return nil, err
-		}
-	}
-	var peers config.Peers
-	for i := range devNodes {
-		peers = append(peers, config.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: raft[i]})
-	}
-	var configs []config.Server
-	for i, peer := range peers {
-		cfg := config.Default()
-		cfg.NodeID = peer.ID
-		cfg.DataDir = filepath.Join(dir, peer.ID)
-		cfg.Peers = peers
-		cfg.RaftAddr = peer.Addr
-		cfg.GRPCAddr = address(0, i+1)
-		cfg.HTTPAddr = address(100, i+1)
-		cfg.OperatorAddr = address(400, i+1)
-		files, err := security.Node(peer.ID)
-		if err != nil {
-			return nil, err
-		}
-		cfg.TLSCA, cfg.TLSCert, cfg.TLSKey = files.CA, files.Certificate, files.Key
-		cfg.AccessFile = security.accessFile
-		configs = append(configs, cfg)
-	}
-	return configs, nil
+// configure gives a node its certificate and the access file.
+func (s devSecurity) configure(cfg *config.Server) error {
+	files, err := s.Node(cfg.NodeID)
+	cfg.TLSCA, cfg.TLSCert, cfg.TLSKey, cfg.AccessFile = files.CA, files.Certificate, files.Key, s.accessFile
+	return err
 }
 
 // announce registers the participants and prints instructions for using the cluster.
-func announce(ctx context.Context, env *cli.Env, daemons []*daemon.Daemon, dir string, security devSecurity) error {
-	var endpoints []string
-	for _, d := range daemons {
-		endpoints = append(endpoints, d.GRPC.String())
-	}
+func announce(ctx context.Context, env *cli.Env, cluster *daemon.Local, dir string, security devSecurity) error {
+	nodes, endpoints := cluster.Nodes(), cluster.Endpoints()
 	c, err := client.New(client.Config{Endpoints: endpoints, Security: security.Operator()})
 	if err != nil {
 		return err
@@ -286,15 +161,15 @@ func announce(ctx context.Context, env *cli.Env, daemons []*daemon.Daemon, dir s
 		env.WarnAll(registered.GetWarnings())
 	}
 	if env.Out.IsJSON() {
-		env.Out.Object(devReport(daemons, dir, security))
+		env.Out.Object(devReport(nodes, dir, security))
 	} else {
-		env.Out.Print([]byte(introduction(daemons, endpoints, dir, security)))
+		env.Out.Print([]byte(introduction(nodes, endpoints, dir, security)))
 	}
 	return nil
 }
 
 // devReport returns the JSON form of announce's output.
-func devReport(daemons []*daemon.Daemon, dir string, security devSecurity) any {
+func devReport(nodes []config.Server, dir string, security devSecurity) any {
 	type node struct {
 		ID   string `json:"id"`
 		GRPC string `json:"grpc"`
@@ -309,8 +184,8 @@ func devReport(daemons []*daemon.Daemon, dir string, security devSecurity) any {
 		Key          string   `json:"key,omitempty"`
 		Token        string   `json:"token,omitempty"` // for signing in to the web UI
 	}{Token: security.token, Data: dir, CA: security.Operator().CA, Certificate: security.Operator().Certificate, Key: security.Operator().Key}
-	for i, d := range daemons {
-		report.Nodes = append(report.Nodes, node{fmt.Sprintf("n%d", i+1), d.GRPC.String(), d.HTTP.String()})
+	for _, n := range nodes {
+		report.Nodes = append(report.Nodes, node{n.NodeID, n.GRPCAddr, n.HTTPAddr})
 	}
 	for _, participant := range devParticipants(dir) {
 		report.Participants = append(report.Participants, participant.GetName())
@@ -330,18 +205,18 @@ func devParticipants(dir string) []*decreev1.Participant {
 	}
 }
 
-func introduction(daemons []*daemon.Daemon, endpoints []string, dir string, security devSecurity) string {
+func introduction(nodes []config.Server, endpoints []string, dir string, security devSecurity) string {
 	scheme, curl := "http", "curl -s"
 	if security.token != "" {
 		scheme, curl = "https", fmt.Sprintf(`curl -s --cacert "$%s" --cert "$%s" --key "$%s"`, cli.CAEnv, cli.CertEnv, cli.KeyEnv)
 	}
 	var b strings.Builder
 	b.WriteString("Three nodes are running:\n\n")
-	for i, d := range daemons {
-		fmt.Fprintf(&b, "  n%d  gRPC %s  HTTP %s://%s\n", i+1, d.GRPC, scheme, d.HTTP)
+	for _, n := range nodes {
+		fmt.Fprintf(&b, "  %s  gRPC %s  HTTP %s://%s\n", n.NodeID, n.GRPCAddr, scheme, n.HTTPAddr)
 	}
 	fmt.Fprintf(&b, "\nParticipants: bank-a and bank-b (kv), courier (sim). Data in %s\n", cli.Escape(dir))
-	fmt.Fprintf(&b, "\nIn a browser: %s://%s\n", scheme, daemons[0].HTTP)
+	fmt.Fprintf(&b, "\nIn a browser: %s://%s\n", scheme, nodes[0].HTTPAddr)
 	if security.token != "" {
 		b.WriteString("The browser will warn about the certificate, which was generated for this run. You can continue.\n" +
 			"Sign in with this token: " + security.token + "\n")
@@ -355,7 +230,7 @@ func introduction(daemons []*daemon.Daemon, endpoints []string, dir string, secu
 	}
 	b.WriteString(strings.NewReplacer(
 		"DECREE", cli.Escape(os.Args[0]), "CURL", curl,
-		"HTTP1", scheme+"://"+daemons[0].HTTP.String(), "HTTP2", scheme+"://"+daemons[1].HTTP.String(),
+		"HTTP1", scheme+"://"+nodes[0].HTTPAddr, "HTTP2", scheme+"://"+nodes[1].HTTPAddr,
 	).Replace(devExamples))
 	return b.String()
 }

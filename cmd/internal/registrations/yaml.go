@@ -1,4 +1,4 @@
-package participant
+package registrations
 
 import (
 	"bytes"
@@ -11,17 +11,13 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// readYAML reads a YAML or JSON file into a value that can be encoded as JSON. It returns nil for
+// Decode reads a YAML or JSON file into a value that can be encoded as JSON. It returns nil for
 // an empty file.
-func readYAML(env *cli.Env, path string) (value any, err error) {
-	content, err := env.ReadFile(path)
-	if err == nil {
-		content, err = input.Text(content)
-	}
+func Decode(content []byte) (value any, err error) {
+	content, err = input.Text(content)
 	if err == nil && json.Valid(content) {
 		return readJSONValue(content) // JSON has escapes that the YAML library rejects.
 	}

@@ -1,0 +1,232 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/cmd/internal/config"
+	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/async"
+)
+
+// finishTimeout limits how long a local cluster that is stopping delivers to slow participants.
+const finishTimeout = 5 * time.Second
+
+var errClosed = errors.New("the cluster is closed")
+
+// Local is a three-node cluster in this process. "decree dev" and package embedded each run one. Its
+// methods may be called concurrently.
+type Local struct {
+	// set once by StartLocal
+	configs      []config.Server
+	options      Options
+	releasePorts func()
+
+	mu     sync.Mutex
+	nodes  []*localNode // guarded by mu; in the order of configs
+	closed bool         // guarded by mu
+}
+
+// localNode is one run of a node.
+type localNode struct {
+	*Daemon
+	running context.Context
+	stop    context.CancelCauseFunc // ends running; see errCrashed
+	stopped chan struct{}
+	err     error // why the node failed, if it did; set before stopped is closed
+}
+
+// StartLocal starts the nodes, and returns without waiting for an election. ctx limits only the start.
+// After an error nothing is left running.
+//
+// The nodes share o, so that they all see the same kv and sim participants. o.Exit may return. Only
+// the node that called it stops then, and Close returns its error.
+func StartLocal(ctx context.Context, cfg LocalConfig, o Options) (*Local, error) {
+	configs, releasePorts, err := cfg.servers()
+	if err != nil {
+		return nil, err
+	}
+	l := &Local{configs: configs, options: o, releasePorts: releasePorts, nodes: make([]*localNode, len(configs))}
+
+	// The nodes open at the same time, because on a first start each waits for the others.
+	opening, cancel := context.WithCancel(ctx)
+	defer cancel()
+	failures := make([]error, len(configs))
+	var opened sync.WaitGroup
+	for i, cfg := range configs {
+		opened.Go(func() {
+			if l.nodes[i], failures[i] = l.open(opening, cfg); failures[i] != nil {
+				cancel()
+			}
+		})
+	}
+	opened.Wait()
+	if slices.Contains(l.nodes, nil) {
+		for _, n := range l.nodes {
+			if n != nil {
+				n.Abandon()
+			}
+		}
+		releasePorts()
+		causes := slices.DeleteFunc(failures, func(err error) bool { return errors.Is(err, context.Canceled) })
+		return nil, errors.Join(append(causes, ctx.Err())...)
+	}
+	for _, n := range l.nodes {
+		go n.runUntilStopped()
+	}
+	return l, nil
+}
+
+func (l *Local) open(ctx context.Context, cfg config.Server) (*localNode, error) {
+	n := &localNode{stopped: make(chan struct{})}
+	n.running, n.stop = context.WithCancelCause(context.Background())
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	o := l.options
+	o.onWaiting = cancel // Nobody could admit the node, because the others do not serve yet.
+	o.Exit = func(err error) {
+		l.options.Exit(err)
+		n.stop(fmt.Errorf("%w: %w", errCrashed, err))
+	}
+	var err error
+	switch n.Daemon, err = Open(ctx, cfg, o); {
+	case errors.Is(err, cluster.ErrEmptyDisk), errors.Is(err, cluster.ErrNotInvited):
+		return nil, fmt.Errorf("%s has lost its data, but other nodes have theirs: move it back, or start a new cluster in another directory", cfg.DataDir)
+	case errors.Is(err, cluster.ErrPeersDiffer):
+		return nil, fmt.Errorf("the first start in %s was interrupted, so use a new directory: %w", filepath.Dir(cfg.DataDir), err)
+	case err != nil:
+		return nil, err
+	}
+	return n, nil
+}
+
+func (n *localNode) runUntilStopped() {
+	defer close(n.stopped)
+	n.err = n.Run(n.running)
+	n.stop(nil)
+	// Close and CrashLeader give these two causes. A failure wraps errCrashed instead.
+	if cause := context.Cause(n.running); cause != context.Canceled && cause != errCrashed {
+		n.err = errors.Join(cause, n.err)
+	}
+}
+
+// Nodes returns the settings of the nodes, with the addresses on which they listen.
+func (l *Local) Nodes() []config.Server { return slices.Clone(l.configs) }
+
+// Endpoints returns the nodes' gRPC addresses.
+func (l *Local) Endpoints() (endpoints []string) {
+	for _, cfg := range l.configs {
+		endpoints = append(endpoints, cfg.GRPCAddr)
+	}
+	return endpoints
+}
+
+// live returns the nodes that have not stopped. The caller must hold mu.
+func (l *Local) live() []*localNode {
+	return slices.DeleteFunc(slices.Clone(l.nodes), func(n *localNode) bool { return n.running.Err() != nil })
+}
+
+// WaitReady blocks until a leader offers every feature and the other nodes have caught up with it.
+func (l *Local) WaitReady(ctx context.Context) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, err := l.awaitLeader(ctx)
+	return err
+}
+
+func (l *Local) awaitLeader(ctx context.Context) (*localNode, error) {
+	for {
+		leader, err := readyLeader(l.live())
+		if err == nil {
+			return leader, nil
+		}
+		if !async.Sleep(ctx, leaderPause) {
+			return nil, fmt.Errorf("the cluster is not ready: %w: %w", err, ctx.Err())
+		}
+	}
+}
+
+func readyLeader(nodes []*localNode) (*localNode, error) {
+	i := slices.IndexFunc(nodes, func(n *localNode) bool { return n.node.Coordinator.Leads() })
+	if i < 0 {
+		return nil, errors.New("no node is the leader")
+	}
+	if level := nodes[i].node.Machine.Level(); level < fsm.Newest {
+		return nil, fmt.Errorf("its format level is still %d", level)
+	}
+	for _, n := range nodes {
+		if err := n.readiness.check(); err != nil {
+			return nil, fmt.Errorf("%s: %w", n.cfg.NodeID, err)
+		}
+	}
+	return nodes[i], nil
+}
+
+// CrashLeader stops the leader without a handover and waits until another node leads. It then restarts
+// the stopped node from its disk, and waits until that node has caught up.
+func (l *Local) CrashLeader(ctx context.Context) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
+		return errClosed
+	}
+	if len(l.live()) < len(l.nodes) {
+		return errors.New("a node has already failed, so the cluster would lose its majority")
+	}
+	leader, err := l.awaitLeader(ctx)
+	if err != nil {
+		return err
+	}
+	leader.stop(errCrashed)
+	if <-leader.stopped; leader.err != nil {
+		return leader.err
+	}
+	if _, err := l.awaitLeader(ctx); err != nil {
+		return err
+	}
+	restarted, err := l.open(ctx, leader.cfg)
+	if err != nil {
+		return fmt.Errorf("restart %s: %w", leader.cfg.NodeID, err)
+	}
+	l.nodes[slices.Index(l.nodes, leader)] = restarted
+	go restarted.runUntilStopped()
+	_, err = l.awaitLeader(ctx)
+	return err
+}
+
+// Finish ends the transactions in progress, because no node could finish them after Close. Its error
+// says what was not delivered. The cluster accepts no transactions afterwards.
+func (l *Local) Finish() error {
+	l.mu.Lock()
+	l.closed = true
+	var daemons []*Daemon
+	for _, n := range l.live() {
+		daemons = append(daemons, n.Daemon)
+	}
+	l.mu.Unlock()
+	ctx, cancel := context.WithTimeout(context.Background(), finishTimeout)
+	defer cancel()
+	return Finish(ctx, daemons)
+}
+
+// Close stops the nodes and waits for them. It returns the errors of those that have failed.
+func (l *Local) Close() (err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closed = true
+	for _, n := range l.nodes {
+		n.stop(nil)
+	}
+	for _, n := range l.nodes {
+		<-n.stopped
+		err = errors.Join(err, n.err)
+	}
+	l.releasePorts()
+	return err
+}
