@@ -8,9 +8,11 @@ import (
 	"strings"
 
 	"github.com/hashicorp/go-hclog"
+	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/decree-tx/decree/cmd/internal/drivers"
 	"github.com/decree-tx/decree/cmd/internal/registrations"
+	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/branch"
 )
@@ -55,14 +57,14 @@ func (c Config) registrations() (all []*decreev1.Participant, err error) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Services)) {
-		p, err := registrations.New(name, map[string]any{"driver": drivers.GRPC, "target": serviceTarget})
-		if err != nil {
-			problems = append(problems, fmt.Errorf("in Config.Services: %w", err))
+		if !access.ParticipantName.MatchString(name) { // The name becomes part of a path before the cluster sees it.
+			problems = append(problems, fmt.Errorf("invalid service name %q: use up to 63 letters, digits, '.', '_' and '-', starting with a letter", name))
 		}
 		if c.Services[name] == nil {
 			problems = append(problems, fmt.Errorf("service %q is nil; give a value with the methods Prepare, Commit and Abort", name))
 		}
-		all = append(all, p)
+		settings := &structpb.Struct{Fields: map[string]*structpb.Value{"target": structpb.NewStringValue(serviceTarget)}}
+		all = append(all, &decreev1.Participant{Name: name, Driver: drivers.GRPC, Config: settings})
 	}
 	return all, errors.Join(problems...)
 }

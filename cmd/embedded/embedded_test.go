@@ -204,10 +204,10 @@ func TestCloseAbortsAnUndecidedTransaction(t *testing.T) {
 	c := start(t, embedded.Config{Services: embedded.Services{"stock": stock}})
 	tx, err := c.Begin(t.Context(), poll.Timeout)
 	check(t, err)
-	_, err = tx.Prepare(t.Context(), tea)
+	_, _, err = tx.Prepare(t.Context(), tea)
 	check(t, err)
 	check(t, c.Close())
-	stock.await(t, tx.ID(), client.Aborted)
+	stock.await(t, tx.ID, client.Aborted)
 }
 
 func TestDatabaseCommitsTogetherWithAService(t *testing.T) {

@@ -1,5 +1,8 @@
 package embedded_test
 
+// These examples are not in package client, because "go mod tidy" downloads what a package's tests
+// import. Every user of the client would get the dependencies of all drivers.
+
 import (
 	"context"
 	"errors"

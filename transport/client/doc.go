@@ -11,6 +11,9 @@
 //		client.JSON("bank-b", credit),
 //	}})
 //
+// Package [github.com/decree-tx/decree/cmd/embedded] starts a cluster inside a program or test.
+// Its examples use this client with a key, an abort, an unknown outcome and a failover.
+//
 // # Outcomes
 //
 // A call to Submit ends in one of three ways: committed, aborted or unknown. The first two

@@ -31,7 +31,7 @@ func Parse(source string, content []byte) ([]*decreev1.Participant, error) {
 	var all []*decreev1.Participant
 	var problems []error
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		participant, err := New(name, byName[name])
+		participant, err := participantFrom(name, byName[name])
 		if err != nil {
 			problems = append(problems, fmt.Errorf("%s: %s: %w", source, name, err))
 		}
@@ -47,8 +47,8 @@ func Parse(source string, content []byte) ([]*decreev1.Participant, error) {
 // user's file.
 var jsonPosition = regexp.MustCompile(`line 1, column \d+: `)
 
-// New builds a registration from a driver name and its configuration fields.
-func New(name string, value any) (*decreev1.Participant, error) {
+// participantFrom builds a registration from a driver name and its configuration fields.
+func participantFrom(name string, value any) (*decreev1.Participant, error) {
 	fields, ok := value.(map[string]any)
 	if !ok {
 		return nil, errors.New("expected a driver and its configuration, such as {driver: kv, path: data/mail.db}")

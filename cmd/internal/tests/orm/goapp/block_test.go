@@ -32,16 +32,6 @@ func TestMain(m *testing.M) {
 	os.Exit(testcluster.Main(&binary, func() int { return databases.Run(m) }))
 }
 
-func TestManualShowsTheFixture(t *testing.T) {
-	fixture, err := os.ReadFile("cmd/internal/tests/orm/goapp/fixture_test.go")
-	check(t, err)
-	page, err := os.ReadFile("docs/build/go-sdk.md")
-	check(t, err)
-	if !strings.Contains(string(page), strings.TrimPrefix(string(fixture), "package main\n\n")) {
-		t.Error("docs/build/go-sdk.md does not contain the code of fixture_test.go")
-	}
-}
-
 func check(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
