@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # Fails if a Go program that was written for a release in scripts/releases.txt may no longer
-# compile. apidiff compares the exported API of the packages for users with each release.
+# compile. apidiff compares the exported API of the packages for users with the newest release, which
+# was itself compatible with the earlier ones. With DECREE_TEST_FULL=1 it builds and compares them all.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 mapfile -t releases < <(cut -d' ' -f1 scripts/releases.txt)
 module=github.com/decree-tx/decree
 # Each with all packages below it. The client returns messages of the API.
-held=(participants transport/client transport/branch transport/api)
+held=(participants transport/client transport/branch transport/api cmd/embedded)
 
 # Differences that are accepted, as extended regular expressions of apidiff's whole lines.
 accepted=(
@@ -23,6 +24,7 @@ accepted=(
 )
 
 [ ${#releases[@]} -gt 0 ] || { echo 'compatible: scripts/releases.txt lists no release' >&2; exit 1; }
+[ "${DECREE_TEST_FULL-}" = 1 ] || releases=("${releases[-1]}")
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -44,6 +46,7 @@ done
 status=0
 for release in "${releases[@]}"; do
   for packages in "${held[@]}"; do
+    [ -d "$work/$release/$packages" ] || continue # It was added after this release.
     (cd "$work/$release" && "$work/apidiff" -m -w "$work/released.api" "$module/$packages")
     "$work/apidiff" -m -incompatible "$work/released.api" "$work/${packages//\//-}.api"
   done >"$work/differences"

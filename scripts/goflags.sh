@@ -7,8 +7,8 @@ flags=(
   -trimpath
   # The linker drops the debug information from our binaries and from tests anyway.
   -gcflags=all=-dwarf=false
-  # The compiler collects garbage less often. An exported GOGC would also reach the tests.
-  "'-toolexec=env GOGC=400'"
+  # The compiler and linker collect garbage only when they reach 1 GiB. Exported variables would also reach the tests.
+  "'-toolexec=env GOGC=off GOMEMLIMIT=1GiB'"
   # With cgo, which the race detector needs, Pebble would compile the C library of zstd. decree does not use zstd.
   -tags=pebblegozstd
 )
