@@ -6,6 +6,8 @@ BIN     := bin/decree
 # Every build uses the same settings, and so shares Go's build cache.
 export CGO_ENABLED := 0
 export GOFLAGS     := $(shell GO='$(GO)' scripts/goflags.sh)
+# The property tests take the same seed as the other random tests; see package testseed.
+export RAPID_SEED  ?= $(or $(DECREE_TEST_SEED),1)
 # testreport prints the results and counts the skipped tests. Under CI it fails on a skip that is
 # not in .ci/skips.txt. The tests do not run vet, because make lint does.
 REPORT  := $(GO) run ./scripts/testreport

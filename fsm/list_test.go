@@ -12,9 +12,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
-var listSeed = flag.Uint64("list.seed", 1, "the first `seed` of TestFilteredListsMatchAPlainScan")
+var listSeed = flag.Uint64("list.seed", testseed.Get(), "the first `seed` of TestFilteredListsMatchAPlainScan")
 
 // The first owner and the first participant are common, and the last ones are rare.
 var (

@@ -8,8 +8,13 @@ cd "$(dirname "$0")/.." || exit 1
 
 # As in CI, a missing tool or a skipped test that is not in .ci/skips.txt is a failure.
 export CI=true DECREE_TEST_FULL=1
+# CI repeats the same random cases, so new ones are tried here.
+export DECREE_TEST_SEED=${DECREE_TEST_SEED:-$((RANDOM * 32768 + RANDOM + 2))}
+export RAPID_SEED=$DECREE_TEST_SEED
+echo "verify: to repeat this run's random cases, set DECREE_TEST_SEED=$DECREE_TEST_SEED" >&2
 
 step check-generated 'the generated code matches the .proto files'
+step compatible 'the Go API of every release is still there'
 step packages 'go install, and the Debian package under systemd'
 step kubernetes 'the Helm chart through upgrades, lost volumes, scaling and a restore, under load'
 step test-race 'all tests, most with the race detector' env -u DECREE_TEST_FULL make test-race
@@ -23,8 +28,8 @@ step failovers '1,000,000 failovers of the pure protocol'
 step sim '50,000 failovers of simulated clusters'
 step model 'every state of the Spin model'
 step mutants 'the tests catch every mutant' make mutants MUTANTS='-j 2'
-step chaos 'every fault at every protocol step, with both log stores, until 500 leaders have failed'
-step chaos-tls 'three parts of the fault matrix with raft-wal on every node, over TLS' scripts/chaos.sh --parts 3 --log-store wal --tls
+step chaos 'every fault at every protocol step, with both log stores, until 500 leaders have failed' make chaos CHAOS="--seed $DECREE_TEST_SEED"
+step chaos-tls 'three parts of the fault matrix with raft-wal on every node, over TLS' scripts/chaos.sh --parts 3 --log-store wal --tls --seed "$DECREE_TEST_SEED"
 step bank-batches 'batched transfers on a hot account match their replay after 200 failovers and 100 database crashes'
 step dba 'random promotions, moves, upgrades, restores and clones of PostgreSQL, MariaDB and MySQL, under load'
 step patroni 'switchovers, failovers and stray promotions under Patroni, under load'

@@ -62,6 +62,7 @@ var importRules = []importRule{
 	{"participants/mysql", "participants/mysql/mysqlerr participants participants/input participants/marker participants/sqldriver participants/statements fsm/txn"},
 	{"participants/loopback/...", ""},
 	{"participants/participanttest/poll", ""},
+	{"participants/participanttest/testseed", ""},
 	// Commands start throwaway servers too.
 	{"participants/participanttest/databases", "participants/loopback/ports"},
 	{"participants/participanttest/brokers", "participants/loopback/ports"},

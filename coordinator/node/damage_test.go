@@ -27,9 +27,10 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
-var damageSeed = flag.Uint64("damage.seed", 1, "the `seed` that chooses the file, bit and length in TestADamagedNodeRefusesOrAnswersCorrectly")
+var damageSeed = flag.Uint64("damage.seed", testseed.Get(), "the `seed` that chooses the file, bit and length in TestADamagedNodeRefusesOrAnswersCorrectly")
 
 // The roles of the three nodes in a damageTrial.
 const (

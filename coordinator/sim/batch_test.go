@@ -21,7 +21,7 @@ func TestBatchesMeetEveryFeature(t *testing.T) {
 		times = 1
 	}
 	var total Tally
-	first, worlds := drawSeed(), uint64(0)
+	first, worlds := *seed, uint64(0)
 	for _, event := range batchEvents {
 		for ; total.Batches[event] < times && !t.Failed(); worlds++ {
 			if worlds == maxWorlds {
@@ -38,7 +38,7 @@ func TestBatchesMeetEveryFeature(t *testing.T) {
 // The members of such a batch look like lost commits. The orphan scan sometimes commits it before the check for lost
 // commits sees them, so the test repeats the failover.
 func TestRevertedBatchIsCommittedWithoutDamage(t *testing.T) {
-	runWorld(t, Plan{Seed: drawSeed(), Nodes: 3, Failovers: 8, Calm: true, Batches: true, beforeAudit: func(w *World) {
+	runWorld(t, Plan{Seed: *seed, Nodes: 3, Failovers: 8, Calm: true, Batches: true, beforeAudit: func(w *World) {
 		l := w.bank.ledgers[ledgerNames[0]]
 		for reverted, round := 0, 0; reverted < 8 && len(w.Violations()) == 0; round++ {
 			if round == 200 {

@@ -7,7 +7,6 @@ package sim
 import (
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,17 +17,18 @@ import (
 
 	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
 var (
 	failovers  = flag.Int("sim.failovers", 2000, "how many failovers TestFailovers goes through")
-	seed       = flag.Uint64("sim.seed", 0, "seed of the first world; 0 draws one")
+	seed       = flag.Uint64("sim.seed", testseed.Get(), "seed of the first world")
 	perWorld   = flag.Int("sim.world", defaultFailovers, "failovers of one world")
 	printStory = flag.Bool("sim.story", false, "print every world's event log")
 )
 
 func TestFailovers(t *testing.T) {
-	first := drawSeed()
+	first := *seed
 	if quick() {
 		*failovers = min(*failovers, 100)
 	}
@@ -71,7 +71,7 @@ func TestFailovers(t *testing.T) {
 // Without cluster faults there is only one term, however clients and participants behave. Any term that the
 // other tests count is therefore caused by a fault.
 func TestLeaderIsStableWithoutFaults(t *testing.T) {
-	p := Plan{Seed: drawSeed(), Failovers: 50, Calm: true}
+	p := Plan{Seed: *seed, Failovers: 50, Calm: true}
 	tally, _ := runWorld(t, p)
 	if tally.Failovers+tally.Spontaneous > 0 {
 		t.Errorf("seed %d: %d terms began without a fault", p.Seed, tally.Failovers+tally.Spontaneous)
@@ -84,7 +84,7 @@ func TestLeaderIsStableWithoutFaults(t *testing.T) {
 // While nothing fails and all participants report their lock waits, the leader ends every deadlock
 // before a lock timeout does. Every consistent read succeeds in such a world.
 func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
-	p := Plan{Seed: drawSeed(), Failovers: 60, Calm: true, HotRows: true}
+	p := Plan{Seed: *seed, Failovers: 60, Calm: true, HotRows: true}
 	tally, _ := runWorld(t, p)
 	t.Logf("seed %d: %d committed, %d had sequential prepares, %d were aborted for a deadlock", p.Seed, tally.Committed, tally.InOrder, tally.Deadlocks)
 	if tally.LockTimeouts > 0 {
@@ -97,7 +97,7 @@ func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 
 // One leader finds every loss, without the full check that each new leader begins with.
 func TestDamageMatchesLostCommitsWithoutFailovers(t *testing.T) {
-	p := Plan{Seed: drawSeed(), Failovers: 60, Calm: true, Databases: true}
+	p := Plan{Seed: *seed, Failovers: 60, Calm: true, Databases: true}
 	p.Seed += p.Seed % 2 // With some odd seeds, the nodes begin as a release that cannot check commits.
 	if tally, _ := runWorld(t, p); tally.LostCommits == 0 {
 		t.Errorf("seed %d: no commit was lost", p.Seed)
@@ -105,7 +105,7 @@ func TestDamageMatchesLostCommitsWithoutFailovers(t *testing.T) {
 }
 
 func TestOtherInstancesRecoverXABranches(t *testing.T) {
-	p := Plan{Seed: drawSeed(), Failovers: 150, Calm: true, XA: true}
+	p := Plan{Seed: *seed, Failovers: 150, Calm: true, XA: true}
 	p.Seed += p.Seed % 2 // With some odd seeds, the nodes begin as a release without the xa driver.
 	if tally, _ := runWorld(t, p); tally.RecoveredXA == 0 || tally.RecoveredXA == tally.BranchesXA {
 		t.Errorf("seed %d: recovery committed %d of %d branches", p.Seed, tally.RecoveredXA, tally.BranchesXA)
@@ -145,7 +145,7 @@ func TestAuditDetectsAndSavesViolations(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			corrupted := false
-			p := Plan{Seed: drawSeed(), Failovers: 3, beforeAudit: func(w *World) {
+			p := Plan{Seed: *seed, Failovers: 3, beforeAudit: func(w *World) {
 				if id, tx := w.anyCommitted(); tx != nil {
 					tt.corrupt(w, id, tx)
 					corrupted = true
@@ -184,17 +184,6 @@ func (w *World) anyCommitted() (txn.TxID, *txn.Transaction) {
 
 // quick reports whether to run only a small, fixed set of worlds.
 func quick() bool { return testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" }
-
-// drawSeed returns the flag's seed if it is given, a fixed one in a quick run, and otherwise a random one.
-func drawSeed() uint64 {
-	if *seed != 0 {
-		return *seed
-	}
-	if quick() {
-		return 1
-	}
-	return rand.Uint64N(1 << 40)
-}
 
 // runWorld runs a world in its own synctest bubble, and fails the test for each violation.
 func runWorld(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {

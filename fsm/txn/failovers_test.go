@@ -24,7 +24,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -33,6 +32,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
 var (
@@ -50,14 +51,6 @@ func defaultFailovers() int {
 
 // quick reports whether to run only a small, fixed set of worlds.
 func quick() bool { return testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" }
-
-// firstSeed is fixed in a quick run, and random otherwise.
-func firstSeed() uint64 {
-	if quick() {
-		return 1
-	}
-	return rand.Uint64()
-}
 
 // failoversPerWorld keeps a trace readable, but lets the effects of one failover overlap with later ones.
 const failoversPerWorld = 50
@@ -94,7 +87,7 @@ func TestFailovers(t *testing.T) {
 		}
 		return
 	}
-	first, count := firstSeed(), *failovers
+	first, count := testseed.Get(), *failovers
 	if quick() {
 		count = min(count, 2000)
 	}
@@ -127,7 +120,7 @@ func TestFailovers(t *testing.T) {
 // While nothing fails and all participants report their lock waits, the leader ends every deadlock
 // before a lock timeout does.
 func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
-	first, worlds := firstSeed(), uint64(*failovers/1000+1)
+	first, worlds := testseed.Get(), uint64(*failovers/1000+1)
 	var trace io.Writer
 	if *seedFlag != 0 {
 		first, worlds, trace = *seedFlag, 1, t.Output()
@@ -150,7 +143,7 @@ func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 // The test runs worlds with batches until each event has happened several times.
 func TestBatchesMeetEveryFault(t *testing.T) {
 	const maxWorlds = 2000
-	total, seed, worlds := newStats(), firstSeed()/4*4+2, 0
+	total, seed, worlds := newStats(), testseed.Get()/4*4+2, 0
 	for _, event := range batchEvents {
 		for ; total.batches[event] < 5 || total.failovers < *failovers/10; seed += 4 {
 			if worlds++; worlds > maxWorlds && total.batches[event] < 5 {

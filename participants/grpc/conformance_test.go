@@ -26,6 +26,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 	"github.com/decree-tx/decree/participants/sim"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
@@ -258,7 +259,7 @@ func (b *bank) start(t *testing.T) {
 func TestKVStoreConformsOverGRPC(t *testing.T) {
 	for _, w := range callModes {
 		t.Run(w.name, func(t *testing.T) {
-			seed := rand.Uint64()
+			seed := testseed.Get()
 			t.Logf("seed %d", seed)
 			chance := rand.New(rand.NewPCG(seed, 0))
 			var mu sync.Mutex

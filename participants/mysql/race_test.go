@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
 var manyBranches = flag.Int("branches", 288, "how many branches TestDecisionsHoldUnderRandomFaults has")
@@ -33,7 +34,7 @@ func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
 	b := newTestDatabase(t, server)
 	r := b.registered(t, b.server.DSN(b.database), "")
 	nodes := []*participant{openAs(t, r), openAs(t, r)}
-	seed := rand.Uint64()
+	seed := testseed.Get()
 	t.Logf("seed %d", seed)
 
 	stop := make(chan struct{})

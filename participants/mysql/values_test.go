@@ -12,10 +12,11 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-var valuesSeed = flag.Uint64("values-seed", 0, "seed of TestValuesSurviveARoundTrip; 0 picks one")
+var valuesSeed = flag.Uint64("values-seed", testseed.Get(), "seed of TestValuesSurviveARoundTrip")
 
 // The clock changes of the test zone, which is one hour ahead of UTC in winter and two in summer.
 const (
@@ -128,9 +129,6 @@ func randomColumns(r *rand.Rand) []randomColumn {
 func TestValuesSurviveARoundTrip(t *testing.T) {
 	t.Parallel()
 	seed := *valuesSeed
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
 	b := sharedDatabase(t)
 	t.Logf("repeat on %v with -values-seed=%d", b.server.Engine(), seed)
 	columns := randomColumns(rand.New(rand.NewPCG(seed, 0)))

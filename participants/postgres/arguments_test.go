@@ -13,10 +13,11 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-var valuesSeed = flag.Uint64("values-seed", 0, "the seed of TestValuesSurviveARoundTrip; 0 picks one")
+var valuesSeed = flag.Uint64("values-seed", testseed.Get(), "the seed of TestValuesSurviveARoundTrip")
 
 func commitPayload(t *testing.T, p *participant, payload []byte) {
 	t.Helper()
@@ -105,9 +106,6 @@ func columnTypes(r *rand.Rand) []columnType {
 func TestValuesSurviveARoundTrip(t *testing.T) {
 	t.Parallel()
 	seed := *valuesSeed
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
 	t.Logf("repeat with -values-seed=%d", seed)
 	types := columnTypes(rand.New(rand.NewPCG(seed, 0)))
 	b := sharedDatabase(t)

@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
 // Two independent nodes drive many branches, with duplicated messages, cancelled calls and randomly terminated
@@ -26,7 +27,7 @@ func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(map[string]any{"max_connections": 16, "lock_timeout": "5s"})
 	nodes := []*participant{waitUsable(t, mustOpen(t, r)), waitUsable(t, mustOpen(t, r))}
-	seed := rand.Uint64()
+	seed := testseed.Get()
 	t.Logf("seed %d", seed)
 
 	const drivers = 12

@@ -18,6 +18,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
 // dumpState returns, as text, everything that a node reads from the directory at startup.
@@ -84,10 +86,7 @@ func TestCorruptionIsDetectedOrHarmless(t *testing.T) {
 		s, _ := mustOpen(t, f)
 		must(t, s.StoreLog(testEntry(293, 30)), s.StoreLog(testEntry(294, 300)))
 		killed := copyDir(t, f.dir)
-		seed := uint64(1)
-		if !testing.Short() {
-			seed = rand.Uint64()
-		}
+		seed := testseed.Get()
 		rng := rand.New(rand.NewPCG(seed, 0))
 		t.Logf("seed %d", seed)
 		t.Run("a bit", func(t *testing.T) {

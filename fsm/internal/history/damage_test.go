@@ -22,10 +22,11 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
 var (
-	seed = flag.Uint64("history.seed", 1, "seed of the damage test")
+	seed = flag.Uint64("history.seed", testseed.Get(), "seed of the damage test")
 	noon = txn.Time(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC).UnixNano())
 )
 

@@ -17,10 +17,11 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
 var (
-	seedFlag   = flag.Uint64("providers.seed", 0, "seed of the first round of TestRandomProviders; 0 draws one")
+	seedFlag   = flag.Uint64("providers.seed", testseed.Get(), "seed of the first round of TestRandomProviders")
 	ordersFlag = flag.Int("providers.orders", 0, "number of orders in TestRandomProviders; 0 means 1,000, or 100,000 with DECREE_TEST_FULL")
 )
 
@@ -99,7 +100,7 @@ var faultRates = []struct {
 // exactly once, or leave nothing behind, or be flagged for an operator. The seed fixes
 // the orders and the sequence of faults, but not how goroutines interleave.
 func TestRandomProviders(t *testing.T) {
-	seed, orders := cmp.Or(*seedFlag, rand.Uint64()), cmp.Or(*ordersFlag, 1000)
+	seed, orders := *seedFlag, cmp.Or(*ordersFlag, 1000)
 	if *ordersFlag == 0 && os.Getenv("DECREE_TEST_FULL") != "" {
 		orders = 100_000
 	}

@@ -17,12 +17,13 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 var (
-	batchSeed      = flag.Uint64("batch.seed", rand.Uint64(), "the seed of the batched bank's transfers and faults")
+	batchSeed      = flag.Uint64("batch.seed", testseed.Get(), "the seed of the batched bank's transfers and faults")
 	batchFailovers = flag.Int("batch.failovers", 2, "how many leaders of the batched bank fail; at least 200 with DECREE_TEST_FULL=1")
 )
 

@@ -19,11 +19,12 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 var (
-	dbaSeed       = flag.Uint64("dba.seed", 1, "the seed from which DBA operations are drawn")
+	dbaSeed       = flag.Uint64("dba.seed", testseed.Get(), "the seed from which DBA operations are drawn")
 	dbaOperations = flag.Int("dba.operations", 0, "how many DBA operations to run on each database; 0 is the short run")
 	dbaOnly       = flag.String("dba.only", "", "draw only these DBA operations, separated by commas")
 	dbaResume     = flag.Duration("dba.resume", 0, "how soon commits must resume after an operation that loses nothing; 0 only requires that they do")

@@ -1,11 +1,12 @@
 package banktest
 
 import (
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
 // These tests check that a fault plan depends only on its seed, covers every kind and victim, and
@@ -22,7 +23,7 @@ func drawn(n int, seed uint64, kinds []Kind, every time.Duration) []fault {
 }
 
 func TestPlanIsDeterministic(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testseed.Get()
 	t.Logf("seed %d", seed)
 	a, b := drawn(100, seed, AllKinds(), time.Second), drawn(100, seed, AllKinds(), time.Second)
 	if !slices.Equal(a, b) {

@@ -12,10 +12,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/chaos"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
 func TestLeaderFailsAtEachStep(t *testing.T) {
@@ -27,7 +27,7 @@ func TestLeaderFailsAtEachStep(t *testing.T) {
 	for _, cells := range all {
 		t.Run(cells, func(t *testing.T) {
 			var told bytes.Buffer
-			cfg := chaos.Config{Binary: build(t, "failpoints"), Only: cells, Require: true, Seed: uint64(time.Now().UnixNano()), Out: &told}
+			cfg := chaos.Config{Binary: build(t, "failpoints"), Only: cells, Require: true, Seed: testseed.Get(), Out: &told}
 			result, err := chaos.Run(t.Context(), cfg)
 			if err != nil {
 				t.Fatalf("%v\n%s", err, told.String())

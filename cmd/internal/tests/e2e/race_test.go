@@ -2,20 +2,20 @@ package e2e
 
 import (
 	"bytes"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/chaos"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
 // TestFailoverHasNoDataRace kills the leader just before and just after a decision, or at every
 // step with DECREE_TEST_FULL=1. The nodes and participants are always built with the race detector.
 func TestFailoverHasNoDataRace(t *testing.T) {
 	long(t)
-	t.Setenv("CGO_ENABLED", "1") // The race detector requires cgo.
+	t.Setenv("CGO_ENABLED", "1")                                                               // The race detector requires cgo.
 	binary, err := testcluster.Build(t.TempDir(), "-race", "-tags", "failpoints,pebblegozstd") // See scripts/goflags.sh.
 	if err != nil {
 		t.Fatal(err)
@@ -30,7 +30,7 @@ func TestFailoverHasNoDataRace(t *testing.T) {
 		steps = "*"
 	}
 	var progress bytes.Buffer
-	result, err := chaos.Run(t.Context(), chaos.Config{Binary: binary, Only: steps + "/kill/leader", Require: true, Seed: rand.Uint64(), Out: &progress})
+	result, err := chaos.Run(t.Context(), chaos.Config{Binary: binary, Only: steps + "/kill/leader", Require: true, Seed: testseed.Get(), Out: &progress})
 	if err != nil {
 		t.Errorf("%v\n%s", err, &progress)
 	} else if result.Failovers == 0 {

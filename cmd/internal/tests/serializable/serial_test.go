@@ -11,9 +11,10 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
 
-var seed = flag.Uint64("serial.seed", rand.Uint64(), "the seed of the transactions and faults")
+var seed = flag.Uint64("serial.seed", testseed.Get(), "the seed of the transactions and faults")
 
 const clients = 8
 
