@@ -61,8 +61,7 @@ func (c *Client) CheckParticipant(ctx context.Context, name string) (*decreev1.C
 
 // AddNode adds a new or emptied node and waits until it is a voter. Like the other
 // membership changes, it is not retried if it may already have taken effect. In that case
-// it returns [ErrOutcomeUnknown] or [ErrUnavailable]; use [Client.Status] to check the
-// result.
+// the error matches [ErrOutcomeUnknown]; use [Client.Status] to check the result.
 func (c *Client) AddNode(ctx context.Context, id, raftAddress string) error {
 	req := &decreev1.AddNodeRequest{Id: text(id), RaftAddress: text(raftAddress), Reason: because(ctx)}
 	_, err := do(ctx, c, &call{mode: once}, rpc(decreev1.NewClusterClient, decreev1.ClusterClient.AddNode, req))

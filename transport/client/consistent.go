@@ -54,7 +54,7 @@ func (c *Client) Read(ctx context.Context, r Read) (ReadResult, error) {
 func doRead[A any](ctx context.Context, c *Client, send func(context.Context, *grpc.ClientConn) (A, error)) (A, error) {
 	c.endpoints.awaitFirstLeader(ctx) // During an upgrade, a follower may be older than the leader.
 	var unavailable *Error
-	return do(ctx, c, &call{}, func(ctx context.Context, conn *grpc.ClientConn) (A, error) {
+	return do(ctx, c, &call{readOnly: true}, func(ctx context.Context, conn *grpc.ClientConn) (A, error) {
 		answer, err := send(ctx, conn)
 		if err == nil {
 			return answer, nil

@@ -2,8 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
-	"fmt"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -29,11 +27,7 @@ func (c *Client) UpdateDeliveries(ctx context.Context, action decreev1.DeliveryA
 	if action == decreev1.DeliveryAction_DELIVERY_ACTION_RESEND || action == decreev1.DeliveryAction_DELIVERY_ACTION_RESEND_WITH_NEW_KEY {
 		k.mode = once
 	}
-	answer, err := do(ctx, c, &k, rpc(decreev1.NewDeliveriesClient, decreev1.DeliveriesClient.UpdateDeliveries, req))
-	if k.mode == once && k.mayHaveRun && !errors.Is(err, ErrOutcomeUnknown) {
-		err = fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
-	}
-	return answer, err
+	return do(ctx, c, &k, rpc(decreev1.NewDeliveriesClient, decreev1.DeliveriesClient.UpdateDeliveries, req))
 }
 
 // RedirectDeliveries publishes the waiting messages of up to 1000 branches to another destination.

@@ -123,8 +123,9 @@ type Error struct {
 	// Participant names the participant that caused ErrBusy, ErrReadRejected or ErrReadUnavailable, if one did.
 	Participant string
 
-	fromNode bool   // false if gRPC or a proxy produced the error
-	values   *Value // of an early prepare's no vote; a pointer, so that %#v does not print them
+	fromNode   bool   // false if gRPC or a proxy produced the error
+	mayHaveRun bool   // the call changes the cluster, and one of its attempts may have taken effect
+	values     *Value // of an early prepare's no vote; a pointer, so that %#v does not print them
 }
 
 // errKeysUnavailable replaces the error of a node that predates keys. It is the error that a newer node
@@ -144,10 +145,11 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("decree: %s (%s)", e.Message, e.Reason)
 }
 
-// Is reports whether target is the error's Reason.
+// Is reports whether target is the error's Reason. The error of an administrative change also matches
+// [ErrOutcomeUnknown] if the client gave up after an attempt that may have taken effect.
 func (e *Error) Is(target error) bool {
 	r, ok := target.(Reason)
-	return ok && r == e.Reason
+	return ok && (r == e.Reason || r == ErrOutcomeUnknown && e.mayHaveRun)
 }
 
 // An UnknownError reports that the context was done before the outcome was known. It means

@@ -97,7 +97,7 @@ func (c *Client) List(ctx context.Context, f Filter) iter.Seq2[*decreev1.Transac
 // iteration.
 func (c *Client) Watch(ctx context.Context, txid string) iter.Seq2[*decreev1.Transaction, error] {
 	return func(yield func(*decreev1.Transaction, error) bool) {
-		k := &call{mode: idempotent}
+		k := &call{readOnly: true}
 		if txid == "" {
 			k.mode = once // events between two streams would be missed silently
 		}

@@ -41,6 +41,7 @@ type call struct {
 	// repeated for an overloaded participant, which the locks would slow down further.
 	holdsLocks bool
 	commits    bool // the call is Commit, which must still find out what an earlier attempt did
+	readOnly   bool // the call changes nothing, although its mode is not read
 
 	mayHaveRun bool  // an attempt may have been executed
 	err        error // the last attempt's error
@@ -144,6 +145,7 @@ func (k *call) recordFailure(err error) (again bool, after time.Duration) {
 		return false, 0
 	case mayHaveRun:
 		k.mayHaveRun = true
+		k.err = k.lastError()
 		return k.mode != once, answer.RetryAfter
 	default:
 		return true, answer.RetryAfter
@@ -152,7 +154,7 @@ func (k *call) recordFailure(err error) (again bool, after time.Duration) {
 
 // giveUp returns the error for a call that has run out of time or attempts.
 func (k *call) giveUp(ctx context.Context) error {
-	err := k.err
+	err := k.lastError()
 	if ended := ctx.Err(); ended != nil {
 		if cause := context.Cause(ctx); cause != ended {
 			ended = fmt.Errorf("%w: %w", ended, cause)
@@ -160,6 +162,18 @@ func (k *call) giveUp(ctx context.Context) error {
 		err = fmt.Errorf("%w (%w)", err, ended)
 	}
 	return k.unknown(err)
+}
+
+// lastError returns the last attempt's error. For an administrative change that any attempt may have
+// made, it also matches ErrOutcomeUnknown.
+func (k *call) lastError() error {
+	last, ok := k.err.(*Error)
+	if !ok || !k.mayHaveRun || k.mode == read || k.readOnly || k.mayDecide() {
+		return k.err
+	}
+	marked := *last
+	marked.mayHaveRun = true
+	return &marked
 }
 
 // unknown wraps err in an UnknownError if an attempt may have decided the transaction.
