@@ -188,23 +188,26 @@ stop() {
   echo 'stopped'
 }
 
+# status asks only the nodes that can answer. decree does not know which member is behind a silent
+# endpoint, so it would print one row for the member and another for the endpoint.
 status() {
-  local node pid state code=0
-  if (ours) 2>/dev/null; then
-    "$bin" cluster status --patience 3s --endpoints "$endpoints" || code=$?
+  local node pid asked='' processes=() code=0
+  for node in "${nodes[@]}"; do
+    if ! pid=$(pid_of "$node"); then
+      processes+=("$node  not running")
+    elif paused "$pid"; then
+      processes+=("$node  paused, pid $pid")
+    else
+      processes+=("$node  running, pid $pid")
+      asked+=${asked:+,}$(grpc_of "$node")
+    fi
+  done
+  if [ -n "$asked" ]; then
+    "$bin" cluster status --patience 3s --endpoints "$asked" || code=$?
   else
     code=6
   fi
-  printf '\n'
-  for node in "${nodes[@]}"; do
-    if pid=$(pid_of "$node"); then
-      state=running
-      ! paused "$pid" || state=paused
-      printf '%s  %s, pid %s\n' "$node" "$state" "$pid"
-    else
-      printf '%s  not running\n' "$node"
-    fi
-  done
+  printf '%s\n' '' "${processes[@]}"
   return "$code"
 }
 

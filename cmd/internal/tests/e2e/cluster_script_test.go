@@ -80,6 +80,9 @@ func (s *scripted) awaitLeader(except string) {
 	})
 }
 
+// namelessRow begins the row of an endpoint that did not answer, which would list its node a second time.
+const namelessRow = "\n- "
+
 // The tests that start nodes are not parallel, because the script's waits are short.
 func TestClusterScript(t *testing.T) {
 	s := newScripted(t)
@@ -94,7 +97,7 @@ func TestClusterScript(t *testing.T) {
 	}
 
 	paused := strings.Fields(s.must("pause-leader"))[1]
-	if out, _ := s.try("status"); !strings.Contains(out, paused+"  paused, pid") {
+	if out, _ := s.try("status"); !strings.Contains(out, paused+"  paused, pid") || strings.Contains(out, namelessRow) {
 		t.Errorf("status of a paused node:\n%s", out)
 	}
 	s.awaitLeader(paused)
@@ -106,7 +109,7 @@ func TestClusterScript(t *testing.T) {
 	}
 
 	killed := strings.Fields(s.must("kill-leader"))[1]
-	if out, _ := s.try("status"); !strings.Contains(out, killed+"  not running") {
+	if out, _ := s.try("status"); !strings.Contains(out, killed+"  not running") || strings.Contains(out, namelessRow) {
 		t.Errorf("status of a killed node:\n%s", out)
 	}
 	if out := s.must("restart"); !strings.Contains(out, " leads\n") {
