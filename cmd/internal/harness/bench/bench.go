@@ -24,6 +24,7 @@ type bench struct {
 	cfg     Config
 	cluster *cluster
 	report  *Report
+	total   *counted // all results of the measured loads, including their warm-ups
 }
 
 // Run measures what the configuration asks for. It leaves nothing running.
@@ -31,7 +32,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	b := &bench{cfg: cfg, report: &Report{Version: cfg.Version, Started: time.Now(), Setting: setting(cfg)}}
+	b := &bench{cfg: cfg, total: newCounted(), report: &Report{Version: cfg.Version, Started: time.Now(), Setting: setting(cfg)}}
 	var err error
 	switch {
 	case cfg.History > 0:
@@ -70,6 +71,9 @@ func (b *bench) onCluster(ctx context.Context, measure func(context.Context) err
 	}
 	if err := b.describe(ctx); err != nil {
 		return err
+	}
+	if b.cluster.external != nil && b.cfg.OnLoad != nil {
+		b.cfg.OnLoad()
 	}
 	if err := measure(ctx); err != nil || b.cluster.ledgers == nil {
 		return err
@@ -181,6 +185,9 @@ func (b *bench) ramp(ctx context.Context) error {
 		s.Summary = summarize(s.Rounds)
 		b.report.Steps = append(b.report.Steps, s)
 	}
+	if b.total.done() == 0 && b.total.fault != nil {
+		return fmt.Errorf("nothing was measured, because all %d transactions failed: %w", b.total.answers[failed], b.total.fault)
+	}
 	return nil
 }
 
@@ -259,6 +266,7 @@ func (b *bench) measureLoad(ctx context.Context, step Step, profiles string, run
 	l.start(ctx, step, b.cfg.InFlight)
 	m, err := b.observe(ctx, l, profiles)
 	l.stop()
+	b.total.add(l.tally.cut())
 	return m, errors.Join(err, ctx.Err())
 }
 
@@ -271,10 +279,11 @@ func (b *bench) observe(ctx context.Context, l *load, profiles string) (Measured
 	}
 	profiled := make(chan error, 1)
 	go func() { profiled <- b.profile(ctx, profiles) }()
-	l.tally.cut()
+	b.total.add(l.tally.cut())
 	began := time.Now()
 	c := b.watch(ctx, l, b.cfg.Duration, "")
 	ended := time.Now()
+	l.halt() // The reading may have to wait for a leader.
 	to, err := b.cluster.read(ctx)
 	from.at, to.at = began, ended // rates must not include the time that the readings take
 	if err := errors.Join(err, <-profiled); err != nil {
@@ -299,6 +308,7 @@ func (b *bench) watch(ctx context.Context, l *load, d time.Duration, note string
 		async.Sleep(ctx, min(time.Second, d-time.Since(start)))
 		now := l.tally.cut()
 		all.add(now)
+		b.total.add(now)
 		b.say("%s", liveLine(time.Since(start), time.Since(last), now, l.inFlight.Load(), note))
 		last = time.Now()
 	}

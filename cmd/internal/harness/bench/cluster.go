@@ -27,6 +27,7 @@ const timeout = 30 * time.Second
 // external cluster it holds only the clients.
 type cluster struct {
 	supervisor  *testcluster.Supervisor // nil for an external cluster
+	external    *external               // nil for a cluster that the benchmark starts
 	groups      []*testcluster.Cluster
 	participant string           // one participant's address, for measuring a round trip
 	ledgers     *ledgers         // nil unless the participants are databases
@@ -52,6 +53,10 @@ func startCluster(ctx context.Context, cfg Config) (*cluster, error) {
 			return c, err
 		}
 		c.admins = append(c.admins, admin)
+		c.external = &external{admin, cfg.Endpoints, cfg.RequestTimeout}
+		if err := c.external.check(ctx, cfg.Targets); err != nil {
+			return c, err
+		}
 		return c, c.dial([]client.Config{elsewhere}, cfg.Connections)
 	}
 	dir, err := newDirectory(cfg.Dir)
@@ -227,7 +232,7 @@ func leaderOf(ctx context.Context, admin *client.Client) (view *decreev1.StatusR
 // reading is a snapshot of resource usage and counters.
 type reading struct {
 	at      time.Time
-	leaders []*decreev1.StatusResponse // of the groups
+	leaders []*decreev1.StatusResponse // of the groups; a follower may stand in for an external leader
 	process map[string]usage           // by name
 	inOrder float64                    // transactions prepared in order; read only if the participants are databases
 }
@@ -235,11 +240,19 @@ type reading struct {
 // own is this process's name in a reading.
 const own = "bench"
 
+// counters returns the status of the node whose log counters are measured.
+func (c *cluster) counters(ctx context.Context, admin *client.Client) (*decreev1.StatusResponse, error) {
+	if c.external != nil {
+		return c.external.awaitLeader(ctx)
+	}
+	return leaderOf(ctx, admin)
+}
+
 // read samples every process and the leaders' counters.
 func (c *cluster) read(ctx context.Context) (reading, error) {
 	r := reading{process: map[string]usage{}}
 	for _, admin := range c.admins {
-		view, err := leaderOf(ctx, admin)
+		view, err := c.counters(ctx, admin)
 		if err != nil {
 			return r, err
 		}

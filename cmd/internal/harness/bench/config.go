@@ -62,6 +62,10 @@ type Config struct {
 	Nodes     int
 	// Security has the credentials for the cluster at Endpoints.
 	Security client.Security
+	// RequestTimeout bounds each transaction, and each wait for the cluster at Endpoints.
+	RequestTimeout time.Duration
+	// OnLoad, if set, is called before the first transaction is sent to the cluster at Endpoints.
+	OnLoad func()
 	// Groups is the number of clusters, each with Nodes nodes and the same participants.
 	// Transactions are sharded among them by txid.
 	Groups int
@@ -156,7 +160,7 @@ func Defaults() Config {
 		Nodes: 3, Groups: 1, Participants: Trivial, ParticipantsCount: 2, Rows: defaultRows,
 		Steps: []Step{{Clients: 64}}, InFlight: 10_000, Connections: 1,
 		Branches: 2, Payload: 100, Wait: client.WaitDecision,
-		Duration: 10 * time.Second, Warmup: 2 * time.Second, Rounds: 1,
+		Duration: 10 * time.Second, Warmup: 2 * time.Second, Rounds: 1, RequestTimeout: callTimeout,
 	}
 }
 
@@ -178,6 +182,7 @@ func (c Config) Validate() error {
 	p.count("stuck", c.Stuck, 0, maxStuck)
 	p.time("duration", c.Duration, time.Millisecond, maxDuration)
 	p.time("warmup", c.Warmup, 0, maxDuration)
+	p.time("patience", c.RequestTimeout, time.Millisecond, maxDuration)
 	c.validateSteps(&p)
 	c.validateMix(&p)
 	c.validateKind(&p)

@@ -28,7 +28,7 @@ const (
 	memoryInterval = 250 * time.Millisecond
 	memoryWindow   = 5 * time.Second
 	// maxClientErrors ends a run against a cluster that has stopped working, where every
-	// remaining transaction would take callTimeout to fail.
+	// remaining transaction would take the request timeout to fail.
 	maxClientErrors = 100
 	// catchUpTimeout bounds a restart or a join. A new node copies the whole history.
 	catchUpTimeout = 30 * time.Minute

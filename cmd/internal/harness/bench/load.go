@@ -17,7 +17,7 @@ type load struct {
 
 	next     atomic.Uint64 // number of the next transaction
 	inFlight atomic.Int64
-	quit     chan struct{} // closed by stop
+	quit     chan struct{} // closed by halt
 	work     sync.WaitGroup
 }
 
@@ -91,9 +91,16 @@ func (l *load) until(ctx context.Context, at time.Time) bool {
 
 func (l *load) stopped() bool { return async.IsClosed(l.quit) }
 
-// stop stops starting transactions and waits for those in flight.
+// halt stops starting transactions. Only the goroutine that started the load may call it.
+func (l *load) halt() {
+	if !l.stopped() {
+		close(l.quit)
+	}
+}
+
+// stop halts the load and waits for the transactions in flight.
 func (l *load) stop() {
-	close(l.quit)
+	l.halt()
 	l.work.Wait()
 }
 

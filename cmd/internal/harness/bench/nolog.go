@@ -37,7 +37,7 @@ func (b *bench) measureNoLog(ctx context.Context, step Step) (Measured, error) {
 	m, err := b.measureLoad(ctx, step, "", func(ctx context.Context, n uint64) (answer, error) {
 		c := <-idle
 		defer func() { idle <- c }()
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		ctx, cancel := context.WithTimeout(ctx, b.cfg.RequestTimeout)
 		defer cancel()
 		account := func() string {
 			return accountName(c.worker + step.Clients*rand.IntN(l.transfers.rows/step.Clients))

@@ -221,7 +221,7 @@ func (c comparison) throughput(b *testing.B) {
 		started, err := startCluster(b.Context(), cfg)
 		b.Cleanup(func() { started.close() })
 		mustSucceed(b, err)
-		benches[i] = &bench{cfg: cfg, cluster: started}
+		benches[i] = &bench{cfg: cfg, cluster: started, total: newCounted()}
 	}
 	for _, s := range []struct {
 		name    string

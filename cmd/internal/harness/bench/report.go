@@ -149,10 +149,12 @@ func (c *cluster) measured(load *counted, from, to reading) Measured {
 	}
 	var leaders []string
 	var entries, bytes uint64
+	sameCounters := true // Each node counts from its own start.
 	for i, leader := range to.leaders {
 		before := from.leaders[i]
 		leaders = append(leaders, leader.GetLeader())
-		m.Elections += leader.GetEpoch() - before.GetEpoch()
+		m.Elections += max(leader.GetEpoch(), before.GetEpoch()) - before.GetEpoch()
+		sameCounters = sameCounters && leader.GetNode() == before.GetNode() && leader.GetEntries() >= before.GetEntries()
 		entries += leader.GetEntries() - before.GetEntries()
 		bytes += leader.GetEntryBytes() - before.GetEntryBytes()
 	}
@@ -165,7 +167,7 @@ func (c *cluster) measured(load *counted, from, to reading) Measured {
 	}
 	each := func(n float64) float64 { return n / float64(done) }
 	m.InOrder = min(max(each(to.inOrder-from.inOrder), 0), 1) // reruns count twice, and a dead node not at all
-	if m.Elections == 0 {                                     // Counters of different leaders are not comparable.
+	if m.Elections == 0 && sameCounters {
 		m.Log.Entries, m.Log.Bytes = each(float64(entries)), each(float64(bytes))
 	}
 	if c.supervisor == nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// callTimeout bounds one transaction. A failover takes about a second, so any user would consider
+// callTimeout is the default request timeout. A failover takes about a second, so any user would consider
 // a call this slow to have failed.
 const callTimeout = 30 * time.Second
 
@@ -24,6 +24,7 @@ const callTimeout = 30 * time.Second
 type traffic struct {
 	clients         []submitter
 	wait            client.Wait
+	timeout         time.Duration // of one transaction
 	branches        int
 	abort, readOnly float64  // shares of transactions
 	names           []string // of the participants
@@ -48,7 +49,7 @@ const (
 
 func newTraffic(cfg Config, clients []submitter) *traffic {
 	t := &traffic{
-		clients: clients, wait: cfg.Wait, branches: cfg.Branches, abort: cfg.Abort, readOnly: cfg.ReadOnly,
+		clients: clients, wait: cfg.Wait, timeout: cfg.RequestTimeout, branches: cfg.Branches, abort: cfg.Abort, readOnly: cfg.ReadOnly,
 		names: names(cfg.ParticipantsCount), payload: trivialPayloads(cfg.Payload, 'y'), keys: cfg.Keys, seed: rand.Uint64(),
 	}
 	switch {
@@ -84,9 +85,9 @@ func (t *traffic) run(ctx context.Context, n uint64) (answer, error) {
 // client returns the client that sends the n-th transaction.
 func (t *traffic) client(n uint64) submitter { return t.clients[n%uint64(len(t.clients))] }
 
-// submit sends the n-th transaction and waits at most callTimeout for its result.
+// submit sends the n-th transaction and waits at most t.timeout for its result.
 func (t *traffic) submit(ctx context.Context, via submitter, n uint64) (client.Result, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
 	return via.Submit(ctx, t.transaction(n))
 }
