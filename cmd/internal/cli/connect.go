@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
-	"fmt"
 	"os"
 	"regexp"
 	"slices"
@@ -54,6 +53,7 @@ type ConnectionFlags struct {
 	Endpoints      []string
 	RequestTimeout time.Duration
 	Security       client.Security
+	timeoutGiven   bool // the command line sets RequestTimeout
 	contextChoice
 }
 
@@ -121,18 +121,8 @@ func (e *Env) WithClient(run ClientFunc) func(*cobra.Command, []string) error {
 	})
 }
 
-// WithTimeout calls run with the given timeout, and shows progress while it runs.
-func (e *Env) WithTimeout(ctx context.Context, requestTimeout time.Duration, run func(context.Context) error) error {
-	if requestTimeout <= 0 {
-		return Usagef("--patience %s: the request timeout must be greater than zero", requestTimeout)
-	}
-	ctx, cancel := context.WithTimeoutCause(ctx, requestTimeout, fmt.Errorf("no response within the --request-timeout of %s", requestTimeout))
-	defer cancel()
-	defer e.Progress(fmt.Sprintf("waiting for the cluster, at most %s", requestTimeout))()
-	return run(ctx)
-}
-
-// WithClientNoTimeout is WithClient without the time limit.
+// WithClientNoTimeout is WithClient for a command that prompts, streams or makes many changes. It must
+// limit each wait for the cluster with Request, WithTimeout or Stream.
 func (e *Env) WithClientNoTimeout(run ClientFunc) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		c, err := e.Connect()

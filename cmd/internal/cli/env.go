@@ -29,6 +29,7 @@ type Env struct {
 	Advice string          // if set, is printed after the command's error instead of the usual hint
 
 	started    bool           // the command line was valid and a command began
+	changed    bool           // see MarkChanged
 	invalidCmd *cobra.Command // the command whose command line was invalid
 	hints      []errorHint
 }
@@ -51,6 +52,7 @@ func (e *Env) RegisterGlobalFlags(root *cobra.Command) {
 		if err := e.Out.check(); err != nil {
 			return err
 		}
+		e.Conn.timeoutGiven = cmd.Flags().Changed("patience")
 		e.WarnOfExposedSecrets(e.Conn.ApplyContext(cmd.Flags()))
 		return nil
 	}

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/grpc/codes"
+
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -54,6 +56,7 @@ func Usagef(format string, args ...any) error {
 func exitCode(err error) int {
 	var usage *usageError
 	var program programExit
+	var refusal *client.Error
 	is := func(reasons ...error) bool {
 		return slices.ContainsFunc(reasons, func(r error) bool { return errors.Is(err, r) })
 	}
@@ -72,7 +75,8 @@ func exitCode(err error) int {
 		return ExitUnknown
 	case is(client.ErrNotFound, client.ErrUnknownParticipant, client.ErrUnknownNode):
 		return ExitNotFound
-	case is(client.ErrUnavailable, client.ErrNotLeader, client.ErrBusy, client.ErrShuttingDown, client.ErrReadUnavailable, context.DeadlineExceeded):
+	case is(client.ErrUnavailable, client.ErrNotLeader, client.ErrBusy, client.ErrShuttingDown, client.ErrReadUnavailable, context.DeadlineExceeded),
+		errors.As(err, &refusal) && refusal.Code == codes.DeadlineExceeded:
 		return ExitUnavailable
 	default:
 		return ExitFailed
@@ -88,10 +92,18 @@ func damaged(err error) bool {
 // cancelMessage matches the parts of a client error that only repeat that it was cancelled.
 var cancelMessage = regexp.MustCompile(`(: decree)?: context canceled \(canceled\)| \(context canceled(: stopped by a signal)?\)`)
 
+// MarkChanged records that a command with several steps has begun to change the cluster. A later failure
+// then never gives ExitUnavailable, which promises that nothing was changed.
+func (e *Env) MarkChanged() { e.changed = true }
+
 // report writes every problem to stderr, a line each, and returns the exit code. It does
 // not repeat an outcome that was printed.
 func (e *Env) report(err error) int {
 	code := exitCode(err)
+	if code == ExitUnavailable && e.changed {
+		code = ExitFailed
+		e.Advice = "the command stopped partway, and any changes that it made remain; check them and decree status before you run it again"
+	}
 	var shown *shownError
 	if err == nil || errors.As(err, &shown) {
 		return code
@@ -189,7 +201,10 @@ func (e *Env) hint(err error) string {
 	if e.Advice != "" {
 		return e.Advice
 	}
-	if _, unknown := errors.AsType[*client.UnknownError](err); errors.Is(err, ErrStopped) && !unknown {
+	if errors.Is(err, client.ErrOutcomeUnknown) {
+		return hintFor(err)
+	}
+	if errors.Is(err, ErrStopped) {
 		return "" // The user stopped the command and needs no advice.
 	}
 	if errors.Is(err, client.ErrUnavailable) && e.Conn.notApplied != "" {
@@ -217,6 +232,8 @@ func hintFor(err error) string {
 		return "run the same command again: with the key " + Escape(unknown.Key) + " the request commits at most once; to give up, run decree tx abort --" + IdempotencyKeyFlag + " KEY"
 	case errors.As(err, &unknown):
 		return "to find out the outcome, run decree tx inquire " + Escape(unknown.TxID) + "  (or submit again with --txid " + Escape(unknown.TxID) + ")"
+	case errors.Is(err, client.ErrOutcomeUnknown):
+		return "the request may have taken effect; check decree status and decree audit before you run the command again"
 	case errors.Is(err, client.ErrNotFound):
 		return "decree tx list shows the known transactions; decree tx inquire TXID ensures that an unknown one never runs"
 	case errors.Is(err, client.ErrUnknownParticipant):

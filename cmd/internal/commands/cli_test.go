@@ -367,7 +367,7 @@ func TestWatchReconnectsUntilTheTimeout(t *testing.T) {
 	poll.NoError(t, "a watch whose attempts all fail promptly", func() error {
 		got := run(t, node, "", "tx", "watch", "--patience", "600ms")
 		if got.exit != cli.ExitUnavailable || strings.Count(got.stdout, someTxID) < 2 ||
-			strings.Count(got.stderr, "has resumed; changes in between were missed: the node stops") != 1 {
+			strings.Count(got.stderr, "changes are missed until it resumes: the node stops") != 1 {
 			return fmt.Errorf("%+v", got)
 		}
 		return nil

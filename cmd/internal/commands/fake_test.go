@@ -232,8 +232,13 @@ func run(t *testing.T, f *fakeNode, stdin string, args ...string) ran {
 		endpoint = f.serve(t)
 	}
 	t.Setenv(cli.EndpointsEnv, endpoint)
+	return runContext(t.Context(), stdin, args...)
+}
+
+// runContext is run without a default endpoint. It is safe for concurrent use.
+func runContext(ctx context.Context, stdin string, args ...string) ran {
 	var stdout, stderr bytes.Buffer
-	exit := Run(t.Context(), args, strings.NewReader(stdin), &stdout, &serialWriter{to: &stderr})
+	exit := Run(ctx, args, strings.NewReader(stdin), &stdout, &serialWriter{to: &stderr})
 	return ran{exit, stdout.String(), clitest.StripProgress(stderr.String())}
 }
 

@@ -92,9 +92,9 @@ func lastRecords(ctx context.Context, c *client.Client, after uint64, limit int)
 func followAudit(ctx context.Context, env *cli.Env, c *client.Client, limit int) error {
 	last := uint64(0)
 	for {
-		bounded, cancel := context.WithTimeout(ctx, env.Conn.RequestTimeout)
-		records, err := lastRecords(bounded, c, last, limit)
-		cancel()
+		records, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) ([]*decreev1.AuditRecord, error) {
+			return lastRecords(ctx, c, last, limit)
+		})
 		if ctx.Err() != nil {
 			return nil // The user stopped the command.
 		}

@@ -37,7 +37,10 @@ every transaction and every participant. Transactions keep running during the ba
 The snapshot is written to a temporary file, synced and then renamed. Use - to write to
 stdout. It contains the payloads of undecided transactions and the participants' connection
 settings, so protect it accordingly. Later decisions are not included; see
-"decree snapshot restore --help" for what that means for a restore.`
+"decree snapshot restore --help" for what that means for a restore.
+
+The transfer has no time limit. If you set --request-timeout, the command fails when the cluster
+sends nothing for that long.`
 
 func saveCommand(env *cli.Env) *cobra.Command {
 	var force, local bool
@@ -50,7 +53,14 @@ func saveCommand(env *cli.Env) *cobra.Command {
 		RunE: env.WithClientNoTimeout(func(ctx context.Context, c *client.Client, args []string) error {
 			s := snapshotSave{save: func(begin func(*decreev1.SnapshotHeader) (io.Writer, error)) error {
 				defer env.Progress("saving the state")()
-				return c.SaveSnapshot(ctx, local, begin)
+				return env.Stream(ctx, func(ctx context.Context, idle cli.IdleTimer) error {
+					return c.SaveSnapshot(ctx, local, func(h *decreev1.SnapshotHeader) (io.Writer, error) {
+						idle.Stop()
+						defer idle.Restart()
+						w, err := begin(h)
+						return untimedWriter{w, idle}, err
+					})
+				})
 			}}
 			if args[0] == "-" {
 				return s.writeTo(env.Out.Writer)
@@ -66,6 +76,18 @@ func saveCommand(env *cli.Env) *cobra.Command {
 	cmd.Flags().BoolVar(&force, "force", false, "overwrite the file if it exists")
 	cmd.Flags().BoolVar(&local, "local", false, "save the state of the first node that responds, even if it is stale; for a cluster that cannot elect a leader")
 	return cmd
+}
+
+// untimedWriter stops the timer during each write, so that a slow disk or pipe does not cause a timeout.
+type untimedWriter struct {
+	to   io.Writer
+	idle cli.IdleTimer
+}
+
+func (w untimedWriter) Write(p []byte) (int, error) {
+	w.idle.Stop()
+	defer w.idle.Restart()
+	return w.to.Write(p)
 }
 
 // snapshotSave holds the state of one "snapshot save" command.

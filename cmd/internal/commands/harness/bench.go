@@ -20,7 +20,9 @@ import (
 const benchHelp = `Starts three nodes and two participants as temporary processes and runs transactions against
 them. It reports throughput, latency, CPU time by role, log entries and bytes on disk. With
 --endpoints it measures an existing cluster and its registered participants instead, with the
-credentials in DECREE_CA, DECREE_CERT, DECREE_KEY, DECREE_TOKEN and DECREE_TOKEN_FILE.
+credentials in DECREE_CA, DECREE_CERT, DECREE_KEY, DECREE_TOKEN and DECREE_TOKEN_FILE. The
+address of any node is enough. The command fails if a participant is not registered, or if no
+transaction commits or aborts.
 
 The default participants do nothing, so their figures describe the coordinator alone.
 --participants postgres, postgres+mariadb or postgres+mysql starts two throwaway database
@@ -140,6 +142,7 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	flags.BoolVar(&c.TLS, "tls", false, "use TLS between nodes and clients, with temporary certificates")
 	flags.StringArrayVar(&c.ServerArgs, "server-arg", nil, "extra `argument` for every node, such as --heartbeat-timeout=200ms")
 	flags.StringSliceVar(&c.Endpoints, "endpoints", nil, "measure the cluster at these `addresses` instead")
+	flags.DurationVar(&c.RequestTimeout, "patience", c.RequestTimeout, "how long to wait for each transaction, and for a leader at --endpoints")
 	flags.StringArrayVar(&f.targets, "participant", nil, "a participant of that cluster and its payload, as `name=payload`; {n} is replaced by the transaction's number")
 	flags.DurationVar(&c.KillLeaderAt, "kill-leader-at", 0, "kill -9 the leader at this `time` into the measurement, and report when decisions resume")
 	flags.DurationVar(&c.TransferLeaderAt, "transfer-leader-at", 0, "transfer leadership at this `time` into the measurement")
@@ -261,7 +264,7 @@ func bench(ctx context.Context, env *cli.Env, cfg benchmark.Config, plot string)
 	if cfg.Binary, cfg.Version, err = benchBinary("binary", cfg.Binary); err != nil {
 		return err
 	}
-	cfg.Out = progressOut(env)
+	cfg.Out, cfg.OnLoad = progressOut(env), env.MarkChanged
 	report, err := benchmark.Run(ctx, cfg)
 	// A history run takes long, so its figures are printed even if it fails.
 	if err != nil && (report == nil || report.History == nil) {

@@ -66,7 +66,7 @@ schema, the command restores them.`,
 				return err
 			}
 			steps := plan(wanted, registered, prune)
-			checkDatabases(ctx, c, steps)
+			checkDatabases(ctx, c, steps, min(checkTimeout, env.Conn.RequestTimeout))
 			for _, s := range steps {
 				env.WarnAll(s.warnings)
 			}
@@ -170,7 +170,7 @@ const parallelChecks = 16
 
 // checkDatabases has the leader follow the DSN of each unchanged database. It changes "keep" to "restore"
 // for those that have lost their marker tables. Any other problem becomes a warning.
-func checkDatabases(ctx context.Context, c *client.Client, steps []applyStep) {
+func checkDatabases(ctx context.Context, c *client.Client, steps []applyStep, timeout time.Duration) {
 	slots := make(chan struct{}, parallelChecks)
 	var checks sync.WaitGroup
 	for i, s := range steps {
@@ -180,7 +180,7 @@ func checkDatabases(ctx context.Context, c *client.Client, steps []applyStep) {
 		slots <- struct{}{}
 		checks.Go(func() {
 			defer func() { <-slots }()
-			ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
 			found, _ := c.CheckParticipant(ctx, s.name) // A database that cannot be checked is kept as it is.
 			if troubles.MissingTables(found.GetError()) != "" {
@@ -223,6 +223,9 @@ func applyAll(ctx context.Context, env *cli.Env, c *client.Client, steps []apply
 		err := env.WithTimeout(ctx, env.Conn.RequestTimeout, func(ctx context.Context) error { return apply(ctx, env, c, s, reason) })
 		if err != nil {
 			return cmp.Or(showSteps(env, steps[shown:i]), fmt.Errorf("%s %s: %w", s.verb, s.name, err))
+		}
+		if s.verb != "keep" && s.verb != "stay" {
+			env.MarkChanged()
 		}
 		if !env.Out.IsJSON() {
 			showStep(env, s)

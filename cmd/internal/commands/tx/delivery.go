@@ -62,8 +62,8 @@ func (f *deliveryFilter) register(cmd *cobra.Command) {
 	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(slices.Sorted(maps.Keys(deliveryStates)), cobra.ShellCompDirectiveNoFileComp))
 }
 
-// list returns the deliveries that match. If filters match nothing, it warns about a participant
-// that is not registered and about the failing deliveries that they hide.
+// list returns the deliveries that match. If filters match nothing, it warns about the failing deliveries
+// that they hide.
 func (f *deliveryFilter) list(ctx context.Context, env *cli.Env, c *client.Client) ([]*decreev1.Delivery, error) {
 	state, known := deliveryStates[f.state]
 	if !known && f.state != "" {
@@ -73,9 +73,6 @@ func (f *deliveryFilter) list(ctx context.Context, env *cli.Env, c *client.Clien
 	found, err := readDeliveries(ctx, env, c, req, math.MaxInt)
 	if err != nil || len(found) > 0 || !f.isSet() {
 		return found, err
-	}
-	if f.participant != "" {
-		warnOfUnregistered(ctx, env, c, f.participant)
 	}
 	// The list is complete without this hint, so an error here does not fail the command.
 	if others, _ := readDeliveries(ctx, env, c, &decreev1.ListDeliveriesRequest{PageSize: 1}, 1); len(others) > 0 {
@@ -90,9 +87,9 @@ func (f *deliveryFilter) isSet() bool { return *f != deliveryFilter{} }
 // --patience bounds each call.
 func readDeliveries(ctx context.Context, env *cli.Env, c *client.Client, req *decreev1.ListDeliveriesRequest, enough int) (all []*decreev1.Delivery, err error) {
 	for {
-		bounded, cancel := context.WithTimeout(ctx, env.Conn.RequestTimeout)
-		page, err := c.Deliveries(bounded, req)
-		cancel()
+		page, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) (*decreev1.ListDeliveriesResponse, error) {
+			return c.Deliveries(ctx, req)
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -147,6 +144,9 @@ func deliveryListCommand(env *cli.Env) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE: env.WithClientNoTimeout(func(ctx context.Context, c *client.Client, _ []string) error {
 			all, err := filter.list(ctx, env, c)
+			if err == nil && len(all) == 0 {
+				warnOfUnregistered(ctx, env, c, filter.participant)
+			}
 			switch {
 			case err != nil:
 				return err
@@ -266,7 +266,9 @@ func (b *bulkAction) selected(ctx context.Context, env *cli.Env, c *client.Clien
 		refs = append(refs, ref)
 	}
 	if len(args) == 0 {
-		listed, err = b.list(ctx, env, c)
+		if listed, err = b.list(ctx, env, c); err == nil && len(listed) == 0 {
+			err = requireKnown(ctx, env, c, b.participant)
+		}
 	}
 	for _, d := range listed {
 		refs = append(refs, &decreev1.DeliveryRef{Txid: d.GetTxid(), Branch: d.GetBranch(), Version: d.GetVersion()})
@@ -278,11 +280,14 @@ func (b *bulkAction) selected(ctx context.Context, env *cli.Env, c *client.Clien
 func (b *bulkAction) apply(ctx context.Context, env *cli.Env, c *client.Client, action decreev1.DeliveryAction, refs []*decreev1.DeliveryRef, done string) (skipped []*decreev1.SkippedDelivery, err error) {
 	total := &decreev1.UpdateDeliveriesResponse{}
 	for batch := range slices.Chunk(refs, deliveryBatch) {
-		bounded, cancel := context.WithTimeout(client.Because(ctx, b.reason), env.Conn.RequestTimeout)
-		answer, err := b.update(bounded, c, action, batch)
-		cancel()
+		answer, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) (*decreev1.UpdateDeliveriesResponse, error) {
+			return b.update(client.Because(ctx, b.reason), c, action, batch)
+		})
 		if err != nil {
 			return nil, fmt.Errorf("stopped after %d of %d deliveries: %w", total.GetUpdated(), len(refs), err)
+		}
+		if answer.GetUpdated() > 0 {
+			env.MarkChanged()
 		}
 		total.Updated += answer.GetUpdated()
 		total.Skipped = append(total.Skipped, answer.GetSkipped()...)
@@ -320,8 +325,11 @@ have stored its refusal, so the retry then uses a new key.`,
 			if err != nil {
 				return err
 			}
-			_, err = b.apply(ctx, env, c, decreev1.DeliveryAction_DELIVERY_ACTION_RETRY, refs, "scheduled a retry of")
-			return err
+			skipped, err := b.apply(ctx, env, c, decreev1.DeliveryAction_DELIVERY_ACTION_RETRY, refs, "scheduled a retry of")
+			if err != nil || len(args) == 0 {
+				return err
+			}
+			return requireExisting(ctx, env, c, skipped)
 		}),
 	}
 	b.register(cmd)
@@ -352,8 +360,11 @@ func deliveryRedirectCommand(env *cli.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			_, err = b.apply(ctx, env, c, decreev1.DeliveryAction_DELIVERY_ACTION_REDIRECT, refs, "applied the redirect to")
-			return err
+			skipped, err := b.apply(ctx, env, c, decreev1.DeliveryAction_DELIVERY_ACTION_REDIRECT, refs, "applied the redirect to")
+			if err != nil || len(args) == 0 {
+				return err
+			}
+			return requireExisting(ctx, env, c, skipped)
 		}),
 	}
 	b.register(cmd)
@@ -414,7 +425,10 @@ func deliveryResolveCommand(env *cli.Env) *cobra.Command {
 			if err == nil && slices.ContainsFunc(skipped, (*decreev1.SkippedDelivery).GetChanged) {
 				return errors.New("some deliveries have changed and were not resolved")
 			}
-			return err
+			if err != nil || len(args) == 0 {
+				return err
+			}
+			return requireExisting(ctx, env, c, skipped)
 		}),
 	}
 	b.register(cmd)
@@ -452,9 +466,9 @@ func showSelected(ctx context.Context, env *cli.Env, c *client.Client, refs []*d
 // pinVersion reads a delivery, and sets the version in ref if it has none. It returns nil if the branch has no
 // delivery or the server is too old, because the action that follows explains that better.
 func pinVersion(ctx context.Context, env *cli.Env, c *client.Client, ref *decreev1.DeliveryRef) (*decreev1.GetDeliveryResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, env.Conn.RequestTimeout)
-	defer cancel()
-	found, err := c.Delivery(ctx, ref.GetTxid(), ref.GetBranch())
+	found, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) (*decreev1.GetDeliveryResponse, error) {
+		return c.Delivery(ctx, ref.GetTxid(), ref.GetBranch())
+	})
 	if refusal, ok := errors.AsType[*client.Error](err); ok && refusal.Code != codes.Unavailable && refusal.Code != codes.DeadlineExceeded && refusal.Code != codes.ResourceExhausted {
 		return nil, nil
 	}

@@ -157,6 +157,7 @@ func enlistCommand(env *cli.Env) *cobra.Command {
 				if err != nil {
 					return err
 				}
+				env.MarkChanged()
 				showEnlisted(env, enlistMessage(tx, b.Participant(), e, result))
 			}
 			return nil

@@ -188,24 +188,11 @@ func list(ctx context.Context, env *cli.Env, c *client.Client, f *listFlags, lim
 		if more {
 			env.Out.Linef("... and more; see --limit")
 		}
-		if len(found) == 0 && f.filter.Participant != "" {
-			warnOfUnregistered(ctx, env, c, f.filter.Participant)
-		}
+	}
+	if len(found) == 0 {
+		warnOfUnregistered(ctx, env, c, f.filter.Participant)
 	}
 	return cutShort
-}
-
-// warnOfUnregistered explains an empty list if the participant is not registered.
-func warnOfUnregistered(ctx context.Context, env *cli.Env, c *client.Client, participant string) {
-	near, known := cli.SuggestParticipant(ctx, c, participant)
-	if known {
-		return
-	}
-	warning := "no participant " + participant + " is registered"
-	if near != "" {
-		warning += "; did you mean " + near + "?"
-	}
-	env.Warn(warning)
 }
 
 // transactionTable has the columns KEY and OWNER only if a transaction has a value for them. OWNER

@@ -97,9 +97,9 @@ func resolve(ctx context.Context, env *cli.Env, c *client.Client, txid string, w
 	if err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeout(ctx, env.Conn.RequestTimeout)
-	found, err := c.ExamineBranch(bounded, txid, w.branch)
-	cancel()
+	found, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) (*decreev1.ExamineBranchResponse, error) {
+		return c.ExamineBranch(ctx, txid, w.branch)
+	})
 	if err != nil {
 		return err
 	}
@@ -130,9 +130,9 @@ func resolve(ctx context.Context, env *cli.Env, c *client.Client, txid string, w
 			return err
 		}
 	}
-	bounded, cancel = context.WithTimeout(ctx, env.Conn.RequestTimeout)
-	defer cancel()
-	tx, err := c.ResolveDelivery(bounded, ref, as, w.reason)
+	tx, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) (*decreev1.Transaction, error) {
+		return c.ResolveDelivery(ctx, ref, as, w.reason)
+	})
 	if err != nil {
 		return err
 	}

@@ -126,7 +126,10 @@ each branch as soon as its participant is reachable. A transaction that is alrea
 keeps its decision.
 
 With --as evident, each transaction is decided according to its participants' evidence, and
-is skipped if there is no conclusive evidence.`
+is skipped if there is no conclusive evidence.
+
+The request timeout applies to each decision. It limits the questions to the participants only if
+you set it. If a request fails, the command prints the decisions that it has made and stops.`
 
 func decideCommand(env *cli.Env) *cobra.Command {
 	var as, reason string
@@ -143,10 +146,11 @@ func decideCommand(env *cli.Env) *cobra.Command {
 				return err
 			}
 			if all {
-				list, err := c.Unresolved(ctx)
+				list, err := cli.Request(ctx, env.Conn.ExplicitTimeout(), c.Unresolved)
 				if err != nil {
 					return err
 				}
+				warnOfIncomplete(env, list)
 				for _, u := range list.GetTransactions() {
 					args = append(args, u.GetTxid())
 				}
@@ -167,6 +171,16 @@ func decideCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
+// warnOfIncomplete says why --all may leave transactions unresolved.
+func warnOfIncomplete(env *cli.Env, list *decreev1.ListUnresolvedResponse) {
+	for _, name := range slices.Sorted(maps.Keys(list.GetAway())) {
+		env.Warn(name + " could not be queried, so run the command again when it is reachable: " + list.GetAway()[name])
+	}
+	if list.GetMore() {
+		env.Warn("more transactions are unresolved than one run can decide; run the command again")
+	}
+}
+
 func checkDecide(as, reason string, all bool, args []string) error {
 	switch {
 	case as != "committed" && as != "aborted" && as != "evident":
@@ -184,7 +198,7 @@ func checkDecide(as, reason string, all bool, args []string) error {
 func confirmDecide(ctx context.Context, env *cli.Env, c *client.Client, as string, txids []string) error {
 	word := as
 	if len(txids) == 1 {
-		u, err := c.Evidence(ctx, txids[0])
+		u, err := evidence(ctx, env, c, txids[0])
 		if err != nil {
 			return err
 		}
@@ -205,27 +219,40 @@ func decide(ctx context.Context, env *cli.Env, c *client.Client, as, reason stri
 	defer env.Progress("deciding")()
 	results := []decision{}
 	for _, id := range txids {
-		outcome, err := outcomeFor(ctx, c, as, id)
+		made, err := decideOne(ctx, env, c, as, reason, id)
 		if err != nil {
+			if len(results) > 0 {
+				showDecisions(env, results)
+			}
 			return err
 		}
-		if outcome == client.Undecided {
-			results = append(results, decision{TxID: id})
-			continue
-		}
-		made, err := c.Decide(ctx, outcome, reason, id)
-		if err != nil {
-			return err
-		}
-		for _, t := range made {
-			results = append(results, decision{id, strings.ToLower(strings.TrimPrefix(t.GetState().String(), "STATE_"))})
-		}
+		results = append(results, made...)
 	}
+	showDecisions(env, results)
+	return nil
+}
+
+func decideOne(ctx context.Context, env *cli.Env, c *client.Client, as, reason, txid string) (results []decision, err error) {
+	outcome, err := outcomeFor(ctx, env, c, as, txid)
+	if err != nil || outcome == client.Undecided {
+		return []decision{{TxID: txid}}, err
+	}
+	made, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) ([]*decreev1.Transaction, error) {
+		return c.Decide(ctx, outcome, reason, txid)
+	})
+	for _, t := range made {
+		env.MarkChanged()
+		results = append(results, decision{txid, strings.ToLower(strings.TrimPrefix(t.GetState().String(), "STATE_"))})
+	}
+	return results, err
+}
+
+func showDecisions(env *cli.Env, results []decision) {
 	if env.Out.IsJSON() {
 		env.Out.Object(results)
-		return nil
+		return
 	}
-	if len(txids) == 0 {
+	if len(results) == 0 {
 		env.Out.Linef("no transactions are unresolved")
 	}
 	for _, r := range results {
@@ -235,17 +262,22 @@ func decide(ctx context.Context, env *cli.Env, c *client.Client, as, reason stri
 		}
 		env.Out.Linef("%s is %s", r.TxID, r.Outcome)
 	}
-	return nil
+}
+
+func evidence(ctx context.Context, env *cli.Env, c *client.Client, txid string) (*decreev1.UnresolvedTransaction, error) {
+	return cli.Request(ctx, env.Conn.ExplicitTimeout(), func(ctx context.Context) (*decreev1.UnresolvedTransaction, error) {
+		return c.Evidence(ctx, txid)
+	})
 }
 
 // outcomeFor returns the outcome to give a transaction, or Undecided to skip it.
-func outcomeFor(ctx context.Context, c *client.Client, as, txid string) (client.Outcome, error) {
+func outcomeFor(ctx context.Context, env *cli.Env, c *client.Client, as, txid string) (client.Outcome, error) {
 	switch as {
 	case "committed":
 		return client.Committed, nil
 	case "aborted":
 		return client.Aborted, nil
 	}
-	u, err := c.Evidence(ctx, txid)
+	u, err := evidence(ctx, env, c, txid)
 	return client.Outcome(u.GetEvident()), err
 }

@@ -112,7 +112,11 @@ func TestRunbookForFailingDeliveries(t *testing.T) {
 
 	// Filters that match nothing must not suggest that nothing is failing.
 	for _, command := range []string{"list", "list --quiet", "list -o json", "retry", "resolve --as decided --reason test"} {
-		output := term.awaitOutput("decree delivery "+command+" --participant paymnts", "no participant paymnts is registered; did you mean payments?")
+		misspelled := "decree delivery " + command + " --participant paymnts"
+		if !strings.HasPrefix(command, "list") {
+			misspelled += " && false || test $? = 5"
+		}
+		output := term.awaitOutput(misspelled, "no participant paymnts is registered; did you mean payments?")
 		output += term.awaitOutput("decree delivery "+command+` --error "HTTP 418"`, "other deliveries are failing")
 		if strings.Contains(output, "No failing deliveries") {
 			t.Errorf("decree delivery %s printed:\n%s", command, output)
