@@ -210,6 +210,8 @@ func TestEveryCommandGivesUpOnASilentNode(t *testing.T) {
 		})
 		got := runAt(t, at, misspell(t, c.line)+shortTimeout)
 		switch {
+		case slices.Contains([]string{"health", "version", "status", "cluster status"}, c.line): // Their check has failed.
+			return got.expect("", cli.ExitFailed, cli.ExitUnavailable)
 		case c.kind != changes:
 			return got.expect("", cli.ExitUnavailable)
 		case received.Load():
