@@ -12,14 +12,11 @@ export RAPID_SEED  ?= $(or $(DECREE_TEST_SEED),1)
 # not in .ci/skips.txt. The tests do not run vet, because make lint does.
 REPORT  := $(GO) run ./scripts/testreport
 TEST    := $(REPORT) $(GO) test -json -vet=off
-# A -short run only counts its skips. make test lists them in POSTPONED, and make test-long runs them.
-SHORT   := -allow-skips $(GO) test -json -vet=off -short -p 4
-POSTPONED := bin/postponed-tests.txt
 # Packages whose short tests need no server or subprocess.
 UNIT    := ./coordinator/... ./fsm/... ./cluster/clustertest \
 	./participants $(addprefix ./participants/,input marker participanttest/poll remote sim sqldriver statements) \
 	$(addprefix ./transport/,access api/... certs internal/... troubles web) \
-	$(addprefix ./cmd/internal/,backup cli commands/cluster commands/tx config drivers logs metrics)
+	$(addprefix ./cmd/internal/,backup cli commands/cluster commands/tx config drivers logs metrics registrations)
 # Packages whose tests mostly wait for decree commands and processes.
 PROCESS := ./cmd/internal/tests/e2e ./cmd/internal/tests/manual ./cmd/internal/commands/... ./cmd/decree
 # The race detector would add several minutes for these simulations and enumerations, so make
@@ -30,14 +27,11 @@ SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm
 MESSAGES := ./cmd/internal/tests/messages
 # The long run of random DBA operations.
 DBA_RUN  = $(TEST) -count=1 -v -timeout $(TIMEOUT) ./cmd/internal/harness/banktest -dba.operations=40 -dba.resume=15s $(if $(SEED),-dba.seed=$(SEED)) $(DBA)
-# The bank with batches. It has two failovers, or 200 with DECREE_TEST_FULL.
-BATCHED_BANK = $(TEST) -count=1 -timeout $(TIMEOUT) -run BatchedBank ./cmd/internal/harness/banktest
 # This application and the tests of the web UI are separate modules, which ./... does not match.
 GOAPP   := cmd/internal/tests/orm/goapp
 # Tests of databases and clusters mostly wait, so more packages run at once than there are cores,
-# and the slowest start first. The rest of the harness is tested by make test-long.
+# and the slowest start first.
 LONGEST := ./participants/postgres ./cluster ./participants/mysql ./transport
-QUICK   := $(LONGEST) $(PROCESS) $$($(GO) list ./... | grep -vE '/cmd/internal/(harness|tests)/|/databases')
 # The race detector makes the tests some five times slower; a test that has not
 # ended by then hangs.
 TIMEOUT ?= 30m
@@ -51,22 +45,20 @@ help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## build bin/decree, a static binary
+	@[ -e $(BIN) ] || echo 'The first build downloads and compiles all dependencies, which takes a few minutes.'
 	$(GO) build -ldflags=-s -o $(BIN) ./cmd/decree
 
 unit: ## run the tests that need no server or subprocess
-	$(REPORT) $(SHORT) $(UNIT)
+	$(REPORT) -allow-skips $(GO) test -json -vet=off -short -p 4 $(UNIT)
 
 test: databases ## run the quick tests, with real databases
-	@mkdir -p bin
-	$(REPORT) -postponed $(POSTPONED) $(SHORT) $(QUICK)
-	$(BATCHED_BANK)
+	scripts/test.sh quick
 
 test-short: ## run the quick tests, skipping those whose databases are not installed
-	$(REPORT) $(SHORT) $(QUICK)
+	scripts/test.sh quick
 
 test-long: databases ## after make test, run what it left out, and the concurrent packages with the race detector
-	@[ -e $(POSTPONED) ] || $(MAKE) test
-	scripts/test-long.sh $(POSTPONED)
+	scripts/test.sh long
 
 # The process tests run beside the others and without the race detector, which would add minutes.
 # One of them builds its servers with -race. Results are not cached, because go test cannot see the
@@ -167,7 +159,7 @@ bank-chaos: build ## move money for 200 failovers, while nodes, databases, servi
 	scripts/bank.sh --faults all --failovers 200 --workers 16 --pace 10ms
 
 bank-batches: databases ## batch transfers on a hot account through 200 failovers and 100 database crashes, and replay them
-	DECREE_TEST_FULL=1 $(BATCHED_BANK) -v -timeout 60m $(if $(SEED),-batch.seed=$(SEED))
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 60m -run BatchedBank ./cmd/internal/harness/banktest $(if $(SEED),-batch.seed=$(SEED))
 
 chaos: ## inject faults at every protocol step for 500 failovers, and audit the result
 	scripts/chaos.sh --failovers 500 $(CHAOS)
