@@ -39,7 +39,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos bank-batches chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos bank-batches chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -84,6 +84,9 @@ whole: databases ## run the full enumerations, without the race detector
 databases: ## install PostgreSQL, MariaDB, Node and Python for the tests, without starting a server
 	scripts/test-databases.sh
 
+downloads: ## install the programs and modules that CI needs
+	scripts/downloads.sh
+
 databases-matrix: build ## test with each version of the databases, or with one (SERVER=mysql-9.7)
 	scripts/databases-matrix.sh $(SERVER)
 
@@ -109,7 +112,7 @@ failovers: ## simulate 1,000,000 failovers (FAILOVERS) of the pure protocol
 
 # Run in the directory, go test prints what the simulation came to.
 sim: ## simulate 50,000 failovers (FAILOVERS) of whole clusters and check every history
-	cd coordinator/sim && $(GO) test -run TestFailovers -timeout 2h -sim.failovers=$(or $(FAILOVERS),50000) $(if $(SEED),-sim.seed=$(SEED))
+	cd coordinator/sim && $(GO) test -vet=off -run TestFailovers -timeout 2h -sim.failovers=$(or $(FAILOVERS),50000) $(if $(SEED),-sim.seed=$(SEED))
 
 fuzz: ## fuzz every target for FUZZTIME (30s) each, and print a table
 	scripts/fuzz.sh
@@ -201,7 +204,7 @@ batch-bench: build databases ## compare batched transfers with unbatched ones an
 
 page-test: build ## test the web UI in Chromium against three nodes
 	scripts/chromium.sh
-	$(REPORT) $(GO) test -C cmd/internal/tests/webui -json -count 1 -timeout 15m $(PAGE) .
+	$(REPORT) $(GO) test -C cmd/internal/tests/webui -json -vet=off -count 1 -timeout 15m $(PAGE) .
 
 screenshots: build ## take the README's screenshots of the web UI
 	scripts/chromium.sh

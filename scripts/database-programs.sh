@@ -60,12 +60,16 @@ unpack_debian() {
     awk '$1 == "Debian" && $2 == "main" { print $3; exit }')
   [ -n "$archive" ] || fail "apt has no Debian archive to download $name from; if this is Debian, run apt-get update"
 
-  # An apt of its own, for which nothing is installed.
-  mkdir -p "$work"/{lists,archives}/partial
-  : >"$work/status"
-  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $archive $suite main" >"$work/sources.list"
-  apt=(apt-get -qq -o "Dir::State::Lists=$work/lists" -o "Dir::State::status=$work/status" -o "Dir::Cache=$work"
-    -o "Dir::Etc::sourcelist=$work/sources.list" -o Dir::Etc::sourceparts=/dev/null -o Dir::Etc::preferencesparts=/dev/null
+  # An apt of its own, for which nothing is installed. The servers of one suite share its package lists.
+  local state=$cache/apt-$suite
+  exec 8>"$state.lock"
+  flock 8
+  mkdir -p "$state"/{lists,archives}/partial
+  : >>"$state/status"
+  echo "deb [target=Packages signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $archive $suite main" >"$state/sources.list"
+  apt=(apt-get -qq -o "Dir::State::Lists=$state/lists" -o "Dir::State::status=$state/status"
+    -o "Dir::Cache=$state" -o Dir::Cache::pkgcache=pkgcache.bin
+    -o "Dir::Etc::sourcelist=$state/sources.list" -o Dir::Etc::sourceparts=/dev/null -o Dir::Etc::preferencesparts=/dev/null
     -o Acquire::Languages=none -o Acquire::Retries=3 -o APT::Install-Recommends=false -o APT::Sandbox::User=root)
   quietly "${apt[@]}" update || fail "cannot download the package lists of Debian $suite"
   wanted=$("${apt[@]}" --simulate install "$@" | awk -v asked=" $* " '
@@ -97,7 +101,7 @@ use_own_libraries() {
 
 unpack_conda_forge() {
   command -v micromamba >/dev/null || fail "$name comes from conda-forge, but micromamba is not installed"
-  CONDA_PKGS_DIRS=$work quietly micromamba create -y -p "$root" --override-channels -c conda-forge "$@" ||
+  quietly micromamba create -y -p "$root" --override-channels -c conda-forge "$@" ||
     fail "cannot download $* from conda-forge"
 }
 

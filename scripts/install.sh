@@ -25,7 +25,9 @@ fi
 exec 9<"$0"
 flock 9 # Two steps of CI may install at once, and apt-get fails instead of waiting.
 echo "installing ${packages[*]}" >&2
-if ! log=$({ "${apt[@]}" update && "${apt[@]}" install -y --no-install-recommends "${packages[@]}"; } 2>&1 </dev/null 9<&-); then
+install=("${apt[@]}" install -y --no-install-recommends "${packages[@]}")
+# The package lists are usually current, and updating them takes longer than a small installation.
+if ! log=$({ "${install[@]}" || { "${apt[@]}" update && "${install[@]}"; }; } 2>&1 </dev/null 9<&-); then
   printf '%s\n' "$log" >&2
   fail 'apt-get failed'
 fi

@@ -23,6 +23,7 @@ formatted() {
 # pinned DIRECTORY TOOL ARGUMENT... runs a tool of scripts/lint in a directory.
 pinned() {
   local path
+  local -x GOGC=400 GOMEMLIMIT=3GiB # staticcheck would spend much of its time collecting garbage.
   path=$(go tool -C scripts/lint -n "$2") && (cd "$1" && "$path" "${@:3}")
 }
 
@@ -64,16 +65,23 @@ in_library() {
 # No linter here reads golangci-lint's directives, so they would only look like reviewed exceptions.
 no_directives() { ! git grep -n '// *nolint' -- '*.go'; }
 
+hosted_steps() {
+  diff <(awk '/^(background_)?step / { print $2 }' .ci/run | sort) <(sed -n 's/^ *steps: //p' .github/workflows/ci.yml | xargs -n 1 | sort)
+}
+
 check gofmt formatted
 check 'no nolint directives' no_directives
-check 'go vet, build tags' go vet -tags failpoints,orm,kubernetes ./...
+# This tag changes a package that most others import, so only the packages with tagged files are checked twice.
+mapfile -t tagged < <(git grep -l '^//go:build failpoints' -- '*.go' | sed 's|^|./|; s|/[^/]*$||')
+check 'go vet with failpoints' go vet -tags failpoints "${tagged[@]}"
 for module in . cmd/internal/tests/webui cmd/internal/tests/orm/goapp; do
-  check "go vet in $module" go vet -C "$module" ./...
+  check "go vet in $module" go vet -C "$module" -tags orm,kubernetes ./...
   check "staticcheck in $module" pinned "$module" staticcheck ./...
   check "go mod tidy in $module" tidy "$module"
 done
 check 'shell scripts' with shellcheck .ci/run scripts/*.sh scripts/kubernetes/*.sh participants/participanttest/databases/guard.sh transport/examples/*.sh
 check 'GitHub workflows' pinned . actionlint .github/workflows/*.yml
+check 'the hosted workflow runs every step' hosted_steps
 check 'Python programs' python_programs
 check 'Python library' in_library python 'ruff check --quiet; ruff format --check --quiet; mypy --no-error-summary'
 check 'Node library' in_library node 'npm ci --silent --no-audit --no-fund; npm run --silent lint; npm run --silent typecheck'

@@ -45,11 +45,10 @@ environment() {
     command -v micromamba >/dev/null ||
       fail "the $name environment comes from conda-forge, but micromamba is not on the PATH. Install micromamba as its documentation describes, and try again."
     echo "installing $*" >&2
-    rm -rf "$at" "$at.downloads"
+    rm -rf "$at"
     # Without --no-pyc, compiling every module takes longer than the download.
-    log=$(CONDA_PKGS_DIRS=$at.downloads micromamba create -y --no-pyc -p "$at" --override-channels -c conda-forge "$@" 2>&1 </dev/null) ||
+    log=$(micromamba create -y --no-pyc -p "$at" --override-channels -c conda-forge "$@" 2>&1 </dev/null) ||
       { printf '%s\n' "$log" >&2; fail "cannot install $* from conda-forge"; }
-    rm -rf "$at.downloads"
     if [ -n "$requirements" ]; then
       log=$("$at/bin/python" -m pip install --no-compile -r "$requirements" 2>&1 </dev/null) ||
         { printf '%s\n' "$log" >&2; fail "cannot install the packages in $requirements from PyPI"; }

@@ -48,13 +48,14 @@ large=(
   TestFilteredListsMatchAPlainScan TestMemoryOfATransaction TestTheRegistryIsBounded TestARareMatchIsFoundWithoutAScan
   TestLateFounderRejectsWipedPeer TestNodesFindEachOtherAtNewAddresses TestAClusterGrowsAgainWithRetainedVolumes TestWipedNodeNeverVotes
 )
-# These check the test tools rather than the coordinator, or are variants of a test that runs here.
-# "make test-race" runs them.
+# These check the test tools rather than the coordinator, are variants of a test that runs here, or are the
+# only ones to build an intermediate release. "make test-race" runs them.
 tools=(
   TestInterruptedRunCleansUp TestKilledRunLeavesNothingBehind TestBankStopsAfterEnoughFailovers TestCutLinksCauseUnknownOutcomes
   TestChaosLeavesNothing TestSerializableIsolationAloneHasCycles
   TestAuditDetectsALeftoverPreparedTransaction TestBank TestBankWithFailovers
   TestTutorialScriptCleansUpAfterAnInterruptedStart
+  TestBatchRegistrationWaitsForTheUpgrade TestOlderLeaderRejectsResend
 )
 
 # pattern NAME... prints a regular expression that matches exactly these tests.
@@ -63,7 +64,8 @@ pattern() { local IFS='|'; echo "^($*)$"; }
 report() { "$go" run ./scripts/testreport "$@" -json -vet=off -timeout 30m; }
 # Results are not cached, because go test cannot see the sources of a binary that a test builds.
 run() { report "$go" test "$@" -count=1; }
-race() { CGO_ENABLED=1 run "$@" -race -exec "'$PWD/scripts/race-exec.sh'"; }
+# Failpoints do nothing here. With these tags, the tests share their objects with the servers of TestFailoverHasNoDataRace.
+race() { CGO_ENABLED=1 run "$@" -race -tags failpoints,pebblegozstd -exec "'$PWD/scripts/race-exec.sh'"; }
 
 # The suites of the harness test other processes, which the race detector would not see. One e2e test
 # builds its servers with it.

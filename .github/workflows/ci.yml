@@ -14,8 +14,22 @@ concurrency:
 
 jobs:
   ci:
+    name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 50
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        # make lint checks that these are the steps of .ci/run.
+        include:
+          - name: tests
+            steps: test test-long
+          - name: libraries
+            steps: build orm-test
+          - name: faults
+            steps: sim shop mutants failovers messages-test page-test chaos
+          - name: static
+            steps: monitoring compatible mutants-stand chart lint
     # The scripts take most programs from Debian. The disk fault tests mount file systems on loop
     # devices, which requires a privileged container. --init reaps the processes that tests kill.
     container:
@@ -38,4 +52,22 @@ jobs:
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
-      - run: .ci/run
+      # A cache cannot be changed, so each commit saves a new one. Go removes the objects that are no longer used.
+      - name: Cache Go's modules and objects
+        uses: actions/cache@v4
+        with:
+          path: |
+            /go/pkg/mod
+            ~/.cache/go-build
+            ~/.cache/staticcheck
+          key: go-${{ matrix.name }}-${{ github.sha }}
+          restore-keys: go-${{ matrix.name }}-
+      - name: Cache the servers and the libraries' dependencies
+        uses: actions/cache@v4
+        with:
+          path: |
+            /var/cache/decree-databases
+            ~/.cache/decree-*
+            ~/.npm
+          key: programs-${{ matrix.name }}-${{ hashFiles('scripts/**/*programs.sh', 'transport/sdk/**/pom.xml', 'transport/sdk/**/package-lock.json', 'transport/sdk/python/tests/requirements-*.txt') }}
+      - run: .ci/run ${{ matrix.steps }}
