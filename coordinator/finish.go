@@ -33,6 +33,15 @@ const (
 // the decisions to every reachable participant and ends the orphans there. It returns ErrNotLeader on a
 // follower, ctx's error if ctx ends first, or an error that says what could not be delivered.
 func (c *Coordinator) Finish(ctx context.Context) error {
+	return c.finishWith(ctx, txn.Reason{Code: txn.ReasonClient, Detail: "the cluster is being shut down permanently"})
+}
+
+// FinishForRestart is like Finish, but its aborts count as timeouts, so their keys can run again after a restart.
+func (c *Coordinator) FinishForRestart(ctx context.Context) error {
+	return c.finishWith(ctx, txn.Reason{Code: txn.ReasonTimeout, Detail: "the cluster stopped before every vote had arrived"})
+}
+
+func (c *Coordinator) finishWith(ctx context.Context, why txn.Reason) error {
 	c.Retire()
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -40,21 +49,21 @@ func (c *Coordinator) Finish(ctx context.Context) error {
 	}
 	defer done()
 	t.expediteAll()
-	err = t.finish(ctx)
+	err = t.finish(ctx, why)
 	scanCtx, cancel := context.WithTimeout(ctx, finishScanTimeout)
 	defer cancel()
 	t.orphans.scanNow(scanCtx)
 	return err
 }
 
-func (t *term) finish(ctx context.Context) error {
+func (t *term) finish(ctx context.Context, why txn.Reason) error {
 	for began := time.Now(); ; {
 		left := t.unfinished()
 		switch {
 		case left.all == 0:
 			return nil
 		case left.undecided > 0 && time.Since(began) >= finishVoteTimeout:
-			t.abortUndecided(txn.Reason{Code: txn.ReasonClient, Detail: "the cluster is being shut down permanently"})
+			t.abortUndecided(why)
 		case left.undecided == 0 && left.unreached != nil && left.reached == 0:
 			return fmt.Errorf("%w: %s", errParticipantsUnreachable, strings.Join(left.unreached, ", "))
 		case left.undecided == 0 && left.messagesHeld && left.reached == 0:

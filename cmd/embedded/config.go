@@ -50,6 +50,9 @@ func (c Config) registrations() (all []*decreev1.Participant, err error) {
 	if strings.TrimSpace(c.Participants) != "" {
 		all, err = registrations.Parse("the text in Config.Participants", []byte(c.Participants))
 	}
+	if err != nil && !strings.Contains(c.Participants, ":") {
+		err = fmt.Errorf("%w; if that is a path, pass the file's contents instead", err)
+	}
 	problems := []error{err}
 	for _, p := range all {
 		if _, both := c.Services[p.GetName()]; both {

@@ -14,6 +14,7 @@
 package embedded
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,6 +30,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/daemon"
 	"github.com/decree-tx/decree/cmd/internal/drivers"
 	"github.com/decree-tx/decree/cmd/internal/version"
+	"github.com/decree-tx/decree/coordinator"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -154,19 +156,31 @@ func (c *Cluster) CrashLeader() error {
 }
 
 // Close stops the nodes, the services and the client, and removes temporary data. Undecided transactions
-// get one second and are then aborted. Close delivers decisions for up to five seconds, and returns
+// get one second and then time out. Close delivers decisions for up to five seconds, and returns
 // [ErrUnfinished] if some remain. It also returns the error of any node or service that has failed.
 //
 // Close cancels the contexts of the services' methods and waits for them, so they must not call it.
 // Further calls return the result of the first.
 func (c *Cluster) Close() error {
 	c.closeOnce.Do(func() {
-		if err := c.nodes.Finish(); err != nil {
-			c.closeErr = fmt.Errorf("%w: %w", ErrUnfinished, err)
+		if err := c.nodes.Finish((*coordinator.Coordinator).FinishForRestart); err != nil {
+			c.closeErr = fmt.Errorf("%w: %w", ErrUnfinished, cmp.Or(c.failingDeliveries(), err))
 		}
 		c.closeErr = errors.Join(c.closeErr, c.release())
 	})
 	return c.closeErr
+}
+
+// failingDeliveries describes the first few deliveries that fail, or returns nil if the leader lists none.
+func (c *Cluster) failingDeliveries() (err error) {
+	const examples, timeout = 3, 5 * time.Second
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	page, _ := c.Deliveries(ctx, &decreev1.ListDeliveriesRequest{PageSize: examples}) // Close has a less detailed error.
+	for _, d := range page.GetDeliveries() {
+		err = errors.Join(err, fmt.Errorf("%s at %s: %s", d.GetTxid(), d.GetParticipant(), cmp.Or(d.GetLastError(), "no response")))
+	}
+	return err
 }
 
 func (c *Cluster) release() (err error) {

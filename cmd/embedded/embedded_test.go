@@ -156,6 +156,7 @@ func leaveOwed(t *testing.T) (dir, txid string) {
 	if err := c.Close(); !errors.Is(err, embedded.ErrUnfinished) {
 		t.Fatalf("Close returned %v, want ErrUnfinished", err)
 	}
+	wantError(t, c.Close(), "stock")
 	return dir, txid
 }
 
@@ -198,16 +199,40 @@ func TestServiceMovesToItsOwnServer(t *testing.T) {
 	check(t, c.Close())
 }
 
-func TestCloseAbortsAnUndecidedTransaction(t *testing.T) {
+func TestKeyThatCloseAbortedCommitsAfterARestart(t *testing.T) {
 	t.Parallel()
-	stock := &service{}
-	c := start(t, embedded.Config{Services: embedded.Services{"stock": stock}})
-	tx, err := c.Begin(t.Context(), poll.Timeout)
-	check(t, err)
-	_, _, err = tx.Prepare(t.Context(), tea)
-	check(t, err)
+	dir, preparing := t.TempDir(), make(chan struct{})
+	signal := sync.OnceFunc(func() { close(preparing) })
+	hung := &service{onPrepare: func(ctx context.Context) error {
+		signal()
+		<-ctx.Done()
+		return ctx.Err()
+	}}
+	c := start(t, embedded.Config{Dir: dir, Services: embedded.Services{"stock": hung}})
+	submitted := make(chan error)
+	go func() {
+		r, err := c.Submit(t.Context(), client.Transaction{Key: "order-1", Branches: []client.Branch{tea}, Timeout: poll.Timeout})
+		if err == nil {
+			err = r.Err()
+		}
+		submitted <- err
+	}()
+	<-preparing
 	check(t, c.Close())
-	stock.await(t, tx.ID, client.Aborted)
+	if <-submitted == nil {
+		t.Error("the transaction committed without a vote")
+	}
+	aborted := false
+	for _, outcome := range hung.ended.Range {
+		aborted = outcome == client.Aborted
+	}
+	if !aborted {
+		t.Error("Close did not deliver the abort")
+	}
+
+	stock := &service{}
+	c = start(t, embedded.Config{Dir: dir, Services: embedded.Services{"stock": stock}})
+	stock.await(t, commit(t, c, "order-1", tea), client.Committed)
 }
 
 func TestDatabaseCommitsTogetherWithAService(t *testing.T) {
@@ -283,7 +308,7 @@ func TestInvalidConfigListsEveryProblem(t *testing.T) {
 	if _, err := os.Stat(cfg.Dir); err == nil {
 		t.Error("Start created the directory")
 	}
-	wantError(t, embedded.Config{Participants: "participants.yaml"}.Validate(), "the text in Config.Participants: expected a map")
+	wantError(t, embedded.Config{Participants: "participants.yaml"}.Validate(), "the text in Config.Participants: expected a map", "the file's contents")
 	wantError(t, embedded.Config{Participants: "orders: {driver: postgress}"}.Validate(), "orders", "postgress")
 }
 

@@ -74,7 +74,7 @@ func StartLocal(ctx context.Context, cfg LocalConfig, o Options) (*Local, error)
 			}
 		}
 		releasePorts()
-		causes := slices.DeleteFunc(failures, func(err error) bool { return errors.Is(err, context.Canceled) })
+		causes := slices.DeleteFunc(failures, func(err error) bool { return errors.Is(err, opening.Err()) })
 		return nil, errors.Join(append(causes, ctx.Err())...)
 	}
 	for _, n := range l.nodes {
@@ -202,7 +202,7 @@ func (l *Local) CrashLeader(ctx context.Context) error {
 
 // Finish ends the transactions in progress, because no node could finish them after Close. Its error
 // says what was not delivered. The cluster accepts no transactions afterwards.
-func (l *Local) Finish() error {
+func (l *Local) Finish(finish FinishFunc) error {
 	l.mu.Lock()
 	l.closed = true
 	var daemons []*Daemon
@@ -212,7 +212,7 @@ func (l *Local) Finish() error {
 	l.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), finishTimeout)
 	defer cancel()
-	return Finish(ctx, daemons)
+	return Finish(ctx, daemons, finish)
 }
 
 // Close stops the nodes and waits for them. It returns the errors of those that have failed.

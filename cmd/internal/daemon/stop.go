@@ -83,16 +83,19 @@ func (d *Daemon) handOver(ctx context.Context) (leads bool, err error) {
 // leaderPause is the polling interval while waiting for an election.
 const leaderPause = 10 * time.Millisecond
 
+// FinishFunc is the coordinator's method Finish or FinishForRestart.
+type FinishFunc func(*coordinator.Coordinator, context.Context) error
+
 // Finish ends the transactions in progress before a whole cluster shuts down. It calls
-// coordinator.Coordinator.Finish on whichever node is the leader, and gives up when ctx ends. The
+// finish on whichever node is the leader, and gives up when ctx ends. The
 // caller must stop every node afterwards.
-func Finish(ctx context.Context, cluster []*Daemon) error {
+func Finish(ctx context.Context, cluster []*Daemon, finish FinishFunc) error {
 	for _, d := range cluster {
 		d.node.Coordinator.Retire()
 	}
 	for ctx.Err() == nil {
 		for _, d := range cluster {
-			if err := d.node.Coordinator.Finish(ctx); !errors.Is(err, coordinator.ErrNotLeader) {
+			if err := finish(d.node.Coordinator, ctx); !errors.Is(err, coordinator.ErrNotLeader) {
 				return err
 			}
 		}

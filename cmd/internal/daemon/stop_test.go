@@ -18,6 +18,7 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/decree-tx/decree/cmd/internal/config"
+	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -164,7 +165,7 @@ func TestClusterShutdownFinishesTransactions(t *testing.T) {
 	for _, m := range members {
 		all = append(all, m.daemon)
 	}
-	if err := Finish(ctx, all); err != nil {
+	if err := Finish(ctx, all, (*coordinator.Coordinator).Finish); err != nil {
 		t.Error(err)
 	}
 	for _, d := range all {

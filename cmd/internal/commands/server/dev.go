@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/daemon"
 	"github.com/decree-tx/decree/cmd/internal/drivers"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
+	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
@@ -102,7 +103,7 @@ func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
 	if !env.Out.IsJSON() {
 		env.Out.Linef("stopping")
 	}
-	if err := cluster.Finish(); err != nil {
+	if err := cluster.Finish((*coordinator.Coordinator).Finish); err != nil {
 		fmt.Fprintf(env.Stderr, "decree: some transactions could not be finished: %s\n", cli.Escape(err.Error()))
 	}
 	return nil
