@@ -89,7 +89,7 @@ func (l *Local) open(ctx context.Context, cfg config.Server) (*localNode, error)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	o := l.options
-	o.onWaiting = cancel // Nobody could admit the node, because the others do not serve yet.
+	o.onWaiting = cancel // The node cannot be admitted, because the others do not serve yet.
 	o.Exit = func(err error) {
 		l.options.Exit(err)
 		n.stop(fmt.Errorf("%w: %w", errCrashed, err))

@@ -192,7 +192,7 @@ func TestGuidesHaveValidLinksAndFileNames(t *testing.T) {
 		}
 		page = withoutGenerated(page)
 		for _, named := range append(namedFile.FindAllString(page, -1), namedTest.FindAllString(page, -1)...) {
-			if !names[path.Base(named)] && named != "TestCase" { // That one is Django's.
+			if !names[path.Base(named)] && !strings.Contains(page, "func "+named+"(") && named != "TestCase" { // That one is Django's.
 				t.Errorf("%s: there is no %s", name, named)
 			}
 		}
