@@ -216,7 +216,7 @@ func nodeRows(best *decreev1.StatusResponse, views []nodeView) [][]string {
 			}
 			row = append(row, answeredCells(v)...)
 		} else {
-			row = append(row, "", "", "", "", "", emptyMemberText(best.GetHealth(), n.GetId()))
+			row = append(row, "", "", "", "", "", silentMemberText(best.GetHealth(), n.GetId()))
 		}
 		rows = append(rows, padded(row))
 	}
@@ -231,12 +231,16 @@ func nodeRows(best *decreev1.StatusResponse, views []nodeView) [][]string {
 	return rows
 }
 
-// emptyMemberText describes a member that waits for admission, and returns "" for any other. Such a member closes
-// its clients' connections, so its endpoint's error does not give the cause.
-func emptyMemberText(h *decreev1.Health, id string) string {
+// silentMemberText returns what the leader knows to be wrong with a member that gave no status. A member that waits
+// for admission closes its clients' connections, so its endpoint's error does not give the cause.
+func silentMemberText(h *decreev1.Health, id string) string {
 	for _, m := range h.GetMembers() {
-		if m.GetId() == id && m.GetReplicating().GetCause() == decreev1.HealthCause_HEALTH_CAUSE_EMPTY {
+		switch cause := m.GetReplicating().GetCause(); {
+		case m.GetId() != id:
+		case cause == decreev1.HealthCause_HEALTH_CAUSE_EMPTY:
 			return "empty, and waiting to be admitted; see decree status"
+		case cause == decreev1.HealthCause_HEALTH_CAUSE_UNREACHABLE:
+			return "unreachable; see decree status"
 		}
 	}
 	return ""

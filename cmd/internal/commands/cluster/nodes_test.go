@@ -8,7 +8,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-func TestNodeRowsNameEmptyMember(t *testing.T) {
+func TestNodeRowsNameEmptyAndUnreachableMembers(t *testing.T) {
 	f := someFrame()
 	f.best.Nodes = append(f.best.Nodes, &decreev1.Node{Id: "n3"}, &decreev1.Node{Id: "n4"})
 	empty := &decreev1.HealthCheck{Cause: decreev1.HealthCause_HEALTH_CAUSE_EMPTY}
@@ -21,6 +21,9 @@ func TestNodeRowsNameEmptyMember(t *testing.T) {
 	for _, row := range nodeRows(f.best, f.views) {
 		if strings.Contains(row[len(row)-1], "waiting to be admitted") {
 			waiting = append(waiting, row[0])
+		}
+		if strings.Contains(row[len(row)-1], "unreachable") != (row[0] == "n4") {
+			t.Errorf("only n4 is unreachable, but a row is %q", row)
 		}
 	}
 	if !slices.Equal(waiting, []string{"n3"}) {
