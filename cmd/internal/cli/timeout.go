@@ -17,7 +17,8 @@ func (e timeoutError) Error() string {
 func (timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
 // ExplicitTimeout returns the request timeout if the command line sets it, and 0 otherwise. It is the
-// limit for work that can take longer than the default on a healthy cluster.
+// limit for work that can take longer than the default on a healthy cluster, and for commands that
+// scripts expect to wait through an outage.
 func (d *ConnectionFlags) ExplicitTimeout() time.Duration {
 	if !d.timeoutGiven {
 		return 0

@@ -112,6 +112,28 @@ func TestExitCodeFollowsTheEvidence(t *testing.T) {
 	}
 }
 
+// Scripts for 0.5.0 can rely on tx decide to wait through an outage of any length.
+func TestDefaultTimeoutDoesNotLimitDecide(t *testing.T) {
+	for _, line := range []string{
+		"tx decide --as aborted --reason test --yes first second",
+		"tx decide --as evident --reason test --yes first second",
+		"tx decide --as aborted --reason test --yes --all",
+	} {
+		endpoint := serveStreams(t, func(method string, stream grpc.ServerStream) error {
+			if !strings.Contains(method, "Unresolved/") {
+				return errUnimplemented
+			}
+			if _, limited := stream.Context().Deadline(); limited {
+				t.Errorf("decree %s: %s has a deadline", line, method)
+			}
+			return refuse(codes.PermissionDenied, "PERMISSION_DENIED", "not for this role")
+		})
+		if err := runContext(t.Context(), "", argsAt(endpoint, line)...).expect("not for this role", 1); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
 func TestActionOnARemovedParticipantOnlyWarns(t *testing.T) {
 	node := newSingleNode(t)
 	node.startAndLead(t)

@@ -128,8 +128,8 @@ keeps its decision.
 With --as evident, each transaction is decided according to its participants' evidence, and
 is skipped if there is no conclusive evidence.
 
-The request timeout applies to each decision. It limits the questions to the participants only if
-you set it. If a request fails, the command prints the decisions that it has made and stops.`
+The command waits through an outage of any length, unless you set --request-timeout, which then limits
+each request. If a request fails, the command prints the decisions that it has made and stops.`
 
 func decideCommand(env *cli.Env) *cobra.Command {
 	var as, reason string
@@ -237,7 +237,7 @@ func decideOne(ctx context.Context, env *cli.Env, c *client.Client, as, reason, 
 	if err != nil || outcome == client.Undecided {
 		return []decision{{TxID: txid}}, err
 	}
-	made, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) ([]*decreev1.Transaction, error) {
+	made, err := cli.Request(ctx, env.Conn.ExplicitTimeout(), func(ctx context.Context) ([]*decreev1.Transaction, error) {
 		return c.Decide(ctx, outcome, reason, txid)
 	})
 	for _, t := range made {
