@@ -64,8 +64,10 @@ pattern() { local IFS='|'; echo "^($*)$"; }
 report() { "$go" run ./scripts/testreport "$@" -json -vet=off -timeout 30m; }
 # Results are not cached, because go test cannot see the sources of a binary that a test builds.
 run() { report "$go" test "$@" -count=1; }
-# Failpoints do nothing here. With these tags, the tests share their objects with the servers of TestFailoverHasNoDataRace.
-race() { CGO_ENABLED=1 run "$@" -race -tags failpoints,pebblegozstd -exec "'$PWD/scripts/race-exec.sh'"; }
+# These packages take longer to compile than to run, and inlining causes much of that. Failpoints do nothing
+# here. TestFailoverHasNoDataRace builds its servers with the same flags, and so shares the objects.
+race_flags=(-race '-tags=failpoints,pebblegozstd' '-gcflags=all=-dwarf=false -l' -gcflags=std=-dwarf=false)
+race() { CGO_ENABLED=1 run "$@" "${race_flags[@]}" -exec "'$PWD/scripts/race-exec.sh'"; }
 
 # The suites of the harness test other processes, which the race detector would not see. One e2e test
 # builds its servers with it.

@@ -15,8 +15,9 @@ import (
 // step with DECREE_TEST_FULL=1. The nodes and participants are always built with the race detector.
 func TestFailoverHasNoDataRace(t *testing.T) {
 	long(t)
-	t.Setenv("CGO_ENABLED", "1")                                                               // The race detector requires cgo.
-	binary, err := testcluster.Build(t.TempDir(), "-race", "-tags", "failpoints,pebblegozstd") // See scripts/goflags.sh.
+	t.Setenv("CGO_ENABLED", "1") // The race detector requires cgo.
+	// These are the race_flags of scripts/test.sh. Any other flags would compile every dependency again.
+	binary, err := testcluster.Build(t.TempDir(), "-race", "-tags=failpoints,pebblegozstd", "-gcflags=all=-dwarf=false -l", "-gcflags=std=-dwarf=false")
 	if err != nil {
 		t.Fatal(err)
 	}
