@@ -50,12 +50,12 @@ python_programs() {
   with pyflakes3 "${files[@]}"
 }
 
-# in_library LANGUAGE COMMAND runs a shell command in the directory of that language's library, with
+# in_library LANGUAGE COMMAND runs a shell command in a copy of that language's library, with
 # the programs of scripts/orm-programs.sh. Missing programs are handled as in "with".
 in_library() {
   local bin
   if bin=$(scripts/orm-programs.sh "$1"); then
-    (cd "transport/sdk/$1" && PATH=$bin:$PATH bash -ec "$2")
+    (cd "$copy/transport/sdk/$1" && PATH=$bin:$root/scripts:$PATH bash -ec "$2")
   else
     skipped+=("the linters of the $1 library")
     [ -z "${CI-}" ]
@@ -83,8 +83,12 @@ check 'shell scripts' with shellcheck .ci/run scripts/*.sh scripts/kubernetes/*.
 check 'GitHub workflows' pinned . actionlint .github/workflows/*.yml
 check 'the hosted workflow runs every step' hosted_steps
 check 'Python programs' python_programs
+# These linters create and replace directories, which would disturb the tests that walk the checkout meanwhile.
+root=$PWD copy=$(mktemp -d) || exit 1
+trap 'rm -rf "$copy"' EXIT
+git ls-files -z --cached --others --exclude-standard transport/sdk | xargs -0 cp --parents -t "$copy"
 check 'Python library' in_library python 'ruff check --quiet; ruff format --check --quiet; mypy --no-error-summary'
-check 'Node library' in_library node 'npm ci --silent --no-audit --no-fund; npm run --silent lint; npm run --silent typecheck'
+check 'Node library' in_library node 'npm_config_audit=false npm-ci.sh >/dev/null; npm run --silent lint; npm run --silent typecheck'
 check 'Node tutorial' in_library node 'npm run --silent build; cd tutorial; npm install --silent --no-audit --no-fund; npm run --silent typecheck'
 check 'Java library' in_library java 'JDK_JAVA_OPTIONS=-XX:TieredStopAtLevel=1 mvn --batch-mode --quiet --non-recursive checkstyle:check'
 

@@ -152,7 +152,7 @@ func etcdForTest(t TB, path string) string {
 		}
 	}
 	address, peer := freeAddress(t).String(), "http://"+freeAddress(t).String()
-	dir, err := makeDir("", account{})
+	dir, err := makeDir("", os.TempDir(), account{})
 	must(err)
 	g, err := startGuard(dir)
 	must(err)

@@ -40,7 +40,7 @@ func (e Engine) String() string {
 // Options configures a server. The zero value suits most tests.
 type Options struct {
 	// Dir is the server's directory, which Close removes. It must be empty or not exist. The
-	// default is a new directory under os.TempDir. The path may have at most MaxDir bytes, and must
+	// default is a new temporary directory. The path may have at most MaxDir bytes, and must
 	// be accessible to the user that the server runs as.
 	Dir string
 	// Settings override this package's defaults in the server's configuration file, such as
@@ -126,7 +126,7 @@ func start(ctx context.Context, e Engine, o Options) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{engine: engine, kind: e, account: account, port: o.Port, settings: map[string]string{}}
-	if s.dir, err = makeDir(o.Dir, account); err != nil {
+	if s.dir, err = makeDir(o.Dir, tempDir(e), account); err != nil {
 		return nil, err
 	}
 	if s.guard, err = startGuard(s.dir); err != nil {
@@ -142,10 +142,18 @@ func start(ctx context.Context, e Engine, o Options) (*Server, error) {
 	return s, nil
 }
 
-// makeDir creates the server's directory, owned by the server's account.
-func makeDir(dir string, a account) (string, error) {
+// tempDir returns the parent of a server's default directory. PostgreSQL writes hundreds of files for each new
+// database, so CI keeps them in memory. MariaDB stays on disk, because it handles its redo log differently in /dev/shm.
+func tempDir(e Engine) string {
+	if dir := os.Getenv("DECREE_TEST_POSTGRES_DIR"); dir != "" && e == Postgres && os.Getenv("TMPDIR") == "" {
+		return dir
+	}
+	return os.TempDir()
+}
+
+// makeDir creates dir, or a new directory in parent if dir is empty. The account owns it.
+func makeDir(dir, parent string, a account) (string, error) {
 	if dir == "" {
-		parent := os.TempDir()
 		if len(parent) > MaxDir-len("/decree-db-4294967295") {
 			parent = "/tmp"
 		}
