@@ -128,8 +128,8 @@ keeps its decision.
 With --as evident, each transaction is decided according to its participants' evidence, and
 is skipped if there is no conclusive evidence.
 
-The command waits through an outage of any length, unless you set --request-timeout, which then limits
-each request. If a request fails, the command prints the decisions that it has made and stops.`
+The command waits through an outage of any length. If you set --request-timeout, it limits each
+request. If a request fails, the command prints the decisions that it has made and stops.`
 
 func decideCommand(env *cli.Env) *cobra.Command {
 	var as, reason string
