@@ -50,6 +50,13 @@ python_programs() {
   with pyflakes3 "${files[@]}"
 }
 
+# copy_libraries copies their files into $copy, without those that git ignores or that were deleted.
+copy_libraries() {
+  git ls-files -z --cached --others --exclude-standard transport/sdk | while IFS= read -rd '' file; do
+    [ ! -e "$file" ] || printf '%s\0' "$file"
+  done | xargs -0 cp --parents -t "$copy"
+}
+
 # in_library LANGUAGE COMMAND runs a shell command in a copy of that language's library, with
 # the programs of scripts/orm-programs.sh. Missing programs are handled as in "with".
 in_library() {
@@ -86,7 +93,7 @@ check 'Python programs' python_programs
 # These linters create and replace directories, which would disturb the tests that walk the checkout meanwhile.
 root=$PWD copy=$(mktemp -d) || exit 1
 trap 'rm -rf "$copy"' EXIT
-git ls-files -z --cached --others --exclude-standard transport/sdk | xargs -0 cp --parents -t "$copy"
+check 'copy the libraries' copy_libraries
 check 'Python library' in_library python 'ruff check --quiet; ruff format --check --quiet; mypy --no-error-summary'
 check 'Node library' in_library node 'npm_config_audit=false npm-ci.sh >/dev/null; npm run --silent lint; npm run --silent typecheck'
 check 'Node tutorial' in_library node 'npm run --silent build; cd tutorial; npm install --silent --no-audit --no-fund; npm run --silent typecheck'
