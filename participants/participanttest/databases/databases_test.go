@@ -309,3 +309,22 @@ func TestNewestServerFirst(t *testing.T) {
 		t.Errorf("%v, want %s", got, want)
 	}
 }
+
+// Tests that look for leftover files set TMPDIR, so it must take precedence.
+func TestPostgresDirAppliesOnlyToPostgreSQLWithoutTMPDIR(t *testing.T) {
+	for _, c := range []struct {
+		engine                    Engine
+		postgresDir, tmpdir, want string
+	}{
+		{Postgres, "/memory", "", "/memory"},
+		{Postgres, "/memory", "/chosen", "/chosen"},
+		{Postgres, "", "", "/tmp"},
+		{MariaDB, "/memory", "", "/tmp"},
+	} {
+		t.Setenv("DECREE_TEST_POSTGRES_DIR", c.postgresDir)
+		t.Setenv("TMPDIR", c.tmpdir)
+		if got := tempDir(c.engine); got != c.want {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+}
