@@ -7,6 +7,7 @@ import (
 	"hash/crc32"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 
@@ -20,7 +21,9 @@ import (
 // decisions that clients have received. The guard relies on nothing but the node's own disk.
 type commitGuard struct {
 	save func([]byte) // stores the mark, without a sync
-	stop func(error)  // ends the process
+	stop func(error)  // ends the process, which can take a few seconds; called at most once
+
+	failure atomic.Pointer[error] // the first conflict
 
 	mu   sync.Mutex
 	mark commitMark // guarded by mu
@@ -112,6 +115,9 @@ func (g *commitGuard) terms() []termStart {
 // checkRPC checks an append or a snapshot before Raft sees it. A leader of an earlier term may lack committed
 // entries, but Raft rejects its messages.
 func (g *commitGuard) checkRPC(r *raft.Raft, log raft.LogStore, command any) error {
+	if err := g.tripped(); err != nil {
+		return err
+	}
 	last := g.current().Last
 	committed := max(last.Index, r.CommitIndex())
 	term := r.CurrentTerm() // read last, so that it is at least the term in which those entries were committed
@@ -162,12 +168,22 @@ func (g *commitGuard) checkTerms(leader string, terms []termStart) error {
 	return nil
 }
 
-// conflict stops the node. It returns only in tests.
+// tripped returns the conflict for which the node is stopping, or nil.
+func (g *commitGuard) tripped() error {
+	if err := g.failure.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// conflict stops the node, unless it is already stopping.
 func (g *commitGuard) conflict(leader string, theirs, mine position) error {
 	err := fmt.Errorf("%w: entry %d of term %d is committed on this node, but leader %s has a different log, with entry %d of term %d. "+
 		"This node has kept its log, and may have the only copy of some decisions. Stop all nodes, keep every data directory, "+
 		`and follow "If a node stops to protect a committed entry" in docs/operate/backup-and-recovery.md`,
 		ErrCommitConflict, mine.Index, mine.Term, leader, theirs.Index, theirs.Term)
-	g.stop(err)
+	if g.failure.CompareAndSwap(nil, &err) {
+		g.stop(err)
+	}
 	return err
 }

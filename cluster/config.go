@@ -81,6 +81,10 @@ type Config struct {
 	OnWaiting func()
 	// OnAdmitted, if set, is called on the leader when AutoAdmit has made a node a voter.
 	OnAdmitted func(context.Context, Peer)
+	// OnConflict, if set, is called on the leader when a current member is about to exit with [ErrCommitConflict].
+	// It may block until ctx ends. After an error the member tries again, for five seconds in all. Calls for one
+	// conflict can repeat and overlap, and can come before Open has returned or the leader's work has started.
+	OnConflict func(ctx context.Context, c Conflict) error
 
 	// Level is the newest log format that this node's state machine can read, or 0 if the format is not
 	// versioned. It is reported to the other nodes. LevelInUse, if set, returns the format that the cluster

@@ -139,3 +139,11 @@ func (n *Node) SendSoleVoterEntry(p Peer) error {
 	id, at := raft.ServerID(p.ID), raft.ServerAddress(p.RaftAddress)
 	return n.trans.NetworkTransport.AppendEntries(id, target(id, at), q, new(raft.AppendEntriesResponse))
 }
+
+// SendConflict reports a conflict under the given ID and lineage.
+func (n *Node) SendConflict(ctx context.Context, from, lineage string, to Peer) error {
+	h := n.hello(to.ID)
+	h.From, h.Cluster.Lineage = from, lineage
+	_, err := ask(ctx, n.cfg.Network, to.RaftAddress, infoRequest{Hello: h, Conflict: &position{7, 2}})
+	return err
+}

@@ -62,13 +62,19 @@ func (n *Node) hello(to string) *hello {
 
 // handshake connects to a member at one address. If it succeeds, the caller must close the connection.
 func (n *Node) handshake(ctx context.Context, p Peer, at string, next protocol) (*muxConn, infoResponse, error) {
+	conflict := n.guard.tripped()
+	if conflict != nil && next != protocolNone {
+		return nil, infoResponse{}, ErrCommitConflict
+	}
 	conn, err := n.mux.dial(ctx, at)
 	if err != nil {
 		return nil, infoResponse{}, err
 	}
 	q := n.infoRequest()
 	q.Hello, q.Next = n.hello(p.ID), next
-	if n.isLeader() {
+	if conflict != nil {
+		q.Conflict = new(n.recordConflict())
+	} else if n.isLeader() {
 		q.Hello.Terms = n.guard.terms()
 	}
 	if next == protocolRaft {
@@ -115,6 +121,9 @@ func (n *Node) checkResponse(ctx context.Context, conn *muxConn, p Peer, next pr
 		// lacks the entries that the earlier one acknowledged, so its vote must not count.
 		return fmt.Errorf("%w: node %s was replaced, and this node has yet to catch up with that change", ErrWrongNode, p.ID)
 	}
+	if next != protocolNone && n.guard.tripped() != nil {
+		return ErrCommitConflict // it tripped during the handshake
+	}
 	return a.refusal()
 }
 
@@ -129,6 +138,9 @@ func (n *Node) checkRequest(conn *muxConn, q infoRequest) error {
 			n.logRefusal(conn, err)
 		}
 		return err
+	}
+	if q.Conflict != nil {
+		return n.acceptConflict(q.Hello, *q.Conflict)
 	}
 	if n.startedRaft() != nil {
 		return n.guard.checkTerms(q.Hello.From, q.Hello.Terms)
@@ -196,6 +208,9 @@ func (n *Node) serveConn(conn *muxConn, kind byte) {
 		next = n.answerInfoRequest(conn)
 	} else {
 		next = n.acceptLegacy(conn, kind)
+	}
+	if n.guard.tripped() != nil {
+		next = protocolNone
 	}
 	conn.SetDeadline(time.Time{})
 	switch next {

@@ -117,7 +117,7 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 	n.watchSpace()
 	n.compaction = newCompaction(n.cfg, n.disk.newestSnapshot().Index)
 	n.disk.snapshots = countedSnapshots{n.disk.snapshots, n.compaction}
-	n.roster, n.guard = loadRoster(n.disk, n.log), loadCommitGuard(n.disk, n.exit)
+	n.roster, n.guard = loadRoster(n.disk, n.log), loadCommitGuard(n.disk, n.stopForConflict)
 	n.fsm = newFSMObserver(n.cfg.FSM, n.disk, n.roster, n.guard, n.setTrailingLogs)
 	if n.mux, err = listen(n.cfg); err != nil {
 		return err

@@ -33,6 +33,8 @@ type infoRequest struct {
 	// Hello makes the request a handshake between members, after which the connection carries Next.
 	Hello *hello   `json:"hello,omitempty"`
 	Next  protocol `json:"next,omitempty"`
+	// Conflict accompanies Hello once the sender's commit guard has tripped. See [Conflict].
+	Conflict *position `json:"conflict,omitempty"`
 }
 
 // admission names the disk that is admitted.

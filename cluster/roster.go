@@ -71,6 +71,8 @@ type rosterState struct {
 	// The leader's term and this node's advertised address at its admission. A founder has neither.
 	AdmissionTerm uint64 `json:"admission_term,omitempty"`
 	Address       string `json:"address,omitempty"`
+	// Conflict is the entry that this node last reported as a [Conflict].
+	Conflict position `json:"conflict,omitzero"`
 }
 
 // newRosterState returns what a node's identity alone says about its cluster.
@@ -130,7 +132,7 @@ func (r *roster) update(change func(*rosterState)) {
 	s := old
 	s.Disks, s.Upgraded = maps.Clone(old.Disks), maps.Clone(old.Upgraded)
 	change(&s)
-	if s.Cluster.ID == old.Cluster.ID && maps.Equal(s.Disks, old.Disks) && maps.Equal(s.Upgraded, old.Upgraded) {
+	if s.Cluster.ID == old.Cluster.ID && s.Conflict == old.Conflict && maps.Equal(s.Disks, old.Disks) && maps.Equal(s.Upgraded, old.Upgraded) {
 		return
 	}
 	if err := r.store(s); err != nil {

@@ -70,7 +70,7 @@ func (r *rpcFilter) run(ctx context.Context) {
 			if s, ok := m.Reader.(*receivedSnapshot); ok {
 				s.discard()
 			}
-			return // the node has stopped
+			return // the node is stopping
 		}
 		if s, ok := m.Command.(*raft.InstallSnapshotRequest); ok && !isReceived(m) {
 			r.receiveSnapshot(ctx, m, s)
