@@ -124,6 +124,7 @@ func (n *Node) SendHeartbeat(p Peer, term uint64) error {
 // RequestVote asks for a vote in the current term.
 func (n *Node) RequestVote(p Peer) error {
 	q := &raft.RequestVoteRequest{RPCHeader: n.trans.header, Term: n.raft.CurrentTerm()}
+	q.LastLogIndex, q.LastLogTerm = n.raft.LastIndex(), q.Term
 	return n.trans.RequestVote(raft.ServerID(p.ID), raft.ServerAddress(p.RaftAddress), q, new(raft.RequestVoteResponse))
 }
 
@@ -146,4 +147,11 @@ func (n *Node) SendConflict(ctx context.Context, from, lineage string, to Peer) 
 	h.From, h.Cluster.Lineage = from, lineage
 	_, err := ask(ctx, n.cfg.Network, to.RaftAddress, infoRequest{Hello: h, Conflict: &position{7, 2}})
 	return err
+}
+
+// SendApplied sends a hello with an applied entry under the given ID and lineage, and ignores a refusal.
+func (n *Node) SendApplied(ctx context.Context, from, lineage string, index, term uint64, to Peer) {
+	h := n.hello(to.ID)
+	h.From, h.Cluster.Lineage, h.Applied = from, lineage, position{index, term}
+	_, _ = ask(ctx, n.cfg.Network, to.RaftAddress, infoRequest{Hello: h})
 }

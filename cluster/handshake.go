@@ -26,6 +26,8 @@ type hello struct {
 	Process string `json:"process"`
 	// Terms summarizes the committed log, in a request from the leader. See [commitGuard.checkTerms].
 	Terms []termStart `json:"terms,omitempty"`
+	// Applied is the sender's last applied entry, for the [voteFloor]. It is zero from releases up to 0.5.0.
+	Applied position `json:"applied,omitzero"`
 }
 
 func (h *hello) disk() memberDisk { return h.Disks[h.From] }
@@ -46,13 +48,13 @@ var errNotRunning = errors.New("the node is still starting")
 
 // hello returns this node's hello for a peer.
 func (n *Node) hello(to string) *hello {
-	known := n.roster.get()
+	known, members := n.roster.get(), n.Status().Members
 	h := &hello{
 		From: n.cfg.ID, To: to, Cluster: known.Cluster, Process: n.processes.self,
-		Disks: known.recentAdmissions(),
+		Disks: known.recentAdmissions(), Applied: n.ownFloor(members),
 	}
 	h.Disks[n.cfg.ID] = known.Disks[n.cfg.ID]
-	for _, m := range n.Status().Members {
+	for _, m := range members {
 		if d, ok := known.Disks[m.ID]; ok {
 			h.Disks[m.ID] = d
 		}
@@ -178,6 +180,9 @@ func (n *Node) verify(ctx context.Context, conn *muxConn, want string, peer *hel
 			s.learn(n.cfg.ID, peer.Disks)
 		}
 	})
+	if proven {
+		n.floor.record(peer)
+	}
 	n.disconnectOutdated()
 	return nil
 }

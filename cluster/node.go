@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,6 +33,7 @@ type Node struct {
 	roster     *roster
 	processes  *processes
 	guard      *commitGuard
+	floor      voteFloor
 	compaction *compaction
 	fsm        *fsmObserver
 	trans      transport
@@ -88,7 +90,7 @@ func open(ctx context.Context, cfg Config, s testHooks) (*Node, error) {
 		return nil, fmt.Errorf("cluster configuration: %w", err)
 	}
 	n := &Node{
-		cfg: cfg, log: cfg.Logger,
+		cfg: cfg, log: cfg.Logger, floor: voteFloor{peers: map[string]peerApplied{}},
 		membershipLock: make(chan struct{}, 1), closeDone: make(chan struct{}),
 	}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
@@ -129,7 +131,7 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 		return err
 	}
 	n.trans = newTransport(n.cfg.ID, streamLayer{n.mux, n.dialRaft, n.cfg.RPCTimeout}, n.log.Named("transport"), newFollowers(n.replicatesTo))
-	n.trans.beforeSnapshot = n.prepareForSnapshot
+	n.trans.beforeSnapshot, n.trans.checkCandidacy = n.prepareForSnapshot, n.checkVoteFloor
 	if err := n.startRaft(s); err != nil {
 		return errors.Join(err, n.trans.Close())
 	}
@@ -182,7 +184,8 @@ func (n *Node) startRaft(s testHooks) error {
 	n.mu.Lock()
 	n.raft = r
 	n.mu.Unlock()
-	filter := newRPCFilter(r, logs, n.disk.snapshots, n.trans, n.guard, n.checkAdmission)
+	refuse := func(command any) error { return cmp.Or(n.checkAdmission(command), n.checkVoteFloor(command)) }
+	filter := newRPCFilter(r, logs, n.disk.snapshots, n.trans, n.guard, refuse)
 	n.mux.wg.Go(func() { filter.run(n.mux.ctx) })
 	return nil
 }

@@ -35,7 +35,7 @@ type rpcFilter struct {
 	snapshots raft.SnapshotStore
 	trans     transport
 	guard     *commitGuard
-	refuse    func(command any) error // see Node.checkAdmission
+	refuse    func(command any) error // see Node.checkAdmission and Node.checkVoteFloor
 	toRaft    chan<- raft.RPC
 	responses chan raft.RPCResponse // the response to the one RPC that Raft is handling
 

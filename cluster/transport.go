@@ -56,6 +56,8 @@ type transport struct {
 	header    raft.RPCHeader // identifies this node in the responses that rpcFilter sends
 	// beforeSnapshot prepares a follower for a snapshot, and returns a reader of the same bytes.
 	beforeSnapshot func(raft.ServerID, raft.ServerAddress, io.Reader) (io.Reader, error)
+	// checkCandidacy returns an error if this node must not count a vote that was granted for a request.
+	checkCandidacy func(request any) error
 }
 
 // Consumer implements [raft.Transport].
@@ -114,7 +116,7 @@ func (t transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, m *ra
 	if err := retryStaleConns(func() error { return t.NetworkTransport.RequestPreVote(id, target(id, to), m, resp) }); err != nil {
 		return err
 	}
-	return t.checkResponder(id, resp.RPCHeader, false)
+	return t.checkVote(id, resp.RPCHeader, resp.Granted, m)
 }
 
 // RequestVote asks a peer for its vote. The request is idempotent, so it can be retried.
@@ -122,7 +124,15 @@ func (t transport) RequestVote(id raft.ServerID, to raft.ServerAddress, m *raft.
 	if err := retryStaleConns(func() error { return t.NetworkTransport.RequestVote(id, target(id, to), m, resp) }); err != nil {
 		return err
 	}
-	return t.checkResponder(id, resp.RPCHeader, false)
+	return t.checkVote(id, resp.RPCHeader, resp.Granted, m)
+}
+
+// checkVote checks the response to a request for a vote or pre-vote. The voter may not know the [voteFloor].
+func (t transport) checkVote(asked raft.ServerID, h raft.RPCHeader, granted bool, request any) error {
+	if err := t.checkResponder(asked, h, false); err != nil || !granted {
+		return err
+	}
+	return t.checkCandidacy(request)
 }
 
 // TimeoutNow asks the target of a leadership transfer to start an election.
@@ -159,6 +169,7 @@ func newTransport(id string, s streamLayer, log hclog.Logger, f *followers) tran
 		header: raft.RPCHeader{ProtocolVersion: raftProtocol, ID: []byte(id), Addr: []byte(s.mux.advertise)},
 		toRaft: make(chan raft.RPC), followers: f, mux: s.mux, timeout: s.timeout,
 		beforeSnapshot: func(_ raft.ServerID, _ raft.ServerAddress, data io.Reader) (io.Reader, error) { return data, nil },
+		checkCandidacy: func(any) error { return nil },
 	}
 }
 
