@@ -132,7 +132,9 @@ func TestAClusterIsRecoveredFromANodeThatProtectedItsLog(t *testing.T) {
 		if err := errors.Join(err, s.Close()); err != nil {
 			t.Fatal(err)
 		}
+		c.Isolate("n3") // it would wait for the others to stop
 		c.Start("n3")
+		c.Network.Heal()
 		time.Sleep(manyElections) // the former leader is still running
 		addNode(t, c, "n4")
 		applyAt(t, c, js, "recovered", "n3", "n4")

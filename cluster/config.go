@@ -77,7 +77,7 @@ type Config struct {
 	// while it is the leader. A removed node then erases its data at its next start, and asks too.
 	AutoAdmit bool
 	// OnWaiting, if set, is called by Open's goroutine, possibly several times, once it is clear that the node must
-	// wait to be admitted.
+	// wait to be admitted or, after a restore, for its peers to stop.
 	OnWaiting func()
 	// OnAdmitted, if set, is called on the leader when AutoAdmit has made a node a voter.
 	OnAdmitted func(context.Context, Peer)

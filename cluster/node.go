@@ -77,7 +77,8 @@ type testHooks struct {
 // A node that is already a member starts without contacting its peers. On its first start, a node waits for
 // every configured peer to respond or, if it has no peers or they already form a cluster, for a leader to admit it.
 // ctx limits that wait. Meanwhile the node reports its identity, but does not vote or store entries, because
-// its empty disk may have replaced one that voted (R15).
+// its empty disk may have replaced one that voted (R15). The first start after a restore or recovery waits while
+// the peers run the same cluster; see [ErrClusterRunning].
 //
 // Callers can test for [ErrForeignDir], [ErrCorruptDir], [ErrDirInUse], [ErrLogStore], [ErrDataLost],
 // [ErrPeersDiffer], [ErrRemoved] and the context's error, which comes with [ErrEmptyDisk] or [ErrNotInvited] if the
@@ -129,6 +130,11 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 	n.mux.start(n.serveConn)
 	if err := n.joinCluster(ctx); err != nil {
 		return err
+	}
+	if n.isNewlyRestored() {
+		if err := n.awaitOtherLineages(ctx); err != nil {
+			return err
+		}
 	}
 	n.trans = newTransport(n.cfg.ID, streamLayer{n.mux, n.dialRaft, n.cfg.RPCTimeout}, n.log.Named("transport"), newFollowers(n.replicatesTo))
 	n.trans.beforeSnapshot, n.trans.checkCandidacy = n.prepareForSnapshot, n.checkVoteFloor

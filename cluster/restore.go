@@ -89,9 +89,13 @@ func writeSingleNode(store Store, node SingleNode) error {
 	}
 	me := newIdentity(node.ID)
 	me.Phase, me.Lineage = phaseMember, randomID()
-	raw, err := me.encode()
-	if err != nil {
+	d, known := &disk{store: store, me: me}, newRosterState(me)
+	// The first start compares the cluster's ID with its peers' before it loads the state.
+	if named, ok := node.State.(interface{ ClusterID() string }); ok {
+		known.Cluster.ID = named.ClusterID()
+	}
+	if err := (&roster{disk: d}).reset(known); err != nil {
 		return err
 	}
-	return store.PutIdentity(raw)
+	return d.setIdentity(me)
 }
