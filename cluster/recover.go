@@ -40,6 +40,7 @@ func OpenSurvivor(dir string, log hclog.Logger) (s *Survivor, done bool, err err
 	if err := f.Sync(); err != nil {
 		return nil, false, err
 	}
+	defer storage.ReturnToOwner(dir, log)
 	if done, err := storage.ResumeRebuild(dir, log); done || err != nil {
 		return nil, done, err
 	}
@@ -107,6 +108,8 @@ func (s *Survivor) setMembers(c raft.Configuration) {
 // nil, it is called with each entry's index.
 func (s *Survivor) Replay(machine raft.FSM, progress func(index uint64)) (err error) {
 	defer storage.ExplainPanic(s.dir, &err)()
+	// The caller has opened the history, and may be interrupted while it waits for a confirmation.
+	defer storage.ReturnToOwner(s.dir, s.log)
 	next, err := s.restoreSnapshot(machine)
 	if err != nil {
 		return err
@@ -183,12 +186,14 @@ func (s *Survivor) keepLockOnly() (err error) {
 	return err
 }
 
-// Close unlocks the directory, so that a node can start in it.
+// Close unlocks the directory, so that a node can start in it. If root has created files there, it gives them to
+// the directory's owner, so close the history first.
 func (s *Survivor) Close() error {
 	var problems []error
 	if s.store != nil {
 		problems = append(problems, s.store.Close())
 	}
+	storage.ReturnToOwner(s.dir, s.log)
 	if s.lock != nil {
 		problems = append(problems, s.lock.Close())
 	}

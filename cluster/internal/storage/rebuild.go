@@ -47,6 +47,7 @@ func Create(dir string, build Builder, log hclog.Logger) (err error) {
 		return err
 	}
 	defer lock.Close()
+	defer ReturnToOwner(dir, log)
 	names, err := existingFiles(dir)
 	switch {
 	case err != nil:
