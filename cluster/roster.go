@@ -24,7 +24,8 @@ type clusterIdentity struct {
 	Founders []string `json:"founders,omitempty"`
 }
 
-var errOtherLineage = errors.New("the two nodes are from different sides of a cluster restore: permanently stop the node from before the restore")
+var errOtherLineage = errors.New("the two nodes are from different sides of a cluster restore: permanently stop the node from before the restore, " +
+	"or the restored node if the restore was a mistake")
 
 // compare returns an error if other is a different cluster. proven is false if there is nothing to compare.
 func (c clusterIdentity) compare(other clusterIdentity) (proven bool, err error) {
