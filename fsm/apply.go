@@ -141,6 +141,9 @@ func (m *Machine) applyEntry(l *raft.Log, e Entry, out *Applied) (changed []*txn
 	}
 	if before := m.state.cluster; cluster.Epoch != before.Epoch && m.state.level >= LevelHistory {
 		m.state.stored.addGap(before.Now, cluster.Now)
+		if m.state.level >= LevelRecovery {
+			m.state.recovery = m.state.recovery.Lead(before, cluster, e.Commands[0].(Lead).Followed)
+		}
 	}
 	m.state.cluster = cluster
 	m.stats.Entries++
@@ -213,7 +216,7 @@ func (s *state) step(at txn.At, c txn.Command) (r Result, moved bool) {
 	if err != nil {
 		return Result{Err: readError{err}}, false
 	}
-	next, due, err := txn.Step(at, prev, c)
+	next, due, err := s.stepRecovered(at, prev, c)
 	if err == nil && next != prev {
 		err = s.checkStep(c, next)
 	}
@@ -294,11 +297,10 @@ func (s *state) applyAdmin(c Command) Result {
 		s.policy = c.Retention
 		return Result{}
 	case RaiseLevel:
-		s.level = max(s.level, c.Level)
-		if s.level >= LevelHistory && s.cluster.Forgotten == 0 {
-			s.cluster.Forgotten = max(s.cluster.Horizon, 1)
-		}
-		s.beginChecksums()
+		s.raiseLevel(c.Level)
+		return Result{}
+	case txn.RecoveryCommand:
+		s.cluster, s.recovery = c.Apply(s.cluster, s.recovery)
 		return Result{}
 	case SetGroup:
 		return Result{Err: s.setGroup(c.Group)}

@@ -124,6 +124,16 @@ func commandFromProto(pb *fsmpb.Command) (Command, error) {
 		return named("set retention", kind.SetRetention, setRetentionFromProto)
 	case *fsmpb.Command_AcceptKeys:
 		return named("accept keys", kind.AcceptKeys, func(*fsmpb.AcceptKeys) (AcceptKeys, error) { return AcceptKeys{}, nil })
+	case *fsmpb.Command_Adopt:
+		return named("adopt", kind.Adopt, adoptFromProto)
+	case *fsmpb.Command_ConfirmLog:
+		return named("confirm log", kind.ConfirmLog, confirmLogFromProto)
+	case *fsmpb.Command_ReportFinding:
+		return named("report finding", kind.ReportFinding, reportFindingFromProto)
+	case *fsmpb.Command_RecordScan:
+		return named("record scan", kind.RecordScan, recordScanFromProto)
+	case *fsmpb.Command_Dismiss:
+		return named("dismiss", kind.Dismiss, dismissalFromProto)
 	case *fsmpb.Command_Audited:
 		return named("audited", kind.Audited, auditedFromProto)
 	default:
@@ -152,7 +162,7 @@ func known(m proto.Message) error {
 }
 
 func leadFromProto(pb *fsmpb.Lead) (Lead, error) {
-	return Lead{Node: pb.Node, Cluster: pb.Cluster}, cmp.Or(
+	return Lead{Node: pb.Node, Cluster: pb.Cluster, Followed: pb.Followed}, cmp.Or(
 		checkName("node", pb.Node), checkName("cluster", pb.Cluster))
 }
 

@@ -14,7 +14,7 @@ import (
 func commandToProto(c Command) (*fsmpb.Command, error) {
 	switch c := c.(type) {
 	case Lead:
-		return &fsmpb.Command{Kind: &fsmpb.Command_Lead{Lead: &fsmpb.Lead{Node: c.Node, Cluster: c.Cluster}}}, nil
+		return &fsmpb.Command{Kind: &fsmpb.Command_Lead{Lead: &fsmpb.Lead{Node: c.Node, Cluster: c.Cluster, Followed: c.Followed}}}, nil
 	case txn.Stage:
 		return &fsmpb.Command{Kind: &fsmpb.Command_Stage{Stage: &fsmpb.Stage{
 			Txid: c.ID[:], Interactive: c.Interactive, Branches: branchesToProto(c.Branches), Timeout: int64(c.Timeout),
@@ -76,6 +76,16 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 		return &fsmpb.Command{Kind: &fsmpb.Command_SetRetention{SetRetention: c.Retention.proto()}}, nil
 	case AcceptKeys:
 		return &fsmpb.Command{Kind: &fsmpb.Command_AcceptKeys{AcceptKeys: &fsmpb.AcceptKeys{}}}, nil
+	case txn.Adopt:
+		return &fsmpb.Command{Kind: &fsmpb.Command_Adopt{Adopt: &fsmpb.Adopt{Txid: c.ID[:], Hold: c.Hold}}}, nil
+	case txn.ConfirmLog:
+		return &fsmpb.Command{Kind: &fsmpb.Command_ConfirmLog{ConfirmLog: &fsmpb.ConfirmLog{Unreachable: c.Unreachable}}}, nil
+	case txn.ReportFinding:
+		return &fsmpb.Command{Kind: &fsmpb.Command_ReportFinding{ReportFinding: &fsmpb.ReportFinding{Finding: findingToProto(c.Finding), Halt: c.Halt}}}, nil
+	case txn.RecordScan:
+		return &fsmpb.Command{Kind: &fsmpb.Command_RecordScan{RecordScan: recordScanToProto(c)}}, nil
+	case txn.Dismissal:
+		return &fsmpb.Command{Kind: &fsmpb.Command_Dismiss{Dismiss: &fsmpb.Dismiss{Kind: uint32(c)}}}, nil
 	case Audited:
 		audited, err := auditedToProto(c)
 		return &fsmpb.Command{Kind: &fsmpb.Command_Audited{Audited: audited}}, err
@@ -194,6 +204,7 @@ func transactionRecord(t *txn.Transaction) *fsmpb.Record {
 		Txid:        t.ID[:],
 		State:       uint32(t.State),
 		Interactive: t.Interactive,
+		Recovered:   t.Recovered,
 		Branches:    branchesToProto(t.Branches),
 		Timeout:     int64(t.Timeout),
 		Reason:      reasonToProto(t.Reason),

@@ -51,7 +51,8 @@ type Entry struct {
 }
 
 // Command is one of txn.Stage, txn.Enlist, txn.Prepare, txn.RecordVote, txn.SaveRecord, txn.Decide, txn.CommitBatch,
-// txn.Presume, txn.Arbitrate, txn.Resolve, txn.Acknowledge, txn.ReportLoss, [Lead], [PutParticipant], [DeleteParticipant],
+// txn.Presume, txn.Arbitrate, txn.Resolve, txn.Acknowledge, txn.ReportLoss, txn.Adopt, a txn.RecoveryCommand,
+// [Lead], [PutParticipant], [DeleteParticipant],
 // [SetLineage], [Collect], [SetRetention], [RaiseLevel], [SetGroup], [AcceptKeys] and [Audited], each as a value and not as a pointer.
 type Command any
 
@@ -60,6 +61,8 @@ type Command any
 type Lead struct {
 	Node    string // the leader
 	Cluster string // the cluster's id; only the first Lead sets it
+	// Followed means that the node followed the previous epoch's leader until just before its election.
+	Followed bool
 }
 
 // PutParticipant registers a participant or changes its registration. The state machine assigns the

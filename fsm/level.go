@@ -85,9 +85,11 @@ const (
 	LevelXA Level = 22
 	// LevelBatch adds txn.CommitBatch and the batch of a transaction. Nodes at this level read statements with "batch".
 	LevelBatch Level = 23
+	// LevelRecovery adds txn.Recovery and its commands, the halt, Lead's Followed, txn.Adopt and recovered transactions.
+	LevelRecovery Level = 24
 
 	// Newest is the highest level that this binary supports.
-	Newest = LevelBatch
+	Newest = LevelRecovery
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
@@ -97,6 +99,17 @@ var ErrLevel = errors.New("some nodes run a version of decree that is too old fo
 // level. A level below the current one has no effect.
 type RaiseLevel struct {
 	Level Level
+}
+
+func (s *state) raiseLevel(to Level) {
+	if s.level < LevelRecovery && to >= LevelRecovery {
+		s.beginRecovery()
+	}
+	s.level = max(s.level, to)
+	if s.level >= LevelHistory && s.cluster.Forgotten == 0 {
+		s.cluster.Forgotten = max(s.cluster.Horizon, 1)
+	}
+	s.beginChecksums()
 }
 
 // NeededLevel returns the lowest level at which c may be logged.
@@ -120,6 +133,13 @@ func NeededLevel(c Command) Level {
 		return LevelFailover
 	case txn.CommitBatch:
 		return LevelBatch
+	case txn.Adopt, txn.RecoveryCommand:
+		return LevelRecovery
+	case Lead:
+		if c.Followed {
+			return LevelRecovery
+		}
+		return LevelFirst
 	case SetGroup:
 		return LevelGroup
 	case SetRetention:

@@ -99,7 +99,7 @@ func transactionFromProto(pb *fsmpb.Transaction) (*txn.Transaction, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &txn.Transaction{ID: id, State: txn.State(pb.State), Interactive: pb.Interactive, Timeout: time.Duration(pb.Timeout)}
+	t := &txn.Transaction{ID: id, State: txn.State(pb.State), Interactive: pb.Interactive, Recovered: pb.Recovered, Timeout: time.Duration(pb.Timeout)}
 	if err := fillTransaction(t, pb); err != nil {
 		return nil, fmt.Errorf("transaction %s: %w", id, err)
 	}

@@ -22,11 +22,17 @@ func (m *Machine) Reopen(r txn.Restored) error {
 	if m.state.clusterID == "" {
 		return ErrNoCluster
 	}
-	cluster, err := m.state.cluster.Reopen(r)
+	s, before := m.state, m.state.cluster
+	cluster, err := before.Reopen(r)
 	if err != nil {
 		return err
 	}
-	m.state.cluster, m.state.level = cluster, max(m.state.level, LevelRestore)
+	if s.cluster = cluster; s.level < LevelRecovery {
+		// A cluster of one raises its level when it starts, but the time of the loss must be saved before that.
+		s.raiseLevel(LevelRecovery)
+		s.recovery = txn.Recovery{Checked: before.Epoch}
+	}
+	s.recovery = s.recovery.Reopen(before, cluster.Restored)
 	m.level.Store(uint32(m.state.level))
 	return nil
 }

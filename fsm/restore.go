@@ -129,7 +129,7 @@ func (s *state) restoreHeader(h *fsmpb.Header) error {
 	s.clusterID, s.revision, s.index = h.Cluster, h.Revision, h.Index
 	s.level, s.stored.index = Level(h.Version), h.HistoryIndex
 	if s.cluster.Epoch == 0 {
-		if s.cluster != (txn.Cluster{}) || s.clusterID != "" || h.Group != nil || h.Retention != nil || h.HistoryIndex != 0 || h.HistoryFollows || len(h.HistoryChecksums) > 0 {
+		if s.cluster != (txn.Cluster{}) || s.clusterID != "" || h.Group != nil || h.Retention != nil || h.Recovery != nil || h.HistoryIndex != 0 || h.HistoryFollows || len(h.HistoryChecksums) > 0 {
 			return fmt.Errorf("header: cluster time or group is set without an epoch")
 		}
 		return nil // The snapshot predates the first leader.
@@ -147,7 +147,7 @@ func (s *state) restoreHeader(h *fsmpb.Header) error {
 		return fmt.Errorf("header: history index %d or forgotten time %d is out of range", h.HistoryIndex, h.Forgotten)
 	}
 	header := txn.Header{Epoch: s.cluster.Epoch, Time: s.cluster.Now, Horizon: s.cluster.Horizon}
-	if err := cmp.Or(checkHeader(header), s.restoreChecksums(h), s.restoreRetention(h.Retention)); err != nil {
+	if err := cmp.Or(checkHeader(header), s.restoreChecksums(h), s.restoreRetention(h.Retention), s.restoreRecovery(h.Recovery)); err != nil {
 		return fmt.Errorf("header: %w", err)
 	}
 	return checkName("cluster", s.clusterID)

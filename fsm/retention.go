@@ -23,7 +23,7 @@ type expiry struct {
 }
 
 func expiryOf(t *txn.Transaction) expiry {
-	return expiry{at: max(t.Finished.At, t.ID.Time()), index: t.Finished.Index, id: t.ID, keyed: t.Key() != "", ended: t.Finished.At}
+	return expiry{at: max(t.Finished.At, t.ID.Time()), index: t.Finished.Index, id: t.ID, keyed: t.Key() != "" || t.Recovered, ended: t.Finished.At}
 }
 
 func (a expiry) before(b expiry) bool {
@@ -40,7 +40,7 @@ func expires(t *txn.Transaction) bool {
 
 // collect applies a Collect, and returns how many transactions it removed from memory.
 func (s *state) collect(c Collect) (n int) {
-	if c.Retention > 0 {
+	if c.Retention > 0 && !s.cluster.Halted {
 		// A forgotten txid must be before the horizon, or it could run again (rule R11).
 		before := min(s.stored.retentionBegins(s.cluster.Now, c.Retention), s.cluster.Horizon)
 		s.cluster.Forgotten = max(s.cluster.Forgotten, before)
@@ -48,7 +48,7 @@ func (s *state) collect(c Collect) (n int) {
 	}
 	for ; n < c.Limit; n++ {
 		oldest, ok := s.retention.Min()
-		if !ok || oldest.at >= cmp.Or(s.cluster.Forgotten, s.cluster.Horizon) {
+		if !ok || oldest.at >= s.cluster.Expired() {
 			break
 		}
 		s.remove(oldest)

@@ -70,6 +70,7 @@ func (m *Machine) snapshot() *snapshot {
 			Forgotten:        int64(s.cluster.Forgotten),
 			HistoryChecksums: s.stored.checksums.Encode(),
 			Retention:        s.policy.proto(),
+			Recovery:         s.recoveryProto(),
 		},
 		participants: s.participants,
 		audits:       s.audits,

@@ -17,6 +17,7 @@ import (
 type state struct {
 	// These fields are replicated and saved in snapshots.
 	cluster      txn.Cluster
+	recovery     txn.Recovery
 	clusterID    string
 	level        Level
 	policy       Retention     // zero until the first SetRetention
@@ -32,7 +33,7 @@ type state struct {
 	damaged    *btree.BTreeG[txn.TxID] // with a heuristic branch that is not resolved; never collected
 	retention  *btree.BTreeG[expiry]   // finished and undamaged, in the order in which they expire
 	openAt     map[string]int          // unfinished transactions by participant; never iterated
-	keyed      *btree.BTreeG[txn.TxID] // with an idempotency key; see lastRun
+	keyed      *btree.BTreeG[txn.TxID] // with an idempotency key, or recovered; see lastRun
 
 	damagedBytes map[string]int // see Machine.DamagedBytes; also derived, and never iterated
 
@@ -60,9 +61,9 @@ func newState() *state {
 func (s *state) put(prev, next *txn.Transaction) {
 	if prev == nil || expires(prev) {
 		s.evict(next.ID) // it was forgotten, is an abort that adopts branches, or has lost a commit
-		if next.Key() != "" {
-			s.keyed.ReplaceOrInsert(next.ID)
-		}
+	}
+	if next.Recovered || next.Key() != "" && (prev == nil || expires(prev)) {
+		s.keyed.ReplaceOrInsert(next.ID)
 	}
 	s.transactions.put(next)
 	if prev != nil && !prev.State.Finished() {

@@ -130,6 +130,11 @@ type Command struct {
 	//	*Command_Resend
 	//	*Command_SetRetention
 	//	*Command_CommitBatch
+	//	*Command_Adopt
+	//	*Command_ConfirmLog
+	//	*Command_ReportFinding
+	//	*Command_RecordScan
+	//	*Command_Dismiss
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -379,6 +384,51 @@ func (x *Command) GetCommitBatch() *CommitBatch {
 	return nil
 }
 
+func (x *Command) GetAdopt() *Adopt {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_Adopt); ok {
+			return x.Adopt
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetConfirmLog() *ConfirmLog {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ConfirmLog); ok {
+			return x.ConfirmLog
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReportFinding() *ReportFinding {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ReportFinding); ok {
+			return x.ReportFinding
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRecordScan() *RecordScan {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_RecordScan); ok {
+			return x.RecordScan
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDismiss() *Dismiss {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_Dismiss); ok {
+			return x.Dismiss
+		}
+	}
+	return nil
+}
+
 type isCommand_Kind interface {
 	isCommand_Kind()
 }
@@ -475,6 +525,26 @@ type Command_CommitBatch struct {
 	CommitBatch *CommitBatch `protobuf:"bytes,24,opt,name=commit_batch,json=commitBatch,proto3,oneof"` // from version 23
 }
 
+type Command_Adopt struct {
+	Adopt *Adopt `protobuf:"bytes,25,opt,name=adopt,proto3,oneof"` // this and the next four from version 24
+}
+
+type Command_ConfirmLog struct {
+	ConfirmLog *ConfirmLog `protobuf:"bytes,26,opt,name=confirm_log,json=confirmLog,proto3,oneof"`
+}
+
+type Command_ReportFinding struct {
+	ReportFinding *ReportFinding `protobuf:"bytes,27,opt,name=report_finding,json=reportFinding,proto3,oneof"`
+}
+
+type Command_RecordScan struct {
+	RecordScan *RecordScan `protobuf:"bytes,28,opt,name=record_scan,json=recordScan,proto3,oneof"`
+}
+
+type Command_Dismiss struct {
+	Dismiss *Dismiss `protobuf:"bytes,29,opt,name=dismiss,proto3,oneof"`
+}
+
 func (*Command_Lead) isCommand_Kind() {}
 
 func (*Command_Stage) isCommand_Kind() {}
@@ -520,6 +590,16 @@ func (*Command_Resend) isCommand_Kind() {}
 func (*Command_SetRetention) isCommand_Kind() {}
 
 func (*Command_CommitBatch) isCommand_Kind() {}
+
+func (*Command_Adopt) isCommand_Kind() {}
+
+func (*Command_ConfirmLog) isCommand_Kind() {}
+
+func (*Command_ReportFinding) isCommand_Kind() {}
+
+func (*Command_RecordScan) isCommand_Kind() {}
+
+func (*Command_Dismiss) isCommand_Kind() {}
 
 type CommitBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -636,7 +716,8 @@ func (x *Member) GetResults() []*BranchResult {
 type Lead struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	Cluster       string                 `protobuf:"bytes,2,opt,name=cluster,proto3" json:"cluster,omitempty"` // the cluster's id, kept from the first epoch
+	Cluster       string                 `protobuf:"bytes,2,opt,name=cluster,proto3" json:"cluster,omitempty"`    // the cluster's id, kept from the first epoch
+	Followed      bool                   `protobuf:"varint,3,opt,name=followed,proto3" json:"followed,omitempty"` // from version 24
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -683,6 +764,13 @@ func (x *Lead) GetCluster() string {
 		return x.Cluster
 	}
 	return ""
+}
+
+func (x *Lead) GetFollowed() bool {
+	if x != nil {
+		return x.Followed
+	}
+	return false
 }
 
 type Stage struct {
@@ -2527,12 +2615,13 @@ type Transaction struct {
 	Staged        *Stamp                 `protobuf:"bytes,8,opt,name=staged,proto3" json:"staged,omitempty"`
 	Decided       *Stamp                 `protobuf:"bytes,9,opt,name=decided,proto3" json:"decided,omitempty"`
 	Finished      *Stamp                 `protobuf:"bytes,10,opt,name=finished,proto3" json:"finished,omitempty"`
-	Owner         string                 `protobuf:"bytes,11,opt,name=owner,proto3" json:"owner,omitempty"`     // from version 5
-	Key           string                 `protobuf:"bytes,12,opt,name=key,proto3" json:"key,omitempty"`         // from version 9
-	Results       []*BranchResult        `protobuf:"bytes,13,rep,name=results,proto3" json:"results,omitempty"` // from version 9
-	Secret        string                 `protobuf:"bytes,14,opt,name=secret,proto3" json:"secret,omitempty"`   // from version 11
-	Value         []byte                 `protobuf:"bytes,15,opt,name=value,proto3" json:"value,omitempty"`     // from version 11
-	Batch         []byte                 `protobuf:"bytes,16,opt,name=batch,proto3" json:"batch,omitempty"`     // from version 23
+	Owner         string                 `protobuf:"bytes,11,opt,name=owner,proto3" json:"owner,omitempty"`          // from version 5
+	Key           string                 `protobuf:"bytes,12,opt,name=key,proto3" json:"key,omitempty"`              // from version 9
+	Results       []*BranchResult        `protobuf:"bytes,13,rep,name=results,proto3" json:"results,omitempty"`      // from version 9
+	Secret        string                 `protobuf:"bytes,14,opt,name=secret,proto3" json:"secret,omitempty"`        // from version 11
+	Value         []byte                 `protobuf:"bytes,15,opt,name=value,proto3" json:"value,omitempty"`          // from version 11
+	Batch         []byte                 `protobuf:"bytes,16,opt,name=batch,proto3" json:"batch,omitempty"`          // from version 23
+	Recovered     bool                   `protobuf:"varint,17,opt,name=recovered,proto3" json:"recovered,omitempty"` // from version 24
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2677,6 +2766,13 @@ func (x *Transaction) GetBatch() []byte {
 		return x.Batch
 	}
 	return nil
+}
+
+func (x *Transaction) GetRecovered() bool {
+	if x != nil {
+		return x.Recovered
+	}
+	return false
 }
 
 type Participant struct {
@@ -3061,6 +3157,7 @@ type Header struct {
 	// From version 16: the count and hash of those records; see fsm/internal/history/format.go.
 	HistoryChecksums []byte     `protobuf:"bytes,17,opt,name=history_checksums,json=historyChecksums,proto3" json:"history_checksums,omitempty"`
 	Retention        *Retention `protobuf:"bytes,18,opt,name=retention,proto3" json:"retention,omitempty"` // from version 21
+	Recovery         *Recovery  `protobuf:"bytes,19,opt,name=recovery,proto3" json:"recovery,omitempty"`   // from version 24
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -3203,6 +3300,13 @@ func (x *Header) GetHistoryChecksums() []byte {
 func (x *Header) GetRetention() *Retention {
 	if x != nil {
 		return x.Retention
+	}
+	return nil
+}
+
+func (x *Header) GetRecovery() *Recovery {
+	if x != nil {
+		return x.Recovery
 	}
 	return nil
 }
@@ -3388,6 +3492,610 @@ func (x *Trailer) GetAudits() uint64 {
 	return 0
 }
 
+type Adopt struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	Hold          bool                   `protobuf:"varint,2,opt,name=hold,proto3" json:"hold,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Adopt) Reset() {
+	*x = Adopt{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Adopt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Adopt) ProtoMessage() {}
+
+func (x *Adopt) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Adopt.ProtoReflect.Descriptor instead.
+func (*Adopt) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *Adopt) GetTxid() []byte {
+	if x != nil {
+		return x.Txid
+	}
+	return nil
+}
+
+func (x *Adopt) GetHold() bool {
+	if x != nil {
+		return x.Hold
+	}
+	return false
+}
+
+type ConfirmLog struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Unreachable   []string               `protobuf:"bytes,1,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmLog) Reset() {
+	*x = ConfirmLog{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmLog) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmLog) ProtoMessage() {}
+
+func (x *ConfirmLog) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmLog.ProtoReflect.Descriptor instead.
+func (*ConfirmLog) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *ConfirmLog) GetUnreachable() []string {
+	if x != nil {
+		return x.Unreachable
+	}
+	return nil
+}
+
+type ReportFinding struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Finding       *Finding               `protobuf:"bytes,1,opt,name=finding,proto3" json:"finding,omitempty"`
+	Halt          bool                   `protobuf:"varint,2,opt,name=halt,proto3" json:"halt,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportFinding) Reset() {
+	*x = ReportFinding{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportFinding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportFinding) ProtoMessage() {}
+
+func (x *ReportFinding) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportFinding.ProtoReflect.Descriptor instead.
+func (*ReportFinding) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *ReportFinding) GetFinding() *Finding {
+	if x != nil {
+		return x.Finding
+	}
+	return nil
+}
+
+func (x *ReportFinding) GetHalt() bool {
+	if x != nil {
+		return x.Halt
+	}
+	return false
+}
+
+type Finding struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
+	Commits       uint32                 `protobuf:"varint,2,opt,name=commits,proto3" json:"commits,omitempty"`
+	Newest        []byte                 `protobuf:"bytes,3,opt,name=newest,proto3" json:"newest,omitempty"`
+	Node          string                 `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	Index         uint64                 `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"`
+	Term          uint64                 `protobuf:"varint,6,opt,name=term,proto3" json:"term,omitempty"`
+	LostSince     int64                  `protobuf:"varint,7,opt,name=lost_since,json=lostSince,proto3" json:"lost_since,omitempty"`
+	Dismissed     bool                   `protobuf:"varint,8,opt,name=dismissed,proto3" json:"dismissed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Finding) Reset() {
+	*x = Finding{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Finding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Finding) ProtoMessage() {}
+
+func (x *Finding) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Finding.ProtoReflect.Descriptor instead.
+func (*Finding) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *Finding) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *Finding) GetCommits() uint32 {
+	if x != nil {
+		return x.Commits
+	}
+	return 0
+}
+
+func (x *Finding) GetNewest() []byte {
+	if x != nil {
+		return x.Newest
+	}
+	return nil
+}
+
+func (x *Finding) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *Finding) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *Finding) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *Finding) GetLostSince() int64 {
+	if x != nil {
+		return x.LostSince
+	}
+	return 0
+}
+
+func (x *Finding) GetDismissed() bool {
+	if x != nil {
+		return x.Dismissed
+	}
+	return false
+}
+
+type RecordScan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tables        []*ScannedTable        `protobuf:"bytes,1,rep,name=tables,proto3" json:"tables,omitempty"`
+	Complete      bool                   `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordScan) Reset() {
+	*x = RecordScan{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordScan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordScan) ProtoMessage() {}
+
+func (x *RecordScan) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordScan.ProtoReflect.Descriptor instead.
+func (*RecordScan) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *RecordScan) GetTables() []*ScannedTable {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *RecordScan) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+type ScannedTable struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
+	Scope         uint64                 `protobuf:"fixed64,2,opt,name=scope,proto3" json:"scope,omitempty"`
+	Complete      bool                   `protobuf:"varint,3,opt,name=complete,proto3" json:"complete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScannedTable) Reset() {
+	*x = ScannedTable{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScannedTable) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScannedTable) ProtoMessage() {}
+
+func (x *ScannedTable) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScannedTable.ProtoReflect.Descriptor instead.
+func (*ScannedTable) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *ScannedTable) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *ScannedTable) GetScope() uint64 {
+	if x != nil {
+		return x.Scope
+	}
+	return 0
+}
+
+func (x *ScannedTable) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+type Dismiss struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          uint32                 `protobuf:"varint,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Dismiss) Reset() {
+	*x = Dismiss{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Dismiss) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Dismiss) ProtoMessage() {}
+
+func (x *Dismiss) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Dismiss.ProtoReflect.Descriptor instead.
+func (*Dismiss) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *Dismiss) GetKind() uint32 {
+	if x != nil {
+		return x.Kind
+	}
+	return 0
+}
+
+type Unchecked struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
+	Since         int64                  `protobuf:"varint,2,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Unchecked) Reset() {
+	*x = Unchecked{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Unchecked) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Unchecked) ProtoMessage() {}
+
+func (x *Unchecked) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Unchecked.ProtoReflect.Descriptor instead.
+func (*Unchecked) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *Unchecked) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *Unchecked) GetSince() int64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+type Recovery struct {
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Halted           bool                   `protobuf:"varint,1,opt,name=halted,proto3" json:"halted,omitempty"`
+	Checked          uint64                 `protobuf:"varint,2,opt,name=checked,proto3" json:"checked,omitempty"`
+	Unchecked        []*Unchecked           `protobuf:"bytes,3,rep,name=unchecked,proto3" json:"unchecked,omitempty"`
+	Stopped          int64                  `protobuf:"varint,4,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	Restarted        int64                  `protobuf:"varint,5,opt,name=restarted,proto3" json:"restarted,omitempty"`
+	Findings         []*Finding             `protobuf:"bytes,6,rep,name=findings,proto3" json:"findings,omitempty"`
+	Dismissed        int64                  `protobuf:"varint,7,opt,name=dismissed,proto3" json:"dismissed,omitempty"`
+	BackupsDismissed bool                   `protobuf:"varint,8,opt,name=backups_dismissed,json=backupsDismissed,proto3" json:"backups_dismissed,omitempty"`
+	LostSince        int64                  `protobuf:"varint,9,opt,name=lost_since,json=lostSince,proto3" json:"lost_since,omitempty"`
+	LostUntil        int64                  `protobuf:"varint,10,opt,name=lost_until,json=lostUntil,proto3" json:"lost_until,omitempty"`
+	ScanRequired     bool                   `protobuf:"varint,11,opt,name=scan_required,json=scanRequired,proto3" json:"scan_required,omitempty"`
+	Scan             *RecordScan            `protobuf:"bytes,12,opt,name=scan,proto3" json:"scan,omitempty"`
+	Adopted          uint64                 `protobuf:"varint,13,opt,name=adopted,proto3" json:"adopted,omitempty"`
+	Reconciled       bool                   `protobuf:"varint,14,opt,name=reconciled,proto3" json:"reconciled,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *Recovery) Reset() {
+	*x = Recovery{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Recovery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Recovery) ProtoMessage() {}
+
+func (x *Recovery) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
+func (*Recovery) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *Recovery) GetHalted() bool {
+	if x != nil {
+		return x.Halted
+	}
+	return false
+}
+
+func (x *Recovery) GetChecked() uint64 {
+	if x != nil {
+		return x.Checked
+	}
+	return 0
+}
+
+func (x *Recovery) GetUnchecked() []*Unchecked {
+	if x != nil {
+		return x.Unchecked
+	}
+	return nil
+}
+
+func (x *Recovery) GetStopped() int64 {
+	if x != nil {
+		return x.Stopped
+	}
+	return 0
+}
+
+func (x *Recovery) GetRestarted() int64 {
+	if x != nil {
+		return x.Restarted
+	}
+	return 0
+}
+
+func (x *Recovery) GetFindings() []*Finding {
+	if x != nil {
+		return x.Findings
+	}
+	return nil
+}
+
+func (x *Recovery) GetDismissed() int64 {
+	if x != nil {
+		return x.Dismissed
+	}
+	return 0
+}
+
+func (x *Recovery) GetBackupsDismissed() bool {
+	if x != nil {
+		return x.BackupsDismissed
+	}
+	return false
+}
+
+func (x *Recovery) GetLostSince() int64 {
+	if x != nil {
+		return x.LostSince
+	}
+	return 0
+}
+
+func (x *Recovery) GetLostUntil() int64 {
+	if x != nil {
+		return x.LostUntil
+	}
+	return 0
+}
+
+func (x *Recovery) GetScanRequired() bool {
+	if x != nil {
+		return x.ScanRequired
+	}
+	return false
+}
+
+func (x *Recovery) GetScan() *RecordScan {
+	if x != nil {
+		return x.Scan
+	}
+	return nil
+}
+
+func (x *Recovery) GetAdopted() uint64 {
+	if x != nil {
+		return x.Adopted
+	}
+	return 0
+}
+
+func (x *Recovery) GetReconciled() bool {
+	if x != nil {
+		return x.Reconciled
+	}
+	return false
+}
+
 var File_fsmpb_fsm_proto protoreflect.FileDescriptor
 
 const file_fsmpb_fsm_proto_rawDesc = "" +
@@ -3399,8 +4107,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x03R\x04time\x12\x18\n" +
 	"\ahorizon\x18\x04 \x01(\x03R\ahorizon\x12/\n" +
-	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\x85\n" +
-	"\n" +
+	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\x9b\f\n" +
 	"\aCommand\x12&\n" +
 	"\x04lead\x18\x01 \x01(\v2\x10.decree.fsm.LeadH\x00R\x04lead\x12)\n" +
 	"\x05stage\x18\x02 \x01(\v2\x11.decree.fsm.StageH\x00R\x05stage\x12,\n" +
@@ -3431,7 +4138,14 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"reportLoss\x120\n" +
 	"\x06resend\x18\x16 \x01(\v2\x16.decree.fsm.SaveRecordH\x00R\x06resend\x12<\n" +
 	"\rset_retention\x18\x17 \x01(\v2\x15.decree.fsm.RetentionH\x00R\fsetRetention\x12<\n" +
-	"\fcommit_batch\x18\x18 \x01(\v2\x17.decree.fsm.CommitBatchH\x00R\vcommitBatchB\x06\n" +
+	"\fcommit_batch\x18\x18 \x01(\v2\x17.decree.fsm.CommitBatchH\x00R\vcommitBatch\x12)\n" +
+	"\x05adopt\x18\x19 \x01(\v2\x11.decree.fsm.AdoptH\x00R\x05adopt\x129\n" +
+	"\vconfirm_log\x18\x1a \x01(\v2\x16.decree.fsm.ConfirmLogH\x00R\n" +
+	"confirmLog\x12B\n" +
+	"\x0ereport_finding\x18\x1b \x01(\v2\x19.decree.fsm.ReportFindingH\x00R\rreportFinding\x129\n" +
+	"\vrecord_scan\x18\x1c \x01(\v2\x16.decree.fsm.RecordScanH\x00R\n" +
+	"recordScan\x12/\n" +
+	"\adismiss\x18\x1d \x01(\v2\x13.decree.fsm.DismissH\x00R\adismissB\x06\n" +
 	"\x04kind\"s\n" +
 	"\vCommitBatch\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\"\n" +
@@ -3439,10 +4153,11 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\amembers\x18\x03 \x03(\v2\x12.decree.fsm.MemberR\amembers\"P\n" +
 	"\x06Member\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x122\n" +
-	"\aresults\x18\x02 \x03(\v2\x18.decree.fsm.BranchResultR\aresults\"4\n" +
+	"\aresults\x18\x02 \x03(\v2\x18.decree.fsm.BranchResultR\aresults\"P\n" +
 	"\x04Lead\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
-	"\acluster\x18\x02 \x01(\tR\acluster\"\xf1\x01\n" +
+	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1a\n" +
+	"\bfollowed\x18\x03 \x01(\bR\bfollowed\"\xf1\x01\n" +
 	"\x05Stage\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12 \n" +
 	"\vinteractive\x18\x02 \x01(\bR\vinteractive\x12.\n" +
@@ -3581,7 +4296,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
-	"\x04time\x18\x03 \x01(\x03R\x04time\"\x98\x04\n" +
+	"\x04time\x18\x03 \x01(\x03R\x04time\"\xb6\x04\n" +
 	"\vTransaction\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\rR\x05state\x12 \n" +
@@ -3599,7 +4314,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\aresults\x18\r \x03(\v2\x18.decree.fsm.BranchResultR\aresults\x12\x16\n" +
 	"\x06secret\x18\x0e \x01(\tR\x06secret\x12\x14\n" +
 	"\x05value\x18\x0f \x01(\fR\x05value\x12\x14\n" +
-	"\x05batch\x18\x10 \x01(\fR\x05batch\"\xcc\x01\n" +
+	"\x05batch\x18\x10 \x01(\fR\x05batch\x12\x1c\n" +
+	"\trecovered\x18\x11 \x01(\bR\trecovered\"\xcc\x01\n" +
 	"\vParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06driver\x18\x02 \x01(\tR\x06driver\x12\x16\n" +
@@ -3627,7 +4343,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\atrailer\x18\x04 \x01(\v2\x13.decree.fsm.TrailerH\x00R\atrailer\x12)\n" +
 	"\x05audit\x18\x05 \x01(\v2\x11.decree.fsm.AuditH\x00R\x05audit\x12/\n" +
 	"\ahistory\x18\x06 \x01(\v2\x13.decree.fsm.HistoryH\x00R\ahistoryB\x06\n" +
-	"\x04kind\"\x9c\x04\n" +
+	"\x04kind\"\xce\x04\n" +
 	"\x06Header\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x14\n" +
@@ -3645,7 +4361,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\tforgotten\x18\x0f \x01(\x03R\tforgotten\x12'\n" +
 	"\x0fhistory_follows\x18\x10 \x01(\bR\x0ehistoryFollows\x12+\n" +
 	"\x11history_checksums\x18\x11 \x01(\fR\x10historyChecksums\x123\n" +
-	"\tretention\x18\x12 \x01(\v2\x15.decree.fsm.RetentionR\tretention\"a\n" +
+	"\tretention\x18\x12 \x01(\v2\x15.decree.fsm.RetentionR\tretention\x120\n" +
+	"\brecovery\x18\x13 \x01(\v2\x14.decree.fsm.RecoveryR\brecovery\"a\n" +
 	"\aHistory\x12.\n" +
 	"\bfinished\x18\x01 \x03(\v2\x12.decree.fsm.PeriodR\bfinished\x12&\n" +
 	"\x04gaps\x18\x02 \x03(\v2\x12.decree.fsm.PeriodR\x04gaps\"H\n" +
@@ -3657,7 +4374,59 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\fparticipants\x18\x01 \x01(\x04R\fparticipants\x12\"\n" +
 	"\ftransactions\x18\x02 \x01(\x04R\ftransactions\x12\x16\n" +
 	"\x06crc32c\x18\x03 \x01(\rR\x06crc32c\x12\x16\n" +
-	"\x06audits\x18\x04 \x01(\x04R\x06auditsB'Z%github.com/decree-tx/decree/fsm/fsmpbb\x06proto3"
+	"\x06audits\x18\x04 \x01(\x04R\x06audits\"/\n" +
+	"\x05Adopt\x12\x12\n" +
+	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\x12\n" +
+	"\x04hold\x18\x02 \x01(\bR\x04hold\".\n" +
+	"\n" +
+	"ConfirmLog\x12 \n" +
+	"\vunreachable\x18\x01 \x03(\tR\vunreachable\"R\n" +
+	"\rReportFinding\x12-\n" +
+	"\afinding\x18\x01 \x01(\v2\x13.decree.fsm.FindingR\afinding\x12\x12\n" +
+	"\x04halt\x18\x02 \x01(\bR\x04halt\"\xd8\x01\n" +
+	"\aFinding\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
+	"\acommits\x18\x02 \x01(\rR\acommits\x12\x16\n" +
+	"\x06newest\x18\x03 \x01(\fR\x06newest\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\x12\x14\n" +
+	"\x05index\x18\x05 \x01(\x04R\x05index\x12\x12\n" +
+	"\x04term\x18\x06 \x01(\x04R\x04term\x12\x1d\n" +
+	"\n" +
+	"lost_since\x18\a \x01(\x03R\tlostSince\x12\x1c\n" +
+	"\tdismissed\x18\b \x01(\bR\tdismissed\"Z\n" +
+	"\n" +
+	"RecordScan\x120\n" +
+	"\x06tables\x18\x01 \x03(\v2\x18.decree.fsm.ScannedTableR\x06tables\x12\x1a\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"b\n" +
+	"\fScannedTable\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x14\n" +
+	"\x05scope\x18\x02 \x01(\x06R\x05scope\x12\x1a\n" +
+	"\bcomplete\x18\x03 \x01(\bR\bcomplete\"\x1d\n" +
+	"\aDismiss\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\"C\n" +
+	"\tUnchecked\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x14\n" +
+	"\x05since\x18\x02 \x01(\x03R\x05since\"\xee\x03\n" +
+	"\bRecovery\x12\x16\n" +
+	"\x06halted\x18\x01 \x01(\bR\x06halted\x12\x18\n" +
+	"\achecked\x18\x02 \x01(\x04R\achecked\x123\n" +
+	"\tunchecked\x18\x03 \x03(\v2\x15.decree.fsm.UncheckedR\tunchecked\x12\x18\n" +
+	"\astopped\x18\x04 \x01(\x03R\astopped\x12\x1c\n" +
+	"\trestarted\x18\x05 \x01(\x03R\trestarted\x12/\n" +
+	"\bfindings\x18\x06 \x03(\v2\x13.decree.fsm.FindingR\bfindings\x12\x1c\n" +
+	"\tdismissed\x18\a \x01(\x03R\tdismissed\x12+\n" +
+	"\x11backups_dismissed\x18\b \x01(\bR\x10backupsDismissed\x12\x1d\n" +
+	"\n" +
+	"lost_since\x18\t \x01(\x03R\tlostSince\x12\x1d\n" +
+	"\n" +
+	"lost_until\x18\n" +
+	" \x01(\x03R\tlostUntil\x12#\n" +
+	"\rscan_required\x18\v \x01(\bR\fscanRequired\x12*\n" +
+	"\x04scan\x18\f \x01(\v2\x16.decree.fsm.RecordScanR\x04scan\x12\x18\n" +
+	"\aadopted\x18\r \x01(\x04R\aadopted\x12\x1e\n" +
+	"\n" +
+	"reconciled\x18\x0e \x01(\bR\n" +
+	"reconciledB'Z%github.com/decree-tx/decree/fsm/fsmpbb\x06proto3"
 
 var (
 	file_fsmpb_fsm_proto_rawDescOnce sync.Once
@@ -3671,7 +4440,7 @@ func file_fsmpb_fsm_proto_rawDescGZIP() []byte {
 	return file_fsmpb_fsm_proto_rawDescData
 }
 
-var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Entry)(nil),             // 0: decree.fsm.Entry
 	(*Command)(nil),           // 1: decree.fsm.Command
@@ -3714,6 +4483,15 @@ var file_fsmpb_fsm_proto_goTypes = []any{
 	(*History)(nil),           // 38: decree.fsm.History
 	(*Period)(nil),            // 39: decree.fsm.Period
 	(*Trailer)(nil),           // 40: decree.fsm.Trailer
+	(*Adopt)(nil),             // 41: decree.fsm.Adopt
+	(*ConfirmLog)(nil),        // 42: decree.fsm.ConfirmLog
+	(*ReportFinding)(nil),     // 43: decree.fsm.ReportFinding
+	(*Finding)(nil),           // 44: decree.fsm.Finding
+	(*RecordScan)(nil),        // 45: decree.fsm.RecordScan
+	(*ScannedTable)(nil),      // 46: decree.fsm.ScannedTable
+	(*Dismiss)(nil),           // 47: decree.fsm.Dismiss
+	(*Unchecked)(nil),         // 48: decree.fsm.Unchecked
+	(*Recovery)(nil),          // 49: decree.fsm.Recovery
 }
 var file_fsmpb_fsm_proto_depIdxs = []int32{
 	1,  // 0: decree.fsm.Entry.commands:type_name -> decree.fsm.Command
@@ -3740,44 +4518,55 @@ var file_fsmpb_fsm_proto_depIdxs = []int32{
 	9,  // 21: decree.fsm.Command.resend:type_name -> decree.fsm.SaveRecord
 	24, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
 	2,  // 23: decree.fsm.Command.commit_batch:type_name -> decree.fsm.CommitBatch
-	3,  // 24: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
-	12, // 25: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
-	30, // 26: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
-	31, // 27: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
-	30, // 28: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
-	10, // 29: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	30, // 30: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
-	10, // 31: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	31, // 32: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	30, // 33: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
-	12, // 34: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
-	17, // 35: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	19, // 36: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	19, // 37: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	27, // 38: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 39: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	30, // 40: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	31, // 41: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	32, // 42: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	32, // 43: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	32, // 44: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	12, // 45: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	19, // 46: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	37, // 47: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	34, // 48: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	33, // 49: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	40, // 50: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	35, // 51: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	38, // 52: decree.fsm.Record.history:type_name -> decree.fsm.History
-	27, // 53: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	24, // 54: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
-	39, // 55: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	39, // 56: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	57, // [57:57] is the sub-list for method output_type
-	57, // [57:57] is the sub-list for method input_type
-	57, // [57:57] is the sub-list for extension type_name
-	57, // [57:57] is the sub-list for extension extendee
-	0,  // [0:57] is the sub-list for field type_name
+	41, // 24: decree.fsm.Command.adopt:type_name -> decree.fsm.Adopt
+	42, // 25: decree.fsm.Command.confirm_log:type_name -> decree.fsm.ConfirmLog
+	43, // 26: decree.fsm.Command.report_finding:type_name -> decree.fsm.ReportFinding
+	45, // 27: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
+	47, // 28: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
+	3,  // 29: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
+	12, // 30: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
+	30, // 31: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
+	31, // 32: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
+	30, // 33: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
+	10, // 34: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
+	30, // 35: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
+	10, // 36: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
+	31, // 37: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	30, // 38: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	12, // 39: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
+	17, // 40: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
+	19, // 41: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	19, // 42: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	27, // 43: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 44: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	30, // 45: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	31, // 46: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	32, // 47: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	32, // 48: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	32, // 49: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	12, // 50: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	19, // 51: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	37, // 52: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	34, // 53: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	33, // 54: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	40, // 55: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	35, // 56: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	38, // 57: decree.fsm.Record.history:type_name -> decree.fsm.History
+	27, // 58: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	24, // 59: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
+	49, // 60: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
+	39, // 61: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	39, // 62: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	44, // 63: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
+	46, // 64: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
+	48, // 65: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
+	44, // 66: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
+	45, // 67: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
+	68, // [68:68] is the sub-list for method output_type
+	68, // [68:68] is the sub-list for method input_type
+	68, // [68:68] is the sub-list for extension type_name
+	68, // [68:68] is the sub-list for extension extendee
+	0,  // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }
@@ -3809,6 +4598,11 @@ func file_fsmpb_fsm_proto_init() {
 		(*Command_Resend)(nil),
 		(*Command_SetRetention)(nil),
 		(*Command_CommitBatch)(nil),
+		(*Command_Adopt)(nil),
+		(*Command_ConfirmLog)(nil),
+		(*Command_ReportFinding)(nil),
+		(*Command_RecordScan)(nil),
+		(*Command_Dismiss)(nil),
 	}
 	file_fsmpb_fsm_proto_msgTypes[36].OneofWrappers = []any{
 		(*Record_Header)(nil),
@@ -3824,7 +4618,7 @@ func file_fsmpb_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsmpb_fsm_proto_rawDesc), len(file_fsmpb_fsm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   41,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

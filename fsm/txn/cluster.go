@@ -57,6 +57,22 @@ type Cluster struct {
 	Group group.Group // the txids that this cluster owns; never changes once set
 
 	Restored Restored // set after a restore from a backup, or a recovery from a lost majority
+	// Halted is set while there is evidence that the log has lost commits (R19). No transaction changes or expires.
+	Halted bool
+}
+
+// HaltedError rejects a request to a halted cluster. It wraps [ErrLost], or [ErrKeysLost] for a request with a key.
+type HaltedError struct{ Keyed bool }
+
+func (HaltedError) Error() string {
+	return "the cluster has halted because its log has lost commits; an operator must run decree status and follow its instructions"
+}
+
+func (e HaltedError) Unwrap() error {
+	if e.Keyed {
+		return ErrKeysLost
+	}
+	return ErrLost
 }
 
 // Restored describes which decisions may have been lost when the cluster went back to an older state (R15). It
@@ -96,7 +112,9 @@ func (c Cluster) Admit(h Header) (Cluster, error) {
 
 func (c Cluster) advanceTime(h Header) Cluster {
 	c.Now = max(c.Now, h.Time)
-	c.Horizon = max(c.Horizon, h.Horizon)
+	if !c.Halted {
+		c.Horizon = max(c.Horizon, h.Horizon)
+	}
 	return c
 }
 
@@ -111,31 +129,34 @@ func (c Cluster) Reopen(r Restored) (Cluster, error) {
 		return c, fmt.Errorf("the restore time %s is earlier than the state's time %s: check the system clock", r.Until.Std(), c.Now.Std())
 	}
 	r.Until = max(r.Until, c.Restored.Until)
-	c.Epoch, c.Restored = r.Epoch, r
+	c.Epoch, c.Restored, c.Halted = r.Epoch, r, false
 	return c, nil
 }
 
-// Lost reports whether an unknown txid may have been decided before a restore. If so, the cluster must neither
+// Lost reports whether an unknown txid may have been decided before a restore or halt. If so, the cluster must neither
 // run it nor presume it aborted.
 func (c Cluster) Lost(id TxID) bool {
-	return c.Restored != (Restored{}) && id.Time() <= c.Restored.Until
+	return c.Halted || c.Restored != (Restored{}) && id.Time() <= c.Restored.Until
 }
 
 // KeysLost reports whether an unknown key may have been used before a restore. It becomes false when an
 // operator accepts keys, or when such a key would have expired anyway.
 func (c Cluster) KeysLost() bool {
-	return c.retainsRestore() && !c.Restored.KeysAccepted
+	return c.Halted || c.RetainsRestore() && !c.Restored.KeysAccepted
 }
 
-// retainsRestore reports whether the retention still covers what a restore may have lost.
-func (c Cluster) retainsRestore() bool {
-	return c.Restored != (Restored{}) && cmp.Or(c.Forgotten, c.Horizon) <= c.Restored.Until
+// RetainsRestore reports whether the retention still covers what a restore may have lost.
+func (c Cluster) RetainsRestore() bool {
+	return c.Restored != (Restored{}) && c.Expired() <= c.Restored.Until
 }
+
+// Expired returns the time before which finished transactions may have been deleted.
+func (c Cluster) Expired() Time { return cmp.Or(c.Forgotten, c.Horizon) }
 
 // Held reports whether an undecided transaction may have been decided before a restore. If so, the leader does
 // not drive it, and only an operator may decide it.
 func (c Cluster) Held(t *Transaction) bool {
-	return !t.State.Decided() && t.Staged.Epoch < c.Restored.Epoch
+	return !t.State.Decided() && (t.Staged.Epoch < c.Restored.Epoch || t.Recovered || c.Halted)
 }
 
 // CheckGroup returns a [GroupError] if a txid belongs to another group. Each group is a separate cluster, so
@@ -193,6 +214,9 @@ func (c Cluster) CheckID(id TxID) error {
 	}
 	if err := c.CheckGroup(id); err != nil {
 		return err
+	}
+	if c.Halted {
+		return HaltedError{}
 	}
 	if id.Time() < c.Horizon {
 		return fmt.Errorf("%w: created at %s, horizon is %s", ErrExpired, id.Time().Std(), c.Horizon.Std())

@@ -203,7 +203,7 @@ func (c Cluster) FinalRun(owner Owner, runs []*Transaction) (*Transaction, error
 	}
 	// An operator who accepts the loss of keys lets new requests run. That does not prove that no old one committed.
 	ranSince := slices.ContainsFunc(runs, func(t *Transaction) bool { return t.Staged.Epoch >= c.Restored.Epoch })
-	if c.KeysLost() || c.retainsRestore() && !ranSince {
+	if c.KeysLost() || c.RetainsRestore() && !ranSince {
 		return nil, ErrKeyOutcomeLost
 	}
 	return nil, nil

@@ -32,6 +32,9 @@ func step(at At, t *Transaction, c Command) (*Transaction, error) {
 			return nil, err // no command may create another group's transaction
 		}
 	}
+	if at.Halted {
+		return nil, HaltedError{}
+	}
 	switch c := c.(type) {
 	case Stage:
 		return stage(at, t, c)
@@ -49,6 +52,8 @@ func step(at At, t *Transaction, c Command) (*Transaction, error) {
 		return presume(at, t, c)
 	case Arbitrate:
 		return arbitrate(at, t, c)
+	case Adopt:
+		return adopt(at, t, c)
 	case Acknowledge:
 		return acknowledge(at, t, c)
 	case ReportLoss:

@@ -269,6 +269,9 @@ type Transaction struct {
 	ID          TxID
 	State       State
 	Interactive bool
+	// Recovered marks a transaction that [Adopt] has added or committed, or that an operator has committed. It is
+	// indexed by the key hash in its txid, because its key may be unknown.
+	Recovered bool
 	// Fingerprint is zero in a tombstone, which is a decision about a transaction whose content is unknown: an
 	// abort without a Stage (R6), or an operator's decision (R15).
 	Fingerprint Fingerprint

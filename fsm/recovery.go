@@ -1,0 +1,190 @@
+package fsm
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/decree-tx/decree/fsm/fsmpb"
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// Recovery returns what the cluster knows about commits that its log may have lost. It is zero below LevelRecovery.
+func (m *Machine) Recovery() txn.Recovery {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.state.recovery
+}
+
+// ForgottenRun returns the transaction that keeps an owner's key from running after a restore, or nil. It prefers
+// one that has committed. It reads the disk, and stops the node if that read fails.
+func (m *Machine) ForgottenRun(owner txn.Owner, key string) (found *txn.Transaction) {
+	cluster := m.Cluster()
+	if !cluster.RetainsRestore() {
+		return nil
+	}
+	like := txn.KeyedID(owner, key, 0)
+	r, inMemory := m.runsInMemory(like)
+	runs, err := r.withStoredRuns(inMemory, like)
+	m.checkRead(err)
+	for _, run := range runs {
+		if !cluster.Lost(run.id) {
+			continue
+		}
+		t, err := r.resolve(run)
+		m.checkRead(err)
+		if t != nil && t.BlocksKey(owner, key) && (found == nil || t.Decision() == txn.Commit) {
+			found = t
+		}
+	}
+	return found
+}
+
+// beginRecovery runs when the cluster reaches LevelRecovery. The current leader may be the first after a rollback,
+// unless no database can have had a commit.
+func (s *state) beginRecovery() {
+	if n := len(s.stored.gaps); n > 0 && len(s.participants) > 0 {
+		s.recovery.Stopped, s.recovery.Restarted = s.stored.gaps[n-1].first, s.cluster.Now
+	} else {
+		s.recovery.Checked = s.cluster.Epoch
+	}
+}
+
+// stepRecovered is txn.Step with the rules that follow a restore.
+func (s *state) stepRecovered(at txn.At, prev *txn.Transaction, c txn.Command) (*txn.Transaction, []txn.Work, error) {
+	next, due, err := txn.Step(at, prev, c)
+	if next == prev || s.level < LevelRecovery || next.Decision() == txn.Abort || prev != nil && prev.State.Decided() {
+		return next, due, err
+	}
+	r := &s.recovery
+	switch c := c.(type) {
+	case txn.Adopt:
+		if !c.Hold && !c.ID.IsBatch() {
+			r.Scan.Adopted++
+			// The log may have been rolled back unnoticed before the restore.
+			r.LostSince = min(r.LostSince, next.ID.Time())
+		}
+	case txn.Arbitrate:
+		next.Recovered = true
+	default:
+		if next.Decision() == txn.Commit && r.Scan.Guards(at.Cluster, prev) && !r.Scan.Covers(next.Branches) {
+			return txn.Step(at, prev, txn.Decide{ID: prev.ID, Decision: txn.Abort, Reason: txn.KeyUnproven})
+		}
+	}
+	return next, due, nil
+}
+
+func (s *state) recoveryProto() *fsmpb.Recovery {
+	if s.level < LevelRecovery {
+		return nil
+	}
+	r := s.recovery
+	pb := &fsmpb.Recovery{
+		Halted: s.cluster.Halted, Checked: r.Checked, Stopped: int64(r.Stopped), Restarted: int64(r.Restarted),
+		Dismissed: int64(r.Dismissed), BackupsDismissed: r.BackupsDismissed, LostSince: int64(r.LostSince), LostUntil: int64(r.LostUntil),
+		Adopted: r.Scan.Adopted, Reconciled: r.Scan.Reconciled, ScanRequired: r.Scan.Required,
+		Scan: recordScanToProto(txn.RecordScan{Tables: r.Scan.Tables, Complete: r.Scan.Complete}),
+	}
+	for _, u := range r.Unchecked {
+		pb.Unchecked = append(pb.Unchecked, &fsmpb.Unchecked{Participant: u.Participant, Since: int64(u.Since)})
+	}
+	for _, f := range r.Findings {
+		pb.Findings = append(pb.Findings, findingToProto(f))
+	}
+	return pb
+}
+
+func (s *state) restoreRecovery(pb *fsmpb.Recovery) error {
+	if (pb != nil) != (s.level >= LevelRecovery) {
+		return fmt.Errorf("the snapshot is at level %d, but it must have the state of recovery exactly from level %d on", s.level, LevelRecovery)
+	} else if pb == nil {
+		return nil
+	}
+	scan, err := recordScanFromProto(pb.Scan)
+	r := txn.Recovery{
+		Checked: pb.Checked, Stopped: txn.Time(pb.Stopped), Restarted: txn.Time(pb.Restarted), Dismissed: txn.Time(pb.Dismissed),
+		BackupsDismissed: pb.BackupsDismissed, LostSince: txn.Time(pb.LostSince), LostUntil: txn.Time(pb.LostUntil),
+		Scan: txn.Scan{Required: pb.ScanRequired, Tables: scan.Tables, Complete: scan.Complete, Adopted: pb.Adopted, Reconciled: pb.Reconciled},
+	}
+	for _, u := range pb.Unchecked {
+		r.Unchecked = append(r.Unchecked, txn.Unchecked{Participant: u.Participant, Since: txn.Time(u.Since)})
+		err = cmp.Or(err, known(u), checkName("participant", u.Participant))
+	}
+	for _, f := range pb.Findings {
+		finding, invalid := findingFromProto(f)
+		r.Findings, err = append(r.Findings, finding), cmp.Or(err, invalid)
+	}
+	s.recovery, s.cluster.Halted = r, pb.Halted
+	return cmp.Or(err, known(pb), known(pb.Scan))
+}
+
+func findingToProto(f txn.Finding) *fsmpb.Finding {
+	pb := &fsmpb.Finding{
+		Participant: f.Participant, Commits: number(f.Commits), Node: f.Node, Index: f.Index, Term: f.Term,
+		LostSince: int64(f.LostSince), Dismissed: f.Dismissed,
+	}
+	if f.Participant != "" {
+		pb.Newest = f.Newest[:]
+	}
+	return pb
+}
+
+func findingFromProto(pb *fsmpb.Finding) (f txn.Finding, err error) {
+	f = txn.Finding{
+		Participant: pb.GetParticipant(), Commits: int(pb.GetCommits()), Node: pb.GetNode(), Index: pb.GetIndex(), Term: pb.GetTerm(),
+		LostSince: txn.Time(pb.GetLostSince()), Dismissed: pb.GetDismissed(),
+	}
+	if f.Participant != "" {
+		f.Newest, err = idFromProto(pb.Newest)
+	}
+	return f, cmp.Or(err, known(pb), checkName("participant or node", f.Participant+f.Node))
+}
+
+func reportFindingFromProto(pb *fsmpb.ReportFinding) (txn.ReportFinding, error) {
+	f, err := findingFromProto(pb.Finding)
+	return txn.ReportFinding{Finding: f, Halt: pb.Halt}, err
+}
+
+func confirmLogFromProto(pb *fsmpb.ConfirmLog) (txn.ConfirmLog, error) {
+	return txn.ConfirmLog{Unreachable: pb.Unreachable}, checkSortedNames(pb.Unreachable)
+}
+
+func recordScanToProto(c txn.RecordScan) *fsmpb.RecordScan {
+	pb := &fsmpb.RecordScan{Complete: c.Complete}
+	for _, t := range c.Tables {
+		pb.Tables = append(pb.Tables, &fsmpb.ScannedTable{Participant: t.Participant, Scope: t.Scope, Complete: t.Complete})
+	}
+	return pb
+}
+
+func recordScanFromProto(pb *fsmpb.RecordScan) (c txn.RecordScan, err error) {
+	c.Complete = pb.GetComplete()
+	var names []string
+	for _, t := range pb.GetTables() {
+		c.Tables = append(c.Tables, txn.Table{Participant: t.Participant, Scope: t.Scope, Complete: t.Complete})
+		names, err = append(names, t.Participant), cmp.Or(err, known(t))
+	}
+	return c, cmp.Or(err, checkSortedNames(names))
+}
+
+func checkSortedNames(names []string) (err error) {
+	if len(names) > MaxParticipants || !slices.IsSorted(names) {
+		return fmt.Errorf("expected at most %d participants, sorted by name", MaxParticipants)
+	}
+	for _, name := range names {
+		err = cmp.Or(err, checkName("participant", name))
+	}
+	return err
+}
+
+func dismissalFromProto(pb *fsmpb.Dismiss) (txn.Dismissal, error) {
+	if pb.Kind < uint32(txn.DismissFindings) || pb.Kind > uint32(txn.DismissServices) {
+		return 0, fmt.Errorf("kind %d is unknown", pb.Kind)
+	}
+	return txn.Dismissal(pb.Kind), nil
+}
+
+func adoptFromProto(pb *fsmpb.Adopt) (txn.Adopt, error) {
+	id, err := idFromProto(pb.Txid)
+	return txn.Adopt{ID: id, Hold: pb.Hold}, err
+}
