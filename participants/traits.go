@@ -43,6 +43,10 @@ type Traits struct {
 	// [Batcher], and must be able to list their prepared branches.
 	Batches func(config []byte) bool
 
+	// Markers means that the driver's participants implement [MarkerReader] and [CommitChecker], and can list
+	// their prepared branches. They must not implement [Starter].
+	Markers bool
+
 	// ResultPolicy says what happens to a branch whose result cannot be stored.
 	ResultPolicy ResultPolicy
 	// Verbatim makes [Branch.Payload] the JSON as the client wrote it, for a third party to which key order and

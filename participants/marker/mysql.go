@@ -42,6 +42,9 @@ type MySQL struct {
 	Among func(n int) string
 	// States returns a query for the gid and state of the rows with n keys.
 	States func(n int) string
+	// Newest returns the key and state of the marker rows in a key range, in descending
+	// order. Arguments: first key, exclusive end key, one more state to include, limit.
+	Newest string
 	// Mark writes a row by which decree recognizes a server after a failover. Look reads it.
 	// Argument: the key.
 	Mark string
@@ -158,6 +161,7 @@ func NewMySQL(schema string) (MySQL, error) {
 		Forgettable: in(`SELECT gid FROM @decree_branch WHERE gid >= ? AND gid < ?` + ours + ` ORDER BY gid LIMIT ?`),
 		Among:       func(n int) string { return in(`SELECT gid FROM @decree_branch WHERE gid IN `) + keys(n) + ours },
 		States:      func(n int) string { return in(`SELECT gid, state FROM @decree_branch WHERE gid IN `) + keys(n) },
+		Newest:      in(`SELECT gid, state FROM @decree_branch WHERE gid >= ? AND gid < ? AND state IN ('prepared', ?)` + ours + ` ORDER BY gid DESC LIMIT ?`),
 		Mark:        in(`INSERT INTO @decree_branch (gid, state) VALUES (?, 'note')`),
 		Forget:      in(`DELETE FROM @decree_branch WHERE gid = ?`),
 		Identify:    in(`INSERT IGNORE INTO @decree_resource (one, identity, version) VALUES (1, ?, ?)`),

@@ -109,6 +109,9 @@ type Postgres struct {
 
 	// States returns the key and state of each row that exists. Argument: an array of keys.
 	States string
+	// Newest returns the key and state of the marker rows and notes in a key range, in descending
+	// order. Arguments: first key, exclusive end key, one more state to include, limit.
+	Newest string
 	// Mark writes a row that identifies a primary, without waiting for standbys. Argument: the key.
 	Mark string
 	// Unmark deletes such a row. Argument: the key.
@@ -228,6 +231,7 @@ func NewPostgres(schema string) (Postgres, error) {
 		RestoredAt: in(`SELECT reason FROM @decree_branch WHERE gid = '` + RestoredKey + `'`),
 
 		States: in(`SELECT gid, state FROM @decree_branch WHERE gid = ANY ($1::text[])`),
+		Newest: in(`SELECT gid, state FROM @decree_branch WHERE gid >= $1 AND gid < $2 AND state IN ('prepared', 'note', $3) ORDER BY gid DESC LIMIT $4`),
 		Mark: in(`INSERT INTO @decree_branch (gid, state) SELECT $1, 'note'` +
 			` WHERE set_config('synchronous_commit', 'local', true) = 'local' ON CONFLICT (gid) DO NOTHING`),
 		Unmark: in(`DELETE FROM @decree_branch WHERE gid = $1`),
@@ -282,7 +286,10 @@ func (b Branch) PostgresContentLock(digest txn.Digest) int64 { return contentLoc
 
 // PostgresNoteKey is the key of the row that Postgres.Note writes. It starts with
 // the branch's own key, so both are deleted at the same horizon.
-func (b Branch) PostgresNoteKey() string { return b.GID() + "_note" }
+func (b Branch) PostgresNoteKey() string { return b.GID() + NoteSuffix }
+
+// NoteSuffix follows the GID in the key of a note.
+const NoteSuffix = "_note"
 
 const nameLockPrefix = "name\x00"
 

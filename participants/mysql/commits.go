@@ -91,13 +91,18 @@ func readEvidence(ctx context.Context, s *session, sql marker.MySQL, branches []
 		return evidence{}, err
 	}
 	seen.written, seen.visible = pairs(results[1]), pairs(results[2])
-	restored, err := restoredAt(results[3])
-	if err != nil {
-		return evidence{}, err
-	}
-	fence, err := storedFence(ctx, s, sql, branches[0].Cluster)
-	seen.complete = max(restored, fence.Horizon)
+	seen.complete, err = retainedSince(ctx, s, sql, branches[0].Cluster, results[3])
 	return seen, err
+}
+
+// retainedSince returns the time before which rows may have been deleted, given a Look for [marker.RestoredKey].
+func retainedSince(ctx context.Context, s *session, sql marker.MySQL, cluster string, look []row) (txn.Time, error) {
+	restored, err := restoredAt(look)
+	if err != nil {
+		return 0, err
+	}
+	fence, err := storedFence(ctx, s, sql, cluster)
+	return max(restored, fence.Horizon), err
 }
 
 // restoredAt parses the row of [marker.RestoredKey]. It returns 0 if there is none.

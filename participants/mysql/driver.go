@@ -36,7 +36,7 @@ func (Driver) Check(config []byte) error {
 
 // Traits implements [participants.TraitsDriver].
 func (Driver) Traits() participants.Traits {
-	return participants.Traits{NamesResults: namesResults, NamesTypes: namesTypes}
+	return participants.Traits{NamesResults: namesResults, NamesTypes: namesTypes, Markers: true}
 }
 
 func namesResults(config []byte) bool {

@@ -90,14 +90,18 @@ func (p *participant) readEvidence(ctx context.Context, s *session, branches []m
 		seen.prepared[r.text(0)] = true
 	}
 	seen.states = statesOf(responses[2])
-	look := responses[3].rows[0]
+	seen.complete, err = retainedSince(responses[3].rows[0])
+	return seen, err
+}
+
+// retainedSince returns the time before which rows may have been deleted, from a Look for [marker.RestoredKey].
+func retainedSince(look row) (txn.Time, error) {
 	restored, err := look.number(2)
 	if err != nil {
-		return evidence{}, err
+		return 0, err
 	}
 	fence, err := parseFence(look, 3)
-	seen.complete = max(fence.Horizon, txn.Time(restored))
-	return seen, err
+	return max(fence.Horizon, txn.Time(restored)), err
 }
 
 // queryStates adds two statements to a batch. The first keeps the server from caching a plan that reads the whole

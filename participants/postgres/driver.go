@@ -48,7 +48,7 @@ func (Driver) Check(config []byte) error {
 
 // Traits implements [participants.TraitsDriver].
 func (Driver) Traits() participants.Traits {
-	return participants.Traits{NamesResults: namesResults, NamesTypes: namesTypes, Serializable: serializable, Batches: batches, Level: level}
+	return participants.Traits{NamesResults: namesResults, NamesTypes: namesTypes, Serializable: serializable, Batches: batches, Level: level, Markers: true}
 }
 
 func namesResults(config []byte) bool {
