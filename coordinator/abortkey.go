@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -76,7 +77,7 @@ func (t *term) stopReruns(ctx context.Context, run *txn.Transaction, reason stri
 	}
 	q := keyQuery{t: t, owner: run.Owner, key: run.Key(), reason: reason, interrupt: true}
 	_, err := q.settle(ctx)
-	if errors.Is(err, ErrAbortKeyUnavailable) || errors.Is(err, txn.ErrKeyOutcomeLost) || errors.Is(err, txn.ErrKeyReused) {
+	if errors.Is(err, ErrAbortKeyUnavailable) || errors.Is(err, txn.ErrKeyOutcomeLost) || errors.Is(err, txn.ErrKeysLost) || errors.Is(err, txn.ErrKeyReused) {
 		return nil // no rerun can start, and the caller asked only about one run
 	}
 	return err
@@ -130,7 +131,7 @@ func (q keyQuery) advance(by Caller) (*txn.Transaction, *drive, error) {
 	}
 	why := txn.Reason{Code: txn.ReasonClient, Detail: truncateDetail(q.reason)}
 	run, err := cluster.FinalRun(q.owner, runs)
-	switch {
+	switch err = cmp.Or(t.checkForgottenKey(cluster, q.owner, q.key, run), err); {
 	case err != nil:
 		return nil, nil, err
 	case run == nil && !q.interrupt && len(t.requests.find(q.owner, q.key)) > 0:

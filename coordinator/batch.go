@@ -154,7 +154,7 @@ func (b *batch) contended() bool {
 }
 
 func (c *batchCall) run(ctx context.Context, prepare func() bool) {
-	c.err = c.queue.driver.call(ctx, func(p participants.Participant) error {
+	c.err = c.queue.use(ctx, func(p participants.Participant) error {
 		batcher, ok := p.(participants.Batcher)
 		if !ok {
 			return errNoBatches

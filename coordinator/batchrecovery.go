@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
-	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -18,9 +16,6 @@ import (
 
 // ErrBatchFirst rejects an operator's action on a transaction whose changes may be in an unsettled batch.
 var ErrBatchFirst = errors.New("a batch must be settled first")
-
-// batchScanPause is the time between the scans of scanBatches.
-const batchScanPause = 250 * time.Millisecond
 
 // batchingParticipants returns the participants whose registration allows batches.
 func (t *term) batchingParticipants() (names []string) {
@@ -32,20 +27,16 @@ func (t *term) batchingParticipants() (names []string) {
 	return names
 }
 
-// scanBatches ends the previous leader's orphaned batches until the first regular scan. No retry can take them over,
-// and they usually lock a hot row. It is repeated because a prepare of that leader may still be on its way.
-func (s *orphanScanner) scanBatches() {
-	t := s.t
-	for names := t.batchingParticipants(); len(names) > 0 && time.Since(s.began) < t.cfg.OrphanGrace; {
-		forEachParticipant(t.ctx, names, func(name string) {
-			if err := s.endEarly(t.queueFor(name), txn.TxID.IsBatch); err != nil { // The regular scan warns about it.
-				t.logger.Debug("cannot scan for orphaned batches", "participant", name, "error", err)
-			}
-		})
-		if !async.Sleep(t.ctx, batchScanPause) {
-			return
+// scanBatches ends the previous leader's orphaned batches, and reports whether any participant can have one.
+func (s *orphanScanner) scanBatches() bool {
+	t, names := s.t, s.t.batchingParticipants()
+	forEachParticipant(t.ctx, names, func(name string) {
+		err := s.endEarly(t.queueFor(name), func(id txn.TxID) bool { return id.IsBatch() && !neverPresumed(t.view.Cluster(), id) })
+		if err != nil { // The regular scan warns about it.
+			t.logger.Debug("cannot scan for orphaned batches", "participant", name, "error", err)
 		}
-	}
+	})
+	return len(names) > 0
 }
 
 // batchOf returns the batch in which a transaction committed at a participant, or nil.

@@ -50,7 +50,7 @@ type Config struct {
 
 	// ScanInterval (default 30s) is the pause between orphan scans. OrphanGrace (default 5s) delays a term's
 	// first scan, so that a client's retry can take over the branches that the previous leader prepared but
-	// did not stage. A retry with a key does not wait for it (see keyedScan). OrphanGrace is also the delay
+	// did not stage. A retry with a key does not wait for it (see keyedscan.go). OrphanGrace is also the delay
 	// before an unreachable participant is scanned again.
 	ScanInterval time.Duration
 	OrphanGrace  time.Duration
@@ -81,6 +81,11 @@ type Config struct {
 	// CheckedHorizon, if set, returns the latest horizon that a participant may receive. It is called with
 	// locks held and must not block.
 	CheckedHorizon func(participant string) txn.Time
+
+	// Recovery, if set, makes the leader halt the cluster when a database has commits that the log has lost, and
+	// adopt those commits after a restore. With WarnOfLostLog, it only records the evidence and keeps running.
+	Recovery      RecoveryState
+	WarnOfLostLog bool
 
 	// OnDamage, if set, is called for every branch that ended against the decision. The next leader may
 	// report the same branch again if this one fails before the receipt is replicated. It is called with

@@ -66,10 +66,14 @@ func (c *commitChecks) confirm(ctx context.Context, name string) error {
 }
 
 // horizon returns the horizon for a participant's branches. It never passes a transaction that is unfinished
-// there or a commit that is waiting to be checked, because the participant may forget everything before it.
+// there or a commit that is waiting to be checked or adopted, because the participant may forget everything before it.
 // mu is held.
 func (q *participantQueue) horizon() txn.Time {
-	horizon := q.t.view.Cluster().Horizon
+	cluster := q.t.view.Cluster()
+	if q.awaitsScan(cluster) {
+		return 0
+	}
+	horizon := cluster.Horizon
 	if checked := q.t.hooks.checkedHorizon; checked != nil && q.commits.horizon < horizon {
 		q.commits.horizon = checked(q.name)
 		horizon = q.commits.horizon

@@ -55,13 +55,26 @@ func New(cfg Config, log Log, view View, drivers participants.Drivers, logger hc
 // leadership. The caller must have applied the epoch's entry. Lead returns only after every goroutine of the
 // term has ended, so that two terms never overlap (R3).
 func (c *Coordinator) Lead(ctx context.Context, epoch uint64) {
+	for again := true; again; again = ctx.Err() == nil {
+		c.runTerm(ctx, epoch)
+	}
+}
+
+// runTerm returns when ctx ends, or when a halt begins or ends. A halt thus stops all work as a failover does.
+func (c *Coordinator) runTerm(ctx context.Context, epoch uint64) {
 	t := newTerm(ctx, c, epoch)
-	t.takeOver()
+	defer t.restart()
+	if t.halted {
+		t.logger.Error("the cluster has halted because its log has lost commits; decree status shows the evidence and what to do")
+	} else {
+		t.takeOver()
+	}
 	c.term.Store(t)
-	if t.checks != nil {
+	t.work.Go(t.scans.run)
+	if t.checks != nil && !t.halted {
 		t.work.Go(t.checks.run)
 	}
-	<-ctx.Done()
+	<-t.ctx.Done()
 	c.term.Store(nil)
 	t.end()
 }

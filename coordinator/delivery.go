@@ -223,7 +223,7 @@ func (q *participantQueue) sendDelivery(attempt delivery.Call, now time.Time) {
 // deliver sends a commit or an abort, and waits for the response. It runs on a worker, without term.mu.
 func (j *workerCall) deliver() {
 	q, acknowledged := j.c.queue, 0
-	err := q.driver.call(j.ctx, func(p participants.Participant) (err error) {
+	err := q.use(j.ctx, func(p participants.Participant) (err error) {
 		committer, pipelines := p.(participants.RunCommitter)
 		switch {
 		case j.c.work.Kind == txn.AbortBranch:

@@ -167,7 +167,7 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 func (d *drive) write(c txn.Command) {
 	d.noteProposal(c)
 	_, commitsBatch := c.(txn.CommitBatch)
-	d.t.log.Propose(d.t.epoch, c, func(tx *txn.Transaction, err error) {
+	d.t.logChecks.propose(c, func(tx *txn.Transaction, err error) {
 		d.t.mu.Lock()
 		defer d.t.mu.Unlock()
 		if d.t.ended {

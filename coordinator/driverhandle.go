@@ -171,6 +171,8 @@ func (h *driverHandle) open(ctx context.Context, r participants.Registration) er
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
+	case h.t.halted:
+		return h.t.haltedError()
 	case closed:
 		return errHandleClosed
 	case opened:

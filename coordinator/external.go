@@ -126,7 +126,7 @@ func (f taskFunc) Run() { f() }
 // checkPrepared returns a reason to abort unless the check votes yes.
 func (q *participantQueue) checkPrepared(ctx context.Context, b participants.Branch, check preparedCheck) txn.Reason {
 	var vote participants.Vote
-	err := q.driver.call(ctx, func(p participants.Participant) (err error) {
+	err := q.use(ctx, func(p participants.Participant) (err error) {
 		vote, err = check(ctx, p, b)
 		return err
 	})

@@ -216,7 +216,7 @@ func (t *term) findBegun(ctx context.Context, id txn.TxID) (*drive, *txn.Transac
 	if !errors.Is(err, txn.ErrUnknown) {
 		return d, finished, err
 	}
-	if err := t.log.Barrier(ctx); err != nil {
+	if err := cmp.Or(t.log.Barrier(ctx), t.logChecks.awaitAborts(ctx)); err != nil {
 		return nil, nil, err
 	}
 	return t.findFor(ctx, id)
@@ -233,7 +233,11 @@ func (d *drive) prepareEarly(ctx context.Context, branch int) (*txn.Transaction,
 	if d.t.ended || d.Stopped() { // a stopped drive may not know the branch
 		return nil, ErrOutcomeUnknown
 	}
-	d.carryOut(d.PrepareEarly(branch), nil)
+	if d.keyUnproven(nil) {
+		d.abort(txn.KeyUnproven)
+	} else {
+		d.carryOut(d.PrepareEarly(branch), nil)
+	}
 	answered := func() bool { return d.Decided() || d.Branches()[branch-1].Vote != txn.VoteNone }
 	switch {
 	case !d.waitUntil(ctx, answered):
@@ -413,6 +417,9 @@ func (t *term) presume(ctx context.Context, id txn.TxID) (*txn.Transaction, erro
 
 // abortedError wraps ErrAborted with the transaction's reason.
 func abortedError(tx *txn.Transaction) error {
+	if tx.Reason == txn.KeyUnproven { // see hideUnproven
+		return txn.ErrKeysLost
+	}
 	why := tx.Reason.Code.String()
 	if n := tx.Reason.Branch; n >= 1 && n <= len(tx.Branches) {
 		why += fmt.Sprintf(" by %q", tx.Branches[n-1].Participant)

@@ -26,7 +26,7 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloads payload
 	}
 	runs := t.keys.latest(s.Owner, s.Key)
 	s.ID = t.keys.nextID(s.Owner, s.Key, runs)
-	switch run, err := t.view.Cluster().ResolveKey(s.Owner, fingerprint, runs); {
+	switch run, err := t.resolveKey(s, fingerprint, runs); {
 	case errors.Is(err, txn.ErrKeyHeld):
 		d, finished, err := t.lookup(run.ID)
 		return accepted{drive: d, finished: finished}, err
@@ -174,6 +174,7 @@ func (k *keyedRequest) begin() error {
 
 // Answered implements Listener. It either answers the client or schedules another run after a backoff.
 func (k *keyedRequest) Answered(r Result, err error) {
+	r, err = hideUnproven(r, err)
 	if errors.Is(err, txn.ErrKeyReused) { // from the state machine, which does not name the run
 		if last, ok := k.c.view.LastRun(k.s.Owner, k.s.Key); ok {
 			err = keyReusedError(k.s.Owner, last)

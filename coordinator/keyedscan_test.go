@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -22,7 +23,7 @@ func TestKeyedRetryEndsOnlyItsOwnOrphan(t *testing.T) {
 		own, byTxID := r.leaveOrphan(txn.KeyedID(anonymous, "o1", r.log.Now())), r.leaveOrphan(r.id())
 		time.Sleep(time.Second)
 		r.mustRun(keyedTransfer("o1", "a"), txn.Commit)
-		time.Sleep(keyedScanPause)
+		time.Sleep(recovery.KeysPause)
 		if s := r.fakes["a"].State(own); s != participants.StatusAborted {
 			t.Errorf("the first run of the key is %s", s)
 		}
@@ -40,7 +41,7 @@ func TestKeyedRetryEndsAnOrphanThatAppearsLater(t *testing.T) {
 		retry := r.submit(background, keyedTransfer("o1", "a"))
 		time.Sleep(time.Second)
 		own := r.leaveOrphan(first)
-		time.Sleep(2 * keyedScanPause)
+		time.Sleep(2 * recovery.KeysPause)
 		if s := r.fakes["a"].State(own); s != participants.StatusAborted {
 			t.Errorf("the first run of the key is %s", s)
 		}

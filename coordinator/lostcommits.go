@@ -121,7 +121,7 @@ func (q *participantQueue) commitAgain(ctx context.Context, tx *txn.Transaction,
 	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
 	defer cancel()
 	defer q.watchCommit(BranchID{ID: tx.ID, Branch: branch})
-	return q.driver.call(ctx, func(p participants.Participant) error { return p.Commit(ctx, b) })
+	return q.use(ctx, func(p participants.Participant) error { return p.Commit(ctx, b) })
 }
 
 // watchCommit follows an attempt to commit a branch again. Even if the response was lost, that may now be the

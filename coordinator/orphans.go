@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
-	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -20,16 +19,16 @@ import (
 // arrives after its transaction has finished.
 type orphanScanner struct {
 	t     *term
-	began time.Time             // set once, when the term begins
-	found map[string]scanResult // the last scan of each participant; guarded by term.mu
-	keyed keyedScan             // guarded by term.mu
+	began time.Time // set once, when the term begins
+
+	// guarded by term.mu
+	found       map[string]scanResult    // the last scan of each participant
+	unreachable []string                 // where that scan has failed
+	retriedKeys map[txn.KeyHash]struct{} // see runStarted
 }
 
 func newOrphanScanner(t *term) *orphanScanner {
-	return &orphanScanner{
-		t: t, began: time.Now(), found: make(map[string]scanResult),
-		keyed: keyedScan{keys: make(map[txn.KeyHash]struct{}), due: make(map[string]bool)},
-	}
+	return &orphanScanner{t: t, began: time.Now(), found: make(map[string]scanResult), retriedKeys: make(map[txn.KeyHash]struct{})}
 }
 
 // scanResult is how many orphans a scan found, and when.
@@ -64,27 +63,39 @@ func (l *leftBranches) add(b orphan, why string) {
 	}
 }
 
-// run scans all participants periodically until the term ends. It first opens their drivers, so that the
-// first prepare need not, and so that the term soon knows which of them can list their prepared branches.
-func (s *orphanScanner) run() {
+// openDrivers opens all drivers, so that the first prepare need not, and so that the term soon knows which
+// participants can list their prepared branches.
+func (s *orphanScanner) openDrivers() {
 	s.each(participantNames(s.t.view), func(ctx context.Context, name string) error {
 		return s.t.queueFor(name).driver.call(ctx, func(participants.Participant) error { return nil })
 	})
-	scan := func(ctx context.Context, name string) error {
-		return s.scan(ctx, name, min(openingDelay, s.t.cfg.OrphanGrace))
-	}
-	for pause := s.t.cfg.OrphanGrace; async.Sleep(s.t.ctx, pause); {
-		failpoint("before-orphan-scan")
-		s.closeUnregistered()
-		unreachable := s.scanByServer(participantNames(s.t.view), scan)
-		s.stopKeyedScans()
-		pause = s.t.cfg.ScanInterval
-		// Only the scan frees the locks of orphans, so unreachable participants are retried early.
-		for len(unreachable) > 0 && pause > s.t.cfg.OrphanGrace && async.Sleep(s.t.ctx, s.t.cfg.OrphanGrace) {
-			pause -= s.t.cfg.OrphanGrace
-			unreachable = s.each(unreachable, scan)
-		}
-	}
+}
+
+// scanAll is the regular scan. It reports whether any participant was unreachable.
+func (s *orphanScanner) scanAll() bool {
+	failpoint("before-orphan-scan")
+	s.closeUnregistered()
+	unreachable := s.scanByServer(participantNames(s.t.view), s.scanPatiently)
+	s.t.mu.Lock()
+	defer s.t.mu.Unlock()
+	s.unreachable, s.retriedKeys = unreachable, map[txn.KeyHash]struct{}{}
+	return len(unreachable) > 0
+}
+
+// scanUnreachable is like scanAll for the participants that were unreachable.
+func (s *orphanScanner) scanUnreachable() bool {
+	s.t.mu.Lock()
+	names := slices.Clone(s.unreachable)
+	s.t.mu.Unlock()
+	still := s.each(names, s.scanPatiently)
+	s.t.mu.Lock()
+	defer s.t.mu.Unlock()
+	s.unreachable = slices.DeleteFunc(s.unreachable, func(name string) bool { return slices.Contains(names, name) && !slices.Contains(still, name) })
+	return len(s.unreachable) > 0
+}
+
+func (s *orphanScanner) scanPatiently(ctx context.Context, name string) error {
+	return s.scan(ctx, name, min(openingDelay, s.t.cfg.OrphanGrace))
 }
 
 // scanNow scans every participant, and returns once that is done or ctx ends. The caller must have entered
@@ -288,6 +299,8 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 			return txn.ErrLost
 		}
 		tx, err = t.propose(ctx, txn.Presume{ID: b.txid})
+	} else if tx.Placeholder() {
+		return txn.ErrLost
 	}
 	if err != nil {
 		return err
@@ -324,7 +337,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 	t.mu.Lock()
 	branch := q.branch(b.txid, b.number, txn.Branch{})
 	t.mu.Unlock()
-	if err := q.driver.call(ctx, func(p participants.Participant) error { return call(p, ctx, branch) }); err != nil {
+	if err := q.use(ctx, func(p participants.Participant) error { return call(p, ctx, branch) }); err != nil {
 		return err
 	}
 	logger.Warn(done)
@@ -366,7 +379,7 @@ const maxParallelVisits = 16
 
 // forEachParticipant calls visit for each name, up to maxParallelVisits at a time, and waits for the calls.
 // It starts no more once ctx has ended.
-func forEachParticipant(ctx context.Context, names []string, visit func(participant string)) {
+func forEachParticipant[P any](ctx context.Context, names []P, visit func(participant P)) {
 	var visits sync.WaitGroup
 	defer visits.Wait()
 	slots := make(chan struct{}, maxParallelVisits)

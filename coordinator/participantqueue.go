@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/btree"
@@ -27,6 +28,10 @@ type participantQueue struct {
 	driver *driverHandle // has its own lock
 	meter  ParticipantMeter
 	load   *admission.Participant
+
+	logChecked atomic.Bool // see checkLog
+	cannotList bool        // see scanKeyed
+	table      markerTable // see scope
 
 	// Set by readRegistration.
 	revision    uint64
@@ -203,7 +208,7 @@ func (j *workerCall) Run() {
 // prepare calls the participant and waits for its vote. It runs on a worker.
 func (q *participantQueue) prepare(ctx context.Context, c *call, b participants.Branch) {
 	var vote participants.Vote
-	err := q.driver.call(ctx, func(p participants.Participant) (err error) {
+	err := q.use(ctx, func(p participants.Participant) (err error) {
 		// Check again, because the registration may have changed since term.begin checked.
 		if !p.Recovers() && !c.d.waitStaged(ctx) {
 			return errNotStaged

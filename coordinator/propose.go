@@ -44,7 +44,7 @@ type commandResult struct {
 // write proposes a command that reserve has accepted. mu is held.
 func (s *callerCommands) write(c txn.Command) <-chan commandResult {
 	t, answers := s.t, make(chan commandResult, 1)
-	t.log.Propose(t.epoch, c, func(tx *txn.Transaction, err error) {
+	t.logChecks.propose(c, func(tx *txn.Transaction, err error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		s.finish(c)

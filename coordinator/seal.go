@@ -32,7 +32,7 @@ func (c *Coordinator) Seal(ctx context.Context, p txn.Prepare, until Wait) (r Re
 		r = ResultOf(finished)
 	default:
 		if err = d.seal(ctx, p); err == nil {
-			r, err = d.await(ctx, until, false)
+			r, err = hideUnproven(d.await(ctx, until, false))
 		}
 	}
 	if err != nil {
@@ -116,6 +116,9 @@ func (d *drive) writeSeal(ctx context.Context, p txn.Prepare, validated []int, w
 	}
 	switch {
 	case t.ended || d.failure != nil || d.Unsealed() == nil: // the caller's wait reports what has happened
+		return nil, nil
+	case d.keyUnproven(p.Branches):
+		d.abort(txn.KeyUnproven)
 		return nil, nil
 	case why.Code != txn.ReasonNone:
 		d.abort(why)

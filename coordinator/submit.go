@@ -260,6 +260,9 @@ func (t *term) checkParticipant(b *txn.Branch) error {
 // checkID checks a new txid against cluster time. It reads the clock only if the txid is not valid at the
 // time of the last applied entry.
 func (t *term) checkID(s txn.Stage) error {
+	if t.halted {
+		return t.haltedError()
+	}
 	cluster := t.view.Cluster()
 	if cluster.CheckID(s.ID) == nil {
 		return nil

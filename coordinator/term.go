@@ -25,7 +25,9 @@ type term struct {
 	*Coordinator
 	epoch     uint64
 	clock     *timeline.Clock
-	ctx       context.Context // canceled when the node loses leadership
+	ctx       context.Context // canceled when the node loses leadership, or by restart
+	restart   context.CancelFunc
+	halted    bool // the term only reports known outcomes
 	logger    hclog.Logger
 	work      sync.WaitGroup
 	workers   async.Pool
@@ -34,7 +36,10 @@ type term struct {
 	// The jobs that keep their own state, also set once by newTerm. Each type says what guards its fields.
 	admitter  *admitter
 	batches   *batchQueues
+	scans     *scanRunner
 	orphans   *orphanScanner
+	logChecks *logChecks
+	markers   *markerScan
 	reads     *readRounds
 	pauses    *dumpPauses
 	templates *templateCache
@@ -60,11 +65,14 @@ type term struct {
 }
 
 func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
+	ctx, restart := context.WithCancel(ctx)
 	t := &term{
 		Coordinator:     c,
 		epoch:           epoch,
 		clock:           &timeline.Clock{Epoch: epoch, Since: c.log.Now(), Began: time.Now()},
 		ctx:             ctx,
+		restart:         restart,
+		halted:          c.view.Cluster().Halted,
 		logger:          c.logger.With("epoch", epoch),
 		live:            make(map[txn.TxID]*drive),
 		queues:          make(map[string]*participantQueue),
@@ -74,7 +82,10 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.workers.MaxIdle = maxIdleWorkers
 	t.admitter = &admitter{t: t}
 	t.batches = &batchQueues{t: t, queues: make(map[string]*batchQueue)}
+	t.scans = newScanRunner(t)
 	t.orphans = newOrphanScanner(t)
+	t.logChecks = newLogChecks(t)
+	t.markers = newMarkerScan(t)
 	t.reads = newReadRounds(t)
 	t.pauses = &dumpPauses{t: t}
 	t.templates = &templateCache{view: c.view, drivers: c.drivers}
@@ -89,8 +100,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	return t
 }
 
-// takeOver starts a term. It resumes every unfinished transaction from its replicated state (R13), and starts
-// the orphan scan.
+// takeOver starts a term. It resumes every unfinished transaction from its replicated state (R13).
 func (t *term) takeOver() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -109,8 +119,6 @@ func (t *term) takeOver() {
 	if held > 0 {
 		t.logger.Error("transactions were undecided when the cluster was restored; an operator must decide them (decree tx unresolved)", "transactions", held)
 	}
-	t.work.Go(t.orphans.run)
-	t.work.Go(t.orphans.scanBatches)
 }
 
 // countHeld counts a transaction that only an operator may decide (R15) as unfinished at its participants, so
@@ -158,6 +166,12 @@ func (t *term) lookup(id txn.TxID) (*drive, *txn.Transaction, error) {
 	if t.ended {
 		return nil, nil, ErrNotLeader
 	}
+	if t.halted {
+		if tx, ok := t.view.Transaction(id); ok && tx.State.Decided() {
+			return nil, tx, nil
+		}
+		return nil, nil, t.haltedError()
+	}
 	if d, ok := t.live[id]; ok {
 		return d, nil, nil
 	}
@@ -174,6 +188,17 @@ func (t *term) lookup(id txn.TxID) (*drive, *txn.Transaction, error) {
 	}
 }
 
+// haltedError returns why a halted term cannot do any work, or nil for another term.
+func (t *term) haltedError() error {
+	switch {
+	case !t.halted:
+		return nil
+	case !t.view.Cluster().Halted: // The halt was just dismissed, and the next term will take the request.
+		return ErrNotLeader
+	}
+	return txn.HaltedError{}
+}
+
 // unknownTxError explains why a txid is not in the log: it belongs to another group, is older than the
 // horizon, may have been lost in a restore, or was never used.
 func (t *term) unknownTxError(id txn.TxID) error {
@@ -182,6 +207,8 @@ func (t *term) unknownTxError(id txn.TxID) error {
 		return err
 	}
 	switch {
+	case cluster.Halted:
+		return txn.HaltedError{}
 	case id.Time() < cluster.Horizon:
 		return fmt.Errorf("%w: %w", txn.ErrUnknown, txn.ErrExpired)
 	case cluster.Lost(id):

@@ -72,6 +72,10 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 		return nil, nil, false, err
 	}
 	defer done()
+	if t.halted {
+		return nil, nil, false, t.haltedError()
+	}
+	t.markers.awaitFirstPass(ctx)
 	prepared, unreachable := resolver{t}.preparedAt(ctx, participantNames(t.view))
 	if err := t.log.Barrier(ctx); err != nil {
 		return nil, nil, false, err
@@ -79,7 +83,7 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 	found := make(map[txn.TxID]*Unresolved)
 	for tx := range t.view.Open {
 		if t.view.Cluster().Held(tx) {
-			found[tx.ID] = &Unresolved{ID: tx.ID, Transaction: tx}
+			found[tx.ID] = &Unresolved{ID: tx.ID, Transaction: withContent(tx)}
 		}
 	}
 	for name, branches := range prepared {
@@ -104,6 +108,14 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 		return list[:MaxUnresolved], unreachable, true, nil
 	}
 	return list, unreachable, false, nil
+}
+
+// withContent returns nil for a transaction of which the log has only the txid.
+func withContent(tx *txn.Transaction) *txn.Transaction {
+	if tx != nil && tx.Placeholder() {
+		return nil
+	}
+	return tx
 }
 
 // neverPresumed reports whether it is unsafe to presume the abort of a txid that is not in the log.
@@ -147,13 +159,13 @@ func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, er
 	}
 	tx, known := t.view.Transaction(id)
 	cluster := t.view.Cluster()
-	if known && !cluster.Held(tx) && !tx.Tombstone() || !known && !neverPresumed(cluster, id) {
+	if known && !cluster.Held(tx) && !tx.Tombstone() && !tx.Recovered || !known && !neverPresumed(cluster, id) {
 		if err := cluster.CheckGroup(id); err != nil {
 			return Unresolved{ID: id}, err
 		}
 		return Unresolved{ID: id, Transaction: tx}, txn.ErrNotLost
 	}
-	u := Unresolved{ID: id, Transaction: tx}
+	u := Unresolved{ID: id, Transaction: withContent(tx)}
 	names := participantNames(t.view)
 	if known && tx.State == txn.Preparing { // its branches are all known
 		names = participantsOf(tx, func(int) bool { return true })

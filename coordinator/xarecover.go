@@ -58,6 +58,8 @@ func (c *Coordinator) RecoverXA(ctx context.Context, participant string, scan XA
 // xaQueue returns the queue of an XA participant. It takes mu.
 func (t *term) xaQueue(participant string) (*participantQueue, error) {
 	switch r, ok := t.view.Participant(participant); {
+	case t.halted:
+		return nil, t.haltedError()
 	case !ok:
 		return nil, fmt.Errorf("%w %q", ErrUnknownParticipant, participant)
 	case !t.isXA(participant):

@@ -17,13 +17,17 @@ import (
 
 // propose writes a command to the log and waits until this node has applied it.
 func (n *Node) propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+	return n.proposeIn(ctx, n.writer.epoch(), c)
+}
+
+func (n *Node) proposeIn(ctx context.Context, epoch uint64, c fsm.Command) (fsm.Result, error) {
 	type answer struct {
 		result fsm.Result
 		err    error
 	}
 	answers := make(chan answer, 1)
 	n.writer.propose(proposal{
-		epoch:   n.writer.epoch(),
+		epoch:   epoch,
 		command: c,
 		done:    func(r fsm.Result, err error) { answers <- answer{r, err} },
 	})

@@ -33,16 +33,17 @@ func (n *Node) raiseLevel(ctx context.Context) {
 	}
 }
 
-// raiseLevelOfNewCluster raises the level of an empty cluster before it serves requests, provided that all
-// nodes respond promptly. The audit trail then includes the operator's very first action.
-func (n *Node) raiseLevelOfNewCluster(ctx context.Context) {
-	if s := n.Machine.Stats(); s.Participants > 0 || s.Retained > 0 || uint32(n.Machine.Level()) >= n.cfg.Cluster.Level {
+// raiseLevelFirst raises the level before the leader serves requests, provided that all nodes respond promptly. The
+// audit trail of a new cluster then includes the operator's very first action, and a cluster that restarts on the
+// data of an earlier release can halt.
+func (n *Node) raiseLevelFirst(ctx context.Context) {
+	if uint32(n.Machine.Level()) >= n.cfg.Cluster.Level {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, levelInterval)
 	defer cancel()
 	if err := n.tryToRaiseLevel(ctx); err != nil {
-		n.logger.Debug("cannot raise the new cluster's level yet", "error", err)
+		n.logger.Debug("cannot raise the cluster level before serving requests", "error", err)
 		return
 	}
 	n.updateRetention(ctx)

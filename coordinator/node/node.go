@@ -27,7 +27,8 @@ import (
 
 // Config configures a node. Zero values select the defaults.
 type Config struct {
-	// Open overwrites Cluster's FSM, History, LevelInUse, Logger and Wall, and Coordinator's Admit and Databases.
+	// Open overwrites Cluster's FSM, History, LevelInUse, OnConflict, Logger and Wall, and Coordinator's Admit,
+	// Databases and Recovery.
 	// Cluster.Level defaults to fsm.Newest. Open adds Retention and MaxRetained to Cluster.Settings.
 	Cluster     cluster.Config
 	Coordinator coordinator.Config
@@ -94,7 +95,8 @@ type Node struct {
 	logger     hclog.Logger
 	writer     *writer
 	clock      *clock
-	stop       context.CancelFunc // ends the background goroutine
+	leaders    leaderWatch
+	stop       context.CancelFunc // ends the background goroutines
 	background *sync.WaitGroup
 
 	databases *databaseState
@@ -134,6 +136,14 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		case <-ctx.Done():
 		}
 	}
+	member.OnConflict = func(ctx context.Context, c cluster.Conflict) error {
+		select {
+		case <-opened:
+			return n.Coordinator.ReportConflict(ctx, c.Node, c.Index, c.Term)
+		default:
+			return coordinator.ErrNotLeader
+		}
+	}
 	var err error
 	if n.Cluster, err = cluster.Open(ctx, member); err != nil {
 		return nil, err
@@ -141,7 +151,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.writer = newWriter(n.Cluster, n.Machine)
 	coordCfg := cfg.Coordinator
 	n.databases = &databaseState{n: n}
-	coordCfg.Admit, coordCfg.Databases = n.admit, n.databases
+	coordCfg.Admit, coordCfg.Databases, coordCfg.Recovery = n.admit, n.databases, recoveryState{n.Machine, n}
 	n.Coordinator, err = coordinator.New(coordCfg, n.writer, machineView{n.Machine}, cfg.Drivers, n.logger)
 	if err != nil {
 		n.writer.close()
@@ -152,6 +162,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	running, stop := context.WithCancel(context.Background())
 	n.stop, n.background = stop, new(sync.WaitGroup)
 	n.background.Go(func() { n.takeSnapshots(running) })
+	n.background.Go(func() { n.watchLeader(running) })
 	return n, nil
 }
 
@@ -169,11 +180,14 @@ func (n *Node) Close(ctx context.Context) error {
 // then coordinates transactions until ctx ends. The caller has already passed a Raft barrier.
 func (n *Node) lead(ctx context.Context, term uint64) {
 	n.retention.Store(new(n.cfg.inheritedRetention(n.Machine)))
-	if !n.openEpoch(ctx, term) {
+	followed := n.leaders.followed(time.Now(), n.Machine.Cluster().Epoch, max(n.cfg.Cluster.ElectionTimeout, n.cfg.Cluster.HeartbeatTimeout))
+	if !n.openEpoch(ctx, term, followed) {
 		return
 	}
 	n.writer.startEpoch(ctx, term, n.Machine.Cluster().Now)
-	n.raiseLevelOfNewCluster(ctx)
+	if s := n.Machine.Stats(); !followed || s.Participants == 0 && s.Retained == 0 {
+		n.raiseLevelFirst(ctx)
+	}
 	var background sync.WaitGroup
 	background.Go(func() { n.runRetention(ctx, term) })
 	background.Go(func() { n.trackRetention(ctx) })
@@ -186,9 +200,9 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 // openEpoch proposes the epoch entry until the state machine has reached this term or the leadership ends, and
 // reports whether the epoch is this term's. The entry includes the horizon, so that even a new cluster rejects
 // txids older than its retention: they may have run in a previous cluster.
-func (n *Node) openEpoch(ctx context.Context, term uint64) bool {
+func (n *Node) openEpoch(ctx context.Context, term uint64, followed bool) bool {
 	for ctx.Err() == nil {
-		err := n.proposeEpoch(ctx, term)
+		err := n.proposeEpoch(ctx, term, followed)
 		if at := n.Machine.Cluster().Epoch; at >= term {
 			return at == term
 		}
@@ -198,13 +212,13 @@ func (n *Node) openEpoch(ctx context.Context, term uint64) bool {
 	return false
 }
 
-func (n *Node) proposeEpoch(ctx context.Context, term uint64) error {
+func (n *Node) proposeEpoch(ctx context.Context, term uint64, followed bool) error {
 	now, err := n.epochTime(ctx)
 	if err != nil {
 		return err
 	}
 	header := txn.Header{Epoch: term, Time: now, Horizon: n.horizon(now)}
-	lead := fsm.Lead{Node: n.cfg.Cluster.ID, Cluster: uuid.NewString()}
+	lead := fsm.Lead{Node: n.cfg.Cluster.ID, Cluster: uuid.NewString(), Followed: followed && n.Machine.Level() >= fsm.LevelRecovery}
 	entry, err := fsm.Encode(fsm.Entry{Header: header, Commands: []fsm.Command{lead}})
 	if err != nil {
 		return fmt.Errorf("encode the epoch entry: %w", err)

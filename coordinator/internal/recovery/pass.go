@@ -1,0 +1,207 @@
+package recovery
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// PageRows is how many rows a pass reads at once, and how many transactions it adopts in one log entry.
+const PageRows = 1000
+
+// Database is one participant in a [Pass].
+type Database struct {
+	Name    string
+	Scope   uint64 // identifies its marker table
+	Batches bool   // its registration allows batches
+	// Prepared must be listed after the fence was raised and before any row is read. A branch that commits
+	// in between is then seen twice, instead of not at all.
+	Prepared []participants.Branch
+	Err      error // why it could not be read
+
+	batch        txn.TxID              // a prepared batch, which hides its members' rows
+	rows         []participants.Marker // read but not yet judged, newest first
+	cursor       string
+	ended        bool
+	retained     txn.Time
+	contradicted bool // it has a commit that decree has presumed aborted
+}
+
+// WaitsFor returns the forgotten batch that keeps the scan of the database from finishing.
+func (d *Database) WaitsFor() (batch txn.TxID, waits bool) { return d.batch, d.batch != txn.TxID{} }
+
+func (d *Database) finishes() bool { return d.Err == nil && d.batch == txn.TxID{} }
+
+// Scanned reports whether the scan has finished with a participant's present marker table. Until then, the table's
+// horizon must not advance, and no new key may use it.
+func Scanned(s txn.Scan, participant string, scope uint64) bool {
+	table, ok := s.Table(participant)
+	return ok && table.Scope == scope
+}
+
+// Pass is one attempt at the scan. It merges the rows of all databases from the newest txid to the oldest, so that
+// it first finds the commits that still hold locks, and keeps only about a page from each database in memory.
+//
+// The caller repeats three steps until Next returns nothing: read the pages that Next asks for, pass them to Add,
+// and log the commands of Decide. Then it logs the Result.
+type Pass struct {
+	log       Log
+	query     participants.MarkerQuery
+	databases []*Database           // sorted by name
+	prepared  []participants.Marker // of all databases, not yet judged, newest first
+}
+
+// NewPass begins a pass over databases that are sorted by name.
+func NewPass(log Log, cluster string, databases []*Database) *Pass {
+	state := log.Cluster()
+	p := &Pass{log: log, databases: databases, query: participants.MarkerQuery{
+		Cluster: cluster, From: state.Expired(), Until: state.Restored.Until, Aborts: true, Limit: PageRows,
+	}}
+	for _, d := range databases {
+		for _, b := range d.Prepared {
+			tx, retained := lookup(log, b.TxID)
+			if !retained || !state.Lost(b.TxID) {
+				continue
+			}
+			p.prepared = append(p.prepared, participants.Marker{TxID: b.TxID, Status: participants.StatusPrepared})
+			if b.TxID.IsBatch() && (tx == nil || tx.Decision() != txn.Abort) {
+				d.batch = b.TxID
+			}
+		}
+	}
+	slices.SortFunc(p.prepared, func(a, b participants.Marker) int { return bytes.Compare(b.TxID[:], a.TxID[:]) })
+	return p
+}
+
+// MayFinish reports whether the pass can finish with any of its databases.
+func (p *Pass) MayFinish() bool { return slices.ContainsFunc(p.databases, (*Database).finishes) }
+
+// Next returns the pages to read, by participant.
+func (p *Pass) Next() map[string]participants.MarkerQuery {
+	queries := map[string]participants.MarkerQuery{}
+	for _, d := range p.databases {
+		// The rows of the last txid on a page may continue on the next.
+		if d.Err == nil && !d.ended && (len(d.rows) == 0 || d.rows[0].TxID == d.rows[len(d.rows)-1].TxID) {
+			q := p.query
+			q.Cursor = d.cursor
+			queries[d.Name] = q
+		}
+	}
+	return queries
+}
+
+// Add takes the result of a query. Calls for different participants may be concurrent.
+func (p *Pass) Add(participant string, page participants.MarkerPage, err error) {
+	d := p.database(participant)
+	if d.Err = err; err == nil {
+		d.rows = append(d.rows, page.Rows...)
+		d.cursor, d.ended, d.retained = page.Next, page.Next == "", max(d.retained, page.Retained)
+	}
+}
+
+func (p *Pass) database(name string) *Database {
+	if i := slices.IndexFunc(p.databases, func(d *Database) bool { return d.Name == name }); i >= 0 {
+		return p.databases[i]
+	}
+	return nil
+}
+
+// evidence is what all databases show of one transaction.
+type evidence struct {
+	committedAt       []*Database
+	aborted, prepared bool
+}
+
+// Decide returns the commands for the txids whose rows every database has returned, newest first.
+func (p *Pass) Decide() (commands []txn.Adopt) {
+	var floor txn.TxID
+	for _, d := range p.databases {
+		switch {
+		case d.Err != nil || d.ended:
+		case len(d.rows) == 0:
+			return nil
+		case floor.Before(d.rows[len(d.rows)-1].TxID):
+			floor = d.rows[len(d.rows)-1].TxID
+		}
+	}
+	found := map[txn.TxID]evidence{}
+	take := func(from *Database, rows []participants.Marker) (rest []participants.Marker) {
+		for ; len(rows) > 0 && floor.Before(rows[0].TxID); rows = rows[1:] {
+			e := found[rows[0].TxID]
+			switch rows[0].Status {
+			case participants.StatusCommitted:
+				e.committedAt = append(e.committedAt, from)
+			case participants.StatusAborted:
+				e.aborted = true
+			default:
+				e.prepared = true
+			}
+			found[rows[0].TxID] = e
+		}
+		return rows
+	}
+	p.prepared = take(nil, p.prepared)
+	for _, d := range p.databases {
+		d.rows = take(d, d.rows)
+	}
+	for id, e := range found {
+		if c, ok := p.judge(id, e); ok {
+			commands = append(commands, c)
+		}
+	}
+	slices.SortFunc(commands, func(a, b txn.Adopt) int { return bytes.Compare(b.ID[:], a.ID[:]) })
+	return commands
+}
+
+func (p *Pass) judge(id txn.TxID, e evidence) (_ txn.Adopt, ok bool) {
+	committed := len(e.committedAt) > 0
+	if !committed && !e.prepared {
+		return txn.Adopt{}, false
+	}
+	tx, retained := lookup(p.log, id)
+	proven := committed && !e.aborted
+	if tx == nil {
+		return txn.Adopt{ID: id, Hold: !proven}, retained
+	}
+	if presumedAborted(tx) { // Its key cannot be blocked, because its decision stands.
+		for _, d := range e.committedAt {
+			d.contradicted = true
+		}
+	}
+	return txn.Adopt{ID: id}, proven && p.log.Cluster().Held(tx) && !p.mayAwaitBatch(tx, e)
+}
+
+// mayAwaitBatch reports whether one of a transaction's branches may be in a batch that is still prepared. A commit
+// would find no trace of that branch, and report damage.
+func (p *Pass) mayAwaitBatch(tx *txn.Transaction, e evidence) bool {
+	return !tx.ID.IsBatch() && !tx.Interactive && slices.ContainsFunc(tx.Branches, func(b txn.Branch) bool {
+		d := p.database(b.Participant)
+		return d != nil && d.Batches && !d.finishes() && !slices.Contains(e.committedAt, d)
+	})
+}
+
+// JudgedPrepared reports whether the pass has judged every prepared branch, so that the adopted ones can be committed.
+func (p *Pass) JudgedPrepared() bool { return len(p.prepared) == 0 }
+
+// Result returns the state of the scan, given the state after the last adoption. A table that was finished earlier
+// keeps its result, because its horizon has advanced since.
+func (p *Pass) Result(r txn.Recovery) txn.RecordScan {
+	// The margin covers runs that had a txid when the loss began, but were not in the log yet.
+	needed := max(r.LostSince.Add(-txn.MaxSkew), p.log.Cluster().Expired())
+	result := txn.RecordScan{Complete: len(p.databases) > 0}
+	for _, d := range p.databases {
+		table, _ := r.Scan.Table(d.Name)
+		if !Scanned(r.Scan, d.Name, d.Scope) {
+			if !d.ended || !d.finishes() {
+				result.Complete = false
+				continue
+			}
+			table = txn.Table{Participant: d.Name, Scope: d.Scope, Complete: d.retained <= needed && !d.contradicted}
+		}
+		result.Tables = append(result.Tables, table)
+		result.Complete = result.Complete && table.Complete
+	}
+	return result
+}

@@ -1,0 +1,312 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/coordinator/internal/recovery"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// This file finds out whether the log has lost commits, and halts the cluster if it has (R19).
+
+// RecoveryState is what the coordinator needs besides [View] and [Log] to detect and repair a loss of its log.
+// Package node implements it.
+type RecoveryState interface {
+	// Recovery returns the applied state, which is zero until all nodes are upgraded. It must not block.
+	Recovery() txn.Recovery
+	// ForgottenRun returns a transaction for which [txn.Transaction.BlocksKey] is true, or nil.
+	ForgottenRun(owner txn.Owner, key string) *txn.Transaction
+	// Record logs a command in an epoch, and returns once it is applied. Its errors are those of a Log.
+	Record(ctx context.Context, epoch uint64, c txn.RecoveryCommand) error
+}
+
+func (c *Coordinator) recoveryState() txn.Recovery {
+	if c.cfg.Recovery == nil {
+		return txn.Recovery{}
+	}
+	return c.cfg.Recovery.Recovery()
+}
+
+// logChecks compares the log with the databases during one term.
+type logChecks struct {
+	// Set once by newLogChecks, from the state at the start of the term.
+	t                 *term
+	cluster           txn.Cluster
+	state             txn.Recovery
+	required, trusted []string      // the databases whose check is required, and the others; both sorted
+	abortsAllowed     chan struct{} // closed by allowAborts
+
+	// guarded by term.mu
+	delaysAborts bool
+	delayed      []func() // each proposes an abort
+	attempted    bool     // every required check has ended or failed at least once
+}
+
+func newLogChecks(t *term) *logChecks {
+	c := &logChecks{t: t, cluster: t.view.Cluster(), state: t.recoveryState(), abortsAllowed: make(chan struct{})}
+	for _, name := range t.databaseNames() {
+		if recovery.NewCheck(c.cluster, c.state, name, true).Required() {
+			c.required = append(c.required, name)
+		} else {
+			c.trusted = append(c.trusted, name)
+		}
+	}
+	if c.delaysAborts = len(c.required) > 0 && c.state.Checked != t.epoch && !t.halted; !c.delaysAborts {
+		close(c.abortsAllowed)
+	}
+	return c
+}
+
+// databaseNames returns the participants that have marker rows, sorted by name.
+func (t *term) databaseNames() (names []string) {
+	for _, r := range t.view.Participants() {
+		if t.drivers.Traits(r.Driver).Markers {
+			names = append(names, r.Name)
+		}
+	}
+	return names
+}
+
+func (t *term) hasMarkers(participant string) bool {
+	r, _ := t.view.Participant(participant)
+	return t.drivers.Traits(r.Driver).Markers
+}
+
+// use is driverHandle.call for a call that writes to the participant or leads to a commit. A database is first
+// compared with the log, so that new rows cannot bury the evidence of a loss.
+func (q *participantQueue) use(ctx context.Context, call func(participants.Participant) error) error {
+	if err := q.checkLog(ctx); err != nil {
+		return err
+	}
+	return q.driver.call(ctx, call)
+}
+
+// checkLog runs the participant's check if that is required and has not passed. Concurrent callers each run their
+// own, so that they do not queue up behind a database that is down.
+func (q *participantQueue) checkLog(ctx context.Context) error {
+	if q.logChecked.Load() {
+		return nil
+	}
+	if check := q.t.logChecks.checkOf(q.name); check.Required() && q.t.hasMarkers(q.name) {
+		if err := q.t.logChecks.run(ctx, q, check); err != nil {
+			return err
+		}
+	}
+	q.logChecked.Store(true)
+	return nil
+}
+
+func (c *logChecks) checkOf(name string) recovery.Check {
+	return recovery.NewCheck(c.cluster, c.state, name, slices.Contains(c.required, name) || slices.Contains(c.trusted, name))
+}
+
+// run returns nil if the database may be used.
+func (c *logChecks) run(ctx context.Context, q *participantQueue, check recovery.Check) error {
+	t := c.t
+	var undecided []participants.Marker // These may be much older than the newest rows.
+	for tx := range t.view.Open {
+		if n := tx.Branch(q.name); n > 0 && check.Required() && !tx.State.Decided() && tx.Staged.Epoch < t.epoch {
+			undecided = append(undecided, participants.Marker{TxID: tx.ID, Number: n})
+		}
+	}
+	page, err := q.readMarkers(ctx, check.Query(t.view.ClusterID(), t.view.Cluster()), undecided...)
+	if _, found := check.Judge(t.view, page.Rows); err != nil || !found {
+		return err
+	}
+	if err := t.log.Barrier(ctx); err != nil {
+		return err
+	}
+	if finding, found := check.Judge(t.view, page.Rows); found {
+		err = t.report(ctx, finding)
+	}
+	if t.view.Cluster().Halted {
+		return txn.HaltedError{}
+	}
+	return err
+}
+
+// readMarkers reads a page, and adds some other branches to it. It asks for the status of those that have none,
+// unless the log has their decision.
+func (q *participantQueue) readMarkers(ctx context.Context, query participants.MarkerQuery, others ...participants.Marker) (page participants.MarkerPage, err error) {
+	err = q.withMarkers(ctx, func(ctx context.Context, reader participants.MarkerReader) (err error) {
+		page, err = reader.Markers(ctx, query)
+		return err
+	})
+	if err != nil {
+		return page, err
+	}
+	page.Rows = append(page.Rows, others...)
+	var unknown []*participants.Marker
+	for i, row := range page.Rows {
+		if row.Status == participants.StatusUnknown {
+			if tx, known := q.t.view.Transaction(row.TxID); !known || !tx.State.Decided() {
+				unknown = append(unknown, &page.Rows[i])
+			}
+		}
+	}
+	for rows := range slices.Chunk(unknown, participants.MaxCheckedCommits) {
+		ids := make([]BranchID, len(rows))
+		for i, row := range rows {
+			ids[i] = BranchID{ID: row.TxID, Branch: row.Number}
+		}
+		statuses, err := q.commitStatuses(ctx, ids)
+		if err != nil {
+			return page, err
+		}
+		for i, row := range rows {
+			row.Status = statuses[i]
+		}
+	}
+	return page, nil
+}
+
+// withMarkers makes a call to a database. Without a deadline of the caller, it gets that of a delivery.
+func (q *participantQueue) withMarkers(ctx context.Context, call func(context.Context, participants.MarkerReader) error) error {
+	if _, limited := ctx.Deadline(); !limited {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+		defer cancel()
+	}
+	return q.driver.call(ctx, func(p participants.Participant) error {
+		reader, ok := p.(participants.MarkerReader)
+		if !ok {
+			return fmt.Errorf("the driver cannot list its marker rows: %w", errors.ErrUnsupported)
+		}
+		return call(ctx, reader)
+	})
+}
+
+// ReportConflict records that a member has applied an entry that contradicts this leader's log, and halts the
+// cluster unless Config.WarnOfLostLog is set. It requires Config.Recovery, and returns the errors of a [Log].
+func (c *Coordinator) ReportConflict(ctx context.Context, node string, index, term uint64) error {
+	t := c.current()
+	if t == nil {
+		return ErrNotLeader
+	}
+	// The member cannot say when the two logs parted.
+	return t.report(ctx, txn.Finding{Node: node, Index: index, Term: term, LostSince: max(t.view.Cluster().Expired(), 1)})
+}
+
+func (t *term) report(ctx context.Context, f txn.Finding) error {
+	if f.Node != "" {
+		t.logger.Error("a member has committed entries that this log lacks; see decree status", "member", f.Node, "index", f.Index, "term", f.Term)
+	} else {
+		t.logger.Error("a database has commits that the log lacks; see decree status", "participant", f.Participant, "commits", f.Commits, "newest", f.Newest)
+	}
+	defer t.FollowHalt()
+	return t.cfg.Recovery.Record(ctx, t.epoch, txn.ReportFinding{Finding: f, Halt: f.LostSince != 0 && !t.cfg.WarnOfLostLog})
+}
+
+// FollowHalt makes the leader stop or resume its work if the cluster has just halted, or a halt was dismissed.
+// Otherwise it notices that within a second.
+func (c *Coordinator) FollowHalt() {
+	if t := c.current(); t != nil && t.halted != c.view.Cluster().Halted {
+		t.restart()
+	}
+}
+
+// runRequired runs the required checks, and reports whether any has yet to pass.
+func (c *logChecks) runRequired() (more bool) {
+	t := c.t
+	defer time.AfterFunc(recovery.AbortDelay, c.allowAborts).Stop()
+	forEachParticipant(t.ctx, c.unchecked(), func(name string) {
+		if err := t.queueFor(name).checkLog(t.ctx); err != nil { // The orphan scan warns about it.
+			t.logger.Debug("cannot compare a database with the log", "participant", name, "error", err)
+		}
+	})
+	if t.ctx.Err() != nil {
+		return false
+	}
+	c.allowAborts()
+	t.mu.Lock()
+	c.attempted = true
+	t.mu.Unlock()
+	c.review()
+	return len(c.unchecked()) > 0
+}
+
+// unchecked returns the databases whose required check has not passed.
+func (c *logChecks) unchecked() []string {
+	return slices.DeleteFunc(slices.Clone(c.required), func(name string) bool {
+		return !c.t.hasMarkers(name) || c.t.queueFor(name).logChecked.Load()
+	})
+}
+
+// review logs which checks have passed, so that the next leader need not repeat them.
+func (c *logChecks) review() (again bool) {
+	t := c.t
+	t.FollowHalt()
+	t.mu.Lock()
+	attempted := c.attempted
+	t.mu.Unlock()
+	if state := t.recoveryState(); attempted && state.Restarted != 0 && (state.Checked != t.epoch || len(state.Unchecked) > 0) {
+		if left := c.unchecked(); state.Checked != t.epoch || len(left) < len(state.Unchecked) {
+			_ = t.cfg.Recovery.Record(t.ctx, t.epoch, txn.ConfirmLog{Unreachable: left}) // After an error, the next review tries again.
+		}
+	}
+	return t.cfg.Recovery != nil
+}
+
+// findStrays reports unknown commits at the databases whose check is not required.
+func (c *logChecks) findStrays() {
+	if c.state.Checked == 0 {
+		return // The log cannot hold a finding yet.
+	}
+	forEachParticipant(c.t.ctx, c.trusted, func(name string) {
+		if err := c.run(c.t.ctx, c.t.queueFor(name), c.checkOf(name)); err != nil {
+			c.t.logger.Debug("cannot look for stray marker rows", "participant", name, "error", err)
+		}
+	})
+}
+
+// propose is Log.Propose, but after a full restart it delays aborts until the databases have had their chance to show
+// that the transactions committed. mu is held.
+func (c *logChecks) propose(command txn.Command, done func(*txn.Transaction, error)) {
+	if c.delaysAborts && aborts(command) {
+		c.delayed = append(c.delayed, func() { c.t.log.Propose(c.t.epoch, command, done) })
+		return
+	}
+	c.t.log.Propose(c.t.epoch, command, done)
+}
+
+func aborts(command txn.Command) bool {
+	switch c := command.(type) {
+	case txn.Presume:
+		return true
+	case txn.Decide:
+		return c.Decision == txn.Abort
+	case txn.Stage:
+		return c.Abort != txn.Reason{}
+	}
+	return false
+}
+
+func (c *logChecks) allowAborts() {
+	c.t.mu.Lock()
+	defer c.t.mu.Unlock()
+	if !c.delaysAborts || c.t.ctx.Err() != nil {
+		return
+	}
+	for _, propose := range c.delayed {
+		propose()
+	}
+	c.delaysAborts, c.delayed = false, nil
+	close(c.abortsAllowed)
+}
+
+// awaitAborts waits until an unknown txid may be reported as such.
+func (c *logChecks) awaitAborts(ctx context.Context) error {
+	select {
+	case <-c.abortsAllowed:
+		return nil
+	case <-c.t.endedDone:
+		return ErrNotLeader
+	case <-ctx.Done():
+		return errors.Join(ErrOutcomeUnknown, context.Cause(ctx))
+	}
+}

@@ -1,0 +1,223 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/recovery"
+	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// markerScan carries out the passes that adopt forgotten commits after a restore (R19).
+type markerScan struct {
+	t         *term             // set once by newMarkerScan
+	firstPass chan struct{}     // closed when the term's first attempt has ended
+	tried     map[string]bool   // the databases that a pass has read, finished or not; owned by run, and nil before it
+	obstacles map[string]string // why the last attempt did not finish a database; guarded by term.mu
+}
+
+func newMarkerScan(t *term) *markerScan { return &markerScan{t: t, firstPass: make(chan struct{})} }
+
+// firstPassPatience is how long an operator's list of unresolved transactions waits for the scan to shorten it.
+const firstPassPatience = 5 * time.Second
+
+func (s *markerScan) awaitFirstPass(ctx context.Context) {
+	async.SleepOrWake(ctx, firstPassPatience, s.firstPass)
+}
+
+// PendingScans returns the databases that the scan after a restore has not finished, each with the reason, which is
+// empty while it is being read. It returns nil on a follower.
+func (c *Coordinator) PendingScans() map[string]string {
+	t := c.current()
+	if t == nil || !t.recoveryState().Scan.Active(t.view.Cluster()) {
+		return nil
+	}
+	names := t.markers.pending()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	reasons := map[string]string{}
+	for _, name := range names {
+		reasons[name] = t.markers.obstacles[name]
+	}
+	return reasons
+}
+
+// markerTable identifies a participant's marker table. It is cached, because the driver must parse the registration.
+type markerTable struct{ revision, scope uint64 }
+
+// scope returns 0 unless the participant is a database. mu is held.
+func (q *participantQueue) scope() uint64 {
+	if r, _ := q.t.view.Participant(q.name); r.Revision != q.table.revision {
+		if q.table = (markerTable{revision: r.Revision}); q.t.drivers.Traits(r.Driver).Markers {
+			q.table.scope = commitcheck.ScopeOf(q.t.drivers.Scope(r))
+		}
+	}
+	return q.table.scope
+}
+
+// awaitsScan reports whether the participant is a database that may have forgotten commits. mu is held.
+func (q *participantQueue) awaitsScan(cluster txn.Cluster) bool {
+	if !cluster.RetainsRestore() {
+		return false
+	}
+	scan, scope := q.t.recoveryState().Scan, q.scope()
+	return scan.Required && scope != 0 && !recovery.Scanned(scan, q.name, scope)
+}
+
+func (s *markerScan) pending() []string {
+	return slices.DeleteFunc(s.t.databaseNames(), func(name string) bool {
+		s.t.mu.Lock()
+		defer s.t.mu.Unlock()
+		return !s.t.queue(name).awaitsScan(s.t.view.Cluster())
+	})
+}
+
+// run makes a pass if that can achieve anything. It reports whether a later one may be needed, as it is when a
+// database is registered.
+func (s *markerScan) run() (more bool) {
+	t := s.t
+	if s.tried == nil {
+		s.tried = map[string]bool{}
+		defer close(s.firstPass)
+	}
+	if !t.recoveryState().Scan.Active(t.view.Cluster()) {
+		return false
+	}
+	databases := s.databases(s.pending())
+	s.listPrepared(databases)
+	worthwhile := recovery.NewPass(t.view, t.view.ClusterID(), databases).MayFinish() ||
+		slices.ContainsFunc(databases, func(d *recovery.Database) bool { return d.Err == nil && !s.tried[d.Name] })
+	s.noteObstacles(databases)
+
+	// The finished databases are read too, for their tombstones.
+	if databases = s.databases(t.databaseNames()); worthwhile {
+		s.listPrepared(databases)
+	}
+	began, pass := time.Now(), recovery.NewPass(t.view, t.view.ClusterID(), databases)
+	if worthwhile {
+		if err := s.read(pass); err != nil {
+			t.logger.Warn("cannot adopt forgotten commits; will retry", "error", err)
+			return true
+		}
+		for _, d := range databases {
+			s.tried[d.Name] = d.Err == nil
+		}
+		s.noteObstacles(databases)
+	}
+	state := t.recoveryState()
+	if result := pass.Result(state); !slices.Equal(result.Tables, state.Scan.Tables) || result.Complete && !state.Scan.Complete {
+		if t.cfg.Recovery.Record(t.ctx, t.epoch, result) == nil { // After an error, the next pass repeats this one.
+			t.logger.Info("scanned the databases for forgotten commits", "adopted", state.Scan.Adopted, "complete", result.Complete, "took", time.Since(began))
+		}
+	}
+	return true
+}
+
+func (s *markerScan) databases(names []string) []*recovery.Database {
+	s.t.mu.Lock()
+	defer s.t.mu.Unlock()
+	databases := make([]*recovery.Database, len(names))
+	for i, name := range names {
+		databases[i] = &recovery.Database{Name: name, Scope: s.t.queue(name).scope()}
+	}
+	return databases
+}
+
+// listPrepared fences the old cluster out of each database, and then lists its prepared branches.
+func (s *markerScan) listPrepared(databases []*recovery.Database) {
+	t := s.t
+	forEachParticipant(t.ctx, databases, func(d *recovery.Database) {
+		r, _ := t.view.Participant(d.Name)
+		d.Batches = t.drivers.Batches(r)
+		q := t.queueFor(d.Name)
+		if d.Err = q.checkLog(t.ctx); d.Err != nil {
+			return
+		}
+		d.Err = q.withMarkers(t.ctx, func(ctx context.Context, reader participants.MarkerReader) error {
+			return reader.RaiseFence(ctx, participants.Branch{Cluster: t.view.ClusterID(), Epoch: t.epoch})
+		})
+		if d.Err == nil {
+			d.Prepared, d.Err = q.listPrepared(t.ctx)
+		}
+	})
+}
+
+func (s *markerScan) noteObstacles(databases []*recovery.Database) {
+	obstacles := map[string]string{}
+	for _, d := range databases {
+		if batch, waits := d.WaitsFor(); d.Err != nil {
+			obstacles[d.Name] = truncateDetail(d.Err.Error())
+		} else if waits {
+			obstacles[d.Name] = fmt.Sprintf("batch %s is still prepared", batch)
+		}
+	}
+	s.t.mu.Lock()
+	defer s.t.mu.Unlock()
+	s.obstacles = obstacles
+}
+
+func (s *markerScan) read(pass *recovery.Pass) error {
+	t := s.t
+	ending := false
+	for queries := pass.Next(); len(queries) > 0 && t.ctx.Err() == nil; queries = pass.Next() {
+		forEachParticipant(t.ctx, slices.Collect(maps.Keys(queries)), func(name string) {
+			page, err := t.queueFor(name).readMarkers(t.ctx, queries[name])
+			pass.Add(name, page, err)
+		})
+		for commands := range slices.Chunk(pass.Decide(), recovery.PageRows) {
+			if err := s.adopt(commands); err != nil {
+				return err
+			}
+		}
+		if !ending && pass.JudgedPrepared() { // Their locks need not wait for the older rows.
+			ending = true
+			t.work.Go(s.endAdopted)
+		}
+	}
+	return t.ctx.Err()
+}
+
+// endAdopted commits the prepared branches of adopted transactions. The orphan scan finds those that it misses.
+func (s *markerScan) endAdopted() {
+	t := s.t
+	t.orphans.each(participantNames(t.view), func(_ context.Context, name string) error {
+		return t.orphans.endEarly(t.queueFor(name), func(id txn.TxID) bool {
+			tx, known := t.view.Transaction(id)
+			return known && tx.Recovered && tx.Decision() == txn.Commit
+		})
+	})
+}
+
+// adopt logs some commands, and starts the deliveries of the transactions whose branches are known.
+func (s *markerScan) adopt(commands []txn.Adopt) (failed error) {
+	t, results := s.t, make(chan error, len(commands))
+	for _, c := range commands {
+		t.log.Propose(t.epoch, c, func(_ *txn.Transaction, err error) { results <- err })
+	}
+	for range commands {
+		select {
+		case err := <-results:
+			failed = cmp.Or(failed, err)
+		case <-t.ctx.Done():
+			return ErrNotLeader
+		}
+	}
+	for attempt := 0; failed != nil && t.log.Barrier(t.ctx) != nil; attempt++ { // They may have been logged anyway (R5).
+		if !async.Sleep(t.ctx, t.backoff(attempt)) {
+			return failed
+		}
+	}
+	for tx := range t.view.Open {
+		if tx.Recovered && tx.State.Decided() {
+			_, _, _ = t.findFor(t.ctx, tx.ID) // It starts a drive, and fails only if the term has ended.
+		}
+	}
+	return failed
+}
