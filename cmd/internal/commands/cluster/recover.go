@@ -57,6 +57,7 @@ const maxAge = 366 * 24 * time.Hour
 type recoveryFlags struct {
 	dir, advertise string
 	skew, age      time.Duration
+	downFor        time.Duration
 	epoch          uint64
 	yes            bool
 }
@@ -65,6 +66,7 @@ func (r *recoveryFlags) register(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar(&r.advertise, "raft-advertise", "", "`host:port` that other nodes will use to reach this one")
 	flags.DurationVar(&r.skew, "skew", txn.MaxSkew, "how far ahead the clients' clocks may have been")
+	flags.DurationVar(&r.downFor, "down-for", 0, "how long, at least, all old nodes have been stopped; 5m or more avoids the wait for --skew")
 	flags.DurationVar(&r.age, "age", 0, "how long ago, at most, the state was current; matters only if cluster time was ahead of real time")
 	flags.Uint64Var(&r.epoch, "epoch", 0, "start above this `epoch`; needed if participants have seen a higher epoch than the clock gives")
 	flags.BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
@@ -73,6 +75,9 @@ func (r *recoveryFlags) register(cmd *cobra.Command) {
 func (r *recoveryFlags) check() error {
 	if r.skew < 0 || r.skew > txn.MaxSkew {
 		return cli.Usagef("--skew %s: must be between 0 and %s", r.skew, txn.MaxSkew)
+	}
+	if r.downFor < 0 {
+		return cli.Usagef("--down-for %s: must not be negative", r.downFor)
 	}
 	if r.age < 0 || r.age > maxAge {
 		return cli.Usagef("--age %s: must be between 0 and %s", r.age, maxAge)
@@ -97,8 +102,12 @@ func (r *recoveryFlags) restored(state txn.Cluster, seen uint64, now time.Time) 
 			"otherwise repeat the command with --age, set to at least the time since the backup was saved or the node last had a leader",
 			cli.FormatTime(state.Now.Std()), state.Now.Sub(reached).Round(time.Second))
 	}
-	return txn.Restored{Epoch: epoch, Until: reached.Add(r.skew)}, nil
+	return txn.Restored{Epoch: epoch, Until: max(reached.Add(r.wait()), state.Now)}, nil
 }
+
+// wait returns how far ahead of the present the old cluster's txids can be. It is never negative, so an exaggerated
+// --down-for matters only to clients whose clocks are ahead.
+func (r *recoveryFlags) wait() time.Duration { return max(0, r.skew-r.downFor) }
 
 // ageIfAhead returns the age of a backup whose time was ahead of the clock of the machine that
 // saved it. It returns 0 for any other backup, and if that clock cannot have been right.
@@ -227,7 +236,7 @@ func confirmAndReopen(env *cli.Env, m *fsm.Machine, seen uint64, r recoveryFlags
 	if err != nil {
 		return restored, err
 	}
-	warnOfLoss(env, m, restored, r.skew)
+	warnOfLoss(env, m, restored, r.wait())
 	if err := env.Confirm(r.yes, m.ClusterID()); err != nil {
 		return restored, err
 	}
