@@ -77,6 +77,12 @@ func everyCommand() []Command {
 		txn.CommitBatch{ID: txn.BatchID(beginning, 7), Participants: []string{"bank", "shop"}, Members: []txn.Member{
 			{ID: someID, Results: []txn.BranchResult{{Branch: 2, Result: []byte("41")}}}, {ID: idAt(beginning, 2)},
 		}},
+		txn.Adopt{ID: someID, Hold: true},
+		txn.ConfirmLog{Unreachable: []string{"bank", "shop"}},
+		txn.ReportFinding{Finding: txn.Finding{Participant: "bank", Commits: 3, Newest: someID, LostSince: beginning}, Halt: true},
+		txn.ReportFinding{Finding: txn.Finding{Node: "n1", Index: 40, Term: 2}},
+		txn.RecordScan{Tables: []txn.Table{{Participant: "bank", Scope: 7, Complete: true}}, Complete: true},
+		Audited{Who: "ann", Action: "dismiss", Command: txn.DismissFindings},
 	}
 }
 
@@ -85,6 +91,7 @@ func TestEntriesRoundTrip(t *testing.T) {
 	for _, e := range []Entry{
 		{Header: someHeader, Commands: everyCommand()},
 		{Header: someHeader, Commands: []Command{Lead{Node: "n1", Cluster: "c"}}},
+		{Header: someHeader, Commands: []Command{Lead{Node: "n1", Cluster: "c", Followed: true}}},
 		{Header: someHeader, Commands: []Command{}},
 	} {
 		b, err := Encode(e)

@@ -57,7 +57,7 @@ func TestAReopenedStatePresumesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkIndices(t, again)
-	if again.Cluster() != j.m.Cluster() || again.Level() != LevelRestore {
+	if again.Cluster() != j.m.Cluster() || again.Level() != LevelRecovery {
 		t.Errorf("restored %+v at level %d", again.Cluster(), again.Level())
 	}
 	tx, ok := again.Transaction(lost)
@@ -89,6 +89,7 @@ func TestReopenRejectsInvalidRestore(t *testing.T) {
 // The encoding of a level 3 header must never change.
 func TestReopenedHeaderEncodingIsStable(t *testing.T) {
 	j, _ := reopened(t)
+	j.m.state.level, j.m.state.cluster.Forgotten, j.m.state.stored.checksums = LevelRestore, 0, nil // as the first release left it
 	const want = "0000002d0a2b08031209636c75737465722d3118e907208080a8b1e39fe7cb173003380450e8075880f0bafcc0a8e7cb17"
 	if got := hex.EncodeToString(persist(t, j.m)[:49]); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)

@@ -77,6 +77,7 @@ var importRules = []importRule{
 	{"participants/*", "participants participants/input fsm/txn"},
 	{"coordinator", "fsm/txn fsm/failpoints participants coordinator/internal/..."},
 	{"coordinator/internal/commitcheck", "fsm/txn participants"},
+	{"coordinator/internal/recovery", "fsm/txn participants"},
 	{"coordinator/internal/batching", "fsm/txn participants"},
 	{"coordinator/internal/delivery", "fsm/txn coordinator/internal/admission"},
 	{"coordinator/internal/...", "fsm/txn"},

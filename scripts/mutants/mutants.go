@@ -609,4 +609,19 @@ var mutants = []mutant{
 		breaks: "A promoted standby replaces a primary that still works.",
 		in:     "participants/sqldriver choice.weigh", from: "alone && state <= participants.PrimaryReadOnly", to: "alone",
 	},
+	{
+		name: "database-used-unchecked", rules: "R19", levels: "1", test: "coordinator/node.TestDatabaseIsNotUsedBeforeItsCheck",
+		breaks: "After a rollback, a retried key commits again before the leader has compared its database with the log.",
+		in:     "coordinator participantQueue.use", from: "q.checkLog(ctx)", to: "ctx.Err()",
+	},
+	{
+		name: "lost-log-does-not-halt", rules: "R19", levels: "1", test: "coordinator/node.TestRolledBackClusterHaltsUntilItIsDismissed",
+		breaks: "A cluster that has forgotten commits keeps running, and reports them as aborted.",
+		in:     "coordinator term.report", from: "f.LostSince != 0 && !t.cfg.WarnOfLostLog", to: "false",
+	},
+	{
+		name: "deleted-row-proves-a-new-key", rules: "R19", levels: "1", test: "TestScanIsCompleteOnlyIfNoRowCanBeMissing",
+		breaks: "A key runs again after a restore, because its marker row had been deleted before the scan.",
+		in:     "coordinator/internal/recovery Pass.Result", from: "d.retained <= needed", to: "needed > 0",
+	},
 }

@@ -265,14 +265,14 @@ func (t *tree) compiles(m mutant) error {
 }
 
 var (
-	rulesAre  = regexp.MustCompile(`^R([1-9]|1[0-8])( R([1-9]|1[0-8]))*$`)
+	rulesAre  = regexp.MustCompile(`^R([1-9]|1[0-9])( R([1-9]|1[0-9]))*$`)
 	levelsAre = regexp.MustCompile(`^12?3?$`)
 )
 
 func (m mutant) complete() error {
 	switch {
 	case !rulesAre.MatchString(m.rules):
-		return fmt.Errorf("rules %q, want some of R1 to R18", m.rules)
+		return fmt.Errorf("rules %q, want some of R1 to R19", m.rules)
 	case !levelsAre.MatchString(m.levels):
 		return fmt.Errorf("levels %q, want 1, and 2 and 3 where they must catch it too", m.levels)
 	case !strings.HasSuffix(m.breaks, "."):

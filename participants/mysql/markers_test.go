@@ -1,0 +1,61 @@
+package mysql
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/marker"
+)
+
+func TestMarkersListFinishedBranchesNewestFirst(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	p := b.open(t, "")
+	var all []participants.Branch
+	for i, kind := range []string{"early", "first", "aborted", "prepared", "foreign", "last", "late"} {
+		br := branchOf(add(kind))
+		if copy(br.TxID[:], []byte{1, 0, 0, 0, 0, byte(i)}); kind == "foreign" {
+			br.Cluster += "2"
+		}
+		all = append(all, br)
+		switch mustPrepare(t, p, br); kind {
+		case "aborted":
+			mustAbort(t, p, br)
+		case "prepared":
+		default:
+			mustCommit(t, p, br)
+		}
+	}
+	row := func(i int, status participants.Status) participants.Marker {
+		return participants.Marker{TxID: all[i].TxID, Number: all[i].Number, Status: status}
+	}
+	gid := marker.Branch{Cluster: cluster, TxID: all[4].TxID, Number: all[4].Number}.GID()
+	b.exec(t, "INSERT INTO decree_branch (gid, state) VALUES ('"+gid+"_malformed', 'prepared')")
+	fence := participants.Branch{Cluster: cluster, Epoch: 100, Horizon: all[0].TxID.Time()}
+	must(t, p.RaiseFence(callContext(t), fence))
+
+	for aborts, want := range map[bool][]participants.Marker{
+		false: {row(5, participants.StatusCommitted), row(1, participants.StatusCommitted)},
+		true:  {row(5, participants.StatusCommitted), row(2, participants.StatusAborted), row(1, participants.StatusCommitted)},
+	} {
+		var got []participants.Marker
+		q := participants.MarkerQuery{Cluster: cluster, From: all[1].TxID.Time(), Until: all[5].TxID.Time(), Aborts: aborts, Limit: 1}
+		for more := true; more; more = q.Cursor != "" {
+			page, err := p.Markers(callContext(t), q)
+			if err != nil || page.Retained != fence.Horizon {
+				t.Fatalf("got %+v, %v; want rows retained since %d", page, err, fence.Horizon)
+			}
+			got, q.Cursor = append(got, page.Rows...), page.Next
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("aborts: %t: got %v, want %v", aborts, got, want)
+		}
+	}
+	if _, err := b.open(t, "").Prepare(callContext(t), branchOf(add("stale"))); !errors.Is(err, participants.ErrStaleEpoch) {
+		t.Errorf("a prepare of the old leader: %v", err)
+	}
+	all[3].Epoch = fence.Epoch
+	mustAbort(t, p, all[3])
+}
