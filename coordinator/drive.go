@@ -165,9 +165,13 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 // write proposes one of the drive's commands, and passes the result to the txn.Drive when it arrives. mu is
 // held.
 func (d *drive) write(c txn.Command) {
+	if d.t.logChecks.delays(c) {
+		d.t.logChecks.later(func() { d.write(c) })
+		return
+	}
 	d.noteProposal(c)
 	_, commitsBatch := c.(txn.CommitBatch)
-	d.t.logChecks.propose(c, func(tx *txn.Transaction, err error) {
+	d.t.log.Propose(d.t.epoch, c, func(tx *txn.Transaction, err error) {
 		d.t.mu.Lock()
 		defer d.t.mu.Unlock()
 		if d.t.ended {

@@ -264,15 +264,12 @@ func (c *logChecks) findStrays() {
 	})
 }
 
-// propose is Log.Propose, but after a full restart it delays aborts until the databases have had their chance to show
-// that the transactions committed. mu is held.
-func (c *logChecks) propose(command txn.Command, done func(*txn.Transaction, error)) {
-	if c.delaysAborts && aborts(command) {
-		c.delayed = append(c.delayed, func() { c.t.log.Propose(c.t.epoch, command, done) })
-		return
-	}
-	c.t.log.Propose(c.t.epoch, command, done)
-}
+// delays reports whether a command must wait. After a full restart, aborts wait until the databases have had their
+// chance to show that the transactions committed. mu is held.
+func (c *logChecks) delays(command txn.Command) bool { return c.delaysAborts && aborts(command) }
+
+// later calls propose, with mu held, when that wait ends. mu is held.
+func (c *logChecks) later(propose func()) { c.delayed = append(c.delayed, propose) }
 
 func aborts(command txn.Command) bool {
 	switch c := command.(type) {
@@ -292,10 +289,11 @@ func (c *logChecks) allowAborts() {
 	if !c.delaysAborts || c.t.ctx.Err() != nil {
 		return
 	}
+	c.delaysAborts = false
 	for _, propose := range c.delayed {
 		propose()
 	}
-	c.delaysAborts, c.delayed = false, nil
+	c.delayed = nil
 	close(c.abortsAllowed)
 }
 

@@ -43,8 +43,18 @@ type commandResult struct {
 
 // write proposes a command that reserve has accepted. mu is held.
 func (s *callerCommands) write(c txn.Command) <-chan commandResult {
-	t, answers := s.t, make(chan commandResult, 1)
-	t.logChecks.propose(c, func(tx *txn.Transaction, err error) {
+	answers := make(chan commandResult, 1)
+	if s.t.logChecks.delays(c) {
+		s.t.logChecks.later(func() { s.send(c, answers) })
+	} else {
+		s.send(c, answers)
+	}
+	return answers
+}
+
+func (s *callerCommands) send(c txn.Command, answers chan<- commandResult) {
+	t := s.t
+	t.log.Propose(t.epoch, c, func(tx *txn.Transaction, err error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		s.finish(c)
@@ -63,7 +73,6 @@ func (s *callerCommands) write(c txn.Command) <-chan commandResult {
 		}
 		answers <- commandResult{tx, err}
 	})
-	return answers
 }
 
 // await waits for the result of write. mu is not held.

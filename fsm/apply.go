@@ -216,7 +216,10 @@ func (s *state) step(at txn.At, c txn.Command) (r Result, moved bool) {
 	if err != nil {
 		return Result{Err: readError{err}}, false
 	}
-	next, due, err := s.stepRecovered(at, prev, c)
+	next, due, err := txn.Step(at, prev, c)
+	if next != prev && s.level >= LevelRecovery && !s.noteCommit(c, prev, next) {
+		next, due, err = txn.Step(at, prev, txn.Decide{ID: prev.ID, Decision: txn.Abort, Reason: txn.KeyUnproven})
+	}
 	if err == nil && next != prev {
 		err = s.checkStep(c, next)
 	}

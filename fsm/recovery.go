@@ -50,28 +50,26 @@ func (s *state) beginRecovery() {
 	}
 }
 
-// stepRecovered is txn.Step with the rules that follow a restore.
-func (s *state) stepRecovered(at txn.At, prev *txn.Transaction, c txn.Command) (*txn.Transaction, []txn.Work, error) {
-	next, due, err := txn.Step(at, prev, c)
-	if next == prev || s.level < LevelRecovery || next.Decision() == txn.Abort || prev != nil && prev.State.Decided() {
-		return next, due, err
+// noteCommit applies the rules that follow a restore to a command that has turned prev into next. It returns false
+// if that is a commit whose key may have run before.
+func (s *state) noteCommit(c txn.Command, prev, next *txn.Transaction) (allowed bool) {
+	if next.Decision() != txn.Commit || prev != nil && prev.State.Decided() {
+		return true
 	}
 	r := &s.recovery
-	switch c := c.(type) {
+	switch c.(type) {
 	case txn.Adopt:
-		if !c.Hold && !c.ID.IsBatch() {
+		if !next.ID.IsBatch() {
 			r.Scan.Adopted++
-			// The log may have been rolled back unnoticed before the restore.
-			r.LostSince = min(r.LostSince, next.ID.Time())
 		}
+		// The log may have been rolled back unnoticed before the restore.
+		r.LostSince = min(r.LostSince, next.ID.Time())
 	case txn.Arbitrate:
 		next.Recovered = true
 	default:
-		if next.Decision() == txn.Commit && r.Scan.Guards(at.Cluster, prev) && !r.Scan.Covers(next.Branches) {
-			return txn.Step(at, prev, txn.Decide{ID: prev.ID, Decision: txn.Abort, Reason: txn.KeyUnproven})
-		}
+		return !r.Scan.Guards(s.cluster, prev) || r.Scan.Covers(next.Branches)
 	}
-	return next, due, nil
+	return true
 }
 
 func (s *state) recoveryProto() *fsmpb.Recovery {
