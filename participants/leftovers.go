@@ -13,8 +13,8 @@ import (
 )
 
 // Leftover is a prepared branch that belongs to another decree cluster. If that
-// cluster no longer exists, the branch holds its locks until an operator rolls
-// it back.
+// cluster no longer exists, the branch holds its locks until an operator restores
+// the cluster or ends the branch.
 type Leftover struct {
 	Cluster string
 	TxID    txn.TxID
@@ -51,7 +51,9 @@ func WarnOfLeftovers(all []Leftover, now time.Time) (warnings []string) {
 		for _, l := range all[:min(n, maxLeftoversShown)] {
 			statements = append(statements, l.Rollback)
 		}
-		warnings = append(warnings, fmt.Sprintf("another cluster, %s, holds locks here with prepared branches (count %d, oldest %s). Only if that cluster is permanently gone, roll them back, oldest first: %s;", all[0].Cluster, n, max(age, 0), strings.Join(statements, "; ")))
+		warnings = append(warnings, fmt.Sprintf("another cluster, %s, holds locks here with prepared branches (count %d, oldest %s). "+
+			"They may belong to committed transactions, which restoring that cluster's backup finishes. "+
+			"Only if that cluster is permanently gone and they committed nowhere else, roll them back, oldest first: %s;", all[0].Cluster, n, max(age, 0), strings.Join(statements, "; ")))
 		all = all[n:]
 	}
 	return warnings

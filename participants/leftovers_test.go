@@ -22,7 +22,7 @@ func TestLeftoversAreReportedByCluster(t *testing.T) {
 	for i := range 2 * maxLeftoversShown {
 		all = append(all, left("c", time.Duration(i)*time.Second, "END"))
 	}
-	const told = " Only if that cluster is permanently gone, roll them back, oldest first: "
+	const told = " They may belong to committed transactions, which restoring that cluster's backup finishes. Only if that cluster is permanently gone and they committed nowhere else, roll them back, oldest first: "
 	want := []string{
 		"another cluster, a, holds locks here with prepared branches (count 2, oldest 1h0m0s)." + told + "END 2; END 3;",
 		"another cluster, b, holds locks here with prepared branches (count 1, oldest 1h0m0s)." + told + "END 1;",
