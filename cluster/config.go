@@ -77,8 +77,11 @@ type Config struct {
 	// while it is the leader. A removed node then erases its data at its next start, and asks too.
 	AutoAdmit bool
 	// OnWaiting, if set, is called by Open's goroutine, possibly several times, once it is clear that the node must
-	// wait to be admitted or, after a restore, for its peers to stop.
+	// wait to be admitted, for BeforeFounding or, after a restore, for its peers to stop.
 	OnWaiting func()
+	// BeforeFounding, if set, is called by Open's goroutine when this node and all its Peers are empty. After an
+	// error, the node logs it and asks again later. Meanwhile it joins any cluster that its peers form or restore.
+	BeforeFounding func(context.Context) error
 	// OnAdmitted, if set, is called on the leader when AutoAdmit has made a node a voter.
 	OnAdmitted func(context.Context, Peer)
 	// OnConflict, if set, is called on the leader when a current member is about to exit with [ErrCommitConflict].

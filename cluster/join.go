@@ -15,9 +15,13 @@ import (
 const (
 	// joinPause is the delay between attempts to reach peers that have not started yet.
 	joinPause = 100 * time.Millisecond
+	// foundingPause is the delay between calls to Config.BeforeFounding, which may use a remote service.
+	foundingPause = 2 * time.Second
 	// reportEvery is how often the node logs which peers it is waiting for.
 	reportEvery = 10 * time.Second
 )
+
+var errFoundingRefused = errors.New("a new cluster is not allowed yet")
 
 // joinCluster returns once this node may take part in Raft. An empty disk may have replaced one that voted,
 // so it must first agree with the other founders or be admitted by a leader (R15).
@@ -43,6 +47,7 @@ func (n *Node) foundOrAwaitAdmission(ctx context.Context) error {
 	began := time.Now()
 	reportMissing := n.waitReporter("waiting for the other initial members")
 	reportExcluded := n.waitReporter(fmt.Sprintf(`waiting to be admitted: run "decree cluster add %s %s", or set auto_admit on all nodes`, n.cfg.ID, n.mux.advertise))
+	reportRefused := n.waitReporter("waiting instead of starting a new cluster")
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(n.admitted, cancel)()
@@ -57,6 +62,10 @@ func (n *Node) foundOrAwaitAdmission(ctx context.Context) error {
 		case err == nil:
 			return n.agree(founders)
 		case waiting.Err() != nil:
+		case errors.Is(err, errFoundingRefused):
+			n.cfg.OnWaiting()
+			reportRefused(err)
+			pause = foundingPause
 		case errors.Is(err, ErrEmptyDisk), errors.Is(err, ErrNotInvited):
 			n.cfg.OnWaiting()
 			n.seekAdmission()
@@ -126,6 +135,10 @@ func (n *Node) askFounders(ctx context.Context) ([]founder, error) {
 	}
 	if adopted != nil {
 		founders = adopted // a peer has already agreed, so use its list
+	} else if len(problems) == 0 && n.cfg.BeforeFounding != nil {
+		if err := n.cfg.BeforeFounding(ctx); err != nil {
+			return nil, fmt.Errorf("%w: %w", errFoundingRefused, err)
+		}
 	}
 	return founders, errors.Join(problems...)
 }
