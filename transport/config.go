@@ -102,6 +102,10 @@ type Config struct {
 	// Health, if set, returns this node's assessment of the members. It must not block, and must return a new
 	// message each time.
 	Health func() *decreev1.Health
+	// Dismiss, if set, ends a halt or a warning on the leader. Its errors are those of a Registrar.
+	Dismiss func(ctx context.Context, by fsm.Operator, kind txn.Dismissal) error
+	// PendingScans, if set, is [coordinator.Coordinator.PendingScans].
+	PendingScans func() map[string]string
 	// Page, if set, serves the web UI at "GET /" and below /ui/. The UI uses the API like any other
 	// client.
 	Page http.Handler
@@ -164,6 +168,9 @@ func (c Config) withDefaults() Config {
 	c.MaxWatches = orDefault(c.MaxWatches, 1024)
 	if c.Pulse == nil {
 		c.Pulse = func() Pulse { return Pulse{} }
+	}
+	if c.PendingScans == nil {
+		c.PendingScans = func() map[string]string { return nil }
 	}
 	if c.Logger == nil {
 		c.Logger = hclog.NewNullLogger()

@@ -88,6 +88,7 @@ func transactionMessage(t *txn.Transaction, live []coordinator.Delivery) *decree
 		Owner:       t.Owner.String(),
 		Batch:       batchOf(t),
 	}
+	m.BranchesUnknown = t.Tombstone() && t.Decision() == txn.Commit
 	if t.Timeout > 0 {
 		m.Timeout = durationpb.New(t.Timeout)
 	}

@@ -75,7 +75,7 @@ func (s *live) view() *decreev1.View {
 func (s *Server) setOldest(v *decreev1.View, sc *scope) {
 	v.OldestTxid, v.OldestKey, v.Oldest = "", "", nil
 	for t := range s.cfg.Machine.Open { // Txids sort by time, so the oldest comes first.
-		if sc.sees(t) {
+		if sc.sees(t) && !t.Placeholder() {
 			v.OldestTxid, v.OldestKey, v.Oldest = t.ID.String(), t.Key(), timeMessage(since(t))
 			return
 		}

@@ -26,8 +26,10 @@ type nodes struct {
 func (s *nodes) Status(ctx context.Context, req *decreev1.StatusRequest) (*decreev1.StatusResponse, error) {
 	answer := s.status()
 	redactFailures(answer) // Every role may call Status.
-	if s.guard != nil && (!monitors.has(callerOf(ctx).Role) || s.callerScope(ctx) != nil) {
-		redactStatus(answer)
+	if s.guard != nil && !monitors.has(callerOf(ctx).Role) {
+		redactStatus(answer, nil)
+	} else if sc := s.callerScope(ctx); sc != nil {
+		redactStatus(answer, sc)
 	}
 	if req.GetCaller() && s.guard != nil {
 		answer.Caller = s.guard.callerMessage(callerOf(ctx))
@@ -44,8 +46,10 @@ func redactFailures(status *decreev1.StatusResponse) {
 	}
 }
 
-// redactStatus removes the text that can name files, networks and other clients' participants.
-func redactStatus(status *decreev1.StatusResponse) {
+// redactStatus removes the text that can name files, networks and other clients' participants. sc is nil
+// for a caller that may see no participant.
+func redactStatus(status *decreev1.StatusResponse, sc *scope) {
+	redactRecovery(status, sc)
 	h := status.GetHealth()
 	for _, m := range h.GetMembers() {
 		for _, check := range []*decreev1.HealthCheck{m.GetReplicating(), m.GetCanLead(), m.GetCanRestart()} {
@@ -58,7 +62,7 @@ func redactStatus(status *decreev1.StatusResponse) {
 		d.Values = nil
 	}
 	if b := h.GetBackups(); b != nil {
-		b.Error = ""
+		b.Error, b.OldBackups = "", make([]string, len(b.OldBackups))
 	}
 }
 
@@ -111,6 +115,7 @@ func (s *Server) status() *decreev1.StatusResponse {
 		Group:            groupMessage(now.Group),
 		FailingRequests:  s.FailingRequests(),
 		Restoration:      s.restoration(now),
+		LostLog:          s.lostLog(now),
 		AccessFileStale:  s.cfg.Security.Access.Stale(),
 	}
 	if s.cfg.Health != nil {
@@ -129,7 +134,11 @@ func (s *Server) restoration(c txn.Cluster) *decreev1.Restoration {
 	if c.Restored == (txn.Restored{}) {
 		return nil
 	}
+	c.Halted = false // A halt is not an effect of the restore, and accept-keys does not end it.
 	r := &decreev1.Restoration{KeysLost: c.KeysLost()}
+	if c.RetainsRestore() {
+		s.addScan(r)
+	}
 	if time.Now().Before(c.Restored.Until.Std()) { // new txids carry the wall time
 		r.TxidsLostUntil = timeMessage(c.Restored.Until)
 	}

@@ -38,9 +38,10 @@ func coordinatorCaller(who certs.Identity) coordinator.Caller {
 }
 
 // visible returns a transaction from this node's applied state, if the caller may see it.
+// A placeholder is only a lost txid, so it counts as unknown.
 func (s *Server) visible(ctx context.Context, id txn.TxID) (*txn.Transaction, bool) {
 	t, ok := s.cfg.Machine.Transaction(id)
-	if !ok || !coordinator.CallerOf(ctx).Sees(t) {
+	if !ok || t.Placeholder() || !coordinator.CallerOf(ctx).Sees(t) {
 		return nil, false
 	}
 	return t, true

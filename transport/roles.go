@@ -88,6 +88,10 @@ var methodRoles = map[string]roles{
 	decreev1.Unresolved_GetEvidence_FullMethodName:    operators,
 	decreev1.Unresolved_Decide_FullMethodName:         operators,
 
+	decreev1.Recovery_GetRecovery_FullMethodName:          operators,
+	decreev1.Recovery_ListRecoveredCommits_FullMethodName: operators,
+	decreev1.Recovery_Dismiss_FullMethodName:              operators,
+
 	// Load balancers and probes have no identity. A health check reveals only whether the node is
 	// serving and whether it is the leader.
 	healthv1.Health_Check_FullMethodName: anyone,

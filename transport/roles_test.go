@@ -49,6 +49,9 @@ var permissions = []struct {
 	{"decree.v1.Operations/ResolveBranch", "o", []string{"POST /v1/transactions/{txid}/branches/{branch}:resolve"}},
 	{"decree.v1.Operations/ListAudit", "or", []string{"GET /v1/audit"}},
 	{"decree.v1.Keys/AcceptKeys", "o", nil},
+	{"decree.v1.Recovery/GetRecovery", "o", nil},
+	{"decree.v1.Recovery/ListRecoveredCommits", "o", nil},
+	{"decree.v1.Recovery/Dismiss", "o", nil},
 	{"decree.v1.Live/WatchCluster", "or", []string{"GET /v1/live:watch"}},
 
 	{"decree.v1.Deliveries/ListDeliveries", "or", []string{"GET /v1/deliveries"}},

@@ -92,7 +92,7 @@ func TestEveryMethodHasAScopeRule(t *testing.T) {
 		}
 	}
 	// Like permissions, this list deliberately repeats the rules.
-	denied := strings.Fields("EndPause Put Delete AddNode RemoveNode TransferLeadership SetGroup AcceptKeys Save ListUnresolved GetEvidence Decide")
+	denied := strings.Fields("EndPause Put Delete AddNode RemoveNode TransferLeadership SetGroup AcceptKeys Save ListUnresolved GetEvidence Decide GetRecovery ListRecoveredCommits Dismiss")
 	conn, web := c.dial(n, "operator/shop"), c.httpClient("operator/shop")
 	for _, row := range permissions {
 		_, name, isRPC := strings.Cut(row.rpc, "/")

@@ -108,7 +108,7 @@ func (sc *scope) filterView(v *decreev1.View) {
 		return
 	}
 	redactFailures(v.GetStatus())
-	redactStatus(v.GetStatus())
+	redactStatus(v.GetStatus(), sc)
 	v.Status.Caller = sc.server.guard.callerMessage(sc.who)
 	sc.server.setOldest(v, sc)
 	v.Loads = slices.DeleteFunc(v.Loads, func(l *decreev1.Load) bool { return sc.lacks(l.GetParticipant()) })

@@ -82,7 +82,11 @@ var scopeRules = map[string]scopeRule{
 	decreev1.Unresolved_ListUnresolved_FullMethodName: clusterWide,
 	decreev1.Unresolved_GetEvidence_FullMethodName:    clusterWide,
 	decreev1.Unresolved_Decide_FullMethodName:         clusterWide,
-	decreev1.Snapshots_Save_FullMethodName:            clusterWide,
+
+	decreev1.Recovery_GetRecovery_FullMethodName:          clusterWide,
+	decreev1.Recovery_ListRecoveredCommits_FullMethodName: clusterWide,
+	decreev1.Recovery_Dismiss_FullMethodName:              clusterWide,
+	decreev1.Snapshots_Save_FullMethodName:                clusterWide,
 }
 
 func checks[R any](f func(*scope, context.Context, R) error) func(*scope, context.Context, any) error {

@@ -133,6 +133,7 @@ func (s *Server) newGRPC() *grpc.Server {
 	decreev1.RegisterTransactionsServer(g, &transactions{Server: s})
 	decreev1.RegisterXAServer(g, &xaBranches{Server: s})
 	decreev1.RegisterDumpsServer(g, &dumps{Server: s})
+	decreev1.RegisterRecoveryServer(g, &recovery{Server: s})
 	decreev1.RegisterReadsServer(g, &reads{Server: s})
 	decreev1.RegisterTimelinesServer(g, &timelines{Server: s})
 	decreev1.RegisterLiveServer(g, &live{Server: s})

@@ -187,6 +187,9 @@ func (c *submitCall) lastRun() (*decreev1.Result, bool) {
 		!errors.Is(t.NextRun(txn.ContentFingerprint(false, c.submission.Branches)), txn.ErrKeyHeld) {
 		return nil, false
 	}
+	if t.Decision() == txn.Abort && (t.Reason == txn.KeyUnproven || c.server.cfg.Machine.ForgottenRun(c.submission.Owner, c.submission.Key) != nil) {
+		return nil, false // The key may have committed before a restore.
+	}
 	return c.replay(coordinator.ResultOf(t)), true
 }
 
@@ -328,6 +331,7 @@ const (
 // predate keys, because it would ignore the filter and list everything.
 func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*decreev1.ListResponse, error) {
 	var bad invalidError
+	sc := s.callerScope(ctx)
 	q := fsm.Query{
 		States:      parseStates(req.GetStates(), &bad),
 		Participant: req.GetParticipant(),
@@ -336,7 +340,7 @@ func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*de
 		Key:         req.GetKey(),
 		Before:      parseCursor(req.GetPageToken(), &bad),
 		Limit:       int(min(orDefault(req.GetPageSize(), defaultPage), maxPage)),
-		Match:       s.callerScope(ctx).sees,
+		Match:       func(t *txn.Transaction) bool { return !t.Placeholder() && sc.sees(t) },
 	}
 	if err := bad.err(); err != nil {
 		return nil, refuse(err, "")

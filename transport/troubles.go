@@ -42,7 +42,8 @@ func (s *live) summarize(sc *scope, views []*decreev1.View, now time.Time) *decr
 	}
 	found = append(found, troubles.AccessFiles(statuses)...)
 	found = append(found, troubles.Health(health, found)...)
-	notes := append(troubles.BottleneckNotes(best), troubles.Notes(health, best.GetLoads())...)
+	found = troubles.WithRecovery(best.GetStatus(), best.GetLoads(), found)
+	notes := slices.Concat(troubles.BottleneckNotes(best), troubles.Notes(health, best.GetLoads()), troubles.RecoveryNotes(best.GetStatus()))
 	update := &decreev1.WatchClusterResponse{Views: views, Health: health, Tolerance: troubles.Tolerance(best.GetStatus(), health), Notes: notes}
 	for _, t := range found[:min(len(found), maxTroubles)] {
 		update.Troubles = append(update.Troubles, &decreev1.Trouble{Kind: t.Kind, Subject: t.Subject, Problem: clean(t.Problem), Lost: t.Lost, Remedy: clean(t.Remedy)})

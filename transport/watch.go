@@ -75,7 +75,7 @@ func (s *transactions) follow(ctx context.Context, one *txn.TxID, send func(*txn
 		if err != nil {
 			return fmt.Errorf("watch: %w", err)
 		}
-		if !caller.Sees(t) || !s.callerScope(ctx).sees(t) || one != nil && last != nil && !later(t, last) {
+		if t.Placeholder() || !caller.Sees(t) || !s.callerScope(ctx).sees(t) || one != nil && last != nil && !later(t, last) {
 			continue
 		}
 		if err := send(t); err != nil {

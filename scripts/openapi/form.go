@@ -74,7 +74,7 @@ var errorSchema = of("type", "object", "required", []string{"code", "reason", "m
 	"message", of("type", "string", "description", "A human-readable error message."),
 	"txid", of("type", "string", "description", "The transaction that the request was about. After OUTCOME_UNKNOWN, query its outcome, or submit it again with this txid or its key."),
 	"participant", of("type", "string", "description", "With READ_UNAVAILABLE and READ_REJECTED, the participant that caused the error, if one did."),
-	"first_txid", of("type", "string", "description", "With KEY_REUSED, the transaction of the request that first used the key, if the caller may see it."),
+	"first_txid", of("type", "string", "description", "With KEY_REUSED, the transaction of the request that first used the key, if the caller may see it. With KEYS_LOST, a forgotten transaction that has the hash of the key, if there is one."),
 	"first_outcome", of("type", "string", "description", "The outcome of `first_txid`. Read that transaction for its results and damage.", "enum", outcomes),
 	"values", of("type", "object", "description", "With TRANSACTION_ABORTED, the values that the branch of this early prepare returned with its no vote."),
 	"retry_after", of("type", "string", "description", "When to try again, as in the header Retry-After."),

@@ -87,13 +87,8 @@ func restored(r *decreev1.Restoration) (found []Trouble) {
 			Remedy:  "Wait until then, and meanwhile run decree tx unresolved",
 		})
 	}
-	if r.GetKeysLost() {
-		found = append(found, Trouble{
-			Kind: "restore", Subject: "keys",
-			Problem: "The cluster was restored, and rejects keyed requests with KEYS_LOST unless it knows their outcome.",
-			Lost:    "The most recent idempotency keys may be lost, so a retry could commit twice.",
-			Remedy:  "When no client will retry a request from before the restore, run decree cluster accept-keys --reason TEXT",
-		})
+	if r.GetKeysLost() && !r.GetScanComplete() {
+		found = append(found, lostKeys(r))
 	}
 	if n := r.GetUndecided(); n > 0 {
 		subject := fmt.Sprintf("%d transactions from before the restore are", n)

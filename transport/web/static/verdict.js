@@ -24,6 +24,8 @@ export function verdict(x, branches = x.branches) {
   const dropped = branches.find((b) => b.resolved === "OUTCOME_ABORTED");
   if (held.length > 0 && dropped && damaged.every(left)) return stranded(held, dropped);
   if (damaged.length > 0) return damage(damaged, branches);
+  if (!x.finished && live.troubles.some((t) => t.kind === "lost-log" && t.subject === "halted")) return halted;
+  if (x.finished && x.branches_unknown) return recovered;
   switch (x.state) {
     case "STATE_ACTIVE": return { problem: `The application has kept this transaction open for ${waited(x.staged)}.`, ...undecided };
     case "STATE_PREPARING": return preparing(x, branches);
@@ -46,6 +48,13 @@ const stranded = (held, dropped) => ({
   lost: "It may announce a change that does not exist.",
   remedy: held.every(mayResolve) ? "To discard it, resolve it as committed. To send it anyway, select Resend." : "Ask an operator to discard it or send it anyway.",
 });
+
+const halted = { problem: "The cluster has halted.", lost: "This transaction may have gone further than the log shows.", remedy: "It waits until an operator recovers the cluster." };
+
+const recovered = {
+  problem: "This commit was recovered after its record was lost, so its branches are unknown.",
+  lost: "decree commits its prepared branches, but sends no forgotten requests or messages.", remedy: "See decree cluster recovery-report",
+};
 
 const undecided = { lost: "Nothing has been committed yet.", remedy: "The transaction aborts automatically if it times out." };
 
@@ -158,6 +167,6 @@ export const told = (t) => [t.kind === "damage" && damageLabel(), h("a", { href:
 // headlines splits troubles into those for the banner and the rest. The banner has the first
 // trouble, and also the first damage, which a node that is down must not hide.
 export function headlines(troubles) {
-  const first = [...new Set([troubles.find((t) => t.kind === "damage"), troubles[0]])].filter(Boolean);
+  const first = [...new Set([troubles[0]?.kind === "lost-log" && troubles[0], troubles.find((t) => t.kind === "damage"), troubles[0]])].filter(Boolean);
   return [first, troubles.filter((t) => !first.includes(t))];
 }

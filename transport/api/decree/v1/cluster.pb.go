@@ -163,6 +163,58 @@ func (HealthCause) EnumDescriptor() ([]byte, []int) {
 	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{1}
 }
 
+type ScanState int32
+
+const (
+	ScanState_SCAN_STATE_UNSPECIFIED ScanState = 0
+	ScanState_SCAN_STATE_PENDING     ScanState = 1
+	ScanState_SCAN_STATE_INCOMPLETE  ScanState = 2 // marker rows had expired, or a commit was already presumed aborted
+	ScanState_SCAN_STATE_COMPLETE    ScanState = 3
+)
+
+// Enum value maps for ScanState.
+var (
+	ScanState_name = map[int32]string{
+		0: "SCAN_STATE_UNSPECIFIED",
+		1: "SCAN_STATE_PENDING",
+		2: "SCAN_STATE_INCOMPLETE",
+		3: "SCAN_STATE_COMPLETE",
+	}
+	ScanState_value = map[string]int32{
+		"SCAN_STATE_UNSPECIFIED": 0,
+		"SCAN_STATE_PENDING":     1,
+		"SCAN_STATE_INCOMPLETE":  2,
+		"SCAN_STATE_COMPLETE":    3,
+	}
+)
+
+func (x ScanState) Enum() *ScanState {
+	p := new(ScanState)
+	*p = x
+	return p
+}
+
+func (x ScanState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ScanState) Descriptor() protoreflect.EnumDescriptor {
+	return file_decree_v1_cluster_proto_enumTypes[2].Descriptor()
+}
+
+func (ScanState) Type() protoreflect.EnumType {
+	return &file_decree_v1_cluster_proto_enumTypes[2]
+}
+
+func (x ScanState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ScanState.Descriptor instead.
+func (ScanState) EnumDescriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
 type Node struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -318,7 +370,9 @@ type StatusResponse struct {
 	// for a caller that is limited to some participants.
 	Caller *Caller `protobuf:"bytes,27,opt,name=caller,proto3" json:"caller,omitempty"`
 	// Whether the cluster would survive the next failure. Prefer the leader's assessment.
-	Health        *Health `protobuf:"bytes,29,opt,name=health,proto3" json:"health,omitempty"`
+	Health *Health `protobuf:"bytes,29,opt,name=health,proto3" json:"health,omitempty"`
+	// Set while there is evidence of commits that the log lacks.
+	LostLog       *LostLog `protobuf:"bytes,30,opt,name=lost_log,json=lostLog,proto3" json:"lost_log,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -556,6 +610,168 @@ func (x *StatusResponse) GetHealth() *Health {
 	return nil
 }
 
+func (x *StatusResponse) GetLostLog() *LostLog {
+	if x != nil {
+		return x.LostLog
+	}
+	return nil
+}
+
+// LostLog is the evidence that no operator has dismissed.
+type LostLog struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Halted        bool                   `protobuf:"varint,1,opt,name=halted,proto3" json:"halted,omitempty"` // the cluster only reports the outcomes that it knows
+	Findings      []*Finding             `protobuf:"bytes,2,rep,name=findings,proto3" json:"findings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LostLog) Reset() {
+	*x = LostLog{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LostLog) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LostLog) ProtoMessage() {}
+
+func (x *LostLog) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LostLog.ProtoReflect.Descriptor instead.
+func (*LostLog) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *LostLog) GetHalted() bool {
+	if x != nil {
+		return x.Halted
+	}
+	return false
+}
+
+func (x *LostLog) GetFindings() []*Finding {
+	if x != nil {
+		return x.Findings
+	}
+	return nil
+}
+
+// Finding is a database or a member that has commits which the log lacks. The first three fields
+// are empty unless the caller may see the participant.
+type Finding struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
+	Commits       uint32                 `protobuf:"varint,2,opt,name=commits,proto3" json:"commits,omitempty"` // how many of the database's newest commits are unknown
+	NewestTxid    string                 `protobuf:"bytes,3,opt,name=newest_txid,json=newestTxid,proto3" json:"newest_txid,omitempty"`
+	LostSince     *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=lost_since,json=lostSince,proto3" json:"lost_since,omitempty"` // when the loss may have begun, if that is known
+	Stray         bool                   `protobuf:"varint,5,opt,name=stray,proto3" json:"stray,omitempty"`                         // a rollback of the log cannot explain the commits, so they cause no halt
+	Node          string                 `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`                            // the member, if the finding is not about a database
+	Index         uint64                 `protobuf:"varint,7,opt,name=index,proto3" json:"index,omitempty"`                         // its last applied entry
+	Term          uint64                 `protobuf:"varint,8,opt,name=term,proto3" json:"term,omitempty"`                           // that entry's term
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Finding) Reset() {
+	*x = Finding{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Finding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Finding) ProtoMessage() {}
+
+func (x *Finding) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Finding.ProtoReflect.Descriptor instead.
+func (*Finding) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Finding) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *Finding) GetCommits() uint32 {
+	if x != nil {
+		return x.Commits
+	}
+	return 0
+}
+
+func (x *Finding) GetNewestTxid() string {
+	if x != nil {
+		return x.NewestTxid
+	}
+	return ""
+}
+
+func (x *Finding) GetLostSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LostSince
+	}
+	return nil
+}
+
+func (x *Finding) GetStray() bool {
+	if x != nil {
+		return x.Stray
+	}
+	return false
+}
+
+func (x *Finding) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *Finding) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *Finding) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
 // Health is one node's assessment of all members. It is at most a few seconds old.
 type Health struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -571,7 +787,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -583,7 +799,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -596,7 +812,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Health) GetFailureTolerance() uint32 {
@@ -629,17 +845,20 @@ func (x *Health) GetBackups() *Backups {
 
 // Backups is the state of the scheduled backups.
 type Backups struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	LastVerified  *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=last_verified,json=lastVerified,proto3" json:"last_verified,omitempty"` // when the newest verified backup began; unset if none is known
-	Overdue       bool                   `protobuf:"varint,2,opt,name=overdue,proto3" json:"overdue,omitempty"`                              // none is younger than two intervals, and the latest attempt has failed or is late
-	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`                                   // why the latest attempt failed; only operators and readers receive it
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	LastVerified *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=last_verified,json=lastVerified,proto3" json:"last_verified,omitempty"` // when the newest verified backup began; unset if none is known
+	Overdue      bool                   `protobuf:"varint,2,opt,name=overdue,proto3" json:"overdue,omitempty"`                              // none is younger than two intervals, and the latest attempt has failed or is late
+	Error        string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`                                   // why the latest attempt failed; only operators and readers receive it
+	// The newest backup of each earlier cluster with the same members, until an operator dismisses
+	// them. Callers that do not receive the error get empty strings.
+	OldBackups    []string `protobuf:"bytes,4,rep,name=old_backups,json=oldBackups,proto3" json:"old_backups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Backups) Reset() {
 	*x = Backups{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -651,7 +870,7 @@ func (x *Backups) String() string {
 func (*Backups) ProtoMessage() {}
 
 func (x *Backups) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -664,7 +883,7 @@ func (x *Backups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backups.ProtoReflect.Descriptor instead.
 func (*Backups) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Backups) GetLastVerified() *timestamppb.Timestamp {
@@ -688,6 +907,13 @@ func (x *Backups) GetError() string {
 	return ""
 }
 
+func (x *Backups) GetOldBackups() []string {
+	if x != nil {
+		return x.OldBackups
+	}
+	return nil
+}
+
 // MemberHealth holds the results of the checks of one member.
 type MemberHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -705,7 +931,7 @@ type MemberHealth struct {
 
 func (x *MemberHealth) Reset() {
 	*x = MemberHealth{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -717,7 +943,7 @@ func (x *MemberHealth) String() string {
 func (*MemberHealth) ProtoMessage() {}
 
 func (x *MemberHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -730,7 +956,7 @@ func (x *MemberHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberHealth.ProtoReflect.Descriptor instead.
 func (*MemberHealth) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MemberHealth) GetId() string {
@@ -781,7 +1007,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -793,7 +1019,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -806,7 +1032,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *HealthCheck) GetState() HealthState {
@@ -841,7 +1067,7 @@ type SettingDifference struct {
 
 func (x *SettingDifference) Reset() {
 	*x = SettingDifference{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -853,7 +1079,7 @@ func (x *SettingDifference) String() string {
 func (*SettingDifference) ProtoMessage() {}
 
 func (x *SettingDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -866,7 +1092,7 @@ func (x *SettingDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingDifference.ProtoReflect.Descriptor instead.
 func (*SettingDifference) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SettingDifference) GetName() string {
@@ -894,7 +1120,7 @@ type SettingValue struct {
 
 func (x *SettingValue) Reset() {
 	*x = SettingValue{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -906,7 +1132,7 @@ func (x *SettingValue) String() string {
 func (*SettingValue) ProtoMessage() {}
 
 func (x *SettingValue) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -919,7 +1145,7 @@ func (x *SettingValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingValue.ProtoReflect.Descriptor instead.
 func (*SettingValue) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SettingValue) GetValue() string {
@@ -954,7 +1180,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[9]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1192,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[9]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1205,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Caller) GetIdentity() string {
@@ -1031,7 +1257,7 @@ type FailingRequests struct {
 
 func (x *FailingRequests) Reset() {
 	*x = FailingRequests{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[10]
+	mi := &file_decree_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1043,7 +1269,7 @@ func (x *FailingRequests) String() string {
 func (*FailingRequests) ProtoMessage() {}
 
 func (x *FailingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[10]
+	mi := &file_decree_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1056,7 +1282,7 @@ func (x *FailingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailingRequests.ProtoReflect.Descriptor instead.
 func (*FailingRequests) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FailingRequests) GetKind() string {
@@ -1095,7 +1321,7 @@ type RequestFailure struct {
 
 func (x *RequestFailure) Reset() {
 	*x = RequestFailure{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[11]
+	mi := &file_decree_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1107,7 +1333,7 @@ func (x *RequestFailure) String() string {
 func (*RequestFailure) ProtoMessage() {}
 
 func (x *RequestFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[11]
+	mi := &file_decree_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1120,7 +1346,7 @@ func (x *RequestFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestFailure.ProtoReflect.Descriptor instead.
 func (*RequestFailure) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RequestFailure) GetReason() string {
@@ -1149,17 +1375,30 @@ type Restoration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// While set, new transactions are rejected with TXID_LOST until this time.
 	TxidsLostUntil *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=txids_lost_until,json=txidsLostUntil,proto3" json:"txids_lost_until,omitempty"`
-	// True while new idempotency keys are rejected with KEYS_LOST.
+	// True while new idempotency keys are rejected with KEYS_LOST; but see scan_complete.
 	KeysLost bool `protobuf:"varint,2,opt,name=keys_lost,json=keysLost,proto3" json:"keys_lost,omitempty"`
 	// The number of transactions in the restored state that wait for an operator's decision.
-	Undecided     uint64 `protobuf:"varint,3,opt,name=undecided,proto3" json:"undecided,omitempty"`
+	Undecided uint64 `protobuf:"varint,3,opt,name=undecided,proto3" json:"undecided,omitempty"`
+	// The period in which commits may have been lost. This field and the following ones are set
+	// until that period is older than the retention.
+	LostSince *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=lost_since,json=lostSince,proto3" json:"lost_since,omitempty"`
+	LostUntil *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=lost_until,json=lostUntil,proto3" json:"lost_until,omitempty"`
+	Scans     []*DatabaseScan        `protobuf:"bytes,6,rep,name=scans,proto3" json:"scans,omitempty"`
+	// True once every database was scanned completely. New keys that write to a database then run.
+	ScanComplete bool   `protobuf:"varint,7,opt,name=scan_complete,json=scanComplete,proto3" json:"scan_complete,omitempty"`
+	Adopted      uint64 `protobuf:"varint,8,opt,name=adopted,proto3" json:"adopted,omitempty"` // the number of forgotten commits that marker rows have proved
+	// The services and brokers, to which forgotten requests and messages are never sent.
+	Services   []string `protobuf:"bytes,9,rep,name=services,proto3" json:"services,omitempty"`
+	Reconciled bool     `protobuf:"varint,10,opt,name=reconciled,proto3" json:"reconciled,omitempty"` // an operator has confirmed that the services were reconciled
+	// False if a release without the scan made the restore.
+	ScanActive    bool `protobuf:"varint,11,opt,name=scan_active,json=scanActive,proto3" json:"scan_active,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Restoration) Reset() {
 	*x = Restoration{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[12]
+	mi := &file_decree_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1410,7 @@ func (x *Restoration) String() string {
 func (*Restoration) ProtoMessage() {}
 
 func (x *Restoration) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[12]
+	mi := &file_decree_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1423,7 @@ func (x *Restoration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restoration.ProtoReflect.Descriptor instead.
 func (*Restoration) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Restoration) GetTxidsLostUntil() *timestamppb.Timestamp {
@@ -1208,6 +1447,123 @@ func (x *Restoration) GetUndecided() uint64 {
 	return 0
 }
 
+func (x *Restoration) GetLostSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LostSince
+	}
+	return nil
+}
+
+func (x *Restoration) GetLostUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LostUntil
+	}
+	return nil
+}
+
+func (x *Restoration) GetScans() []*DatabaseScan {
+	if x != nil {
+		return x.Scans
+	}
+	return nil
+}
+
+func (x *Restoration) GetScanComplete() bool {
+	if x != nil {
+		return x.ScanComplete
+	}
+	return false
+}
+
+func (x *Restoration) GetAdopted() uint64 {
+	if x != nil {
+		return x.Adopted
+	}
+	return 0
+}
+
+func (x *Restoration) GetServices() []string {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+func (x *Restoration) GetReconciled() bool {
+	if x != nil {
+		return x.Reconciled
+	}
+	return false
+}
+
+func (x *Restoration) GetScanActive() bool {
+	if x != nil {
+		return x.ScanActive
+	}
+	return false
+}
+
+// DatabaseScan is the state of the search for forgotten commits in one database.
+type DatabaseScan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"` // empty unless the caller may see the participant
+	State         ScanState              `protobuf:"varint,2,opt,name=state,proto3,enum=decree.v1.ScanState" json:"state,omitempty"`
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"` // what a pending scan is waiting for; only the leader knows it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DatabaseScan) Reset() {
+	*x = DatabaseScan{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DatabaseScan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DatabaseScan) ProtoMessage() {}
+
+func (x *DatabaseScan) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DatabaseScan.ProtoReflect.Descriptor instead.
+func (*DatabaseScan) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *DatabaseScan) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *DatabaseScan) GetState() ScanState {
+	if x != nil {
+		return x.State
+	}
+	return ScanState_SCAN_STATE_UNSPECIFIED
+}
+
+func (x *DatabaseScan) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 type AddNodeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1219,7 +1575,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[13]
+	mi := &file_decree_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1587,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[13]
+	mi := &file_decree_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1600,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AddNodeRequest) GetId() string {
@@ -1276,7 +1632,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[14]
+	mi := &file_decree_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +1644,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[14]
+	mi := &file_decree_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +1657,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 type RemoveNodeRequest struct {
@@ -1314,7 +1670,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[15]
+	mi := &file_decree_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1326,7 +1682,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[15]
+	mi := &file_decree_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1339,7 +1695,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RemoveNodeRequest) GetId() string {
@@ -1364,7 +1720,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[16]
+	mi := &file_decree_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1376,7 +1732,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[16]
+	mi := &file_decree_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1389,7 +1745,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 type TransferLeadershipRequest struct {
@@ -1402,7 +1758,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[17]
+	mi := &file_decree_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1770,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[17]
+	mi := &file_decree_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1427,7 +1783,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -1452,7 +1808,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[18]
+	mi := &file_decree_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1464,7 +1820,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[18]
+	mi := &file_decree_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1477,7 +1833,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 var File_decree_v1_cluster_proto protoreflect.FileDescriptor
@@ -1491,7 +1847,7 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x05voter\x18\x03 \x01(\bR\x05voter\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\bR\x06leader\"'\n" +
 	"\rStatusRequest\x12\x16\n" +
-	"\x06caller\x18\x01 \x01(\bR\x06caller\"\xad\b\n" +
+	"\x06caller\x18\x01 \x01(\bR\x06caller\"\xdc\b\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -1526,16 +1882,33 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\vrestoration\x18\x1a \x01(\v2\x16.decree.v1.RestorationR\vrestoration\x12*\n" +
 	"\x11access_file_stale\x18\x1c \x01(\bR\x0faccessFileStale\x12)\n" +
 	"\x06caller\x18\x1b \x01(\v2\x11.decree.v1.CallerR\x06caller\x12)\n" +
-	"\x06health\x18\x1d \x01(\v2\x11.decree.v1.HealthR\x06health\"\xe3\x01\n" +
+	"\x06health\x18\x1d \x01(\v2\x11.decree.v1.HealthR\x06health\x12-\n" +
+	"\blost_log\x18\x1e \x01(\v2\x12.decree.v1.LostLogR\alostLog\"Q\n" +
+	"\aLostLog\x12\x16\n" +
+	"\x06halted\x18\x01 \x01(\bR\x06halted\x12.\n" +
+	"\bfindings\x18\x02 \x03(\v2\x12.decree.v1.FindingR\bfindings\"\xf5\x01\n" +
+	"\aFinding\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
+	"\acommits\x18\x02 \x01(\rR\acommits\x12\x1f\n" +
+	"\vnewest_txid\x18\x03 \x01(\tR\n" +
+	"newestTxid\x129\n" +
+	"\n" +
+	"lost_since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tlostSince\x12\x14\n" +
+	"\x05stray\x18\x05 \x01(\bR\x05stray\x12\x12\n" +
+	"\x04node\x18\x06 \x01(\tR\x04node\x12\x14\n" +
+	"\x05index\x18\a \x01(\x04R\x05index\x12\x12\n" +
+	"\x04term\x18\b \x01(\x04R\x04term\"\xe3\x01\n" +
 	"\x06Health\x12+\n" +
 	"\x11failure_tolerance\x18\x01 \x01(\rR\x10failureTolerance\x121\n" +
 	"\amembers\x18\x02 \x03(\v2\x17.decree.v1.MemberHealthR\amembers\x12K\n" +
 	"\x12different_settings\x18\x03 \x03(\v2\x1c.decree.v1.SettingDifferenceR\x11differentSettings\x12,\n" +
-	"\abackups\x18\x04 \x01(\v2\x12.decree.v1.BackupsR\abackups\"z\n" +
+	"\abackups\x18\x04 \x01(\v2\x12.decree.v1.BackupsR\abackups\"\x9b\x01\n" +
 	"\aBackups\x12?\n" +
 	"\rlast_verified\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\flastVerified\x12\x18\n" +
 	"\aoverdue\x18\x02 \x01(\bR\aoverdue\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\xda\x01\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12\x1f\n" +
+	"\vold_backups\x18\x04 \x03(\tR\n" +
+	"oldBackups\"\xda\x01\n" +
 	"\fMemberHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05voter\x18\x02 \x01(\bR\x05voter\x128\n" +
@@ -1567,11 +1940,29 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x0eRequestFailure\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"\x8e\x01\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"\xcf\x03\n" +
 	"\vRestoration\x12D\n" +
 	"\x10txids_lost_until\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x0etxidsLostUntil\x12\x1b\n" +
 	"\tkeys_lost\x18\x02 \x01(\bR\bkeysLost\x12\x1c\n" +
-	"\tundecided\x18\x03 \x01(\x04R\tundecided\"[\n" +
+	"\tundecided\x18\x03 \x01(\x04R\tundecided\x129\n" +
+	"\n" +
+	"lost_since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tlostSince\x129\n" +
+	"\n" +
+	"lost_until\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tlostUntil\x12-\n" +
+	"\x05scans\x18\x06 \x03(\v2\x17.decree.v1.DatabaseScanR\x05scans\x12#\n" +
+	"\rscan_complete\x18\a \x01(\bR\fscanComplete\x12\x18\n" +
+	"\aadopted\x18\b \x01(\x04R\aadopted\x12\x1a\n" +
+	"\bservices\x18\t \x03(\tR\bservices\x12\x1e\n" +
+	"\n" +
+	"reconciled\x18\n" +
+	" \x01(\bR\n" +
+	"reconciled\x12\x1f\n" +
+	"\vscan_active\x18\v \x01(\bR\n" +
+	"scanActive\"t\n" +
+	"\fDatabaseScan\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12*\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x14.decree.v1.ScanStateR\x05state\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"[\n" +
 	"\x0eAddNodeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
 	"\fraft_address\x18\x02 \x01(\tR\vraftAddress\x12\x16\n" +
@@ -1607,7 +1998,12 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x18HEALTH_CAUSE_CONFIG_FILE\x10\v\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_CHECK_STUCK\x10\f\x12\x1a\n" +
 	"\x16HEALTH_CAUSE_DUPLICATE\x10\r\x12\x16\n" +
-	"\x12HEALTH_CAUSE_EMPTY\x10\x0e2\xb8\x02\n" +
+	"\x12HEALTH_CAUSE_EMPTY\x10\x0e*s\n" +
+	"\tScanState\x12\x1a\n" +
+	"\x16SCAN_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12SCAN_STATE_PENDING\x10\x01\x12\x19\n" +
+	"\x15SCAN_STATE_INCOMPLETE\x10\x02\x12\x17\n" +
+	"\x13SCAN_STATE_COMPLETE\x10\x032\xb8\x02\n" +
 	"\aCluster\x12=\n" +
 	"\x06Status\x12\x18.decree.v1.StatusRequest\x1a\x19.decree.v1.StatusResponse\x12@\n" +
 	"\aAddNode\x12\x19.decree.v1.AddNodeRequest\x1a\x1a.decree.v1.AddNodeResponse\x12I\n" +
@@ -1627,69 +2023,80 @@ func file_decree_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_decree_v1_cluster_proto_rawDescData
 }
 
-var file_decree_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_decree_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_decree_v1_cluster_proto_goTypes = []any{
 	(HealthState)(0),                   // 0: decree.v1.HealthState
 	(HealthCause)(0),                   // 1: decree.v1.HealthCause
-	(*Node)(nil),                       // 2: decree.v1.Node
-	(*StatusRequest)(nil),              // 3: decree.v1.StatusRequest
-	(*StatusResponse)(nil),             // 4: decree.v1.StatusResponse
-	(*Health)(nil),                     // 5: decree.v1.Health
-	(*Backups)(nil),                    // 6: decree.v1.Backups
-	(*MemberHealth)(nil),               // 7: decree.v1.MemberHealth
-	(*HealthCheck)(nil),                // 8: decree.v1.HealthCheck
-	(*SettingDifference)(nil),          // 9: decree.v1.SettingDifference
-	(*SettingValue)(nil),               // 10: decree.v1.SettingValue
-	(*Caller)(nil),                     // 11: decree.v1.Caller
-	(*FailingRequests)(nil),            // 12: decree.v1.FailingRequests
-	(*RequestFailure)(nil),             // 13: decree.v1.RequestFailure
-	(*Restoration)(nil),                // 14: decree.v1.Restoration
-	(*AddNodeRequest)(nil),             // 15: decree.v1.AddNodeRequest
-	(*AddNodeResponse)(nil),            // 16: decree.v1.AddNodeResponse
-	(*RemoveNodeRequest)(nil),          // 17: decree.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 18: decree.v1.RemoveNodeResponse
-	(*TransferLeadershipRequest)(nil),  // 19: decree.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 20: decree.v1.TransferLeadershipResponse
-	(*timestamppb.Timestamp)(nil),      // 21: google.protobuf.Timestamp
-	(*Group)(nil),                      // 22: decree.v1.Group
-	(*durationpb.Duration)(nil),        // 23: google.protobuf.Duration
+	(ScanState)(0),                     // 2: decree.v1.ScanState
+	(*Node)(nil),                       // 3: decree.v1.Node
+	(*StatusRequest)(nil),              // 4: decree.v1.StatusRequest
+	(*StatusResponse)(nil),             // 5: decree.v1.StatusResponse
+	(*LostLog)(nil),                    // 6: decree.v1.LostLog
+	(*Finding)(nil),                    // 7: decree.v1.Finding
+	(*Health)(nil),                     // 8: decree.v1.Health
+	(*Backups)(nil),                    // 9: decree.v1.Backups
+	(*MemberHealth)(nil),               // 10: decree.v1.MemberHealth
+	(*HealthCheck)(nil),                // 11: decree.v1.HealthCheck
+	(*SettingDifference)(nil),          // 12: decree.v1.SettingDifference
+	(*SettingValue)(nil),               // 13: decree.v1.SettingValue
+	(*Caller)(nil),                     // 14: decree.v1.Caller
+	(*FailingRequests)(nil),            // 15: decree.v1.FailingRequests
+	(*RequestFailure)(nil),             // 16: decree.v1.RequestFailure
+	(*Restoration)(nil),                // 17: decree.v1.Restoration
+	(*DatabaseScan)(nil),               // 18: decree.v1.DatabaseScan
+	(*AddNodeRequest)(nil),             // 19: decree.v1.AddNodeRequest
+	(*AddNodeResponse)(nil),            // 20: decree.v1.AddNodeResponse
+	(*RemoveNodeRequest)(nil),          // 21: decree.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 22: decree.v1.RemoveNodeResponse
+	(*TransferLeadershipRequest)(nil),  // 23: decree.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 24: decree.v1.TransferLeadershipResponse
+	(*timestamppb.Timestamp)(nil),      // 25: google.protobuf.Timestamp
+	(*Group)(nil),                      // 26: decree.v1.Group
+	(*durationpb.Duration)(nil),        // 27: google.protobuf.Duration
 }
 var file_decree_v1_cluster_proto_depIdxs = []int32{
-	2,  // 0: decree.v1.StatusResponse.nodes:type_name -> decree.v1.Node
-	21, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
-	21, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
-	22, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
-	12, // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
-	14, // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
-	11, // 6: decree.v1.StatusResponse.caller:type_name -> decree.v1.Caller
-	5,  // 7: decree.v1.StatusResponse.health:type_name -> decree.v1.Health
-	7,  // 8: decree.v1.Health.members:type_name -> decree.v1.MemberHealth
-	9,  // 9: decree.v1.Health.different_settings:type_name -> decree.v1.SettingDifference
-	6,  // 10: decree.v1.Health.backups:type_name -> decree.v1.Backups
-	21, // 11: decree.v1.Backups.last_verified:type_name -> google.protobuf.Timestamp
-	8,  // 12: decree.v1.MemberHealth.replicating:type_name -> decree.v1.HealthCheck
-	8,  // 13: decree.v1.MemberHealth.can_lead:type_name -> decree.v1.HealthCheck
-	8,  // 14: decree.v1.MemberHealth.can_restart:type_name -> decree.v1.HealthCheck
-	0,  // 15: decree.v1.HealthCheck.state:type_name -> decree.v1.HealthState
-	1,  // 16: decree.v1.HealthCheck.cause:type_name -> decree.v1.HealthCause
-	10, // 17: decree.v1.SettingDifference.values:type_name -> decree.v1.SettingValue
-	23, // 18: decree.v1.Caller.max_timeout:type_name -> google.protobuf.Duration
-	13, // 19: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
-	21, // 20: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
-	3,  // 21: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
-	15, // 22: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
-	17, // 23: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
-	19, // 24: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
-	4,  // 25: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
-	16, // 26: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
-	18, // 27: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
-	20, // 28: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
-	25, // [25:29] is the sub-list for method output_type
-	21, // [21:25] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	3,  // 0: decree.v1.StatusResponse.nodes:type_name -> decree.v1.Node
+	25, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
+	25, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
+	26, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
+	15, // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
+	17, // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
+	14, // 6: decree.v1.StatusResponse.caller:type_name -> decree.v1.Caller
+	8,  // 7: decree.v1.StatusResponse.health:type_name -> decree.v1.Health
+	6,  // 8: decree.v1.StatusResponse.lost_log:type_name -> decree.v1.LostLog
+	7,  // 9: decree.v1.LostLog.findings:type_name -> decree.v1.Finding
+	25, // 10: decree.v1.Finding.lost_since:type_name -> google.protobuf.Timestamp
+	10, // 11: decree.v1.Health.members:type_name -> decree.v1.MemberHealth
+	12, // 12: decree.v1.Health.different_settings:type_name -> decree.v1.SettingDifference
+	9,  // 13: decree.v1.Health.backups:type_name -> decree.v1.Backups
+	25, // 14: decree.v1.Backups.last_verified:type_name -> google.protobuf.Timestamp
+	11, // 15: decree.v1.MemberHealth.replicating:type_name -> decree.v1.HealthCheck
+	11, // 16: decree.v1.MemberHealth.can_lead:type_name -> decree.v1.HealthCheck
+	11, // 17: decree.v1.MemberHealth.can_restart:type_name -> decree.v1.HealthCheck
+	0,  // 18: decree.v1.HealthCheck.state:type_name -> decree.v1.HealthState
+	1,  // 19: decree.v1.HealthCheck.cause:type_name -> decree.v1.HealthCause
+	13, // 20: decree.v1.SettingDifference.values:type_name -> decree.v1.SettingValue
+	27, // 21: decree.v1.Caller.max_timeout:type_name -> google.protobuf.Duration
+	16, // 22: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
+	25, // 23: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
+	25, // 24: decree.v1.Restoration.lost_since:type_name -> google.protobuf.Timestamp
+	25, // 25: decree.v1.Restoration.lost_until:type_name -> google.protobuf.Timestamp
+	18, // 26: decree.v1.Restoration.scans:type_name -> decree.v1.DatabaseScan
+	2,  // 27: decree.v1.DatabaseScan.state:type_name -> decree.v1.ScanState
+	4,  // 28: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
+	19, // 29: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
+	21, // 30: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
+	23, // 31: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
+	5,  // 32: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
+	20, // 33: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
+	22, // 34: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
+	24, // 35: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
+	32, // [32:36] is the sub-list for method output_type
+	28, // [28:32] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_cluster_proto_init() }
@@ -1703,8 +2110,8 @@ func file_decree_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_cluster_proto_rawDesc), len(file_decree_v1_cluster_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   19,
+			NumEnums:      3,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

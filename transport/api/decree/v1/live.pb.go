@@ -340,7 +340,8 @@ func (x *Sample) GetUnfinished() uint64 {
 type Trouble struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For example certificate, majority, election, node, damage, disk, participant,
-	// transaction, lock, restore, requests, replication, leadership, restart or voters.
+	// transaction, lock, restore, requests, replication, leadership, restart, voters,
+	// lost-log, fenced, old-backups or reconcile.
 	Kind          string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Subject       string `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"` // the node, participant, transaction or kind of request
 	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`

@@ -2686,9 +2686,12 @@ type Transaction struct {
 	Owner string `protobuf:"bytes,12,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The txid of the batch in which the transaction committed. It is empty if the transaction ran
 	// alone. A batch is listed as a transaction too, and has its own txid here.
-	Batch         string `protobuf:"bytes,13,opt,name=batch,proto3" json:"batch,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Batch string `protobuf:"bytes,13,opt,name=batch,proto3" json:"batch,omitempty"`
+	// True for a commit whose record was lost, and that a marker row or an operator brought back.
+	// It may have had more branches, and nothing is sent to the services and brokers among those.
+	BranchesUnknown bool `protobuf:"varint,14,opt,name=branches_unknown,json=branchesUnknown,proto3" json:"branches_unknown,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Transaction) Reset() {
@@ -2810,6 +2813,13 @@ func (x *Transaction) GetBatch() string {
 		return x.Batch
 	}
 	return ""
+}
+
+func (x *Transaction) GetBranchesUnknown() bool {
+	if x != nil {
+		return x.BranchesUnknown
+	}
+	return false
 }
 
 type ListRequest struct {
@@ -3226,7 +3236,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xed\x03\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x98\x04\n" +
 	"\vTransaction\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12&\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x10.decree.v1.StateR\x05state\x12 \n" +
@@ -3241,7 +3251,8 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	" \x01(\v2\x10.decree.v1.StampR\bfinished\x12\x10\n" +
 	"\x03key\x18\v \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\f \x01(\tR\x05owner\x12\x14\n" +
-	"\x05batch\x18\r \x01(\tR\x05batch\"\xd7\x01\n" +
+	"\x05batch\x18\r \x01(\tR\x05batch\x12)\n" +
+	"\x10branches_unknown\x18\x0e \x01(\bR\x0fbranchesUnknown\"\xd7\x01\n" +
 	"\vListRequest\x12(\n" +
 	"\x06states\x18\x01 \x03(\x0e2\x10.decree.v1.StateR\x06states\x12 \n" +
 	"\vparticipant\x18\x02 \x01(\tR\vparticipant\x12\x18\n" +

@@ -1,0 +1,174 @@
+package transport
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+
+	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/txn"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/troubles"
+)
+
+// recovery serves decree.v1.Recovery.
+type recovery struct {
+	decreev1.UnimplementedRecoveryServer
+	*Server
+}
+
+// GetRecovery implements the RPC.
+func (s *recovery) GetRecovery(ctx context.Context, req *decreev1.GetRecoveryRequest) (*decreev1.GetRecoveryResponse, error) {
+	return callLeader(ctx, s.Server, &leaderCall[*decreev1.GetRecoveryResponse]{
+		budget: joinBudget,
+		local: func(ctx context.Context) (*decreev1.GetRecoveryResponse, error) {
+			if err := s.cfg.Node.Barrier(ctx); err != nil {
+				return nil, err
+			}
+			c := s.cfg.Machine.Cluster()
+			return &decreev1.GetRecoveryResponse{LostLog: s.lostLog(c), Restoration: s.restoration(c)}, nil
+		},
+		remote: rpc(decreev1.NewRecoveryClient, decreev1.RecoveryClient.GetRecovery, req),
+	})
+}
+
+// ListRecoveredCommits implements the RPC. It asks the leader, because a follower may lag behind the scan.
+func (s *recovery) ListRecoveredCommits(ctx context.Context, req *decreev1.ListRecoveredCommitsRequest) (*decreev1.ListRecoveredCommitsResponse, error) {
+	var bad invalidError
+	before := parseCursor(req.GetPageToken(), &bad)
+	if err := bad.err(); err != nil {
+		return nil, refuse(err, "")
+	}
+	return callLeader(ctx, s.Server, &leaderCall[*decreev1.ListRecoveredCommitsResponse]{
+		budget: joinBudget,
+		local: func(context.Context) (*decreev1.ListRecoveredCommitsResponse, error) {
+			return s.recoveredCommits(before, req.GetSince().AsTime().UnixMilli()), nil
+		},
+		remote: rpc(decreev1.NewRecoveryClient, decreev1.RecoveryClient.ListRecoveredCommits, req),
+	})
+}
+
+func (s *recovery) recoveredCommits(before txn.TxID, sinceMillis int64) *decreev1.ListRecoveredCommitsResponse {
+	if before == (txn.TxID{}) { // Skip everything after the restore. A txid begins with 48 bits of milliseconds.
+		binary.BigEndian.PutUint64(before[:], uint64(s.cfg.Machine.Cluster().Restored.Until.Std().UnixMilli()+1)<<16)
+	}
+	wanted := func(id txn.TxID) bool { return id.Time().Std().UnixMilli() >= sinceMillis }
+	page, next, more := s.cfg.Machine.List(fsm.Query{Before: before, Limit: maxPage, Match: func(t *txn.Transaction) bool {
+		return t.Recovered && t.Decision() == txn.Commit && !t.ID.IsBatch() && wanted(t.ID)
+	}})
+	answer := &decreev1.ListRecoveredCommitsResponse{}
+	for _, t := range page {
+		answer.Commits = append(answer.Commits, &decreev1.RecoveredCommit{Txid: t.ID.String(), BranchesUnknown: t.Tombstone()})
+	}
+	if more && wanted(next) {
+		answer.NextPageToken = next.String()
+	}
+	return answer
+}
+
+var dismissals = map[string]txn.Dismissal{"lost-log": txn.DismissFindings, "old-backups": txn.DismissBackups, "reconcile": txn.DismissServices}
+
+// Dismiss implements the RPC. It logs nothing unless status reports the trouble, so that it cannot hide a later one.
+func (s *recovery) Dismiss(ctx context.Context, req *decreev1.DismissRequest) (*decreev1.DismissResponse, error) {
+	if s.cfg.Dismiss == nil {
+		return s.UnimplementedRecoveryServer.Dismiss(ctx, req)
+	}
+	var bad invalidError
+	kind, ok := dismissals[req.GetKind()]
+	if !ok {
+		bad.add(reasonInvalidRequest, "kind", "must be lost-log, old-backups or reconcile")
+	}
+	if n := len(req.GetReason()); n == 0 || n > fsm.MaxAuditText {
+		bad.add(reasonInvalidRequest, "reason", "has %d bytes; the audit trail requires 1 to %d", n, fsm.MaxAuditText)
+	}
+	if err := bad.err(); err != nil {
+		return nil, refuse(err, "")
+	}
+	return callLeader(ctx, s.Server, &leaderCall[*decreev1.DismissResponse]{
+		budget: joinBudget,
+		local: func(ctx context.Context) (*decreev1.DismissResponse, error) {
+			if err := s.cfg.Node.Barrier(ctx); err != nil || !s.reports(kind) {
+				return &decreev1.DismissResponse{}, err
+			}
+			return &decreev1.DismissResponse{Dismissed: true}, s.cfg.Dismiss(ctx, operatorOf(ctx, req.GetReason()), kind)
+		},
+		remote: rpc(decreev1.NewRecoveryClient, decreev1.RecoveryClient.Dismiss, req),
+	})
+}
+
+func (s *recovery) reports(kind txn.Dismissal) bool {
+	switch status := s.status(); kind {
+	case txn.DismissFindings:
+		return status.GetLostLog() != nil
+	case txn.DismissBackups:
+		return len(status.GetHealth().GetBackups().GetOldBackups()) > 0
+	default:
+		return troubles.Unreconciled(status.GetRestoration())
+	}
+}
+
+// lostLog returns nil if there is no evidence, or an operator has dismissed it.
+func (s *Server) lostLog(c txn.Cluster) *decreev1.LostLog {
+	var findings []*decreev1.Finding
+	for _, f := range s.cfg.Machine.Recovery().Findings {
+		switch {
+		case f.Dismissed:
+		case f.Node != "":
+			findings = append(findings, &decreev1.Finding{Node: f.Node, Index: f.Index, Term: f.Term})
+		default:
+			findings = append(findings, &decreev1.Finding{
+				Participant: f.Participant, Commits: uint32(f.Commits), NewestTxid: f.Newest.String(),
+				LostSince: timeMessage(f.LostSince), Stray: f.LostSince == 0,
+			})
+		}
+	}
+	if len(findings) == 0 && !c.Halted {
+		return nil
+	}
+	return &decreev1.LostLog{Halted: c.Halted, Findings: findings}
+}
+
+// addScan adds the results of the scan for forgotten commits, and the participants that it cannot cover.
+func (s *Server) addScan(r *decreev1.Restoration) {
+	state, pending := s.cfg.Machine.Recovery(), s.cfg.PendingScans()
+	r.LostSince, r.LostUntil = timeMessage(state.LostSince), timeMessage(state.LostUntil)
+	r.ScanActive, r.ScanComplete, r.Adopted, r.Reconciled = state.Scan.Required, state.Scan.Complete, state.Scan.Adopted, state.Scan.Reconciled
+	for _, p := range s.cfg.Machine.Participants() {
+		if p.Mode != txn.Prepared {
+			r.Services = append(r.Services, p.Name)
+		}
+		if !state.Scan.Required || !s.cfg.Drivers.Traits(p.Driver).Markers {
+			continue
+		}
+		scan := &decreev1.DatabaseScan{Participant: p.Name, State: decreev1.ScanState_SCAN_STATE_INCOMPLETE}
+		table, read := state.Scan.Table(p.Name)
+		if reason, waits := pending[p.Name]; waits || !read {
+			scan.State, scan.Reason = decreev1.ScanState_SCAN_STATE_PENDING, clean(reason)
+		} else if table.Complete {
+			scan.State = decreev1.ScanState_SCAN_STATE_COMPLETE
+		}
+		r.Scans = append(r.Scans, scan)
+	}
+}
+
+// redactRecovery removes the participants outside a scope, or all of them if sc is nil. The caller still learns of a
+// loss, and of a scan that delays its keys.
+func redactRecovery(status *decreev1.StatusResponse, sc *scope) {
+	hidden := func(name string) bool { return sc == nil || sc.lacks(name) }
+	if l := status.GetLostLog(); l != nil {
+		l.Findings = slices.DeleteFunc(l.Findings, func(f *decreev1.Finding) bool { return f.GetStray() && hidden(f.GetParticipant()) })
+		for _, f := range l.Findings {
+			if hidden(f.GetParticipant()) {
+				f.Participant, f.Commits, f.NewestTxid = "", 0, ""
+			}
+		}
+	}
+	if r := status.GetRestoration(); r != nil {
+		r.Services = slices.DeleteFunc(r.Services, hidden)
+		for _, scan := range r.Scans {
+			if hidden(scan.GetParticipant()) {
+				scan.Participant, scan.Reason = "", ""
+			}
+		}
+	}
+}
