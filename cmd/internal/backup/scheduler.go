@@ -30,6 +30,11 @@ const (
 type Source struct {
 	// Leads reports whether the node is the leader, and of which series. It does not block.
 	Leads func() (Series, bool)
+	// Suspect reports whether the log may have lost commits. Nothing is saved or deleted meanwhile, so that
+	// backups of such a log do not replace good ones. It does not block.
+	Suspect func() bool
+	// Members returns the lists of nodes under which the cluster could be founded again. It does not block.
+	Members func() []Members
 	// Copy returns the current state's header, without Saved, and a function that writes the state.
 	Copy func(context.Context) (Header, func(io.Writer) error, error)
 	// Verify returns an error unless a state could be restored.
@@ -57,6 +62,8 @@ type Status struct {
 	// Overdue is set if no backup is known to be younger than two intervals, and the last attempt
 	// has failed or has run for more than one interval.
 	Overdue bool
+	// Old has the newest backup of each earlier cluster with the same members. It must not be modified.
+	Old []string
 }
 
 // Status does not block, and may be called concurrently with Run.
@@ -79,7 +86,7 @@ func (s *Scheduler) update(change func()) {
 // if the node loses leadership, because the copied state is committed.
 func (s *Scheduler) Run(ctx context.Context) {
 	var next time.Time
-	retry := minRetry
+	retry, surveyed := minRetry, false
 	for async.Sleep(ctx, MinInterval) {
 		series, leads := s.Source.Leads()
 		if !leads {
@@ -87,6 +94,13 @@ func (s *Scheduler) Run(ctx context.Context) {
 			s.update(func() { s.status.Err = nil })
 		}
 		if !leads || time.Now().Before(next) {
+			continue
+		}
+		if s.Source.Suspect() {
+			if !surveyed { // The operator of a halted cluster needs the time of the last backup.
+				_, _, _ = s.survey(ctx, series) // The next attempt reports an error.
+				surveyed = true
+			}
 			continue
 		}
 		s.update(func() { s.dueSince = time.Now() })
@@ -115,18 +129,17 @@ func (s *Scheduler) attempt(ctx context.Context, series Series) (time.Time, erro
 	timeout := max(s.Interval, minTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the backup took more than %s; use a faster store or a longer backup-interval", timeout))
 	defer cancel()
-	all, err := s.Store.list(ctx)
+	names, last, err := s.survey(ctx, series)
 	if err != nil {
 		return time.Time{}, err
 	}
-	var last time.Time
-	if i := slices.IndexFunc(all, func(e entry) bool { return e.Series == series && e.verified && time.Until(e.saved) < maxSkew }); i >= 0 {
-		last = all[i].saved
+	if err := s.Store.recordMembers(ctx, names, series, s.Source.Members()); err != nil {
+		s.Logger.Warn("cannot record the members beside the backups, so empty nodes would not recognize them", "error", err)
 	}
-	s.update(func() { s.status.Last = last })
 	if time.Since(last) < s.Interval {
 		return last, nil
 	}
+	all := parseEntries(names)
 	// Abandoned uploads could fill the store, and then no backup would get far enough to delete them.
 	for _, e := range all {
 		if e.Series == series && !e.verified && time.Since(e.saved) > timeout {
@@ -138,6 +151,9 @@ func (s *Scheduler) attempt(ctx context.Context, series Series) (time.Time, erro
 		return time.Time{}, err
 	}
 	s.update(func() { s.status.Last = latest.saved })
+	if s.Source.Suspect() {
+		return latest.saved, nil
+	}
 	for _, e := range expired(all, latest, s.Keep) {
 		// The file goes first, so that a backup still counts if the store refuses to delete it.
 		for _, name := range []string{e.name(), e.name() + markerSuffix} {
@@ -147,6 +163,20 @@ func (s *Scheduler) attempt(ctx context.Context, series Series) (time.Time, erro
 		}
 	}
 	return latest.saved, nil
+}
+
+// survey lists the store and updates the status. It also returns the time of the series' newest backup.
+func (s *Scheduler) survey(ctx context.Context, series Series) (names []string, last time.Time, err error) {
+	if names, err = s.Store.names(ctx); err != nil {
+		return nil, last, err
+	}
+	all := parseEntries(names)
+	if i := slices.IndexFunc(all, func(e entry) bool { return e.Series == series && e.verified && time.Until(e.saved) < maxSkew }); i >= 0 {
+		last = all[i].saved
+	}
+	old := s.Store.oldBackups(names, series, s.Source.Members())
+	s.update(func() { s.status.Last, s.status.Old = last, old })
+	return names, last, nil
 }
 
 // take writes, verifies and marks one backup. After a crash before the marker, nothing reads the

@@ -37,6 +37,7 @@ func ignoreState(io.Reader) error { return nil }
 type leader struct {
 	Scheduler
 	deposed atomic.Bool
+	suspect atomic.Bool
 	writing atomic.Bool // a real node keeps expired history meanwhile
 }
 
@@ -52,7 +53,9 @@ func newLeader(store *Store, series Series, state string) *leader {
 				return err
 			}, nil
 		},
-		Verify: ignoreState,
+		Verify:  ignoreState,
+		Suspect: l.suspect.Load,
+		Members: func() []Members { return nil },
 	}
 	return l
 }

@@ -143,6 +143,11 @@ func (s *Store) read(ctx context.Context, name string, consume func(io.Reader) e
 }
 
 func (s *Store) list(ctx context.Context) ([]entry, error) {
+	names, err := s.names(ctx)
+	return parseEntries(names), err
+}
+
+func (s *Store) names(ctx context.Context) ([]string, error) {
 	var names []string
 	err := s.call(ctx, func(ctx context.Context, _ *time.Timer) (err error) {
 		names, err = s.backend.list(ctx)
@@ -151,7 +156,7 @@ func (s *Store) list(ctx context.Context) ([]entry, error) {
 	if err != nil {
 		return nil, s.wrap("list", "", err)
 	}
-	return parseEntries(names), nil
+	return names, nil
 }
 
 func (s *Store) remove(ctx context.Context, name string) error {

@@ -186,6 +186,8 @@ func TestInvalidSettingsAreRejected(t *testing.T) {
 		{"unknown log store", append(enough, "--log-store", "pebble"), "", "log-store: \"pebble\": expected one of boltdb, wal"},
 		{"log level", append(enough, "--log-level", "loud"), "", "log-level: \"loud\": expected one of"},
 		{"negative time", append(enough, "--stop-timeout", "-1s"), "", "stop-timeout: -1s: must be greater than zero"},
+		{"unknown reaction to a lost log", append(enough, "--on-lost-log", "wait"), "", "on-lost-log: "},
+		{"unknown reaction to old backups", append(enough, "--on-old-backups", "halt"), "", "on-old-backups: "},
 		{"no backups kept", append(enough, "--backup-keep", "0"), "", "backup-keep: 0: must be greater than zero"},
 		{"no backup interval", append(enough, "--backup-interval", "0s"), "", "backup-interval: 0s: must be at least 1s"},
 		{"unknown kind of store", append(enough, "--backup-to", "gs://backups"), "", "backup-to: expected a path or s3://bucket/prefix"},

@@ -135,6 +135,9 @@ type Server struct {
 	BackupInterval time.Duration
 	BackupKeep     int
 
+	OnOldBackups string // warn or wait
+	OnLostLog    string // halt or warn
+
 	// StopTimeout bounds a graceful stop, which transfers leadership and completes the calls in
 	// flight. For the first DrainDelay of that time the node serves normally but fails its health
 	// checks, so that load balancers can react.
@@ -168,6 +171,8 @@ func Default() Server {
 		DiskReserve:                 cluster.DefaultDiskReserve,
 		BackupInterval:              time.Hour,
 		BackupKeep:                  24,
+		OnOldBackups:                "warn",
+		OnLostLog:                   "halt",
 		StopTimeout:                 10 * time.Second,
 	}
 }
@@ -219,6 +224,8 @@ func (c *Server) settings() []setting {
 		{"backup-to", location(&c.BackupTo), "save scheduled backups in this `location`, a directory or s3://bucket/prefix; empty disables them"},
 		{"backup-interval", duration(&c.BackupInterval), "`time` between scheduled backups"},
 		{"backup-keep", count(&c.BackupKeep), "number of scheduled backups to keep"},
+		{"on-old-backups", word(&c.OnOldBackups), "what empty nodes do if backup-to has backups of an earlier cluster with the same nodes: warn starts a new cluster, and wait waits for a restore"},
+		{"on-lost-log", word(&c.OnLostLog), "what the cluster does if a database or a node proves that its log has lost commits: halt, or warn and risk contradicting them"},
 		{"stop-timeout", duration(&c.StopTimeout), "`time` limit for a graceful shutdown"},
 		{"drain-delay", duration(&c.DrainDelay), "`time` to keep serving at shutdown while health checks fail, so that load balancers can react"},
 	}
@@ -246,6 +253,8 @@ func (c Server) Validate() error {
 	}
 	p.oneOf("log-level", c.LogLevel, "trace", "debug", "info", "warn", "error", "off")
 	p.oneOf("log-format", c.LogFormat, "text", "json")
+	p.oneOf("on-old-backups", c.OnOldBackups, "warn", "wait")
+	p.oneOf("on-lost-log", c.OnLostLog, "halt", "warn")
 	c.validateBounds(&p)
 	c.validateBackups(&p)
 	return errors.Join(p...)

@@ -10,7 +10,7 @@ import (
 var sharedSettings = []string{
 	"default-timeout", "max-timeout", "prepare-timeout", "delivery-timeout",
 	"max-unfinished", "max-unfinished-per-participant", "max-payload", "participant-networks", "auto-admit",
-	"backup-to", "backup-interval", "backup-keep",
+	"backup-to", "backup-interval", "backup-keep", "on-old-backups", "on-lost-log",
 }
 
 // Shared returns the values of the settings that should be equal on all nodes, by flag name.

@@ -1,10 +1,14 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"os"
+	"slices"
+	"strings"
+	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -37,6 +41,11 @@ func (d *Daemon) scheduleBackups(version string) error {
 			}, state.WriteSnapshot, err
 		},
 		Verify: verifyState,
+		Suspect: func() bool {
+			c := m.Cluster()
+			return c.Halted || m.Level() >= fsm.LevelRecovery && m.Recovery().Checked != c.Epoch
+		},
+		Members: d.memberLists,
 	}
 	d.backups = &backup.Scheduler{
 		Source: source, Store: backup.NewStore(d.cfg.BackupTo, os.Getenv),
@@ -60,7 +69,7 @@ func (d *Daemon) assess() *decreev1.Health {
 		return h
 	}
 	status := d.backups.Status()
-	h.Backups = &decreev1.Backups{Overdue: status.Overdue}
+	h.Backups = &decreev1.Backups{Overdue: status.Overdue, OldBackups: d.oldBackups()}
 	if !status.Last.IsZero() {
 		h.Backups.LastVerified = timestamppb.New(status.Last)
 	}
@@ -68,4 +77,58 @@ func (d *Daemon) assess() *decreev1.Health {
 		h.Backups.Error = health.OneLine(status.Err.Error())
 	}
 	return h
+}
+
+// oldBackups returns the backups of earlier clusters that a leader reports. Below LevelRecovery it reports none,
+// because they could not be dismissed.
+func (d *Daemon) oldBackups() (files []string) {
+	if m := d.node.Machine; d.backups == nil || !d.node.Coordinator.Leads() || m.Level() < fsm.LevelRecovery || m.Recovery().BackupsDismissed {
+		return nil
+	}
+	for _, file := range d.backups.Status().Old {
+		files = append(files, strings.ToValidUTF8(file, "?"))
+	}
+	return files
+}
+
+// memberLists returns the current members and the peers setting. They differ after nodes were added or moved, and
+// replacements could be configured with either.
+func (d *Daemon) memberLists() []backup.Members {
+	var current backup.Members
+	for _, m := range d.node.Cluster.Status().Members {
+		current = append(current, m.ID+"="+m.RaftAddress)
+	}
+	return slices.DeleteFunc([]backup.Members{current, d.configuredMembers()}, func(m backup.Members) bool { return len(m) == 0 })
+}
+
+func (d *Daemon) configuredMembers() (members backup.Members) {
+	for _, p := range d.cfg.Peers {
+		members = append(members, p.ID+"="+cmp.Or(p.Addr, d.cfg.AdvertisedRaft()))
+	}
+	return members
+}
+
+// foundingCheckTimeout keeps a store that hangs from delaying a founder's admission to a restored cluster.
+const foundingCheckTimeout = 10 * time.Second
+
+// foundingCheck returns the hook for on_old_backups: wait, or nil.
+func (d *Daemon) foundingCheck() func(context.Context) error {
+	if d.cfg.OnOldBackups != "wait" || d.cfg.BackupTo == (backup.Location{}) {
+		return nil
+	}
+	store := backup.NewStore(d.cfg.BackupTo, os.Getenv)
+	return func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, foundingCheckTimeout)
+		defer cancel()
+		const override = "to start a new cluster anyway, set on_old_backups to warn"
+		files, err := store.BackupsOf(ctx, d.configuredMembers())
+		if err != nil {
+			return fmt.Errorf("cannot look for backups of an earlier cluster: %w; %s", err, override)
+		}
+		if len(files) > 0 {
+			return fmt.Errorf("these nodes are empty, but an earlier cluster with the same nodes has backups: stop one node, "+
+				"empty its data directory, and run decree snapshot restore there with %s; %s", strings.Join(files, " or "), override)
+		}
+		return nil
+	}
 }

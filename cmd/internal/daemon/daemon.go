@@ -125,6 +125,7 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 	d.health = d.newMonitor(o)
 	nodeCfg := nodeConfig(cfg, o, d.advertisedAPI(), d.security)
 	nodeCfg.Cluster.SelfCheck = d.health.SelfCheck
+	nodeCfg.Cluster.BeforeFounding = d.foundingCheck()
 	nodeCfg.Cluster.Exit = d.exitOrIdle(o.Exit)
 	stopRefusing := func() {}
 	defer func() { stopRefusing() }()
@@ -149,6 +150,8 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 		Security:       d.security.ofAPI(cfg),
 		Pulse:          d.metrics.Pulse,
 		Health:         d.assess,
+		Dismiss:        d.node.Dismiss,
+		PendingScans:   d.node.Coordinator.PendingScans,
 		Page:           web.Handler(),
 		LeaderTimeout:  max(transport.DefaultLeaderTimeout, 2*(cfg.HeartbeatTimeout+cfg.ElectionTimeout)),
 		DefaultTimeout: cfg.DefaultTimeout,
@@ -171,6 +174,9 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 	}
 	if err == nil {
 		err = d.scheduleBackups(o.Version)
+	}
+	if err == nil {
+		err = d.metrics.ObserveRecovery(d.node.Machine, d.oldBackups)
 	}
 	if err != nil {
 		return errors.Join(err, d.node.Close(ctx))
@@ -227,6 +233,7 @@ func nodeConfig(cfg config.Server, o Options, api string, s *security) node.Conf
 			MaxPayload:                  cfg.MaxPayload,
 			MaxTransactionBytes:         max(cfg.MaxPayload, minTransactionLimit),
 			SlowTransaction:             cfg.SlowTransaction,
+			WarnOfLostLog:               cfg.OnLostLog == "warn",
 			OnDamage:                    o.Metrics.Damaged,
 			Meter:                       o.Metrics.Meter(),
 			Tracer:                      o.Tracer,
