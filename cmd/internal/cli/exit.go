@@ -149,8 +149,8 @@ func (e *Env) reportJSON(err error, exit int) {
 	var refusal *client.Error
 	if errors.As(err, &refusal) {
 		report.Reason, report.TxID = string(refusal.Reason), refusal.TxID
-		if refusal.FirstTxID != "" {
-			report.FirstTxID, report.FirstOutcome = refusal.FirstTxID, refusal.FirstOutcome.String()
+		if report.FirstTxID = refusal.FirstTxID; refusal.FirstTxID != "" && refusal.Reason != client.ErrKeysLost {
+			report.FirstOutcome = refusal.FirstOutcome.String()
 		}
 	}
 	var unknown *client.UnknownError

@@ -22,6 +22,8 @@ func clusterCommand(env *cli.Env) *cobra.Command {
 	group.AddCommand(
 		clusterStatusCommand(env),
 		recoverCommand(env),
+		reportCommand(env),
+		dismissCommand(env),
 		groupCommand(env),
 		acceptKeysCommand(env),
 		cli.WithReason(&cobra.Command{
@@ -96,9 +98,14 @@ func acceptKeysCommand(env *cli.Env) *cobra.Command {
 		Use:   "accept-keys",
 		Short: "accept new idempotency keys again after a restore",
 		Long: `A restore loses the idempotency keys that were used after the backup. A retry of one of those
-requests would run a second time, so the cluster rejects every unknown key with KEYS_LOST.
-Run this command when clients have stopped retrying those requests. Otherwise the cluster
-accepts unknown keys again once the retention period has passed.`,
+requests would run a second time, so the cluster rejects unknown keys with KEYS_LOST.
+
+Once the scan of the databases is complete, new keys that write to a database run without this
+command. You need it only for other keys, or if the scan cannot be completed; see
+"decree cluster recovery-report". Run it when clients have stopped retrying the lost requests.
+Otherwise the cluster accepts unknown keys again once the retention period has passed.
+
+The keys of recovered commits and unresolved transactions stay rejected, and a halt does not end.`,
 		Args: cobra.NoArgs,
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			if err := c.AcceptKeys(ctx); err != nil {

@@ -19,17 +19,18 @@ import (
 )
 
 // lostHelp describes what a restore or a recovery loses. Both resume from an older state.
-const lostHelp = `What is lost:
+const lostHelp = `What is lost, and what comes back:
 
   - Every decision that is missing from the recovered state is LOST, even though clients
     may have received it and participants may have applied it.
-  - The cluster therefore assumes nothing about unknown txids generated before now plus
-    --skew. Inquiries answer that an operator must resolve them, retries are rejected,
-    and prepared branches stay prepared and keep their locks. Transactions that are
-    undecided in the recovered state are not resumed, because they may have been decided.
-  - "decree tx unresolved" lists these transactions with the participants' evidence, and
-    "decree tx decide" finishes them.
-  - New transactions are rejected until now plus --skew, because their txids could be old.
+  - Once the node runs, it scans the databases' marker rows. It adopts each commit that they
+    prove, commits its prepared branches, and never runs its idempotency key again.
+  - It assumes nothing about other txids from before the restore. Their prepared branches
+    keep their locks until you run "decree tx decide".
+  - Forgotten requests to services and forgotten messages are never sent.
+  - New transactions are rejected for --skew minus --down-for, because their txids could be
+    old. If all old nodes have been stopped for five minutes, pass --down-for 5m.
+  - "decree cluster recovery-report" shows the scan, and what is left for you to do.
 
 Never start the old nodes again. The new cluster has the same ID and a higher epoch, so
 participants reject the old cluster, but the old cluster cannot detect that it was replaced.
@@ -42,11 +43,12 @@ If you can still bring back a majority, do that instead, because it loses nothin
 nodes survive, choose the one whose last log entry has the highest term, and then the highest
 index. This command prints both before it asks for confirmation.
 
-Also use this command after the nodes' volumes were rolled back to a snapshot, before any
-node starts. Nodes that are simply restarted would run lost transactions a second time.
+Also use this command, with all nodes stopped, if the cluster has halted or the nodes' volumes
+were rolled back to a snapshot. If "decree status" named a node that has the lost commits,
+choose that one.
 
 The node's last log entries may contain decisions that the cluster never committed. Those
-transactions are treated as undecided, and an operator must decide them too.
+transactions are treated as undecided, unless a marker row proves their commit.
 
 ` + lostHelp
 
@@ -123,9 +125,9 @@ func ageIfAhead(state, saved, now time.Time) time.Duration {
 func warnOfLoss(env *cli.Env, m *fsm.Machine, r txn.Restored, skew time.Duration) {
 	stats := m.Stats()
 	fmt.Fprintf(env.Stderr, `The state is from %s, cluster %s, epoch %d: %d transactions, %d of them unfinished.
-EVERY DECISION MADE AFTER IT IS LOST. Unknown transactions started before %s
-need an operator, and new transactions are rejected until then. The new cluster starts in
-epoch %d with only this node.
+EVERY DECISION MADE AFTER IT IS LOST, except for the commits that marker rows prove.
+Unknown transactions started before %s need an operator, and new transactions
+are rejected until then. The new cluster starts in epoch %d with only this node.
 `, cli.FormatTime(m.Cluster().Now.Std()), cli.Escape(m.ClusterID()), m.Cluster().Epoch, stats.Retained, stats.Unfinished,
 		cli.FormatTime(r.Until.Std()), r.Epoch)
 	if ago := r.Until.Add(-skew).Sub(m.Cluster().Now); ago > 0 {
@@ -150,7 +152,7 @@ func showRecovered(env *cli.Env, id, address, dir, replaced string, r txn.Restor
 		env.Out.Linef("the previous contents are in %s", replaced)
 	}
 	env.Out.Linef("next: start it with decree server --node-id %s --data-dir %s and its other settings, with all nodes in --peers, including %s=%s; "+
-		"start the others with empty directories, and run decree cluster add for each unless they have --auto-admit; then run decree tx unresolved", id, dir, id, address)
+		"start the others with empty directories, and run decree cluster add for each unless they have --auto-admit; then run decree cluster recovery-report", id, dir, id, address)
 }
 
 func recoverCommand(env *cli.Env) *cobra.Command {
@@ -198,7 +200,7 @@ func recoverNode(env *cli.Env, r recoveryFlags) (err error) {
 	}
 	fmt.Fprintf(env.Stderr, "Node %s has entries up to %d, of term %d; its cluster had %s.\n", cli.Escape(s.ID), s.Last, s.LastTerm, cli.Escape(listed(s.Members)))
 	if n := m.Doubt(m.Index()); n > 0 {
-		fmt.Fprintf(env.Stderr, "%d decisions in its last entries may never have been committed; an operator must decide those too.\n", n)
+		fmt.Fprintf(env.Stderr, "%d decisions in its last entries may never have been committed; an operator must decide those that no marker row proves.\n", n)
 	}
 	restored, err := confirmAndReopen(env, m.Machine, s.Term, r)
 	if err != nil {

@@ -119,7 +119,7 @@ func collectState(ctx context.Context, env *cli.Env, c *client.Client) (clusterS
 	if s.best == nil && !s.allDown() && len(s.expiredNodes()) == 0 {
 		return s, noneAnswered(slices.CompactFunc(s.views, sameFailure))
 	}
-	if s.best.GetLeader() == "" {
+	if s.best.GetLeader() == "" || s.best.GetLostLog().GetHalted() { // A halted cluster calls no participant.
 		return s, nil
 	}
 	registered, err := c.Participants(ctx)
@@ -285,7 +285,7 @@ var errTrouble = errors.New("the cluster needs attention")
 // showStatus prints the overall result, then any other problems, then the nodes and participants.
 func showStatus(env *cli.Env, s clusterState, found []trouble) {
 	health := s.health()
-	notes := slices.Concat(s.cutOverNotes(), troubles.BottleneckNotes(s.leading()), troubles.Notes(health, s.leading().GetLoads()))
+	notes := slices.Concat(s.cutOverNotes(), troubles.BottleneckNotes(s.leading()), troubles.Notes(health, s.leading().GetLoads()), troubles.RecoveryNotes(s.best))
 	if env.Out.IsJSON() {
 		env.Out.Object(struct {
 			OK       bool      `json:"ok"`
@@ -293,9 +293,10 @@ func showStatus(env *cli.Env, s clusterState, found []trouble) {
 			Leader   string    `json:"leader,omitempty"`
 			Problems []trouble `json:"problems"`
 			Notes    []string  `json:"notes,omitempty"`
+			Halted   bool      `json:"halted,omitempty"`
 			healthJSON
 			loadJSON
-		}{len(found) == 0, s.best.GetCluster(), s.best.GetLeader(), append([]trouble{}, found...), notes, newHealthJSON(health), newLoadJSON(s.leading())})
+		}{len(found) == 0, s.best.GetCluster(), s.best.GetLeader(), append([]trouble{}, found...), notes, s.best.GetLostLog().GetHalted(), newHealthJSON(health), newLoadJSON(s.leading())})
 		return
 	}
 	if len(found) == 0 {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -35,9 +36,29 @@ func (s clusterState) troubles() []trouble {
 	}
 	causes = append(causes, s.healthTroubles(causes)...)
 	if slices.ContainsFunc(causes, trouble.Serious) {
-		return append(causes, s.clientTroubles()...)
+		return s.withRecovery(append(causes, s.clientTroubles()...))
 	}
-	return append(s.clientTroubles(), causes...)
+	return s.withRecovery(append(s.clientTroubles(), causes...))
+}
+
+// withRecovery applies [troubles.WithRecovery]. Unless the cluster has halted, the worst of the other troubles
+// still determines the exit code.
+func (s clusterState) withRecovery(others []trouble) (found []trouble) {
+	worst := errTrouble
+	if s.best.GetLostLog().GetHalted() {
+		worst = client.ErrUnavailable
+	} else if len(others) > 0 {
+		worst = others[0].err
+	}
+	var plain []troubles.Trouble
+	errs := map[troubles.Trouble]error{}
+	for _, t := range others {
+		plain, errs[t.Trouble] = append(plain, t.Trouble), t.err
+	}
+	for _, t := range troubles.WithRecovery(s.best, s.leading().GetLoads(), plain) {
+		found = append(found, trouble{t, cmp.Or(errs[t], worst)})
+	}
+	return found
 }
 
 // statuses returns each endpoint's status, which is nil if it did not respond.

@@ -6,7 +6,6 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -14,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/troubles"
 )
 
 func showCommand(env *cli.Env) *cobra.Command {
@@ -60,7 +60,7 @@ to the short form that the web UI shows.`,
 				env.Out.Object(whole)
 				return nil
 			}
-			showTransaction(env, response.GetTransaction())
+			showTransaction(env, response.GetTransaction(), diagnose(ctx, c, response.GetTransaction()))
 			showTimeline(env, response)
 			return nil
 		}),
@@ -112,10 +112,13 @@ func lastRun(ctx context.Context, c *client.Client, key string) (txid string, er
 	return "", fmt.Errorf("%w: the cluster has no transaction with the key %q; the key was never used, has expired, or was lost when the cluster was restored", client.ErrNotFound, key)
 }
 
-func showTransaction(env *cli.Env, t *decreev1.Transaction) {
+func showTransaction(env *cli.Env, t *decreev1.Transaction, v troubles.Trouble) {
 	kind := "one-shot"
 	if t.GetInteractive() {
 		kind = "interactive"
+	}
+	if t.GetBranchesUnknown() {
+		kind = "recovered"
 	}
 	batch := t.GetBatch()
 	if batch != "" && batch == t.GetTxid() {
@@ -144,7 +147,7 @@ func showTransaction(env *cli.Env, t *decreev1.Transaction) {
 	for _, b := range t.GetBranches() {
 		lines = append(lines, resultLine(b.GetParticipant(), b.GetResult())...)
 	}
-	if v := verdict(t, time.Now()); v.Problem != "" {
+	if v.Problem != "" {
 		env.Out.Trouble(v)
 		env.Out.Linef("")
 	}

@@ -12,11 +12,15 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/troubles"
 )
 
 const unresolvedHelp = `Lists the transactions that the cluster cannot safely decide. Either their decision may have been
 lost in a restore or recovery, or they are older than the retention period and still prepared
 at a participant. The command asks every participant for its prepared branches.
+
+After a restore, decree itself commits the transactions that a marker row proves, so let its scan
+finish first. "decree cluster recovery-report" shows the scan.
 
 With a TXID, it shows each participant's evidence for that transaction. If any branch has
 committed, the decision was commit. If any has aborted, it was abort. If all are still prepared,
@@ -125,6 +129,9 @@ const decideHelp = `Permanently decides transactions listed by "decree tx unreso
 each branch as soon as its participant is reachable. A transaction that is already decided
 keeps its decision.
 
+If a restore lost a transaction's branches, a commit sends nothing to its services and brokers.
+The command then names the ones that you must check by hand.
+
 With --as evident, each transaction is decided according to its participants' evidence, and
 is skipped if there is no conclusive evidence.
 
@@ -213,11 +220,14 @@ func confirmDecide(ctx context.Context, env *cli.Env, c *client.Client, as strin
 type decision struct {
 	TxID    string `json:"txid"`
 	Outcome string `json:"outcome"` // empty if it was skipped
+
+	branchesUnknown bool
 }
 
 func decide(ctx context.Context, env *cli.Env, c *client.Client, as, reason string, txids []string) error {
 	defer env.Progress("deciding")()
 	results := []decision{}
+	defer func() { warnOfServices(ctx, env, c, results) }()
 	for _, id := range txids {
 		made, err := decideOne(ctx, env, c, as, reason, id)
 		if err != nil {
@@ -232,6 +242,22 @@ func decide(ctx context.Context, env *cli.Env, c *client.Client, as, reason stri
 	return nil
 }
 
+// warnOfServices names the participants that a commit without known branches does not reach.
+func warnOfServices(ctx context.Context, env *cli.Env, c *client.Client, results []decision) {
+	if !slices.ContainsFunc(results, func(d decision) bool { return d.branchesUnknown }) {
+		return
+	}
+	state, err := cli.Request(ctx, cli.NodeTimeout, c.Recovery)
+	names := troubles.And(state.GetRestoration().GetServices())
+	if err != nil {
+		names = "services and brokers"
+	}
+	if names != "" {
+		env.Warn("the branches of a committed transaction are unknown, so decree sends no forgotten requests or messages to " + names +
+			"; check the records there and finish the work by hand (see decree cluster recovery-report)")
+	}
+}
+
 func decideOne(ctx context.Context, env *cli.Env, c *client.Client, as, reason, txid string) (results []decision, err error) {
 	outcome, err := outcomeFor(ctx, env, c, as, txid)
 	if err != nil || outcome == client.Undecided {
@@ -242,7 +268,7 @@ func decideOne(ctx context.Context, env *cli.Env, c *client.Client, as, reason, 
 	})
 	for _, t := range made {
 		env.MarkChanged()
-		results = append(results, decision{txid, strings.ToLower(strings.TrimPrefix(t.GetState().String(), "STATE_"))})
+		results = append(results, decision{txid, strings.ToLower(strings.TrimPrefix(t.GetState().String(), "STATE_")), t.GetBranchesUnknown()})
 	}
 	return results, err
 }

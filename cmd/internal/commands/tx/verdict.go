@@ -42,6 +42,22 @@ func verdict(t *decreev1.Transaction, now time.Time) troubles.Trouble {
 	}
 }
 
+// diagnose is verdict, except during a halt and for a commit that was recovered.
+func diagnose(ctx context.Context, c *client.Client, t *decreev1.Transaction) troubles.Trouble {
+	if t.GetFinished() == nil {
+		if status, err := cli.Request(ctx, cli.NodeTimeout, c.Status); err == nil && status.GetLostLog().GetHalted() {
+			return troubles.Trouble{Problem: "The cluster has halted.", Lost: "This transaction may have gone further than the log shows.", Remedy: "Run decree status"}
+		}
+	}
+	if v := verdict(t, time.Now()); v.Problem != "" || !t.GetBranchesUnknown() {
+		return v
+	}
+	return troubles.Trouble{
+		Problem: "This commit was recovered after its record was lost, so its branches are unknown.",
+		Lost:    "decree commits its prepared branches, but sends no forgotten requests or messages.", Remedy: "See decree cluster recovery-report",
+	}
+}
+
 func undecided(what string, t *decreev1.Transaction, now time.Time) troubles.Trouble {
 	return troubles.Trouble{
 		Problem: what + " for " + shortDuration(now.Sub(cli.AsTime(t.GetStaged().GetTime()))) + ".",
