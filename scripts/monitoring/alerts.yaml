@@ -200,3 +200,24 @@ groups:
           summary: "There is no recent backup"
           description: "No scheduled backup has succeeded within two intervals. Transactions are not affected."
           runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreebackuptooold
+      - alert: DecreeLostLog
+        expr: 'max by (job, cluster) (decree_halted + decree_lost_log_findings) > 0'
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster's log has lost commits"
+          description: "A database or a node has commits that the log lacks. The cluster has halted, unless on_lost_log is warn. Run `decree status` before you act on any other alert."
+          runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreelostlog
+      - alert: DecreeStrayCommits
+        expr: 'max by (job, cluster, participant) (decree_participant_stray_commits) > 0'
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.participant }} has commits that decree does not know"
+          description: "A branch was probably committed by hand. The cluster keeps working."
+          runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreestraycommits
+      - alert: DecreeOldBackups
+        expr: 'max by (job, cluster) (decree_old_backups) > 0'
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster started empty beside an earlier cluster's backups"
+          description: "If the nodes lost their data, retried keys run a second time until you restore a backup. Run `decree status`."
+          runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreeoldbackups

@@ -651,3 +651,49 @@ tests:
         exp_alerts:
           - {exp_labels: {"job": "decree", "cluster": "never", "severity": "warning"}, exp_annotations: *backup}
           - {exp_labels: {"job": "decree", "cluster": "stopped", "severity": "warning"}, exp_annotations: *backup}
+  - name: DecreeLostLog fires at once, and ends with a dismissal
+    interval: 1m
+    input_series:
+      - {series: 'decree_halted{job="decree", instance="n1"}', values: '0 0 1 1 0 0'}
+      - {series: 'decree_lost_log_findings{job="decree", instance="n1"}', values: '0 0 1 1 0 0'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: DecreeLostLog, exp_alerts: []}
+      - eval_time: 2m
+        alertname: DecreeLostLog
+        exp_alerts:
+          - exp_labels: {"job": "decree", "severity": "critical"}
+            exp_annotations:
+              summary: "The cluster's log has lost commits"
+              description: "A database or a node has commits that the log lacks. The cluster has halted, unless on_lost_log is warn. Run `decree status` before you act on any other alert."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreelostlog
+      - {eval_time: 5m, alertname: DecreeLostLog, exp_alerts: []}
+  - name: DecreeStrayCommits fires at once, and ends with a dismissal
+    interval: 1m
+    input_series:
+      - {series: 'decree_participant_stray_commits{job="decree", instance="n1", participant="orders"}', values: '0 0 1 1 0 0'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: DecreeStrayCommits, exp_alerts: []}
+      - eval_time: 2m
+        alertname: DecreeStrayCommits
+        exp_alerts:
+          - exp_labels: {"job": "decree", "participant": "orders", "severity": "warning"}
+            exp_annotations:
+              summary: "orders has commits that decree does not know"
+              description: "A branch was probably committed by hand. The cluster keeps working."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreestraycommits
+      - {eval_time: 5m, alertname: DecreeStrayCommits, exp_alerts: []}
+  - name: DecreeOldBackups fires at once, and ends with a dismissal
+    interval: 1m
+    input_series:
+      - {series: 'decree_old_backups{job="decree", instance="n1"}', values: '0 0 1 1 0 0'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: DecreeOldBackups, exp_alerts: []}
+      - eval_time: 2m
+        alertname: DecreeOldBackups
+        exp_alerts:
+          - exp_labels: {"job": "decree", "severity": "critical"}
+            exp_annotations:
+              summary: "The cluster started empty beside an earlier cluster's backups"
+              description: "If the nodes lost their data, retried keys run a second time until you restore a backup. Run `decree status`."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreeoldbackups
+      - {eval_time: 5m, alertname: DecreeOldBackups, exp_alerts: []}
