@@ -25,6 +25,7 @@ renders replicas=5,participants.a.driver=postgres decree-4=decree-4.decree:7301
 renders tls.issuerRef.name=ca,participants.a.driver=postgres decree:///node/decree
 renders tls.existingSecret=nodes,tls.operatorSecret=ada,participants.a.driver=postgres 'secretName: ada'
 renders metrics.enabled=true,metrics.serviceMonitor=true,metrics.alertRules=true 'alert: DecreeNoLeader'
+renders 'restore.from=s3://backups,restore.downFor=5m' 'down-for=5m'
 renders 'backup.to=/backups,backup.existingClaim=nfs,restore.from=/backups,secrets={a,b}' 'name: decree-restore'
 renders 'participants.a.driver=postgres,participants.a.dsn=file:/etc/decree-secrets/db/a,secrets={db}' 'secretName: "db"'
 renders $'access=# Teams\n\nclient/web rate=5\n' 'client/web rate=5'

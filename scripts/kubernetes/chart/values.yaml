@@ -43,6 +43,7 @@ backup:
   # s3://BUCKET/PREFIX, or an absolute path at which to mount existingClaim. Empty disables backups.
   # Pass AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL through envFrom,
   # or set up a web identity with serviceAccountAnnotations.
+  # With settings.on_old_backups: wait, pods that have all lost their volumes wait for a restore.
   to: ""
   existingClaim: "" # a ReadWriteMany claim
   interval: 1h
@@ -52,6 +53,7 @@ backup:
 restore:
   from: "" # a backup's URL or path, or its prefix or directory for the newest backup
   skew: 5m # see "decree snapshot restore --help"
+  downFor: 0s # how long the old pods have been stopped; it shortens the wait for skew
 
 metrics:
   # Opens port 7501. It has no authentication, and also serves profiles and changes log levels.

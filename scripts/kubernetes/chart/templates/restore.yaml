@@ -57,6 +57,9 @@ spec:
             - --raft-advertise={{ $name }}-0.{{ $name }}:7301
             - --data-dir=/var/lib/decree
             - --skew={{ .Values.restore.skew }}
+            {{- if ne (default "0s" .Values.restore.downFor) "0s" }}
+            - --down-for={{ .Values.restore.downFor }}
+            {{- end }}
             - --yes
           env: {{ toJson .Values.env }}
           envFrom: {{ toJson .Values.envFrom }}
