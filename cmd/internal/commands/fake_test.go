@@ -41,6 +41,7 @@ type fakeNode struct {
 	live        *decreev1.View // nil simulates an older version
 	check       *decreev1.CheckResponse
 	reads       decreev1.ReadsServer // nil simulates an older version
+	recovery    decreev1.RecoveryServer
 
 	mu       sync.Mutex
 	requests []any // guarded by mu
@@ -184,6 +185,9 @@ func (f *fakeNode) serve(t *testing.T) (endpoint string) {
 	decreev1.RegisterClusterServer(s, fakeCluster{fakeNode: f})
 	decreev1.RegisterLiveServer(s, fakeLive{fakeNode: f})
 	decreev1.RegisterTimelinesServer(s, fakeTimelines{fakeNode: f})
+	if f.recovery != nil {
+		decreev1.RegisterRecoveryServer(s, f.recovery)
+	}
 	if f.reads != nil {
 		decreev1.RegisterReadsServer(s, f.reads)
 	}

@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -27,7 +26,7 @@ among the commits whose branches are unknown. A lost transaction that wrote to n
 aborted, is not listed, so also check each service's own records for the period.
 
 The text shows the first ten txids of each list. With --all or -o json, the command reads the
-whole history. The exit code is 0 even if work is left, and 6 if the cluster has halted.`
+whole history. The exit code is 0 even if work is left, and 1 if the cluster has halted.`
 
 // fewTxIDs is how many txids of a list the text shows without --all.
 const fewTxIDs = 10
@@ -95,9 +94,7 @@ func collectReport(ctx context.Context, env *cli.Env, c *client.Client, all bool
 	defer env.Progress("collecting the report")()
 	// This call comes first, because it gives the scan a few seconds to finish.
 	unresolved, err := cli.Request(ctx, env.Conn.RequestTimeout, c.Unresolved)
-	if errors.Is(err, client.ErrLost) { // The cluster has halted.
-		return report{}, fmt.Errorf("%w: the cluster has halted and has not been recovered yet; run decree status", client.ErrUnavailable)
-	} else if err != nil {
+	if err != nil {
 		return report{}, err
 	}
 	state, err := cli.Request(ctx, env.Conn.RequestTimeout, c.Recovery)
