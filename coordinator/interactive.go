@@ -331,7 +331,7 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 	if finished != nil && err == nil {
 		r = ResultOf(finished)
 	}
-	switch {
+	switch r, err := hideUnproven(r, err); { // A library aborts after a rejected commit, and reports that outcome.
 	case err != nil:
 		return Result{}, err
 	case r.Decision() == txn.Commit:

@@ -91,7 +91,7 @@ func TestAnAbortIsNotReplayedOverAForgottenCommit(t *testing.T) {
 		t.Errorf("replayed %v", r)
 	}
 	info, _ := infoOf(status.Convert(refuse(txn.ForgottenRunError{ID: second, Committed: true}, "")))
-	if info.GetReason() != reasonKeysLost || len(info.GetMetadata()) != 1 || info.GetMetadata()[metadataFirstTxID] != second.String() {
+	if info.GetReason() != reasonKeysLost || len(info.GetMetadata()) != 2 || info.GetMetadata()[metadataFirstOutcome] != "committed" || info.GetMetadata()[metadataFirstTxID] != second.String() {
 		t.Errorf("the error's details are %v", info)
 	}
 }

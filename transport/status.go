@@ -270,9 +270,12 @@ func detailed(code codes.Code, reason string, err error, txid string) *status.St
 		info.Metadata[metadataFirstTxID] = first.TxID.String()
 		info.Metadata[metadataFirstOutcome] = apijson.OutcomeWord(decreev1.Outcome(first.Decision))
 	}
-	// Only hashes link this run to the key, so its outcome is left out, and txid is not set to it.
+	// Only hashes link this run to the key, so txid is not set to it. A consumer needs the outcome to move on.
 	if run, ok := errors.AsType[txn.ForgottenRunError](err); ok {
 		info.Metadata[metadataFirstTxID] = run.ID.String()
+		if run.Committed {
+			info.Metadata[metadataFirstOutcome] = apijson.OutcomeWord(decreev1.Outcome_OUTCOME_COMMITTED)
+		}
 	}
 	if read, ok := errors.AsType[*coordinator.ReadError](err); ok && read.Participant != "" {
 		info.Metadata[metadataParticipant] = read.Participant

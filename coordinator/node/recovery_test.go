@@ -194,6 +194,9 @@ func TestKeysThatLeaveNoRowStayLost(t *testing.T) {
 				if !errors.Is(err, want) {
 					t.Errorf("a block at %s (early: %t): got %v, want %v", name, early, err, want)
 				}
+				if _, err := c.Abort(x.ctx(), r.Transaction.ID, "", coordinator.WaitDelivery); want != nil && !errors.Is(err, want) {
+					t.Errorf("its abort: got %v, want %v", err, want)
+				}
 			}
 		}
 		for _, call := range x.fakes["a"].Calls() {

@@ -118,7 +118,7 @@ type Error struct {
 	// FirstTxID and FirstOutcome describe, with ErrKeyReused, the request that first used the
 	// key. [Client.Inquire] returns its whole Result. FirstTxID is empty if the node is too
 	// old to report it, or the caller may not see that request.
-	// With ErrKeysLost, only FirstTxID may be set, to a forgotten transaction with the key's hash.
+	// With ErrKeysLost, they may describe a forgotten transaction with the hashes of the key and its owner.
 	FirstTxID    string
 	FirstOutcome Outcome
 	// Participant names the participant that caused ErrBusy, ErrReadRejected or ErrReadUnavailable, if one did.
