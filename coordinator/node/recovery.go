@@ -42,7 +42,7 @@ type leaderWatch struct {
 	previous uint64     // the last term before that which had a leader
 	lostAt   time.Time  // when that leader was lost
 	lookedAt time.Time
-	wokeAt   time.Time // when the process last continued after a pause, which may have hidden the loss of a leader
+	wokeAt   time.Time // when the process last continued after a pause or a partition, which may have hidden the loss of a leader
 }
 
 // watchLeader keeps n.leaders up to date until ctx ends.
@@ -69,6 +69,10 @@ func (w *leaderWatch) observe(now time.Time, term uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.lookedAt.IsZero() && now.Sub(w.lookedAt) > maxHandover {
+		w.wokeAt = now
+	}
+	// When a partition ends, messages can arrive from a leader that has long been dead.
+	if w.term == 0 && term != 0 && !w.lostAt.IsZero() && now.Sub(w.lostAt) > maxHandover {
 		w.wokeAt = now
 	}
 	if w.term != 0 && w.term != term {
