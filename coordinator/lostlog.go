@@ -214,11 +214,13 @@ func (c *Coordinator) FollowHalt() {
 func (c *logChecks) runRequired() (more bool) {
 	t := c.t
 	defer time.AfterFunc(recovery.AbortDelay, c.allowAborts).Stop()
-	forEachParticipant(t.ctx, c.unchecked(), func(name string) {
-		if err := t.queueFor(name).checkLog(t.ctx); err != nil { // The orphan scan warns about it.
-			t.logger.Debug("cannot compare a database with the log", "participant", name, "error", err)
-		}
-	})
+	for again := true; again; again = len(c.unchecked()) > 0 && c.awaitRetry() {
+		forEachParticipant(t.ctx, c.unchecked(), func(name string) {
+			if err := t.queueFor(name).checkLog(t.ctx); err != nil { // The orphan scan warns about it.
+				t.logger.Debug("cannot compare a database with the log", "participant", name, "error", err)
+			}
+		})
+	}
 	if t.ctx.Err() != nil {
 		return false
 	}
@@ -228,6 +230,18 @@ func (c *logChecks) runRequired() (more bool) {
 	t.mu.Unlock()
 	c.review()
 	return len(c.unchecked()) > 0
+}
+
+// awaitRetry pauses after a failed check, and reports whether aborts are still waiting for it. One broken
+// connection does not show that a database is unreachable.
+func (c *logChecks) awaitRetry() bool {
+	select {
+	case <-time.After(recovery.AbortDelay / 10):
+		return true
+	case <-c.abortsAllowed:
+	case <-c.t.ctx.Done():
+	}
+	return false
 }
 
 // unchecked returns the databases whose required check has not passed.
