@@ -81,6 +81,8 @@ func driverOf(participant string) string {
 		return "broker"
 	case slices.Contains(ledgerNames, participant):
 		return "ledger"
+	case slices.Contains(databaseNames, participant):
+		return "database"
 	}
 	return driverName
 }

@@ -82,11 +82,11 @@ func (w *World) unreportedLosses(at *process, name string) (ids []txn.TxID) {
 	return ids
 }
 
-// checkLedgerDamage accepts damage only for a branch whose prepare was lost.
+// checkLedgerDamage accepts damage only for a branch whose prepare was lost, or whose row was deleted.
 func (w *World) checkLedgerDamage(node string, d coordinator.Damage) {
 	w.mu.Lock()
 	l := w.bank.ledgers[d.Participant]
-	lost := l.lost[d.TxID]
+	lost := l.lost[d.TxID] || w.plan.deletesRows() && d.Receipt == txn.HeuristicHazard
 	l.reported[d.TxID] = true
 	w.mu.Unlock()
 	if !lost {
@@ -194,7 +194,7 @@ func (w *World) auditAbortedTransfer(tx *txn.Transaction) {
 	w.Aborted++
 	votedNo, failed := false, false
 	for _, l := range w.bank.ledgers {
-		votedNo, failed = votedNo || l.votedNo[tx.ID], failed || l.failed[tx.ID]
+		votedNo, failed = votedNo || l.votedNo[tx.ID], failed || l.failed[tx.ID] || l.failedChecks[tx.Decided.Epoch]
 	}
 	why := tx.Reason
 	if why.Code == txn.ReasonVote && !why.Deadlock() && !votedNo || why.Code == txn.ReasonUnavailable && !failed || why.Code == txn.ReasonRefused && !tx.Tombstone() {

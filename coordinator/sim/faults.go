@@ -60,6 +60,7 @@ var faults = []fault{
 	{"the leader stops while it sends a snapshot", 6, leaderTimeout, (*World).stopWhileSending},
 	{"a link has low bandwidth", 4, shortWait, (*World).throttleLink},
 	{"all nodes crash", 2, leaderTimeout, (*World).crashAll},
+	{"all nodes restart while a database is down", 4, leaderTimeout, (*World).restartWithoutDatabase},
 	{"all nodes get new addresses", 2, leaderTimeout, (*World).moveAll},
 	{"connections reach the wrong member", 4, electionWait, (*World).swapAddresses},
 	{"a lagging node restarts and reaches itself", 3, electionWait, (*World).restartAtPeersAddress},
@@ -236,6 +237,31 @@ func (w *World) crashAll(*process) repair {
 	w.sleep(between(w.rng, 0, 50*time.Millisecond))
 	w.repairAll()
 	return nil
+}
+
+// restartWithoutDatabase makes the first leaders after a full restart unable to compare one database with the log.
+func (w *World) restartWithoutDatabase(leader *process) repair {
+	name := databaseNames[w.rng.IntN(len(databaseNames))]
+	if w.plan.Batches {
+		name = w.anyLedger()
+	}
+	reconnect := w.cutRoutesTo(name)
+	w.crashAll(leader)
+	w.sleep(w.outage())
+	return reconnect
+}
+
+// cutRoutesTo disconnects all nodes from a participant.
+func (w *World) cutRoutesTo(name string) repair {
+	all := w.all()
+	set := func(cut bool) {
+		for _, m := range all {
+			w.routes.set(m.id, name, cut)
+		}
+	}
+	w.log("%s is unreachable", name)
+	set(true)
+	return func() { set(false) }
 }
 
 // moveAll restarts all nodes at new addresses. Nodes without peers cannot move, so it does nothing if

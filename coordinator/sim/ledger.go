@@ -76,10 +76,12 @@ type ledger struct {
 	server  int // incremented by a failover
 	crashes int
 	wal     []walRecord
+	stalls  bool       // commits fail
+	stalled []*session // some of those commits, which have passed the fence and still take effect later
 
 	// These are rebuilt from the log after a crash.
 	balances [accounts]int
-	markers  map[marker]participants.Status // the visible rows
+	markers  map[marker]participants.Status // the rows of finished branches, including those deleted at the horizon
 	prepared map[marker]*session
 	locks    map[any]*session // by account or marker
 
@@ -88,6 +90,7 @@ type ledger struct {
 
 	// These are only for the audit.
 	votedNo, failed map[txn.TxID]bool // how a transaction's own prepare has ended
+	failedChecks    map[uint64]bool   // by epoch: a query for marker rows has failed
 	rolledBack      map[txn.TxID]bool // a crash has lost its commit or its prepare
 	lost            map[txn.TxID]bool // a crash has lost its prepare
 	reported        map[txn.TxID]bool // passed to OnDamage
@@ -95,7 +98,7 @@ type ledger struct {
 
 func newLedger(w *World) *ledger {
 	l := &ledger{
-		w: w, released: make(chan struct{}), waiting: map[*session]bool{}, reported: map[txn.TxID]bool{},
+		w: w, released: make(chan struct{}), waiting: map[*session]bool{}, reported: map[txn.TxID]bool{}, failedChecks: map[uint64]bool{},
 		votedNo: map[txn.TxID]bool{}, failed: map[txn.TxID]bool{}, rolledBack: map[txn.TxID]bool{}, lost: map[txn.TxID]bool{},
 	}
 	l.crash(0)
@@ -214,10 +217,41 @@ func (l *ledger) status(m marker) participants.Status {
 	if l.prepared[m] != nil {
 		return participants.StatusPrepared
 	}
+	if l.fence.Expired(m.txid) {
+		return participants.StatusUnknown
+	}
 	return l.markers[m]
 }
 
 // commits returns the committed sessions in order.
 func (l *ledger) commits() []walRecord {
 	return slices.DeleteFunc(slices.Clone(l.wal), func(r walRecord) bool { return r.status != participants.StatusCommitted })
+}
+
+// prepareBlock runs and prepares a branch as an application does, unless it has run before. It reports whether the
+// application may ask for the commit. The caller does not hold World.mu.
+func (l *ledger) prepareBlock(ctx context.Context, b participants.Branch) bool {
+	l.w.mu.Lock()
+	defer l.w.mu.Unlock()
+	s := &session{marker: markerOf(b), crashes: l.crashes}
+	if l.locks[s.marker] != nil || l.markers[s.marker] != participants.StatusUnknown || l.fence.Expired(b.TxID) {
+		return true
+	}
+	defer l.release(s)
+	l.locks[s.marker] = s
+	_, err := l.post(ctx, s, b, lockTimeout/4)
+	if err == nil {
+		l.write(s, participants.StatusPrepared)
+	}
+	return err == nil
+}
+
+func (l *ledger) finishStalledCommits() {
+	for _, s := range l.stalled {
+		if l.prepared[s.marker] == s {
+			l.write(s, participants.StatusCommitted)
+			l.w.Disasters[lateCommit]++
+		}
+	}
+	l.stalled = nil
 }

@@ -30,12 +30,25 @@ func (bankDriver) Check([]byte) error { return nil }
 // nodes are upgraded.
 func (d bankDriver) Traits() participants.Traits {
 	if !d.broker {
-		return participants.Traits{Batches: func([]byte) bool { return true }}
+		return participants.Traits{Markers: true, Batches: func([]byte) bool { return true }}
 	}
 	return participants.Traits{
 		Mode: func([]byte) txn.Mode { return txn.Deferred },
 		Keys: func(payload []byte) []string { return []string{strconv.Itoa(parsePosting(payload).account)} },
 	}
+}
+
+// ledgerDriver also lets applications run blocks.
+type ledgerDriver struct{ bankDriver }
+
+// BranchSQL implements participants.SQLDriver.
+func (d ledgerDriver) BranchSQL(r participants.Registration, b participants.Branch) (participants.BranchSQL, error) {
+	return d.proc.BranchSQL(r, b)
+}
+
+// BranchTemplate implements participants.TemplateDriver.
+func (d ledgerDriver) BranchTemplate(r participants.Registration, cluster string, number int, o participants.BranchOptions) (participants.BranchTemplate, error) {
+	return d.proc.BranchTemplate(r, cluster, number, o)
 }
 
 // Open implements participants.Driver.
@@ -152,7 +165,7 @@ func (c ledgerConnection) Prepare(ctx context.Context, b participants.Branch) (v
 		if err := c.lock(ctx, s, s.marker, lockTimeout); err != nil {
 			return err
 		}
-		if status := c.markers[s.marker]; status != participants.StatusUnknown {
+		if status := c.status(s.marker); status != participants.StatusUnknown || c.fence.Expired(b.TxID) {
 			vote, _ = participants.Record{Status: status, Digest: b.Digest}.Prepare(c.fence, b)
 			return nil
 		}
@@ -177,6 +190,14 @@ func (c ledgerConnection) Prepare(ctx context.Context, b participants.Branch) (v
 		c.votedNo[b.TxID] = true
 	}
 	return vote, err
+}
+
+// ConfirmPrepared implements participants.Confirmer.
+func (c ledgerConnection) ConfirmPrepared(ctx context.Context, b participants.Branch) (participants.Vote, error) {
+	if status, err := c.Status(ctx, b); err != nil || status != participants.StatusPrepared {
+		return participants.No("the branch is not prepared"), err
+	}
+	return participants.Yes(), nil
 }
 
 // Batchable implements participants.Batcher. Some transfers run alone, and compete with batches for their rows.
@@ -262,6 +283,12 @@ func (c ledgerConnection) Abort(ctx context.Context, b participants.Branch) erro
 func (c ledgerConnection) end(ctx context.Context, b participants.Branch, want participants.Status, otherwise txn.Receipt) error {
 	return c.transact(ctx, b, func(s *session) error {
 		if prepared := c.prepared[s.marker]; prepared != nil {
+			if c.stalls && want == participants.StatusCommitted {
+				if c.w.bank.rng.IntN(6) == 0 {
+					c.stalled = append(c.stalled, prepared)
+				}
+				return errLost
+			}
 			c.write(prepared, want)
 			if b.TxID.IsBatch() && want == participants.StatusAborted {
 				c.w.Batches[batchAborted]++
@@ -270,6 +297,11 @@ func (c ledgerConnection) end(ctx context.Context, b participants.Branch, want p
 		}
 		if err := c.lock(ctx, s, s.marker, lockTimeout); err != nil {
 			return err
+		}
+		if expired := c.fence.Expired(b.TxID); expired && want == participants.StatusCommitted {
+			return &participants.Heuristic{Receipt: txn.HeuristicHazard, Detail: "the marker row may have been deleted"}
+		} else if expired {
+			return nil
 		}
 		if c.markers[s.marker] == participants.StatusUnknown {
 			c.write(s, participants.StatusAborted)
@@ -305,11 +337,15 @@ func (c ledgerConnection) Status(ctx context.Context, b participants.Branch) (st
 func (c ledgerConnection) CheckCommits(ctx context.Context, branches []participants.Branch) (statuses []participants.Status, err error) {
 	err = c.query(ctx, func() error {
 		for _, b := range branches {
-			statuses = append(statuses, cmp.Or(c.status(markerOf(b)), participants.StatusAborted))
+			status := c.status(markerOf(b))
+			if !c.fence.Expired(b.TxID) {
+				status = cmp.Or(status, participants.StatusAborted)
+			}
+			statuses = append(statuses, status)
 		}
 		return nil
 	})
-	return statuses, err
+	return statuses, c.noteCheck(err)
 }
 
 // LockWaits implements participants.LockReporter.

@@ -138,8 +138,14 @@ func (proc *process) config() node.Config {
 			ReceiptDelay: 10 * time.Millisecond, Meter: sequentialMeter{&proc.world.sequential},
 			OnDamage: func(d coordinator.Damage) { proc.world.checkDamage(m.id, d) },
 		},
-		Drivers: participants.Drivers{driverName: proc.driver(), "xa": xa.Driver{}, "ledger": bankDriver{proc: proc}, "broker": bankDriver{proc: proc, broker: true}},
-		Logger:  hclog.NewNullLogger(),
+		Drivers: participants.Drivers{
+			driverName: proc.driver(), "database": databaseDriver{proc}, "xa": xa.Driver{},
+			"ledger": ledgerDriver{bankDriver{proc: proc}}, "broker": bankDriver{proc: proc, broker: true},
+		},
+		Logger: hclog.NewNullLogger(),
+	}
+	if proc.world.plan.deletesRows() {
+		c.MaxRetained = 2
 	}
 	if m.dir != "" {
 		c.Cluster.Storage, c.Cluster.Dir = nil, m.dir
@@ -165,7 +171,7 @@ func (w *World) initialAddress(id string) string { return fmt.Sprintf("%s:%d", i
 // driver chooses by seed whether calls to participants use participants.Starter never, always or sometimes.
 func (proc *process) driver() participants.Driver {
 	switch plan := proc.world.plan; {
-	case plan.Seed%3 == 0, plan.Databases: // The wrapper would hide CheckCommits.
+	case plan.Seed%3 == 0:
 		return proc
 	case plan.Seed%3 == 1:
 		return participanttest.Starting{Driver: proc}
@@ -229,7 +235,7 @@ func (w *World) isDown(m *member) bool {
 
 // clockOffset returns a random error for a node's wall clock: usually none, otherwise up to an hour either way.
 func (w *World) clockOffset() time.Duration {
-	if w.rng.IntN(4) > 0 {
+	if w.rng.IntN(4) > 0 || w.plan.Disasters > 0 { // A restore relies on the clock.
 		return 0
 	}
 	return between(w.rng, -time.Hour, time.Hour)
@@ -254,7 +260,7 @@ func (w *World) exited(proc *process, err error) {
 		if proc.member.former == nil { // Otherwise it restarts and rejoins.
 			w.dropMember(proc.member)
 		}
-	} else if !strings.Contains(err.Error(), "the disk ") {
+	} else if !strings.Contains(err.Error(), "the disk ") && (!w.rolledBack.Load() || !errors.Is(err, cluster.ErrCommitConflict)) {
 		w.violation("%s exits: %v", proc.member.id, err)
 	}
 	proc.awaitEnd()
@@ -325,7 +331,7 @@ func (w *World) nextLevel(m *member) fsm.Level {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	m.starts++
-	if w.plan.Batches && m.initial && m.starts == 1 {
+	if w.plan.Batches && w.plan.Disasters == 0 && m.initial && m.starts == 1 {
 		return fsm.LevelBatch - 1
 	}
 	if w.plan.Batches || w.plan.Seed%4 != 1 || !m.initial || m.former != nil || m.starts > 1+int(m.id[1])%3 {

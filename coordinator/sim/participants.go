@@ -33,10 +33,16 @@ func (proc *process) Open(ctx context.Context, r participants.Registration, log 
 		return nil, err
 	}
 	checked := &checkedParticipant{Participant: p, process: proc, name: r.Name}
-	if db := proc.world.databases[r.Name]; db != nil {
+	reporter, reports := p.(participants.LockReporter)
+	switch db := proc.world.databases[r.Name]; {
+	case db != nil && reports:
+		return struct {
+			databaseConnection
+			participants.LockReporter
+		}{databaseConnection{checked, db, r.Lineage}, reportingParticipant{checked, reporter}}, nil
+	case db != nil:
 		return databaseConnection{checked, db, r.Lineage}, nil
-	}
-	if reporter, ok := p.(participants.LockReporter); ok {
+	case reports:
 		return reportingParticipant{checked, reporter}, nil
 	}
 	return checked, nil

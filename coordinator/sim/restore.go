@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -15,8 +16,10 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/coordinator/node"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 )
 
 // restoreBank takes a backup during a burst of transfers, destroys every node, and restores the backup into a real
@@ -106,6 +109,31 @@ func (m *member) restore(backup io.Reader, r txn.Restored) error {
 	}, hclog.NewNullLogger())
 }
 
+// recover does what decree cluster recover does.
+func (m *member) recover(r txn.Restored) (err error) {
+	s, _, err := cluster.OpenSurvivor(m.dir, hclog.NewNullLogger())
+	if err != nil {
+		return err
+	}
+	state := &node.Proven{Machine: fsm.New(fsm.Options{})}
+	defer func() { err = errors.Join(err, state.CloseHistory(), s.Close()) }()
+	if err := state.OpenHistory(fsm.HistoryOptions{Dir: filepath.Join(m.dir, cluster.HistoryDir), Frozen: true}); err != nil {
+		return err
+	}
+	if err := s.Replay(state, nil); err != nil {
+		return err
+	}
+	state.Doubt(state.Index())
+	if err := state.Reopen(r); err != nil {
+		return err
+	}
+	_, err = s.RecoverWith(func(historyDir string, write func(cluster.SingleNode) error) error {
+		single := cluster.SingleNode{ID: m.id, RaftAddress: clustertest.Address(m.id), Term: r.Epoch, Index: s.Last, State: state.Machine}
+		return errors.Join(state.ForkHistory(historyDir), write(single), state.CloseHistory())
+	})
+	return err
+}
+
 // arbitrateNext is an operator who decides one unresolved transaction, batches first. It follows the participants'
 // evidence or a client's answer, and otherwise aborts. It reports whether none is left.
 func (w *World) arbitrateNext() (done bool) {
@@ -140,6 +168,8 @@ func (w *World) arbitrateNext() (done bool) {
 
 // toldAbout returns the decision that a client received for a transaction, or for a member of it.
 func (w *World) toldAbout(id txn.TxID) txn.Decision {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	for _, t := range w.bank.transfers {
 		if t.told == nil {
 			continue
@@ -148,5 +178,12 @@ func (w *World) toldAbout(id txn.TxID) txn.Decision {
 			return t.told.Decision()
 		}
 	}
-	return txn.Undecided
+	for _, l := range w.bank.ledgers { // Without marker rows, the operator has to look at the application's data.
+		for m, status := range l.markers {
+			if m.txid == id && l.fence.Expired(id) && status == participants.StatusCommitted {
+				return txn.Commit
+			}
+		}
+	}
+	return w.outcomes[id]
 }

@@ -237,6 +237,9 @@ func (t Tally) check(test *testing.T) {
 	if t.Failovers >= 2000 && t.ReturnedDisks == 0 {
 		test.Error("no lost disk ever came back")
 	}
+	if t.Failovers >= 2000 && t.CheckedRows == 0 {
+		test.Error("no leader ever compared a marker row with its log")
+	}
 	if t.Failovers >= 2000 && t.Copies == 0 {
 		test.Error("no process ever ran on a copy of a disk")
 	}
@@ -288,6 +291,7 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	fmt.Fprintf(&b, "%d power cuts inside a flush of the history, %d inside a transfer of it\n", total.InFlush, total.InTransfer)
 	fmt.Fprintf(&b, "%d XA branches were to commit, and recovery committed %d\n", total.BranchesXA, total.RecoveredXA)
 	fmt.Fprintf(&b, "databases lost %d commits and got %d back\n", total.LostCommits, total.Restored)
+	fmt.Fprintf(&b, "leaders compared %d marker rows with their logs\n", total.CheckedRows)
 	fmt.Fprintf(&b, "batches: %v\n", total.Batches)
 	fmt.Fprintf(&b, "%d processes ran on a copy of a disk\n", total.Copies)
 	fmt.Fprintf(&b, "%d disks were lost, and %d came back\n", total.LostDisks, total.ReturnedDisks)

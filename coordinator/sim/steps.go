@@ -79,10 +79,14 @@ type Tally struct {
 	BranchesXA, RecoveredXA int
 	// Batches counts how often batches met each of the events in bank.go.
 	Batches map[string]int
+	// Disasters counts the events in disasters.go.
+	Disasters map[string]int
+	// CheckedRows counts the fakes' marker rows that leaders compared with their logs.
+	CheckedRows int
 }
 
 func (t *Tally) init() {
-	t.Batches = map[string]int{}
+	t.Batches, t.Disasters = map[string]int{}, map[string]int{}
 	t.Told, t.Faults, t.Ended = map[linearizability.Answer]int{}, map[string]int{}, map[string]int{}
 }
 
@@ -111,6 +115,10 @@ func (t *Tally) Add(o Tally) {
 	for event, n := range o.Batches {
 		t.Batches[event] += n
 	}
+	for event, n := range o.Disasters {
+		t.Disasters[event] += n
+	}
+	t.CheckedRows += o.CheckedRows
 	for f, n := range o.Faults {
 		t.Faults[f] += n
 		t.Ended[f] += o.Ended[f]

@@ -30,7 +30,7 @@ type Plan struct {
 	// HotRows makes participants lock rows, and clients compete for a few of them. If the world is also calm,
 	// participants may be slow but never fail, and clients wait for their outcomes.
 	HotRows bool
-	// Databases makes two participants databases that lose commits. It cannot be combined with HotRows.
+	// Databases makes the two participants that are databases lose commits. It cannot be combined with HotRows.
 	Databases bool
 	// XA adds an application with two XA resources.
 	XA bool
@@ -41,6 +41,9 @@ type Plan struct {
 	LostDisks bool
 	// RestoreIn is a directory. If it is set, a world with Batches ends with two restores from a backup.
 	RestoreIn string
+	// Disasters is how often a cluster of three has its disks rolled back or loses them all. It requires RestoreIn,
+	// and replaces the other faults and clients.
+	Disasters int
 
 	beforeAudit func(*World) // lets a test corrupt the world to check that the audit notices
 }
@@ -76,7 +79,7 @@ type World struct {
 	rng        *rand.Rand // owned by the goroutine that calls Run; see round
 	network    *clustertest.Network
 	fakes      participanttest.Fakes
-	databases  map[string]*database // set once; nil without Plan.Databases
+	databases  map[string]*database // set once
 	bank       *bank                // set once; nil without Plan.Batches
 	recorder   *linearizability.Recorder
 	clients    sync.WaitGroup
@@ -86,6 +89,7 @@ type World struct {
 	cluster    string       // the cluster ID; set once by bootstrap
 
 	adminCalls  atomic.Int64 // calls of runAdminCall that have not returned
+	rolledBack  atomic.Bool  // from a rollback of disks until its repair
 	openReaders atomic.Int64 // read-only transactions at participants
 
 	mu             sync.Mutex
@@ -102,10 +106,13 @@ type World struct {
 	reported       []txn.TxID                 // guarded by mu: commits, in the order that clients learned of them
 	reads          []consistentRead           // guarded by mu
 	xa             map[txn.TxID]xaTransaction // guarded by mu
+	outcomes       map[txn.TxID]txn.Decision  // guarded by mu: what the clients of payments were told
 	clientCount    int                        // guarded by mu: running clients
 	Tally                                     // guarded by mu
 
 	// Owned by the goroutine that calls Run.
+	payments   []*payment
+	backups    [][]byte
 	nextNode   int
 	epoch      uint64   // the newest term in which a leader has coordinated
 	leaderID   string   // the leader of that term
@@ -131,6 +138,11 @@ type effect struct {
 func Run(p Plan) *World {
 	w := newWorld(p)
 	w.bootstrap()
+	if p.Disasters > 0 {
+		w.runDisasters()
+		w.stopAll()
+		return w
+	}
 	for wanted := w.plan.Failovers; w.Failovers < wanted && !w.shouldStop(); { // Count in a copy, because clients read the plan.
 		w.round()
 		if w.plan.Calm {
@@ -159,6 +171,9 @@ func newWorld(p Plan) *World {
 	if p.Failovers == 0 {
 		p.Failovers = defaultFailovers
 	}
+	if p.Disasters > 0 {
+		p.Nodes, p.Batches, p.LostDisks = 3, true, true
+	}
 	if p.Nodes == 0 {
 		p.Nodes = 3
 		if rng.IntN(5) == 0 {
@@ -170,12 +185,10 @@ func newWorld(p Plan) *World {
 		network: clustertest.NewNetwork(), fakes: participanttest.Fakes{}, recorder: linearizability.NewRecorder(),
 		members: map[string]*member{}, contents: map[txn.TxID][]content{}, neverSealed: map[txn.TxID]bool{},
 		waitingClients: map[txn.TxID]int{}, effects: map[effect]string{}, scripted: map[effect]bool{},
-		commits: map[string][]txn.TxID{}, xa: map[txn.TxID]xaTransaction{},
+		commits: map[string][]txn.TxID{}, xa: map[txn.TxID]xaTransaction{}, outcomes: map[txn.TxID]txn.Decision{},
 	}
 	w.Tally.init()
-	if p.Databases {
-		w.databases = newDatabases()
-	}
+	w.databases = newDatabases()
 	if p.Batches {
 		w.bank = newBank(w)
 	}
@@ -277,6 +290,7 @@ func putParticipant(ctx context.Context, at *process, name string) error {
 func (w *World) observeTerms() {
 	for _, proc := range w.running() {
 		w.checkLevel(proc)
+		w.checkNoAlarm(proc)
 		epoch := proc.node.Machine.Cluster().Epoch
 		if epoch <= w.epoch || !proc.node.Coordinator.Leads() {
 			continue
