@@ -188,8 +188,13 @@ func (c *Coordinator) ReportConflict(ctx context.Context, node string, index, te
 	if t == nil {
 		return ErrNotLeader
 	}
-	// The member cannot say when the two logs parted.
-	return t.report(ctx, txn.Finding{Node: node, Index: index, Term: term, LostSince: max(t.view.Cluster().Expired(), 1)})
+	// The member cannot say when the two logs parted. The databases' checks have covered the earlier restarts.
+	state := t.recoveryState()
+	since := state.Stopped
+	for _, u := range state.Unchecked {
+		since = min(since, u.Since)
+	}
+	return t.report(ctx, txn.Finding{Node: node, Index: index, Term: term, LostSince: max(since, t.view.Cluster().Expired(), 1)})
 }
 
 func (t *term) report(ctx context.Context, f txn.Finding) error {
