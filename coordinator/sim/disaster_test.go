@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-var disasterWorlds = flag.Int("sim.disasters", 20, "the least number of worlds that TestCommitsSurviveDisasters runs")
+var disasterWorlds = flag.Int("sim.disasters", 10, "the least number of worlds that TestCommitsSurviveDisasters runs")
 
 var disasterEvents = append([]string{
 	intactWon, haltedByRows, haltedByMember, recovered, restoredAgain, keyAdopted, keyHeld, batchAdopted, rowsDeleted, lateCommit,

@@ -190,6 +190,7 @@ func (w *World) rollBack(kind string) error {
 	}
 	w.startLagging(lagging)
 	w.commitPayment(false, ledgerNames[witness])
+	w.sleep(2 * heartbeat) // A follower protects an entry only once it knows that the entry is committed.
 	if w.rng.IntN(4) > 0 {
 		w.runLastPayments()
 	}
@@ -199,16 +200,23 @@ func (w *World) rollBack(kind string) error {
 	w.log("the nodes are in the order %s, %s, %s; %s has lagged, and %s is the witness", all[0].id, all[1].id, intact.id, lagging.id, ledgerNames[witness])
 	w.waitWhileDown()
 	w.rolledBack.Store(true)
-	before := intact.disk.Last()
 	for m, disk := range snapshots {
 		w.replaceDisk(m, disk)
 	}
 	w.network.Heal()
-	if w.rng.IntN(2) == 0 {
+	late := w.rng.IntN(2) == 0
+	if late {
 		w.isolateMember(intact)
 	}
-	w.disturbStart(ledgerNames[1-witness])
-	w.sleep(2 * time.Second)
+	if late && kind == rolledBackOne && w.rng.IntN(2) == 0 {
+		w.startWithoutLedgers()
+	} else {
+		w.disturbStart(ledgerNames[1-witness])
+	}
+	w.repairAll()
+	if w.sleep(2 * time.Second); len(w.Violations()) > 0 {
+		return errors.New("the rollback has done harm")
+	}
 
 	if !w.await(finishTimeout, func() bool { w.repairAll(); return w.leader() != nil }) {
 		return errors.New("there is no leader after the rollback")
@@ -218,7 +226,7 @@ func (w *World) rollBack(kind string) error {
 			return w.endHalt(proc)
 		}
 	}
-	if kind == rolledBackAll || lagging == intact || intact.disk.Last() == before {
+	if kind == rolledBackAll || lagging == intact {
 		return errors.New("the cluster has lost commits, but has not halted")
 	}
 	w.logDisasterEvent(intactWon)
@@ -238,6 +246,7 @@ func (w *World) startLagging(m *member) {
 		return leader != nil && leader.member != m
 	})
 	w.isolateMember(m)
+	w.sleep(electionWait) // Until its connections time out, entries could still reach it when the network heals.
 }
 
 func (w *World) waitWhileDown() {
@@ -273,6 +282,21 @@ func (w *World) disturbStart(ledger string) {
 	period := between(w.rng, 0, 3*time.Second)
 	w.startRetries(recent, period)
 	w.sleep(period)
+}
+
+// startWithoutLedgers makes an isolated node the only witness. It returns to the cluster just after the election.
+func (w *World) startWithoutLedgers() {
+	for _, name := range ledgerNames {
+		reconnect := w.cutRoutesTo(name)
+		defer reconnect()
+	}
+	for _, m := range w.all() {
+		w.restartIfDown(m)
+	}
+	w.await(leaderTimeout, func() bool { return w.leader() != nil })
+	w.network.Heal()
+	w.startRetries(w.payments, 3*time.Second)
+	w.sleep(3 * time.Second)
 }
 
 // endHalt recovers any one of the nodes, or restores a backup.

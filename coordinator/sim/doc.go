@@ -20,6 +20,13 @@
 // database crashes. Replaying the committed transfers one by one must give the balances, the clients' results and
 // the order of the messages. TestBatchesMeetEveryFeature also restores such worlds from backups.
 //
+// The databases keep marker rows, and none of those worlds may halt or report a lost log (R19).
+//
+// TestCommitsSurviveDisasters runs -sim.disasters worlds that roll back one, two or all disks, or lose them all. An
+// operator recovers a node or restores any earlier backup, while leaders crash, a database is down and clients
+// retry. No commit may be reported as aborted, undone or repeated. New keys must then commit, except in every
+// fifth world, whose databases have deleted rows that the scan needs.
+//
 // Clients also run consistent reads at any node that believes that it is the leader. A successful read must
 // have seen exactly the commits up to its position, which must cover every commit that a client had learned of
 // before the read began (R16). A read may fail only with a retryable error, and it must succeed once the faults
