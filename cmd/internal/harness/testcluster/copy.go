@@ -19,7 +19,7 @@ func (c *Cluster) StartCopy(of *Node) (_ *Node, discard func() error, err error)
 	n, name, args := &at[0], of.name+"-copy", slices.Clone(of.args)
 	value := func(flag string) *string { return &args[slices.Index(args, flag)+1] }
 	dir := c.Path(name)
-	if err := copyPaused(of.Process, *value("--data-dir"), dir); err != nil {
+	if err := of.CopyPaused(*value("--data-dir"), dir); err != nil {
 		return nil, nil, err
 	}
 	*value("--data-dir"), *value("--raft-addr"), *value("--grpc-addr"), *value("--http-addr") = dir, n.Raft, n.Endpoint, n.HTTP
@@ -32,7 +32,8 @@ func (c *Cluster) StartCopy(of *Node) (_ *Node, discard func() error, err error)
 	}, err
 }
 
-func copyPaused(p *Process, from, to string) error {
+// CopyPaused copies a directory while the process is paused, like a snapshot of its volume.
+func (p *Process) CopyPaused(from, to string) error {
 	if err := p.Pause(); err != nil {
 		return err
 	}

@@ -1,0 +1,101 @@
+package disasters
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/transport/client"
+)
+
+var (
+	drillCommits = flag.Int("drill.commits", 1500, "how many orders commit between the backup and the loss")
+	drillBulk    = flag.Int("drill.bulk", 0, "repeat the drill with this many more commits, which are only marker rows")
+)
+
+// maxCommands is how many decree commands a restore may take.
+const maxCommands = 3
+
+// TestDrill loses all disks under load, restores an old backup, and prints how long that took.
+func TestDrill(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	cluster, backup := w.clusterID(), w.Path("decree.snap")
+	stop := w.startTraffic()
+	w.awaitCommits(someCommits)
+	w.decree("snapshot", "save", backup)
+	saved, before := time.Now(), w.commits()
+	w.awaitCommits(*drillCommits)
+	// No database witnesses this batch, so the scan has to wait for the operator and make a second pass.
+	w.stallBatch(w.orders, w.stock)
+	half := w.crash(stop)
+	t.Logf("all disks were lost %d commits and %.0f s after the backup", w.commits()-before, time.Since(saved).Seconds())
+	w.restore(backup, half)
+	if *drillBulk == 0 {
+		return
+	}
+
+	stop = w.startTraffic()
+	w.stallBatch(w.orders, w.stock)
+	half = w.crash(stop)
+	w.insertMarkers(cluster, *drillBulk, saved, time.Now())
+	t.Logf("all disks were lost again, with the marker rows of %d more commits", *drillBulk)
+	w.restore(backup, half)
+	for i := 0; i < *drillBulk; i += 997 {
+		if err := w.pay(t.Context(), bulkOrder(i), client.WaitDelivery); !errors.Is(err, client.ErrKeysLost) {
+			t.Fatalf("the retry of %s returned %v, want KEYS_LOST", bulkOrder(i).key, err)
+		}
+	}
+}
+
+func (w *world) restore(backup string, half order) {
+	const scanMessage = "scanned the databases for forgotten commits"
+	n, commands, scans := w.Nodes[0], w.commands, len(w.logged(scanMessage))
+	w.wipe(w.Nodes...)
+	w.decree("snapshot", "restore", backup, "--node-id", n.Name(), "--data-dir", w.dataDir(n), "--raft-advertise", n.Raft, downFor, "--yes")
+	began := time.Now()
+	w.resume(n, half)
+	w.payNew(oneShot)
+	w.t.Logf("a new keyed order committed %.1f s after the first node's start", time.Since(began).Seconds())
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.PID())) // These figures are only printed.
+	load, _ := os.ReadFile("/proc/loadavg")
+	w.t.Logf("that node's peak memory: %s; load average: %s", regexp.MustCompile(`VmHWM.*`).Find(status), load)
+	w.audit(client.ErrKeysLost)
+	w.t.Log(strings.Join(w.logged(scanMessage)[scans:], "\n"))
+	commands = w.commands - commands
+	w.t.Logf("after %d decree commands and a retry of all %d keys, no order is split or paid twice", commands, len(w.placed))
+	if commands > maxCommands {
+		w.t.Errorf("the restore took more than %d commands", maxCommands)
+	}
+}
+
+func (w *world) clusterID() string {
+	id, err := w.ID(w.context())
+	w.must(err)
+	return id
+}
+
+func bulkOrder(i int) order { return order{oneShot, fmt.Sprint("bulk-", i)} }
+
+// insertMarkers writes the marker rows that n orders would have left during a period.
+func (w *world) insertMarkers(cluster string, n int, from, until time.Time) {
+	step := until.Sub(from) / time.Duration(n)
+	for number, d := range []*database{w.orders, w.billing} {
+		var rows []string
+		for i := range n {
+			id := txn.KeyedID(txn.Owner{}, bulkOrder(i).key, txn.Time(from.UnixNano()).Add(time.Duration(i)*step))
+			rows = append(rows, fmt.Sprintf("('%s', '%s')", marker.Branch{Cluster: cluster, TxID: id, Number: number + 1}.GID(), marker.Prepared))
+			if len(rows) == 20_000 || i == n-1 {
+				w.query(d, "INSERT INTO decree_branch (gid, state) VALUES "+strings.Join(rows, ","))
+				rows = nil
+			}
+		}
+	}
+}

@@ -1,0 +1,208 @@
+package disasters
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	_ "github.com/jackc/pgx/v5/stdlib" // the driver of the application's pool
+	"google.golang.org/protobuf/types/known/structpb"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/loopback/ports"
+	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/client"
+)
+
+// binary is the path of decree. It is set once by TestMain.
+var binary string
+
+func TestMain(m *testing.M) { os.Exit(testcluster.Main(&binary, m.Run)) }
+
+// world is three nodes, three databases and their clients, which all end with the test.
+type world struct {
+	// set once by newWorld
+	*testcluster.Cluster
+	t             *testing.T
+	orders, stock *database // in one PostgreSQL server
+	billing       *database // in MariaDB
+	pool          *sql.DB   // the application's connections to orders
+
+	commands int // how many decree commands were run; owned by the test's goroutine
+
+	mu     sync.Mutex
+	placed []order          // guarded by mu
+	txids  map[order]string // of the commits that clients have received; guarded by mu
+}
+
+// database is a participant, which decree reaches through a proxy.
+type database struct {
+	name   string
+	server *databases.Server
+	drops  atomic.Pointer[func(request string) bool] // selects the requests that never arrive
+}
+
+func newWorld(t *testing.T) *world {
+	w := &world{t: t, txids: map[order]string{}}
+	postgres, postgresAddress := w.startServer(databases.Postgres)
+	maria, mariaAddress := w.startServer(databases.MariaDB)
+	s, err := testcluster.New(binary, "")
+	w.must(err)
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(s.Logs())
+		}
+		w.must(s.Close())
+	})
+	w.Cluster, err = s.StartCluster(testcluster.Config{Args: []string{"--auto-admit"}})
+	w.must(err)
+	w.orders = w.addDatabase("orders", postgres, postgresAddress, insertSQL)
+	// The hot row makes batches the faster way, so that decree keeps using them.
+	w.stock = w.addDatabase("stock", postgres, postgresAddress, "WITH hot AS (UPDATE sold SET n = n + 1) "+insertSQL)
+	w.billing = w.addDatabase("billing", maria, mariaAddress, "INSERT INTO paid VALUES (?)")
+	w.pool, err = sql.Open("pgx", postgres.DSN(w.orders.name))
+	w.must(err)
+	w.pool.SetMaxIdleConns(clients)
+	t.Cleanup(func() { w.pool.Close() })
+	return w
+}
+
+func (w *world) must(err error) {
+	w.t.Helper()
+	if err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func (w *world) startServer(engine databases.Engine) (_ *databases.Server, address string) {
+	free, err := ports.Free(1)
+	w.must(err)
+	at, err := net.ResolveTCPAddr("tcp", free[0])
+	w.must(err)
+	return databases.ForTest(w.t, engine, databases.Options{Port: at.Port}), free[0]
+}
+
+func (w *world) addDatabase(name string, server *databases.Server, address, pay string) *database {
+	d, dsn := &database{name: name, server: server}, w.Path(name+".dsn")
+	w.must(server.Create(w.t.Context(), name))
+	// There is no unique index, so only decree keeps an order from being paid twice.
+	w.query(d, "CREATE TABLE paid (name varchar(40)); CREATE TABLE sold AS SELECT 0 AS n")
+	proxy := participanttest.NewProxyFunc(w.t, "tcp", address, d.forward)
+	w.must(os.WriteFile(dsn, []byte(server.DSNAt(proxy.Addr(), name)), 0o600))
+	driver, statement := "mysql", map[string]any{"sql": pay, "params": []any{"name"}}
+	if server.Engine() == databases.Postgres {
+		driver, statement["batch"] = "postgres", true
+	}
+	config, err := structpb.NewStruct(map[string]any{"dsn": "file:" + dsn, "catalogue": map[string]any{"pay": statement}})
+	w.must(err)
+	poll.Until(w.t, "the cluster's level to allow batches", func() bool {
+		_, err = w.Admin.PutParticipant(w.context(), &decreev1.Participant{Name: name, Driver: driver, Config: config})
+		return !errors.Is(err, client.ErrLevel)
+	})
+	w.must(err)
+	return d
+}
+
+// forward serves one connection of the proxy.
+func (d *database) forward(_ context.Context, node, server net.Conn) {
+	var responses sync.WaitGroup
+	defer responses.Wait()
+	defer server.Close()
+	responses.Go(func() {
+		_, _ = io.Copy(node, server)
+		node.Close()
+	})
+	for buffer := make([]byte, 32<<10); ; {
+		n, err := node.Read(buffer)
+		if drops := d.drops.Load(); drops != nil && (*drops)(string(buffer[:n])) {
+			_, _ = io.Copy(io.Discard, node)
+			return
+		}
+		if _, writeErr := server.Write(buffer[:n]); err != nil || writeErr != nil {
+			return
+		}
+	}
+}
+
+func (w *world) databases() []*database { return []*database{w.orders, w.stock, w.billing} }
+
+// context returns a context for one step, whose deadline only detects a hang.
+func (w *world) context() context.Context {
+	ctx, cancel := context.WithTimeout(w.t.Context(), poll.Timeout)
+	w.t.Cleanup(cancel)
+	return ctx
+}
+
+func (w *world) query(d *database, sql string) string {
+	w.t.Helper()
+	rows, err := d.server.Query(w.context(), d.name, sql)
+	w.must(err)
+	return rows
+}
+
+// decree runs a command as the operator.
+func (w *world) decree(args ...string) {
+	w.t.Helper()
+	w.commands++
+	cmd := exec.CommandContext(w.context(), binary, args...)
+	cmd.Env = append(testcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(w.Endpoints(), ","))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		w.t.Fatalf("decree %s: %v\n%s", strings.Join(args, " "), err, out)
+	}
+}
+
+func (w *world) leader() *testcluster.Node {
+	w.t.Helper()
+	leader, _, err := w.AwaitLeader(w.context(), 0, nil)
+	w.must(err)
+	return leader
+}
+
+// logged returns the lines of all nodes' logs that contain a text.
+func (w *world) logged(text string) (lines []string) {
+	for _, n := range w.Nodes {
+		log, err := n.Log()
+		w.must(err)
+		for line := range strings.SplitSeq(log, "\n") {
+			if strings.Contains(line, text) {
+				lines = append(lines, line)
+			}
+		}
+	}
+	return lines
+}
+
+func (w *world) dataDir(n *testcluster.Node) string { return w.Path(n.Name()) }
+
+func (w *world) start(nodes ...*testcluster.Node) {
+	for _, n := range nodes {
+		w.must(n.Start())
+	}
+}
+
+// killAll pauses the nodes first, so that none of them sees another one fail.
+func (w *world) killAll() {
+	for _, n := range w.Nodes {
+		w.must(n.Pause())
+	}
+	for _, n := range w.Nodes {
+		w.must(n.Kill())
+	}
+}
+
+func (w *world) wipe(nodes ...*testcluster.Node) {
+	for _, n := range nodes {
+		w.must(os.RemoveAll(w.dataDir(n)))
+	}
+}
