@@ -25,6 +25,8 @@ SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm
 	./coordinator/internal/delivery ./fsm/txn ./participants/service/providertest
 # This package starts three clusters and three brokers, so it runs alone.
 MESSAGES := ./cmd/internal/tests/messages
+# Each of these tests keeps a cluster and two database servers busy, so they run alone too.
+DISASTERS := ./cmd/internal/tests/disasters
 # The long run of random DBA operations.
 DBA_RUN  = $(TEST) -count=1 -v -timeout $(TIMEOUT) ./cmd/internal/harness/banktest -dba.operations=40 -dba.resume=15s $(if $(SEED),-dba.seed=$(SEED)) $(DBA)
 # This application and the tests of the web UI are separate modules, which ./... does not match.
@@ -39,7 +41,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos bank-batches chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -65,7 +67,7 @@ test-long: databases ## after make test, run what it left out, and the concurren
 # sources of a binary that a test builds.
 test-race: databases ## run all tests, including the long ones, most with the race detector
 	$(TEST) -count=1 -timeout $(TIMEOUT) $(PROCESS) $(SLOW) & processes=$$!; \
-	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(SLOW) $(MESSAGES))"); \
+	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(SLOW) $(MESSAGES) $(DISASTERS))"); \
 	others=$$?; \
 	CGO_ENABLED=1 $(REPORT) $(GO) test -C $(GOAPP) -json -vet=off -count=1 -race -timeout $(TIMEOUT) . || others=$$?; \
 	wait $$processes && exit $$others
@@ -164,8 +166,14 @@ bank-chaos: build ## move money for 200 failovers, while nodes, databases, servi
 bank-batches: databases ## batch transfers on a hot account through 200 failovers and 100 database crashes, and replay them
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 60m -run BatchedBank ./cmd/internal/harness/banktest $(if $(SEED),-batch.seed=$(SEED))
 
-chaos: ## inject faults at every protocol step for 500 failovers, and audit the result
+chaos: disasters ## after make disasters, inject faults at every protocol step for 500 failovers, and audit the result
 	scripts/chaos.sh --failovers 500 $(CHAOS)
+
+disasters: databases ## roll back one, two and all data directories under load, and restore an old backup
+	$(TEST) -count=1 -parallel 3 -timeout $(TIMEOUT) $(DISASTERS)
+
+drill: databases ## lose all disks 100,000 commits after a backup and time the restore, then repeat it at ten times that size
+	$(GO) test -vet=off -count=1 -v -timeout 60m -run Drill $(DISASTERS) -drill.commits=100000 -drill.bulk=900000 $(DRILL)
 
 bench: build databases ## run the benchmarks on an idle machine, or some of them (BENCH='--only databases')
 	$(BIN) bench suite $(BENCH)

@@ -28,8 +28,9 @@ step failovers '1,000,000 failovers of the pure protocol'
 step sim '50,000 failovers of simulated clusters'
 step model 'every state of the Spin model'
 step mutants 'the tests catch every mutant' make mutants MUTANTS='-j 2'
-step chaos 'every fault at every protocol step, with both log stores, until 500 leaders have failed' make chaos CHAOS="--seed $DECREE_TEST_SEED"
+step chaos 'rolled-back and lost disks, and every fault at every protocol step, with both log stores, until 500 leaders have failed' make chaos CHAOS="--seed $DECREE_TEST_SEED"
 step chaos-tls 'three parts of the fault matrix with raft-wal on every node, over TLS' scripts/chaos.sh --parts 3 --log-store wal --tls --seed "$DECREE_TEST_SEED"
+step drill 'a restore adopts 100,000 forgotten commits, and then 1,000,000, and no key pays twice'
 step bank-batches 'batched transfers on a hot account match their replay after 200 failovers and 100 database crashes'
 step dba 'random promotions, moves, upgrades, restores and clones of PostgreSQL, MariaDB and MySQL, under load'
 step patroni 'switchovers, failovers and stray promotions under Patroni, under load'
