@@ -5,7 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -42,10 +42,11 @@ func TestDrill(t *testing.T) {
 		return
 	}
 
+	resumed := time.Now()
 	stop = w.startTraffic()
 	w.stallBatch(w.orders, w.stock)
 	half = w.crash(stop)
-	w.insertMarkers(cluster, *drillBulk, saved, time.Now())
+	w.insertMarkers(cluster, *drillBulk, saved, resumed)
 	t.Logf("all disks were lost again, with the marker rows of %d more commits", *drillBulk)
 	w.restore(backup, half)
 	for i := 0; i < *drillBulk; i += 997 {
@@ -64,9 +65,7 @@ func (w *world) restore(backup string, half order) {
 	w.resume(n, half)
 	w.payNew(oneShot)
 	w.t.Logf("a new keyed order committed %.1f s after the first node's start", time.Since(began).Seconds())
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.PID())) // These figures are only printed.
-	load, _ := os.ReadFile("/proc/loadavg")
-	w.t.Logf("that node's peak memory: %s; load average: %s", regexp.MustCompile(`VmHWM.*`).Find(status), load)
+	w.logUsage(n.PID())
 	w.audit(client.ErrKeysLost)
 	w.t.Log(strings.Join(w.logged(scanMessage)[scans:], "\n"))
 	commands = w.commands - commands
@@ -74,6 +73,21 @@ func (w *world) restore(backup string, half order) {
 	if commands > maxCommands {
 		w.t.Errorf("the restore took more than %d commands", maxCommands)
 	}
+}
+
+// logUsage prints what a node has used so far. On a busy machine, its CPU time says more than the elapsed time.
+func (w *world) logUsage(pid int) {
+	fields := func(file string) []string {
+		text, err := os.ReadFile("/proc/" + file)
+		w.must(err)
+		return strings.Fields(string(text))
+	}
+	stat, status := fields(fmt.Sprint(pid, "/stat")), fields(fmt.Sprint(pid, "/status"))
+	var user, system float64 // in hundredths of a second
+	_, err := fmt.Sscan(stat[13]+" "+stat[14], &user, &system)
+	w.must(err)
+	w.t.Logf("that node has used %.1f s of CPU time and at most %s kB of memory; the load average is %s",
+		(user+system)/100, status[slices.Index(status, "VmHWM:")+1], fields("loadavg")[0])
 }
 
 func (w *world) clusterID() string {
