@@ -1,6 +1,7 @@
 package disasters
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -63,16 +65,31 @@ func (w *world) restore(backup string, half order) {
 	w.decree("snapshot", "restore", backup, "--node-id", n.Name(), "--data-dir", w.dataDir(n), "--raft-advertise", n.Raft, downFor, "--yes")
 	began := time.Now()
 	w.resume(n, half)
-	w.payNew(oneShot)
+	w.awaitNewKeys()
 	w.t.Logf("a new keyed order committed %.1f s after the first node's start", time.Since(began).Seconds())
 	w.logUsage(n.PID())
 	w.audit(client.ErrKeysLost)
-	w.t.Log(strings.Join(w.logged(scanMessage)[scans:], "\n"))
+	for _, line := range slices.Sorted(slices.Values(w.logged(scanMessage)))[scans:] { // Each begins with its time.
+		w.t.Log(line)
+	}
 	commands = w.commands - commands
 	w.t.Logf("after %d decree commands and a retry of all %d keys, no order is split or paid twice", commands, len(w.placed))
 	if commands > maxCommands {
 		w.t.Errorf("the restore took more than %d commands", maxCommands)
 	}
+}
+
+// awaitNewKeys is like payNew, but gives a large scan more time before it counts as a hang.
+func (w *world) awaitNewKeys() {
+	ctx, cancel := context.WithTimeout(w.t.Context(), poll.Timeout+time.Duration(*drillCommits+*drillBulk)*time.Millisecond)
+	defer cancel()
+	o := w.newOrder(oneShot)
+	var err error
+	waitErr := poll.Wait(ctx, "the first new key to commit", func() (bool, error) {
+		err = w.pay(ctx, o, client.WaitDelivery)
+		return err == nil, nil
+	})
+	w.must(errors.Join(waitErr, err))
 }
 
 // logUsage prints what a node has used so far. On a busy machine, its CPU time says more than the elapsed time.
