@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"errors"
 	"slices"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -20,8 +21,22 @@ func (t *term) resolveKey(s txn.Stage, fingerprint txn.Fingerprint, runs []*txn.
 	if lost := t.checkForgottenKey(cluster, s.Owner, s.Key, run); lost != nil {
 		return nil, lost
 	}
+	if errors.Is(err, txn.ErrKeysLost) && slices.ContainsFunc(t.databaseNames(), func(name string) bool { return t.queue(name).awaitsScan(cluster) }) {
+		err = scanningError{}
+	}
 	return run, err
 }
+
+// scanningError is [txn.ErrKeysLost] without its advice to accept the keys. That would let those run again that the
+// scan has yet to find.
+type scanningError struct{}
+
+func (scanningError) Error() string {
+	return "the cluster was restored, and is still searching its databases for the keys that were used after the backup: " +
+		"send the request again later, and see decree status if this continues"
+}
+
+func (scanningError) Unwrap() error { return txn.ErrKeysLost }
 
 // checkForgottenKey returns an error if the log may lack a commit with the key. That outranks the run that would
 // answer the request, which may be nil, unless that run has committed too.

@@ -65,6 +65,11 @@ func (w *world) restore(backup string, half order) {
 	w.decree("snapshot", "restore", backup, "--node-id", n.Name(), "--data-dir", w.dataDir(n), "--raft-advertise", n.Raft, downFor, "--yes")
 	began := time.Now()
 	w.resume(n, half)
+	err := w.pay(w.t.Context(), w.newOrder(oneShot), client.WaitDelivery)
+	if !errors.Is(err, client.ErrKeysLost) || strings.Contains(err.Error(), "accept-keys") {
+		w.t.Fatalf("a new key returned %v during the scan, want KEYS_LOST without the advice to accept keys", err)
+	}
+	w.decideUnresolved()
 	w.awaitNewKeys()
 	w.t.Logf("a new keyed order committed %.1f s after the first node's start", time.Since(began).Seconds())
 	w.logUsage(n.PID())

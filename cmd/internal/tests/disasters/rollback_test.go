@@ -98,18 +98,23 @@ func (w *world) recoverFrom(n *testcluster.Node, half order) {
 	w.wipe(w.Others(n)...)
 	w.decree("cluster", "recover", "--data-dir", w.dataDir(n), downFor, "--yes")
 	w.resume(n, half)
+	w.decideUnresolved()
 	w.audit(client.ErrKeysLost)
 }
 
 // downFor stands in for five minutes of waiting, which is safe because all processes share one clock.
 const downFor = "--down-for=5m"
 
-// resume starts a restored or recovered node and its empty peers, and decides what the crash has interrupted.
+// resume starts a restored or recovered node and its empty peers, and waits until they finish a half-delivered commit.
 func (w *world) resume(first *testcluster.Node, half order) {
 	w.t.Helper()
 	w.start(first)
 	w.start(w.Others(first)...)
-	w.awaitRow(w.billing, half) // This needs no operator.
+	w.awaitRow(w.billing, half)
+}
+
+func (w *world) decideUnresolved() {
+	w.t.Helper()
 	w.decree("tx", "decide", "--all", "--as", "evident", "--reason", "the databases show it", "--yes")
 	w.decree("tx", "decide", "--all", "--as", "aborted", "--reason", "no client has received a commit", "--yes")
 }
