@@ -11,17 +11,20 @@ import (
 
 // resolveKey is txn.Cluster.ResolveKey with what the scan has proved. mu is held.
 func (t *term) resolveKey(s txn.Stage, fingerprint txn.Fingerprint, runs []*txn.Transaction) (*txn.Transaction, error) {
-	cluster := t.view.Cluster()
+	cluster, reading := t.view.Cluster(), t.markers.checkFirstPass()
 	// The scan's result is read before the adopted runs, which precede it in the log. An application that
 	// has not named its participants yet is checked when it does.
 	if cluster.KeysLost() && t.recoveryState().Scan.Complete && (len(s.Branches) == 0 || t.scanCovers(s.Branches)) {
-		cluster.Restored.KeysAccepted = true
+		cluster.Restored.KeysAccepted, reading = true, nil
 	}
 	run, err := cluster.ResolveKey(s.Owner, fingerprint, runs)
 	if lost := t.checkForgottenKey(cluster, s.Owner, s.Key, run); lost != nil {
 		return nil, lost
 	}
-	if errors.Is(err, txn.ErrKeysLost) && slices.ContainsFunc(t.databaseNames(), func(name string) bool { return t.queue(name).awaitsScan(cluster) }) {
+	switch {
+	case err == nil: // An operator may have accepted the keys before the scan could find this one.
+		err = reading
+	case errors.Is(err, txn.ErrKeysLost) && (reading != nil || t.markers.unfinished):
 		err = scanningError{}
 	}
 	return run, err

@@ -17,15 +17,41 @@ import (
 
 // markerScan carries out the passes that adopt forgotten commits after a restore (R19).
 type markerScan struct {
-	t         *term             // set once by newMarkerScan
-	firstPass chan struct{}     // closed when the term's first attempt has ended
-	tried     map[string]bool   // the databases that a pass has read, finished or not; owned by run, and nil before it
-	obstacles map[string]string // why the last attempt did not finish a database; guarded by term.mu
+	// set once by newMarkerScan
+	t *term
+	// firstPass is closed once every database that responds has been read, by this leader or an earlier one.
+	firstPass chan struct{}
+
+	tried map[string]bool // the databases that a pass has read, finished or not; owned by run
+
+	// guarded by term.mu
+	unfinished bool              // the last attempt began with databases left to scan
+	obstacles  map[string]string // why it did not finish a database
 }
 
-func newMarkerScan(t *term) *markerScan { return &markerScan{t: t, firstPass: make(chan struct{})} }
+func newMarkerScan(t *term) *markerScan {
+	s := &markerScan{t: t, firstPass: make(chan struct{}), tried: map[string]bool{}}
+	if scan := t.recoveryState().Scan; t.halted || !scan.Active(t.view.Cluster()) || len(scan.Tables) > 0 || len(t.databaseNames()) == 0 {
+		s.endFirstPass()
+	}
+	return s
+}
 
-// firstPassPatience is how long an operator's list of unresolved transactions waits for the scan to shorten it.
+func (s *markerScan) endFirstPass() {
+	if !async.IsClosed(s.firstPass) {
+		close(s.firstPass)
+	}
+}
+
+// checkFirstPass delays what would overrule the marker rows, such as an operator's decision, until they have been read.
+func (s *markerScan) checkFirstPass() error {
+	if async.IsClosed(s.firstPass) {
+		return nil
+	}
+	return &BusyError{What: "the restored cluster is still reading its databases' commits", RetryAfter: time.Second}
+}
+
+// firstPassPatience is how long an operator's request waits for the first pass.
 const firstPassPatience = 5 * time.Second
 
 func (s *markerScan) awaitFirstPass(ctx context.Context) {
@@ -83,10 +109,7 @@ func (s *markerScan) pending() []string {
 // database is registered.
 func (s *markerScan) run() (more bool) {
 	t := s.t
-	if s.tried == nil {
-		s.tried = map[string]bool{}
-		defer close(s.firstPass)
-	}
+	defer s.endFirstPass()
 	if !t.recoveryState().Scan.Active(t.view.Cluster()) {
 		return false
 	}
@@ -125,7 +148,8 @@ func (s *markerScan) databases(names []string) []*recovery.Database {
 	defer s.t.mu.Unlock()
 	databases := make([]*recovery.Database, len(names))
 	for i, name := range names {
-		databases[i] = &recovery.Database{Name: name, Scope: s.t.queue(name).scope()}
+		q := s.t.queue(name)
+		databases[i] = &recovery.Database{Name: name, Scope: q.scope(), Finished: !q.awaitsScan(s.t.view.Cluster())}
 	}
 	return databases
 }
@@ -160,7 +184,7 @@ func (s *markerScan) noteObstacles(databases []*recovery.Database) {
 	}
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
-	s.obstacles = obstacles
+	s.obstacles, s.unfinished = obstacles, slices.ContainsFunc(databases, func(d *recovery.Database) bool { return !d.Finished })
 }
 
 func (s *markerScan) read(pass *recovery.Pass) error {

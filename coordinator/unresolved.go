@@ -313,6 +313,10 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]
 		return nil, err
 	}
 	defer done()
+	t.markers.awaitFirstPass(ctx)
+	if err := t.markers.checkFirstPass(); err != nil {
+		return nil, err
+	}
 	if err := (resolver{t}).checkBatchesDecided(ctx, commands); err != nil {
 		return nil, err
 	}

@@ -34,7 +34,7 @@ func TestRolledBackClusterHaltsUntilItIsDismissed(t *testing.T) {
 		lost := x.mustCommit("lost", "orders", "billing")
 		x.stopAll()
 		resume()
-		x.setTable("orders", markerTable{delay: time.Second}) // The inquiry and the orphan scan come first.
+		x.setTable("orders", markerTable{delay: 500 * time.Millisecond, failsOnce: true}) // The inquiry and the orphan scan come first.
 		rollBack()
 		if r, err := x.inquire(lost); !errors.Is(err, txn.ErrLost) {
 			t.Fatalf("the lost commit: %+v, %v", r.Transaction, err)
@@ -120,11 +120,16 @@ func TestFailoverNeitherWaitsForChecksNorHalts(t *testing.T) {
 }
 
 func TestConflictOfAMemberHaltsOnce(t *testing.T) {
-	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		x.stopAll()
+		x.startAll()
 		resume := x.stallCommits("orders")
 		x.mustCommit("owed", "orders")
 		x.must(x.leader(nil).Coordinator.ReportConflict(x.ctx(), "n1", 40, 2))
 		x.wantHalted(true, 1)
+		if r := x.leader(nil).Machine.Recovery(); r.LostSince != r.Stopped {
+			t.Errorf("the loss does not begin at the restart: %+v", r)
+		}
 		resume()
 		x.wantHalted(true, 1)
 		x.wantRows("orders", 0)
@@ -168,6 +173,27 @@ func TestRestoreAdoptsCommitsAndBlocksTheirKeys(t *testing.T) {
 			}
 		}
 		x.wantRows("billing", 4)
+	})
+}
+
+func TestOperatorCannotOvertakeTheScan(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		restore := x.backUp()
+		paid := x.mustCommit("paid", "orders")
+		x.stopAll()
+		x.setTable("orders", markerTable{delay: 4 * time.Second})
+		restore()
+		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
+		var busy *coordinator.BusyError
+		if _, err := x.order("paid", "orders"); !errors.As(err, &busy) {
+			t.Errorf("a retry during the scan: %v", err)
+		}
+		if _, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: paid, Decision: txn.Abort}}); !errors.As(err, &busy) {
+			t.Errorf("an abort during the scan: %v", err)
+		}
+		x.awaitScan()
+		x.wantKeyLost(paid, "paid", "orders")
+		x.mustCommit("new", "a")
 	})
 }
 
@@ -270,6 +296,7 @@ func TestOnlyAnUninterruptedFollowerTrustsTheLog(t *testing.T) {
 		"restart":         {[]uint64{0, 8}, time.Second, false},
 		"long outage":     {[]uint64{7, 0, 0, 0, 8}, 2 * time.Second, false},
 		"paused process":  {[]uint64{7, 8}, time.Minute, false},
+		"late message":    {[]uint64{7, 0, 0, 0, 7, 8}, 2 * time.Second, false},
 		"other successor": {[]uint64{7, 8, 9}, time.Second, false},
 	} {
 		var w leaderWatch

@@ -39,9 +39,10 @@ type witnessCluster struct {
 
 // markerTable changes how a database answers a query for its rows.
 type markerTable struct {
-	delay    time.Duration
-	stray    txn.TxID
-	retained txn.Time
+	delay     time.Duration
+	failsOnce bool
+	stray     txn.TxID
+	retained  txn.Time
 }
 
 func newWitnessCluster(t *testing.T) *witnessCluster {
@@ -104,6 +105,11 @@ func (w witness) Markers(ctx context.Context, q participants.MarkerQuery) (parti
 	w.x.tablesMu.Lock()
 	table := w.x.tables[w.name]
 	w.x.tablesMu.Unlock()
+	if table.failsOnce {
+		table.failsOnce = false
+		w.x.setTable(w.name, table)
+		return participants.MarkerPage{}, io.EOF
+	}
 	async.Sleep(ctx, table.delay)
 	rows := append(w.x.rows(w.name), participants.Marker{TxID: table.stray, Number: 1, Status: participants.StatusCommitted})
 	rows = slices.DeleteFunc(rows, func(m participants.Marker) bool {

@@ -16,6 +16,8 @@ type Database struct {
 	Name    string
 	Scope   uint64 // identifies its marker table
 	Batches bool   // its registration allows batches
+	// Finished means that an earlier pass has judged its rows. They are read only as far as they can contradict others.
+	Finished bool
 	// Prepared must be listed after the fence was raised and before any row is read. A branch that commits
 	// in between is then seen twice, instead of not at all.
 	Prepared []participants.Branch
@@ -80,6 +82,10 @@ func (p *Pass) MayFinish() bool { return slices.ContainsFunc(p.databases, (*Data
 
 // Next returns the pages to read, by participant.
 func (p *Pass) Next() map[string]participants.MarkerQuery {
+	unjudged := func(d *Database) bool { return !d.Finished && (len(d.rows) > 0 || d.Err == nil && !d.ended) }
+	if p.JudgedPrepared() && !slices.ContainsFunc(p.databases, unjudged) {
+		return nil
+	}
 	queries := map[string]participants.MarkerQuery{}
 	for _, d := range p.databases {
 		// The rows of the last txid on a page may continue on the next.

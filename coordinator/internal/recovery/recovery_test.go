@@ -153,6 +153,17 @@ func TestScanIsCompleteOnlyIfNoRowCanBeMissing(t *testing.T) {
 	}
 }
 
+func TestNewDatabaseDoesNotRepeatTheWholeScan(t *testing.T) {
+	for _, rows := range [][]participants.Marker{nil, committed(idAt(0))} {
+		p := NewPass(newLog(), "c", []*Database{{Name: "a", Finished: true}, {Name: "new"}})
+		p.Add("a", participants.MarkerPage{Rows: committed(idAt(time.Second)), Next: "more"}, nil)
+		p.Add("new", participants.MarkerPage{Rows: rows}, nil)
+		if p.Decide(); len(p.Next()) != len(rows) {
+			t.Errorf("with %d rows to judge, it reads %v", len(rows), p.Next())
+		}
+	}
+}
+
 func TestKnownMemberIsAdoptedAfterItsBatch(t *testing.T) {
 	member := &txn.Transaction{ID: idAt(0), State: txn.Preparing, Fingerprint: txn.Fingerprint{1}, Branches: []txn.Branch{{Participant: "a"}, {Participant: "b"}}}
 	for _, prepared := range [][]participants.Branch{{{TxID: txn.BatchID(stopped, 1)}}, nil} {
