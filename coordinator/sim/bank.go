@@ -184,7 +184,8 @@ func (c *client) submitTransfer(t *bankTransfer) {
 			s.Branches = slices.Clone(t.Branches)
 			return n.Coordinator.Submit(ctx, s)
 		})
-		switch {
+		switch busy, _ := errors.AsType[*coordinator.BusyError](err); {
+		case busy != nil && busy.Participant != "": // Admission may refuse work for a database that has just been down.
 		case err == nil && (t.Key == "" || r.Transaction.NextRun(r.Transaction.Fingerprint) != nil):
 			c.checkTransferAnswer(t, r)
 			return

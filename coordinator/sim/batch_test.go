@@ -62,5 +62,8 @@ func TestRevertedBatchIsCommittedWithoutDamage(t *testing.T) {
 			w.startClient(0, txn.TxID{}, (*client).readLedgers) // It makes the leader notice the failover.
 			w.settleBank()
 		}
+		if !w.await(finishTimeout, w.allFinished) { // The audit may read a follower.
+			w.violation("not finished: %s", w.unfinished())
+		}
 	}})
 }

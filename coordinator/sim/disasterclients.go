@@ -15,7 +15,7 @@ import (
 )
 
 // This file has the clients and the audit of a world with disasters. The audit never reads the log: it compares the
-// ledgers' data with what the clients were told.
+// ledgers' data with what the clients received.
 
 // clientSkew is how far the clients' clocks are off.
 const clientSkew = 200 * time.Millisecond
@@ -25,7 +25,7 @@ type payment struct {
 	*bankTransfer
 	n         int                 // its index in bank.transfers
 	block     coordinator.Opening // has External if the application runs the branches itself
-	committed bool                // guarded by World.mu: a client was told so
+	committed bool                // guarded by World.mu: a client received a commit
 }
 
 func (p *payment) String() string {
@@ -163,7 +163,7 @@ func (c *client) askAbout(p *payment, call nodeCall) {
 	}
 }
 
-// noteOutcome records what a client was told about a txid, and returns it.
+// noteOutcome records what a client received about a txid, and returns it.
 func (w *World) noteOutcome(id txn.TxID, d txn.Decision) txn.Decision {
 	if d == txn.Undecided || id == (txn.TxID{}) {
 		return d
@@ -230,7 +230,7 @@ func (w *World) inquireAboutRows() {
 	w.clients.Wait()
 }
 
-// auditPayments checks that each payment took effect once at all its ledgers or at none, as its clients were told.
+// auditPayments checks that each payment took effect once at all its ledgers or at none, in line with its clients' responses.
 func (w *World) auditPayments() {
 	var problems []string
 	w.mu.Lock()

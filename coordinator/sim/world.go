@@ -106,7 +106,7 @@ type World struct {
 	reported       []txn.TxID                 // guarded by mu: commits, in the order that clients learned of them
 	reads          []consistentRead           // guarded by mu
 	xa             map[txn.TxID]xaTransaction // guarded by mu
-	outcomes       map[txn.TxID]txn.Decision  // guarded by mu: what the clients of payments were told
+	outcomes       map[txn.TxID]txn.Decision  // guarded by mu: what the clients of payments received
 	clientCount    int                        // guarded by mu: running clients
 	Tally                                     // guarded by mu
 
