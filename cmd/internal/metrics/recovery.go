@@ -37,14 +37,18 @@ func (c recoveryCollector) Collect(out chan<- prometheus.Metric) {
 	if c.machine.Cluster().Halted {
 		isHalted = 1
 	}
+	strays := map[string]int{}
 	for _, f := range c.machine.Recovery().Findings {
 		switch {
 		case f.Dismissed:
 		case f.LostSince == 0:
-			out <- prometheus.MustNewConstMetric(strayCommits, prometheus.GaugeValue, float64(f.Commits), f.Participant)
+			strays[f.Participant] = f.Commits
 		default:
 			findings++
 		}
+	}
+	for _, p := range c.machine.Participants() {
+		out <- prometheus.MustNewConstMetric(strayCommits, prometheus.GaugeValue, float64(strays[p.Name]), p.Name)
 	}
 	out <- prometheus.MustNewConstMetric(halted, prometheus.GaugeValue, isHalted)
 	out <- prometheus.MustNewConstMetric(lostLogFindings, prometheus.GaugeValue, findings)
