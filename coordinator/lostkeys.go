@@ -11,7 +11,8 @@ import (
 
 // resolveKey is txn.Cluster.ResolveKey with what the scan has proved. mu is held.
 func (t *term) resolveKey(s txn.Stage, fingerprint txn.Fingerprint, runs []*txn.Transaction) (*txn.Transaction, error) {
-	cluster, reading := t.view.Cluster(), t.markers.checkFirstPass()
+	cluster := t.view.Cluster()
+	reading := t.markers.checkRead(cluster, s.Branches)
 	// The scan's result is read before the adopted runs, which precede it in the log. An application that
 	// has not named its participants yet is checked when it does.
 	if cluster.KeysLost() && t.recoveryState().Scan.Complete && (len(s.Branches) == 0 || t.scanCovers(s.Branches)) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -41,10 +42,11 @@ type logChecks struct {
 	required, trusted []string      // the databases whose check is required, and the others; both sorted
 	abortsAllowed     chan struct{} // closed by allowAborts
 
+	soughtStrays bool // owned by findStrays
+
 	// guarded by term.mu
 	delaysAborts bool
 	delayed      []func() // each proposes an abort
-	attempted    bool     // every required check has ended or failed at least once
 }
 
 func newLogChecks(t *term) *logChecks {
@@ -110,7 +112,10 @@ func (c *logChecks) run(ctx context.Context, q *participantQueue, check recovery
 	t := c.t
 	var undecided []participants.Marker // These may be much older than the newest rows.
 	for tx := range t.view.Open {
-		if n := tx.Branch(q.name); n > 0 && check.Required() && !tx.State.Decided() && tx.Staged.Epoch < t.epoch {
+		if !check.Required() {
+			break
+		}
+		if n := tx.Branch(q.name); n > 0 && !tx.State.Decided() && tx.Staged.Epoch < t.epoch {
 			undecided = append(undecided, participants.Marker{TxID: tx.ID, Number: n})
 		}
 	}
@@ -230,9 +235,6 @@ func (c *logChecks) runRequired() (more bool) {
 		return false
 	}
 	c.allowAborts()
-	t.mu.Lock()
-	c.attempted = true
-	t.mu.Unlock()
 	c.review()
 	return len(c.unchecked()) > 0
 }
@@ -260,9 +262,7 @@ func (c *logChecks) unchecked() []string {
 func (c *logChecks) review() (again bool) {
 	t := c.t
 	t.FollowHalt()
-	t.mu.Lock()
-	attempted := c.attempted
-	t.mu.Unlock()
+	attempted := !t.halted && async.IsClosed(c.abortsAllowed)
 	if state := t.recoveryState(); attempted && state.Restarted != 0 && (state.Checked != t.epoch || len(state.Unchecked) > 0) {
 		if left := c.unchecked(); state.Checked != t.epoch || len(left) < len(state.Unchecked) {
 			_ = t.cfg.Recovery.Record(t.ctx, t.epoch, txn.ConfirmLog{Unreachable: left}) // After an error, the next review tries again.
@@ -271,16 +271,19 @@ func (c *logChecks) review() (again bool) {
 	return t.cfg.Recovery != nil
 }
 
-// findStrays reports unknown commits at the databases whose check is not required.
-func (c *logChecks) findStrays() {
-	if c.state.Checked == 0 {
-		return // The log cannot hold a finding yet.
+// findStrays reports unknown commits while the cluster runs. It leaves idle databases on a crowded server alone.
+func (c *logChecks) findStrays() (again bool) {
+	t := c.t
+	if t.recoveryState().Checked == t.epoch {
+		forEachParticipant(t.ctx, t.databaseNames(), func(name string) {
+			if q := t.queueFor(name); !t.pacingOf(name).paced && q.checkLog(t.ctx) == nil {
+				check := recovery.NewStrayCheck(t.view.Cluster(), t.recoveryState(), name, t.log.Now(), !c.soughtStrays)
+				_ = c.run(t.ctx, q, check) // The orphan scan warns about a database that fails.
+			}
+		})
+		c.soughtStrays = true
 	}
-	forEachParticipant(c.t.ctx, c.trusted, func(name string) {
-		if err := c.run(c.t.ctx, c.t.queueFor(name), c.checkOf(name)); err != nil {
-			c.t.logger.Debug("cannot look for stray marker rows", "participant", name, "error", err)
-		}
-	})
+	return t.cfg.Recovery != nil
 }
 
 // delays reports whether a command must wait. After a full restart, aborts wait until the databases have had their

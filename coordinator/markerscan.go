@@ -22,7 +22,7 @@ type markerScan struct {
 	// firstPass is closed once every database that responds has been read, by this leader or an earlier one.
 	firstPass chan struct{}
 
-	tried map[string]bool // the databases that a pass has read, finished or not; owned by run
+	tried map[string]bool // the databases that a pass has read, finished or not; only run writes it, with term.mu held
 
 	// guarded by term.mu
 	unfinished bool              // the last attempt began with databases left to scan
@@ -49,6 +49,20 @@ func (s *markerScan) checkFirstPass() error {
 		return nil
 	}
 	return &BusyError{What: "the restored cluster is still reading its databases' commits", RetryAfter: time.Second}
+}
+
+// checkRead is checkFirstPass for a transaction, which also waits for its own databases if that pass could not read
+// them. mu is held.
+func (s *markerScan) checkRead(cluster txn.Cluster, branches []txn.Branch) error {
+	if !cluster.RetainsRestore() {
+		return nil
+	}
+	for _, b := range branches {
+		if name := b.Participant; !s.tried[name] && s.t.hasMarkers(name) && s.t.queue(name).awaitsScan(cluster) {
+			return &BusyError{What: fmt.Sprintf("the restored cluster has not read the commits of %q yet", name), RetryAfter: time.Second}
+		}
+	}
+	return s.checkFirstPass()
 }
 
 // firstPassPatience is how long an operator's request waits for the first pass.
@@ -129,9 +143,11 @@ func (s *markerScan) run() (more bool) {
 			t.logger.Warn("cannot adopt forgotten commits; will retry", "error", err)
 			return true
 		}
+		t.mu.Lock()
 		for _, d := range databases {
 			s.tried[d.Name] = d.Err == nil
 		}
+		t.mu.Unlock()
 		s.noteObstacles(databases)
 	}
 	state := t.recoveryState()

@@ -60,7 +60,7 @@ func (s *scanRunner) perform(job recovery.Job) (more bool) {
 	case recovery.Checks:
 		return t.logChecks.runRequired()
 	case recovery.Strays:
-		t.logChecks.findStrays()
+		return t.logChecks.findStrays()
 	case recovery.Markers:
 		return t.markers.run()
 	case recovery.Review:

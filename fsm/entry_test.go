@@ -81,7 +81,7 @@ func everyCommand() []Command {
 		txn.ConfirmLog{Unreachable: []string{"bank", "shop"}},
 		txn.ReportFinding{Finding: txn.Finding{Participant: "bank", Commits: 3, Newest: someID, LostSince: beginning}, Halt: true},
 		txn.ReportFinding{Finding: txn.Finding{Node: "n1", Index: 40, Term: 2}},
-		txn.RecordScan{Tables: []txn.Table{{Participant: "bank", Scope: 7, Complete: true}}, Complete: true},
+		txn.RecordScan{Tables: []txn.Table{{Participant: "bank", Scope: 7, Complete: true, Aborted: someID}}, Complete: true},
 		Audited{Who: "ann", Action: "dismiss", Command: txn.DismissFindings},
 	}
 }

@@ -150,7 +150,7 @@ func confirmLogFromProto(pb *fsmpb.ConfirmLog) (txn.ConfirmLog, error) {
 func recordScanToProto(c txn.RecordScan) *fsmpb.RecordScan {
 	pb := &fsmpb.RecordScan{Complete: c.Complete}
 	for _, t := range c.Tables {
-		pb.Tables = append(pb.Tables, &fsmpb.ScannedTable{Participant: t.Participant, Scope: t.Scope, Complete: t.Complete})
+		pb.Tables = append(pb.Tables, &fsmpb.ScannedTable{Participant: t.Participant, Scope: t.Scope, Complete: t.Complete, Aborted: t.Aborted[:]})
 	}
 	return pb
 }
@@ -159,7 +159,9 @@ func recordScanFromProto(pb *fsmpb.RecordScan) (c txn.RecordScan, err error) {
 	c.Complete = pb.GetComplete()
 	var names []string
 	for _, t := range pb.GetTables() {
-		c.Tables = append(c.Tables, txn.Table{Participant: t.Participant, Scope: t.Scope, Complete: t.Complete})
+		table := txn.Table{Participant: t.Participant, Scope: t.Scope, Complete: t.Complete}
+		copy(table.Aborted[:], t.Aborted)
+		c.Tables = append(c.Tables, table)
 		names, err = append(names, t.Participant), cmp.Or(err, known(t))
 	}
 	return c, cmp.Or(err, checkSortedNames(names))

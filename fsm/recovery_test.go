@@ -31,6 +31,9 @@ func TestHaltedStateNeitherDecidesNorExpires(t *testing.T) {
 	if _, known := j.m.Transaction(finished); !known || j.m.Cluster().Horizon > stopped {
 		t.Error("the halted cluster has let a transaction expire")
 	}
+	if got := j.m.Recovery().WholeUntil(j.m.Cluster()); got != stopped {
+		t.Errorf("the log is whole until %d, want %d", got, stopped)
+	}
 	if err := j.m.Reopen(txn.Restored{Epoch: 1000, Until: j.now}); err != nil || j.m.Cluster().Halted || j.m.Recovery().LostSince != stopped {
 		t.Errorf("after a recovery: %v, %+v; want a loss since %d", err, j.m.Recovery(), stopped)
 	}

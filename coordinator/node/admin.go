@@ -226,6 +226,9 @@ func (n *Node) SetGroup(ctx context.Context, by fsm.Operator, g group.Group) err
 // in the audit trail. It returns fsm.ErrLevel if some nodes are not upgraded, and the errors of a
 // coordinator.Log.
 func (n *Node) AcceptKeys(ctx context.Context, by fsm.Operator) error {
+	if n.Machine.Cluster().Halted {
+		return txn.HaltedError{Keyed: true}
+	}
 	_, err := n.propose(ctx, n.withAudit(fsm.Audited{Who: by.Who, Why: by.Why, Action: "accept keys", Command: fsm.AcceptKeys{}}))
 	return err
 }

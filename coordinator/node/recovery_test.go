@@ -43,6 +43,9 @@ func TestRolledBackClusterHaltsUntilItIsDismissed(t *testing.T) {
 		x.stopAll()
 		x.startAll()
 		x.wantKeyLost(noRun, "lost", "orders", "billing")
+		if err := x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}); !errors.Is(err, txn.ErrKeysLost) {
+			t.Errorf("accept keys: %v", err)
+		}
 		x.wantKeyLost(noRun, "new", "a")
 		if x.mustCommit("known", "orders") != known || x.Fakes["billing"].Held() != 1 {
 			t.Error("the halt did not preserve the known outcome and the prepared branch")
@@ -116,6 +119,37 @@ func TestFailoverNeitherWaitsForChecksNorHalts(t *testing.T) {
 		x.stopAll()
 		x.startAll()
 		x.wantHalted(false, 1)
+	})
+}
+
+func TestStrayRowNeitherHaltsARestartNorHidesARollback(t *testing.T) {
+	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
+		x.setTable("orders", markerTable{stray: idOfAge(-4 * time.Minute)})
+		x.wantHalted(false, 1)
+		rollBack := x.copyVolumes()
+		x.mustCommit("lost", "orders")
+		x.stopAll()
+		rollBack()
+		x.wantHalted(true, 1)
+	})
+}
+
+func TestAcceptedKeyWaitsForTheScanOfItsDatabase(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		restore := x.backUp()
+		paid := x.mustCommit("paid", "orders")
+		x.stopAll()
+		x.setTable("orders", hangs)
+		restore()
+		time.Sleep(time.Minute)
+		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
+		x.mustCommit("new", "billing")
+		x.setTable("orders", markerTable{})
+		if r, err := x.order("paid", "orders"); err == nil {
+			t.Errorf("the key ran again: %+v", r.Transaction)
+		}
+		x.awaitScan()
+		x.wantKeyLost(paid, "paid", "orders")
 	})
 }
 

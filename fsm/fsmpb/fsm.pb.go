@@ -3797,6 +3797,7 @@ type ScannedTable struct {
 	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
 	Scope         uint64                 `protobuf:"fixed64,2,opt,name=scope,proto3" json:"scope,omitempty"`
 	Complete      bool                   `protobuf:"varint,3,opt,name=complete,proto3" json:"complete,omitempty"`
+	Aborted       []byte                 `protobuf:"bytes,4,opt,name=aborted,proto3" json:"aborted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3850,6 +3851,13 @@ func (x *ScannedTable) GetComplete() bool {
 		return x.Complete
 	}
 	return false
+}
+
+func (x *ScannedTable) GetAborted() []byte {
+	if x != nil {
+		return x.Aborted
+	}
+	return nil
 }
 
 type Dismiss struct {
@@ -4397,11 +4405,12 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\n" +
 	"RecordScan\x120\n" +
 	"\x06tables\x18\x01 \x03(\v2\x18.decree.fsm.ScannedTableR\x06tables\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"b\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"|\n" +
 	"\fScannedTable\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x14\n" +
 	"\x05scope\x18\x02 \x01(\x06R\x05scope\x12\x1a\n" +
-	"\bcomplete\x18\x03 \x01(\bR\bcomplete\"\x1d\n" +
+	"\bcomplete\x18\x03 \x01(\bR\bcomplete\x12\x18\n" +
+	"\aaborted\x18\x04 \x01(\fR\aaborted\"\x1d\n" +
 	"\aDismiss\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\rR\x04kind\"C\n" +
 	"\tUnchecked\x12 \n" +

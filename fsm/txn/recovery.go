@@ -64,7 +64,8 @@ type Scan struct {
 type Table struct {
 	Participant string
 	Scope       uint64 // identifies the table, because a registration can change
-	Complete    bool   // none of the rows from the period of the loss had been deleted
+	Complete    bool   // no row from the period of the loss had been deleted, and Aborted is zero
+	Aborted     TxID   // the newest of its commits that the cluster had presumed aborted before the restore
 }
 
 // Table returns the result for a participant.
@@ -87,6 +88,18 @@ func (r Recovery) Doubted(c Cluster, participant string) (since Time, doubted bo
 		return r.Unchecked[i].Since, true
 	}
 	return r.Stopped, r.Checked != c.Epoch
+}
+
+// WholeUntil returns the time up to which the log is known to have every decision. The time of a cluster that was
+// rolled back has jumped past that.
+func (r Recovery) WholeUntil(c Cluster) Time {
+	until := c.Now
+	for _, f := range r.Findings {
+		if f.LostSince != 0 && !f.Dismissed {
+			until = min(until, f.LostSince)
+		}
+	}
+	return until
 }
 
 // Lead records the start of an epoch. followed means that the new leader has run as a follower of the previous
@@ -118,9 +131,12 @@ func (r Recovery) Reopen(before Cluster, restored Restored) Recovery {
 		since = 0
 	}
 	r = r.withLoss(before, since, restored.Until)
+	if !before.RetainsRestore() {
+		r.Scan.Adopted = 0
+	}
 	return Recovery{
 		Checked: restored.Epoch, BackupsDismissed: r.BackupsDismissed,
-		LostSince: r.LostSince, LostUntil: r.LostUntil, Scan: Scan{Required: true},
+		LostSince: r.LostSince, LostUntil: r.LostUntil, Scan: Scan{Required: true, Adopted: r.Scan.Adopted},
 	}
 }
 
@@ -174,6 +190,8 @@ func (cmd ReportFinding) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
 			kept = append(kept, old)
 		case old.Newest == f.Newest && old.Index == f.Index && old.Term == f.Term:
 			return c, r
+		case !old.Dismissed: // A stray row must not replace the evidence of a loss.
+			f.LostSince = cmp.Or(f.LostSince, old.LostSince)
 		}
 	}
 	r.Findings = append(kept[max(0, len(kept)+1-MaxFindings):], f)
@@ -215,7 +233,7 @@ func (d Dismissal) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
 		r.Findings = slices.Clone(r.Findings)
 		for i, f := range r.Findings {
 			if !f.Dismissed && f.LostSince != 0 { // Databases that have not been asked yet may have the same commits.
-				r.Dismissed = max(r.Dismissed, c.Now, f.Newest.Time())
+				r.Dismissed = c.Now
 			}
 			r.Findings[i].Dismissed = true
 		}

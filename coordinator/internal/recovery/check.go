@@ -26,23 +26,42 @@ type Check struct {
 	Since txn.Time
 
 	from, until txn.Time // of the txids that count
+	reported    txn.TxID // does not count either
 }
 
 // NewCheck returns a participant's check for a term that began with the given state. registered means that the
 // participant existed then.
 func NewCheck(c txn.Cluster, r txn.Recovery, participant string, registered bool) Check {
-	check := Check{Participant: participant, from: max(c.Restored.Until, r.Dismissed) + 1, until: c.Now}
-	for _, f := range r.Findings {
-		if f.Participant == participant {
-			check.from = max(check.from, f.Newest.Time()+1)
-		}
-	}
+	check := Check{Participant: participant, from: max(c.Restored.Until, r.Dismissed) + 1}
 	switch since, doubted := r.Doubted(c, participant); {
 	case r.Restarted == 0 || r.Restarted < c.Expired():
 	case !registered: // Its registration may have been lost too.
 		check.Since, check.until = since, r.Restarted
 	case doubted:
 		check.Since, check.until = since, r.Restarted.Add(txn.MaxSkew)
+	}
+	for _, f := range r.Findings {
+		switch {
+		case f.Dismissed && f.LostSince == check.Since:
+			check.from = max(check.from, f.Newest.Time()+1)
+		case f.Participant == participant: // A txid from a fast clock must not hide a later loss.
+			check.from, check.reported = max(check.from, min(f.Newest.Time(), check.Since)+1), f.Newest
+		}
+	}
+	return check
+}
+
+// NewStrayCheck returns a check for a log that is known to be whole. A row that it has reported cannot halt the cluster
+// after the next restart. Only a term's first one needs to look at old rows.
+func NewStrayCheck(c txn.Cluster, r txn.Recovery, participant string, now txn.Time, first bool) Check {
+	check := Check{Participant: participant, from: max(c.Restored.Until, r.Dismissed) + 1, until: now.Add(txn.MaxSkew)}
+	if !first {
+		check.from = max(check.from, c.Now.Add(-strayAge))
+	}
+	for _, f := range r.Findings {
+		if f.Participant == participant {
+			check.from = max(check.from, f.Newest.Time()+1)
+		}
 	}
 	return check
 }
@@ -59,7 +78,7 @@ func (c Check) Query(cluster string, state txn.Cluster) participants.MarkerQuery
 // because a deposed leader does not know its successor's commits.
 func (c Check) Judge(log Log, rows []participants.Marker) (f txn.Finding, found bool) {
 	f.Participant = c.Participant
-	counted := map[txn.TxID]bool{}
+	counted := map[txn.TxID]bool{c.reported: true}
 	for _, row := range rows {
 		if row.Status != participants.StatusCommitted || row.TxID.Time() < c.from || counted[row.TxID] {
 			continue

@@ -23,12 +23,12 @@ type Database struct {
 	Prepared []participants.Branch
 	Err      error // why it could not be read
 
-	batch        txn.TxID              // a prepared batch, which hides its members' rows
-	rows         []participants.Marker // read but not yet judged, newest first
-	cursor       string
-	ended        bool
-	retained     txn.Time
-	contradicted bool // it has a commit that decree has presumed aborted
+	batch    txn.TxID              // a prepared batch, which hides its members' rows
+	rows     []participants.Marker // read but not yet judged, newest first
+	cursor   string
+	ended    bool
+	retained txn.Time
+	aborted  txn.TxID // see txn.Table
 }
 
 // WaitsFor returns the forgotten batch that keeps the scan of the database from finishing.
@@ -173,7 +173,9 @@ func (p *Pass) judge(id txn.TxID, e evidence) (_ txn.Adopt, ok bool) {
 	}
 	if presumedAborted(tx) { // Its key cannot be blocked, because its decision stands.
 		for _, d := range e.committedAt {
-			d.contradicted = true
+			if d.aborted.Before(id) {
+				d.aborted = id
+			}
 		}
 	}
 	return txn.Adopt{ID: id}, proven && p.log.Cluster().Held(tx) && !p.mayAwaitBatch(tx, e)
@@ -204,7 +206,7 @@ func (p *Pass) Result(r txn.Recovery) txn.RecordScan {
 				result.Complete = false
 				continue
 			}
-			table = txn.Table{Participant: d.Name, Scope: d.Scope, Complete: d.retained <= needed && !d.contradicted}
+			table = txn.Table{Participant: d.Name, Scope: d.Scope, Complete: d.retained <= needed && d.aborted == txn.TxID{}, Aborted: d.aborted}
 		}
 		result.Tables = append(result.Tables, table)
 		result.Complete = result.Complete && table.Complete

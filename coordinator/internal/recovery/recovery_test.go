@@ -58,6 +58,8 @@ func TestCheckTellsLostCommitsFromStrayRows(t *testing.T) {
 		"expired":               {at: -25 * time.Hour},
 		"dismissed":             {state: txn.Recovery{Dismissed: stopped}},
 		"reported":              {state: txn.Recovery{Findings: []txn.Finding{{Participant: "db", Newest: idAt(0)}}}},
+		"same loss dismissed":   {state: txn.Recovery{Findings: []txn.Finding{{Newest: idAt(time.Hour), LostSince: stopped, Dismissed: true}}}},
+		"older loss dismissed":  {at: time.Second, state: txn.Recovery{Findings: []txn.Finding{{Participant: "db", Newest: idAt(time.Hour), LostSince: 1, Dismissed: true}}}, want: "lost"},
 		"reported elsewhere":    {state: txn.Recovery{Findings: []txn.Finding{{Participant: "other", Newest: idAt(0)}}}, want: "lost"},
 		"committed":             {tx: &txn.Transaction{State: txn.Committed, Fingerprint: content}},
 		"undecided":             {at: -time.Hour, tx: &txn.Transaction{State: txn.Active, Fingerprint: content}, want: "lost"},

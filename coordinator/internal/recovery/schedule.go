@@ -19,7 +19,7 @@ const (
 	Batches
 	// Checks runs each required [Check] that has not passed.
 	Checks
-	// Strays runs the other checks, late enough not to slow down a failover.
+	// Strays looks for stray marker rows. It begins late enough not to slow down a failover.
 	Strays
 	// Markers runs a [Pass] if a restore requires one.
 	Markers
