@@ -146,6 +146,8 @@ func (s *Server) addScan(r *decreev1.Restoration) {
 			scan.State, scan.Reason = decreev1.ScanState_SCAN_STATE_PENDING, clean(reason)
 		} else if table.Complete {
 			scan.State = decreev1.ScanState_SCAN_STATE_COMPLETE
+		} else if table.Aborted != (txn.TxID{}) {
+			scan.Reason = "it has commits that decree had already reported as aborted, of which the newest is " + table.Aborted.String()
 		}
 		r.Scans = append(r.Scans, scan)
 	}

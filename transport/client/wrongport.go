@@ -50,7 +50,7 @@ func (p *portCheck) explain(ctx context.Context, why string) string {
 	case answeredHTTP: // A node's TLS ports answer plaintext in this way.
 		return needsTLS
 	default:
-		return "the connection was closed without a response, " + maybeRaft
+		return "the connection was closed without a response, " + maybeRaft + ", or else the node is waiting for a restore or its peers, and its log says why"
 	}
 }
 

@@ -69,11 +69,11 @@ func LostLog(l *decreev1.LostLog) []Trouble {
 	t := Trouble{
 		Kind: "lost-log", Subject: "halted", Problem: "The cluster has halted because its log has lost commits.",
 		Lost:   "No transactions run, and prepared branches keep their locks.",
-		Remedy: "Stop all nodes, and then run decree cluster recover on one of them, or decree snapshot restore if a backup is newer than their data.",
+		Remedy: "Stop all nodes, and then run decree cluster recover on the last leader, or decree snapshot restore if a backup is newer than their data.",
 	}
 	if !l.GetHalted() {
 		t.Subject, t.Problem = "running", "The cluster's log has lost commits."
-		t.Lost = "With on_lost_log: warn, the cluster may report them as aborted, roll back their branches and run their keys again."
+		t.Lost = "Because on_lost_log was warn, the cluster may report them as aborted, roll back their branches and run their keys again."
 	}
 	if len(facts) > 0 {
 		t.Lost = strings.Join(facts, " ") + " " + t.Lost
@@ -81,7 +81,7 @@ func LostLog(l *decreev1.LostLog) []Trouble {
 	if peer != nil {
 		t.Remedy = "Stop all nodes, and then run decree cluster recover on the data directory of " + peer.GetNode() + ", which has those commits."
 	}
-	t.Remedy += " Only if this cluster is a clone with its own databases, run decree cluster dismiss lost-log --reason TEXT"
+	t.Remedy += " Only if no node was rolled back, or this cluster is a clone with its own databases, run decree cluster dismiss lost-log --reason TEXT"
 	return []Trouble{t}
 }
 
@@ -137,7 +137,7 @@ func oldBackups(files []string) Trouble {
 		Kind: "old-backups", Problem: "This cluster started empty, but there are backups of an earlier cluster with the same nodes.",
 		Lost: "That cluster's keys can run a second time, and its prepared branches stay locked.",
 		Remedy: "If the nodes lost their data, stop them all, move their data directories aside, and run decree snapshot restore with " + which +
-			". If you meant to start again, run decree cluster dismiss old-backups --reason TEXT",
+			", which discards this cluster's own decisions. If you meant to start again, run decree cluster dismiss old-backups --reason TEXT",
 	}
 }
 

@@ -123,14 +123,14 @@ func ageIfAhead(state, saved, now time.Time) time.Duration {
 
 // warnOfLoss prints what the operation will lose.
 func warnOfLoss(env *cli.Env, m *fsm.Machine, r txn.Restored, skew time.Duration) {
-	stats := m.Stats()
+	stats, whole := m.Stats(), m.Recovery().WholeUntil(m.Cluster())
 	fmt.Fprintf(env.Stderr, `The state is from %s, cluster %s, epoch %d: %d transactions, %d of them unfinished.
 EVERY DECISION MADE AFTER IT IS LOST, except for the commits that marker rows prove.
 Unknown transactions started before %s need an operator, and new transactions
 are rejected until then. The new cluster starts in epoch %d with only this node.
-`, cli.FormatTime(m.Cluster().Now.Std()), cli.Escape(m.ClusterID()), m.Cluster().Epoch, stats.Retained, stats.Unfinished,
+`, cli.FormatTime(whole.Std()), cli.Escape(m.ClusterID()), m.Cluster().Epoch, stats.Retained, stats.Unfinished,
 		cli.FormatTime(r.Until.Std()), r.Epoch)
-	if ago := r.Until.Add(-skew).Sub(m.Cluster().Now); ago > 0 {
+	if ago := r.Until.Add(-skew).Sub(whole); ago > 0 {
 		fmt.Fprintf(env.Stderr, "Up to %s of decisions are lost.\n", (ago + time.Second - 1).Truncate(time.Second))
 	}
 }

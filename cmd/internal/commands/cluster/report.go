@@ -137,7 +137,7 @@ func newReport(state *decreev1.Restoration, unresolved *decreev1.ListUnresolvedR
 		if scan.GetState() == decreev1.ScanState_SCAN_STATE_PENDING {
 			d.Scan, d.Reason = "pending", cmp.Or(troubles.Cause(scan.GetReason()), "decree is reading its marker rows")
 		} else if scan.GetState() != decreev1.ScanState_SCAN_STATE_COMPLETE {
-			d.Scan, d.Reason = "incomplete", "some marker rows had expired, or decree had already presumed one of its commits aborted"
+			d.Scan, d.Reason = "incomplete", cmp.Or(scan.GetReason(), "its horizon has passed the start of the lost period, so marker rows may have been deleted")
 		}
 		r.Databases = append(r.Databases, d)
 	}

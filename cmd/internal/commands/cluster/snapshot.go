@@ -208,6 +208,8 @@ type inspection struct {
 	OldestSince *time.Time `json:"oldest_unfinished_since,omitempty"`
 	// Restored is the time up to which outcomes were lost by an earlier restore.
 	Restored *time.Time `json:"restored_until,omitempty"`
+	// LostSince is set if the cluster had found that its log lacks commits from this time on.
+	LostSince *time.Time `json:"lost_since,omitempty"`
 	// Group is the cluster's group. It is empty if the cluster accepts every txid.
 	Group   string           `json:"group,omitempty"`
 	History fsm.HistoryCheck `json:"history"`
@@ -236,6 +238,9 @@ func inspect(r backup.Loaded, found fsm.Inspection) inspection {
 		at := until.Std()
 		i.Restored = &at
 	}
+	if whole := m.Recovery().WholeUntil(m.Cluster()); whole < m.Cluster().Now {
+		i.LostSince = new(whole.Std())
+	}
 	return i
 }
 
@@ -244,7 +249,10 @@ func showInspection(env *cli.Env, i inspection) {
 		env.Out.Object(i)
 		return
 	}
-	oldest, restored := "", ""
+	oldest, restored, lost := "", "", ""
+	if i.LostSince != nil {
+		lost = "it lacks commits since " + cli.FormatTime(*i.LostSince)
+	}
 	if i.Oldest != "" {
 		oldest = i.Oldest + ", since " + cli.FormatTime(*i.OldestSince)
 	}
@@ -262,6 +270,7 @@ func showInspection(env *cli.Env, i inspection) {
 		"saved", cli.FormatTime(i.Saved)+" from "+i.Node+", decree "+i.Version,
 		"state at", "entry "+strconv.FormatUint(i.Index, 10)+", epoch "+strconv.FormatUint(i.Epoch, 10)+", "+cli.FormatTime(i.Time),
 		"restored", restored,
+		"lost log", lost,
 		"size", strconv.FormatInt(i.Bytes, 10)+" bytes, SHA-256 "+i.SHA256,
 		"transactions", fmt.Sprintf("%d, of which %d unfinished and %d damaged", i.Transactions, i.Unfinished, i.Damaged),
 		"history", checked,

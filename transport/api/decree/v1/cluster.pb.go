@@ -1508,7 +1508,7 @@ type DatabaseScan struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"` // empty unless the caller may see the participant
 	State         ScanState              `protobuf:"varint,2,opt,name=state,proto3,enum=decree.v1.ScanState" json:"state,omitempty"`
-	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"` // what a pending scan is waiting for; only the leader knows it
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"` // what a pending scan waits for, which only the leader knows, or what an incomplete one has found
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
