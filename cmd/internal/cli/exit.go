@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/grpc/codes"
+
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -54,6 +56,7 @@ func Usagef(format string, args ...any) error {
 func exitCode(err error) int {
 	var usage *usageError
 	var program programExit
+	var refusal *client.Error
 	is := func(reasons ...error) bool {
 		return slices.ContainsFunc(reasons, func(r error) bool { return errors.Is(err, r) })
 	}
@@ -72,7 +75,8 @@ func exitCode(err error) int {
 		return ExitUnknown
 	case is(client.ErrNotFound, client.ErrUnknownParticipant, client.ErrUnknownNode):
 		return ExitNotFound
-	case is(client.ErrUnavailable, client.ErrNotLeader, client.ErrBusy, client.ErrShuttingDown, client.ErrReadUnavailable, context.DeadlineExceeded):
+	case is(client.ErrUnavailable, client.ErrNotLeader, client.ErrBusy, client.ErrShuttingDown, client.ErrReadUnavailable, context.DeadlineExceeded),
+		errors.As(err, &refusal) && refusal.Code == codes.DeadlineExceeded: // A single call reports its timeout in this form.
 		return ExitUnavailable
 	default:
 		return ExitFailed

@@ -5,6 +5,10 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestStreamLimitsOnlyTheWaitForAResponse(t *testing.T) {
@@ -34,5 +38,14 @@ func TestStreamLimitsOnlyTheWaitForAResponse(t *testing.T) {
 				t.Errorf("%s: got %v, want exit code %d", c.name, err, c.exit)
 			}
 		})
+	}
+}
+
+func TestTimeoutOfASingleCallCountsAsUnavailable(t *testing.T) {
+	timeout := &client.Error{Code: codes.DeadlineExceeded}
+	for err, want := range map[error]int{timeout: ExitUnavailable, &client.UnknownError{Err: timeout}: ExitUnknown} {
+		if got := exitCode(err); got != want {
+			t.Errorf("%T: got exit code %d, want %d", err, got, want)
+		}
 	}
 }
