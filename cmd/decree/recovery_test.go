@@ -138,10 +138,11 @@ func TestDecidingAForgottenCommitNamesItsServices(t *testing.T) {
 	s.until("tx show "+txid, 0, "its branches are unknown")
 	s.until("cluster recovery-report", 0, "(?s)to reconcile +cards.*"+txid)
 	s.until("cluster recovery-report -o json", 0, `"services":\["cards"\],"reconciled":false.*`+txid+`","branches_unknown":true`)
-	s.until("cluster accept-keys", 0, "accepted")
 	s.until("status", 1, "cards must be reconciled")
+	s.until("cluster accept-keys", 0, "accepted")
+	s.until("status", 0, "never sent to cards")
 	s.until("cluster dismiss reconcile", 2, "--reason is required")
 	s.until("cluster dismiss cards --reason captured", 2, "expected lost-log")
 	s.until("cluster dismiss reconcile --reason captured", 0, "is dismissed")
-	s.until("status", 0, "All is well")
+	s.until("cluster recovery-report", 0, "to reconcile +nothing")
 }

@@ -29,7 +29,7 @@ func WithRecovery(best *decreev1.StatusResponse, loads []*decreev1.Load, others 
 	if files := best.GetHealth().GetBackups().GetOldBackups(); len(files) > 0 {
 		first = append(first, oldBackups(files))
 	}
-	if r := best.GetRestoration(); Unreconciled(r) {
+	if r := best.GetRestoration(); Unreconciled(r) && r.GetKeysLost() { // Scripts expect accept-keys to end a restore.
 		last = append(last, Trouble{
 			Kind: "reconcile", Subject: strings.Join(r.GetServices(), ", "),
 			Problem: "The cluster was restored, and " + And(r.GetServices()) + " must be reconciled by hand.",
@@ -193,6 +193,10 @@ func RecoveryNotes(best *decreev1.StatusResponse) (notes []string) {
 	r := best.GetRestoration()
 	if r.GetKeysLost() && r.GetScanComplete() {
 		notes = append(notes, "Since the restore, new keys run only if they write to a database; others get KEYS_LOST. See decree cluster recovery-report.")
+	}
+	if Unreconciled(r) && !r.GetKeysLost() {
+		notes = append(notes, "Requests and messages that the restore lost are never sent to "+And(r.GetServices())+
+			". Check them with decree cluster recovery-report, and then run decree cluster dismiss reconcile --reason TEXT")
 	}
 	if waits := scanWaits(r); waits != "" && (r.GetScanComplete() || !r.GetKeysLost()) {
 		notes = append(notes, waits)
