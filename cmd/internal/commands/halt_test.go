@@ -29,6 +29,7 @@ func TestAHaltIsReportedAndEndsOnlyWithConfirmation(t *testing.T) {
 		exit              int
 	}{
 		{"status -o json", "", `"problems":[{"kind":"lost-log","subject":"halted"`, cli.ExitUnavailable},
+		{"cluster status", "", "its log has lost commits", cli.ExitOK},
 		{dismiss, "no\n", "nothing was changed", cli.ExitUsage},
 		{dismiss, "resume\n", "is dismissed", cli.ExitOK},
 		{dismiss + " --yes", "", "is dismissed", cli.ExitOK},
@@ -36,7 +37,7 @@ func TestAHaltIsReportedAndEndsOnlyWithConfirmation(t *testing.T) {
 		halt := &fakeHalt{}
 		node := &fakeNode{recovery: halt, status: &decreev1.StatusResponse{Node: "n1", Leader: "n1", LostLog: &decreev1.LostLog{Halted: true}}}
 		err := runContext(t.Context(), c.typed, argsAt(node.serve(t), c.line)...).expect(c.says, c.exit)
-		if err != nil || halt.dismissed.Load() != (c.exit == cli.ExitOK) {
+		if err != nil || halt.dismissed.Load() != (c.says == "is dismissed") {
 			t.Errorf("%s: dismissed is %t; %v", c.line, halt.dismissed.Load(), err)
 		}
 	}

@@ -180,8 +180,13 @@ func statusTables(env *cli.Env, best *decreev1.StatusResponse, views []nodeView)
 	if leader == "" {
 		leader = "none"
 	}
+	halted := ""
+	if best.GetLostLog().GetHalted() {
+		halted = "its log has lost commits; see decree status"
+	}
 	env.Out.Fields(
 		"cluster", best.GetCluster(),
+		"halted", halted,
 		"group", groupLine(best.GetGroup()),
 		"leader", leader,
 		"epoch", strconv.FormatUint(best.GetEpoch(), 10),
