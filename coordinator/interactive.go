@@ -183,6 +183,7 @@ func (c *Coordinator) EnlistPrepared(ctx context.Context, id txn.TxID, b txn.Bra
 	if err != nil {
 		return nil, err
 	}
+	d.awaitFences(ctx, tx, nil)
 	return d.prepareEarly(ctx, tx.Branch(b.Participant))
 }
 

@@ -25,8 +25,12 @@ func (t *term) resolveKey(s txn.Stage, fingerprint txn.Fingerprint, runs []*txn.
 	switch {
 	case err == nil: // An operator may have accepted the keys before the scan could find this one.
 		err = reading
-	case errors.Is(err, txn.ErrKeysLost) && (reading != nil || t.markers.unfinished):
-		err = scanningError{}
+	case errors.Is(err, txn.ErrKeysLost):
+		if busy := t.markers.requestFences(s.Branches); busy != nil && t.recoveryState().Scan.Complete {
+			err = busy // The key is about to be admitted, and libraries retry this error.
+		} else if reading != nil || t.markers.unfinished {
+			err = scanningError{}
+		}
 	}
 	return run, err
 }

@@ -276,7 +276,11 @@ func (c *logChecks) findStrays() (again bool) {
 	t := c.t
 	if t.recoveryState().Checked == t.epoch {
 		forEachParticipant(t.ctx, t.databaseNames(), func(name string) {
-			if q := t.queueFor(name); !t.pacingOf(name).paced && q.checkLog(t.ctx) == nil {
+			t.mu.Lock()
+			q := t.queue(name)
+			own := q.mayFence() // Otherwise the old cluster may have written the rows.
+			t.mu.Unlock()
+			if own && !t.pacingOf(name).paced && q.checkLog(t.ctx) == nil {
 				check := recovery.NewStrayCheck(t.view.Cluster(), t.recoveryState(), name, t.log.Now(), !c.soughtStrays)
 				_ = c.run(t.ctx, q, check) // The orphan scan warns about a database that fails.
 			}
@@ -289,6 +293,22 @@ func (c *logChecks) findStrays() (again bool) {
 // delays reports whether a command must wait. After a full restart, aborts wait until the databases have had their
 // chance to show that the transactions committed. mu is held.
 func (c *logChecks) delays(command txn.Command) bool { return c.delaysAborts && aborts(command) }
+
+// delaysDrive is delays for a drive's command. A new transaction need not wait for other databases than its own, where
+// a lost first run would have left rows. That run may only hold locks there, so timeouts and conflicts do wait. mu is held.
+func (c *logChecks) delaysDrive(d *drive, command txn.Command) bool {
+	if !c.delays(command) {
+		return false
+	}
+	decide, _ := command.(txn.Decide)
+	refused := decide.Reason.Code == txn.ReasonClient || decide.Reason.Code == txn.ReasonVote && !decide.Reason.Retry
+	if tx := d.Transaction(); !refused || len(d.Branches()) == 0 || tx != nil && tx.Staged.Epoch < c.t.epoch {
+		return true
+	}
+	return slices.ContainsFunc(d.Branches(), func(b txn.Branch) bool {
+		return c.t.hasMarkers(b.Participant) && !c.t.queue(b.Participant).logChecked.Load()
+	})
+}
 
 // later calls propose, with mu held, when that wait ends. mu is held.
 func (c *logChecks) later(propose func()) { c.delayed = append(c.delayed, propose) }

@@ -17,76 +17,68 @@ import (
 
 // markerScan carries out the passes that adopt forgotten commits after a restore (R19).
 type markerScan struct {
-	// set once by newMarkerScan
-	t *term
-	// firstPass is closed once every database that responds has been read, by this leader or an earlier one.
-	firstPass chan struct{}
-
-	tried map[string]bool // the databases that a pass has read, finished or not; only run writes it, with term.mu held
+	t *term // set once by newMarkerScan
 
 	// guarded by term.mu
-	unfinished bool              // the last attempt began with databases left to scan
-	obstacles  map[string]string // why it did not finish a database
+	shared         bool // see txn.Scan.Shared
+	firstPassEnded bool // every database that responds has been read, by this leader or an earlier one
+	unfinished     bool // the last attempt began with databases left to read
+	progress       map[scannedTable]*scanProgress
+}
+
+// scanProgress is what the passes of one term have achieved at a database.
+type scanProgress struct {
+	read, readToEnd bool
+	fenced          bool      // that read followed the fence
+	fenceAttempted  bool      // a pass that was allowed to fence it has ended, even if the database was down
+	obstacle        string    // why it is not finished
+	result          txn.Table // valid if readToEnd is set
+}
+
+// scannedTable includes the scope, because a registration can move to another database.
+type scannedTable struct {
+	participant string
+	scope       uint64
+}
+
+// at returns the progress at a table. mu is held.
+func (s *markerScan) at(participant string, scope uint64) *scanProgress {
+	key := scannedTable{participant, scope}
+	if s.progress[key] == nil {
+		s.progress[key] = new(scanProgress)
+	}
+	return s.progress[key]
 }
 
 func newMarkerScan(t *term) *markerScan {
-	s := &markerScan{t: t, firstPass: make(chan struct{}), tried: map[string]bool{}}
-	if scan := t.recoveryState().Scan; t.halted || !scan.Active(t.view.Cluster()) || len(scan.Tables) > 0 || len(t.databaseNames()) == 0 {
-		s.endFirstPass()
-	}
-	return s
-}
-
-func (s *markerScan) endFirstPass() {
-	if !async.IsClosed(s.firstPass) {
-		close(s.firstPass)
+	scan := t.recoveryState().Scan
+	active := !t.halted && scan.Active(t.view.Cluster())
+	return &markerScan{
+		t: t, shared: active && scan.Shared, progress: map[scannedTable]*scanProgress{},
+		firstPassEnded: !active || scan.Complete || len(scan.Tables) > 0 || len(t.databaseNames()) == 0,
 	}
 }
 
-// checkFirstPass delays what would overrule the marker rows, such as an operator's decision, until they have been read.
-func (s *markerScan) checkFirstPass() error {
-	if async.IsClosed(s.firstPass) {
-		return nil
-	}
-	return &BusyError{What: "the restored cluster is still reading its databases' commits", RetryAfter: time.Second}
-}
-
-// checkRead is checkFirstPass for a transaction, which also waits for its own databases if that pass could not read
-// them. mu is held.
-func (s *markerScan) checkRead(cluster txn.Cluster, branches []txn.Branch) error {
-	if !cluster.RetainsRestore() {
-		return nil
-	}
-	for _, b := range branches {
-		if name := b.Participant; !s.tried[name] && s.t.hasMarkers(name) && s.t.queue(name).awaitsScan(cluster) {
-			return &BusyError{What: fmt.Sprintf("the restored cluster has not read the commits of %q yet", name), RetryAfter: time.Second}
-		}
-	}
-	return s.checkFirstPass()
-}
-
-// firstPassPatience is how long an operator's request waits for the first pass.
-const firstPassPatience = 5 * time.Second
-
-func (s *markerScan) awaitFirstPass(ctx context.Context) {
-	async.SleepOrWake(ctx, firstPassPatience, s.firstPass)
-}
-
-// PendingScans returns the databases that the scan after a restore has not finished, each with the reason, which is
-// empty while it is being read. It returns nil on a follower.
-func (c *Coordinator) PendingScans() map[string]string {
+// PendingScans returns the databases that the scan after a restore has yet to read, each with the reason, which is
+// empty while it is being read. unfenced has the results of those that it will read again before their first use.
+// Both are nil on a follower.
+func (c *Coordinator) PendingScans() (reasons map[string]string, unfenced map[string]txn.Table) {
 	t := c.current()
 	if t == nil || !t.recoveryState().Scan.Active(t.view.Cluster()) {
-		return nil
+		return nil, nil
 	}
-	names := t.markers.pending()
+	databases := t.markers.databases()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	reasons := map[string]string{}
-	for _, name := range names {
-		reasons[name] = t.markers.obstacles[name]
+	reasons, unfenced = map[string]string{}, map[string]txn.Table{}
+	for _, d := range databases {
+		if p := t.markers.at(d.Name, d.Scope); d.Unfenced && p.readToEnd {
+			unfenced[d.Name] = p.result
+		} else if !d.Finished {
+			reasons[d.Name] = p.obstacle
+		}
 	}
-	return reasons
+	return reasons, unfenced
 }
 
 // markerTable identifies a participant's marker table. It is cached, because the driver must parse the registration.
@@ -111,96 +103,159 @@ func (q *participantQueue) awaitsScan(cluster txn.Cluster) bool {
 	return scan.Required && scope != 0 && !recovery.Scanned(scan, q.name, scope)
 }
 
-func (s *markerScan) pending() []string {
-	return slices.DeleteFunc(s.t.databaseNames(), func(name string) bool {
-		s.t.mu.Lock()
-		defer s.t.mu.Unlock()
-		return !s.t.queue(name).awaitsScan(s.t.view.Cluster())
-	})
+// mayFence reports whether the scan may lock the old cluster out of a database. A rehearsal must not stop production.
+// mu is held.
+func (q *participantQueue) mayFence() bool {
+	return !q.t.markers.shared || q.requested || !q.awaitsScan(q.t.view.Cluster())
+}
+
+// leftToOldCluster reports whether an orphan of an adopted commit must wait until this cluster is in use, because
+// committing it would fence a participant that is not a database. It takes mu.
+func (q *participantQueue) leftToOldCluster(tx *txn.Transaction) bool {
+	t := q.t
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return tx.Recovered && t.markers.shared && !q.requested && !t.hasMarkers(q.name) && len(t.recoveryState().Scan.Tables) == 0
 }
 
 // run makes a pass if that can achieve anything. It reports whether a later one may be needed, as it is when a
 // database is registered.
 func (s *markerScan) run() (more bool) {
 	t := s.t
-	defer s.endFirstPass()
-	if !t.recoveryState().Scan.Active(t.view.Cluster()) {
-		return false
-	}
-	databases := s.databases(s.pending())
-	s.listPrepared(databases)
-	worthwhile := recovery.NewPass(t.view, t.view.ClusterID(), databases).MayFinish() ||
-		slices.ContainsFunc(databases, func(d *recovery.Database) bool { return d.Err == nil && !s.tried[d.Name] })
-	s.noteObstacles(databases)
-
-	// The finished databases are read too, for their tombstones.
-	if databases = s.databases(t.databaseNames()); worthwhile {
-		s.listPrepared(databases)
-	}
-	began, pass := time.Now(), recovery.NewPass(t.view, t.view.ClusterID(), databases)
-	if worthwhile {
-		if err := s.read(pass); err != nil {
+	active := t.recoveryState().Scan.Active(t.view.Cluster())
+	var due []*recovery.Database
+	if active {
+		due = s.due()
+		s.listPrepared(due)
+		mayFinish := recovery.NewPass(t.view, t.view.ClusterID(), due).MayFinish()
+		if err := s.makePass(due, s.noteListed(due) || mayFinish); err != nil {
 			t.logger.Warn("cannot adopt forgotten commits; will retry", "error", err)
 			return true
 		}
-		t.mu.Lock()
-		for _, d := range databases {
-			s.tried[d.Name] = d.Err == nil
-		}
-		t.mu.Unlock()
-		s.noteObstacles(databases)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s.firstPassEnded = true
+	for _, d := range due {
+		s.at(d.Name, d.Scope).fenceAttempted = !d.Unfenced
+	}
+	return active
+}
+
+// due returns the unfinished databases, except for those that only wait for their fence.
+func (s *markerScan) due() []*recovery.Database {
+	databases := s.databases()
+	s.t.mu.Lock()
+	defer s.t.mu.Unlock()
+	due := slices.DeleteFunc(databases, func(d *recovery.Database) bool { return d.Finished || d.Unfenced && s.at(d.Name, d.Scope).readToEnd })
+	s.unfinished = len(due) > 0
+	return due
+}
+
+// makePass logs the result even if it reads nothing, because an unfinished database may have been unregistered.
+func (s *markerScan) makePass(due []*recovery.Database, read bool) error {
+	t, began, databases := s.t, time.Now(), s.databases()
+	alone := s.onlyConfirms(due) // Otherwise the other databases are read too, for their tombstones.
+	for _, d := range databases {
+		d.Skipped = !read || alone && !slices.ContainsFunc(due, func(other *recovery.Database) bool { return other.Name == d.Name })
+	}
+	s.listPrepared(databases)
+	pass := recovery.NewPass(t.view, t.view.ClusterID(), databases)
+	if err := s.read(pass); err != nil {
+		return err
 	}
 	state := t.recoveryState()
 	if result := pass.Result(state); !slices.Equal(result.Tables, state.Scan.Tables) || result.Complete && !state.Scan.Complete {
-		if t.cfg.Recovery.Record(t.ctx, t.epoch, result) == nil { // After an error, the next pass repeats this one.
-			t.logger.Info("scanned the databases for forgotten commits", "adopted", state.Scan.Adopted, "complete", result.Complete, "took", time.Since(began))
+		if err := t.cfg.Recovery.Record(t.ctx, t.epoch, result); err != nil {
+			return err
+		}
+		t.logger.Info("scanned the databases for forgotten commits", "adopted", state.Scan.Adopted, "complete", t.recoveryState().Scan.Complete, "took", time.Since(began))
+	}
+	s.noteRead(pass, databases)
+	return nil
+}
+
+// onlyConfirms reports whether a pass repeats earlier reads and has no transaction to judge again. The first use of
+// each of many databases then need not read all of them.
+func (s *markerScan) onlyConfirms(due []*recovery.Database) bool {
+	t := s.t
+	t.mu.Lock()
+	repeats := !slices.ContainsFunc(due, func(d *recovery.Database) bool { return !s.at(d.Name, d.Scope).readToEnd })
+	t.mu.Unlock()
+	if len(due) == 0 || !repeats || !t.recoveryState().Scan.Complete {
+		return false
+	}
+	for tx := range t.view.Open {
+		if t.view.Cluster().Held(tx) {
+			return false
 		}
 	}
 	return true
 }
 
-func (s *markerScan) databases(names []string) []*recovery.Database {
+func (s *markerScan) databases() (all []*recovery.Database) {
+	names := s.t.databaseNames()
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
-	databases := make([]*recovery.Database, len(names))
-	for i, name := range names {
+	for _, name := range names {
 		q := s.t.queue(name)
-		databases[i] = &recovery.Database{Name: name, Scope: q.scope(), Finished: !q.awaitsScan(s.t.view.Cluster())}
+		all = append(all, &recovery.Database{Name: name, Scope: q.scope(), Finished: !q.awaitsScan(s.t.view.Cluster()), Unfenced: !q.mayFence()})
 	}
-	return databases
+	return all
 }
 
-// listPrepared fences the old cluster out of each database, and then lists its prepared branches.
+// listPrepared fences the old cluster out of each database if it may, and then lists its prepared branches.
 func (s *markerScan) listPrepared(databases []*recovery.Database) {
 	t := s.t
 	forEachParticipant(t.ctx, databases, func(d *recovery.Database) {
+		if d.Skipped {
+			return
+		}
 		r, _ := t.view.Participant(d.Name)
 		d.Batches = t.drivers.Batches(r)
 		q := t.queueFor(d.Name)
-		if d.Err = q.checkLog(t.ctx); d.Err != nil {
-			return
+		if d.Err = q.checkLog(t.ctx); d.Err == nil && !d.Unfenced {
+			d.Err = q.withMarkers(t.ctx, func(ctx context.Context, reader participants.MarkerReader) error {
+				return reader.RaiseFence(ctx, participants.Branch{Cluster: t.view.ClusterID(), Epoch: t.epoch})
+			})
 		}
-		d.Err = q.withMarkers(t.ctx, func(ctx context.Context, reader participants.MarkerReader) error {
-			return reader.RaiseFence(ctx, participants.Branch{Cluster: t.view.ClusterID(), Epoch: t.epoch})
-		})
 		if d.Err == nil {
 			d.Prepared, d.Err = q.listPrepared(t.ctx)
 		}
 	})
 }
 
-func (s *markerScan) noteObstacles(databases []*recovery.Database) {
-	obstacles := map[string]string{}
-	for _, d := range databases {
-		if batch, waits := d.WaitsFor(); d.Err != nil {
-			obstacles[d.Name] = truncateDetail(d.Err.Error())
-		} else if waits {
-			obstacles[d.Name] = fmt.Sprintf("batch %s is still prepared", batch)
-		}
-	}
+// noteListed records what listPrepared has found, and reports whether a database can be read for the first time, or for
+// the first time since its fence.
+func (s *markerScan) noteListed(databases []*recovery.Database) (unread bool) {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
-	s.obstacles, s.unfinished = obstacles, slices.ContainsFunc(databases, func(d *recovery.Database) bool { return !d.Finished })
+	for _, d := range databases {
+		p := s.at(d.Name, d.Scope)
+		p.obstacle = obstacleAt(d)
+		unread = unread || d.Err == nil && (!p.read || !p.fenced && !d.Unfenced)
+	}
+	return unread
+}
+
+func (s *markerScan) noteRead(pass *recovery.Pass, databases []*recovery.Database) {
+	s.t.mu.Lock()
+	defer s.t.mu.Unlock()
+	for _, d := range databases {
+		if p := s.at(d.Name, d.Scope); !d.Skipped {
+			p.read, p.readToEnd, p.fenced = d.Err == nil, d.ReadToEnd(), !d.Unfenced
+			p.obstacle, p.result = obstacleAt(d), pass.Table(d, s.t.recoveryState())
+		}
+	}
+}
+
+func obstacleAt(d *recovery.Database) string {
+	if batch, waits := d.WaitsFor(); d.Err != nil {
+		return truncateDetail(d.Err.Error())
+	} else if waits {
+		return fmt.Sprintf("batch %s is still prepared", batch)
+	}
+	return ""
 }
 
 func (s *markerScan) read(pass *recovery.Pass) error {

@@ -50,6 +50,7 @@ const (
 	leftToOtherGroup = "it belongs to another group"
 	leftUnresolved   = "its outcome has expired or was lost (see decree tx unresolved)"
 	leftContradicted = "an operator resolved it against the decision"
+	leftShared       = "this restored cluster is not in use yet; if it replaces the old one, run decree tx decide --as committed"
 	leftRepaired     = "an operator has already repaired its lost commit; roll it back if this database has that repair"
 )
 
@@ -322,6 +323,10 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 		if repairedByHand(tx, q.name) {
 			left.add(b, leftRepaired)
 			logger.Error("a branch is prepared again after an operator repaired its lost commit; commit or roll it back manually")
+			return nil
+		}
+		if q.leftToOldCluster(tx) {
+			left.add(b, leftShared)
 			return nil
 		}
 		defer q.beginRepair()()

@@ -30,6 +30,7 @@ type participantQueue struct {
 	load   *admission.Participant
 
 	logChecked atomic.Bool // see checkLog
+	requested  bool        // a request of this term has named the participant; see mayFence
 	cannotList bool        // see scanKeyed
 	table      markerTable // see scope
 
@@ -341,6 +342,8 @@ func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) partici
 		Digest:  b.Digest,
 		Payload: b.Payload,
 		Legacy:  b.Mode != txn.Prepared && !b.Resendable,
+
+		KeepFence: q.t.markers.shared && q.t.view.Cluster().Lost(id),
 	}
 }
 

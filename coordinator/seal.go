@@ -78,6 +78,7 @@ func (d *drive) seal(ctx context.Context, p txn.Prepare) error {
 	if err := t.checkPayloads(p.Branches); err != nil {
 		return err
 	}
+	d.awaitFences(ctx, tx, p.Branches)
 	why, err := t.confirmVotes(ctx, tx, p.Votes)
 	var validated []int
 	if err == nil && why.Code == txn.ReasonNone {

@@ -233,6 +233,7 @@ func (t *term) checkParticipant(b *txn.Branch) error {
 		b.Mode = r.Mode
 	}
 	q := t.queue(participant)
+	q.requested = true
 	if journaled := q.keepsJournal(); b.Journaled != journaled {
 		b.Journaled = journaled
 	}

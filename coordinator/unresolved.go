@@ -75,7 +75,7 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 	if t.halted {
 		return nil, nil, false, t.haltedError()
 	}
-	t.markers.awaitFirstPass(ctx)
+	_ = t.markers.await(ctx, t.markers.checkFirstPass) // An early list is only longer.
 	prepared, unreachable := resolver{t}.preparedAt(ctx, participantNames(t.view))
 	if err := t.log.Barrier(ctx); err != nil {
 		return nil, nil, false, err
@@ -313,8 +313,7 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]
 		return nil, err
 	}
 	defer done()
-	t.markers.awaitFirstPass(ctx)
-	if err := t.markers.checkFirstPass(); err != nil {
+	if err := t.markers.awaitDecisions(ctx); err != nil {
 		return nil, err
 	}
 	if err := (resolver{t}).checkBatchesDecided(ctx, commands); err != nil {

@@ -78,6 +78,7 @@ func everyCommand() []Command {
 			{ID: someID, Results: []txn.BranchResult{{Branch: 2, Result: []byte("41")}}}, {ID: idAt(beginning, 2)},
 		}},
 		txn.Adopt{ID: someID, Hold: true},
+		txn.DismissOldCluster,
 		txn.ConfirmLog{Unreachable: []string{"bank", "shop"}},
 		txn.ReportFinding{Finding: txn.Finding{Participant: "bank", Commits: 3, Newest: someID, LostSince: beginning}, Halt: true},
 		txn.ReportFinding{Finding: txn.Finding{Node: "n1", Index: 40, Term: 2}},

@@ -87,9 +87,11 @@ const (
 	LevelBatch Level = 23
 	// LevelRecovery adds txn.Recovery and its commands, the halt, Lead's Followed, txn.Adopt and recovered transactions.
 	LevelRecovery Level = 24
+	// LevelRehearsal adds txn.Scan.Shared and txn.DismissOldCluster.
+	LevelRehearsal Level = 25
 
 	// Newest is the highest level that this binary supports.
-	Newest = LevelRecovery
+	Newest = LevelRehearsal
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
@@ -134,6 +136,9 @@ func NeededLevel(c Command) Level {
 	case txn.CommitBatch:
 		return LevelBatch
 	case txn.Adopt, txn.RecoveryCommand:
+		if c == txn.DismissOldCluster {
+			return LevelRehearsal
+		}
 		return LevelRecovery
 	case Lead:
 		if c.Followed {

@@ -80,7 +80,7 @@ func (s *state) recoveryProto() *fsmpb.Recovery {
 	pb := &fsmpb.Recovery{
 		Halted: s.cluster.Halted, Checked: r.Checked, Stopped: int64(r.Stopped), Restarted: int64(r.Restarted),
 		Dismissed: int64(r.Dismissed), BackupsDismissed: r.BackupsDismissed, LostSince: int64(r.LostSince), LostUntil: int64(r.LostUntil),
-		Adopted: r.Scan.Adopted, Reconciled: r.Scan.Reconciled, ScanRequired: r.Scan.Required,
+		Adopted: r.Scan.Adopted, Reconciled: r.Scan.Reconciled, ScanRequired: r.Scan.Required, Shared: r.Scan.Shared,
 		Scan: recordScanToProto(txn.RecordScan{Tables: r.Scan.Tables, Complete: r.Scan.Complete}),
 	}
 	for _, u := range r.Unchecked {
@@ -102,7 +102,7 @@ func (s *state) restoreRecovery(pb *fsmpb.Recovery) error {
 	r := txn.Recovery{
 		Checked: pb.Checked, Stopped: txn.Time(pb.Stopped), Restarted: txn.Time(pb.Restarted), Dismissed: txn.Time(pb.Dismissed),
 		BackupsDismissed: pb.BackupsDismissed, LostSince: txn.Time(pb.LostSince), LostUntil: txn.Time(pb.LostUntil),
-		Scan: txn.Scan{Required: pb.ScanRequired, Tables: scan.Tables, Complete: scan.Complete, Adopted: pb.Adopted, Reconciled: pb.Reconciled},
+		Scan: txn.Scan{Required: pb.ScanRequired, Tables: scan.Tables, Complete: scan.Complete, Adopted: pb.Adopted, Reconciled: pb.Reconciled, Shared: pb.Shared},
 	}
 	for _, u := range pb.Unchecked {
 		r.Unchecked = append(r.Unchecked, txn.Unchecked{Participant: u.Participant, Since: txn.Time(u.Since)})
@@ -178,7 +178,7 @@ func checkSortedNames(names []string) (err error) {
 }
 
 func dismissalFromProto(pb *fsmpb.Dismiss) (txn.Dismissal, error) {
-	if pb.Kind < uint32(txn.DismissFindings) || pb.Kind > uint32(txn.DismissServices) {
+	if pb.Kind < uint32(txn.DismissFindings) || pb.Kind > uint32(txn.DismissOldCluster) {
 		return 0, fmt.Errorf("kind %d is unknown", pb.Kind)
 	}
 	return txn.Dismissal(pb.Kind), nil

@@ -32,9 +32,17 @@ func (m *Machine) Reopen(r txn.Restored) error {
 		s.raiseLevel(LevelRecovery)
 		s.recovery = txn.Recovery{Checked: before.Epoch}
 	}
+	s.raiseLevel(LevelRehearsal)
 	s.recovery = s.recovery.Reopen(before, cluster.Restored)
 	m.level.Store(uint32(m.state.level))
 	return nil
+}
+
+// DismissOldCluster applies [txn.DismissOldCluster] after Reopen, under the same conditions.
+func (m *Machine) DismissOldCluster() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	_, m.state.recovery = txn.DismissOldCluster.Apply(m.state.cluster, m.state.recovery)
 }
 
 // Doubt reverts the decisions that were applied after a log index, and returns their number. The

@@ -57,7 +57,7 @@ func TestAReopenedStatePresumesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkIndices(t, again)
-	if again.Cluster() != j.m.Cluster() || again.Level() != LevelRecovery {
+	if again.Cluster() != j.m.Cluster() || again.Level() != LevelRehearsal {
 		t.Errorf("restored %+v at level %d", again.Cluster(), again.Level())
 	}
 	tx, ok := again.Transaction(lost)

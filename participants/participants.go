@@ -54,6 +54,10 @@ type Branch struct {
 	// the cluster reached format level 18. An older node may have sent its
 	// requests or may repeat them, so they must be the same in both releases.
 	Legacy bool
+	// KeepFence asks a [MarkerReader] to check Epoch, but to store neither it nor
+	// Horizon. It is set when a restored cluster finishes a branch of the old
+	// one, which may still be running. It is never set for Prepare.
+	KeepFence bool
 
 	// Traceparent identifies the coordinator's span for the call, in W3C Trace
 	// Context format. It is empty if there is no span.

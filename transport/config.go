@@ -105,7 +105,7 @@ type Config struct {
 	// Dismiss, if set, ends a halt or a warning on the leader. Its errors are those of a Registrar.
 	Dismiss func(ctx context.Context, by fsm.Operator, kind txn.Dismissal) error
 	// PendingScans, if set, is [coordinator.Coordinator.PendingScans].
-	PendingScans func() map[string]string
+	PendingScans func() (reasons map[string]string, unfenced map[string]txn.Table)
 	// Page, if set, serves the web UI at "GET /" and below /ui/. The UI uses the API like any other
 	// client.
 	Page http.Handler
@@ -170,7 +170,7 @@ func (c Config) withDefaults() Config {
 		c.Pulse = func() Pulse { return Pulse{} }
 	}
 	if c.PendingScans == nil {
-		c.PendingScans = func() map[string]string { return nil }
+		c.PendingScans = func() (map[string]string, map[string]txn.Table) { return nil, nil }
 	}
 	if c.Logger == nil {
 		c.Logger = hclog.NewNullLogger()

@@ -130,7 +130,8 @@ func (s *Server) lostLog(c txn.Cluster) *decreev1.LostLog {
 
 // addScan adds the results of the scan for forgotten commits, and the participants that it cannot cover.
 func (s *Server) addScan(r *decreev1.Restoration) {
-	state, pending := s.cfg.Machine.Recovery(), s.cfg.PendingScans()
+	pending, unfenced := s.cfg.PendingScans()
+	state := s.cfg.Machine.Recovery()
 	r.LostSince, r.LostUntil = timeMessage(state.LostSince), timeMessage(state.LostUntil)
 	r.ScanActive, r.ScanComplete, r.Adopted, r.Reconciled = state.Scan.Required, state.Scan.Complete, state.Scan.Adopted, state.Scan.Reconciled
 	for _, p := range s.cfg.Machine.Participants() {
@@ -141,11 +142,18 @@ func (s *Server) addScan(r *decreev1.Restoration) {
 			continue
 		}
 		scan := &decreev1.DatabaseScan{Participant: p.Name, State: decreev1.ScanState_SCAN_STATE_INCOMPLETE}
-		table, read := state.Scan.Table(p.Name)
+		table, read := unfenced[p.Name]
+		if !read {
+			table, read = state.Scan.Table(p.Name)
+		} else if table.Complete {
+			scan.Reason = "the old cluster is not locked out until the first transaction there"
+		}
 		if reason, waits := pending[p.Name]; waits || !read {
 			scan.State, scan.Reason = decreev1.ScanState_SCAN_STATE_PENDING, clean(reason)
 		} else if table.Complete {
 			scan.State = decreev1.ScanState_SCAN_STATE_COMPLETE
+		} else if table.Aborted.Time() > s.cfg.Machine.Cluster().Restored.Until {
+			scan.Reason = "the old cluster has committed there since the restore, most recently " + table.Aborted.String()
 		} else if table.Aborted != (txn.TxID{}) {
 			scan.Reason = "it has commits that decree had already reported as aborted, of which the newest is " + table.Aborted.String()
 		}

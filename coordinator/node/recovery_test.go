@@ -80,6 +80,23 @@ func TestDatabaseIsNotUsedBeforeItsCheck(t *testing.T) {
 	})
 }
 
+func TestOnlyDoubtfulAbortsWaitForADatabaseThatIsDown(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		x.Fakes["billing"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Vote{Kind: txn.VoteAbort}, Stay: true})
+		x.stopAll()
+		x.setTable("orders", hangs)
+		x.startAll()
+		x.leader(nil)
+		for _, at := range [][]string{{"billing"}, {"billing", "orders"}} {
+			began := time.Now() // The time is virtual.
+			r, err := x.order(fmt.Sprint(at), at...)
+			if waited := time.Since(began) > time.Second; err != nil || r.Decision() != txn.Abort || waited != (len(at) == 2) {
+				t.Errorf("at %s: got %+v, %v after %s", at, r.Transaction, err, time.Since(began))
+			}
+		}
+	})
+}
+
 func TestDatabaseWhoseRegistrationWasLostIsCheckedToo(t *testing.T) {
 	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		rollBack := x.copyVolumes()
@@ -280,7 +297,7 @@ func TestKeysWaitForEveryDatabase(t *testing.T) {
 		restore()
 		time.Sleep(time.Minute)
 		x.wantKeyLost(noRun, "billed", "orders")
-		if pending := x.leader(nil).Coordinator.PendingScans(); len(pending) != 1 || pending["billing"] == "" {
+		if pending, _ := x.leader(nil).Coordinator.PendingScans(); len(pending) != 1 || pending["billing"] == "" {
 			t.Errorf("pending: %v", pending)
 		}
 		x.setTable("billing", markerTable{})
@@ -289,7 +306,7 @@ func TestKeysWaitForEveryDatabase(t *testing.T) {
 
 		x.setTable("later", markerTable{delay: 2 * time.Second})
 		x.register("later")
-		x.wantKeyLost(noRun, "later", "orders", "later")
+		x.wantBusy("later", "orders", "later")
 		x.mustCommit("new", "orders")
 		x.submit(coordinator.Submission{ID: newID(), Branches: []txn.Branch{txn.NewBranch("later", nil)}})
 		for _, call := range x.Fakes["later"].Calls() {

@@ -30,8 +30,9 @@ import (
 type witnessCluster struct {
 	*testCluster
 	participanttest.Fakes
-	dir  string
-	warn bool
+	dir       string
+	warn      bool
+	rehearses bool // restores are without --down-for
 
 	tablesMu sync.Mutex
 	tables   map[string]markerTable
@@ -39,10 +40,12 @@ type witnessCluster struct {
 
 // markerTable changes how a database answers a query for its rows.
 type markerTable struct {
-	delay     time.Duration
-	failsOnce bool
-	stray     txn.TxID
-	retained  txn.Time
+	delay       time.Duration
+	failsOnce   bool
+	stray       txn.TxID
+	strayStatus participants.Status // committed by default
+	retained    txn.Time
+	fenced      bool
 }
 
 func newWitnessCluster(t *testing.T) *witnessCluster {
@@ -92,7 +95,14 @@ type witness struct {
 	name string
 }
 
-func (witness) RaiseFence(context.Context, participants.Branch) error { return nil }
+func (w witness) RaiseFence(context.Context, participants.Branch) error {
+	w.x.tablesMu.Lock()
+	defer w.x.tablesMu.Unlock()
+	table := w.x.tables[w.name]
+	table.fenced = true
+	w.x.tables[w.name] = table
+	return nil
+}
 
 func (w witness) CheckCommits(_ context.Context, branches []participants.Branch) (statuses []participants.Status, _ error) {
 	for _, b := range branches {
@@ -111,7 +121,7 @@ func (w witness) Markers(ctx context.Context, q participants.MarkerQuery) (parti
 		return participants.MarkerPage{}, io.EOF
 	}
 	async.Sleep(ctx, table.delay)
-	rows := append(w.x.rows(w.name), participants.Marker{TxID: table.stray, Number: 1, Status: participants.StatusCommitted})
+	rows := append(w.x.rows(w.name), participants.Marker{TxID: table.stray, Number: 1, Status: cmp.Or(table.strayStatus, participants.StatusCommitted)})
 	rows = slices.DeleteFunc(rows, func(m participants.Marker) bool {
 		return m.TxID.Time() < max(q.From, table.retained) || m.TxID.Time() > q.Until
 	})
@@ -214,6 +224,9 @@ func (x *witnessCluster) backUp() (restore func()) {
 		x.must(cluster.RestoreWith(filepath.Join(x.dir, id), func(historyDir string, write func(cluster.SingleNode) error) error {
 			m, r := fsm.New(fsm.Options{}), txn.Restored{Epoch: uint64(now.UnixMilli()), Until: txn.Time(now.UnixNano())}
 			x.must(cmp.Or(m.OpenHistory(fsm.HistoryOptions{Dir: historyDir}), m.Restore(io.NopCloser(&backup)), m.Reopen(r)))
+			if !x.rehearses {
+				m.DismissOldCluster()
+			}
 			return errors.Join(write(cluster.SingleNode{ID: id, RaftAddress: clustertest.Address(id), Term: r.Epoch, Index: m.AppliedIndex(), State: m}), m.CloseHistory())
 		}, hclog.NewNullLogger()))
 		x.start(id)
@@ -222,7 +235,10 @@ func (x *witnessCluster) backUp() (restore func()) {
 
 func (x *witnessCluster) awaitScan() {
 	x.t.Helper()
-	poll.Until(x.t, "the scan", func() bool { return len(x.leader(nil).Coordinator.PendingScans()) == 0 })
+	poll.Until(x.t, "the scan", func() bool {
+		pending, _ := x.leader(nil).Coordinator.PendingScans()
+		return len(pending) == 0
+	})
 }
 
 func (x *witnessCluster) wantHalted(want bool, findings int) {

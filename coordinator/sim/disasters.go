@@ -133,6 +133,7 @@ func (w *World) runLostPeriod() {
 		time.Sleep(20 * time.Minute)
 		w.repairAll()
 		w.sleep(3 * time.Second)
+		w.await(finishTimeout, w.arbitrateNext) // An orphan is now older than the horizon, and a batch may lock every account.
 		w.commitPayment(false, ledgerNames...)
 	}
 }
@@ -380,7 +381,7 @@ func (w *World) settleDisaster() error {
 		if leader == nil || !w.arbitrateNext() {
 			return false
 		}
-		pending = leader.node.Coordinator.PendingScans()
+		pending, _ = leader.node.Coordinator.PendingScans()
 		return idle && len(pending) == 0
 	}) {
 		return fmt.Errorf("some transactions stay unresolved, or the scan does not finish: %v", pending)

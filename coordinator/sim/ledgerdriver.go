@@ -145,9 +145,11 @@ func (c ledgerConnection) query(ctx context.Context, f func() error) error {
 
 // transact calls f in a new session, and rolls that back unless f has prepared it.
 func (c ledgerConnection) transact(ctx context.Context, b participants.Branch, f func(*session) error) error {
-	return c.query(ctx, func() (err error) {
-		if c.fence, err = c.fence.Admit(b); err != nil {
+	return c.query(ctx, func() error {
+		if raised, err := c.fence.Admit(b); err != nil {
 			return err
+		} else if !b.KeepFence {
+			c.fence = raised
 		}
 		s := &session{marker: markerOf(b), crashes: c.crashes}
 		defer c.release(s)

@@ -102,11 +102,20 @@ func (m *member) restore(backup io.Reader, r txn.Restored) error {
 			return err
 		}
 		defer func() { err = errors.Join(err, state.CloseHistory()) }()
-		if err := cmp.Or(state.Restore(io.NopCloser(backup)), state.Reopen(r)); err != nil {
+		if err := cmp.Or(state.Restore(io.NopCloser(backup)), reopen(state, r)); err != nil {
 			return err
 		}
 		return write(cluster.SingleNode{ID: m.id, RaftAddress: clustertest.Address(m.id), Term: r.Epoch, Index: state.AppliedIndex(), State: state})
 	}, hclog.NewNullLogger())
+}
+
+// reopen acts as if the operator had passed --down-for in half of the restores.
+func reopen(state *fsm.Machine, r txn.Restored) error {
+	err := state.Reopen(r)
+	if r.Epoch%2 == 0 {
+		state.DismissOldCluster()
+	}
+	return err
 }
 
 // recover does what decree cluster recover does.
@@ -124,7 +133,7 @@ func (m *member) recover(r txn.Restored) (err error) {
 		return err
 	}
 	state.Doubt(state.Index())
-	if err := state.Reopen(r); err != nil {
+	if err := reopen(state.Machine, r); err != nil {
 		return err
 	}
 	_, err = s.RecoverWith(func(historyDir string, write func(cluster.SingleNode) error) error {

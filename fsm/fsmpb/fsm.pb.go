@@ -3972,6 +3972,7 @@ type Recovery struct {
 	Scan             *RecordScan            `protobuf:"bytes,12,opt,name=scan,proto3" json:"scan,omitempty"`
 	Adopted          uint64                 `protobuf:"varint,13,opt,name=adopted,proto3" json:"adopted,omitempty"`
 	Reconciled       bool                   `protobuf:"varint,14,opt,name=reconciled,proto3" json:"reconciled,omitempty"`
+	Shared           bool                   `protobuf:"varint,15,opt,name=shared,proto3" json:"shared,omitempty"` // from version 25
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -4100,6 +4101,13 @@ func (x *Recovery) GetAdopted() uint64 {
 func (x *Recovery) GetReconciled() bool {
 	if x != nil {
 		return x.Reconciled
+	}
+	return false
+}
+
+func (x *Recovery) GetShared() bool {
+	if x != nil {
+		return x.Shared
 	}
 	return false
 }
@@ -4415,7 +4423,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\rR\x04kind\"C\n" +
 	"\tUnchecked\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x14\n" +
-	"\x05since\x18\x02 \x01(\x03R\x05since\"\xee\x03\n" +
+	"\x05since\x18\x02 \x01(\x03R\x05since\"\x86\x04\n" +
 	"\bRecovery\x12\x16\n" +
 	"\x06halted\x18\x01 \x01(\bR\x06halted\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\x04R\achecked\x123\n" +
@@ -4435,7 +4443,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\aadopted\x18\r \x01(\x04R\aadopted\x12\x1e\n" +
 	"\n" +
 	"reconciled\x18\x0e \x01(\bR\n" +
-	"reconciledB'Z%github.com/decree-tx/decree/fsm/fsmpbb\x06proto3"
+	"reconciled\x12\x16\n" +
+	"\x06shared\x18\x0f \x01(\bR\x06sharedB'Z%github.com/decree-tx/decree/fsm/fsmpbb\x06proto3"
 
 var (
 	file_fsmpb_fsm_proto_rawDescOnce sync.Once

@@ -53,11 +53,14 @@ const MaxFindings = 64
 // Scan is the state of the search for forgotten commits that follows a restore.
 type Scan struct {
 	Required bool    // set by a restore, unless a release without the scan made it
-	Tables   []Table // those that have been read to the end, sorted by participant
-	// Complete is set once the tables of all databases were complete at the same time.
+	Tables   []Table // those that have been fenced and then read to the end, sorted by participant
+	// Complete is set once the tables of all databases were complete at the same time, whether or not they were fenced.
 	Complete   bool
 	Adopted    uint64 // the number of commits that marker rows have proved
 	Reconciled bool   // see DismissServices
+	// Shared means that the old cluster may still be using the participants, as it does during a rehearsal. The scan
+	// then fences only the databases that new transactions use. See DismissOldCluster.
+	Shared bool
 }
 
 // Table is the result of the scan for one participant's marker table.
@@ -65,7 +68,7 @@ type Table struct {
 	Participant string
 	Scope       uint64 // identifies the table, because a registration can change
 	Complete    bool   // no row from the period of the loss had been deleted, and Aborted is zero
-	Aborted     TxID   // the newest of its commits that the cluster had presumed aborted before the restore
+	Aborted     TxID   // the newest of its commits that cannot be adopted: it was presumed aborted, or is newer than the restore
 }
 
 // Table returns the result for a participant.
@@ -136,7 +139,7 @@ func (r Recovery) Reopen(before Cluster, restored Restored) Recovery {
 	}
 	return Recovery{
 		Checked: restored.Epoch, BackupsDismissed: r.BackupsDismissed,
-		LostSince: r.LostSince, LostUntil: r.LostUntil, Scan: Scan{Required: true, Adopted: r.Scan.Adopted},
+		LostSince: r.LostSince, LostUntil: r.LostUntil, Scan: Scan{Required: true, Shared: true, Adopted: r.Scan.Adopted},
 	}
 }
 
@@ -214,7 +217,7 @@ func (cmd RecordScan) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
 	return c, r
 }
 
-// Dismissal is an operator's command that ends one kind of warning.
+// Dismissal is an operator's command that ends one kind of warning or precaution.
 type Dismissal uint8
 
 const (
@@ -224,6 +227,8 @@ const (
 	DismissBackups
 	// DismissServices confirms that the services and brokers were reconciled after the last restore.
 	DismissServices
+	// DismissOldCluster confirms that a restored cluster replaces the old one, which it may now fence everywhere.
+	DismissOldCluster
 )
 
 // Apply implements [RecoveryCommand].
@@ -242,6 +247,8 @@ func (d Dismissal) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
 		r.BackupsDismissed = true
 	case DismissServices:
 		r.Scan.Reconciled = r.Scan.Required
+	case DismissOldCluster:
+		r.Scan.Shared = false
 	}
 	return c, r
 }

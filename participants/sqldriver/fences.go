@@ -37,7 +37,7 @@ func NewFences(log hclog.Logger, raise func(ctx context.Context, cluster string,
 }
 
 // Admit makes sure that the database has stored a call's epoch and horizon, and returns the
-// resulting fence. It returns ErrStaleEpoch if a later epoch is known.
+// resulting fence. It returns ErrStaleEpoch if a later epoch is known. With b.KeepFence it only checks.
 func (f *Fences) Admit(ctx context.Context, b participants.Branch) (participants.Fence, error) {
 	if fence, cached, err := f.cached(b); cached || err != nil {
 		return fence, err
@@ -55,6 +55,9 @@ func (f *Fences) Admit(ctx context.Context, b participants.Branch) (participants
 	received, err := fence.Admit(b)
 	if err != nil {
 		return fence, err
+	}
+	if b.KeepFence {
+		received = participants.Fence{} // raise then only returns the stored one
 	}
 	stored, err := f.raise(ctx, b.Cluster, received)
 	if err != nil {

@@ -622,6 +622,6 @@ var mutants = []mutant{
 	{
 		name: "deleted-row-proves-a-new-key", rules: "R19", levels: "1", test: "TestScanIsCompleteOnlyIfNoRowCanBeMissing",
 		breaks: "A key runs again after a restore, because its marker row had been deleted before the scan.",
-		in:     "coordinator/internal/recovery Pass.Result", from: "d.retained <= needed", to: "needed > 0",
+		in:     "coordinator/internal/recovery Pass.Table", from: "d.retained <= needed", to: "needed > 0",
 	},
 }

@@ -18,7 +18,10 @@ type Database struct {
 	Batches bool   // its registration allows batches
 	// Finished means that an earlier pass has judged its rows. They are read only as far as they can contradict others.
 	Finished bool
-	// Prepared must be listed after the fence was raised and before any row is read. A branch that commits
+	// Unfenced means that the old cluster may still write to it. The pass adopts its commits, but cannot finish it.
+	Unfenced bool
+	Skipped  bool // the pass does not read it at all
+	// Prepared must be listed after any fence was raised and before any row is read. A branch that commits
 	// in between is then seen twice, instead of not at all.
 	Prepared []participants.Branch
 	Err      error // why it could not be read
@@ -35,6 +38,9 @@ type Database struct {
 func (d *Database) WaitsFor() (batch txn.TxID, waits bool) { return d.batch, d.batch != txn.TxID{} }
 
 func (d *Database) finishes() bool { return d.Err == nil && d.batch == txn.TxID{} }
+
+// ReadToEnd reports whether the pass has seen all rows that the database has.
+func (d *Database) ReadToEnd() bool { return !d.Skipped && d.ended && d.finishes() }
 
 // Scanned reports whether the scan has finished with a participant's present marker table. Until then, the table's
 // horizon must not advance, and no new key may use it.
@@ -62,6 +68,7 @@ func NewPass(log Log, cluster string, databases []*Database) *Pass {
 		Cluster: cluster, From: state.Expired(), Until: state.Restored.Until, Aborts: true, Limit: PageRows,
 	}}
 	for _, d := range databases {
+		d.ended = d.Skipped
 		for _, b := range d.Prepared {
 			tx, retained := lookup(log, b.TxID)
 			if !retained || !state.Lost(b.TxID) {
@@ -91,7 +98,9 @@ func (p *Pass) Next() map[string]participants.MarkerQuery {
 		// The rows of the last txid on a page may continue on the next.
 		if d.Err == nil && !d.ended && (len(d.rows) == 0 || d.rows[0].TxID == d.rows[len(d.rows)-1].TxID) {
 			q := p.query
-			q.Cursor = d.cursor
+			if q.Cursor = d.cursor; !d.Finished { // The old cluster may have continued until it was fenced.
+				q.Until = max(q.Until, p.log.Cluster().Now.Add(txn.MaxSkew))
+			}
 			queries[d.Name] = q
 		}
 	}
@@ -168,17 +177,25 @@ func (p *Pass) judge(id txn.TxID, e evidence) (_ txn.Adopt, ok bool) {
 	}
 	tx, retained := lookup(p.log, id)
 	proven := committed && !e.aborted
-	if tx == nil {
+	if tx == nil && p.log.Cluster().Lost(id) {
 		return txn.Adopt{ID: id, Hold: !proven}, retained
 	}
-	if presumedAborted(tx) { // Its key cannot be blocked, because its decision stands.
+	if tx == nil || presumedAborted(tx) { // It cannot be adopted, so its key cannot be blocked.
 		for _, d := range e.committedAt {
 			if d.aborted.Before(id) {
 				d.aborted = id
 			}
 		}
+		return txn.Adopt{}, false
 	}
-	return txn.Adopt{ID: id}, proven && p.log.Cluster().Held(tx) && !p.mayAwaitBatch(tx, e)
+	return txn.Adopt{ID: id}, proven && p.log.Cluster().Held(tx) && !p.mayAwaitBatch(tx, e) && p.mayDeliver(tx, e)
+}
+
+// mayDeliver reports whether a commit can be delivered without disturbing an old cluster that still runs. Only databases
+// can receive one without a new fence, a second request or a second message.
+func (p *Pass) mayDeliver(tx *txn.Transaction, e evidence) bool {
+	return slices.ContainsFunc(e.committedAt, func(d *Database) bool { return !d.Unfenced }) ||
+		!slices.ContainsFunc(tx.Branches, func(b txn.Branch) bool { return p.database(b.Participant) == nil })
 }
 
 // mayAwaitBatch reports whether one of a transaction's branches may be in a batch that is still prepared. A commit
@@ -193,22 +210,29 @@ func (p *Pass) mayAwaitBatch(tx *txn.Transaction, e evidence) bool {
 // JudgedPrepared reports whether the pass has judged every prepared branch, so that the adopted ones can be committed.
 func (p *Pass) JudgedPrepared() bool { return len(p.prepared) == 0 }
 
+// Table returns the result for a database that was read to the end.
+func (p *Pass) Table(d *Database, r txn.Recovery) txn.Table {
+	// The margin covers runs that had a txid when the loss began, but were not in the log yet.
+	needed := max(r.LostSince.Add(-txn.MaxSkew), p.log.Cluster().Expired())
+	return txn.Table{Participant: d.Name, Scope: d.Scope, Complete: d.retained <= needed && d.aborted == txn.TxID{}, Aborted: d.aborted}
+}
+
 // Result returns the state of the scan, given the state after the last adoption. A table that was finished earlier
 // keeps its result, because its horizon has advanced since.
 func (p *Pass) Result(r txn.Recovery) txn.RecordScan {
-	// The margin covers runs that had a txid when the loss began, but were not in the log yet.
-	needed := max(r.LostSince.Add(-txn.MaxSkew), p.log.Cluster().Expired())
 	result := txn.RecordScan{Complete: len(p.databases) > 0}
 	for _, d := range p.databases {
 		table, _ := r.Scan.Table(d.Name)
 		if !Scanned(r.Scan, d.Name, d.Scope) {
-			if !d.ended || !d.finishes() {
+			if !d.ReadToEnd() {
 				result.Complete = false
 				continue
 			}
-			table = txn.Table{Participant: d.Name, Scope: d.Scope, Complete: d.retained <= needed && d.aborted == txn.TxID{}, Aborted: d.aborted}
+			table = p.Table(d, r)
 		}
-		result.Tables = append(result.Tables, table)
+		if !d.Unfenced {
+			result.Tables = append(result.Tables, table)
+		}
 		result.Complete = result.Complete && table.Complete
 	}
 	return result

@@ -83,6 +83,16 @@ func TestCheckTellsLostCommitsFromStrayRows(t *testing.T) {
 	}
 }
 
+func TestOnlyTheFirstStrayCheckReadsOldRows(t *testing.T) {
+	for _, first := range []bool{true, false} {
+		log := newLog()
+		check := NewStrayCheck(log.cluster, txn.Recovery{}, "db", log.cluster.Now, first)
+		if from := check.Query("c", log.cluster).From; (from <= stopped) != first || from >= log.cluster.Now {
+			t.Errorf("first: %t: it reads from %s", first, from.Std())
+		}
+	}
+}
+
 // scan makes a pass with short pages.
 func scan(log *memoryLog, databases []*Database, tables map[string]participants.MarkerPage, size int) (commands []txn.Adopt, _ txn.RecordScan) {
 	log.cluster.Restored = txn.Restored{Epoch: 8, Until: log.cluster.Now}

@@ -30,6 +30,8 @@ const lostHelp = `What is lost, and what comes back:
   - Forgotten requests to services and forgotten messages are never sent.
   - New transactions are rejected for --skew minus --down-for, because their txids could be
     old. If all old nodes have been stopped for five minutes, pass --down-for 5m.
+  - With --down-for, the node locks the old cluster out of every database when it starts.
+    Otherwise it waits for a transaction at that database, or for "decree tx decide".
   - "decree cluster recovery-report" shows the scan, and what is left for you to do.
 
 Never start the old nodes again. The new cluster has the same ID and a higher epoch, so
@@ -242,7 +244,10 @@ func confirmAndReopen(env *cli.Env, m *fsm.Machine, seen uint64, r recoveryFlags
 	if err := env.Confirm(r.yes, m.ClusterID()); err != nil {
 		return restored, err
 	}
-	return restored, m.Reopen(restored)
+	if err = m.Reopen(restored); err == nil && r.downFor > 0 {
+		m.DismissOldCluster()
+	}
+	return restored, err
 }
 
 // quietLogger logs warnings and errors.

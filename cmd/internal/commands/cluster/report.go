@@ -133,7 +133,7 @@ func newReport(state *decreev1.Restoration, unresolved *decreev1.ListUnresolvedR
 		r.Keys = "databases"
 	}
 	for _, scan := range state.GetScans() {
-		d := databaseScan{scan.GetParticipant(), "complete", ""}
+		d := databaseScan{scan.GetParticipant(), "complete", scan.GetReason()}
 		if scan.GetState() == decreev1.ScanState_SCAN_STATE_PENDING {
 			d.Scan, d.Reason = "pending", cmp.Or(troubles.Cause(scan.GetReason()), "decree is reading its marker rows")
 		} else if scan.GetState() != decreev1.ScanState_SCAN_STATE_COMPLETE {

@@ -25,6 +25,8 @@ var (
 // maxCommands is how many decree commands a restore may take.
 const maxCommands = 3
 
+const scanMessage = "scanned the databases for forgotten commits"
+
 // TestDrill loses all disks under load, restores an old backup, and prints how long that took.
 func TestDrill(t *testing.T) {
 	t.Parallel()
@@ -59,7 +61,6 @@ func TestDrill(t *testing.T) {
 }
 
 func (w *world) restore(backup string, half order) {
-	const scanMessage = "scanned the databases for forgotten commits"
 	n, commands, scans := w.Nodes[0], w.commands, len(w.logged(scanMessage))
 	w.wipe(w.Nodes...)
 	w.decree("snapshot", "restore", backup, "--node-id", n.Name(), "--data-dir", w.dataDir(n), "--raft-advertise", n.Raft, downFor, "--yes")

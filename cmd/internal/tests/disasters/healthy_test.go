@@ -1,9 +1,11 @@
 package disasters
 
 import (
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -42,5 +44,31 @@ func TestStrayMarkerRowAndAFailoverDoNotHalt(t *testing.T) {
 	w.payNew(kinds...)
 	w.start(leader)
 	poll.Until(t, "the new leader to report the rows", func() bool { return len(w.logged(findingMessage)) > 0 })
+	w.audit()
+}
+
+func TestRehearsalDoesNotStopProduction(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	stop := w.startTraffic()
+	w.awaitCommits(someCommits)
+	backup, dir, raft := w.Path("decree.snap"), w.Path("rehearsal-data"), ports.ForTest(t)
+	w.decree("snapshot", "save", backup) // It has undelivered decisions, which the copy sends too.
+	w.awaitCommits(someCommits)
+	w.decree("snapshot", "restore", backup, "--node-id", "r1", "--data-dir", dir, "--raft-advertise", raft, "--yes")
+	rehearsal, err := w.Start("rehearsal", "server", "--node-id=r1", "--data-dir", dir, "--raft-addr", raft, "--grpc-addr", ports.ForTest(t),
+		"--peers=r1="+raft, "--http-addr=", "--disk-headroom=4MiB", "--disk-reserve=4MiB")
+	w.must(err)
+	awaitLog := func(message string) {
+		poll.Until(t, "the copy to log "+message, func() bool {
+			log, err := rehearsal.Log()
+			w.must(err)
+			return strings.Contains(log, message)
+		})
+	}
+	awaitLog("started coordinating transactions")
+	w.awaitCommits(someCommits)
+	stop() // Production's batches could keep the scan from finishing.
+	awaitLog(scanMessage)
 	w.audit()
 }

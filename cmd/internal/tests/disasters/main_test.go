@@ -53,7 +53,7 @@ type database struct {
 	drops  atomic.Pointer[func(request string) bool] // selects the requests that never arrive
 }
 
-func newWorld(t *testing.T) *world {
+func newWorld(t *testing.T, flags ...string) *world {
 	w := &world{t: t, txids: map[order]string{}}
 	postgres, postgresAddress := w.startServer(databases.Postgres)
 	maria, mariaAddress := w.startServer(databases.MariaDB)
@@ -65,7 +65,7 @@ func newWorld(t *testing.T) *world {
 		}
 		w.must(s.Close())
 	})
-	w.Cluster, err = s.StartCluster(testcluster.Config{Args: []string{"--auto-admit"}})
+	w.Cluster, err = s.StartCluster(testcluster.Config{Args: append(flags, "--auto-admit")})
 	w.must(err)
 	w.orders = w.addDatabase("orders", postgres, postgresAddress, insertSQL)
 	// The hot row makes batches the faster way, so that decree keeps using them.

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -27,7 +28,7 @@ func TestOneOldVolumeAndALaggingNodeHalt(t *testing.T) {
 	rollBack()
 	w.startAndCheckHalt(old, lagging)
 	w.startAndCheckHalt(intact)
-	w.recoverFrom(intact, half)
+	w.recoverFrom(intact, half, downFor)
 }
 
 func TestTwoOldVolumesHalt(t *testing.T) {
@@ -41,7 +42,7 @@ func TestTwoOldVolumesHalt(t *testing.T) {
 	rollBack()
 	w.startAndCheckHalt(old...)
 	w.startAndCheckHalt(intact)
-	w.recoverFrom(old[0], half) // The operator picks the worse log.
+	w.recoverFrom(old[0], half, "--skew=0s") // The operator picks the worse log, and omits --down-for.
 }
 
 func TestAllOldVolumesHalt(t *testing.T) {
@@ -56,7 +57,19 @@ func TestAllOldVolumesHalt(t *testing.T) {
 	w.startAndCheckHalt(w.Nodes...)
 	w.killAll()
 	w.startAndCheckHalt(w.Nodes...) // A restart does not end the halt.
-	w.recoverFrom(w.leader(), half)
+	w.recoverFrom(w.leader(), half, downFor)
+}
+
+func TestOldVolumesKeepRunningIfToldToWarn(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, "--on-lost-log=warn")
+	stop := w.startTraffic()
+	rollBack := w.snapshotVolumes(w.Nodes...)
+	w.crash(stop)
+	rollBack()
+	w.start(w.Nodes...)
+	poll.Until(t, "the leader to report the rows", func() bool { return len(w.logged(findingMessage)) > 0 })
+	w.payNew(oneShot)
 }
 
 // snapshotVolumes copies some nodes' data under traffic. The nodes must be stopped before rollBack is called.
@@ -92,11 +105,11 @@ func (w *world) startAndCheckHalt(nodes ...*testcluster.Node) {
 	}
 }
 
-func (w *world) recoverFrom(n *testcluster.Node, half order) {
+func (w *world) recoverFrom(n *testcluster.Node, half order, flag string) {
 	w.t.Helper()
 	w.killAll()
 	w.wipe(w.Others(n)...)
-	w.decree("cluster", "recover", "--data-dir", w.dataDir(n), downFor, "--yes")
+	w.decree("cluster", "recover", "--data-dir", w.dataDir(n), flag, "--yes")
 	w.resume(n, half)
 	w.decideUnresolved()
 	w.audit(client.ErrKeysLost)

@@ -168,7 +168,7 @@ type ScanState int32
 const (
 	ScanState_SCAN_STATE_UNSPECIFIED ScanState = 0
 	ScanState_SCAN_STATE_PENDING     ScanState = 1
-	ScanState_SCAN_STATE_INCOMPLETE  ScanState = 2 // marker rows had expired, or a commit was already presumed aborted
+	ScanState_SCAN_STATE_INCOMPLETE  ScanState = 2 // marker rows had expired, or a commit could not be adopted
 	ScanState_SCAN_STATE_COMPLETE    ScanState = 3
 )
 
@@ -1508,7 +1508,7 @@ type DatabaseScan struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"` // empty unless the caller may see the participant
 	State         ScanState              `protobuf:"varint,2,opt,name=state,proto3,enum=decree.v1.ScanState" json:"state,omitempty"`
-	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"` // what a pending scan waits for, which only the leader knows, or what an incomplete one has found
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"` // what a pending scan waits for, which only the leader knows, or a remark about the result
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

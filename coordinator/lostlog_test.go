@@ -1,0 +1,119 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// These tests need faults of the log. Package node has the other tests of R19.
+
+// oneRow is a driver whose databases all have the same committed row. It is also the RecoveryState.
+type oneRow struct {
+	participants.Driver
+	mu    sync.Mutex
+	log   *memLog
+	row   txn.TxID
+	state txn.Recovery
+}
+
+func runWithRow(t *testing.T, scenario func(r *rig, x *oneRow)) {
+	x := &oneRow{}
+	wrap := func(d participants.Driver) participants.Driver {
+		x.Driver = d
+		return x
+	}
+	runWithDriver(t, Config{Recovery: x}, false, wrap, func(r *rig) {
+		r.depose()
+		x.log, x.row = r.log, r.id()
+		scenario(r, x)
+	})
+}
+
+func (*oneRow) Traits() participants.Traits { return participants.Traits{Markers: true} }
+
+func (*oneRow) ForgottenRun(txn.Owner, string) *txn.Transaction { return nil }
+
+func (x *oneRow) Recovery() txn.Recovery {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.state
+}
+
+func (x *oneRow) Record(_ context.Context, _ uint64, c txn.RecoveryCommand) error {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	_, x.state = c.Apply(x.log.Cluster(), x.state)
+	return nil
+}
+
+func (x *oneRow) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+	p, err := x.Driver.Open(ctx, r, log)
+	return oneRowDatabase{p, x.row}, err
+}
+
+type oneRowDatabase struct {
+	participants.Participant
+	row txn.TxID
+}
+
+func (oneRowDatabase) RaiseFence(context.Context, participants.Branch) error { return nil }
+
+func (d oneRowDatabase) Markers(context.Context, participants.MarkerQuery) (participants.MarkerPage, error) {
+	return participants.MarkerPage{Rows: []participants.Marker{{TxID: d.row, Number: 1, Status: participants.StatusCommitted}}}, nil
+}
+
+func TestDeposedLeaderReportsNoUnknownRow(t *testing.T) {
+	for _, barrier := range []error{ErrNotLeader, nil} {
+		runWithRow(t, func(r *rig, x *oneRow) {
+			x.state = txn.Recovery{Stopped: r.log.Now(), Restarted: r.log.Now()}
+			r.log.barrier = func() error { return barrier }
+			r.lead()
+			time.Sleep(time.Minute)
+			if found := x.Recovery().Findings; (len(found) > 0) != (barrier == nil) {
+				r.t.Errorf("after a barrier that returned %v: %+v", barrier, found)
+			}
+		})
+	}
+}
+
+func TestOperatorWaitsForAnAdoptionThatHasFailed(t *testing.T) {
+	runWithRow(t, func(r *rig, x *oneRow) {
+		x.state.Scan.Required = true
+		r.log.injectFaults(func(c txn.Command) fault {
+			if _, adopts := c.(txn.Adopt); adopts {
+				return fault{lost: true, err: ErrOutcomeUnknown}
+			}
+			return fault{}
+		})
+		r.restore(r.save())
+		abort := []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Abort}}
+		if _, err := r.c.Arbitrate(background, abort); !errors.As(err, new(*BusyError)) {
+			r.t.Fatalf("got %v, want BUSY", err)
+		}
+		r.log.injectFaults(nil)
+		if got, err := r.c.Arbitrate(background, abort); err != nil || got[0].Decision() != txn.Commit {
+			r.t.Errorf("got %+v, %v; want the adopted commit", got, err)
+		}
+	})
+}
+
+func TestUnscannedHorizonAdvancesOnceTheRestoreHasExpired(t *testing.T) {
+	runWithRow(t, func(r *rig, x *oneRow) {
+		x.state.Scan.Required = true
+		r.log.cluster.Restored = txn.Restored{Epoch: r.epoch, Until: r.log.Now().Add(-time.Hour)}
+		r.log.cluster.Horizon = r.log.Now().Add(-time.Minute)
+		r.lead()
+		r.mustRun(transfer(r.id(), "a"), txn.Commit)
+		if got := r.fakes["a"].Calls()[0].Branch.Horizon; got != r.log.Cluster().Horizon {
+			r.t.Errorf("the prepare has the horizon %s", got.Std())
+		}
+	})
+}

@@ -1,0 +1,160 @@
+package node
+
+import (
+	"errors"
+	"io"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest"
+)
+
+// These tests cover a restore without --down-for, after which the old cluster may still be running.
+
+// wantFenced checks which participants would reject the old cluster, once all scans have had time to run.
+func (x *witnessCluster) wantFenced(want ...string) {
+	x.t.Helper()
+	time.Sleep(time.Minute)
+	restored, all := x.leader(nil).Machine.Cluster().Restored, maps.Clone(x.Fakes)
+	maps.Copy(all, x.fakes)
+	x.tablesMu.Lock()
+	defer x.tablesMu.Unlock()
+	for name, fake := range all {
+		fenced := x.tables[name].fenced || slices.ContainsFunc(fake.Calls(), func(c participanttest.Call) bool {
+			return c.Branch.Epoch >= restored.Epoch && (!c.Branch.KeepFence || x.Fakes[name] == nil)
+		})
+		if fenced != slices.Contains(want, name) {
+			x.t.Fatalf("%s is fenced: %t; want only %q", name, fenced, want)
+		}
+	}
+}
+
+func (x *witnessCluster) wantBusy(key string, at ...string) {
+	x.t.Helper()
+	if r, err := x.order(key, at...); !errors.As(err, new(*coordinator.BusyError)) {
+		x.t.Fatalf("%s: got %+v, %v; want BUSY", key, r.Transaction, err)
+	}
+}
+
+func TestRehearsalFencesOnlyWhatItUses(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		x.rehearses = true
+		restore, resume := x.backUp(), x.stallCommits("billing")
+		x.fakes["a"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: io.EOF, Fate: participanttest.Dropped, Stay: true})
+		half := x.mustCommit("half", "orders", "billing", "a")
+		x.stopAll()
+		resume()
+		x.fakes["a"].Unscript(participanttest.Commit, participanttest.AnyTx)
+		restore()
+		x.awaitScan()
+		x.wantKeyLost(half, "half", "orders", "billing", "a")
+		x.wantFenced()
+		x.wantRows("billing", 1)
+
+		x.wantBusy("new", "orders")
+		x.awaitScan()
+		x.mustCommit("new", "orders")
+		x.wantFenced("orders", "a")
+
+		c := x.leader(nil).Coordinator
+		r, err := c.Open(x.ctx(), coordinator.Opening{Key: "block", Secret: "0123456789abcdef"})
+		x.must(err)
+		r, err = c.Seal(x.ctx(), txn.Prepare{ID: r.Transaction.ID, Branches: []txn.Branch{txn.NewBranch("billing", nil)}}, coordinator.WaitDelivery)
+		if err != nil || r.Decision() != txn.Commit {
+			t.Errorf("the first block at billing: %+v, %v", r.Transaction, err)
+		}
+	})
+}
+
+func TestAcceptedKeyNeedsNoSecondPass(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		x.rehearses = true
+		restore := x.backUp()
+		x.stopAll()
+		restore()
+		x.awaitScan()
+		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
+		x.mustCommit("new", "orders")
+		x.wantFenced("orders")
+		if _, finished := x.leader(nil).Machine.Recovery().Scan.Table("orders"); !finished {
+			t.Error("the table is in use, but its horizon stays frozen")
+		}
+	})
+}
+
+func TestKeyThatTheOldClusterCommitsLaterDoesNotRunAgain(t *testing.T) {
+	for name, after := range map[string]time.Duration{"lost txid": -time.Second, "txid after the restore": time.Second} {
+		t.Run(name, func(t *testing.T) {
+			withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
+				x.rehearses = true
+				restore := x.backUp()
+				x.stopAll()
+				restore()
+				x.awaitScan()
+				run := txn.KeyedID(txn.OwnerOf("client/shop"), "late", x.leader(nil).Machine.Cluster().Restored.Until.Add(after))
+				x.setTable("orders", markerTable{stray: run})
+				x.wantHalted(false, 0)
+				x.wantBusy("late", "orders")
+				if x.awaitScan(); after > 0 {
+					run = noRun
+				}
+				x.wantKeyLost(run, "late", "orders")
+			})
+		})
+	}
+}
+
+func TestOperatorEndsARehearsalWithoutOverrulingARow(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		x.rehearses = true
+		c, id := x.leader(nil).Coordinator, newID()
+		_, err := c.Open(x.ctx(), coordinator.Opening{ID: id})
+		x.must(err)
+		for _, name := range []string{"orders", "a"} {
+			_, err = c.Enlist(x.ctx(), id, txn.NewBranch(name, nil))
+			x.must(err)
+		}
+		restore := x.backUp()
+		_, err = c.Commit(x.ctx(), id, nil, coordinator.WaitDelivery)
+		x.must(err)
+		x.stopAll()
+		restore()
+		x.wantFenced()
+		decided, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}})
+		if err != nil || decided[0].Decision() != txn.Commit || x.leader(nil).Machine.Recovery().Scan.Shared {
+			t.Errorf("got %+v, %v; want a commit and the end of the rehearsal", decided, err)
+		}
+		x.wantFenced("orders", "billing", "a")
+	})
+}
+
+func TestFirstUseReadsOtherDatabasesOnlyForHeldTransactions(t *testing.T) {
+	for name, conflict := range map[string]bool{"none": false, "conflicting rows": true} {
+		t.Run(name, func(t *testing.T) {
+			withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+				x.rehearses = true
+				restore := x.backUp()
+				paid := x.mustCommit("paid", "orders")
+				if x.stopAll(); conflict {
+					x.setTable("billing", markerTable{stray: paid, strayStatus: participants.StatusAborted})
+				}
+				restore()
+				if x.wantFenced(); !conflict {
+					x.setTable("billing", hangs)
+				}
+				x.wantBusy("new", "orders")
+				time.Sleep(2 * time.Second)
+				x.mustCommit("new", "orders")
+				if tx, _ := x.leader(nil).Machine.Transaction(paid); tx.Placeholder() != conflict {
+					t.Errorf("got %+v", tx)
+				}
+			})
+		})
+	}
+}
