@@ -81,20 +81,45 @@ func TestDatabaseIsNotUsedBeforeItsCheck(t *testing.T) {
 }
 
 func TestOnlyDoubtfulAbortsWaitForADatabaseThatIsDown(t *testing.T) {
-	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
-		x.Fakes["billing"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Vote{Kind: txn.VoteAbort}, Stay: true})
-		x.stopAll()
-		x.setTable("orders", hangs)
-		x.startAll()
-		x.leader(nil)
-		for _, at := range [][]string{{"billing"}, {"billing", "orders"}} {
-			began := time.Now() // The time is virtual.
-			r, err := x.order(fmt.Sprint(at), at...)
-			if waited := time.Since(began) > time.Second; err != nil || r.Decision() != txn.Abort || waited != (len(at) == 2) {
-				t.Errorf("at %s: got %+v, %v after %s", at, r.Transaction, err, time.Since(began))
-			}
-		}
-	})
+	for name, c := range map[string]struct {
+		at                         []string
+		inherited, timesOut, waits bool
+	}{
+		"healthy database":      {at: []string{"billing"}},
+		"database that is down": {at: []string{"billing", "orders"}, waits: true},
+		"no branches":           {waits: true},
+		"inherited":             {at: []string{"billing"}, inherited: true, waits: true},
+		"timeout":               {at: []string{"billing"}, timesOut: true, waits: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+				o := coordinator.Opening{ID: newID(), Timeout: time.Minute}
+				open := func() {
+					_, err := x.leader(nil).Coordinator.Open(x.ctx(), o)
+					for _, name := range c.at {
+						x.must(err)
+						_, err = x.leader(nil).Coordinator.Enlist(x.ctx(), o.ID, txn.NewBranch(name, nil))
+					}
+					x.must(err)
+				}
+				if c.inherited {
+					open()
+				} else if c.timesOut {
+					o.Timeout = 100 * time.Millisecond
+				}
+				x.stopAll()
+				x.setTable("orders", hangs)
+				x.startAll()
+				open()
+				time.Sleep(200 * time.Millisecond)
+				began := time.Now() // The time is virtual.
+				_, err := x.leader(nil).Coordinator.Abort(x.ctx(), o.ID, "", coordinator.WaitDecision)
+				if took := time.Since(began); err != nil || took > time.Second != c.waits {
+					t.Errorf("got %v after %s", err, took)
+				}
+			})
+		})
+	}
 }
 
 func TestDatabaseWhoseRegistrationWasLostIsCheckedToo(t *testing.T) {

@@ -42,17 +42,32 @@ func (x *witnessCluster) wantBusy(key string, at ...string) {
 	}
 }
 
+// rehearse restores a new backup, and waits for the first pass.
+func (x *witnessCluster) rehearse() {
+	x.rehearses = true
+	restore := x.backUp()
+	x.stopAll()
+	restore()
+	x.awaitScan()
+}
+
+// rehearseHalfDelivered is like rehearse, but loses a commit that has reached orders, and neither billing nor the service "a".
+func (x *witnessCluster) rehearseHalfDelivered() txn.TxID {
+	x.rehearses = true
+	restore, resume := x.backUp(), x.stallCommits("billing")
+	x.fakes["a"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: io.EOF, Fate: participanttest.Dropped, Stay: true})
+	half := x.mustCommit("half", "orders", "billing", "a")
+	x.stopAll()
+	resume()
+	x.fakes["a"].Unscript(participanttest.Commit, participanttest.AnyTx)
+	restore()
+	x.awaitScan()
+	return half
+}
+
 func TestRehearsalFencesOnlyWhatItUses(t *testing.T) {
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
-		x.rehearses = true
-		restore, resume := x.backUp(), x.stallCommits("billing")
-		x.fakes["a"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: io.EOF, Fate: participanttest.Dropped, Stay: true})
-		half := x.mustCommit("half", "orders", "billing", "a")
-		x.stopAll()
-		resume()
-		x.fakes["a"].Unscript(participanttest.Commit, participanttest.AnyTx)
-		restore()
-		x.awaitScan()
+		half := x.rehearseHalfDelivered()
 		x.wantKeyLost(half, "half", "orders", "billing", "a")
 		x.wantFenced()
 		x.wantRows("billing", 1)
@@ -61,24 +76,72 @@ func TestRehearsalFencesOnlyWhatItUses(t *testing.T) {
 		x.awaitScan()
 		x.mustCommit("new", "orders")
 		x.wantFenced("orders", "a")
+	})
+}
 
+func TestUsingAServiceFinishesItsAdoptedBranches(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		x.rehearseHalfDelivered()
+		x.submit(coordinator.Submission{ID: newID(), Branches: []txn.Branch{txn.NewBranch("a", nil)}})
+		if x.wantFenced("a"); x.fakes["a"].Held() != 0 {
+			t.Error("the branch is still prepared")
+		}
+	})
+}
+
+func TestMovedDatabaseIsComparedWithTheOthers(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		id := newID()
+		x.setTable("billing", markerTable{stray: id, strayStatus: participants.StatusAborted})
+		x.rehearse()
+		x.setTable("orders", markerTable{stray: id})
+		_, err := x.leader(nil).put(x.ctx(), fsm.Operator{}, participants.Registration{Name: "orders", Driver: "probed", Identity: "moved"}, "")
+		x.must(err)
+		x.awaitScan()
+		if tx, known := x.leader(nil).Machine.Transaction(id); !known || !tx.Placeholder() {
+			t.Errorf("got %+v, want a held transaction", tx)
+		}
+	})
+}
+
+func TestFirstBlockAtADatabaseWaitsForItsFence(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		x.rehearse()
 		c := x.leader(nil).Coordinator
 		r, err := c.Open(x.ctx(), coordinator.Opening{Key: "block", Secret: "0123456789abcdef"})
 		x.must(err)
+		_, err = c.EnlistPrepared(x.ctx(), r.Transaction.ID, txn.NewBranch("orders", nil))
+		x.must(err)
 		r, err = c.Seal(x.ctx(), txn.Prepare{ID: r.Transaction.ID, Branches: []txn.Branch{txn.NewBranch("billing", nil)}}, coordinator.WaitDelivery)
 		if err != nil || r.Decision() != txn.Commit {
-			t.Errorf("the first block at billing: %+v, %v", r.Transaction, err)
+			t.Errorf("got %+v, %v", r.Transaction, err)
+		}
+	})
+}
+
+func TestNextLeaderKeepsTheResultsOfARehearsal(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		x.rehearse()
+		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
+		x.setTable("billing", markerTable{delay: 2 * time.Second})
+		for _, name := range []string{"a", "b"} {
+			x.stopAll()
+			x.start(x.net.IDs()[0])
+			x.mustCommit(name, name)
+			if x.awaitScan(); name == "a" {
+				x.mustCommit("new", "orders")
+			}
+			x.wantFenced("orders", "a", name)
+		}
+		if _, finished := x.leader(nil).Machine.Recovery().Scan.Table("orders"); !finished {
+			t.Error("orders must be scanned again")
 		}
 	})
 }
 
 func TestAcceptedKeyNeedsNoSecondPass(t *testing.T) {
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
-		x.rehearses = true
-		restore := x.backUp()
-		x.stopAll()
-		restore()
-		x.awaitScan()
+		x.rehearse()
 		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
 		x.mustCommit("new", "orders")
 		x.wantFenced("orders")
@@ -92,11 +155,7 @@ func TestKeyThatTheOldClusterCommitsLaterDoesNotRunAgain(t *testing.T) {
 	for name, after := range map[string]time.Duration{"lost txid": -time.Second, "txid after the restore": time.Second} {
 		t.Run(name, func(t *testing.T) {
 			withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
-				x.rehearses = true
-				restore := x.backUp()
-				x.stopAll()
-				restore()
-				x.awaitScan()
+				x.rehearse()
 				run := txn.KeyedID(txn.OwnerOf("client/shop"), "late", x.leader(nil).Machine.Cluster().Restored.Until.Add(after))
 				x.setTable("orders", markerTable{stray: run})
 				x.wantHalted(false, 0)
@@ -113,7 +172,7 @@ func TestKeyThatTheOldClusterCommitsLaterDoesNotRunAgain(t *testing.T) {
 func TestOperatorEndsARehearsalWithoutOverrulingARow(t *testing.T) {
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.rehearses = true
-		c, id := x.leader(nil).Coordinator, newID()
+		c, cluster, id := x.leader(nil).Coordinator, x.leader(nil).Machine.ClusterID(), newID()
 		_, err := c.Open(x.ctx(), coordinator.Opening{ID: id})
 		x.must(err)
 		for _, name := range []string{"orders", "a"} {
@@ -124,6 +183,9 @@ func TestOperatorEndsARehearsalWithoutOverrulingARow(t *testing.T) {
 		_, err = c.Commit(x.ctx(), id, nil, coordinator.WaitDelivery)
 		x.must(err)
 		x.stopAll()
+		for _, name := range []string{"orders", "billing"} { // With these batches, no pass can finish a table.
+			x.Fakes[name].Stage(participants.Branch{Cluster: cluster, TxID: txn.BatchID(id.Time(), 1), Number: 1})
+		}
 		restore()
 		x.wantFenced()
 		decided, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}})

@@ -59,3 +59,21 @@ func TestMarkersListFinishedBranchesNewestFirst(t *testing.T) {
 	all[3].Epoch = fence.Epoch
 	mustAbort(t, p, all[3])
 }
+
+func TestCommitWithKeepFenceLeavesTheOldLeaderWorking(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	old, restored := b.open(t, ""), b.open(t, "")
+	lost, next := branchOf(add("lost")), branchOf(add("next"))
+	mustPrepare(t, old, lost)
+	mustCommit(t, old, lost)
+	lost.Epoch, lost.KeepFence = 100, true
+	mustCommit(t, restored, lost)
+	mustPrepare(t, old, next)
+	mustCommit(t, old, next)
+
+	must(t, old.RaiseFence(callContext(t), participants.Branch{Cluster: cluster, Epoch: lost.Epoch + 1}))
+	if err := restored.Commit(callContext(t), lost); !errors.Is(err, participants.ErrStaleEpoch) {
+		t.Errorf("a commit below the stored epoch: %v", err)
+	}
+}

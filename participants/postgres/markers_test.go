@@ -59,3 +59,21 @@ func TestMarkersListFinishedBranchesNewestFirst(t *testing.T) {
 	all[3].Epoch = fence.Epoch
 	mustAbort(t, p, all[3])
 }
+
+func TestCommitWithKeepFenceLeavesTheOldLeaderWorking(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	old, restored := mustOpen(t, b.registered(nil)), mustOpen(t, b.registered(nil))
+	lost, next := branchOf(named("add", "lost")), branchOf(named("add", "next"))
+	mustPrepare(t, old, lost)
+	mustCommit(t, old, lost)
+	lost.Epoch, lost.KeepFence = 100, true
+	mustCommit(t, restored, lost)
+	mustPrepare(t, old, next)
+	mustCommit(t, old, next)
+
+	must(t, old.RaiseFence(callContext(t), participants.Branch{Cluster: cluster, Epoch: lost.Epoch + 1}))
+	if err := restored.Commit(callContext(t), lost); !errors.Is(err, participants.ErrStaleEpoch) {
+		t.Errorf("a commit below the stored epoch: %v", err)
+	}
+}
