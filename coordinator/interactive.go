@@ -37,6 +37,9 @@ func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 		}
 	}
 	a, err := t.admitOpening(o, CallerOf(ctx).Owner)
+	for began := time.Now(); mayAwaitScan(err, began, began.Add(cmp.Or(o.Timeout, c.cfg.DefaultTimeout))) && async.Sleep(ctx, scanPoll); {
+		a, err = t.admitOpening(o, CallerOf(ctx).Owner)
+	}
 	tx := a.finished
 	if a.drive != nil {
 		if o.StartedFrom != "" {

@@ -27,7 +27,7 @@ func (t *term) resolveKey(s txn.Stage, fingerprint txn.Fingerprint, runs []*txn.
 		err = reading
 	case errors.Is(err, txn.ErrKeysLost):
 		if busy := t.markers.requestFences(s.Branches); busy != nil && t.recoveryState().Scan.Complete {
-			err = busy // The key is about to be admitted, and libraries retry this error.
+			err = busy // The key is about to be admitted.
 		} else if reading != nil || t.markers.unfinished {
 			err = scanningError{}
 		}

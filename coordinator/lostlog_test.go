@@ -117,3 +117,22 @@ func TestUnscannedHorizonAdvancesOnceTheRestoreHasExpired(t *testing.T) {
 		}
 	})
 }
+
+func TestAdoptedCommitReachesAParticipantThatCannotList(t *testing.T) {
+	for _, shared := range []bool{false, true} {
+		runWithRow(t, func(r *rig, x *oneRow) {
+			x.state.Scan = txn.Scan{Required: true, Shared: shared}
+			r.c.drivers["service"] = r.fakes
+			r.log.participants["c"] = participants.Registration{Name: "c", Driver: "service", Revision: 1}
+			r.fakes["c"].Mute(true)
+			r.fakes["b"].Stage(r.branch(x.row, 2))
+			r.fakes["c"].Stage(r.branch(x.row, 3))
+			r.restore(r.save())
+			time.Sleep(time.Minute)
+			list, _, _, err := r.c.Unresolved(background)
+			if held := r.fakes["c"].Held(); err != nil || (len(list) == 1) != shared || held != len(list) {
+				r.t.Errorf("shared: %t: %d branches are prepared, and these are unresolved: %+v, %v", shared, held, list, err)
+			}
+		})
+	}
+}

@@ -24,6 +24,7 @@ type markerScan struct {
 	firstPassEnded bool // every database that responds has been read, by this leader or an earlier one
 	unfinished     bool // the last attempt began with databases left to read
 	progress       map[scannedTable]*scanProgress
+	withheld       map[string]map[branchKey]bool // by participant; see withhold
 }
 
 // scanProgress is what the passes of one term have achieved at a database.
@@ -54,7 +55,7 @@ func newMarkerScan(t *term) *markerScan {
 	scan := t.recoveryState().Scan
 	active := !t.halted && scan.Active(t.view.Cluster())
 	return &markerScan{
-		t: t, shared: active && scan.Shared, progress: map[scannedTable]*scanProgress{},
+		t: t, shared: active && scan.Shared, progress: map[scannedTable]*scanProgress{}, withheld: map[string]map[branchKey]bool{},
 		firstPassEnded: !active || scan.Complete || len(scan.Tables) > 0 || len(t.databaseNames()) == 0,
 	}
 }
@@ -109,15 +110,6 @@ func (q *participantQueue) mayFence() bool {
 	return !q.t.markers.shared || q.requested || !q.awaitsScan(q.t.view.Cluster())
 }
 
-// leftToOldCluster reports whether an orphan of an adopted commit must wait until this cluster is in use, because
-// committing it would fence a participant that is not a database. It takes mu.
-func (q *participantQueue) leftToOldCluster(tx *txn.Transaction) bool {
-	t := q.t
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return tx.Recovered && t.markers.shared && !q.requested && !t.hasMarkers(q.name) && len(t.recoveryState().Scan.Tables) == 0
-}
-
 // run makes a pass if that can achieve anything. It reports whether a later one may be needed, as it is when a
 // database is registered.
 func (s *markerScan) run() (more bool) {
@@ -125,6 +117,7 @@ func (s *markerScan) run() (more bool) {
 	active := t.recoveryState().Scan.Active(t.view.Cluster())
 	var due []*recovery.Database
 	if active {
+		s.releaseWithheld()
 		due = s.due()
 		s.listPrepared(due)
 		mayFinish := recovery.NewPass(t.view, t.view.ClusterID(), due).MayFinish()
@@ -277,17 +270,6 @@ func (s *markerScan) read(pass *recovery.Pass) error {
 		}
 	}
 	return t.ctx.Err()
-}
-
-// endAdopted commits the prepared branches of adopted transactions. The orphan scan finds those that it misses.
-func (s *markerScan) endAdopted() {
-	t := s.t
-	t.orphans.each(participantNames(t.view), func(_ context.Context, name string) error {
-		return t.orphans.endEarly(t.queueFor(name), func(id txn.TxID) bool {
-			tx, known := t.view.Transaction(id)
-			return known && tx.Recovered && tx.Decision() == txn.Commit
-		})
-	})
 }
 
 // adopt logs some commands, and starts the deliveries of the transactions whose branches are known.

@@ -50,7 +50,7 @@ const (
 	leftToOtherGroup = "it belongs to another group"
 	leftUnresolved   = "its outcome has expired or was lost (see decree tx unresolved)"
 	leftContradicted = "an operator resolved it against the decision"
-	leftShared       = "this restored cluster is not in use yet; if it replaces the old one, run decree tx decide --as committed"
+	leftShared       = "this restored cluster has not used the participant yet (unless this is a rehearsal, run decree tx decide --all --as evident)"
 	leftRepaired     = "an operator has already repaired its lost commit; roll it back if this database has that repair"
 )
 
@@ -325,7 +325,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 			logger.Error("a branch is prepared again after an operator repaired its lost commit; commit or roll it back manually")
 			return nil
 		}
-		if q.leftToOldCluster(tx) {
+		if t.markers.withhold(tx, q.name, b.number) {
 			left.add(b, leftShared)
 			return nil
 		}

@@ -44,6 +44,12 @@ func (s *scanRunner) request(job recovery.Job) {
 	}
 }
 
+// hurry ends a job's pause. mu is held.
+func (s *scanRunner) hurry(job recovery.Job) {
+	s.schedule.Hurry(job)
+	async.Signal(s.wake)
+}
+
 // perform runs a job, and reports whether it has work left.
 func (s *scanRunner) perform(job recovery.Job) (more bool) {
 	switch t := s.t; job.Kind {

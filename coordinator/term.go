@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 	"time"
 
@@ -153,7 +154,10 @@ func (t *term) end() {
 
 	t.workers.Close()
 	t.work.Wait()
-	for _, q := range t.queues {
+	t.mu.Lock() // A request that has not noticed the end may still add a queue.
+	queues := maps.Clone(t.queues)
+	t.mu.Unlock()
+	for _, q := range queues {
 		q.driver.close()
 	}
 	t.logger.Info("stopped coordinating transactions")

@@ -25,7 +25,8 @@ const (
 )
 
 // Unresolved is a transaction that only an operator may decide. Either its decision may have been lost in a
-// restore (R15), or it is older than the horizon and still has a prepared branch.
+// restore (R15), or it is older than the horizon and still has a prepared branch. An adopted commit counts too
+// while one of its branches waits for the end of a possible rehearsal.
 type Unresolved struct {
 	ID          txn.TxID
 	Transaction *txn.Transaction // nil if it is not in the log
@@ -86,11 +87,17 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 			found[tx.ID] = &Unresolved{ID: tx.ID, Transaction: withContent(tx)}
 		}
 	}
+	for _, name := range participantNames(t.view) {
+		if len(prepared[name]) == 0 && !t.queueFor(name).driver.recovers() {
+			prepared[name] = t.markers.withheldAt(name)
+		}
+	}
 	for name, branches := range prepared {
 		for _, b := range branches {
 			u := found[b.TxID]
 			if u == nil {
-				if _, known := t.view.Transaction(b.TxID); known || !neverPresumed(t.view.Cluster(), b.TxID) {
+				tx, known := t.view.Transaction(b.TxID)
+				if known && !t.markers.withhold(tx, name, b.Number) || !neverPresumed(t.view.Cluster(), b.TxID) {
 					continue // it needs no operator
 				}
 				u = &Unresolved{ID: b.TxID}
@@ -353,7 +360,7 @@ func (r resolver) endUnlisted(ctx context.Context, ids []txn.TxID) {
 		}
 		for _, id := range ids {
 			if err := r.endReported(ctx, q, id); err != nil {
-				r.t.logger.Warn("cannot finish the branches of a transaction that an operator decided", "txid", id, "participant", name, "error", err)
+				r.t.logger.Warn("cannot finish the branches of a recovered transaction", "txid", id, "participant", name, "error", err)
 				return
 			}
 		}

@@ -331,7 +331,9 @@ func TestKeysWaitForEveryDatabase(t *testing.T) {
 
 		x.setTable("later", markerTable{delay: 2 * time.Second})
 		x.register("later")
-		x.wantBusy("later", "orders", "later")
+		if _, err := x.order("later", "orders", "later"); !errors.As(err, new(*coordinator.BusyError)) {
+			t.Errorf("a retry during a long scan: %v", err)
+		}
 		x.mustCommit("new", "orders")
 		x.submit(coordinator.Submission{ID: newID(), Branches: []txn.Branch{txn.NewBranch("later", nil)}})
 		for _, call := range x.Fakes["later"].Calls() {

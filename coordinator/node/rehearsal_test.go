@@ -1,7 +1,6 @@
 package node
 
 import (
-	"errors"
 	"io"
 	"maps"
 	"slices"
@@ -35,13 +34,6 @@ func (x *witnessCluster) wantFenced(want ...string) {
 	}
 }
 
-func (x *witnessCluster) wantBusy(key string, at ...string) {
-	x.t.Helper()
-	if r, err := x.order(key, at...); !errors.As(err, new(*coordinator.BusyError)) {
-		x.t.Fatalf("%s: got %+v, %v; want BUSY", key, r.Transaction, err)
-	}
-}
-
 // rehearse restores a new backup, and waits for the first pass.
 func (x *witnessCluster) rehearse() {
 	x.rehearses = true
@@ -72,18 +64,27 @@ func TestRehearsalFencesOnlyWhatItUses(t *testing.T) {
 		x.wantFenced()
 		x.wantRows("billing", 1)
 
-		x.wantBusy("new", "orders")
-		x.awaitScan()
-		x.mustCommit("new", "orders")
-		x.wantFenced("orders", "a")
+		x.register("later")
+		x.mustCommit("new", "later")
+		x.wantFenced("later")
+
+		c := x.leader(nil).Coordinator
+		if list, _, _, err := c.Unresolved(x.ctx()); err != nil || len(list) != 1 || list[0].ID != half {
+			t.Errorf("unresolved: %+v, %v; want the branch at the service", list, err)
+		}
+		_, err := c.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: half, Decision: txn.Commit}})
+		if err != nil || x.fakes["a"].Held() != 0 {
+			t.Errorf("the decision did not finish the branch: %v", err)
+		}
 	})
 }
 
 func TestUsingAServiceFinishesItsAdoptedBranches(t *testing.T) {
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.rehearseHalfDelivered()
+		x.wantFenced()
 		x.submit(coordinator.Submission{ID: newID(), Branches: []txn.Branch{txn.NewBranch("a", nil)}})
-		if x.wantFenced("a"); x.fakes["a"].Held() != 0 {
+		if time.Sleep(2 * time.Second); x.fakes["a"].Held() != 0 {
 			t.Error("the branch is still prepared")
 		}
 	})
@@ -139,12 +140,16 @@ func TestNextLeaderKeepsTheResultsOfARehearsal(t *testing.T) {
 	})
 }
 
-func TestAcceptedKeyNeedsNoSecondPass(t *testing.T) {
+func TestAcceptedKeysRunAtTheFirstAttempt(t *testing.T) {
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.rehearse()
 		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
 		x.mustCommit("new", "orders")
 		x.wantFenced("orders")
+		x.setTable("later", markerTable{delay: 100 * time.Millisecond})
+		x.register("later")
+		_, err := x.leader(nil).Coordinator.Open(x.ctx(), coordinator.Opening{Key: "block", Secret: "0123456789abcdef", External: []string{"later"}})
+		x.must(err)
 		if _, finished := x.leader(nil).Machine.Recovery().Scan.Table("orders"); !finished {
 			t.Error("the table is in use, but its horizon stays frozen")
 		}
@@ -159,8 +164,7 @@ func TestKeyThatTheOldClusterCommitsLaterDoesNotRunAgain(t *testing.T) {
 				run := txn.KeyedID(txn.OwnerOf("client/shop"), "late", x.leader(nil).Machine.Cluster().Restored.Until.Add(after))
 				x.setTable("orders", markerTable{stray: run})
 				x.wantHalted(false, 0)
-				x.wantBusy("late", "orders")
-				if x.awaitScan(); after > 0 {
+				if after > 0 {
 					run = noRun
 				}
 				x.wantKeyLost(run, "late", "orders")
@@ -210,8 +214,6 @@ func TestFirstUseReadsOtherDatabasesOnlyForHeldTransactions(t *testing.T) {
 				if x.wantFenced(); !conflict {
 					x.setTable("billing", hangs)
 				}
-				x.wantBusy("new", "orders")
-				time.Sleep(2 * time.Second)
 				x.mustCommit("new", "orders")
 				if tx, _ := x.leader(nil).Machine.Transaction(paid); tx.Placeholder() != conflict {
 					t.Errorf("got %+v", tx)

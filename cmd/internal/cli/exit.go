@@ -153,7 +153,7 @@ func (e *Env) reportJSON(err error, exit int) {
 	var refusal *client.Error
 	if errors.As(err, &refusal) {
 		report.Reason, report.TxID = string(refusal.Reason), refusal.TxID
-		if report.FirstTxID = refusal.FirstTxID; refusal.FirstTxID != "" && refusal.Reason != client.ErrKeysLost {
+		if report.FirstTxID = refusal.FirstTxID; refusal.FirstTxID != "" && (refusal.Reason != client.ErrKeysLost || refusal.FirstOutcome == client.Committed) {
 			report.FirstOutcome = refusal.FirstOutcome.String()
 		}
 	}

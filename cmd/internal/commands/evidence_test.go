@@ -103,6 +103,9 @@ func TestExitCodeFollowsTheEvidence(t *testing.T) {
 		{"decide cannot ask a participant", "tx decide --all --as aborted --reason test", 0, "old could not be queried", replies{
 			"Unresolved/ListUnresolved": {&decreev1.ListUnresolvedResponse{Away: map[string]string{"old": "down"}}},
 		}},
+		{"decide cannot list a participant", "tx decide --all --as aborted --reason test", 0, "ask its owner", replies{
+			"Unresolved/ListUnresolved": {&decreev1.ListUnresolvedResponse{Away: map[string]string{"old": "unsupported operation"}}},
+		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

@@ -187,6 +187,17 @@ func TestKnownMemberIsAdoptedAfterItsBatch(t *testing.T) {
 	}
 }
 
+func TestHurriedJobSkipsItsPause(t *testing.T) {
+	now, job := time.Now(), Job{Kind: Markers}
+	s := NewSchedule(now, time.Second, time.Minute, false)
+	s.Due(now)
+	s.Done(job, now, true)
+	s.Hurry(job)
+	if due, _ := s.Due(now); !slices.Equal(due, []Job{job}) {
+		t.Errorf("got %v", due)
+	}
+}
+
 func TestScheduleRunsEachJobAtItsOwnPace(t *testing.T) {
 	for halted, want := range map[bool]map[Kind]int{
 		false: {Open: 1, Orphans: 2, Unreachable: 2, Keys: 100, Batches: 20, Checks: 1, Strays: 1, Markers: 1, Review: 60},

@@ -90,6 +90,13 @@ func (s *Schedule) Request(job Job) (changed bool) {
 	return true
 }
 
+// Hurry ends the pause before a job's next run. It has no effect while the job runs.
+func (s *Schedule) Hurry(job Job) {
+	if known := s.jobs[job]; known != nil {
+		known.notBefore = time.Time{}
+	}
+}
+
 // Due returns the jobs to start, and how long it is until the next one. The caller reports each job's end to Done.
 func (s *Schedule) Due(now time.Time) (start []Job, wait time.Duration) {
 	wait = s.interval

@@ -2,6 +2,7 @@ package tx
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strconv"
@@ -181,7 +182,11 @@ func decideCommand(env *cli.Env) *cobra.Command {
 // warnOfIncomplete says why --all may leave transactions unresolved.
 func warnOfIncomplete(env *cli.Env, list *decreev1.ListUnresolvedResponse) {
 	for _, name := range slices.Sorted(maps.Keys(list.GetAway())) {
-		env.Warn(name + " could not be queried, so run the command again when it is reachable: " + list.GetAway()[name])
+		if why := list.GetAway()[name]; strings.Contains(why, errors.ErrUnsupported.Error()) {
+			env.Warn(name + " cannot list its prepared branches, so ask its owner for their txids")
+		} else {
+			env.Warn(name + " could not be queried, so run the command again when it is reachable: " + why)
+		}
 	}
 	if list.GetMore() {
 		env.Warn("more transactions are unresolved than one run can decide; run the command again")
