@@ -1,10 +1,12 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
@@ -41,6 +43,8 @@ type logChecks struct {
 	state             txn.Recovery
 	required, trusted []string      // the databases whose check is required, and the others; both sorted
 	abortsAllowed     chan struct{} // closed by allowAborts
+	writesAllowed     chan struct{} // closed by allowWrites
+	allowWrites       func()
 
 	soughtStrays bool // owned by findStrays
 
@@ -50,7 +54,8 @@ type logChecks struct {
 }
 
 func newLogChecks(t *term) *logChecks {
-	c := &logChecks{t: t, cluster: t.view.Cluster(), state: t.recoveryState(), abortsAllowed: make(chan struct{})}
+	c := &logChecks{t: t, cluster: t.view.Cluster(), state: t.recoveryState(), abortsAllowed: make(chan struct{}), writesAllowed: make(chan struct{})}
+	c.allowWrites = sync.OnceFunc(func() { close(c.writesAllowed) })
 	for _, name := range t.databaseNames() {
 		if recovery.NewCheck(c.cluster, c.state, name, true).Required() {
 			c.required = append(c.required, name)
@@ -60,6 +65,7 @@ func newLogChecks(t *term) *logChecks {
 	}
 	if c.delaysAborts = len(c.required) > 0 && c.state.Checked != t.epoch && !t.halted; !c.delaysAborts {
 		close(c.abortsAllowed)
+		c.allowWrites()
 	}
 	return c
 }
@@ -85,7 +91,24 @@ func (q *participantQueue) use(ctx context.Context, call func(participants.Parti
 	if err := q.checkLog(ctx); err != nil {
 		return err
 	}
+	if err := q.t.logChecks.awaitWrites(ctx); err != nil {
+		return err
+	}
 	return q.driver.call(ctx, call)
+}
+
+// awaitWrites waits until each database has been asked once. A lost commit may have left no row at its own
+// participants, so that only the loss of another one can stop its retry.
+func (c *logChecks) awaitWrites(ctx context.Context) error {
+	if async.IsClosed(c.writesAllowed) {
+		return nil
+	}
+	select {
+	case <-c.writesAllowed:
+	case <-c.t.ctx.Done():
+	case <-ctx.Done():
+	}
+	return cmp.Or(context.Cause(ctx), c.t.ctx.Err())
 }
 
 // checkLog runs the participant's check if that is required and has not passed. Concurrent callers each run their
@@ -224,12 +247,14 @@ func (c *Coordinator) FollowHalt() {
 func (c *logChecks) runRequired() (more bool) {
 	t := c.t
 	defer time.AfterFunc(recovery.AbortDelay, c.allowAborts).Stop()
+	defer time.AfterFunc(recovery.WriteDelay, c.allowWrites).Stop()
 	for again := true; again; again = len(c.unchecked()) > 0 && c.awaitRetry() {
 		forEachParticipant(t.ctx, c.unchecked(), func(name string) {
 			if err := t.queueFor(name).checkLog(t.ctx); err != nil { // The orphan scan warns about it.
 				t.logger.Debug("cannot compare a database with the log", "participant", name, "error", err)
 			}
 		})
+		c.allowWrites()
 	}
 	if t.ctx.Err() != nil {
 		return false

@@ -80,6 +80,20 @@ func TestDatabaseIsNotUsedBeforeItsCheck(t *testing.T) {
 	})
 }
 
+func TestRetryDoesNotOvertakeTheCheckOfAnotherDatabase(t *testing.T) {
+	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
+		rollBack, resume := x.copyVolumes(), x.stallCommits("billing")
+		x.mustCommit("witnessed", "orders")
+		x.mustCommit("only prepared", "billing")
+		x.stopAll()
+		resume()
+		x.setTable("orders", markerTable{delay: 200 * time.Millisecond})
+		rollBack()
+		x.wantKeyLost(noRun, "only prepared", "billing")
+		x.wantRows("billing", 0)
+	})
+}
+
 func TestOnlyDoubtfulAbortsWaitForADatabaseThatIsDown(t *testing.T) {
 	for name, c := range map[string]struct {
 		at                         []string
