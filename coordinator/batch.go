@@ -164,7 +164,7 @@ func (c *batchCall) run(ctx context.Context, prepare func() bool) {
 			close(c.ran)
 			return prepare()
 		})
-	})
+	}, c.members...)
 	if c.pass == nil {
 		c.queue.t.logger.Debug("a batch could not run, so its members run alone", "participant", c.queue.name, "error", c.err)
 		close(c.ran)

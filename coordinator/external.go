@@ -129,7 +129,7 @@ func (q *participantQueue) checkPrepared(ctx context.Context, b participants.Bra
 	err := q.use(ctx, func(p participants.Participant) (err error) {
 		vote, err = check(ctx, p, b)
 		return err
-	})
+	}, b)
 	switch {
 	case err != nil:
 		return prepareFailedReason(b.TxID, b.Number, explainTimeout(ctx, err))

@@ -43,8 +43,8 @@ type logChecks struct {
 	state             txn.Recovery
 	required, trusted []string      // the databases whose check is required, and the others; both sorted
 	abortsAllowed     chan struct{} // closed by allowAborts
-	writesAllowed     chan struct{} // closed by allowWrites
-	allowWrites       func()
+	retriesAllowed    chan struct{} // closed by allowRetries
+	allowRetries      func()
 
 	soughtStrays bool // owned by findStrays
 
@@ -54,8 +54,8 @@ type logChecks struct {
 }
 
 func newLogChecks(t *term) *logChecks {
-	c := &logChecks{t: t, cluster: t.view.Cluster(), state: t.recoveryState(), abortsAllowed: make(chan struct{}), writesAllowed: make(chan struct{})}
-	c.allowWrites = sync.OnceFunc(func() { close(c.writesAllowed) })
+	c := &logChecks{t: t, cluster: t.view.Cluster(), state: t.recoveryState(), abortsAllowed: make(chan struct{}), retriesAllowed: make(chan struct{})}
+	c.allowRetries = sync.OnceFunc(func() { close(c.retriesAllowed) })
 	for _, name := range t.databaseNames() {
 		if recovery.NewCheck(c.cluster, c.state, name, true).Required() {
 			c.required = append(c.required, name)
@@ -65,7 +65,7 @@ func newLogChecks(t *term) *logChecks {
 	}
 	if c.delaysAborts = len(c.required) > 0 && c.state.Checked != t.epoch && !t.halted; !c.delaysAborts {
 		close(c.abortsAllowed)
-		c.allowWrites()
+		c.allowRetries()
 	}
 	return c
 }
@@ -86,29 +86,51 @@ func (t *term) hasMarkers(participant string) bool {
 }
 
 // use is driverHandle.call for a call that writes to the participant or leads to a commit. A database is first
-// compared with the log, so that new rows cannot bury the evidence of a loss.
-func (q *participantQueue) use(ctx context.Context, call func(participants.Participant) error) error {
+// compared with the log, so that new rows cannot bury the evidence of a loss. voters are the branches that the call
+// prepares or confirms.
+func (q *participantQueue) use(ctx context.Context, call func(participants.Participant) error, voters ...participants.Branch) error {
 	if err := q.checkLog(ctx); err != nil {
 		return err
 	}
-	if err := q.t.logChecks.awaitWrites(ctx); err != nil {
+	if err := q.delayRetry(ctx, voters); err != nil {
 		return err
 	}
 	return q.driver.call(ctx, call)
 }
 
-// awaitWrites waits until each database has been asked once. A lost commit may have left no row at its own
-// participants, so that only the loss of another one can stop its retry.
-func (c *logChecks) awaitWrites(ctx context.Context) error {
-	if async.IsClosed(c.writesAllowed) {
+// delayRetry makes the possible retry of a lost commit wait until each database has been asked once. That commit
+// may have left no row, so that only the loss of another one can stop its retry.
+func (q *participantQueue) delayRetry(ctx context.Context, voters []participants.Branch) error {
+	t := q.t
+	if len(voters) == 0 || async.IsClosed(t.logChecks.retriesAllowed) || t.cfg.WarnOfLostLog || !q.hasUnknownRun(ctx, voters) {
 		return nil
 	}
 	select {
-	case <-c.writesAllowed:
-	case <-c.t.ctx.Done():
+	case <-t.logChecks.retriesAllowed:
+	case <-t.ctx.Done():
 	case <-ctx.Done():
 	}
-	return cmp.Or(context.Cause(ctx), c.t.ctx.Err())
+	return cmp.Or(context.Cause(ctx), t.ctx.Err())
+}
+
+// hasUnknownRun reports whether the participant is a database in which an unknown transaction may be prepared under one
+// of the branches' keys. A batch hides the keys of its members.
+func (q *participantQueue) hasUnknownRun(ctx context.Context, voters []participants.Branch) bool {
+	if !q.t.hasMarkers(q.name) {
+		return false
+	}
+	prepared, err := q.listPrepared(ctx)
+	q.t.mu.Lock()
+	prepared = slices.DeleteFunc(prepared, func(b participants.Branch) bool { return q.t.live[b.TxID] != nil })
+	q.t.mu.Unlock()
+	for _, b := range prepared {
+		if b.TxID.IsBatch() || slices.ContainsFunc(voters, func(v participants.Branch) bool { return v.TxID.KeyHash() == b.TxID.KeyHash() }) {
+			if _, known := q.t.view.Transaction(b.TxID); !known {
+				return true
+			}
+		}
+	}
+	return err != nil
 }
 
 // checkLog runs the participant's check if that is required and has not passed. Concurrent callers each run their
@@ -247,14 +269,14 @@ func (c *Coordinator) FollowHalt() {
 func (c *logChecks) runRequired() (more bool) {
 	t := c.t
 	defer time.AfterFunc(recovery.AbortDelay, c.allowAborts).Stop()
-	defer time.AfterFunc(recovery.WriteDelay, c.allowWrites).Stop()
+	defer time.AfterFunc(recovery.RetryDelay, c.allowRetries).Stop()
 	for again := true; again; again = len(c.unchecked()) > 0 && c.awaitRetry() {
 		forEachParticipant(t.ctx, c.unchecked(), func(name string) {
 			if err := t.queueFor(name).checkLog(t.ctx); err != nil { // The orphan scan warns about it.
 				t.logger.Debug("cannot compare a database with the log", "participant", name, "error", err)
 			}
 		})
-		c.allowWrites()
+		c.allowRetries()
 	}
 	if t.ctx.Err() != nil {
 		return false
@@ -317,7 +339,9 @@ func (c *logChecks) findStrays() (again bool) {
 
 // delays reports whether a command must wait. After a full restart, aborts wait until the databases have had their
 // chance to show that the transactions committed. mu is held.
-func (c *logChecks) delays(command txn.Command) bool { return c.delaysAborts && aborts(command) }
+func (c *logChecks) delays(command txn.Command) bool {
+	return c.delaysAborts && !c.t.cfg.WarnOfLostLog && aborts(command)
+}
 
 // delaysDrive is delays for a drive's command. A new transaction need not wait for other databases than its own, where
 // a lost first run would have left rows. That run may only hold locks there, so timeouts and conflicts do wait. mu is held.
@@ -366,6 +390,9 @@ func (c *logChecks) allowAborts() {
 
 // awaitAborts waits until an unknown txid may be reported as such.
 func (c *logChecks) awaitAborts(ctx context.Context) error {
+	if c.t.cfg.WarnOfLostLog {
+		return nil
+	}
 	select {
 	case <-c.abortsAllowed:
 		return nil

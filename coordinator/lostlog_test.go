@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"io"
 	"sync"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest"
 )
 
 // These tests need faults of the log. Package node has the other tests of R19.
@@ -18,10 +20,11 @@ import (
 // oneRow is a driver whose databases all have the same committed row. It is also the RecoveryState.
 type oneRow struct {
 	participants.Driver
-	mu    sync.Mutex
-	log   *memLog
-	row   txn.TxID
-	state txn.Recovery
+	mu        sync.Mutex
+	log       *memLog
+	row       txn.TxID
+	state     txn.Recovery
+	recordErr error
 }
 
 func runWithRow(t *testing.T, scenario func(r *rig, x *oneRow)) {
@@ -50,8 +53,26 @@ func (x *oneRow) Recovery() txn.Recovery {
 func (x *oneRow) Record(_ context.Context, _ uint64, c txn.RecoveryCommand) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	_, x.state = c.Apply(x.log.Cluster(), x.state)
-	return nil
+	if x.recordErr == nil {
+		_, x.state = c.Apply(x.log.Cluster(), x.state)
+	}
+	return x.recordErr
+}
+
+func (x *oneRow) failRecords(err error) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.recordErr = err
+}
+
+// prepareUnlisted prepares the row's transaction at the database "b", and at "c", which cannot list its branches.
+func (x *oneRow) prepareUnlisted(r *rig, shared bool) {
+	x.state.Scan = txn.Scan{Required: true, Shared: shared}
+	r.c.drivers["service"] = r.fakes
+	r.log.participants["c"] = participants.Registration{Name: "c", Driver: "service", Revision: 1}
+	r.fakes["c"].Mute(true)
+	r.fakes["b"].Stage(r.branch(x.row, 2))
+	r.fakes["c"].Stage(r.branch(x.row, 3))
 }
 
 func (x *oneRow) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
@@ -84,7 +105,7 @@ func TestDeposedLeaderReportsNoUnknownRow(t *testing.T) {
 	}
 }
 
-func TestOperatorWaitsForAnAdoptionThatHasFailed(t *testing.T) {
+func TestOperatorCannotAbortWhileAnAdoptionFails(t *testing.T) {
 	runWithRow(t, func(r *rig, x *oneRow) {
 		x.state.Scan.Required = true
 		r.log.injectFaults(func(c txn.Command) fault {
@@ -95,8 +116,8 @@ func TestOperatorWaitsForAnAdoptionThatHasFailed(t *testing.T) {
 		})
 		r.restore(r.save())
 		abort := []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Abort}}
-		if _, err := r.c.Arbitrate(background, abort); !errors.As(err, new(*BusyError)) {
-			r.t.Fatalf("got %v, want BUSY", err)
+		if _, err := r.c.Arbitrate(background, abort); !errors.Is(err, ErrOutcomeUnknown) {
+			r.t.Fatalf("got %v, want the adoption's error", err)
 		}
 		r.log.injectFaults(nil)
 		if got, err := r.c.Arbitrate(background, abort); err != nil || got[0].Decision() != txn.Commit {
@@ -121,12 +142,7 @@ func TestUnscannedHorizonAdvancesOnceTheRestoreHasExpired(t *testing.T) {
 func TestAdoptedCommitReachesAParticipantThatCannotList(t *testing.T) {
 	for _, shared := range []bool{false, true} {
 		runWithRow(t, func(r *rig, x *oneRow) {
-			x.state.Scan = txn.Scan{Required: true, Shared: shared}
-			r.c.drivers["service"] = r.fakes
-			r.log.participants["c"] = participants.Registration{Name: "c", Driver: "service", Revision: 1}
-			r.fakes["c"].Mute(true)
-			r.fakes["b"].Stage(r.branch(x.row, 2))
-			r.fakes["c"].Stage(r.branch(x.row, 3))
+			x.prepareUnlisted(r, shared)
 			r.restore(r.save())
 			time.Sleep(time.Minute)
 			list, _, _, err := r.c.Unresolved(background)
@@ -135,4 +151,50 @@ func TestAdoptedCommitReachesAParticipantThatCannotList(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestNextLeaderFinishesABranchThatCannotBeListed(t *testing.T) {
+	for _, shared := range []bool{false, true} {
+		runWithRow(t, func(r *rig, x *oneRow) {
+			x.prepareUnlisted(r, shared)
+			r.fakes["c"].Script(commitOp, x.row, participanttest.Answer{Fate: participanttest.Dropped, Err: io.EOF, Stay: true})
+			r.restore(r.save())
+			time.Sleep(2 * txn.MaxSkew)
+			r.depose()
+			r.lead()
+			if list, _, _, err := r.c.Unresolved(background); err != nil || (len(list) == 1) != shared || r.fakes["b"].Held() != 0 {
+				r.t.Errorf("shared: %t: unresolved: %+v, %v", shared, list, err)
+			}
+			r.mustRun(transfer(r.id(), "c"), txn.Commit)
+			time.Sleep(time.Minute)
+			r.fakes["c"].Unscript(commitOp, x.row)
+			if time.Sleep(time.Minute); r.fakes["c"].State(r.branch(x.row, 3)) != participants.StatusCommitted {
+				r.t.Errorf("shared: %t: the commit was not retried", shared)
+			}
+			calls := r.fakes["c"].Count(participanttest.Status, x.row)
+			if time.Sleep(time.Minute); r.fakes["c"].Count(participanttest.Status, x.row) != calls {
+				r.t.Error("the participant is still being asked")
+			}
+		})
+	}
+}
+
+func TestRecoveryActsOnlyOnWhatItHasLogged(t *testing.T) {
+	runWithRow(t, func(r *rig, x *oneRow) {
+		x.prepareUnlisted(r, true)
+		x.failRecords(ErrOutcomeUnknown)
+		r.restore(r.save())
+		time.Sleep(time.Minute + time.Second/2)
+		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Commit}}); !errors.Is(err, ErrOutcomeUnknown) {
+			r.t.Errorf("a decision: %v", err)
+		}
+		if _, _, _, err := r.c.Unresolved(background); !errors.Is(err, ErrOutcomeUnknown) || r.fakes["b"].Held() != 1 {
+			r.t.Errorf("got %v with %d prepared branches", err, r.fakes["b"].Held())
+		}
+		x.failRecords(nil)
+		if list, _, _, err := r.c.Unresolved(background); err != nil || len(list) != 1 {
+			r.t.Errorf("unresolved: %+v, %v", list, err)
+		}
+		r.arbitrate(txn.Commit, x.row)
+	})
 }

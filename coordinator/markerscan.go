@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
@@ -21,10 +22,11 @@ type markerScan struct {
 
 	// guarded by term.mu
 	shared         bool // see txn.Scan.Shared
-	firstPassEnded bool // every database that responds has been read, by this leader or an earlier one
+	firstPassEnded bool // every database that responds has been read, by this leader or an earlier one, or nothing waits for that
 	unfinished     bool // the last attempt began with databases left to read
 	progress       map[scannedTable]*scanProgress
 	withheld       map[string]map[branchKey]bool // by participant; see withhold
+	asked          map[string]*sync.Map          // the txids that askUnlisted has finished, by participant
 }
 
 // scanProgress is what the passes of one term have achieved at a database.
@@ -32,6 +34,7 @@ type scanProgress struct {
 	read, readToEnd bool
 	fenced          bool      // that read followed the fence
 	fenceAttempted  bool      // a pass that was allowed to fence it has ended, even if the database was down
+	unreachable     bool      // at the last attempt
 	obstacle        string    // why it is not finished
 	result          txn.Table // valid if readToEnd is set
 }
@@ -56,7 +59,8 @@ func newMarkerScan(t *term) *markerScan {
 	active := !t.halted && scan.Active(t.view.Cluster())
 	return &markerScan{
 		t: t, shared: active && scan.Shared, progress: map[scannedTable]*scanProgress{}, withheld: map[string]map[branchKey]bool{},
-		firstPassEnded: !active || scan.Complete || len(scan.Tables) > 0 || len(t.databaseNames()) == 0,
+		asked: map[string]*sync.Map{}, unfinished: active && !scan.Complete && len(t.databaseNames()) > 0,
+		firstPassEnded: !active || !scan.Blocking || scan.Complete || len(scan.Tables) > 0 || len(t.databaseNames()) == 0,
 	}
 }
 
@@ -225,7 +229,7 @@ func (s *markerScan) noteListed(databases []*recovery.Database) (unread bool) {
 	defer s.t.mu.Unlock()
 	for _, d := range databases {
 		p := s.at(d.Name, d.Scope)
-		p.obstacle = obstacleAt(d)
+		p.obstacle, p.unreachable = obstacleAt(d), d.Err != nil
 		unread = unread || d.Err == nil && (!p.read || !p.fenced && !d.Unfenced)
 	}
 	return unread
@@ -237,7 +241,7 @@ func (s *markerScan) noteRead(pass *recovery.Pass, databases []*recovery.Databas
 	for _, d := range databases {
 		if p := s.at(d.Name, d.Scope); !d.Skipped {
 			p.read, p.readToEnd, p.fenced = d.Err == nil, d.ReadToEnd(), !d.Unfenced
-			p.obstacle, p.result = obstacleAt(d), pass.Table(d, s.t.recoveryState())
+			p.obstacle, p.unreachable, p.result = obstacleAt(d), d.Err != nil, pass.Table(d, s.t.recoveryState())
 		}
 	}
 }

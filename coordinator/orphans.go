@@ -325,6 +325,9 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 			logger.Error("a branch is prepared again after an operator repaired its lost commit; commit or roll it back manually")
 			return nil
 		}
+		if err := t.markers.recordUnfinished(ctx, tx); err != nil {
+			return err
+		}
 		if t.markers.withhold(tx, q.name, b.number) {
 			left.add(b, leftShared)
 			return nil

@@ -216,7 +216,7 @@ func (q *participantQueue) prepare(ctx context.Context, c *call, b participants.
 		}
 		vote, err = p.Prepare(ctx, b)
 		return err
-	})
+	}, b)
 	err = explainTimeout(ctx, err)
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()

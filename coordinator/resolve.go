@@ -7,12 +7,18 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
+// unwrap returns the C that a command is or wraps, or else the zero value.
+func unwrap[C txn.Command](command txn.Command) C {
+	c, _ := command.(C)
+	if outer, ok := command.(interface{ Wrapped() any }); ok {
+		c, _ = outer.Wrapped().(C)
+	}
+	return c
+}
+
 // resolve proposes a txn.Resolve, or a command that wraps one, if its precondition holds.
 func (t *term) resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
-	c, _ := command.(txn.Resolve)
-	if outer, ok := command.(interface{ Wrapped() any }); ok {
-		c, _ = outer.Wrapped().(txn.Resolve)
-	}
+	c := unwrap[txn.Resolve](command)
 	id := BranchID{ID: c.ID, Branch: c.Branch}
 	tx, err := t.decidedBranch(id)
 	if err != nil {

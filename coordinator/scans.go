@@ -69,6 +69,8 @@ func (s *scanRunner) perform(job recovery.Job) (more bool) {
 		return t.logChecks.findStrays()
 	case recovery.Markers:
 		return t.markers.run()
+	case recovery.Unlisted:
+		return t.markers.askUnlisted(t.ctx)
 	case recovery.Review:
 		return t.logChecks.review()
 	}

@@ -84,9 +84,9 @@ func (s *markerScan) busyAt(q *participantQueue) error {
 }
 
 // checkRead is checkFirstPass for a transaction, which also waits for its own databases if that pass could not read
-// them. mu is held.
+// them. It returns nil unless the scan is blocking. mu is held.
 func (s *markerScan) checkRead(cluster txn.Cluster, branches []txn.Branch) error {
-	if !cluster.RetainsRestore() {
+	if !cluster.RetainsRestore() || !s.t.recoveryState().Scan.Blocking {
 		return nil
 	}
 	for _, b := range branches {
@@ -126,27 +126,4 @@ func (d *drive) awaitFences(ctx context.Context, tx *txn.Transaction, added []tx
 	if t := d.t; tx.Key() != "" && t.view.Cluster().KeysLost() {
 		_ = t.markers.await(ctx, func() error { return t.markers.requestFences(slices.Concat(tx.Branches, added)) })
 	}
-}
-
-// awaitDecisions returns nil once an operator may decide transactions. That ends a rehearsal, so the scan first fences
-// all databases and adopts the remaining commits.
-func (s *markerScan) awaitDecisions(ctx context.Context) error {
-	t := s.t
-	scan := t.recoveryState().Scan
-	if t.halted || !scan.Active(t.view.Cluster()) {
-		return nil
-	}
-	if scan.Shared {
-		if err := t.cfg.Recovery.Record(ctx, t.epoch, txn.DismissOldCluster); err != nil {
-			return err
-		}
-	}
-	names := t.databaseNames()
-	return s.await(ctx, func() (err error) {
-		s.shared = false
-		for _, name := range names {
-			err = cmp.Or(err, s.requestFence(name))
-		}
-		return err
-	})
 }

@@ -87,25 +87,11 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 			found[tx.ID] = &Unresolved{ID: tx.ID, Transaction: withContent(tx)}
 		}
 	}
-	for _, name := range participantNames(t.view) {
-		if len(prepared[name]) == 0 && !t.queueFor(name).driver.recovers() {
-			prepared[name] = t.markers.withheldAt(name)
-		}
+	withheld, err := t.markers.withheldUnlisted(ctx, resolver{t}.addUnresolved(found, prepared))
+	if err != nil {
+		return nil, nil, false, err
 	}
-	for name, branches := range prepared {
-		for _, b := range branches {
-			u := found[b.TxID]
-			if u == nil {
-				tx, known := t.view.Transaction(b.TxID)
-				if known && !t.markers.withhold(tx, name, b.Number) || !neverPresumed(t.view.Cluster(), b.TxID) {
-					continue // it needs no operator
-				}
-				u = &Unresolved{ID: b.TxID}
-				found[b.TxID] = u
-			}
-			u.Evidence = append(u.Evidence, Evidence{Participant: name, Branch: b.Number, Status: participants.StatusPrepared})
-		}
-	}
+	resolver{t}.addUnresolved(found, withheld)
 	for _, u := range found {
 		slices.SortFunc(u.Evidence, compareEvidence)
 		list = append(list, *u)
@@ -115,6 +101,29 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 		return list[:MaxUnresolved], unreachable, true, nil
 	}
 	return list, unreachable, false, nil
+}
+
+// addUnresolved adds the prepared branches that need an operator to found. It returns the known transactions that it
+// has looked up.
+func (r resolver) addUnresolved(found map[txn.TxID]*Unresolved, prepared map[string][]participants.Branch) (seen []*txn.Transaction) {
+	for name, branches := range prepared {
+		for _, b := range branches {
+			u := found[b.TxID]
+			if u == nil {
+				tx, known := r.t.view.Transaction(b.TxID)
+				if known {
+					seen = append(seen, tx)
+				}
+				if known && !tx.Placeholder() && !r.t.markers.withhold(tx, name, b.Number) || !neverPresumed(r.t.view.Cluster(), b.TxID) {
+					continue // it needs no operator
+				}
+				u = &Unresolved{ID: b.TxID}
+				found[b.TxID] = u
+			}
+			u.Evidence = append(u.Evidence, Evidence{Participant: name, Branch: b.Number, Status: participants.StatusPrepared})
+		}
+	}
+	return seen
 }
 
 // withContent returns nil for a transaction of which the log has only the txid.
@@ -320,7 +329,7 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]
 		return nil, err
 	}
 	defer done()
-	if err := t.markers.awaitDecisions(ctx); err != nil {
+	if err := t.markers.beforeDecisions(ctx, commands); err != nil {
 		return nil, err
 	}
 	if err := (resolver{t}).checkBatchesDecided(ctx, commands); err != nil {

@@ -130,6 +130,8 @@ func commandFromProto(pb *fsmpb.Command) (Command, error) {
 		return named("confirm log", kind.ConfirmLog, confirmLogFromProto)
 	case *fsmpb.Command_ReportFinding:
 		return named("report finding", kind.ReportFinding, reportFindingFromProto)
+	case *fsmpb.Command_RecordUnfinished:
+		return named("record unfinished", kind.RecordUnfinished, recordUnfinishedFromProto)
 	case *fsmpb.Command_RecordScan:
 		return named("record scan", kind.RecordScan, recordScanFromProto)
 	case *fsmpb.Command_Dismiss:

@@ -82,6 +82,8 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 		return &fsmpb.Command{Kind: &fsmpb.Command_ConfirmLog{ConfirmLog: &fsmpb.ConfirmLog{Unreachable: c.Unreachable}}}, nil
 	case txn.ReportFinding:
 		return &fsmpb.Command{Kind: &fsmpb.Command_ReportFinding{ReportFinding: &fsmpb.ReportFinding{Finding: findingToProto(c.Finding), Halt: c.Halt}}}, nil
+	case txn.RecordUnfinished:
+		return &fsmpb.Command{Kind: &fsmpb.Command_RecordUnfinished{RecordUnfinished: &fsmpb.RecordUnfinished{Txid: c.ID[:]}}}, nil
 	case txn.RecordScan:
 		return &fsmpb.Command{Kind: &fsmpb.Command_RecordScan{RecordScan: recordScanToProto(c)}}, nil
 	case txn.Dismissal:

@@ -79,6 +79,7 @@ func everyCommand() []Command {
 		}},
 		txn.Adopt{ID: someID, Hold: true},
 		txn.DismissOldCluster,
+		txn.RecordUnfinished{ID: someID},
 		txn.ConfirmLog{Unreachable: []string{"bank", "shop"}},
 		txn.ReportFinding{Finding: txn.Finding{Participant: "bank", Commits: 3, Newest: someID, LostSince: beginning}, Halt: true},
 		txn.ReportFinding{Finding: txn.Finding{Node: "n1", Index: 40, Term: 2}},

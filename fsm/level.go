@@ -89,9 +89,11 @@ const (
 	LevelRecovery Level = 24
 	// LevelRehearsal adds txn.Scan.Shared and txn.DismissOldCluster.
 	LevelRehearsal Level = 25
+	// LevelUnfinished adds txn.Scan.Blocking, txn.Scan.Unfinished and txn.RecordUnfinished.
+	LevelUnfinished Level = 26
 
 	// Newest is the highest level that this binary supports.
-	Newest = LevelRehearsal
+	Newest = LevelUnfinished
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
@@ -135,6 +137,8 @@ func NeededLevel(c Command) Level {
 		return LevelFailover
 	case txn.CommitBatch:
 		return LevelBatch
+	case txn.RecordUnfinished:
+		return LevelUnfinished
 	case txn.Adopt, txn.RecoveryCommand:
 		if c == txn.DismissOldCluster {
 			return LevelRehearsal

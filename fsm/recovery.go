@@ -80,8 +80,11 @@ func (s *state) recoveryProto() *fsmpb.Recovery {
 	pb := &fsmpb.Recovery{
 		Halted: s.cluster.Halted, Checked: r.Checked, Stopped: int64(r.Stopped), Restarted: int64(r.Restarted),
 		Dismissed: int64(r.Dismissed), BackupsDismissed: r.BackupsDismissed, LostSince: int64(r.LostSince), LostUntil: int64(r.LostUntil),
-		Adopted: r.Scan.Adopted, Reconciled: r.Scan.Reconciled, ScanRequired: r.Scan.Required, Shared: r.Scan.Shared,
+		Adopted: r.Scan.Adopted, Reconciled: r.Scan.Reconciled, ScanRequired: r.Scan.Required, Shared: r.Scan.Shared, Blocking: r.Scan.Blocking,
 		Scan: recordScanToProto(txn.RecordScan{Tables: r.Scan.Tables, Complete: r.Scan.Complete}),
+	}
+	for _, id := range r.Scan.Unfinished {
+		pb.Unfinished = append(pb.Unfinished, id[:])
 	}
 	for _, u := range r.Unchecked {
 		pb.Unchecked = append(pb.Unchecked, &fsmpb.Unchecked{Participant: u.Participant, Since: int64(u.Since)})
@@ -102,7 +105,14 @@ func (s *state) restoreRecovery(pb *fsmpb.Recovery) error {
 	r := txn.Recovery{
 		Checked: pb.Checked, Stopped: txn.Time(pb.Stopped), Restarted: txn.Time(pb.Restarted), Dismissed: txn.Time(pb.Dismissed),
 		BackupsDismissed: pb.BackupsDismissed, LostSince: txn.Time(pb.LostSince), LostUntil: txn.Time(pb.LostUntil),
-		Scan: txn.Scan{Required: pb.ScanRequired, Tables: scan.Tables, Complete: scan.Complete, Adopted: pb.Adopted, Reconciled: pb.Reconciled, Shared: pb.Shared},
+		Scan: txn.Scan{
+			Required: pb.ScanRequired, Tables: scan.Tables, Complete: scan.Complete, Adopted: pb.Adopted,
+			Reconciled: pb.Reconciled, Shared: pb.Shared, Blocking: pb.Blocking,
+		},
+	}
+	for _, raw := range pb.Unfinished {
+		id, invalid := idFromProto(raw)
+		r.Scan.Unfinished, err = append(r.Scan.Unfinished, id), cmp.Or(err, invalid)
 	}
 	for _, u := range pb.Unchecked {
 		r.Unchecked = append(r.Unchecked, txn.Unchecked{Participant: u.Participant, Since: txn.Time(u.Since)})
@@ -187,4 +197,9 @@ func dismissalFromProto(pb *fsmpb.Dismiss) (txn.Dismissal, error) {
 func adoptFromProto(pb *fsmpb.Adopt) (txn.Adopt, error) {
 	id, err := idFromProto(pb.Txid)
 	return txn.Adopt{ID: id, Hold: pb.Hold}, err
+}
+
+func recordUnfinishedFromProto(pb *fsmpb.RecordUnfinished) (txn.RecordUnfinished, error) {
+	id, err := idFromProto(pb.Txid)
+	return txn.RecordUnfinished{ID: id}, err
 }

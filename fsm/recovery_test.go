@@ -3,6 +3,7 @@ package fsm
 import (
 	"errors"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
@@ -41,6 +42,7 @@ func TestHaltedStateNeitherDecidesNorExpires(t *testing.T) {
 
 func TestRecoverySurvivesASnapshot(t *testing.T) {
 	j, _ := reopened(t)
+	j.m.DismissOldCluster()
 	shop, other := txn.OwnerOf("client/shop"), txn.OwnerOf("client/other")
 	run := func(key string) txn.TxID { return txn.KeyedID(shop, key, j.now) }
 	j.must(
@@ -49,6 +51,7 @@ func TestRecoverySurvivesASnapshot(t *testing.T) {
 		txn.ConfirmLog{Unreachable: []string{"bank"}}, txn.RecordScan{Tables: []txn.Table{{Participant: "bank", Scope: 7, Complete: true}}, Complete: true},
 		txn.ReportFinding{Finding: txn.Finding{Participant: "bank", Commits: 2, Newest: someID, LostSince: j.now}},
 		txn.DismissFindings, txn.DismissBackups, txn.DismissServices,
+		txn.RecordUnfinished{ID: run("adopted")}, txn.RecordUnfinished{ID: run("decided")},
 	)
 	if err := j.apply(txn.Adopt{ID: idAt(j.now.Add(time.Hour), 1), Hold: true})[0].Err; !errors.Is(err, txn.ErrNotLost) {
 		t.Errorf("a txid from after the restore: %v", err)
@@ -76,5 +79,18 @@ func TestScanDoesNotCoverABranchThatIsPreparedLast(t *testing.T) {
 		if scan.Covers([]txn.Branch{{Participant: "bank"}, {Participant: "cards", Last: last}}) == last {
 			t.Errorf("wrong result with last = %t", last)
 		}
+	}
+}
+
+func TestUnfinishedCommitsAreLimitedAndSurviveASecondRestore(t *testing.T) {
+	j, _ := reopened(t)
+	c, r := j.m.Cluster(), j.m.Recovery()
+	r.Scan.Unfinished = make([]txn.TxID, txn.MaxUnfinished)
+	for range 2 {
+		_, r = txn.RecordUnfinished{ID: someID}.Apply(c, r)
+	}
+	ids := r.Reopen(c, c.Restored).Scan.Unfinished
+	if i := slices.Index(ids, someID); len(ids) != txn.MaxUnfinished || i != len(ids)-1 {
+		t.Errorf("the txid is at %d of %d", i, len(ids))
 	}
 }

@@ -57,7 +57,7 @@ func TestAReopenedStatePresumesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkIndices(t, again)
-	if again.Cluster() != j.m.Cluster() || again.Level() != LevelRehearsal {
+	if again.Cluster() != j.m.Cluster() || again.Level() != LevelUnfinished {
 		t.Errorf("restored %+v at level %d", again.Cluster(), again.Level())
 	}
 	tx, ok := again.Transaction(lost)

@@ -81,17 +81,49 @@ func TestDatabaseIsNotUsedBeforeItsCheck(t *testing.T) {
 }
 
 func TestRetryDoesNotOvertakeTheCheckOfAnotherDatabase(t *testing.T) {
-	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
-		rollBack, resume := x.copyVolumes(), x.stallCommits("billing")
-		x.mustCommit("witnessed", "orders")
-		x.mustCommit("only prepared", "billing")
-		x.stopAll()
-		resume()
-		x.setTable("orders", markerTable{delay: 200 * time.Millisecond})
-		rollBack()
-		x.wantKeyLost(noRun, "only prepared", "billing")
-		x.wantRows("billing", 0)
-	})
+	for name, batched := range map[string]bool{"alone": false, "in a batch": true} {
+		t.Run(name, func(t *testing.T) {
+			withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
+				rollBack, resume := x.copyVolumes(), x.stallCommits("billing")
+				if id := x.mustCommit("witnessed", "orders"); batched {
+					x.Fakes["billing"].Stage(participants.Branch{Cluster: x.leader(nil).Machine.ClusterID(), TxID: txn.BatchID(id.Time(), 1), Number: 1})
+				} else {
+					x.mustCommit("only prepared", "billing")
+				}
+				x.stopAll()
+				resume()
+				x.setTable("orders", markerTable{delay: 200 * time.Millisecond})
+				rollBack()
+				x.wantKeyLost(noRun, "only prepared", "billing")
+				x.wantRows("billing", 0)
+			})
+		})
+	}
+}
+
+func TestDatabaseThatHangsAfterARestartDelaysNoNewWork(t *testing.T) {
+	for name, warn := range map[string]bool{"halt": false, "warn": true} {
+		t.Run(name, func(t *testing.T) {
+			withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
+				orphan := txn.KeyedID(txn.OwnerOf("client/shop"), "retry", newID().Time())
+				x.Fakes["billing"].Stage(participants.Branch{Cluster: x.leader(nil).Machine.ClusterID(), TxID: orphan, Number: 1})
+				x.fakes["a"].Mute(true)
+				x.stopAll()
+				x.warn = warn
+				x.setTable("orders", hangs)
+				x.startAll()
+				defer x.wantNoWait()()
+				if x.mustCommit("new", "billing", "a"); warn {
+					x.mustCommit("retry", "billing")
+					_, err := x.inquire(newID())
+					x.must(err)
+					if _, err := x.leader(nil).Coordinator.Enlist(x.ctx(), newID(), txn.NewBranch("a", nil)); !errors.Is(err, txn.ErrUnknown) {
+						x.t.Errorf("an unknown txid: %v", err)
+					}
+				}
+			})
+		})
+	}
 }
 
 func TestOnlyDoubtfulAbortsWaitForADatabaseThatIsDown(t *testing.T) {
@@ -278,9 +310,7 @@ func TestOperatorCannotOvertakeTheScan(t *testing.T) {
 		if _, err := x.order("paid", "orders"); !errors.As(err, &busy) {
 			t.Errorf("a retry during the scan: %v", err)
 		}
-		if _, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: paid, Decision: txn.Abort}}); !errors.As(err, &busy) {
-			t.Errorf("an abort during the scan: %v", err)
-		}
+		x.wantDecided(paid, txn.Abort, txn.Commit)
 		x.awaitScan()
 		x.wantKeyLost(paid, "paid", "orders")
 		x.mustCommit("new", "a")

@@ -156,6 +156,47 @@ func TestAcceptedKeysRunAtTheFirstAttempt(t *testing.T) {
 	})
 }
 
+func TestProcedureOfEarlierReleasesNeverWaitsForTheScan(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		x.rehearses = true
+		restore, resume := x.backUp(), x.stallCommits("orders")
+		kept, dropped := x.mustCommit("kept", "orders"), x.mustCommit("dropped", "orders")
+		x.stopAll()
+		resume()
+		x.setTable("orders", markerTable{delay: 4 * time.Second})
+		restore()
+		check := x.wantNoWait()
+		if list, _, _, err := x.leader(nil).Coordinator.Unresolved(x.ctx()); err != nil || len(list) != 2 {
+			t.Errorf("unresolved: %+v, %v", list, err)
+		}
+		x.setTable("orders", markerTable{}) // Only the read that has begun is slow.
+		x.wantDecided(kept, txn.Commit, txn.Commit)
+		x.wantDecided(dropped, txn.Abort, txn.Abort)
+		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
+		x.mustCommit("new", "orders")
+		check()
+		if pending, _ := x.leader(nil).Coordinator.PendingScans(); len(pending) == 0 {
+			t.Error("the scan ended too early for this test")
+		}
+	})
+}
+
+func TestAbortFollowsOnlyItsOwnRowsAtReachableDatabases(t *testing.T) {
+	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
+		now := newID().Time()
+		x.register("later")
+		x.setTable("later", hangs)
+		x.rehearses = true
+		restore := x.backUp()
+		x.stopAll()
+		restore()
+		time.Sleep(time.Minute)
+		x.setTable("orders", markerTable{stray: txn.KeyedID(txn.Owner{}, "neighbour", now)})
+		defer x.wantNoWait()()
+		x.wantDecided(txn.KeyedID(txn.Owner{}, "dropped", now), txn.Abort, txn.Abort)
+	})
+}
+
 func TestKeyThatTheOldClusterCommitsLaterDoesNotRunAgain(t *testing.T) {
 	for name, after := range map[string]time.Duration{"lost txid": -time.Second, "txid after the restore": time.Second} {
 		t.Run(name, func(t *testing.T) {

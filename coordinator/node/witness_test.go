@@ -185,6 +185,27 @@ func (x *witnessCluster) inquire(id txn.TxID) (r coordinator.Result, err error) 
 	return r, err
 }
 
+// wantDecided makes an operator's decision, and checks the outcome.
+func (x *witnessCluster) wantDecided(id txn.TxID, as, want txn.Decision) {
+	x.t.Helper()
+	command := fsm.Audited{Who: "ann", Action: "decide", Command: txn.Arbitrate{ID: id, Decision: as}}
+	if got, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{command}); err != nil || got[0].Decision() != want {
+		x.t.Fatalf("got %+v, %v; want %s", got, err, want)
+	}
+}
+
+// wantNoWait returns a function that checks that hardly any virtual time has passed.
+func (x *witnessCluster) wantNoWait() (check func()) {
+	x.leader(nil)
+	began := time.Now()
+	return func() {
+		x.t.Helper()
+		if took := time.Since(began); took > 100*time.Millisecond {
+			x.t.Errorf("waited for %s", took)
+		}
+	}
+}
+
 func (x *witnessCluster) stopAll() {
 	for _, id := range x.net.IDs() {
 		x.stop(id)

@@ -135,6 +135,7 @@ type Command struct {
 	//	*Command_ReportFinding
 	//	*Command_RecordScan
 	//	*Command_Dismiss
+	//	*Command_RecordUnfinished
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -429,6 +430,15 @@ func (x *Command) GetDismiss() *Dismiss {
 	return nil
 }
 
+func (x *Command) GetRecordUnfinished() *RecordUnfinished {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_RecordUnfinished); ok {
+			return x.RecordUnfinished
+		}
+	}
+	return nil
+}
+
 type isCommand_Kind interface {
 	isCommand_Kind()
 }
@@ -545,6 +555,10 @@ type Command_Dismiss struct {
 	Dismiss *Dismiss `protobuf:"bytes,29,opt,name=dismiss,proto3,oneof"`
 }
 
+type Command_RecordUnfinished struct {
+	RecordUnfinished *RecordUnfinished `protobuf:"bytes,30,opt,name=record_unfinished,json=recordUnfinished,proto3,oneof"` // from version 26
+}
+
 func (*Command_Lead) isCommand_Kind() {}
 
 func (*Command_Stage) isCommand_Kind() {}
@@ -600,6 +614,8 @@ func (*Command_ReportFinding) isCommand_Kind() {}
 func (*Command_RecordScan) isCommand_Kind() {}
 
 func (*Command_Dismiss) isCommand_Kind() {}
+
+func (*Command_RecordUnfinished) isCommand_Kind() {}
 
 type CommitBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3740,6 +3756,50 @@ func (x *Finding) GetDismissed() bool {
 	return false
 }
 
+type RecordUnfinished struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordUnfinished) Reset() {
+	*x = RecordUnfinished{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordUnfinished) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordUnfinished) ProtoMessage() {}
+
+func (x *RecordUnfinished) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordUnfinished.ProtoReflect.Descriptor instead.
+func (*RecordUnfinished) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *RecordUnfinished) GetTxid() []byte {
+	if x != nil {
+		return x.Txid
+	}
+	return nil
+}
+
 type RecordScan struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tables        []*ScannedTable        `protobuf:"bytes,1,rep,name=tables,proto3" json:"tables,omitempty"`
@@ -3750,7 +3810,7 @@ type RecordScan struct {
 
 func (x *RecordScan) Reset() {
 	*x = RecordScan{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3762,7 +3822,7 @@ func (x *RecordScan) String() string {
 func (*RecordScan) ProtoMessage() {}
 
 func (x *RecordScan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3775,7 +3835,7 @@ func (x *RecordScan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordScan.ProtoReflect.Descriptor instead.
 func (*RecordScan) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RecordScan) GetTables() []*ScannedTable {
@@ -3804,7 +3864,7 @@ type ScannedTable struct {
 
 func (x *ScannedTable) Reset() {
 	*x = ScannedTable{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3816,7 +3876,7 @@ func (x *ScannedTable) String() string {
 func (*ScannedTable) ProtoMessage() {}
 
 func (x *ScannedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3829,7 +3889,7 @@ func (x *ScannedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScannedTable.ProtoReflect.Descriptor instead.
 func (*ScannedTable) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ScannedTable) GetParticipant() string {
@@ -3869,7 +3929,7 @@ type Dismiss struct {
 
 func (x *Dismiss) Reset() {
 	*x = Dismiss{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3881,7 +3941,7 @@ func (x *Dismiss) String() string {
 func (*Dismiss) ProtoMessage() {}
 
 func (x *Dismiss) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3894,7 +3954,7 @@ func (x *Dismiss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dismiss.ProtoReflect.Descriptor instead.
 func (*Dismiss) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Dismiss) GetKind() uint32 {
@@ -3914,7 +3974,7 @@ type Unchecked struct {
 
 func (x *Unchecked) Reset() {
 	*x = Unchecked{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3926,7 +3986,7 @@ func (x *Unchecked) String() string {
 func (*Unchecked) ProtoMessage() {}
 
 func (x *Unchecked) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3939,7 +3999,7 @@ func (x *Unchecked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unchecked.ProtoReflect.Descriptor instead.
 func (*Unchecked) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Unchecked) GetParticipant() string {
@@ -3972,14 +4032,16 @@ type Recovery struct {
 	Scan             *RecordScan            `protobuf:"bytes,12,opt,name=scan,proto3" json:"scan,omitempty"`
 	Adopted          uint64                 `protobuf:"varint,13,opt,name=adopted,proto3" json:"adopted,omitempty"`
 	Reconciled       bool                   `protobuf:"varint,14,opt,name=reconciled,proto3" json:"reconciled,omitempty"`
-	Shared           bool                   `protobuf:"varint,15,opt,name=shared,proto3" json:"shared,omitempty"` // from version 25
+	Shared           bool                   `protobuf:"varint,15,opt,name=shared,proto3" json:"shared,omitempty"`        // from version 25
+	Blocking         bool                   `protobuf:"varint,16,opt,name=blocking,proto3" json:"blocking,omitempty"`    // from version 26
+	Unfinished       [][]byte               `protobuf:"bytes,17,rep,name=unfinished,proto3" json:"unfinished,omitempty"` // from version 26
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	mi := &file_fsmpb_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3991,7 +4053,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	mi := &file_fsmpb_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4004,7 +4066,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Recovery) GetHalted() bool {
@@ -4112,6 +4174,20 @@ func (x *Recovery) GetShared() bool {
 	return false
 }
 
+func (x *Recovery) GetBlocking() bool {
+	if x != nil {
+		return x.Blocking
+	}
+	return false
+}
+
+func (x *Recovery) GetUnfinished() [][]byte {
+	if x != nil {
+		return x.Unfinished
+	}
+	return nil
+}
+
 var File_fsmpb_fsm_proto protoreflect.FileDescriptor
 
 const file_fsmpb_fsm_proto_rawDesc = "" +
@@ -4123,7 +4199,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x03R\x04time\x12\x18\n" +
 	"\ahorizon\x18\x04 \x01(\x03R\ahorizon\x12/\n" +
-	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\x9b\f\n" +
+	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\xe8\f\n" +
 	"\aCommand\x12&\n" +
 	"\x04lead\x18\x01 \x01(\v2\x10.decree.fsm.LeadH\x00R\x04lead\x12)\n" +
 	"\x05stage\x18\x02 \x01(\v2\x11.decree.fsm.StageH\x00R\x05stage\x12,\n" +
@@ -4161,7 +4237,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x0ereport_finding\x18\x1b \x01(\v2\x19.decree.fsm.ReportFindingH\x00R\rreportFinding\x129\n" +
 	"\vrecord_scan\x18\x1c \x01(\v2\x16.decree.fsm.RecordScanH\x00R\n" +
 	"recordScan\x12/\n" +
-	"\adismiss\x18\x1d \x01(\v2\x13.decree.fsm.DismissH\x00R\adismissB\x06\n" +
+	"\adismiss\x18\x1d \x01(\v2\x13.decree.fsm.DismissH\x00R\adismiss\x12K\n" +
+	"\x11record_unfinished\x18\x1e \x01(\v2\x1c.decree.fsm.RecordUnfinishedH\x00R\x10recordUnfinishedB\x06\n" +
 	"\x04kind\"s\n" +
 	"\vCommitBatch\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\"\n" +
@@ -4409,7 +4486,9 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\x12\x1d\n" +
 	"\n" +
 	"lost_since\x18\a \x01(\x03R\tlostSince\x12\x1c\n" +
-	"\tdismissed\x18\b \x01(\bR\tdismissed\"Z\n" +
+	"\tdismissed\x18\b \x01(\bR\tdismissed\"&\n" +
+	"\x10RecordUnfinished\x12\x12\n" +
+	"\x04txid\x18\x01 \x01(\fR\x04txid\"Z\n" +
 	"\n" +
 	"RecordScan\x120\n" +
 	"\x06tables\x18\x01 \x03(\v2\x18.decree.fsm.ScannedTableR\x06tables\x12\x1a\n" +
@@ -4423,7 +4502,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\rR\x04kind\"C\n" +
 	"\tUnchecked\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x14\n" +
-	"\x05since\x18\x02 \x01(\x03R\x05since\"\x86\x04\n" +
+	"\x05since\x18\x02 \x01(\x03R\x05since\"\xc2\x04\n" +
 	"\bRecovery\x12\x16\n" +
 	"\x06halted\x18\x01 \x01(\bR\x06halted\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\x04R\achecked\x123\n" +
@@ -4444,7 +4523,11 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\n" +
 	"reconciled\x18\x0e \x01(\bR\n" +
 	"reconciled\x12\x16\n" +
-	"\x06shared\x18\x0f \x01(\bR\x06sharedB'Z%github.com/decree-tx/decree/fsm/fsmpbb\x06proto3"
+	"\x06shared\x18\x0f \x01(\bR\x06shared\x12\x1a\n" +
+	"\bblocking\x18\x10 \x01(\bR\bblocking\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\x11 \x03(\fR\n" +
+	"unfinishedB'Z%github.com/decree-tx/decree/fsm/fsmpbb\x06proto3"
 
 var (
 	file_fsmpb_fsm_proto_rawDescOnce sync.Once
@@ -4458,7 +4541,7 @@ func file_fsmpb_fsm_proto_rawDescGZIP() []byte {
 	return file_fsmpb_fsm_proto_rawDescData
 }
 
-var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Entry)(nil),             // 0: decree.fsm.Entry
 	(*Command)(nil),           // 1: decree.fsm.Command
@@ -4505,11 +4588,12 @@ var file_fsmpb_fsm_proto_goTypes = []any{
 	(*ConfirmLog)(nil),        // 42: decree.fsm.ConfirmLog
 	(*ReportFinding)(nil),     // 43: decree.fsm.ReportFinding
 	(*Finding)(nil),           // 44: decree.fsm.Finding
-	(*RecordScan)(nil),        // 45: decree.fsm.RecordScan
-	(*ScannedTable)(nil),      // 46: decree.fsm.ScannedTable
-	(*Dismiss)(nil),           // 47: decree.fsm.Dismiss
-	(*Unchecked)(nil),         // 48: decree.fsm.Unchecked
-	(*Recovery)(nil),          // 49: decree.fsm.Recovery
+	(*RecordUnfinished)(nil),  // 45: decree.fsm.RecordUnfinished
+	(*RecordScan)(nil),        // 46: decree.fsm.RecordScan
+	(*ScannedTable)(nil),      // 47: decree.fsm.ScannedTable
+	(*Dismiss)(nil),           // 48: decree.fsm.Dismiss
+	(*Unchecked)(nil),         // 49: decree.fsm.Unchecked
+	(*Recovery)(nil),          // 50: decree.fsm.Recovery
 }
 var file_fsmpb_fsm_proto_depIdxs = []int32{
 	1,  // 0: decree.fsm.Entry.commands:type_name -> decree.fsm.Command
@@ -4539,52 +4623,53 @@ var file_fsmpb_fsm_proto_depIdxs = []int32{
 	41, // 24: decree.fsm.Command.adopt:type_name -> decree.fsm.Adopt
 	42, // 25: decree.fsm.Command.confirm_log:type_name -> decree.fsm.ConfirmLog
 	43, // 26: decree.fsm.Command.report_finding:type_name -> decree.fsm.ReportFinding
-	45, // 27: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
-	47, // 28: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
-	3,  // 29: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
-	12, // 30: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
-	30, // 31: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
-	31, // 32: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
-	30, // 33: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
-	10, // 34: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	30, // 35: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
-	10, // 36: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	31, // 37: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	30, // 38: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
-	12, // 39: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
-	17, // 40: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	19, // 41: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	19, // 42: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	27, // 43: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 44: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	30, // 45: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	31, // 46: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	32, // 47: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	32, // 48: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	32, // 49: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	12, // 50: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	19, // 51: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	37, // 52: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	34, // 53: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	33, // 54: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	40, // 55: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	35, // 56: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	38, // 57: decree.fsm.Record.history:type_name -> decree.fsm.History
-	27, // 58: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	24, // 59: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
-	49, // 60: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
-	39, // 61: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	39, // 62: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	44, // 63: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
-	46, // 64: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
-	48, // 65: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
-	44, // 66: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
-	45, // 67: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
-	68, // [68:68] is the sub-list for method output_type
-	68, // [68:68] is the sub-list for method input_type
-	68, // [68:68] is the sub-list for extension type_name
-	68, // [68:68] is the sub-list for extension extendee
-	0,  // [0:68] is the sub-list for field type_name
+	46, // 27: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
+	48, // 28: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
+	45, // 29: decree.fsm.Command.record_unfinished:type_name -> decree.fsm.RecordUnfinished
+	3,  // 30: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
+	12, // 31: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
+	30, // 32: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
+	31, // 33: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
+	30, // 34: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
+	10, // 35: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
+	30, // 36: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
+	10, // 37: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
+	31, // 38: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	30, // 39: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	12, // 40: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
+	17, // 41: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
+	19, // 42: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	19, // 43: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	27, // 44: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 45: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	30, // 46: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	31, // 47: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	32, // 48: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	32, // 49: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	32, // 50: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	12, // 51: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	19, // 52: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	37, // 53: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	34, // 54: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	33, // 55: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	40, // 56: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	35, // 57: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	38, // 58: decree.fsm.Record.history:type_name -> decree.fsm.History
+	27, // 59: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	24, // 60: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
+	50, // 61: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
+	39, // 62: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	39, // 63: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	44, // 64: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
+	47, // 65: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
+	49, // 66: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
+	44, // 67: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
+	46, // 68: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
+	69, // [69:69] is the sub-list for method output_type
+	69, // [69:69] is the sub-list for method input_type
+	69, // [69:69] is the sub-list for extension type_name
+	69, // [69:69] is the sub-list for extension extendee
+	0,  // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }
@@ -4621,6 +4706,7 @@ func file_fsmpb_fsm_proto_init() {
 		(*Command_ReportFinding)(nil),
 		(*Command_RecordScan)(nil),
 		(*Command_Dismiss)(nil),
+		(*Command_RecordUnfinished)(nil),
 	}
 	file_fsmpb_fsm_proto_msgTypes[36].OneofWrappers = []any{
 		(*Record_Header)(nil),
@@ -4636,7 +4722,7 @@ func file_fsmpb_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsmpb_fsm_proto_rawDesc), len(file_fsmpb_fsm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   50,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

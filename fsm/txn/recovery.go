@@ -61,7 +61,15 @@ type Scan struct {
 	// Shared means that the old cluster may still be using the participants, as it does during a rehearsal. The scan
 	// then fences only the databases that new transactions use. See DismissOldCluster.
 	Shared bool
+	// Blocking makes keys wait for the scan even after an operator has accepted them. It is chosen at the restore.
+	Blocking bool
+	// Unfinished lists the recovered commits that had a prepared branch, oldest first. They may have others at
+	// participants that cannot list them, so each leader asks those.
+	Unfinished []TxID
 }
+
+// MaxUnfinished limits Scan.Unfinished. The oldest entries are dropped.
+const MaxUnfinished = 10_000
 
 // Table is the result of the scan for one participant's marker table.
 type Table struct {
@@ -135,11 +143,12 @@ func (r Recovery) Reopen(before Cluster, restored Restored) Recovery {
 	}
 	r = r.withLoss(before, since, restored.Until)
 	if !before.RetainsRestore() {
-		r.Scan.Adopted = 0
+		r.Scan = Scan{}
 	}
 	return Recovery{
 		Checked: restored.Epoch, BackupsDismissed: r.BackupsDismissed,
-		LostSince: r.LostSince, LostUntil: r.LostUntil, Scan: Scan{Required: true, Shared: true, Adopted: r.Scan.Adopted},
+		LostSince: r.LostSince, LostUntil: r.LostUntil,
+		Scan: Scan{Required: true, Shared: true, Adopted: r.Scan.Adopted, Unfinished: r.Scan.Unfinished},
 	}
 }
 
@@ -214,6 +223,17 @@ type RecordScan struct {
 // Apply implements [RecoveryCommand].
 func (cmd RecordScan) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
 	r.Scan.Tables, r.Scan.Complete = cmd.Tables, r.Scan.Complete || cmd.Complete
+	return c, r
+}
+
+// RecordUnfinished adds a txid to Scan.Unfinished.
+type RecordUnfinished struct{ ID TxID }
+
+// Apply implements [RecoveryCommand].
+func (cmd RecordUnfinished) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
+	if ids := r.Scan.Unfinished; !slices.Contains(ids, cmd.ID) {
+		r.Scan.Unfinished = slices.Concat(ids[max(0, len(ids)+1-MaxUnfinished):], []TxID{cmd.ID})
+	}
 	return c, r
 }
 

@@ -13,9 +13,9 @@ const (
 	CheckedRows = 100
 	// AbortDelay is the longest that aborts wait for the checks after a full restart.
 	AbortDelay = 2 * time.Second
-	// WriteDelay is the longest that a call then waits for the checks of other databases. It allows for a new
-	// connection, and is all that a database that hangs costs the other participants.
-	WriteDelay = 250 * time.Millisecond
+	// RetryDelay is the longest that the retry of an unknown transaction then waits for the checks of other databases.
+	// It allows for a new connection.
+	RetryDelay = 250 * time.Millisecond
 	// strayAge is how long the log must have continued after an unknown txid for its row to count as a stray one.
 	// It allows for clients with slow clocks.
 	strayAge = time.Minute

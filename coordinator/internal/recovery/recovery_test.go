@@ -200,7 +200,7 @@ func TestHurriedJobSkipsItsPause(t *testing.T) {
 
 func TestScheduleRunsEachJobAtItsOwnPace(t *testing.T) {
 	for halted, want := range map[bool]map[Kind]int{
-		false: {Open: 1, Orphans: 2, Unreachable: 2, Keys: 100, Batches: 20, Checks: 1, Strays: 1, Markers: 1, Review: 60},
+		false: {Open: 1, Orphans: 2, Unreachable: 2, Keys: 100, Batches: 20, Checks: 1, Strays: 1, Markers: 1, Unlisted: 1, Review: 60},
 		true:  {Review: 60},
 	} {
 		began, runs := time.Now(), map[Kind]int{}

@@ -23,6 +23,8 @@ const (
 	Strays
 	// Markers runs a [Pass] if a restore requires one.
 	Markers
+	// Unlisted finishes recovered commits at the participants that cannot list their prepared branches.
+	Unlisted
 	// Review logs the result of the checks, and notices when a halt begins or ends.
 	Review
 )
@@ -61,7 +63,7 @@ func NewSchedule(now time.Time, grace, interval time.Duration, halted bool) *Sch
 	s := &Schedule{grace: grace, interval: interval, began: now, jobs: map[Job]*slot{}}
 	s.want(Job{Kind: Review}, now)
 	if !halted {
-		for _, kind := range []Kind{Open, Batches, Checks, Markers} {
+		for _, kind := range []Kind{Open, Batches, Checks, Markers, Unlisted} {
 			s.want(Job{Kind: kind}, now)
 		}
 		s.want(Job{Kind: Strays}, now.Add(grace))
@@ -130,7 +132,7 @@ func (s *Schedule) Done(job Job, now time.Time, more bool) {
 		pause = KeysPause
 	case Batches:
 		pause = batchesPause
-	case Markers, Review:
+	case Markers, Unlisted, Review:
 		pause = reviewPause
 	}
 	slot := s.jobs[job]

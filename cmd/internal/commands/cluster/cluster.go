@@ -105,7 +105,8 @@ command. You need it only for other keys, or if the scan cannot be completed; se
 "decree cluster recovery-report". Run it when clients have stopped retrying the lost requests.
 Otherwise the cluster accepts unknown keys again once the retention period has passed.
 
-The keys of recovered commits and unresolved transactions stay rejected, and a halt does not end.`,
+The keys of recovered commits and unresolved transactions stay rejected, and a halt does not end.
+A key that the scan has yet to find can run again, unless the restore had --down-for.`,
 		Args: cobra.NoArgs,
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			if err := c.AcceptKeys(ctx); err != nil {

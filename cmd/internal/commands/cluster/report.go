@@ -92,7 +92,7 @@ func reportCommand(env *cli.Env) *cobra.Command {
 
 func collectReport(ctx context.Context, env *cli.Env, c *client.Client, all bool) (report, error) {
 	defer env.Progress("collecting the report")()
-	// This call comes first, because it gives the scan a few seconds to finish.
+	// This call comes first, because it gives the scan a few seconds to finish after --down-for.
 	unresolved, err := cli.Request(ctx, env.Conn.RequestTimeout, c.Unresolved)
 	if err != nil {
 		return report{}, err
