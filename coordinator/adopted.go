@@ -92,6 +92,18 @@ func (s *markerScan) withhold(tx *txn.Transaction, participant string, number in
 	return true
 }
 
+// leftAt returns the branches that a participant's last orphan scan has left, or else its withheld ones, which that scan
+// may be unable to list. mu is held.
+func (s *markerScan) leftAt(participant string) leftBranches {
+	left := s.t.orphans.found[participant].left
+	if left.count == 0 && s.shared && !s.t.queue(participant).driver.recovers() {
+		for b := range s.withheld[participant] {
+			left.add(orphan{branchKey: b}, leftShared)
+		}
+	}
+	return left
+}
+
 // unlistedPatience limits how long a participant that hangs can delay withheldUnlisted.
 const unlistedPatience = time.Second
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -165,15 +166,14 @@ func TestNextLeaderFinishesABranchThatCannotBeListed(t *testing.T) {
 			if list, _, _, err := r.c.Unresolved(background); err != nil || (len(list) == 1) != shared || r.fakes["b"].Held() != 0 {
 				r.t.Errorf("shared: %t: unresolved: %+v, %v", shared, list, err)
 			}
+			if left := slices.ContainsFunc(r.c.Loads(), func(l Load) bool { return l.LeftPrepared > 0 }); left != shared {
+				r.t.Errorf("shared: %t: status shows a prepared branch: %t", shared, left)
+			}
 			r.mustRun(transfer(r.id(), "c"), txn.Commit)
 			time.Sleep(time.Minute)
 			r.fakes["c"].Unscript(commitOp, x.row)
 			if time.Sleep(time.Minute); r.fakes["c"].State(r.branch(x.row, 3)) != participants.StatusCommitted {
 				r.t.Errorf("shared: %t: the commit was not retried", shared)
-			}
-			calls := r.fakes["c"].Count(participanttest.Status, x.row)
-			if time.Sleep(time.Minute); r.fakes["c"].Count(participanttest.Status, x.row) != calls {
-				r.t.Error("the participant is still being asked")
 			}
 		})
 	}
@@ -196,5 +196,21 @@ func TestRecoveryActsOnlyOnWhatItHasLogged(t *testing.T) {
 			r.t.Errorf("unresolved: %+v, %v", list, err)
 		}
 		r.arbitrate(txn.Commit, x.row)
+	})
+}
+
+func TestEachLeaderAsksAboutAnUnlistedBranchOnce(t *testing.T) {
+	runWithRow(t, func(r *rig, x *oneRow) {
+		x.prepareUnlisted(r, false)
+		r.restore(r.save())
+		time.Sleep(time.Minute)
+		r.fakes["c"].Stage(r.branch(x.row, 4)) // Only another question can find it.
+		for _, want := range []int{1, 0} {
+			if time.Sleep(time.Minute); r.fakes["c"].Held() != want {
+				r.t.Errorf("%d branches are prepared, want %d", r.fakes["c"].Held(), want)
+			}
+			r.depose()
+			r.lead()
+		}
 	})
 }

@@ -23,6 +23,7 @@ type markerScan struct {
 	// guarded by term.mu
 	shared         bool // see txn.Scan.Shared
 	firstPassEnded bool // every database that responds has been read, by this leader or an earlier one, or nothing waits for that
+	used           bool // a transaction has begun since the last call of yield
 	unfinished     bool // the last attempt began with databases left to read
 	progress       map[scannedTable]*scanProgress
 	withheld       map[string]map[branchKey]bool // by participant; see withhold
@@ -121,7 +122,6 @@ func (s *markerScan) run() (more bool) {
 	active := t.recoveryState().Scan.Active(t.view.Cluster())
 	var due []*recovery.Database
 	if active {
-		s.releaseWithheld()
 		due = s.due()
 		s.listPrepared(due)
 		mayFinish := recovery.NewPass(t.view, t.view.ClusterID(), due).MayFinish()
@@ -257,16 +257,19 @@ func obstacleAt(d *recovery.Database) string {
 
 func (s *markerScan) read(pass *recovery.Pass) error {
 	t := s.t
-	ending := false
+	ending, pace := false, new(recovery.Pace)
 	for queries := pass.Next(); len(queries) > 0 && t.ctx.Err() == nil; queries = pass.Next() {
+		s.yield(pace)
 		forEachParticipant(t.ctx, slices.Collect(maps.Keys(queries)), func(name string) {
 			page, err := t.queueFor(name).readMarkers(t.ctx, queries[name])
 			pass.Add(name, page, err)
 		})
-		for commands := range slices.Chunk(pass.Decide(), recovery.PageRows) {
-			if err := s.adopt(commands); err != nil {
+		for commands := pass.Decide(); len(commands) > 0; {
+			n := min(s.yield(pace), len(commands))
+			if err := s.adopt(commands[:n]); err != nil {
 				return err
 			}
+			commands = commands[n:]
 		}
 		if !ending && pass.JudgedPrepared() { // Their locks need not wait for the older rows.
 			ending = true
@@ -274,6 +277,17 @@ func (s *markerScan) read(pass *recovery.Pass) error {
 		}
 	}
 	return t.ctx.Err()
+}
+
+// yield leaves time for the cluster's transactions, unless the operator has chosen to wait for the scan. It returns
+// how many commands the next step may log, and takes mu.
+func (s *markerScan) yield(pace *recovery.Pace) int {
+	s.t.mu.Lock()
+	pause, commands := pace.Next(time.Now(), s.used && !s.t.recoveryState().Scan.Blocking)
+	s.used = false
+	s.t.mu.Unlock()
+	async.Sleep(s.t.ctx, pause)
+	return commands
 }
 
 // adopt logs some commands, and starts the deliveries of the transactions whose branches are known.

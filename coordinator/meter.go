@@ -225,13 +225,14 @@ func (c *Coordinator) Loads() []Load {
 	loads := make([]Load, 0, len(t.queues))
 	for _, q := range t.queues {
 		scan, s := t.orphans.found[q.name], q.deliveries.Stats()
+		left := t.markers.leftAt(q.name)
 		l := Load{
 			Participant: q.name, Unfinished: q.unfinished.Len(),
 			Preparing: q.preparing(), PreparesWaiting: q.prepares.len() + q.load.Stats(time.Now()).Waiting, Pace: time.Duration(q.prepareTime),
 			Delivering: s.Calls, DeliveriesWaiting: s.Waiting, SetAside: s.SetAside, SetAsideError: s.SetAsideError,
 			Stalled:  q.deliveries.CountStalled(time.Now()),
 			Failures: s.Failures, LastError: s.LastError, FailingSince: t.clock.ClusterTime(s.FailingSince),
-			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: scan.left.count, LeftExample: scan.left.example,
+			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: left.count, LeftExample: left.example,
 		}
 		if l.RecentFailures, l.RecentTransactions = q.recent.failing(time.Now()); l.RecentFailures > 0 {
 			l.RecentError, l.RecentRefused = q.recent.lastError, q.recent.mostlyRefused(l.RecentTransactions)

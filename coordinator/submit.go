@@ -233,7 +233,7 @@ func (t *term) checkParticipant(b *txn.Branch) error {
 		b.Mode = r.Mode
 	}
 	q := t.queue(participant)
-	q.requested = true
+	q.requested, t.markers.used = true, true
 	if journaled := q.keepsJournal(); b.Journaled != journaled {
 		b.Journaled = journaled
 	}

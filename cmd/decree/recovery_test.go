@@ -135,6 +135,7 @@ func TestDecidingAForgottenCommitNamesItsServices(t *testing.T) {
 	s.restore("backup")
 	s.start("")
 	s.until("tx decide "+txid+" --as committed --reason test --yes", 0, "no forgotten requests or messages to cards")
+	s.until("tx decide "+txid+" --as aborted --reason test --yes", 0, "already has the opposite decision")
 	s.until("tx show "+txid, 0, "its branches are unknown")
 	s.until("cluster recovery-report", 0, "(?s)to reconcile +cards.*"+txid)
 	s.until("cluster recovery-report -o json", 0, `"services":\["cards"\],"reconciled":false.*`+txid+`","branches_unknown":true`)

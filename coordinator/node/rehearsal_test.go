@@ -1,6 +1,7 @@
 package node
 
 import (
+	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -179,6 +180,30 @@ func TestProcedureOfEarlierReleasesNeverWaitsForTheScan(t *testing.T) {
 			t.Error("the scan ended too early for this test")
 		}
 	})
+}
+
+func TestScanYieldsToTransactionsUnlessKeysWaitForIt(t *testing.T) {
+	for name, yields := range map[string]bool{"default": true, "down for": false} {
+		t.Run(name, func(t *testing.T) {
+			withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+				x.rehearses = yields
+				restore := x.backUp()
+				for i := range 60 {
+					x.mustCommit(fmt.Sprint(i), "orders")
+				}
+				x.stopAll()
+				x.setTable("orders", markerTable{delay: time.Second})
+				restore()
+				m := x.leader(nil).Machine
+				x.submit(coordinator.Submission{ID: newID(), Branches: []txn.Branch{txn.NewBranch("a", nil)}})
+				time.Sleep(2100 * time.Millisecond) // The check and the read have ended, but not the pause after them.
+				early := m.Recovery().Scan.Adopted
+				if x.awaitScan(); m.Recovery().Scan.Adopted != 60 || (early == 0) != yields {
+					t.Errorf("adopted %d commits at once, and %d in all", early, m.Recovery().Scan.Adopted)
+				}
+			})
+		})
+	}
 }
 
 func TestAbortFollowsOnlyItsOwnRowsAtReachableDatabases(t *testing.T) {

@@ -112,6 +112,9 @@ A key that the scan has yet to find can run again, unless the restore had --down
 			if err := c.AcceptKeys(ctx); err != nil {
 				return err
 			}
+			if state, err := cli.Request(ctx, cli.NodeTimeout, c.Recovery); err == nil && newReport(state.GetRestoration(), nil).scanning() {
+				env.Warn(scanCaveat)
+			}
 			return env.ReportChange(&decreev1.AcceptKeysResponse{}, "unknown idempotency keys are now accepted as new requests")
 		}),
 	})

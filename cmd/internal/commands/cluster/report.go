@@ -64,6 +64,13 @@ var keysText = map[string]string{
 	"none":      "no new keys run without a complete scan or decree cluster accept-keys",
 }
 
+// scanCaveat qualifies accepted keys while a database is pending.
+const scanCaveat = "the scan is unfinished: after --down-for, keys may get BUSY until it ends, and otherwise a key that it has yet to find can run twice"
+
+func (r report) scanning() bool {
+	return slices.ContainsFunc(r.Databases, func(d databaseScan) bool { return d.Scan == "pending" })
+}
+
 func reportCommand(env *cli.Env) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
@@ -159,7 +166,11 @@ func (r report) show(env *cli.Env, all bool) {
 	if r.MoreUnresolved || len(r.Unreachable) > 0 {
 		unresolved += " so far"
 	}
-	fields = append(fields, "adopted commits", fmt.Sprint(r.Adopted), "keys", keysText[r.Keys], "to decide", unresolved)
+	keys := keysText[r.Keys]
+	if r.Keys == "all" && r.scanning() {
+		keys = "all are accepted, but " + scanCaveat
+	}
+	fields = append(fields, "adopted commits", fmt.Sprint(r.Adopted), "keys", keys, "to decide", unresolved)
 	for _, name := range slices.Sorted(maps.Keys(r.Unreachable)) {
 		fields = append(fields, "not queried", name+": "+troubles.Cause(r.Unreachable[name]))
 	}

@@ -273,6 +273,10 @@ func decideOne(ctx context.Context, env *cli.Env, c *client.Client, as, reason, 
 	})
 	for _, t := range made {
 		env.MarkChanged()
+		committed := t.GetState() == decreev1.State_STATE_COMMITTING || t.GetState() == decreev1.State_STATE_COMMITTED
+		if committed != (outcome == client.Committed) {
+			env.Warn(txid + " already has the opposite decision, which cannot be changed")
+		}
 		results = append(results, decision{txid, strings.ToLower(strings.TrimPrefix(t.GetState().String(), "STATE_")), t.GetBranchesUnknown()})
 	}
 	return results, err
