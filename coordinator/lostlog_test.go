@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -26,6 +27,7 @@ type oneRow struct {
 	row       txn.TxID
 	state     txn.Recovery
 	recordErr error
+	delay     time.Duration // of each query
 }
 
 func runWithRow(t *testing.T, scenario func(r *rig, x *oneRow)) {
@@ -78,17 +80,19 @@ func (x *oneRow) prepareUnlisted(r *rig, shared bool) {
 
 func (x *oneRow) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	p, err := x.Driver.Open(ctx, r, log)
-	return oneRowDatabase{p, x.row}, err
+	return oneRowDatabase{p, x.row, x.delay}, err
 }
 
 type oneRowDatabase struct {
 	participants.Participant
-	row txn.TxID
+	row   txn.TxID
+	delay time.Duration
 }
 
 func (oneRowDatabase) RaiseFence(context.Context, participants.Branch) error { return nil }
 
-func (d oneRowDatabase) Markers(context.Context, participants.MarkerQuery) (participants.MarkerPage, error) {
+func (d oneRowDatabase) Markers(ctx context.Context, _ participants.MarkerQuery) (participants.MarkerPage, error) {
+	async.Sleep(ctx, d.delay)
 	return participants.MarkerPage{Rows: []participants.Marker{{TxID: d.row, Number: 1, Status: participants.StatusCommitted}}}, nil
 }
 
@@ -211,6 +215,31 @@ func TestEachLeaderAsksAboutAnUnlistedBranchOnce(t *testing.T) {
 			}
 			r.depose()
 			r.lead()
+		}
+	})
+}
+
+func TestDecisionWithoutAScanNeedsNoRecoveryCommand(t *testing.T) {
+	runWithRow(t, func(r *rig, x *oneRow) {
+		x.prepareUnlisted(r, true)
+		x.state.Scan.Required = false
+		x.failRecords(errors.New("some nodes are not upgraded"))
+		r.restore(r.save())
+		if r.arbitrate(txn.Commit, x.row); r.fakes["b"].Held()+r.fakes["c"].Held() != 0 {
+			r.t.Error("a branch is still prepared")
+		}
+	})
+}
+
+func TestServiceDoesNotWaitForTheChecksOfDatabases(t *testing.T) {
+	runWithRow(t, func(r *rig, x *oneRow) {
+		x.prepareUnlisted(r, false)
+		x.state = txn.Recovery{Stopped: r.log.Now(), Restarted: r.log.Now()}
+		x.delay = time.Second
+		r.lead()
+		began := time.Now() // The time is virtual.
+		if r.mustRun(transfer(r.id(), "c"), txn.Commit); time.Since(began) > 100*time.Millisecond {
+			r.t.Errorf("waited for %s", time.Since(began))
 		}
 	})
 }

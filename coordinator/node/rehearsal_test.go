@@ -217,8 +217,13 @@ func TestAbortFollowsOnlyItsOwnRowsAtReachableDatabases(t *testing.T) {
 		restore()
 		time.Sleep(time.Minute)
 		x.setTable("orders", markerTable{stray: txn.KeyedID(txn.Owner{}, "neighbour", now)})
-		defer x.wantNoWait()()
-		x.wantDecided(txn.KeyedID(txn.Owner{}, "dropped", now), txn.Abort, txn.Abort)
+		for _, key := range []string{"before the fence", "after the scan"} {
+			check := x.wantNoWait()
+			x.wantDecided(txn.KeyedID(txn.Owner{}, key, now), txn.Abort, txn.Abort)
+			check()
+			time.Sleep(time.Minute)
+			x.setTable("orders", hangs)
+		}
 	})
 }
 
