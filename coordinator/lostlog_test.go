@@ -196,8 +196,8 @@ func TestRecoveryActsOnlyOnWhatItHasLogged(t *testing.T) {
 			r.t.Errorf("got %v with %d prepared branches", err, r.fakes["b"].Held())
 		}
 		x.failRecords(nil)
-		if list, _, _, err := r.c.Unresolved(background); err != nil || len(list) != 1 {
-			r.t.Errorf("unresolved: %+v, %v", list, err)
+		if list, _, _, err := r.c.Unresolved(background); err != nil || len(list) != 1 || len(list[0].Evidence) != 1 || list[0].Evidence[0].Participant != "c" {
+			r.t.Errorf("unresolved: %+v, %v; want only the branch at c", list, err)
 		}
 		r.arbitrate(txn.Commit, x.row)
 	})
@@ -236,6 +236,7 @@ func TestServiceDoesNotWaitForTheChecksOfDatabases(t *testing.T) {
 		x.prepareUnlisted(r, false)
 		x.state = txn.Recovery{Stopped: r.log.Now(), Restarted: r.log.Now()}
 		x.delay = time.Second
+		r.fakes["c"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Err: errors.ErrUnsupported, Stay: true})
 		r.lead()
 		began := time.Now() // The time is virtual.
 		if r.mustRun(transfer(r.id(), "c"), txn.Commit); time.Since(began) > 100*time.Millisecond {
