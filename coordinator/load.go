@@ -9,11 +9,18 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// LoadReport describes how busy the participants and their servers are. Both lists are sorted by name, and have only
+// LoadReport describes how busy the participants and their servers are. The lists are sorted by name, and have only
 // those that this leader has used.
 type LoadReport struct {
 	Participants []ParticipantLoad
 	Servers      []ServerLoad
+	Suspended    []SuspendedBatches
+}
+
+// SuspendedBatches names a set of databases whose submissions currently run alone although they allow batches.
+type SuspendedBatches struct {
+	Participants []string // sorted
+	Reason       string   // text that follows "because"
 }
 
 // Pressure describes the transactions that a participant or server keeps from starting.

@@ -50,6 +50,7 @@ type BranchTimeline struct {
 	Answered   txn.Time // the branch acknowledged the decision or reported damage
 	Receipt    txn.Receipt
 	Evidence   string // of damage
+	WaitsFor   string // what currently keeps its prepare from being sent, as text that follows "waits for"
 }
 
 // Try is one failed attempt at a delivery.
