@@ -7,7 +7,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
@@ -56,8 +58,7 @@ var batchDifferences = []struct {
 		"all transactions of a batch wait for as long as one of them waits for a lock"},
 }
 
-// checkBatches warns if "batch": true has no effect, or may change what a statement does. It sees only the text of
-// a statement, and not the defaults, triggers and functions behind it.
+// checkBatches warns if "batch": true has no effect, or may change what a statement does.
 func (i *inspection) checkBatches(ctx context.Context) error {
 	const noEffect = `"batch": true has no effect, because `
 	switch {
@@ -70,14 +71,7 @@ func (i *inspection) checkBatches(ctx context.Context) error {
 		i.warn(noEffect+`branches run at the isolation level %s: batches need "isolation": "read committed"`, i.isolation)
 		return nil
 	}
-	for _, name := range slices.Sorted(maps.Keys(i.cfg.Catalogue)) {
-		entry := i.cfg.Catalogue[name]
-		for _, d := range batchDifferences {
-			if found := d.pattern.FindString(entry.SQL); entry.Batch && found != "" {
-				i.warn(`catalogue %q uses %s, and %s: remove "batch": true if that matters`, name, strings.Join(strings.Fields(found), " "), d.effect)
-			}
-		}
-	}
+	i.warnings = append(i.warnings, i.batchWarnings(ctx, i.cfg)...)
 	a, err := i.query(ctx, deferrableQuery)
 	if err != nil {
 		return fmt.Errorf("reading the deferrable constraints: %w", err)
@@ -86,4 +80,47 @@ func (i *inspection) checkBatches(ctx context.Context) error {
 		i.warn(noEffect+"SET CONSTRAINTS cannot address the deferrable constraint %s: give it a name that is unique in its schema, and grant %s USAGE on that schema", name, i.role)
 	}
 	return nil
+}
+
+// maxBatchCheck limits the search for triggers and functions, which can wait for the lock on a table.
+const maxBatchCheck = 5 * time.Second
+
+// batchWarnings looks for batchDifferences in the statements and in all that they reach. It must not make a
+// registration or a check fail, so it uses at most a third of the caller's time, and reports an error as a warning.
+func (s *session) batchWarnings(ctx context.Context, cfg Config) (warnings []string) {
+	deadline := time.Now().Add(maxBatchCheck)
+	if end, ok := ctx.Deadline(); ok {
+		deadline = time.Now().Add(min(maxBatchCheck, time.Until(end)/3))
+	}
+	var err error
+	for _, name := range slices.Sorted(maps.Keys(cfg.Catalogue)) {
+		entry := cfg.Catalogue[name]
+		if !entry.Batch || cfg.Serializable || s.isolation != readCommitted {
+			continue
+		}
+		warn := func(format string, args ...any) {
+			warnings = append(warnings, fmt.Sprintf("%s%q %s", participants.BatchWarning, name, fmt.Sprintf(format, args...)))
+		}
+		examine := func(path, sql string) {
+			for _, d := range batchDifferences {
+				if found := d.pattern.FindString(sql); found != "" {
+					warn(`%suses %s, and %s: remove "batch": true if that matters`, path, strings.Join(strings.Fields(found), " "), d.effect)
+				}
+			}
+		}
+		if examine("", entry.SQL); err != nil {
+			continue
+		}
+		var objects []row
+		if objects, err = s.reached(ctx, entry.SQL, deadline); err != nil {
+			warn("and the statements after it may reach triggers or functions that were not examined (%v): run decree participant check later", err)
+		}
+		for _, r := range objects {
+			if r[1] == nil {
+				warn(`reaches the %s, whose source cannot be read: remove "batch": true if it depends on the transaction's ID, time or locks, as history triggers do`, r.text(0))
+			}
+			examine("reaches the "+r.text(0)+", which ", rowTimestamp.ReplaceAllString(withoutComments(r.text(1)), ""))
+		}
+	}
+	return warnings
 }
