@@ -282,6 +282,8 @@ func parametersOf(r *http.Request) []protoreflect.FieldDescriptor {
 	switch target := r.Method + " " + r.URL.Path; {
 	case target == "GET /v1/transactions":
 		request, names = &decreev1.ListRequest{}, nil
+	case strings.HasPrefix(target, "GET /v1/transactions/") && strings.HasSuffix(target, "/timeline"):
+		request, names = &decreev1.GetTimelineRequest{}, []protoreflect.Name{"unstaged"}
 	case target == "GET /v1/transactions:watch":
 		request, names = &decreev1.WatchRequest{}, nil
 	case target == "GET /v1/cluster":

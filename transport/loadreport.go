@@ -26,6 +26,9 @@ func addLoadReport(v *decreev1.View, report coordinator.LoadReport) {
 		l.Pressure, l.VotesPerSecond = pressureMessage(p.Pressure), p.Rate
 		l.PrepareLimit, l.DeliveryLimit = number(p.PrepareLimit), number(p.DeliveryLimit)
 	}
+	for _, s := range report.Suspended {
+		v.SuspendedBatches = append(v.SuspendedBatches, &decreev1.SuspendedBatches{Participants: s.Participants, Reason: clean(s.Reason)})
+	}
 	for _, s := range report.Servers {
 		v.Servers = append(v.Servers, &decreev1.ServerLoad{
 			Name: clean(s.Name), Participants: s.Participants, Pressure: pressureMessage(s.Pressure),

@@ -186,7 +186,11 @@ func (s *registry) Check(ctx context.Context, req *decreev1.CheckRequest) (*decr
 				}
 			}
 			for _, warning := range append(warnings, participants.WarnOfHolders(found.Holders)...) {
-				answer.Warnings = append(answer.Warnings, clean(warning))
+				if strings.HasPrefix(warning, participants.BatchWarning) { // In Warnings, status would report it as a lock holder.
+					answer.BatchWarnings = append(answer.BatchWarnings, clean(warning))
+				} else {
+					answer.Warnings = append(answer.Warnings, clean(warning))
+				}
 			}
 			return answer, nil
 		},

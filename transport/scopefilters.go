@@ -35,6 +35,9 @@ func (sc *scope) redact(t *decreev1.Transaction) *decreev1.Transaction {
 		if sc.lacks(b.GetParticipant()) {
 			b.Result, b.Digest = nil, nil
 			hide(&b.LastError)
+			if b.WaitsFor != "" {
+				b.WaitsFor = "something that the access file hides"
+			}
 		}
 	}
 	sc.redactReason(t.GetReason())
@@ -112,6 +115,7 @@ func (sc *scope) filterView(v *decreev1.View) {
 	v.Status.Caller = sc.server.guard.callerMessage(sc.who)
 	sc.server.setOldest(v, sc)
 	v.Loads = slices.DeleteFunc(v.Loads, func(l *decreev1.Load) bool { return sc.lacks(l.GetParticipant()) })
+	v.SuspendedBatches = slices.DeleteFunc(v.SuspendedBatches, func(s *decreev1.SuspendedBatches) bool { return slices.ContainsFunc(s.GetParticipants(), sc.lacks) })
 	for _, server := range v.GetServers() {
 		server.Participants = slices.DeleteFunc(slices.Clone(server.Participants), sc.lacks)
 	}

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -26,38 +28,71 @@ func (s *timelines) GetTimeline(ctx context.Context, req *decreev1.GetTimelineRe
 	leading := s.cfg.Coordinator.Leads()
 	if !leading && hops(ctx) == 0 {
 		if answer, err := askLeader(ctx, s.Server, rpc(decreev1.NewTimelinesClient, decreev1.TimelinesClient.GetTimeline, req)); err == nil {
-			answer.Recordings = merged(answer.GetRecordings(), s.recordings(id))
+			s.addRecordings(answer, id)
 			s.addOwner(answer.GetTransaction())
 			return answer, nil
 		}
 	}
+	unstaged := s.unstaged(ctx, id, "") // It is read first, because the transaction may be staged meanwhile.
 	t, known := s.visible(ctx, id)
-	if !known {
+	if !known && req.GetUnstaged() && len(unstaged) > 0 {
+		t = unstaged[0]
+	} else if !known {
 		return nil, refuse(s.missing(id), req.GetTxid())
 	}
-	return &decreev1.GetTimelineResponse{
-		Transaction: s.transactionWithValues(t),
-		Recordings:  s.recordings(id),
-		Node:        s.observer.self,
-		Leading:     leading,
-	}, nil
-}
-
-// recordings returns the timelines that this node recorded for a transaction.
-func (s *timelines) recordings(id txn.TxID) (all []*decreev1.Recording) {
-	for _, tl := range s.cfg.Coordinator.Timelines(id) {
-		all = append(all, recordingMessage(s.observer.self, tl))
+	answer := &decreev1.GetTimelineResponse{Transaction: s.transactionWithValues(t), Node: s.observer.self, Leading: leading}
+	s.addRecordings(answer, id)
+	if id.IsBatch() && t.Decision() == txn.Commit && len(t.Branches) > 0 {
+		answer.Members, answer.MembersPartial = s.batchMembers(coordinator.CallerOf(ctx), t)
 	}
-	return all
+	return answer, nil
 }
 
-// merged orders the recordings of two nodes by epoch. No epoch has two leaders.
-func merged(a, b []*decreev1.Recording) []*decreev1.Recording {
-	all := slices.Concat(a, b)
-	slices.SortStableFunc(all, func(x, y *decreev1.Recording) int {
-		return cmp.Compare(x.GetEpoch(), y.GetEpoch())
-	})
-	return all
+// unstaged returns the part of [coordinator.Coordinator.Unstaged] that the caller may see.
+func (s *Server) unstaged(ctx context.Context, id txn.TxID, key string) (found []*txn.Transaction) {
+	if c, ok := s.cfg.Coordinator.(interface {
+		Unstaged(txn.TxID, string) []*txn.Transaction
+	}); ok {
+		found = c.Unstaged(id, key)
+	}
+	return slices.DeleteFunc(found, func(t *txn.Transaction) bool { return !coordinator.CallerOf(ctx).Sees(t) })
+}
+
+// batchMembers searches the txids around a batch's own, because only the members record that they belong to it.
+// Each List examines a limited number of transactions, so a busy cluster skips ahead to the most likely times.
+// A scope that sees the batch also sees its members, because they have all of its participants.
+func (s *timelines) batchMembers(by coordinator.Caller, batch *txn.Transaction) (txids []string, partial bool) {
+	q := fsm.Query{Participant: batch.Branches[0].Participant, Match: func(t *txn.Transaction) bool {
+		id, _ := t.Batch()
+		return id == batch.ID && by.Sees(t)
+	}}
+	more := true
+	for i, ahead := range []time.Duration{txn.MaxSkew, 5 * time.Second, time.Second, 100 * time.Millisecond, time.Millisecond} {
+		if from := txn.BatchID(batch.ID.Time().Add(ahead), 0); i == 0 || from.Before(q.Before) {
+			q.Before, partial = from, i > 0
+		}
+		var page []*txn.Transaction
+		page, q.Before, more = s.cfg.Machine.List(q)
+		for _, t := range page {
+			txids = slices.Insert(txids, 0, t.ID.String())
+		}
+		if more = more && q.Before.Time() >= batch.ID.Time().Add(-batch.Timeout-txn.MaxSkew); !more {
+			break
+		}
+	}
+	return txids, (partial || more) && len(txids) < txn.MaxMembers
+}
+
+// addRecordings adds what this node has recorded, and orders the recordings by epoch. No epoch has two leaders.
+func (s *timelines) addRecordings(m *decreev1.GetTimelineResponse, id txn.TxID) {
+	branches := m.GetTransaction().GetBranches()
+	for _, tl := range s.cfg.Coordinator.Timelines(id) {
+		m.Recordings = append(m.Recordings, recordingMessage(s.observer.self, tl))
+		for i := range min(len(branches), len(tl.Branches)) {
+			branches[i].WaitsFor = cmp.Or(branches[i].WaitsFor, clean(tl.Branches[i].WaitsFor))
+		}
+	}
+	slices.SortStableFunc(m.Recordings, func(x, y *decreev1.Recording) int { return cmp.Compare(x.GetEpoch(), y.GetEpoch()) })
 }
 
 func recordingMessage(node string, tl coordinator.Timeline) *decreev1.Recording {

@@ -357,6 +357,9 @@ func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*de
 		q.Owner = caller.Owner
 	}
 	page, next, more := s.cfg.Machine.List(q)
+	if req.GetUnstaged() && len(q.States) == 0 && !q.Damaged && q.Participant+req.GetOwner()+req.GetPageToken() == "" {
+		page = append(s.unstaged(ctx, txn.TxID{}, q.Key), page...)
+	}
 	answer := &decreev1.ListResponse{}
 	for _, t := range page {
 		answer.Transactions = append(answer.Transactions, transactionMessage(t, s.cfg.Coordinator.Deliveries(t.ID)))

@@ -29,6 +29,12 @@ func (c *Client) Timeline(ctx context.Context, txid string) (*decreev1.GetTimeli
 	return do(ctx, c, &call{mode: read, txid: txid}, rpc(decreev1.NewTimelinesClient, decreev1.TimelinesClient.GetTimeline, &decreev1.GetTimelineRequest{Txid: text(txid)}))
 }
 
+// LiveTimeline is like [Client.Timeline], but also finds a submission that is not in the log yet. Such a
+// submission has no Staged stamp. It may still be refused, and then leaves no record.
+func (c *Client) LiveTimeline(ctx context.Context, txid string) (*decreev1.GetTimelineResponse, error) {
+	return do(ctx, c, &call{mode: read, txid: txid}, rpc(decreev1.NewTimelinesClient, decreev1.TimelinesClient.GetTimeline, &decreev1.GetTimelineRequest{Txid: text(txid), Unstaged: true}))
+}
+
 // A Filter selects transactions. The zero Filter selects all of them.
 type Filter struct {
 	States      []decreev1.State
@@ -41,6 +47,7 @@ type Filter struct {
 	// Since and Before, unless zero, select by the time in the txid: at or after Since, and before
 	// Before. They also limit how much of the history the server has to read.
 	Since, Before time.Time
+	Unstaged      bool // with only Key, also the submissions that are not in the log yet
 }
 
 // firstTxIDAt is the least txid whose time is not before t, or empty for the zero time. Txids sort
@@ -60,7 +67,7 @@ const listPage = 200
 // first. It fetches pages as needed. An error ends the iteration.
 func (c *Client) List(ctx context.Context, f Filter) iter.Seq2[*decreev1.Transaction, error] {
 	return func(yield func(*decreev1.Transaction, error) bool) {
-		req := &decreev1.ListRequest{States: f.States, Participant: text(f.Participant), Damaged: f.Damaged, Key: text(f.Key), Owner: text(f.Owner), PageSize: listPage}
+		req := &decreev1.ListRequest{States: f.States, Participant: text(f.Participant), Damaged: f.Damaged, Key: text(f.Key), Owner: text(f.Owner), PageSize: listPage, Unstaged: f.Unstaged}
 		req.PageToken = firstTxIDAt(f.Before) // A page token is an exclusive upper bound on txids.
 		least := firstTxIDAt(f.Since)
 		for {

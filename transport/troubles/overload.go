@@ -55,7 +55,7 @@ func Bottlenecks(leader *decreev1.View) (found []Bottleneck) {
 	return found
 }
 
-// BottleneckNotes describes the worst bottlenecks, and summarizes the others.
+// BottleneckNotes describes the worst bottlenecks and the first suspended batches, and summarizes the others.
 func BottleneckNotes(leader *decreev1.View) (notes []string) {
 	var others []string
 	for i, b := range Bottlenecks(leader) {
@@ -67,6 +67,12 @@ func BottleneckNotes(leader *decreev1.View) (notes []string) {
 	}
 	if len(others) > 0 {
 		notes = append(notes, "Other bottlenecks: "+someOf(others)+".")
+	}
+	for i, s := range leader.GetSuspendedBatches() {
+		if i == maxNamed {
+			return append(notes, fmt.Sprintf("Other sets of databases with suspended batches: %d.", len(leader.GetSuspendedBatches())-i))
+		}
+		notes = append(notes, "Batches at "+someOf(s.GetParticipants())+" are suspended because "+s.GetReason()+".")
 	}
 	return notes
 }

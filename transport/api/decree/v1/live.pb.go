@@ -434,9 +434,11 @@ type View struct {
 	// The idempotency key of the transaction oldest_txid, if it has one.
 	OldestKey string `protobuf:"bytes,10,opt,name=oldest_key,json=oldestKey,proto3" json:"oldest_key,omitempty"`
 	// The database servers that the leader has used, sorted by name. Only the leader reports them.
-	Servers       []*ServerLoad `protobuf:"bytes,11,rep,name=servers,proto3" json:"servers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Servers []*ServerLoad `protobuf:"bytes,11,rep,name=servers,proto3" json:"servers,omitempty"`
+	// The databases whose submissions currently run alone although they allow batches.
+	SuspendedBatches []*SuspendedBatches `protobuf:"bytes,12,rep,name=suspended_batches,json=suspendedBatches,proto3" json:"suspended_batches,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *View) Reset() {
@@ -542,6 +544,13 @@ func (x *View) GetOldestKey() string {
 func (x *View) GetServers() []*ServerLoad {
 	if x != nil {
 		return x.Servers
+	}
+	return nil
+}
+
+func (x *View) GetSuspendedBatches() []*SuspendedBatches {
+	if x != nil {
+		return x.SuspendedBatches
 	}
 	return nil
 }
@@ -1083,6 +1092,58 @@ func (x *ServerLoad) GetPressure() *Pressure {
 	return nil
 }
 
+type SuspendedBatches struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participants  []string               `protobuf:"bytes,1,rep,name=participants,proto3" json:"participants,omitempty"` // sorted
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`             // text that follows "because"
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SuspendedBatches) Reset() {
+	*x = SuspendedBatches{}
+	mi := &file_decree_v1_live_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SuspendedBatches) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SuspendedBatches) ProtoMessage() {}
+
+func (x *SuspendedBatches) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_live_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SuspendedBatches.ProtoReflect.Descriptor instead.
+func (*SuspendedBatches) Descriptor() ([]byte, []int) {
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *SuspendedBatches) GetParticipants() []string {
+	if x != nil {
+		return x.Participants
+	}
+	return nil
+}
+
+func (x *SuspendedBatches) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 var File_decree_v1_live_proto protoreflect.FileDescriptor
 
 const file_decree_v1_live_proto_rawDesc = "" +
@@ -1115,7 +1176,7 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12\x18\n" +
 	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x12\n" +
 	"\x04lost\x18\x04 \x01(\tR\x04lost\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xba\x03\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\x84\x04\n" +
 	"\x04View\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x121\n" +
@@ -1130,7 +1191,8 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\n" +
 	"oldest_key\x18\n" +
 	" \x01(\tR\toldestKey\x12/\n" +
-	"\aservers\x18\v \x03(\v2\x15.decree.v1.ServerLoadR\aservers\"\xf8\x01\n" +
+	"\aservers\x18\v \x03(\v2\x15.decree.v1.ServerLoadR\aservers\x12H\n" +
+	"\x11suspended_batches\x18\f \x03(\v2\x1b.decree.v1.SuspendedBatchesR\x10suspendedBatches\"\xf8\x01\n" +
 	"\x05Pulse\x121\n" +
 	"\x06window\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06window\x12\"\n" +
 	"\ftransactions\x18\x02 \x01(\x04R\ftransactions\x12\x1d\n" +
@@ -1191,7 +1253,10 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\x11connection_budget\x18\x04 \x01(\rR\x10connectionBudget\x121\n" +
 	"\x15prepared_slots_in_use\x18\x05 \x01(\rR\x12preparedSlotsInUse\x12%\n" +
 	"\x0eprepared_slots\x18\x06 \x01(\rR\rpreparedSlots\x12/\n" +
-	"\bpressure\x18\a \x01(\v2\x13.decree.v1.PressureR\bpressure2\x92\x01\n" +
+	"\bpressure\x18\a \x01(\v2\x13.decree.v1.PressureR\bpressure\"N\n" +
+	"\x10SuspendedBatches\x12\"\n" +
+	"\fparticipants\x18\x01 \x03(\tR\fparticipants\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason2\x92\x01\n" +
 	"\x04Live\x127\n" +
 	"\x04Look\x12\x16.decree.v1.LookRequest\x1a\x17.decree.v1.LookResponse\x12Q\n" +
 	"\fWatchCluster\x12\x1e.decree.v1.WatchClusterRequest\x1a\x1f.decree.v1.WatchClusterResponse0\x01B>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
@@ -1208,7 +1273,7 @@ func file_decree_v1_live_proto_rawDescGZIP() []byte {
 	return file_decree_v1_live_proto_rawDescData
 }
 
-var file_decree_v1_live_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_decree_v1_live_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_decree_v1_live_proto_goTypes = []any{
 	(*LookRequest)(nil),           // 0: decree.v1.LookRequest
 	(*LookResponse)(nil),          // 1: decree.v1.LookResponse
@@ -1221,10 +1286,11 @@ var file_decree_v1_live_proto_goTypes = []any{
 	(*Load)(nil),                  // 8: decree.v1.Load
 	(*Pressure)(nil),              // 9: decree.v1.Pressure
 	(*ServerLoad)(nil),            // 10: decree.v1.ServerLoad
-	(*Health)(nil),                // 11: decree.v1.Health
-	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
-	(*StatusResponse)(nil),        // 13: decree.v1.StatusResponse
-	(*durationpb.Duration)(nil),   // 14: google.protobuf.Duration
+	(*SuspendedBatches)(nil),      // 11: decree.v1.SuspendedBatches
+	(*Health)(nil),                // 12: decree.v1.Health
+	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
+	(*StatusResponse)(nil),        // 14: decree.v1.StatusResponse
+	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
 }
 var file_decree_v1_live_proto_depIdxs = []int32{
 	6,  // 0: decree.v1.LookResponse.view:type_name -> decree.v1.View
@@ -1232,33 +1298,34 @@ var file_decree_v1_live_proto_depIdxs = []int32{
 	6,  // 2: decree.v1.WatchClusterResponse.views:type_name -> decree.v1.View
 	5,  // 3: decree.v1.WatchClusterResponse.troubles:type_name -> decree.v1.Trouble
 	4,  // 4: decree.v1.WatchClusterResponse.history:type_name -> decree.v1.Sample
-	11, // 5: decree.v1.WatchClusterResponse.health:type_name -> decree.v1.Health
-	12, // 6: decree.v1.Sample.time:type_name -> google.protobuf.Timestamp
+	12, // 5: decree.v1.WatchClusterResponse.health:type_name -> decree.v1.Health
+	13, // 6: decree.v1.Sample.time:type_name -> google.protobuf.Timestamp
 	7,  // 7: decree.v1.Sample.pulse:type_name -> decree.v1.Pulse
-	13, // 8: decree.v1.View.status:type_name -> decree.v1.StatusResponse
-	12, // 9: decree.v1.View.oldest:type_name -> google.protobuf.Timestamp
+	14, // 8: decree.v1.View.status:type_name -> decree.v1.StatusResponse
+	13, // 9: decree.v1.View.oldest:type_name -> google.protobuf.Timestamp
 	7,  // 10: decree.v1.View.pulse:type_name -> decree.v1.Pulse
 	8,  // 11: decree.v1.View.loads:type_name -> decree.v1.Load
-	12, // 12: decree.v1.View.certificate_until:type_name -> google.protobuf.Timestamp
+	13, // 12: decree.v1.View.certificate_until:type_name -> google.protobuf.Timestamp
 	10, // 13: decree.v1.View.servers:type_name -> decree.v1.ServerLoad
-	14, // 14: decree.v1.Pulse.window:type_name -> google.protobuf.Duration
-	14, // 15: decree.v1.Pulse.p50:type_name -> google.protobuf.Duration
-	14, // 16: decree.v1.Pulse.p99:type_name -> google.protobuf.Duration
-	14, // 17: decree.v1.Load.pace:type_name -> google.protobuf.Duration
-	12, // 18: decree.v1.Load.scanned:type_name -> google.protobuf.Timestamp
-	12, // 19: decree.v1.Load.failing_since:type_name -> google.protobuf.Timestamp
-	9,  // 20: decree.v1.Load.pressure:type_name -> decree.v1.Pressure
-	14, // 21: decree.v1.Pressure.wait:type_name -> google.protobuf.Duration
-	9,  // 22: decree.v1.ServerLoad.pressure:type_name -> decree.v1.Pressure
-	0,  // 23: decree.v1.Live.Look:input_type -> decree.v1.LookRequest
-	2,  // 24: decree.v1.Live.WatchCluster:input_type -> decree.v1.WatchClusterRequest
-	1,  // 25: decree.v1.Live.Look:output_type -> decree.v1.LookResponse
-	3,  // 26: decree.v1.Live.WatchCluster:output_type -> decree.v1.WatchClusterResponse
-	25, // [25:27] is the sub-list for method output_type
-	23, // [23:25] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	11, // 14: decree.v1.View.suspended_batches:type_name -> decree.v1.SuspendedBatches
+	15, // 15: decree.v1.Pulse.window:type_name -> google.protobuf.Duration
+	15, // 16: decree.v1.Pulse.p50:type_name -> google.protobuf.Duration
+	15, // 17: decree.v1.Pulse.p99:type_name -> google.protobuf.Duration
+	15, // 18: decree.v1.Load.pace:type_name -> google.protobuf.Duration
+	13, // 19: decree.v1.Load.scanned:type_name -> google.protobuf.Timestamp
+	13, // 20: decree.v1.Load.failing_since:type_name -> google.protobuf.Timestamp
+	9,  // 21: decree.v1.Load.pressure:type_name -> decree.v1.Pressure
+	15, // 22: decree.v1.Pressure.wait:type_name -> google.protobuf.Duration
+	9,  // 23: decree.v1.ServerLoad.pressure:type_name -> decree.v1.Pressure
+	0,  // 24: decree.v1.Live.Look:input_type -> decree.v1.LookRequest
+	2,  // 25: decree.v1.Live.WatchCluster:input_type -> decree.v1.WatchClusterRequest
+	1,  // 26: decree.v1.Live.Look:output_type -> decree.v1.LookResponse
+	3,  // 27: decree.v1.Live.WatchCluster:output_type -> decree.v1.WatchClusterResponse
+	26, // [26:28] is the sub-list for method output_type
+	24, // [24:26] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_live_proto_init() }
@@ -1273,7 +1340,7 @@ func file_decree_v1_live_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_live_proto_rawDesc), len(file_decree_v1_live_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,8 +23,11 @@ const (
 )
 
 type GetTimelineRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Txid          string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Txid  string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	// Also find a submission that is not in the log yet, such as one that waits for admission.
+	// Its Transaction.staged is unset. It may still be refused, and then leaves no record.
+	Unstaged      bool `protobuf:"varint,2,opt,name=unstaged,proto3" json:"unstaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -66,6 +69,13 @@ func (x *GetTimelineRequest) GetTxid() string {
 	return ""
 }
 
+func (x *GetTimelineRequest) GetUnstaged() bool {
+	if x != nil {
+		return x.Unstaged
+	}
+	return false
+}
+
 type GetTimelineResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Transaction *Transaction           `protobuf:"bytes,1,opt,name=transaction,proto3" json:"transaction,omitempty"`
@@ -74,10 +84,14 @@ type GetTimelineResponse struct {
 	Recordings []*Recording `protobuf:"bytes,2,rep,name=recordings,proto3" json:"recordings,omitempty"`
 	// The node that supplied the transaction. If leading is false, the leader was
 	// unreachable and may have newer information.
-	Node          string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
-	Leading       bool   `protobuf:"varint,4,opt,name=leading,proto3" json:"leading,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Node    string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	Leading bool   `protobuf:"varint,4,opt,name=leading,proto3" json:"leading,omitempty"`
+	// The sorted txids of the retained transactions that committed in this batch.
+	Members []string `protobuf:"bytes,5,rep,name=members,proto3" json:"members,omitempty"`
+	// True if there were too many transactions around the batch to search all for members.
+	MembersPartial bool `protobuf:"varint,6,opt,name=members_partial,json=membersPartial,proto3" json:"members_partial,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetTimelineResponse) Reset() {
@@ -134,6 +148,20 @@ func (x *GetTimelineResponse) GetNode() string {
 func (x *GetTimelineResponse) GetLeading() bool {
 	if x != nil {
 		return x.Leading
+	}
+	return false
+}
+
+func (x *GetTimelineResponse) GetMembers() []string {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *GetTimelineResponse) GetMembersPartial() bool {
+	if x != nil {
+		return x.MembersPartial
 	}
 	return false
 }
@@ -511,16 +539,19 @@ var File_decree_v1_timeline_proto protoreflect.FileDescriptor
 
 const file_decree_v1_timeline_proto_rawDesc = "" +
 	"\n" +
-	"\x18decree/v1/timeline.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"(\n" +
+	"\x18decree/v1/timeline.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"D\n" +
 	"\x12GetTimelineRequest\x12\x12\n" +
-	"\x04txid\x18\x01 \x01(\tR\x04txid\"\xb3\x01\n" +
+	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x1a\n" +
+	"\bunstaged\x18\x02 \x01(\bR\bunstaged\"\xf6\x01\n" +
 	"\x13GetTimelineResponse\x128\n" +
 	"\vtransaction\x18\x01 \x01(\v2\x16.decree.v1.TransactionR\vtransaction\x124\n" +
 	"\n" +
 	"recordings\x18\x02 \x03(\v2\x14.decree.v1.RecordingR\n" +
 	"recordings\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x18\n" +
-	"\aleading\x18\x04 \x01(\bR\aleading\"\xb2\x04\n" +
+	"\aleading\x18\x04 \x01(\bR\aleading\x12\x18\n" +
+	"\amembers\x18\x05 \x03(\tR\amembers\x12'\n" +
+	"\x0fmembers_partial\x18\x06 \x01(\bR\x0emembersPartial\"\xb2\x04\n" +
 	"\tRecording\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x120\n" +

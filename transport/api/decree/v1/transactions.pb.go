@@ -2482,8 +2482,10 @@ type Branch struct {
 	// True if the branch is a message or notification that is held back because a database of
 	// the transaction is failing or has lost the commit. Only the leader reports this field.
 	WaitsForDatabase bool `protobuf:"varint,13,opt,name=waits_for_database,json=waitsForDatabase,proto3" json:"waits_for_database,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// What keeps the prepare from being sent, such as "the next batch". Only GetTimeline sets it.
+	WaitsFor      string `protobuf:"bytes,14,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Branch) Reset() {
@@ -2605,6 +2607,13 @@ func (x *Branch) GetWaitsForDatabase() bool {
 		return x.WaitsForDatabase
 	}
 	return false
+}
+
+func (x *Branch) GetWaitsFor() string {
+	if x != nil {
+		return x.WaitsFor
+	}
+	return ""
 }
 
 // An event in the replicated log.
@@ -2832,7 +2841,10 @@ type ListRequest struct {
 	Key         string                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"` // only transactions submitted with this idempotency key
 	// Only transactions that this identity began, such as "client/shop". A server that predates
 	// this field ignores it and reports no owners, so check Transaction.owner in the response.
-	Owner         string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
+	Owner string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
+	// If key is the only filter, the first page also has the submissions that are not in the log
+	// yet; see GetTimelineRequest.unstaged.
+	Unstaged      bool `protobuf:"varint,8,opt,name=unstaged,proto3" json:"unstaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2914,6 +2926,13 @@ func (x *ListRequest) GetOwner() string {
 		return x.Owner
 	}
 	return ""
+}
+
+func (x *ListRequest) GetUnstaged() bool {
+	if x != nil {
+		return x.Unstaged
+	}
+	return false
 }
 
 type ListResponse struct {
@@ -3214,7 +3233,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"GetRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\"G\n" +
 	"\vGetResponse\x128\n" +
-	"\vtransaction\x18\x01 \x01(\v2\x16.decree.v1.TransactionR\vtransaction\"\xd9\x03\n" +
+	"\vtransaction\x18\x01 \x01(\v2\x16.decree.v1.TransactionR\vtransaction\"\xf6\x03\n" +
 	"\x06Branch\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12 \n" +
 	"\vparticipant\x18\x02 \x01(\tR\vparticipant\x12\x1a\n" +
@@ -3232,7 +3251,8 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\n" +
 	"resendable\x18\f \x01(\bR\n" +
 	"resendable\x12,\n" +
-	"\x12waits_for_database\x18\r \x01(\bR\x10waitsForDatabase\"c\n" +
+	"\x12waits_for_database\x18\r \x01(\bR\x10waitsForDatabase\x12\x1b\n" +
+	"\twaits_for\x18\x0e \x01(\tR\bwaitsFor\"c\n" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +
@@ -3252,7 +3272,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x03key\x18\v \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\f \x01(\tR\x05owner\x12\x14\n" +
 	"\x05batch\x18\r \x01(\tR\x05batch\x12)\n" +
-	"\x10branches_unknown\x18\x0e \x01(\bR\x0fbranchesUnknown\"\xd7\x01\n" +
+	"\x10branches_unknown\x18\x0e \x01(\bR\x0fbranchesUnknown\"\xf3\x01\n" +
 	"\vListRequest\x12(\n" +
 	"\x06states\x18\x01 \x03(\x0e2\x10.decree.v1.StateR\x06states\x12 \n" +
 	"\vparticipant\x18\x02 \x01(\tR\vparticipant\x12\x18\n" +
@@ -3261,7 +3281,8 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\n" +
 	"page_token\x18\x05 \x01(\tR\tpageToken\x12\x10\n" +
 	"\x03key\x18\x06 \x01(\tR\x03key\x12\x14\n" +
-	"\x05owner\x18\a \x01(\tR\x05owner\"r\n" +
+	"\x05owner\x18\a \x01(\tR\x05owner\x12\x1a\n" +
+	"\bunstaged\x18\b \x01(\bR\bunstaged\"r\n" +
 	"\fListResponse\x12:\n" +
 	"\ftransactions\x18\x01 \x03(\v2\x16.decree.v1.TransactionR\ftransactions\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\"\n" +
