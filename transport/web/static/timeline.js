@@ -56,7 +56,7 @@ function branch(b, recordings, p) {
     const sent = time(x.prepare_sent);
     const voted = time(x.voted);
     if (sent !== undefined) out.prepares.push({ sent, voted });
-    if (x.held_back) out.waits.push({ kind: "ordered", from: time(x.held_back), to: sent });
+    if (x.held_back && !b.waits_for) out.waits.push({ kind: "ordered", from: time(x.held_back), to: sent });
     if (x.lock_wait) out.waits.push({ kind: "lock", from: time(x.lock_wait), to: voted });
     if (x.vote && x.vote !== "VOTE_UNSPECIFIED") Object.assign(out, { heard: x.vote, votedAt: voted, detail: x.vote_detail });
     const failed = (x.failed ?? []).map((f) => ({ sent: time(f.sent), ended: time(f.failed), ok: false }));
@@ -320,6 +320,7 @@ function vote(b, at, y) {
 }
 
 function note(b, p) {
+  if (b.waits_for) return { text: `waits for ${b.waits_for}`, cls: "" };
   if (/HEURISTIC/.test(b.outcome ?? "")) return { text: `${against[b.outcome]}${b.evidence ? `: ${b.evidence}` : ""}`, cls: "bad" };
   if (deadlocked(p.tx.reason) && p.tx.reason.branch === b.number) return { text: "aborted to end a deadlock", cls: "no" };
   if (b.answered === "VOTE_ABORT" && b.detail) return { text: `voted no: ${b.detail}`, cls: "no" };

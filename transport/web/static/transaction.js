@@ -1,7 +1,7 @@
 // One transaction, as it came to where it is.
 
 import { access } from "./access.js";
-import { exactNumbers, get, query } from "./api.js";
+import { exactNumbers, getUnstaged, query } from "./api.js";
 import { abort, examine, operator, resendBranch, resolve, showRequest } from "./actions.js";
 import { abridged, clock, count, day, h, passage, show, span, time, update, word } from "./dom.js";
 import { against, draw, plot, waitKinds, waitLabels } from "./timeline.js";
@@ -43,12 +43,12 @@ export function transaction(main, signal, txid) {
     const p = picture();
     if (answer.transaction.key) document.title = `${answer.transaction.key} · Transactions · decree`;
     update(head, heading(p, answer, refresh));
-    update(table, branches(p, answer.transaction, refresh, examined));
+    update(table, branches(p, answer.transaction, refresh, examined), members(answer));
   }
 
   async function refresh() {
     try {
-      answer = await get(`/v1/transactions/${encodeURIComponent(txid)}/timeline`, { signal, reviver: exactNumbers });
+      answer = await getUnstaged(`/v1/transactions/${encodeURIComponent(txid)}/timeline`, { signal, reviver: exactNumbers });
       asked = performance.now();
       figure.hidden = table.hidden = false;
       all();
@@ -71,6 +71,10 @@ export function transaction(main, signal, txid) {
   size.observe(canvas);
   signal.addEventListener("abort", () => size.disconnect());
 }
+
+const members = ({ members: all = [], members_partial: partial }) => (all.length > 0 || partial) && [
+  h("h2", {}, "Members"), h("ul", {}, all.map((txid) => h("li", {}, h("a", { href: `#/tx/${txid}` }, h("code", {}, txid))))),
+  partial && h("p", { class: "dim" }, "There may be more members, because only the transactions closest in time were searched.")];
 
 const mayAbort = (x) => x.owner === access.caller?.identity || x.branches.every((b) => access.uses(b.participant));
 
@@ -156,7 +160,7 @@ function branches(p, tx, refresh, asked) {
     const next = b.next !== undefined && b.acknowledged === undefined && p.asOf !== undefined ? (b.next > p.asOf ? `in ${span(b.next - p.asOf)}` : "due now (queued)") : "";
     const fields = [
       ["Branch", h("strong", {}, `${b.number}\u00a0`, h("a", { href: `#/tx?at=${encodeURIComponent(b.participant)}` }, b.participant))],
-      ["Prepare sent", [at(prepare?.sent), b.prepares.length > 1 && h("span", { class: "dim" }, ` (${b.prepares.length} times)`), waitKinds(b).map((kind) => h("div", { class: "detail" }, waitLabels[kind]))]],
+      ["Prepare sent", [at(prepare?.sent), b.prepares.length > 1 && h("span", { class: "dim" }, ` (${b.prepares.length} times)`), b.waits_for && h("div", { class: "detail" }, `waits for ${b.waits_for}`), waitKinds(b).map((kind) => h("div", { class: "detail" }, waitLabels[kind]))]],
       ["Vote", [b.answered ? h("span", { class: `vote-word ${word(b.answered, "VOTE")}` }, word(b.answered, "VOTE")) : h("span", { class: "dim" }, "–"), b.votedAt !== undefined && [" at ", at(b.votedAt)], b.detail && passage(b.detail, "detail")]],
       ["Delivery", b.attempts ? (b.attempts === 1 ? ["1 attempt, at ", at(b.first)] : [`${count(b.attempts)} attempts, from `, at(b.first), " to ", at(b.last)]) : h("span", { class: "dim" }, "–")],
       ["Acknowledged", [b.earlier ? h("span", { class: "dim" }, "yes, time not recorded") : b.waits_for_database ? "waits for a database" : at(b.acknowledged), b.outcome && b.outcome !== "RECEIPT_DONE" && passage(`${against[b.outcome]}${b.evidence ? `: ${b.evidence}` : ""}`, "detail bad"), settled(p, b, tx, refresh, asked)]],

@@ -61,11 +61,11 @@ const undecided = { lost: "Nothing has been committed yet.", remedy: "The transa
 const waited = (stamp) => spoken(now() - (time(stamp?.time) ?? now()));
 
 function preparing(x, branches) {
-  const open = branches.filter((b) => !b.answered && (!b.vote || b.vote === "VOTE_UNSPECIFIED"));
-  return {
-    problem: open.length ? `Waiting for ${of(open)} to vote (${waited(x.staged)} so far).` : "All participants have voted, and the decision is being logged.",
-    ...undecided,
-  };
+  const open = branches.filter((b) => !b.answered && !b.waits_for && (!b.vote || b.vote === "VOTE_UNSPECIFIED"));
+  const waits = branches.filter((b) => b.waits_for).map((b) => `The prepare at ${b.participant} waits for ${b.waits_for}.`);
+  if (!x.staged) return { ...undecided, problem: [...waits, "The transaction is not in the log yet."].join(" "), remedy: "It is refused or aborted if it cannot finish in time." };
+  if (open.length) waits.unshift(`Waiting for ${of(open)} to vote (${waited(x.staged)} so far).`);
+  return { problem: waits.join(" ") || "All participants have voted, and the decision is being logged.", ...undecided };
 }
 
 function delivering(x, branches, what, done) {

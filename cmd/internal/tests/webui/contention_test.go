@@ -40,7 +40,7 @@ func TestTimelineShowsLockWaitsAndOrderedPrepares(t *testing.T) {
 	id := newTxID(t)
 	g.eval(fmt.Sprintf(`(() => {
 		const txid = %q, timeline = JSON.stringify(%s), real = fetch;
-		window.fetch = (path, options) => (path.endsWith("/timeline") ? Promise.resolve(new Response(timeline)) : real(path, options));
+		window.fetch = (path, options) => (path.includes("/timeline") ? Promise.resolve(new Response(timeline)) : real(path, options));
 	})()`, id, deadlockVictim))
 	g.at("deadlock", "#/tx/"+id)
 	g.reads(".verdict", "The transaction was aborted to end a deadlock: transactions were waiting")
@@ -51,4 +51,36 @@ func TestTimelineShowsLockWaitsAndOrderedPrepares(t *testing.T) {
 		g.reads(part, "waited for a lock")
 		g.reads(part, "prepared in order")
 	}
+}
+
+func TestTransactionPageShowsWaitsAndMembers(t *testing.T) {
+	t.Parallel()
+	x := startNodes(t, testcluster.Config{Nodes: 1})
+	g := newGallery(t, newBrowser(t), x.url(x.leader())+"/")
+	waiting, batch := newTxID(t), newTxID(t)
+	g.eval(fmt.Sprintf(`(() => {
+		const waiting = %q, txid = %q, real = fetch, begun = new Date().toISOString();
+		const answers = {
+			[waiting + "/timeline?unstaged=true"]: [{
+				node: "n1", leading: true,
+				transaction: { txid: waiting, state: "STATE_PREPARING", branches: [{ number: 1, participant: "orders", waits_for: "the next batch" }] },
+				recordings: [{ node: "n1", epoch: 1, begun, as_of: begun, branches: [{ number: 1, held_back: begun }] }],
+			}],
+			[txid + "/timeline?unstaged=true"]: [{}, { status: 400 }], // as an older node responds
+			[txid + "/timeline"]: [{ ...%s, members: [waiting], members_partial: true }],
+		};
+		window.fetch = async (path, options) => {
+			const answer = answers[path.split("/transactions/")[1]];
+			return answer ? Response.json(...answer) : real(path, options);
+		};
+	})()`, waiting, batch, deadlockVictim))
+	g.at("members", "#/tx/"+batch)
+	g.reads("main li a", waiting)
+	g.reads("main", "There may be more members")
+	g.at("waiting", "#/tx/"+waiting)
+	g.reads(".verdict", "The prepare at orders waits for the next batch. The transaction is not in the log yet.")
+	g.reads("table", "waits for the next batch")
+	g.wants("no other reason", `!/in order|to vote|not sent yet|NaN/.test(document.querySelector("main").innerHTML)`)
+	g.goTo("#/tx?find=" + waiting)
+	g.reads(".list", "not in the log yet")
 }
