@@ -96,4 +96,11 @@ func TestStatusNamesTheBottleneckWithoutFailing(t *testing.T) {
 		got := run(t, nil, "", "status", "--endpoints", node.grpc)
 		return got.exit == cli.ExitOK && strings.Contains(got.stdout, "Note: shop is a bottleneck")
 	})
+
+	clients.Go(func() {
+		postJSON(t, "http://"+node.http+"/v1/transactions", `{"key":"late","timeout":"60s","branches":[{"participant":"shop","json":{}}]}`)
+	})
+	poll.Until(t, "tx show to find a submission that waits for admission", func() bool {
+		return strings.Contains(run(t, nil, "", "tx", "show", "--idempotency-key", "late", "--endpoints", node.grpc).stdout, "not in the log yet")
+	})
 }

@@ -134,3 +134,30 @@ func TestShowInJSON(t *testing.T) {
 		t.Errorf("JSON %s (%v)", got.stdout, err)
 	}
 }
+
+func TestShowGivesOneReasonForAWaitingPrepare(t *testing.T) {
+	timeline := someTimeline()
+	tx := timeline.GetTransaction()
+	tx.State, tx.Decided = decreev1.State_STATE_PREPARING, nil
+	tx.Branches = []*decreev1.Branch{{Number: 1, Participant: "bank-a"}, {Number: 2, Participant: "courier", WaitsFor: "the next batch"}}
+	timeline.Recordings[0].Branches = []*decreev1.RecordedBranch{{Number: 2, HeldBack: after(0)}}
+	got := run(t, &fakeNode{timeline: timeline}, "", "tx", "show", someTxID).stdout
+	if !strings.HasPrefix(got, "Waiting for bank-a to vote. The prepare at courier waits for the next batch. ") || strings.Contains(got, "in order") {
+		t.Errorf("got:\n%s", got)
+	}
+}
+
+func TestListLabelsABatchAndShowListsItsMembers(t *testing.T) {
+	timeline := someTimeline()
+	timeline.Transaction.Batch, timeline.Members, timeline.MembersPartial = someTxID, []string{"one", "two"}, true
+	for command, want := range map[string]string{
+		"tx list":                     " batch: ",
+		"tx show " + someTxID:         "member one member two note there may be more members",
+		"tx show -o json " + someTxID: `"members":["one","two"],"members_partial":true`,
+	} {
+		got := run(t, &fakeNode{timeline: timeline, list: []*decreev1.Transaction{timeline.Transaction}}, "", strings.Fields(command)...).stdout
+		if !strings.Contains(strings.Join(strings.Fields(got), ""), strings.ReplaceAll(want, " ", "")) {
+			t.Errorf("%s: %q is missing from:\n%s", command, want, got)
+		}
+	}
+}

@@ -368,7 +368,7 @@ missing from the database; decree participant apply restores them.`,
 					"promise", found.GetPromise(),
 				)
 			}
-			env.WarnAll(found.GetWarnings())
+			env.WarnAll(append(found.GetWarnings(), found.GetBatchWarnings()...))
 			if !found.GetReachable() {
 				return cli.AlreadyShown(errUnreachable)
 			}

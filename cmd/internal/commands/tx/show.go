@@ -26,7 +26,8 @@ func showCommand(env *cli.Env) *cobra.Command {
 		Long: `Shows a transaction's state, its branches and a timeline of every prepare, vote, decision and
 delivery attempt, as far as the reachable leaders recorded them. The timeline also shows which
 branches waited for a lock or were prepared in order. You can shorten the txid to a prefix, or
-to the short form that the web UI shows.`,
+to the short form that the web UI shows. It says what each waiting prepare waits for, and lists
+the members of a batch. A submission that is not in the log yet needs its full txid or its key.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed(cli.IdempotencyKeyFlag) || cmd.Flags().Changed(certKeyFlag) {
 				return cobra.MaximumNArgs(1)(cmd, args)
@@ -60,7 +61,7 @@ to the short form that the web UI shows.`,
 				env.Out.Object(whole)
 				return nil
 			}
-			showTransaction(env, response.GetTransaction(), diagnose(ctx, c, response.GetTransaction()))
+			showTransaction(env, response, diagnose(ctx, c, response.GetTransaction()))
 			showTimeline(env, response)
 			return nil
 		}),
@@ -106,14 +107,14 @@ func expandTxID(ctx context.Context, c *client.Client, typed string) (string, er
 
 // lastRun finds the most recent transaction that was submitted with a key.
 func lastRun(ctx context.Context, c *client.Client, key string) (txid string, err error) {
-	for t, err := range c.List(ctx, client.Filter{Key: key}) {
+	for t, err := range c.List(ctx, client.Filter{Key: key, Unstaged: true}) {
 		return t.GetTxid(), err
 	}
 	return "", fmt.Errorf("%w: the cluster has no transaction with the key %q; the key was never used, has expired, or was lost when the cluster was restored", client.ErrNotFound, key)
 }
 
-func showTransaction(env *cli.Env, t *decreev1.Transaction, v troubles.Trouble) {
-	kind := "one-shot"
+func showTransaction(env *cli.Env, response *decreev1.GetTimelineResponse, v troubles.Trouble) {
+	t, kind := response.GetTransaction(), "one-shot"
 	if t.GetInteractive() {
 		kind = "interactive"
 	}
@@ -146,6 +147,12 @@ func showTransaction(env *cli.Env, t *decreev1.Transaction, v troubles.Trouble) 
 	}
 	for _, b := range t.GetBranches() {
 		lines = append(lines, resultLine(b.GetParticipant(), b.GetResult())...)
+	}
+	for _, member := range response.GetMembers() {
+		lines = append(lines, "member", member)
+	}
+	if response.GetMembersPartial() {
+		lines = append(lines, "note", "there may be more members, because only the transactions closest in time were searched")
 	}
 	if v.Problem != "" {
 		env.Out.Trouble(v)

@@ -22,7 +22,7 @@ import (
 // timelineOf fetches a transaction's timeline. If timelines are not available to the caller, it
 // fetches only the transaction.
 func timelineOf(ctx context.Context, c *client.Client, txid string) (*decreev1.GetTimelineResponse, error) {
-	response, err := c.Timeline(ctx, txid)
+	response, err := c.LiveTimeline(ctx, txid)
 	if !cli.IsUnsupported(err) {
 		return response, err
 	}
@@ -38,12 +38,15 @@ func timelineJSON(response *decreev1.GetTimelineResponse) (json.RawMessage, erro
 		one, failure := transport.WriteJSON(r)
 		recordings, err = append(recordings, one), errors.Join(err, failure)
 	}
-	list, failure := json.Marshal(recordings)
+	rest, failure := json.Marshal(struct {
+		Recordings []json.RawMessage `json:"recordings"`
+		Members    []string          `json:"members,omitempty"`
+		Partial    bool              `json:"members_partial,omitempty"`
+	}{recordings, response.GetMembers(), response.GetMembersPartial()})
 	if err := errors.Join(err, failure); err != nil {
 		return nil, err
 	}
-	whole = append(bytes.TrimSuffix(whole, []byte("}\n")), `,"recordings":`...)
-	return append(append(whole, list...), '}'), nil
+	return slices.Concat(bytes.TrimSuffix(whole, []byte("}\n")), []byte(","), rest[1:]), nil
 }
 
 // event is a past or scheduled event in a transaction.
@@ -99,7 +102,7 @@ func newTimeline(response *decreev1.GetTimelineResponse) timeline {
 		for _, r := range response.GetRecordings() {
 			for _, rb := range r.GetBranches() {
 				if rb.GetNumber() == b.GetNumber() {
-					s.branch(l.name, rb)
+					s.branch(l.name, rb, b.GetWaitsFor() != "")
 					l.recorded(rb, r.GetAsOf())
 				}
 			}
@@ -144,8 +147,10 @@ func (s *timeline) leadership(r *decreev1.Recording) {
 	s.add(r.GetBegun(), false, r.GetNode(), "%s (epoch %d)", what, r.GetEpoch())
 }
 
-func (s *timeline) branch(who string, b *decreev1.RecordedBranch) {
-	s.add(b.GetHeldBack(), false, who, "prepared in order: waiting for another branch's vote")
+func (s *timeline) branch(who string, b *decreev1.RecordedBranch, waits bool) {
+	if !waits { // Otherwise the verdict has the current reason.
+		s.add(b.GetHeldBack(), false, who, "prepared in order: waiting for another branch's vote")
+	}
 	s.add(b.GetPrepareSent(), false, who, "prepare sent%s", times(b.GetPrepares()))
 	s.add(b.GetLockWait(), false, who, "waiting for a lock")
 	vote := "voted " + cli.EnumName(b.GetVote())

@@ -24,15 +24,23 @@ func verdict(t *decreev1.Transaction, now time.Time) troubles.Trouble {
 	if stranded, ok := troubles.Stranded(t); ok {
 		return stranded
 	}
+	waits := ""
+	for _, b := range t.GetBranches() {
+		if b.GetWaitsFor() != "" {
+			waits += "The prepare at " + b.GetParticipant() + " waits for " + b.GetWaitsFor() + ". "
+		}
+	}
 	switch t.GetState() {
 	case decreev1.State_STATE_ACTIVE:
-		return undecided("The transaction has been open", t, now)
+		return undecided(waits+"The transaction has been open", t, now)
 	case decreev1.State_STATE_PREPARING:
-		silent := namesOf(t, func(b *decreev1.Branch) bool { return b.GetVote() == decreev1.Vote_VOTE_UNSPECIFIED })
-		if len(silent) == 0 {
-			return undecided("All votes are in. The transaction has been undecided", t, now)
+		if silent := namesOf(t, func(b *decreev1.Branch) bool { return b.GetVote() == 0 && b.GetWaitsFor() == "" }); len(silent) > 0 {
+			waits = "Waiting for " + troubles.And(silent) + " to vote. " + waits
 		}
-		return undecided("Waiting for "+troubles.And(silent)+" to vote. The transaction has been undecided", t, now)
+		if t.GetStaged() == nil {
+			return troubles.Trouble{Problem: waits + "The transaction is not in the log yet.", Lost: "Nothing has been committed yet.", Remedy: "It is refused or aborted if it cannot finish in time."}
+		}
+		return undecided(cmp.Or(waits, "All votes are in. ")+"The transaction has been undecided", t, now)
 	case decreev1.State_STATE_COMMITTING:
 		return undelivered(t, now, "commit", "committed")
 	case decreev1.State_STATE_ABORTING:
