@@ -112,6 +112,24 @@ func (q *participantQueue) checkResource(ctx context.Context) (warnings []string
 	return warnings, err
 }
 
+// CheckBatches warns about the statements of a participant that may behave differently in a batch.
+func (c *Coordinator) CheckBatches(ctx context.Context, name string) (warnings []string) {
+	t, ctx, done, err := c.enterTerm(ctx)
+	if err == nil {
+		defer done()
+		err = t.queueFor(name).driver.call(ctx, func(p participants.Participant) (err error) {
+			if checker, ok := p.(participants.BatchChecker); ok {
+				warnings, err = checker.CheckBatches(ctx)
+			}
+			return err
+		})
+	}
+	if err != nil {
+		return []string{fmt.Sprintf("its statements were not checked for batches (%v): try again", err)}
+	}
+	return warnings
+}
+
 // replaceTimeout limits how long Replace waits for the new resource to acknowledge the old one's pending
 // deliveries. Any that remain are retried as usual.
 const replaceTimeout = 5 * time.Second

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// BatchLockTimeout is how long a member of a batch may wait for a lock. All other members wait with it.
+// BatchLockTimeout is how long a member of a batch may usually wait for a lock. All other members wait with it.
 const BatchLockTimeout = 50 * time.Millisecond
 
 // Batcher is implemented by participants that can run the branches of several transactions, the members, in one
@@ -27,11 +27,17 @@ type Batcher interface {
 	RunBatch(ctx context.Context, batch Branch, members []Branch, decide func(Pass) bool) error
 }
 
+// BatchChecker is implemented by a [Batcher] that can examine what its members' statements run.
+type BatchChecker interface {
+	// CheckBatches returns a warning for each statement that may behave differently in a batch. It changes nothing.
+	CheckBatches(ctx context.Context) ([]string, error)
+}
+
 // Pass is the result of running the members of a batch at one participant. It refers to them by their index.
 type Pass struct {
 	// Failed lists the members that did not succeed. That is not a vote, because another member may be the cause.
 	Failed []int
-	// Blocked has the member that ended the pass by waiting for [BatchLockTimeout], if one did.
+	// Blocked has the member that ended the pass with a lock timeout, if one did.
 	Blocked []int
 	// Results has each member's [Vote.Result] after a clean pass. It may be nil if all are empty.
 	Results []string

@@ -28,6 +28,3 @@ type ReplicationChecker interface {
 	// lose commits, and for replicas whose state is unknown. It changes nothing in the resource.
 	CheckReplication(ctx context.Context) ([]string, error)
 }
-
-// BatchWarning starts a warning about a statement with "batch": true. A [ReplicationChecker] may return these too.
-const BatchWarning = "catalogue "

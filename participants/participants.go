@@ -44,6 +44,9 @@ type Branch struct {
 	// sorts as text in the order in which branches with a common key are
 	// committed, and is the same in every attempt.
 	Sequence string
+	// LockTimeout may be set for the batch in [Batcher.RunBatch], in place of
+	// [BatchLockTimeout].
+	LockTimeout time.Duration
 	// Retried is set for the first Commit or Abort after an operator has asked
 	// for a retry, unless a restore may have lost a part of the journal.
 	Retried bool

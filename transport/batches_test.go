@@ -1,7 +1,6 @@
 package transport
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,7 +10,6 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
-	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -116,17 +114,5 @@ func TestSuspendedBatchesAreOnlyNotes(t *testing.T) {
 			strings.Count(fmt.Sprint(got.GetNotes()), "suspended") != want || strings.Contains(fmt.Sprint(got.GetTroubles()), "suspended") {
 			t.Errorf("%s gets %v and %v", who, got, err)
 		}
-	}
-}
-
-func TestCheckReturnsBatchWarningsSeparately(t *testing.T) {
-	c, n, _ := grantCluster(t, "", "")
-	warnings := []string{participants.ReplicationWarning + "is off", participants.BatchWarning + "pay"}
-	n.coordinator.check = func(context.Context, string) (coordinator.Inspection, error) {
-		return coordinator.Inspection{Replication: warnings}, nil
-	}
-	got, err := decreev1.NewParticipantsClient(c.dial(n, "operator/root")).Check(t.Context(), &decreev1.CheckRequest{Name: "orders"})
-	if !slices.Equal(got.GetWarnings(), warnings[:1]) || !slices.Equal(got.GetBatchWarnings(), warnings[1:]) {
-		t.Errorf("got %v and %v", got, err)
 	}
 }

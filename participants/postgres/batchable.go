@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
@@ -82,6 +81,15 @@ func (i *inspection) checkBatches(ctx context.Context) error {
 	return nil
 }
 
+// CheckBatches implements [participants.BatchChecker].
+func (p *participant) CheckBatches(ctx context.Context) (warnings []string, err error) {
+	err = p.withSession(ctx, func(s *session) error {
+		warnings = s.batchWarnings(ctx, p.cfg)
+		return nil
+	})
+	return warnings, err
+}
+
 // maxBatchCheck limits the search for triggers and functions, which can wait for the lock on a table.
 const maxBatchCheck = 5 * time.Second
 
@@ -99,7 +107,7 @@ func (s *session) batchWarnings(ctx context.Context, cfg Config) (warnings []str
 			continue
 		}
 		warn := func(format string, args ...any) {
-			warnings = append(warnings, fmt.Sprintf("%s%q %s", participants.BatchWarning, name, fmt.Sprintf(format, args...)))
+			warnings = append(warnings, fmt.Sprintf("catalogue %q %s", name, fmt.Sprintf(format, args...)))
 		}
 		examine := func(path, sql string) {
 			for _, d := range batchDifferences {

@@ -319,3 +319,13 @@ func TestRegistrationWarnsAboutBatchStatements(t *testing.T) {
 		wantFailed(t, p, []int{0}, named("harmless"))
 	}
 }
+
+func TestBatchUsesTheLockTimeoutThatItIsGiven(t *testing.T) {
+	t.Parallel()
+	p, b := sharedDatabase(t).batcher(`"show": {"sql": "SELECT current_setting($1) AS value", "params": ["name"], "returns": "r"}`), branchOf(nil)
+	b.LockTimeout = 75 * time.Millisecond
+	pass := mustRunBatch(t, p, b, membersOf(named("show", "lock_timeout"), named("show", "lock_timeout")))
+	if mustCommit(t, p, b); strings.Count(strings.Join(pass.Results, ""), "75ms") != 2 {
+		t.Errorf("the members saw %q", pass.Results)
+	}
+}

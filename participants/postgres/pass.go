@@ -64,7 +64,7 @@ type sentMember struct {
 }
 
 func newPass(p *participant, s *session, b branch, members [][]statement) *pass {
-	timeout := min(participants.BatchLockTimeout, time.Duration(p.cfg.LockTimeout))
+	timeout := min(cmp.Or(b.LockTimeout, participants.BatchLockTimeout), time.Duration(p.cfg.LockTimeout))
 	return &pass{
 		p: p, s: s, branch: b, members: members, limitWait: "SET LOCAL lock_timeout = " + milliseconds(timeout),
 		uncached: map[string]bool{}, learned: map[string]kinds{}, verified: map[string]bool{},

@@ -99,7 +99,7 @@ func TestCheckFindsATriggerAddedAfterRegistration(t *testing.T) {
 	db.exec(reachedSchema)
 	p := waitUsable(t, mustOpen(t, db.registered(batchOnly("UPDATE ordinary SET owner = 1"))))
 	for _, want := range []bool{false, true} {
-		if got, err := p.CheckReplication(callContext(t)); err != nil || strings.Contains(fmt.Sprint(got), "trigger off") != want {
+		if got, err := p.CheckBatches(callContext(t)); err != nil || strings.Contains(fmt.Sprint(got), "trigger off") != want {
 			t.Errorf("got %q and %v, want warning=%t", got, err, want)
 		}
 		db.exec("ALTER TABLE ordinary ENABLE TRIGGER off")

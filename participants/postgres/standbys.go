@@ -63,7 +63,7 @@ var _ participants.ReplicationChecker = (*participant)(nil)
 func (p *participant) CheckReplication(ctx context.Context) (warnings []string, err error) {
 	err = p.withSession(ctx, func(s *session) error {
 		found, err := s.readReplication(ctx)
-		warnings = slices.Concat(found.warnings(p.severalHosts.Load()), p.servers.Warnings(), s.batchWarnings(ctx, p.cfg))
+		warnings = append(found.warnings(p.severalHosts.Load()), p.servers.Warnings()...)
 		return err
 	})
 	return warnings, err

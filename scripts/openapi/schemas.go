@@ -96,7 +96,7 @@ var leftOut = []protoreflect.FullName{
 	"decree.v1.AbortReason.values", "decree.v1.AbortReason.no_rerun", "decree.v1.BranchSQL.xid", "decree.v1.BranchSQL.adopt",
 	"decree.v1.BranchSQL.serializable", "decree.v1.Transaction.owner", "decree.v1.StatusResponse.access_file_stale",
 	"decree.v1.CommitResponse.hold_messages", "decree.v1.Transaction.batch", "decree.v1.Result.batch",
-	"decree.v1.Branch.waits_for", "decree.v1.CheckResponse.batch_warnings", "decree.v1.View.suspended_batches",
+	"decree.v1.Branch.waits_for", "decree.v1.View.suspended_batches",
 	"decree.v1.GetTimelineResponse.members", "decree.v1.GetTimelineResponse.members_partial",
 }
 

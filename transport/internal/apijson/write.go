@@ -57,7 +57,6 @@ var newFields = map[protoreflect.FullName]bool{
 	"decree.v1.Branch.waits_for_database": true,
 
 	"decree.v1.Branch.waits_for":                    true,
-	"decree.v1.CheckResponse.batch_warnings":        true,
 	"decree.v1.GetTimelineResponse.members":         true,
 	"decree.v1.GetTimelineResponse.members_partial": true,
 	"decree.v1.View.suspended_batches":              true,

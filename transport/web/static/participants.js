@@ -103,7 +103,7 @@ export function participants(main, signal, wanted) {
         duration(l?.pace) > 0 && fact("Prepare time", span(duration(l.pace))),
         l?.scanned && fact("Orphaned branches", count(l.orphans), `as of ${clock(time(l.scanned)).slice(0, 8)}`)),
       told && h("p", { class: `told ${told.reachable ? "" : "bad"}`, role: "status" }, told.reachable
-        ? `Connection OK. ${[...told.warnings ?? [], ...told.batch_warnings ?? []].join(" ")} ${told.recovers ? `Prepared branches: ${count(told.prepared)}.` : "This participant cannot list its prepared branches."}` : `Connection failed: ${told.error}`,
+        ? `Connection OK. ${(told.warnings ?? []).join(" ")} ${told.recovers ? `Prepared branches: ${count(told.prepared)}.` : "This participant cannot list its prepared branches."}` : `Connection failed: ${told.error}`,
         told.promise && h("small", {}, ` decree relies on this guarantee from the service: ${told.promise}.`)),
       h("div", { class: "row" },
         operator("Participants/Check", "Test connection", async () => {

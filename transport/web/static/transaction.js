@@ -73,7 +73,7 @@ export function transaction(main, signal, txid) {
 }
 
 const members = ({ members: all = [], members_partial: partial }) => (all.length > 0 || partial) && [
-  h("h2", {}, "Members"), h("ul", {}, all.map((txid) => h("li", {}, h("a", { href: `#/tx/${txid}` }, h("code", {}, txid))))),
+  h("h2", { class: "members" }, "Members"), h("ul", {}, all.map((txid) => h("li", {}, h("a", { href: `#/tx/${txid}` }, h("code", {}, txid))))),
   partial && h("p", { class: "dim" }, "There may be more members, because only the transactions closest in time were searched.")];
 
 const mayAbort = (x) => x.owner === access.caller?.identity || x.branches.every((b) => access.uses(b.participant));

@@ -348,7 +348,7 @@ missing from the database; decree participant apply restores them.`,
 		Example: "  decree participant check orders",
 		Args:    cobra.ExactArgs(1),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			found, err := c.CheckParticipant(ctx, args[0])
+			found, err := c.CheckParticipantAndBatches(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -368,7 +368,7 @@ missing from the database; decree participant apply restores them.`,
 					"promise", found.GetPromise(),
 				)
 			}
-			env.WarnAll(append(found.GetWarnings(), found.GetBatchWarnings()...))
+			env.WarnAll(found.GetWarnings())
 			if !found.GetReachable() {
 				return cli.AlreadyShown(errUnreachable)
 			}

@@ -484,8 +484,10 @@ func (*DeleteResponse) Descriptor() ([]byte, []int) {
 }
 
 type CheckRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Also warn about statements that may behave differently in a batch. That can take a few seconds.
+	Batches       bool `protobuf:"varint,2,opt,name=batches,proto3" json:"batches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -527,6 +529,13 @@ func (x *CheckRequest) GetName() string {
 	return ""
 }
 
+func (x *CheckRequest) GetBatches() bool {
+	if x != nil {
+		return x.Batches
+	}
+	return false
+}
+
 type CheckResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Reachable bool                   `protobuf:"varint,1,opt,name=reachable,proto3" json:"reachable,omitempty"`
@@ -538,9 +547,7 @@ type CheckResponse struct {
 	Warnings []string `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// A guarantee stated in the registration that decree relies on but cannot verify. It is
 	// empty for most participants.
-	Promise string `protobuf:"bytes,6,opt,name=promise,proto3" json:"promise,omitempty"`
-	// The catalogue statements with "batch": true that may behave differently in a batch.
-	BatchWarnings []string `protobuf:"bytes,7,rep,name=batch_warnings,json=batchWarnings,proto3" json:"batch_warnings,omitempty"`
+	Promise       string `protobuf:"bytes,6,opt,name=promise,proto3" json:"promise,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -615,13 +622,6 @@ func (x *CheckResponse) GetPromise() string {
 		return x.Promise
 	}
 	return ""
-}
-
-func (x *CheckResponse) GetBatchWarnings() []string {
-	if x != nil {
-		return x.BatchWarnings
-	}
-	return nil
 }
 
 type AcceptServerRequest struct {
@@ -909,17 +909,17 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"\rDeleteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x10\n" +
-	"\x0eDeleteResponse\"\"\n" +
+	"\x0eDeleteResponse\"<\n" +
 	"\fCheckRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xd8\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\abatches\x18\x02 \x01(\bR\abatches\"\xb1\x01\n" +
 	"\rCheckResponse\x12\x1c\n" +
 	"\treachable\x18\x01 \x01(\bR\treachable\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1a\n" +
 	"\brecovers\x18\x03 \x01(\bR\brecovers\x12\x1a\n" +
 	"\bprepared\x18\x04 \x01(\rR\bprepared\x12\x1a\n" +
 	"\bwarnings\x18\x05 \x03(\tR\bwarnings\x12\x18\n" +
-	"\apromise\x18\x06 \x01(\tR\apromise\x12%\n" +
-	"\x0ebatch_warnings\x18\a \x03(\tR\rbatchWarnings\"Y\n" +
+	"\apromise\x18\x06 \x01(\tR\apromise\"Y\n" +
 	"\x13AcceptServerRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
