@@ -55,6 +55,9 @@ func TestRetryJoinsAWaitingTransaction(t *testing.T) {
 		if result, err := r.c.Inquire(background, s.ID); err != nil || result.Decision() != txn.Undecided {
 			t.Errorf("the inquiry got %v, %v; want undecided", result, err)
 		}
+		if got := r.c.Timelines(s.ID)[0].Branches[1].WaitsFor; !strings.Contains(got, `admission, because participant "a"`) {
+			t.Errorf("the branch at b waits for %q", got)
+		}
 		r.wantCalls("b", s.ID)
 		release()
 		r.mustEnd(first, txn.Commit)

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/internal/admission"
-	"github.com/decree-tx/decree/coordinator/internal/batching"
+	"github.com/decree-tx/decree/coordinator/internal/prepare"
+	"github.com/decree-tx/decree/coordinator/internal/prepare/batching"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -18,8 +18,9 @@ import (
 // batch takes a batch from its first pass to its decision (R18). Its drive then delivers that like any other.
 type batch struct {
 	*batching.Batch // guarded by term.mu
-	queue           *batchQueue
 	d               *drive
+	submitted       map[txn.TxID][]txn.Branch // by member, because an abort drops the payloads from its drive
+	passesEnded     bool                      // guarded by term.mu
 }
 
 // batchCall is one pass at one database.
@@ -35,23 +36,54 @@ type batchCall struct {
 
 var errNoBatches = errors.New("the participant no longer runs batches")
 
+// memberStagingHold is stagingHold for a member, which first waits for its batch.
+const memberStagingHold = 250 * time.Millisecond
+
+// batchDatabases returns the sorted databases of a submission that may join a batch, or nil. It parses the
+// payloads, so mu must not be held.
+func (t *term) batchDatabases(branches []txn.Branch, timeout time.Duration) (names []string) {
+	if timeout < batching.MinTimeout || payloadBytes(branches) > batching.MaxBytes/2 {
+		return nil
+	}
+	if log, ok := t.view.(interface{ HoldsBatches() bool }); !ok || !log.HoldsBatches() {
+		return nil
+	}
+	for i := range branches {
+		r, _ := t.view.Participant(branches[i].Participant)
+		if r.Mode == txn.Deferred {
+			continue
+		}
+		batchable := false
+		if r.Mode == txn.Prepared && t.drivers.Traits(r.Driver).Batches != nil {
+			t.ifOpen(r.Name, func(p participants.Participant) {
+				batcher, ok := p.(participants.Batcher)
+				batchable = ok && batcher.Batchable(branches[i].Payload)
+			})
+		}
+		if !batchable {
+			return nil
+		}
+		names = append(names, r.Name)
+	}
+	slices.Sort(names)
+	return names
+}
+
 // startBatch creates the drive of a batch, and runs its passes on a goroutine of the term. mu is held.
-func (q *batchQueue) startBatch(formed *batching.Batch) {
-	t, now := q.all.t, time.Now()
+func (t *term) startBatch(formed *batching.Batch, now time.Time) {
 	id := t.newBatchID()
-	d := newDrive(t, id, t.policy.OpenBatch(id, q.databases))
-	d.batch = &batch{formed, q, d}
+	d := newDrive(t, id, t.policy.OpenBatch(id, formed.Databases))
+	d.batch = &batch{Batch: formed, d: d, submitted: make(map[txn.TxID][]txn.Branch, len(formed.Members))}
+	for _, m := range formed.Members {
+		d.batch.submitted[m.ID] = memberDrive(m).Branches()
+	}
 	d.recording.Begin(t.clock.At(now), false)
 	d.register()
-	for _, m := range formed.Members {
-		member := driveOf(m)
-		if member.releaseAdmission(now); member.deadline.After(d.deadline) {
-			d.deadline = member.deadline
-		}
-	}
-	d.requestTicket(admission.Request{Force: true}, d.Branches(), 0) // It replaces the ticket of its first member.
+	t.prepares.AddBatch(&d.scheduled, formed, now)
 	t.work.Go(d.batch.run)
 }
+
+func memberDrive(m *batching.Member) *drive { return driveOf(prepare.TransactionOf(m)) }
 
 // newBatchID returns an unused txid of this cluster's group. mu is held.
 func (t *term) newBatchID() txn.TxID {
@@ -70,13 +102,13 @@ func (b *batch) run() {
 	t, began := b.d.t, time.Now()
 	ctx, cancel := context.WithDeadline(t.ctx, b.d.prepareDeadline(began))
 	defer cancel()
-	tooSlow := time.AfterFunc(time.Until(b.Deadline), cancel)
-	defer tooSlow.Stop()
-	next, calls := b.pass(ctx, tooSlow)
+	t.mu.Lock()
+	b.cancelIfLate(cancel)
+	t.mu.Unlock()
+	next, calls := b.pass(ctx)
 	for next == batching.Repeat {
-		next, calls = b.pass(ctx, tooSlow)
+		next, calls = b.pass(ctx)
 	}
-
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
@@ -86,12 +118,27 @@ func (b *batch) run() {
 	default: // Nothing was prepared, so the batch needs no decision.
 		b.d.fail(txn.ErrUnknown)
 		b.d.finish()
-		b.dissolve()
+		b.Dissolve(time.Now())
+	}
+}
+
+// cancelIfLate cancels the passes at the batch's deadline, but never its prepares. mu is held.
+func (b *batch) cancelIfLate(cancel context.CancelFunc) {
+	switch left := time.Until(b.Deadline); {
+	case b.passesEnded:
+	case left <= 0:
+		cancel()
+	default:
+		time.AfterFunc(left, func() {
+			b.d.t.mu.Lock()
+			defer b.d.t.mu.Unlock()
+			b.cancelIfLate(cancel)
+		})
 	}
 }
 
 // pass runs the members at every database, and then prepares or rolls back at all of them.
-func (b *batch) pass(ctx context.Context, tooSlow *time.Timer) (next batching.Step, calls []*batchCall) {
+func (b *batch) pass(ctx context.Context) (next batching.Step, calls []*batchCall) {
 	calls, inOrder := b.newCalls()
 	chosen := make(chan struct{})
 	var running sync.WaitGroup
@@ -112,9 +159,7 @@ func (b *batch) pass(ctx context.Context, tooSlow *time.Timer) (next batching.St
 	for _, c := range calls {
 		<-c.ran
 	}
-	if next = b.afterPass(calls); next == batching.Prepare && !tooSlow.Stop() {
-		next = batching.Dissolve
-	}
+	next = b.afterPass(ctx, calls)
 	close(chosen)
 	running.Wait()
 	return next, calls
@@ -132,25 +177,21 @@ func (b *batch) newCalls() (calls []*batchCall, inOrder bool) {
 	for i, own := range b.d.Branches() {
 		q := t.queue(own.Participant)
 		c := &batchCall{queue: q, branch: q.branch(b.d.id, i+1, own), ran: make(chan struct{})}
+		c.branch.LockTimeout = b.LockTimeout
 		b.d.recording.Branch(i + 1).PrepareSent(t.clock.At(now))
 		c.members = make([]participants.Branch, len(b.Members))
 		for j, m := range b.Members {
-			member := m.Owner.(*batchMember)
-			n := slices.IndexFunc(member.branches, func(b txn.Branch) bool { return b.Participant == q.name })
+			member, branches := memberDrive(m), b.submitted[m.ID]
+			n := slices.IndexFunc(branches, func(b txn.Branch) bool { return b.Participant == q.name })
 			branch := c.branch
-			branch.TxID, branch.Number, branch.Digest, branch.Payload = m.ID, n+1, member.branches[n].Digest, member.branches[n].Payload
-			if c.members[j] = branch; member.d.AwaitsBatch() {
-				member.d.recording.Branch(n + 1).PrepareSent(t.clock.At(now))
+			branch.TxID, branch.Number, branch.Digest, branch.Payload = m.ID, n+1, branches[n].Digest, branches[n].Payload
+			if c.members[j] = branch; member.AwaitsBatch() {
+				member.recording.Branch(n + 1).PrepareSent(t.clock.At(now))
 			}
 		}
 		calls = append(calls, c)
 	}
-	return calls, b.InOrder(now) || b.contended()
-}
-
-// contended reports whether other transactions prepare these databases in name order. mu is held.
-func (b *batch) contended() bool {
-	return slices.ContainsFunc(b.queue.databases, b.d.t.contention.Sequential)
+	return calls, b.InOrder(now) || slices.ContainsFunc(b.Databases, t.contention.Sequential)
 }
 
 func (c *batchCall) run(ctx context.Context, prepare func() bool) {
@@ -171,12 +212,13 @@ func (c *batchCall) run(ctx context.Context, prepare func() bool) {
 	}
 }
 
-// afterPass returns the next step, and starts the members that have to run alone. It takes mu.
-func (b *batch) afterPass(calls []*batchCall) batching.Step {
+// afterPass returns the next step. It takes mu.
+func (b *batch) afterPass(ctx context.Context, calls []*batchCall) (next batching.Step) {
 	t := b.d.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.ended || slices.ContainsFunc(calls, func(c *batchCall) bool { return c.pass == nil }) {
+	defer func() { b.passesEnded = next != batching.Repeat }()
+	if t.ended || ctx.Err() != nil || slices.ContainsFunc(calls, func(c *batchCall) bool { return c.pass == nil }) {
 		return batching.Dissolve
 	}
 	passes, resultBytes := make([]participants.Pass, len(calls)), make([]int, len(b.Members))
@@ -188,15 +230,7 @@ func (b *batch) afterPass(calls []*batchCall) batching.Step {
 			}
 		}
 	}
-	next, removals := b.AfterPass(passes, time.Now())
-	for _, r := range removals {
-		if b.contended() {
-			r.First = 0
-		}
-		d := driveOf(r.Member)
-		d.carryOut(d.RunAlone(b.queue.databases[r.First]), nil)
-	}
-	return next
+	return b.AfterPass(passes, time.Now())
 }
 
 // decide proposes the decision of a batch whose prepares have ended. mu is held.
@@ -212,7 +246,7 @@ func (b *batch) decide(calls []*batchCall, began time.Time) {
 		why = cmp.Or(why, failure)
 		c.queue.deliveries.PrepareEnded(d.id, vote.Kind)
 		c.queue.meter.Called(txn.PrepareBranch, prepareResult(vote, c.err), now.Sub(began))
-		d.freePlace(i+1, vote, now)
+		d.t.prepares.Voted(&d.scheduled, i+1, vote, now)
 		d.recording.Branch(i+1).Voted(cmp.Or(vote.Kind, txn.VoteAbort), failure.Detail, d.t.clock.At(now))
 	}
 	failpoint("after-prepare")
@@ -224,11 +258,11 @@ func (b *batch) decide(calls []*batchCall, began time.Time) {
 	}
 	if _, commits := acts.Propose.(txn.CommitBatch); !commits {
 		d.carryOut(acts, nil)
-		b.dissolve()
+		b.Dissolve(time.Now())
 		return
 	}
 	for i, m := range b.Members {
-		member := driveOf(m)
+		member := memberDrive(m)
 		for _, c := range calls {
 			member.recording.Branch(c.members[i].Number).Voted(txn.VoteCommit, "", d.t.clock.At(now))
 		}
@@ -236,7 +270,6 @@ func (b *batch) decide(calls []*batchCall, began time.Time) {
 		member.expectCommit(member.Branches())
 	}
 	b.Prepared()
-	b.queue.markDue()
 	d.carryOut(acts, nil)
 }
 
@@ -244,8 +277,8 @@ func (b *batch) decide(calls []*batchCall, began time.Time) {
 func (b *batch) stageMembers(calls []*batchCall) (members []*txn.Drive, results [][]txn.BranchResult) {
 	members, results = make([]*txn.Drive, len(b.Members)), make([][]txn.BranchResult, len(b.Members))
 	for i, m := range b.Members {
-		driveOf(m).writeHeldStaging()
-		members[i] = driveOf(m).Drive
+		memberDrive(m).writeHeldStaging()
+		members[i] = memberDrive(m).Drive
 		for _, c := range calls {
 			if c.pass.Results != nil && c.pass.Results[i] != "" {
 				results[i] = append(results[i], txn.BranchResult{Branch: c.members[i].Number, Result: []byte(c.pass.Results[i])})
@@ -258,7 +291,7 @@ func (b *batch) stageMembers(calls []*batchCall) (members []*txn.Drive, results 
 // commitEnded gives the members the fate of the batch's commit. mu is held.
 func (b *batch) commitEnded(fate txn.Fate) {
 	for _, m := range b.Members {
-		d := driveOf(m)
+		d := memberDrive(m)
 		if d.t.live[d.id] != d {
 			continue
 		}
@@ -267,19 +300,12 @@ func (b *batch) commitEnded(fate txn.Fate) {
 			d.withdrawCommit()
 		}
 	}
-	b.dissolve()
-}
-
-// dissolve runs the undecided members alone. mu is held.
-func (b *batch) dissolve() {
-	runAlone(b.Dissolve(time.Now()))
-	b.queue.all.run()
+	b.Dissolve(time.Now())
 }
 
 // endBatch stops the queue from waiting for a batch. It does nothing for other drives. mu is held.
 func (d *drive) endBatch() {
 	if d.batch != nil {
 		d.batch.End(time.Now())
-		d.batch.queue.markDue()
 	}
 }

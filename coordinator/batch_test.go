@@ -50,6 +50,8 @@ func (f batchFake) RunBatch(ctx context.Context, batch participants.Branch, memb
 		switch pass.Results = append(pass.Results, m.TxID.String()); string(m.Payload) {
 		case "fails":
 			pass.Failed = append(pass.Failed, i)
+		case "locked":
+			pass.Blocked = []int{i}
 		case "large":
 			pass.Results[i] = strings.Repeat("x", txn.MaxResult+1)
 		case "hangs":
@@ -108,14 +110,7 @@ func (r *rig) wantNothingLeft() {
 	if driven, held := r.driven(), r.fakes["a"].Held()+r.fakes["b"].Held(); driven+held > 0 {
 		r.t.Errorf("%d drives and %d prepared branches are left", driven, held)
 	}
-	t := r.c.current()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, q := range t.batches.queues {
-		if used := t.queue("a").load.Stats(time.Now()).Used; !q.Idle() || used > 0 {
-			r.t.Errorf("the queue is not idle, or still has %d places", used)
-		}
-	}
+	r.wantNothingAdmitted()
 }
 
 func TestMemberThatFailsInABatchCanCommitAlone(t *testing.T) {
@@ -140,6 +135,85 @@ func TestSlowMemberDissolvesItsBatch(t *testing.T) {
 		_, calls := r.submitTogether("ok", "hangs", "ok")
 		r.wantBatched(calls, false, false, false)
 	})
+}
+
+// After a lock timeout, a pass that is blocked at the first database takes no locks in the second.
+func TestPassesVisitDatabasesInOrderAfterALockTimeout(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		_, calls := r.submitTogether("ok", "ok")
+		for range 2 {
+			s := transfer(r.id(), "b", "a")
+			s.Branches = []txn.Branch{txn.NewBranch("b", []byte("ok")), txn.NewBranch("a", []byte("locked"))}
+			calls = append(calls, r.submit(background, s))
+		}
+		began := time.Now()
+		// The steps are a parallel pass, a pass at a alone, a pass at each, and the prepare.
+		if <-calls[0].done; time.Since(began).Truncate(batchStep) != 5*batchStep {
+			t.Errorf("the batch took %s of virtual time", time.Since(began))
+		}
+		r.wantBatched(calls, true, true, false, false)
+	})
+}
+
+func TestMembersRunAloneIfTheLogRefusesTheirBatch(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		r.log.injectFaults(func(c txn.Command) (f fault) {
+			if _, ok := c.(txn.CommitBatch); ok {
+				f = fault{true, txn.ErrUnknown}
+			}
+			return f
+		})
+		_, calls := r.submitTogether("ok", "ok")
+		r.wantBatched(calls, false, false)
+	})
+}
+
+func TestNoBatchRunsWhileANodeIsOld(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		r.depose()
+		r.log.hasOldNode = true
+		r.lead()
+		time.Sleep(time.Minute) // The orphan scan opens the drivers.
+		_, calls := r.submitTogether("ok", "ok")
+		r.wantBatched(calls, false, false)
+	})
+}
+
+func TestLoadReportsSuspendedBatches(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		r.submitTogether("ok", "hangs")
+		time.Sleep(400 * time.Millisecond)
+		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
+		if got := r.c.Load().Suspended; len(got) != 1 || !slices.Equal(got[0].Participants, []string{"a", "b"}) {
+			t.Errorf("got the suspensions %v, want one at a and b", got)
+		}
+		if r.wantNothingLeft(); r.c.Load().Suspended != nil {
+			t.Error("the suspension has not ended")
+		}
+	})
+}
+
+func TestLargeOrImpatientSubmissionJoinsNoBatch(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		_, calls := r.submitTogether("ok", "ok", strings.Repeat("x", 129<<10))
+		impatient := transfer(r.id(), "b", "a")
+		impatient.Timeout = 399 * time.Millisecond
+		r.wantBatched(append(calls, r.submit(background, impatient)), true, true, false, false)
+	})
+}
+
+func TestBatchCommitsOnlyIfItsPrepareSucceeds(t *testing.T) {
+	for _, failure := range []error{nil, errors.New("connection reset")} {
+		runWithBatches(t, Config{}, func(r *rig) {
+			_, calls := r.submitTogether("ok", "ok")
+			time.Sleep(batchStep / 2)
+			slow := make(chan struct{})
+			r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: slow, Err: failure})
+			time.Sleep(time.Second) // The deadline for passes does not apply to the prepare.
+			close(slow)
+			r.wantBatched(calls, failure == nil, failure == nil)
+		})
+	}
 }
 
 func TestAbortOfAMemberAbortsOnlyItsPreparedBatch(t *testing.T) {

@@ -49,7 +49,7 @@ func (r *batchedRow) Prepare(ctx context.Context, b participants.Branch) (partic
 func (r *batchedRow) RunBatch(_ context.Context, b participants.Branch, members []participants.Branch, decide func(participants.Pass) bool) error {
 	select {
 	case r.lock <- struct{}{}:
-	case <-time.After(participants.BatchLockTimeout):
+	case <-time.After(b.LockTimeout):
 		decide(participants.Pass{Blocked: []int{0}})
 		return nil
 	}

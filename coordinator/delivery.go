@@ -30,10 +30,9 @@ func (q *participantQueue) addDelivery(d *drive, w txn.Work) {
 	}
 	q.readRegistration()
 	tx, branch := d.Transaction(), &d.Branches()[w.Branch-1]
-	_, preparing := q.journaledPrepares[d.id]
 	owed := delivery.Delivery{
 		ID: d.id, Work: w, Index: tx.Decided.Index,
-		Deferred: branch.Mode == txn.Deferred, Inherited: tx.Decided.Epoch != q.t.epoch, Preparing: preparing,
+		Deferred: branch.Mode == txn.Deferred, Inherited: tx.Decided.Epoch != q.t.epoch, Preparing: q.load.Preparing(d.id),
 		Databases: d.databasesOf(w.Branch),
 	}
 	if q.keys != nil && w.Kind == txn.CommitBranch {
@@ -43,6 +42,7 @@ func (q *participantQueue) addDelivery(d *drive, w txn.Work) {
 		owed.Batch = batch.ID
 	}
 	q.deliveries.Add(owed, time.Now())
+	q.dispatchDeliveries()
 }
 
 // readRegistration updates what the queue knows about its driver, if the registration has changed.
@@ -61,9 +61,9 @@ func (q *participantQueue) readRegistration() {
 	if q.keys != nil {
 		q.deliveries.Slots *= orderedSlots
 	}
-	q.maxPrepares, q.deliveries.Timeout = q.t.cfg.PreparesInFlight, cmp.Or(q.timeout, q.t.cfg.DeliveryTimeout)
+	q.load.MaxCalls, q.deliveries.Timeout = q.t.cfg.PreparesInFlight, cmp.Or(q.timeout, q.t.cfg.DeliveryTimeout)
 	if n := q.t.drivers.Connections(r); n > 0 {
-		q.maxPrepares, q.deliveries.Slots = min(q.maxPrepares, n), min(q.deliveries.Slots, n)
+		q.load.MaxCalls, q.deliveries.Slots = min(q.load.MaxCalls, n), min(q.deliveries.Slots, n)
 	}
 }
 
@@ -274,9 +274,7 @@ func (q *participantQueue) deliveryEnded(c *call, followers int, err error) {
 		q.deliveryAcknowledged(c, damage, took)
 	}
 	q.t.reads.deliveryChanged(q, c.d.id)
-	q.dispatch()
-	q.t.admitter.run()
-	q.t.batches.run()
+	q.dispatchDeliveries()
 }
 
 // decidedDrive returns a decided transaction's current drive, or nil. The drive may have been replaced or

@@ -8,8 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/internal/admission"
-	"github.com/decree-tx/decree/coordinator/internal/batching"
+	"github.com/decree-tx/decree/coordinator/internal/prepare"
 	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -28,13 +27,10 @@ type drive struct {
 	owed      []txn.Branch     // the branches whose payloads count in owedBytes, or nil
 	bytes     int              // the payload bytes that count in term.bytes until the decision
 
-	admission driveAdmission
-	resumed   bool         // the drive was built from a sealed transaction in the log
-	member    *batchMember // until the decision, if the transaction may join a batch
-	batch     *batch       // set if this drive has started a batch
+	scheduled prepare.Transaction
+	batch     *batch // set if this drive has started a batch
 
 	// Used until the decision.
-	deadline        time.Time
 	deadlineTimer   *time.Timer
 	heldStaging     txn.Command          // see holdStaging; nil if none is held
 	holdTimer       *time.Timer          // writes heldStaging
@@ -59,35 +55,27 @@ type drive struct {
 	traceContext txn.TraceContext // the client's span, or the transaction's own if the tracer sampled it
 }
 
-func newDrive(t *term, id txn.TxID, core *txn.Drive) *drive { return &drive{Drive: core, id: id, t: t} }
+func newDrive(t *term, id txn.TxID, core *txn.Drive) *drive {
+	d := &drive{Drive: core, id: id, t: t}
+	d.scheduled = prepare.Transaction{Owner: d, ID: id, Drive: core}
+	return d
+}
 
 // begin creates the drive of a new transaction, and starts it unless it has to wait for admission. It returns a
 // BusyError if the transaction could not finish in time. running means that an application has already started
 // the branches of an interactive transaction. batchAt comes from batchDatabases. mu is held.
 func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool, batchAt []string) (*drive, error) {
 	d := newDrive(t, s.ID, nil)
-	d.deadline = time.Now().Add(s.Timeout)
-	if !s.Interactive {
-		r := admission.Request{Identity: s.Owner.String(), Timeout: s.Timeout, Deadline: d.deadline}
-		if batchAt != nil { // It gives its ticket back early, so admission does not know how long it needs.
-			r.Deadline = r.Deadline.Add(-batching.MaxWait(s.Timeout))
-		}
-		ticket := d.requestTicket(r, s.Branches, 0)
-		if ticket.Refusal != nil {
-			busy := t.admitter.busy(ticket.Refusal)
-			t.cfg.Meter.Refused(busy)
-			return nil, busy
-		}
-		d.admission.queued = ticket.Waiting()
+	if err := t.prepares.submit(d, s, batchAt); err != nil {
+		return nil, err
 	}
 	d.beginTrace(client)
 	s.Branches = d.withTrace(s.Branches)
-	t.batches.arrive(d, s, batchAt)
 	acts := d.open(s, running)
 	d.recording.Begin(t.clock.Now(), false)
 	d.register()
 	d.setDeadline(s.Timeout)
-	if d.admission.queued {
+	if d.scheduled.Queued() {
 		d.holdStaging(&acts, maxUnstagedWait)
 	} else {
 		d.start(acts, running)
@@ -100,19 +88,20 @@ func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool, batchAt
 // Otherwise the prepares are sent once the staging is applied (R4). mu is held.
 func (d *drive) open(s txn.Stage, running bool) (acts txn.Acts) {
 	d.t.advanceContention()
-	eager := running || !s.Interactive && !d.admission.queued && d.t.allRecover(s.Branches)
-	if eager && d.joinQueue() {
+	eager := running || !s.Interactive && !d.scheduled.Queued() && d.t.allRecover(s.Branches)
+	if eager && d.t.prepares.Join(&d.scheduled, time.Now()) {
 		d.Drive, acts = d.t.policy.OpenMember(s)
 	} else {
 		d.Drive, acts = d.t.policy.Open(s, eager)
 	}
+	d.scheduled.Drive = d.Drive
 	return acts
 }
 
 // start carries out the actions that open has returned. mu is held.
 func (d *drive) start(acts txn.Acts, running bool) {
 	if d.AwaitsBatch() {
-		d.holdStaging(&acts, min(memberStagingHold, time.Until(d.deadline)))
+		d.holdStaging(&acts, min(memberStagingHold, time.Until(d.scheduled.Deadline)))
 	} else if running || len(acts.Calls) > 0 && (d.PreparedSequentially() || d.t.expectFastVotes(d.Branches())) {
 		d.holdStaging(&acts, stagingHold)
 	}
@@ -141,16 +130,18 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 		d.write(a.Propose)
 	}
 	for _, w := range a.Calls {
-		if w.Kind != txn.PrepareBranch || d.mayPrepare(w) {
-			d.t.queue(d.Branches()[w.Branch-1].Participant).add(d, w)
+		if w.Kind != txn.PrepareBranch {
+			d.t.queue(d.Branches()[w.Branch-1].Participant).addDelivery(d, w)
 		}
+	}
+	if len(a.Calls) > 0 && a.Calls[0].Kind == txn.PrepareBranch {
+		d.t.prepares.Request(&d.scheduled, a.Calls, time.Now())
 	}
 	if len(a.Validate) > 0 {
 		d.startValidation(a.Validate)
 	}
 	if d.HoldsBack() {
 		d.noteHeldBack()
-		d.yieldHeldBack()
 	}
 	switch a.End {
 	case txn.AwaitBarrier:
@@ -158,8 +149,6 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 	case txn.Release:
 		d.finish()
 	}
-	d.t.admitter.run()
-	d.t.batches.run()
 }
 
 // write proposes one of the drive's commands, and passes the result to the txn.Drive when it arrives. mu is
@@ -311,7 +300,7 @@ func (d *drive) catchUp() {
 	for i, b := range tx.Branches {
 		if q := d.t.queue(b.Participant); !b.Owed() {
 			q.branchEnded(d.id)
-			d.freeSlot(i + 1)
+			d.t.prepares.Ended(&d.scheduled, i+1, time.Now())
 			q.removeDelivery(d.id)
 		} else if b.Resends > 0 {
 			q.unfinished.ReplaceOrInsert(d.id)
@@ -337,12 +326,12 @@ func (d *drive) catchUp() {
 
 // setDeadline sets the timer that aborts the transaction if it is still undecided.
 func (d *drive) setDeadline(left time.Duration) {
-	d.deadline = time.Now().Add(left)
+	d.scheduled.Deadline = time.Now().Add(left)
 	d.deadlineTimer = time.AfterFunc(max(left, 0), func() {
 		d.t.mu.Lock()
 		defer d.t.mu.Unlock()
 		if !d.t.ended {
-			d.ticketsTimedOut()
+			d.t.prepares.timedOut(d)
 			d.carryOut(d.Expire(), nil)
 		}
 	})
@@ -353,7 +342,7 @@ func (d *drive) setDeadline(left time.Duration) {
 // timeout becomes the reason of the abort.
 func (d *drive) prepareDeadline(now time.Time) time.Time {
 	by := now.Add(d.t.cfg.PrepareTimeout)
-	if last := d.deadline.Add(time.Second); last.Before(by) {
+	if last := d.scheduled.Deadline.Add(time.Second); last.Before(by) {
 		return last
 	}
 	return by
@@ -386,12 +375,10 @@ func (d *drive) stopPreparing() {
 		if c.cancel() {
 			c.endPrepare(participants.Vote{}, time.Now())
 			c.queue.meter.Called(c.work.Kind, CallGivenUp, time.Since(c.sentAt))
-			c.queue.dispatch()
 		}
 	}
 	d.startedPrepares = nil
-	d.freeTickets(true)
-	d.leaveQueue()
+	d.t.prepares.Stop(&d.scheduled, d.Decided() && d.Transaction().Decision() == txn.Commit, time.Now())
 }
 
 // stagingHold is the longest that a staging waits for votes. It is about how long a database takes to prepare
@@ -474,7 +461,7 @@ func (t *term) resume(tx *txn.Transaction) *drive {
 
 // addResumed registers and starts a drive that was built from an applied state. mu is held.
 func (d *drive) addResumed(now txn.Time, acts txn.Acts) {
-	d.resumed = d.Unsealed() == nil
+	d.scheduled.Resumed = d.Unsealed() == nil
 	d.register()
 	if tx := d.Transaction(); tx != nil && !tx.State.Decided() {
 		d.setDeadline(tx.Deadline().Sub(now))

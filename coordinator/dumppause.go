@@ -35,7 +35,7 @@ type dumpPause struct {
 	done         chan struct{} // closed when writers may continue
 
 	// Guarded by term.mu.
-	*readhold.Pause[*call]
+	*readhold.Pause
 	err error // set before done is closed; nil if the server has confirmed the pause
 }
 
@@ -48,12 +48,12 @@ func (s *dumpPauses) begin(names []string, limit time.Duration, expired func(err
 	}
 	var undecided []txn.TxID
 	for id, d := range s.t.live {
-		if !d.decided && !d.admission.queued {
+		if !d.decided && !d.scheduled.Queued() {
 			undecided = append(undecided, id)
 		}
 	}
 	p := &dumpPause{t: s.t, id: rand.Text(), endRequested: make(chan struct{}), done: make(chan struct{})}
-	p.Pause = readhold.NewPause[*call](names, undecided, time.Now())
+	p.Pause = readhold.NewPause(names, undecided, time.Now())
 	p.requestEnd = sync.OnceFunc(func() { close(p.endRequested) })
 	p.expiry = time.AfterFunc(limit, func() {
 		if err := fmt.Errorf("the pause reached its limit of %s", limit); p.finish(err) {
@@ -61,6 +61,7 @@ func (s *dumpPauses) begin(names []string, limit time.Duration, expired func(err
 		}
 	})
 	s.latest = p
+	s.t.prepares.SetPause(p.Pause)
 	return p, nil
 }
 
@@ -76,11 +77,6 @@ func (s *dumpPauses) find(id string) *dumpPause {
 
 // active reports whether writers are paused. mu is held.
 func (s *dumpPauses) active() bool { return s.latest != nil && !s.latest.Ended() }
-
-// delays reports whether a transaction must wait before it starts a branch at a participant. mu is held.
-func (s *dumpPauses) delays(d *drive, participant string) bool {
-	return s.active() && s.latest.Delays(d.forPause(), participant)
-}
 
 // await waits until the active pause has ended, if it applies to the caller. It fails only if ctx ends
 // first. It takes mu, and calls applies with mu held.
@@ -134,11 +130,8 @@ func (p *dumpPause) finish(err error) bool {
 	p.err = err
 	p.expiry.Stop()
 	close(p.done)
-	for _, c := range p.End() {
-		if c.d.Wants(c.work) {
-			c.queue.add(c.d, c.work)
-		}
-	}
+	p.End()
+	p.t.prepares.SetPause(nil)
 	return true
 }
 
@@ -154,13 +147,8 @@ func (p *dumpPause) activity(participant string) readhold.Activity {
 		Transactions: func(yield func(readhold.Transaction) bool) {
 			q.unfinished.Ascend(func(id txn.TxID) bool {
 				d := p.t.live[id]
-				return d == nil || d.decided && acknowledged(d) || yield(d.forPause())
+				return d == nil || d.decided && acknowledged(d) || yield(d.scheduled.ForPause())
 			})
 		},
 	}
-}
-
-// forPause describes the transaction to a pause. mu is held.
-func (d *drive) forPause() readhold.Transaction {
-	return readhold.Transaction{ID: d.id, Branches: d.Branches(), Decided: d.decided, Unsealed: d.Unsealed() != nil}
 }

@@ -145,10 +145,7 @@ func (t *term) admitOpening(o Opening, by txn.Owner) (accepted, error) {
 		b.External = true
 		s.Branches = append(s.Branches, b)
 	}
-	switch {
-	case o.Key != "":
-		return t.admitKeyed(s, o.Trace, payloadCheck{})
-	case o.StartedFrom != "":
+	if o.Key == "" && o.StartedFrom != "" {
 		return t.admit(s, o.Trace, &o, payloadCheck{})
 	}
 	return t.admit(s, o.Trace, nil, payloadCheck{})
@@ -254,7 +251,7 @@ func (d *drive) prepareEarly(ctx context.Context, branch int) (*txn.Transaction,
 
 func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, error) {
 	if b.External {
-		if err := d.t.pauses.await(ctx, func(p *dumpPause) bool { return p.Delays(d.forPause(), b.Participant) }); err != nil {
+		if err := d.t.pauses.await(ctx, func(p *dumpPause) bool { return p.Delays(d.scheduled.ForPause(), b.Participant) }); err != nil {
 			return nil, err
 		}
 	}
@@ -287,7 +284,7 @@ func (d *drive) checkEnlist(b *txn.Branch, payloadErr error) error {
 	if err := cmp.Or(d.t.checkNewBranch(d.Branches(), b), payloadErr); err != nil {
 		return err
 	}
-	return d.checkRoom(b)
+	return d.t.prepares.checkRoom(d, b)
 }
 
 // checkNewBranch checks a branch that is to follow others in a transaction, and sets its mode. mu is held.

@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -16,17 +15,15 @@ import (
 // joins a request to its key's existing run, or starts another run if the last one was aborted by a timeout,
 // a lock conflict or an unavailable participant.
 
-// admitKeyed is admit for a submission with a key. It generates the txid.
-func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloads payloadCheck) (accepted, error) {
-	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
-	t.mu.Lock()
-	defer t.mu.Unlock()
+// findByKey returns the run that answers a request with a key. If the request needs a new run, it returns nothing
+// and sets its txid. mu is held.
+func (t *term) findByKey(s *txn.Stage, fingerprint txn.Fingerprint) (accepted, error) {
 	if t.ended {
 		return accepted{}, ErrNotLeader
 	}
 	runs := t.keys.latest(s.Owner, s.Key)
 	s.ID = t.keys.nextID(s.Owner, s.Key, runs)
-	switch run, err := t.resolveKey(s, fingerprint, runs); {
+	switch run, err := t.resolveKey(*s, fingerprint, runs); {
 	case errors.Is(err, txn.ErrKeyHeld):
 		d, finished, err := t.lookup(run.ID)
 		return accepted{drive: d, finished: finished}, err
@@ -42,17 +39,7 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloads payload
 			return accepted{drive: d}, nil
 		}
 	}
-	if err := cmp.Or(t.checkNewTransaction(s), payloads.err); err != nil {
-		t.cfg.Meter.Refused(err)
-		return accepted{}, err
-	}
-	d, err := t.begin(s, client, false, payloads.batchAt)
-	if err != nil {
-		return accepted{}, err
-	}
-	t.keys.add(d)
-	t.orphans.runStarted(d)
-	return accepted{drive: d, started: true}, nil
+	return accepted{}, nil
 }
 
 // keyReusedError returns the error for a request that reuses a key with other content. A run from before

@@ -5,7 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/internal/admission"
+	"github.com/decree-tx/decree/coordinator/internal/prepare/admission"
+	"github.com/decree-tx/decree/coordinator/internal/prepare/batching"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -18,10 +19,7 @@ type LoadReport struct {
 }
 
 // SuspendedBatches names a set of databases whose submissions currently run alone although they allow batches.
-type SuspendedBatches struct {
-	Participants []string // sorted
-	Reason       string   // text that follows "because"
-}
+type SuspendedBatches = batching.Suspended
 
 // Pressure describes the transactions that a participant or server keeps from starting.
 type Pressure struct {
@@ -60,7 +58,7 @@ func (c *Coordinator) Load() (report LoadReport) {
 	now, servers := time.Now(), map[string]ServerLoad{}
 	for _, name := range slices.Sorted(maps.Keys(t.queues)) {
 		q := t.queues[name]
-		stats, deliveries := q.forAdmission().Stats(now), q.deliveries.Stats()
+		stats, deliveries := t.prepares.Stats(t.prepares.Participant(name), now), q.deliveries.Stats()
 		report.Participants = append(report.Participants, ParticipantLoad{
 			Name: name, Pressure: pressureOf(stats, now), Rate: stats.Rate,
 			Preparing: stats.Used, PrepareLimit: q.load.Prepares.Current(),
@@ -72,10 +70,11 @@ func (c *Coordinator) Load() (report LoadReport) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(servers)) {
-		server, stats := servers[name], t.admitter.ServerStats(name, now)
+		server, stats := servers[name], t.prepares.ServerStats(name, now)
 		server.Pressure, server.SlotsInUse = pressureOf(stats, now), stats.Used
 		report.Servers = append(report.Servers, server)
 	}
+	report.Suspended = t.prepares.Suspended(now)
 	return report
 }
 

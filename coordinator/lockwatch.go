@@ -134,14 +134,15 @@ func (q *participantQueue) reportLocks(reported []participants.LockWait) {
 			return
 		}
 		d.recording.Branch(branch).WaitsForLock(t.clock.Now())
+		d.scheduled.WaitsForLock()
 		waits = append(waits, txn.LockWait{Drive: d.Drive, Branch: branch, Blockers: blockers})
 	}
 	for _, r := range reported {
 		add(t.live[r.TxID], r.Number, r.Blockers)
 	}
 	if len(reported) >= t.cfg.PreparesInFlight { // every slot is blocked, so the queued prepares are too
-		for _, c := range q.prepares.waiting() {
-			add(c.d, c.work.Branch, nil)
+		for _, c := range q.load.Ready() {
+			add(driveOf(c.Tx), c.Branch, nil)
 		}
 	}
 	for _, victim := range t.contention.Report(t.log.Now(), q.name, waits) {
@@ -170,7 +171,7 @@ func (t *term) drivesAt(participant string) iter.Seq[*txn.Drive] {
 		t.queue(participant).unfinished.Ascend(func(id txn.TxID) bool {
 			d := t.live[id]
 			// A paused or waiting transaction holds no lock here, so it cannot be what others are waiting for.
-			return d == nil || d.admission.queued || t.pauses.delays(d, participant) || yield(d.Drive)
+			return d == nil || d.scheduled.Queued() || t.prepares.Paused(&d.scheduled, participant) || yield(d.Drive)
 		})
 	}
 }

@@ -228,7 +228,7 @@ func (c *Coordinator) Loads() []Load {
 		left := t.markers.leftAt(q.name)
 		l := Load{
 			Participant: q.name, Unfinished: q.unfinished.Len(),
-			Preparing: q.preparing(), PreparesWaiting: q.prepares.len() + q.load.Stats(time.Now()).Waiting, Pace: time.Duration(q.prepareTime),
+			Preparing: q.preparing(), PreparesWaiting: len(q.load.Ready()) + t.prepares.Stats(q.load, time.Now()).Waiting, Pace: time.Duration(q.prepareTime),
 			Delivering: s.Calls, DeliveriesWaiting: s.Waiting, SetAside: s.SetAside, SetAsideError: s.SetAsideError,
 			Stalled:  q.deliveries.CountStalled(time.Now()),
 			Failures: s.Failures, LastError: s.LastError, FailingSince: t.clock.ClusterTime(s.FailingSince),

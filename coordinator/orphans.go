@@ -242,7 +242,7 @@ func (s *orphanScanner) undriven(participant string, prepared []participants.Bra
 		if d, ok := s.t.live[b.TxID]; !ok || !d.OwnsBranch(participant, b.Number) {
 			found = append(found, orphan{branchKey: branchKey{b.TxID, b.Number}})
 		} else {
-			d.skipQueue()
+			s.t.prepares.FoundPrepared(&d.scheduled, time.Now())
 		}
 	}
 	return found

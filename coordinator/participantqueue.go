@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -8,8 +9,8 @@ import (
 
 	"github.com/google/btree"
 
-	"github.com/decree-tx/decree/coordinator/internal/admission"
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/prepare"
 	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -19,7 +20,7 @@ import (
 // participant that is slow or down delays only its own transactions. The number of calls in flight is
 // bounded, and a waiting call has no goroutine (R14).
 //
-// This file takes a prepare from the queue to its vote. delivery.go does the same for commits and aborts.
+// This file takes a prepare from the scheduler to its vote. delivery.go does the same for commits and aborts.
 // All fields are guarded by term.mu.
 type participantQueue struct {
 	// Set once by newParticipantQueue.
@@ -27,7 +28,7 @@ type participantQueue struct {
 	name   string
 	driver *driverHandle // has its own lock
 	meter  ParticipantMeter
-	load   *admission.Participant
+	load   *prepare.Participant
 
 	logChecked atomic.Bool // see checkLog
 	requested  bool        // a request of this term has named the participant; see mayFence
@@ -35,29 +36,22 @@ type participantQueue struct {
 	table      markerTable // see scope
 
 	// Set by readRegistration.
-	revision    uint64
-	maxPrepares int                           // in flight
-	timeout     time.Duration                 // for a delivery; 0 means Config.DeliveryTimeout
-	journal     bool                          // new branches need a journal
-	last        bool                          // new branches are prepared last
-	validate    bool                          // new branches must pass validation
-	xa          bool                          // the application makes the deliveries
-	keys        func(payload []byte) []string // nil unless commits are ordered by key
+	revision uint64
+	timeout  time.Duration                 // for a delivery; 0 means Config.DeliveryTimeout
+	journal  bool                          // new branches need a journal
+	last     bool                          // new branches are prepared last
+	validate bool                          // new branches must pass validation
+	xa       bool                          // the application makes the deliveries
+	keys     func(payload []byte) []string // nil unless commits are ordered by key
 
 	unfinished *btree.BTreeG[txn.TxID] // transactions with a branch here that has not ended
 	replacing  bool                    // the resource is being replaced, so new transactions are rejected
 	owedBytes  int                     // the size of the payloads that deliveries still need
 
-	connecting      bool // it is a SQL database whose server is unknown, and no prepare has ended
-	prepares        fifo
 	startedPrepares startedCalls // the asynchronous prepares in flight
 	prepareTime     movingAverage
 	locks           lockWatch
 	recent          recentResults
-	// journaledPrepares has a key for each journaled branch whose prepare is in flight. No other call for
-	// that branch may be sent, because it must act on the prepare's response. The value is the prepare of
-	// a replacement drive that waits for this, or nil.
-	journaledPrepares map[txn.TxID]*call
 
 	deliveries        delivery.Scheduler
 	startedDeliveries startedCalls // the asynchronous deliveries in flight
@@ -71,13 +65,13 @@ type participantQueue struct {
 
 // call is one prepare, commit or abort that is sent to a participant.
 type call struct {
-	queue    *participantQueue
-	d        *drive
-	work     txn.Work
-	sentAt   time.Time
-	answered bool           // set when a prepare has returned
-	counted  admission.Call // for a prepare
-	attempt  delivery.Call  // for a commit or an abort
+	queue     *participantQueue
+	d         *drive
+	work      txn.Work
+	sentAt    time.Time
+	answered  bool          // set when a prepare has returned
+	scheduled prepare.Call  // for a prepare
+	attempt   delivery.Call // for a commit or an abort
 
 	startedCall // set while an asynchronous call is in flight
 }
@@ -88,11 +82,11 @@ const treeDegree = 8
 func newParticipantQueue(t *term, name string) *participantQueue {
 	q := &participantQueue{
 		t: t, name: name, driver: newDriverHandle(t, name), meter: t.cfg.Meter.Participant(name),
-		unfinished: btree.NewG(treeDegree, txn.TxID.Before), journaledPrepares: map[txn.TxID]*call{},
+		unfinished: btree.NewG(treeDegree, txn.TxID.Before),
 	}
-	q.maxPrepares, q.load = t.cfg.PreparesInFlight, t.admitter.NewParticipant(name, t.cfg.PreparesInFlight)
 	r, _ := t.view.Participant(name)
-	_, q.connecting = t.drivers[r.Driver].(participants.SQLDriver)
+	_, database := t.drivers[r.Driver].(participants.SQLDriver)
+	q.load = t.prepares.NewParticipant(name, t.cfg.PreparesInFlight, database)
 	q.recovery.Grace = 2 * t.cfg.OrphanGrace
 	q.commits.round = make(chan struct{}, 1)
 	q.deliveries.Config = delivery.Config{Slots: t.cfg.DeliveriesInFlight, Timeout: t.cfg.DeliveryTimeout, Backoff: t.backoffPolicy()}
@@ -102,43 +96,14 @@ func newParticipantQueue(t *term, name string) *participantQueue {
 // preparing returns the number of prepares in flight. mu is held.
 func (q *participantQueue) preparing() int { return q.load.Prepares.InFlight() }
 
-// add queues a call. mu is held.
-func (q *participantQueue) add(d *drive, w txn.Work) {
-	if w.Kind != txn.PrepareBranch {
-		q.addDelivery(d, w)
-	} else if q.t.pauses.delays(d, q.name) {
-		q.t.pauses.latest.Defer(&call{queue: q, d: d, work: w})
-	} else if _, inFlight := q.journaledPrepares[d.id]; inFlight {
-		q.journaledPrepares[d.id] = &call{queue: q, d: d, work: w}
-	} else {
-		q.prepares.push(&call{queue: q, d: d, work: w})
+// sendPrepare makes a call that the scheduler has released. mu is held.
+func (q *participantQueue) sendPrepare(scheduled prepare.Call, now time.Time) {
+	c := &call{queue: q, d: driveOf(scheduled.Tx), work: txn.Work{Kind: txn.PrepareBranch, Branch: scheduled.Branch}, sentAt: now, scheduled: scheduled}
+	c.d.recording.Branch(c.work.Branch).PrepareSent(q.t.clock.At(now))
+	q.watchPrepare(c)
+	if !q.start(c) {
+		q.runOnWorker(c)
 	}
-	q.dispatch()
-}
-
-// dispatch sends the prepares and deliveries that are due, up to the limits on calls in flight. mu is held.
-func (q *participantQueue) dispatch() {
-	for !q.t.ended && q.preparing() < q.maxPrepares {
-		c := q.prepares.pop()
-		if c == nil {
-			break
-		}
-		if !c.d.Wants(c.work) {
-			continue
-		}
-		c.sentAt = time.Now()
-		c.counted = q.load.Prepares.Begin(c.sentAt)
-		c.d.admission.branches[c.work.Branch-1].inFlight = true
-		c.d.recording.Branch(c.work.Branch).PrepareSent(q.t.clock.At(c.sentAt))
-		q.watchPrepare(c)
-		if c.journaled() {
-			q.journaledPrepares[c.d.id] = nil
-		}
-		if !q.start(c) {
-			q.runOnWorker(c)
-		}
-	}
-	q.dispatchDeliveries()
 }
 
 // start makes an asynchronous call, whose result goes to call.Ended. It returns false if the call must run on
@@ -262,7 +227,7 @@ func (q *participantQueue) retryOnWorker(c *call) {
 	default:
 		q.deliveries.Finish(c.attempt, delivery.Result{Outcome: delivery.NotSent}, time.Now())
 	}
-	q.dispatch()
+	q.dispatchDeliveries()
 }
 
 // callEnded handles the result of a call of either phase. mu is held.
@@ -291,25 +256,13 @@ func (q *participantQueue) prepareEnded(c *call, vote participants.Vote, err err
 	q.noteVote(c, vote, took)
 	q.meter.Called(c.work.Kind, prepareResult(vote, err), took)
 	c.d.onVote(c.work.Branch, vote, err)
-	if next := q.journaledPrepares[c.d.id]; next != nil {
-		q.prepares.push(next)
-	}
-	delete(q.journaledPrepares, c.d.id)
-	q.dispatch()
-	q.t.admitter.run()
+	q.dispatchDeliveries()
 }
 
 // endPrepare stops counting a prepare as in flight. The vote is zero if there is none. mu is held.
 func (c *call) endPrepare(vote participants.Vote, now time.Time) {
-	q := c.queue
-	timeout := min(c.d.Timeout(), q.t.cfg.PrepareTimeout)
-	if q.timeout > 0 {
-		timeout = min(timeout, q.timeout)
-	}
-	q.load.Prepares.End(c.counted, vote.Kind != txn.VoteNone, timeout, now)
-	q.connecting = false
-	q.forAdmission() // the call may have identified the server
-	c.d.freePlace(c.work.Branch, vote, now)
+	t := c.queue.t
+	t.prepares.Returned(c.scheduled, vote, min(cmp.Or(c.queue.timeout, t.cfg.PrepareTimeout), t.cfg.PrepareTimeout), now)
 }
 
 // branchFor builds the argument of a drive's call to the participant.
@@ -345,30 +298,4 @@ func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) partici
 
 		KeepFence: q.t.markers.shared && q.t.view.Cluster().Lost(id),
 	}
-}
-
-// fifo is a queue of calls. It needs no limit, because admission limits the unfinished transactions.
-type fifo struct {
-	calls []*call
-	head  int
-}
-
-func (q *fifo) push(c *call) { q.calls = append(q.calls, c) }
-
-func (q *fifo) len() int { return len(q.calls) - q.head }
-
-func (q *fifo) waiting() []*call { return q.calls[q.head:] }
-
-func (q *fifo) pop() *call {
-	if q.head == len(q.calls) {
-		q.calls, q.head = q.calls[:0], 0
-		return nil
-	}
-	c := q.calls[q.head]
-	q.calls[q.head] = nil
-	q.head++
-	if q.head > 1024 && q.head*2 > len(q.calls) {
-		q.calls, q.head = append([]*call(nil), q.calls[q.head:]...), 0
-	}
-	return c
 }

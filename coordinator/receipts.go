@@ -23,7 +23,7 @@ func (d *drive) acknowledged(number int, r txn.Receipt) {
 	d.t.receipts.add(d)
 	d.updateDeferred()
 	d.notifyDelivered()
-	d.freeSlot(number)
+	d.t.prepares.Ended(&d.scheduled, number, time.Now())
 	if d.HasAllReceipts() {
 		d.endBatch()
 	}

@@ -113,7 +113,7 @@ func (t *term) resendEnded(c txn.Resend, tx *txn.Transaction, err error) {
 		w.Kind = txn.AbortBranch
 	}
 	if q := t.queue(d.Branches()[c.Branch-1].Participant); q.deliveryStatus(c.ID).Reason == delivery.Log {
-		q.add(d, w)
+		q.addDelivery(d, w)
 	}
 }
 

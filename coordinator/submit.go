@@ -78,9 +78,6 @@ func (c *Coordinator) accept(s *Submission) (accepted, error) {
 	payloads := payloadCheck{cmp.Or(payloadErr, t.checkPayloads(branches)), t.batchDatabases(branches, s.Timeout)}
 	stage := txn.Stage{ID: s.ID, Branches: branches, Timeout: s.Timeout, Owner: s.Owner, Key: s.Key}
 	client := txn.NewTraceContext(s.Traceparent, s.Tracestate)
-	if s.Key != "" {
-		return t.admitKeyed(stage, client, payloads)
-	}
 	return t.admit(stage, client, nil, payloads)
 }
 
@@ -124,13 +121,36 @@ func (t *term) checkPayloads(branches []txn.Branch) error {
 	return nil
 }
 
-// admit starts a drive for a transaction, or returns the existing drive or finished transaction with its
-// txid. If it returns an error, nothing was proposed or sent to a participant. started is the opening of a block
+// admit starts a drive for a transaction, or returns the existing drive or finished transaction with its txid or
+// key. If it returns an error, nothing was proposed or sent to a participant. started is the opening of a block
 // whose branches are already running, or nil.
-func (t *term) admit(s txn.Stage, client txn.TraceContext, started *Opening, payloads payloadCheck) (accepted, error) {
+func (t *term) admit(s txn.Stage, client txn.TraceContext, started *Opening, payloads payloadCheck) (a accepted, err error) {
 	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if s.Key != "" {
+		a, err = t.findByKey(&s, fingerprint)
+	} else if a, err = t.findByID(s, fingerprint, started != nil); a.drive != nil && client != "" {
+		a.drive.beginTrace(client)
+	}
+	if err != nil || a != (accepted{}) {
+		return a, err
+	}
+	if err = cmp.Or(t.checkNewTransaction(s), payloads.err, t.templates.check(started)); err == nil {
+		failpoint("before-stage")
+		a.drive, err = t.begin(s, client, started != nil, payloads.batchAt)
+	}
+	if a.started = err == nil; !a.started {
+		t.cfg.Meter.Refused(err)
+	} else if s.Key != "" {
+		t.keys.add(a.drive)
+		t.orphans.runStarted(a.drive)
+	}
+	return a, err
+}
+
+// findByID returns the transaction that answers a request without a key, or nothing if it is new. mu is held.
+func (t *term) findByID(s txn.Stage, fingerprint txn.Fingerprint, running bool) (accepted, error) {
 	d, finished, err := t.lookup(s.ID)
 	switch {
 	case errors.Is(err, txn.ErrUnknown): // a new transaction
@@ -139,23 +159,14 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, started *Opening, pay
 			t.cfg.Meter.Refused(err)
 		}
 		return accepted{}, err
-	case started != nil && finished != nil && finished.Tombstone() && finished.Decision() == txn.Abort && len(finished.Branches) == 0:
+	case running && finished != nil && finished.Tombstone() && finished.Decision() == txn.Abort && len(finished.Branches) == 0:
 		// An abort has overtaken the opening. The new drive delivers it to the application's branches (R4).
 	case !sameContent(d, finished, s.Owner, fingerprint):
 		return accepted{}, txn.ErrContentMismatch
 	default:
-		if d != nil && client != "" {
-			d.beginTrace(client)
-		}
 		return accepted{drive: d, finished: finished}, nil
 	}
-	if err := cmp.Or(t.checkNewTransaction(s), payloads.err, t.templates.check(started)); err != nil {
-		t.cfg.Meter.Refused(err)
-		return accepted{}, err
-	}
-	failpoint("before-stage")
-	d, err = t.begin(s, client, started != nil, payloads.batchAt)
-	return accepted{drive: d, started: true}, err
+	return accepted{}, nil
 }
 
 // sameContent reports whether a submission has the same content and owner as the existing transaction with
@@ -202,17 +213,15 @@ func (t *term) checkNewTransaction(s txn.Stage) error {
 
 // makeRoom keeps the waiting transactions of one identity from using up the fixed limits for all others. mu is held.
 func (t *term) makeRoom(s txn.Stage) {
-	if !t.admitter.Contended() {
-		return
-	}
 	for _, b := range s.Branches {
 		if q := t.queues[b.Participant]; q != nil && q.unfinished.Len() >= t.cfg.MaxUnfinishedPerParticipant {
-			t.admitter.displace(s.Owner, q.load)
+			t.prepares.displace(s.Owner, q.load.Participant)
 		}
 	}
 	for len(t.live) >= t.cfg.MaxUnfinished || t.bytes+payloadBytes(s.Branches) > t.cfg.MaxUndecidedBytes {
 		// A staged transaction frees nothing until its abort is logged, so only one is displaced for each request.
-		if before := len(t.live); !t.admitter.displace(s.Owner, nil) || len(t.live) == before {
+		before := len(t.live)
+		if t.prepares.displace(s.Owner, nil); len(t.live) == before {
 			return
 		}
 	}

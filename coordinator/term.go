@@ -35,8 +35,7 @@ type term struct {
 	endedDone chan struct{} // closed when ended is set
 
 	// The jobs that keep their own state, also set once by newTerm. Each type says what guards its fields.
-	admitter  *admitter
-	batches   *batchQueues
+	prepares  *dispatcher
 	scans     *scanRunner
 	orphans   *orphanScanner
 	logChecks *logChecks
@@ -51,7 +50,7 @@ type term struct {
 	checks    *commitChecks // nil without Config.Databases
 	hooks     databaseHooks
 
-	mu     sync.Mutex // guards the fields below
+	mu     termLock // guards the fields below
 	ended  bool
 	live   map[txn.TxID]*drive          // every unfinished transaction, and those being staged
 	queues map[string]*participantQueue // by participant
@@ -81,8 +80,8 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 		endedDone:       make(chan struct{}),
 	}
 	t.workers.MaxIdle = maxIdleWorkers
-	t.admitter = &admitter{t: t}
-	t.batches = &batchQueues{t: t, queues: make(map[string]*batchQueue)}
+	t.prepares = newDispatcher(t)
+	t.mu.prepares = t.prepares
 	t.scans = newScanRunner(t)
 	t.orphans = newOrphanScanner(t)
 	t.logChecks = newLogChecks(t)
@@ -287,7 +286,7 @@ func (d *drive) finish() {
 // schedulers, where a replacement drive can resume them. mu is held.
 func (d *drive) unregister() {
 	d.stopPreparing()
-	d.freeTickets(false)
+	d.t.prepares.Remove(&d.scheduled, time.Now())
 	d.endBatch()
 	delete(d.t.live, d.id)
 	d.t.keys.remove(d)

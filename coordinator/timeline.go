@@ -41,6 +41,7 @@ func (d *drive) timeline() Timeline {
 	tl.AsOf = clock.ClusterTime(time.Now())
 	for i := range tl.Branches {
 		tl.Branches[i].Next = clock.ClusterTime(d.nextAttempt(i))
+		tl.Branches[i].WaitsFor = d.t.prepares.WaitsFor(&d.scheduled, i+1)
 	}
 	return tl
 }

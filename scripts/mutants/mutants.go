@@ -587,12 +587,12 @@ var mutants = []mutant{
 	{
 		name: "batch-rejects-a-member", rules: "R18", levels: "1", test: "coordinator/sim.TestBatchesMeetEveryFeature",
 		breaks: "A member that fails in a batch is rejected instead of running alone.",
-		in:     "coordinator batch.afterPass", from: "d.RunAlone(b.queue.databases[r.First])", to: "d.RequestAbort(txn.Reason{Code: txn.ReasonVote, Branch: 1})",
+		in:     "coordinator dispatcher.carryOut", from: "a.Tx.Drive.RunAlone(a.First)", to: "a.Tx.Drive.RequestAbort(txn.Reason{Code: txn.ReasonVote, Branch: 1})",
 	},
 	{
 		name: "batch-prepares-an-unclean-pass", rules: "R18", levels: "1", test: "coordinator/sim.TestBatchesMeetEveryFeature",
 		breaks: "A pass is prepared although a member failed in the second database.",
-		in:     "coordinator/internal/batching Batch.AfterPass", from: "remove(p.Failed, database)", to: "if database == 0 { remove(p.Failed, 0) }",
+		in:     "coordinator/internal/prepare/batching Batch.AfterPass", from: "remove(p.Failed, database)", to: "if database == 0 { remove(p.Failed, 0) }",
 	},
 	{
 		name: "batch-is-overtaken-by-its-members", rules: "R9", levels: "1", test: "coordinator/sim.TestBatchesMeetEveryFeature",

@@ -3,7 +3,7 @@ package delivery
 import (
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/internal/admission"
+	"github.com/decree-tx/decree/coordinator/internal/prepare/admission"
 )
 
 const (

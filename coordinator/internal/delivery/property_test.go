@@ -281,7 +281,7 @@ func TestPackageHasNoClockLockOrGoroutine(t *testing.T) {
 	files = append(files, used...)
 	pure := []string{
 		"cmp", "container/heap", "container/list", "encoding/binary", "math/bits", "slices", "time", "github.com/google/btree",
-		"github.com/decree-tx/decree/coordinator/internal/admission", "github.com/decree-tx/decree/fsm/txn",
+		"github.com/decree-tx/decree/coordinator/internal/prepare/admission", "github.com/decree-tx/decree/fsm/txn",
 	}
 	for _, name := range slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") }) {
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)

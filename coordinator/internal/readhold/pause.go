@@ -32,16 +32,14 @@ type Activity struct {
 	Preparing bool
 }
 
-// Pause keeps new branches from being prepared at some participants. P is the caller's type for a prepare.
-// The caller limits its duration.
+// Pause keeps new branches from being prepared at some participants. The caller limits its duration.
 //
 // A new transaction waits with all of its prepares. If it took locks in its other databases, it could block
 // an older transaction that the pause is waiting for. Older transactions continue until the participants
 // are idle. The pause is then closed, and their prepares at these participants wait too.
-type Pause[P any] struct {
+type Pause struct {
 	participants []string
 	older        map[txn.TxID]bool
-	deferred     []P
 	closed       bool
 	ended        bool
 
@@ -50,8 +48,8 @@ type Pause[P any] struct {
 }
 
 // NewPause begins a pause. undecided lists the transactions that are undecided at this moment.
-func NewPause[P any](participants []string, undecided []txn.TxID, now time.Time) *Pause[P] {
-	p := &Pause[P]{participants: participants, older: map[txn.TxID]bool{}, idleSince: now, obstacle: errNotChecked}
+func NewPause(participants []string, undecided []txn.TxID, now time.Time) *Pause {
+	p := &Pause{participants: participants, older: map[txn.TxID]bool{}, idleSince: now, obstacle: errNotChecked}
 	for _, id := range undecided {
 		p.older[id] = true
 	}
@@ -59,17 +57,17 @@ func NewPause[P any](participants []string, undecided []txn.TxID, now time.Time)
 }
 
 // Covers reports whether a participant is one of those that are paused.
-func (p *Pause[P]) Covers(participant string) bool {
+func (p *Pause) Covers(participant string) bool {
 	return slices.Contains(p.participants, participant)
 }
 
 // HasExternal reports whether an application runs one of the branches at a paused participant.
-func (p *Pause[P]) HasExternal(branches []txn.Branch) bool {
+func (p *Pause) HasExternal(branches []txn.Branch) bool {
 	return slices.ContainsFunc(branches, func(b txn.Branch) bool { return b.External && p.Covers(b.Participant) })
 }
 
 // Delays reports whether a transaction must wait before it starts a branch at a participant.
-func (p *Pause[P]) Delays(tx Transaction, participant string) bool {
+func (p *Pause) Delays(tx Transaction, participant string) bool {
 	if p.ended || tx.Decided {
 		return false
 	}
@@ -82,12 +80,9 @@ func (p *Pause[P]) Delays(tx Transaction, participant string) bool {
 	return p.Covers(participant) || slices.ContainsFunc(tx.Branches, func(b txn.Branch) bool { return p.Covers(b.Participant) })
 }
 
-// Defer keeps a prepare for which Delays is true until End.
-func (p *Pause[P]) Defer(prepare P) { p.deferred = append(p.deferred, prepare) }
-
 // Poll closes the pause if its participants are idle. It reports whether they have been idle for long enough
 // that the caller should ask their server for prepared branches.
-func (p *Pause[P]) Poll(activity func(participant string) Activity, now time.Time) (askServer bool) {
+func (p *Pause) Poll(activity func(participant string) Activity, now time.Time) (askServer bool) {
 	for _, name := range p.participants {
 		if err := p.checkIdle(name, activity(name)); err != nil {
 			p.Busy(err, now)
@@ -99,23 +94,19 @@ func (p *Pause[P]) Poll(activity func(participant string) Activity, now time.Tim
 }
 
 // Busy reports that a branch is still in progress, such as one that only the server knows of.
-func (p *Pause[P]) Busy(why error, now time.Time) { p.obstacle, p.idleSince = why, now }
+func (p *Pause) Busy(why error, now time.Time) { p.obstacle, p.idleSince = why, now }
 
 // Obstacle returns the latest reason why the dump could not start. It is never nil.
-func (p *Pause[P]) Obstacle() error { return p.obstacle }
+func (p *Pause) Obstacle() error { return p.obstacle }
 
-// End lets the writers continue, and returns the deferred prepares.
-func (p *Pause[P]) End() []P {
-	deferred := p.deferred
-	p.ended, p.older, p.deferred = true, nil, nil
-	return deferred
-}
+// End lets the writers continue.
+func (p *Pause) End() { p.ended, p.older = true, nil }
 
 // Ended reports whether End has been called.
-func (p *Pause[P]) Ended() bool { return p.ended }
+func (p *Pause) Ended() bool { return p.ended }
 
 // checkIdle returns an error if a branch may be in progress at a participant.
-func (p *Pause[P]) checkIdle(participant string, a Activity) error {
+func (p *Pause) checkIdle(participant string, a Activity) error {
 	for tx := range a.Transactions {
 		if !p.Delays(tx, participant) && tx.inProgressAt(participant) {
 			return fmt.Errorf("transaction %s was still in progress at %q", tx.ID, participant)

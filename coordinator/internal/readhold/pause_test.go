@@ -19,8 +19,8 @@ var (
 	preparedEarly  = txn.Branch{Participant: "paused", Vote: txn.VoteCommit}
 )
 
-func newPause() *Pause[int] {
-	return NewPause[int]([]string{"unused", "paused"}, []txn.TxID{older}, start)
+func newPause() *Pause {
+	return NewPause([]string{"unused", "paused"}, []txn.TxID{older}, start)
 }
 
 func sealed(id txn.TxID, b ...txn.Branch) Transaction { return Transaction{ID: id, Branches: b} }
@@ -107,13 +107,12 @@ func TestServerIsAskedOnlyAfterTheSettleTime(t *testing.T) {
 	}
 }
 
-func TestDeferredPreparesAreReturnedOnceInOrder(t *testing.T) {
+func TestEndedPauseDelaysNothing(t *testing.T) {
 	p := newPause()
-	p.Defer(1)
-	if p.Defer(2); p.Ended() {
-		t.Error("the pause has ended early")
+	if !p.Delays(Transaction{}, "paused") || p.Ended() {
+		t.Fatal("the pause is not in effect")
 	}
-	if first, second := p.End(), p.End(); !slices.Equal(first, []int{1, 2}) || second != nil || !p.Ended() {
-		t.Errorf("End returned %v and then %v; ended = %t", first, second, p.Ended())
+	if p.End(); p.Delays(Transaction{}, "paused") || !p.Ended() {
+		t.Error("the pause is still in effect")
 	}
 }

@@ -1,12 +1,13 @@
 // Package admission decides when a transaction may start, and how many calls a participant gets at once.
 //
 // A [Controller] has no clock, lock or goroutine. The caller reports events with the time, then calls
-// [Controller.Next] until it returns nil. A transaction claims three kinds of resource:
+// [Controller.Next] until it returns nil. A transaction claims four kinds of resource:
 //
 //   - A place at each participant, until that participant votes. The number of places is a [Limit].
 //   - A prepared slot on the database server of each branch, until the branch ends.
 //   - For each participant, a part of its share of those slots, until it votes. The transactions that wait for
 //     one participant may hold only most of a server's slots, so one that hangs leaves some for other work.
+//   - A seat in its batch queue, if it has one, until it leaves that. A full queue therefore delays no other work.
 //
 // It gets all of its claims at once or none of them. A waiting transaction therefore holds nothing that others
 // need, and admitted ones cannot deadlock over slots. queue.go decides whose turn it is, and refuse.go decides
@@ -38,18 +39,17 @@ type Controller struct {
 	serial    uint64
 }
 
-// Readmitted is the identity of a request that was admitted before, and gave its ticket back to wait for a batch.
-// It goes before all others. There are few such requests, because no more are admitted while they wait.
-const Readmitted = "readmitted"
-
 // Request describes the branches that a transaction wants to start.
 type Request struct {
 	Identity string        // the client; identities take turns
 	Timeout  time.Duration // the whole timeout of the transaction
 	Deadline time.Time
 	Branches []Branch
+	Seats    *Seats // set if it may join a batch
 	// Force admits the request whatever the load, because its branches may already be running.
 	Force bool
+	// Returning puts a request ahead of its identity's others, because it was admitted before it called HandOver.
+	Returning bool
 }
 
 // Branch is one branch of a request.
@@ -79,13 +79,20 @@ type Ticket struct {
 type claim struct {
 	at         *resource
 	want, held int
-	hadTurn    bool // see resource.hasRoom
-	lacksSlot  bool // for a place: the branch would have claimed a slot if its server had been known
-	slotLater  bool // for a place: see postponeSlots
+	group      *group // in whose running it counts, or nil
+	hadTurn    bool   // see resource.hasRoom
+	lacksSlot  bool   // for a place: the branch would have claimed a slot if its server had been known
+	slotLater  bool   // for a place: see postponeSlots
 }
 
 // Waiting reports whether the ticket is neither admitted nor refused yet.
 func (t *Ticket) Waiting() bool { return t.line != nil }
+
+// Admitted reports whether the ticket has been admitted.
+func (t *Ticket) Admitted() bool { return !t.admitted.IsZero() }
+
+// WaitsFor describes the resource for which a waiting ticket waits.
+func (t *Ticket) WaitsFor() string { return "admission, because " + t.line.group.at.refusal().String() }
 
 // Outdated reports whether a participant's server has become known since the ticket was made.
 func (t *Ticket) Outdated() bool {
@@ -95,6 +102,12 @@ func (t *Ticket) Outdated() bool {
 // Admit returns a ticket that is admitted, waiting or refused. Next returns a waiting one later.
 func (c *Controller) Admit(r Request, now time.Time) *Ticket {
 	t := c.newTicket(r, now)
+	if s := r.Seats; s != nil {
+		if s.at.id == 0 {
+			s.at.id, s.at.participant = t.serial, r.Branches[0].At
+		}
+		t.claims = append(t.claims, claim{at: &s.at, want: 1})
+	}
 	blocker := t.blocker(nil, now)
 	if blocker == nil || r.Force {
 		t.take(now)
@@ -267,16 +280,35 @@ func (c *Controller) takeSlotLate(t *Ticket, server *resource) {
 	}
 }
 
-// HoldBack gives up an admitted ticket's place while its prepare waits for another participant, or takes the
-// place back, even above the limit.
-func (c *Controller) HoldBack(t *Ticket, p *Participant, heldBack bool, now time.Time) {
-	cl := t.claimAt(&p.places)
-	if cl == nil {
-		return
-	}
-	if heldBack {
+// Lend gives up an admitted ticket's place while its prepare waits for another participant.
+func (c *Controller) Lend(t *Ticket, p *Participant, now time.Time) {
+	if cl := t.claimAt(&p.places); cl != nil {
 		c.free(t, cl, cl.held, false, now)
-	} else {
+	}
+}
+
+// Part is a set of the kinds of resource that a ticket holds.
+type Part uint8
+
+// The parts of a ticket. Slots includes the shares of them.
+const (
+	Places Part = 1 << iota
+	Slots
+	Seat
+)
+
+// HandOver frees parts of an admitted ticket that have served their purpose.
+func (c *Controller) HandOver(t *Ticket, parts Part, now time.Time) {
+	for i := range t.claims {
+		if cl := &t.claims[i]; cl.held > 0 && cl.at.part&parts != 0 {
+			c.free(t, cl, cl.held, true, now)
+		}
+	}
+}
+
+// TakeBack takes a place that was lent or handed over, even above the limit.
+func (c *Controller) TakeBack(t *Ticket, p *Participant) {
+	if cl := t.claimAt(&p.places); cl != nil {
 		p.places.used += cl.want - cl.held
 		cl.held = cl.want
 	}
@@ -316,6 +348,10 @@ func (c *Controller) free(t *Ticket, cl *claim, n int, completed bool, now time.
 	}
 	if cl.at.used -= n; n > 0 && completed {
 		cl.at.completed(n, now.Sub(t.admitted), now)
+	}
+	if cl.held == 0 && cl.group != nil {
+		cl.group.running--
+		cl.group = nil
 	}
 	c.wake(cl.at)
 }

@@ -12,17 +12,18 @@ import (
 
 // Waiting tickets with the same claims form a line, and each line is parked at one resource that blocks it. It
 // delays no work at its other resources, and moves as a whole when another one becomes the obstacle. The lines at
-// a resource are grouped by identity and length of timeout. Identities take turns, and so do the groups of each,
-// so neither another client nor a batch job with a long timeout can starve a request.
+// a resource are grouped by identity and length of timeout. The turn goes to the identity that uses the resource
+// least, and to such a group of it, so neither a slow client nor a job with a long timeout can starve a request.
 // Within a group, the oldest ticket goes first.
 
 type groupKey struct {
-	identity string
-	timeouts int // equal for timeouts that differ by less than a factor of two, roughly
+	identity  string
+	timeouts  int // equal for timeouts that differ by less than a factor of two, roughly
+	returning bool
 }
 
 func groupOf(r Request) groupKey {
-	return groupKey{r.Identity, bits.Len64(uint64(max(r.Timeout, 0) / time.Second))}
+	return groupKey{r.Identity, bits.Len64(uint64(max(r.Timeout, 0) / time.Second)), r.Returning}
 }
 
 type group struct {
@@ -31,6 +32,7 @@ type group struct {
 	lines   *btree.BTreeG[*line] // by the age of their first ticket
 	waiting int                  // tickets
 	units   int                  // what they want of the resource
+	running int                  // tickets that were admitted from here, and still use the resource
 
 	keepUntil   time.Time // it is dropped if it is empty after this time
 	lastArrival time.Time
@@ -137,6 +139,9 @@ func (c *Controller) wake(r *resource) {
 	}
 }
 
+// Due reports whether Next may return a ticket.
+func (c *Controller) Due() bool { return len(c.freed)+len(c.refused) > 0 }
+
 // Next returns a waiting ticket that has just been admitted or refused, or nil if there is none.
 func (c *Controller) Next(now time.Time) *Ticket {
 	for len(c.freed) > 0 {
@@ -157,13 +162,13 @@ func (c *Controller) Next(now time.Time) *Ticket {
 // nextAt admits the ticket whose turn it is at a resource. Smaller claims do not overtake one that does not fit yet.
 func (c *Controller) nextAt(r *resource, now time.Time) *Ticket {
 	for r.waiting > 0 {
-		i := slices.IndexFunc(r.groups, func(g *group) bool { return g.waiting > 0 && g.key.identity == Readmitted })
-		if i < 0 {
-			i = slices.IndexFunc(r.groups, func(g *group) bool { return g.waiting > 0 })
-		}
-		g := r.groups[i]
+		g := r.turn()
 		l, _ := g.lines.Min()
 		t := l.head()
+		// The oldest may be more of the work that is stuck. Under a flood, the newest is too, and would stay longer.
+		if r.stuck(now) && r.used+r.waiting <= r.participant.Prepares.Max/2 {
+			t = l.tickets.Back().Value.(*Ticket)
+		}
 		cl := t.claimAt(r)
 		if !r.hasRoom(cl.want, false, now) {
 			break
@@ -181,11 +186,36 @@ func (c *Controller) nextAt(r *resource, now time.Time) *Ticket {
 		}
 		r.endTurn(g)
 		c.dequeue(t)
-		t.waitedAt = r
+		t.waitedAt, cl.group = r, g
+		g.running++
 		t.take(now)
 		return t
 	}
 	return nil
+}
+
+// turn returns the first waiting group among those whose identity, and then the group itself, uses the resource least.
+func (r *resource) turn() (next *group) {
+	least := 0
+	for from, to := 0, 0; from < len(r.groups); from = to {
+		used := 0
+		for ; to < len(r.groups) && r.groups[to].key.identity == r.groups[from].key.identity; to++ {
+			used += r.groups[to].running
+		}
+		for _, g := range r.groups[from:to] {
+			if g.waiting > 0 && (next == nil || used < least || g.key.identity == next.key.identity && g.rank() < next.rank()) {
+				next, least = g, used
+			}
+		}
+	}
+	return next
+}
+
+func (g *group) rank() int {
+	if g.key.returning {
+		return -1
+	}
+	return g.running
 }
 
 // endTurn moves a group behind the others of its identity, and those behind all others.

@@ -83,7 +83,7 @@ func (w *world) check() {
 	for _, p := range w.participants {
 		for _, r := range []*resource{&p.places, p.server} {
 			if r != nil && (r.used != used[r] || r.used > r.limit()+1) {
-				w.t.Fatalf("a resource of %s counts %d, has %d in use, and allows %d", p.name, r.used, used[r], r.limit())
+				w.t.Fatalf("a resource of %s counts %d, has %d in use, and allows %d", p.Name, r.used, used[r], r.limit())
 			}
 		}
 	}
@@ -107,13 +107,13 @@ func TestRandomHistoriesKeepLimitsAndLeakNothing(t *testing.T) {
 				case n == 38:
 					w.c.Displace("0", nil, w.now)
 				case n == 39:
-					w.c.Sweep(w.now)
+					w.c.Sweep(w.now, func(string) {})
 				case len(w.open) > 0:
 					w.progress(w.open[w.IntN(len(w.open))])
 				}
 				w.check()
 			}
-			if w.c.Sweep(w.now.Add(time.Minute)); w.c.Contended() || len(w.c.lines)+len(w.c.waiting) > 0 {
+			if w.c.Sweep(w.now.Add(time.Minute), func(string) {}); w.c.Contended() || len(w.c.lines)+len(w.c.waiting) > 0 {
 				t.Errorf("the controller is not empty: %+v", w.c)
 			}
 		})
@@ -137,5 +137,17 @@ func BenchmarkAdmitBehindAQueue(b *testing.B) {
 				running = c.Next(now)
 			}
 		})
+	}
+}
+
+func TestClaimsGrowNoFasterThanBranches(t *testing.T) {
+	var c Controller
+	var r Request
+	for i := range 64 {
+		r.Branches = append(r.Branches, Branch{At: c.NewParticipant(fmt.Sprint(i), 1)})
+		c.SetServer(r.Branches[i].At, fmt.Sprint(i), 10)
+	}
+	if n := len(c.Admit(r, time.Unix(1e9, 0)).claims); n != 128 {
+		t.Errorf("got %d claims, want a place and a slot for each branch", n)
 	}
 }

@@ -14,25 +14,32 @@ const (
 
 // Participant is the admission state of one participant.
 type Participant struct {
+	Name string
 	// Prepares sets the number of places. The caller reports each prepare to it.
 	Prepares Limit
 	// Backlog is the number of commits and aborts that wait for the participant to have capacity. While the
 	// limit is lowered, they take the places of new transactions.
 	Backlog int
 
-	name   string
 	places resource
 	server *resource               // nil unless its server limits prepared transactions
 	shares map[*resource]*resource // by server
 }
 
-// resource is a participant's places, a server's slots, or a participant's share of a server's slots.
+// Seats bounds the submissions that wait in one batch queue. Resize must be called before it is used.
+type Seats struct{ at resource }
+
+// Resize sets the number of seats, which must be positive.
+func (s *Seats) Resize(n int) { s.at.part, s.at.slots = Seat, n }
+
+// resource is a participant's places, a server's slots, a participant's share of those, or a batch queue's seats.
 type resource struct {
 	id          uint64
-	participant *Participant // set for places and for a share
+	part        Part
+	participant *Participant // nil for a server
 	server      *resource    // set for a share
 	name        string       // of a server
-	slots       int          // of a server
+	slots       int          // of a server or a batch queue
 
 	used          int // by admitted tickets
 	heldByWaiting int // the slots of branches that were prepared before their ticket was admitted
@@ -53,8 +60,8 @@ type resource struct {
 // NewParticipant returns the state of a participant that may have up to maxPrepares prepares in flight.
 func (c *Controller) NewParticipant(name string, maxPrepares int) *Participant {
 	c.serial++
-	p := &Participant{Prepares: Limit{Max: maxPrepares}, name: name, shares: map[*resource]*resource{}}
-	p.places = resource{id: c.serial, participant: p}
+	p := &Participant{Prepares: Limit{Max: maxPrepares}, Name: name, shares: map[*resource]*resource{}}
+	p.places = resource{id: c.serial, part: Places, participant: p}
 	return p
 }
 
@@ -69,7 +76,7 @@ func (c *Controller) SetServer(p *Participant, name string, slots int) {
 			c.servers = map[string]*resource{}
 		}
 		c.serial++
-		p.server = &resource{id: c.serial, name: name}
+		p.server = &resource{id: c.serial, part: Slots, name: name}
 		c.servers[name] = p.server
 	}
 	p.server.slots = slots
@@ -79,17 +86,25 @@ func (c *Controller) share(p *Participant, server *resource) *resource {
 	r := p.shares[server]
 	if r == nil {
 		c.serial++
-		r = &resource{id: c.serial, participant: p, server: server}
+		r = &resource{id: c.serial, part: Slots, participant: p, server: server}
 		p.shares[server] = r
 	}
 	return r
 }
 
-func (r *resource) isPlaces() bool { return r.participant != nil && r.server == nil }
+func (r *resource) isPlaces() bool { return r.part == Places }
+
+// reportedAt returns the resource that has this one's statistics.
+func (r *resource) reportedAt() *resource {
+	if r.participant == nil {
+		return r
+	}
+	return &r.participant.places
+}
 
 func (r *resource) limit() int {
 	switch p := r.participant; {
-	case p == nil:
+	case r.slots > 0:
 		return r.slots
 	case r.server != nil:
 		available := r.server.slots - max(r.server.used-r.used, 0)
@@ -110,12 +125,13 @@ func (r *resource) hasRoom(n int, hadTurn bool, now time.Time) bool {
 	if hadTurn && r.server == nil {
 		n--
 	}
-	if r.used == 0 || r.used+n <= r.limit() {
-		return true
-	}
-	// The calls that fill a lowered limit may be stuck although the participant has recovered, so it gets
-	// another one now and then.
-	return r.isPlaces() && r.used < r.participant.Prepares.Max && min(now.Sub(r.takenAt), now.Sub(r.completedAt)) >= r.silenceLimit()
+	return r.used == 0 || r.used+n <= r.limit() || r.stuck(now)
+}
+
+// stuck reports whether the calls that fill a lowered limit are silent. The participant may have recovered, or be
+// slow only for them, so it gets another call now and then.
+func (r *resource) stuck(now time.Time) bool {
+	return r.isPlaces() && r.used >= r.limit() && r.used < r.participant.Prepares.Max && min(now.Sub(r.takenAt), now.Sub(r.completedAt)) >= r.silenceLimit()
 }
 
 // silenceLimit returns the time in which a working resource can be expected to complete something.
@@ -151,6 +167,9 @@ func (r *resource) completed(units int, held time.Duration, now time.Time) {
 	p.units, p.held = p.units+units, p.held+held*time.Duration(units)
 	if elapsed := now.Sub(p.since); elapsed >= minWindow && p.units >= max(minWindowUnits, r.limit()) {
 		r.lastRate = float64(p.units) / elapsed.Seconds()
+		if r.server == nil {
+			r.reportedAt().lastRate = r.lastRate
+		}
 		p.recent[p.windows%len(p.recent)] = window{r.lastRate, max(p.held/time.Duration(p.units), 1)}
 		p.total += p.units
 		p.since, p.units, p.held, p.windows = now, 0, 0, p.windows+1
@@ -187,12 +206,13 @@ type Stats struct {
 	RefusedAt time.Time
 }
 
-// Stats includes the transactions that wait because this participant has used up its share of a server.
-func (p *Participant) Stats(now time.Time) Stats {
-	s := Stats{Used: p.places.used, Rate: p.places.lastRate}
-	s.include(&p.places, now)
-	for _, share := range p.shares {
-		s.include(share, now)
+// Stats includes the transactions that wait for the participant's shares of servers, and for its batch queues.
+func (c *Controller) Stats(p *Participant, now time.Time) Stats {
+	s := Stats{Used: p.places.used, Rate: p.places.lastRate, Refusals: p.places.refusals, RefusedAt: p.places.refusedAt}
+	for _, r := range c.contended {
+		if r.participant == p {
+			s.include(r, now)
+		}
 	}
 	return s
 }
@@ -200,17 +220,14 @@ func (p *Participant) Stats(now time.Time) Stats {
 // ServerStats describes a server's prepared slots.
 func (c *Controller) ServerStats(name string, now time.Time) (s Stats) {
 	if r := c.servers[name]; r != nil {
-		s = Stats{Used: r.used + r.heldByWaiting, Rate: r.lastRate}
+		s = Stats{Used: r.used + r.heldByWaiting, Rate: r.lastRate, Refusals: r.refusals, RefusedAt: r.refusedAt}
 		s.include(r, now)
 	}
 	return s
 }
 
 func (s *Stats) include(r *resource, now time.Time) {
-	s.Waiting, s.Refusals = s.Waiting+r.waiting, s.Refusals+r.refusals
-	if r.refusedAt.After(s.RefusedAt) {
-		s.RefusedAt = r.refusedAt
-	}
+	s.Waiting += r.waiting
 	for _, g := range r.groups {
 		if first, ok := g.lines.Min(); ok {
 			s.Wait = max(s.Wait, now.Sub(first.head().arrived))

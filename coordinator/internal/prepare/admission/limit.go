@@ -35,6 +35,8 @@ type Limit struct {
 	base     time.Duration // the latency without a queue; 0 until a call has been answered
 	baseLoad float64       // the calls in flight when base was measured
 
+	quick Call // the latest call that was answered and not slow; those that it has overtaken were in no queue
+
 	slow  samples // the current run of slow calls
 	round samples // the answered calls since the limit was last reviewed
 
@@ -114,10 +116,13 @@ func (l *Limit) End(c Call, answered bool, timeout time.Duration, now time.Time)
 	if slow && !answered {
 		l.undo = 0 // the participant may still be working on this call, which would spoil the experiment
 	}
+	if answered && !slow && c.began.After(l.quick.began) {
+		l.quick = c
+	}
 	if c.generation != l.generation || !slow && !answered {
 		return
 	}
-	if slow {
+	if overtaken := l.quick.began.After(c.began); slow && !overtaken {
 		if l.slow.add(c, took, answered); l.workChanged() {
 			l.baseLoad, l.base = l.slow.means()
 			l.slow, l.round = samples{}, samples{}

@@ -69,3 +69,36 @@ func TestImpatientClientDoesNotLowerTheLimit(t *testing.T) {
 		t.Errorf("the limit is %d", l.Current())
 	}
 }
+
+// timeOutTogether lets twenty calls time out, and calls meanwhile while they are in flight.
+func timeOutTogether(l *Limit, now time.Time, meanwhile func()) time.Time {
+	var calls []Call
+	for range 20 {
+		calls = append(calls, l.Begin(now))
+	}
+	meanwhile()
+	for _, c := range calls {
+		l.End(c, false, 8*time.Second, now.Add(8*time.Second))
+	}
+	return now.Add(8 * time.Second)
+}
+
+func TestOvertakenCallsDoNotLowerTheLimit(t *testing.T) {
+	l, now := &Limit{Max: 56}, time.Unix(1e9, 0)
+	timeOutTogether(l, now, func() { l.End(l.Begin(now.Add(time.Second)), true, 8*time.Second, now.Add(1010*time.Millisecond)) })
+	if l.Current() != l.Max {
+		t.Errorf("the limit is %d", l.Current())
+	}
+}
+
+func TestLoweredLimitLastsWhileTheLoadReachesIt(t *testing.T) {
+	l := &Limit{Max: 56}
+	now := timeOutTogether(l, time.Unix(1e9, 0), func() {})
+	for range 100 {
+		now = now.Add(time.Second)
+		l.End(l.Begin(now), false, 8*time.Second, now)
+	}
+	if l.Current() != 1 {
+		t.Errorf("the limit is %d", l.Current())
+	}
+}

@@ -1,6 +1,8 @@
 package admission
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
 	"time"
 )
@@ -34,6 +36,24 @@ const (
 type Refusal struct {
 	Participant, Server string
 	RetryAfter          time.Duration
+}
+
+func (r *resource) refusal() *Refusal {
+	why := &Refusal{Server: cmp.Or(r.server, r).name}
+	if r.participant != nil {
+		why.Participant = r.participant.Name
+	}
+	return why
+}
+
+func (r *Refusal) String() string {
+	switch {
+	case r.Participant == "":
+		return fmt.Sprintf("the prepared-transaction slots of database server %s are all reserved", r.Server)
+	case r.Server != "":
+		return fmt.Sprintf("transactions that wait for participant %q have reserved most prepared-transaction slots of database server %s", r.Participant, r.Server)
+	}
+	return fmt.Sprintf("participant %q is overloaded or not responding", r.Participant)
 }
 
 // losses is a series of transactions that were refused, or timed out after a long wait.
@@ -130,14 +150,10 @@ func (g *group) accepts(t *Ticket, now time.Time) bool {
 func (c *Controller) refuse(t *Ticket, g *group, now time.Time) {
 	r := g.at
 	g.lose(t, now)
-	r.refusals, r.refusedAt = r.refusals+1, now
-	t.Refusal = &Refusal{Server: r.name, RetryAfter: min(max(r.best(t, now).hold.Truncate(time.Second), minRetryAfter), maxRetryAfter)}
-	if r.participant != nil {
-		t.Refusal.Participant = r.participant.name
-	}
-	if r.server != nil {
-		t.Refusal.Server = r.server.name
-	}
+	r.reportedAt().refusals++
+	r.reportedAt().refusedAt = now
+	t.Refusal = r.refusal()
+	t.Refusal.RetryAfter = min(max(r.best(t, now).hold.Truncate(time.Second), minRetryAfter), maxRetryAfter)
 	c.Release(t, now)
 }
 
@@ -147,20 +163,22 @@ func (c *Controller) drop(t *Ticket, now time.Time) {
 	c.refused = append(c.refused, t)
 }
 
-// TimedOut reports that a ticket's transaction has reached its deadline undecided. A waiting ticket is refused.
-func (c *Controller) TimedOut(t *Ticket, now time.Time) {
-	if t.Waiting() {
-		c.drop(t, now)
+// TimedOut reports that a ticket's transaction has reached its deadline undecided. A waiting ticket is refused,
+// and Next does not return it.
+func (c *Controller) TimedOut(t *Ticket, now time.Time) (refused bool) {
+	if refused = t.Waiting(); refused {
+		c.refuse(t, t.line.group, now)
 	} else if t.waitedAt != nil && t.admitted.Sub(t.arrived) > 2*t.timeout/shortQueuePart {
 		g := c.group(t, t.waitedAt, now)
 		g.lose(t, now)
 		g.losses.timeouts, g.losses.tooShort = g.losses.timeouts+1, now.Sub(t.admitted)
 	}
+	return refused
 }
 
 // Displace refuses a recent ticket of the identity that has the most waiting, in favour of an identity that
-// has fewer. If at is not nil, the ticket must use that participant. It reports whether there was such a ticket.
-func (c *Controller) Displace(identity string, at *Participant, now time.Time) bool {
+// has fewer. If at is not nil, the ticket must use that participant. It returns the ticket or nil, and Next does not.
+func (c *Controller) Displace(identity string, at *Participant, now time.Time) *Ticket {
 	largest := identity
 	for other, n := range c.waiting {
 		if n > c.waiting[largest] {
@@ -168,22 +186,24 @@ func (c *Controller) Displace(identity string, at *Participant, now time.Time) b
 		}
 	}
 	if c.waiting[largest] <= c.waiting[identity]+1 {
-		return false
+		return nil
 	}
 	for key, l := range c.lines {
-		if key.identity == largest && (at == nil || l.head().claimAt(&at.places) != nil) {
-			c.drop(l.tickets.Back().Value.(*Ticket), now)
-			return true
+		if key.identity == largest && !key.returning && (at == nil || l.head().claimAt(&at.places) != nil) {
+			t := l.tickets.Back().Value.(*Ticket)
+			c.refuse(t, l.group, now)
+			return t
 		}
 	}
-	return false
+	return nil
 }
 
 // Contended reports whether tickets are waiting or have recently been. If not, Next and Sweep have nothing to do.
 func (c *Controller) Contended() bool { return len(c.contended) > 0 }
 
-// Sweep refuses the waiting tickets that can no longer start in time, and notices limits that have grown.
-func (c *Controller) Sweep(now time.Time) {
+// Sweep refuses the waiting tickets that can no longer start in time, and notices limits that have grown. It calls
+// refresh for the participants whose limits matter.
+func (c *Controller) Sweep(now time.Time, refresh func(participant string)) {
 	c.contended = slices.DeleteFunc(c.contended, func(r *resource) bool {
 		for _, g := range r.groups {
 			for _, t := range g.late(now) {
@@ -191,6 +211,7 @@ func (c *Controller) Sweep(now time.Time) {
 			}
 		}
 		if c.wake(r); r.isPlaces() {
+			refresh(r.participant.Name)
 			r.participant.Prepares.reachedAt = now // even if a backlog keeps the calls below the limit
 		}
 		r.groups = slices.DeleteFunc(r.groups, func(g *group) bool { return g.waiting == 0 && now.After(g.keepUntil) })

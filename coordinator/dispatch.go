@@ -1,0 +1,162 @@
+package coordinator
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/decree-tx/decree/coordinator/internal/prepare"
+	"github.com/decree-tx/decree/coordinator/internal/prepare/admission"
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// This file connects the prepare.Scheduler to the drives and the clock. All functions require term.mu.
+//
+// A submission that has to wait is a drive that holds back its staging. Retries join it and limits count it like
+// any other, but a refusal leaves nothing behind. An interactive transaction is staged before its branches are
+// known, so it waits when it has some to prepare, and a refusal aborts it. The same goes for a waiting submission
+// once it is staged, which happens if its client leaves or inquires, and after maxUnstagedWait.
+
+const (
+	// maxUnstagedWait is far below the shortest retention, after which the log would reject a waiting txid as too old.
+	maxUnstagedWait = 30 * time.Second
+	// refusalLogInterval limits the warnings about overload.
+	refusalLogInterval = 10 * time.Second
+)
+
+// termLock dispatches prepares whenever it is released. The code that reports an event therefore cannot forget to do
+// that, and is never interrupted by the consequences.
+type termLock struct {
+	sync.Mutex
+	prepares *dispatcher
+}
+
+// Unlock carries out the work that is due, and releases the lock.
+func (l *termLock) Unlock() {
+	defer l.Mutex.Unlock()
+	l.prepares.dispatch()
+}
+
+// dispatcher carries out the decisions of the term's scheduler.
+type dispatcher struct {
+	prepare.Scheduler
+	t          *term
+	timer      *time.Timer // nil until it is first needed
+	timerAt    time.Time
+	refusalLog logLimiter
+}
+
+func newDispatcher(t *term) *dispatcher {
+	p := &dispatcher{t: t}
+	p.Contention = &t.contention
+	p.Participant = func(name string) *prepare.Participant {
+		q := t.queue(name)
+		q.readRegistration()
+		capacity, open := q.driver.capacity()
+		p.SetCapacity(q.load, capacity, open)
+		return q.load
+	}
+	return p
+}
+
+func driveOf(tx *prepare.Transaction) *drive { return tx.Owner.(*drive) }
+
+func (p *dispatcher) dispatch() {
+	if p.t.ended || p.t.ctx.Err() != nil {
+		return
+	}
+	for p.Due() {
+		now := time.Now()
+		p.carryOut(p.Next(now), now)
+	}
+	if at := p.WakeAt(); !at.IsZero() && !at.Equal(p.timerAt) {
+		if p.timer != nil {
+			p.timer.Stop()
+		}
+		p.timerAt, p.timer = at, time.AfterFunc(time.Until(at), func() {
+			p.t.mu.Lock()
+			defer p.t.mu.Unlock()
+			p.timerAt = time.Time{}
+			p.Wake(time.Now())
+		})
+	}
+}
+
+func (p *dispatcher) carryOut(a prepare.Act, now time.Time) {
+	switch a.Kind {
+	case prepare.Send:
+		p.t.queue(a.Tx.Drive.Branches()[a.Branch-1].Participant).sendPrepare(a.Call, now)
+	case prepare.Start:
+		if d := driveOf(a.Tx); d.heldStaging != nil {
+			d.start(d.open(d.takeHeldStaging().(txn.Stage), false), false)
+		}
+	case prepare.Refuse:
+		p.refuse(driveOf(a.Tx), p.busy(a.Refusal))
+	case prepare.RunAlone:
+		driveOf(a.Tx).carryOut(a.Tx.Drive.RunAlone(a.First), nil)
+	case prepare.StartBatch:
+		p.t.startBatch(a.Batch, now)
+	}
+}
+
+// submit asks for the admission of a new drive, and returns a BusyError if it could not finish in time.
+func (p *dispatcher) submit(d *drive, s txn.Stage, batchAt []string) error {
+	if s.Interactive {
+		return nil
+	}
+	if slices.ContainsFunc(batchAt, p.t.serializable) { // A batch is not validated (R17).
+		batchAt = nil
+	}
+	if refusal := p.Submit(&d.scheduled, s, batchAt, time.Now()); refusal != nil {
+		return p.busy(refusal)
+	}
+	return nil
+}
+
+// checkRoom returns a BusyError if a branch that is being enlisted would be refused when its turn to prepare came
+// now. The application then learns of it before it prepares its own branches.
+func (p *dispatcher) checkRoom(d *drive, b *txn.Branch) error {
+	if b.External || b.Mode == txn.Deferred {
+		return nil
+	}
+	if refusal := p.Check(&d.scheduled, b.Participant, time.Now()); refusal != nil {
+		busy := p.busy(refusal)
+		busy.Participant = b.Participant // also if only its server is full
+		return busy
+	}
+	return nil
+}
+
+func (p *dispatcher) displace(owner txn.Owner, at *admission.Participant) {
+	p.carryOut(p.Displace(owner, at, time.Now()), time.Now())
+}
+
+func (p *dispatcher) timedOut(d *drive) { p.carryOut(p.TimedOut(&d.scheduled, time.Now()), time.Now()) }
+
+// busy returns the error for a refusal, and warns the operator.
+func (p *dispatcher) busy(r *admission.Refusal) *BusyError {
+	if suppressed, ok := p.refusalLog.allow(time.Now(), refusalLogInterval); ok {
+		p.t.logger.Warn("refusing transactions that could not finish in time", "reason", r.String(), "suppressed", suppressed)
+	}
+	return &BusyError{What: r.String(), RetryAfter: r.RetryAfter, Participant: r.Participant}
+}
+
+func (p *dispatcher) refuse(d *drive, busy *BusyError) {
+	if d.unstarted() {
+		p.t.cfg.Meter.Refused(busy)
+		d.discard(busy)
+		return
+	}
+	branch := slices.IndexFunc(d.Branches(), func(b txn.Branch) bool { return b.Participant == busy.Participant })
+	d.abort(txn.Reason{Code: txn.ReasonUnavailable, Branch: branch + 1, Detail: truncateDetail(busy.What)})
+}
+
+// unstarted reports whether the drive waits for admission, and has proposed and sent nothing.
+func (d *drive) unstarted() bool { return d.scheduled.Queued() && d.heldStaging != nil }
+
+// discard removes an unstarted drive, and gives its clients an error.
+func (d *drive) discard(err error) {
+	d.OnOwnProposal(d.takeHeldStaging(), txn.Unwritten, nil, err) // stops the txn.Drive
+	d.fail(err)
+	d.finish()
+}
