@@ -22,7 +22,7 @@ PROCESS := ./cmd/internal/tests/e2e ./cmd/internal/tests/manual ./cmd/internal/c
 # The race detector would add several minutes for these simulations and enumerations, so make
 # test-race runs them without it, and make test-race-slow with it.
 SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm ./fsm/internal/history \
-	./coordinator/internal/delivery ./fsm/txn ./participants/service/providertest
+	./coordinator/internal/delivery ./coordinator/internal/prepare ./fsm/txn ./participants/service/providertest
 # This package starts three clusters and three brokers, so it runs alone.
 MESSAGES := ./cmd/internal/tests/messages
 # Each of these tests keeps a cluster and two database servers busy, so they run alone too.
@@ -41,7 +41,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -162,6 +162,9 @@ bank: build ## move money between real databases for a minute, with a hot accoun
 
 bank-chaos: build ## move money for 200 failovers, while nodes, databases, services and links fail
 	scripts/bank.sh --faults all --failovers 200 --workers 16 --pace 10ms
+
+loads: databases ## check the scheduler on 10,000 generated loads, and replay ten of them on PostgreSQL
+	$(GO) test -vet=off -v -timeout 90m -run GeneratedLoads -bench Replay -benchtime 1x ./coordinator/internal/prepare -loads 10000
 
 bank-batches: databases ## batch transfers on a hot account through 200 failovers and 100 database crashes, and replay them
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 60m -run BatchedBank ./cmd/internal/harness/banktest $(if $(SEED),-batch.seed=$(SEED))

@@ -1,0 +1,160 @@
+package prepare_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	ms = time.Millisecond
+	// disturbAt is when a load's disturbance begins, and finalPeriod is the end of the load in which its rate is measured.
+	disturbAt   = 3 * time.Second
+	finalPeriod = 5 * time.Second
+	// hangs is the time of a statement that has become slower than any timeout.
+	hangs = 25 * time.Second
+)
+
+var databaseNames = []string{"a", "b", "c"}
+
+// load is a generated workload, which runs on the model or on PostgreSQL.
+type load struct {
+	seed        uint64
+	sync        time.Duration
+	connections int  // for prepares, at each database
+	anonymous   bool // the tenants have no identities
+	tenants     []tenant
+	disturbance disturbance
+	lasts       time.Duration // the disturbance
+	length      time.Duration
+}
+
+type tenant struct {
+	databases []string
+	rate      float64 // arrivals a second, or 0 for a pool of workers
+	workers   int
+	timeout   time.Duration
+	batch     bool
+	statement time.Duration
+	slow      float64 // the share of statements that take ten times as long
+	hot       float64 // the share of requests that update a shared row
+	hotAt     []string
+	rejected  float64
+}
+
+// A disturbance affects the first tenant, or the database that has its shared row.
+type disturbance string
+
+const (
+	calm        disturbance = "no disturbance"
+	lockedTable disturbance = "locked table"
+	lockedRow   disturbance = "locked row"
+	stalled     disturbance = "stalled disk"
+	slowDisk    disturbance = "slow disk"
+	slowTenant  disturbance = "hanging statements"
+)
+
+func pick[T any](r *rand.Rand, among ...T) T { return among[r.IntN(len(among))] }
+
+func generate(seed uint64) load {
+	r := rand.New(rand.NewPCG(seed, 0))
+	l := load{
+		seed: seed, sync: pick(r, ms, 2*ms, 5*ms, 10*ms, 20*ms, 40*ms), connections: pick(r, 7, 14, 28, 28), anonymous: r.IntN(2) == 0,
+		disturbance: pick(r, calm, calm, lockedTable, lockedRow, stalled, slowDisk, slowTenant), lasts: pick(r, 300*ms, 1000*ms, 2000*ms, 6000*ms),
+	}
+	for range 1 + r.IntN(3) {
+		t := tenant{
+			databases: strings.Split(pick(r, "a", "b", "ab", "ab", "bc", "abc"), ""), timeout: pick[time.Duration](r, 1, 3, 3, 8, 15) * time.Second,
+			batch: r.IntN(4) > 0, statement: pick(r, ms/5, ms/5, ms, 2*ms, 8*ms, 30*ms), slow: pick(r, 0, 0, 0.05),
+			hot: pick(r, 0, 0, 0.3, 1, 1), rejected: pick(r, 0, 0, 0, 0.02, 0.1),
+		}
+		if t.hotAt = t.databases; r.IntN(4) > 0 {
+			t.hotAt = []string{pick(r, t.databases...)}
+		}
+		if r.IntN(3) == 0 {
+			t.workers = pick(r, 2, 8, 20, 40)
+		} else {
+			t.rate = pick(r, 3.0, 10, 20, 40, 60, 120)
+		}
+		l.tenants, l.length = append(l.tenants, t), max(l.length, t.timeout)
+	}
+	if l.disturbance == slowTenant { // Its statements time out at least once.
+		l.lasts += l.tenants[0].timeout
+	}
+	// The backlog has drained after one timeout, and the scheduler gets three more seconds.
+	l.length += disturbAt + l.lasts + 3*time.Second + finalPeriod
+	return l
+}
+
+func (l load) disturbed(kind disturbance, at time.Duration) bool {
+	return l.disturbance == kind && at >= disturbAt && at < disturbAt+l.lasts
+}
+
+func (l load) String() string {
+	text := fmt.Sprintf("seed %d: syncs of %s, %d connections, anonymous %t, %s for %s", l.seed, l.sync, l.connections, l.anonymous, l.disturbance, l.lasts)
+	for _, t := range l.tenants {
+		text += fmt.Sprintf("\n  %v: rate %.0f, workers %d, timeout %s, batch %t, statement %s, slow %v, hot %v at %v, rejected %v",
+			t.databases, t.rate, t.workers, t.timeout, t.batch, t.statement, t.slow, t.hot, t.hotAt, t.rejected)
+	}
+	return text
+}
+
+// thinkTime is a worker's pause between two requests, which limits a pool to 200 requests a second.
+func (t tenant) thinkTime() time.Duration { return time.Duration(t.workers) * 5 * ms }
+
+// request is one payment. It has a key, so it runs again after a lock timeout or a deadlock.
+type request struct {
+	tenant
+	from             int // the tenant's index
+	sent             time.Duration
+	shared, overdraw bool
+}
+
+func (l load) newRequest(from int, r *rand.Rand, now time.Duration) *request {
+	t := l.tenants[from]
+	if r.Float64() < t.slow {
+		t.statement *= 10
+	}
+	if from == 0 && l.disturbed(slowTenant, now) {
+		t.statement = hangs
+	}
+	return &request{t, from, now, r.Float64() < t.hot, r.Float64() < t.rejected}
+}
+
+func (r *request) sharesRowAt(database string) bool {
+	return r.shared && slices.Contains(r.hotAt, database)
+}
+func (r *request) rejectedAt(database string) bool { return r.overdraw && database == r.databases[0] }
+
+// outcome is what one tenant has seen. A commit and a rejection both count as served.
+type outcome struct {
+	served, failed int
+	final          int // served in the final period
+	slowest        time.Duration
+}
+
+func (o outcome) String() string {
+	return fmt.Sprintf("(%d served, %d failed, %d at the end, slowest %s)", o.served, o.failed, o.final, o.slowest.Round(ms))
+}
+
+type outcomes []outcome
+
+func (all outcomes) record(l load, r *request, served bool, now time.Duration) {
+	o := &all[r.from]
+	if !served {
+		o.failed++
+		return
+	}
+	if o.served, o.slowest = o.served+1, max(o.slowest, now-r.sent); now < l.length && now >= l.length-finalPeriod {
+		o.final++
+	}
+}
+
+func (all outcomes) total() (sum outcome) {
+	for _, o := range all {
+		sum = outcome{sum.served + o.served, sum.failed + o.failed, sum.final + o.final, max(sum.slowest, o.slowest)}
+	}
+	return sum
+}

@@ -1,0 +1,138 @@
+package prepare_test
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const usualLoads = 300
+
+var (
+	firstSeed = flag.Uint64("seed", 0, "the first generated load")
+	loadCount = flag.Uint64("loads", usualLoads, "the number of generated loads")
+)
+
+// heldUp is the delay that a healthy tenant must tolerate: half a second each in a batch queue and in a batch, or a
+// second until admission tries a silent participant again, and some time to run.
+const heldUp = 1500 * ms
+
+// A property returns how a load violates it, or "". on is the load's outcome with all mechanisms.
+type property func(l load, on outcomes) string
+
+var properties = map[string]property{
+	"commits": commitsIfItDoesWithout, "tenants": healthyTenantIsNotHeldUp, "capacity": nothingFailsBelowCapacity, "recovery": rateReturns,
+}
+
+// marginal begins a violation whose comparison has needed more than half of a timeout.
+const marginal = "marginal: "
+
+// compare looks for a run with a mechanism off in which some tenants have no failure, and that is better.
+func compare(l load, on outcomes, tenants []int, better func(off outcomes) bool) (violation string) {
+	for _, m := range []mechanisms{{false, true}, {true, false}, {false, false}} {
+		off := simulate(l, m, tenants...)
+		if slices.ContainsFunc(tenants, func(i int) bool { return off[i].failed > 0 }) || !better(off) {
+			continue
+		}
+		violation = fmt.Sprintf("tenants %v of %v, but with %+v %v", tenants, on, m, off)
+		if !slices.ContainsFunc(tenants, func(i int) bool { return off[i].slowest > l.tenants[i].timeout/2 }) {
+			break
+		}
+		violation = marginal + violation
+	}
+	return violation
+}
+
+func commitsIfItDoesWithout(l load, on outcomes) string {
+	if on.total().failed == 0 {
+		return ""
+	}
+	return compare(l, on, []int{0, 1, 2}[:len(on)], func(outcomes) bool { return true })
+}
+
+// A tenant is healthy if it shares no row, and is not the one that the disturbance is aimed at.
+func healthyTenantIsNotHeldUp(l load, on outcomes) (violation string) {
+	for i, t := range l.tenants {
+		if violation == "" && i > 0 && t.hot == 0 && (on[i].failed > 0 || on[i].slowest > heldUp) {
+			violation = compare(l, on, []int{i}, func(off outcomes) bool { return on[i].failed > 0 || on[i].slowest > off[i].slowest+heldUp })
+		}
+	}
+	return violation
+}
+
+// belowCapacity returns the same mix of requests in batches, at a fixed rate of up to 70% of what 64 workers reach.
+func belowCapacity(l load) load {
+	l.disturbance, l.length, l.tenants = calm, 2*finalPeriod, slices.Clone(l.tenants)
+	for i := range l.tenants {
+		l.tenants[i].batch = true
+	}
+	w, random := newWorld(l, allOn), rand.New(rand.NewPCG(l.seed, 2))
+	for range 64 {
+		w.work(func() *request { return l.newRequest(random.IntN(len(l.tenants)), random, w.elapsed) }, 200*ms)
+	}
+	least := slices.MinFunc(w.finish(), func(a, b outcome) int { return a.final - b.final })
+	for i := range l.tenants {
+		l.tenants[i].workers, l.tenants[i].rate = 0, 0.7*float64(least.final)/finalPeriod.Seconds()
+	}
+	return l
+}
+
+func nothingFailsBelowCapacity(l load, _ outcomes) string {
+	if l.disturbance != calm {
+		return ""
+	}
+	l = belowCapacity(l)
+	if got := simulate(l, allOn); got.total().failed > 0 {
+		return fmt.Sprintf("at %.0f a second each: %v", l.tenants[0].rate, got)
+	}
+	return ""
+}
+
+func rateReturns(l load, on outcomes) string {
+	if l.disturbance == calm {
+		return ""
+	}
+	length := l.length
+	l.disturbance, l.length = calm, disturbAt+finalPeriod
+	if usual := simulate(l, allOn, 0, 1, 2); usual.total().failed == 0 && on.total().final < usual.total().final*8/10 {
+		// The short run saves time, but may hide an overload that builds up slowly.
+		l.length = length
+		if usual = simulate(l, allOn, 0, 1, 2); usual.total().failed == 0 && on.total().final < usual.total().final*8/10 {
+			return fmt.Sprintf("%v, but undisturbed %v", on, usual)
+		}
+	}
+	return ""
+}
+
+// DESIGN.md explains why some loads violate a property. Among the usual loads, only these may. Among others, 4% may.
+var counterexamples = []uint64{44, 109, 155, 180, 202, 274}
+
+func TestGeneratedLoads(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it simulates several hours of load")
+	}
+	counts, violating := map[string]int{}, map[uint64]bool{}
+	for seed := *firstSeed; seed < *firstSeed+*loadCount; seed++ {
+		l := generate(seed)
+		on := simulate(l, allOn)
+		for name, check := range properties {
+			violation := check(l, on)
+			if violation == "" {
+				continue
+			}
+			if strings.HasPrefix(violation, marginal) {
+				name += ", marginal"
+			}
+			counts[name], violating[seed] = counts[name]+1, true
+			if t.Logf("%s: %s\n  %s", name, l, violation); seed < usualLoads && !slices.Contains(counterexamples, seed) {
+				t.Errorf("seed %d is a new counterexample", seed)
+			}
+		}
+	}
+	if t.Logf("%d of %d loads violate a property: %v", len(violating), *loadCount, counts); len(violating) > int(max(*loadCount, usualLoads))*4/100 {
+		t.Error("want at most 4%")
+	}
+}

@@ -1,0 +1,110 @@
+package prepare_test
+
+import (
+	"math/rand/v2"
+	"testing"
+	"time"
+)
+
+// payments go to one merchant's row.
+func payments(rate float64, databases ...string) tenant {
+	return tenant{databases: databases, rate: rate, timeout: 3 * time.Second, batch: true, statement: ms / 5, hot: 1, hotAt: []string{"b"}}
+}
+
+func onSlowDisks(tenants ...tenant) load {
+	return load{sync: 20 * ms, connections: 28, anonymous: true, tenants: tenants, disturbance: calm, length: 30 * time.Second}
+}
+
+func TestTenantWhoseWorkersTimeOutDoesNotStopOthers(t *testing.T) {
+	// At the lower rate, no payment overtakes the workers before they have lowered the limit.
+	for rate, longest := range map[float64]time.Duration{3: 100 * ms, 0.08: heldUp} {
+		l := onSlowDisks(payments(0, "b"), payments(rate, "b"))
+		l.tenants[0].workers, l.disturbance, l.lasts = 20, slowTenant, time.Minute
+		for i := range l.tenants {
+			l.tenants[i].batch, l.tenants[i].hot, l.tenants[i].timeout = false, 0, 8*time.Second
+		}
+		if others := simulate(l, allOn)[1]; others.failed > 0 || others.slowest > longest {
+			t.Errorf("at %v a second: %v", rate, others)
+		}
+	}
+}
+
+func TestBatchesThatKeepUpAreNeverSuspended(t *testing.T) {
+	for _, hot := range []float64{0, 0.3, 1} {
+		l := onSlowDisks(payments(120, "a", "b"))
+		l.tenants[0].hot = hot
+		w := newWorld(l, allOn).withClients()
+		if got := w.finish()[0]; got.failed > 0 || w.batched < got.served-2 {
+			t.Errorf("with %v on a shared row, %d were batched: %v", hot, w.batched, got)
+		}
+	}
+}
+
+func TestQueuesThatShareARowKeepBatching(t *testing.T) {
+	for seed := range uint64(20) {
+		d := []disturbance{calm, lockedTable}[seed%2]
+		l := onSlowDisks(payments(40, "a", "b"), payments(40, "b"), payments(40, "b", "c"))
+		l.seed, l.disturbance, l.lasts = seed, d, 2*time.Second
+		if got := simulate(l, allOn).total(); got.final < 570 || d == calm && got.failed > 0 {
+			t.Errorf("seed %d, %s: %v", seed, d, got)
+		}
+	}
+}
+
+func TestBacklogOfSlowStatementsDrainsInBatches(t *testing.T) {
+	l := onSlowDisks(payments(40, "a", "b"))
+	l.tenants[0].statement, l.tenants[0].timeout, l.disturbance, l.lasts = 12*ms, 15*time.Second, lockedTable, 2*time.Second
+	if got := simulate(l, allOn)[0]; got.failed > 0 || got.final < 190 {
+		t.Error(got)
+	}
+}
+
+func TestFullBatchQueueDoesNotDelayOtherWork(t *testing.T) {
+	l := onSlowDisks(payments(500, "a", "b"), payments(20, "b"))
+	l.tenants[0].statement, l.tenants[1].hot, l.tenants[1].batch = 4*ms, 0, false
+	if got := simulate(l, allOn); got[0].final < 900 || got[0].failed == 0 || got[1].failed > 0 || got[1].slowest > 100*ms {
+		t.Error(got)
+	}
+}
+
+func TestIdentityWithQuickWorkGetsMoreTurns(t *testing.T) {
+	l := onSlowDisks(payments(100, "b"), payments(100, "b"))
+	l.anonymous, l.tenants[0].statement = false, 500*ms
+	for i := range l.tenants {
+		l.tenants[i].batch, l.tenants[i].hot, l.tenants[i].timeout = false, 0, 15*time.Second
+	}
+	if got := simulate(l, allOn)[1]; got.failed > 0 || got.slowest > heldUp {
+		t.Error(got)
+	}
+}
+
+func TestWaitingClientsGetTheFasterWay(t *testing.T) {
+	for _, c := range []struct {
+		clients   int
+		statement time.Duration
+		hot, gain float64
+	}{{2, ms, 0, 0.9}, {4, ms / 5, 0, 0.9}, {16, 2 * ms, 0, 0.9}, {32, 30 * ms, 0, 0.9}, {8, 400 * ms, 0, 0.9}, {8, ms, 1, 3.2}, {64, ms, 1, 14}} {
+		served := func(m mechanisms) float64 {
+			l := onSlowDisks(payments(0, "a", "b"))
+			l.tenants[0].statement, l.tenants[0].hot, l.tenants[0].timeout = c.statement, c.hot, 15*time.Second
+			w, random := newWorld(l, m), rand.New(rand.NewPCG(0, 0))
+			for range c.clients {
+				w.work(func() *request { return l.newRequest(0, random, w.elapsed) }, ms/2)
+			}
+			return float64(w.finish()[0].served)
+		}
+		if gain := served(allOn) / served(mechanisms{admission: true}); gain < c.gain {
+			t.Errorf("%+v: batches give %.2f times the rate", c, gain)
+		}
+	}
+}
+
+func TestLockedRowDoesNotFailOtherPayments(t *testing.T) {
+	for _, rate := range []float64{4, 12} {
+		l := onSlowDisks(payments(rate, "b"), payments(20, "b"))
+		l.tenants[1].hot, l.disturbance, l.lasts = 0, lockedRow, 10*time.Second
+		if got := simulate(l, allOn)[1]; got.failed > 0 {
+			t.Errorf("with %v a second at the locked row: %v", rate, got)
+		}
+	}
+}

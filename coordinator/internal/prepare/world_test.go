@@ -1,0 +1,410 @@
+package prepare_test
+
+import (
+	"container/heap"
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/coordinator/internal/prepare"
+	"github.com/decree-tx/decree/coordinator/internal/prepare/batching"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// logTime is how long a decision takes to replicate.
+const logTime = 2 * ms
+
+var epoch = time.Unix(1e9, 0)
+
+type mechanisms struct{ admission, batches bool }
+
+var allOn = mechanisms{true, true}
+
+// world plays the coordinator's part between the real scheduler, drives and contention order, and modelled databases.
+type world struct {
+	load
+	mechanisms
+	s          prepare.Scheduler
+	contention txn.Contention
+	databases  map[string]*database
+	noise      *rand.Rand
+	events     events
+	elapsed    time.Duration
+	serial     int
+	wakeAt     time.Time
+	outcomes   outcomes
+	live       map[*txn.Drive]*run
+	batched    int
+	watched    []int // the load ends early when one of these tenants has a failure
+}
+
+// run is one transaction of a request, or a batch.
+type run struct {
+	prepare.Transaction
+	*request
+	stage    txn.Stage
+	sessions []*session
+	deciding bool
+	answer   func(served bool)
+}
+
+func newWorld(l load, m mechanisms) *world {
+	w := &world{
+		load: l, mechanisms: m, databases: map[string]*database{}, noise: rand.New(rand.NewPCG(l.seed, 1)),
+		outcomes: make(outcomes, len(l.tenants)), live: map[*txn.Drive]*run{},
+	}
+	w.s.Contention, w.s.Participant = &w.contention, func(name string) *prepare.Participant { return w.databases[name].Participant }
+	for _, name := range databaseNames {
+		d := &database{Participant: w.s.NewParticipant(name, 256, true), w: w, disturbed: name == l.tenants[0].hotAt[0]}
+		d.pool.size, d.row.size, w.databases[name] = l.connections, 1, d
+		w.s.SetCapacity(d.Participant, participants.Capacity{Prepares: l.connections, Server: participants.Server{Name: name, PreparedSlots: 500}}, true)
+		if outsider := (&session{database: d}); d.disturbed && l.disturbance == lockedRow {
+			w.after(disturbAt, func() { d.row.acquire(outsider, func() {}) })
+			w.after(disturbAt+l.lasts, outsider.end)
+		}
+	}
+	return w
+}
+
+func (w *world) now() time.Time        { return epoch.Add(w.elapsed) }
+func (w *world) clusterTime() txn.Time { return txn.Time(0).Add(w.elapsed) }
+
+func simulate(l load, m mechanisms, watched ...int) outcomes {
+	w := newWorld(l, m)
+	w.watched = watched
+	return w.withClients().finish()
+}
+
+func (w *world) withClients() *world {
+	for i, t := range w.tenants {
+		random := rand.New(rand.NewPCG(w.seed, uint64(2+i)))
+		next := func() *request { return w.newRequest(i, random, w.elapsed) }
+		for range t.workers {
+			w.work(next, t.thinkTime())
+		}
+		if t.rate > 0 {
+			w.arrive(next, time.Duration(float64(time.Second)/t.rate))
+		}
+	}
+	return w
+}
+
+func (w *world) arrive(next func() *request, every time.Duration) {
+	if w.elapsed < w.length {
+		w.after(0, func() { w.submit(next(), func(bool) {}) })
+		w.after(every, func() { w.arrive(next, every) })
+	}
+}
+
+func (w *world) work(next func() *request, think time.Duration) {
+	w.after(time.Duration(2*w.noise.Float64()*float64(think)), func() {
+		if w.elapsed < w.length {
+			w.submit(next(), func(served bool) {
+				if served {
+					w.work(next, think)
+				} else {
+					w.after(time.Second, func() { w.work(next, think) })
+				}
+			})
+		}
+	})
+}
+
+// finish runs all events, and panics if the scheduler has lost or kept anything.
+func (w *world) finish() outcomes {
+	for len(w.events) > 0 {
+		e := heap.Pop(&w.events).(*event)
+		w.elapsed = e.at
+		for e.do(); w.s.Due(); {
+			w.carryOut(w.s.Next(w.now()))
+		}
+		if at := w.s.WakeAt(); !at.IsZero() && !at.Equal(w.wakeAt) {
+			w.wakeAt = at
+			w.after(at.Sub(w.now()), func() {
+				if w.wakeAt.Equal(at) {
+					w.wakeAt = time.Time{}
+					w.s.Wake(w.now())
+				}
+			})
+		}
+	}
+	for name, d := range w.databases {
+		if w.s.Stats(d.Participant, w.now()).Used != 0 || d.Prepares.InFlight() != 0 || w.s.ServerStats(name, w.now()).Used != 0 || len(w.live) > 0 {
+			panic(fmt.Sprintf("database %s is not idle after %s", name, w.load))
+		}
+	}
+	return w.outcomes
+}
+
+func (w *world) newRun() *run {
+	x := &run{}
+	w.serial++
+	binary.BigEndian.PutUint64(x.ID[:], uint64(w.serial))
+	x.Owner = x
+	return x
+}
+
+var identities = []txn.Owner{txn.OwnerOf("first"), txn.OwnerOf("second"), txn.OwnerOf("third")}
+
+func (w *world) submit(r *request, answer func(served bool)) {
+	x := w.newRun()
+	x.request, x.answer, x.Resumed = r, answer, !w.admission
+	if x.stage = (txn.Stage{ID: x.ID, Timeout: r.sent + r.timeout - w.elapsed}); !w.anonymous {
+		x.stage.Owner = identities[r.from]
+	}
+	for _, name := range r.databases {
+		x.stage.Branches = append(x.stage.Branches, txn.Branch{Participant: name})
+	}
+	var batchAt []string
+	if r.batch && w.batches && x.stage.Timeout >= batching.MinTimeout {
+		batchAt = r.databases
+	}
+	if w.s.Submit(&x.Transaction, x.stage, batchAt, w.now()) != nil {
+		w.respond(x, false)
+		return
+	}
+	w.open(x)
+	w.after(x.stage.Timeout, func() {
+		if !x.deciding {
+			w.carryOut(w.s.TimedOut(&x.Transaction, w.now()))
+			w.decide(x, txn.TimeIsUp)
+		}
+	})
+}
+
+func (w *world) open(x *run) {
+	w.contention.Advance(w.clusterTime())
+	delete(w.live, x.Drive)
+	var acts txn.Acts
+	if policy := (txn.Policy{Contention: &w.contention}); !x.Queued() && w.s.Join(&x.Transaction, w.now()) {
+		x.Drive, acts = policy.OpenMember(x.stage)
+	} else {
+		x.Drive, acts = policy.Open(x.stage, !x.Queued())
+	}
+	w.live[x.Drive] = x
+	w.s.Request(&x.Transaction, acts.Calls, w.now())
+}
+
+func (w *world) respond(x *run, served bool) {
+	if w.outcomes.record(w.load, x.request, served, w.elapsed); !served && slices.Contains(w.watched, x.from) {
+		w.length = 0
+	}
+	x.answer(served)
+}
+
+func (w *world) carryOut(a prepare.Act) {
+	switch a.Kind {
+	case prepare.Send:
+		w.prepare(a.Tx.Owner.(*run), a.Call)
+	case prepare.Start:
+		w.open(a.Tx.Owner.(*run))
+	case prepare.Refuse:
+		w.decide(a.Tx.Owner.(*run), txn.TimeIsUp)
+	case prepare.RunAlone:
+		w.s.Request(a.Tx, a.Tx.Drive.RunAlone(a.First).Calls, w.now())
+	case prepare.StartBatch:
+		x := w.newRun()
+		x.Drive = txn.Policy{}.OpenBatch(x.ID, a.Batch.Databases)
+		w.s.AddBatch(&x.Transaction, a.Batch, w.now())
+		w.pass(x, a.Batch)
+	}
+}
+
+func (w *world) prepare(x *run, c prepare.Call) {
+	s, sent := &session{database: w.databases[x.databases[c.Branch-1]], run: x, call: c}, w.elapsed
+	x.sessions = append(x.sessions, s)
+	vote := func(v participants.Vote) {
+		s.voted = true
+		s.pool.release(s)
+		if w.s.Returned(c, v, time.Minute, w.now()); v.Retry {
+			w.contention.OnConflict(w.clusterTime(), x.Drive, c.Branch, w.elapsed-sent)
+		}
+		if v.Kind == txn.VoteAbort {
+			s.end()
+			w.decide(x, txn.Reason{Code: txn.ReasonVote, Retry: v.Retry})
+		} else if acts := x.Drive.OnVote(c.Branch, v.Kind, nil, txn.Reason{}); acts.Propose != nil {
+			w.decide(x, txn.Reason{})
+		} else {
+			w.s.Request(&x.Transaction, acts.Calls, w.now())
+		}
+	}
+	s.pool.acquire(s, func() {
+		s.execute(x.request, lockTimeout, func() {
+			if x.rejectedAt(s.Name) {
+				vote(participants.Vote{Kind: txn.VoteAbort})
+			} else {
+				s.after(s.syncTime(), func() { vote(participants.Yes()) })
+			}
+		}, func() { vote(participants.Vote{Kind: txn.VoteAbort, Retry: true}) })
+	})
+}
+
+// decide aborts a run for a reason, or commits it if there is none.
+func (w *world) decide(x *run, why txn.Reason) {
+	if x.deciding {
+		return
+	}
+	x.deciding = true
+	x.Drive.RequestAbort(why)
+	w.after(logTime, func() {
+		w.deliver(x, why.Code == txn.ReasonNone, func() {
+			if pause := time.Duration(w.noise.Int64N(int64(100 * ms))); why.Retry && w.elapsed+pause < x.sent+x.timeout {
+				w.after(pause, func() { w.submit(x.request, x.answer) })
+			} else {
+				w.respond(x, !why.Retry && why.Code != txn.ReasonTimeout)
+			}
+		})
+	})
+}
+
+func (w *world) deliver(x *run, commit bool, then func()) {
+	w.s.Stop(&x.Transaction, commit, w.now())
+	delete(w.live, x.Drive)
+	var longest time.Duration
+	for _, s := range x.sessions {
+		if !s.voted {
+			s.end()
+			w.s.Returned(s.call, participants.Vote{}, time.Minute, w.now())
+		}
+		took := s.syncTime()
+		w.after(took, s.end)
+		longest = max(longest, took)
+	}
+	w.after(longest, func() {
+		w.s.Remove(&x.Transaction, w.now())
+		then()
+	})
+}
+
+// watchLocks reports lock waits for as long as there are any that matter, and aborts the victims of deadlocks.
+func (w *world) watchLocks(d *database) {
+	elsewhere := func(t tenant) bool { return t.hot > 0 && (len(t.hotAt) > 1 || t.hotAt[0] != d.Name) }
+	if d.polling || !w.contention.AnySequential() && !slices.ContainsFunc(w.tenants, elsewhere) {
+		return
+	}
+	d.polling = true
+	w.after(3*txn.PollInterval, func() {
+		var waits []txn.LockWait
+		for _, s := range d.row.sessions {
+			if s.run != nil && !s.hasRow {
+				waits = append(waits, txn.LockWait{Drive: s.run.Drive, Branch: s.call.Branch})
+			}
+		}
+		if d.polling = false; len(waits) > 0 {
+			w.watchLocks(d)
+		}
+		for _, victim := range w.contention.Report(w.clusterTime(), d.Name, waits) {
+			w.decide(w.live[victim.Drive], victim.Reason)
+		}
+	})
+}
+
+func memberRun(m *batching.Member) *run { return prepare.TransactionOf(m).Owner.(*run) }
+
+// pass runs a batch's members at every database, and then takes the next step.
+func (w *world) pass(x *run, b *batching.Batch) {
+	inOrder := b.InOrder(w.now()) || slices.ContainsFunc(b.Databases, w.contention.Sequential)
+	passes, running, over := make([]participants.Pass, len(b.Databases)), 0, false
+	var visit func()
+	visit = func() {
+		i := len(x.sessions)
+		s := &session{database: w.databases[b.Databases[i]], voted: true}
+		x.sessions, running = append(x.sessions, s), running+1
+		s.pool.acquire(s, func() {
+			s.runMembers(b, 0, &passes[i], func() {
+				if over {
+					return
+				}
+				if running--; len(x.sessions) < len(passes) && len(passes[i].Blocked) == 0 {
+					visit()
+				} else if over = running == 0; over {
+					w.step(x, b, b.AfterPass(passes[:len(x.sessions)], w.now()))
+				}
+			})
+		})
+	}
+	for visit(); !inOrder && len(x.sessions) < len(passes); {
+		visit()
+	}
+	var expire func()
+	expire = func() {
+		if left := b.Deadline.Sub(w.now()); !over && left > 0 {
+			w.after(left, expire)
+		} else if !over {
+			over = true
+			w.step(x, b, batching.Dissolve)
+		}
+	}
+	expire()
+}
+
+func (s *session) runMembers(b *batching.Batch, i int, pass *participants.Pass, done func()) {
+	if i == len(b.Members) {
+		if s.w.after(roundTrip, done); !pass.Clean() {
+			s.end()
+		}
+		return
+	}
+	r := memberRun(b.Members[i]).request
+	s.execute(r, b.LockTimeout, func() {
+		if r.rejectedAt(s.Name) {
+			pass.Failed = append(pass.Failed, i)
+		}
+		s.runMembers(b, i+1, pass, done)
+	}, func() {
+		pass.Blocked = []int{i}
+		s.runMembers(b, len(b.Members), pass, done)
+	})
+}
+
+func (w *world) step(x *run, b *batching.Batch, next batching.Step) {
+	var longest time.Duration
+	for _, s := range x.sessions {
+		if longest = max(longest, s.syncTime()); next != batching.Prepare {
+			s.end()
+		}
+	}
+	switch next {
+	case batching.Prepare:
+		w.after(longest, func() { w.decideBatch(x, b) })
+	case batching.Repeat:
+		x.sessions = nil
+		w.pass(x, b)
+	case batching.Dissolve:
+		w.s.Stop(&x.Transaction, false, w.now())
+		w.s.Remove(&x.Transaction, w.now())
+		b.End(w.now())
+		b.Dissolve(w.now())
+	}
+}
+
+func (w *world) decideBatch(x *run, b *batching.Batch) {
+	for i, s := range x.sessions {
+		s.pool.release(s)
+		w.s.Voted(&x.Transaction, i+1, participants.Yes(), w.now())
+	}
+	var members []*run
+	if slices.ContainsFunc(b.Members, func(m *batching.Member) bool { return memberRun(m).deciding }) {
+		b.Dissolve(w.now())
+	} else {
+		for _, m := range b.Members {
+			memberRun(m).deciding, members = true, append(members, memberRun(m))
+		}
+		b.Prepared()
+	}
+	w.batched += len(members)
+	w.after(logTime, func() {
+		for _, m := range members {
+			w.deliver(m, true, func() {})
+		}
+		w.deliver(x, len(members) > 0, func() {
+			b.End(w.now())
+			for _, m := range members {
+				w.respond(m, true)
+			}
+		})
+	})
+}
