@@ -95,8 +95,7 @@ func (s *Scheduler) admit(tx *Transaction, r admission.Request, branches []txn.B
 		}
 	}
 	if tx.member != nil && !tx.returning {
-		// It gives its ticket back early, so admission does not know how long it needs.
-		r.Seats, r.Deadline = s.batches.Seats(tx.member), r.Deadline.Add(-tx.member.MaxWait)
+		r.Seats = s.batches.Seats(tx.member)
 	}
 	ticket := s.admission.Admit(r, now)
 	ticket.Owner = tx
