@@ -21,6 +21,7 @@ type batch struct {
 	d               *drive
 	submitted       map[txn.TxID][]txn.Branch // by member, because an abort drops the payloads from its drive
 	passesEnded     bool                      // guarded by term.mu
+	lateTimer       *time.Timer               // guarded by term.mu; nil if the batch started too late
 }
 
 // batchCall is one pass at one database.
@@ -111,6 +112,9 @@ func (b *batch) run() {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if b.lateTimer != nil { // It would keep the payloads in memory.
+		b.lateTimer.Stop()
+	}
 	switch {
 	case t.ended:
 	case next == batching.Prepare:
@@ -129,7 +133,7 @@ func (b *batch) cancelIfLate(cancel context.CancelFunc) {
 	case left <= 0:
 		cancel()
 	default:
-		time.AfterFunc(left, func() {
+		b.lateTimer = time.AfterFunc(left, func() {
 			b.d.t.mu.Lock()
 			defer b.d.t.mu.Unlock()
 			b.cancelIfLate(cancel)

@@ -124,8 +124,27 @@ func TestMemberThatFailsInABatchCanCommitAlone(t *testing.T) {
 func TestBatchNeedsOnePlaceForAllMembers(t *testing.T) {
 	runWithBatches(t, Config{PreparesInFlight: 4}, func(r *rig) {
 		_, calls := r.submitTogether(slices.Repeat([]string{"ok"}, 3*txn.MaxMembers)...)
-		if r.wantBatched(calls, slices.Repeat([]bool{true}, len(calls))...); r.written("txn.CommitBatch") != 3 {
+		// The last one is the probe of the third batch.
+		if r.wantBatched(calls, append(slices.Repeat([]bool{true}, len(calls)-1), false)...); r.written("txn.CommitBatch") != 3 {
 			t.Errorf("got %d batches, want 3", r.written("txn.CommitBatch"))
+		}
+	})
+}
+
+type serializableBatchDriver struct{ batchDriver }
+
+func (d serializableBatchDriver) Traits() participants.Traits {
+	traits := d.batchDriver.Traits()
+	traits.Serializable = traits.Batches
+	return traits
+}
+
+// A batch would skip the validation (R17).
+func TestSerializableSubmissionJoinsNoBatch(t *testing.T) {
+	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver { return serializableBatchDriver{batchDriver{d}} }, func(r *rig) {
+		r.submitTogether("ok", "ok")
+		if r.wantNothingLeft(); r.written("txn.CommitBatch") > 0 {
+			t.Error("a batch has committed")
 		}
 	})
 }

@@ -22,6 +22,8 @@ const (
 	maxUnstagedWait = 30 * time.Second
 	// refusalLogInterval limits the warnings about overload.
 	refusalLogInterval = 10 * time.Second
+	// suspensionLogInterval limits the messages about suspended batches.
+	suspensionLogInterval = time.Minute
 )
 
 // termLock dispatches prepares whenever it is released. The code that reports an event therefore cannot forget to do
@@ -40,10 +42,10 @@ func (l *termLock) Unlock() {
 // dispatcher carries out the decisions of the term's scheduler.
 type dispatcher struct {
 	prepare.Scheduler
-	t          *term
-	timer      *time.Timer // nil until it is first needed
-	timerAt    time.Time
-	refusalLog logLimiter
+	t                         *term
+	timer                     *time.Timer // nil until it is first needed
+	timerAt                   time.Time
+	refusalLog, suspensionLog logLimiter
 }
 
 func newDispatcher(t *term) *dispatcher {
@@ -96,6 +98,10 @@ func (p *dispatcher) carryOut(a prepare.Act, now time.Time) {
 		driveOf(a.Tx).carryOut(a.Tx.Drive.RunAlone(a.First), nil)
 	case prepare.StartBatch:
 		p.t.startBatch(a.Batch, now)
+	case prepare.Announce:
+		if _, ok := p.suspensionLog.allow(now, suspensionLogInterval); ok {
+			p.t.logger.Info("batches are suspended while transactions are faster alone", "participants", a.Suspended.Participants, "because", a.Suspended.Reason)
+		}
 	}
 }
 

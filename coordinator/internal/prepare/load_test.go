@@ -131,12 +131,14 @@ func (r *request) rejectedAt(database string) bool { return r.overdraw && databa
 // outcome is what one tenant has seen. A commit and a rejection both count as served.
 type outcome struct {
 	served, failed int
-	final          int // served in the final period
-	slowest        time.Duration
+	final          int           // served in the final period
+	slowest, took  time.Duration // of those served
 }
 
+func (o outcome) mean() time.Duration { return o.took / time.Duration(max(o.served, 1)) }
+
 func (o outcome) String() string {
-	return fmt.Sprintf("(%d served, %d failed, %d at the end, slowest %s)", o.served, o.failed, o.final, o.slowest.Round(ms))
+	return fmt.Sprintf("(%d served, %d failed, %d at the end, mean %s, slowest %s)", o.served, o.failed, o.final, o.mean().Round(ms), o.slowest.Round(ms))
 }
 
 type outcomes []outcome
@@ -147,6 +149,7 @@ func (all outcomes) record(l load, r *request, served bool, now time.Duration) {
 		o.failed++
 		return
 	}
+	o.took += now - r.sent
 	if o.served, o.slowest = o.served+1, max(o.slowest, now-r.sent); now < l.length && now >= l.length-finalPeriod {
 		o.final++
 	}
@@ -154,7 +157,7 @@ func (all outcomes) record(l load, r *request, served bool, now time.Duration) {
 
 func (all outcomes) total() (sum outcome) {
 	for _, o := range all {
-		sum = outcome{sum.served + o.served, sum.failed + o.failed, sum.final + o.final, max(sum.slowest, o.slowest)}
+		sum = outcome{sum.served + o.served, sum.failed + o.failed, sum.final + o.final, max(sum.slowest, o.slowest), sum.took + o.took}
 	}
 	return sum
 }

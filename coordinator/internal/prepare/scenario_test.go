@@ -29,13 +29,27 @@ func TestTenantWhoseWorkersTimeOutDoesNotStopOthers(t *testing.T) {
 	}
 }
 
-func TestBatchesThatKeepUpAreNeverSuspended(t *testing.T) {
-	for _, hot := range []float64{0, 0.3, 1} {
-		l := onSlowDisks(payments(120, "a", "b"))
-		l.tenants[0].hot = hot
+func TestBatchesThatKeepUpWithAHotRowAreNeverSuspended(t *testing.T) {
+	for seed := range uint64(12) {
+		l := onSlowDisks(payments([]float64{60, 120, 500}[seed%3], "a", "b"))
+		l.seed = seed
 		w := newWorld(l, allOn).withClients()
-		if got := w.finish()[0]; got.failed > 0 || w.batched < got.served-2 {
-			t.Errorf("with %v on a shared row, %d were batched: %v", hot, w.batched, got)
+		if got := w.finish()[0]; got.failed > 0 || w.suspensions > 0 {
+			t.Errorf("%s: %d suspensions, %v", l, w.suspensions, got)
+		}
+	}
+}
+
+func TestBatchesReturnWhenARowBecomesHot(t *testing.T) {
+	for _, rate := range []float64{60, 120, 400} {
+		for _, hot := range []float64{0.3, 1} {
+			l := onSlowDisks(payments(rate, "a", "b"))
+			l.tenants[0].hot = 0
+			w, suspended := newWorld(l, allOn).withClients(), false
+			w.after(15*time.Second, func() { w.tenants[0].hot, suspended = hot, w.s.Suspended(w.now()) != nil })
+			if got := w.finish()[0]; !suspended || got.failed > 0 {
+				t.Errorf("%s: suspended before %t, %v", l, suspended, got)
+			}
 		}
 	}
 }

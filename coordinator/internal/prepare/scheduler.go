@@ -50,15 +50,17 @@ const (
 	Refuse          // end the transaction because of the Refusal
 	RunAlone        // a member must request its own prepares, starting at the database First if that is set
 	StartBatch      // create the transaction of the Batch, pass it to AddBatch, and run the passes
+	Announce        // log that batches have been Suspended
 )
 
 // Act is one piece of work for the caller, who must do it before it calls Next again.
 type Act struct {
 	Kind Kind
 	Call
-	Refusal *admission.Refusal
-	First   string
-	Batch   *batching.Batch
+	Refusal   *admission.Refusal
+	First     string
+	Batch     *batching.Batch
+	Suspended *batching.Suspended
 }
 
 // Due reports whether Next must be called.
@@ -139,7 +141,10 @@ func (s *Scheduler) leftQueue(m *batching.Member, now time.Time) *Transaction {
 }
 
 func (s *Scheduler) nextBatch(now time.Time) Act {
-	alone, start := s.batches.Next(now)
+	alone, start, suspended := s.batches.Next(now)
+	if suspended != nil {
+		s.acts.push(Act{Kind: Announce, Suspended: suspended})
+	}
 	for _, m := range alone {
 		if m.First != "" && slices.ContainsFunc(m.Databases, s.Contention.Sequential) {
 			m.First = m.Databases[0] // Any other order could deadlock with those that prepare by name.

@@ -27,18 +27,19 @@ var allOn = mechanisms{true, true}
 type world struct {
 	load
 	mechanisms
-	s          prepare.Scheduler
-	contention txn.Contention
-	databases  map[string]*database
-	noise      *rand.Rand
-	events     events
-	elapsed    time.Duration
-	serial     int
-	wakeAt     time.Time
-	outcomes   outcomes
-	live       map[*txn.Drive]*run
-	batched    int
-	watched    []int // the load ends early when one of these tenants has a failure
+	s           prepare.Scheduler
+	contention  txn.Contention
+	databases   map[string]*database
+	noise       *rand.Rand
+	events      events
+	elapsed     time.Duration
+	serial      int
+	wakeAt      time.Time
+	outcomes    outcomes
+	live        map[*txn.Drive]*run
+	batched     int
+	suspensions int
+	watched     []int // the load ends early when one of these tenants has a failure
 }
 
 // run is one transaction of a request, or a batch.
@@ -205,6 +206,8 @@ func (w *world) carryOut(a prepare.Act) {
 		w.decide(a.Tx.Owner.(*run), txn.TimeIsUp)
 	case prepare.RunAlone:
 		w.s.Request(a.Tx, a.Tx.Drive.RunAlone(a.First).Calls, w.now())
+	case prepare.Announce:
+		w.suspensions++
 	case prepare.StartBatch:
 		x := w.newRun()
 		x.Drive = txn.Policy{}.OpenBatch(x.ID, a.Batch.Databases)

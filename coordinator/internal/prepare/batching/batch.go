@@ -33,6 +33,7 @@ type Batch struct {
 	workAt       time.Time     // when it began, or may have got a lock
 	preparedAt   time.Time
 	full         bool // it had no time for all waiting members
+	probes       int  // see queue.planProbes
 	ended        bool
 }
 
@@ -45,6 +46,11 @@ type cost struct {
 
 // member returns the time that each member adds to a batch, which is positive.
 func (c *cost) member() time.Duration { return max(time.Duration(c.work/max(c.members, 1)), 1) }
+
+// gain returns how many times faster a batch is than its members alone, if they all update one row.
+func (c *cost) gain(size int) float64 {
+	return float64(size) * float64(c.commit+c.member()) / float64(c.commit+time.Duration(size)*c.member())
+}
 
 // Step is what follows a pass.
 type Step uint8
@@ -71,6 +77,9 @@ func (q *queue) start(now time.Time) *Batch {
 	b := &Batch{Databases: q.names, queue: q, maxWait: q.maxWait, passAt: now, workAt: now}
 	b.LockTimeout = max(participants.BatchLockTimeout, min(q.cost.commit, q.maxWait/3)) // The previous batch may still commit.
 	count, bytes, size := 0, 0, q.size()
+	if b.probes = q.planProbes(min(size, len(q.waiting)), now); b.probes > 0 {
+		size = min(size, len(q.waiting)-b.probes)
+	}
 	b.Members = q.take(func(m *Member) bool {
 		count, bytes = count+1, bytes+m.Bytes
 		return count <= 2 || count <= size && bytes <= MaxBytes
@@ -83,8 +92,7 @@ func (q *queue) start(now time.Time) *Batch {
 	for _, name := range q.names {
 		q.all.batchesAt[name] = append(q.all.batchesAt[name], b)
 	}
-	b.size, b.full = len(b.Members), len(q.waiting) > 0 && size < txn.MaxMembers
-	q.batched += b.size
+	b.size, b.full = len(b.Members), len(q.waiting) > 0 && size == q.size() && size < txn.MaxMembers
 	q.running = b
 	b.setDeadline(now)
 	q.inFlight++
@@ -170,7 +178,14 @@ func (b *Batch) AfterPass(passes []participants.Pass, now time.Time) Step {
 	if b.dropOthers(); len(b.Members) == ran && !blocked { // R18: only a clean pass is prepared
 		b.preparedAt, q.movedAt = now, now
 		b.updateCost()
+		q.sendProbes(b.probes, now)
 		return Prepare
+	}
+	if blocked {
+		q.period.blocked += took
+		q.probes.postpone(now)
+	} else {
+		q.period.rejected += took
 	}
 	if b.passAt, b.workAt = now, now; len(b.Members) < 2 || b.failedPasses == maxFailedPasses || !now.Before(b.Deadline) {
 		return Dissolve
@@ -228,7 +243,6 @@ func (b *Batch) End(now time.Time) {
 	b.Prepared()
 	b.ended = true
 	q.inFlight--
-	q.batched -= b.size
 	for _, name := range q.names {
 		q.all.batchesAt[name] = slices.DeleteFunc(q.all.batchesAt[name], func(other *Batch) bool { return other == b })
 	}

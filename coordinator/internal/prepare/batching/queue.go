@@ -8,7 +8,7 @@
 //	  └──────────┴────────────┴──▶ alone
 //
 // Nothing waits for a batch to fill. A submission runs alone if its queue is idle, and those that arrive meanwhile
-// form the next batch. batch.go decides what follows each pass, and suspension.go handles batches that limit the rate.
+// form the next batch. batch.go decides what follows each pass, and suspension.go handles batches that do not help.
 package batching
 
 import (
@@ -67,6 +67,7 @@ type Member struct {
 	state   state
 	aloneAt time.Time
 	beside  int // the members that were running alone at that time, including itself
+	probe   bool
 }
 
 // MaxWait returns how long a submission waits for a queue that does not move, and then for a clean pass. That
@@ -96,13 +97,13 @@ type queue struct {
 	movedAt  time.Time     // when the waiting members last came closer to their batch
 	running  *Batch        // the batch that is not prepared yet
 	inFlight int           // batches from their start to their delivery
-	batched  int           // the members with which those have started
 
 	alone      int       // members in that state
 	aloneUntil time.Time // when they stop delaying the next batch, unless another one ends
 	orderUntil time.Time // see Batch.InOrder
 	cost       cost
 	period     period
+	probes     probes
 	suspension suspension
 }
 
@@ -133,6 +134,7 @@ func (s *Queues) Join(m *Member, now time.Time) int {
 		q.moved(now)
 	}
 	q.push(m)
+	q.probes.delayed++
 	return len(q.waiting)
 }
 
@@ -190,6 +192,9 @@ func (m *Member) End(committed bool, now time.Time) {
 	case waiting:
 		q.waiting = slices.DeleteFunc(q.waiting, func(other *Member) bool { return other == m })
 	case alone:
+		if m.probe && committed {
+			q.probeCommitted(m, now)
+		}
 		q.compare(m, committed, now)
 		if committed && m.beside == 1 && q.cost.committedAt.IsZero() { // The first batch has no better estimate.
 			q.cost.commit = took * 3 / 2
@@ -256,11 +261,10 @@ func (s *Queues) Wake(now time.Time) {
 	})
 }
 
-// Next advances one queue that is due. It returns the members that must prepare their own branches, and a batch to
-// start or nil.
-func (s *Queues) Next(now time.Time) (alone []*Member, start *Batch) {
+// Next advances one queue that is due. It returns the members that must prepare their own branches, a batch to
+// start or nil, and a suspension that has just begun or nil.
+func (s *Queues) Next(now time.Time) (alone []*Member, start *Batch, began *Suspended) {
 	q := s.due[0]
-	q.period.count(len(q.waiting)+q.batched+q.alone, now)
 	if q.due, s.due = false, s.due[1:]; len(q.waiting) > 0 {
 		start = q.advance(now)
 	}
@@ -273,7 +277,10 @@ func (s *Queues) Next(now time.Time) (alone []*Member, start *Batch) {
 		}
 		s.WakeAt = Earlier(s.WakeAt, q.wakeAt)
 	}
-	return alone, start
+	if p := &q.suspension; p.draining && !p.announced {
+		p.announced, began = true, &Suspended{q.names, p.reason}
+	}
+	return alone, start, began
 }
 
 // advance lets waiting members leave, and returns a batch if one can start.

@@ -16,6 +16,7 @@ const ms = time.Millisecond
 var (
 	clean   = make([]participants.Pass, 2)
 	blocked = []participants.Pass{{}, {Blocked: []int{0}}}
+	failing = []participants.Pass{{}, {Failed: []int{0}}}
 )
 
 type testQueue struct {
@@ -24,6 +25,7 @@ type testQueue struct {
 	databases []string
 	serial    uint32
 	left      []*Member // at the last call of next
+	announced []Suspended
 }
 
 func newQueue() *testQueue { return &testQueue{now: time.Unix(1e9, 0), databases: []string{"a", "b"}} }
@@ -47,7 +49,10 @@ func (q *testQueue) submit(n int) (members []*Member) {
 func (q *testQueue) next() (started *Batch) {
 	q.left = nil
 	for q.Wake(q.now); q.Due(); {
-		left, b := q.Next(q.now)
+		left, b, suspended := q.Next(q.now)
+		if suspended != nil {
+			q.announced = append(q.announced, *suspended)
+		}
 		if q.left = append(q.left, left...); b != nil {
 			started = b
 		}

@@ -10,7 +10,7 @@ import (
 )
 
 // Batches run one at a time, so they can be slower than transactions that run side by side. A queue suspends them
-// only if they limit the rate: they fall behind, or all clients are waiting for them.
+// if they fall behind, or if probe.go finds that their members wait for each other without need.
 //
 // A hot row must survive a wrong suspension. Each member therefore needs a permit to run alone, and the others still
 // form batches. Permits multiply only while members finish sooner than a batch of those running would have.
@@ -33,20 +33,23 @@ const (
 
 // period is the evidence against a queue's batches. It starts again whenever the queue is idle.
 type period struct {
-	began, countedAt time.Time
-	committing       time.Duration // including waits for the commits of other queues
-	// Arrivals at a fixed rate reach their peak only for a moment. Workers stay there, because none is left to arrive.
-	present, peak int
-	atPeak        time.Duration
+	began             time.Time
+	committing        time.Duration // including waits for the commits of other queues
+	blocked, rejected time.Duration // in passes that had to be repeated
 }
 
-func (p *period) count(present int, now time.Time) {
-	if present > p.peak {
-		p.peak, p.atPeak = present, 0
-	} else if p.present == p.peak && p.peak > 0 {
-		p.atPeak += now.Sub(p.countedAt)
+// needless is the reason for suspending batches that keep up.
+const needless = "transactions were waiting for the previous batch, and may finish sooner alone"
+
+// reason says why batches have fallen behind during a period of the given length.
+func (p *period) reason(length time.Duration) string {
+	switch {
+	case p.blocked > length/commitPart:
+		return "they fall behind: their statements wait for locks"
+	case p.rejected > length/commitPart:
+		return "they fall behind: their members are often rejected"
 	}
-	p.present, p.countedAt = present, now
+	return "they fall behind: their statements or the database are slow"
 }
 
 // suspension is a queue's current or last suspension.
@@ -57,6 +60,8 @@ type suspension struct {
 	lead         time.Duration // the time that it has gained on batches
 	fastest      time.Duration // of its members
 	renewable    bool
+	contended    bool // one of its members has waited for a lock
+	announced    bool // by Next
 	draining     bool // its members still keep batches from starting
 	pause        time.Duration
 }
@@ -73,6 +78,9 @@ func (q *queue) takePermit(now time.Time) bool {
 
 func (s *suspension) begin(reason string, now time.Time) {
 	length := min(max(renewedLength, lengthFactor*s.fastest), longestInterval)
+	if !s.contended {
+		length = min(max(length, 4*s.until.Sub(s.began)), longestInterval)
+	}
 	if s.renewable || now.Sub(s.until) > 2*longestInterval {
 		s.pause = 0
 	}
@@ -85,49 +93,89 @@ func (s *suspension) begin(reason string, now time.Time) {
 	}
 }
 
-// review ends the period once it is long enough to hold several batches, and suspends those that limit the rate.
+// review begins a suspension if one is due. It ends the period once that is long enough to hold several batches.
 func (q *queue) review(now time.Time) {
 	s, p := &q.suspension, &q.period
 	elapsed := now.Sub(p.began)
+	over := elapsed >= max(q.passTime()*3/4, min(commitPart*q.cost.commit, longestWait))
 	switch {
 	case s.draining:
 		s.draining = now.Before(s.until) || q.alone > 1 && q.awaitsAlone(now)
-	case elapsed < max(q.passTime()*3/4, min(commitPart*q.cost.commit, longestWait)):
+		if q.probes.restart(s.until.Add(4 * s.pause)); s.renewable {
+			q.probes.from, q.probes.pause = s.until, 0
+		}
+	case over && p.committing < elapsed/commitPart && (s.renewable || now.Sub(s.until) >= s.pause):
+		s.begin(p.reason(elapsed), now)
+	case q.waitsNeedlessly(now):
+		s.begin(needless, now)
+	case !over:
 		return
-	case !s.renewable && now.Sub(s.until) < s.pause:
-	case p.committing < elapsed/commitPart:
-		s.begin("they fall behind: their statements are slow, are rejected often or wait for locks", now)
-	case p.atPeak > elapsed/2:
-		s.begin("all clients were waiting for them, and may finish sooner alone", now)
 	default:
 		s.renewable = false
 	}
 	*p = period{began: now}
 }
 
-// compare judges the time that a member took alone, since the last batch that it may have waited for. Only a commit
-// counts, because any other member would have failed in a batch too.
+// waitsNeedlessly reports whether to suspend batches that keep up. If the load forms batches, one must have been
+// measured since the last suspension. A renewal needs no probes.
+func (q *queue) waitsNeedlessly(now time.Time) bool {
+	s := &q.suspension
+	if !q.cost.committedAt.After(s.until) {
+		return q.inFlight+len(q.waiting) == 1 && q.probes.conclusive(now)
+	}
+	return s.renewable && s.reason == needless && now.Sub(s.until) < renewedLength || q.probes.conclusive(now)
+}
+
+// compare judges a member that has run alone. Only a commit counts, because any other member would have failed in a
+// batch too. The members that end after their suspension still count, because they are its slowest.
 func (q *queue) compare(m *Member, committed bool, now time.Time) {
-	s, took, n := &q.suspension, min(now.Sub(m.aloneAt), now.Sub(q.cost.committedAt)), time.Duration(m.beside)
+	s := &q.suspension
+	if m.aloneAt.Before(s.began) || !m.aloneAt.Before(s.until) || !s.draining || s.lead < 0 {
+		return
+	}
+	// A row can become hot at any time, and must then work off all permits well within a timeout.
+	most := int(min(firstPermits+2*q.maxWait/max(q.cost.commit, 1), txn.MaxMembers))
+	if s.contended = s.contended || m.WaitedForLock; !committed {
+		s.permits = min(s.permits+1, most)
+		return
+	}
+	took := min(now.Sub(m.aloneAt), now.Sub(q.cost.committedAt)) // It may have waited for the last batch.
+	var saved time.Duration
+	if c := &q.cost; m.beside > 1 || m.WaitedForLock {
+		saved = q.saved(m, took)
+	} else { // It would have run alone anyway, and keeps the cost up to date.
+		c.work, c.members = c.work*0.9+float64(max(took-c.commit/2, 0)), c.members*0.9+1
+	}
+	if s.lead = min(s.lead+saved, maxLead); saved >= 0 {
+		s.permits, s.fastest = min(s.permits+2, most), min(cmp.Or(s.fastest, took), took)
+	} else {
+		s.permits = s.permits/2 + 1
+	}
+	if s.renewable = s.lead > firstLead; s.lead < 0 {
+		s.until, s.pause = now, min(max(8*s.pause, firstPause), longestInterval)
+	}
+}
+
+// saved returns a member's part of the time by which a batch of those running would have been slower.
+func (q *queue) saved(m *Member, took time.Duration) time.Duration {
 	// The time of a pass can include lock waits. A member's statements take no longer than a run without those.
-	work := min(q.cost.member(), took)
+	s, n, work := &q.suspension, time.Duration(m.beside), min(q.cost.member(), took)
 	if m.WaitedForLock {
 		work = min(work, s.fastest)
 	}
-	switch gain := q.cost.commit + n*work - took; {
-	case m.aloneAt.Before(s.began) || !now.Before(s.until):
-	case !committed:
-		s.permits = min(s.permits+1, txn.MaxMembers)
-	default:
-		if s.lead = min(s.lead+gain/n, maxLead); gain >= 0 {
-			s.permits, s.fastest = min(s.permits+2, txn.MaxMembers), min(cmp.Or(s.fastest, took), took)
-		} else {
-			s.permits = s.permits/2 + 1
-		}
-		if s.renewable = s.lead > firstLead; s.lead < 0 {
-			s.until, s.pause = now, min(max(8*s.pause, firstPause), longestInterval)
-		}
+	batch := q.cost.commit + n*work
+	saved := batch - took
+	if !m.WaitedForLock { // An unusually slow statement would have slowed the batch too.
+		saved = max(saved, -batch)
 	}
+	if saved >= 0 || s.reason != needless {
+		return saved / n
+	}
+	// These batches kept up, so they must return before a backlog forms, here or at a row.
+	if !m.WaitedForLock {
+		saved /= n
+	}
+	return saved * time.Duration(1+len(q.waiting))
 }
 
 // Suspended names a set of databases whose submissions currently run alone although they allow batches.
