@@ -131,6 +131,15 @@ func TestBatchNeedsOnePlaceForAllMembers(t *testing.T) {
 	})
 }
 
+func TestSubmissionWithAMessageJoinsABatch(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		_, calls := r.submitTogether("ok")
+		withMessage := r.submit(background, transfer(r.id(), "b", "a", "mail"))
+		r.mustEnd(withMessage, txn.Commit)
+		r.wantBatched(calls, true) // A batch needs two members.
+	})
+}
+
 type serializableBatchDriver struct{ batchDriver }
 
 func (d serializableBatchDriver) Traits() participants.Traits {

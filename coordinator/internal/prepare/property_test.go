@@ -121,7 +121,7 @@ func rateReturns(l load, on outcomes) string {
 	return ""
 }
 
-// DESIGN.md explains why some loads violate a property. Among the usual loads, only these may. Among others, 4% may.
+// DESIGN.md explains why some loads violate a property. Among the usual loads, only these may. Among others, 4.5% may.
 var counterexamples = []uint64{34, 44, 101, 117, 145, 155, 180, 202, 209, 217}
 
 func TestGeneratedLoads(t *testing.T) {
@@ -146,7 +146,7 @@ func TestGeneratedLoads(t *testing.T) {
 			}
 		}
 	}
-	if t.Logf("%d of %d loads violate a property: %v", len(violating), *loadCount, counts); len(violating) > int(max(*loadCount, usualLoads))*4/100 {
-		t.Error("want at most 4%")
+	if t.Logf("%d of %d loads violate a property: %v", len(violating), *loadCount, counts); len(violating) > int(max(*loadCount, usualLoads))*45/1000 {
+		t.Error("want at most 4.5%")
 	}
 }

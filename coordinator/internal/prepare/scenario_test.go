@@ -122,3 +122,9 @@ func TestLockedRowDoesNotFailOtherPayments(t *testing.T) {
 		}
 	}
 }
+
+func TestBacklogBehindHangingStatementsIsServed(t *testing.T) {
+	if got := simulate(generate(555), allOn)[0]; got.served < 700 {
+		t.Error(got)
+	}
+}

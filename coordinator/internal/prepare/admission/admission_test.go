@@ -151,3 +151,30 @@ func TestClaimsGrowNoFasterThanBranches(t *testing.T) {
 		t.Errorf("got %d claims, want a place and a slot for each branch", n)
 	}
 }
+
+func TestWaitingBlocksShareALineAndReturnOnlyTheirOwnSlots(t *testing.T) {
+	var c Controller
+	now, service, database := time.Unix(1e9, 0), c.NewParticipant("service", 1), c.NewParticipant("database", 10)
+	c.SetServer(database, "server", 100)
+	r := Request{Timeout: time.Minute, Deadline: now.Add(time.Minute), Branches: []Branch{{At: service}, {At: database, Prepared: true}}}
+	c.Admit(r, now)
+	first, second := c.Admit(r, now), c.Admit(r, now)
+	if !first.Waiting() || first.line != second.line {
+		t.Error("equal tickets must wait in one line")
+	}
+	if c.Release(first, now); database.server.used != 1 || database.server.heldByWaiting != 1 {
+		t.Errorf("admitted tickets hold %d slots and waiting ones %d, want one each", database.server.used, database.server.heldByWaiting)
+	}
+}
+
+func TestLentPlaceIsTakenBackAboveTheLimit(t *testing.T) {
+	var c Controller
+	now, p := time.Unix(1e9, 0), c.NewParticipant("p", 1)
+	r := Request{Timeout: time.Minute, Deadline: now.Add(time.Minute), Branches: []Branch{{At: p}}}
+	first := c.Admit(r, now)
+	c.Lend(first, p, now)
+	c.Admit(r, now)
+	if c.TakeBack(first, p); c.Stats(p, now).Used != 2 {
+		t.Errorf("got %+v, want two places in use", c.Stats(p, now))
+	}
+}

@@ -43,3 +43,16 @@ func TestQuickCallAtFullLoadShowsThatSlowOnesAreNotQueued(t *testing.T) {
 		t.Errorf("the base latency is still %s", l.base)
 	}
 }
+
+func TestLoweredLimitLastsWhileCallsReachIt(t *testing.T) {
+	l, now := &Limit{Max: 56}, time.Unix(1e9, 0)
+	l.Restart(1, now)
+	l.End(l.Begin(now.Add(forgetAfter/2)), false, time.Second, now.Add(forgetAfter/2))
+	l.End(l.Begin(now.Add(forgetAfter)), false, time.Second, now.Add(forgetAfter))
+	if l.Current() != 1 {
+		t.Errorf("the limit is %d although it is in use, want 1", l.Current())
+	}
+	if l.Begin(now.Add(2 * forgetAfter)); l.Current() != l.Max {
+		t.Errorf("the unused limit is still %d", l.Current())
+	}
+}
