@@ -128,3 +128,49 @@ func TestBacklogBehindHangingStatementsIsServed(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// Each load runs with several seeds, because one unlucky run says little.
+func TestBusyRowWithSlowStatements(t *testing.T) {
+	for name, c := range map[string]struct {
+		rate, slow, rejected float64
+		statement, mean      time.Duration
+		hotAt                []string
+	}{
+		"a few are slower":   {100, 0.05, 0, 4 * ms, 32 * ms, []string{"b"}},
+		"it needs batches":   {92, 0, 0.02, 8 * ms, 40 * ms, []string{"b"}},
+		"batches are wasted": {60, 0.05, 0.1, 8 * ms, 900 * ms, []string{"b"}},
+		"in two databases":   {80, 0.05, 0, 4 * ms, 100 * ms, []string{"a", "b"}},
+	} {
+		var all outcomes
+		for seed := range uint64(6) {
+			p := payments(c.rate, "a", "b")
+			p.statement, p.slow, p.rejected, p.hotAt = c.statement, c.slow, c.rejected, c.hotAt
+			l := onSlowDisks(p)
+			l.seed, l.sync = seed, ms
+			all = append(all, simulate(l, allOn)...)
+		}
+		if got := all.total(); got.failed > 0 || got.mean() > c.mean {
+			t.Errorf("%s: %v, want a mean of at most %s", name, got, c.mean)
+		}
+	}
+}
+
+func TestSlowStatementsOnPartlySharedRowsRunAlone(t *testing.T) {
+	l := generate(548)
+	l.disturbance, l.length = calm, time.Minute
+	if on, off := simulate(l, allOn)[0], simulate(l, mechanisms{admission: true})[0]; on.served < off.served*85/100 {
+		t.Errorf("%v, but without batches %v", on, off)
+	}
+}
+
+func TestBatchesAreSuspendedSoonAfterStatementsBecomeSlow(t *testing.T) {
+	for at := 8 * time.Second; at < 20*time.Second; at += 2 * time.Second {
+		l := onSlowDisks(payments(120, "a", "b"))
+		l.sync, l.tenants[0].statement = 2*ms, 3*ms
+		w := newWorld(l, allOn).withClients()
+		w.after(at, func() { w.tenants[0].hot, w.tenants[0].statement = 0, 30*ms })
+		if got := w.finish()[0]; got.failed > 0 {
+			t.Errorf("after %s on a hot row: %v", at, got)
+		}
+	}
+}

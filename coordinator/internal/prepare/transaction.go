@@ -3,6 +3,7 @@ package prepare
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/prepare/admission"
@@ -221,6 +222,9 @@ func (s *Scheduler) TimedOut(tx *Transaction, now time.Time) (a Act) {
 // Stop reports that a transaction needs no more prepares. Its prepared branches keep their slots. It is idempotent.
 func (s *Scheduler) Stop(tx *Transaction, committed bool, now time.Time) {
 	tx.stopped = true
+	if m := tx.member; m != nil {
+		m.Sequential = len(m.Databases) > 1 && slices.ContainsFunc(m.Databases, s.Contention.Sequential)
+	}
 	tx.leaveBatches(committed, now)
 	for i, b := range tx.branches {
 		switch {

@@ -37,21 +37,6 @@ type Batch struct {
 	ended        bool
 }
 
-// cost is the measured time of a queue's recent batches.
-type cost struct {
-	commit        time.Duration // from the prepare to the end
-	work, members float64       // decaying sums over the passes
-	committedAt   time.Time     // of the last batch
-}
-
-// member returns the time that each member adds to a batch, which is positive.
-func (c *cost) member() time.Duration { return max(time.Duration(c.work/max(c.members, 1)), 1) }
-
-// gain returns how many times faster a batch is than its members alone, if they all update one row.
-func (c *cost) gain(size int) float64 {
-	return float64(size) * float64(c.commit+c.member()) / float64(c.commit+time.Duration(size)*c.member())
-}
-
 // Step is what follows a pass.
 type Step uint8
 
@@ -203,10 +188,8 @@ func (b *Batch) addWork(now time.Time) {
 }
 
 func (b *Batch) updateCost() {
-	if c := &b.queue.cost; !b.Crowded {
-		// Earlier batches may have been slow for a reason that has passed.
-		n := float64(b.size)
-		c.work, c.members = min(c.work/2, 2*float64(b.work)/n*c.members)+float64(b.work), c.members/2+n
+	if !b.Crowded {
+		b.queue.cost.add(b.work, b.size, b.failedPasses)
 	}
 }
 

@@ -19,7 +19,7 @@ type probes struct {
 	from  time.Time     // when the queue may start to gather it
 	pause time.Duration // before from; it doubles with each lock wait
 
-	delayed int     // the members that have had to wait
+	delayed int     // the members that have had to wait, less those that found the queue idle
 	gain    float64 // the highest of the recent batches
 	quick   int
 }

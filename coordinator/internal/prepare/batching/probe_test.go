@@ -68,3 +68,16 @@ func TestWaitForAProbeDoesNotCountAgainstBatches(t *testing.T) {
 		t.Error("the probe's turn at the row was not counted as a commit")
 	}
 }
+
+func TestQueueThatIsMostlyIdleIsNotSuspended(t *testing.T) {
+	q := newQueue()
+	for range 2 * minDelayed {
+		if b := q.batchOf(2); b != nil {
+			q.commit(b, ms)
+		}
+		q.submit(1)[0].End(true, q.now)
+	}
+	if q.announced != nil {
+		t.Errorf("announced %v", q.announced)
+	}
+}

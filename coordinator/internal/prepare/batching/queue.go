@@ -62,6 +62,7 @@ type Member struct {
 	// where it failed, so that it takes no other locks if it fails again.
 	First         string
 	WaitedForLock bool // set by the caller if a database reports that
+	Sequential    bool // set by the caller if a deadlock has made prepares at its databases sequential
 
 	queue   *queue
 	state   state
@@ -125,7 +126,7 @@ func (s *Queues) Join(m *Member, now time.Time) int {
 	}
 	if q.markDue(); len(q.waiting) == 0 {
 		if q.idle() {
-			q.period = period{began: now}
+			q.period, q.probes.delayed = period{began: now}, max(q.probes.delayed-1, 0)
 		}
 		if q.takePermit(now) || q.inFlight == 0 && !q.awaitsAlone(now) {
 			q.runAlone(m, now)
@@ -204,6 +205,9 @@ func (m *Member) End(committed bool, now time.Time) {
 	}
 	if committed && m.state >= removed {
 		q.unlocked(m.aloneAt, m.WaitedForLock, now)
+	}
+	if q.cost.streak++; !committed {
+		q.cost.streak = 0
 	}
 	m.state = ended
 	q.markDue()

@@ -287,15 +287,15 @@ func TestWaitForAConnectionCountsForTheWholeBatch(t *testing.T) {
 
 func TestSuspensionIsRenewedOnlyAfterItHasGainedTime(t *testing.T) {
 	for _, waitedForLock := range []bool{false, true} {
-		q, now := &queue{cost: cost{commit: 10 * ms, work: float64(time.Second), members: 1}}, time.Unix(1e9, 0)
+		q, now := &queue{cost: steadyCost(10*ms, 200*ms)}, time.Unix(1e9, 0)
 		s := &q.suspension
 		s.until, s.pause = now, firstPause
 		s.begin("", now)
-		q.compare(&Member{aloneAt: now, beside: 4, WaitedForLock: waitedForLock}, true, now.Add(400*ms))
-		length, pause := 20*time.Second, time.Duration(0)
+		took, length, pause := 400*ms, 20*time.Second, time.Duration(0)
 		if waitedForLock {
-			length, pause = firstLength, 8*firstPause
+			took, length, pause = 1600*ms, firstLength, 8*firstPause
 		}
+		q.compare(&Member{aloneAt: now, beside: 4, WaitedForLock: waitedForLock}, true, now.Add(took))
 		if s.begin("", s.until); s.until.Sub(s.began) != length || s.pause != pause {
 			t.Errorf("waited for a lock %t: the next suspension is %+v", waitedForLock, s)
 		}

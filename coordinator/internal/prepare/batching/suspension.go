@@ -22,6 +22,8 @@ const (
 	firstPermits = 3
 	// A suspension starts with a lead that covers opening connections, and can save up enough for a short stall.
 	firstLead, maxLead = 50 * time.Millisecond, 250 * time.Millisecond
+	// It can also save up the time of this many members, because the quick ones end before those that wait for locks.
+	leadMembers = 32
 
 	// A suspension that has kept its lead is renewed for longer, once a short batch has shown that it is still needed.
 	firstLength, renewedLength = time.Second, 4 * time.Second
@@ -29,6 +31,8 @@ const (
 	lengthFactor = 50
 	// The pause after a suspension that has lost its lead grows eightfold each time.
 	firstPause, longestInterval = 250 * time.Millisecond, 30 * time.Second
+	// After a deadlock, passes are sequential and look slow until the lock waits end. A suspension would prolong that.
+	deadlockPause = 8 * time.Second
 )
 
 // period is the evidence against a queue's batches. It starts again whenever the queue is idle.
@@ -59,8 +63,10 @@ type suspension struct {
 	permits      int
 	lead         time.Duration // the time that it has gained on batches
 	fastest      time.Duration // of its members
+	member       time.Duration // the highest cost.member that it was compared with
 	renewable    bool
 	contended    bool // one of its members has waited for a lock
+	deadlocked   bool // it lost its lead while prepares were sequential
 	announced    bool // by Next
 	draining     bool // its members still keep batches from starting
 	pause        time.Duration
@@ -104,7 +110,7 @@ func (q *queue) review(now time.Time) {
 		if q.probes.restart(s.until.Add(4 * s.pause)); s.renewable {
 			q.probes.from, q.probes.pause = s.until, 0
 		}
-	case over && p.committing < elapsed/commitPart && (s.renewable || now.Sub(s.until) >= s.pause):
+	case over && p.committing < elapsed/commitPart && !q.pausing(now):
 		s.begin(p.reason(elapsed), now)
 	case q.waitsNeedlessly(now):
 		s.begin(needless, now)
@@ -114,6 +120,13 @@ func (q *queue) review(now time.Time) {
 		s.renewable = false
 	}
 	*p = period{began: now}
+}
+
+// pausing reports whether a suspension has lost its lead recently, and would probably do so again.
+func (q *queue) pausing(now time.Time) bool {
+	s := &q.suspension
+	slower := q.cost.member() > changeFactor*s.member || q.cost.wasteful()
+	return !s.renewable && now.Sub(s.until) < s.pause && (s.deadlocked || !slower)
 }
 
 // waitsNeedlessly reports whether to suspend batches that keep up. If the load forms batches, one must have been
@@ -140,35 +153,36 @@ func (q *queue) compare(m *Member, committed bool, now time.Time) {
 		return
 	}
 	took := min(now.Sub(m.aloneAt), now.Sub(q.cost.committedAt)) // It may have waited for the last batch.
-	var saved time.Duration
-	if c := &q.cost; m.beside > 1 || m.WaitedForLock {
-		saved = q.saved(m, took)
-	} else { // It would have run alone anyway, and keeps the cost up to date.
-		c.work, c.members = c.work*0.9+float64(max(took-c.commit/2, 0)), c.members*0.9+1
-	}
-	if s.lead = min(s.lead+saved, maxLead); saved >= 0 {
+	saved := q.saved(m, took)
+	s.member = max(s.member, q.cost.member())
+	if s.lead = min(s.lead+saved, maxLead+leadMembers*q.cost.usualMember()); saved >= 0 {
 		s.permits, s.fastest = min(s.permits+2, most), min(cmp.Or(s.fastest, took), took)
 	} else {
 		s.permits = s.permits/2 + 1
 	}
 	if s.renewable = s.lead > firstLead; s.lead < 0 {
 		s.until, s.pause = now, min(max(8*s.pause, firstPause), longestInterval)
+		if s.deadlocked = m.Sequential; s.deadlocked {
+			s.pause = max(s.pause, deadlockPause)
+		}
 	}
 }
 
 // saved returns a member's part of the time by which a batch of those running would have been slower.
 func (q *queue) saved(m *Member, took time.Duration) time.Duration {
-	// The time of a pass can include lock waits. A member's statements take no longer than a run without those.
-	s, n, work := &q.suspension, time.Duration(m.beside), min(q.cost.member(), took)
-	if m.WaitedForLock {
-		work = min(work, s.fastest)
+	if m.beside == 1 && !m.WaitedForLock { // It would have run alone anyway.
+		return 0
 	}
-	batch := q.cost.commit + n*work
+	n := time.Duration(m.beside)
+	batch := q.cost.commit + n*min(q.cost.usualMember(), took)
 	saved := batch - took
 	if !m.WaitedForLock { // An unusually slow statement would have slowed the batch too.
 		saved = max(saved, -batch)
 	}
-	if saved >= 0 || s.reason != needless {
+	if q.cost.wasteful() && !m.Sequential {
+		saved = max(saved, q.cost.commit)
+	}
+	if saved >= 0 || q.suspension.reason != needless {
 		return saved / n
 	}
 	// These batches kept up, so they must return before a backlog forms, here or at a row.

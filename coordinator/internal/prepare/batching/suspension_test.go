@@ -36,7 +36,7 @@ func TestTimeThatAMemberSavesByRunningAlone(t *testing.T) {
 		"slow, and batches kept up": {needless, false, 28 * ms, -6 * ms},
 		"lock, and batches kept up": {needless, true, 28 * ms, -24 * ms},
 	} {
-		q := queue{cost: cost{commit: 16 * ms, work: float64(ms)}, waiting: make([]*Member, 2), suspension: suspension{reason: c.reason, fastest: 9 * ms}}
+		q := queue{cost: steadyCost(16*ms, ms), waiting: make([]*Member, 2), suspension: suspension{reason: c.reason}}
 		if got := q.saved(&Member{beside: 4, WaitedForLock: c.locked}, c.took); got != c.want {
 			t.Errorf("%s: saved %s, want %s", name, got, c.want)
 		}
@@ -49,6 +49,35 @@ func TestRenewalsGrowOnlyWithoutLockWaits(t *testing.T) {
 		s := suspension{began: now.Add(-renewedLength), until: now, renewable: true, contended: contended}
 		if s.begin(needless, now); s.until.Sub(now) != want {
 			t.Errorf("lock waits %t: renewed for %s, want %s", contended, s.until.Sub(now), want)
+		}
+	}
+}
+
+func TestPauseAfterASuspensionHasLostItsLead(t *testing.T) {
+	for name, c := range map[string]struct {
+		sequential   bool
+		member, want time.Duration
+	}{
+		"similar statements": {false, 2 * ms, firstPause},
+		"slower statements":  {false, 4 * ms, 0},
+		"deadlock":           {true, 4 * ms, deadlockPause},
+	} {
+		q, now := queue{cost: steadyCost(10*ms, ms)}, time.Unix(1e9, 0)
+		q.suspension.begin("", now)
+		q.compare(&Member{aloneAt: now, beside: 2, WaitedForLock: true, Sequential: c.sequential}, true, now.Add(500*ms))
+		q.cost = steadyCost(10*ms, c.member)
+		if end := now.Add(500*ms + c.want); q.pausing(end) || c.want > 0 && !q.pausing(end.Add(-ms)) {
+			t.Errorf("%s: the pause does not last %s", name, c.want)
+		}
+	}
+}
+
+func TestWastefulBatchesAreNeverFasterUnlessMembersDeadlock(t *testing.T) {
+	q := queue{cost: cost{commit: 4 * ms}}
+	q.cost.add(80*ms, 4, 1)
+	for _, sequential := range []bool{false, true} {
+		if saved := q.saved(&Member{beside: 2, Sequential: sequential}, time.Second); saved < 0 != sequential {
+			t.Errorf("sequential %t: saved %s", sequential, saved)
 		}
 	}
 }

@@ -1,0 +1,62 @@
+package batching
+
+import "time"
+
+const (
+	// usualMembers is about how many members the long-term means cover.
+	usualMembers = 100
+	// changeFactor separates statements that have become slower from the usual differences between batches.
+	changeFactor = 3
+)
+
+// cost is the measured time of a queue's batches.
+type cost struct {
+	commit      time.Duration // from the prepare to the end
+	committedAt time.Time     // of the last batch
+
+	// The time of the passes, for each member.
+	recent   mean // in the last few batches
+	usual    mean // in the long term
+	repeated mean // the part of usual that was rolled back because a member was rejected
+
+	streak int // the members that have committed since one did not
+}
+
+// mean holds two decaying sums.
+type mean struct{ work, members float64 }
+
+func (m mean) value() time.Duration { return time.Duration(m.work / max(m.members, 1)) }
+
+func (m *mean) add(work time.Duration, members, keep float64) {
+	m.work, m.members = m.work*keep+float64(work), m.members*keep+members
+}
+
+// add records the time of all passes of a batch.
+func (c *cost) add(work time.Duration, size, failedPasses int) {
+	n, failed := float64(size), time.Duration(failedPasses)
+	// Earlier batches may have been slow for a reason that has passed.
+	c.recent.work = min(c.recent.work, 4*float64(work)/n*c.recent.members)
+	c.recent.add(work, n, 0.5)
+	keep := usualMembers / (usualMembers + n)
+	c.usual.add(work, n, keep)
+	c.repeated.add(work*failed/(1+failed), n, keep)
+}
+
+// member returns the time that each member adds to a batch, which is positive.
+func (c *cost) member() time.Duration { return max(c.recent.value(), 1) }
+
+// usualMember is like member, but discounts an unusually slow batch, which is often what starts a suspension.
+func (c *cost) usualMember() time.Duration {
+	return min(c.member(), max(c.usual.value(), c.member()/changeFactor))
+}
+
+// wasteful reports whether repeated passes cost more than the commits that batches save, even on a hot row. No pass
+// is measured during a suspension, so the streak shows when the rejections have stopped.
+func (c *cost) wasteful() bool {
+	return c.commit > 0 && min(c.repeated.value(), c.member()) > c.commit && c.streak < usualMembers/3
+}
+
+// gain returns how many times faster a batch is than its members alone, if they all update one row.
+func (c *cost) gain(size int) float64 {
+	return float64(size) * float64(c.commit+c.member()) / float64(c.commit+time.Duration(size)*c.member())
+}
