@@ -13,6 +13,7 @@ const (
 	// disturbAt is when a load's disturbance begins, and finalPeriod is the end of the load in which its rate is measured.
 	disturbAt   = 3 * time.Second
 	finalPeriod = 5 * time.Second
+	phaseLength = 8 * time.Second
 	// hangs is the time of a statement that has become slower than any timeout.
 	hangs = 25 * time.Second
 )
@@ -29,6 +30,8 @@ type load struct {
 	disturbance disturbance
 	lasts       time.Duration // the disturbance
 	length      time.Duration
+	phases      []tenant // replace the first tenant, one after another, except for its workers
+	bursty      bool     // arrivals are a Poisson process, and workers hardly pause
 }
 
 type tenant struct {
@@ -88,13 +91,41 @@ func generate(seed uint64) load {
 	return l
 }
 
+// generateChanging returns one tenant whose requests change twice. Each phase is within the capacity of the better way.
+func generateChanging(seed uint64) load {
+	r := rand.New(rand.NewPCG(seed, 0))
+	l := load{seed: seed, sync: pick(r, 2*ms, 5*ms, 10*ms, 20*ms), connections: 28, disturbance: calm, length: 3 * phaseLength, bursty: true}
+	t := tenant{databases: []string{"a", "b"}, timeout: pick[time.Duration](r, 3, 3, 15) * time.Second, batch: true, workers: pick(r, 0, 0, 0, 4, 10, 20)}
+	t.hotAt = t.databases[pick(r, 0, 1, 1):]
+	for range 3 {
+		t.hot, t.slow, t.rejected = pick(r, 0, 0, 0.3, 1, 1), pick(r, 0, 0, 0.1), pick(r, 0, 0, 0, 0.1, 0.3)
+		if t.statement = pick(r, ms/5, ms, 4*ms); t.hot < 1 {
+			t.statement = pick(r, ms, 4*ms, 20*ms, 60*ms)
+		}
+		if work := t.statement.Seconds() * (1 + 9*t.slow); t.workers == 0 {
+			batched, alone := 0.5/work, 1/max(t.hot, 0.04)/(work+(2*l.sync+logTime).Seconds())
+			t.rate = min(pick(r, 20.0, 40, 60, 120), 0.7*max(batched, alone))
+		}
+		l.phases = append(l.phases, t)
+	}
+	l.tenants, l.phases = l.phases[:1], l.phases[1:]
+	return l
+}
+
+func (l load) tenantAt(i int, now time.Duration) tenant {
+	if phase := min(int(now/phaseLength), len(l.phases)); i == 0 && phase > 0 {
+		return l.phases[phase-1]
+	}
+	return l.tenants[i]
+}
+
 func (l load) disturbed(kind disturbance, at time.Duration) bool {
 	return l.disturbance == kind && at >= disturbAt && at < disturbAt+l.lasts
 }
 
 func (l load) String() string {
 	text := fmt.Sprintf("seed %d: syncs of %s, %d connections, anonymous %t, %s for %s", l.seed, l.sync, l.connections, l.anonymous, l.disturbance, l.lasts)
-	for _, t := range l.tenants {
+	for _, t := range slices.Concat(l.tenants, l.phases) {
 		text += fmt.Sprintf("\n  %v: rate %.0f, workers %d, timeout %s, batch %t, statement %s, slow %v, hot %v at %v, rejected %v",
 			t.databases, t.rate, t.workers, t.timeout, t.batch, t.statement, t.slow, t.hot, t.hotAt, t.rejected)
 	}
@@ -113,7 +144,7 @@ type request struct {
 }
 
 func (l load) newRequest(from int, r *rand.Rand, now time.Duration) *request {
-	t := l.tenants[from]
+	t := l.tenantAt(from, now)
 	if r.Float64() < t.slow {
 		t.statement *= 10
 	}

@@ -122,7 +122,7 @@ func rateReturns(l load, on outcomes) string {
 }
 
 // DESIGN.md explains why some loads violate a property. Among the usual loads, only these may. Among others, 4.5% may.
-var counterexamples = []uint64{34, 101, 113, 145, 155, 178, 180, 202, 209, 217, 287}
+var counterexamples = []uint64{34, 101, 113, 145, 155, 178, 180, 202, 209, 217, 243}
 
 func TestGeneratedLoads(t *testing.T) {
 	if testing.Short() {
@@ -148,5 +148,25 @@ func TestGeneratedLoads(t *testing.T) {
 	}
 	if t.Logf("%d of %d loads violate a property: %v", len(violating), *loadCount, counts); len(violating) > int(max(*loadCount, usualLoads))*45/1000 {
 		t.Error("want at most 4.5%")
+	}
+}
+
+// A load that has changed is compared with one that was always like its last phase.
+func TestChangingLoads(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it simulates several hours of load")
+	}
+	var slow uint64
+	for seed := *firstSeed; seed < *firstSeed+*loadCount; seed++ {
+		l := generateChanging(seed)
+		steady := l
+		steady.tenants, steady.phases, steady.length = l.phases[len(l.phases)-1:], nil, phaseLength
+		if got, want := simulate(l, allOn)[0], simulate(steady, allOn)[0]; got.final < want.final*2/3 {
+			slow++
+			t.Logf("%s\n  %d served at the end, but %d without the earlier phases", l, got.final, want.final)
+		}
+	}
+	if t.Logf("%d of %d loads lose a third of their rate", slow, *loadCount); slow > max(*loadCount, usualLoads)*4/100 {
+		t.Error("want at most 4%")
 	}
 }

@@ -174,3 +174,14 @@ func TestBatchesAreSuspendedSoonAfterStatementsBecomeSlow(t *testing.T) {
 		}
 	}
 }
+
+func TestHotRowAlternatesWithSlowStatements(t *testing.T) {
+	for seed := range uint64(20) {
+		l, slow := onSlowDisks(payments(40, "a", "b")), payments(40, "a", "b")
+		slow.hot, slow.statement = 0, 60*ms
+		l.seed, l.sync, l.bursty, l.phases = seed, 10*ms, true, []tenant{slow, payments(60, "a", "b")}
+		if got := simulate(l, allOn)[0]; got.failed > 0 || got.mean() > 200*ms {
+			t.Errorf("seed %d: %v", seed, got)
+		}
+	}
+}

@@ -83,20 +83,28 @@ func (w *world) withClients() *world {
 	for i, t := range w.tenants {
 		random := rand.New(rand.NewPCG(w.seed, uint64(2+i)))
 		next := func() *request { return w.newRequest(i, random, w.elapsed) }
+		think := t.thinkTime()
+		if w.bursty {
+			think = ms
+		}
 		for range t.workers {
-			w.work(next, t.thinkTime())
+			w.work(next, think)
 		}
 		if t.rate > 0 {
-			w.arrive(next, time.Duration(float64(time.Second)/t.rate))
+			w.arrive(i, random)
 		}
 	}
 	return w
 }
 
-func (w *world) arrive(next func() *request, every time.Duration) {
+func (w *world) arrive(from int, random *rand.Rand) {
+	gap := float64(time.Second) / w.tenantAt(from, w.elapsed).rate
+	if w.bursty {
+		gap *= random.ExpFloat64()
+	}
 	if w.elapsed < w.length {
-		w.after(0, func() { w.submit(next(), func(bool) {}) })
-		w.after(every, func() { w.arrive(next, every) })
+		w.after(0, func() { w.submit(w.newRequest(from, random, w.elapsed), func(bool) {}) })
+		w.after(time.Duration(gap), func() { w.arrive(from, random) })
 	}
 }
 
@@ -285,7 +293,7 @@ func (w *world) deliver(x *run, commit bool, then func()) {
 // watchLocks reports lock waits for as long as there are any that matter, and aborts the victims of deadlocks.
 func (w *world) watchLocks(d *database) {
 	elsewhere := func(t tenant) bool { return t.hot > 0 && (len(t.hotAt) > 1 || t.hotAt[0] != d.Name) }
-	if d.polling || !w.contention.AnySequential() && !slices.ContainsFunc(w.tenants, elsewhere) {
+	if d.polling || !w.contention.AnySequential() && !slices.ContainsFunc(w.tenants, elsewhere) && !slices.ContainsFunc(w.phases, elsewhere) {
 		return
 	}
 	d.polling = true

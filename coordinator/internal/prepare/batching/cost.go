@@ -1,12 +1,17 @@
 package batching
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 const (
 	// usualMembers is about how many members the long-term means cover.
 	usualMembers = 100
 	// changeFactor separates statements that have become slower from the usual differences between batches.
 	changeFactor = 3
+	// trendMembers is about how many members count as the latest in a trend.
+	trendMembers = 16
 )
 
 // cost is the measured time of a queue's batches.
@@ -50,6 +55,11 @@ func (c *cost) usualMember() time.Duration {
 	return min(c.member(), max(c.usual.value(), c.member()/changeFactor))
 }
 
+// slowerThan reports whether batches have become clearly slower than an earlier time for each member.
+func (c *cost) slowerThan(member time.Duration) bool {
+	return c.member() > changeFactor*member || c.usualMember() > member*3/2
+}
+
 // wasteful reports whether repeated passes cost more than the commits that batches save, even on a hot row. No pass
 // is measured during a suspension, so the streak shows when the rejections have stopped.
 func (c *cost) wasteful() bool {
@@ -59,4 +69,16 @@ func (c *cost) wasteful() bool {
 // gain returns how many times faster a batch is than its members alone, if they all update one row.
 func (c *cost) gain(size int) float64 {
 	return float64(size) * float64(c.commit+c.member()) / float64(c.commit+time.Duration(size)*c.member())
+}
+
+// trend follows the latency of the members that run alone. Its means are geometric, so that a few slow ones hardly count.
+type trend struct{ members, all, latest float64 }
+
+// add returns how many times longer the latest members have taken than all of them.
+func (t *trend) add(took time.Duration) float64 {
+	x := math.Log(float64(max(took, 1)))
+	t.members++
+	t.all += (x - t.all) / t.members
+	t.latest += (x - t.latest) / min(t.members, trendMembers)
+	return math.Exp(t.latest - t.all)
 }

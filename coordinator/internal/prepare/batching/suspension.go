@@ -63,7 +63,8 @@ type suspension struct {
 	permits      int
 	lead         time.Duration // the time that it has gained on batches
 	fastest      time.Duration // of its members
-	member       time.Duration // the highest cost.member that it was compared with
+	member       time.Duration // the highest long-term cost of a member that it was compared with
+	trend        trend         // including the suspensions that it has renewed
 	renewable    bool
 	contended    bool // one of its members has waited for a lock
 	deadlocked   bool // it lost its lead while prepares were sequential
@@ -91,11 +92,14 @@ func (s *suspension) begin(reason string, now time.Time) {
 		s.pause = 0
 	}
 	if !s.renewable || now.Sub(s.until) > renewedLength {
-		length, s.permits, s.lead = firstLength, 0, 0
+		s.permits, s.lead, s.trend = 0, 0, trend{}
+	}
+	if s.trend.members == 0 { // The load is new, or has changed.
+		length = firstLength
 	}
 	*s = suspension{
 		began: now, until: now.Add(length), reason: reason, permits: max(s.permits, firstPermits), lead: max(s.lead/2, firstLead),
-		draining: true, pause: s.pause,
+		draining: true, pause: s.pause, trend: s.trend,
 	}
 }
 
@@ -125,8 +129,11 @@ func (q *queue) review(now time.Time) {
 // pausing reports whether a suspension has lost its lead recently, and would probably do so again.
 func (q *queue) pausing(now time.Time) bool {
 	s := &q.suspension
-	slower := q.cost.member() > changeFactor*s.member || q.cost.wasteful()
-	return !s.renewable && now.Sub(s.until) < s.pause && (s.deadlocked || !slower)
+	changed := q.cost.slowerThan(s.member) || q.cost.wasteful()
+	if s.deadlocked { // Passes now visit one database at a time.
+		changed = q.cost.slowerThan(s.member * time.Duration(len(q.names)))
+	}
+	return !s.renewable && now.Sub(s.until) < s.pause && !changed
 }
 
 // waitsNeedlessly reports whether to suspend batches that keep up. If the load forms batches, one must have been
@@ -154,7 +161,7 @@ func (q *queue) compare(m *Member, committed bool, now time.Time) {
 	}
 	took := min(now.Sub(m.aloneAt), now.Sub(q.cost.committedAt)) // It may have waited for the last batch.
 	saved := q.saved(m, took)
-	s.member = max(s.member, q.cost.member())
+	s.member = max(s.member, q.cost.usualMember(), q.cost.usual.value())
 	if s.lead = min(s.lead+saved, maxLead+leadMembers*q.cost.usualMember()); saved >= 0 {
 		s.permits, s.fastest = min(s.permits+2, most), min(cmp.Or(s.fastest, took), took)
 	} else {
@@ -162,9 +169,23 @@ func (q *queue) compare(m *Member, committed bool, now time.Time) {
 	}
 	if s.renewable = s.lead > firstLead; s.lead < 0 {
 		s.until, s.pause = now, min(max(8*s.pause, firstPause), longestInterval)
-		if s.deadlocked = m.Sequential; s.deadlocked {
+		// Very slow statements get no longer pause, because they lose more in batches than in sequential prepares.
+		if s.deadlocked = m.Sequential && q.cost.usualMember() < 2*q.cost.commit; s.deadlocked {
 			s.pause = max(s.pause, deadlockPause)
 		}
+	} else if now.Before(s.until) {
+		s.endIfChanged(m, took, now)
+	}
+}
+
+// endIfChanged lets a batch be measured early if the latency has fallen sharply, or has doubled with lock waits.
+// Compared with the cost of statements that used to be slow, even a long queue at a hot row would look quick.
+func (s *suspension) endIfChanged(m *Member, took time.Duration, now time.Time) {
+	switch factor := s.trend.add(took); {
+	case factor > 2 && m.WaitedForLock:
+		s.until, s.trend, s.permits = now, trend{}, 0
+	case factor < 0.4:
+		s.until, s.trend = now, trend{}
 	}
 }
 

@@ -46,7 +46,7 @@ func TestTimeThatAMemberSavesByRunningAlone(t *testing.T) {
 func TestRenewalsGrowOnlyWithoutLockWaits(t *testing.T) {
 	for contended, want := range map[bool]time.Duration{false: 16 * time.Second, true: renewedLength} {
 		now := time.Unix(1e9, 0)
-		s := suspension{began: now.Add(-renewedLength), until: now, renewable: true, contended: contended}
+		s := suspension{began: now.Add(-renewedLength), until: now, renewable: true, contended: contended, trend: trend{members: 1}}
 		if s.begin(needless, now); s.until.Sub(now) != want {
 			t.Errorf("lock waits %t: renewed for %s, want %s", contended, s.until.Sub(now), want)
 		}
@@ -55,14 +55,16 @@ func TestRenewalsGrowOnlyWithoutLockWaits(t *testing.T) {
 
 func TestPauseAfterASuspensionHasLostItsLead(t *testing.T) {
 	for name, c := range map[string]struct {
-		sequential   bool
-		member, want time.Duration
+		sequential           bool
+		before, member, want time.Duration
 	}{
-		"similar statements": {false, 2 * ms, firstPause},
-		"slower statements":  {false, 4 * ms, 0},
-		"deadlock":           {true, 4 * ms, deadlockPause},
+		"similar statements":                   {false, 2 * ms, 2500 * time.Microsecond, firstPause},
+		"slower statements":                    {false, 2 * ms, 4 * ms, 0},
+		"deadlock":                             {true, 2 * ms, 4 * ms, deadlockPause},
+		"deadlock, and then slower statements": {true, 2 * ms, 8 * ms, 0},
+		"deadlock of very slow statements":     {true, 30 * ms, 30 * ms, firstPause},
 	} {
-		q, now := queue{cost: steadyCost(10*ms, ms)}, time.Unix(1e9, 0)
+		q, now := queue{names: []string{"a", "b"}, cost: steadyCost(10*ms, c.before)}, time.Unix(1e9, 0)
 		q.suspension.begin("", now)
 		q.compare(&Member{aloneAt: now, beside: 2, WaitedForLock: true, Sequential: c.sequential}, true, now.Add(500*ms))
 		q.cost = steadyCost(10*ms, c.member)
@@ -78,6 +80,34 @@ func TestWastefulBatchesAreNeverFasterUnlessMembersDeadlock(t *testing.T) {
 	for _, sequential := range []bool{false, true} {
 		if saved := q.saved(&Member{beside: 2, Sequential: sequential}, time.Second); saved < 0 != sequential {
 			t.Errorf("sequential %t: saved %s", sequential, saved)
+		}
+	}
+}
+
+func TestSuspensionEndsEarlyWhenItsLoadChanges(t *testing.T) {
+	for name, c := range map[string]struct {
+		took         time.Duration
+		every        int
+		locked, ends bool
+		permits      int
+	}{
+		"hot row":            {400 * ms, 1, true, true, firstPermits},
+		"quicker statements": {10 * ms, 1, false, true, 20},
+		"slower statements":  {400 * ms, 1, false, false, 20},
+		"a few lock waits":   {1000 * ms, 10, true, false, 20},
+	} {
+		now := time.Unix(1e9, 0)
+		s := suspension{began: now, until: now.Add(renewedLength), renewable: true, permits: 20}
+		for i := 0; i < 300 && now.Before(s.until); i++ {
+			if i >= 200 && i%c.every == 0 {
+				s.endIfChanged(&Member{WaitedForLock: c.locked}, c.took, now)
+			} else {
+				s.endIfChanged(&Member{}, 100*ms, now)
+			}
+		}
+		ended := s.until.Equal(now)
+		if s.begin("", now); ended != c.ends || s.until.Sub(now) == firstLength != c.ends || s.permits != c.permits {
+			t.Errorf("%s: ended %t, renewed for %s with %d permits", name, ended, s.until.Sub(now), s.permits)
 		}
 	}
 }
