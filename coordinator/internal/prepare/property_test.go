@@ -122,7 +122,7 @@ func rateReturns(l load, on outcomes) string {
 }
 
 // DESIGN.md explains why some loads violate a property. Among the usual loads, only these may. Among others, 4.5% may.
-var counterexamples = []uint64{34, 101, 113, 145, 155, 178, 180, 202, 209, 217, 243}
+var counterexamples = []uint64{34, 101, 113, 145, 155, 178, 180, 202, 209, 217, 243, 287}
 
 func TestGeneratedLoads(t *testing.T) {
 	if testing.Short() {

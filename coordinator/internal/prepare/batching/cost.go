@@ -55,9 +55,12 @@ func (c *cost) usualMember() time.Duration {
 	return min(c.member(), max(c.usual.value(), c.member()/changeFactor))
 }
 
+// quick reports whether statements take so little time that differences between batches are mostly noise.
+func (c *cost) quick() bool { return c.usualMember() < c.commit/8 }
+
 // slowerThan reports whether batches have become clearly slower than an earlier time for each member.
 func (c *cost) slowerThan(member time.Duration) bool {
-	return c.member() > changeFactor*member || c.usualMember() > member*3/2
+	return !c.quick() && (c.member() > changeFactor*member || c.usualMember() > member*3/2)
 }
 
 // wasteful reports whether repeated passes cost more than the commits that batches save, even on a hot row. No pass

@@ -29,7 +29,7 @@ const (
 	firstLength, renewedLength = time.Second, 4 * time.Second
 	// lengthFactor makes a renewal last this many times as long as a transaction, so that the batch costs little.
 	lengthFactor = 50
-	// The pause after a suspension that has lost its lead grows eightfold each time.
+	// The pause after a suspension that has lost its lead grows each time.
 	firstPause, longestInterval = 250 * time.Millisecond, 30 * time.Second
 	// After a deadlock, passes are sequential and look slow until the lock waits end. A suspension would prolong that.
 	deadlockPause = 8 * time.Second
@@ -168,7 +168,7 @@ func (q *queue) compare(m *Member, committed bool, now time.Time) {
 		s.permits = s.permits/2 + 1
 	}
 	if s.renewable = s.lead > firstLead; s.lead < 0 {
-		s.until, s.pause = now, min(max(8*s.pause, firstPause), longestInterval)
+		s.until, s.pause = now, q.nextPause()
 		// Very slow statements get no longer pause, because they lose more in batches than in sequential prepares.
 		if s.deadlocked = m.Sequential && q.cost.usualMember() < 2*q.cost.commit; s.deadlocked {
 			s.pause = max(s.pause, deadlockPause)
@@ -176,6 +176,17 @@ func (q *queue) compare(m *Member, committed bool, now time.Time) {
 	} else if now.Before(s.until) {
 		s.endIfChanged(m, took, now)
 	}
+}
+
+// nextPause grows slowly if slow statements have not waited for a lock. The lead may then have been lost on opening
+// connections, which the next suspension can reuse.
+func (q *queue) nextPause() time.Duration {
+	s := &q.suspension
+	pause := 8 * s.pause
+	if !s.contended && s.reason != needless && !q.cost.quick() {
+		pause = 2 * s.pause
+	}
+	return min(max(pause, firstPause), longestInterval)
 }
 
 // endIfChanged lets a batch be measured early if the latency has fallen sharply, or has doubled with lock waits.

@@ -60,6 +60,7 @@ func TestPauseAfterASuspensionHasLostItsLead(t *testing.T) {
 	}{
 		"similar statements":                   {false, 2 * ms, 2500 * time.Microsecond, firstPause},
 		"slower statements":                    {false, 2 * ms, 4 * ms, 0},
+		"still quick":                          {false, ms / 5, ms, firstPause},
 		"deadlock":                             {true, 2 * ms, 4 * ms, deadlockPause},
 		"deadlock, and then slower statements": {true, 2 * ms, 8 * ms, 0},
 		"deadlock of very slow statements":     {true, 30 * ms, 30 * ms, firstPause},
@@ -108,6 +109,24 @@ func TestSuspensionEndsEarlyWhenItsLoadChanges(t *testing.T) {
 		ended := s.until.Equal(now)
 		if s.begin("", now); ended != c.ends || s.until.Sub(now) == firstLength != c.ends || s.permits != c.permits {
 			t.Errorf("%s: ended %t, renewed for %s with %d permits", name, ended, s.until.Sub(now), s.permits)
+		}
+	}
+}
+
+func TestPauseGrowsSlowlyIfNewConnectionsMayHaveLostTheLead(t *testing.T) {
+	for name, c := range map[string]struct {
+		reason       string
+		contended    bool
+		member, want time.Duration
+	}{
+		"slow statements":  {"", false, 5 * ms, 2 * time.Second},
+		"quick statements": {"", false, ms / 5, 8 * time.Second},
+		"lock waits":       {"", true, 5 * ms, 8 * time.Second},
+		"batches kept up":  {needless, false, 5 * ms, 8 * time.Second},
+	} {
+		q := queue{cost: steadyCost(20*ms, c.member), suspension: suspension{reason: c.reason, contended: c.contended, pause: time.Second}}
+		if got := q.nextPause(); got != c.want {
+			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
 	}
 }
