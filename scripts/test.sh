@@ -23,6 +23,8 @@ concurrent=(
   "${only_with_race[@]}" ./coordinator/node ./coordinator ./cmd/embedded ./fsm/async
   ./participants/{remote,sqldriver} ./transport/{api/...,client,internal/...}
 )
+# Each simulation in this package has one goroutine, and the race detector would make it ten times slower.
+scheduler=./coordinator/internal/prepare
 # The long part runs these tests of large sizes and long outages without the detector, which makes them very
 # slow. "make verify" runs them with it.
 large=(
@@ -95,7 +97,7 @@ large_tests() {
 postponed_tests() {
   local package name packages=() names=()
   while read -r package name; do
-    [[ " ${concurrent[*]} " == *" $package "* ]] || names+=("$name") packages+=("$package")
+    [[ " ${concurrent[*]} $scheduler " == *" $package "* ]] || names+=("$name") packages+=("$package")
   done <"$postponed" || return
   race -p 3 -run "$(pattern "${names[@]}")" "${packages[@]}"
 }
@@ -121,6 +123,7 @@ long() {
   servers=$!
   race -p 3 -skip "$(pattern "${large[@]}")" "${concurrent[@]}" || status=1
   postponed_tests || status=1
+  run "$scheduler" || status=1
   race -C "$tests/orm/goapp" . || status=1
   mapfile -t machinery < <("$go" list "$harness"/... | grep -v '/demo$')
   suites -p 3 "$harness"/banktest "$tests"/serializable "${machinery[@]}" || status=1

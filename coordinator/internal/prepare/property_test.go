@@ -3,9 +3,13 @@ package prepare_test
 import (
 	"flag"
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -14,6 +18,7 @@ const usualLoads = 300
 var (
 	firstSeed = flag.Uint64("seed", 0, "the first generated load")
 	loadCount = flag.Uint64("loads", usualLoads, "the number of generated loads")
+	shrinking = flag.Bool("shrink", false, "also print the smallest form of each load that violates a property")
 )
 
 // heldUp is the delay that a healthy tenant must tolerate: half a second each in a batch queue and in a batch, or a
@@ -124,46 +129,83 @@ func rateReturns(l load, on outcomes) string {
 // DESIGN.md explains why some loads violate a property. Among the usual loads, only these may. Among others, 4.5% may.
 var counterexamples = []uint64{34, 101, 113, 145, 155, 178, 180, 202, 209, 217, 243, 287}
 
-func TestGeneratedLoads(t *testing.T) {
+// checkLoads calls check for each seed, on all cores, and returns the results in the order of the seeds.
+func checkLoads[T any](t *testing.T, check func(seed uint64) T) []T {
 	if testing.Short() {
 		t.Skip("it simulates several hours of load")
 	}
-	counts, violating := map[string]int{}, map[uint64]bool{}
-	for seed := *firstSeed; seed < *firstSeed+*loadCount; seed++ {
-		l := generate(seed)
-		on := simulate(l, allOn)
-		for name, check := range properties {
-			violation := check(l, on)
-			if violation == "" {
-				continue
+	// The heap is tiny, so garbage collection would otherwise take a third of the time.
+	defer debug.SetGCPercent(debug.SetGCPercent(1600))
+	results, cores := make([]T, *loadCount), runtime.GOMAXPROCS(0)
+	var workers sync.WaitGroup
+	for core := range cores {
+		workers.Go(func() {
+			for i := core; i < len(results); i += cores {
+				results[i] = check(*firstSeed + uint64(i))
 			}
-			if strings.HasPrefix(violation, marginal) {
-				name += ", marginal"
-			}
-			counts[name], violating[seed] = counts[name]+1, true
-			if t.Logf("%s: %s\n  %s", name, l, violation); seed < usualLoads && !slices.Contains(counterexamples, seed) {
-				t.Errorf("seed %d is a new counterexample", seed)
-			}
+		})
+	}
+	workers.Wait()
+	return results
+}
+
+// violations describes how a generated load violates each property, by the property's name.
+func violations(seed uint64) map[string]string {
+	l, found := generate(seed), map[string]string{}
+	on := simulate(l, allOn)
+	for name, check := range properties {
+		violation := check(l, on)
+		if violation == "" {
+			continue
+		}
+		if strings.HasPrefix(violation, marginal) {
+			name += ", marginal"
+		}
+		if found[name] = fmt.Sprintf("%s\n  %s", l, violation); *shrinking {
+			small, violation := shrink(l, check, violation)
+			found[name] += fmt.Sprintf("\nsmallest: %s\n  %s", small, violation)
 		}
 	}
-	if t.Logf("%d of %d loads violate a property: %v", len(violating), *loadCount, counts); len(violating) > int(max(*loadCount, usualLoads))*45/1000 {
+	return found
+}
+
+func TestGeneratedLoads(t *testing.T) {
+	counts, violating := map[string]int{}, uint64(0)
+	for i, found := range checkLoads(t, violations) {
+		if len(found) == 0 {
+			continue
+		}
+		for _, name := range slices.Sorted(maps.Keys(found)) {
+			counts[name]++
+			t.Logf("%s: %s", name, found[name])
+		}
+		violating++
+		if seed := *firstSeed + uint64(i); seed < usualLoads && !slices.Contains(counterexamples, seed) {
+			t.Errorf("seed %d is a new counterexample", seed)
+		}
+	}
+	if t.Logf("%d of %d loads violate a property: %v", violating, *loadCount, counts); violating > max(*loadCount, usualLoads)*45/1000 {
 		t.Error("want at most 4.5%")
 	}
 }
 
-// A load that has changed is compared with one that was always like its last phase.
-func TestChangingLoads(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it simulates several hours of load")
+// lossAfterChanges compares a load that has changed with one that was always like its last phase.
+func lossAfterChanges(seed uint64) string {
+	l := generateChanging(seed)
+	steady := l
+	steady.tenants, steady.phases, steady.length = l.phases[len(l.phases)-1:], nil, phaseLength
+	if got, want := simulate(l, allOn)[0], simulate(steady, allOn)[0]; got.final < want.final*2/3 {
+		return fmt.Sprintf("%s\n  %d served at the end, but %d without the earlier phases", l, got.final, want.final)
 	}
+	return ""
+}
+
+func TestChangingLoads(t *testing.T) {
 	var slow uint64
-	for seed := *firstSeed; seed < *firstSeed+*loadCount; seed++ {
-		l := generateChanging(seed)
-		steady := l
-		steady.tenants, steady.phases, steady.length = l.phases[len(l.phases)-1:], nil, phaseLength
-		if got, want := simulate(l, allOn)[0], simulate(steady, allOn)[0]; got.final < want.final*2/3 {
+	for _, loss := range checkLoads(t, lossAfterChanges) {
+		if loss != "" {
 			slow++
-			t.Logf("%s\n  %d served at the end, but %d without the earlier phases", l, got.final, want.final)
+			t.Log(loss)
 		}
 	}
 	if t.Logf("%d of %d loads lose a third of their rate", slow, *loadCount); slow > max(*loadCount, usualLoads)*4/100 {
