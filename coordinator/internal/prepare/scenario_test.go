@@ -2,6 +2,7 @@ package prepare_test
 
 import (
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 )
@@ -182,6 +183,46 @@ func TestHotRowAlternatesWithSlowStatements(t *testing.T) {
 		l.seed, l.sync, l.bursty, l.phases = seed, 10*ms, true, []tenant{slow, payments(60, "a", "b")}
 		if got := simulate(l, allOn)[0]; got.failed > 0 || got.mean() > 200*ms {
 			t.Errorf("seed %d: %v", seed, got)
+		}
+	}
+}
+
+// inBursts runs 64 clients for 1.5 seconds in every 10, as a periodic job would. Each burst has the next of the tenants.
+func inBursts(m mechanisms, seed uint64, bursts ...tenant) outcome {
+	const interval = 10 * time.Second
+	l := onSlowDisks(bursts[0])
+	l.seed, l.sync = seed, 2*ms
+	w, random := newWorld(l, m), rand.New(rand.NewPCG(seed, 0))
+	for i, t := range bursts {
+		w.after(time.Duration(i)*interval, func() {
+			w.tenants[0], w.length = t, w.elapsed+1500*ms
+			for range 64 {
+				w.work(func() *request { return l.newRequest(0, random, w.elapsed) }, ms/2)
+			}
+		})
+	}
+	return w.finish()[0]
+}
+
+func TestSuspensionIsRenewedAfterAnIdlePeriod(t *testing.T) {
+	slow := payments(0, "a", "b")
+	slow.hot, slow.statement = 0, 30*ms
+	bursts := slices.Repeat([]tenant{slow}, 10)
+	on, off := inBursts(allOn, 0, bursts...), inBursts(mechanisms{admission: true}, 0, bursts...)
+	if on.served < off.served*85/100 {
+		t.Errorf("%v, but without batches %v", on, off)
+	}
+}
+
+func TestRowThatIsHotAfterAnIdlePeriodGetsBatches(t *testing.T) {
+	slow, hot := payments(0, "a", "b"), payments(0, "a", "b")
+	slow.hot, slow.statement = 0, 30*ms
+	for _, hot.hotAt = range [][]string{{"b"}, {"a", "b"}} {
+		for seed := range uint64(3) {
+			before, all := inBursts(allOn, seed, slow, slow), inBursts(allOn, seed, slow, slow, hot)
+			if unbatched := inBursts(mechanisms{admission: true}, seed, hot); all.failed > 0 || all.served-before.served < 4*unbatched.served {
+				t.Errorf("hot at %v, seed %d: %v after %v, but without batches %v", hot.hotAt, seed, all, before, unbatched)
+			}
 		}
 	}
 }

@@ -91,7 +91,7 @@ func (s *suspension) begin(reason string, now time.Time) {
 	if s.renewable || now.Sub(s.until) > 2*longestInterval {
 		s.pause = 0
 	}
-	if !s.renewable || now.Sub(s.until) > renewedLength {
+	if !s.renewable {
 		s.permits, s.lead, s.trend = 0, 0, trend{}
 	}
 	if s.trend.members == 0 { // The load is new, or has changed.
