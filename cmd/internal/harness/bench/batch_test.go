@@ -9,12 +9,15 @@ import (
 	"testing"
 	"text/tabwriter"
 	"time"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/releases"
 )
 
 var (
 	batchRounds   = flag.Int("batch-rounds", 5, "the number of rounds of BenchmarkBatches")
 	batchTurn     = flag.Duration("turn", 1500*time.Millisecond, "how long each side of BenchmarkBatches runs in a round")
 	batchNarayana = flag.Bool("narayana", true, "compare with Narayana in BenchmarkBatches")
+	batchRelease  = flag.String("release", "", "also compare with the batches of this release, such as 0.5.0, in BenchmarkBatches")
 )
 
 const (
@@ -37,6 +40,10 @@ type batchLoad struct {
 // and servers. The sides take turns, so that all see the same noise. A missed goal is not an error, but a wrong sum is.
 func BenchmarkBatches(b *testing.B) {
 	const noLoss = "0.9 times the unbatched rate"
+	var release string
+	if *batchRelease != "" {
+		release = releases.Build(b, repositoryRoot, *batchRelease, b.TempDir(), "")
+	}
 	for _, l := range []batchLoad{
 		{name: "Spread", clients: 64, rows: defaultRows, narayana: []int{64}, goal: "2.5 times the unbatched rate and Narayana's"},
 		{name: "HotRow", clients: 64, rows: 1, narayana: []int{1, 2, 4, 8, 64}, goal: "6 times the unbatched rate, and 5 times Narayana's best"},
@@ -48,13 +55,14 @@ func BenchmarkBatches(b *testing.B) {
 		{name: "Locked", clients: 64, rows: defaultRows, goal: noLoss, // a different 1% of the rows every half second
 			outside: "SELECT FROM account TABLESAMPLE BERNOULLI (1) FOR UPDATE SKIP LOCKED; SELECT pg_sleep(0.5)"},
 	} {
-		b.Run(l.name, l.compare)
+		b.Run(l.name, func(b *testing.B) { l.compare(b, release) })
 	}
 }
 
 // side is one way to run a load.
 type side struct {
 	name     string
+	world    *batchWorld
 	database string
 	pids     []int // of the nodes or the JVM
 	run      func(length time.Duration) []response
@@ -68,23 +76,31 @@ func (s *side) rate() Figure {
 	return FigureOver(s.turns, func(t turnFigures) float64 { return t.rate })
 }
 
-func (l batchLoad) compare(b *testing.B) {
-	w := startBatchWorld(b, l)
+// compare also measures the program at the path release, on its own servers, unless that is empty.
+func (l batchLoad) compare(b *testing.B, release string) {
+	w := startBatchWorld(b, l, *apiBinary)
 	sides := []*side{w.decreeSide("batched", true), w.decreeSide("unbatched", false)}
+	if release != "" {
+		old := startBatchWorld(b, l, release)
+		defer old.audit()
+		old.decreeSide("unbatched", false) // Both clusters then watch the same number of databases.
+		sides = append(sides, old.decreeSide("released", true))
+	}
+	var narayana []*side
 	if *batchNarayana && len(l.narayana) > 0 {
-		sides = append(sides, w.narayanaSides()...)
+		narayana = w.narayanaSides()
 	}
-	for _, s := range sides[:2] {
-		w.measure(s, batchWarmUp)
+	for _, s := range sides {
+		s.world.measure(s, batchWarmUp)
 	}
-	order := slices.Clone(sides)
+	order := slices.Concat(sides, narayana)
 	for range *batchRounds {
 		for _, s := range order {
-			s.turns = append(s.turns, w.measure(s, *batchTurn))
+			s.turns = append(s.turns, s.world.measure(s, *batchTurn))
 		}
 		slices.Reverse(order)
 	}
-	l.report(sides)
+	l.report(sides, narayana)
 	b.ReportMetric(0, "ns/op")
 	if *apiProfile > 0 {
 		w.profileLeader(sides[0])
@@ -93,11 +109,11 @@ func (l batchLoad) compare(b *testing.B) {
 }
 
 // report prints the medians of the rounds. A ratio is the median of the rounds' ratios.
-func (l batchLoad) report(sides []*side) {
+func (l batchLoad) report(sides, narayana []*side) {
 	fmt.Printf("\n%s (goal: %s)\n", l.name, l.goal)
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(table, "\tcommits/s\trange\tp50 ms\tp99 ms\tbatched\tnodes or JVM µs\tPostgreSQL µs\tmost other aborts\t")
-	for _, s := range sides {
+	for _, s := range slices.Concat(sides, narayana) {
 		fmt.Fprintf(table, "%s\t%.0f\t%.0f-%.0f\t%.2f\t%.1f\t%.0f%%\t%.0f\t%.0f\t%.0f\t\n", s.name, s.rate().Median, s.rate().Least, s.rate().Most,
 			FigureOver(s.turns, func(t turnFigures) float64 { return t.p50 }).Median,
 			FigureOver(s.turns, func(t turnFigures) float64 { return t.p99 }).Median,
@@ -107,8 +123,8 @@ func (l batchLoad) report(sides []*side) {
 			FigureOver(s.turns, func(t turnFigures) float64 { return t.aborts }).Most)
 	}
 	table.Flush()
-	baselines := []*side{sides[1]}
-	if narayana := sides[2:]; len(narayana) > 0 {
+	baselines := slices.Clone(sides[1:])
+	if len(narayana) > 0 {
 		baselines = append(baselines, slices.MaxFunc(narayana, func(a, b *side) int { return cmp.Compare(a.rate().Median, b.rate().Median) }))
 	}
 	for _, baseline := range baselines {

@@ -43,13 +43,13 @@ type batchWorld struct {
 	commits   map[string]int // by database
 }
 
-func startBatchWorld(b *testing.B, l batchLoad) *batchWorld {
+func startBatchWorld(b *testing.B, l batchLoad, binary string) *batchWorld {
 	w := &batchWorld{load: l, commits: map[string]int{}}
 	for i := range w.servers {
 		w.addresses[i] = ports.ForTest(b)
 		w.servers[i] = databases.ForTest(b, databases.Postgres, databases.Options{Fresh: true, Port: int(netip.MustParseAddrPort(w.addresses[i]).Port())})
 	}
-	binary, err := filepath.Abs(*apiBinary)
+	binary, err := filepath.Abs(binary)
 	mustSucceed(b, err)
 	w.shop = shop{Cluster: startDefaultNodes(b, binary), b: b}
 	return w
@@ -75,7 +75,7 @@ func (w *batchWorld) decreeSide(name string, batch bool) *side {
 		mustSucceed(w.b, os.WriteFile(secret, []byte(w.servers[i].DSNAt(w.addresses[i], name)), 0o600))
 		w.register(participant, "postgres", map[string]any{"dsn": "file:" + secret, "catalogue": map[string]any{"move": move}})
 	}
-	s := &side{name: name, database: name, run: func(length time.Duration) []response { return w.submitFor(length, name) }}
+	s := &side{world: w, name: name, database: name, run: func(length time.Duration) []response { return w.submitFor(length, name) }}
 	for _, n := range w.Nodes {
 		s.pids = append(s.pids, n.PID())
 	}
@@ -183,7 +183,8 @@ exec java -cp "$(cat classpath)" -Dorg.jboss.logging.provider=jdk -DCoordinatorE
 	}
 	for _, clients := range w.load.narayana {
 		sides = append(sides, &side{
-			name: fmt.Sprintf("Narayana with %d", clients), database: database, pids: []int{jvm.Process.Pid},
+			world: w,
+			name:  fmt.Sprintf("Narayana with %d", clients), database: database, pids: []int{jvm.Process.Pid},
 			run: func(length time.Duration) []response { return run(clients, w.load.rows, length) },
 		})
 	}
