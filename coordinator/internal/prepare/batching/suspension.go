@@ -53,7 +53,7 @@ func (p *period) reason(length time.Duration) string {
 	case p.rejected > length/commitPart:
 		return "they fall behind: their members are often rejected"
 	}
-	return "they fall behind: their statements or the database are slow"
+	return "they fall behind: their statements are blocked or slow, or the database is slow"
 }
 
 // suspension is a queue's current or last suspension.
