@@ -329,3 +329,17 @@ func TestOperatorDecidesBatchesFirstAfterARestore(t *testing.T) {
 		}
 	})
 }
+
+// The timer would keep the members' payloads in memory.
+func TestFinishedBatchStopsItsTimer(t *testing.T) {
+	runWithBatches(t, Config{}, func(r *rig) {
+		_, calls := r.submitTogether("ok", "ok")
+		id, term := r.preparedBatch(), r.c.current()
+		term.mu.Lock()
+		timer := term.live[id].batch.lateTimer
+		term.mu.Unlock()
+		if r.mustEnd(calls[0], txn.Commit); timer.Stop() {
+			t.Error("the timer was still running")
+		}
+	})
+}

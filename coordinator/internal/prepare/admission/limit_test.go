@@ -102,3 +102,14 @@ func TestLoweredLimitLastsWhileTheLoadReachesIt(t *testing.T) {
 		t.Errorf("the limit is %d", l.Current())
 	}
 }
+
+func TestLoweredLimitIsKeptWhileOneLongCallFillsIt(t *testing.T) {
+	l, now := Limit{Max: 8}, time.Unix(1e9, 0)
+	l.Restart(1, now)
+	call := l.Begin(now)
+	now = now.Add(2 * forgetAfter)
+	l.End(call, false, time.Hour, now)
+	if l.Begin(now); l.Current() != 1 {
+		t.Errorf("the limit is %d, want 1", l.Current())
+	}
+}
