@@ -11,6 +11,6 @@ func TestQueueThatIsNeverEmptyReusesItsMemory(t *testing.T) {
 		}
 	}
 	if cap(q.items) > 8 {
-		t.Errorf("it has room for %d items, but never held more than two", cap(q.items))
+		t.Errorf("its capacity is %d items, but it never held more than two", cap(q.items))
 	}
 }
