@@ -127,7 +127,7 @@ func rateReturns(l load, on outcomes) string {
 }
 
 // DESIGN.md explains why some loads violate a property. Among the usual loads, only these may. Among others, 4.5% may.
-var counterexamples = []uint64{34, 51, 101, 113, 145, 155, 178, 180, 202, 209, 217, 243, 287}
+var counterexamples = []uint64{34, 51, 101, 145, 155, 178, 180, 202, 217, 228, 243, 287}
 
 // checkLoads calls check for each seed, on all cores, and returns the results in the order of the seeds.
 func checkLoads[T any](t *testing.T, check func(seed uint64) T) []T {

@@ -187,6 +187,18 @@ func TestHotRowAlternatesWithSlowStatements(t *testing.T) {
 	}
 }
 
+// After each renewal, the quickest statements end first, which must not look like a change of the load.
+func TestPoolWithStatementsOfMixedSpeedStaysSuspended(t *testing.T) {
+	pool := payments(0, "a", "b")
+	pool.workers, pool.hot, pool.statement, pool.slow = 64, 0, 20*ms, 0.1
+	l := onSlowDisks(pool)
+	l.sync, l.bursty, l.length = 10*ms, true, 40*time.Second
+	w := newWorld(l, allOn).withClients()
+	if on, off := w.finish()[0], simulate(l, mechanisms{admission: true})[0]; on.served < off.served*93/100 || w.suspensions > 6 {
+		t.Errorf("%v with %d suspensions, but without batches %v", on, w.suspensions, off)
+	}
+}
+
 // inBursts runs 64 clients for 1.5 seconds in every 10, as a periodic job would. Each burst has the next of the tenants.
 func inBursts(m mechanisms, seed uint64, bursts ...tenant) outcome {
 	const interval = 10 * time.Second

@@ -180,7 +180,11 @@ func (b *Batch) AfterPass(passes []participants.Pass, now time.Time) Step {
 
 // addWork counts the current pass, without the time for which it may have waited for other batches.
 func (b *Batch) addWork(now time.Time) {
-	work := now.Sub(b.workAt)
+	q, work := b.queue, now.Sub(b.workAt)
+	if s := &q.suspension; s.waiters == 0 && !b.passAt.Before(s.began) && b.passAt.Before(s.until) {
+		// The members that have ended meanwhile probably held none of its rows, so it is no quicker than the last one.
+		work = max(work, min(now.Sub(b.passAt), time.Duration(len(b.Members))*q.cost.member()))
+	}
 	if waited := min(work, b.LockTimeout); b.queued > 0 {
 		work, b.queued = work-waited, b.queued+waited
 	}

@@ -126,6 +126,7 @@ func (s *Queues) Join(m *Member, now time.Time) int {
 	}
 	if q.markDue(); len(q.waiting) == 0 {
 		if q.idle() {
+			q.suspension.busySince = now
 			q.period, q.probes.delayed = period{began: now}, max(q.probes.delayed-1, 0)
 		}
 		if q.takePermit(now) || q.inFlight == 0 && !q.awaitsAlone(now) {

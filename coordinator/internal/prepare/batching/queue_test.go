@@ -231,6 +231,7 @@ func TestSuspensionGrowsOnlyWhileItIsFaster(t *testing.T) {
 			if q.now = running[0].aloneAt.Add(15 * ms); hotRow {
 				q.now = b.queue.cost.committedAt.Add(time.Duration(ran+1) * 25 * ms)
 			}
+			running[0].WaitedForLock = q.now.Sub(running[0].aloneAt) >= txn.SlowPollInterval
 			running[0].End(true, q.now)
 			q.next()
 			ran, most = ran+1, max(most, len(running))

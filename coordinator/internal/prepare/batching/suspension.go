@@ -24,11 +24,15 @@ const (
 	firstLead, maxLead = 50 * time.Millisecond, 250 * time.Millisecond
 	// It can also save up the time of this many members, because the quick ones end before those that wait for locks.
 	leadMembers = 32
+	// During the warm-up, members may have to open connections or wake a database that was idle.
+	warmUp = 500 * time.Millisecond
 
 	// A suspension that has kept its lead is renewed for longer, once a short batch has shown that it is still needed.
 	firstLength, renewedLength = time.Second, 4 * time.Second
 	// lengthFactor makes a renewal last this many times as long as a transaction, so that the batch costs little.
 	lengthFactor = 50
+	// Renewals grow if at most one member in this many has waited for a lock, which also happens on random rows.
+	rareWaits = 32
 	// The pause after a suspension that has lost its lead grows each time.
 	firstPause, longestInterval = 250 * time.Millisecond, 30 * time.Second
 	// After a deadlock, passes are sequential and look slow until the lock waits end. A suspension would prolong that.
@@ -59,6 +63,7 @@ func (p *period) reason(length time.Duration) string {
 // suspension is a queue's current or last suspension.
 type suspension struct {
 	began, until time.Time
+	busySince    time.Time // when it began, or the queue was last idle
 	reason       string
 	permits      int
 	lead         time.Duration // the time that it has gained on batches
@@ -66,7 +71,8 @@ type suspension struct {
 	member       time.Duration // the highest long-term cost of a member that it was compared with
 	trend        trend         // including the suspensions that it has renewed
 	renewable    bool
-	contended    bool // one of its members has waited for a lock
+	members      int  // that it has compared
+	waiters      int  // the members that have waited for a lock
 	deadlocked   bool // it lost its lead while prepares were sequential
 	announced    bool // by Next
 	draining     bool // its members still keep batches from starting
@@ -85,7 +91,7 @@ func (q *queue) takePermit(now time.Time) bool {
 
 func (s *suspension) begin(reason string, now time.Time) {
 	length := min(max(renewedLength, lengthFactor*s.fastest), longestInterval)
-	if !s.contended {
+	if s.waiters*rareWaits <= s.members {
 		length = min(max(length, 4*s.until.Sub(s.began)), longestInterval)
 	}
 	if s.renewable || now.Sub(s.until) > 2*longestInterval {
@@ -99,7 +105,7 @@ func (s *suspension) begin(reason string, now time.Time) {
 	}
 	*s = suspension{
 		began: now, until: now.Add(length), reason: reason, permits: max(s.permits, firstPermits), lead: max(s.lead/2, firstLead),
-		draining: true, pause: s.pause, trend: s.trend,
+		busySince: now, draining: true, pause: s.pause, trend: s.trend,
 	}
 }
 
@@ -153,17 +159,27 @@ func (q *queue) compare(m *Member, committed bool, now time.Time) {
 	if m.aloneAt.Before(s.began) || !m.aloneAt.Before(s.until) || !s.draining || s.lead < 0 {
 		return
 	}
-	// A row can become hot at any time, and must then work off all permits well within a timeout.
-	most := int(min(firstPermits+2*q.maxWait/max(q.cost.commit, 1), txn.MaxMembers))
-	if s.contended = s.contended || m.WaitedForLock; !committed {
+	// A row can become hot at any time, and must then work off all permits well within a timeout. The last batch may
+	// overstate the time of a commit, because it has competed with the first members.
+	commit := min(q.cost.commit, cmp.Or(2*s.fastest, q.cost.commit))
+	most := int(min(firstPermits+2*q.maxWait/max(commit, 1), txn.MaxMembers))
+	if s.members++; m.WaitedForLock {
+		s.waiters++
+	}
+	if !committed {
 		s.permits = min(s.permits+1, most)
 		return
 	}
-	took := min(now.Sub(m.aloneAt), now.Sub(q.cost.committedAt)) // It may have waited for the last batch.
+	latency := now.Sub(m.aloneAt)
+	took := min(latency, now.Sub(q.cost.committedAt)) // It may have waited for the last batch.
 	saved := q.saved(m, took)
+	if saved < 0 && q.warmingUp(m, took) {
+		s.permits = min(s.permits+1, most)
+		return
+	}
 	s.member = max(s.member, q.cost.usualMember(), q.cost.usual.value())
 	if s.lead = min(s.lead+saved, maxLead+leadMembers*q.cost.usualMember()); saved >= 0 {
-		s.permits, s.fastest = min(s.permits+2, most), min(cmp.Or(s.fastest, took), took)
+		s.permits, s.fastest = min(s.permits+2, most), min(cmp.Or(s.fastest, latency), latency)
 	} else {
 		s.permits = s.permits/2 + 1
 	}
@@ -178,12 +194,18 @@ func (q *queue) compare(m *Member, committed bool, now time.Time) {
 	}
 }
 
+// warmingUp reports whether a member was probably slow only because it was among the first. If it had waited that long
+// for a lock, its database would have reported that. Quick statements are excluded, because batches suit them anyway.
+func (q *queue) warmingUp(m *Member, took time.Duration) bool {
+	return m.aloneAt.Sub(q.suspension.busySince) < warmUp && took >= txn.SlowPollInterval && !m.WaitedForLock && !q.cost.quick()
+}
+
 // nextPause grows slowly if slow statements have not waited for a lock. The lead may then have been lost on opening
 // connections, which the next suspension can reuse.
 func (q *queue) nextPause() time.Duration {
 	s := &q.suspension
 	pause := 8 * s.pause
-	if !s.contended && s.reason != needless && !q.cost.quick() {
+	if s.waiters == 0 && s.reason != needless && !q.cost.quick() {
 		pause = 2 * s.pause
 	}
 	return min(max(pause, firstPause), longestInterval)
@@ -195,7 +217,7 @@ func (s *suspension) endIfChanged(m *Member, took time.Duration, now time.Time) 
 	switch factor := s.trend.add(took); {
 	case factor > 2 && m.WaitedForLock:
 		s.until, s.trend, s.permits = now, trend{}, 0
-	case factor < 0.4:
+	case factor < 0.4 && now.Sub(s.busySince) > firstLength: // The quickest members of the first wave end first.
 		s.until, s.trend = now, trend{}
 	}
 }

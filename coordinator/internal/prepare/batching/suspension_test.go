@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
 )
 
 func TestSuspensionNamesItsCause(t *testing.T) {
@@ -43,12 +45,59 @@ func TestTimeThatAMemberSavesByRunningAlone(t *testing.T) {
 	}
 }
 
-func TestRenewalsGrowOnlyWithoutLockWaits(t *testing.T) {
-	for contended, want := range map[bool]time.Duration{false: 16 * time.Second, true: renewedLength} {
+func TestRenewalsGrowOnlyIfLockWaitsAreRare(t *testing.T) {
+	for waiters, want := range map[int]time.Duration{0: 16 * time.Second, 10: 16 * time.Second, 100: renewedLength} {
 		now := time.Unix(1e9, 0)
-		s := suspension{began: now.Add(-renewedLength), until: now, renewable: true, contended: contended, trend: trend{members: 1}}
+		s := suspension{began: now.Add(-renewedLength), until: now, renewable: true, members: 1000, waiters: waiters, trend: trend{members: 1}}
 		if s.begin(needless, now); s.until.Sub(now) != want {
-			t.Errorf("lock waits %t: renewed for %s, want %s", contended, s.until.Sub(now), want)
+			t.Errorf("%d lock waits: renewed for %s, want %s", waiters, s.until.Sub(now), want)
+		}
+	}
+}
+
+func TestSlowFirstMembersCostNoLeadUnlessTheyWaitForLocks(t *testing.T) {
+	for name, c := range map[string]struct {
+		member, start, took time.Duration
+		locked, loses       bool
+	}{
+		"new connection":            {5 * ms, 0, 200 * ms, false, false},
+		"lock wait":                 {5 * ms, 0, 200 * ms, true, true},
+		"too short for lock report": {5 * ms, 0, 80 * ms, false, true},
+		"after the warm-up":         {5 * ms, warmUp, 200 * ms, false, true},
+		"quick statements":          {ms / 5, 0, 200 * ms, false, true},
+	} {
+		q, now := queue{cost: steadyCost(10*ms, c.member)}, time.Unix(1e9, 0)
+		q.suspension.begin("", now)
+		q.compare(&Member{aloneAt: now.Add(c.start), beside: 3, WaitedForLock: c.locked}, true, now.Add(c.start+c.took))
+		if lead := q.suspension.lead; lead < firstLead != c.loses {
+			t.Errorf("%s: the lead is %s", name, lead)
+		}
+	}
+}
+
+func TestOneSlowCommitDoesNotLimitPermits(t *testing.T) {
+	for took, want := range map[time.Duration]int{5 * ms: txn.MaxMembers, 250 * ms: firstPermits + 2} {
+		q, now := queue{maxWait: longestWait, cost: steadyCost(400*ms, 5*ms)}, time.Unix(1e9, 0)
+		q.suspension.begin("", now)
+		for range txn.MaxMembers {
+			q.compare(&Member{aloneAt: now, beside: 3}, true, now.Add(took))
+		}
+		if q.suspension.permits != want {
+			t.Errorf("members of %s: %d permits, want %d", took, q.suspension.permits, want)
+		}
+	}
+}
+
+// A member ends just before the pass does, which on a hot row means that the pass has waited until then.
+func TestBatchDuringASuspensionLooksQuickOnlyAfterLockWaits(t *testing.T) {
+	for waiters, want := range map[int]time.Duration{0: 50 * ms, 1: ms} {
+		now := time.Unix(1e9, 0)
+		q := queue{cost: steadyCost(10*ms, 5*ms)}
+		q.suspension.begin("", now)
+		q.suspension.waiters = waiters
+		b := Batch{queue: &q, Members: make([]*Member, 10), passAt: now, workAt: now.Add(59 * ms)}
+		if b.addWork(now.Add(60 * ms)); b.work != want {
+			t.Errorf("%d lock waits: the pass counts as %s, want %s", waiters, b.work, want)
 		}
 	}
 }
@@ -116,15 +165,15 @@ func TestSuspensionEndsEarlyWhenItsLoadChanges(t *testing.T) {
 func TestPauseGrowsSlowlyIfNewConnectionsMayHaveLostTheLead(t *testing.T) {
 	for name, c := range map[string]struct {
 		reason       string
-		contended    bool
+		waiters      int
 		member, want time.Duration
 	}{
-		"slow statements":  {"", false, 5 * ms, 2 * time.Second},
-		"quick statements": {"", false, ms / 5, 8 * time.Second},
-		"lock waits":       {"", true, 5 * ms, 8 * time.Second},
-		"batches kept up":  {needless, false, 5 * ms, 8 * time.Second},
+		"slow statements":  {"", 0, 5 * ms, 2 * time.Second},
+		"quick statements": {"", 0, ms / 5, 8 * time.Second},
+		"lock waits":       {"", 1, 5 * ms, 8 * time.Second},
+		"batches kept up":  {needless, 0, 5 * ms, 8 * time.Second},
 	} {
-		q := queue{cost: steadyCost(20*ms, c.member), suspension: suspension{reason: c.reason, contended: c.contended, pause: time.Second}}
+		q := queue{cost: steadyCost(20*ms, c.member), suspension: suspension{reason: c.reason, waiters: c.waiters, pause: time.Second}}
 		if got := q.nextPause(); got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
