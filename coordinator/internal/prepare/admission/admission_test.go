@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 )
@@ -176,5 +177,22 @@ func TestLentPlaceIsTakenBackAboveTheLimit(t *testing.T) {
 	c.Admit(r, now)
 	if c.TakeBack(first, p); c.Stats(p, now).Used != 2 {
 		t.Errorf("got %+v, want two places in use", c.Stats(p, now))
+	}
+}
+
+func TestFullBatchQueueDoesNotDelayAnother(t *testing.T) {
+	var c Controller
+	now, p := time.Unix(1e9, 0), c.NewParticipant("p", 10)
+	var seated, waiting [2]*Ticket
+	for i := range seated {
+		r := Request{Timeout: time.Minute, Deadline: now.Add(time.Minute), Branches: []Branch{{At: p}}, Seats: &Seats{}}
+		r.Seats.Resize(1)
+		seated[i], waiting[i] = c.Admit(r, now), c.Admit(r, now)
+	}
+	if c.Release(seated[1], now); c.Next(now) != waiting[1] || !waiting[0].Waiting() {
+		t.Fatal("the free seat must go to the ticket that waits for its queue")
+	}
+	if why := waiting[0].WaitsFor(); !strings.Contains(why, `participant "p"`) {
+		t.Errorf("the other ticket waits for %s", why)
 	}
 }
