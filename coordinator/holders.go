@@ -37,7 +37,7 @@ func (l LockingTransaction) Warning() string {
 	if l.Session != "" {
 		where = "session " + l.Session
 	}
-	remedy := fmt.Sprintf("Wait for its timeout of %s, or run decree tx abort %s", tx.Timeout, tx.ID)
+	remedy := fmt.Sprintf("Wait for its timeout of %s, or run decree tx abort %s", tx.Timeout.Round(time.Millisecond), tx.ID)
 	if tx.State.Decided() {
 		remedy = "To see why its decision has not been delivered, run decree tx show " + tx.ID.String()
 	}

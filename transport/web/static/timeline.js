@@ -14,7 +14,7 @@ export const against = {
 };
 
 // waitLabels name the two things that can delay a branch's vote under contention.
-export const waitLabels = { ordered: "prepared in order", lock: "waited for a lock" };
+export const waitLabels = { ordered: "waited for another vote", lock: "waited for a lock" };
 
 // waitKinds lists which of them delayed any of the branches.
 export const waitKinds = (...branches) => Object.keys(waitLabels).filter((kind) => branches.some((b) => b.waits.some((w) => w.kind === kind)));

@@ -49,7 +49,7 @@ func TestTimelineShowsLockWaitsAndOrderedPrepares(t *testing.T) {
 	g.wants("one ordered prepare", `document.querySelectorAll(".timeline .wait.ordered").length === 1`)
 	for _, part := range []string{".legend", "table"} {
 		g.reads(part, "waited for a lock")
-		g.reads(part, "prepared in order")
+		g.reads(part, "waited for another vote")
 	}
 }
 
@@ -80,7 +80,7 @@ func TestTransactionPageShowsWaitsAndMembers(t *testing.T) {
 	g.at("waiting", "#/tx/"+waiting)
 	g.reads(".verdict", "The prepare at orders waits for the next batch. The transaction is not in the log yet.")
 	g.reads("table", "waits for the next batch")
-	g.wants("no other reason", `!/in order|to vote|not sent yet|NaN/.test(document.querySelector("main").innerHTML)`)
+	g.wants("no other reason", `!/for another vote|to vote|not sent yet|NaN/.test(document.querySelector("main").innerHTML)`)
 	g.goTo("#/tx?find=" + waiting)
 	g.reads(".list", "not in the log yet")
 }
