@@ -41,7 +41,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench release-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -180,7 +180,7 @@ drill: databases ## lose all disks 100,000 commits after a backup and time the r
 
 bench: build databases ## run the benchmarks on an idle machine, or some of them (BENCH='--only databases')
 	$(BIN) bench suite $(BENCH)
-	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench check-bench serializable-bench overload-bench batch-bench)
+	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench check-bench serializable-bench overload-bench batch-bench release-bench)
 
 # The build tag keeps these tests out of every other target. They often wait, so more run at once than there are cores.
 orm-test: databases ## test the Python, Node, Java and Go libraries with real ORMs, or some of them (ORM='-run MySQL -stacks knex')
@@ -207,11 +207,14 @@ check-bench: databases ## measure what the continuous check of commits costs (on
 serializable-bench: databases ## measure what serializable participants cost in throughput (four minutes)
 	$(GO) test -vet=off -run '^$$' -bench . -benchtime 20x ./cmd/internal/tests/serializable
 
-overload-bench: build databases ## compare this version with 0.4.0 under overload (seven minutes), or a part (OVERLOAD='-bench Overload/Backlog')
+overload-bench: build databases ## compare this version with 0.4.0 under overload (five minutes), or a part (OVERLOAD='-bench Overload/Backlog')
 	$(GO) test -C cmd/internal/harness/bench -vet=off -run '^$$' -bench Overload -benchtime 1x -timeout $(TIMEOUT) $(OVERLOAD)
 
 batch-bench: build databases ## compare batched transfers with unbatched ones and Narayana (seven minutes), or a part (BATCH='-bench Batches/HotRow -narayana=false')
 	$(GO) test -C cmd/internal/harness/bench -vet=off -run '^$$' -bench Batches -benchtime 1x -timeout $(TIMEOUT) $(BATCH)
+
+release-bench: build databases ## compare the default path with the last release (seven minutes), or a part (RELEASE='-bench Release/HotRow')
+	$(GO) test -C cmd/internal/harness/bench -vet=off -run '^$$' -bench Release -benchtime 1x -timeout $(TIMEOUT) $(RELEASE)
 
 page-test: build ## test the web UI in Chromium against three nodes
 	scripts/chromium.sh

@@ -15,9 +15,9 @@ import (
 
 var (
 	batchRounds   = flag.Int("batch-rounds", 5, "the number of rounds of BenchmarkBatches")
-	batchTurn     = flag.Duration("turn", 1500*time.Millisecond, "how long each side of BenchmarkBatches runs in a round")
+	turnLength    = flag.Duration("turn", 1500*time.Millisecond, "how long each side of BenchmarkBatches or BenchmarkRelease runs in a round")
 	batchNarayana = flag.Bool("narayana", true, "compare with Narayana in BenchmarkBatches")
-	batchRelease  = flag.String("release", "", "also compare with the batches of this release, such as 0.5.0, in BenchmarkBatches")
+	releaseFlag   = flag.String("release", "", "a release, such as 0.5.0, whose batches BenchmarkBatches also measures, or that BenchmarkRelease compares with")
 )
 
 const (
@@ -26,14 +26,16 @@ const (
 	rampUp = 250 * time.Millisecond
 )
 
-// batchLoad is a closed loop of transfers between two PostgreSQL servers.
-type batchLoad struct {
+// transferLoad is a closed loop of transfers between two PostgreSQL servers.
+type transferLoad struct {
 	name, goal    string
 	clients, rows int
-	rejected      float64 // the share of transfers that would overdraw their account
-	condition     string  // is added to the WHERE clause of both statements
-	outside       string  // SQL that another session repeats in the payer's database
-	narayana      []int   // the numbers of clients with which Narayana runs
+	rejected      float64       // the share of transfers that would overdraw their account
+	condition     string        // is added to the WHERE clause of both statements
+	outside       string        // SQL that another session repeats in the payer's database
+	block         time.Duration // if set, each transfer is a block that pauses this long before it commits
+	bystander     bool          // one more client uses other rows, and the latencies are its own
+	narayana      []int         // the numbers of clients with which Narayana runs
 }
 
 // BenchmarkBatches compares the same transfers with and without "batch", and on Narayana. Each load has its own nodes
@@ -41,10 +43,10 @@ type batchLoad struct {
 func BenchmarkBatches(b *testing.B) {
 	const noLoss = "0.9 times the unbatched rate"
 	var release string
-	if *batchRelease != "" {
-		release = releases.Build(b, repositoryRoot, *batchRelease, b.TempDir(), "")
+	if *releaseFlag != "" {
+		release = releases.Build(b, repositoryRoot, *releaseFlag, b.TempDir(), "")
 	}
-	for _, l := range []batchLoad{
+	for _, l := range []transferLoad{
 		{name: "Spread", clients: 64, rows: defaultRows, narayana: []int{64}, goal: "2.5 times the unbatched rate and Narayana's"},
 		{name: "HotRow", clients: 64, rows: 1, narayana: []int{1, 2, 4, 8, 64}, goal: "6 times the unbatched rate, and 5 times Narayana's best"},
 		{name: "HotRejected", clients: 64, rows: 1, rejected: 0.1, goal: "3 times the unbatched rate"},
@@ -62,7 +64,7 @@ func BenchmarkBatches(b *testing.B) {
 // side is one way to run a load.
 type side struct {
 	name     string
-	world    *batchWorld
+	world    *transferWorld
 	database string
 	pids     []int // of the nodes or the JVM
 	run      func(length time.Duration) []response
@@ -77,11 +79,11 @@ func (s *side) rate() Figure {
 }
 
 // compare also measures the program at the path release, on its own servers, unless that is empty.
-func (l batchLoad) compare(b *testing.B, release string) {
-	w := startBatchWorld(b, l, *apiBinary)
+func (l transferLoad) compare(b *testing.B, release string) {
+	w := startTransferWorld(b, l, *apiBinary)
 	sides := []*side{w.decreeSide("batched", true), w.decreeSide("unbatched", false)}
 	if release != "" {
-		old := startBatchWorld(b, l, release)
+		old := startTransferWorld(b, l, release)
 		defer old.audit()
 		old.decreeSide("unbatched", false) // Both clusters then watch the same number of databases.
 		sides = append(sides, old.decreeSide("released", true))
@@ -93,13 +95,7 @@ func (l batchLoad) compare(b *testing.B, release string) {
 	for _, s := range sides {
 		s.world.measure(s, batchWarmUp)
 	}
-	order := slices.Concat(sides, narayana)
-	for range *batchRounds {
-		for _, s := range order {
-			s.turns = append(s.turns, s.world.measure(s, *batchTurn))
-		}
-		slices.Reverse(order)
-	}
+	alternate(*batchRounds, slices.Concat(sides, narayana))
 	l.report(sides, narayana)
 	b.ReportMetric(0, "ns/op")
 	if *apiProfile > 0 {
@@ -108,8 +104,19 @@ func (l batchLoad) compare(b *testing.B, release string) {
 	w.audit()
 }
 
+// alternate gives each side one turn in each round, and reverses their order after it.
+func alternate(rounds int, sides []*side) {
+	order := slices.Clone(sides)
+	for range rounds {
+		for _, s := range order {
+			s.turns = append(s.turns, s.world.measure(s, *turnLength))
+		}
+		slices.Reverse(order)
+	}
+}
+
 // report prints the medians of the rounds. A ratio is the median of the rounds' ratios.
-func (l batchLoad) report(sides, narayana []*side) {
+func (l transferLoad) report(sides, narayana []*side) {
 	fmt.Printf("\n%s (goal: %s)\n", l.name, l.goal)
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(table, "\tcommits/s\trange\tp50 ms\tp99 ms\tbatched\tnodes or JVM µs\tPostgreSQL µs\tmost other aborts\t")
@@ -128,12 +135,16 @@ func (l batchLoad) report(sides, narayana []*side) {
 		baselines = append(baselines, slices.MaxFunc(narayana, func(a, b *side) int { return cmp.Compare(a.rate().Median, b.rate().Median) }))
 	}
 	for _, baseline := range baselines {
-		var rates, latencies []float64
-		for i, t := range sides[0].turns {
-			rates, latencies = append(rates, t.rate/baseline.turns[i].rate), append(latencies, t.p50/baseline.turns[i].p50)
+		ratio := func(of func(turnFigures) float64) Figure {
+			var ratios []float64
+			for i, t := range sides[0].turns {
+				ratios = append(ratios, of(t)/of(baseline.turns[i]))
+			}
+			return figureOf(ratios)
 		}
-		rate := figureOf(rates)
-		fmt.Printf("  against %s: %.2f times the rate (%.2f-%.2f), %.2f times the median latency\n",
-			baseline.name, rate.Median, rate.Least, rate.Most, figureOf(latencies).Median)
+		rate := ratio(func(t turnFigures) float64 { return t.rate })
+		fmt.Printf("  against %s: %.2f times the rate (%.2f-%.2f), %.2f times the p50, %.2f times the p99, %.2f times the CPU of the nodes or JVM\n",
+			baseline.name, rate.Median, rate.Least, rate.Most, ratio(func(t turnFigures) float64 { return t.p50 }).Median,
+			ratio(func(t turnFigures) float64 { return t.p99 }).Median, ratio(func(t turnFigures) float64 { return t.managerCPU }).Median)
 	}
 }

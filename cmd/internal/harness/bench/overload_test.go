@@ -26,7 +26,6 @@ const repositoryRoot = "../../../.."
 var (
 	overloadBaseline = flag.String("baseline", "0.4.0", "the release, or the absolute path of the program, that BenchmarkOverload compares with")
 	overloadPlot     = flag.String("plot", repositoryRoot+"/bin/overload.svg", "the file for BenchmarkOverload's plot")
-	overloadRounds   = flag.Int("rounds", 30, "the number of rounds of BenchmarkOverload/Throughput")
 )
 
 const (
@@ -58,7 +57,6 @@ func BenchmarkOverload(b *testing.B) {
 	b.Run("HungService", c.hungService)
 	b.Run("Recovery", c.recovery)
 	b.Run("Backlog", c.backlog)
-	b.Run("Throughput", c.throughput)
 }
 
 func (c comparison) startShops(b *testing.B) [2]*shop {
@@ -209,57 +207,6 @@ func (c comparison) backlog(b *testing.B) {
 		return fmt.Sprintf("%.2f requests for each delivery (goal: at most 1.2); %d requests, and %d of %d delivered after %.0f s",
 			float64(sent)/float64(delivered), sent, delivered, notifications, time.Since(began).Seconds())
 	})
-}
-
-// throughput runs the transfers of decree bench in a closed loop. The programs take short turns, so that both see the same noise.
-func (c comparison) throughput(b *testing.B) {
-	var benches [2]*bench
-	for i, binary := range c.binaries {
-		cfg := Defaults()
-		cfg.Binary, cfg.Participants, cfg.Wait = binary, Postgres, client.WaitDelivery
-		cfg.LogStore = "wal" // the versions have different defaults
-		started, err := startCluster(b.Context(), cfg)
-		b.Cleanup(func() { started.close() })
-		mustSucceed(b, err)
-		benches[i] = &bench{cfg: cfg, cluster: started, total: newCounted()}
-	}
-	for _, s := range []struct {
-		name    string
-		clients int
-		hot     bool
-	}{{"Spread1", 1, false}, {"Spread64", 64, false}, {"Hot64", 64, true}} {
-		b.Run(s.name, func(b *testing.B) {
-			const warmupRounds = 2
-			rounds := make([][2]float64, warmupRounds+*overloadRounds)
-			var aborts [2]uint64
-			for n := range rounds {
-				for _, i := range []int{n % 2, 1 - n%2} {
-					benches[i].cluster.ledgers.transfers.hot.Store(s.hot)
-					counts, took := takeTurn(b.Context(), benches[i].traffic(), s.clients)
-					mustSucceed(b, counts.fault)
-					rounds[n][i] = float64(counts.answers[committed]) / took.Seconds()
-					aborts[i] += counts.answers[aborted]
-				}
-			}
-			rounds = rounds[warmupRounds:]
-			for i, name := range c.names {
-				mustSucceed(b, benches[i].cluster.ledgers.audit(b.Context()))
-				b.Logf("%-12s  %.0f commits/s, %d aborts", name, FigureOver(rounds, func(r [2]float64) float64 { return r[i] }).Median, aborts[i])
-			}
-			share := FigureOver(rounds, func(r [2]float64) float64 { return 100 * ratio(r[0], r[1]) })
-			b.Logf("%.0f%% of the baseline's rate (goal: at least 95%%); the rounds range from %.0f%% to %.0f%%", share.Median, share.Least, share.Most)
-			b.ReportMetric(0, "ns/op")
-		})
-	}
-}
-
-func takeTurn(ctx context.Context, t *traffic, clients int) (*counted, time.Duration) {
-	const turn = 500 * time.Millisecond
-	l, began := newLoad(t.run), time.Now()
-	l.closed(ctx, clients)
-	time.Sleep(turn)
-	l.stop()
-	return l.tally.cut(), time.Since(began)
 }
 
 // plot draws both programs' commit rates against the offered load.

@@ -1,6 +1,6 @@
 package bench
 
-// This file has the servers and the clients of BenchmarkBatches.
+// This file has the servers and the clients of BenchmarkBatches and BenchmarkRelease.
 
 import (
 	"bufio"
@@ -18,10 +18,12 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/transport/branch/decreepg"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -29,22 +31,26 @@ const (
 	moveSQL = "UPDATE account SET balance = balance + $1 WHERE id = $2 AND balance + $1 >= 0"
 	// jvmWarmUp is a number of transfers. HotSpot's optimizing compiler waits for up to 15,000 calls of a method.
 	jvmWarmUp = 20_000
+	// bystanderPause keeps the bystander from taking much of the processor.
+	bystanderPause = 50 * time.Millisecond
 )
 
 var errOverdraft = errors.New("rejected as intended")
 
-// batchWorld is three nodes, and the servers of the payer and the payee. Each side has its own database on both, and
+// transferWorld is three nodes, and the servers of the payer and the payee. Each side has its own database on both, and
 // reaches them over TCP.
-type batchWorld struct {
+type transferWorld struct {
 	shop
-	load      batchLoad
+	load      transferLoad
 	servers   [2]*databases.Server
 	addresses [2]string
-	commits   map[string]int // by database
+	commits   map[string]int           // by database
+	pools     map[string]*pgxpool.Pool // for blocks, by participant
+	bystander []response               // in the last turn
 }
 
-func startBatchWorld(b *testing.B, l batchLoad, binary string) *batchWorld {
-	w := &batchWorld{load: l, commits: map[string]int{}}
+func startTransferWorld(b *testing.B, l transferLoad, binary string) *transferWorld {
+	w := &transferWorld{load: l, commits: map[string]int{}, pools: map[string]*pgxpool.Pool{}}
 	for i := range w.servers {
 		w.addresses[i] = ports.ForTest(b)
 		w.servers[i] = databases.ForTest(b, databases.Postgres, databases.Options{Fresh: true, Port: int(netip.MustParseAddrPort(w.addresses[i]).Port())})
@@ -55,7 +61,7 @@ func startBatchWorld(b *testing.B, l batchLoad, binary string) *batchWorld {
 	return w
 }
 
-func (w *batchWorld) createAccounts(database string) {
+func (w *transferWorld) createAccounts(database string) {
 	for _, server := range w.servers {
 		mustSucceed(w.b, server.Create(w.b.Context(), database))
 		mustSucceed(w.b, server.Exec(w.b.Context(), database, fmt.Sprintf(`CREATE TABLE account (id int PRIMARY KEY, balance bigint NOT NULL) WITH (fillfactor = 80);
@@ -64,7 +70,7 @@ VACUUM ANALYZE account`, defaultRows-1, openingBalance)))
 	}
 }
 
-func (w *batchWorld) decreeSide(name string, batch bool) *side {
+func (w *transferWorld) decreeSide(name string, batch bool) *side {
 	w.createAccounts(name)
 	move := map[string]any{"sql": moveSQL + w.load.condition, "params": []any{"amount", "id"}, "expect_rows": 1}
 	if batch {
@@ -74,6 +80,10 @@ func (w *batchWorld) decreeSide(name string, batch bool) *side {
 		secret := w.Path(participant + ".dsn")
 		mustSucceed(w.b, os.WriteFile(secret, []byte(w.servers[i].DSNAt(w.addresses[i], name)), 0o600))
 		w.register(participant, "postgres", map[string]any{"dsn": "file:" + secret, "catalogue": map[string]any{"move": move}})
+		pool, err := pgxpool.New(w.b.Context(), w.servers[i].DSNAt(w.addresses[i], name))
+		mustSucceed(w.b, err)
+		w.pools[participant] = pool
+		w.b.Cleanup(pool.Close)
 	}
 	s := &side{world: w, name: name, database: name, run: func(length time.Duration) []response { return w.submitFor(length, name) }}
 	for _, n := range w.Nodes {
@@ -84,7 +94,7 @@ func (w *batchWorld) decreeSide(name string, batch bool) *side {
 
 // submitFor starts its clock after a first wave of transfers, whose times are therefore negative. After a pause, unbatched
 // transfers on a hot row deadlock until the leader prepares them in order again, and timing that would favour batches.
-func (w *batchWorld) submitFor(length time.Duration, database string) (all []response) {
+func (w *transferWorld) submitFor(length time.Duration, database string) (all []response) {
 	var mu sync.Mutex
 	var running sync.WaitGroup
 	ctx, began := w.b.Context(), time.Now()
@@ -106,37 +116,46 @@ func (w *batchWorld) submitFor(length time.Duration, database string) (all []res
 			}
 		})
 	}
+	work := func(responses *[]response, pause time.Duration, row func() int) {
+		for ; more(); time.Sleep(pause) {
+			sent, err := time.Since(began), w.transfer(ctx, database, row)
+			mu.Lock()
+			*responses = append(*responses, response{sent, time.Since(began), err})
+			mu.Unlock()
+		}
+	}
 	for range w.load.clients {
-		running.Go(func() {
-			for more() {
-				sent, err := time.Since(began), w.transfer(ctx, database)
-				mu.Lock()
-				all = append(all, response{sent, time.Since(began), err})
-				mu.Unlock()
-			}
-		})
+		running.Go(func() { work(&all, 0, func() int { return rand.IntN(w.load.rows) }) })
+	}
+	if w.bystander = nil; w.load.bystander {
+		running.Go(func() { work(&w.bystander, bystanderPause, func() int { return defaultRows - 1 }) })
 	}
 	running.Wait()
 	if w.b.Failed() {
 		w.b.FailNow()
 	}
 	zero := all[wave].answered
-	for i, r := range all {
-		all[i] = response{r.sent - zero, r.answered - zero, r.err}
+	for _, responses := range [][]response{all, w.bystander} {
+		for i, r := range responses {
+			responses[i] = response{r.sent - zero, r.answered - zero, r.err}
+		}
 	}
 	return all
 }
 
 // transfer waits until both databases have committed, as Narayana does.
-func (w *batchWorld) transfer(ctx context.Context, database string) error {
+func (w *transferWorld) transfer(ctx context.Context, database string, row func() int) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	if w.load.block > 0 {
+		return w.transferInBlock(ctx, database+"-a", database+"-b", row)
+	}
 	amount := 1
 	if rand.Float64() < w.load.rejected {
 		amount += openingBalance
 	}
 	move := func(participant string, amount int) client.Branch {
-		return client.Bytes(participant, fmt.Appendf(nil, `{"statements":[{"name":"move","args":[%d,%d]}]}`, amount, rand.IntN(w.load.rows)))
+		return client.Bytes(participant, fmt.Appendf(nil, `{"statements":[{"name":"move","args":[%d,%d]}]}`, amount, row()))
 	}
 	r, err := w.Client.Submit(ctx, client.Transaction{Branches: []client.Branch{move(database+"-a", -amount), move(database+"-b", amount)}, Wait: client.WaitDelivery})
 	if amount > 1 && r.Outcome == client.Aborted && !r.Reason.Retry {
@@ -145,8 +164,19 @@ func (w *batchWorld) transfer(ctx context.Context, database string) error {
 	return resultError(r, err)
 }
 
+func (w *transferWorld) transferInBlock(ctx context.Context, payer, payee string, row func() int) error {
+	pools := decreepg.Databases{payer: w.pools[payer], payee: w.pools[payee]}
+	_, _, err := decreepg.Transact(ctx, w.Client, pools, decreepg.Options{}, func(ctx context.Context, tx *decreepg.Tx) (any, error) {
+		_, debitErr := tx.DB(payer).Exec(ctx, moveSQL, -1, row())
+		_, creditErr := tx.DB(payee).Exec(ctx, moveSQL, 1, row())
+		time.Sleep(w.load.block)
+		return nil, errors.Join(debitErr, creditErr)
+	})
+	return err
+}
+
 // narayanaSides starts a JVM with the libraries of the Spring example, and warms it up.
-func (w *batchWorld) narayanaSides() (sides []*side) {
+func (w *transferWorld) narayanaSides() (sides []*side) {
 	const database = "narayana"
 	const script = `set -e; PATH="$("$0/scripts/orm-programs.sh" java):$PATH"
 mvn --batch-mode --quiet -f "$0/transport/sdk/java/example" -P narayana dependency:build-classpath -Dmdep.outputFile="$PWD/classpath" \
@@ -192,7 +222,7 @@ exec java -cp "$(cat classpath)" -Dorg.jboss.logging.provider=jdk -DCoordinatorE
 }
 
 // counters returns the totals so far of the figures that are given for each commit.
-func (w *batchWorld) counters(s *side) (t turnFigures) {
+func (w *transferWorld) counters(s *side) (t turnFigures) {
 	for _, n := range w.Nodes {
 		page, err := fetchMetrics(w.b.Context(), n.Profiles())
 		mustSucceed(w.b, err)
@@ -208,17 +238,20 @@ func (w *batchWorld) counters(s *side) (t turnFigures) {
 }
 
 // measure runs one turn. The latencies are those of the commits.
-func (w *batchWorld) measure(s *side, length time.Duration) turnFigures {
+func (w *transferWorld) measure(s *side, length time.Duration) turnFigures {
 	before, all, after := w.counters(s), s.run(length), w.counters(s)
-	latencies := newHistogram()
-	for _, r := range all {
+	latencies, timed := newHistogram(), all
+	if w.load.bystander {
+		timed = w.bystander
+	}
+	for _, r := range timed {
 		if r.err == nil && r.answered >= rampUp {
 			latencies.RecordValue((r.answered - r.sent).Microseconds())
 		} else if r.err != errOverdraft && !errors.Is(r.err, client.ErrAborted) {
 			mustSucceed(w.b, r.err)
 		}
 	}
-	commits := countOf(all, nil)
+	commits := countOf(all, nil) + countOf(w.bystander, nil)
 	w.commits[s.database] += commits
 	return turnFigures{
 		rate:        commitRate(all, rampUp, length),
@@ -232,7 +265,7 @@ func (w *batchWorld) measure(s *side, length time.Duration) turnFigures {
 }
 
 // profileLeader runs an extra turn, so that profiling does not affect the figures.
-func (w *batchWorld) profileLeader(s *side) {
+func (w *transferWorld) profileLeader(s *side) {
 	leader, _, err := w.AwaitLeader(w.b.Context(), 0, nil)
 	mustSucceed(w.b, err)
 	path, fetched := "bin/"+w.load.name+".pprof", make(chan error, 1)
@@ -245,7 +278,7 @@ func (w *batchWorld) profileLeader(s *side) {
 }
 
 // audit checks that each commit has moved exactly one coin, and that nothing stays prepared.
-func (w *batchWorld) audit() {
+func (w *transferWorld) audit() {
 	query := fmt.Sprintf("SELECT sum(balance - %d) || ' coins, ' || (SELECT count(*) FROM pg_prepared_xacts) || ' prepared' FROM account", openingBalance)
 	for database, commits := range w.commits {
 		for i, change := range []int{-commits, commits} {

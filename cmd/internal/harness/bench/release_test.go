@@ -1,0 +1,57 @@
+package bench
+
+import (
+	"cmp"
+	"flag"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/releases"
+)
+
+var releaseRounds = flag.Int("rounds", 12, "the number of rounds of BenchmarkRelease")
+
+// BenchmarkRelease compares the default path with that of the last release. Both have default settings, and their own
+// nodes and servers. The goals are against 0.5.0. A missed goal is not an error, but a wrong sum is.
+func BenchmarkRelease(b *testing.B) {
+	versions := releases.Versions(b, repositoryRoot)
+	release := cmp.Or(*releaseFlag, versions[len(versions)-1])
+	binary := release
+	if !filepath.IsAbs(release) {
+		binary = releases.Build(b, repositoryRoot, release, b.TempDir(), "")
+	}
+	var sides []*side
+	for _, program := range [][2]string{{"this version", *apiBinary}, {filepath.Base(release), binary}} {
+		s := startTransferWorld(b, transferLoad{}, program[1]).decreeSide("bank", false)
+		s.name, sides = program[0], append(sides, s)
+		defer s.world.audit()
+	}
+	const noLoss = "0.95 times the rate"
+	for _, l := range []transferLoad{
+		{name: "OneClient", clients: 1, rows: defaultRows, goal: noLoss},
+		{name: "TwoClients", clients: 2, rows: defaultRows, goal: noLoss},
+		{name: "Block", clients: 1, rows: defaultRows, block: 30 * time.Millisecond, goal: "0.6 times the CPU"},
+		{name: "Spread8", clients: 8, rows: defaultRows, goal: "1.1 times the rate"},
+		{name: "Spread64", clients: 64, rows: defaultRows, goal: "1.25 times the rate"},
+		// A hot row comes last, because its old versions slow the database until they are vacuumed.
+		{name: "HotRow", clients: 64, rows: 1, goal: "1.25 times the rate, and half the p99"},
+		{name: "Bystander", clients: 64, rows: 1, bystander: true, goal: "a quarter of the p50 for another row"},
+	} {
+		b.Run(l.name, func(b *testing.B) {
+			for _, s := range sides {
+				s.world.load, s.world.b, s.turns = l, b, nil
+				s.world.measure(s, batchWarmUp)
+			}
+			alternate(*releaseRounds, sides)
+			l.report(sides, nil)
+			b.ReportMetric(0, "ns/op")
+			if *apiProfile > 0 {
+				sides[0].world.profileLeader(sides[0])
+			}
+		})
+	}
+	for _, s := range sides {
+		s.world.b = b
+	}
+}
