@@ -7,11 +7,23 @@ import (
 	"time"
 )
 
-// WakeFewer runs the process on one processor while its load is low, unless GOMAXPROCS is set.
-// Call it once, at the start of the program. It does not block.
+// WakeFewer raises the timer slack, and runs the process on one processor while its load is low, unless GOMAXPROCS
+// is set. Call it once, at the start of the program. It does not block.
 func WakeFewer() {
+	raiseTimerSlack()
 	if _, own := os.LookupEnv("GOMAXPROCS"); !own {
 		go followLoad()
+	}
+}
+
+// The runtime's monitor thread sleeps for 20 µs at a time, plus the timer slack, while any other thread is busy.
+const defaultSlack, timerSlack = 50 * time.Microsecond, time.Millisecond
+
+// raiseTimerSlack keeps a slack that the operator has chosen. The monitor starts before main, so every thread needs
+// the call. Go cannot do that in a build with cgo, which then keeps the default.
+func raiseTimerSlack() {
+	if slack, _, _ := syscall.RawSyscall(syscall.SYS_PRCTL, syscall.PR_GET_TIMERSLACK, 0, 0); time.Duration(slack) == defaultSlack {
+		_, _, _ = syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(timerSlack), 0)
 	}
 }
 
