@@ -173,7 +173,7 @@ func (q keyQuery) beginAbort(id txn.TxID, why txn.Reason) (*drive, error) {
 	if err := t.checkID(s); err != nil {
 		return nil, err
 	}
-	d, err := t.begin(s, "", false, nil)
+	d, err := t.begin(s, "", false, payloadCheck{})
 	if err == nil {
 		t.keys.add(d)
 	}

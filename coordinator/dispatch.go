@@ -106,10 +106,12 @@ func (p *dispatcher) carryOut(a prepare.Act, now time.Time) {
 }
 
 // submit asks for the admission of a new drive, and returns a BusyError if it could not finish in time.
-func (p *dispatcher) submit(d *drive, s txn.Stage, batchAt []string) error {
+func (p *dispatcher) submit(d *drive, s txn.Stage, payloads payloadCheck) error {
 	if s.Interactive {
 		return nil
 	}
+	d.scheduled.Rows = payloads.rows
+	batchAt := payloads.batchAt
 	if slices.ContainsFunc(batchAt, p.t.serializable) { // A batch is not validated (R17).
 		batchAt = nil
 	}
@@ -141,6 +143,7 @@ func (p *dispatcher) timedOut(d *drive) { p.carryOut(p.TimedOut(&d.scheduled, ti
 
 // busy returns the error for a refusal, and warns the operator.
 func (p *dispatcher) busy(r *admission.Refusal) *BusyError {
+	p.t.stagings.shortenHolds() // After an overload, the Java library waits for the response to a block's opening.
 	if suppressed, ok := p.refusalLog.allow(time.Now(), refusalLogInterval); ok {
 		p.t.logger.Warn("refusing transactions that could not finish in time", "reason", r.String(), "suppressed", suppressed)
 	}

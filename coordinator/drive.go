@@ -63,10 +63,10 @@ func newDrive(t *term, id txn.TxID, core *txn.Drive) *drive {
 
 // begin creates the drive of a new transaction, and starts it unless it has to wait for admission. It returns a
 // BusyError if the transaction could not finish in time. running means that an application has already started
-// the branches of an interactive transaction. batchAt comes from batchDatabases. mu is held.
-func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool, batchAt []string) (*drive, error) {
+// the branches of an interactive transaction. mu is held.
+func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool, payloads payloadCheck) (*drive, error) {
 	d := newDrive(t, s.ID, nil)
-	if err := t.prepares.submit(d, s, batchAt); err != nil {
+	if err := t.prepares.submit(d, s, payloads); err != nil {
 		return nil, err
 	}
 	d.beginTrace(client)
@@ -100,12 +100,20 @@ func (d *drive) open(s txn.Stage, running bool) (acts txn.Acts) {
 
 // start carries out the actions that open has returned. mu is held.
 func (d *drive) start(acts txn.Acts, running bool) {
-	if d.AwaitsBatch() {
+	switch {
+	case d.AwaitsBatch():
 		d.holdStaging(&acts, min(memberStagingHold, time.Until(d.scheduled.Deadline)))
-	} else if running || len(acts.Calls) > 0 && (d.PreparedSequentially() || d.t.expectFastVotes(d.Branches())) {
+	case running:
+		d.holdStaging(&acts, stagingHold)
+		d.t.stagings.blocks[d] = time.Now()
+	case len(acts.Calls) > 0 && (d.PreparedSequentially() || d.t.expectFastVotes(d.Branches())):
 		d.holdStaging(&acts, stagingHold)
 	}
 	d.carryOut(acts, nil)
+	// It is probably waiting for a lock, and an entry of its own would delay the lock's holder.
+	if d.heldStaging != nil && (d.PreparedSequentially() || d.scheduled.BehindOthers()) {
+		d.t.stagings.withNextDecision(d)
+	}
 }
 
 // allRecover reports whether the participants of all branches can list their prepared branches.
@@ -178,8 +186,7 @@ func (d *drive) write(c txn.Command) {
 		if decision.Decision == txn.Commit {
 			d.expectCommit(d.Branches())
 		}
-		d.t.receipts.piggyback()
-		d.t.writeSequentialStagings()
+		d.t.piggyback()
 	}
 }
 
@@ -379,70 +386,6 @@ func (d *drive) stopPreparing() {
 	}
 	d.startedPrepares = nil
 	d.t.prepares.Stop(&d.scheduled, d.Decided() && d.Transaction().Decision() == txn.Commit, time.Now())
-}
-
-// stagingHold is the longest that a staging waits for votes. It is about how long a database takes to prepare
-// on a busy disk. The transaction becomes visible to queries up to that much later.
-const stagingHold = 20 * time.Millisecond
-
-// holdStaging delays the staging of branches that are already running and are expected to vote soon. The
-// staging and the commit then share a log entry, and saving a replicated write on every node is worth more
-// than an earlier staging. After a no vote or after stagingHold, the staging is written alone. If the leader
-// fails meanwhile, the prepared branches become orphans, just as they would while the staging is being
-// replicated (R4).
-//
-// A transaction with sequential prepares is probably waiting for a lock, so its staging is written with the
-// next decision of any transaction. An entry of its own would delay the lock's holder. mu is held.
-func (d *drive) holdStaging(a *txn.Acts, limit time.Duration) {
-	if d.PreparedSequentially() {
-		d.t.sequentialStagings = append(d.t.sequentialStagings, d)
-	}
-	d.heldStaging, a.Propose = a.Propose, nil
-	d.holdTimer = time.AfterFunc(limit, func() {
-		d.t.mu.Lock()
-		defer d.t.mu.Unlock()
-		if !d.t.ended {
-			d.writeHeldStaging()
-			d.t.writeSequentialStagings()
-		}
-	})
-}
-
-// writeSequentialStagings writes the held stagings of transactions with sequential prepares. mu is held.
-func (t *term) writeSequentialStagings() {
-	for _, d := range t.sequentialStagings {
-		d.writeHeldStaging()
-	}
-	t.sequentialStagings = nil
-}
-
-// expectFastVotes reports whether the participants of all branches have recently voted within stagingHold on
-// average.
-func (t *term) expectFastVotes(branches []txn.Branch) bool {
-	for _, b := range branches {
-		if b.Mode == txn.Deferred {
-			continue
-		}
-		if took := time.Duration(t.queue(b.Participant).prepareTime); took == 0 || took >= stagingHold {
-			return false
-		}
-	}
-	return true
-}
-
-// writeHeldStaging writes the staging that holdStaging has delayed, if there is one. mu is held.
-func (d *drive) writeHeldStaging() {
-	if d.heldStaging != nil {
-		d.write(d.takeHeldStaging())
-	}
-}
-
-// takeHeldStaging ends the delay of a held staging without writing it. mu is held.
-func (d *drive) takeHeldStaging() txn.Command {
-	c := d.heldStaging
-	d.holdTimer.Stop()
-	d.heldStaging, d.holdTimer = nil, nil
-	return c
 }
 
 // resume starts a drive from a transaction's applied state. That happens at the start of a term, and when a

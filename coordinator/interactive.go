@@ -436,6 +436,9 @@ func (d *drive) awaitStaged(ctx context.Context) (*txn.Transaction, error) {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
 	if !d.t.ended {
+		if d.t.stagings.heldLong(d) {
+			d.t.stagings.shortenHolds()
+		}
 		d.writeHeldStaging()
 	}
 	if !d.waitUntil(ctx, func() bool { return d.staged }) {

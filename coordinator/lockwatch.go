@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/prepare"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -128,21 +129,21 @@ func (q *participantQueue) poll() {
 // reportLocks passes a participant's lock waits to txn.Contention, and aborts the victims. mu is held.
 func (q *participantQueue) reportLocks(reported []participants.LockWait) {
 	t := q.t
-	var waits []txn.LockWait
-	add := func(d *drive, branch int, blockers []txn.TxID) {
-		if d == nil || branch < 1 || branch > len(d.Branches()) || d.Branches()[branch-1].Participant != q.name {
-			return
-		}
-		d.recording.Branch(branch).WaitsForLock(t.clock.Now())
-		d.scheduled.WaitsForLock()
-		waits = append(waits, txn.LockWait{Drive: d.Drive, Branch: branch, Blockers: blockers})
-	}
+	var calls []prepare.Call
+	var blockers [][]txn.TxID
 	for _, r := range reported {
-		add(t.live[r.TxID], r.Number, r.Blockers)
+		if d := t.live[r.TxID]; d != nil && r.Number >= 1 && r.Number <= len(d.Branches()) && d.Branches()[r.Number-1].Participant == q.name {
+			calls, blockers = append(calls, prepare.Call{Tx: &d.scheduled, Branch: r.Number}), append(blockers, r.Blockers)
+		}
 	}
 	if len(reported) >= t.cfg.PreparesInFlight { // every slot is blocked, so the queued prepares are too
-		for _, c := range q.load.Ready() {
-			add(driveOf(c.Tx), c.Branch, nil)
+		calls = append(calls, q.load.Ready()...)
+	}
+	var waits []txn.LockWait
+	for i, c := range prepare.WaitForLocks(calls) {
+		driveOf(c.Tx).recording.Branch(c.Branch).WaitsForLock(t.clock.Now())
+		if waits = append(waits, c.LockWait()); i < len(blockers) {
+			waits[i].Blockers = blockers[i]
 		}
 	}
 	for _, victim := range t.contention.Report(t.log.Now(), q.name, waits) {

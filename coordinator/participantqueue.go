@@ -118,7 +118,7 @@ func (q *participantQueue) start(c *call) bool {
 	if c.journaled() { // its driver blocks on the log
 		return false
 	}
-	started := q.driver.start(participants.Call{Kind: c.work.Kind, Branch: q.branchFor(c.d, c.work), Deadline: sentDeadline}, staged, c)
+	started := q.driver.start(participants.Call{Kind: c.work.Kind, Branch: c.branch(), Deadline: sentDeadline}, staged, c)
 	if started == nil {
 		return false
 	}
@@ -133,7 +133,7 @@ func (q *participantQueue) start(c *call) bool {
 
 // runOnWorker makes a call on a goroutine of the worker pool. mu is held.
 func (q *participantQueue) runOnWorker(c *call) {
-	j := &workerCall{c: c, branch: q.branchFor(c.d, c.work)}
+	j := &workerCall{c: c, branch: c.branch()}
 	if c.work.Kind == txn.PrepareBranch {
 		j.ctx = c.d.prepareContext(c.work.Branch)
 	} else {
@@ -263,6 +263,13 @@ func (q *participantQueue) prepareEnded(c *call, vote participants.Vote, err err
 func (c *call) endPrepare(vote participants.Vote, now time.Time) {
 	t := c.queue.t
 	t.prepares.Returned(c.scheduled, vote, min(cmp.Or(c.queue.timeout, t.cfg.PrepareTimeout), t.cfg.PrepareTimeout), now)
+}
+
+// branch builds the call's argument.
+func (c *call) branch() participants.Branch {
+	b := c.queue.branchFor(c.d, c.work)
+	b.LockWaited = c.scheduled.LockWaited
+	return b
 }
 
 // branchFor builds the argument of a drive's call to the participant.

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -64,7 +65,8 @@ func (b *receiptBatcher) scheduleFlush() {
 	})
 }
 
-// flush logs the receipts of transactions that have all of them or have waited for partialAfter.
+// flush logs the receipts of transactions that have all of them or have waited for partialAfter. While a block is
+// open, ordinary receipts wait for its entry.
 func (b *receiptBatcher) flush() {
 	if b.t.ended {
 		return
@@ -72,13 +74,25 @@ func (b *receiptBatcher) flush() {
 	b.complete = nil
 	now := time.Now()
 	for d, since := range b.since {
-		if d.HasAllReceipts() || now.Sub(since) >= partialAfter {
+		switch waited := now.Sub(since); {
+		case len(b.t.stagings.blocks) > 0 && waited < blockStagingHold && d.hasOrdinaryReceipts():
+			b.complete = append(b.complete, d)
+		case d.HasAllReceipts() || waited >= partialAfter:
 			b.write(d)
 		}
 	}
 	if len(b.since) > 0 {
 		b.scheduleFlush()
 	}
+}
+
+// hasOrdinaryReceipts reports whether every branch has committed, and would only confirm that again to the next
+// leader. A message might be sent twice instead, and an application waits until its XA acknowledgement is logged (R9).
+func (d *drive) hasOrdinaryReceipts() bool {
+	if !d.HasAllReceipts() || d.Transaction().Decision() != txn.Commit {
+		return false
+	}
+	return !slices.ContainsFunc(d.Branches(), func(b txn.Branch) bool { return b.Mode != txn.Prepared || d.t.queue(b.Participant).xa })
 }
 
 // piggyback logs the receipts of fully delivered transactions right after a decision, so that they share

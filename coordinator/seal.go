@@ -150,7 +150,7 @@ func (d *drive) writeSeal(ctx context.Context, p txn.Prepare, validated []int, w
 	}
 	d.writeHeldStaging()
 	answers := t.commands.write(p)
-	t.receipts.piggyback()
+	t.piggyback()
 	return answers, nil
 }
 

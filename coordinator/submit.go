@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 )
 
 // Submit runs a one-shot transaction and waits as s.Wait specifies. A repeated txid returns the first run's
@@ -75,7 +76,10 @@ func (c *Coordinator) accept(s *Submission) (accepted, error) {
 		return accepted{}, err
 	}
 	branches, payloadErr := c.verbatimBranches(t, *s)
-	payloads := payloadCheck{cmp.Or(payloadErr, t.checkPayloads(branches)), t.batchDatabases(branches, s.Timeout)}
+	payloads := payloadCheck{cmp.Or(payloadErr, t.checkPayloads(branches)), t.batchDatabases(branches, s.Timeout), nil}
+	if payloads.batchAt == nil {
+		payloads.rows = t.firstRows(branches)
+	}
 	stage := txn.Stage{ID: s.ID, Branches: branches, Timeout: s.Timeout, Owner: s.Owner, Key: s.Key}
 	client := txn.NewTraceContext(s.Traceparent, s.Tracestate)
 	return t.admit(stage, client, nil, payloads)
@@ -83,8 +87,34 @@ func (c *Coordinator) accept(s *Submission) (accepted, error) {
 
 // payloadCheck is what the drivers have said about the payloads of a submission.
 type payloadCheck struct {
-	err     error    // rejects only a new transaction
-	batchAt []string // see batchDatabases
+	err     error              // rejects only a new transaction
+	batchAt []string           // see batchDatabases
+	rows    []participants.Row // see firstRows
+}
+
+// firstRows returns the row that each branch locks first, or nil if none is known. It parses the payloads, so mu must
+// not be held.
+func (t *term) firstRows(branches []txn.Branch) (rows []participants.Row) {
+	// An earlier leader may have prepared this very transaction, which then holds the row that its queue waits for.
+	// Clients retry such transactions until the first orphan scan ends them.
+	if time.Since(t.orphans.began) < t.cfg.OrphanGrace {
+		return nil
+	}
+	for i := range branches {
+		t.ifOpen(branches[i].Participant, func(p participants.Participant) {
+			namer, ok := p.(participants.RowNamer)
+			if !ok {
+				return
+			}
+			if row := namer.FirstRow(branches[i].Payload); row.Key != "" {
+				if rows == nil {
+					rows = make([]participants.Row, len(branches))
+				}
+				rows[i] = row
+			}
+		})
+	}
+	return rows
 }
 
 // verbatimBranches returns the branches of s with the payloads that their drivers get. It does not modify the
@@ -138,7 +168,7 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, started *Opening, pay
 	}
 	if err = cmp.Or(t.checkNewTransaction(s), payloads.err, t.templates.check(started)); err == nil {
 		failpoint("before-stage")
-		a.drive, err = t.begin(s, client, started != nil, payloads.batchAt)
+		a.drive, err = t.begin(s, client, started != nil, payloads)
 	}
 	if a.started = err == nil; !a.started {
 		t.cfg.Meter.Refused(err)

@@ -55,13 +55,13 @@ type term struct {
 	live   map[txn.TxID]*drive          // every unfinished transaction, and those being staged
 	queues map[string]*participantQueue // by participant
 
-	sequentialStagings []*drive // see holdStaging
-	resuming           bool     // see resumeTogether
-	contention         txn.Contention
-	policy             txn.Policy
-	bytes              int              // the payload bytes of undecided transactions
-	deliveryTimeout    *async.Deadlines // shared contexts for blocking deliveries
-	slowLog            logLimiter
+	stagings        heldStagings
+	resuming        bool // see resumeTogether
+	contention      txn.Contention
+	policy          txn.Policy
+	bytes           int              // the payload bytes of undecided transactions
+	deliveryTimeout *async.Deadlines // shared contexts for blocking deliveries
+	slowLog         logLimiter
 }
 
 func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
@@ -79,6 +79,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 		deliveryTimeout: async.NewDeadlines(ctx, c.timeoutErrorFor(txn.CommitBranch)),
 		endedDone:       make(chan struct{}),
 	}
+	t.stagings.blocks = make(map[*drive]time.Time)
 	t.workers.MaxIdle = maxIdleWorkers
 	t.prepares = newDispatcher(t)
 	t.mu.prepares = t.prepares

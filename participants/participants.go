@@ -47,6 +47,9 @@ type Branch struct {
 	// LockTimeout may be set for the batch in [Batcher.RunBatch], in place of
 	// [BatchLockTimeout].
 	LockTimeout time.Duration
+	// LockWaited is how long a Prepare has waited at the leader for the lock on the row that its [RowNamer] has
+	// named. It counts towards the lock timeout of the first statement.
+	LockWaited time.Duration
 	// Retried is set for the first Commit or Abort after an operator has asked
 	// for a retry, unless a restore may have lost a part of the journal.
 	Retried bool

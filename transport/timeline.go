@@ -33,6 +33,7 @@ func (s *timelines) GetTimeline(ctx context.Context, req *decreev1.GetTimelineRe
 			return answer, nil
 		}
 	}
+	s.logHeld(ctx, id)
 	unstaged := s.unstaged(ctx, id, "") // It is read first, because the transaction may be staged meanwhile.
 	t, known := s.visible(ctx, id)
 	if !known && req.GetUnstaged() && len(unstaged) > 0 {
@@ -56,6 +57,15 @@ func (s *Server) unstaged(ctx context.Context, id txn.TxID, key string) (found [
 		found = c.Unstaged(id, key)
 	}
 	return slices.DeleteFunc(found, func(t *txn.Transaction) bool { return !coordinator.CallerOf(ctx).Sees(t) })
+}
+
+// logHeld calls [coordinator.Coordinator.LogHeld], so that a query of the leader's state finds an open block.
+func (s *Server) logHeld(ctx context.Context, id txn.TxID) {
+	if c, ok := s.cfg.Coordinator.(interface {
+		LogHeld(context.Context, txn.TxID)
+	}); ok {
+		c.LogHeld(ctx, id)
+	}
 }
 
 // batchMembers searches the txids around a batch's own, because only the members record that they belong to it.

@@ -280,6 +280,7 @@ func (s *transactions) Get(ctx context.Context, req *decreev1.GetRequest) (*decr
 	if err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
+	s.logHeld(ctx, id)
 	t, known := s.visible(ctx, id)
 	if (!known || !t.State.Decided()) && hops(ctx) == 0 && !s.cfg.Coordinator.Leads() {
 		if answer, err := askLeader(ctx, s.Server, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Get, req)); err == nil {
@@ -356,6 +357,7 @@ func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*de
 		}
 		q.Owner = caller.Owner
 	}
+	s.logHeld(ctx, txn.TxID{})
 	page, next, more := s.cfg.Machine.List(q)
 	if req.GetUnstaged() && len(q.States) == 0 && !q.Damaged && q.Participant+req.GetOwner()+req.GetPageToken() == "" {
 		page = append(s.unstaged(ctx, txn.TxID{}, q.Key), page...)

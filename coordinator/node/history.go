@@ -71,9 +71,9 @@ func fillsIn(bytes, size int64, now txn.Time, retention time.Duration, finishedS
 	return 0
 }
 
-// replayBytes bounds the log that a restart replays, at about 30,000 small transactions. Raft's own
+// replayBytes bounds the log that a restart replays, at about 7,500 small transactions. Raft's own
 // limit is much higher, because snapshots are expensive below fsm.LevelHistory.
-const replayBytes = 16 << 20
+const replayBytes = 4 << 20
 
 // takeSnapshots takes snapshots in addition to Raft's until ctx ends: to keep restarts short, and
 // whenever history has expired. Expired records can only be deleted after a snapshot, and a cluster

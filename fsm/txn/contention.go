@@ -34,6 +34,11 @@ type Contention struct {
 	// suspects are the participants to poll soon. Since their last report, a transaction that is prepared there
 	// was reported as waiting at another participant.
 	suspects map[string]bool
+
+	// Until waryUntil, ordered waits count like any other. Each return to sequential prepares lengthens that period,
+	// because some of the transactions are then evidently not ordered.
+	waryFor   time.Duration
+	waryUntil Time
 }
 
 // LockWait is a prepare that its participant reports as waiting for a lock.
@@ -41,6 +46,9 @@ type LockWait struct {
 	Drive    *Drive
 	Branch   int    // from 1
 	Blockers []TxID // the unprepared transactions that it waits for at the same participant, if known
+	// Ordered means that the leader sends this transaction's prepares after those of the same other transaction at every
+	// participant. Such waits cannot form a cycle, so they are no reason to keep prepares sequential.
+	Ordered bool
 
 	repeated bool   // the previous report listed it too
 	since    uint64 // Contention.clock at the first of the consecutive reports that listed it
@@ -66,6 +74,8 @@ const (
 	// waitExtension is how much each report of a lock wait extends that period, up to sequentialFor from now.
 	// It is only four times SlowPollInterval, so that occasional waits do not keep prepares sequential.
 	waitExtension = 400 * time.Millisecond
+	// The first period in which ordered waits prolong sequential prepares, and the longest.
+	minWary, maxWary = time.Second, 10 * time.Minute
 	// reportLifetime is how long a report is considered current.
 	reportLifetime = 250 * time.Millisecond
 	// conflictWait is how long a prepare must take for its retryable no vote to count as a lock timeout.
@@ -105,6 +115,10 @@ func (c *Contention) Advance(now Time) {
 func (c *Contention) makeSequential(now Time, participants []string) {
 	if c.sequential == nil {
 		c.sequential = map[string]*sequentialSet{}
+	}
+	if !slices.ContainsFunc(participants, c.Sequential) {
+		c.waryFor = min(max(4*c.waryFor, minWary), maxWary)
+		c.waryUntil = now.Add(c.waryFor)
 	}
 	set := &sequentialSet{until: now.Add(sequentialFor)}
 	for _, p := range participants {
@@ -209,7 +223,9 @@ func (c *Contention) Report(now Time, participant string, waits []LockWait) []Vi
 		}
 	}
 	c.reports[participant] = lockReport{at: now, waits: waits}
-	c.StillContended(now, participant)
+	if now < c.waryUntil || slices.ContainsFunc(waits, func(w LockWait) bool { return !w.Ordered }) {
+		c.StillContended(now, participant)
+	}
 
 	victims := localVictims(waits)
 	current := c.currentWaits(now)

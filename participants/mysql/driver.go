@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/internal/rowhint"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/sqldriver"
 	"github.com/decree-tx/decree/participants/statements"
@@ -92,6 +93,7 @@ type participant struct {
 	work         sync.WaitGroup  // the background goroutines
 
 	columns          columnCache
+	rows             rowhint.Hints
 	readers          sync.Map // from each open *reader to the context.CancelCauseFunc that evicts it
 	prepares         sqldriver.Prepares
 	usable           atomic.Bool                            // XA RECOVER has succeeded at least once

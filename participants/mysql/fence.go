@@ -29,6 +29,7 @@ func (p *participant) housekeep() {
 		if err := p.refreshNontransactional(p.ctx); err != nil && p.ctx.Err() == nil {
 			p.log.Warn("failed to read the storage engines of the tables; will retry", "error", err)
 		}
+		p.readUniqueIndexes(p.ctx)
 		due = p.fences.DeleteExpired(p.ctx, due, p.forget)
 	}
 }

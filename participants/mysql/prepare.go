@@ -226,9 +226,15 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 		refusal, err := b.send(ctx)
 		return cmp.Or(refusal, badArgument), err
 	}
-	for _, st := range w.statements {
+	if w.LockWaited > 0 {
+		p.limitLockWait(&b, w.LockWaited)
+	}
+	for i, st := range w.statements {
 		if refusal, err := p.run(ctx, &b, w, st); refusal != nil || err != nil {
 			return refusal, err
+		}
+		if w.LockWaited > 0 && i == 0 {
+			p.limitLockWait(&b, 0)
 		}
 	}
 	if w.interrupted.Load() { // an interrupted SLEEP returns a value instead of failing

@@ -118,7 +118,9 @@ func (p *participant) inspect(ctx context.Context) error {
 		return err
 	}
 	// This takes a session too, and the server may allow only one for short work.
-	return errors.Join(err, p.refreshNontransactional(ctx))
+	err = errors.Join(err, p.refreshNontransactional(ctx))
+	p.readUniqueIndexes(ctx)
+	return err
 }
 
 // inspection checks whether a database can be a participant. Each problem that it reports includes

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/internal/rowhint"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/sqldriver"
 	"github.com/decree-tx/decree/participants/statements"
@@ -127,6 +128,7 @@ type participant struct {
 	passesEnded   atomic.Uint64                   // the last epoch for which endEarlierPasses succeeded
 
 	hints kindHints
+	rows  rowhint.Hints
 
 	confirmations confirmations
 }

@@ -323,17 +323,22 @@ func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (pa
 // transaction. Parsing locks its tables, so the parameter types cannot change before it runs.
 func (b *batch) statements(w work) (serverChecksRows bool) {
 	b.s.used, serverChecksRows = true, true
-	for _, st := range w.statements {
-		name, tried := b.s.parsed[st.checked]
-		if name != "" && !w.reparse {
+	if w.LockWaited > 0 {
+		b.limitLockWait(w.LockWaited)
+	}
+	for i, st := range w.statements {
+		if name, tried := b.s.parsed[st.checked]; name != "" && !w.reparse {
 			b.guarded(checkedStep, st.checked, st)
-			continue
+		} else {
+			b.plain(st)
+			b.returns(st.Statement)
+			serverChecksRows = serverChecksRows && st.ExpectRows == nil && st.Returns == ""
+			if !tried && !w.reparse && st.checked != "" && len(b.s.parsed) < maxParsed {
+				b.cacheChecked(st.checked)
+			}
 		}
-		b.plain(st)
-		b.returns(st.Statement)
-		serverChecksRows = serverChecksRows && st.ExpectRows == nil && st.Returns == ""
-		if !tried && !w.reparse && st.checked != "" && len(b.s.parsed) < maxParsed {
-			b.cacheChecked(st.checked)
+		if w.LockWaited > 0 && i == 0 {
+			b.limitLockWait(0)
 		}
 	}
 	return serverChecksRows

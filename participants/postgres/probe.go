@@ -119,6 +119,7 @@ func (p *participant) readSchema(ctx context.Context, s *session) error {
 	if err := p.chooseUnloggedCheck(ctx, s); err != nil {
 		return err
 	}
+	p.readUniqueIndexes(ctx, s)
 	return p.readConstraintModes(ctx, s)
 }
 

@@ -128,6 +128,7 @@ const (
 	parseStep                      // parses and caches the statement that follows
 	parseOnceStep                  // parses the statement that follows, without caching it
 	guardStep                      // checks the parameter types of the statement that follows
+	settingStep                    // changes a setting, and has no response
 	cacheStep                      // parses a checked form for later batches
 	deallocateStep                 // drops a cached statement
 	describeStep                   // describes a statement without running it
@@ -280,7 +281,7 @@ func (b *batch) readResponses() ([]response, error) {
 			failure, unreported = nil, false
 		case failure != nil && st.kind == cacheStep:
 			delete(b.s.parsed, st.sql)
-		case failure != nil && (st.kind == parseStep || st.kind == parseOnceStep || st.kind == guardStep):
+		case failure != nil && (st.kind == parseStep || st.kind == parseOnceStep || st.kind == guardStep || st.kind == settingStep):
 		case failure != nil && unreported:
 			responses, unreported = append(responses, response{err: failure, guard: guard, checked: st.kind == checkedStep}), false
 		case failure != nil:
@@ -291,7 +292,7 @@ func (b *batch) readResponses() ([]response, error) {
 				return nil, err
 			}
 			switch st.kind {
-			case parseStep, parseOnceStep, guardStep:
+			case parseStep, parseOnceStep, guardStep, settingStep:
 				failure, unreported, guard = a.err, a.err != nil, st.kind == guardStep
 				continue
 			case cacheStep:

@@ -19,6 +19,7 @@ type Participant struct {
 	// journaled has the journaled branches whose prepare is in flight. No other call for such a branch may be
 	// sent, because it must act on the prepare's response.
 	journaled map[txn.TxID]bool
+	rows      map[string]*row // by key
 }
 
 // Call is the prepare of one branch.
@@ -26,14 +27,17 @@ type Call struct {
 	Tx     *Transaction
 	Branch int // from 1
 
-	counted admission.Call
+	LockWaited time.Duration // see participants.Branch
 }
 
 func (c Call) branch() *branch { return &c.Tx.branches[c.Branch-1] }
 
 // NewParticipant returns the state of a participant.
 func (s *Scheduler) NewParticipant(name string, maxCalls int, database bool) *Participant {
-	return &Participant{Participant: s.admission.NewParticipant(name, maxCalls), MaxCalls: maxCalls, connecting: database, journaled: map[txn.TxID]bool{}}
+	return &Participant{
+		Participant: s.admission.NewParticipant(name, maxCalls), MaxCalls: maxCalls, connecting: database,
+		journaled: map[txn.TxID]bool{}, rows: map[string]*row{},
+	}
 }
 
 // SetCapacity sets a participant's limits to what its driver reports, which is nothing unless it is open.
@@ -74,7 +78,13 @@ func (s *Scheduler) nextCall(now time.Time) Act {
 			if c.Tx.Drive.Branches()[c.Branch-1].Journaled {
 				p.journaled[c.Tx.ID] = true
 			}
-			c.branch().state, c.counted = inFlight, p.Prepares.Begin(now)
+			b := c.branch()
+			if b.counted = p.Prepares.Begin(now); b.row != nil {
+				b.atRowSince = now
+				s.dueRows.push(b.row)
+				return Act{}
+			}
+			b.state = inFlight
 			return Act{Kind: Send, Call: c}
 		}
 	}
@@ -117,17 +127,24 @@ func (tx *Transaction) ForPause() readhold.Transaction {
 
 // Returned reports the end of a call that could take up to timeout. The vote is zero if it failed or was abandoned.
 func (s *Scheduler) Returned(c Call, vote participants.Vote, timeout time.Duration, now time.Time) {
-	p := c.branch().at
-	p.Prepares.End(c.counted, vote.Kind != txn.VoteNone, min(timeout, c.Tx.Drive.Timeout()), now)
+	b := c.branch()
+	p := b.at
+	if s.endCall(c.Tx, b, vote.Kind != txn.VoteNone, timeout, now); b.row != nil {
+		s.rowAnswered(b, vote, now)
+	}
 	p.connecting = false
 	s.Participant(p.Name) // The call may have identified the server.
 	s.Voted(c.Tx, c.Branch, vote, now)
-	if p.ready.len() > 0 {
-		s.due.push(p)
-	}
 	if p.journaled[c.Tx.ID] {
 		delete(p.journaled, c.Tx.ID)
 		s.unpark()
+	}
+}
+
+// endCall stops counting a prepare that has passed stage 5.
+func (s *Scheduler) endCall(tx *Transaction, b *branch, answered bool, timeout time.Duration, now time.Time) {
+	if b.at.Prepares.End(b.counted, answered, min(timeout, tx.Drive.Timeout()), now); b.at.ready.len() > 0 {
+		s.due.push(b.at)
 	}
 }
 

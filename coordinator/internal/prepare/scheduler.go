@@ -8,6 +8,7 @@
 //  3. The votes of the branches that its txn.Drive prepares first. The drive then requests the prepare.
 //  4. The participant's fixed limit on calls, which also bounds the work that admission cannot hold back (R14).
 //  5. A pause for a dump, and an earlier drive's prepare of the same journaled branch.
+//  6. The queue of the row that it locks first, if that is known. Admission already counts it as a call.
 //
 // DESIGN.md gives the reasons, and the properties that are tested.
 package prepare
@@ -35,6 +36,9 @@ type Scheduler struct {
 	acts   fifo[Act]
 	due    fifo[*Participant] // those that may be able to send
 	parked []Call             // at stage 5
+
+	dueRows  fifo[*row] // those that may be able to send
+	longRows []*row     // those whose waiters need a sweep
 
 	sweepAt time.Time // zero if no sweep is needed
 }
@@ -65,7 +69,7 @@ type Act struct {
 
 // Due reports whether Next must be called.
 func (s *Scheduler) Due() bool {
-	return s.acts.len()+s.due.len() > 0 || s.admission.Due() || s.batches.Due()
+	return s.acts.len()+s.due.len()+s.dueRows.len() > 0 || s.admission.Due() || s.batches.Due()
 }
 
 // Next takes one step, and returns the work that results from it.
@@ -79,6 +83,8 @@ func (s *Scheduler) Next(now time.Time) Act {
 		return a
 	case s.due.len() > 0:
 		return s.nextCall(now)
+	case s.dueRows.len() > 0: // A prepare that has been requested must first reach its place in the row's queue.
+		return s.nextInRow(now)
 	case !s.admission.Due(): // Admission goes first, so that a batch has all who can join it.
 		return s.nextBatch(now)
 	}
@@ -97,12 +103,13 @@ func (s *Scheduler) Wake(now time.Time) {
 		return
 	}
 	s.admission.Sweep(now, func(name string) { s.Participant(name) })
+	s.sweepRows()
 	s.sweepAt = time.Time{}
 	s.scheduleSweep(now)
 }
 
 func (s *Scheduler) scheduleSweep(now time.Time) {
-	if s.sweepAt.IsZero() && s.admission.Contended() {
+	if s.sweepAt.IsZero() && (s.admission.Contended() || len(s.longRows) > 0) {
 		s.sweepAt = now.Add(admission.SweepInterval)
 	}
 }

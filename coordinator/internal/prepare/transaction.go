@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/prepare/admission"
 	"github.com/decree-tx/decree/coordinator/internal/prepare/batching"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 )
 
 // Transaction is the scheduler's state for one drive. The caller sets the exported fields.
@@ -17,19 +18,28 @@ type Transaction struct {
 	ID       txn.TxID
 	Drive    *txn.Drive // which the scheduler only reads; it may be nil until Submit has returned
 	Deadline time.Time
-	Resumed  bool // it may hold locks already, so it does not wait for admission
+	Resumed  bool               // it may hold locks already, so it does not wait for admission
+	Rows     []participants.Row // for each branch of a submission, or nil
 
 	branches  []branch         // may be shorter than the drive's
 	member    *batching.Member // nil unless it may join a batch
 	queued    bool             // it is a submission that has not been admitted
 	returning bool             // see Join
 	stopped   bool
+
+	joinedRows, behindOthers bool
+	inOneOrder               bool // every branch has a row, and follows the same transaction in its queue
 }
 
 type branch struct {
-	ticket *admission.Ticket // nil if none covers the branch
-	at     *Participant
-	state  state
+	ticket  *admission.Ticket // nil if none covers the branch
+	at      *Participant
+	state   state
+	counted admission.Call
+
+	row         *row // nil unless it is in that queue, or has been sent from it and not returned
+	sentFromRow bool
+	atRowSince  time.Time // zero unless it waits at stage 6
 }
 
 type state uint8
@@ -44,13 +54,6 @@ const (
 
 // Queued reports whether the transaction is a submission that waits for its Start.
 func (tx *Transaction) Queued() bool { return tx.queued }
-
-// WaitsForLock records a participant's report that one of the prepares waits for a lock.
-func (tx *Transaction) WaitsForLock() {
-	if tx.member != nil {
-		tx.member.WaitedForLock = true
-	}
-}
 
 // tickets yields each ticket at least once. Only a block can have several.
 func (tx *Transaction) tickets(yield func(*admission.Ticket) bool) {
@@ -133,6 +136,7 @@ func (s *Scheduler) Request(tx *Transaction, calls []txn.Work, now time.Time) {
 		}
 		b := &tx.branches[w.Branch-1]
 		if b.state = requested; b.ticket.Admitted() {
+			s.joinRows(tx, now)
 			s.enqueue(Call{Tx: tx, Branch: w.Branch})
 		}
 	}
@@ -169,6 +173,7 @@ func (s *Scheduler) waitEnded(ticket *admission.Ticket, now time.Time) {
 	}
 	for i, b := range tx.branches {
 		if b.ticket == ticket && b.state == requested {
+			s.joinRows(tx, now)
 			s.enqueue(Call{Tx: tx, Branch: i + 1})
 		}
 	}
@@ -227,6 +232,9 @@ func (s *Scheduler) Stop(tx *Transaction, committed bool, now time.Time) {
 	}
 	tx.leaveBatches(committed, now)
 	for i, b := range tx.branches {
+		if b.row != nil && !b.sentFromRow {
+			s.leaveRow(tx, &tx.branches[i], now)
+		}
 		switch {
 		case b.ticket == nil:
 		case b.ticket.Waiting():
@@ -273,6 +281,8 @@ func (s *Scheduler) WaitsFor(tx *Transaction, number int) string {
 		return "the vote of another branch"
 	case b.state == unrequested || b.ticket.Refusal != nil:
 		return ""
+	case !b.atRowSince.IsZero():
+		return "earlier transactions that update the same row"
 	}
 	return cmp.Or(s.obstacle(tx, b.at), fmt.Sprintf("one of the %d prepares at participant %q to return", b.at.Prepares.InFlight(), b.at.Name))
 }

@@ -1,0 +1,151 @@
+package rowhint
+
+import (
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// target is what the text of an UPDATE or DELETE says about its rows.
+type target struct {
+	table []string           // the parts of its name, as written
+	equal map[string]operand // by the column's name in lower case
+}
+
+// operand is an argument, or a literal if position is 0.
+type operand struct {
+	position int // from 1
+	literal  string
+}
+
+const namePattern = `[\pL_][\pL\d_$]*|"[^"]+"|` + "`[^`]+`"
+
+var (
+	token = regexp.MustCompile(`--.*|/\*(?s:.*?)\*/|'(?:[^']|'')*'|` + namePattern + `|\$?\d+|::|\|\||\S`)
+	name  = regexp.MustCompile(`^(?:` + namePattern + `)$`)
+	// unusual matches the escapes, quotes and comments on whose end the dialects and their settings disagree.
+	unusual = regexp.MustCompile(`[\\#]|\$[^0-9]|/\*M?!`)
+)
+
+// parse recognizes a statement that changes one table, and whose WHERE clause is a conjunction.
+func parse(sql string) (t target, ok bool) {
+	if unusual.MatchString(sql) {
+		return t, false
+	}
+	words := topLevel(sql)
+	head, rest := cut(words, "SET", "WHERE")
+	switch {
+	case hasPrefix(head, "UPDATE") && hasPrefix(rest, "SET"):
+		head = head[1:]
+		_, rest = cut(rest, "FROM", "WHERE")
+	case hasPrefix(head, "DELETE", "FROM"):
+		head = head[2:]
+	default:
+		return t, false
+	}
+	if t.table = tableOf(head); t.table == nil || !hasPrefix(rest, "WHERE") {
+		return t, false
+	}
+	condition, _ := cut(rest[1:], "RETURNING", "ORDER", "LIMIT", ";")
+	if _, other := cut(condition, "OR", "XOR", "||", "CASE"); len(other) > 0 {
+		return t, false
+	}
+	t.equal = map[string]operand{}
+	for len(condition) > 0 {
+		var term []string
+		term, condition = cut(condition, "AND")
+		if left, right := cut(term, "="); len(right) > 0 {
+			t.addEquality(left, right[1:])
+			t.addEquality(right[1:], left)
+		}
+		condition = condition[min(1, len(condition)):]
+	}
+	return t, true
+}
+
+// topLevel returns the tokens outside comments and brackets. It numbers the placeholder ? like $1.
+func topLevel(sql string) (words []string) {
+	depth, placeholders := 0, 0
+	for _, word := range token.FindAllString(sql, -1) {
+		switch {
+		case strings.HasPrefix(word, "--"), strings.HasPrefix(word, "/*"):
+			continue
+		case word == "?":
+			placeholders++
+			word = "$" + strconv.Itoa(placeholders)
+		case word == "(", word == "[":
+			depth++
+		case word == ")", word == "]":
+			depth--
+		}
+		if depth == 0 {
+			words = append(words, word)
+		}
+	}
+	return words
+}
+
+// cut splits words before the first of some keywords.
+func cut(words []string, keywords ...string) (before, rest []string) {
+	for i, word := range words {
+		if slices.Contains(keywords, strings.ToUpper(word)) {
+			return words[:i], words[i:]
+		}
+	}
+	return words, nil
+}
+
+func hasPrefix(words []string, keywords ...string) bool {
+	return len(words) >= len(keywords) && slices.EqualFunc(words[:len(keywords)], keywords, strings.EqualFold)
+}
+
+// qualifiedName splits off a name such as a.b, and returns its parts.
+func qualifiedName(words []string) (parts, rest []string) {
+	for len(words) > 0 && name.MatchString(words[0]) {
+		if parts = append(parts, words[0]); !hasPrefix(words[1:], ".") {
+			return parts, words[1:]
+		}
+		words = words[2:]
+	}
+	return nil, words
+}
+
+// tableOf returns the name in "[ONLY] name [[AS] alias]", or nil.
+func tableOf(words []string) []string {
+	if hasPrefix(words, "ONLY") {
+		words = words[1:]
+	}
+	table, alias := qualifiedName(words)
+	if hasPrefix(alias, "AS") {
+		alias = alias[1:]
+	}
+	if len(alias) > 1 {
+		return nil
+	}
+	return table
+}
+
+// addEquality records a comparison of a column with an argument or a literal, which may have a cast.
+func (t target) addEquality(left, right []string) {
+	column, rest := qualifiedName(left)
+	if len(right) == 3 && right[1] == "::" {
+		right = right[:1]
+	}
+	if column == nil || len(rest) > 0 || len(right) != 1 {
+		return
+	}
+	key, value := strings.ToLower(Unquote(column[len(column)-1])), right[0]
+	switch first := value[0]; {
+	case first == '$':
+		position, _ := strconv.Atoi(value[1:])
+		t.equal[key] = operand{position: position}
+	case first == '\'' && len(value) > 1:
+		t.equal[key] = operand{literal: strings.ReplaceAll(value[1:len(value)-1], "''", "'")}
+	case first >= '0' && first <= '9':
+		t.equal[key] = operand{literal: value}
+	}
+}
+
+// Unquote removes the quotes of an identifier.
+func Unquote(identifier string) string { return strings.Trim(identifier, "\"`") }
