@@ -9,6 +9,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
+// maxInFlight is the most entries that a leader of any release has proposed and not applied. Releases up to 0.5.0 allow two.
+const maxInFlight = 2
+
 // Proven applies a node's log to a state machine and tracks the last entry that the log itself proves to be
 // committed. It is used to recover from the loss of a majority: the survivor's last entries may be uncommitted,
 // because a leader that it never heard from may have overwritten them on the other nodes (R15). It is not safe

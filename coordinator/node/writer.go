@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -21,21 +20,13 @@ const (
 	maxEntryCommands = 4096
 )
 
-// maxInFlight limits the entries that are proposed but not yet applied. A second entry is sent only if the
-// first has at most smallEntryCommands commands, so that a lone transaction's decision need not wait for its
-// staging to be applied. Under load, commands accumulate until the entry in flight is applied, because each
-// Raft round has a fixed CPU cost.
-const (
-	maxInFlight        = 2
-	smallEntryCommands = 8
-)
-
 // proposalTimeout is how long an entry may take before the outcome of its commands is reported as unknown. An
 // entry takes this long only if a disk or the majority is about to fail.
 const proposalTimeout = 10 * time.Second
 
 // writer writes all commands to the log. Commands that arrive while an entry is in flight are batched into the
-// next entry. It implements coordinator.Log.
+// next entry. Each entry has a fixed cost on every node, and a second one in flight would gain nothing, because Raft
+// sends a follower one append at a time. It implements coordinator.Log.
 type writer struct {
 	// set once by newWriter
 	member  *cluster.Node
@@ -44,8 +35,6 @@ type writer struct {
 	stop    context.CancelFunc
 	done    chan struct{} // closed when run has ended
 	wake    chan struct{} // signals run that the queue may not be empty
-
-	inFlight []sentEntry // owned by run; in log order
 
 	mu         sync.Mutex // guards the fields below
 	queue      []proposal
@@ -62,14 +51,6 @@ type proposal struct {
 	command fsm.Command
 	horizon txn.Time // advances the horizon if not zero
 	done    func(fsm.Result, error)
-}
-
-// sentEntry is a log entry in flight.
-type sentEntry struct {
-	batch   []proposal
-	pending cluster.Pending
-	ctx     context.Context // ends with the leadership, or after proposalTimeout
-	cancel  context.CancelFunc
 }
 
 func newWriter(member *cluster.Node, machine *fsm.Machine) *writer {
@@ -150,40 +131,17 @@ func (w *writer) Barrier(ctx context.Context) error {
 // run sends entries and reports their results. It is the writer's only long-running goroutine.
 func (w *writer) run() {
 	defer close(w.done)
-	for {
-		var applied, abandoned <-chan struct{} // of the oldest entry in flight
-		if len(w.inFlight) > 0 {
-			applied, abandoned = w.inFlight[0].pending.Done(), w.inFlight[0].ctx.Done()
+	for w.stopped.Err() == nil {
+		if batch := w.nextBatch(); len(batch) > 0 {
+			w.send(batch)
+			continue
 		}
 		select {
 		case <-w.wake:
-		case <-applied:
-			w.completeOldest()
-		case <-abandoned:
-			w.completeOldest()
 		case <-w.stopped.Done():
-			w.awaitInFlight()
-			failAll(w.closeQueue(), coordinator.ErrNotLeader)
-			return
 		}
-		w.sendWaiting()
 	}
-}
-
-// sendWaiting sends queued proposals until the queue is empty or no more entries may be in flight.
-func (w *writer) sendWaiting() {
-	for w.maySend() {
-		batch := w.nextBatch()
-		if len(batch) == 0 {
-			return
-		}
-		w.send(batch)
-	}
-}
-
-func (w *writer) maySend() bool {
-	n := len(w.inFlight)
-	return n == 0 || n < maxInFlight && len(w.inFlight[n-1].batch) <= smallEntryCommands
+	failAll(w.closeQueue(), coordinator.ErrNotLeader)
 }
 
 // closeQueue returns the queued proposals and rejects all later ones.
@@ -218,11 +176,10 @@ func (w *writer) nextBatch() []proposal {
 	return waiting[:n:n]
 }
 
-// send proposes one entry. Raft appends the entries that one goroutine proposes in that order.
+// send proposes one entry, waits for it, and reports the results of its proposals.
 func (w *writer) send(batch []proposal) {
 	leading, header := w.header(batch)
 	if leading == nil {
-		w.awaitInFlight()
 		failAll(batch, coordinator.ErrNotLeader)
 		return
 	}
@@ -239,32 +196,17 @@ func (w *writer) send(batch []proposal) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(leading, proposalTimeout)
-	w.inFlight = append(w.inFlight, sentEntry{batch, w.member.Apply(encoded), ctx, cancel})
-}
-
-// awaitInFlight completes all entries in flight. Call it before failing a proposal, because results must be
-// reported in log order.
-func (w *writer) awaitInFlight() {
-	for len(w.inFlight) > 0 {
-		w.completeOldest()
-	}
-}
-
-// completeOldest waits for the oldest entry in flight and reports the results of its proposals.
-func (w *writer) completeOldest() {
-	f := w.inFlight[0]
-	w.inFlight = slices.Delete(w.inFlight, 0, 1) // clears the last slot, which would keep a batch in memory
-	defer f.cancel()
-	_, response, err := f.pending.Wait(f.ctx)
+	defer cancel()
+	_, response, err := w.member.Apply(encoded).Wait(ctx)
 	if err == nil {
 		err = response.(fsm.Applied).Err // an entry with a stale epoch is rejected as a whole
 	}
 	if err != nil {
-		failAll(f.batch, translateLogError(err))
+		failAll(batch, translateLogError(err))
 		return
 	}
 	for i, r := range response.(fsm.Applied).Results {
-		f.batch[i].done(r, translateCommandError(r.Err))
+		batch[i].done(r, translateCommandError(r.Err))
 	}
 }
 
@@ -290,7 +232,6 @@ func (w *writer) rejectOtherEpochs(batch []proposal, epoch uint64) []proposal {
 		if p.epoch == epoch {
 			kept = append(kept, p)
 		} else {
-			w.awaitInFlight()
 			p.done(fsm.Result{}, coordinator.ErrNotLeader)
 		}
 	}
@@ -301,13 +242,11 @@ func (w *writer) rejectOtherEpochs(batch []proposal, epoch uint64) []proposal {
 // invalid one fails.
 func (w *writer) sendSeparately(batch []proposal, err error) {
 	if len(batch) == 1 {
-		w.awaitInFlight()
 		batch[0].done(fsm.Result{}, fmt.Errorf("%w: %w", coordinator.ErrInvalid, err))
 		return
 	}
 	for i := range batch {
 		w.send(batch[i : i+1 : i+1])
-		w.awaitInFlight()
 	}
 }
 

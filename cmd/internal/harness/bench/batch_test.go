@@ -71,8 +71,8 @@ type side struct {
 	turns    []turnFigures
 }
 
-// turnFigures has latencies in milliseconds, and CPU times in microseconds for each commit.
-type turnFigures struct{ rate, p50, p99, batched, managerCPU, databaseCPU, aborts float64 }
+// turnFigures has latencies in milliseconds, and log entries and CPU times in microseconds for each commit.
+type turnFigures struct{ rate, p50, p99, batched, entries, managerCPU, databaseCPU, aborts float64 }
 
 func (s *side) rate() Figure {
 	return FigureOver(s.turns, func(t turnFigures) float64 { return t.rate })
@@ -119,12 +119,13 @@ func alternate(rounds int, sides []*side) {
 func (l transferLoad) report(sides, narayana []*side) {
 	fmt.Printf("\n%s (goal: %s)\n", l.name, l.goal)
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(table, "\tcommits/s\trange\tp50 ms\tp99 ms\tbatched\tnodes or JVM µs\tPostgreSQL µs\tmost other aborts\t")
+	fmt.Fprintln(table, "\tcommits/s\trange\tp50 ms\tp99 ms\tbatched\tentries\tnodes or JVM µs\tPostgreSQL µs\tmost other aborts\t")
 	for _, s := range slices.Concat(sides, narayana) {
-		fmt.Fprintf(table, "%s\t%.0f\t%.0f-%.0f\t%.2f\t%.1f\t%.0f%%\t%.0f\t%.0f\t%.0f\t\n", s.name, s.rate().Median, s.rate().Least, s.rate().Most,
+		fmt.Fprintf(table, "%s\t%.0f\t%.0f-%.0f\t%.2f\t%.1f\t%.0f%%\t%.2f\t%.0f\t%.0f\t%.0f\t\n", s.name, s.rate().Median, s.rate().Least, s.rate().Most,
 			FigureOver(s.turns, func(t turnFigures) float64 { return t.p50 }).Median,
 			FigureOver(s.turns, func(t turnFigures) float64 { return t.p99 }).Median,
 			FigureOver(s.turns, func(t turnFigures) float64 { return 100 * t.batched }).Median,
+			FigureOver(s.turns, func(t turnFigures) float64 { return t.entries }).Median,
 			FigureOver(s.turns, func(t turnFigures) float64 { return t.managerCPU }).Median,
 			FigureOver(s.turns, func(t turnFigures) float64 { return t.databaseCPU }).Median,
 			FigureOver(s.turns, func(t turnFigures) float64 { return t.aborts }).Most)

@@ -227,6 +227,7 @@ func (w *transferWorld) counters(s *side) (t turnFigures) {
 		page, err := fetchMetrics(w.b.Context(), n.Profiles())
 		mustSucceed(w.b, err)
 		t.batched += sumMetric(page, "decree_transactions_batched_total")
+		t.entries = max(t.entries, sumMetric(page, "decree_log_last_index"))
 	}
 	for _, pid := range s.pids {
 		used, err := usageOf(pid)
@@ -258,6 +259,7 @@ func (w *transferWorld) measure(s *side, length time.Duration) turnFigures {
 		p50:         float64(latencies.ValueAtQuantile(50)) / 1000,
 		p99:         float64(latencies.ValueAtQuantile(99)) / 1000,
 		batched:     (after.batched - before.batched) / float64(commits),
+		entries:     (after.entries - before.entries) / float64(commits),
 		managerCPU:  (after.managerCPU - before.managerCPU) / float64(commits),
 		databaseCPU: (after.databaseCPU - before.databaseCPU) / float64(commits),
 		aborts:      float64(countOf(all, client.ErrAborted)),
