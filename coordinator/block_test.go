@@ -296,3 +296,116 @@ func TestAddedMessagesKeepTheOrderOfTheirDecisions(t *testing.T) {
 		}
 	})
 }
+
+// openBlock starts a block, lets it run for some time, and returns whether its staging is in the log by then.
+func (r *rig) openBlock(runs time.Duration) (o Opening, logged bool) {
+	r.t.Helper()
+	o = r.preparedBlock()
+	if err := r.c.Start(background, o); err != nil {
+		r.t.Fatal(err)
+	}
+	time.Sleep(runs)
+	return o, r.stored(o.ID) != nil
+}
+
+func (r *rig) mustCommitBlock(o Opening, added ...txn.Branch) {
+	r.t.Helper()
+	res, err := r.commitBlock(o, added...)
+	r.mustDecide(res, err, txn.Commit)
+}
+
+func TestOpenBlockIsLoggedWhenSomebodyLooksForIt(t *testing.T) {
+	for name, look := range map[string]func(*rig, txn.TxID){
+		"inquiry":  func(r *rig, id txn.TxID) { _, _ = r.c.Inquire(background, id) },
+		"get":      func(r *rig, id txn.TxID) { r.c.LogHeld(background, id) },
+		"list":     func(r *rig, _ txn.TxID) { r.c.LogHeld(background, txn.TxID{}) },
+		"decision": func(r *rig, _ txn.TxID) { r.mustRun(transfer(r.id(), "c"), txn.Commit) },
+	} {
+		runWithDatabases(t, func(r *rig) {
+			o, logged := r.openBlock(50 * time.Millisecond)
+			if r.c.LogHeld(background, r.id()); logged || r.stored(o.ID) != nil {
+				t.Errorf("%s: the staging was not held", name)
+			}
+			if look(r, o.ID); r.stored(o.ID) == nil {
+				t.Errorf("%s: the block is not in the log", name)
+			}
+			r.mustCommitBlock(o)
+		})
+	}
+}
+
+func TestAbortFindsABlockThatIsNotLogged(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		o, _ := r.openBlock(50 * time.Millisecond)
+		res, err := r.c.Abort(background, o.ID, "changed my mind", WaitDelivery)
+		r.mustDecide(res, err, txn.Abort)
+		r.wantBlock(o, participants.StatusAborted)
+	})
+}
+
+func TestHeldStagingDoesNotDelayABlocksTimeout(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		o := r.preparedBlock()
+		o.Timeout = 50 * time.Millisecond
+		if err := r.c.Start(background, o); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(o.Timeout + 10*time.Millisecond)
+		r.wantBlock(o, participants.StatusAborted)
+	})
+}
+
+// These clients wait for the staging, so the longer hold would add to their latency.
+func TestBlocksAreLoggedEarlyWhileClientsNeedThat(t *testing.T) {
+	for name, need := range map[string]func(*rig){
+		"enlist": func(r *rig) {
+			o, _ := r.openBlock(50 * time.Millisecond)
+			if _, err := r.c.Enlist(background, o.ID, receiptMail); err != nil {
+				t.Fatal(err)
+			}
+			r.mustCommitBlock(o)
+		},
+		"wait for the opening": func(r *rig) {
+			o := r.preparedBlock()
+			if _, err := r.c.Open(background, o); err != nil {
+				t.Fatal(err)
+			}
+			r.mustCommitBlock(o)
+		},
+	} {
+		runWithDatabases(t, func(r *rig) {
+			need(r)
+			for _, want := range []bool{true, false} {
+				o, logged := r.openBlock(50 * time.Millisecond)
+				if r.mustCommitBlock(o); logged != want {
+					t.Errorf("%s: logged early is %t, want %t", name, logged, want)
+				}
+				time.Sleep(shortHoldsFor)
+			}
+		})
+	}
+}
+
+func TestOnlyOrdinaryReceiptsWaitForAnOpenBlock(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		finished := func(o Opening) bool { return r.stored(o.ID).State.Finished() }
+		withMessage, _ := r.openBlock(0)
+		r.mustCommitBlock(withMessage, receiptMail)
+		ordinary, _ := r.openBlock(50 * time.Millisecond)
+		if !finished(withMessage) {
+			t.Error("the receipt of a message has waited")
+		}
+		r.mustCommitBlock(ordinary)
+		last, _ := r.openBlock(50 * time.Millisecond)
+		if finished(ordinary) {
+			t.Error("ordinary receipts got an entry of their own")
+		}
+		if r.c.LogHeld(background, ordinary.ID); !finished(ordinary) {
+			t.Error("a query did not log the receipts")
+		}
+		r.mustCommitBlock(last)
+		if time.Sleep(50 * time.Millisecond); !finished(last) {
+			t.Error("receipts have waited although no block is open")
+		}
+	})
+}

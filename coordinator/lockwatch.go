@@ -140,7 +140,8 @@ func (q *participantQueue) reportLocks(reported []participants.LockWait) {
 		calls = append(calls, q.load.Ready()...)
 	}
 	var waits []txn.LockWait
-	for i, c := range prepare.WaitForLocks(calls) {
+	for i, c := range prepare.WithRowWaiters(calls) {
+		c.Tx.WaitsForLock()
 		driveOf(c.Tx).recording.Branch(c.Branch).WaitsForLock(t.clock.Now())
 		if waits = append(waits, c.LockWait()); i < len(blockers) {
 			waits[i].Blockers = blockers[i]

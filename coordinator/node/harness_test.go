@@ -38,6 +38,7 @@ type testCluster struct {
 	// extraDriver, if set, is registered under the name "probed".
 	extraDriver participants.Driver
 	adjust      func(id string, c *Config)
+	inMemory    bool
 
 	mu    sync.Mutex
 	nodes map[string]*Node
@@ -47,14 +48,14 @@ type testCluster struct {
 // election or a timeout.
 func newTestCluster(t *testing.T, configure func(*testCluster)) *testCluster {
 	t.Helper()
-	x := &testCluster{t: t, nodes: map[string]*Node{}, fakes: participanttest.Fakes{
+	x := &testCluster{t: t, inMemory: quick(), nodes: map[string]*Node{}, fakes: participanttest.Fakes{
 		"a": participanttest.NewFake(), "b": participanttest.NewFake(),
 	}}
 	if configure != nil {
 		configure(x)
 	}
 	x.net = clustertest.Prepare(t, clustertest.Options{
-		Memory: quick(),
+		Memory: x.inMemory,
 		FSM:    func(string) raft.FSM { return nil }, // Open sets the real one
 		Configure: func(c *cluster.Config) {
 			c.RPCTimeout = 500 * time.Millisecond // how long a healed link stays unused

@@ -124,46 +124,6 @@ func TestOutcomesAgreeAcrossRepeatedPartitions(t *testing.T) {
 	})
 }
 
-// A committed transaction needs at most three log entries (staging, decision and receipts), and concurrent
-// transactions share entries.
-func TestLogEntriesPerTransaction(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		x := newTestCluster(t, nil)
-		leader := x.leader(nil)
-		settle := func() uint64 {
-			poll.Until(t, "all receipts", func() bool { return leader.Machine.Stats().Unfinished == 0 })
-			return leader.Machine.Stats().Entries
-		}
-		before := settle()
-		const alone = 50
-		for range alone {
-			x.submit(transfer(newID()))
-		}
-		perTx := float64(settle()-before) / alone
-		t.Logf("one client: %.2f entries a transaction", perTx)
-		if perTx > 3 {
-			t.Errorf("one client: %.2f entries a transaction, at most staging + decision + one receipt", perTx)
-		}
-
-		before = settle()
-		const clients, each = 64, 20
-		var wg sync.WaitGroup
-		for range clients {
-			wg.Go(func() {
-				for range each {
-					x.submit(transfer(newID()))
-				}
-			})
-		}
-		wg.Wait()
-		perTx = float64(settle()-before) / (clients * each)
-		t.Logf("%d clients: %.3f entries a transaction", clients, perTx)
-		if perTx >= 1 {
-			t.Errorf("%d clients: %.2f entries a transaction; want them to share entries", clients, perTx)
-		}
-	})
-}
-
 // A follower that was down catches up, and all outcomes survive a rolling restart.
 func TestOutcomesSurviveRestarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

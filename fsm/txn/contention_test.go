@@ -352,3 +352,20 @@ func TestParticipantsArePolledOnlyWhenSlowOrContended(t *testing.T) {
 		t.Errorf("after a wait that may close a cycle the next poll is in %s (wanted: %t)", after, wanted)
 	}
 }
+
+func TestOrderedWaitsLetPreparesReturnToParallel(t *testing.T) {
+	c := newContended(t)
+	sequentialTime := func() (took time.Duration) {
+		for c.crossWaits("a", "b"); c.Sequential("a") && took < time.Hour; took += txn.SlowPollInterval {
+			c.Report(c.now, "a", []txn.LockWait{{Drive: c.holding("ab", ""), Branch: 1, Ordered: true}})
+			c.advance(txn.SlowPollInterval)
+		}
+		return took
+	}
+	// Each new cycle shows that not all transactions are ordered.
+	for _, want := range []time.Duration{3 * time.Second, 6 * time.Second, 18 * time.Second} {
+		if got := sequentialTime().Round(time.Second); got != want {
+			t.Errorf("prepares were sequential for %s, want %s", got, want)
+		}
+	}
+}

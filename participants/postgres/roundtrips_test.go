@@ -40,45 +40,57 @@ func TestRoundTripsPerCall(t *testing.T) {
 	}
 	(<-connections).Release()
 	(<-connections).Release()
-	trips := countRoundTrips(t, p)
+	traffic := countTraffic(t, p)
 
 	strict, quiet, gone := branchOf(named("add", "x")), branchOf(named("add_quietly", "y")), branchOf(named("add", "z"))
 	for _, step := range []struct {
 		name string
-		want int
+		want trafficCounts
 		call func()
 	}{
-		{"prepare with expect_rows", 1, func() { mustPrepare(t, p, strict) }},
-		{"prepare without expect_rows", 1, func() { mustPrepare(t, p, quiet) }},
-		{"commit", 1, func() { mustCommit(t, p, strict) }},
-		{"a second commit", 5, func() { mustCommit(t, p, strict) }},
-		{"abort", 1, func() { mustAbort(t, p, quiet) }},
-		{"a second abort", 1, func() { mustAbort(t, p, quiet) }},
-		{"abort of an unknown branch", 1, func() { mustAbort(t, p, gone) }},
-		{"confirm and commit of an application's branch", 2, func() {
+		{"prepare with expect_rows", trafficCounts{1, 8, 1}, func() { mustPrepare(t, p, strict) }},
+		{"prepare without expect_rows", trafficCounts{1, 8, 1}, func() { mustPrepare(t, p, quiet) }},
+		{"commit", trafficCounts{1, 1, 1}, func() { mustCommit(t, p, strict) }},
+		{"a second commit", trafficCounts{5, 8, 6}, func() { mustCommit(t, p, strict) }},
+		{"abort", trafficCounts{1, 3, 1}, func() { mustAbort(t, p, quiet) }},
+		{"a second abort", trafficCounts{1, 3, 1}, func() { mustAbort(t, p, quiet) }},
+		{"abort of an unknown branch", trafficCounts{1, 3, 1}, func() { mustAbort(t, p, gone) }},
+		{"confirm and commit of an application's branch", trafficCounts{2, 2, 2}, func() {
 			br, sql := applicationBranch(t, p)
+			if n := len(sql.Begin) + len(sql.Prepare); n > 7 {
+				t.Errorf("the application runs %d statements for decree, want at most 7", n)
+			}
 			mustRun(t, b.connect(), slices.Concat([]string{"BEGIN"}, sql.Begin, sql.Prepare)...)
 			wantConfirmation(t, p, br, "")
 			mustCommit(t, p, br)
 		}},
-		{"a no vote", 2, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
-		{"a branch that reads", 1, func() {
+		{"a no vote", trafficCounts{2, 10, 1}, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
+		{"a branch that reads", trafficCounts{1, 9, 1}, func() {
 			if v := voteOf(t, p, branchOf(named("read", "x"))); v.Kind != txn.VoteReadOnly {
 				t.Errorf("reading: %s", v.Kind)
 			}
 		}},
 	} {
-		trips() // resets the count
+		traffic() // resets the counts
 		step.call()
-		if n := trips(); n != step.want {
-			t.Errorf("%s takes %d round trips, want %d", step.name, n, step.want)
+		if got := traffic(); got.trips != step.want.trips || got.statements != step.want.statements || got.parsed > step.want.parsed {
+			t.Errorf("%s takes %+v, want %+v", step.name, got, step.want)
 		}
 	}
 }
 
-// countRoundTrips traces a participant with two connections. The returned function reports the round trips
-// since its last call.
+// trafficCounts is what a participant has sent. The server parses the statements that are not cached.
+type trafficCounts struct{ trips, statements, parsed int }
+
 func countRoundTrips(t *testing.T, p *participant) (trips func() int) {
+	t.Helper()
+	traffic := countTraffic(t, p)
+	return func() int { return traffic().trips }
+}
+
+// countTraffic traces a participant with two connections. The returned function reports the traffic
+// since its last call.
+func countTraffic(t *testing.T, p *participant) func() trafficCounts {
 	t.Helper()
 	var logs [2]*bytes.Buffer
 	next := 0
@@ -99,7 +111,7 @@ func countRoundTrips(t *testing.T, p *participant) (trips func() int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	count := func() (n int) {
+	count := func() (n trafficCounts) {
 		for _, log := range logs {
 			asking := false
 			for lines := bufio.NewScanner(log); lines.Scan(); {
@@ -109,7 +121,15 @@ func countRoundTrips(t *testing.T, p *participant) (trips func() int) {
 				fromUs := strings.HasPrefix(lines.Text(), "F")
 				unasked := strings.Contains(lines.Text(), resetAll) || strings.Contains(lines.Text(), "-- ping")
 				if fromUs && !asking && !unasked {
-					n++
+					n.trips++
+				}
+				if kind := strings.Split(lines.Text(), "\t")[1]; fromUs && !unasked {
+					if kind == "Query" || kind == "Execute" {
+						n.statements++
+					}
+					if kind == "Query" || kind == "Parse" {
+						n.parsed++
+					}
 				}
 				asking = fromUs
 			}
@@ -117,7 +137,7 @@ func countRoundTrips(t *testing.T, p *participant) (trips func() int) {
 		}
 		return n
 	}
-	return func() (n int) {
+	return func() (n trafficCounts) {
 		t.Helper()
 		// Holding both connections ensures that their background resets have finished.
 		err := p.withSession(t.Context(), func(*session) error {

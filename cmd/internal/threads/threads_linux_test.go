@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -58,5 +59,26 @@ func TestWakeFewerKeepsProcessName(t *testing.T) {
 	child.Env = append(os.Environ(), inChild+"=1")
 	if out, err := child.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+func TestTimerSlackIsRaisedUnlessItWasChosen(t *testing.T) {
+	const inChild = "THREADS_TEST_SLACK"
+	if want := os.Getenv(inChild); want != "" {
+		if _, _, err := syscall.AllThreadsSyscall(syscall.SYS_GETPID, 0, 0, 0); err == syscall.ENOTSUP {
+			return // a build with cgo
+		}
+		raiseTimerSlack()
+		if got, err := os.ReadFile("/proc/self/timerslack_ns"); err != nil || string(got) != want+"\n" {
+			t.Fatalf("the slack is %q (%v), want %s", got, err, want)
+		}
+		return
+	}
+	for inherited, want := range map[string]string{"50000": "1000000", "7000": "7000"} {
+		child := exec.CommandContext(t.Context(), "sh", "-c", `echo $1 > /proc/$$/timerslack_ns && exec "$0" -test.run $2`, os.Args[0], inherited, t.Name())
+		child.Env = append(os.Environ(), inChild+"="+want)
+		if out, err := child.CombinedOutput(); err != nil {
+			t.Errorf("%v\n%s", err, out)
+		}
 	}
 }

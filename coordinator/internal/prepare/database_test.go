@@ -14,6 +14,7 @@ import (
 const (
 	roundTrip   = 300 * time.Microsecond
 	lockTimeout = 2 * time.Second
+	minLockWait = 100 * ms
 )
 
 type event struct {
@@ -117,7 +118,7 @@ func (s *session) execute(r *request, timeout time.Duration, done, blocked func(
 	w := s.w
 	switch left := disturbAt + w.lasts - w.elapsed; {
 	case s.disturbed && w.disturbed(lockedTable, w.elapsed) && !s.hasRow:
-		if left > timeout {
+		if s.reportWaitWhile(func() bool { return w.disturbed(lockedTable, w.elapsed) }); left > timeout {
 			s.after(timeout, blocked)
 		} else {
 			s.after(left, func() { s.execute(r, timeout, done, blocked) })
@@ -136,9 +137,23 @@ func (s *session) execute(r *request, timeout time.Duration, done, blocked func(
 					s.run.WaitsForLock()
 				}
 			})
+			s.reportWaitWhile(func() bool { return !s.hasRow })
 			s.awaitRow(timeout, timeout, blocked)
 		}
 	}
+}
+
+// reportWaitWhile stands for the slow polls, as far as they concern the queue of the session's row.
+func (s *session) reportWaitWhile(waits func() bool) {
+	if s.run == nil || !s.w.rowHints {
+		return
+	}
+	s.after(txn.SlowPollInterval, func() {
+		if waits() {
+			prepare.WithRowWaiters([]prepare.Call{s.call})
+			s.reportWaitWhile(waits)
+		}
+	})
 }
 
 func (s *session) awaitRow(left, timeout time.Duration, blocked func()) {

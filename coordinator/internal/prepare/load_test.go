@@ -31,6 +31,7 @@ type load struct {
 	lasts       time.Duration // the disturbance
 	length      time.Duration
 	phases      []tenant // replace the first tenant, one after another, except for its workers
+	rowHints    bool     // the driver names the shared rows
 	bursty      bool     // arrivals are a Poisson process, and workers hardly pause
 }
 
@@ -124,7 +125,8 @@ func (l load) disturbed(kind disturbance, at time.Duration) bool {
 }
 
 func (l load) String() string {
-	text := fmt.Sprintf("seed %d: syncs of %s, %d connections, anonymous %t, %s for %s", l.seed, l.sync, l.connections, l.anonymous, l.disturbance, l.lasts)
+	text := fmt.Sprintf("seed %d: syncs of %s, %d connections, anonymous %t, row hints %t, %s for %s",
+		l.seed, l.sync, l.connections, l.anonymous, l.rowHints, l.disturbance, l.lasts)
 	for _, t := range slices.Concat(l.tenants, l.phases) {
 		text += fmt.Sprintf("\n  %v: rate %.0f, workers %d, timeout %s, batch %t, statement %s, slow %v, hot %v at %v, rejected %v",
 			t.databases, t.rate, t.workers, t.timeout, t.batch, t.statement, t.slow, t.hot, t.hotAt, t.rejected)

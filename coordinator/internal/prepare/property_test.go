@@ -30,14 +30,16 @@ type property func(l load, on outcomes) string
 
 var properties = map[string]property{
 	"commits": commitsIfItDoesWithout, "tenants": healthyTenantIsNotHeldUp, "capacity": nothingFailsBelowCapacity, "recovery": rateReturns,
-	"latency": unsharedRowsAreNotDelayed,
+	"latency": unsharedRowsAreNotDelayed, "rows": rowHintsDoNoHarm,
 }
 
 // marginal begins a violation whose comparison has needed more than half of a timeout.
 const marginal = "marginal: "
 
-// compare looks for a run with a mechanism off in which some tenants have no failure, and that is better.
+// compare looks for a run with a mechanism off in which some tenants have no failure, and that is better. Those
+// runs have no row hints, so that a load must meet the same standard with and without them.
 func compare(l load, on outcomes, tenants []int, better func(off outcomes) bool) (violation string) {
+	l.rowHints = false
 	for _, m := range []mechanisms{{false, true}, {true, false}, {false, false}} {
 		off := simulate(l, m, tenants...)
 		if slices.ContainsFunc(tenants, func(i int) bool { return off[i].failed > 0 }) || !better(off) {
@@ -110,6 +112,18 @@ func unsharedRowsAreNotDelayed(l load, _ outcomes) string {
 	return ""
 }
 
+func rowHintsDoNoHarm(l load, on outcomes) string {
+	if !l.rowHints {
+		return ""
+	}
+	l.rowHints = false
+	off := simulate(l, allOn)
+	if got, want := on.total(), off.total(); got.final < want.final*9/10 || got.failed > 0 && want.failed == 0 {
+		return fmt.Sprintf("%v, but without row hints %v", on, off)
+	}
+	return ""
+}
+
 func rateReturns(l load, on outcomes) string {
 	if l.disturbance == calm {
 		return ""
@@ -127,7 +141,7 @@ func rateReturns(l load, on outcomes) string {
 }
 
 // DESIGN.md explains why some loads violate a property. Among the usual loads, only these may. Among others, 4.5% may.
-var counterexamples = []uint64{34, 51, 101, 145, 155, 178, 180, 202, 217, 228, 243, 287}
+var counterexamples = []uint64{34, 51, 101, 145, 155, 158, 178, 180, 202, 217, 228, 243, 287}
 
 // checkLoads calls check for each seed, on all cores, and returns the results in the order of the seeds.
 func checkLoads[T any](t *testing.T, check func(seed uint64) T) []T {
@@ -150,8 +164,8 @@ func checkLoads[T any](t *testing.T, check func(seed uint64) T) []T {
 }
 
 // violations describes how a generated load violates each property, by the property's name.
-func violations(seed uint64) map[string]string {
-	l, found := generate(seed), map[string]string{}
+func violations(l load) map[string]string {
+	found := map[string]string{}
 	on := simulate(l, allOn)
 	for name, check := range properties {
 		violation := check(l, on)
@@ -170,8 +184,18 @@ func violations(seed uint64) map[string]string {
 }
 
 func TestGeneratedLoads(t *testing.T) {
+	for _, rowHints := range []bool{false, true} {
+		t.Run(fmt.Sprint("rowHints=", rowHints), func(t *testing.T) { checkGeneratedLoads(t, rowHints) })
+	}
+}
+
+func checkGeneratedLoads(t *testing.T, rowHints bool) {
 	counts, violating := map[string]int{}, uint64(0)
-	for i, found := range checkLoads(t, violations) {
+	for i, found := range checkLoads(t, func(seed uint64) map[string]string {
+		l := generate(seed)
+		l.rowHints = rowHints
+		return violations(l)
+	}) {
 		if len(found) == 0 {
 			continue
 		}

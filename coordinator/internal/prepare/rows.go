@@ -140,14 +140,11 @@ func (s *Scheduler) leftRow(b *branch) {
 	b.row = nil
 }
 
-// WaitForLocks records a participant's report that some of its calls wait for locks. It returns them, followed by the
+// WithRowWaiters records a participant's report that some of its calls wait for locks. It returns them, followed by the
 // prepares in the queues of their rows, which wait for the same locks.
-func WaitForLocks(reported []Call) []Call {
+func WithRowWaiters(reported []Call) []Call {
 	all, seen := reported, map[*row]bool{}
 	for _, c := range reported {
-		if c.Tx.member != nil {
-			c.Tx.member.WaitedForLock = true
-		}
 		if c.Branch > len(c.Tx.branches) {
 			continue
 		}

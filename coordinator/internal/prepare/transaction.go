@@ -55,6 +55,13 @@ const (
 // Queued reports whether the transaction is a submission that waits for its Start.
 func (tx *Transaction) Queued() bool { return tx.queued }
 
+// WaitsForLock records a participant's report that one of the prepares waits for a lock.
+func (tx *Transaction) WaitsForLock() {
+	if tx.member != nil {
+		tx.member.WaitedForLock = true
+	}
+}
+
 // tickets yields each ticket at least once. Only a block can have several.
 func (tx *Transaction) tickets(yield func(*admission.Ticket) bool) {
 	var last *admission.Ticket

@@ -141,7 +141,7 @@ func (w *world) finish() outcomes {
 		}
 	}
 	for name, d := range w.databases {
-		if w.s.Stats(d.Participant, w.now()).Used != 0 || d.Prepares.InFlight() != 0 || w.s.ServerStats(name, w.now()).Used != 0 || len(w.live) > 0 {
+		if w.s.Stats(d.Participant, w.now()).Used != 0 || d.Prepares.InFlight() != 0 || w.s.ServerStats(name, w.now()).Used != 0 || len(w.live) > 0 || d.RowCount() > 0 {
 			panic(fmt.Sprintf("database %s is not idle after %s", name, w.load))
 		}
 	}
@@ -166,6 +166,9 @@ func (w *world) submit(r *request, answer func(served bool)) {
 	}
 	for _, name := range r.databases {
 		x.stage.Branches = append(x.stage.Branches, txn.Branch{Participant: name})
+		if x.Rows = append(x.Rows, participants.Row{}); w.rowHints && r.sharesRowAt(name) {
+			x.Rows[len(x.Rows)-1] = participants.Row{Key: "shared", MaxWait: lockTimeout - minLockWait}
+		}
 	}
 	var batchAt []string
 	if r.batch && w.batches && x.stage.Timeout >= batching.MinTimeout {
@@ -243,7 +246,7 @@ func (w *world) prepare(x *run, c prepare.Call) {
 		}
 	}
 	s.pool.acquire(s, func() {
-		s.execute(x.request, lockTimeout, func() {
+		s.execute(x.request, max(lockTimeout-c.LockWaited, minLockWait), func() {
 			if x.rejectedAt(s.Name) {
 				vote(participants.Vote{Kind: txn.VoteAbort})
 			} else {
@@ -298,11 +301,15 @@ func (w *world) watchLocks(d *database) {
 	}
 	d.polling = true
 	w.after(3*txn.PollInterval, func() {
-		var waits []txn.LockWait
+		var reported []prepare.Call
 		for _, s := range d.row.sessions {
 			if s.run != nil && !s.hasRow {
-				waits = append(waits, txn.LockWait{Drive: s.run.Drive, Branch: s.call.Branch})
+				reported = append(reported, s.call)
 			}
+		}
+		var waits []txn.LockWait
+		for _, c := range prepare.WithRowWaiters(reported) {
+			waits = append(waits, c.LockWait())
 		}
 		if d.polling = false; len(waits) > 0 {
 			w.watchLocks(d)

@@ -1,0 +1,4 @@
+package prepare
+
+// RowCount returns the number of rows that have a queue.
+func (p *Participant) RowCount() int { return len(p.rows) }
