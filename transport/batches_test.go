@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -103,6 +104,28 @@ func TestUnstagedSubmissionIsShownOnlyOnRequestAndWithinAccess(t *testing.T) {
 			}
 			want = nil
 		}
+	}
+}
+
+// holdingCoordinator records which transactions it is asked to log.
+type holdingCoordinator struct {
+	Coordinator
+	asked chan txn.TxID
+}
+
+func (c holdingCoordinator) LogHeld(_ context.Context, id txn.TxID) { c.asked <- id }
+
+func TestQueriesLogTheBlocksThatTheLeaderHolds(t *testing.T) {
+	c, id, asked := newSecuredCluster(t, shopScope), stageAt(t, "client/web", "orders").ID, make(chan txn.TxID, 3)
+	n := c.node("n1", func(cfg *Config) { cfg.Coordinator = holdingCoordinator{cfg.Coordinator, asked} })
+	n.coordinator.lead(true)
+	n.node.believe("n1")
+	conn := c.dial(n, "operator/root")
+	_, _ = decreev1.NewTransactionsClient(conn).Get(t.Context(), &decreev1.GetRequest{Txid: id.String()})
+	_, _ = decreev1.NewTimelinesClient(conn).GetTimeline(t.Context(), &decreev1.GetTimelineRequest{Txid: id.String()})
+	_, _ = decreev1.NewTransactionsClient(conn).List(t.Context(), &decreev1.ListRequest{})
+	if len(asked) != 3 || <-asked != id || <-asked != id || <-asked != (txn.TxID{}) {
+		t.Error("want the transaction logged for Get and GetTimeline, and all of them for List")
 	}
 }
 

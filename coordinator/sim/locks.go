@@ -41,10 +41,26 @@ func (p Plan) prepareTimeout() time.Duration {
 
 // locks returns a participant's locking behaviour in a world with hot rows.
 func (p Plan) locks(participant string) participanttest.Locks {
+	l := participanttest.Locks{Rows: rowsOf, Timeout: lockTimeout, Report: participant != noLockReports}
 	if p.Calm {
-		return participanttest.Locks{Rows: rowsOf, Timeout: calmLockTimeout, Report: true}
+		l.Timeout, l.Report = calmLockTimeout, true
 	}
-	return participanttest.Locks{Rows: rowsOf, Timeout: lockTimeout, Report: participant != noLockReports}
+	if p.Seed%3 == 0 {
+		l.Hint = hintOf
+	}
+	return l
+}
+
+// hintOf names the first row of most branches. Some hints are missing, and some are wrong.
+func hintOf(payload []byte) string {
+	switch rows, kind := rowsOf(participants.Branch{Payload: payload}), crc32.ChecksumIEEE(payload)/32%8; {
+	case kind == 0:
+		return "fees"
+	case kind == 1 || len(rows) == 0:
+		return ""
+	default:
+		return rows[0]
+	}
 }
 
 // rowsOf derives the hot rows that a branch locks from its payload. Some branches lock both rows, in

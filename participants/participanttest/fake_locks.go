@@ -22,6 +22,8 @@ type Locks struct {
 	Timeout time.Duration
 	// Report makes the participants that [Fakes] opens implement [participants.LockReporter].
 	Report bool
+	// Hint, if set together with Report, returns the key for [participants.RowNamer]. It need not agree with Rows.
+	Hint func(payload []byte) string
 }
 
 // LockTimeout is the reason in the no vote of a prepare that waited longer than
@@ -97,17 +99,18 @@ func (f *Fake) lockRows(ctx context.Context, b participants.Branch) error {
 		if !slices.Contains(f.locks.queues[row], k) {
 			f.locks.queues[row] = append(f.locks.queues[row], k)
 		}
-		if err := f.awaitRow(ctx, k, row); err != nil {
+		if err := f.awaitRow(ctx, k, row, b.LockWaited); err != nil {
 			return err
 		}
+		b.LockWaited = 0
 	}
 	return nil
 }
 
-func (f *Fake) awaitRow(ctx context.Context, k branchID, row string) (err error) {
+func (f *Fake) awaitRow(ctx context.Context, k branchID, row string, waited time.Duration) (err error) {
 	var timeout <-chan time.Time
 	if f.locks.Timeout > 0 {
-		timeout = time.After(f.locks.Timeout)
+		timeout = time.After(max(f.locks.Timeout-waited, f.locks.Timeout/10))
 	}
 	for expired := false; err == nil && slices.Index(f.locks.queues[row], k) > 0; {
 		if expired {
@@ -150,6 +153,16 @@ func (f *Fake) releaseRows(k branchID) {
 
 // reportingFake is a nodeFake that reports lock waits.
 type reportingFake struct{ *nodeFake }
+
+// FirstRow implements participants.RowNamer.
+func (h reportingFake) FirstRow(payload []byte) participants.Row {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.locks.Hint == nil {
+		return participants.Row{}
+	}
+	return participants.Row{Key: h.locks.Hint(payload), MaxWait: h.locks.Timeout * 9 / 10}
+}
 
 // LockWaits implements participants.LockReporter. It is not recorded as a call.
 func (h reportingFake) LockWaits(ctx context.Context) ([]participants.LockWait, error) {

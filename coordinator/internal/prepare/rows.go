@@ -45,7 +45,7 @@ func (s *Scheduler) joinRows(tx *Transaction, now time.Time) {
 	tx.joinedRows, tx.inOneOrder = true, true
 	for i, hint := range tx.Rows {
 		b := &tx.branches[i]
-		if b.at == nil || hint.Key == "" {
+		if b.at == nil || hint.Key == "" || tx.Drive.Branches()[i].Journaled { // A journaled call blocks its abort until it returns.
 			tx.inOneOrder = tx.inOneOrder && b.at == nil
 			continue
 		}
