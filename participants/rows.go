@@ -2,7 +2,7 @@ package participants
 
 import "time"
 
-// RowNamer is implemented by participants that can tell which row a branch locks first. The leader then sends the
+// RowNamer is implemented by participants that know which row a branch locks first. The leader then sends the
 // prepares for one row in turn, so that those that wait hold no connection. The participant must honor
 // [Branch.LockWaited].
 type RowNamer interface {

@@ -78,7 +78,7 @@ func (s *Scheduler) nextInRow(now time.Time) Act {
 		if r.movedAt.After(b.atRowSince) {
 			waited = now.Sub(r.movedAt)
 		}
-		// Only the database can tell whether this branch needs the lock, so it is asked before a timeout.
+		// Only the database knows whether this branch needs the lock, so it is asked before a timeout.
 		overdue := waited >= rowStall && waited >= min(c.Tx.Rows[c.Branch-1].MaxWait, c.Tx.Deadline.Sub(now))
 		if !free && !overdue && (!stalled || r.locked) && r.rejections <= 0.5 {
 			continue
