@@ -13,7 +13,10 @@ const (
 	// participant reports a lock wait well within that time.
 	rowStall = 250 * time.Millisecond
 	// rejectionWeight is the weight of the last vote in row.rejections.
-	rejectionWeight = 1.0 / 16
+	rejectionWeight = 1.0 / 64
+	// maxRejections is the share of no votes above which a row has no queue. A rejected statement may never wait for
+	// the lock, so its turn only leaves the row idle.
+	maxRejections = 0.25
 )
 
 // row is the queue of the prepares that lock the same row first. Each is sent when the one before it has voted, so the
@@ -26,12 +29,11 @@ type row struct {
 	sent    int
 	last    txn.TxID // joined most recently
 
-	movedAt time.Time // the last yes vote
-	triedAt time.Time // the last yes vote or call
-	locked  bool      // a call has been reported to wait for a lock since movedAt
-	// rejections is the recent share of no votes. A statement that is rejected may never wait for the lock.
-	rejections float64
-	watched    bool // it is in Scheduler.longRows
+	movedAt    time.Time // the last yes vote
+	triedAt    time.Time // the last yes vote or call
+	locked     bool      // a call has been reported to wait for a lock since movedAt
+	rejections float64   // the recent share of no votes
+	watched    bool      // it is in Scheduler.longRows
 }
 
 // joinRows gives an admitted transaction its place in the queue of each of its rows. It is idempotent.
@@ -80,9 +82,10 @@ func (s *Scheduler) nextInRow(now time.Time) Act {
 		}
 		// Only the database knows whether this branch needs the lock, so it is asked before a timeout.
 		overdue := waited >= rowStall && waited >= min(c.Tx.Rows[c.Branch-1].MaxWait, c.Tx.Deadline.Sub(now))
-		if !free && !overdue && (!stalled || r.locked) && r.rejections <= 0.5 {
+		if !free && !overdue && (!stalled || r.locked) && r.rejections <= maxRejections {
 			continue
 		}
+		c.Tx.inOneOrder = c.Tx.inOneOrder && free
 		if r.locked && waited >= rowStall {
 			c.LockWaited = waited
 		}

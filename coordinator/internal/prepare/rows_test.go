@@ -129,17 +129,19 @@ func TestRowWithoutAReportedLockLetsOthersPass(t *testing.T) {
 }
 
 // Orders for an article that is sold out need no lock.
-func TestRowThatRejectsMostPreparesHasNoQueue(t *testing.T) {
+func TestRowThatRejectsManyPreparesHasNoQueue(t *testing.T) {
 	s := newStepper(t, 256)
 	var all []*prepare.Transaction
 	for range 40 {
 		all = append(all, s.update(time.Minute, "x"))
 	}
-	const inTurn = 11
+	const inTurn = 19
 	for _, tx := range all[:inTurn] {
 		s.Returned(s.wantSent(0, tx)[0].Call, participants.No("sold out"), time.Minute, epoch)
 	}
-	s.wantSent(0, all[inTurn:]...)
+	if s.wantSent(0, all[inTurn:]...)[1].LockWait().Ordered {
+		t.Error("a prepare that was sent out of turn counts as ordered")
+	}
 }
 
 func TestHeldBackPrepareKeepsItsPlaceOnlyAgainstParallelOnes(t *testing.T) {

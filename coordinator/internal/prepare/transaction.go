@@ -28,7 +28,7 @@ type Transaction struct {
 	stopped   bool
 
 	joinedRows, behindOthers bool
-	inOneOrder               bool // every branch has a row, and follows the same transaction in its queue
+	inOneOrder               bool // every branch has a row, follows the same transaction in its queue, and is sent in turn
 }
 
 type branch struct {
