@@ -58,8 +58,8 @@ var importRules = []importRule{
 	// Each driver shares its error table with the library for applications.
 	{"participants/postgres/pgerr", ""},
 	{"participants/mysql/mysqlerr", ""},
-	{"participants/postgres", "participants/postgres/pgerr participants participants/input participants/marker participants/sqldriver participants/statements fsm/txn"},
-	{"participants/mysql", "participants/mysql/mysqlerr participants participants/input participants/marker participants/sqldriver participants/statements fsm/txn"},
+	{"participants/postgres", "participants/postgres/pgerr participants participants/input participants/internal/rowhint participants/marker participants/sqldriver participants/statements fsm/txn"},
+	{"participants/mysql", "participants/mysql/mysqlerr participants participants/input participants/internal/rowhint participants/marker participants/sqldriver participants/statements fsm/txn"},
 	{"participants/loopback/...", ""},
 	{"participants/participanttest/poll", ""},
 	{"participants/participanttest/testseed", ""},
@@ -67,6 +67,7 @@ var importRules = []importRule{
 	{"participants/participanttest/databases", "participants/loopback/ports"},
 	{"participants/participanttest/brokers", "participants/loopback/ports"},
 	{"participants/internal/oauth", "participants participants/http"},
+	{"participants/internal/rowhint", "participants participants/statements"},
 	{"participants/xa", "participants participants/input"},
 	{"participants/message", "participants participants/http participants/internal/oauth participants/input participants/remote fsm/txn participants/loopback"},
 	// This package has both the client and the server.
