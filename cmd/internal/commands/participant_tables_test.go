@@ -44,6 +44,11 @@ func TestDroppedMarkerTablesAreReportedAndRestored(t *testing.T) {
 			submit := []string{"tx", "submit", "--branch", `orders={"sql":"INSERT INTO item VALUES (1)"}`}
 			decree(cli.ExitOK, "add", "participant", "apply", "-f", file)
 			decree(cli.ExitOK, "committed", submit...)
+			// A driver that has just opened inspects its database in the background, and would create the tables again.
+			poll.Until(t, "the first inspection to end", func() bool {
+				checked := run(t, nil, "", "participant", "check", "orders", "--endpoints", node.grpc).stdout
+				return strings.Contains(strings.Join(strings.Fields(checked), " "), "recovers yes")
+			})
 
 			if err := server.Exec(t.Context(), "shop", "DROP TABLE "+c.tables); err != nil {
 				t.Fatal(err)
