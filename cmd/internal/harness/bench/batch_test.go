@@ -17,7 +17,7 @@ var (
 	batchRounds   = flag.Int("batch-rounds", 5, "the number of rounds of BenchmarkBatches")
 	turnLength    = flag.Duration("turn", 1500*time.Millisecond, "how long each side of BenchmarkBatches or BenchmarkRelease runs in a round")
 	batchNarayana = flag.Bool("narayana", true, "compare with Narayana in BenchmarkBatches")
-	releaseFlag   = flag.String("release", "", "a release, such as 0.5.0, whose batches BenchmarkBatches also measures, or that BenchmarkRelease compares with")
+	releaseFlag   = flag.String("release", "", "a release, such as 0.5.0, whose batches BenchmarkBatches also measures, or the comma-separated releases and absolute paths that BenchmarkRelease compares with")
 )
 
 const (

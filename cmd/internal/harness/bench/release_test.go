@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"flag"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -16,13 +17,16 @@ var releaseRounds = flag.Int("rounds", 12, "the number of rounds of BenchmarkRel
 // nodes and servers. The goals are against 0.5.0. A missed goal is not an error, but a wrong sum is.
 func BenchmarkRelease(b *testing.B) {
 	versions := releases.Versions(b, repositoryRoot)
-	release := cmp.Or(*releaseFlag, versions[len(versions)-1])
-	binary := release
-	if !filepath.IsAbs(release) {
-		binary = releases.Build(b, repositoryRoot, release, b.TempDir(), "")
+	programs := [][2]string{{"this version", *apiBinary}}
+	for release := range strings.SplitSeq(cmp.Or(*releaseFlag, versions[len(versions)-1]), ",") {
+		binary := release
+		if !filepath.IsAbs(release) {
+			binary = releases.Build(b, repositoryRoot, release, b.TempDir(), "")
+		}
+		programs = append(programs, [2]string{filepath.Base(release), binary})
 	}
 	var sides []*side
-	for _, program := range [][2]string{{"this version", *apiBinary}, {filepath.Base(release), binary}} {
+	for _, program := range programs {
 		s := startTransferWorld(b, transferLoad{}, program[1]).decreeSide("bank", false)
 		s.name, sides = program[0], append(sides, s)
 		defer s.world.audit()
