@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"os"
+	"slices"
 
 	"go.etcd.io/bbolt"
 )
@@ -95,9 +96,15 @@ func (p *pageChecker) check(n uint64) (first, last []byte, err error) {
 		}
 		p.visited[i] = true
 	}
-	keys, err := p.keys(n)
-	if err != nil || len(keys) == 0 {
+	// bbolt turns off read-ahead for its mapping, so a later read of these pages would wait for the disk once for each.
+	p.page = slices.Grow(p.page, int(overflow*size))
+	node := p.page[:(overflow+1)*size]
+	if _, err := p.file.ReadAt(node[size:], int64((n+1)*size)); err != nil {
 		return nil, nil, err
+	}
+	keys := keysOf(node)
+	if len(keys) == 0 {
+		return nil, nil, nil
 	}
 	if binary.NativeEndian.Uint16(p.page[8:]) == pageBranch {
 		return p.checkBranch(n, keys, children)
@@ -129,22 +136,19 @@ func (p *pageChecker) checkBranch(n uint64, keys [][]byte, children []uint64) (f
 	return first, last, nil
 }
 
-// keys returns the keys of page n, which must be in p.page. For a leaf it returns only the first and last.
-func (p *pageChecker) keys(n uint64) (keys [][]byte, err error) {
-	count, step, posField := int(binary.NativeEndian.Uint16(p.page[10:])), 1, 0
-	if binary.NativeEndian.Uint16(p.page[8:]) == pageLeaf {
+// keysOf copies the keys of a page that checkNode has accepted, followed by its overflow pages. For a leaf it returns
+// only the first and last.
+func keysOf(node []byte) (keys [][]byte) {
+	count, step, posField := int(binary.NativeEndian.Uint16(node[10:])), 1, 0
+	if binary.NativeEndian.Uint16(node[8:]) == pageLeaf {
 		step, posField = max(1, count-1), 4
 	}
 	for i := 0; i < count; i += step {
-		at := pageHeader + i*pageElement
-		from := int64(n)*int64(len(p.page)) + int64(at) + int64(binary.NativeEndian.Uint32(p.page[at+posField:]))
-		key := make([]byte, binary.NativeEndian.Uint32(p.page[at+posField+4:]))
-		if _, err := p.file.ReadAt(key, from); err != nil { // the key may be on an overflow page
-			return nil, err
-		}
-		keys = append(keys, key)
+		element := node[pageHeader+i*pageElement:]
+		offset, length := binary.NativeEndian.Uint32(element[posField:]), binary.NativeEndian.Uint32(element[posField+4:])
+		keys = append(keys, bytes.Clone(element[offset:][:length]))
 	}
-	return keys, nil
+	return keys
 }
 
 // checkNode reports whether a branch or leaf page is well formed. It returns the offset at which its data
