@@ -35,8 +35,9 @@ const (
 	loadInterval = 200 * time.Millisecond
 	// The process switches to all processors when its load exceeds busy, and back to one when it
 	// falls below quiet. Both are fractions of one processor. The same work costs more on several
-	// processors, so a steady load cannot make it oscillate.
-	busy, quiet = 0.7, 0.4
+	// processors, so a steady load cannot make it oscillate. They are far below one, because a processor
+	// is also occupied while its thread waits for the disk or for a core, which takes no CPU time.
+	busy, quiet = 0.25, 0.15
 )
 
 // followLoad switches between one processor and all of them as the load changes. It never returns.

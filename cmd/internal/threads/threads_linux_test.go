@@ -19,8 +19,8 @@ func TestNeedsAll(t *testing.T) {
 		load float64
 		want bool
 	}{
-		{false, 0, false}, {false, 0.6, false}, {false, 0.95, true},
-		{true, 8, true}, {true, 0.6, true}, {true, 0.1, false},
+		{false, 0, false}, {false, 0.2, false}, {false, 0.35, true},
+		{true, 8, true}, {true, 0.2, true}, {true, 0.1, false},
 	} {
 		if got := needsAll(story.has, story.load); got != story.want {
 			t.Errorf("with all %v, at a load of %g: %v", story.has, story.load, got)
