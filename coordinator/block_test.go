@@ -334,6 +334,17 @@ func TestOpenBlockIsLoggedWhenSomebodyLooksForIt(t *testing.T) {
 	}
 }
 
+func TestQueryOfADeposedLeaderLogsNothing(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		o, _ := r.openBlock(50 * time.Millisecond)
+		r.depose()
+		r.c.AwaitProposals()
+		if r.c.LogHeld(background, o.ID); r.stored(o.ID) != nil {
+			t.Error("the block is in the log")
+		}
+	})
+}
+
 func TestAbortFindsABlockThatIsNotLogged(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		o, _ := r.openBlock(50 * time.Millisecond)

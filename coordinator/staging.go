@@ -12,7 +12,7 @@ import (
 // This file delays the staging of branches that are already running and are expected to vote soon. The staging and
 // the commit then share a log entry, and saving a replicated write on every node is worth more than an earlier
 // staging. If the leader fails meanwhile, the prepared branches become orphans, just as they would while the staging
-// is being replicated (R4). All functions but LogHeld require term.mu.
+// is being replicated (R4). The unexported functions require term.mu.
 
 const (
 	// stagingHold is the longest that a submission's staging waits for votes. It is about how long a database takes to
@@ -115,6 +115,16 @@ func (d *drive) takeHeldStaging() txn.Command {
 	d.heldStaging, d.holdTimer = nil, nil
 	delete(d.t.stagings.blocks, d)
 	return c
+}
+
+// AwaitProposals blocks until the event that the leader is handling has proposed all of its commands. A [Log] calls it
+// before it closes an entry, so that a staging, its decision and earlier receipts stay together. It must not be called
+// from within Propose.
+func (c *Coordinator) AwaitProposals() {
+	if t := c.current(); t != nil {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+	}
 }
 
 // LogHeld logs the openings of blocks and the receipts that this leader is holding back for them, so that a query of

@@ -93,9 +93,6 @@ type countedLoad struct {
 }
 
 func startCountedLoad(t *testing.T, b budget, inMemory bool) *countedLoad {
-	// A node under a light load has one processor too. On several, the writer sometimes takes a staging before its commit is queued.
-	processors := runtime.GOMAXPROCS(1)
-	t.Cleanup(func() { runtime.GOMAXPROCS(processors) })
 	l := &countedLoad{budget: b, t: t, db: &countingDriver{}}
 	x := newTestCluster(t, func(x *testCluster) {
 		x.fakes, x.extraDriver, x.inMemory = nil, l.db, inMemory

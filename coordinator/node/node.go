@@ -157,6 +157,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		n.writer.close()
 		return nil, errors.Join(err, n.Cluster.Close(ctx))
 	}
+	n.writer.awaitProposals = n.Coordinator.AwaitProposals
 	n.Cluster.Lead(n.lead)
 	close(opened)
 	running, stop := context.WithCancel(context.Background())

@@ -36,6 +36,8 @@ type writer struct {
 	done    chan struct{} // closed when run has ended
 	wake    chan struct{} // signals run that the queue may not be empty
 
+	awaitProposals func() // see coordinator.Coordinator.AwaitProposals; set before the first proposal
+
 	mu         sync.Mutex // guards the fields below
 	queue      []proposal
 	closed     bool
@@ -57,7 +59,7 @@ func newWriter(member *cluster.Node, machine *fsm.Machine) *writer {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &writer{
 		member: member, machine: machine, stopped: ctx, stop: cancel, done: make(chan struct{}), wake: make(chan struct{}, 1),
-		since: startStopwatch(suspendedTime),
+		since: startStopwatch(suspendedTime), awaitProposals: func() {},
 	}
 	go w.run()
 	return w
@@ -154,12 +156,20 @@ func (w *writer) closeQueue() []proposal {
 	return batch
 }
 
+func (w *writer) queued() []proposal {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.queue
+}
+
 // nextBatch removes as many proposals from the queue as fit into one entry. It measures them without the lock,
 // so that Propose does not block. That is safe because only this goroutine removes proposals.
 func (w *writer) nextBatch() []proposal {
-	w.mu.Lock()
-	waiting := w.queue
-	w.mu.Unlock()
+	if len(w.queued()) == 0 {
+		return nil
+	}
+	w.awaitProposals() // A decision that missed its staging's entry would have to wait for a whole round.
+	waiting := w.queued()
 	n, bytes := 0, 0
 	for n < len(waiting) && n < maxEntryCommands {
 		bytes += fsm.Size(waiting[n].command)

@@ -98,6 +98,18 @@ func TestWriterBatchesUpToTheEntryLimits(t *testing.T) {
 	}
 }
 
+func TestWriterKeepsTheCommandsOfAnEventTogether(t *testing.T) {
+	w := newWriter(nil, fsm.New(fsm.Options{}))
+	w.close()
+	w.closed = false // run has returned, so only the test reads the queue
+	propose := func() { w.propose(proposal{command: txn.Presume{ID: newID()}}) }
+	w.awaitProposals = propose
+	propose()
+	if got := len(w.nextBatch()); got != 2 {
+		t.Errorf("took %d proposals, want both", got)
+	}
+}
+
 // A proposal from an older or newer epoch fails with a definite error, and the rest of its batch is kept (R3).
 func TestWriterRefusesAnotherEpoch(t *testing.T) {
 	w := newWriter(nil, fsm.New(fsm.Options{}))
