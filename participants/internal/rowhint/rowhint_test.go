@@ -40,6 +40,7 @@ func TestRowOfAStatement(t *testing.T) {
 		`UPDATE account SET n = 1 WHERE name = $1`:                                          "",
 		`UPDATE account SET n = 1 WHERE id = $2 OR n = 0`:                                   "",
 		`UPDATE account SET n = 1 WHERE n = 0 OR n = 1 AND id = $2`:                         "",
+		`UPDATE account SET n = 1 WHERE (id = $2 AND n > 0)`:                                "", // the manual's way to avoid the queue
 		`UPDATE account SET n = 1 WHERE NOT id = $2`:                                        "",
 		`UPDATE account SET n = 1 WHERE id >= $2`:                                           "",
 		`UPDATE account SET n = 1 WHERE id = $2 % 100`:                                      "",
