@@ -49,7 +49,9 @@ func BenchmarkSpring(b *testing.B) {
 					for _, delay := range delays {
 						links.delay.Store(int64(delay))
 						for _, clients := range []int{1, 64} {
-							b.Run(fmt.Sprint(clients, "Clients/", delay), func(b *testing.B) { compareRates(b, path, clients, decree, baseline) })
+							b.Run(fmt.Sprint(clients, "Clients/", delay), func(b *testing.B) {
+								compareRates(b, decree, baseline, func(s *springShop) float64 { return s.rate(b, path, clients, forASecond()) })
+							})
 						}
 					}
 				})
@@ -65,16 +67,18 @@ func BenchmarkSpring(b *testing.B) {
 	}
 }
 
-func compareRates(b *testing.B, path string, clients int, decree, baseline *springShop) {
-	forASecond := func(s *springShop) float64 {
-		end := time.Now().Add(time.Second)
-		return s.rate(b, path, clients, func(int64) bool { return time.Now().Before(end) })
-	}
+func forASecond() (more func(done int64) bool) {
+	end := time.Now().Add(time.Second)
+	return func(int64) bool { return time.Now().Before(end) }
+}
+
+// compareRates measures both sides in each iteration, and reports the medians.
+func compareRates[S any](b *testing.B, decree, baseline S, rate func(S) float64) {
 	var own, other, ratios []float64
-	forASecond(decree) // The pools grow in this round.
-	forASecond(baseline)
+	rate(decree) // The pools grow in this round.
+	rate(baseline)
 	for b.Loop() {
-		x, y := forASecond(decree), forASecond(baseline)
+		x, y := rate(decree), rate(baseline)
 		own, other, ratios = append(own, x), append(other, y), append(ratios, x/y)
 	}
 	b.ReportMetric(0, "ns/op")
@@ -83,15 +87,19 @@ func compareRates(b *testing.B, path string, clients int, decree, baseline *spri
 	b.ReportMetric(100*median(ratios), "percent")
 }
 
-// rate sends requests while more returns true, and returns how many succeeded in a second.
 func (s *springShop) rate(b *testing.B, path string, clients int, more func(done int64) bool) float64 {
+	return requestRate(b, clients, more, func() error { return s.post(path, 250) })
+}
+
+// requestRate sends requests while more returns true, and returns how many succeeded in a second.
+func requestRate(b *testing.B, clients int, more func(done int64) bool, send func() error) float64 {
 	var done atomic.Int64
 	var workers sync.WaitGroup
 	start := time.Now()
 	for range clients {
 		workers.Go(func() {
 			for more(done.Load()) && !b.Failed() {
-				if err := s.post(path, 250); err != nil {
+				if err := send(); err != nil {
 					b.Error(err)
 				}
 				done.Add(1)

@@ -47,10 +47,15 @@ func newWorld(t testing.TB, billingEngine databases.Engine) *world {
 
 // startWorld applies config.Proxy to the links of the programs and the databases too.
 func startWorld(t testing.TB, billingEngine databases.Engine, config testcluster.Config) *world {
+	return startWorldOf(t, must(t, installed.decree), billingEngine, config)
+}
+
+// startWorldOf is startWorld with the nodes of another binary.
+func startWorldOf(t testing.TB, binary string, billingEngine databases.Engine, config testcluster.Config) *world {
 	if billingEngine == databases.MySQL {
 		must(t, installed.mysql)
 	}
-	supervisor, err := testcluster.New(must(t, installed.decree), "")
+	supervisor, err := testcluster.New(binary, "")
 	check(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {

@@ -1,0 +1,71 @@
+//go:build orm
+
+package orm
+
+import (
+	"cmp"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/releases"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/transport/client"
+)
+
+// BenchmarkRelease compares these nodes with those of the last release, on the loads that "make release-bench" lacks:
+// slow links, Spring and JMS. Both sides have the current libraries, and their own servers.
+func BenchmarkRelease(b *testing.B) {
+	versions := releases.Versions(b, installed.checkout)
+	release := releases.Build(b, installed.checkout, versions[len(versions)-1], b.TempDir(), "")
+	for _, l := range []struct {
+		name    string
+		clients []int
+		start   func(*testing.B, *world) rateMeter
+	}{
+		{"Submissions", []int{1, 2, 8}, measureSubmissions},
+		{"Shop", []int{1, 64}, measureSpring},
+		{"Listeners", []int{10}, measureJMS},
+	} {
+		b.Run(l.name, func(b *testing.B) {
+			links := &network{t: b}
+			config := testcluster.Config{Proxy: links.proxy}
+			current := l.start(b, startWorld(b, databases.Postgres, config))
+			released := l.start(b, startWorldOf(b, release, databases.Postgres, config))
+			for _, delay := range []time.Duration{0, 5 * time.Millisecond} {
+				links.delay.Store(int64(delay))
+				for _, clients := range l.clients {
+					b.Run(fmt.Sprint(clients, "Clients/", delay), func(b *testing.B) {
+						compareRates(b, current, released, func(rate rateMeter) float64 { return rate(b, clients) })
+					})
+				}
+			}
+		})
+	}
+}
+
+// A rateMeter runs one round of a load, and returns its commits a second.
+type rateMeter func(b *testing.B, clients int) float64
+
+func measureSubmissions(_ *testing.B, w *world) rateMeter {
+	return func(b *testing.B, clients int) float64 {
+		return requestRate(b, clients, forASecond(), func() error {
+			insert := fmt.Appendf(nil, `{"name": "insert", "args": [%d]}`, w.newID())
+			branches := []client.Branch{client.Bytes(orders, insert), client.Bytes(billing, insert)}
+			r, err := w.cluster.Client.Submit(b.Context(), client.Transaction{Branches: branches, Wait: client.WaitDelivery})
+			return cmp.Or(err, r.Err())
+		})
+	}
+}
+
+func measureSpring(b *testing.B, w *world) rateMeter {
+	s := startSpringShop(b, w, buildSpringShop(b, "decree"), []string{"JDK_JAVA_OPTIONS=", "POOL_SIZE=64"})
+	s.rate(b, "/orders", 16, func(done int64) bool { return done < *springWarmUp })
+	return func(b *testing.B, clients int) float64 { return s.rate(b, "/orders", clients, forASecond()) }
+}
+
+func measureJMS(b *testing.B, w *world) rateMeter {
+	listeners := startWarmListeners(b, w, "decree")
+	return func(b *testing.B, _ int) float64 { return listeners.rate(b, jmsBacklog) }
+}
