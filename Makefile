@@ -213,7 +213,7 @@ overload-bench: build databases ## compare this version with 0.4.0 under overloa
 batch-bench: build databases ## compare batched transfers with unbatched ones and Narayana (seven minutes), or a part (BATCH='-bench Batches/HotRow -narayana=false')
 	$(GO) test -C cmd/internal/harness/bench -vet=off -run '^$$' -bench Batches -benchtime 1x -timeout $(TIMEOUT) $(BATCH)
 
-release-bench: build databases ## compare the default path with the last release (seven minutes), or a part (RELEASE='-bench Release/HotRow')
+release-bench: build databases ## compare the default path with the last release (eight minutes), or a part (RELEASE='-bench Release/HotRow')
 	$(GO) test -C cmd/internal/harness/bench -vet=off -run '^$$' -bench Release -benchtime 1x -timeout $(TIMEOUT) $(RELEASE)
 
 page-test: build ## test the web UI in Chromium against three nodes

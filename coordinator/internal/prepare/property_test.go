@@ -140,8 +140,9 @@ func rateReturns(l load, on outcomes) string {
 	return ""
 }
 
-// DESIGN.md explains why some loads violate a property. Among the usual loads, only these may. Among others, 4.5% may.
-var counterexamples = []uint64{34, 51, 101, 145, 155, 158, 178, 180, 202, 217, 228, 243, 287}
+// DESIGN.md explains why some loads violate a property. Among the usual loads, only these may. Among others, 4.5% may,
+// with or without row hints. The property "rows" exists only with them, so it is counted separately.
+var counterexamples = []uint64{34, 51, 101, 145, 155, 178, 180, 202, 217, 228, 243, 287}
 
 // checkLoads calls check for each seed, on all cores, and returns the results in the order of the seeds.
 func checkLoads[T any](t *testing.T, check func(seed uint64) T) []T {
@@ -203,13 +204,16 @@ func checkGeneratedLoads(t *testing.T, rowHints bool) {
 			counts[name]++
 			t.Logf("%s: %s", name, found[name])
 		}
-		violating++
+		if found["rows"] == "" || len(found) > 1 {
+			violating++
+		}
 		if seed := *firstSeed + uint64(i); seed < usualLoads && !slices.Contains(counterexamples, seed) {
 			t.Errorf("seed %d is a new counterexample", seed)
 		}
 	}
-	if t.Logf("%d of %d loads violate a property: %v", violating, *loadCount, counts); violating > max(*loadCount, usualLoads)*45/1000 {
-		t.Error("want at most 4.5%")
+	t.Logf("%d of %d loads violate a property other than rows: %v", violating, *loadCount, counts)
+	if loads := max(*loadCount, usualLoads); violating > loads*45/1000 || uint64(counts["rows"]) > loads*2/100 {
+		t.Error("want at most 4.5%, and 2% for rows")
 	}
 }
 

@@ -12,11 +12,16 @@ const (
 	// rowStall is how long a row may stay with one holder before its waiters need evidence that it is locked. A
 	// participant reports a lock wait well within that time.
 	rowStall = 250 * time.Millisecond
-	// rejectionWeight is the weight of the last vote in row.rejections.
-	rejectionWeight = 1.0 / 64
-	// maxRejections is the share of no votes above which a row has no queue. A rejected statement may never wait for
-	// the lock, so its turn only leaves the row idle.
-	maxRejections = 0.25
+	// voteWeight is the weight of the last vote in row.wasted.
+	voteWeight = 1.0 / 64
+	// maxWasted is the share of wasted turns above which a row has no queue. A turn is wasted if its statement is
+	// rejected, because that may need no lock, or if others take the row first. The whole queue has only one place
+	// among those who wait in the database, so they would otherwise crowd it out.
+	maxWasted = 0.25
+	// unqueuedFor is how long such a row stays without a queue. Others then get few turns, which does not mean that they have gone.
+	unqueuedFor = 5 * time.Second
+	// maxTurnsOfOthers limits the estimate for one vote, so that a single stall does not end the queue.
+	maxTurnsOfOthers = 6
 )
 
 // row is the queue of the prepares that lock the same row first. Each is sent when the one before it has voted, so the
@@ -29,11 +34,14 @@ type row struct {
 	sent    int
 	last    txn.TxID // joined most recently
 
-	movedAt    time.Time // the last yes vote
-	triedAt    time.Time // the last yes vote or call
-	locked     bool      // a call has been reported to wait for a lock since movedAt
-	rejections float64   // the recent share of no votes
-	watched    bool      // it is in Scheduler.longRows
+	holder  *branch   // voted yes at movedAt
+	movedAt time.Time // the last yes vote
+	triedAt time.Time // the last yes vote or call
+	locked  bool      // a call has been reported to wait for a lock since movedAt
+	watched bool      // it is in Scheduler.longRows
+
+	wasted        float64 // the recent share of wasted turns
+	unqueuedUntil time.Time
 }
 
 // joinRows gives an admitted transaction its place in the queue of each of its rows. It is idempotent.
@@ -82,7 +90,7 @@ func (s *Scheduler) nextInRow(now time.Time) Act {
 		}
 		// Only the database knows whether this branch needs the lock, so it is asked before a timeout.
 		overdue := waited >= rowStall && waited >= min(c.Tx.Rows[c.Branch-1].MaxWait, c.Tx.Deadline.Sub(now))
-		if !free && !overdue && (!stalled || r.locked) && r.rejections <= maxRejections {
+		if !free && !overdue && (!stalled || r.locked) && !now.Before(r.unqueuedUntil) {
 			continue
 		}
 		c.Tx.inOneOrder = c.Tx.inOneOrder && free
@@ -93,7 +101,7 @@ func (s *Scheduler) nextInRow(now time.Time) Act {
 		if len(r.waiting) > 0 {
 			s.dueRows.push(r)
 		}
-		b.state, b.sentFromRow, b.atRowSince = inFlight, true, time.Time{}
+		b.state, b.sentFromRowAt, b.atRowSince = inFlight, now, time.Time{}
 		return Act{Kind: Send, Call: c}
 	}
 	if len(r.waiting) > 0 && !r.watched {
@@ -117,12 +125,29 @@ func (s *Scheduler) rowAnswered(b *branch, vote participants.Vote, now time.Time
 	r := b.row
 	switch r.sent--; {
 	case vote.Kind == txn.VoteCommit:
-		r.movedAt, r.triedAt, r.locked = now, now, false
-		r.rejections -= r.rejections * rejectionWeight
+		r.countVote(r.turnsOfOthers(b, now), now)
+		r.holder, r.movedAt, r.triedAt, r.locked = b, now, now, false
 	case vote.Kind != txn.VoteNone && !vote.Retry:
-		r.rejections += (1 - r.rejections) * rejectionWeight
+		r.countVote(1, now)
 	}
 	s.leftRow(b)
+}
+
+// countVote records a vote, and the turns that were wasted since the one before it.
+func (r *row) countVote(wasted float64, now time.Time) {
+	if r.wasted += (wasted - r.wasted) * voteWeight; r.wasted > maxWasted {
+		r.unqueuedUntil = now.Add(unqueuedFor)
+	}
+}
+
+// turnsOfOthers estimates how often batches, blocks or other programs have held the row between its last holder and the
+// next one's yes vote. A slow statement looks the same, and only loses the benefit of the queue.
+func (r *row) turnsOfOthers(next *branch, now time.Time) float64 {
+	if r.holder == nil || !r.holder.endedAt.After(r.movedAt) {
+		return 0
+	}
+	turn, waited := r.holder.endedAt.Sub(r.movedAt), min(now.Sub(r.holder.endedAt), now.Sub(next.sentFromRowAt))
+	return min(max(waited.Seconds()/turn.Seconds()-1, 0), maxTurnsOfOthers) // One turn is allowed for its own work.
 }
 
 // leaveRow removes a prepare that will not be sent.
@@ -151,7 +176,7 @@ func WithRowWaiters(reported []Call) []Call {
 		if c.Branch > len(c.Tx.branches) {
 			continue
 		}
-		if b := c.branch(); b.row != nil && b.sentFromRow && !seen[b.row] {
+		if b := c.branch(); b.row != nil && !b.sentFromRowAt.IsZero() && !seen[b.row] {
 			b.row.locked, seen[b.row] = true, true
 			for _, waiter := range b.row.waiting {
 				if !waiter.branch().atRowSince.IsZero() {

@@ -26,15 +26,20 @@ func (s *stepper) update(timeout time.Duration, keys ...string) *prepare.Transac
 	return tx
 }
 
+func (s *stepper) sendDue(now time.Time) (sent []prepare.Act) {
+	for s.Due() {
+		if a := s.Next(now); a.Kind == prepare.Send {
+			sent = append(sent, a)
+		}
+	}
+	return sent
+}
+
 // wantSent lets time pass until some time after the start, and checks whose prepares have been sent by then.
 func (s *stepper) wantSent(by time.Duration, want ...*prepare.Transaction) (sent []prepare.Act) {
 	s.t.Helper()
 	for now := epoch; ; s.Wake(now) {
-		for s.Due() {
-			if a := s.Next(now); a.Kind == prepare.Send {
-				sent = append(sent, a)
-			}
-		}
+		sent = append(sent, s.sendDue(now)...)
 		if now = s.WakeAt(); now.IsZero() || now.After(epoch.Add(by)) {
 			break
 		}
@@ -141,6 +146,61 @@ func TestRowThatRejectsManyPreparesHasNoQueue(t *testing.T) {
 	}
 	if s.wantSent(0, all[inTurn:]...)[1].LockWait().Ordered {
 		t.Error("a prepare that was sent out of turn counts as ordered")
+	}
+}
+
+// The database serves its waiters in order, so a queue that has only one of them would get few turns.
+func TestRowThatOthersHoldTooHasNoQueue(t *testing.T) {
+	const turn, waiters = 2 * ms, 20
+	for name, c := range map[string]struct {
+		beforeVote func(i int) time.Duration // the time since the last holder has released the row
+		inTurn     int
+	}{
+		"nobody else":    {func(int) time.Duration { return turn }, waiters},
+		"one long stall": {func(i int) time.Duration { return map[int]time.Duration{3: 50 * turn}[i] }, waiters},
+		"four others":    {func(int) time.Duration { return 5 * turn }, 6},
+	} {
+		s, now := newStepper(t, 256), epoch
+		for range waiters {
+			s.update(time.Minute, "x")
+		}
+		inTurn := 0
+		for sent := s.sendDue(now); len(sent) == 1; inTurn++ {
+			holder := sent[0].Call
+			now = now.Add(c.beforeVote(inTurn))
+			s.Returned(holder, participants.Yes(), time.Minute, now)
+			sent = s.sendDue(now)
+			now = now.Add(turn)
+			s.Ended(holder.Tx, 1, now)
+		}
+		if inTurn != c.inTurn {
+			t.Errorf("%s: %d prepares were sent in turn, want %d", name, inTurn, c.inTurn)
+		}
+	}
+}
+
+func TestQueueOfARowReturnsAfterAPause(t *testing.T) {
+	s := newStepper(t, 256)
+	s.update(time.Minute, "x")
+	last := s.sendDue(epoch)[0].Call
+	// sentBesideLast reports whether a new prepare is sent before the last one has voted.
+	sentBesideLast := func(vote participants.Vote, now time.Time) bool {
+		s.update(time.Minute, "x")
+		early := s.sendDue(now)
+		s.Returned(last, vote, time.Minute, now)
+		last = append(early, s.sendDue(now)...)[0].Call
+		return len(early) > 0
+	}
+	for range 20 {
+		sentBesideLast(participants.No("sold out"), epoch)
+	}
+	for i := range 50 {
+		if now := time.Duration(i) * 100 * ms; !sentBesideLast(participants.Yes(), epoch.Add(now)) {
+			t.Fatalf("the queue is back after %s", now)
+		}
+	}
+	if sentBesideLast(participants.Yes(), epoch.Add(5100*ms)); sentBesideLast(participants.Yes(), epoch.Add(5300*ms)) {
+		t.Error("the row still has no queue")
 	}
 }
 

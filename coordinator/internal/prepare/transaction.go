@@ -35,11 +35,12 @@ type branch struct {
 	ticket  *admission.Ticket // nil if none covers the branch
 	at      *Participant
 	state   state
+	endedAt time.Time // zero unless state is ended
 	counted admission.Call
 
-	row         *row // nil unless it is in that queue, or has been sent from it and not returned
-	sentFromRow bool
-	atRowSince  time.Time // zero unless it waits at stage 6
+	row           *row      // nil unless it is in that queue, or has been sent from it and not returned
+	sentFromRowAt time.Time // zero until then
+	atRowSince    time.Time // zero unless it waits at stage 6
 }
 
 type state uint8
@@ -239,7 +240,7 @@ func (s *Scheduler) Stop(tx *Transaction, committed bool, now time.Time) {
 	}
 	tx.leaveBatches(committed, now)
 	for i, b := range tx.branches {
-		if b.row != nil && !b.sentFromRow {
+		if b.row != nil && b.sentFromRowAt.IsZero() {
 			s.leaveRow(tx, &tx.branches[i], now)
 		}
 		switch {
@@ -259,7 +260,7 @@ func (s *Scheduler) Ended(tx *Transaction, branch int, now time.Time) {
 		return
 	}
 	if b := &tx.branches[branch-1]; b.ticket != nil && b.state != ended {
-		b.state = ended
+		b.state, b.endedAt = ended, now
 		s.admission.Ended(b.ticket, b.at.Participant, now)
 	}
 }

@@ -288,6 +288,9 @@ func (w *world) deliver(x *run, commit bool, then func()) {
 		longest = max(longest, took)
 	}
 	w.after(longest, func() {
+		for i := range x.Drive.Branches() {
+			w.s.Ended(&x.Transaction, i+1, w.now())
+		}
 		w.s.Remove(&x.Transaction, w.now())
 		then()
 	})

@@ -33,6 +33,7 @@ type transferLoad struct {
 	rejected      float64       // the share of transfers that would overdraw their account
 	condition     string        // is added to the WHERE clause of both statements
 	outside       string        // SQL that another session repeats in the payer's database
+	sessions      int           // how many sessions do so, if more than one
 	block         time.Duration // if set, each transfer is a block that pauses this long before it commits
 	bystander     bool          // one more client uses other rows, and the latencies are its own
 	narayana      []int         // the numbers of clients with which Narayana runs

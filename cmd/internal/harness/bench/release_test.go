@@ -41,6 +41,8 @@ func BenchmarkRelease(b *testing.B) {
 		// A hot row comes last, because its old versions slow the database until they are vacuumed.
 		{name: "HotRow", clients: 64, rows: 1, goal: "1.25 times the rate, and half the p99"},
 		{name: "Bystander", clients: 64, rows: 1, bystander: true, goal: "a quarter of the p50 for another row"},
+		{name: "SharedRow", clients: 64, rows: 1, goal: noLoss, // another program holds the row too
+			sessions: 4, outside: "UPDATE account SET balance = balance WHERE id = 0; SELECT pg_sleep(0.003)"},
 	} {
 		b.Run(l.name, func(b *testing.B) {
 			for _, s := range sides {

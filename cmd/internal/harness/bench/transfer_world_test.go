@@ -104,7 +104,7 @@ func (w *transferWorld) submitFor(length time.Duration, database string) (all []
 		defer mu.Unlock()
 		return !w.b.Failed() && (len(all) <= wave || time.Since(began) < all[wave].answered+length)
 	}
-	if w.load.outside != "" {
+	for i := 0; w.load.outside != "" && i < max(w.load.sessions, 1); i++ {
 		session, err := pgx.Connect(ctx, w.servers[0].DSN(database))
 		mustSucceed(w.b, err)
 		defer session.Close(ctx)
