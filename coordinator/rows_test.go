@@ -53,7 +53,10 @@ func TestHotRowInTwoDatabasesNeedsNoSequentialPrepares(t *testing.T) {
 		var clients []*submission
 		for n := range 40 {
 			s := r.update("x/x", "a", "b")
-			r.fakes[[]string{"a", "b"}[n%2]].Script(prepareOp, s.ID, participanttest.Answer{Delay: 100 * time.Millisecond})
+			r.fakes[[]string{"a", "b"}[n%2]].Script(prepareOp, s.ID, participanttest.Answer{Delay: 50 * time.Millisecond})
+			for _, name := range []string{"a", "b"} { // Much slower prepares than commits would suggest that others hold the row.
+				r.fakes[name].Script(commitOp, s.ID, participanttest.Answer{Delay: 50 * time.Millisecond})
+			}
 			clients = append(clients, r.submit(background, s))
 		}
 		time.Sleep(time.Millisecond)

@@ -14,7 +14,7 @@ func TestStartupCheckDoesNotReadTheLogPageByPage(t *testing.T) {
 	dir := inBolt(t.TempDir())
 	s, err := openBolt(dir.path(boltFile))
 	must(t, err)
-	// The pages of a compacted log are out of order too, so the kernel does not read ahead by itself.
+	// The pages of a compacted log are out of order too, so the kernel does not read ahead automatically.
 	for _, l := range slices.Backward(entries(1001, 1000+count, pagesPerEntry*unix.Getpagesize()/digits)) {
 		must(t, s.StoreLog(l))
 	}

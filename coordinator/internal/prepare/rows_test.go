@@ -156,7 +156,7 @@ func TestRowThatOthersHoldTooHasNoQueue(t *testing.T) {
 		beforeVote func(i int) time.Duration // the time since the last holder has released the row
 		inTurn     int
 	}{
-		"nobody else":    {func(int) time.Duration { return turn }, waiters},
+		"no others":      {func(int) time.Duration { return turn }, waiters},
 		"one long stall": {func(i int) time.Duration { return map[int]time.Duration{3: 50 * turn}[i] }, waiters},
 		"four others":    {func(int) time.Duration { return 5 * turn }, 6},
 	} {
