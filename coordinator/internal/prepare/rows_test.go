@@ -191,6 +191,11 @@ func TestQueueOfARowReturnsAfterAPause(t *testing.T) {
 		last = append(early, s.sendDue(now)...)[0].Call
 		return len(early) > 0
 	}
+	for range 2 { // A turn that takes no measurable time must not spoil the estimate.
+		holder := last.Tx
+		sentBesideLast(participants.Yes(), epoch)
+		s.Ended(holder, 1, epoch)
+	}
 	for range 20 {
 		sentBesideLast(participants.No("sold out"), epoch)
 	}
