@@ -275,8 +275,11 @@ func voteFromProto(pb *fsmpb.BranchVote) (txn.BranchVote, error) {
 	if err = cmp.Or(err, known(pb), checkVote(pb.Vote)); err != nil {
 		return txn.BranchVote{}, fmt.Errorf("vote: %w", err)
 	}
+	if len(pb.Record) > txn.MaxRecord {
+		return txn.BranchVote{}, fmt.Errorf("vote: a record of %d bytes exceeds the limit of %d", len(pb.Record), txn.MaxRecord)
+	}
 	result, err := resultFromProto(pb.Result)
-	return txn.BranchVote{Branch: n, Vote: txn.Vote(pb.Vote), Result: result}, err
+	return txn.BranchVote{Branch: n, Vote: txn.Vote(pb.Vote), Result: result, Record: string(pb.Record)}, err
 }
 
 func recordVoteFromProto(pb *fsmpb.RecordVote) (txn.RecordVote, error) {
@@ -286,6 +289,9 @@ func recordVoteFromProto(pb *fsmpb.RecordVote) (txn.RecordVote, error) {
 	}
 	if vote := pb.Vote.GetVote(); vote != uint32(txn.VoteCommit) && vote != uint32(txn.VoteReadOnly) {
 		return txn.RecordVote{}, fmt.Errorf("vote %d is neither commit nor read-only", vote)
+	}
+	if len(pb.Vote.GetRecord()) > 0 {
+		return txn.RecordVote{}, errors.New("only the vote of an external branch can have a record")
 	}
 	v, err := voteFromProto(pb.Vote)
 	return txn.RecordVote{ID: id, Branch: v.Branch, Vote: v.Vote, Result: v.Result}, err
@@ -424,7 +430,7 @@ func acknowledgeFromProto(pb *fsmpb.Acknowledge) (c txn.Acknowledge, err error) 
 	}
 	for _, r := range pb.Receipts {
 		n, err := branchNumber(r.Branch)
-		if err = cmp.Or(err, known(r), checkReceipt(r.Receipt)); err != nil {
+		if err = cmp.Or(err, known(r), checkReceipt(r.Receipt, txn.Unconfirmed)); err != nil {
 			return c, fmt.Errorf("receipt: %w", err)
 		}
 		c.Receipts = append(c.Receipts, txn.BranchReceipt{Branch: n, Receipt: txn.Receipt(r.Receipt)})
@@ -521,8 +527,8 @@ func checkVote(v uint32) error {
 	return nil
 }
 
-func checkReceipt(r uint32) error {
-	if r > uint32(txn.HeuristicHazard) {
+func checkReceipt(r uint32, highest txn.Receipt) error {
+	if r > uint32(highest) {
 		return fmt.Errorf("receipt %d is unknown", r)
 	}
 	return nil

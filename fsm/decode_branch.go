@@ -30,7 +30,7 @@ func branchesFromProto(pb []*fsmpb.Branch, decode func(*fsmpb.Branch) (txn.Branc
 }
 
 func newBranchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
-	if pb.Vote != 0 || pb.Receipt != 0 || pb.Resolved != 0 || len(pb.Record) > 0 || pb.Resends != 0 {
+	if pb.Vote != 0 || pb.Receipt != 0 || pb.Resolved != 0 || len(pb.Record) > 0 || pb.Resends != 0 || pb.Unconfirmed {
 		return txn.Branch{}, errors.New("a new branch must not have a vote or a receipt")
 	}
 	if pb.Joined && !pb.External {
@@ -51,7 +51,7 @@ func addedBranchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
 }
 
 func branchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
-	err := cmp.Or(known(pb), checkName("participant", pb.Participant), checkVote(pb.Vote), checkReceipt(pb.Receipt), checkResolved(pb.Resolved), checkMode(pb.Mode))
+	err := cmp.Or(known(pb), checkName("participant", pb.Participant), checkVote(pb.Vote), checkReceipt(pb.Receipt, txn.HeuristicHazard), checkResolved(pb.Resolved), checkMode(pb.Mode))
 	if err != nil {
 		return txn.Branch{}, err
 	}
@@ -68,6 +68,7 @@ func branchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
 		Vote:        txn.Vote(pb.Vote),
 		Receipt:     txn.Receipt(pb.Receipt),
 		Resolved:    txn.Decision(pb.Resolved),
+		Unconfirmed: pb.Unconfirmed,
 		Mode:        txn.Mode(pb.Mode),
 	}
 	if len(b.Trace) > txn.MaxTraceContext {

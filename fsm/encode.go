@@ -122,7 +122,7 @@ func resultsToProto(results []txn.BranchResult) []*fsmpb.BranchResult {
 func votesToProto(votes []txn.BranchVote) []*fsmpb.BranchVote {
 	var pb []*fsmpb.BranchVote
 	for _, v := range votes {
-		pb = append(pb, &fsmpb.BranchVote{Branch: number(v.Branch), Vote: uint32(v.Vote), Result: v.Result})
+		pb = append(pb, &fsmpb.BranchVote{Branch: number(v.Branch), Vote: uint32(v.Vote), Result: v.Result, Record: []byte(v.Record)})
 	}
 	return pb
 }
@@ -172,6 +172,7 @@ func branchToProto(b *txn.Branch) *fsmpb.Branch {
 		Vote:        uint32(b.Vote),
 		Receipt:     uint32(b.Receipt),
 		Resolved:    uint32(b.Resolved),
+		Unconfirmed: b.Unconfirmed,
 		Mode:        uint32(b.Mode),
 	}
 }

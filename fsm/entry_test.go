@@ -80,6 +80,8 @@ func everyCommand() []Command {
 		txn.Adopt{ID: someID, Hold: true},
 		txn.DismissOldCluster,
 		txn.RecordUnfinished{ID: someID},
+		txn.Prepare{ID: someID, Votes: []txn.BranchVote{{Branch: 1, Vote: txn.VoteCommit, Record: "node-1"}}},
+		txn.Acknowledge{ID: someID, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Unconfirmed}}},
 		txn.ConfirmLog{Unreachable: []string{"bank", "shop"}},
 		txn.ReportFinding{Finding: txn.Finding{Participant: "bank", Commits: 3, Newest: someID, LostSince: beginning}, Halt: true},
 		txn.ReportFinding{Finding: txn.Finding{Node: "n1", Index: 40, Term: 2}},

@@ -91,9 +91,12 @@ const (
 	LevelRehearsal Level = 25
 	// LevelUnfinished adds txn.Scan.Blocking, txn.Scan.Unfinished and txn.RecordUnfinished.
 	LevelUnfinished Level = 26
+	// LevelLocations adds the record of a vote, which says where an XA branch has prepared, and txn.Unconfirmed.
+	// Nodes at this level read XA registrations with "markers".
+	LevelLocations Level = 27
 
 	// Newest is the highest level that this binary supports.
-	Newest = LevelUnfinished
+	Newest = LevelLocations
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
@@ -118,6 +121,9 @@ func (s *state) raiseLevel(to Level) {
 
 // NeededLevel returns the lowest level at which c may be logged.
 func NeededLevel(c Command) Level {
+	if p, ok := c.(txn.Prepare); ok && slices.ContainsFunc(p.Votes, func(v txn.BranchVote) bool { return v.Record != "" }) {
+		return LevelLocations
+	}
 	if needsLevelResend(c) {
 		return LevelResend
 	}
@@ -213,6 +219,11 @@ func NeededLevel(c Command) Level {
 		}
 		if c.Branch.Mode != txn.Prepared {
 			return LevelKey
+		}
+		return LevelFirst
+	case txn.Acknowledge:
+		if slices.ContainsFunc(c.Receipts, func(r txn.BranchReceipt) bool { return r.Receipt == txn.Unconfirmed }) {
+			return LevelLocations
 		}
 		return LevelFirst
 	case txn.Prepare:

@@ -32,6 +32,9 @@ func (m *Machine) HoldsBlocks() bool { return m.Level() >= LevelBlock }
 // the values of a rejection.
 func (m *Machine) HoldsResends() bool { return m.Level() >= LevelResend }
 
+// HoldsLocations reports whether the cluster's level has the locations of XA branches and unconfirmed receipts.
+func (m *Machine) HoldsLocations() bool { return m.Level() >= LevelLocations }
+
 // HoldsBatches reports whether the log can hold a txn.CommitBatch.
 func (m *Machine) HoldsBatches() bool { return m.Level() >= LevelBatch }
 

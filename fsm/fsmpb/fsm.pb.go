@@ -1144,6 +1144,7 @@ type BranchVote struct {
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
 	Vote          uint32                 `protobuf:"varint,2,opt,name=vote,proto3" json:"vote,omitempty"`
 	Result        []byte                 `protobuf:"bytes,3,opt,name=result,proto3" json:"result,omitempty"` // from version 9
+	Record        []byte                 `protobuf:"bytes,4,opt,name=record,proto3" json:"record,omitempty"` // only in Prepare; from version 27
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1195,6 +1196,13 @@ func (x *BranchVote) GetVote() uint32 {
 func (x *BranchVote) GetResult() []byte {
 	if x != nil {
 		return x.Result
+	}
+	return nil
+}
+
+func (x *BranchVote) GetRecord() []byte {
+	if x != nil {
+		return x.Record
 	}
 	return nil
 }
@@ -2327,15 +2335,16 @@ type Branch struct {
 	External      bool                   `protobuf:"varint,4,opt,name=external,proto3" json:"external,omitempty"`
 	Vote          uint32                 `protobuf:"varint,5,opt,name=vote,proto3" json:"vote,omitempty"`
 	Receipt       uint32                 `protobuf:"varint,6,opt,name=receipt,proto3" json:"receipt,omitempty"`
-	Resolved      uint32                 `protobuf:"varint,7,opt,name=resolved,proto3" json:"resolved,omitempty"`      // a decision, by an operator's word; from version 6
-	Mode          uint32                 `protobuf:"varint,8,opt,name=mode,proto3" json:"mode,omitempty"`              // as its participant's; from version 9
-	Joined        bool                   `protobuf:"varint,9,opt,name=joined,proto3" json:"joined,omitempty"`          // from version 11
-	Journaled     bool                   `protobuf:"varint,10,opt,name=journaled,proto3" json:"journaled,omitempty"`   // from version 12
-	Record        []byte                 `protobuf:"bytes,11,opt,name=record,proto3" json:"record,omitempty"`          // from version 12
-	Trace         []byte                 `protobuf:"bytes,12,opt,name=trace,proto3" json:"trace,omitempty"`            // from version 13
-	Last          bool                   `protobuf:"varint,13,opt,name=last,proto3" json:"last,omitempty"`             // from version 18
-	Resendable    bool                   `protobuf:"varint,14,opt,name=resendable,proto3" json:"resendable,omitempty"` // from version 18
-	Resends       uint32                 `protobuf:"varint,15,opt,name=resends,proto3" json:"resends,omitempty"`       // from version 18
+	Resolved      uint32                 `protobuf:"varint,7,opt,name=resolved,proto3" json:"resolved,omitempty"`        // a decision, by an operator's word; from version 6
+	Mode          uint32                 `protobuf:"varint,8,opt,name=mode,proto3" json:"mode,omitempty"`                // as its participant's; from version 9
+	Joined        bool                   `protobuf:"varint,9,opt,name=joined,proto3" json:"joined,omitempty"`            // from version 11
+	Journaled     bool                   `protobuf:"varint,10,opt,name=journaled,proto3" json:"journaled,omitempty"`     // from version 12
+	Record        []byte                 `protobuf:"bytes,11,opt,name=record,proto3" json:"record,omitempty"`            // from version 12
+	Trace         []byte                 `protobuf:"bytes,12,opt,name=trace,proto3" json:"trace,omitempty"`              // from version 13
+	Last          bool                   `protobuf:"varint,13,opt,name=last,proto3" json:"last,omitempty"`               // from version 18
+	Resendable    bool                   `protobuf:"varint,14,opt,name=resendable,proto3" json:"resendable,omitempty"`   // from version 18
+	Resends       uint32                 `protobuf:"varint,15,opt,name=resends,proto3" json:"resends,omitempty"`         // from version 18
+	Unconfirmed   bool                   `protobuf:"varint,16,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // from version 27
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2473,6 +2482,13 @@ func (x *Branch) GetResends() uint32 {
 		return x.Resends
 	}
 	return 0
+}
+
+func (x *Branch) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
 }
 
 type Reason struct {
@@ -4278,12 +4294,13 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x16\n" +
 	"\x06record\x18\x03 \x01(\fR\x06record\x12\x1a\n" +
-	"\breplaces\x18\x04 \x01(\rR\breplaces\"P\n" +
+	"\breplaces\x18\x04 \x01(\rR\breplaces\"h\n" +
 	"\n" +
 	"BranchVote\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x12\n" +
 	"\x04vote\x18\x02 \x01(\rR\x04vote\x12\x16\n" +
-	"\x06result\x18\x03 \x01(\fR\x06result\"\xe5\x01\n" +
+	"\x06result\x18\x03 \x01(\fR\x06result\x12\x16\n" +
+	"\x06record\x18\x04 \x01(\fR\x06record\"\xe5\x01\n" +
 	"\x06Decide\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\x1a\n" +
 	"\bdecision\x18\x02 \x01(\rR\bdecision\x12*\n" +
@@ -4359,7 +4376,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x06target\x18\x03 \x01(\tR\x06target\x12\x16\n" +
 	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x10\n" +
 	"\x03why\x18\x05 \x01(\tR\x03why\x12-\n" +
-	"\acommand\x18\x06 \x01(\v2\x13.decree.fsm.CommandR\acommand\"\x88\x03\n" +
+	"\acommand\x18\x06 \x01(\v2\x13.decree.fsm.CommandR\acommand\"\xaa\x03\n" +
 	"\x06Branch\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
 	"\apayload\x18\x02 \x01(\fR\apayload\x12\x16\n" +
@@ -4378,7 +4395,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\n" +
 	"resendable\x18\x0e \x01(\bR\n" +
 	"resendable\x12\x18\n" +
-	"\aresends\x18\x0f \x01(\rR\aresends\"\x90\x01\n" +
+	"\aresends\x18\x0f \x01(\rR\aresends\x12 \n" +
+	"\vunconfirmed\x18\x10 \x01(\bR\vunconfirmed\"\x90\x01\n" +
 	"\x06Reason\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x16\n" +

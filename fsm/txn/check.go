@@ -84,11 +84,14 @@ func (t *Transaction) checkBranches() error {
 		if b.Resolved > Abort || b.Resolved != Undecided && (!t.State.Decided() || b.Receipt == Done || b.Vote == VoteReadOnly) {
 			return fmt.Errorf("branch %d is resolved as %s, but did not need resolving", i+1, b.Resolved)
 		}
-		if len(b.Record) > MaxRecord || b.Record != "" && (!b.Journaled || t.State.Decided() && !b.keepsRecord()) {
+		if len(b.Record) > MaxRecord || b.Record != "" && (!b.Journaled && !b.External || t.State.Decided() && !b.keepsRecord()) {
 			return fmt.Errorf("branch %d has a record of %d bytes that it cannot have", i+1, len(b.Record))
 		}
 		if b.Last && !b.Journaled || b.Resendable && b.Mode == Prepared || b.Resends > 0 && !b.Resendable {
 			return fmt.Errorf("branch %d is prepared last or resendable, which its mode does not allow", i+1)
+		}
+		if b.Unconfirmed && (b.Receipt != Done || t.Decision() != Commit) {
+			return fmt.Errorf("branch %d is unconfirmed, but does not count as committed", i+1)
 		}
 		if b.Joined && !b.External {
 			return fmt.Errorf("branch %d is joined, but not external", i+1)

@@ -62,6 +62,7 @@ type BranchVote struct {
 	Reason string
 	Retry  bool
 	Result []byte // returned to the client; only with a yes vote
+	Record string // for recovery, such as where the branch has prepared; at most MaxRecord bytes
 }
 
 // SaveRecord replaces the record of a journaled branch that has not ended.

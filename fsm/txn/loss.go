@@ -45,6 +45,6 @@ func reportLoss(t *Transaction, c ReportLoss) (*Transaction, error) {
 		return t, nil
 	}
 	next := t.clone()
-	next.Branches[c.Branch-1].Receipt = to
+	next.Branches[c.Branch-1].Receipt, next.Branches[c.Branch-1].Unconfirmed = to, false
 	return next, nil
 }

@@ -35,5 +35,5 @@ func saveRecord(at At, t *Transaction, c SaveRecord) (*Transaction, error) {
 
 // keepsRecord reports whether a driver or an operator may still need the branch's record.
 func (b Branch) keepsRecord() bool {
-	return b.Journaled && (b.Owed() || b.troubled())
+	return b.Journaled && (b.Owed() || b.troubled()) || b.External && b.Owed()
 }

@@ -178,7 +178,7 @@ func prepare(at At, t *Transaction, c Prepare) (*Transaction, error) {
 		if b.Vote != VoteNone && b.Vote != v.Vote {
 			return nil, ErrVotedTwice
 		}
-		b.Vote = v.Vote
+		b.Vote, b.Record = v.Vote, v.Record
 		if v.Result != nil {
 			results = append(results, BranchResult{Branch: v.Branch, Result: v.Result})
 		}
@@ -397,6 +397,7 @@ func acknowledge(at At, t *Transaction, c Acknowledge) (*Transaction, error) {
 		}
 		if b := &next.Branches[r.Branch-1]; b.Owed() && r.Receipt != ReceiptNone {
 			b.Receipt = normalizeReceipt(next.Decision(), r.Receipt)
+			b.Unconfirmed = r.Receipt == Unconfirmed && next.Decision() == Commit
 			changed = true
 		}
 	}
@@ -435,9 +436,9 @@ func resolve(at At, t *Transaction, c Resolve) (*Transaction, error) {
 	return finishIfDelivered(at, next), nil
 }
 
-// normalizeReceipt turns a heuristic outcome that agrees with the decision into Done, because it is not damage.
+// normalizeReceipt turns a receipt that agrees with the decision into Done, because it is not damage.
 func normalizeReceipt(d Decision, r Receipt) Receipt {
-	if r == HeuristicCommit && d == Commit || r == HeuristicAbort && d == Abort {
+	if r == Unconfirmed || r == HeuristicCommit && d == Commit || r == HeuristicAbort && d == Abort {
 		return Done
 	}
 	return r

@@ -68,21 +68,23 @@ func (d Decision) String() string { return enumName(decisionNames[:], int(d)) }
 type Receipt uint8
 
 // ReceiptNone, the zero Receipt, means that the branch has not acknowledged the decision. The heuristic
-// receipts are damage, which stays visible until an operator resolves it (R9, R10).
+// receipts are damage, which stays visible until an operator resolves it (R9, R10). A branch stores
+// Unconfirmed as Done, with [Branch.Unconfirmed].
 const (
 	ReceiptNone     Receipt = iota
 	Done                    // the branch applied the decision
 	HeuristicCommit         // committed although the decision is abort
 	HeuristicAbort          // rolled back although the decision is commit
 	HeuristicHazard         // the participant cannot prove how the branch ended
+	Unconfirmed             // an XA branch is gone, and its registration counts that as a commit
 )
 
-var receiptNames = [...]string{"none", "done", "heuristic-commit", "heuristic-abort", "heuristic-hazard"}
+var receiptNames = [...]string{"none", "done", "heuristic-commit", "heuristic-abort", "heuristic-hazard", "unconfirmed"}
 
 func (r Receipt) String() string { return enumName(receiptNames[:], int(r)) }
 
 // Heuristic reports whether r indicates damage.
-func (r Receipt) Heuristic() bool { return r >= HeuristicCommit }
+func (r Receipt) Heuristic() bool { return r >= HeuristicCommit && r <= HeuristicHazard }
 
 // ReasonCode classifies why a transaction was aborted.
 type ReasonCode uint8
@@ -157,7 +159,8 @@ type Branch struct {
 	Participant string
 	// Payload is the work for the participant, opaque to decree. Mode determines when it is dropped.
 	Payload []byte
-	// Record is what the driver of a Journaled branch has saved about its calls.
+	// Record is what the driver of a Journaled branch has saved about its calls. An External branch has the
+	// record of its vote while it is owed.
 	Record string
 	// Trace is the trace that the branch belongs to. It is dropped with the payload, and is
 	// not part of any digest.
@@ -187,6 +190,8 @@ type Branch struct {
 	// Resolved is how the branch ended according to an operator (see [Resolve]), or Undecided. The
 	// participant's own response stays in Receipt.
 	Resolved Decision
+	// Unconfirmed means that the receipt is Done although no instance has acknowledged the commit.
+	Unconfirmed bool
 }
 
 // Size limits for results and values, which are replicated and kept as long as the transaction.
@@ -418,7 +423,10 @@ func (t *Transaction) InDoubt() *Transaction {
 	next.Reason, next.Decided, next.Finished = Reason{}, Stamp{}, Stamp{}
 	for i := range next.Branches {
 		b := &next.Branches[i]
-		b.Vote, b.Receipt, b.Resolved, b.Resends = VoteNone, ReceiptNone, Undecided, 0
+		b.Vote, b.Receipt, b.Resolved, b.Resends, b.Unconfirmed = VoteNone, ReceiptNone, Undecided, 0, false
+		if b.External {
+			b.Record = ""
+		}
 	}
 	next.dropResults()
 	return next
