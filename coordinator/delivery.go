@@ -271,7 +271,7 @@ func (q *participantQueue) deliveryEnded(c *call, followers int, err error) {
 				d.acknowledged(next.Work.Branch, txn.Done)
 			}
 		}
-		q.deliveryAcknowledged(c, damage, took)
+		q.deliveryAcknowledged(c, txn.Done, damage, took)
 	}
 	q.t.reads.deliveryChanged(q, c.d.id)
 	q.dispatchDeliveries()
@@ -286,9 +286,9 @@ func (t *term) decidedDrive(id txn.TxID) *drive {
 	return nil
 }
 
-// deliveryAcknowledged passes a branch's receipt to its drive. It also reports damage to operators.
-func (q *participantQueue) deliveryAcknowledged(c *call, damage *participants.Heuristic, took time.Duration) {
-	d, result, receipt := cmp.Or(q.t.decidedDrive(c.d.id), c.d), CallDone, txn.Done
+// deliveryAcknowledged passes a branch's receipt to its drive. Damage replaces that receipt, and is reported to operators.
+func (q *participantQueue) deliveryAcknowledged(c *call, receipt txn.Receipt, damage *participants.Heuristic, took time.Duration) {
+	d, result := cmp.Or(q.t.decidedDrive(c.d.id), c.d), CallDone
 	if damage != nil {
 		result, receipt = CallHeuristic, damage.Receipt
 		d.recording.Branch(c.work.Branch).Damaged(truncateDetail(damage.Detail))

@@ -452,6 +452,8 @@ func (l *memLog) HoldsTraces() bool  { return !l.hasOldNode }
 
 func (l *memLog) HoldsResends() bool { return !l.hasOldNode }
 
+func (l *memLog) HoldsLocations() bool { return !l.hasOldNode }
+
 func (l *memLog) DamagedBytes(participant string) (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -20,6 +20,9 @@ func (d *drive) acknowledged(number int, r txn.Receipt) {
 	if !d.OnReceipt(number, r) {
 		return
 	}
+	if r == txn.Unconfirmed {
+		r = txn.Done // A timeline has the receipt as the branch stores it.
+	}
 	d.recording.Branch(number).Acknowledged(r, d.t.clock.Now())
 	d.t.receipts.add(d)
 	d.updateDeferred()

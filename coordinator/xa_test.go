@@ -29,13 +29,19 @@ func runWithXA(t *testing.T, scenario func(r *rig)) {
 // commitXA commits a transaction whose XA branches the application has prepared.
 func (r *rig) commitXA(id txn.TxID, names []string, added ...txn.Branch) Result {
 	r.t.Helper()
+	return r.commitXAAt(id, names, "", added...)
+}
+
+// commitXAAt is commitXA with the locations of each vote.
+func (r *rig) commitXAAt(id txn.TxID, names []string, locations string, added ...txn.Branch) Result {
+	r.t.Helper()
 	template, _ := r.c.Template(names, participants.BranchOptions{})
 	if err := r.c.Start(background, Opening{ID: id, Secret: someSecret, External: names, Timeout: time.Minute, StartedFrom: template.ID}); err != nil {
 		r.t.Fatal(err)
 	}
 	p := txn.Prepare{ID: id, Branches: added}
 	for i := range names {
-		p.Votes = append(p.Votes, txn.BranchVote{Branch: i + 1, Vote: txn.VoteCommit})
+		p.Votes = append(p.Votes, txn.BranchVote{Branch: i + 1, Vote: txn.VoteCommit, Record: locations})
 	}
 	res, err := r.c.Seal(background, p, WaitDelivery)
 	r.mustDecide(res, err, txn.Commit)
@@ -161,6 +167,96 @@ func TestXAEndingsBecomeReceipts(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestXABranchEndsOnlyWhereItWasPrepared(t *testing.T) {
+	const owed, done, unconfirmed, damaged = "owed", "done", "unconfirmed", "damaged"
+	for _, tt := range []struct {
+		locations string
+		ending    XAEnding
+		searched  string
+		want, why string
+	}{
+		{"", XAMissing, "", unconfirmed, ""},
+		{"a", XAMissing, "a b", unconfirmed, ""},
+		{"a", XAMissing, "b", owed, "the resource manager a,"},
+		{"a", XAMissing, "", owed, "the resource manager a,"},
+		{"a", XACommitted, "", done, ""}, // An older library has found the only part.
+		{"a b", XACommitted, "a", owed, "the resource manager b,"},
+		{"a b", XACommitted, "a b", done, ""},
+		{"a b", XARolledBack, "a", damaged, ""},
+		{"marker", XAMissing, "", owed, "has not read its marker row"},
+		{"marker", XAMissing, "marker", damaged, ""},
+		{"marker", XACommitted, "marker", done, ""},
+	} {
+		runWithXA(t, func(r *rig) {
+			id := r.commitXAAt(r.id(), []string{"jms"}, tt.locations).Transaction.ID
+			r.depose()
+			r.lead()
+			receipts, err := r.c.AcknowledgeXA(background, "jms", []XAReport{{ID: id, Ending: tt.ending, Searched: strings.Fields(tt.searched)}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			b, got, why := r.stored(id).Branches[0], done, ""
+			switch {
+			case b.Owed():
+				got, why = owed, r.c.Deliveries(id)[0].LastError
+			case b.Receipt.Heuristic():
+				got = damaged
+			case b.Unconfirmed:
+				got = unconfirmed
+			}
+			if got != tt.want || !strings.Contains(why, tt.why) || receipts[0] != (XAReceipt{got != owed, got == damaged}) {
+				t.Errorf("%+v: the branch is %s (%s), and the instance got %+v", tt, got, why, receipts[0])
+			}
+		})
+	}
+}
+
+func TestXABranchThatOneInstanceCannotFindGoesToTheNext(t *testing.T) {
+	runWithXA(t, func(r *rig) {
+		id := r.commitXAAt(r.id(), []string{"jms"}, "a").Transaction.ID
+		time.Sleep(xaGrace)
+		for _, step := range []struct {
+			ending XAEnding
+			next   []txn.TxID
+		}{{XAMissing, []txn.TxID{id}}, {XAFailed, nil}} {
+			r.wantXAWork("jms", listing(), XAWork{Commit: []txn.TxID{id}})
+			if _, err := r.c.AcknowledgeXA(background, "jms", []XAReport{{ID: id, Ending: step.ending}}); err != nil {
+				t.Fatal(err)
+			}
+			r.wantXAWork("jms", listing(), XAWork{Commit: step.next})
+			time.Sleep(xaGrace)
+		}
+	})
+}
+
+func TestXAReceiptIsNotUnconfirmedDuringAnUpgrade(t *testing.T) {
+	runWithXA(t, func(r *rig) {
+		id := r.commitXA(r.id(), []string{"jms"}).Transaction.ID
+		r.log.hasOldNode = true
+		if r.wantXAReceipt("jms", XAReport{ID: id, Ending: XAMissing}, false); r.stored(id).Branches[0].Unconfirmed {
+			t.Error("the log has a receipt that an older node cannot read")
+		}
+	})
+}
+
+func TestXAHorizonDoesNotPassAnOwedBranch(t *testing.T) {
+	runWithXA(t, func(r *rig) {
+		id := r.commitXA(r.id(), []string{"db"}).Transaction.ID
+		time.Sleep(time.Second)
+		now := txn.Time(time.Now().UnixNano())
+		r.log.mu.Lock()
+		r.log.cluster.Horizon = now
+		r.log.mu.Unlock()
+		for _, want := range []txn.Time{id.Time(), now} {
+			if work, err := r.c.RecoverXA(background, "db", listing()); err != nil || work.Horizon != want {
+				t.Errorf("the horizon is %d, %v; want %d", work.Horizon, err, want)
+			}
+			r.wantXAReceipt("db", XAReport{ID: id, Ending: XACommitted}, false)
+			time.Sleep(time.Second)
+		}
+	})
 }
 
 func TestXAMessagesAreRecoveredAfterTheRows(t *testing.T) {

@@ -4,8 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"sync"
+	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -32,6 +35,36 @@ type XAReport struct {
 	Detail string
 	// FirstAttempt means that the instance that prepared the branch had not tried to commit it before.
 	FirstAttempt bool
+	// Searched has the locations in which the instance has looked for the branch.
+	Searched []string
+}
+
+// markerLocation is among the locations of a branch that has written marker rows. The others are resource managers.
+const markerLocation = "marker"
+
+// locations returns where an owed branch has prepared, according to its vote.
+func locations(b txn.Branch) []string { return strings.Fields(b.Record) }
+
+// incomplete explains why the report cannot end an owed branch, or returns "". A branch is missing only if it is
+// missing from all of its locations, and one that has several may have been finished in only some of them.
+func (r XAReport) incomplete(b txn.Branch, decision txn.Decision) string {
+	if r.Ending == XAFailed {
+		return "the application could not finish it: " + participants.Quote(r.Detail)
+	}
+	all := locations(b)
+	if r.heuristic(decision) != txn.ReceiptNone || r.Ending != XAMissing && len(all) < 2 {
+		return ""
+	}
+	for _, location := range all {
+		switch {
+		case slices.Contains(r.Searched, location):
+		case location != markerLocation:
+			return fmt.Sprintf("it was prepared at the resource manager %s, which the application's recovery has not reached", location)
+		case decision == txn.Commit:
+			return "it is no longer prepared, and the application's recovery has not read its marker row; check the application's log"
+		}
+	}
+	return ""
 }
 
 // XAReceipt is the response to an XAReport.
@@ -139,16 +172,21 @@ func (q *participantQueue) logXAReceipt(ctx context.Context, r XAReport) (*txn.T
 	}
 	n := tx.Branch(q.name)
 	owed := d != nil && n > 0 && tx.Branches[n-1].Owed()
-	switch {
-	case r.Ending == XAFailed:
-		why := "the application could not finish it: " + participants.Quote(r.Detail)
-		if owed {
-			d.recording.Branch(n).DeliveryFailed(why, t.clock.Now())
-			q.deliveries.Stall(r.ID, why)
-			q.dispatchDeliveries()
-		} else {
-			q.recovery.Leave(r.ID, why)
+	var b txn.Branch
+	if owed {
+		b = tx.Branches[n-1]
+	}
+	switch why := r.incomplete(b, tx.Decision()); {
+	case why != "" && owed:
+		if r.Ending != XAFailed {
+			q.recovery.Release(r.ID, time.Now())
 		}
+		d.recording.Branch(n).DeliveryFailed(why, t.clock.Now())
+		q.deliveries.Stall(r.ID, why)
+		q.dispatchDeliveries()
+		return nil, nil
+	case why != "":
+		q.recovery.Leave(r.ID, why)
 		return nil, nil
 	case !owed:
 		return tx, nil
@@ -171,23 +209,30 @@ func (q *participantQueue) endXADelivery(d *drive, branch int, r XAReport) {
 		work.Kind = txn.CommitBranch
 	}
 	var damage *participants.Heuristic
+	done := txn.Done
 	switch registration, _ := q.t.view.Participant(q.name); {
 	case r.heuristic(tx.Decision()) != txn.ReceiptNone:
 		damage = &participants.Heuristic{Receipt: r.heuristic(tx.Decision()), Detail: "the resource reported a heuristic outcome: " + participants.Quote(r.Detail)}
 	case r.Ending != XAMissing || tx.Decision() == txn.Abort:
 	case r.FirstAttempt:
 		damage = &participants.Heuristic{Receipt: txn.HeuristicHazard, Detail: "the branch was gone before the application tried to commit it"}
+	case slices.Contains(locations(tx.Branches[branch-1]), markerLocation):
+		damage = &participants.Heuristic{Receipt: txn.HeuristicHazard,
+			Detail: "the branch is gone and has left no marker row, so it was rolled back or lost, unless someone has deleted that row"}
 	case q.t.drivers.PresumesCommit(registration):
 		q.t.logger.Warn("counted a missing branch as committed, as its registration allows", "txid", r.ID, "participant", q.name)
+		if view, ok := q.t.view.(interface{ HoldsLocations() bool }); ok && view.HoldsLocations() {
+			done = txn.Unconfirmed
+		}
 	default: // R9
 		damage = &participants.Heuristic{Receipt: txn.HeuristicHazard,
-			Detail: "the branch is gone, and no instance has acknowledged it; one may have committed it just before it stopped"}
+			Detail: "the branch is gone, and no instance has acknowledged it; one may have committed it just before it stopped, which only a marker row could prove"}
 	}
 	if recording := d.recording.Branch(branch); recording.Attempts() == 0 {
 		recording.DeliverySent(q.t.clock.Now())
 	}
 	q.deliveries.Remove(r.ID)
-	q.deliveryAcknowledged(&call{d: d, work: work}, damage, max(q.t.log.Now().Sub(tx.Decided.At), 0))
+	q.deliveryAcknowledged(&call{d: d, work: work}, done, damage, max(q.t.log.Now().Sub(tx.Decided.At), 0))
 	if !d.HasAllReceipts() { // The caller must not wait for the other branches.
 		q.t.receipts.write(d)
 	}

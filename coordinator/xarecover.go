@@ -20,7 +20,10 @@ import (
 type XAScan = xarecovery.Scan
 
 // XAWork lists the transactions whose branches an instance must finish and then acknowledge.
-type XAWork struct{ Commit, Rollback []txn.TxID }
+type XAWork struct {
+	Commit, Rollback []txn.TxID
+	Horizon          txn.Time // no transaction that began before it needs its marker rows any more
+}
 
 // maxXAWork is small enough for an instance to finish before the branches are given to another.
 const maxXAWork = 100
@@ -79,6 +82,7 @@ func (q *participantQueue) assignXA(scan XAScan) (work XAWork, unknown []txn.TxI
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
+	work.Horizon = q.beforeUnfinished(t.view.Cluster().Horizon)
 	var overdue []txn.TxID
 	q.unfinished.Ascend(func(id txn.TxID) bool {
 		if q.deliveries.Status(id, now).Stalled {

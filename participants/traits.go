@@ -68,6 +68,8 @@ type Traits struct {
 	// PresumesCommit reports whether a committed transaction's XA branch counts as committed if it is gone
 	// without an acknowledgement. Otherwise that is damage (R9).
 	PresumesCommit func(config []byte) bool
+	// CreatesMarkers reports whether applications should create the table for the marker rows of XA branches.
+	CreatesMarkers func(config []byte) bool
 }
 
 // TraitsDriver is implemented by drivers whose [Traits] are not the zero value.
@@ -112,6 +114,11 @@ func (d Drivers) Serializable(r Registration) bool {
 
 // Batches returns [Traits.Batches] for r.
 func (d Drivers) Batches(r Registration) bool { return ask(d.Traits(r.Driver).Batches, r.Config) }
+
+// CreatesMarkers returns [Traits.CreatesMarkers] for r.
+func (d Drivers) CreatesMarkers(r Registration) bool {
+	return ask(d.Traits(r.Driver).CreatesMarkers, r.Config)
+}
 
 // PresumesCommit returns [Traits.PresumesCommit] for r.
 func (d Drivers) PresumesCommit(r Registration) bool {

@@ -102,6 +102,7 @@ func transactionMessage(t *txn.Transaction, live []coordinator.Delivery) *decree
 			Digest:      b.Digest[:],
 			Resolved:    decreev1.Outcome(b.Resolved),
 			Result:      t.Result(i + 1),
+			Unconfirmed: b.Unconfirmed,
 			Resendable:  b.Receipt.Heuristic() && b.CheckResend() == nil,
 		})
 	}

@@ -284,6 +284,11 @@ func (s *transactions) Commit(ctx context.Context, req *decreev1.CommitRequest) 
 			if seal.Branches, err = s.addedBranches(ctx, added, req); err != nil {
 				return nil, err
 			}
+			if s.cfg.Machine.Level() < fsm.LevelLocations {
+				for i := range seal.Votes {
+					seal.Votes[i].Record = "" // Older nodes could not read it.
+				}
+			}
 			r, err := s.cfg.Coordinator.Seal(ctx, seal, wait)
 			if err != nil {
 				return nil, err

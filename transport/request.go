@@ -3,6 +3,7 @@ package transport
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/google/uuid"
@@ -237,6 +238,7 @@ func parseVotes(list []*decreev1.BranchVote, bad *invalidError) []txn.BranchVote
 		votes = append(votes, txn.BranchVote{
 			Branch: int(v.GetBranch()), Vote: txn.Vote(v.GetVote()),
 			Reason: clip(v.GetReason(), txn.MaxReasonDetail), Retry: v.GetRetry(), Result: v.GetResult(),
+			Record: strings.Join(parseLocations(field+".locations", v.GetLocations(), bad), " "),
 		})
 	}
 	return votes

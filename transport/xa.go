@@ -4,12 +4,15 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -47,12 +50,17 @@ func (s *xaBranches) RecoverBranches(ctx context.Context, req *decreev1.RecoverB
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.RecoverBranchesResponse]{
 		budget: callBudget,
 		local: func(ctx context.Context) (*decreev1.RecoverBranchesResponse, error) {
-			m := &decreev1.RecoverBranchesResponse{Cluster: s.cfg.Machine.ClusterID()}
+			p, _ := s.cfg.Machine.Participant(req.GetParticipant())
+			m := &decreev1.RecoverBranchesResponse{
+				Cluster: s.cfg.Machine.ClusterID(), TakesLocations: s.cfg.Machine.Level() >= fsm.LevelLocations,
+				CreateMarkers: s.cfg.Drivers.CreatesMarkers(participants.Registration{Driver: p.Driver, Config: p.Config}),
+			}
 			if req.GetCluster() != m.GetCluster() {
 				_, err := c.AcknowledgeXA(ctx, req.GetParticipant(), nil) // This only checks the participant.
 				return m, err
 			}
 			work, err := c.RecoverXA(ctx, req.GetParticipant(), scan)
+			m.Horizon = timeMessage(work.Horizon)
 			for _, id := range work.Commit {
 				m.Commit = append(m.Commit, id.String())
 			}
@@ -82,6 +90,7 @@ func (s *xaBranches) AcknowledgeBranches(ctx context.Context, req *decreev1.Ackn
 		}
 		reports = append(reports, coordinator.XAReport{
 			ID: parseTxID(b.GetTxid(), &bad), Ending: ending, Detail: clean(b.GetDetail()), FirstAttempt: b.GetFirstAttempt(),
+			Searched: parseLocations(fmt.Sprintf("branches[%d].searched", i), b.GetSearched(), &bad),
 		})
 	}
 	if err := bad.err(); err != nil {
@@ -102,6 +111,21 @@ func (s *xaBranches) AcknowledgeBranches(ctx context.Context, req *decreev1.Ackn
 		},
 		remote: rpc(decreev1.NewXAClient, decreev1.XAClient.AcknowledgeBranches, req),
 	})
+}
+
+// The locations of a branch are logged with its vote, so they are bounded. A location is usually a UUID.
+const maxLocations, maxLocationBytes = 32, 64
+
+// parseLocations checks the locations of an XA branch. None has a space, which separates them in the log.
+func parseLocations(field string, list []string, bad *invalidError) []string {
+	invalid := func(s string) bool {
+		return s == "" || len(s) > maxLocationBytes || strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' })
+	}
+	if len(list) > maxLocations || slices.ContainsFunc(list, invalid) {
+		bad.add(reasonInvalidRequest, field, "must have at most %d entries, each with 1 to %d printable ASCII characters other than spaces", maxLocations, maxLocationBytes)
+		return nil
+	}
+	return list
 }
 
 // withinBulk returns a request's list, or nothing if it is too long.

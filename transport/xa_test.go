@@ -1,6 +1,7 @@
 package transport_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -16,8 +17,10 @@ import (
 )
 
 func TestXADriverNeedsItsLevel(t *testing.T) {
-	if level, _ := (participants.Drivers{"xa": xa.Driver{}}).Level(participants.Registration{Driver: "xa"}); level != int(fsm.LevelXA) {
-		t.Errorf("the driver asks for level %d, want %d", level, fsm.LevelXA)
+	for config, want := range map[string]fsm.Level{``: fsm.LevelXA, `{"markers": "create"}`: fsm.LevelLocations} {
+		if level, _ := (participants.Drivers{"xa": xa.Driver{}}).Level(participants.Registration{Driver: "xa", Config: []byte(config)}); level != int(want) {
+			t.Errorf("with %q, the driver asks for level %d, want %d", config, level, want)
+		}
 	}
 }
 
@@ -40,7 +43,7 @@ func TestXABranchThroughAFollower(t *testing.T) {
 	var id txn.TxID
 	for _, loseRow := range []bool{true, false} {
 		id = txn.TxID(newID(t))
-		commit := &decreev1.CommitRequest{Txid: id.String(), Votes: []*decreev1.BranchVote{{Branch: 1, Vote: decreev1.Vote_VOTE_COMMIT}}}
+		commit := &decreev1.CommitRequest{Txid: id.String(), Votes: []*decreev1.BranchVote{{Branch: 1, Vote: decreev1.Vote_VOTE_COMMIT, Locations: []string{"a", "b"}}}}
 		for name, database := range x.fakes {
 			if commit.Branches = append(commit.Branches, &decreev1.NewBranch{Participant: name}); loseRow {
 				database.Script(participanttest.Commit, id, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
@@ -55,14 +58,19 @@ func TestXABranchThroughAFollower(t *testing.T) {
 	}
 
 	cluster := x.leader(nil).node.Machine.ClusterID()
-	acknowledge := func(cluster, ending string) (*decreev1.AcknowledgeBranchesResponse, error) {
+	acknowledge := func(cluster, ending string, searched ...string) (*decreev1.AcknowledgeBranchesResponse, error) {
 		return branches.AcknowledgeBranches(x.ctx(), &decreev1.AcknowledgeBranchesRequest{
-			Participant: "jms", Cluster: cluster, Branches: []*decreev1.BranchEnding{{Txid: id.String(), Ending: ending}},
+			Participant: "jms", Cluster: cluster, Branches: []*decreev1.BranchEnding{{Txid: id.String(), Ending: ending, Searched: searched}},
 		})
 	}
 	for want, bad := range map[string][2]string{"check the endpoints": {"another", "committed"}, "use one of": {cluster, "done"}} {
 		if _, err := acknowledge(bad[0], bad[1]); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", bad, err, want)
+		}
+	}
+	for _, bad := range [][]string{{""}, {"a b"}, {"é"}, {strings.Repeat("a", 65)}, slices.Repeat([]string{"a"}, 33)} {
+		if _, err := acknowledge(cluster, "missing", bad...); err == nil || !strings.Contains(err.Error(), "printable ASCII") {
+			t.Errorf("the locations %q returned %v", bad, err)
 		}
 	}
 	_, err = branches.RecoverBranches(x.ctx(), &decreev1.RecoverBranchesRequest{Participant: "jms", Cluster: cluster, Prepared: make([]string, 1001)})
@@ -74,11 +82,13 @@ func TestXABranchThroughAFollower(t *testing.T) {
 	must(err)
 	for want, named := range []string{"another", cluster} {
 		work, err := branches.RecoverBranches(x.ctx(), &decreev1.RecoverBranchesRequest{Participant: "jms", Cluster: named, Messages: true})
-		if err != nil || work.GetCluster() != cluster || len(work.GetCommit()) != want {
+		if err != nil || work.GetCluster() != cluster || len(work.GetCommit()) != want || !work.GetTakesLocations() {
 			t.Errorf("a scan for the cluster %s returned %v, %v", named, work, err)
 		}
 	}
-	if r, err := acknowledge(cluster, "committed"); err != nil || !r.GetBranches()[0].GetRecorded() {
-		t.Errorf("the acknowledgement returned %v, %v", r, err)
+	for _, searched := range [][]string{{"a"}, {"a", "b"}} {
+		if r, err := acknowledge(cluster, "committed", searched...); err != nil || r.GetBranches()[0].GetRecorded() != (len(searched) == 2) {
+			t.Errorf("the acknowledgement from %q returned %v, %v", searched, r, err)
+		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 // any step, others recover their branches, and an administrator rolls some back.
 
 const (
-	xaDatabase = "ledger"   // keeps no trace of a branch that was rolled back by hand
+	xaDatabase = "ledger"   // keeps no trace of a rollback by hand; half of its branches write marker rows
 	xaBroker   = "queue"    // reports that as a heuristic outcome, and is registered with "missing: committed"
 	xaNative   = "dispatch" // an ordinary participant in the same transactions
 )
@@ -29,6 +29,7 @@ var xaResources = []string{xaDatabase, xaBroker} // in the order of their commit
 type xaBranch struct {
 	state        participants.Status
 	byHand       bool // the administrator has rolled it back
+	marked       bool // it has written a marker row
 	heuristic    bool // the resource lists it until it is forgotten
 	acknowledged bool // an instance has committed it, and decree has recorded its report
 	repaired     bool // an operator has checked or repaired its data
@@ -55,7 +56,8 @@ func (w *World) startXA(in time.Duration) {
 		return
 	}
 	w.fakes[xaNative].Script(participanttest.Commit, o.ID, w.answerToDecision())
-	w.startClient(in, o.ID, func(c *client) { c.runXA(o) })
+	markers := leader.node.Machine.HoldsLocations() && o.ID[len(o.ID)-1]%2 == 0
+	w.startClient(in, o.ID, func(c *client) { c.runXA(o, markers) })
 	w.startClient(in+w.shortDelay(), txn.TxID{}, (*client).recoverXA)
 }
 
@@ -68,12 +70,12 @@ func (c *client) survives() bool {
 	return c.rng.IntN(15) > 0
 }
 
-func (c *client) runXA(o coordinator.Opening) {
+func (c *client) runXA(o coordinator.Opening, markers bool) {
 	o.Timeout = c.timeout()
 	c.recorder.Begin(c.n, linearizability.Run, o.ID.String())(linearizability.Unknown, "", "")
 	p, branches := txn.Prepare{ID: o.ID}, xaTransaction{xaDatabase: {}, xaBroker: {}}
 	for i, name := range o.External {
-		vote := txn.VoteCommit
+		vote, locations := txn.VoteCommit, ""
 		if name == xaNative {
 			vote = c.prepareExternal(o.ID, i+1, txn.NewBranch(name, nil))
 		} else {
@@ -82,9 +84,12 @@ func (c *client) runXA(o coordinator.Opening) {
 			if c.rng.IntN(20) == 0 {
 				*branches[name] = xaBranch{state: participants.StatusAborted, byHand: true, heuristic: name == xaBroker}
 			}
+			if branches[name].marked = markers && name == xaDatabase; branches[name].marked {
+				locations = "marker"
+			}
 			c.mu.Unlock()
 		}
-		if p.Votes = append(p.Votes, txn.BranchVote{Branch: i + 1, Vote: vote}); !c.survives() {
+		if p.Votes = append(p.Votes, txn.BranchVote{Branch: i + 1, Vote: vote, Record: locations}); !c.survives() {
 			return
 		}
 	}
@@ -121,11 +126,13 @@ func (c *client) finishXA(id txn.TxID, name string, decision txn.Decision, first
 		return false
 	}
 	rowPending := c.stateOf(xaNative, id, 1) == participants.StatusPrepared
-	report := coordinator.XAReport{ID: id, Ending: coordinator.XARolledBack, FirstAttempt: first}
+	report := coordinator.XAReport{ID: id, Ending: coordinator.XARolledBack, FirstAttempt: first, Searched: []string{"marker"}}
 	c.mu.Lock()
 	b, row := c.xa[id][name], *c.xa[id][xaDatabase]
 	switch {
 	case b.heuristic:
+	case b.marked && b.state == participants.StatusCommitted:
+		report.Ending = coordinator.XACommitted
 	case b.state != participants.StatusPrepared:
 		report.Ending = coordinator.XAMissing
 	case c.rng.IntN(10) == 0:
@@ -234,7 +241,7 @@ func (w *World) auditXA(procs []*process) {
 			}
 			logged := tx.Branches[tx.Branch(name)-1]
 			damaged := logged.Receipt.Heuristic() && (logged.Resolved == txn.Undecided || b.repaired)
-			if b.byHand && !damaged || b.acknowledged && damaged {
+			if b.byHand && !damaged || (b.acknowledged || b.marked && !b.byHand) && damaged || logged.Unconfirmed && name != xaBroker {
 				w.violation("%s has the receipt %s at %s, where it is %+v", id, logged.Receipt, name, *b)
 			}
 			w.BranchesXA++

@@ -14,45 +14,62 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// level is fsm.LevelXA, which this package cannot import.
-const level = 22
+// These are fsm.LevelXA and fsm.LevelLocations, which this package cannot import.
+const level, markersLevel = 22, 27
 
 // Driver implements [participants.Driver].
 type Driver struct{}
 
-// presumesCommit parses a configuration, and reports whether it has "missing: committed".
-func presumesCommit(config []byte) (bool, error) {
-	var c struct {
-		Missing string `json:"missing"`
-	}
+type settings struct {
+	Missing string `json:"missing"`
+	Markers string `json:"markers"`
+}
+
+func parse(config []byte) (s settings, err error) {
 	if len(config) > 0 {
-		if err := input.Decode(config, &c); err != nil {
-			return false, err
+		if err := input.Decode(config, &s); err != nil {
+			return settings{}, err
 		}
 	}
-	if c.Missing != "" && c.Missing != "damage" && c.Missing != "committed" {
-		return false, fmt.Errorf(`missing: invalid value %.32q; use "damage" or "committed"`, c.Missing)
+	if s.Missing != "" && s.Missing != "damage" && s.Missing != "committed" {
+		return settings{}, fmt.Errorf(`missing: invalid value %.32q; use "damage" or "committed"`, s.Missing)
 	}
-	return c.Missing == "committed", nil
+	if s.Markers != "" && s.Markers != "create" {
+		return settings{}, fmt.Errorf(`markers: invalid value %.32q; use "create", or omit the setting if you create the table yourself`, s.Markers)
+	}
+	return s, nil
+}
+
+func presumesCommit(config []byte) bool {
+	s, _ := parse(config)
+	return s.Missing == "committed"
+}
+
+func createsMarkers(config []byte) bool {
+	s, _ := parse(config)
+	return s.Markers == "create"
 }
 
 // Check implements [participants.Driver].
 func (Driver) Check(config []byte) error {
-	_, err := presumesCommit(config)
+	_, err := parse(config)
 	return err
 }
 
 // Traits implements [participants.TraitsDriver].
 func (Driver) Traits() participants.Traits {
 	return participants.Traits{
-		XA:    true,
-		Level: func([]byte) (int, string) { return level, "the xa driver" },
-		PresumesCommit: func(config []byte) bool {
-			presumes, _ := presumesCommit(config)
-			return presumes
+		XA: true,
+		Level: func(config []byte) (int, string) {
+			if createsMarkers(config) {
+				return markersLevel, `the setting "markers"`
+			}
+			return level, "the xa driver"
 		},
+		PresumesCommit: presumesCommit,
+		CreatesMarkers: createsMarkers,
 		Promise: func(config []byte) string {
-			if presumes, _ := presumesCommit(config); !presumes {
+			if !presumesCommit(config) {
 				return ""
 			}
 			return "a prepared branch never disappears without a commit or a heuristic outcome; otherwise decree does not notice the lost change"

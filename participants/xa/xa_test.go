@@ -9,7 +9,10 @@ func TestConfiguration(t *testing.T) {
 			t.Errorf("%s must be valid, with a presumed commit and a promise: %t", config, want)
 		}
 	}
-	for _, config := range []string{`{"missing": "commit"}`, `{"missing": true}`, `{"dsn": "env:X"}`, `[]`} {
+	if c := []byte(`{"markers": "create"}`); (Driver{}).Check(c) != nil || !traits.CreatesMarkers(c) || traits.CreatesMarkers(nil) {
+		t.Error(`only "markers: create" must ask for the table`)
+	}
+	for _, config := range []string{`{"markers": "yes"}`, `{"missing": "commit"}`, `{"missing": true}`, `{"dsn": "env:X"}`, `[]`} {
 		if (Driver{}).Check([]byte(config)) == nil {
 			t.Errorf("%s was accepted", config)
 		}

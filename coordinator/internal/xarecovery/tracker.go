@@ -89,6 +89,10 @@ func (t *Tracker) Assign(id txn.TxID, now time.Time) {
 	b.assigned, b.claimedUntil = true, now.Add(t.Grace)
 }
 
+// Release lets the next scan have a branch that its instance could not find. That instance's own scans would otherwise
+// always be the first after the grace period.
+func (t *Tracker) Release(id txn.TxID, now time.Time) { t.track(id).claimedUntil = now }
+
 // Assigned reports whether recovery may have finished a branch.
 func (t *Tracker) Assigned(id txn.TxID) bool { return t.branches[id] != nil && t.branches[id].assigned }
 

@@ -1867,7 +1867,11 @@ type BranchVote struct {
 	Result []byte `protobuf:"bytes,4,opt,name=result,proto3" json:"result,omitempty"`
 	// With a vote to abort, true if the cause was transient, such as a lock conflict, so
 	// that the same work may succeed in another transaction.
-	Retry         bool `protobuf:"varint,5,opt,name=retry,proto3" json:"retry,omitempty"`
+	Retry bool `protobuf:"varint,5,opt,name=retry,proto3" json:"retry,omitempty"`
+	// Where recovery must look for an XA branch: the IDs of the resource managers that have
+	// prepared it, and "marker" if it has written marker rows. There can be 32, each with up to
+	// 64 printable ASCII characters other than spaces. See RecoverBranchesResponse.takes_locations.
+	Locations     []string `protobuf:"bytes,6,rep,name=locations,proto3" json:"locations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1935,6 +1939,13 @@ func (x *BranchVote) GetRetry() bool {
 		return x.Retry
 	}
 	return false
+}
+
+func (x *BranchVote) GetLocations() []string {
+	if x != nil {
+		return x.Locations
+	}
+	return nil
 }
 
 type CommitRequest struct {
@@ -2483,7 +2494,10 @@ type Branch struct {
 	// the transaction is failing or has lost the commit. Only the leader reports this field.
 	WaitsForDatabase bool `protobuf:"varint,13,opt,name=waits_for_database,json=waitsForDatabase,proto3" json:"waits_for_database,omitempty"`
 	// What keeps the prepare from being sent, such as "the next batch". Only GetTimeline sets it.
-	WaitsFor      string `protobuf:"bytes,14,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	WaitsFor string `protobuf:"bytes,14,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	// True if the receipt is RECEIPT_DONE only because an XA branch was gone without an
+	// acknowledgement, which "missing: committed" counts as a commit.
+	Unconfirmed   bool `protobuf:"varint,15,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2614,6 +2628,13 @@ func (x *Branch) GetWaitsFor() string {
 		return x.WaitsFor
 	}
 	return ""
+}
+
+func (x *Branch) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
 }
 
 // An event in the replicated log.
@@ -3193,14 +3214,15 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\tlock_name\x18\x06 \x01(\tR\blockName\x12\x10\n" +
 	"\x03xid\x18\a \x01(\tR\x03xid\x12\x14\n" +
 	"\x05adopt\x18\b \x03(\tR\x05adopt\x12\"\n" +
-	"\fserializable\x18\t \x01(\bR\fserializable\"\x8f\x01\n" +
+	"\fserializable\x18\t \x01(\bR\fserializable\"\xad\x01\n" +
 	"\n" +
 	"BranchVote\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12#\n" +
 	"\x04vote\x18\x02 \x01(\x0e2\x0f.decree.v1.VoteR\x04vote\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06result\x18\x04 \x01(\fR\x06result\x12\x14\n" +
-	"\x05retry\x18\x05 \x01(\bR\x05retry\"\xaf\x02\n" +
+	"\x05retry\x18\x05 \x01(\bR\x05retry\x12\x1c\n" +
+	"\tlocations\x18\x06 \x03(\tR\tlocations\"\xaf\x02\n" +
 	"\rCommitRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12+\n" +
 	"\x05votes\x18\x02 \x03(\v2\x15.decree.v1.BranchVoteR\x05votes\x12#\n" +
@@ -3233,7 +3255,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"GetRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\"G\n" +
 	"\vGetResponse\x128\n" +
-	"\vtransaction\x18\x01 \x01(\v2\x16.decree.v1.TransactionR\vtransaction\"\xf6\x03\n" +
+	"\vtransaction\x18\x01 \x01(\v2\x16.decree.v1.TransactionR\vtransaction\"\x98\x04\n" +
 	"\x06Branch\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12 \n" +
 	"\vparticipant\x18\x02 \x01(\tR\vparticipant\x12\x1a\n" +
@@ -3252,7 +3274,8 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"resendable\x18\f \x01(\bR\n" +
 	"resendable\x12,\n" +
 	"\x12waits_for_database\x18\r \x01(\bR\x10waitsForDatabase\x12\x1b\n" +
-	"\twaits_for\x18\x0e \x01(\tR\bwaitsFor\"c\n" +
+	"\twaits_for\x18\x0e \x01(\tR\bwaitsFor\x12 \n" +
+	"\vunconfirmed\x18\x0f \x01(\bR\vunconfirmed\"c\n" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +

@@ -9,6 +9,7 @@ package decreev1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -117,8 +118,14 @@ type RecoverBranchesResponse struct {
 	Cluster string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	// The txids whose branches the caller must finish and acknowledge. They need not be among
 	// those that it has listed.
-	Commit        []string `protobuf:"bytes,2,rep,name=commit,proto3" json:"commit,omitempty"`
-	Rollback      []string `protobuf:"bytes,3,rep,name=rollback,proto3" json:"rollback,omitempty"`
+	Commit   []string `protobuf:"bytes,2,rep,name=commit,proto3" json:"commit,omitempty"`
+	Rollback []string `protobuf:"bytes,3,rep,name=rollback,proto3" json:"rollback,omitempty"`
+	// True once all nodes accept BranchVote.locations and BranchEnding.searched.
+	TakesLocations bool `protobuf:"varint,4,opt,name=takes_locations,json=takesLocations,proto3" json:"takes_locations,omitempty"`
+	// True if the participant is registered with "markers: create".
+	CreateMarkers bool `protobuf:"varint,5,opt,name=create_markers,json=createMarkers,proto3" json:"create_markers,omitempty"`
+	// The caller may delete the marker rows of txids that are older than this, if it is set.
+	Horizon       *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=horizon,proto3" json:"horizon,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -170,6 +177,27 @@ func (x *RecoverBranchesResponse) GetCommit() []string {
 func (x *RecoverBranchesResponse) GetRollback() []string {
 	if x != nil {
 		return x.Rollback
+	}
+	return nil
+}
+
+func (x *RecoverBranchesResponse) GetTakesLocations() bool {
+	if x != nil {
+		return x.TakesLocations
+	}
+	return false
+}
+
+func (x *RecoverBranchesResponse) GetCreateMarkers() bool {
+	if x != nil {
+		return x.CreateMarkers
+	}
+	return false
+}
+
+func (x *RecoverBranchesResponse) GetHorizon() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Horizon
 	}
 	return nil
 }
@@ -289,7 +317,10 @@ type BranchEnding struct {
 	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"` // the resource's error, for operators
 	// With "missing", true if the caller prepared the branch and had not tried to commit it
 	// before.
-	FirstAttempt  bool `protobuf:"varint,4,opt,name=first_attempt,json=firstAttempt,proto3" json:"first_attempt,omitempty"`
+	FirstAttempt bool `protobuf:"varint,4,opt,name=first_attempt,json=firstAttempt,proto3" json:"first_attempt,omitempty"`
+	// The locations that the caller has searched; see BranchVote.locations. Unless they include
+	// all those of the vote, a missing branch stays owed, and so does one with several locations.
+	Searched      []string `protobuf:"bytes,5,rep,name=searched,proto3" json:"searched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -350,6 +381,13 @@ func (x *BranchEnding) GetFirstAttempt() bool {
 		return x.FirstAttempt
 	}
 	return false
+}
+
+func (x *BranchEnding) GetSearched() []string {
+	if x != nil {
+		return x.Searched
+	}
+	return nil
 }
 
 type EndingReceipt struct {
@@ -418,29 +456,33 @@ var File_decree_v1_xa_proto protoreflect.FileDescriptor
 
 const file_decree_v1_xa_proto_rawDesc = "" +
 	"\n" +
-	"\x12decree/v1/xa.proto\x12\tdecree.v1\"\xbc\x01\n" +
+	"\x12decree/v1/xa.proto\x12\tdecree.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbc\x01\n" +
 	"\x16RecoverBranchesRequest\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1a\n" +
 	"\bmessages\x18\x03 \x01(\bR\bmessages\x12\x1a\n" +
 	"\bprepared\x18\x04 \x03(\tR\bprepared\x12\x18\n" +
 	"\arunning\x18\x05 \x03(\tR\arunning\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"g\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\xed\x01\n" +
 	"\x17RecoverBranchesResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x16\n" +
 	"\x06commit\x18\x02 \x03(\tR\x06commit\x12\x1a\n" +
-	"\brollback\x18\x03 \x03(\tR\brollback\"\x8d\x01\n" +
+	"\brollback\x18\x03 \x03(\tR\brollback\x12'\n" +
+	"\x0ftakes_locations\x18\x04 \x01(\bR\x0etakesLocations\x12%\n" +
+	"\x0ecreate_markers\x18\x05 \x01(\bR\rcreateMarkers\x124\n" +
+	"\ahorizon\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\ahorizon\"\x8d\x01\n" +
 	"\x1aAcknowledgeBranchesRequest\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x123\n" +
 	"\bbranches\x18\x03 \x03(\v2\x17.decree.v1.BranchEndingR\bbranches\"S\n" +
 	"\x1bAcknowledgeBranchesResponse\x124\n" +
-	"\bbranches\x18\x01 \x03(\v2\x18.decree.v1.EndingReceiptR\bbranches\"w\n" +
+	"\bbranches\x18\x01 \x03(\v2\x18.decree.v1.EndingReceiptR\bbranches\"\x93\x01\n" +
 	"\fBranchEnding\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06ending\x18\x02 \x01(\tR\x06ending\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12#\n" +
-	"\rfirst_attempt\x18\x04 \x01(\bR\ffirstAttempt\"Y\n" +
+	"\rfirst_attempt\x18\x04 \x01(\bR\ffirstAttempt\x12\x1a\n" +
+	"\bsearched\x18\x05 \x03(\tR\bsearched\"Y\n" +
 	"\rEndingReceipt\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x1a\n" +
 	"\brecorded\x18\x02 \x01(\bR\brecorded\x12\x18\n" +
@@ -469,19 +511,21 @@ var file_decree_v1_xa_proto_goTypes = []any{
 	(*AcknowledgeBranchesResponse)(nil), // 3: decree.v1.AcknowledgeBranchesResponse
 	(*BranchEnding)(nil),                // 4: decree.v1.BranchEnding
 	(*EndingReceipt)(nil),               // 5: decree.v1.EndingReceipt
+	(*timestamppb.Timestamp)(nil),       // 6: google.protobuf.Timestamp
 }
 var file_decree_v1_xa_proto_depIdxs = []int32{
-	4, // 0: decree.v1.AcknowledgeBranchesRequest.branches:type_name -> decree.v1.BranchEnding
-	5, // 1: decree.v1.AcknowledgeBranchesResponse.branches:type_name -> decree.v1.EndingReceipt
-	0, // 2: decree.v1.XA.RecoverBranches:input_type -> decree.v1.RecoverBranchesRequest
-	2, // 3: decree.v1.XA.AcknowledgeBranches:input_type -> decree.v1.AcknowledgeBranchesRequest
-	1, // 4: decree.v1.XA.RecoverBranches:output_type -> decree.v1.RecoverBranchesResponse
-	3, // 5: decree.v1.XA.AcknowledgeBranches:output_type -> decree.v1.AcknowledgeBranchesResponse
-	4, // [4:6] is the sub-list for method output_type
-	2, // [2:4] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	6, // 0: decree.v1.RecoverBranchesResponse.horizon:type_name -> google.protobuf.Timestamp
+	4, // 1: decree.v1.AcknowledgeBranchesRequest.branches:type_name -> decree.v1.BranchEnding
+	5, // 2: decree.v1.AcknowledgeBranchesResponse.branches:type_name -> decree.v1.EndingReceipt
+	0, // 3: decree.v1.XA.RecoverBranches:input_type -> decree.v1.RecoverBranchesRequest
+	2, // 4: decree.v1.XA.AcknowledgeBranches:input_type -> decree.v1.AcknowledgeBranchesRequest
+	1, // 5: decree.v1.XA.RecoverBranches:output_type -> decree.v1.RecoverBranchesResponse
+	3, // 6: decree.v1.XA.AcknowledgeBranches:output_type -> decree.v1.AcknowledgeBranchesResponse
+	5, // [5:7] is the sub-list for method output_type
+	3, // [3:5] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_xa_proto_init() }
