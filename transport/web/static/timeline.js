@@ -295,8 +295,8 @@ function drawBranch(svg, p, b, x, y, right) {
   if (b.acknowledged !== undefined) {
     const bad = /HEURISTIC/.test(b.outcome ?? "");
     const at = x(b.acknowledged);
-    svg.append(titled(s("g", { class: bad ? "receipt bad" : `receipt ${kind}` }, s("circle", { cx: at, cy: y, r: 8 }),
-      s("path", { d: bad ? `M${at} ${y - 4}v4.5m0 3v.1` : `M${at - 3.5} ${y}l2.5 2.8 4.5-5.4` })), bad ? against[b.outcome] : "acknowledged"));
+    svg.append(titled(s("g", { class: bad ? "receipt bad" : `receipt ${kind}${b.unconfirmed ? " earlier" : ""}` }, s("circle", { cx: at, cy: y, r: 8 }),
+      s("path", { d: bad ? `M${at} ${y - 4}v4.5m0 3v.1` : `M${at - 3.5} ${y}l2.5 2.8 4.5-5.4` })), bad ? against[b.outcome] : b.unconfirmed ? "unconfirmed" : "acknowledged"));
   }
   if (b.next !== undefined && b.acknowledged === undefined) {
     const at = Math.min(x(b.next), right);

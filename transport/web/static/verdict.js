@@ -32,9 +32,14 @@ export function verdict(x, branches = x.branches) {
     case "STATE_COMMITTING": return delivering(x, branches, "commit", "committed");
     case "STATE_ABORTING": return delivering(x, branches, "abort", "rolled back");
     case "STATE_ABORTED": return aborted(x.reason);
-    default: return undefined;
+    default: return unconfirmed(branches.filter((b) => b.unconfirmed));
   }
 }
+
+const unconfirmed = (gone) => (gone.length === 0 ? undefined : {
+  problem: `The commit at ${of(gone)} is unconfirmed, because no instance acknowledged it before the branch was gone.`,
+  lost: 'It counts as committed, as "missing: committed" allows.', remedy: "No action is needed, unless the resource has lost data.",
+});
 
 function heldBack(branches) {
   const held = branches.filter((b) => b.waits_for_database);

@@ -182,6 +182,9 @@ func endText(b *decreev1.Branch) string {
 	if r := resolvedText(b.GetResolved()); r != "" {
 		return strings.TrimPrefix(cli.EnumName(b.GetReceipt())+", resolved "+r, ", ")
 	}
+	if b.GetUnconfirmed() {
+		return "unconfirmed"
+	}
 	return cli.EnumName(b.GetReceipt())
 }
 

@@ -102,7 +102,7 @@ func newTimeline(response *decreev1.GetTimelineResponse) timeline {
 		for _, r := range response.GetRecordings() {
 			for _, rb := range r.GetBranches() {
 				if rb.GetNumber() == b.GetNumber() {
-					s.branch(l.name, rb, b.GetWaitsFor() != "")
+					s.branch(l.name, rb, b)
 					l.recorded(rb, r.GetAsOf())
 				}
 			}
@@ -147,8 +147,8 @@ func (s *timeline) leadership(r *decreev1.Recording) {
 	s.add(r.GetBegun(), false, r.GetNode(), "%s (epoch %d)", what, r.GetEpoch())
 }
 
-func (s *timeline) branch(who string, b *decreev1.RecordedBranch, waits bool) {
-	if !waits { // Otherwise the verdict has the current reason.
+func (s *timeline) branch(who string, b *decreev1.RecordedBranch, logged *decreev1.Branch) {
+	if logged.GetWaitsFor() == "" { // Otherwise the verdict has the current reason.
 		s.add(b.GetHeldBack(), false, who, "prepared in order: waiting for another branch's vote")
 	}
 	s.add(b.GetPrepareSent(), false, who, "prepare sent%s", times(b.GetPrepares()))
@@ -166,6 +166,10 @@ func (s *timeline) branch(who string, b *decreev1.RecordedBranch, waits bool) {
 		s.add(cmp.Or(b.GetLastAttempt(), b.GetFirstAttempt()), true, who, "last error: %s", b.GetLastError())
 	}
 	s.add(b.GetNextAttempt(), false, who, "next attempt scheduled")
+	if logged.GetUnconfirmed() {
+		s.add(b.GetAcknowledged(), false, who, "gone without an acknowledgement, and counted as committed")
+		return
+	}
 	receipt := cli.EnumName(b.GetReceipt())
 	if b.GetEvidence() != "" {
 		receipt += ": " + b.GetEvidence()

@@ -45,9 +45,14 @@ func verdict(t *decreev1.Transaction, now time.Time) troubles.Trouble {
 		return undelivered(t, now, "commit", "committed")
 	case decreev1.State_STATE_ABORTING:
 		return undelivered(t, now, "abort", "rolled back")
-	default:
-		return troubles.Trouble{}
 	}
+	if gone := namesOf(t, (*decreev1.Branch).GetUnconfirmed); len(gone) > 0 {
+		return troubles.Trouble{
+			Problem: "The commit at " + troubles.And(gone) + " is unconfirmed, because no instance acknowledged it before the branch was gone.",
+			Lost:    "It counts as committed, as \"missing: committed\" allows.", Remedy: "No action is needed, unless the resource has lost data.",
+		}
+	}
+	return troubles.Trouble{}
 }
 
 // diagnose is verdict, except during a halt and for a commit that was recovered.
@@ -180,9 +185,12 @@ func addFailures(ctx context.Context, c *client.Client, listed []*decreev1.Trans
 	}
 }
 
-// listedVerdict returns a short diagnosis for a list row, or "" if the transaction is not waiting
-// for a participant.
+// listedVerdict returns a short diagnosis for a list row, or "" if the transaction is neither waiting
+// for a participant nor unconfirmed.
 func listedVerdict(t *decreev1.Transaction, now time.Time) string {
+	if gone := namesOf(t, (*decreev1.Branch).GetUnconfirmed); len(gone) > 0 && t.GetFinished() != nil {
+		return "unconfirmed at " + troubles.And(gone)
+	}
 	if t.GetDecided() == nil || t.GetFinished() != nil {
 		return ""
 	}

@@ -12,7 +12,7 @@ import (
 func TestUnacknowledgedXABranchIsShown(t *testing.T) {
 	t.Parallel()
 	x := startPlainNodes(t, testcluster.Config{Nodes: 1})
-	x.decree("participant", "put", "broker", "--driver", "xa")
+	x.decree("participant", "put", "broker", "--driver", "xa", "--config", `{"missing": "committed"}`)
 	p, id := open(t, newBrowser(t), x.url(x.Nodes[0])+"/#/", desk), newTxID(t)
 	for _, call := range [][2]string{
 		{":begin", `{"txid": "` + id + `", "external": ["broker"]}`},
@@ -25,4 +25,13 @@ func TestUnacknowledgedXABranchIsShown(t *testing.T) {
 	p.reads(".verdict", "Run an instance of the application")
 	p.goTo("#/deliveries/broker")
 	p.reads("main", "no instance of the application has acknowledged")
+
+	cluster, err := x.ID(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	missing := `{"cluster": "` + cluster + `", "branches": [{"txid": "` + id + `", "ending": "missing"}]}`
+	p.run(chromedp.Evaluate(fmt.Sprintf(`fetch("/v1/xa/broker:acknowledge", {method: "POST", body: %q})`, missing), nil, awaited))
+	p.goTo("#/tx/" + id)
+	p.reads(".verdict", "The commit at broker is unconfirmed")
 }
