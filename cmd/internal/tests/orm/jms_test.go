@@ -22,18 +22,16 @@ func TestJMS(t *testing.T) {
 	project := buildJMSProject(t, "decree")
 	t.Run("Starter", func(t *testing.T) {
 		t.Parallel()
-		w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
-		ledger := startDatabase(t, databases.MariaDB, "ledger")
-		check(t, ledger.server.Exec(t.Context(), "", "CREATE USER recovery IDENTIFIED BY 'other'; GRANT SELECT ON ledger.* TO recovery"))
-		w.putXAResource(t, "ledger", nil)
-		w.putXAResource(t, "stock", nil)
-		env := slices.Concat(must(t, installed.java).env, w.newProgram(t, stack{}, false).env,
-			[]string{"LEDGER_URL=jdbc:mariadb://" + ledger.address + "/ledger?user=app&password=secret"})
-		check(t, maven(project, env, "compiler:testCompile", "surefire:test", "-P", "decree"))
+		testJMSStarter(t, project, "compiler:testCompile", "surefire:test")
+		forEachXARelease(t, func(t *testing.T, released string) { testJMSStarter(t, released+"/jms-tests", "test") })
 	})
 	t.Run("Kills", func(t *testing.T) {
 		t.Parallel()
 		testJMSKills(t, startJMSWorld(t, newWorld(t, databases.Postgres), project))
+	})
+	t.Run("Cluster", func(t *testing.T) {
+		t.Parallel()
+		testJMSCluster(t, startLedgerWorld(t, project))
 	})
 	if !*quick {
 		t.Run("AdministratorRollbackIsDamage", func(t *testing.T) {
@@ -41,6 +39,18 @@ func TestJMS(t *testing.T) {
 			testJMSRollback(t, startJMSWorld(t, newWorld(t, databases.Postgres), project))
 		})
 	}
+}
+
+// testJMSStarter runs the JUnit tests of a project with these Maven goals.
+func testJMSStarter(t *testing.T, project string, goals ...string) {
+	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
+	ledger := startDatabase(t, databases.MariaDB, "ledger")
+	check(t, ledger.server.Exec(t.Context(), "", "CREATE USER recovery IDENTIFIED BY 'other'; GRANT SELECT ON ledger.* TO recovery"))
+	w.putXAResource(t, "ledger", nil)
+	w.putXAResource(t, "stock", nil)
+	env := slices.Concat(must(t, installed.java).env, w.newProgram(t, stack{}, false).env,
+		[]string{"LEDGER_URL=jdbc:mariadb://" + ledger.address + "/ledger?user=app&password=secret"})
+	check(t, maven(project, env, append(goals, "-P", "decree")...))
 }
 
 // testJMSKills sends a batch of messages for each fault, and injects the fault while workers handle it.
@@ -51,7 +61,7 @@ func testJMSKills(t *testing.T, w *jmsWorld) {
 
 	replace := func() {
 		worker.kill()
-		w.command(t, "drop-commits?false")
+		w.command(t, "drop-commits?none")
 		worker = w.startWorker(t, "decree", jmsListeners)
 	}
 	killLeader := func() { w.killLeader(t, func() {}) }
@@ -78,14 +88,22 @@ func testJMSKills(t *testing.T, w *jmsWorld) {
 		poll.Until(t, "workers to start on the batch", func() bool { return w.orders.count(t, "handled") >= before+batch/10 })
 		fault()
 	}
-	w.awaitBroker(t, "empty queues", func(s brokerState) bool { return s.Requests+s.Replies+s.Prepared == 0 })
-	w.settle(t)
-	for _, rows := range []string{"handled", "reply", "(SELECT DISTINCT id FROM handled) ids", "(SELECT DISTINCT id FROM reply) ids"} {
-		equal(t, "the rows of "+rows, w.orders.count(t, rows), w.sent)
-	}
-	equal(t, "the replies that arrived before their rows", w.orders.count(t, "reply WHERE NOT had_row"), 0)
-	equal(t, "the damaged transactions", w.countTransactions(t, client.Filter{Damaged: true}), 0)
+	w.audit(t)
 	t.Logf("%d messages, %d faults", w.sent, len(faults))
+}
+
+// audit waits until all messages are handled, and checks that each has one row and one reply.
+func (w *jmsWorld) audit(t *testing.T) {
+	t.Helper()
+	w.awaitBroker(t, "empty queues", func(s brokerState) bool { return s.Requests+s.Replies+s.Prepared == 0 })
+	equal(t, "the dead letters", w.command(t, "state").Dead, 0)
+	w.settle(t)
+	poll.Until(t, "every reply", func() bool { return w.rows.count(t, "reply") >= w.sent })
+	for _, rows := range []string{"handled", "reply", "(SELECT DISTINCT id FROM handled) ids", "(SELECT DISTINCT id FROM reply) ids"} {
+		equal(t, "the rows of "+rows, w.rows.count(t, rows), w.sent)
+	}
+	equal(t, "the replies that arrived before their rows", w.rows.count(t, "reply WHERE NOT had_row"), 0)
+	equal(t, "the damaged transactions", w.countTransactions(t, client.Filter{Damaged: true}), 0)
 }
 
 // testJMSRollback checks that Artemis reports a heuristic outcome, as "missing: committed" requires.
@@ -95,7 +113,7 @@ func testJMSRollback(t *testing.T, w *jmsWorld) {
 	worker.kill()
 	equal(t, "the transactions at decree", w.countTransactions(t, client.Filter{}), 1)
 	equal(t, "the heuristic outcomes", w.command(t, "roll-back-prepared").Heuristic, 1)
-	w.command(t, "drop-commits?false")
+	w.command(t, "drop-commits?none")
 	w.startWorker(t, "decree", 1)
 	w.awaitBroker(t, "recovery to forget the branch", func(s brokerState) bool { return s.Heuristic == 0 })
 	equal(t, "the damaged transactions", w.countTransactions(t, client.Filter{Damaged: true}), 1)
@@ -103,7 +121,7 @@ func testJMSRollback(t *testing.T, w *jmsWorld) {
 
 // sendAndDropCommit returns when a committed transaction's branch is left prepared in the broker.
 func (w *jmsWorld) sendAndDropCommit(t *testing.T) {
-	before := w.command(t, "drop-commits?true").DroppedCommits
+	before := w.command(t, "drop-commits?0").DroppedCommits
 	w.send(t, 1)
 	w.awaitBroker(t, "a commit", func(s brokerState) bool { return s.DroppedCommits > before })
 }

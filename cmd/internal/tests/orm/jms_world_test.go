@@ -25,15 +25,16 @@ import (
 // A jmsWorld adds an Artemis broker to a world, as the participant "broker".
 type jmsWorld struct {
 	*world
-	project         string // the directory of the compiled test application
-	broker, control string // the addresses for JMS and for the commands of Broker.java
+	project         string    // the directory of the compiled test application
+	broker, control string    // the addresses of the first node, and for the commands of Broker.java
+	rows            *database // has the workers' tables
 	env             []string
 	sent            int64
 }
 
-// brokerState is the response to every command. Requests and Replies are the lengths of the queues.
+// brokerState is the response to every command. Requests, Replies and Dead are the lengths of the queues.
 type brokerState struct {
-	Requests, Replies, Prepared, Heuristic, OnePhaseCommits, DroppedCommits int
+	Requests, Replies, Dead, Prepared, Heuristic, OnePhaseCommits, DroppedCommits int
 }
 
 // buildJMSProject compiles a copy of the test application with some of its Maven profiles.
@@ -51,13 +52,25 @@ func buildJMSProject(t testing.TB, profiles string) string {
 }
 
 func startJMSWorld(t testing.TB, base *world, project string, env ...string) *jmsWorld {
-	w := &jmsWorld{world: base, project: project, broker: ports.ForTest(t), control: ports.ForTest(t)}
+	return startJMSWorldOn(t, base, base.orders, 1, project, env...)
+}
+
+// startJMSWorldOn starts a broker with one or two nodes, for workers that write to the given database.
+func startJMSWorldOn(t testing.TB, base *world, rows *database, nodes int, project string, env ...string) *jmsWorld {
+	w := &jmsWorld{world: base, project: project, broker: ports.ForTest(t), control: ports.ForTest(t), rows: rows}
 	w.env = slices.Concat(must(t, installed.java).env, w.newProgram(t, stack{}, false).env, env)
 	// The tables have no unique key, which would hide a second delivery.
-	check(t, w.orders.server.Exec(t.Context(), orders,
-		"SET ROLE app; CREATE TABLE handled (id bigint); CREATE INDEX ON handled (id); CREATE TABLE reply (id bigint, had_row boolean)"))
+	schema := "CREATE TABLE handled (id bigint); CREATE INDEX by_id ON handled (id); CREATE TABLE reply (id bigint, had_row boolean)"
+	if rows.isPostgres() {
+		schema = "SET ROLE app; " + schema
+	}
+	check(t, rows.server.Exec(t.Context(), rows.name, schema))
 	w.putXAResource(t, "broker", map[string]any{"missing": "committed"})
-	w.startJVM(t, "Broker", "tcp://"+w.broker, fmt.Sprint(port(t, w.control)), w.jdbcURL(t, w.orders))
+	args := []string{fmt.Sprint(port(t, w.control)), w.jdbcURL(t, rows), "tcp://" + w.broker}
+	if nodes > 1 {
+		args = append(args, "tcp://"+ports.ForTest(t))
+	}
+	w.startJVM(t, "Broker", args...)
 	return w
 }
 
@@ -98,7 +111,7 @@ func (w *jmsWorld) awaitBroker(t testing.TB, description string, ok func(brokerS
 func (w *jmsWorld) startWorker(t testing.TB, manager string, listeners int, args ...string) *jvm {
 	return w.startJVM(t, "Worker", append([]string{
 		"--spring.profiles.active=" + manager,
-		"--spring.datasource.url=" + w.jdbcURL(t, w.orders),
+		"--spring.datasource.url=" + w.jdbcURL(t, w.rows),
 		"--spring.artemis.mode=native",
 		"--spring.artemis.broker-url=tcp://" + w.reach(t, w.broker) + "?consumerWindowSize=0",
 		fmt.Sprint("--spring.jms.listener.min-concurrency=", listeners),
@@ -109,6 +122,7 @@ func (w *jmsWorld) startWorker(t testing.TB, manager string, listeners int, args
 type jvm struct {
 	*os.Process
 	exited chan struct{}
+	output *testcluster.Transcript
 }
 
 func (j *jvm) kill() {
@@ -123,7 +137,7 @@ func (w *jmsWorld) startJVM(t testing.TB, class string, args ...string) *jvm {
 	output := &testcluster.Transcript{}
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.Env = t.TempDir(), output, output, append(testcluster.Environment(), w.env...)
 	check(t, cmd.Start())
-	j := &jvm{cmd.Process, make(chan struct{})}
+	j := &jvm{cmd.Process, make(chan struct{}), output}
 	go func() {
 		defer close(j.exited)
 		_ = cmd.Wait() // An early exit is reported below.

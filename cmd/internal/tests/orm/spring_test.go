@@ -117,6 +117,9 @@ type springShop struct {
 }
 
 func (w *world) jdbcURL(t testing.TB, d *database) string {
+	if d.server.Engine() == databases.MariaDB {
+		return fmt.Sprintf("jdbc:mariadb://%s/%s?user=app&password=secret", w.reach(t, d.address), d.name)
+	}
 	return fmt.Sprintf("jdbc:postgresql://%s/%s?user=app&password=secret&sslmode=disable", w.reach(t, d.address), d.name)
 }
 

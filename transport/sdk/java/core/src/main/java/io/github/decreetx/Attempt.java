@@ -52,6 +52,8 @@ final class Attempt implements DecreeTransaction {
     private boolean mayHavePreparedEarly;
     /** decree's report of the abort, once there is one. */
     private Decision aborted;
+    /** The listener whose message the transaction handles, or null. */
+    private Listener listener;
     /** Set if decree has refused the transaction because a participant is overloaded. */
     private volatile Busy refusal;
 
@@ -142,6 +144,17 @@ final class Attempt implements DecreeTransaction {
             branches.enlist(resource, owner);
             return null;
         }, false);
+    }
+
+    /** Makes this the transaction of a message listener, and returns whether its resources can prepare. */
+    boolean runFor(Listener receiver) {
+        lock.lock();
+        try {
+            listener = receiver;
+            return xa.canPrepare();
+        } finally {
+            lock.unlock();
+        }
     }
 
     /** Returns false if the resource is not enlisted. A failure rules out the commit. */
@@ -304,9 +317,12 @@ final class Attempt implements DecreeTransaction {
     }
 
     private Result<Object> decide(Json value) {
+        if (listener != null) {
+            listener.needsDecree(xa.participants());
+        }
         Decision decision;
         try {
-            decision = protocol.commit(value, added, xa.readOnly());
+            decision = protocol.commit(value, added, xa.readOnly(), xa.locations());
         } catch (UnknownOutcomeException e) {
             // The rejection of a repeated :commit does not prove that the first one failed, but a confirmed abort does.
             boolean rejected = e.getCause() instanceof RejectedException cause
@@ -351,6 +367,9 @@ final class Attempt implements DecreeTransaction {
         // The error's message is not sent, because it can contain the application's data.
         String reason = step == null ? abortReason : step + " failed with " + cause.getClass().getSimpleName();
         boolean mayBePrepared = connections().stream().anyMatch(Branch::mayBePrepared);
+        if (listener != null && (isOutage(cause) || isOutage(failure.get()))) {
+            listener.onOutage(xa.participants());
+        }
         rollBack(reason, cause instanceof UnavailableException);
         // The calling service can still commit a joined branch that may be prepared.
         if (aborted != null ? aborted.committed() : protocol.joined() && mayBePrepared) {
@@ -372,6 +391,12 @@ final class Attempt implements DecreeTransaction {
         return explain(cause);
     }
 
+    /** An XA participant that is not registered yet counts too. An abort that names a participant is not decree's outage. */
+    private boolean isOutage(Exception error) {
+        return error instanceof UnavailableException || error instanceof RejectedException && !xa.canPrepare()
+                || error instanceof AbortedException abort && "unavailable".equals(abort.code()) && abort.participant() == null;
+    }
+
     private void rollBack(String reason, boolean brief) {
         synchronized (this) {
             phase = phase == Phase.RUNNING ? Phase.PREPARING : phase; // Refuse late statements, but keep the timeout.
@@ -380,6 +405,10 @@ final class Attempt implements DecreeTransaction {
         for (Branch branch : connections()) {
             branch.rollback();
             branch.release();
+        }
+        if (listener != null) {
+            xa.rollBackUnpreparedDatabases();
+            listener.holdMessage();
         }
         xa.rollBackUnprepared();
         if (protocol.distributed() && (aborted == null || !Json.flag(Json.object(aborted.fields().get("result")), "delivered"))) {

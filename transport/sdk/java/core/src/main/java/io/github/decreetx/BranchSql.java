@@ -26,12 +26,17 @@ record BranchSql(String dialect, List<String> begin, List<String> adopt, List<St
 
     /** Replaces a template's placeholders. */
     BranchSql fill(String txid) {
-        String millis = Long.toString(Long.parseLong(txid.substring(0, 8) + txid.substring(9, 13), 16));
+        String millis = Long.toString(millis(txid));
         String lock = Long.toString(hash(lockName.replace("{txid}", txid)));
         UnaryOperator<String> one = text -> text.replace("{txid}", txid).replace("{millis}", millis).replace("{lock}", lock);
         UnaryOperator<List<String>> all = statements -> statements.stream().map(one).toList();
         return new BranchSql(dialect, all.apply(begin), all.apply(adopt), all.apply(prepare), all.apply(rollback), all.apply(discard),
                 xid == null ? null : one.apply(xid), null, serializable);
+    }
+
+    /** Returns the Unix time in a txid. */
+    static long millis(String txid) {
+        return Long.parseLong(txid.substring(0, 8) + txid.substring(9, 13), 16);
     }
 
     static long hash(String text) {

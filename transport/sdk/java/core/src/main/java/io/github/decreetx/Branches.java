@@ -177,8 +177,11 @@ final class Branches {
                         + "which is not atomic. Register a participant with this name, or list the bean in decree.excluded-data-sources.");
             }
         }
-        xa.endWork();
         boolean local = !hasAddedBranches && (protocol.testMode() || canCommitLocally());
+        if (!local) {
+            xa.writeMarkers();
+        }
+        xa.endWork();
         if (!local) {
             prepareBranches();
         } else if (branches.size() + xa.size() > 1) {

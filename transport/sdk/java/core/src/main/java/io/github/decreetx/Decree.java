@@ -6,6 +6,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.UUID;
+import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
@@ -21,6 +22,8 @@ public final class Decree implements AutoCloseable {
     private static final int SUBMIT_ATTEMPTS = 3;
     /** A transaction's locks are freed at most this long after its timeout. */
     private static final long TIMEOUT_CHECK_MS = 200;
+    /** Listeners of temporary destinations could otherwise fill the memory. */
+    private static final int MAX_LISTENERS = 10_000;
 
     final Block.Scope scope;
 
@@ -30,6 +33,7 @@ public final class Decree implements AutoCloseable {
     private final Executor workers;
     private final ScheduledExecutorService timer;
     private final Map<String, ParticipantDataSource> sources = new ConcurrentHashMap<>();
+    private final Map<String, Listener> listeners = new ConcurrentHashMap<>();
 
     private Decree(Builder options) {
         ThreadFactory threads = task -> {
@@ -95,6 +99,19 @@ public final class Decree implements AutoCloseable {
     /** Returns the thread's transaction. Throws IllegalStateException if it has none. */
     public DecreeTransaction current() {
         return manager.required().attempt;
+    }
+
+    /**
+     * Runs the call with which a message listener receives the message of the thread's transaction. While decree is unavailable and the
+     * listener's transactions need it, this waits briefly and returns null instead, so that rollbacks do not send good messages to the
+     * dead-letter queue. All threads of a listener must pass the same destination.
+     */
+    public <T> T receiveForListener(String destination, Callable<T> receive) throws Exception {
+        if (listeners.size() >= MAX_LISTENERS) {
+            listeners.clear();
+        }
+        Listener listener = listeners.computeIfAbsent(destination, key -> new Listener(key, cluster));
+        return listener.receive(manager.required().attempt.runFor(listener), receive);
     }
 
     /** Returns a new block, which runs a function with an idempotency key, with retries, or in another service's transaction. */

@@ -24,6 +24,7 @@ final class JtaTransaction implements Transaction {
 
     final Attempt attempt;
     final Map<Object, Object> resources = Collections.synchronizedMap(new HashMap<>());
+    final SeparateCommits separateCommits = new SeparateCommits();
     volatile boolean suspended;
 
     private final DecreeTransactionManager manager;
@@ -103,19 +104,23 @@ final class JtaTransaction implements Transaction {
 
     @Override
     public void commit() throws RollbackException, HeuristicMixedException, HeuristicRollbackException, SystemException {
+        if (status == Status.STATUS_ROLLEDBACK) {
+            manager.leave(this);
+            throw new IllegalStateException("the transaction was already rolled back, so it cannot commit");
+        }
         checkNotInBlock();
         claimCompletion();
         try {
-            finishCommit(null);
+            complete(null);
         } catch (UnknownOutcomeException e) {
-            throw withCause(new SystemException(e.getMessage()), e);
+            throw withCause(new SystemException(separateCommits.describe(e)), e);
         } catch (DamagedException e) {
             if (e.committed() && e.damage().equals("heuristic-abort") && attempt.allBranchesRolledBack()) {
-                throw withCause(new HeuristicRollbackException(e.getMessage()), e);
+                throw withCause(new HeuristicRollbackException(separateCommits.describe(e)), e);
             }
-            throw withCause(new HeuristicMixedException(e.getMessage()), e);
+            throw withCause(new HeuristicMixedException(separateCommits.describe(e)), e);
         } catch (RuntimeException e) {
-            throw withCause(new RollbackException(e.getMessage()), e);
+            throw withCause(new RollbackException(separateCommits.describe(e)), e);
         }
     }
 
@@ -154,6 +159,14 @@ final class JtaTransaction implements Transaction {
 
     /** Runs the callbacks and commits, with the errors of {@link Attempt#commit}. The value may be null. */
     Result<Object> finishCommit(Json value) {
+        try {
+            return complete(value);
+        } catch (RuntimeException e) {
+            throw separateCommits.explain(e);
+        }
+    }
+
+    private Result<Object> complete(Json value) {
         boolean commits;
         try {
             commits = manager.within(this, this::beforeCompletion);

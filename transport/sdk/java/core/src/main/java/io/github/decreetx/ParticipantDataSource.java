@@ -1,9 +1,11 @@
 package io.github.decreetx;
 
 import java.io.PrintWriter;
+import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
@@ -34,6 +36,10 @@ public final class ParticipantDataSource implements DataSource {
         final boolean optional;
         private final Set<String> warnings = ConcurrentHashMap.newKeySet();
         private volatile Database database;
+        /** The URL of the first connection without its parameters, or empty if it is unknown. This and mysqlName are set before database. */
+        volatile String address;
+        /** The name of the database if it is MySQL, and otherwise null. */
+        volatile String mysqlName;
 
         PoolState(boolean routed, boolean optional) {
             this.routed = routed;
@@ -105,7 +111,11 @@ public final class ParticipantDataSource implements DataSource {
         }
         Branch.Action<Connection> enlist = () -> {
             try {
-                return routing != null ? routing.connect(transaction) : guard(transaction, transaction.attempt.branchFor(this), null);
+                if (routing != null) {
+                    return routing.connect(transaction);
+                }
+                Consumer<String> onStatement = KeptConnections.claim(transaction, this);
+                return guard(transaction, transaction.attempt.branchFor(this), onStatement);
             } catch (AlreadyEnlisted e) {
                 return e.connection;
             }
@@ -149,7 +159,7 @@ public final class ParticipantDataSource implements DataSource {
                     connection.getMetaData(); // A lazy proxy must connect while the router still makes the same choice.
                 }
                 if (declared || !connection.isWrapperFor(ParticipantDataSource.class) && !connection.isWrapperFor(XaParticipant.class)) {
-                    return connection;
+                    return state.optional && manager.current() != null ? SeparateCommits.watch(connection, manager.current()) : connection;
                 }
             } catch (SQLException | RuntimeException e) {
                 connection.close();
@@ -161,11 +171,32 @@ public final class ParticipantDataSource implements DataSource {
         }
     }
 
-    Database database(Connection connection) throws SQLException {
+    Database database(Connection watched) throws SQLException {
+        Connection connection = SeparateCommits.unwatched(watched);
         if (state.database == null) {
-            state.database = new Database(connection);
+            Database database = new Database(connection);
+            state.address = address(connection);
+            state.mysqlName = database.mysql ? String.valueOf(connection.getCatalog()) : null;
+            state.database = database;
+        } else if (!state.routed && hasMoved(connection)) {
+            warnOnce("Its connections lead to different databases, and decree cannot see how it chooses, so every statement goes to the "
+                    + "transaction's first database. If it is a router, make each of its pools a participant instead.");
         }
         return state.database;
+    }
+
+    /** A dynamic proxy is not asked, because it may be lazy, and would then connect before the application has set it up. */
+    private boolean hasMoved(Connection connection) {
+        String address = Proxy.isProxyClass(connection.getClass()) ? "" : address(connection);
+        return !address.isEmpty() && !state.address.isEmpty() && !address.equals(state.address);
+    }
+
+    private static String address(Connection connection) {
+        try {
+            return Objects.toString(connection.getMetaData().getURL(), "").split("\\?", 2)[0];
+        } catch (SQLException | RuntimeException e) {
+            return ""; // Only warnings need it.
+        }
     }
 
     @Override

@@ -159,9 +159,10 @@ final class Protocol {
         return cluster.send(call);
     }
 
-    Decision commit(Json value, List<Object> added, List<String> readOnly) {
+    Decision commit(Json value, List<Object> added, List<String> readOnly, Map<String, List<String>> locations) {
         List<Map<String, Object>> votes = numbers.entrySet().stream()
-                .map(e -> Json.members("branch", e.getValue(), "vote", readOnly.contains(e.getKey()) ? "read-only" : "commit")).toList();
+                .map(e -> Json.members("branch", e.getValue(), "vote", readOnly.contains(e.getKey()) ? "read-only" : "commit",
+                        "locations", locations.get(e.getKey()))).toList();
         Cluster.Call call = call("commit", Json.members("votes", votes, "value", value, "branches", added));
         call.conclusive = Set.of("TRANSACTION_ABORTED");
         return new Decision(cluster.send(call));

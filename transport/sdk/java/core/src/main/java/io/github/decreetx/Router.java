@@ -18,6 +18,11 @@ public interface Router {
     /** Returns the choice for the calling thread, or null if the thread has made none and there is no default. */
     Route route() throws SQLException;
 
+    /** Returns the pool that the thread has chosen, even one that the library leaves alone, or null. It is used only for warnings. */
+    default DataSource chosenPool() throws SQLException {
+        return null;
+    }
+
     /** Returns whether a write to this pool may commit separately from other resources if its participant is not registered. */
     default boolean isOptional(DataSource pool) {
         return false;

@@ -19,6 +19,7 @@ import javax.sql.DataSource;
 final class Routing {
     private final ParticipantDataSource front;
     private final Router router;
+    private final NamedRouterCheck namedCheck;
     /** The keys are weak, because tenants come and go. */
     private final Map<DataSource, ParticipantDataSource.PoolState> pools = Collections.synchronizedMap(new WeakHashMap<>());
     /** For each pool, whether other pools have the same data. */
@@ -27,6 +28,7 @@ final class Routing {
     Routing(ParticipantDataSource front, Router router) {
         this.front = front;
         this.router = router;
+        namedCheck = new NamedRouterCheck(front);
     }
 
     /** The first choice of a router in one transaction. */
@@ -72,18 +74,27 @@ final class Routing {
             if (transaction.resources.get(this) instanceof FirstUse first) {
                 first.onlyDatabase = false;
             }
-            return route.source().getConnection();
+            return KeptConnections.of(transaction, front, router).connect(route.source());
         }
         Branch branch = branchFor(transaction, route);
-        return front.guard(transaction, branch, sql -> warnIfKeyIsIgnored((FirstUse) transaction.resources.get(this), route, sql));
+        if (front.declared) {
+            namedCheck.recordUse(branch);
+        } else {
+            KeptConnections.of(transaction, front, router).recordOtherPool();
+        }
+        return front.guard(transaction, branch, sql -> {
+            warnIfKeyIsIgnored((FirstUse) transaction.resources.get(this), route, sql);
+            if (front.declared) {
+                namedCheck.recordStatement(branch, sql);
+            }
+        });
     }
 
     /** This cannot be an error, because an application may keep a connection on purpose while it changes the key. */
     private void warnIfKeyIsIgnored(FirstUse first, Router.Route taken, String sql) {
         Router.Route now = first != null && first.onlyDatabase && taken != null && !SqlText.onlyReads(sql) ? peek() : null;
         if (now != null && !now.fallback() && now.pool() != taken.pool() && now.pool() != first.route.pool()) {
-            front.warnOnce("The lookup key has changed, but a write went to the transaction's first database, because JdbcTemplate or other code "
-                    + "kept its connection. To use two shards, give each a template on its own DelegatingDataSource.");
+            front.warnOnce(KeptConnections.WARNING);
         }
     }
 
@@ -126,7 +137,11 @@ final class Routing {
             return first.branch;
         }
         ParticipantDataSource target = target(required(route), false);
-        if (target.sharesPoolWith(first.branch.source) || front.declared && mirrors(target, first.branch)) {
+        if (target.sharesPoolWith(first.branch.source)) {
+            return first.branch;
+        }
+        if (front.declared && mirrors(target, first.branch)) {
+            namedCheck.recordReplica(target.state, first.branch);
             return first.branch;
         }
         first.onlyDatabase = false;

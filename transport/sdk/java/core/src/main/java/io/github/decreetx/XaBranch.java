@@ -1,5 +1,6 @@
 package io.github.decreetx;
 
+import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.concurrent.Executor;
@@ -87,6 +88,11 @@ final class XaBranch {
         return state == State.ACTIVE || state == State.SUSPENDED && flag != XAResource.TMSUSPEND;
     }
 
+    /** Returns the connection on which the branch can write its marker row, or null. */
+    Connection forMarker() throws SQLException {
+        return state == State.ACTIVE && xid.connection != null ? xid.connection.forMarker() : null;
+    }
+
     void prepare() {
         step("prepare", () -> {
             if (expired.get()) {
@@ -137,7 +143,7 @@ final class XaBranch {
 
     /** Carries out the decision for a prepared branch. */
     void finish(XaEnding ending) {
-        if (ending.finish(resource, xid, participant.recovery::scanSeparately)) {
+        if (ending.finish(resource, xid, () -> participant.recovery.managers.scanSeparately(resource))) {
             state = State.ENDED;
         }
     }
@@ -208,7 +214,7 @@ final class XaBranch {
         }
     }
 
-    private AbortedException failure(String verb, Exception error) {
+    AbortedException failure(String verb, Exception error) {
         return new AbortedException(null, Json.members("code", "vote", "participant", participant.name(), "retry", XaErrors.isRetryable(error),
                 "detail", "the XA resource could not " + verb + " its branch: " + XaErrors.describe(error)), error);
     }

@@ -1,12 +1,17 @@
 package io.github.decreetx;
 
 import java.lang.System.Logger.Level;
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Comparator;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.TreeSet;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -22,6 +27,8 @@ final class XaBranches {
     private final Map<XaParticipant, BranchId.Namespace> participants = new LinkedHashMap<>();
     /** The participants for which decree may expect an acknowledgement that has not been queued yet. */
     private final List<XaParticipant> owing = new ArrayList<>();
+    /** Where recovery must look for the branch of each participant, by its name. */
+    private final Map<String, Set<String>> locations = new HashMap<>();
     private final AtomicInteger sequence = new AtomicInteger();
     private DamagedException damage;
     private long deadline; // of the transaction, as a value of System.nanoTime
@@ -36,6 +43,10 @@ final class XaBranches {
 
     List<String> names() {
         return participants.keySet().stream().map(XaParticipant::name).toList();
+    }
+
+    Set<XaParticipant> participants() {
+        return participants.keySet();
     }
 
     /** Returns a resource's branch, or null. */
@@ -56,8 +67,57 @@ final class XaBranches {
         branches.add(branch);
     }
 
+    /** It must precede {@link #endWork} if the branches will prepare. */
+    void writeMarkers() {
+        participants.forEach((participant, namespace) -> {
+            String table = namespace.cluster() == null ? null : participant.recovery.markers.table();
+            List<XaBranch> own = branches.stream().filter(branch -> branch.participant == participant).toList();
+            try {
+                List<Connection> parts = table == null ? List.of() : writers(own);
+                for (int i = 0; i < parts.size(); i++) {
+                    participant.recovery.markers.write(parts.get(i), table, namespace.cluster(), protocol.txid(), i + 1, parts.size());
+                    locationsOf(participant).add(XaMarkers.LOCATION);
+                }
+            } catch (SQLException e) {
+                throw own.get(0).failure("write the marker row of", e);
+            }
+        });
+    }
+
+    /** Returns no connections unless all of them can write a row, because the rows must prove the whole branch. */
+    private static List<Connection> writers(List<XaBranch> own) throws SQLException {
+        List<Connection> writers = new ArrayList<>();
+        for (XaBranch branch : own) {
+            Connection connection = branch.forMarker();
+            if (connection == null) {
+                return List.of();
+            }
+            if (!connection.isReadOnly()) {
+                writers.add(connection);
+            }
+        }
+        return writers;
+    }
+
+    private Set<String> locationsOf(XaParticipant participant) {
+        return locations.computeIfAbsent(participant.name(), name -> new TreeSet<>());
+    }
+
+    /** Returns the locations for the votes, by participant. */
+    Map<String, List<String>> locations() {
+        Map<String, List<String>> known = new HashMap<>();
+        participants.keySet().stream().filter(participant -> participant.client.recovery().takesLocations())
+                .filter(participant -> !locationsOf(participant).isEmpty())
+                .forEach(participant -> known.put(participant.name(), List.copyOf(locationsOf(participant))));
+        return known;
+    }
+
     void endWork() {
         branches.forEach(branch -> branch.end(XAResource.TMSUCCESS));
+    }
+
+    boolean canPrepare() {
+        return participants.values().stream().allMatch(namespace -> namespace.cluster() != null);
     }
 
     /** Throws if an XID names no cluster, because recovery would never find its branch. */
@@ -91,7 +151,12 @@ final class XaBranches {
     }
 
     void prepare() {
-        branches.forEach(XaBranch::prepare);
+        for (XaBranch branch : branches) {
+            branch.prepare();
+            if (branch.isPrepared()) {
+                locationsOf(branch.participant).addAll(branch.participant.recovery.managers.locationsOf(branch.resource));
+            }
+        }
     }
 
     /** Returns the participants that have nothing to commit. */
@@ -118,6 +183,10 @@ final class XaBranches {
         return committed;
     }
 
+    void rollBackUnpreparedDatabases() {
+        branches.stream().filter(branch -> branch.participant.kind() == XaParticipant.Kind.DATABASE).forEach(XaBranch::rollBackUnprepared);
+    }
+
     void rollBackUnprepared() {
         branches.forEach(XaBranch::rollBackUnprepared);
     }
@@ -137,8 +206,12 @@ final class XaBranches {
         // An interrupt must not keep a driver from carrying out the decision.
         boolean interrupted = Thread.interrupted();
         // After a crash before this line, another instance finishes the branches. After a crash between it and the acknowledgement,
-        // nothing proves a commit, and the registration says whether that is damage (R9).
+        // only a marker row proves a commit. Without one, the registration says whether that is damage (R9).
         prepared.forEach(branch -> branch.finish(ending));
+        ending.searched.addAll(locationsOf(participant));
+        if (ending.searched.contains(XaMarkers.LOCATION)) {
+            ending.consult(participant.recovery.markers);
+        }
         boolean failed = ending.outcome() == XaEnding.Outcome.FAILED;
         boolean damaged = false;
         if (!owing.remove(participant)) {

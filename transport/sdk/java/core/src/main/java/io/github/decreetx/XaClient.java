@@ -3,6 +3,7 @@ package io.github.decreetx;
 import java.lang.System.Logger.Level;
 import java.net.URLEncoder;
 import java.nio.charset.StandardCharsets;
+import java.time.Instant;
 import java.util.Collection;
 import java.util.List;
 import java.util.Map;
@@ -36,7 +37,11 @@ final class XaClient {
     private final AtomicBoolean flushScheduled = new AtomicBoolean();
     private volatile BranchId.Namespace namespace;
     private volatile RejectedException rejection;
+    private volatile Recovery recovery = new Recovery(null, false, false, 0);
     private volatile boolean closed;
+
+    /** The settings in decree's latest response to a report. */
+    record Recovery(String cluster, boolean takesLocations, boolean createMarkers, long horizonMillis) {}
 
     XaClient(Cluster cluster, Executor executor, String name, boolean messages) {
         this.cluster = cluster;
@@ -48,6 +53,14 @@ final class XaClient {
 
     BranchId.Namespace namespace() {
         return namespace;
+    }
+
+    Recovery recovery() {
+        return recovery;
+    }
+
+    boolean isClosed() {
+        return closed;
     }
 
     /** Returns the error with which decree has rejected the latest report, or null. */
@@ -74,6 +87,9 @@ final class XaClient {
         }
         rejection = null;
         String actual = Json.text(response, "cluster");
+        String horizon = Json.text(response, "horizon");
+        recovery = new Recovery(actual, Json.flag(response, "takes_locations"), Json.flag(response, "create_markers"),
+                horizon == null ? 0 : Instant.parse(horizon).toEpochMilli());
         if (actual != null && !actual.equals(namespace.cluster())) {
             namespace = new BranchId.Namespace(actual, name);
         }
@@ -153,7 +169,15 @@ final class XaClient {
     }
 
     private Map<String, Object> acknowledge(List<XaEnding> batch, boolean brief) {
-        return send("acknowledge", brief, Json.members("cluster", batch.get(0).cluster, "branches", batch.stream().map(XaEnding::toJson).toList()));
+        return send("acknowledge", brief, Json.members("cluster", batch.get(0).cluster, "branches", batch.stream().map(this::toJson).toList()));
+    }
+
+    private Map<String, Object> toJson(XaEnding ending) {
+        Map<String, Object> json = ending.toJson();
+        if (recovery.takesLocations() && !ending.searched.isEmpty()) {
+            json.put("searched", List.copyOf(ending.searched));
+        }
+        return json;
     }
 
     private Map<String, Object> send(String verb, boolean brief, Map<String, Object> request) {

@@ -34,13 +34,16 @@ final class XaConnectionGuard {
     private final XAResource resource;
     /** Held during each call, so that no statement can pass the check and then run after a rollback. */
     private final ReentrantLock inUse = new ReentrantLock();
+    private final boolean marks;
     private volatile Connection handle;
+    private volatile Connection guardedHandle;
     private volatile Statement running;
     /** Why the library has taken the connection, or null. */
     private volatile String revoked;
 
-    private XaConnectionGuard(XaParticipant participant, XAConnection target) throws SQLException {
+    private XaConnectionGuard(XaParticipant participant, XAConnection target, boolean marks) throws SQLException {
         this.target = target;
+        this.marks = marks;
         resource = new NamedResource(participant, target.getXAResource()) {
             @Override
             public void start(Xid xid, int flags) throws XAException {
@@ -55,11 +58,11 @@ final class XaConnectionGuard {
         };
     }
 
-    static XADataSource dataSource(XaParticipant participant, XADataSource source) {
+    static XADataSource dataSource(XaParticipant participant, XADataSource source, boolean marks) {
         return proxy(XADataSource.class, source, (self, method, arguments) -> {
             Object result = invoke(source, method, arguments);
             return result instanceof XAConnection opened
-                    ? new XaConnectionGuard(participant, opened).guard(XAConnection.class, opened, null) : result;
+                    ? new XaConnectionGuard(participant, opened, marks && arguments == null).guard(XAConnection.class, opened, null) : result;
         });
     }
 
@@ -74,7 +77,8 @@ final class XaConnectionGuard {
                     return parent;
                 }
                 handle = (Connection) result;
-                return guard(Connection.class, result, self);
+                guardedHandle = (Connection) guard(Connection.class, result, self);
+                return guardedHandle;
             }
             return Statement.class.isAssignableFrom(method.getReturnType()) ? guard(method.getReturnType(), result, self) : result;
         });
@@ -101,6 +105,11 @@ final class XaConnectionGuard {
             case "close", "abort", "cancel", "removeConnectionEventListener", "removeStatementEventListener" -> null;
             default -> throw new SQLNonTransientConnectionException("the connection was closed, because " + revoked, "08003");
         };
+    }
+
+    /** Returns the connection on which the branch can write its marker row, or null. Opening a new handle would roll some drivers' work back. */
+    Connection forMarker() throws SQLException {
+        return marks && guardedHandle != null && !guardedHandle.isClosed() ? guardedHandle : null;
     }
 
     /** Refuses later calls, and ends the session if the driver can do that without ending a prepared branch. It waits for a running call. */

@@ -4,6 +4,8 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Set;
+import java.util.TreeSet;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
@@ -22,6 +24,8 @@ final class XaEnding {
 
     final String cluster;
     final String txid;
+    /** The locations in which the branch has been looked for. decree compares them with those of the vote. */
+    final Set<String> searched = new TreeSet<>();
 
     private final Outcome decided;
     private final boolean recovering;
@@ -88,6 +92,16 @@ final class XaEnding {
             return scan.run().stream().noneMatch(listed -> BranchId.same(listed, xid));
         } catch (Exception e) {
             return false;
+        }
+    }
+
+    /** Lets the marker rows settle a commit of which no part is prepared any more. Some parts may have been lost. */
+    void consult(XaMarkers markers) {
+        boolean open = decided == Outcome.COMMITTED && (outcome() == Outcome.MISSING || recovering && outcome() == decided);
+        Outcome proven = open ? markers.read(cluster, txid) : null;
+        if (proven != null) {
+            searched.add(XaMarkers.LOCATION);
+            outcome = proven == Outcome.MISSING ? outcome : proven;
         }
     }
 

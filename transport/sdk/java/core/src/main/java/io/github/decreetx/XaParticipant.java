@@ -58,7 +58,7 @@ public final class XaParticipant {
         this.name = name;
         this.kind = kind;
         client = new XaClient(cluster, executor, name, kind == Kind.MESSAGES);
-        recovery = new XaRecovery(name, connector, client, executor);
+        recovery = new XaRecovery(name, connector, client, executor, cluster.briefTimeout.toMillis());
         shutdownHook = new Thread(client::close, "decree");
     }
 
@@ -88,9 +88,10 @@ public final class XaParticipant {
     /**
      * Returns the XADataSource to give to a pool. Its resources are already {@link #wrap wrapped}. If a transaction times out or leaves
      * its branch to recovery, the connection reports itself as closed, so that no later call writes outside the branch or ends it.
+     * The branches of the first guarded source write marker rows if the database has their table.
      */
     public XADataSource guard(XADataSource source) {
-        return XaConnectionGuard.dataSource(this, Objects.requireNonNull(source));
+        return XaConnectionGuard.dataSource(this, source, recovery.markers.use(Objects.requireNonNull(source)));
     }
 
     /**

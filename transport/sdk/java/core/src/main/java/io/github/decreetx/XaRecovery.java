@@ -2,9 +2,7 @@ package io.github.decreetx;
 
 import java.lang.System.Logger.Level;
 import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.Collections;
-import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -36,6 +34,8 @@ final class XaRecovery {
 
     /** Completes when the first attempt to reach decree has ended. */
     final CompletableFuture<Void> identified = new CompletableFuture<>();
+    final XaResourceManagers managers;
+    final XaMarkers markers;
 
     private final String name;
     private final XaParticipant.Connector connector;
@@ -51,11 +51,13 @@ final class XaRecovery {
     /** The recovery connection, which may still be opening, or null. It changes under the monitor. */
     private volatile CompletableFuture<XaParticipant.Connection> connection;
 
-    XaRecovery(String name, XaParticipant.Connector connector, XaClient client, Executor executor) {
+    XaRecovery(String name, XaParticipant.Connector connector, XaClient client, Executor executor, long patienceMs) {
         this.name = name;
         this.connector = connector;
         this.client = client;
         this.executor = executor;
+        managers = new XaResourceManagers(connector, executor);
+        markers = new XaMarkers(name, client, executor, patienceMs);
     }
 
     /** Starts passes until it is closed. It never calls the resource itself. */
@@ -66,6 +68,7 @@ final class XaRecovery {
         while (!closed.isDone()) {
             if (!pass.isDone() && ++waited >= HUNG_INTERVALS) {
                 disconnect(connection);
+                managers.disconnect();
                 pass.complete(null);
             }
             if (pass.isDone() && passes.tryAcquire()) {
@@ -74,6 +77,7 @@ final class XaRecovery {
             } else {
                 reportError("the resource is not responding");
             }
+            markers.maintain();
             await(closed, INTERVAL_MS);
         }
     }
@@ -102,7 +106,7 @@ final class XaRecovery {
     private void recover(XAResource resource) throws Exception {
         BranchId.Namespace namespace = client.namespace();
         List<BranchId> heldBefore = List.copyOf(held);
-        List<Xid> listed = scan(resource);
+        List<Xid> listed = managers.list(resource).branches().stream().map(XaResourceManagers.Prepared::xid).toList();
         for (BranchId xid : heldBefore) {
             if (!listed.contains(xid) && held.remove(xid)) {
                 xid.connection.destroy();
@@ -129,12 +133,18 @@ final class XaRecovery {
 
     private void finish(XAResource resource, BranchId.Namespace namespace, XaEnding ending) throws XAException {
         try {
-            List<Xid> xids = scan(resource).stream().filter(xid -> ending.txid.equals(namespace.txidOf(xid))).toList();
-            for (Xid xid : xids) {
-                if (xid != xids.get(0)) {
-                    scan(resource); // H2 silently ignores a rollback that does not directly follow a scan.
+            XaResourceManagers.Listing listing = managers.list(resource);
+            ending.searched.addAll(listing.searched());
+            var parts = listing.branches().stream().filter(part -> ending.txid.equals(namespace.txidOf(part.xid()))).toList();
+            for (XaResourceManagers.Prepared part : parts) {
+                if (part != parts.get(0)) {
+                    XaResourceManagers.scan(part.resource()); // H2 silently ignores a rollback that does not directly follow a scan.
                 }
-                ending.finish(resource, xid, () -> scan(resource));
+                ending.finish(part.resource(), part.xid(), () -> XaResourceManagers.scan(part.resource()));
+            }
+            ending.consult(markers);
+            if (parts.isEmpty()) {
+                managers.searchSoon(); // decree gives the branch out again if it was prepared elsewhere.
             }
         } catch (XAException | RuntimeException e) {
             client.running.remove(ending.txid);
@@ -145,35 +155,6 @@ final class XaRecovery {
             client.acknowledgeNow(ending);
         } else {
             client.acknowledgeLater(ending);
-        }
-    }
-
-    /** Some resources return their branches in parts, and others return all of them for every call. */
-    private static List<Xid> scan(XAResource resource) throws XAException {
-        Map<String, Xid> found = new LinkedHashMap<>();
-        boolean more = addNew(found, resource.recover(XAResource.TMSTARTRSCAN));
-        while (more) {
-            more = addNew(found, resource.recover(XAResource.TMNOFLAGS));
-        }
-        addNew(found, resource.recover(XAResource.TMENDRSCAN));
-        return new ArrayList<>(found.values());
-    }
-
-    private static boolean addNew(Map<String, Xid> found, Xid[] part) {
-        int before = found.size();
-        for (Xid xid : part == null ? new Xid[0] : part) {
-            found.put(xid.getFormatId() + Arrays.toString(xid.getGlobalTransactionId()) + Arrays.toString(xid.getBranchQualifier()), xid);
-        }
-        return found.size() > before;
-    }
-
-    /** Lists the branches on a new connection, because a pass may be using the usual one. */
-    List<Xid> scanSeparately() throws Exception {
-        XaParticipant.Connection own = connector.connect();
-        try {
-            return scan(own.resource());
-        } finally {
-            closeQuietly(own);
         }
     }
 
@@ -271,6 +252,7 @@ final class XaRecovery {
             closed.complete(null);
         }
         await(pass, INTERVAL_MS);
+        managers.close();
         await(disconnect(connection), INTERVAL_MS);
     }
 }

@@ -1,14 +1,18 @@
 package io.github.decreetx.jmstests;
 
+import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.zaxxer.hikari.HikariDataSource;
 import io.github.decreetx.Decree;
 import io.github.decreetx.XaParticipant;
+import io.github.decreetx.spring.DecreeAutoConfiguration;
+import io.github.decreetx.spring.DecreeXaAutoConfiguration;
 import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSException;
@@ -26,20 +30,40 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
 import org.apache.activemq.ActiveMQXAConnectionFactory;
+import org.apache.activemq.artemis.core.server.embedded.EmbeddedActiveMQ;
+import org.apache.activemq.artemis.core.settings.impl.AddressFullMessagePolicy;
+import org.apache.activemq.artemis.core.settings.impl.AddressSettings;
 import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
 import org.apache.activemq.artemis.jms.client.ActiveMQSession;
 import org.apache.activemq.broker.BrokerService;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.test.context.SpringBootTest;
+import org.springframework.boot.test.context.runner.ApplicationContextRunner;
+import org.springframework.boot.test.system.CapturedOutput;
+import org.springframework.boot.test.system.OutputCaptureExtension;
+import org.springframework.context.ApplicationContext;
+import org.springframework.jms.config.DefaultJmsListenerContainerFactory;
+import org.springframework.jms.config.JmsListenerEndpointRegistry;
+import org.springframework.jms.config.SimpleJmsListenerEndpoint;
 import org.springframework.jms.connection.CachingConnectionFactory;
+import org.springframework.jms.connection.DelegatingConnectionFactory;
 import org.springframework.jms.connection.SingleConnectionFactory;
+import org.springframework.jms.connection.SynchedLocalTransactionFailedException;
 import org.springframework.jms.core.JmsTemplate;
 import org.springframework.jms.listener.DefaultMessageListenerContainer;
+import org.springframework.transaction.jta.JtaTransactionManager;
+import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.util.Assert;
 
 @SpringBootTest(classes = JmsRules.Application.class, properties = {
     "decree.participants.orders=dataSource", "decree.excluded-connection-factories=excluded"})
+@ExtendWith(OutputCaptureExtension.class)
 class LocalJmsTest extends JmsRules {
     private static final String CLASSIC_URL = "vm://localhost?create=false";
 
@@ -247,7 +271,7 @@ class LocalJmsTest extends JmsRules {
     }
 
     @Test
-    void providerWithoutTransactionsUsesOrdinarySessions() {
+    void providerWithoutTransactionsUsesOrdinarySessions(CapturedOutput output) {
         ConnectionFactory refusing = initialize("refusing", new SingleConnectionFactory(provider()) {
             @Override
             protected Session getSession(Connection connection, Integer mode) throws JMSException {
@@ -261,6 +285,7 @@ class LocalJmsTest extends JmsRules {
         listen(refusing, "ordinary", message -> template.convertAndSend("ordinaryReply", "yes"));
         transaction.executeWithoutResult(status -> template.convertAndSend("ordinary", "tea"));
         assertEquals("yes", jms.receiveAndConvert("ordinaryReply"));
+        assertThat(output).containsOnlyOnce("\"refusing\": Its provider refuses transacted sessions");
     }
 
     @Test
@@ -269,6 +294,105 @@ class LocalJmsTest extends JmsRules {
         var excluded = initialize("excluded", new CachingConnectionFactory(target));
         assertFalse(listen(excluded, "idle", message -> { }).isSessionTransacted());
         assertFalse(listen(target, "idle", message -> { }).isSessionTransacted());
+    }
+
+    /** Starts a second application on the same broker. */
+    private static ApplicationContextRunner application(String... properties) {
+        return new ApplicationContextRunner().withPropertyValues("decree.test-mode=true").withPropertyValues(properties)
+                .withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class, DecreeXaAutoConfiguration.class));
+    }
+
+    private static void inTransaction(ApplicationContext context, boolean commits, Runnable work) {
+        new TransactionTemplate(context.getBean(JtaTransactionManager.class)).executeWithoutResult(status -> {
+            work.run();
+            if (!commits) {
+                status.setRollbackOnly();
+            }
+        });
+    }
+
+    @ParameterizedTest
+    @CsvSource({"true, neither", "true, included", "true, excluded", "false, neither", "false, included", "false, excluded"})
+    void factoryIsAnnouncedUntilAListHasIt(boolean isBean, String list, CapturedOutput output) {
+        var own = new DelegatingConnectionFactory();
+        own.setTargetConnectionFactory(provider());
+        var setup = application("decree." + list + "-connection-factories=mail");
+        setup = isBean ? setup.withBean("mail", ConnectionFactory.class, () -> own) : setup;
+        setup.withBean(isBean ? "template" : "mail", JmsTemplate.class, () -> new JmsTemplate(own)).run(context -> {
+            assertEquals(list.equals("neither"), output.getAll().contains("add mail to decree.included-connection-factories"));
+            assertThat(output).doesNotContain("the bean \"template\"");
+            inTransaction(context, false, () -> context.getBean(JmsTemplate.class).convertAndSend("mail", "tea"));
+        });
+        if (list.equals("excluded")) {
+            assertEquals("tea", jms.receiveAndConvert("mail"));
+        }
+        assertEmpty("mail");
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"neither", "included", "excluded"})
+    void listenerWithItsOwnFactoryIsAnnouncedUntilAListHasIt(String list, CapturedOutput output) {
+        var listeners = new DefaultJmsListenerContainerFactory();
+        listeners.setConnectionFactory(provider());
+        listeners.setTransactionManager(transaction.getTransactionManager());
+        var endpoint = new SimpleJmsListenerEndpoint();
+        endpoint.setId("idle");
+        endpoint.setDestination("idle");
+        endpoint.setMessageListener(message -> { });
+        application("decree." + list + "-connection-factories=inbox").withBean("inbox", DefaultJmsListenerContainerFactory.class, () -> listeners)
+                .withBean("registry", JmsListenerEndpointRegistry.class).run(context -> {
+                    var registry = context.getBean(JmsListenerEndpointRegistry.class);
+                    registry.registerListenerContainer(endpoint, context.getBean(DefaultJmsListenerContainerFactory.class));
+                    var container = (DefaultMessageListenerContainer) registry.getListenerContainer("idle");
+                    assertEquals(!list.equals("excluded"), container.isSessionTransacted());
+                });
+        assertEquals(list.equals("neither"), output.getAll().contains("decree changes the bean \"inbox\""));
+        assertThat(output).doesNotContain("the bean \"registry\"", "The session of the listener");
+    }
+
+    @Test
+    void warningSaysToKeepTheDefaultExclusion(CapturedOutput output) {
+        application().withBean("nonXaJmsConnectionFactory", ConnectionFactory.class, () -> new SingleConnectionFactory(provider()))
+                .withBean("mail", ConnectionFactory.class, () -> new SingleConnectionFactory(provider())).run(context -> { });
+        assertThat(output).contains("decree.excluded-connection-factories, together with the default nonXaJmsConnectionFactory.")
+                .doesNotContain("the bean \"nonXaJmsConnectionFactory\"");
+    }
+
+    @Test
+    void refusedMessageSaysThatTheTransactionHasCommitted() {
+        var settings = new AddressSettings().setMaxSizeMessages(1).setAddressFullMessagePolicy(AddressFullMessagePolicy.FAIL);
+        beans.getBean(EmbeddedActiveMQ.class).getActiveMQServer().getAddressSettingsRepository().addMatch("full", settings);
+        var error = assertThrows(SynchedLocalTransactionFailedException.class, () -> {
+            for (int i = 0; i < 10; i++) {
+                transaction.executeWithoutResult(status -> jms.convertAndSend("full", "tea"));
+            }
+        });
+        assertThat(error).hasMessageContainingAll("The transaction has committed", "do not repeat it", "\"jmsConnectionFactory\"");
+    }
+
+    @Test
+    void rollbackAfterAnEarlySendIsReported(CapturedOutput output) {
+        var template = new JmsTemplate(initialize("hasty", new SingleConnectionFactory(provider())));
+        template.setReceiveTimeout(JmsTemplate.RECEIVE_TIMEOUT_NO_WAIT);
+        for (boolean commits : List.of(true, false)) {
+            inTransaction(beans, commits, () -> {
+                template.convertAndSend("hasty", "tea");
+                template.receive("nothing");
+            });
+            assertEquals(!commits, output.getAll().contains("\"hasty\": A transaction has rolled back"));
+        }
+    }
+
+    @Test
+    void listenerThatKeepsItsSessionIsReported(CapturedOutput output) {
+        var container = new DefaultMessageListenerContainer();
+        container.setConnectionFactory(factory);
+        container.setTransactionManager(transaction.getTransactionManager());
+        container.setDestinationName("news");
+        container.setPubSubDomain(true);
+        container.setCacheLevel(DefaultMessageListenerContainer.CACHE_CONSUMER);
+        containers.add(initialize("subscriber", container));
+        assertThat(output).contains("\"jmsConnectionFactory\": The session of the listener on \"news\" commits separately");
     }
 
     @Test

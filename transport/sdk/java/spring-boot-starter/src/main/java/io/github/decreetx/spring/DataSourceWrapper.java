@@ -11,10 +11,13 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.WeakHashMap;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Predicate;
 import javax.sql.DataSource;
 import org.aopalliance.intercept.MethodInterceptor;
+import org.apache.commons.logging.LogFactory;
 import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.SmartInitializingSingleton;
@@ -30,18 +33,27 @@ import org.springframework.util.ReflectionUtils;
  * get more pools, and beans that are created later. Each keeps its class, because code may inject it by that.
  */
 final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSingleton {
+    static final String POOL_CHANGE = "commit with the transaction instead of at once, and a rollback undoes them. Unless a participant "
+            + "has the bean's name, they commit separately, just before the rest, so the transaction is not atomic.";
+
     private static final Set<String> WRAPPED_METHODS = Set.of("getConnection", "unwrap", "isWrapperFor");
+    private static final String ROUTER_CHANGE =
+            "Writes to the pools of this router commit with the transaction instead of at once, and a rollback undoes them.";
 
     private final ObjectProvider<Decree> decree;
     private final ObjectProvider<DecreeProperties> properties;
     private final ConfigurableListableBeanFactory beans;
+    private final BeanChoices choices;
+    private final Set<String> warnings = ConcurrentHashMap.newKeySet();
     private final Set<Object> excluded = Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
     private volatile boolean started;
 
-    DataSourceWrapper(ObjectProvider<Decree> decree, ObjectProvider<DecreeProperties> properties, ConfigurableListableBeanFactory beans) {
+    DataSourceWrapper(ObjectProvider<Decree> decree, ObjectProvider<DecreeProperties> properties, ConfigurableListableBeanFactory beans,
+            BeanChoices choices) {
         this.decree = decree;
         this.properties = properties;
         this.beans = beans;
+        this.choices = choices;
     }
 
     @Override
@@ -64,7 +76,7 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
         if (participants.isEmpty()) {
             boolean unchecked = SpringRouter.find(pool) instanceof AbstractRoutingDataSource || started || properties.getObject().testMode()
                     || beans.containsBeanDefinition(name) && beans.isPrototype(name);
-            return unchecked && !isCovered(pool) && canReplace(pool, name) ? keepClass(pool, undeclared(name, pool, initialShards(pool))) : bean;
+            return unchecked && !isCovered(pool) ? wrapUndeclared(name, pool) : bean;
         }
         if (participants.size() > 1) {
             throw new IllegalStateException("decree.participants gives the bean \"" + name + "\" several names: " + participants);
@@ -73,7 +85,47 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
         if (SpringRouter.find(pool) != null) {
             wrapper.setRouter(new SpringRouter(pool, target -> false, target -> false));
         }
-        return keepClass(pool, wrapper);
+        warnOfHiddenRouter(name, pool);
+        return keepClass(name, pool, wrapper);
+    }
+
+    private Object wrapUndeclared(String name, DataSource pool) {
+        boolean routes = SpringRouter.find(pool) != null;
+        if (!canReplace(pool, name)) {
+            warnOnce(name, "Its class is final, so " + (routes ? "those of its pools that are not participants commit" : "it commits")
+                    + " outside transactions. Declare the bean's type as DataSource, or list it in decree.excluded-data-sources.");
+            return pool;
+        }
+        List<DataSource> shards = initialShards(pool);
+        if (routes && (shards.isEmpty() || !shards.stream().allMatch(this::isLeftAlone))) {
+            choices.announce(name, ROUTER_CHANGE);
+        } else if (!routes && !properties.getObject().testMode() && !isTargetOfParticipant(name)) {
+            choices.announce(name, "Its writes " + POOL_CHANGE);
+        }
+        return keepClass(name, pool, undeclared(name, pool, shards));
+    }
+
+    /** A participant with a scope of its own is a proxy for a second bean. */
+    private boolean isTargetOfParticipant(String name) {
+        return properties.getObject().participants().values().stream().map(ScopedProxyUtils::getTargetBeanName).anyMatch(name::equals);
+    }
+
+    /** This cannot be an error, because it gives right results if each transaction stays in one database. */
+    private void warnOfHiddenRouter(String name, DataSource pool) {
+        if (SpringRouter.find(pool) == null && PoolFields.hasSeveral(pool)) {
+            warnOnce(name, "It holds several pools, and decree cannot see which one it chooses, so every statement goes to the transaction's "
+                    + "first database. Extend AbstractRoutingDataSource, or make each pool a participant and exclude this bean.");
+        }
+    }
+
+    void warnOnce(String bean, String problem) {
+        if (warnings.add(bean + problem)) {
+            LogFactory.getLog(DataSourceWrapper.class).warn("Bean \"" + bean + "\": " + problem);
+        }
+    }
+
+    BeanChoices choices() {
+        return choices;
     }
 
     private List<DataSource> initialShards(DataSource source) {
@@ -89,14 +141,21 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
     DataSource undeclared(String name, DataSource pool, List<DataSource> shards) {
         ParticipantDataSource wrapper = ParticipantDataSource.undeclared(decree.getObject(), name, pool);
         if (SpringRouter.find(pool) != null) {
-            wrapper.setRouter(new SpringRouter(pool, target -> isExcluded(target) || takesPart(target, ParticipantDataSource::isDeclared),
-                    target -> !shards.contains(target)));
+            wrapper.setRouter(new SpringRouter(pool, this::isLeftAlone, target -> {
+                choices.announce(name, ROUTER_CHANGE); // A router that began with only participants has got another pool.
+                return !shards.contains(target);
+            }));
         }
+        warnOfHiddenRouter(name, pool);
         return wrapper;
     }
 
+    private boolean isLeftAlone(DataSource pool) {
+        return isExcluded(pool) || takesPart(pool, ParticipantDataSource::isDeclared);
+    }
+
     boolean isExcludedName(String bean) {
-        return properties.getObject().excludedDataSources().contains(bean);
+        return choices.isExcluded(bean);
     }
 
     /** Returns whether a source takes part in transactions, or is meant not to. */
@@ -158,9 +217,12 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
         return proxy;
     }
 
-    private static Object keepClass(DataSource pool, DataSource wrapper) {
+    private Object keepClass(String name, DataSource pool, DataSource wrapper) {
         if (Modifier.isFinal(pool.getClass().getModifiers())) {
             return wrapper;
+        }
+        if (Modifier.isFinal(ClassUtils.getMethod(ClassUtils.getUserClass(pool), "getConnection", new Class<?>[0]).getModifiers())) {
+            warnOnce(name, "Its getConnection method is final, so its statements commit outside transactions. Remove that modifier.");
         }
         Object result = proxy(pool, wrapper).getProxy();
         if (pool instanceof AbstractRoutingDataSource && pool.getClass().isInstance(result)) {

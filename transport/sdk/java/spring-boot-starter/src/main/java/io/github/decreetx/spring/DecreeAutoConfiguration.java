@@ -7,6 +7,7 @@ import java.lang.reflect.Method;
 import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.Optional;
+import org.apache.commons.logging.LogFactory;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.config.BeanPostProcessor;
@@ -82,13 +83,18 @@ public final class DecreeAutoConfiguration {
                 beans.getBeanProvider(type).ifAvailable(all -> ReflectionUtils.invokeMethod(customize, all, manager));
             }
         }
+        if (beans.containsBean("platformTransactionManagerCustomizers")
+                && CUSTOMIZERS.stream().noneMatch(name -> ClassUtils.isPresent(name, beans.getClassLoader()))) {
+            LogFactory.getLog(DecreeAutoConfiguration.class).warn(
+                    FrameworkNames.unsupported("the class TransactionManagerCustomizers", "apply the properties under spring.transaction"));
+        }
         return manager;
     }
 
     @Bean
     static DataSourceWrapper decreeDataSourceWrapper(ObjectProvider<Decree> decree, ObjectProvider<DecreeProperties> properties,
-            ConfigurableListableBeanFactory beans) {
-        return new DataSourceWrapper(decree, properties, beans);
+            ConfigurableListableBeanFactory beans, Environment environment) {
+        return new DataSourceWrapper(decree, properties, beans, new BeanChoices("data-sources", List.of(), environment, beans));
     }
 
     @Bean
@@ -102,8 +108,8 @@ public final class DecreeAutoConfiguration {
     }
 
     @Bean
-    SetupCheck decreeSetupCheck(Decree decree, DecreeProperties properties, ListableBeanFactory beans) {
-        return new SetupCheck(decree, properties, beans);
+    SetupCheck decreeSetupCheck(Decree decree, DecreeProperties properties, ListableBeanFactory beans, DataSourceWrapper wrapper) {
+        return new SetupCheck(decree, properties, beans, wrapper.choices());
     }
 
     /** Spring Boot 4 has these in a module that the starter cannot depend on. Without them, Spring would ignore Transactional. */

@@ -2,12 +2,21 @@ package io.github.decreetx.spring;
 
 import io.github.decreetx.Decree;
 import java.util.List;
+import org.apache.commons.logging.LogFactory;
+import org.springframework.beans.factory.InitializingBean;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.boot.context.properties.bind.BindException;
+import org.springframework.boot.context.properties.bind.BindHandler;
+import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.boot.context.properties.bind.UnboundConfigurationPropertiesException;
+import org.springframework.boot.context.properties.bind.handler.NoUnboundElementsBindHandler;
+import org.springframework.boot.context.properties.source.ConfigurationProperty;
+import org.springframework.boot.context.properties.source.UnboundElementsSourceFilter;
 import org.springframework.boot.jdbc.XADataSourceWrapper;
 import org.springframework.boot.jms.XAConnectionFactoryWrapper;
 import org.springframework.context.annotation.Bean;
@@ -83,6 +92,24 @@ public final class DecreeXaAutoConfiguration {
         static JmsListeners decreeJmsListeners(JmsSessions sessions) {
             return new JmsListeners(sessions);
         }
+    }
+
+    /** A misspelled property would leave a broker without XA. It is not an error, because earlier releases have ignored it. */
+    @Bean
+    InitializingBean decreeXaPropertyCheck(Environment environment) {
+        return () -> {
+            try {
+                Binder.get(environment).bind("decree.xa", Bindable.of(XaProperties.class),
+                        new NoUnboundElementsBindHandler(BindHandler.DEFAULT, new UnboundElementsSourceFilter()));
+            } catch (BindException e) {
+                if (e.getCause() instanceof UnboundConfigurationPropertiesException unbound) {
+                    LogFactory.getLog(DecreeXaAutoConfiguration.class).warn("decree ignores the unknown properties "
+                            + unbound.getUnboundProperties().stream().map(ConfigurationProperty::getName).toList()
+                            + ". Under decree.xa.data-sources.NAME and decree.xa.connection-factories.NAME, "
+                            + "it knows bean, pool-size, recovery-user and recovery-password.");
+                }
+            }
+        };
     }
 
     private static void require(String type, String artifact) {

@@ -4,10 +4,10 @@ import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.Session;
 import java.lang.reflect.Modifier;
+import java.util.Objects;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.support.AopUtils;
-import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.core.InfrastructureProxy;
 import org.springframework.jms.config.DefaultJmsListenerContainerFactory;
@@ -18,15 +18,18 @@ import org.springframework.jms.listener.DefaultMessageListenerContainer;
 import org.springframework.transaction.annotation.AnnotationTransactionAttributeSource;
 import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationUtils;
+import org.springframework.util.ReflectionUtils;
 
 /**
  * Makes transactional listeners acknowledge a message only when their transaction commits. Spring Boot turns transacted sessions
  * off when it finds a JTA manager, even if the broker does not use XA.
  */
 record JmsListeners(JmsSessions sessions) implements BeanPostProcessor {
+    private static final String PURPOSE = "make listeners follow their transactions";
+
     @Override
     public Object postProcessBeforeInitialization(Object bean, String name) {
-        return configure(bean, null);
+        return configure(bean, null, name);
     }
 
     /** The containers that a factory creates are not beans, and a factory that is given to the registry need not be one. */
@@ -36,24 +39,27 @@ record JmsListeners(JmsSessions sessions) implements BeanPostProcessor {
                 || Modifier.isFinal(bean.getClass().getModifiers())) {
             return bean;
         }
+        FrameworkNames.require(JmsListenerEndpointRegistry.class, "registerListenerContainer", PURPOSE);
+        FrameworkNames.require(JmsListenerContainerFactory.class, "createListenerContainer", PURPOSE);
         ProxyFactory proxy = new ProxyFactory(bean);
         proxy.setProxyTargetClass(true);
         proxy.addAdvice((MethodInterceptor) call -> {
             Object[] args = call.getArguments();
             if (call.getMethod().getName().equals("registerListenerContainer") && args[1] instanceof JmsListenerContainerFactory<?> factory) {
-                args[1] = (JmsListenerContainerFactory<?>) endpoint -> configure(factory.createListenerContainer(endpoint), endpoint);
+                args[1] = (JmsListenerContainerFactory<?>) endpoint -> configure(factory.createListenerContainer(endpoint), endpoint, name);
             }
-            return call.getMethod().getName().equals("createListenerContainer") ? configure(call.proceed(), args[0]) : call.proceed();
+            return call.getMethod().getName().equals("createListenerContainer") ? configure(call.proceed(), args[0], name) : call.proceed();
         });
         return proxy.getProxy();
     }
 
-    private <T> T configure(T candidate, Object endpoint) {
+    private <T> T configure(T candidate, Object endpoint, String bean) {
         if (!(candidate instanceof DefaultMessageListenerContainer container) || AopUtils.isAopProxy(container)
-                || sessions.isExcluded(container.getConnectionFactory())) {
+                || sessions.factories().excludesListener(container.getConnectionFactory(), bean)) {
             return candidate;
         }
-        Object manager = new DirectFieldAccessor(container).getPropertyValue("transactionManager"); // Its getter is protected.
+        Object manager = ReflectionUtils.invokeMethod(FrameworkNames.require(DefaultMessageListenerContainer.class, "getTransactionManager", PURPOSE),
+                container);
         if (manager instanceof JtaTransactionManager) {
             makeTransacted(container);
             container.setTransactionName(JmsSessions.listenerTransaction(container.getConnectionFactory()));
@@ -61,16 +67,24 @@ record JmsListeners(JmsSessions sessions) implements BeanPostProcessor {
             if (cachesSession(container) && (!container.isPubSubDomain() || container.isSubscriptionDurable())) {
                 container.setCacheLevel(DefaultMessageListenerContainer.CACHE_CONNECTION);
             }
-            if (cachesSession(container) || !(container.getConnectionFactory() instanceof JmsSessions.Enlisting)) {
-                sessions.warnOnce();
-            }
+            report(container, cachesSession(container), "Set its cache level to CACHE_CONNECTION, and make its subscription durable.");
         } else if (manager == null && isTransactional(endpoint)) {
             if (container.getSessionAcknowledgeMode() == Session.AUTO_ACKNOWLEDGE) {
                 makeTransacted(container);
             }
-            sessions.warnOnce();
+            report(container, JmsFactories.isXa(container.getConnectionFactory()), "Give its container the JtaTransactionManager.");
         }
         return candidate;
+    }
+
+    /** A listener is separate if its own settings keep its session out of the transaction, whatever its factory can do. */
+    private void report(DefaultMessageListenerContainer container, boolean separate, String remedy) {
+        sessions.factories().announce(container.getConnectionFactory());
+        if (separate) {
+            sessions.factories().warnOnce(container.getConnectionFactory(), "The session of the listener on \""
+                    + Objects.toString(container.getDestination(), container.getDestinationName())
+                    + "\" commits separately from its JTA transaction, so a failure can repeat or lose a message. " + remedy);
+        }
     }
 
     private void makeTransacted(DefaultMessageListenerContainer container) {
@@ -79,7 +93,7 @@ record JmsListeners(JmsSessions sessions) implements BeanPostProcessor {
             // Spring binds the session of an InfrastructureProxy to the original factory, where templates look for it.
             container.setConnectionFactory(XaProxy.like(ConnectionFactory.class, factory, call -> switch (call.name()) {
                 case "getWrappedObject" -> TransactionSynchronizationUtils.unwrapResourceIfNecessary(factory);
-                case "createConnection" -> sessions.transacted((Connection) call.proceed(), true, () -> false);
+                case "createConnection" -> sessions.transacted(factory, (Connection) call.proceed(), true, () -> false);
                 default -> call.proceed();
             }, InfrastructureProxy.class));
         }

@@ -1,5 +1,6 @@
 package io.github.decreetx.spring;
 
+import io.github.decreetx.Decree;
 import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSException;
@@ -9,13 +10,13 @@ import jakarta.transaction.Synchronization;
 import jakarta.transaction.TransactionSynchronizationRegistry;
 import java.util.List;
 import java.util.Objects;
-import java.util.concurrent.CopyOnWriteArrayList;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.BooleanSupplier;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.context.ApplicationContext;
+import org.springframework.context.ApplicationContextAware;
+import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.jms.connection.JmsResourceHolder;
-import org.springframework.jms.connection.SingleConnectionFactory;
 import org.springframework.jms.connection.SynchedLocalTransactionFailedException;
 import org.springframework.jms.core.JmsTemplate;
 import org.springframework.jms.support.JmsUtils;
@@ -25,31 +26,42 @@ import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionSynchronizationUtils;
+import org.springframework.util.function.SingletonSupplier;
 
 /**
  * Gives each transaction a transacted session for every connection factory that it uses. Without XA, the session commits just after
  * the transaction. A JmsTemplate finds the session by its factory, so the template need not be a bean, and works as usual outside
  * transactions.
  */
-final class JmsSessions implements BeanPostProcessor, TransactionExecutionListener, SpringScope.Listener {
+final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, TransactionExecutionListener, SpringScope.Listener {
     /** Marks the connection factories and connections of XA participants. */
     public interface Enlisting {}
 
     private final List<String> excludedNames;
-    private final List<ConnectionFactory> excluded = new CopyOnWriteArrayList<>();
-    private final CopyOnWriteArrayList<ConnectionFactory> factories = new CopyOnWriteArrayList<>();
-    private final AtomicBoolean warned = new AtomicBoolean();
-    private final AtomicBoolean warnedOfRefusal = new AtomicBoolean();
+    private volatile JmsFactories factories; // set once, before the first bean is processed
+    private volatile ListenerPause pause;
     private volatile TransactionSynchronizationRegistry registry;
 
     JmsSessions(List<String> excludedNames) {
         this.excludedNames = excludedNames;
     }
 
+    @Override
+    public void setApplicationContext(ApplicationContext context) {
+        var beans = ((ConfigurableApplicationContext) context).getBeanFactory();
+        factories = new JmsFactories(new BeanChoices("connection-factories", excludedNames, context.getEnvironment(), beans), beans);
+        pause = new ListenerPause(SingletonSupplier.of(() -> beans.getBean(Decree.class)), false);
+    }
+
+    JmsFactories factories() {
+        return factories;
+    }
+
     /** Returns the name for the transactions of a listener container, which opens its own session with this factory. */
     static String listenerTransaction(ConnectionFactory factory) {
-        return "JMS listener "
-                + System.identityHashCode(factory == null ? null : TransactionSynchronizationUtils.unwrapResourceIfNecessary(factory));
+        Object original = factory == null ? null : TransactionSynchronizationUtils.unwrapResourceIfNecessary(factory);
+        boolean xa = original instanceof ConnectionFactory unwrapped && JmsFactories.isXa(unwrapped);
+        return ListenerPause.transactionPrefix(xa) + System.identityHashCode(original);
     }
 
     @Override
@@ -58,26 +70,11 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
             manager.addListener(this);
             registry = manager.getTransactionSynchronizationRegistry();
         } else if (bean instanceof ConnectionFactory factory) {
-            if (excludedNames.contains(name)) {
-                excluded.add(factory);
-            }
-            include(factory);
+            factories.addBean(factory, name);
         } else if (bean instanceof JmsTemplate template) {
-            include(template.getConnectionFactory());
+            factories.addTemplate(template.getConnectionFactory(), name);
         }
         return bean;
-    }
-
-    private void include(ConnectionFactory factory) {
-        if (factory != null && !excluded.contains(factory)) {
-            factories.addIfAbsent(factory);
-        }
-    }
-
-    /** Spring Boot gives its listeners the target of a caching factory. */
-    boolean isExcluded(ConnectionFactory factory) {
-        return !factories.contains(factory) && excluded.stream().anyMatch(
-                bean -> bean == factory || bean instanceof SingleConnectionFactory cache && cache.getTargetConnectionFactory() == factory);
     }
 
     /**
@@ -86,7 +83,7 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
      * @param forListener whether a request for a transacted session comes from {@link JmsListeners} and not from the application
      * @param bound whether the sessions now belong to a transaction that will close them
      */
-    Connection transacted(Connection connection, boolean forListener, BooleanSupplier bound) {
+    Connection transacted(ConnectionFactory factory, Connection connection, boolean forListener, BooleanSupplier bound) {
         return XaProxy.like(Connection.class, connection, call -> {
             if (!call.name().equals("createSession") || call.args().length != 2) {
                 return call.proceed();
@@ -94,31 +91,16 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
             if (connection instanceof Enlisting) {
                 return connection.createSession(true, Session.SESSION_TRANSACTED);
             }
-            warnOnce();
             boolean requested = !forListener && (boolean) call.args()[0];
-            return requested ? call.proceed() : JmsLocalSession.open(connection, (int) call.args()[1], bound, this::warnOfRefusal);
+            return requested ? call.proceed() : JmsLocalSession.open(connection, (int) call.args()[1], bound, forListener ? pause : null,
+                    problem -> factories.warnOnce(factory, problem));
         });
-    }
-
-    private void warnOfRefusal() {
-        if (!warnedOfRefusal.getAndSet(true)) {
-            LogFactory.getLog(JmsSessions.class).warn("A JMS provider refuses transacted sessions, so a rollback does not undo its sends "
-                    + "and receives. To turn this warning off, list its bean in decree.excluded-connection-factories.");
-        }
-    }
-
-    void warnOnce() {
-        if (!warned.getAndSet(true)) {
-            LogFactory.getLog(JmsSessions.class).warn("A JMS session commits after its JTA transaction, so processing is at-least-once: "
-                    + "after a crash between the two commits, received messages arrive again and sent messages are discarded. For an atomic "
-                    + "commit, set decree.xa.connection-factories.NAME.bean, and give listener containers the JtaTransactionManager.");
-        }
     }
 
     @Override
     public void afterBegin(TransactionExecution transaction, Throwable failure) {
         if (failure == null) {
-            factories.stream().filter(factory -> !listenerTransaction(factory).equals(transaction.getTransactionName()))
+            factories.included().stream().filter(factory -> !listenerTransaction(factory).equals(transaction.getTransactionName()))
                     .forEach(factory -> bind(factory, false));
         }
     }
@@ -126,13 +108,13 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
     /** Spring has unbound a listener's session by now, but an ORM's callbacks can still send messages during the last flush. */
     @Override
     public void beforeCommit(TransactionExecution transaction) {
-        factories.stream().filter(factory -> listenerTransaction(factory).equals(transaction.getTransactionName()))
+        factories.included().stream().filter(factory -> listenerTransaction(factory).equals(transaction.getTransactionName()))
                 .forEach(factory -> bind(factory, false));
     }
 
     @Override
     public void afterBlockBegin() {
-        factories.forEach(factory -> bind(factory, true));
+        factories.included().forEach(factory -> bind(factory, true));
     }
 
     private void bind(ConnectionFactory factory, boolean block) {
@@ -195,7 +177,7 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
         public Connection getConnection() {
             try {
                 if (super.getConnection() == null) {
-                    addConnection(transacted(factory.createConnection(), false, () -> !completing));
+                    addConnection(transacted(factory, factory.createConnection(), false, () -> !completing));
                 }
                 return super.getConnection();
             } catch (JMSException e) {
@@ -248,6 +230,10 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
 
         @Override
         public void afterCommit() {
+            commitSession("has committed");
+        }
+
+        private void commitSession(String outcome) {
             unbind();
             committed = true;
             try {
@@ -255,8 +241,17 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
                     commitAll();
                 }
             } catch (JMSException e) {
-                throw new SynchedLocalTransactionFailedException("The transaction has committed, but its JMS session has not", e);
+                throw new SynchedLocalTransactionFailedException(describeFailure(outcome), e);
+            } catch (RuntimeException e) {
+                // The application may catch the provider's own type, which cannot be given another message.
+                LogFactory.getLog(JmsSessions.class).error(describeFailure(outcome) + " The error was: " + e);
+                throw e;
             }
+        }
+
+        private String describeFailure(String outcome) {
+            return "The transaction " + outcome + ", including its database writes, so do not repeat it. Only the commit of its JMS session on \""
+                    + factories.describe(factory) + "\" failed, so the messages that it sent may be lost, and those that it received may return.";
         }
 
         @Override
@@ -265,7 +260,7 @@ final class JmsSessions implements BeanPostProcessor, TransactionExecutionListen
             try {
                 // A joined block never learns its outcome, so it would otherwise lose every message that it sends.
                 if (!committed && (status == STATUS_COMMITTED || block && status == STATUS_UNKNOWN)) {
-                    afterCommit();
+                    commitSession(status == STATUS_COMMITTED ? "has committed" : "may have committed");
                 }
             } finally {
                 closeAll();

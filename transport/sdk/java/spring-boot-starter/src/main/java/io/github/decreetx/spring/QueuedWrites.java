@@ -24,6 +24,7 @@ public final class QueuedWrites implements Integrator {
         ParticipantDataSource source = connections != null && connections.isUnwrappableAs(DataSource.class)
                 ? SpringRouter.unwrap(connections.unwrap(DataSource.class), ParticipantDataSource.class) : null;
         if (source != null) {
+            SpringRouter.REPORTING_QUEUED_WRITES.add(source);
             var registry = factory.getEventEngine().getListenerRegistry();
             registry.getEventListenerGroup(EventType.PERSIST).appendListener(new Listener(source));
             registry.getEventListenerGroup(EventType.DELETE).appendListener(new Listener(source));

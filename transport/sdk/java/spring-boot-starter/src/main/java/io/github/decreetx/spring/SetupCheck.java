@@ -10,7 +10,6 @@ import jakarta.persistence.EntityManagerFactory;
 import jakarta.transaction.NotSupportedException;
 import jakarta.transaction.SystemException;
 import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import javax.sql.DataSource;
@@ -35,19 +34,21 @@ final class SetupCheck implements SmartInitializingSingleton {
     private final Decree decree;
     private final DecreeProperties properties;
     private final ListableBeanFactory beans;
+    private final BeanChoices choices;
     private final List<String> problems = new ArrayList<>();
     private final List<DataSource> excluded = new ArrayList<>();
 
-    SetupCheck(Decree decree, DecreeProperties properties, ListableBeanFactory beans) {
+    SetupCheck(Decree decree, DecreeProperties properties, ListableBeanFactory beans, BeanChoices choices) {
         this.decree = decree;
         this.properties = properties;
         this.beans = beans;
+        this.choices = choices;
     }
 
     @Override
     public void afterSingletonsInstantiated() {
         checkDataSources();
-        warnOfRisks();
+        warnOfNeo4j();
         // Without decree's transaction manager, no EntityManagerFactory can join a transaction.
         if (checkTransactionManagers() && HAS_JPA) {
             new Jpa().checkFactories();
@@ -79,7 +80,7 @@ final class SetupCheck implements SmartInitializingSingleton {
             if (!isExcluded(source) && !takesPart(source)) {
                 problems.add("The DataSource \"" + name + "\" would commit each statement separately, outside the transaction. Set "
                         + "decree.participants.NAME=" + name + " with its participant's name, or list it in decree.excluded-data-sources. "
-                        + "If it chooses between several databases, make each of its pools a participant instead.");
+                        + "If it chooses between several databases, make each of its pools a participant instead." + choices.unknownNames());
             }
         });
     }
@@ -102,27 +103,12 @@ final class SetupCheck implements SmartInitializingSingleton {
                 : SpringRouter.unwrap(source, ParticipantDataSource.class) != null;
     }
 
-    /** These setups give right results in some applications, so they cannot be refused. */
-    private void warnOfRisks() {
+    /** This setup gives right results in some applications, so it cannot be refused. */
+    private void warnOfNeo4j() {
         Log log = LogFactory.getLog(SetupCheck.class);
-        beans.getBeansOfType(DataSource.class, false, false).forEach((name, source) -> {
-            if (properties.participants().containsValue(name) && SpringRouter.find(source) == null && holdsPools(source)) {
-                log.warn("The DataSource \"" + name + "\" holds several pools, and decree cannot see which one it chooses, so a transaction "
-                        + "stays in the first. Extend AbstractRoutingDataSource, or make each pool a participant.");
-            }
-        });
         if (beans.containsBean("neo4jTemplate")) {
             log.warn("Spring Boot creates no Neo4jTransactionManager beside a JTA manager, and a JTA rollback does not undo writes to Neo4j. "
                     + "Declare one, and name it in the transactional methods that use Neo4j.");
-        }
-    }
-
-    private static boolean holdsPools(DataSource source) {
-        try {
-            return Arrays.stream(ClassUtils.getUserClass(source).getDeclaredFields())
-                    .anyMatch(field -> field.getGenericType().getTypeName().matches("java\\.util\\..*(Map|List)<.*DataSource>"));
-        } catch (TypeNotPresentException | LinkageError e) {
-            return false;
         }
     }
 
@@ -170,6 +156,10 @@ final class SetupCheck implements SmartInitializingSingleton {
                 } else if (source == null || !takesPart(source) && !beans.getBeansOfType(DataSource.class).containsValue(source)) {
                     problems.add("The EntityManagerFactory \"" + name + "\" does not get its connections from a DataSource bean that "
                             + "decree.participants names, so its changes would commit outside the transaction.");
+                } else if (SpringRouter.missesQueuedWrites(source)) {
+                    LogFactory.getLog(SetupCheck.class).warn("The EntityManagerFactory \"" + name + "\" uses a router, but its JPA provider "
+                            + "does not report under which lookup key an entity is saved, so the flush at commit can go to the "
+                            + "transaction's first database. Flush before you change the key, or use a Hibernate version that the starter supports.");
                 }
             });
         }

@@ -1,12 +1,16 @@
 package io.github.decreetx.spring;
 
+import io.github.decreetx.ParticipantDataSource;
 import io.github.decreetx.Router;
 import java.lang.reflect.Method;
 import java.sql.SQLException;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
+import java.util.WeakHashMap;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
@@ -25,10 +29,17 @@ import org.springframework.util.ReflectionUtils;
  * @param optional matches the pools that may commit separately if they are not registered
  */
 record SpringRouter(DataSource front, Predicate<DataSource> leftAlone, Predicate<DataSource> optional) implements Router {
+    /** The sources to which {@link QueuedWrites} reports. Hibernate would silently skip that class if its own interface changed. */
+    static final Set<ParticipantDataSource> REPORTING_QUEUED_WRITES = Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
+
     /** A router's choice is a protected method. The second name is that of the dynamic-datasource library. */
     private static final ClassValue<Optional<Method>> CHOICE = new ClassValue<>() {
         @Override
         protected Optional<Method> computeValue(Class<?> type) {
+            if (AbstractRoutingDataSource.class.isAssignableFrom(type)) {
+                Stream.of("determineTargetDataSource", "determineCurrentLookupKey")
+                        .forEach(name -> FrameworkNames.require(AbstractRoutingDataSource.class, name, "see which pool a router chooses"));
+            }
             return Stream.of("determineTargetDataSource", "determineDataSource", "getTargetDataSource")
                     .map(name -> ReflectionUtils.findMethod(type, name))
                     .filter(method -> method != null && method.getDeclaringClass() != DelegatingDataSource.class
@@ -60,6 +71,11 @@ record SpringRouter(DataSource front, Predicate<DataSource> leftAlone, Predicate
         } catch (SQLException | RuntimeException e) {
             return null;
         }
+    }
+
+    /** Returns whether the starter follows a router at or behind this source, but no JPA provider reports its queued writes. */
+    static boolean missesQueuedWrites(DataSource source) {
+        return find(source) != null && DataSourceWrapper.takesPart(source, wrapper -> !REPORTING_QUEUED_WRITES.contains(wrapper));
     }
 
     @Override
@@ -100,6 +116,22 @@ record SpringRouter(DataSource front, Predicate<DataSource> leftAlone, Predicate
             }
         }
         return new Route(pool, source, keys.isEmpty() ? null : String.join("-", keys), fallback);
+    }
+
+    @Override
+    public DataSource chosenPool() {
+        DataSource pool = front;
+        for (DataSource router = find(pool); router != null; router = find(pool)) {
+            Route step = choose(router);
+            if (step == null || step.fallback()) {
+                return null;
+            }
+            pool = step.pool();
+            if (leftAlone.test(pool)) {
+                break;
+            }
+        }
+        return pool;
     }
 
     private static Route choose(DataSource router) {

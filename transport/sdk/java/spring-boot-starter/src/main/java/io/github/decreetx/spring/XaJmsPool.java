@@ -7,6 +7,7 @@ import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSContext;
 import jakarta.jms.JMSException;
+import jakarta.jms.MessageConsumer;
 import jakarta.jms.Session;
 import jakarta.jms.TransactionInProgressException;
 import jakarta.jms.XAConnection;
@@ -28,9 +29,11 @@ class XaJmsPool implements ConnectionFactory, JmsSessions.Enlisting, AutoCloseab
     private final XAConnectionFactory provider;
     private final DecreeTransactionManager manager;
     private final XaParticipant participant;
+    private final ListenerPause pause;
 
     XaJmsPool(Decree decree, String name, XaProperties.Resource settings, XAConnectionFactory provider) {
         this.provider = provider;
+        pause = new ListenerPause(() -> decree, true);
         manager = decree.transactionManager();
         participant = decree.xaParticipant(name, XaParticipant.Kind.MESSAGES, () -> {
             XAConnection connection = settings.recoveryUser() == null
@@ -57,10 +60,13 @@ class XaJmsPool implements ConnectionFactory, JmsSessions.Enlisting, AutoCloseab
         };
     }
 
-    /** Names the session's resource. If its branch may still be prepared, the session refuses to be reset, so the pool discards it. */
+    /**
+     * Names the session's resource, whose interfaces say which node of a cluster it has reached. If its branch may still be prepared, the
+     * session refuses to be reset, so the pool discards it.
+     */
     private XASession guardSession(XASession session) {
         AtomicBoolean unfinished = new AtomicBoolean();
-        XAResource resource = participant.wrap(XaProxy.of(XAResource.class, session.getXAResource(), call -> {
+        XAResource resource = participant.wrap(XaProxy.like(XAResource.class, session.getXAResource(), call -> {
             if (call.name().equals("end")) {
                 unfinished.set(true);
             }
@@ -104,11 +110,17 @@ class XaJmsPool implements ConnectionFactory, JmsSessions.Enlisting, AutoCloseab
     }
 
     /** Spring commits a transacted session after the pool has taken it back, and ignores only this exception. */
-    private static Session enlistedSession(XaProxy.Call create) throws Throwable {
+    private Session enlistedSession(XaProxy.Call create) throws Throwable {
         return XaProxy.of(XASession.class, create.proceed(), call -> switch (call.name()) {
             case "commit", "rollback" -> throw new TransactionInProgressException("the session is part of a JTA transaction");
-            default -> call.proceed();
+            default -> MessageConsumer.class.isAssignableFrom(call.method().getReturnType()) && pause.appliesToNextReceive()
+                    ? listenerConsumer(call) : call.proceed();
         });
+    }
+
+    private MessageConsumer listenerConsumer(XaProxy.Call create) throws Throwable {
+        return XaProxy.like(MessageConsumer.class, (MessageConsumer) create.proceed(),
+                call -> call.name().startsWith("receive") ? pause.receive(create.args()[0], call) : call.proceed());
     }
 
     /** Bypasses the pool, which would turn a transacted session into one that acknowledges each message at once. */

@@ -2,8 +2,10 @@ package io.github.decreetx.tests;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowableOfType;
 
 import com.zaxxer.hikari.HikariDataSource;
+import io.github.decreetx.AbortedException;
 import io.github.decreetx.Decree;
 import io.github.decreetx.spring.DecreeAutoConfiguration;
 import jakarta.persistence.EntityManagerFactory;
@@ -12,12 +14,10 @@ import java.sql.SQLException;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.Callable;
-import java.util.logging.Level;
-import java.util.logging.Logger;
 import javax.sql.DataSource;
-import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -37,6 +37,7 @@ import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
+import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** Checks routers, and pools that are not beans when the application starts. */
@@ -46,8 +47,8 @@ class RoutingTest {
             .withInitializer(context -> beans = context);
     private final Shards shards = new Shards();
     private final long id = Rows.newId();
-    private final Logger logger = Logger.getLogger(Decree.class.getName());
-    private final StringBuffer warnings = new StringBuffer();
+    @RegisterExtension
+    final Warnings warnings = new Warnings();
     private ConfigurableApplicationContext beans;
     private String key;
 
@@ -65,16 +66,6 @@ class RoutingTest {
     }
 
     record Reports(JdbcClient sql) {}
-
-    /** Whether the JDK's log reaches the console depends on which applications have run before. */
-    @BeforeEach
-    void recordWarnings() {
-        logger.setLevel(Level.WARNING);
-        logger.setFilter(entry -> {
-            warnings.append(entry.getMessage());
-            return true;
-        });
-    }
 
     /** The form says whether the bean is declared as a participant, and which proxy is in front of the router. */
     private ApplicationContextRunner withRouter(String form, Map<String, DataSource> pools) {
@@ -124,6 +115,7 @@ class RoutingTest {
     void eachShardGetsItsRow(String form) {
         withRouter(form, Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING))
                 .run(context -> assertAtomic("orders billing", () -> insert(at("orders")) + insert(at("billing"))));
+        assertThat(warnings.text().contains("both PostgreSQL and MySQL")).isEqualTo(form.contains("declared"));
     }
 
     @Test
@@ -179,6 +171,7 @@ class RoutingTest {
                 return assertThat(JdbcStack.query(at("replica"), "SELECT note FROM item WHERE id = " + id)).isEqualTo("tea");
             }));
         }
+        assertThat(warnings.text()).isEmpty();
     }
 
     @ParameterizedTest
@@ -213,6 +206,7 @@ class RoutingTest {
                         return at("billing");
                     });
                 });
+        assertThat(warnings.text()).doesNotContain("JPA provider");
     }
 
     @Test
@@ -227,10 +221,63 @@ class RoutingTest {
     void templateThatIgnoresANewKeyIsReported() {
         withRouter("declared", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING)).run(context -> rollBack(() -> {
             new JdbcTemplate(at("orders")).update("DELETE FROM item WHERE id = " + id);
-            assertThat(warnings).doesNotContain("The lookup key has changed");
+            assertThat(warnings.text()).doesNotContain("The lookup key has changed");
             return new JdbcTemplate(at("billing")).update(insertion());
         }));
-        assertThat(warnings).containsOnlyOnce("The lookup key has changed");
+        assertThat(warnings.text()).containsOnlyOnce("The lookup key has changed");
+    }
+
+    private ApplicationContextRunner withRouterOfParticipants(boolean lazy) {
+        return runner.withBean("first", DataSource.class, () -> Pools.open("orders"))
+                .withBean("second", DataSource.class, () -> Pools.open("billing"))
+                .withBean("router", DataSource.class, () -> {
+                    shards.pools.putAll(Map.of("a", beans.getBean("first"), "b", beans.getBean("second")));
+                    shards.initialize();
+                    return lazy ? new LazyConnectionDataSourceProxy(shards) : shards;
+                }).withPropertyValues("decree.participants.orders=first", "decree.participants.billing=second");
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void templateThatIgnoresANewKeyOfAParticipantIsReported(boolean lazy) {
+        withRouterOfParticipants(lazy).run(context -> {
+            assertAtomic("orders billing", () -> new JdbcTemplate(new DelegatingDataSource(at("a"))).update(insertion())
+                    + new JdbcTemplate(new DelegatingDataSource(at("b"))).update(insertion()));
+            String deletion = "DELETE FROM item WHERE id = " + id;
+            rollBack(() -> new JdbcTemplate(at("a")).update(deletion)
+                    + new JdbcTemplate(context.getBean("second", DataSource.class)).update(deletion));
+            assertThat(warnings.text()).isEmpty();
+            rollBack(() -> new JdbcTemplate(at("a")).update(deletion) + new JdbcTemplate(at("b")).update(deletion));
+        });
+        assertThat(warnings.text()).containsOnlyOnce("\"router\": The lookup key has changed");
+    }
+
+    @Test
+    void routerOfParticipantsIsAnnouncedWhenItGetsAnotherPool() {
+        withRouterOfParticipants(false).run(context -> {
+            assertThat(warnings.text()).isEmpty();
+            shards.pools.put("acme", Rows.ORDERS);
+            shards.initialize();
+            assertAtomic("orders", () -> insert(at("acme")));
+        });
+        assertThat(warnings.text()).containsOnlyOnce("decree changes the bean \"router\"");
+    }
+
+    /** The pools have different addresses of one server, which decree takes for different servers. */
+    @Test
+    void declaredRouterWithReplicasOfSeveralMysqlShardsIsReported() {
+        try (HikariDataSource shard = Pools.open("billing"); HikariDataSource replica = Pools.open("billing")) {
+            shard.setJdbcUrl(shard.getJdbcUrl().replaceFirst(":(\\d+)/", ":0$1/"));
+            replica.setJdbcUrl(replica.getJdbcUrl().replaceFirst(":(\\d+)/", ":00$1/"));
+            replica.setReadOnly(true);
+            withRouter("plain", Map.of("east", Rows.BILLING, "west", shard, "replica", replica))
+                    .withPropertyValues("decree.participants.billing=router").run(context -> {
+                        rollBack(() -> insert(at("east")) + JdbcStack.query(at("replica"), "SELECT 1"));
+                        assertThat(warnings.text()).isEmpty();
+                        rollBack(() -> insert(at("west")));
+                    });
+        }
+        assertThat(warnings.text()).containsOnlyOnce("\"billing\": This router has replicas and several MySQL shards");
     }
 
     /** The template's pool leads to the database that is not the participant's. */
@@ -251,7 +298,7 @@ class RoutingTest {
             assertThatThrownBy(() -> audit.update(insertion())).isInstanceOf(DuplicateKeyException.class);
             return insert(context.getBean(DataSource.class));
         }));
-        assertThat(warnings).containsOnlyOnce("which is not atomic");
+        assertThat(warnings.text()).containsOnlyOnce("which is not atomic").doesNotContain("a transaction of its own");
     }
 
     @ParameterizedTest
@@ -284,6 +331,26 @@ class RoutingTest {
             return insert(context.getBean(DataSource.class));
         }));
         assertThat(Rows.where(id)).isEqualTo("orders billing");
+        assertThat(warnings.text()).containsOnlyOnce("\"audit\": The application has committed a transaction of its own");
+    }
+
+    /** PostgreSQL reports the caught error again at the participant's commit, which follows that of the private pool. */
+    @ParameterizedTest
+    @CsvSource({"false, false", "false, true", "true, false", "true, true"})
+    void errorSaysWhetherAPrivatePoolHasCommitted(boolean block, boolean writes) {
+        withPrivatePoolBeside("orders").run(context -> {
+            Callable<?> work = () -> {
+                context.getBean(JdbcTemplate.class).execute(writes ? insertion() : "SELECT 1");
+                DataSource main = context.getBean(DataSource.class);
+                insert(main);
+                return assertThatThrownBy(() -> insert(main));
+            };
+            Throwable error = block ? catchThrowableOfType(AbortedException.class, () -> context.getBean(Decree.class).block().run(tx -> work.call()))
+                    : catchThrowableOfType(UnexpectedRollbackException.class, () -> commit(work)).getCause();
+            assertThat(error.getMessage().endsWith("its writes to \"audit\" have already committed separately, so do not repeat the transaction"))
+                    .as(error.getMessage()).isEqualTo(writes);
+        });
+        assertThat(Rows.where(id)).isEqualTo(writes ? "billing" : "");
     }
 
     @Test

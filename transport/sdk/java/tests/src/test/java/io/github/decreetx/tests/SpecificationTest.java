@@ -116,6 +116,7 @@ class SpecificationTest {
         } else {
             manager.rollback();
             ended.rollback(); // Error handlers rely on being able to repeat it.
+            assertThatThrownBy(ended::commit).hasMessageContaining("already rolled back");
         }
         for (ThrowingCallable call : List.<ThrowingCallable>of(ended::commit, () -> ended.registerSynchronization(recorder("a")),
                 () -> ended.enlistResource(UNUSED), () -> ended.delistResource(UNUSED, XAResource.TMSUCCESS))) {
