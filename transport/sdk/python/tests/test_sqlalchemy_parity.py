@@ -19,6 +19,7 @@ from sqlalchemy import event, orm
 from sqlalchemy.ext import asyncio as aio
 
 import decree
+from decree._sqlalchemy_warnings import warn_of_other_session, warn_of_replica
 from decree.adapter import Adapter, Stack, driver_for
 
 SESSION_EVENTS = [
@@ -146,6 +147,28 @@ PROGRAMS = [
 ]
 
 
+def read_after_a_write(session, id):
+    update(session, id)
+    session.execute(sa.update(Article).where(Article.id == id).values(title="third"))
+    session.info["read"] = session.scalar(sa.select(Article.title).where(Article.id == id))
+
+
+def use_the_recipe(session, clause):
+    """Reports whether SQLAlchemy's recipe for routing sends the statement to the primary."""
+    return session._flushing or isinstance(clause, sa.Update | sa.Delete)
+
+
+def stay_after_a_write(session, clause):
+    session.info["wrote"] = session.info.get("wrote") or use_the_recipe(session, clause)
+    return session.info["wrote"]
+
+
+def route(session, policy, primary, replica):
+    session.get_bind = lambda mapper=None, clause=None, bind=None, **_: (
+        bind or (primary if policy(session, clause) else replica)
+    )
+
+
 class Psycopg(unittest.TestCase):
     driver = "psycopg"
     create_engine, block = staticmethod(sa.create_engine), staticmethod(decree.sqlalchemy.transaction)
@@ -204,6 +227,72 @@ class Psycopg(unittest.TestCase):
                 self.assertEqual(self.observe(engines, program, True, seen), native)
         self.assertEqual(self.observe(engines, insert, True, [])[2], [[("first",)], [("first", 0)]])
         self.assertEqual(continuum.versioning_manager.units_of_work, {})
+
+    def test_a_routing_session_has_the_reads_rows_and_exceptions_of_session_begin(self):
+        primary, replica = self.engines()["orders"], self.engines()["orders"]
+
+        def observe(policy, program, in_block):
+            id, error = next(databases.ids), None
+            with self.session(primary) as (handle, session):
+                route(session, policy, primary, replica)
+                try:
+                    with self.block(orders=handle) if in_block else session.begin():
+                        program(session, id)
+                except (ValueError, sa.exc.SQLAlchemyError) as raised:
+                    error = type(raised)
+            return session.info.get("read"), error, self.rows(id)
+
+        # SQLAlchemy-Continuum writes on session.connection(), which the recipe would send to the replica.
+        self.enterContext(mock.patch.dict(continuum.versioning_manager.options, versioning=False))
+        for policy, read in ((use_the_recipe, None), (stay_after_a_write, "third")):
+            self.assertEqual(observe(policy, read_after_a_write, True)[0], read)
+            for program in (read_after_a_write, *PROGRAMS):
+                with self.subTest(policy=policy.__name__, program=program.__name__), self.assertNoLogs("decree"):
+                    self.assertEqual(observe(policy, program, True), observe(policy, program, False))
+
+    def test_warns_once_of_a_read_from_the_replica_after_a_commit_that_was_put_off(self):
+        primary, replica = self.engines()["orders"], self.engines()["orders"]
+        warn_of_replica.cache_clear()
+        for policy, commits, logs in (
+            (use_the_recipe, False, self.assertNoLogs),
+            (lambda *_: False, True, self.assertNoLogs),  # The other engine is not a replica, but another database.
+            (use_the_recipe, True, self.assertLogs),
+            (use_the_recipe, True, self.assertNoLogs),
+        ):
+            with self.session(primary) as (handle, session), logs("decree"):
+                route(session, policy, primary, replica)
+                with self.block(orders=decree.sqlalchemy.flush_on_commit((handle, primary))):
+                    if commits:
+                        session.commit()
+                    session.scalar(sa.select(Article.title))
+
+    def test_warns_once_of_a_write_on_another_connection_of_a_participant(self):
+        engine = self.engines()["orders"]
+
+        def write():
+            with engine.begin() as connection:
+                connection.exec_driver_sql(f"INSERT INTO item VALUES ({next(databases.ids)}, 'note')")
+
+        def in_other_session(in_block):
+            with self.session(engine) as (handle, session), self.block(orders=handle) if in_block else session.begin():
+                insert(session, next(databases.ids))
+
+        def ordinary(tx):
+            with engine.connect() as connection:
+                connection.exec_driver_sql("SELECT 1")
+            in_other_session(True)
+            tx.on_commit(write)
+
+        with self.session(engine) as (handle, _):
+            block = self.block(orders=handle)
+            for work in (lambda _: write(), lambda _: in_other_session(False)):
+                warn_of_other_session.cache_clear()
+                with self.assertNoLogs("decree"):
+                    block.run(ordinary)
+                with self.assertLogs("decree") as logs:
+                    block.run(work)
+                    block.run(work)
+                self.assertEqual(["'orders': a second session" in line for line in logs.output], [True])
 
     def test_isolation_applies_although_listeners_run_queries(self):
         engines = self.engines()

@@ -8,6 +8,7 @@ from typing import Any, Generic, NoReturn, TypeVar
 from ._drivers import ACTIVE, IDLE, UNKNOWN, Driver
 from ._errors import Refused
 from ._protocol import Statements, ends_transaction, is_database_error
+from ._simulation import Simulation
 from ._transaction import refuse_late_task
 
 ENDED = "a COMMIT or ROLLBACK inside the block aborts the transaction; use a savepoint to undo part of the work"
@@ -55,6 +56,11 @@ class Adapter(ABC, Generic[T]):
     def is_database(cls, value: object) -> bool:
         """Reports whether the value of the keyword isolation or lock_timeout is a participant of that name."""
         return not isinstance(value, str | int | float)
+
+    @classmethod
+    def _simulation(cls, databases: Mapping[str, T]) -> "tuple[type[Adapter[T]], Simulation] | None":
+        """Returns the adapter and the simulation to use instead of a cluster, if an application's test has one."""
+        return None
 
     @abstractmethod
     def check(self) -> Step:

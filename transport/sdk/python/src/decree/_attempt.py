@@ -57,6 +57,7 @@ class Attempt(Generic[X]):
                 enlisted = [await tx._enlist(name, {}, external=True, **settings) for name in self.named]
                 statements = [answer.get("sql") or {} for answer in enlisted]
             await self._open(statements)
+            tx._branches = self.named
             latest.set(tx)
         except BaseException as error:
             await self.fail(error)
@@ -142,7 +143,7 @@ class Attempt(Generic[X]):
 
         It returns True if the transaction has committed nevertheless.
         """
-        self.tx._open = False
+        self.tx._open, self.tx._branches = False, {}
         if self.io.asynchronous and self.phase >= Phase.WORKING:
             self.tx._abandoned = True
             latest.set(self.tx._outer)  # Only the tasks that the block has started keep the transaction.
@@ -215,7 +216,7 @@ class Attempt(Generic[X]):
             )
         if tx._unfinished:
             raise Refused("a call of tx.add or tx.prepare has not finished; await it inside the block", tx.txid)
-        tx._open = False
+        tx._open, tx._branches = False, {}
         for branch in self.branches:
             branch.seal()
             branch._sealed = True

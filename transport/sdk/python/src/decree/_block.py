@@ -20,6 +20,7 @@ from ._fastapi_exit import end_before_response
 from ._io import run
 from ._messages import Result, identify, result_of
 from ._protocol import JSON, Template
+from ._simulation import SimulatedAsyncClient, SimulatedClient
 from ._transaction import AsyncTransaction, BaseTransaction, Transaction
 
 #: The HTTP header that carries Transaction.header to another service.
@@ -68,8 +69,12 @@ class BaseBlock(Generic[T, X]):
 
     async def _resources(self) -> tuple[Mapping[str, Adapter[T]], Cluster]:
         """Returns the adapters and the client for one attempt."""
-        adapters = await checked(self._adapter, self._databases)
         kind = self._client_class
+        if simulated := self._adapter._simulation(self._databases):
+            adapter, simulation = simulated
+            client = SimulatedAsyncClient(simulation) if kind._io.asynchronous else SimulatedClient(simulation)
+            return await checked(adapter, self._databases), client
+        adapters = await checked(self._adapter, self._databases)
         name = kind, os.environ.get("DECREE_ENDPOINTS")
         return adapters, self._client or _clients.get(name) or _clients.setdefault(name, await kind._io.offload(kind))
 
@@ -162,7 +167,11 @@ class BaseBlock(Generic[T, X]):
         if self._entered:
             raise Refused("this block is already open; create a new one for each with statement")
         self._entered = await self._open()
-        end_before_response(self._entered.tx)
+        try:
+            end_before_response(self._entered.tx)
+        except BaseException as error:
+            await self._exit(error)
+            raise
         return self._entered.tx
 
     async def _exit(self, error: BaseException | None) -> None:

@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
+from ._private import require
+
 # These are values of libpq's PGTransactionStatusType and ExecStatusType.
 IDLE, ACTIVE, IN_TRANSACTION, IN_ERROR, UNKNOWN = range(5)
 FATAL_ERROR = 7
@@ -80,6 +82,10 @@ class Psycopg(Driver):
 
     overlaps = True
 
+    def __init__(self, connection: Any) -> None:
+        _require_psycopg(connection)
+        super().__init__(connection)
+
     def start(self, statements: Sequence[str], begin: bool = False) -> None:
         with self.connection.lock:
             _send_query(self.connection, statements, begin)
@@ -98,6 +104,10 @@ class Psycopg(Driver):
 
     def status(self) -> int:
         return ACTIVE if self.connection.lock.locked() else int(self.connection.pgconn.transaction_status)
+
+
+def _require_psycopg(connection: Any) -> None:
+    require("psycopg", connection, "_num_transactions", "_get_tx_start_command", "lock", "wait")
 
 
 def _send_query(connection: Any, statements: Sequence[str], begin: bool) -> None:
@@ -174,6 +184,10 @@ class AsyncDriver(Driver):
 
 
 class AsyncPsycopg(AsyncDriver):
+    def __init__(self, connection: Any) -> None:
+        _require_psycopg(connection)
+        super().__init__(connection)
+
     async def run(self, statements: Sequence[str], begin: bool) -> None:
         async with self.connection.lock:
             _send_query(self.connection, statements, begin)
@@ -190,11 +204,20 @@ class AsyncPsycopg(AsyncDriver):
         return int(self.connection.fileno())
 
 
+def unwrap_asyncpg(connection: Any) -> Any:
+    """Returns the connection behind the proxy that a pool hands out."""
+    if not issubclass(type(connection), sys.modules["asyncpg"].Connection):  # isinstance also accepts a proxy.
+        require("asyncpg", connection, "_con")
+        connection = connection._con or connection
+    return connection
+
+
 class Asyncpg(AsyncDriver):
     """An asyncpg connection. Its own transactions would send BEGIN separately."""
 
     def __init__(self, connection: Any) -> None:
-        super().__init__(getattr(connection, "_con", None) or connection)  # A pool hands out a proxy.
+        super().__init__(unwrap_asyncpg(connection))
+        require("asyncpg", self.connection, "_top_xact", "_protocol", "_check_open")
 
     def begin_statement(self) -> str:
         return "BEGIN"

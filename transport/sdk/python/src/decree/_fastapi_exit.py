@@ -2,25 +2,30 @@
 
 Since 0.118, FastAPI resumes such a dependency after the response, so the client would see a success
 for a transaction that then aborts. A block is not given the request, and FastAPI has no way to ask for
-it, so this module looks for it in FastAPI's frames. It never rejects a block: if it cannot help, it warns.
+it, so this module looks for it in FastAPI's frames. If it cannot help, it warns. It rejects a block only if
+FastAPI lacks a name that it looks for, because it could then neither help nor know whether to warn.
 """
 
 import asyncio
+import re
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from importlib import import_module
 from itertools import pairwise
 from types import FrameType
 from typing import Any
 
+from ._private import names_by_function, require, unsupported
 from ._transaction import BaseTransaction, log
 
-ENTER = "contextlib", "__enter__"
+ENTER, ENTER_ON_STACK = ("contextlib", "__enter__"), ("contextlib", "enter_async_context")
 TOO_LATE = (
     "transaction %s is in a FastAPI dependency that ends after the response is sent, so the client can see a success "
     'although it aborts; use decree.fastapi.transaction, or Depends(..., scope="function") on FastAPI 0.121 or later'
 )
+# The function of FastAPI that sends a response has these variables and constants.
+SENDER_NAMES = "response_awaited", "response", "scope", "fastapi_inner_astack"
 
 
 def end_before_response(tx: BaseTransaction) -> None:
@@ -29,15 +34,44 @@ def end_before_response(tx: BaseTransaction) -> None:
         return
     frames = list(_callers(sys._getframe(1)))
     for callee, frame in pairwise(frames):
-        if _module(frame) == "anyio._backends._asyncio" and (_module(callee), callee.f_code.co_name) == ENTER:
+        module, called = _module(frame), (_module(callee), callee.f_code.co_name)
+        if module == "decree.fastapi":
+            return
+        if called == ENTER and module.startswith("anyio.") and "trio" not in module:
             # A worker thread is running a synchronous dependency, and the request's frames belong to a task.
             import_module("anyio.from_thread").run_sync(_find_request, tx, callee.f_locals["self"])
             return
+        if called == ENTER_ON_STACK and module.startswith("fastapi."):
+            _require_names([frame])
     _arrange(tx, reversed(frames))
 
 
-def _module(frame: FrameType) -> object:
-    return frame.f_globals.get("__name__")
+def _module(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def _require_names(starters: Iterable[FrameType]) -> None:
+    """Takes the frames that are starting the dependency. One with scope="function" needs no help."""
+    if (name := _missing_name()) and not any(
+        getattr(value, "scope", None) == "function" for frame in starters for value in frame.f_locals.values()
+    ):
+        alternative = 'use decree.fastapi.transaction or Depends(..., scope="function"), '
+        raise unsupported("fastapi", name, alternative)
+
+
+def _missing_name() -> str | None:
+    version = tuple(map(int, re.findall(r"\d+", sys.modules["fastapi"].__version__)[:2]))
+    if version < (0, 118):
+        return None
+    sender_names = SENDER_NAMES + ("fastapi_function_astack",) * (version >= (0, 121))
+    for module, suffix, names in (
+        ("fastapi.routing", "", sender_names),
+        ("fastapi.dependencies.utils", "solve_generator", ("stack",)),
+    ):
+        functions = names_by_function(sys.modules[module]) if module in sys.modules else []
+        if not any(function.endswith(suffix) and found.issuperset(names) for function, found in functions):
+            return f"{suffix or 'a function'} in {module} with the names {', '.join(names)}"
+    return None
 
 
 def _callers(frame: FrameType | None) -> Iterator[FrameType]:
@@ -56,14 +90,27 @@ def _starts_dependency(frame: FrameType) -> bool:
     return frame.f_code.co_name.endswith("solve_generator") and _module(frame) == "fastapi.dependencies.utils"
 
 
+def _enters(frame: FrameType, manager: object) -> bool:
+    """Reports whether a variable of any name has the context manager, or a generator that wraps it."""
+    pending = list(frame.f_locals.values())
+    while pending:
+        if (value := pending.pop()) is manager:
+            return True
+        if isinstance(value, AbstractAsyncContextManager):
+            inner = getattr(getattr(value, "gen", None), "ag_frame", None)
+            pending += inner.f_locals.values() if inner else ()
+    return False
+
+
 def _find_request(tx: BaseTransaction, manager: object) -> None:
     """Looks for the task that is entering the dependency's context manager."""
+    if _missing_name():
+        frames = (frame for task in asyncio.all_tasks() for frame in _awaited(task.get_coro()))
+        _require_names(f for f in frames if _module(f).startswith("fastapi.") and _enters(f, manager))
+        return
     for task in asyncio.all_tasks():
         for frame in filter(_starts_dependency, _awaited(task.get_coro())):
-            wrapper = frame.f_locals.get("cm")
-            while inner := getattr(getattr(wrapper, "gen", None), "ag_frame", None):
-                wrapper = inner.f_locals.get("cm")
-            if wrapper is manager:
+            if _enters(frame, manager):
                 _arrange(tx, _awaited(task.get_coro()))
                 return
     log.warning(TOO_LATE, tx.txid)
@@ -81,6 +128,7 @@ def _arrange(tx: BaseTransaction, frames: Iterable[FrameType]) -> None:
     if not (before_response := scope.get("fastapi_function_astack")):  # FastAPI 0.118 to 0.120
         log.warning(TOO_LATE, tx.txid)
         return
+    require("contextlib", stack, "_exit_callbacks")
     earlier = len(stack._exit_callbacks)
 
     async def end(_kind: object, error: BaseException | None, _trace: object) -> None:

@@ -156,7 +156,13 @@ def ends_transaction(sql: str, postgres: bool) -> bool:
 
 
 _READ = re.compile(r"[\s(]*(?:select|with|values|table|show|explain|set|savepoint|release|rollback)\b", re.IGNORECASE)
+_CHANGES_ROWS = re.compile(r"\s*(?:/\*.*?\*/\s*)?(?:insert|update|delete|replace)\b", re.IGNORECASE | re.DOTALL)
 _WRITE = re.compile(r"(?<!\.)\b(?:into|delete|update)\b|;\s*\S", re.IGNORECASE)
+
+
+def changes_rows(sql: object) -> bool:
+    """Reports whether a statement is plainly a write. Unlike may_write, it is false when in doubt."""
+    return isinstance(sql, str) and bool(_CHANGES_ROWS.match(sql))
 
 
 def may_write(sql: str) -> bool:

@@ -1,10 +1,11 @@
 """A substitute for the cluster in an application's tests. It gives no atomicity."""
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
-from ._client import Client
+from ._client import AsyncClient, Client
+from ._drivers import Driver
 from ._errors import Aborted, Refused
 from ._messages import encode, identify, result_of
 from ._protocol import JSON, Templates
@@ -18,6 +19,7 @@ class Simulation:
 
     # This is not local to a thread, so that it also applies to a live server and to sync_to_async.
     active: ClassVar["Simulation | None"] = None
+    _module = "decree.django"
 
     def __init__(self, participants: Mapping[str, Callable[[Any], Any]] | None = None) -> None:
         #: The participant and the payload of each tx.add and tx.prepare that committed, in order.
@@ -34,6 +36,42 @@ class Simulation:
 
     def __exit__(self, *_: object) -> None:
         Simulation.active = self._previous
+
+
+class SQLAlchemySimulation(Simulation):
+    """A simulation for SQLAlchemy's blocks. Those of Django are not affected by it, nor the other way round."""
+
+    active: ClassVar[Simulation | None] = None
+    _module = "decree.sqlalchemy"
+
+    def __enter__(self) -> Simulation:
+        self._previous, SQLAlchemySimulation.active = SQLAlchemySimulation.active, self
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        SQLAlchemySimulation.active = self._previous
+
+
+class IdleDriver(Driver):
+    """A simulated branch has no statements of decree's, and its ORM does the commit or the rollback."""
+
+    def start(self, statements: Sequence[str], begin: bool = False) -> None:
+        pass
+
+    async def finish(self) -> None:
+        pass
+
+    async def rollback(self) -> None:
+        pass
+
+
+class SimulatedAsyncClient(AsyncClient):
+    def __init__(self, simulation: Simulation) -> None:
+        self._templates, self._nodes = Templates(), []
+        self.client = SimulatedClient(simulation)
+
+    async def _call(self, path: str, body: JSON, txid: str, **options: Any) -> JSON:
+        return self.client._post(path, body, txid, **options)
 
 
 class SimulatedClient(Client):
@@ -78,7 +116,7 @@ class SimulatedClient(Client):
             if branch["early"]:
                 raise Refused(
                     f"tx.prepare has no result for participant {name!r}, because this test does not call decree; "
-                    f"provide one with decree.django.simulate({name}=lambda payload: ...)"
+                    f"provide one with {self.simulation._module}.simulate({name}=lambda payload: ...)"
                 )
             return True
         try:

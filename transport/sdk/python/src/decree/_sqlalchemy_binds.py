@@ -1,14 +1,17 @@
 """Finds the Session and the engine that the application means for each participant."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from sqlalchemy import Connection, Engine, table, update
 from sqlalchemy.exc import UnboundExecutionError
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, SessionTransaction
 
 from ._errors import Refused
+from ._private import require
+from ._simulation import SQLAlchemySimulation
 
 Bind = Engine | Connection
 S = TypeVar("S", covariant=True)
@@ -24,6 +27,8 @@ class FlushOnCommit(Generic[S]):
     value: S
     #: Whether the block continues the session's open transaction, which _sqlalchemy_handover has checked.
     continues: bool = False
+    #: Whether the block saves only what the application has committed. See _sqlalchemy_committed.
+    committed_only: bool = False
 
 
 def resolve(databases: Mapping[str, Any], asynchronous: bool) -> dict[str, tuple[Session, Bind]]:
@@ -36,7 +41,7 @@ def resolve(databases: Mapping[str, Any], asynchronous: bool) -> dict[str, tuple
         bind = _primary(name, session) if engine is None else getattr(engine, "sync_engine", engine)
         if not isinstance(bind, Bind):
             raise TypeError(f"expected {name}=(session, engine), but the second item is {type(bind).__name__}")
-        if (session, bind) in found.values():
+        if (session, bind) in found.values() and not SQLAlchemySimulation.active:
             raise Refused(
                 f"participant {name!r} has the same session and engine as another one; "
                 f"if the session has several engines, write {name}=(session, engine)"
@@ -53,15 +58,45 @@ def _session(given: Any, asynchronous: bool) -> Session:
             f"expected {'an AsyncSession' if asynchronous else 'a Session'}, not {type(scoped).__name__}; "
             "transaction and join take a Session, and async_transaction and async_join an AsyncSession"
         )
+    require("SQLAlchemy", session, "_flushing", "_is_clean", "_trans_context_manager")
+    require("SQLAlchemy", SessionTransaction, "_state", "_prepare_impl", "_connection_for_bind")
+    require("SQLAlchemy", SessionTransaction, "_raise_for_prerequisite_state")
+    require("SQLAlchemy", Connection, "_is_autocommit_isolation", "_handle_dbapi_exception")
     return session
 
 
+def connections_of(transaction: Any) -> dict[Bind, tuple[Connection, Any, bool, bool]]:
+    """Returns a session transaction's connections. The last item is true if the session itself has connected."""
+    require("SQLAlchemy", transaction, "_connections")
+    connections: dict[Bind, tuple[Connection, Any, bool, bool]] = transaction._connections
+    return connections
+
+
+@contextmanager
+def joining_with_savepoint(session: Session) -> Iterator[None]:
+    """Makes the session begin with a savepoint on a connection that is in a transaction."""
+    require("SQLAlchemy", session, "join_transaction_mode")
+    # SQLAlchemy 2.1 would apply the session's execution options again, and an isolation level cannot be set now.
+    changes = {"join_transaction_mode": "create_savepoint", "execution_options": {}}
+    saved = {name: getattr(session, name) for name in changes if hasattr(session, name)}
+    vars(session).update({name: changes[name] for name in saved})
+    try:
+        yield
+    finally:
+        vars(session).update(saved)
+
+
 def _primary(name: str, session: Session) -> Bind:
+    try:
+        return primary(session)
+    except (UnboundExecutionError, AttributeError) as error:  # A custom get_bind may need a mapper.
+        raise Refused(f"the session has no default engine; write {name}=(session, engine)") from error
+
+
+def primary(session: Session) -> Bind:
     """Returns the engine to which the session sends writes. The branch's first statement verifies the database."""
     flushing, session._flushing = session._flushing, True  # SQLAlchemy's recipe for routing looks at this.
     try:
         return session.get_bind(clause=_A_WRITE)
-    except (UnboundExecutionError, AttributeError) as error:  # A custom get_bind may need a mapper.
-        raise Refused(f"the session has no default engine; write {name}=(session, engine)") from error
     finally:
         session._flushing = flushing

@@ -12,7 +12,7 @@ import warnings
 import weakref
 from collections.abc import Mapping
 from contextvars import ContextVar
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
 from sqlalchemy import Connection, event, inspect
@@ -20,9 +20,12 @@ from sqlalchemy.orm import Session
 
 from ._errors import Refused
 from ._protocol import may_write
-from ._sqlalchemy_binds import Bind
-from ._transaction import BaseTransaction, log
-from .sqlalchemy import _listeners_of
+from ._simulation import SQLAlchemySimulation
+from ._sqlalchemy_binds import Bind, connections_of
+from ._sqlalchemy_committed import IN_BEGIN
+from ._sqlalchemy_events import listeners_of
+from ._sqlalchemy_warnings import warn_of_other_session as _warn_of_other_session
+from ._transaction import BaseTransaction
 
 # A transaction with more distinct statements is assumed to have done more than read.
 MAX_RECORDED = 100
@@ -49,7 +52,7 @@ def record_statements() -> None:
 
 
 def _after_begin(_session: Session, transaction: Any, connection: Connection) -> None:
-    owned = transaction._connections[connection][3]  # Otherwise, the listener would outlive the transaction.
+    owned = connections_of(transaction)[connection][3]  # Otherwise, the listener would outlive the transaction.
     if transaction.nested or hasattr(transaction, "_decree_block") or not owned:
         return
     statements: set[str] = set()
@@ -63,8 +66,8 @@ def _after_begin(_session: Session, transaction: Any, connection: Connection) ->
             statements.add(sql)
         return sql, parameters
 
-    _listeners_of(connection, "before_cursor_execute").append(record)
-    _listeners_of(connection, "commit").append(partial(_before_other_commit, statements))
+    listeners_of(connection, "before_cursor_execute").append(record)
+    listeners_of(connection, "commit").append(partial(_before_other_commit, statements))
 
 
 def watch_other_sessions(tx: BaseTransaction, participants: Mapping[str, tuple[Session, Bind]]) -> None:
@@ -77,16 +80,6 @@ def _before_other_commit(statements: set[str], connection: Connection) -> None:
     tx, names = request
     if tx._open and connection.engine in names and any(map(may_write, statements)):
         _warn_of_other_session(names[connection.engine])
-
-
-@cache  # The commit may be deliberate, as for an audit log, so one warning is enough.
-def _warn_of_other_session(participant: str) -> None:
-    log.warning(
-        "participant %r: a second session has committed during a request, and an abort will not undo that; use the "
-        "session that decree's dependency was given, with the same scope and not below Security(..., scopes=...)",
-        participant,
-        stack_info=True,
-    )
 
 
 def _is_plain_read(sql: str) -> bool:
@@ -106,7 +99,7 @@ def _detects_conflicts(connection: Connection) -> bool:
     return connection.dialect.name == "postgresql" and "COMMITTED" not in str(level).upper()
 
 
-def hand_over(participants: Mapping[str, tuple[Session, Bind]], isolated: bool) -> set[Session]:
+def hand_over(participants: Mapping[str, tuple[Session, Bind]], isolated: bool, committed_only: bool) -> set[Session]:
     """Ends the transactions that have only read. It returns the sessions that have work for the block to continue.
 
     isolated is true if the block sets an isolation level.
@@ -116,20 +109,34 @@ def hand_over(participants: Mapping[str, tuple[Session, Bind]], isolated: bool) 
         transaction: Any = session.get_transaction()
         if not transaction:
             continue
-        if hasattr(transaction, "_decree_block") or session.in_nested_transaction() or not transaction.is_active:
+        in_block = hasattr(transaction, "_decree_block") or hasattr(session, "_decree_block")
+        if in_block or session.in_nested_transaction() or not transaction.is_active:
             raise Refused(f"participant {name!r}: the session is in another block, a savepoint or a failed transaction")
+        if committed_only and session._trans_context_manager:
+            raise Refused(f"participant {name!r}: {IN_BEGIN}")
         keep = False
-        for connection, *_ in set(transaction._connections.values()):
+        for connection, *_ in set(connections_of(transaction).values()):
             takes_part = (session, connection.engine) in participants.values()
             if _has_only_read(transaction, connection):
                 keep |= takes_part and not isolated and _detects_conflicts(connection)
-            elif takes_part and not isolated and connection.dialect.name == "postgresql":
+            elif SQLAlchemySimulation.active or (
+                takes_part and not isolated and connection.dialect.name == "postgresql"
+            ):
                 keep = True
             else:
                 raise Refused(
                     f"participant {name!r}: the session may have written to {connection.engine.url!r}, which a block "
                     f"can continue only in a participant on PostgreSQL, and without isolation; {BEGIN_FIRST}"
                 )
+        if keep and committed_only:
+            if not SQLAlchemySimulation.active:  # No savepoint precedes that work, so it could not be discarded.
+                raise Refused(
+                    f"participant {name!r}: with committed_only, a block cannot continue the session's transaction; "
+                    f"{BEGIN_FIRST}, and change settings in an after_begin listener"
+                )
+            # The test shares the session. An earlier block may have replaced this method of the transaction.
+            type(transaction).commit(transaction)
+            continue
         # If the application is in `with session.begin()`, that would reject any later transaction.
         session._trans_context_manager = None
         if not keep:
@@ -137,7 +144,7 @@ def hand_over(participants: Mapping[str, tuple[Session, Bind]], isolated: bool) 
         if keep or not session._is_clean():
             continued.add(session)
     held = [holds_connection(*participants[name]) for name in sorted(participants)]
-    if held != sorted(held, reverse=True):
+    if held != sorted(held, reverse=True) and not SQLAlchemySimulation.active:
         warnings.warn(
             "a session has done more than read before the block, so it keeps a connection out of order, and "
             f"requests can wait for each other until a pool times out; {BEGIN_FIRST}",
@@ -149,7 +156,7 @@ def hand_over(participants: Mapping[str, tuple[Session, Bind]], isolated: bool) 
 
 def holds_connection(session: Session, bind: Bind) -> bool:
     transaction = session.get_transaction()
-    return transaction is not None and bind in transaction._connections
+    return transaction is not None and bind in connections_of(transaction)
 
 
 def read_again(participants: Mapping[str, tuple[Session, Bind]]) -> None:

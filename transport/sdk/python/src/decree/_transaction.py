@@ -2,7 +2,7 @@
 
 import logging
 import os
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from copy import copy
@@ -50,6 +50,8 @@ class BaseTransaction:
         # Whether an asynchronous block has failed. The tasks that it started may still be running.
         self._abandoned = False
         self._outer = _innermost()
+        # The block's adapters by participant, while it is open.
+        self._branches: Mapping[str, object] = {}
 
     @property
     def header(self) -> str:
@@ -277,6 +279,16 @@ def _innermost() -> BaseTransaction | None:
     while tx and not tx._open:
         tx = tx._outer
     return tx
+
+
+def open_branches() -> list[tuple[str, object]]:
+    """Returns the participant and the adapter of each branch, in all blocks that enclose the running code."""
+    branches: list[tuple[str, object]] = []
+    tx = _innermost()
+    while tx:
+        branches += tx._branches.items()
+        tx = tx._outer
+    return branches
 
 
 def refuse_late_task() -> None:

@@ -5,7 +5,9 @@ from typing import Any
 
 from asyncpg import Connection
 
+from ._drivers import unwrap_asyncpg
 from ._errors import Refused
+from ._private import require
 from ._transaction import refuse_late_task
 from .adapter import Adapter, AsyncStack, driver_for
 
@@ -26,6 +28,8 @@ class _Guard:
 
         def send(*args: Any, **options: Any) -> Any:
             statement = args[0] if args else options.get("state")
+            if not isinstance(statement, str | bytes):
+                require("asyncpg", statement, "query")
             self.screen(getattr(statement, "query", statement))
             return member(*args, **options)
 
@@ -40,11 +44,15 @@ class _Adapter(Adapter[Any]):
                 "take one from a pool with `async with pool.acquire()`"
             )
         # A pool's proxy forgets its connection when that closes.
-        self.connection: Any = getattr(connection, "_con", None) or connection
+        self.connection: Any = unwrap_asyncpg(connection)
 
     def check(self) -> None:
         connection = self.connection
-        if not connection.is_closed() and (connection.is_in_transaction() or connection._top_xact):
+        if connection.is_closed():
+            return
+        require("asyncpg", connection, "_top_xact", "_protocol")
+        require("asyncpg", connection._protocol, *_SENDERS)
+        if connection.is_in_transaction() or connection._top_xact:
             raise Refused("the connection is already in a transaction; end that one first, or use another connection")
 
     def open(self) -> None:

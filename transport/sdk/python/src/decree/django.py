@@ -12,21 +12,24 @@ A block differs from transaction.atomic in these ways, besides those in docs/bui
 - The library's own statements do not appear in `connection.queries` or in execute wrappers.
 """
 
+import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from copy import copy
-from functools import partial
+from functools import cache, partial
 from typing import Any, ParamSpec, TypeVar
 
 from django.db import Error, connections, transaction
+from django.db.backends.signals import connection_created
 from django.http.response import HttpResponseBase
 
-from ._block import Block, checked
-from ._cluster import Cluster
-from ._drivers import IN_ERROR, UNKNOWN, Driver
+from ._block import Block
+from ._drivers import IN_ERROR, UNKNOWN
 from ._errors import Aborted, Refused
-from ._simulation import SimulatedClient, Simulation
-from ._transaction import Transaction
+from ._private import require
+from ._protocol import changes_rows
+from ._simulation import IdleDriver, Simulation
+from ._transaction import Transaction, log, open_branches
 from .adapter import Adapter, Stack, driver_for
 
 __all__ = ["Simulation", "atomic", "join", "simulate"]
@@ -39,6 +42,12 @@ IN_TRANSACTION = (
     "make the block the view's outermost decorator, or mark the view with non_atomic_requests"
 )
 USE_ABORT = "to roll back without an exception, call decree.current().abort() inside the block"
+# The adapter uses these undocumented attributes of a connection.
+_PRIVATE = (
+    *("in_atomic_block", "atomic_blocks", "savepoint_ids", "needs_rollback", "closed_in_transaction", "autocommit"),
+    *("run_on_commit", "run_and_clear_commit_hooks", "execute_wrappers", "_commit", "set_autocommit"),
+    *("ensure_connection", "validate_no_broken_transaction", "wrap_database_errors"),
+)
 
 
 class _Adapter(Adapter[str]):
@@ -52,10 +61,16 @@ class _Adapter(Adapter[str]):
         if not isinstance(alias, str):
             raise TypeError(f"expected an alias in DATABASES, not {alias!r}")
         self.alias, self.connection = alias, connections[alias]
+        require("Django", self.connection, *_PRIVATE)
 
     @classmethod
     def is_database(cls, value: object) -> bool:
         return isinstance(value, str) and value in connections
+
+    @classmethod
+    def _simulation(cls, databases: Mapping[str, str]) -> tuple[type[Adapter[str]], Simulation] | None:
+        simulation = Simulation.active or _simulation_of_test_case(databases.values())
+        return (_SimulatedAdapter, simulation) if simulation else None
 
     def check(self) -> None:
         if self.connection.connection is None and not self.connection.in_atomic_block:
@@ -75,6 +90,9 @@ class _Adapter(Adapter[str]):
 
     def guard(self) -> None:
         self.connection.execute_wrappers.insert(0, self.wrap)
+        for connection in connections.all(initialized_only=True):
+            if connection is not self.connection:
+                _watch(connection)
 
     def wrap(self, execute: Callable[..., Any], sql: object, *args: Any) -> Any:
         self.screen(sql)
@@ -173,6 +191,37 @@ class _Adapter(Adapter[str]):
             self.connection.run_and_clear_commit_hooks()
 
 
+def _watch(connection: Any) -> None:
+    """Makes the connection report a write that it commits alone during a block."""
+    if _check_write not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _check_write)  # Django's execute_wrapper removes the last one.
+
+
+def _watch_new_connection(connection: Any, **_: object) -> None:
+    if open_branches():
+        _watch(connection)
+
+
+connection_created.connect(_watch_new_connection)
+
+
+def _check_write(execute: Callable[..., Any], sql: object, params: Any, many: bool, context: Any) -> Any:
+    held = [branch.connection for _, branch in open_branches() if isinstance(branch, _Adapter)]
+    if held and context["connection"] not in held and changes_rows(sql):
+        _warn_of_other_alias(context["connection"].alias)
+    return execute(sql, params, many, context)
+
+
+@cache  # The write may be deliberate, as for an audit log, so one warning is enough.
+def _warn_of_other_alias(alias: str) -> None:
+    log.warning(
+        "a block has written to database %r, which it does not name, so an abort will not undo that; "
+        "add the alias to the block, or check your DATABASE_ROUTERS",
+        alias,
+        stack_info=True,
+    )
+
+
 @contextmanager
 def _intercept(connection: Any, name: str, wrapper: Callable[..., None]) -> Iterator[None]:
     """Turns the calls of one connection's method into wrapper(method, *args)."""
@@ -186,19 +235,6 @@ def _intercept(connection: Any, name: str, wrapper: Callable[..., None]) -> Iter
             setattr(connection, name, patched)
 
 
-class _IdleDriver(Driver):
-    """A simulated branch has no statements of decree's, and its savepoint does the rollback."""
-
-    def start(self, statements: Sequence[str], begin: bool = False) -> None:
-        pass
-
-    async def finish(self) -> None:
-        pass
-
-    async def rollback(self) -> None:
-        pass
-
-
 class _SimulatedAdapter(_Adapter):
     """Uses an ordinary atomic block, which is a savepoint inside a TestCase."""
 
@@ -209,7 +245,7 @@ class _SimulatedAdapter(_Adapter):
     def open(self) -> None:
         block = transaction.atomic(self.alias, durable=True)
         block.__enter__()
-        self.block, self.driver = block, _IdleDriver(None)
+        self.block, self.driver = block, IdleDriver(None)
         self.earlier_hooks = list(self.connection.run_on_commit)
 
     def flush(self) -> bool:
@@ -246,7 +282,10 @@ def _simulation_of_test_case(aliases: Collection[str]) -> Simulation | None:
 
 def _test_case_blocks(connection: Any) -> list[Any]:
     # Django's own durable blocks make the same exception.
-    return [block for block in getattr(connection, "atomic_blocks", ()) if block._from_testcase]
+    require("Django", connection, "atomic_blocks")
+    for block in connection.atomic_blocks:
+        require("Django", block, "_from_testcase")
+    return [block for block in connection.atomic_blocks if block._from_testcase]
 
 
 def _has_failed(connection: Any) -> bool:
@@ -255,17 +294,14 @@ def _has_failed(connection: Any) -> bool:
 
 
 class _Block(Block[str]):
-    async def _resources(self) -> tuple[Mapping[str, Adapter[str]], Cluster]:
-        if simulation := Simulation.active or _simulation_of_test_case(self._databases.values()):
-            return await checked(_SimulatedAdapter, self._databases), SimulatedClient(simulation)
-        return await super()._resources()
-
     def _check_value(self, tx: Transaction, value: R) -> R:
         if not isinstance(value, HttpResponseBase) or tx._requested_abort:
             return value
         if value.status_code >= 400:
             failed = tx._failure or any(_has_failed(connections[alias]) for alias in self._databases.values())
             # Django REST framework turns a view's exception into a response, and marks that with `exception`.
+            if isinstance(value, getattr(sys.modules.get("rest_framework.response"), "Response", ())):
+                require("djangorestframework", value, "exception")
             if failed or getattr(value, "exception", False):
                 tx.abort(f"the view responded with status {value.status_code}")
         elif isinstance(tx._failure, Aborted):  # The response may claim a success.

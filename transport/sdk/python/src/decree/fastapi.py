@@ -6,6 +6,10 @@ or of a failed commit goes to your exception handlers, even if the endpoint has 
 0.121, the code after another dependency's `yield` runs after the block, unless that dependency comes later and has
 scope="function".
 
+With committed_only=True, each transaction of a session is a savepoint, so the block saves only what the code has
+committed. Locks and SET LOCAL last until the block ends, where deferred constraints are checked and `after_commit`
+listeners run once. Such a block raises Refused where it would otherwise continue an earlier transaction.
+
 FastAPI runs the route's `dependencies` first, and then the parameters from left to right. If an earlier dependency
 has used a session, that session is already in a transaction:
 
@@ -26,12 +30,14 @@ together. The block waits for connections outside FastAPI's thread pool. Your ow
 can leave no thread for the requests that have a connection.
 """
 
+import dis
 import inspect
 import math
 from asyncio import CancelledError
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
+from itertools import pairwise
 from typing import Annotated, Any, TypeVar, get_args
 
 import fastapi
@@ -69,11 +75,15 @@ def transaction(
 
     Each other keyword names a participant, and declares its session as the endpoints do: Depends(get_db), or an
     Annotated type that has it. Give a pair of that and an engine if the session has several engines.
-    Inside the block, session.commit() only flushes. An exception or session.rollback() aborts it.
+    An exception aborts the block.
+
+    With the keyword committed_only=True, the block saves what session.commit() would have saved, and nothing else.
+    Without it, the block saves every change, session.commit() only flushes, and session.rollback() aborts it.
     """
     options = {"client": client, "timeout": timeout, "isolation": isolation, "lock_timeout": lock_timeout}
     waiting: RunVar[CapacityLimiter] = RunVar("decree_waiting_threads")
-    return _dependency(lambda values: _request(values, options, waiting), sessions, options)
+    committed_only = _take_committed_only(sessions)
+    return _dependency(lambda values: _request(values, options, committed_only, waiting), sessions, options)
 
 
 def async_transaction(
@@ -86,7 +96,31 @@ def async_transaction(
 ) -> Callable[..., Awaitable[AsyncTransaction]]:
     """Returns a dependency for AsyncSessions. See transaction."""
     options = {"client": client, "timeout": timeout, "isolation": isolation, "lock_timeout": lock_timeout}
-    return _dependency(lambda values: _async_request(values, options), sessions, options)
+    committed_only = _take_committed_only(sessions)
+    return _dependency(lambda values: _async_request(values, options, committed_only), sessions, options)
+
+
+def _take_committed_only(sessions: dict[str, object]) -> bool:
+    """The keyword is also a valid name for a participant, so only True and False are the setting."""
+    if not isinstance(sessions.get("committed_only"), bool) or not sessions.pop("committed_only"):
+        return False
+    for name, value in sessions.items():
+        if _commits_after_yield(_declaration(name, value[0] if isinstance(value, tuple) else value).dependency):
+            raise Refused(
+                f"participant {name!r}: its dependency commits after its yield, when the block has already discarded "
+                "the changes; leave out committed_only, so that the block commits the session"
+            )
+    return True
+
+
+def _commits_after_yield(dependency: Callable[..., Any]) -> bool:
+    """Reads the dependency's own code, because at run time that commit comes after the client has seen a success."""
+    code, yielded = getattr(inspect.unwrap(dependency), "__code__", None), False
+    for previous, step in pairwise(dis.get_instructions(code) if code else ()):
+        yielded = yielded or (step.opname == "YIELD_VALUE" and previous.opname != "SEND")  # An await has a SEND.
+        if yielded and step.opname in ("LOAD_ATTR", "LOAD_METHOD") and step.argval == "commit":
+            return True
+    return False
 
 
 def _dependency(
@@ -96,7 +130,7 @@ def _dependency(
     pairs = {name: value if isinstance(value, tuple) else (value, None) for name, value in sessions.items()}
 
     async def around_endpoint(request: HTTPConnection, **given: Any) -> AsyncIterator[Any]:
-        endpoint = request.scope.get("endpoint")
+        endpoint = request.scope.get("endpoint") or getattr(request.scope.get("route"), "endpoint", None)
         if inspect.isgeneratorfunction(endpoint) or inspect.isasyncgenfunction(endpoint):
             raise Refused("the endpoint is a generator, so its work would run after the commit; open a block inside it")
         values = {name: (given[f"session{i}"], engine) for i, (name, (_, engine)) in enumerate(pairs.items())}
@@ -142,10 +176,14 @@ def _before_response(dependency: Callable[..., Any]) -> Any:
 
 
 @asynccontextmanager
-async def _async_request(values: Mapping[str, Any], options: Mapping[str, Any]) -> AsyncIterator[AsyncTransaction]:
+async def _async_request(
+    values: Mapping[str, Any], options: Mapping[str, Any], committed_only: bool
+) -> AsyncIterator[AsyncTransaction]:
     participants = resolve(values, asynchronous=True)
-    continued = await greenlet_spawn(hand_over, participants, bool(options["isolation"]))
-    databases: Any = {name: FlushOnCommit(values[name], pair[0] in continued) for name, pair in participants.items()}
+    continued = await greenlet_spawn(hand_over, participants, bool(options["isolation"]), committed_only)
+    databases: Any = {
+        name: FlushOnCommit(values[name], pair[0] in continued, committed_only) for name, pair in participants.items()
+    }
     async with sqlalchemy.async_transaction(**options, **databases) as tx:
         watch_other_sessions(tx, participants)
         if options["isolation"]:
@@ -155,7 +193,7 @@ async def _async_request(values: Mapping[str, Any], options: Mapping[str, Any]) 
 
 @asynccontextmanager
 async def _request(
-    values: Mapping[str, Any], options: Mapping[str, Any], waiting: RunVar[CapacityLimiter]
+    values: Mapping[str, Any], options: Mapping[str, Any], committed_only: bool, waiting: RunVar[CapacityLimiter]
 ) -> AsyncIterator[Transaction]:
     """Runs a synchronous block in threads that do not count against FastAPI's pool.
 
@@ -166,8 +204,10 @@ async def _request(
             raise Refused(f"participant {name!r}: a request changes threads, so yield a Session, not a scoped_session")
     participants, continued = resolve(values, asynchronous=False), set()
     if any(session.in_transaction() for session, _ in participants.values()):
-        continued = await _in_thread(lambda: hand_over(participants, bool(options["isolation"])))
-    databases: Any = {name: FlushOnCommit(pair, pair[0] in continued) for name, pair in participants.items()}
+        continued = await _in_thread(lambda: hand_over(participants, bool(options["isolation"]), committed_only))
+    databases: Any = {
+        name: FlushOnCommit(pair, pair[0] in continued, committed_only) for name, pair in participants.items()
+    }
     block = sqlalchemy.transaction(**options, **databases)
     if not waiting.get(None):
         waiting.set(CapacityLimiter(MAX_WAITING_THREADS))

@@ -8,6 +8,7 @@ from psycopg.sql import Composable
 
 from ._drivers import IDLE, UNKNOWN
 from ._errors import Refused
+from ._private import require
 from ._transaction import refuse_late_task
 from .adapter import Adapter, AsyncStack, Stack, driver_for
 
@@ -39,6 +40,7 @@ class _Adapter(Adapter[T]):
                 f"expected a psycopg.{self.kind.__name__}, not {type(connection).__name__}; "
                 "transaction and join take a Connection, and async_transaction and async_join an AsyncConnection"
             )
+        require("psycopg", connection, "_num_transactions", "_autocommit", "_check_connection_ok", "_start_query")
         self.connection: Any = connection
 
     def check(self) -> None:

@@ -10,7 +10,7 @@ from unittest import mock
 from django.core.handlers.base import BaseHandler
 from django.db import Error, OperationalError, connections, transaction
 from django.http import HttpResponse
-from django.test import RequestFactory
+from django.test import RequestFactory, override_settings
 from django_plugins import project
 
 import decree
@@ -171,6 +171,23 @@ PROGRAMS = {
 }
 
 
+class PrimaryReplicaRouter:
+    """Follows the example in Django's documentation."""
+
+    def db_for_read(self, model, **hints):
+        return "replica"
+
+    def db_for_write(self, model, **hints):
+        return "default"
+
+
+class TransactionRouter(PrimaryReplicaRouter):
+    """Reads from the primary during a transaction, as many projects do."""
+
+    def db_for_read(self, model, **hints):
+        return "default" if connections["default"].in_atomic_block else "replica"
+
+
 class Parity(unittest.TestCase):
     def assert_fresh(self, rows, note):
         """Also checks later writes, which a cache misses if it believes that the transaction is still open."""
@@ -220,6 +237,42 @@ class Parity(unittest.TestCase):
         for program in (reads_its_writes, raises, rolls_back, uses_savepoints, keeps_history):
             with self.subTest(program.__name__), decree.django.simulate():
                 self.assertEqual(self.observe(program, atomic()), self.observe(program, block()))
+
+    def test_a_replica_router_routes_as_it_does_in_atomic(self):
+        def observe(manager, fails):
+            rows, seen = models.Audited.objects.filter(id=(id := next(ids))), []
+            with suppress(ZeroDivisionError), manager:
+                models.Audited.objects.create(id=id, note="old")
+                seen += [rows.db, rows.count(), rows.select_for_update().get().note, rows.update(note="new")]
+                seen.append(models.Audited.objects.get_or_create(id=id)[1])
+                transaction.on_commit(lambda: seen.append((rows.db, rows.count())))
+                1 / (not fails)
+            return seen, list(rows.values_list("note", flat=True))
+
+        self.addCleanup(connections["replica"].close)
+        for (router, count), fails in itertools.product(((PrimaryReplicaRouter, 0), (TransactionRouter, 1)), (0, 1)):
+            with self.subTest(router), override_settings(DATABASE_ROUTERS=[router()]), self.assertNoLogs("decree"):
+                seen, notes = native = observe(atomic(), fails)
+                self.assertEqual((seen[1], notes), (count, [] if fails else ["new"]))
+                self.assertEqual(observe(block(), fails), native)
+
+    def test_warns_once_of_a_write_to_an_alias_that_the_block_does_not_name(self):
+        def write(_=None):
+            models.Cacheops.objects.using("billing").create(id=next(ids))
+
+        def in_new_thread():
+            orders.run(write)
+            connections.close_all()
+
+        orders, billing = decree.django.atomic(orders="default"), decree.django.atomic(billing="billing")
+        for run in (lambda: orders.run(write), lambda: thread.submit(in_new_thread).result()):
+            decree.django._warn_of_other_alias.cache_clear()
+            with self.assertNoLogs("decree"):
+                orders.run(lambda tx: (sql("SELECT 1", "billing"), tx.on_commit(write), billing.run(write)))
+            with self.assertLogs("decree") as logs, ThreadPoolExecutor(1) as thread:
+                run()
+                run()
+            self.assertEqual(["database 'billing'" in line for line in logs.output], [True])
 
     def test_views_respond_as_they_do_with_atomic_requests(self):
         from rest_framework.decorators import api_view
@@ -304,6 +357,20 @@ class Parity(unittest.TestCase):
             rollback = patches.enter_context(mock.patch.object(returned, "rollback"))
             tx.abort()
         rollback.assert_not_called()
+
+    def test_a_block_is_refused_if_django_lacks_a_private_name(self):
+        for name in ("needs_rollback", "run_on_commit", "savepoint_ids", "closed_in_transaction", "atomic_blocks"):
+            with self.subTest(name), mock.patch.dict(vars(connections["default"])):
+                del vars(connections["default"])[name]
+                self.assertRaisesRegex(decree.Refused, rf"Django \d.*\.{name},", block().run, self.fail)
+
+    def test_a_view_does_not_commit_if_rest_framework_lacks_a_private_name(self):
+        from rest_framework.response import Response
+
+        rows, response = Rows(), Response(status=400)
+        del response.exception
+        self.assertRaisesRegex(decree.Refused, r"Response\.exception", block()(lambda: rows.write() or response))
+        self.assert_fresh(rows, "old")
 
     def test_a_late_write_below_the_orm_does_not_commit(self):
         rows = Rows()

@@ -40,6 +40,8 @@ def start(resources):
     pooled = resources.enter_context(servers.pgbouncer(urls, size=2))
     redis = servers.server(lambda port: [REDIS, "--bind", "127.0.0.1", "--port", str(port), "--save", ""])
     databases = {alias: database(pooled[name]) for name, alias in ALIASES.items()}
+    # The replica is the primary on other connections, so it has every committed row and no others.
+    databases["replica"] = database(urls["orders"]) | {"ATOMIC_REQUESTS": False}
     if django.VERSION >= (5, 1):
         databases["default"]["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 10}}
         resources.callback(lambda: connections["default"].close_pool())

@@ -1,0 +1,227 @@
+"""Runs a block in a session's own transaction."""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from sqlalchemy import Connection
+from sqlalchemy.exc import PendingRollbackError
+from sqlalchemy.orm import Session
+from sqlalchemy.orm.session import SessionTransactionOrigin, SessionTransactionState
+
+from ._attempt import MAX_FLUSHES
+from ._errors import Refused
+from ._protocol import may_write
+from ._sqlalchemy_binds import Bind, connections_of, joining_with_savepoint
+from ._sqlalchemy_events import listeners_of
+from ._sqlalchemy_warnings import reads_from_replica, warn_of_replica
+from ._transaction import log
+
+if TYPE_CHECKING:
+    from .sqlalchemy import _Adapter
+
+READ_ONLY = {"postgresql": "SET TRANSACTION READ ONLY", "mysql": "START TRANSACTION READ ONLY"}
+
+
+class SessionWork:
+    """One attempt's use of a session, which has an adapter for each of its engines that is a participant."""
+
+    block: Any = None
+    opened = flushed = False
+    # This is true while the block itself runs the before_commit listeners.
+    preparing = False
+    # FlushOnCommit describes these two.
+    flushes_on_commit = continues = False
+    # Whether the application has called commit(), which the block has put off.
+    has_committed = False
+    simulated = False
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        self.adapters: list[_Adapter[Any]] = []
+        self.listeners: list[tuple[Any, Callable[..., Any]]] = []
+        # The session's own attribute "commit", if the application has set one.
+        self.own_commit = vars(session).get("commit")
+
+    def check(self, bind: Bind) -> None:
+        session, transaction = self.session, self.session.get_transaction()
+        if self.simulated and transaction and transaction.origin is SessionTransactionOrigin.AUTOBEGIN:
+            self.continues |= not hasattr(transaction, "_decree_block")  # A test may have used the session first.
+        in_use = hasattr(session, "_decree_block") or (transaction and not self.continues)
+        if (in_use and not self.opened) or (
+            isinstance(bind, Connection) and bind.in_transaction() and not self.simulated
+        ):
+            raise Refused("the session is already in a transaction; commit or roll back first")
+        if session.twophase:
+            raise Refused("a session with twophase=True would end decree's branch itself; remove that option")
+
+    def open(self) -> None:
+        if self.opened:
+            return
+        self.opened, session = True, self.session
+        self.block = (self.continues and session.get_transaction()) or session.begin()
+        self.block._decree_block = True
+        self.listen(session, "before_commit", self.refuse_session_commit)
+        self.listen(session, "after_transaction_create", self.after_transaction_create)
+        self.listen(session, "after_begin", self.after_begin)
+        for connection, *_ in set(connections_of(self.block).values()):
+            self.after_begin(session, self.block, connection)
+        if self.flushes_on_commit:
+            vars(session)["commit"] = self.flush_instead_of_commit
+
+    def holds(self, bind: Bind) -> bool:
+        return bind in connections_of(self.block)
+
+    def connect(self, bind: Any) -> Connection:
+        if not isinstance(bind, Connection) or not bind.in_transaction() or not self.simulated:
+            return self.session.connection({"bind": bind})
+        with joining_with_savepoint(self.session):  # An abort must leave the test's own transaction intact.
+            return self.session.connection({"bind": bind})
+
+    def listen(self, target: Any, name: str, listener: Callable[..., Any]) -> None:
+        listeners = listeners_of(target, name)
+        self.listeners.append((listeners, listener))
+        listeners.append(listener)
+
+    def stop_listening(self) -> None:
+        for listeners, listener in self.listeners:
+            if listener in listeners:
+                listeners.remove(listener)
+        self.listeners.clear()
+        if vars(self.session).get("commit") == self.flush_instead_of_commit:
+            del vars(self.session)["commit"]
+            if self.own_commit:
+                vars(self.session)["commit"] = self.own_commit
+
+    def flush_instead_of_commit(self) -> None:
+        """Leaves the session's objects as Session.commit would, and the transaction open."""
+        session = self.session
+        if self.block._state is SessionTransactionState.CLOSED:
+            self.refuse_after_rollback()
+        while savepoint := session.get_nested_transaction():
+            savepoint.commit()
+        if not self.block.is_active:
+            self.block._raise_for_prerequisite_state("commit", self.block._state)
+        # A listener can make more changes, which the expiry would discard.
+        for _ in range(MAX_FLUSHES):
+            session.flush()
+            if session._is_clean():
+                break
+        else:
+            self.adapters[0].refuse(f"the session still has changes after {MAX_FLUSHES} flushes; check its listeners")
+        self.has_committed = True
+        if session.expire_on_commit:
+            session.expire_all()
+
+    def refuse_session_commit(self, session: Session) -> None:
+        if not session.in_nested_transaction() and not self.preparing:
+            raise Refused(
+                "session.commit() would commit one database alone; use session.flush() in the block, "
+                "or give the block decree.sqlalchemy.flush_on_commit(session)"
+            )
+
+    def after_transaction_create(self, _session: Session, block: Any) -> None:
+        if self.opened and not block.parent:  # A listener of the final rollback may start the next transaction.
+            # By the time of after_begin, the session would have waited for a connection out of order.
+            block._connection_for_bind = self.refuse_after_rollback
+
+    def refuse_after_rollback(self, *_: Any, **_options: Any) -> NoReturn:
+        self.adapters[0].refuse("the session was rolled back inside the block, so this work is not in the branch")
+
+    def after_begin(self, _session: Session, block: Any, connection: Connection) -> None:
+        if block.nested or not self.opened:
+            return
+        if not any(adapter.bind in (connection, connection.engine) for adapter in self.adapters):
+            # This is a replica or another database. A function could write, which only the server can see.
+            own_transaction = block._connections[connection][3] and not connection._is_autocommit_isolation()
+            if own_transaction and (sql := READ_ONLY.get(connection.dialect.name)):
+                connection.exec_driver_sql(sql)
+            self.listen(connection, "before_cursor_execute", self.refuse_write)
+
+    def refuse_write(self, connection: Connection, _cursor: Any, sql: str, parameters: Any, *_: Any) -> Any:
+        if may_write(sql):
+            self.adapters[0].refuse(
+                f"the session sent a write or a row lock to {connection.engine.url!r}, which is not part of the "
+                "transaction; route it to a participant's engine, or add that engine as participant=(session, engine)"
+            )
+        if self.has_committed and reads_from_replica(self.session, [adapter.bind for adapter in self.adapters]):
+            warn_of_replica()
+        return sql, parameters
+
+    def flush(self) -> bool:
+        if not self.block.is_active:
+            raise PendingRollbackError(
+                "the session was rolled back inside the block, so it cannot commit; "
+                "call tx.abort() to end without an error, or use begin_nested() to undo part of the work"
+            )
+        if not self.flushed:
+            # This is the first half of Session.commit: it runs the before_commit listeners and flushes
+            # until the session is clean. With flush() alone, their writes would come after PREPARE.
+            self.flushed = self.preparing = True
+            self.block._prepare_impl()
+            # The listeners of the other sessions can still use this one.
+            self.block._state, self.preparing = SessionTransactionState.ACTIVE, False
+        elif self.session._is_clean():
+            return False
+        else:
+            self.session.flush()
+        return True
+
+    def seal(self) -> None:
+        self.block._state = SessionTransactionState.PREPARED
+
+    def roll_back(self) -> None:
+        if not self.opened:
+            return
+        self.opened = False
+        for adapter in self.adapters:
+            adapter._failure = None  # SQLAlchemy first rolls back to any open savepoints.
+        try:
+            # These statements can wait for a pooler, and SQLAlchemy would take the connections in any order.
+            for adapter in reversed(self.adapters):
+                if "discard" in adapter._undo_steps:
+                    adapter.wait(adapter._undo())
+            self.roll_back_session()
+        except BaseException:
+            self.close()
+            raise
+        finally:
+            self.stop_listening()
+
+    def roll_back_session(self) -> None:
+        # These are the calls with which `with session.begin()` ends, so the listeners see the same events.
+        state = self.block and self.block._state
+        if state is SessionTransactionState.ACTIVE:
+            self.block.rollback()
+        elif state is SessionTransactionState.DEACTIVE and not self.flushed and self.session._is_clean():
+            self.block.close()
+        else:
+            self.session.rollback()
+
+    def close(self) -> None:
+        for adapter in self.adapters:
+            adapter.wait(adapter._close())
+        # Unlike a rollback, closing does not mark the committed objects as unsaved.
+        self.session.close()
+
+    def commit(self) -> None:
+        if not self.opened:
+            return
+        self.opened, session = False, self.session
+        try:
+            self.block.commit()
+        except BaseException as error:
+            commit_failed = self.block._state is SessionTransactionState.PREPARED
+            hooks = (
+                session.dispatch.after_commit if session.in_transaction() else session.dispatch.after_transaction_end
+            )
+            if commit_failed:
+                self.close()
+                if self.simulated:  # This COMMIT was not empty.
+                    raise
+                session.dispatch.after_commit(session)
+            else:
+                session.close()
+            if (hooks and not commit_failed) or not isinstance(error, Exception):
+                raise
+            txid = self.adapters[0]._sql.txid
+            log.warning("transaction %s: ignoring an error in the final, empty COMMIT: %r", txid, error)

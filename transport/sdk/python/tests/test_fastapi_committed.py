@@ -1,0 +1,295 @@
+"""Tests of decree.fastapi with committed_only=True, which must leave the rows that the code leaves without it."""
+
+import os
+import random
+import warnings
+from typing import Annotated, Any
+
+import bridge
+import databases
+import sqlalchemy as sa
+import test_fastapi as base
+from databases import ids
+from fastapi import Depends, FastAPI, HTTPException
+from fastapi.responses import JSONResponse
+from test_fastapi import BOTH, NEITHER, Item, create, notes, place_declined_order, place_order
+
+import decree
+from decree._sqlalchemy_committed import _warn_of_late_commit
+
+setUpModule = databases.set_up_module
+# A program's rows have these offsets from its first ID.
+ROWS = range(3)
+
+
+def add(session, id, note):
+    session.add(Item(id=id, note=note))
+
+
+def change(session, id, note):
+    if item := session.get(Item, id):
+        item.note += note
+
+
+def delete(session, id, _):
+    if item := session.get(Item, id):
+        session.delete(item)
+
+
+def update(session, id, note):
+    session.connection().execute(sa.update(Item).where(Item.id == id).values(note=note))
+
+
+def add_in_begin(session, id, note):
+    with session.begin():
+        add(session, id, note)
+
+
+def add_in_savepoint(session, id, note):
+    with session.begin_nested():
+        add(session, id, note)
+
+
+def end_savepoint(method):
+    return lambda session, *_: (savepoint := session.get_nested_transaction()) and getattr(savepoint, method)()
+
+
+def call(method):
+    return lambda session, *_: getattr(session, method)()
+
+
+OPERATIONS = {
+    **{function.__name__: function for function in (add, change, delete, update, add_in_begin, add_in_savepoint)},
+    **{name: call(name) for name in ("flush", "commit", "rollback", "close", "begin_nested")},
+    **{f"{name} savepoint": end_savepoint(name) for name in ("commit", "rollback")},
+}
+
+
+def generate(rng):
+    names = [*OPERATIONS, "add", "add", "change", "flush", "commit", "commit", "commit"]
+    steps = range(rng.randrange(4, 20))
+    return [(rng.choice(names), rng.choice(("orders", "billing")), rng.choice(ROWS)) for _ in steps]
+
+
+def interpret(program, sessions, first):
+    """Returns the exception of each step, and whether its session was then in a transaction and a savepoint."""
+    seen, objects = [], []
+    for number, (name, db, row) in enumerate(program):
+        session, error = sessions[db], None
+        try:
+            with warnings.catch_warnings():
+                warnings.simplefilter("ignore", sa.exc.SAWarning)  # Some programs add a row twice.
+                OPERATIONS[name](session, first + row, str(number))
+        except sa.exc.SQLAlchemyError as raised:
+            error = type(raised)
+        objects += session  # The result must not depend on when the collector empties the identity map.
+        seen.append((error, session.in_transaction(), session.in_nested_transaction()))
+    return seen
+
+
+class Sync(base.Sync):
+    def transaction(self, **options):
+        return super().transaction(committed_only=True, **options)
+
+    def test_generated_programs_have_the_same_effects_as_without_the_dependency(self):
+        seed = int(os.environ.get("SEED") or random.randrange(2**32))
+        rng, seen = random.Random(seed), []
+
+        def work(r):
+            seen.append(interpret(program, vars(r), r.id))
+            return JSONResponse("", 200)
+
+        self.serve(work, first=True)
+        for _ in range(int(os.environ.get("PROGRAMS", 20))):
+            program, results = generate(rng), []
+            for overrides in ({self.atomic: lambda: None}, {}):
+                self.app.dependency_overrides = overrides
+                first, *_ = [next(ids) for _ in ROWS]
+                response = bridge.wait(self.request(first))
+                self.assertIsNone(response.error, f"SEED={seed}: {program}")
+                results.append((seen.pop(), [notes(first + row) for row in ROWS]))
+            self.assertEqual(*results, f"SEED={seed}: {program}")
+
+    def test_saves_only_what_the_code_has_committed(self):
+        def declined(r):
+            add(r.orders, r.id, "declined")
+            r.orders.flush()
+
+        def masked(r):
+            place_order(r).note = "****"
+
+        def rolled_back(r):
+            masked(r)
+            r.orders.flush()
+            r.orders.rollback()
+
+        def recovered(r):
+            place_order(r)
+            r.billing.expunge_all()
+            self.assertRaises(sa.exc.IntegrityError, create, r.billing, r.id)
+            r.billing.rollback()
+            change(r.billing, r.id, "!")
+            r.billing.commit()
+
+        def one_session(r):
+            declined(r)
+            create(r.billing, r.id)
+
+        for work, written in {
+            declined: NEITHER,
+            masked: BOTH,
+            rolled_back: BOTH,
+            recovered: ["note", "note!"],
+            one_session: [None, "note"],
+        }.items():
+            with self.subTest(work.__name__), self.assertNoLogs("decree"):
+                self.serve(lambda r, work=work: work(r) or JSONResponse("", 402))
+                self.assertEqual(notes(self.post(402, written).id), written)
+
+    def test_the_default_saves_every_change_and_a_participant_can_have_the_name_of_the_setting(self):
+        def work(r):
+            add(r.orders, r.id, "note")
+            return JSONResponse("", 402)
+
+        transaction = super().transaction
+        self.serve(work, dependency=transaction(**self.sessions, committed_only=False))
+        self.post(402, ["note", None])
+        self.serve(work, dependency=transaction(committed_only=self.Orders))
+        with decree.sqlalchemy.simulate():
+            self.post(402, ["note", None])
+
+    def test_a_failure_undoes_the_commits_of_helpers(self):
+        def reject(_):
+            raise HTTPException(409)
+
+        for status, end in (
+            (402, lambda r: r.tx.add("flaky", {})),
+            (409, reject),
+            (400, lambda r: r.tx.abort() or JSONResponse("", 400)),
+            (500, lambda r: r.orders.connection().commit()),
+        ):
+            with self.subTest(status):
+                items = []
+                self.serve(lambda r, end=end, items=items: items.append(place_order(r)) or end(r) or items[0])
+                self.assertEqual(notes(self.post(status, NEITHER).id), NEITHER)
+                self.assertTrue(sa.inspect(items[0]).transient)
+
+    def test_after_commit_listeners_wait_for_the_outcome(self):
+        def work(r, end):
+            sa.event.listen(r.orders, "after_commit", lambda _: seen.append(notes(r.id)))
+            create(r.orders, next(ids))
+            return end(r)
+
+        for end, status, written, expected in (
+            (place_order, 201, BOTH, [BOTH]),
+            (place_declined_order, 402, NEITHER, []),
+        ):
+            seen = []
+            self.serve(lambda r, end=end: work(r, end))
+            self.post(status, written)
+            self.assertEqual(seen, expected)
+
+    def test_changes_before_the_block_share_its_outcome(self):
+        for end, note in ((lambda r: r.orders.rollback() or place_order(r), "ada"), (place_order, "seen")):
+            self.serve(end, lambda r: setattr(r.user, "note", "seen"))
+            self.post(201, BOTH)
+            self.assertEqual(notes(self.user)[0], note)
+
+    def test_refuses_an_earlier_write_that_cannot_join_the_branch(self):
+        def write(r):
+            r.user.note = "seen"
+            r.orders.flush()
+
+        self.serve(place_order, write)
+        self.assertRegex(str(self.post(500, NEITHER).error), "list decree's dependency before")
+        self.serve(place_order, write, first=True)
+        self.post(201, BOTH)
+
+    def test_a_dependency_that_commits_after_the_block_is_not_ignored(self):
+        def serve(work):
+            async def late(orders: self.Orders):
+                session = getattr(orders, "sync_session", orders)
+                yield
+                await bridge.spawn(session.commit)
+
+            self.app = FastAPI(dependencies=[Depends(late), Depends(self.transaction(**self.sessions))])
+
+            @self.app.post("/{id}")
+            @self.handler
+            def endpoint(id: int, orders: self.Orders):
+                work(getattr(orders, "sync_session", orders), id)
+
+            return bridge.wait(self.request(next(ids)))
+
+        response = serve(lambda session, id: add(session, id, "note") or session.flush())
+        self.assertRegex(str(response.error), "has discarded the writes")
+        _warn_of_late_commit.cache_clear()
+        with self.assertLogs("decree") as logs:
+            self.assertEqual(notes(serve(lambda session, id: add(session, id, "note")).id)[0], "note")
+        self.assertIn("not atomic", logs.output[0])
+        with self.assertNoLogs("decree"):
+            self.assertIsNone(serve(create).error)
+
+    def test_refuses_at_startup_a_session_dependency_that_commits_after_its_yield(self):
+        def before(session):
+            session.commit()
+            yield session
+
+        def after(session):
+            yield session
+            session.commit()
+
+        async def async_before(session):
+            await session.connection()
+            await session.commit()
+            yield session
+
+        async def async_after(session):
+            yield session
+            await session.commit()
+
+        for dependency in before, async_before:
+            decree.fastapi.transaction(orders=Depends(dependency), committed_only=True)
+        for dependency in after, async_after:
+            decree.fastapi.transaction(orders=Depends(dependency))
+            with self.assertRaisesRegex(decree.Refused, "commits after its yield"):
+                decree.fastapi.transaction(orders=Depends(dependency), committed_only=True)
+
+    def test_refuses_a_session_that_a_dependency_commits_with_begin(self):
+        async def in_begin(session: Annotated[Any, Depends(self.get_session(self.stack.others["orders"]))]):
+            with getattr(session, "sync_session", session).begin():
+                yield session
+
+        self.serve(place_order, first=True)
+        self.app.dependency_overrides[self.Orders.__metadata__[0].dependency] = in_begin
+        self.assertRegex(str(self.post(500, NEITHER).error), "leave out committed_only")
+
+    def test_refuses_another_block_on_the_session(self):
+        def work(r):
+            r.orders.commit()
+            decree.sqlalchemy.transaction(orders=r.orders).run(self.fail)
+
+        self.serve(work)
+        self.assertRegex(str(self.post(500, NEITHER).error), "already in a transaction")
+
+    def test_the_isolation_level_covers_the_user(self):
+        def work(r):
+            self.assertEqual(r.orders.scalar(sa.text("SHOW transaction_isolation")), "repeatable read")
+            r.user.note += "+request"
+            return place_order(r)
+
+        update = f"UPDATE item SET note = 'concurrent' WHERE id = {self.user}"
+        self.serve(work, lambda _: databases.admin.execute(update), isolation="repeatable read")
+        self.post(201, BOTH)
+        self.assertEqual(notes(self.user)[0], "concurrent+request")
+
+    # These are about a transaction that the block continues, or a block that is not the dependency.
+    test_keeps_a_tenant_that_was_set_before_the_block = None
+    test_overrides_apply_to_the_sessions_and_to_the_dependency = None
+    test_a_block_in_an_own_dependency_ends_before_the_response = None
+    test_a_block_in_an_own_dependency_keeps_an_error_response = None
+    test_a_block_in_an_own_dependency_stays_open_for_background_tasks = None
+
+
+class Async(Sync, base.Async):
+    pass
