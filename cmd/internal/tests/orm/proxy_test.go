@@ -77,7 +77,7 @@ var (
 func (p *proxy) RoundTrip(r *http.Request) (*http.Response, error) {
 	// The path ends in ":commit" over HTTP and in "/Commit" over gRPC.
 	call := strings.ToLower(r.URL.Path[strings.LastIndexAny(r.URL.Path, ":/")+1:])
-	if !slices.Contains([]string{"begin", "enlist", "commit", "abort"}, call) {
+	if !slices.Contains([]string{"begin", "enlist", "commit", "abort", "recover", "acknowledge"}, call) {
 		return p.transport.RoundTrip(r)
 	}
 	p.tap.calls.Add(1)

@@ -19,7 +19,7 @@ const nodes = "decree"
 type exchange struct {
 	ctx        context.Context // ends with the test, or when the caller of decree has gone
 	to         string          // orders, billing or nodes
-	statements []string        // SQL, or the name of one call: begin, enlist, commit or abort
+	statements []string        // SQL, or the name of one call, such as begin or commit
 	arrived    time.Time
 }
 

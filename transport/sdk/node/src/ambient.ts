@@ -3,6 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { BlockContext } from "./database.js";
 import { RefusedError } from "./errors.js";
+import { requirePrivateNames } from "./private-names.js";
 import type { Transaction } from "./transaction.js";
 
 /** Runs a function in the asynchronous context of some other code. */
@@ -78,6 +79,12 @@ export function inAmbientBlock(): boolean {
   return openLevels().length > 0;
 }
 
+/** Returns the txid of the ambient block whose queries the calling code expects to be redirected, if there is one. */
+export function redirectingTxid(): string | undefined {
+  const scope = storage.getStore();
+  return scope && ![...scope.redirections.values()].some((each) => each.suspended?.()) ? scope.tx.txid : undefined;
+}
+
 /** Runs the function of an ambient block. Code that outlives it stays in its scope, where the sessions refuse its statements. */
 export async function runAmbient(tx: Transaction, list: Redirection[], work: () => Promise<void>): Promise<void> {
   const own = new Map<unknown, Redirection>(list.map((each) => [each.root, each]));
@@ -101,10 +108,11 @@ export function withoutRedirection<T>(work: () => T): T {
 }
 
 /** Makes methods of an object or a prototype follow the ambient block, and returns the originals. Repeating the call has no effect. */
-export function intercept<T extends object>(target: T, names: string[], rootOf: (self: T) => unknown = () => target): Map<string, Method> {
+export function intercept<T extends object>(orm: string, target: T, names: string[], rootOf: (self: T) => unknown = () => target): Map<string, Method> {
   const originals = intercepted.get(target) ?? new Map<string, Method>();
   intercepted.set(target, originals);
   for (const name of names.filter((each) => !originals.has(each))) {
+    requirePrivateNames(orm, target, { [name]: "function" });
     const original = Reflect.get(target, name) as Method;
     originals.set(name, original);
     Reflect.set(target, name, function (this: T, ...args: unknown[]): unknown {

@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 import type { BlockContext, Dialect } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { watchConnections } from "./separate-writes.js";
 
 /** The part of a connection that pg and the callback API of mysql2 have in common. */
 export interface DriverConnection {
@@ -31,7 +32,11 @@ export function lease<C extends DriverConnection>(connection: C, dialect: Dialec
   const ignoreError = () => {};
   connection.on("error", ignoreError);
   const query = connection.query.bind(connection) as Method;
-  const end = (dirty?: boolean) => void (dirty || connection.off("error", ignoreError));
+  const unwatch = watchConnections(connection, block, sqlOf);
+  const end = (dirty?: boolean) => {
+    unwatch();
+    if (!dirty) connection.off("error", ignoreError);
+  };
   if (dialect === "postgres") return { checked: checkPg(connection, query, block), execute: async (sql) => await query(sql), end };
   const execute = (sql: string) => new Promise<void>((resolve, reject) => query(sql, (error?: Error) => (error ? reject(error) : resolve())));
   return { checked: checkMysql(connection as C & MysqlConnection, query, block), execute, end };

@@ -1,6 +1,7 @@
 import { intercept, nest, type Redirection } from "../ambient.js";
 import { type BlockContext, Database } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { requirePrivateNames } from "../private-names.js";
 import { requireMethod } from "./driver.js";
 import { mysql2, type PromisePool } from "./mysql2.js";
 import { pg, type PgPool } from "./pg.js";
@@ -30,10 +31,12 @@ export function drizzle<T extends object>(db: Drizzle<T> & { selectDistinct: unk
   if ("nestedIndex" in db) throw new RefusedError("drizzle() needs the database, not a transaction that is already open");
   // The result of withReplicas has the primary's session.
   const { session } = db as unknown as { session: DrizzleSession<T> };
+  requirePrivateNames("Drizzle", db, { session: "object" });
   const driver = driverOf(session);
   return new Database(driver.dialect, async (block) => {
     if (block.ambient && "$primary" in db) throw new RefusedError("an ambient block cannot redirect the reads of withReplicas; pass the handle to your queries", block.txid);
     const handle = await transactionOf(Object.create(session) as DrizzleSession<T>);
+    requirePrivateNames("Drizzle", handle, { session: "object", nestedIndex: "number" });
     const rollback = (handle as { rollback(): never }).rollback.bind(handle);
     // Drizzle's method only throws, so the block would commit if the application caught the error.
     Reflect.set(handle, "rollback", () => {
@@ -51,7 +54,7 @@ export function drizzle<T extends object>(db: Drizzle<T> & { selectDistinct: unk
 
 /** The driver redirects the queries, including those that were prepared earlier. This adds db.transaction. */
 function redirect(session: object, handle: object, { root, methods }: Redirection, block: BlockContext): Redirection {
-  intercept(session, ["transaction"], () => root);
+  intercept("Drizzle", session, ["transaction"], () => root);
   let count = 0;
   const transaction = (work: () => Promise<never>, config?: { isolationLevel?: string }) => {
     // Drizzle names a savepoint after its depth, so each transaction gets its own range of depths.
@@ -63,6 +66,9 @@ function redirect(session: object, handle: object, { root, methods }: Redirectio
 
 function driverOf(session: DrizzleSession<unknown>): Database {
   const kind = String(Reflect.get(session.constructor, ENTITY_KIND));
+  if (/^(NodePg|PostgresJs|MySql2)Session$/.test(kind)) {
+    requirePrivateNames("Drizzle", session, { client: kind === "PostgresJsSession" ? "function" : "object", transaction: "function" });
+  }
   if (kind === "NodePgSession") return pg(session.client as PgPool);
   if (kind === "PostgresJsSession") return postgresJs(session.client as Sql);
   if (kind === "MySql2Session") return mysql2(session.client as PromisePool);

@@ -1,6 +1,7 @@
 import { intercept, nest, type Redirection, refuseConnection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { missingPrivateName, requirePrivateNames } from "../private-names.js";
 import { bindMethods, disconnect, type DriverConnection, lease, type Method, override, refuseEnd, sqlOf } from "./driver.js";
 
 interface KnexTransaction {
@@ -33,6 +34,7 @@ export function knex<T extends KnexTransaction>(db: Knex<T>): Database<T> {
 }
 
 async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, block: BlockContext): Promise<Session<T>> {
+  if (block.ambient) interceptCalls(db as unknown as Internals);
   const connection = await db.client.acquireConnection();
   const leased = lease(connection, dialect, block);
   const release = (dirty?: boolean) => {
@@ -48,7 +50,9 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
 
   // The library begins and ends the real transaction, so knex's own BEGIN, COMMIT and ROLLBACK succeed without being sent.
   let running = false;
+  let used = false;
   const query = (...args: unknown[]) => {
+    used = true;
     const sql = sqlOf(args[0]);
     if (!running && /^(BEGIN|COMMIT|ROLLBACK);?$/.test(sql ?? "")) return (args.at(-1) as (error: null, result: object) => void)(null, {});
     return leased.checked.query(...(args as [string]));
@@ -57,6 +61,13 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
     release();
     throw error;
   });
+  const missing = !used ? "config.connection" : block.joined && !("executionPromise" in trx) && "executionPromise";
+  if (missing) {
+    const error = missingPrivateName("knex", missing);
+    await Promise.allSettled([trx.rollback(error)]);
+    release();
+    throw error;
+  }
   running = true;
   // knex would report a late query only as "already complete".
   const { client } = trx as unknown as Knex<T>;
@@ -92,9 +103,13 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
 }
 
 /** The copies that withUserParams makes have their own clients, with the same prototype and pool. */
-function redirect({ client, context }: Internals, trx: Internals, block: BlockContext): Redirection {
-  intercept(Object.getPrototypeOf(client) as Internals["client"], ["runner", "acquireConnection"], ({ pool }) => pool);
-  intercept(context, ["_transaction"], () => client.pool);
+function interceptCalls({ client, context }: Internals): void {
+  requirePrivateNames("knex", client, { pool: "object" });
+  intercept("knex", Object.getPrototypeOf(client) as Internals["client"], ["runner", "acquireConnection"], ({ pool }) => pool);
+  intercept("knex", context, ["_transaction"], () => client.pool);
+}
+
+function redirect({ client }: Internals, trx: Internals, block: BlockContext): Redirection {
   const methods = {
     runner: trx.client.runner.bind(trx.client),
     acquireConnection: () => refuseConnection(block),

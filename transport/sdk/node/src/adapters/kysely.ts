@@ -3,16 +3,21 @@ import type { EventEmitter } from "node:events";
 import { stillOpen } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { requirePrivateNames } from "../private-names.js";
 import { failOnDeadlock, override, requireMethod, savepoint } from "./driver.js";
+import { pinToPrimary, requireOneTransaction } from "./kysely-replication.js";
+import { onHiddenConnection } from "./separate-writes.js";
 
 interface Kysely<T> {
   readonly isTransaction: boolean;
   transaction(): { execute(run: (trx: T) => Promise<never>): Promise<unknown> };
 }
 
-interface Connection {
+export interface Connection {
   executeQuery(query: { sql: string }, ...options: unknown[]): Promise<unknown>;
   streamQuery(query: { sql: string }, ...options: unknown[]): AsyncIterable<unknown>;
+  /** The driver of kysely-replication begins a transaction by calling this. */
+  beginTransaction?(): void;
 }
 
 interface Internals extends Kysely<Internals> {
@@ -23,7 +28,7 @@ interface Internals extends Kysely<Internals> {
   };
 }
 
-const UNSUPPORTED = "kysely() supports only Kysely's PostgresDialect and MysqlDialect";
+const UNSUPPORTED = "kysely() supports only Kysely's PostgresDialect and MysqlDialect, alone or in kysely-replication";
 const NO_PLUGIN = {
   transformQuery: ({ node }: { node: unknown }) => node,
   transformResult: ({ result }: { result: unknown }) => Promise.resolve(result),
@@ -35,6 +40,7 @@ export function kysely<T extends object>(db: Kysely<T>): Database<T> {
   requireMethod("kysely", "a Kysely instance", db, "getExecutor");
   if (db.isTransaction) throw new RefusedError("kysely() needs the Kysely instance, not a transaction that is already open");
   const internals = db as unknown as Internals;
+  requirePrivateNames("Kysely", internals.getExecutor(), { adapter: "object", provideConnection: "function" });
   // SQLite has only the first feature, and SQL Server only the second. Class names would not survive a bundler.
   const { supportsReturning, supportsTransactionalDdl } = internals.getExecutor().adapter;
   if (supportsReturning !== supportsTransactionalDdl) throw new RefusedError(UNSUPPORTED);
@@ -44,16 +50,22 @@ export function kysely<T extends object>(db: Kysely<T>): Database<T> {
 
 async function open(db: Internals, dialect: Dialect, block: BlockContext): Promise<Session> {
   const view = {} as Connection;
-  const handle = await transactionOn(db, view);
+  const { handle, replicated } = await transactionOn(db, view);
   let release: (value?: unknown) => void;
   const connection = await new Promise<Connection>((resolve, reject) => {
     db.getExecutor().provideConnection((provided) => (resolve(provided), new Promise((done) => (release = done)))).catch(reject);
   });
+  if (replicated) {
+    await pinToPrimary(connection, raw, UNSUPPORTED).catch((error: unknown) => {
+      release();
+      throw error;
+    });
+  }
   if (dialect === "postgres") await surviveDisconnection(connection);
   Object.setPrototypeOf(view, override(connection, {})); // Kysely 0.29 has more methods, which cancel a query.
   view.executeQuery = async (query, ...options) => {
     block.check(query.sql);
-    return connection.executeQuery(query, ...options).catch((error: unknown) => {
+    return onHiddenConnection(() => connection.executeQuery(query, ...options)).catch((error: unknown) => {
       failOnDeadlock(block, error);
       throw error;
     });
@@ -64,11 +76,12 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
   };
   const outermost: Level = {};
   Object.assign(handle, { transaction: savepoints(handle, outermost, block, (sql) => view.executeQuery(raw(sql))) });
-  const execute = (sql: string) => connection.executeQuery(raw(sql));
+  const execute = (sql: string) => onHiddenConnection(() => connection.executeQuery(raw(sql)));
   return {
     handle,
     execute,
     async around(work) {
+      if (replicated) await requireOneTransaction(db.getExecutor().adapter, view, raw, UNSUPPORTED);
       await work();
       // Kysely queues the statements of a transaction. This waits for those that the function did not await.
       await handle.getExecutor().provideConnection(() => Promise.resolve());
@@ -85,8 +98,9 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
 /**
  * Returns a Transaction whose statements go to the view. Kysely's BEGIN is dropped, and its callback never ends, so it sends no
  * COMMIT. A dialect that begins in another way may use HTTP or several servers, and so cannot keep a branch on one connection.
+ * The exception is kysely-replication, which the caller must check if `replicated` is set.
  */
-function transactionOn(db: Internals, view: Connection): Promise<Internals> {
+function transactionOn(db: Internals, view: Connection): Promise<{ handle: Internals; replicated: boolean }> {
   const own = db.withPlugin(NO_PLUGIN); // This copies the executor.
   own.getExecutor().provideConnection = (consumer) => consumer(view);
   let begun = false;
@@ -94,8 +108,10 @@ function transactionOn(db: Internals, view: Connection): Promise<Internals> {
     begun = true;
     return Promise.resolve({ rows: [] });
   };
+  let replicated = false;
+  view.beginTransaction = () => (begun = replicated = true);
   return new Promise((resolve, reject) => {
-    own.transaction().execute((trx) => new Promise((_, fail) => (begun ? resolve(trx) : fail(new Error("the dialect sent no BEGIN")))))
+    own.transaction().execute((handle) => new Promise((_, fail) => (begun ? resolve({ handle, replicated }) : fail(new Error("the dialect sent no BEGIN")))))
       .catch((cause: unknown) => reject(new RefusedError(UNSUPPORTED, undefined, { cause })));
   });
 }
@@ -124,7 +140,7 @@ function savepoints(handle: object, level: Level, block: BlockContext, run: (sql
   return () => ({ execute, setIsolationLevel: refuse, setAccessMode: refuse });
 }
 
-const surviving = new WeakSet<Connection>();
+const surviving = new WeakSet<Connection | EventEmitter>();
 
 /**
  * Kysely does not listen for the errors of a pg client that is in use, so the process would crash when decree disconnects an
@@ -141,6 +157,8 @@ async function surviveDisconnection(connection: Connection): Promise<void> {
     submit: () => new Error("nothing to send"),
     handleError(_: Error, events: EventEmitter) {
       probe.callback();
+      if (surviving.has(events)) return; // kysely-replication has a new connection object for each use of a client.
+      surviving.add(events);
       const emit = events.emit.bind(events);
       events.emit = (name, ...args: unknown[]) => {
         try {

@@ -1,6 +1,7 @@
 import { intercept, refuseConnection, withoutRedirection } from "../ambient.js";
 import { Database } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { missingPrivateName } from "../private-names.js";
 import { type DriverConnection, lease, type Method } from "./driver.js";
 
 interface PromiseConnection {
@@ -22,11 +23,15 @@ export function mysql2<C extends PromiseConnection>(pool: PromisePool<C>): Datab
   return new Database<C>("mysql", async (block) => {
     if (block.ambient) {
       // Each call of promise() creates another wrapper of the same pool.
-      intercept(Object.getPrototypeOf(pool) as PromisePool, ["query", "execute"], (wrapper) => wrapper.pool);
-      intercept(pool.pool, ["getConnection", "releaseConnection"]);
+      intercept("mysql2", Object.getPrototypeOf(pool) as PromisePool, ["query", "execute"], (wrapper) => wrapper.pool);
+      intercept("mysql2", pool.pool, ["getConnection", "releaseConnection"]);
     }
     const pooled = await pool.getConnection();
     const { connection } = pooled as unknown as { connection: DriverConnection & { promise(): C } };
+    if (!connection) {
+      pooled.release();
+      throw missingPrivateName("mysql2", "connection");
+    }
     const leased = lease(connection, "mysql", block);
     const handle = leased.checked.promise() as C & Record<"query" | "execute", Method>;
     const methods = {

@@ -22,7 +22,7 @@ export function pg<C extends PgClient>(pool: PgPool<C>): Database<C> {
     throw new RefusedError("a pg Pool is needed, because a single client may already be in a transaction");
   }
   return new Database("postgres", async (block) => {
-    if (block.ambient) intercept(pool, ["query", "connect"]);
+    if (block.ambient) intercept("pg", pool, ["query", "connect"]);
     const client = await pool.connect();
     const leased = lease(client, "postgres", block);
     // A callback would otherwise run in the context of the socket, outside the block.

@@ -1,7 +1,9 @@
 // This is the part of a postgres.js transaction that Drizzle uses.
 import { intercept, refuseConnection } from "../ambient.js";
 import { type BlockContext, Database, type Session } from "../database.js";
+import { missingPrivateName, requirePrivateNames } from "../private-names.js";
 import { requireMethod, savepoint } from "./driver.js";
+import { watchTaggedQueries } from "./separate-writes.js";
 
 /** A query passes itself to its handler when it is first awaited. */
 interface Query extends Promise<unknown> {
@@ -13,7 +15,7 @@ interface Client {
   unsafe(sql: string, ...args: unknown[]): Query;
 }
 
-export interface Sql {
+export interface Sql extends Client {
   reserve(): Promise<Client & { release(): void }>;
   begin(run: (client: Client) => Promise<void>): Promise<unknown>;
 }
@@ -23,6 +25,8 @@ interface Connection {
   close: Session["close"];
   /** The options of the library's statements. */
   options?: object;
+  /** Throws if those options have had no effect. */
+  checkOptions?: () => void;
   /** Set once nothing may be sent any more. Version 3 would send it on the connection that it reopens for other callers. */
   lost?: Error;
 }
@@ -51,6 +55,9 @@ function begin(pool: Sql, running: Set<Query>): Promise<Connection> {
     // This flag, which reserve() sets, prevents that.
     let reservation: { release?: boolean } = {};
     const onexecute = (used: { reserved: object }) => (reservation = Object.assign(used.reserved, { release: true }));
+    const checkOptions = () => {
+      if (reservation.release === undefined) throw missingPrivateName("postgres.js", "onexecute");
+    };
     const ended = pool.begin((client) => new Promise((commit, rollback) => {
       const close = async (failure?: Error) => {
         if (connection!.lost) return;
@@ -59,7 +66,7 @@ function begin(pool: Sql, running: Set<Query>): Promise<Connection> {
         else commit();
         await ended;
       };
-      opened((connection = { client, close, options: { onexecute } }));
+      opened((connection = { client, close, options: { onexecute }, checkOptions }));
     })).catch((error: Error) => {
       if (!connection) return failed(error);
       connection.lost = error;
@@ -69,10 +76,14 @@ function begin(pool: Sql, running: Set<Query>): Promise<Connection> {
 }
 
 async function open(pool: Sql, managed: boolean, block: BlockContext): Promise<Session> {
-  if (block.ambient) intercept(pool, ["unsafe", "begin", "reserve"]);
+  // A query is not sent until it is awaited.
+  const sample = pool.unsafe("");
+  requirePrivateNames("postgres.js", sample, { handler: "function", reject: "function" });
+  if (block.ambient) intercept("postgres.js", pool, ["unsafe", "begin", "reserve"]);
   const running = new Set<Query>();
   const connection = await (managed ? begin(pool, running) : reserve(pool));
-  const { client, close } = connection;
+  const { client } = connection;
+  const unwatch = block.ambient ? watchTaggedQueries(sample, block) : undefined;
   let lastError: Error | undefined;
   const onError = (error: DriverError) => {
     if (error.code !== IN_FAILED_TRANSACTION) lastError = error;
@@ -104,7 +115,10 @@ async function open(pool: Sql, managed: boolean, block: BlockContext): Promise<S
   return {
     handle,
     redirection: { root: pool, methods: { unsafe, begin: refuse, reserve: refuse } },
-    execute: (sql) => checking(client.unsafe(sql, [], connection.options)).catch(explain),
-    close,
+    execute: (sql) => checking(client.unsafe(sql, [], connection.options)).then(connection.checkOptions, explain),
+    close(failure) {
+      unwatch?.();
+      return connection.close(failure);
+    },
   };
 }

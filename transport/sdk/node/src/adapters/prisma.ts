@@ -1,10 +1,13 @@
 // Prisma gives no access to its connection. Its public hook, a query extension, is bypassed by $parent and changes what
-// $parent means to other extensions. This adapter therefore wraps two internal methods, which Prisma 6 and 7 share.
+// $parent means to other extensions. This adapter therefore wraps internal methods, which Prisma 6 and 7 share.
 import { intercept, nest, type Redirection, refuseConnection } from "../ambient.js";
 import { type BlockContext, Database, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { LONGEST_TIMER_MS } from "../options.js";
-import { savepoint, sqlOf } from "./driver.js";
+import { missingPrivateName, requirePrivateNames } from "../private-names.js";
+import { savepoint } from "./driver.js";
+import { type ExtendedRequest, noteArrival, rawSql, throughExtensions } from "./prisma-extensions.js";
+import { onHiddenConnection } from "./separate-writes.js";
 
 interface TransactionInfo {
   kind: "itx" | "batch";
@@ -21,11 +24,8 @@ interface PrismaClient {
   $transaction(run: (tx: Internals) => Promise<void>, options: { timeout: number; maxWait: number }): Promise<unknown>;
 }
 
-interface Request {
+interface Request extends ExtendedRequest {
   transaction?: TransactionInfo;
-  action: string;
-  args: unknown;
-  clientMethod: string;
   dataPath: string[];
 }
 
@@ -63,23 +63,33 @@ const intercepted = new WeakMap<Internals, Branches>();
  * ambient block.
  */
 export function prisma<P extends Record<keyof PrismaClient, unknown>>(db: P): Database<PrismaTransaction<P>> {
+  if (isPrisma8(db)) {
+    const advice = "install prisma@7 and @prisma/client@7, and pass the PrismaClient";
+    throw new RefusedError(`prisma() supports Prisma 6 and 7, but this is a client of Prisma 8 or later, which has a different API; ${advice}`);
+  }
   if (typeof db.$connect !== "function") {
     throw new RefusedError("prisma() needs the PrismaClient, not a transaction that is already open");
   }
   const client = db as unknown as Internals;
-  const root = client._originalClient;
-  if (!root?._executeRequest || !root._transactionWithArray || !root._createPrismaPromise) {
-    throw new RefusedError("prisma() does not support this version of Prisma; use Prisma 6 or 7");
-  }
+  requirePrivateNames("Prisma", client, { _originalClient: "object" });
+  const root = client._originalClient!;
+  requirePrivateNames("Prisma", root, { _executeRequest: "function", _transactionWithArray: "function", _createPrismaPromise: "function" });
   const branches = intercepted.get(root) ?? checkOperations(root);
   return new Database("postgres", (block) => open(client, branches, block) as Promise<Session<PrismaTransaction<P>>>, { managed: true, ambient: true });
 }
 
+/** Prisma 8 replaces PrismaClient with the result of postgres() from `@prisma/orm-postgres`. */
+function isPrisma8(db: object): boolean {
+  return !("$transaction" in db) && "contract" in db && "sql" in db;
+}
+
 function open(client: Internals, branches: Branches, block: BlockContext): Promise<Session> {
+  if (block.ambient) requirePrivateNames("Prisma", client._originalClient, { _request: "function", _transactionWithCallback: "function", _createItxClient: "function" });
   return new Promise((opened, failed) => {
     // Prisma has only the callback form, so the callback stays pending until the session is closed.
     const callback = (tx: Internals) => new Promise<void>((commit, rollback) => {
       const library = { ...transactionOf(tx)! };
+      if (library.id === undefined) throw missingPrivateName("Prisma", "transaction.id");
       const running = new Set<Promise<unknown>>();
       branches.set(library.id, { block, library, running });
       opened({
@@ -113,7 +123,7 @@ function executeRaw(tx: Internals, transaction: TransactionInfo, query: string):
 function redirect(root: Internals, tx: Internals, branches: Branches, block: BlockContext): Redirection {
   // The handle of a separate block inside this one keeps its own transaction.
   const isOther = (client: Internals) => branches.get(transactionOf(client)?.id)?.block.ambient === false;
-  const originals = intercept(root, ["_executeRequest", "_transactionWithCallback", "_transactionWithArray"], (client) => !isOther(client) && root);
+  const originals = intercept("Prisma", root, ["_request", "_executeRequest", "_transactionWithCallback", "_transactionWithArray"], (client) => !isOther(client) && root);
   const transaction = transactionOf(tx)!;
   const { running } = branches.get(transaction.id)!;
   const execute = (sql: string) => Promise.allSettled(running).then(() => executeRaw(tx, transaction, sql));
@@ -121,6 +131,11 @@ function redirect(root: Internals, tx: Internals, branches: Branches, block: Blo
   const nested = ({ options }: Nested, work: () => Promise<unknown>) =>
     nest(block, options?.isolationLevel, (track) => savepoint(execute, track(work)));
   const methods = {
+    _request(this: Internals, request: Request) {
+      if (!("transaction" in request)) block.fail(missingPrivateName("Prisma", "request.transaction"));
+      const send = (each: ExtendedRequest) => originals.get("_request")!.call(this, each) as Promise<unknown>;
+      return request.transaction ? send(request) : throughExtensions(this, request, transaction, send);
+    },
     _executeRequest(this: Internals, request: Request) {
       const used = request.transaction ?? transaction;
       if (!branches.has(used.id)) {
@@ -145,15 +160,18 @@ function checkOperations(root: Internals): Branches {
   const { _executeRequest: execute, _transactionWithArray: runBatch } = root;
 
   root._executeRequest = async function (request) {
-    const { transaction, action, args } = request;
+    const { transaction, action } = request;
+    noteArrival(request);
     if (transaction?.kind === "batch") {
       const problem = "the client's $transaction([...]) would run this query outside the transaction; await the query instead";
       branches.get(transactionOf(this)?.id)?.block.fail(new RefusedError(problem));
     }
     const branch = branches.get(transaction?.id);
-    if (!branch || transaction === branch.library) return execute.call(this, request);
-    branch.block.check(action.endsWith("Raw") ? sqlOf(Array.isArray(args) ? args[0] : args) ?? "" : "");
-    const operation = execute.call(this, request);
+    if (!branch) return execute.call(this, request);
+    const send = () => onHiddenConnection(() => execute.call(this, request));
+    if (transaction === branch.library) return send();
+    branch.block.check(action.endsWith("Raw") ? rawSql(request) : "");
+    const operation = send();
     branch.running.add(operation);
     return operation.finally(() => branch.running.delete(operation));
   };

@@ -1,6 +1,8 @@
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { missingPrivateName, requirePrivateNames } from "../private-names.js";
 import { dialectOf, type DriverConnection, lease, type Method, override, refuseEnd, requireIsolation, requireMethod, sqlOf } from "./driver.js";
+import { watchTransaction } from "./sequelize-warnings.js";
 
 interface Sequelize<T> {
   getDialect(): string;
@@ -30,7 +32,7 @@ interface Namespace {
 }
 
 interface Internals {
-  constructor: { Transaction: new (db: Internals) => Transaction; _cls?: Namespace };
+  constructor: { Transaction: new (db: Internals) => Transaction; _cls?: Namespace; _clsRun(work: () => void): unknown };
   options: { isolationLevel?: string | null };
   connectionManager: {
     getConnection(options: { uuid: string }): Promise<Connection>;
@@ -59,7 +61,11 @@ export function sequelize<T extends object>(db: Sequelize<T>): Database<T> {
 
 async function open(db: Internals, dialect: Dialect, block: BlockContext): Promise<Session> {
   requireIsolation(block, db.options.isolationLevel);
+  requireNamespaceName(db.constructor);
+  requirePrivateNames("Sequelize", db.connectionManager, { getConnection: "function", releaseConnection: "function", destroyConnection: "function" });
   const transaction = new db.constructor.Transaction(db);
+  requirePrivateNames("Sequelize", transaction, { savepoints: "object" });
+  const unwatch = watchTransaction(db, transaction);
   const connection = await db.connectionManager.getConnection({ uuid: transaction.id });
   connection.uuid = transaction.id;
   const leased = lease(connection, dialect, override(block, { check: (sql?: string) => check(block, sql) }));
@@ -102,6 +108,7 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
     around: (work) => withAmbient(db.constructor._cls, transaction, block, work),
     close(_, dirty) {
       closed = true;
+      unwatch();
       leased.end(dirty);
       connection.uuid = undefined;
       return Promise.resolve(dirty ? db.connectionManager.destroyConnection(connection) : db.connectionManager.releaseConnection(connection));
@@ -112,6 +119,22 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
     }),
     afterRollback: () => end("rollback"),
   };
+}
+
+/** `_cls` exists only after useCLS, so this sets it for a moment to see whether Sequelize still reads it. */
+function requireNamespaceName(type: Internals["constructor"]): void {
+  if (type._cls) return;
+  requirePrivateNames("Sequelize", type, { _clsRun: "function" });
+  // Sequelize reads it from its own class, which the application's may extend.
+  while (!Object.hasOwn(type, "_clsRun")) type = Object.getPrototypeOf(type) as typeof type;
+  let read = false;
+  type._cls = { run: () => (read = true), get: () => undefined, set() {} };
+  try {
+    type._clsRun(() => {});
+  } finally {
+    type._cls = undefined;
+  }
+  if (!read) throw missingPrivateName("Sequelize", "_cls");
 }
 
 /** Refuses commit and rollback, and returns a function that calls one of them, for the plugins that wrap them. It sends nothing. */

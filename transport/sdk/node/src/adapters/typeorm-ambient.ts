@@ -2,6 +2,7 @@
 import { intercept, nest, type Redirection, refuseConnection, refuseSharedRollback, requireIncludedIsolation } from "../ambient.js";
 import type { BlockContext } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { missingPrivateName } from "../private-names.js";
 import { type Method, override, refuseEnd } from "./driver.js";
 import { pinRepositories } from "./typeorm-transactional.js";
 import type { QueryRunner, Source } from "./typeorm.js";
@@ -9,25 +10,33 @@ import type { QueryRunner, Source } from "./typeorm.js";
 /** What the views of one runner share. */
 interface Shared {
   statements: number;
+  /** How many of them were recognized as TypeORM's statements for savepoints. */
+  savepoints: number;
 }
 
 const SAVEPOINT = /^(RELEASE |ROLLBACK TO )?SAVEPOINT typeorm_\d+$/;
 
+/** Makes the DataSource and its runners follow ambient blocks. */
+export function interceptCalls(source: Source, runner: QueryRunner): void {
+  const sourceOf = (other: { dataSource?: object; connection?: object }) => other.dataSource ?? other.connection;
+  if (!sourceOf(runner as object)) throw missingPrivateName("TypeORM", "dataSource");
+  intercept("TypeORM", source, ["createQueryRunner", "transaction"]);
+  if (!source.manager.queryRunner) intercept("TypeORM", source.manager, ["transaction"], () => source);
+  // A runner connects before each statement. Those of blocks have their own method, so this finds all others.
+  intercept("TypeORM", Object.getPrototypeOf(runner) as object, ["connect"], sourceOf);
+}
+
 /** Sends the DataSource's work to the block's runner. */
 export function redirect(source: Source, runner: QueryRunner, block: BlockContext): Redirection {
-  intercept(source, ["createQueryRunner", "transaction"]);
-  if (!source.manager.queryRunner) intercept(source.manager, ["transaction"], () => source);
-  // A runner connects before each statement. Those of blocks have their own method, so this finds all others.
-  intercept(Object.getPrototypeOf(runner) as { dataSource?: object; connection: object }, ["connect"], (other) => other.dataSource ?? other.connection);
-
   const { manager } = runner;
   const [query, savepoint] = [runner.query.bind(runner), manager.transaction.bind(manager)];
-  const shared: Shared = { statements: 0 };
+  const shared: Shared = { statements: 0, savepoints: 0 };
   let depth = 0;
   runner.query = (sql, ...args) => {
     shared.statements++;
     const match = SAVEPOINT.exec(sql);
     if (!match) return query(sql, ...args);
+    shared.savepoints++;
     // TypeORM counts a savepoint only after the response, so it gives concurrent ones the wrong numbers.
     const ends = Boolean(match[1]);
     return query(sql.replace(/\d+$/, String(ends ? depth-- : ++depth)), ...args).catch((error: unknown) => {
@@ -74,6 +83,7 @@ function viewOf(source: Source, runner: QueryRunner, block: BlockContext, shared
       started = true;
       open.push(foreign());
       await runner.startTransaction.call(view);
+      if (shared.savepoints === 0) block.fail(missingPrivateName("TypeORM", "SAVEPOINT typeorm_"));
     },
     async commitTransaction() {
       block.check();

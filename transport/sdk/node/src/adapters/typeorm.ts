@@ -4,9 +4,11 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { captureContext, type Context, stillOpen, withoutRedirection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { requirePrivateNames } from "../private-names.js";
 import { bindMethods, dialectOf, disconnect, type DriverConnection, lease, type Method, refuseEnd, refuseRelease, requireIsolation, requireMethod } from "./driver.js";
-import { redirect } from "./typeorm-ambient.js";
-import { findPlugin, pinRepositories, type TransactionalContext } from "./typeorm-transactional.js";
+import { interceptCalls, redirect } from "./typeorm-ambient.js";
+import { announceBlock, type Subscriber, warnAboutSubscribers } from "./typeorm-subscribers.js";
+import { findPlugin, pinRepositories, requireSourceName, type TransactionalContext, warnInsideMethod, watchMethods } from "./typeorm-transactional.js";
 
 export interface Manager {
   queryRunner?: QueryRunner;
@@ -30,7 +32,7 @@ export interface QueryRunner {
 interface DataSource<M> {
   readonly options: { type: string; isolationLevel?: string };
   readonly manager: M;
-  readonly subscribers: { afterTransactionCommit?: unknown }[];
+  readonly subscribers: Subscriber[];
   createQueryRunner(mode: "master"): unknown;
 }
 
@@ -43,6 +45,11 @@ export interface Source extends DataSource<Manager> {
 export interface TypeormOptions {
   /** What typeorm-transactional's initializeTransactionalContext returned. Only ambient blocks need it, in a bundled application. */
   transactional?: TransactionalContext;
+  /**
+   * How subscribers learn a block's outcome. With "typeorm", the default, they get the events of TypeORM's own transactions. With
+   * "block", as in 0.4.0, they get one commit or rollback for the block, with the DataSource's manager, and none for a released savepoint.
+   */
+  subscriberEvents?: "typeorm" | "block";
 }
 
 const START = /^(BEGIN$|START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/;
@@ -71,6 +78,9 @@ const startedByBlock = new AsyncLocalStorage<boolean>();
  */
 export function typeorm<M extends object>(source: DataSource<M>, options: TypeormOptions = {}): Database<M> {
   requireMethod("typeorm", "a DataSource, not an EntityManager or a QueryRunner", source, "createQueryRunner");
+  if (![undefined, "typeorm", "block"].includes(options.subscriberEvents)) {
+    throw new TypeError(`subscriberEvents must be "typeorm" or "block", not "${options.subscriberEvents}"`);
+  }
   const dialect = dialectOf("typeorm", source.options.type);
   return new Database(dialect, (block) => open(source as unknown as Source, dialect, block, options) as Promise<Session<M>>, { ambient: true });
 }
@@ -81,12 +91,19 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
   if (block.joined && observed) {
     throw new RefusedError("a joined transaction ends before the decision, so its DataSource cannot have a subscriber with afterTransactionCommit", block.txid);
   }
+  // Version 0.4.0 had no ambient blocks.
+  if (!options.subscriberEvents && !block.ambient) warnAboutSubscribers(source.subscribers);
+  const perBlock = options.subscriberEvents === "block";
+  await requireSourceName(source);
+  warnInsideMethod(source, block);
   const plugin = block.ambient ? await findPlugin(source, block, options.transactional) : undefined;
   // A second runner holds the branch's connection, which must return to the pool before the subscribers run.
   const [holder, runner] = [source.createQueryRunner("master"), source.createQueryRunner("master")];
+  requireInternals(runner);
+  if (block.ambient) interceptCalls(source, runner);
   const connection = await holder.connect();
   const leased = lease(connection, dialect, block);
-  const transaction = new RunnerTransaction(source, runner, leased.checked, block);
+  const transaction = new RunnerTransaction(source, runner, leased.checked, block, perBlock);
   pinRepositories(source, runner.manager);
   const redirection = block.ambient ? { ...redirect(source, runner, block), suspended: () => plugin?.suspended() ?? false } : undefined;
   // After the decision there is no branch to hold a savepoint, so a subscriber gets a transaction of its own.
@@ -98,7 +115,7 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
     unwrapped: true,
     redirection,
     execute: leased.execute,
-    around: (work) => (plugin ? plugin.run(runner.manager, () => run(work)) : run(work)),
+    around: (work) => (plugin ? plugin.run(runner.manager, () => run(work)) : watchMethods(source, block, () => run(work))),
     close(failure, dirty) {
       if (block.joined && !failure) transaction.finished = true;
       leased.end(dirty);
@@ -106,11 +123,23 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
       return holder.release();
     },
     afterCommit() {
-      if (observed) keepManagerUsable(source, runner);
+      if (observed && !perBlock) keepManagerUsable(source, runner);
       return transaction.end().finally(() => plugin?.end());
     },
     afterRollback: (failure) => transaction.end(failure).finally(() => plugin?.end(failure)),
   };
+}
+
+function requireInternals(runner: QueryRunner): void {
+  requirePrivateNames("TypeORM", runner, { transactionDepth: "number", broadcaster: "object" });
+  requirePrivateNames("TypeORM", runner.manager, { queryRunner: "object" });
+  // The broadcaster has a method for each name of an event.
+  requirePrivateNames("TypeORM", runner.broadcaster, {
+    broadcast: "function",
+    broadcastAfterTransactionStartEvent: "function",
+    broadcastAfterTransactionCommitEvent: "function",
+    broadcastAfterTransactionRollbackEvent: "function",
+  });
 }
 
 /**
@@ -165,7 +194,14 @@ class RunnerTransaction {
   readonly #release: () => Promise<void>;
   readonly #broadcast: QueryRunner["broadcaster"]["broadcast"];
 
-  constructor(private readonly source: Source, private readonly runner: QueryRunner, connection: DriverConnection, private readonly block: BlockContext) {
+  constructor(
+    private readonly source: Source,
+    private readonly runner: QueryRunner,
+    connection: DriverConnection,
+    private readonly block: BlockContext,
+    /** Whether subscribers learn only the outcome of the whole block. */
+    private readonly perBlock: boolean,
+  ) {
     const [connect, query] = [runner.connect.bind(runner), runner.query.bind(runner)];
     const broadcast = (this.#broadcast = runner.broadcaster.broadcast.bind(runner.broadcaster));
     const inSubscriber = () => announcing.getStore() === runner;
@@ -219,6 +255,7 @@ class RunnerTransaction {
       this.#decide?.(failure);
       await (failure ? this.#rollBack() : this.#committing!).finally(this.#release).finally(() => (this.finished = true));
     }
+    if (this.perBlock) await announceBlock(this.source, this.runner, !failure);
   }
 
   async #rollBack(): Promise<void> {
@@ -232,6 +269,7 @@ class RunnerTransaction {
   async #announce(event: string): Promise<void> {
     const depth = this.runner.transactionDepth;
     if (event === "AfterTransactionStart") this.#starting = false;
+    if (this.perBlock && (this.#caller || event === "AfterTransactionCommit")) return;
     if (event === "AfterTransactionCommit" && !this.#caller) {
       this.#released = [...this.#released.map((each) => Math.min(each, depth)), depth];
       return;
