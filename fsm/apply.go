@@ -178,6 +178,8 @@ func (s *state) applyCommand(at txn.At, c Command) (r Result, moved bool) {
 		return s.commitBatch(at, c)
 	case txn.Command:
 		return s.step(at, c)
+	case SetPause:
+		return Result{Err: s.setPause(at, c)}, false
 	default:
 		return s.applyAdmin(c), false
 	}
@@ -253,11 +255,11 @@ func (s *state) checkStep(c txn.Command, next *txn.Transaction) error {
 			}
 		}
 	case txn.Enlist:
-		if err := s.registered([]txn.Branch{c.Branch}); err != nil {
+		if err := s.checkAdded([]txn.Branch{c.Branch}); err != nil {
 			return err
 		}
 	case txn.Prepare:
-		if err := s.registered(c.Branches); err != nil {
+		if err := s.checkAdded(c.Branches); err != nil {
 			return err
 		}
 	case txn.Resend:

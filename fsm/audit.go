@@ -79,7 +79,7 @@ type Audit struct {
 // auditable reports whether an Audited may wrap c.
 func auditable(c Command) bool {
 	switch c.(type) {
-	case nil, PutParticipant, DeleteParticipant, SetLineage, SetGroup, AcceptKeys, txn.Dismissal, txn.Arbitrate, txn.Resolve:
+	case nil, PutParticipant, DeleteParticipant, SetLineage, SetPause, SetGroup, AcceptKeys, txn.Dismissal, txn.Arbitrate, txn.Resolve:
 		return true
 	}
 	return false

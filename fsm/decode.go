@@ -110,6 +110,8 @@ func commandFromProto(pb *fsmpb.Command) (Command, error) {
 		return named("delete participant", kind.DeleteParticipant, deleteParticipantFromProto)
 	case *fsmpb.Command_SetLineage:
 		return named("set lineage", kind.SetLineage, setLineageFromProto)
+	case *fsmpb.Command_SetPause:
+		return named("set pause", kind.SetPause, setPauseFromProto)
 	case *fsmpb.Command_ReportLoss:
 		return named("report loss", kind.ReportLoss, reportLossFromProto)
 	case *fsmpb.Command_Collect:

@@ -63,7 +63,11 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 			Participant: c.Participant, Identity: c.Identity, Old: lineageToProto(c.Old), New: lineageToProto(c.New),
 		}}}, nil
 	case txn.ReportLoss:
-		return &fsmpb.Command{Kind: &fsmpb.Command_ReportLoss{ReportLoss: &fsmpb.ReportLoss{Txid: c.ID[:], Branch: number(c.Branch), Withdraw: c.Withdraw}}}, nil
+		return &fsmpb.Command{Kind: &fsmpb.Command_ReportLoss{ReportLoss: &fsmpb.ReportLoss{
+			Txid: c.ID[:], Branch: number(c.Branch), Withdraw: c.Withdraw, Possible: c.Possible,
+		}}}, nil
+	case SetPause:
+		return &fsmpb.Command{Kind: &fsmpb.Command_SetPause{SetPause: &fsmpb.SetPause{Participant: c.Participant, Paused: c.Paused}}}, nil
 	case DeleteParticipant:
 		return &fsmpb.Command{Kind: &fsmpb.Command_DeleteParticipant{DeleteParticipant: &fsmpb.DeleteParticipant{Name: c.Name}}}, nil
 	case Collect:
@@ -239,6 +243,6 @@ func stampToProto(s txn.Stamp) *fsmpb.Stamp {
 func participantToProto(p Participant) *fsmpb.Participant {
 	return &fsmpb.Participant{
 		Name: p.Name, Driver: p.Driver, Config: p.Config, Revision: p.Revision, Identity: p.Identity, Mode: uint32(p.Mode),
-		Lineage: lineageToProto(p.Lineage),
+		Lineage: lineageToProto(p.Lineage), Paused: stampToProto(p.Paused),
 	}
 }

@@ -53,7 +53,7 @@ type Entry struct {
 // Command is one of txn.Stage, txn.Enlist, txn.Prepare, txn.RecordVote, txn.SaveRecord, txn.Decide, txn.CommitBatch,
 // txn.Presume, txn.Arbitrate, txn.Resolve, txn.Acknowledge, txn.ReportLoss, txn.Adopt, a txn.RecoveryCommand,
 // [Lead], [PutParticipant], [DeleteParticipant],
-// [SetLineage], [Collect], [SetRetention], [RaiseLevel], [SetGroup], [AcceptKeys] and [Audited], each as a value and not as a pointer.
+// [SetLineage], [SetPause], [Collect], [SetRetention], [RaiseLevel], [SetGroup], [AcceptKeys] and [Audited], each as a value and not as a pointer.
 type Command any
 
 // Lead starts a new leader's epoch. It must be the only command in its entry, and the epoch in the
@@ -108,6 +108,8 @@ type Participant struct {
 	Revision uint64
 	// Lineage is set only by [SetLineage].
 	Lineage Lineage
+	// Paused is the entry of the [SetPause] that has paused the participant, or zero.
+	Paused txn.Stamp
 }
 
 // Encode serializes a log entry. It then decodes the result as every node will, and returns

@@ -80,6 +80,8 @@ func everyCommand() []Command {
 		txn.Adopt{ID: someID, Hold: true},
 		txn.DismissOldCluster,
 		txn.RecordUnfinished{ID: someID},
+		Audited{Who: "ann", Action: "pause participant", Command: SetPause{Participant: "a", Paused: true}},
+		txn.ReportLoss{ID: someID, Branch: 2, Possible: true},
 		txn.Prepare{ID: someID, Votes: []txn.BranchVote{{Branch: 1, Vote: txn.VoteCommit, Record: "node-1"}}},
 		txn.Acknowledge{ID: someID, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Unconfirmed}}},
 		txn.ConfirmLog{Unreachable: []string{"bank", "shop"}},

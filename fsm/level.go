@@ -94,9 +94,11 @@ const (
 	// LevelLocations adds the record of a vote, which says where an XA branch has prepared, and txn.Unconfirmed.
 	// Nodes at this level read XA registrations with "markers".
 	LevelLocations Level = 27
+	// LevelMaintenance adds SetPause and ReportLoss's Possible.
+	LevelMaintenance Level = 28
 
 	// Newest is the highest level that this binary supports.
-	Newest = LevelLocations
+	Newest = LevelMaintenance
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
@@ -136,7 +138,12 @@ func NeededLevel(c Command) Level {
 		return LevelResolve
 	case SetLineage:
 		return max(lineageLevel(c.Old), lineageLevel(c.New))
+	case SetPause:
+		return LevelMaintenance
 	case txn.ReportLoss:
+		if c.Possible {
+			return LevelMaintenance
+		}
 		if c.Withdraw {
 			return LevelVerify
 		}

@@ -90,7 +90,7 @@ func reportLossFromProto(pb *fsmpb.ReportLoss) (c txn.ReportLoss, err error) {
 	if c.ID, err = idFromProto(pb.Txid); err != nil {
 		return c, err
 	}
-	c.Withdraw = pb.Withdraw
+	c.Withdraw, c.Possible = pb.Withdraw, pb.Possible
 	c.Branch, err = branchNumber(pb.Branch)
 	return c, err
 }

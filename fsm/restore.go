@@ -173,7 +173,9 @@ func (s *state) restoreParticipant(pb *fsmpb.Participant) error {
 	}
 	lineage, err := lineageFromProto(pb.Lineage)
 	p := Participant{Name: pb.Name, Driver: pb.Driver, Config: pb.Config, Revision: pb.Revision, Identity: pb.Identity, Mode: txn.Mode(pb.Mode), Lineage: lineage}
-	if err := cmp.Or(err, checkMode(pb.Mode), checkParticipant(p)); err != nil {
+	var pausedErr error
+	p.Paused, pausedErr = stampFromProto(pb.Paused)
+	if err := cmp.Or(err, pausedErr, checkMode(pb.Mode), checkParticipant(p)); err != nil {
 		return err
 	}
 	last := len(s.participants) - 1

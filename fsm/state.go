@@ -138,6 +138,7 @@ func (s *state) putParticipant(p Participant, replaces bool) (Participant, error
 		if n := s.openAt[p.Name]; n > 0 && !replaces && old.Identity != "" && old.Identity != p.Identity {
 			return Participant{}, fmt.Errorf("%w, and the new configuration points to a different resource (%q instead of %q): if the old resource is permanently lost, use the replace option", inUse(p.Name, n), p.Identity, old.Identity)
 		}
+		p.Paused = old.Paused
 		if old.Driver == p.Driver && old.Identity == p.Identity {
 			p.Lineage = old.Lineage
 		} else if old.Driver == p.Driver && old.Lineage.Scope != 0 { // The new database may be a copy of the old one.

@@ -136,6 +136,7 @@ type Command struct {
 	//	*Command_RecordScan
 	//	*Command_Dismiss
 	//	*Command_RecordUnfinished
+	//	*Command_SetPause
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -439,6 +440,15 @@ func (x *Command) GetRecordUnfinished() *RecordUnfinished {
 	return nil
 }
 
+func (x *Command) GetSetPause() *SetPause {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_SetPause); ok {
+			return x.SetPause
+		}
+	}
+	return nil
+}
+
 type isCommand_Kind interface {
 	isCommand_Kind()
 }
@@ -559,6 +569,10 @@ type Command_RecordUnfinished struct {
 	RecordUnfinished *RecordUnfinished `protobuf:"bytes,30,opt,name=record_unfinished,json=recordUnfinished,proto3,oneof"` // from version 26
 }
 
+type Command_SetPause struct {
+	SetPause *SetPause `protobuf:"bytes,31,opt,name=set_pause,json=setPause,proto3,oneof"` // from version 28
+}
+
 func (*Command_Lead) isCommand_Kind() {}
 
 func (*Command_Stage) isCommand_Kind() {}
@@ -616,6 +630,8 @@ func (*Command_RecordScan) isCommand_Kind() {}
 func (*Command_Dismiss) isCommand_Kind() {}
 
 func (*Command_RecordUnfinished) isCommand_Kind() {}
+
+func (*Command_SetPause) isCommand_Kind() {}
 
 type CommitBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1855,6 +1871,7 @@ type ReportLoss struct {
 	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
 	Branch        uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"`
 	Withdraw      bool                   `protobuf:"varint,3,opt,name=withdraw,proto3" json:"withdraw,omitempty"` // from version 19
+	Possible      bool                   `protobuf:"varint,4,opt,name=possible,proto3" json:"possible,omitempty"` // from version 28
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1910,6 +1927,66 @@ func (x *ReportLoss) GetWithdraw() bool {
 	return false
 }
 
+func (x *ReportLoss) GetPossible() bool {
+	if x != nil {
+		return x.Possible
+	}
+	return false
+}
+
+// SetPause pauses or resumes a participant.
+type SetPause struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
+	Paused        bool                   `protobuf:"varint,2,opt,name=paused,proto3" json:"paused,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetPause) Reset() {
+	*x = SetPause{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetPause) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetPause) ProtoMessage() {}
+
+func (x *SetPause) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetPause.ProtoReflect.Descriptor instead.
+func (*SetPause) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *SetPause) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *SetPause) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
 type DeleteParticipant struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1919,7 +1996,7 @@ type DeleteParticipant struct {
 
 func (x *DeleteParticipant) Reset() {
 	*x = DeleteParticipant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	mi := &file_fsmpb_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1931,7 +2008,7 @@ func (x *DeleteParticipant) String() string {
 func (*DeleteParticipant) ProtoMessage() {}
 
 func (x *DeleteParticipant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	mi := &file_fsmpb_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1944,7 +2021,7 @@ func (x *DeleteParticipant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteParticipant.ProtoReflect.Descriptor instead.
 func (*DeleteParticipant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeleteParticipant) GetName() string {
@@ -1965,7 +2042,7 @@ type Collect struct {
 
 func (x *Collect) Reset() {
 	*x = Collect{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[23]
+	mi := &file_fsmpb_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1977,7 +2054,7 @@ func (x *Collect) String() string {
 func (*Collect) ProtoMessage() {}
 
 func (x *Collect) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[23]
+	mi := &file_fsmpb_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1990,7 +2067,7 @@ func (x *Collect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Collect.ProtoReflect.Descriptor instead.
 func (*Collect) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Collect) GetLimit() uint32 {
@@ -2018,7 +2095,7 @@ type Retention struct {
 
 func (x *Retention) Reset() {
 	*x = Retention{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[24]
+	mi := &file_fsmpb_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2107,7 @@ func (x *Retention) String() string {
 func (*Retention) ProtoMessage() {}
 
 func (x *Retention) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[24]
+	mi := &file_fsmpb_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2120,7 @@ func (x *Retention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retention.ProtoReflect.Descriptor instead.
 func (*Retention) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Retention) GetPeriod() int64 {
@@ -2071,7 +2148,7 @@ type RaiseLevel struct {
 
 func (x *RaiseLevel) Reset() {
 	*x = RaiseLevel{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[25]
+	mi := &file_fsmpb_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2083,7 +2160,7 @@ func (x *RaiseLevel) String() string {
 func (*RaiseLevel) ProtoMessage() {}
 
 func (x *RaiseLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[25]
+	mi := &file_fsmpb_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2096,7 +2173,7 @@ func (x *RaiseLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaiseLevel.ProtoReflect.Descriptor instead.
 func (*RaiseLevel) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RaiseLevel) GetLevel() uint32 {
@@ -2116,7 +2193,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[26]
+	mi := &file_fsmpb_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2128,7 +2205,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[26]
+	mi := &file_fsmpb_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2141,7 +2218,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -2161,7 +2238,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[27]
+	mi := &file_fsmpb_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2173,7 +2250,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[27]
+	mi := &file_fsmpb_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2186,7 +2263,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Group) GetNumber() uint32 {
@@ -2213,7 +2290,7 @@ type AcceptKeys struct {
 
 func (x *AcceptKeys) Reset() {
 	*x = AcceptKeys{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[28]
+	mi := &file_fsmpb_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2225,7 +2302,7 @@ func (x *AcceptKeys) String() string {
 func (*AcceptKeys) ProtoMessage() {}
 
 func (x *AcceptKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[28]
+	mi := &file_fsmpb_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2238,7 +2315,7 @@ func (x *AcceptKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptKeys.ProtoReflect.Descriptor instead.
 func (*AcceptKeys) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 // Audited is an operator's action on the record; the command is there where the log
@@ -2257,7 +2334,7 @@ type Audited struct {
 
 func (x *Audited) Reset() {
 	*x = Audited{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[29]
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +2346,7 @@ func (x *Audited) String() string {
 func (*Audited) ProtoMessage() {}
 
 func (x *Audited) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[29]
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,7 +2359,7 @@ func (x *Audited) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audited.ProtoReflect.Descriptor instead.
 func (*Audited) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Audited) GetWho() string {
@@ -2351,7 +2428,7 @@ type Branch struct {
 
 func (x *Branch) Reset() {
 	*x = Branch{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2440,7 @@ func (x *Branch) String() string {
 func (*Branch) ProtoMessage() {}
 
 func (x *Branch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2453,7 @@ func (x *Branch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Branch.ProtoReflect.Descriptor instead.
 func (*Branch) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Branch) GetParticipant() string {
@@ -2505,7 +2582,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2517,7 +2594,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2530,7 +2607,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Reason) GetCode() uint32 {
@@ -2586,7 +2663,7 @@ type Stamp struct {
 
 func (x *Stamp) Reset() {
 	*x = Stamp{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[32]
+	mi := &file_fsmpb_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2598,7 +2675,7 @@ func (x *Stamp) String() string {
 func (*Stamp) ProtoMessage() {}
 
 func (x *Stamp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[32]
+	mi := &file_fsmpb_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2611,7 +2688,7 @@ func (x *Stamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stamp.ProtoReflect.Descriptor instead.
 func (*Stamp) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Stamp) GetIndex() uint64 {
@@ -2660,7 +2737,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[33]
+	mi := &file_fsmpb_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2672,7 +2749,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[33]
+	mi := &file_fsmpb_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2685,7 +2762,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Transaction) GetTxid() []byte {
@@ -2816,13 +2893,14 @@ type Participant struct {
 	Identity      string                 `protobuf:"bytes,5,opt,name=identity,proto3" json:"identity,omitempty"`
 	Mode          uint32                 `protobuf:"varint,6,opt,name=mode,proto3" json:"mode,omitempty"`      // from version 9
 	Lineage       *Lineage               `protobuf:"bytes,7,opt,name=lineage,proto3" json:"lineage,omitempty"` // from version 14
+	Paused        *Stamp                 `protobuf:"bytes,8,opt,name=paused,proto3" json:"paused,omitempty"`   // from version 28
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[34]
+	mi := &file_fsmpb_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2834,7 +2912,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[34]
+	mi := &file_fsmpb_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2847,7 +2925,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Participant) GetName() string {
@@ -2899,6 +2977,13 @@ func (x *Participant) GetLineage() *Lineage {
 	return nil
 }
 
+func (x *Participant) GetPaused() *Stamp {
+	if x != nil {
+		return x.Paused
+	}
+	return nil
+}
+
 // Audit is a record of the audit trail.
 type Audit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2918,7 +3003,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[35]
+	mi := &file_fsmpb_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2930,7 +3015,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[35]
+	mi := &file_fsmpb_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2943,7 +3028,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Audit) GetNumber() uint64 {
@@ -3036,7 +3121,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[36]
+	mi := &file_fsmpb_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3048,7 +3133,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[36]
+	mi := &file_fsmpb_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3061,7 +3146,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Record) GetKind() isRecord_Kind {
@@ -3196,7 +3281,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[37]
+	mi := &file_fsmpb_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3293,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[37]
+	mi := &file_fsmpb_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3306,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Header) GetVersion() uint32 {
@@ -3354,7 +3439,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[38]
+	mi := &file_fsmpb_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3366,7 +3451,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[38]
+	mi := &file_fsmpb_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3379,7 +3464,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *History) GetFinished() []*Period {
@@ -3407,7 +3492,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[39]
+	mi := &file_fsmpb_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3419,7 +3504,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[39]
+	mi := &file_fsmpb_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3432,7 +3517,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Period) GetFirst() int64 {
@@ -3468,7 +3553,7 @@ type Trailer struct {
 
 func (x *Trailer) Reset() {
 	*x = Trailer{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[40]
+	mi := &file_fsmpb_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3565,7 @@ func (x *Trailer) String() string {
 func (*Trailer) ProtoMessage() {}
 
 func (x *Trailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[40]
+	mi := &file_fsmpb_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3578,7 @@ func (x *Trailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trailer.ProtoReflect.Descriptor instead.
 func (*Trailer) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Trailer) GetParticipants() uint64 {
@@ -3534,7 +3619,7 @@ type Adopt struct {
 
 func (x *Adopt) Reset() {
 	*x = Adopt{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[41]
+	mi := &file_fsmpb_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3546,7 +3631,7 @@ func (x *Adopt) String() string {
 func (*Adopt) ProtoMessage() {}
 
 func (x *Adopt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[41]
+	mi := &file_fsmpb_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3559,7 +3644,7 @@ func (x *Adopt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Adopt.ProtoReflect.Descriptor instead.
 func (*Adopt) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Adopt) GetTxid() []byte {
@@ -3585,7 +3670,7 @@ type ConfirmLog struct {
 
 func (x *ConfirmLog) Reset() {
 	*x = ConfirmLog{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[42]
+	mi := &file_fsmpb_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3597,7 +3682,7 @@ func (x *ConfirmLog) String() string {
 func (*ConfirmLog) ProtoMessage() {}
 
 func (x *ConfirmLog) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[42]
+	mi := &file_fsmpb_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3610,7 +3695,7 @@ func (x *ConfirmLog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmLog.ProtoReflect.Descriptor instead.
 func (*ConfirmLog) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ConfirmLog) GetUnreachable() []string {
@@ -3630,7 +3715,7 @@ type ReportFinding struct {
 
 func (x *ReportFinding) Reset() {
 	*x = ReportFinding{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[43]
+	mi := &file_fsmpb_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3642,7 +3727,7 @@ func (x *ReportFinding) String() string {
 func (*ReportFinding) ProtoMessage() {}
 
 func (x *ReportFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[43]
+	mi := &file_fsmpb_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3655,7 +3740,7 @@ func (x *ReportFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFinding.ProtoReflect.Descriptor instead.
 func (*ReportFinding) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ReportFinding) GetFinding() *Finding {
@@ -3688,7 +3773,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3700,7 +3785,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3713,7 +3798,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Finding) GetParticipant() string {
@@ -3781,7 +3866,7 @@ type RecordUnfinished struct {
 
 func (x *RecordUnfinished) Reset() {
 	*x = RecordUnfinished{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3793,7 +3878,7 @@ func (x *RecordUnfinished) String() string {
 func (*RecordUnfinished) ProtoMessage() {}
 
 func (x *RecordUnfinished) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3806,7 +3891,7 @@ func (x *RecordUnfinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordUnfinished.ProtoReflect.Descriptor instead.
 func (*RecordUnfinished) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RecordUnfinished) GetTxid() []byte {
@@ -3826,7 +3911,7 @@ type RecordScan struct {
 
 func (x *RecordScan) Reset() {
 	*x = RecordScan{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3838,7 +3923,7 @@ func (x *RecordScan) String() string {
 func (*RecordScan) ProtoMessage() {}
 
 func (x *RecordScan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3851,7 +3936,7 @@ func (x *RecordScan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordScan.ProtoReflect.Descriptor instead.
 func (*RecordScan) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RecordScan) GetTables() []*ScannedTable {
@@ -3880,7 +3965,7 @@ type ScannedTable struct {
 
 func (x *ScannedTable) Reset() {
 	*x = ScannedTable{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3892,7 +3977,7 @@ func (x *ScannedTable) String() string {
 func (*ScannedTable) ProtoMessage() {}
 
 func (x *ScannedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3905,7 +3990,7 @@ func (x *ScannedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScannedTable.ProtoReflect.Descriptor instead.
 func (*ScannedTable) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ScannedTable) GetParticipant() string {
@@ -3945,7 +4030,7 @@ type Dismiss struct {
 
 func (x *Dismiss) Reset() {
 	*x = Dismiss{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3957,7 +4042,7 @@ func (x *Dismiss) String() string {
 func (*Dismiss) ProtoMessage() {}
 
 func (x *Dismiss) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3970,7 +4055,7 @@ func (x *Dismiss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dismiss.ProtoReflect.Descriptor instead.
 func (*Dismiss) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Dismiss) GetKind() uint32 {
@@ -3990,7 +4075,7 @@ type Unchecked struct {
 
 func (x *Unchecked) Reset() {
 	*x = Unchecked{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	mi := &file_fsmpb_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4002,7 +4087,7 @@ func (x *Unchecked) String() string {
 func (*Unchecked) ProtoMessage() {}
 
 func (x *Unchecked) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	mi := &file_fsmpb_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4015,7 +4100,7 @@ func (x *Unchecked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unchecked.ProtoReflect.Descriptor instead.
 func (*Unchecked) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Unchecked) GetParticipant() string {
@@ -4057,7 +4142,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[50]
+	mi := &file_fsmpb_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4069,7 +4154,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[50]
+	mi := &file_fsmpb_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4082,7 +4167,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Recovery) GetHalted() bool {
@@ -4215,7 +4300,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x03R\x04time\x12\x18\n" +
 	"\ahorizon\x18\x04 \x01(\x03R\ahorizon\x12/\n" +
-	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\xe8\f\n" +
+	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\x9d\r\n" +
 	"\aCommand\x12&\n" +
 	"\x04lead\x18\x01 \x01(\v2\x10.decree.fsm.LeadH\x00R\x04lead\x12)\n" +
 	"\x05stage\x18\x02 \x01(\v2\x11.decree.fsm.StageH\x00R\x05stage\x12,\n" +
@@ -4254,7 +4339,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\vrecord_scan\x18\x1c \x01(\v2\x16.decree.fsm.RecordScanH\x00R\n" +
 	"recordScan\x12/\n" +
 	"\adismiss\x18\x1d \x01(\v2\x13.decree.fsm.DismissH\x00R\adismiss\x12K\n" +
-	"\x11record_unfinished\x18\x1e \x01(\v2\x1c.decree.fsm.RecordUnfinishedH\x00R\x10recordUnfinishedB\x06\n" +
+	"\x11record_unfinished\x18\x1e \x01(\v2\x1c.decree.fsm.RecordUnfinishedH\x00R\x10recordUnfinished\x123\n" +
+	"\tset_pause\x18\x1f \x01(\v2\x14.decree.fsm.SetPauseH\x00R\bsetPauseB\x06\n" +
 	"\x04kind\"s\n" +
 	"\vCommitBatch\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\"\n" +
@@ -4346,12 +4432,16 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x1a\n" +
 	"\bidentity\x18\x02 \x01(\tR\bidentity\x12%\n" +
 	"\x03old\x18\x03 \x01(\v2\x13.decree.fsm.LineageR\x03old\x12%\n" +
-	"\x03new\x18\x04 \x01(\v2\x13.decree.fsm.LineageR\x03new\"T\n" +
+	"\x03new\x18\x04 \x01(\v2\x13.decree.fsm.LineageR\x03new\"p\n" +
 	"\n" +
 	"ReportLoss\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x1a\n" +
-	"\bwithdraw\x18\x03 \x01(\bR\bwithdraw\"'\n" +
+	"\bwithdraw\x18\x03 \x01(\bR\bwithdraw\x12\x1a\n" +
+	"\bpossible\x18\x04 \x01(\bR\bpossible\"D\n" +
+	"\bSetPause\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x16\n" +
+	"\x06paused\x18\x02 \x01(\bR\x06paused\"'\n" +
 	"\x11DeleteParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"=\n" +
 	"\aCollect\x12\x14\n" +
@@ -4426,7 +4516,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x06secret\x18\x0e \x01(\tR\x06secret\x12\x14\n" +
 	"\x05value\x18\x0f \x01(\fR\x05value\x12\x14\n" +
 	"\x05batch\x18\x10 \x01(\fR\x05batch\x12\x1c\n" +
-	"\trecovered\x18\x11 \x01(\bR\trecovered\"\xcc\x01\n" +
+	"\trecovered\x18\x11 \x01(\bR\trecovered\"\xf7\x01\n" +
 	"\vParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06driver\x18\x02 \x01(\tR\x06driver\x12\x16\n" +
@@ -4434,7 +4524,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bidentity\x18\x05 \x01(\tR\bidentity\x12\x12\n" +
 	"\x04mode\x18\x06 \x01(\rR\x04mode\x12-\n" +
-	"\alineage\x18\a \x01(\v2\x13.decree.fsm.LineageR\alineage\"\xe5\x01\n" +
+	"\alineage\x18\a \x01(\v2\x13.decree.fsm.LineageR\alineage\x12)\n" +
+	"\x06paused\x18\b \x01(\v2\x11.decree.fsm.StampR\x06paused\"\xe5\x01\n" +
 	"\x05Audit\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x14\n" +
@@ -4559,7 +4650,7 @@ func file_fsmpb_fsm_proto_rawDescGZIP() []byte {
 	return file_fsmpb_fsm_proto_rawDescData
 }
 
-var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Entry)(nil),             // 0: decree.fsm.Entry
 	(*Command)(nil),           // 1: decree.fsm.Command
@@ -4583,35 +4674,36 @@ var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Lineage)(nil),           // 19: decree.fsm.Lineage
 	(*SetLineage)(nil),        // 20: decree.fsm.SetLineage
 	(*ReportLoss)(nil),        // 21: decree.fsm.ReportLoss
-	(*DeleteParticipant)(nil), // 22: decree.fsm.DeleteParticipant
-	(*Collect)(nil),           // 23: decree.fsm.Collect
-	(*Retention)(nil),         // 24: decree.fsm.Retention
-	(*RaiseLevel)(nil),        // 25: decree.fsm.RaiseLevel
-	(*SetGroup)(nil),          // 26: decree.fsm.SetGroup
-	(*Group)(nil),             // 27: decree.fsm.Group
-	(*AcceptKeys)(nil),        // 28: decree.fsm.AcceptKeys
-	(*Audited)(nil),           // 29: decree.fsm.Audited
-	(*Branch)(nil),            // 30: decree.fsm.Branch
-	(*Reason)(nil),            // 31: decree.fsm.Reason
-	(*Stamp)(nil),             // 32: decree.fsm.Stamp
-	(*Transaction)(nil),       // 33: decree.fsm.Transaction
-	(*Participant)(nil),       // 34: decree.fsm.Participant
-	(*Audit)(nil),             // 35: decree.fsm.Audit
-	(*Record)(nil),            // 36: decree.fsm.Record
-	(*Header)(nil),            // 37: decree.fsm.Header
-	(*History)(nil),           // 38: decree.fsm.History
-	(*Period)(nil),            // 39: decree.fsm.Period
-	(*Trailer)(nil),           // 40: decree.fsm.Trailer
-	(*Adopt)(nil),             // 41: decree.fsm.Adopt
-	(*ConfirmLog)(nil),        // 42: decree.fsm.ConfirmLog
-	(*ReportFinding)(nil),     // 43: decree.fsm.ReportFinding
-	(*Finding)(nil),           // 44: decree.fsm.Finding
-	(*RecordUnfinished)(nil),  // 45: decree.fsm.RecordUnfinished
-	(*RecordScan)(nil),        // 46: decree.fsm.RecordScan
-	(*ScannedTable)(nil),      // 47: decree.fsm.ScannedTable
-	(*Dismiss)(nil),           // 48: decree.fsm.Dismiss
-	(*Unchecked)(nil),         // 49: decree.fsm.Unchecked
-	(*Recovery)(nil),          // 50: decree.fsm.Recovery
+	(*SetPause)(nil),          // 22: decree.fsm.SetPause
+	(*DeleteParticipant)(nil), // 23: decree.fsm.DeleteParticipant
+	(*Collect)(nil),           // 24: decree.fsm.Collect
+	(*Retention)(nil),         // 25: decree.fsm.Retention
+	(*RaiseLevel)(nil),        // 26: decree.fsm.RaiseLevel
+	(*SetGroup)(nil),          // 27: decree.fsm.SetGroup
+	(*Group)(nil),             // 28: decree.fsm.Group
+	(*AcceptKeys)(nil),        // 29: decree.fsm.AcceptKeys
+	(*Audited)(nil),           // 30: decree.fsm.Audited
+	(*Branch)(nil),            // 31: decree.fsm.Branch
+	(*Reason)(nil),            // 32: decree.fsm.Reason
+	(*Stamp)(nil),             // 33: decree.fsm.Stamp
+	(*Transaction)(nil),       // 34: decree.fsm.Transaction
+	(*Participant)(nil),       // 35: decree.fsm.Participant
+	(*Audit)(nil),             // 36: decree.fsm.Audit
+	(*Record)(nil),            // 37: decree.fsm.Record
+	(*Header)(nil),            // 38: decree.fsm.Header
+	(*History)(nil),           // 39: decree.fsm.History
+	(*Period)(nil),            // 40: decree.fsm.Period
+	(*Trailer)(nil),           // 41: decree.fsm.Trailer
+	(*Adopt)(nil),             // 42: decree.fsm.Adopt
+	(*ConfirmLog)(nil),        // 43: decree.fsm.ConfirmLog
+	(*ReportFinding)(nil),     // 44: decree.fsm.ReportFinding
+	(*Finding)(nil),           // 45: decree.fsm.Finding
+	(*RecordUnfinished)(nil),  // 46: decree.fsm.RecordUnfinished
+	(*RecordScan)(nil),        // 47: decree.fsm.RecordScan
+	(*ScannedTable)(nil),      // 48: decree.fsm.ScannedTable
+	(*Dismiss)(nil),           // 49: decree.fsm.Dismiss
+	(*Unchecked)(nil),         // 50: decree.fsm.Unchecked
+	(*Recovery)(nil),          // 51: decree.fsm.Recovery
 }
 var file_fsmpb_fsm_proto_depIdxs = []int32{
 	1,  // 0: decree.fsm.Entry.commands:type_name -> decree.fsm.Command
@@ -4623,71 +4715,73 @@ var file_fsmpb_fsm_proto_depIdxs = []int32{
 	13, // 6: decree.fsm.Command.presume:type_name -> decree.fsm.Presume
 	15, // 7: decree.fsm.Command.acknowledge:type_name -> decree.fsm.Acknowledge
 	18, // 8: decree.fsm.Command.put_participant:type_name -> decree.fsm.PutParticipant
-	22, // 9: decree.fsm.Command.delete_participant:type_name -> decree.fsm.DeleteParticipant
-	23, // 10: decree.fsm.Command.collect:type_name -> decree.fsm.Collect
-	25, // 11: decree.fsm.Command.raise_level:type_name -> decree.fsm.RaiseLevel
+	23, // 9: decree.fsm.Command.delete_participant:type_name -> decree.fsm.DeleteParticipant
+	24, // 10: decree.fsm.Command.collect:type_name -> decree.fsm.Collect
+	26, // 11: decree.fsm.Command.raise_level:type_name -> decree.fsm.RaiseLevel
 	14, // 12: decree.fsm.Command.arbitrate:type_name -> decree.fsm.Arbitrate
-	29, // 13: decree.fsm.Command.audited:type_name -> decree.fsm.Audited
+	30, // 13: decree.fsm.Command.audited:type_name -> decree.fsm.Audited
 	16, // 14: decree.fsm.Command.resolve:type_name -> decree.fsm.Resolve
-	26, // 15: decree.fsm.Command.set_group:type_name -> decree.fsm.SetGroup
-	28, // 16: decree.fsm.Command.accept_keys:type_name -> decree.fsm.AcceptKeys
+	27, // 15: decree.fsm.Command.set_group:type_name -> decree.fsm.SetGroup
+	29, // 16: decree.fsm.Command.accept_keys:type_name -> decree.fsm.AcceptKeys
 	8,  // 17: decree.fsm.Command.record_vote:type_name -> decree.fsm.RecordVote
 	9,  // 18: decree.fsm.Command.save_record:type_name -> decree.fsm.SaveRecord
 	20, // 19: decree.fsm.Command.set_lineage:type_name -> decree.fsm.SetLineage
 	21, // 20: decree.fsm.Command.report_loss:type_name -> decree.fsm.ReportLoss
 	9,  // 21: decree.fsm.Command.resend:type_name -> decree.fsm.SaveRecord
-	24, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
+	25, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
 	2,  // 23: decree.fsm.Command.commit_batch:type_name -> decree.fsm.CommitBatch
-	41, // 24: decree.fsm.Command.adopt:type_name -> decree.fsm.Adopt
-	42, // 25: decree.fsm.Command.confirm_log:type_name -> decree.fsm.ConfirmLog
-	43, // 26: decree.fsm.Command.report_finding:type_name -> decree.fsm.ReportFinding
-	46, // 27: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
-	48, // 28: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
-	45, // 29: decree.fsm.Command.record_unfinished:type_name -> decree.fsm.RecordUnfinished
-	3,  // 30: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
-	12, // 31: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
-	30, // 32: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
-	31, // 33: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
-	30, // 34: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
-	10, // 35: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	30, // 36: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
-	10, // 37: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	31, // 38: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	30, // 39: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
-	12, // 40: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
-	17, // 41: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	19, // 42: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	19, // 43: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	27, // 44: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 45: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	30, // 46: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	31, // 47: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	32, // 48: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	32, // 49: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	32, // 50: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	12, // 51: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	19, // 52: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	37, // 53: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	34, // 54: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	33, // 55: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	40, // 56: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	35, // 57: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	38, // 58: decree.fsm.Record.history:type_name -> decree.fsm.History
-	27, // 59: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	24, // 60: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
-	50, // 61: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
-	39, // 62: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	39, // 63: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	44, // 64: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
-	47, // 65: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
-	49, // 66: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
-	44, // 67: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
-	46, // 68: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
-	69, // [69:69] is the sub-list for method output_type
-	69, // [69:69] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	42, // 24: decree.fsm.Command.adopt:type_name -> decree.fsm.Adopt
+	43, // 25: decree.fsm.Command.confirm_log:type_name -> decree.fsm.ConfirmLog
+	44, // 26: decree.fsm.Command.report_finding:type_name -> decree.fsm.ReportFinding
+	47, // 27: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
+	49, // 28: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
+	46, // 29: decree.fsm.Command.record_unfinished:type_name -> decree.fsm.RecordUnfinished
+	22, // 30: decree.fsm.Command.set_pause:type_name -> decree.fsm.SetPause
+	3,  // 31: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
+	12, // 32: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
+	31, // 33: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
+	32, // 34: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
+	31, // 35: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
+	10, // 36: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
+	31, // 37: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
+	10, // 38: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
+	32, // 39: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	31, // 40: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	12, // 41: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
+	17, // 42: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
+	19, // 43: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	19, // 44: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	28, // 45: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 46: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	31, // 47: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	32, // 48: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	33, // 49: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	33, // 50: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	33, // 51: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	12, // 52: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	19, // 53: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	33, // 54: decree.fsm.Participant.paused:type_name -> decree.fsm.Stamp
+	38, // 55: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	35, // 56: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	34, // 57: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	41, // 58: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	36, // 59: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	39, // 60: decree.fsm.Record.history:type_name -> decree.fsm.History
+	28, // 61: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	25, // 62: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
+	51, // 63: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
+	40, // 64: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	40, // 65: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	45, // 66: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
+	48, // 67: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
+	50, // 68: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
+	45, // 69: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
+	47, // 70: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
+	71, // [71:71] is the sub-list for method output_type
+	71, // [71:71] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }
@@ -4725,8 +4819,9 @@ func file_fsmpb_fsm_proto_init() {
 		(*Command_RecordScan)(nil),
 		(*Command_Dismiss)(nil),
 		(*Command_RecordUnfinished)(nil),
+		(*Command_SetPause)(nil),
 	}
-	file_fsmpb_fsm_proto_msgTypes[36].OneofWrappers = []any{
+	file_fsmpb_fsm_proto_msgTypes[37].OneofWrappers = []any{
 		(*Record_Header)(nil),
 		(*Record_Participant)(nil),
 		(*Record_Transaction)(nil),
@@ -4740,7 +4835,7 @@ func file_fsmpb_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsmpb_fsm_proto_rawDesc), len(file_fsmpb_fsm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   51,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

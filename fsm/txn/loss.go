@@ -23,6 +23,9 @@ type ReportLoss struct {
 	Branch int // from 1
 	// Withdraw takes back the unresolved damage of a finished transaction, because the commit is there again.
 	Withdraw bool
+	// Possible means that the commit may be lost, and that only an operator can find out. The receipt becomes
+	// HeuristicHazard instead of HeuristicAbort.
+	Possible bool
 }
 
 // Transaction implements [Command].
@@ -30,6 +33,9 @@ func (c ReportLoss) Transaction() TxID { return c.ID }
 
 func reportLoss(t *Transaction, c ReportLoss) (*Transaction, error) {
 	from, to := Done, HeuristicAbort
+	if c.Possible {
+		to = HeuristicHazard
+	}
 	if c.Withdraw {
 		from, to = to, from
 	}
