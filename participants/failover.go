@@ -27,12 +27,13 @@ const MaxCheckedCommits = 500
 // that they acknowledged.
 type CommitChecker interface {
 	// CheckCommits returns a status for each branch. All belong to one cluster, and their
-	// commits were acknowledged earlier. It changes nothing in the resource.
+	// commits were acknowledged earlier. It changes no branch and none of the users' data.
 	//
 	//   - StatusCommitted: the commit is there.
 	//   - StatusPrepared: the server has the prepare but not the commit.
 	//   - StatusAborted: the commit is provably not there, and the branch is not prepared.
 	//   - StatusUnknown: the proof may have been deleted, or the branch never had one.
+	//   - StatusPossiblyLost: the proof is there, but the changes may have been erased.
 	CheckCommits(ctx context.Context, branches []Branch) ([]Status, error)
 }
 

@@ -218,13 +218,14 @@ type Status uint8
 
 // The possible states of a branch.
 const (
-	StatusUnknown   Status = iota // the resource has no record of it
-	StatusPrepared                // waiting for the decision
-	StatusCommitted               // durable proof of a commit
-	StatusAborted                 // durable proof of an abort
+	StatusUnknown      Status = iota // the resource has no record of it
+	StatusPrepared                   // waiting for the decision
+	StatusCommitted                  // durable proof of a commit
+	StatusAborted                    // durable proof of an abort
+	StatusPossiblyLost               // committed, but perhaps erased since; only a [CommitChecker] returns it
 )
 
-var statusNames = [...]string{"unknown", "prepared", "committed", "aborted"}
+var statusNames = [...]string{"unknown", "prepared", "committed", "aborted", "possibly lost"}
 
 func (s Status) String() string {
 	if int(s) < len(statusNames) {

@@ -30,6 +30,9 @@ func (p *participant) CheckCommits(ctx context.Context, branches []participants.
 					return err
 				}
 			}
+			if err := p.markErased(ctx, s, names, statuses); err != nil {
+				return err
+			}
 			return s.checkUnmoved(ctx)
 		})
 	})

@@ -24,6 +24,9 @@ func (p *participant) CheckResource(ctx context.Context) error {
 		if err := p.checkTables(ctx, s); err != nil {
 			return err
 		}
+		if _, err := p.followReload(ctx, s); err != nil {
+			return err
+		}
 		return s.checkReplicas(ctx)
 	})
 }

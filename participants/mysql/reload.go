@@ -1,0 +1,196 @@
+package mysql
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/marker"
+)
+
+// This file finds the commits that a dump may have erased although their marker rows are there. A dump replaces one
+// table after another, in the order of their names. A branch that commits after the marker tables were replaced keeps
+// its marker row, but loses its changes to every table that is replaced later. DESIGN.md explains the evidence under
+// "Dumps that are loaded in place". All times are Unix seconds by the server's clock.
+
+// loadSilence is how long after the last sign of it a load counts as over, if it has not replaced every table.
+const loadSilence = 60
+
+// reload is one load of a dump that included the marker tables.
+type reload struct {
+	id       int64 // when it created decree_resource
+	from     int64 // when it created decree_branch
+	until    int64 // when it last replaced one of the users' tables, or 0
+	lastSign int64 // when it was last known to be running
+	over     bool
+}
+
+// observe takes the users' tables. running is true if a session is loading data now.
+func (r *reload) observe(now int64, tables []userTable, running bool) {
+	complete := true
+	for _, t := range tables {
+		if t.created > r.from || t.created == r.from && t.later {
+			r.until = max(r.until, t.created)
+		} else if t.later {
+			complete = false
+		}
+	}
+	if r.lastSign = max(r.lastSign, r.until); running {
+		r.lastSign = now
+	}
+	r.over = complete || now-r.lastSign >= loadSilence
+}
+
+// userTable is a table of the participant's database other than the marker tables.
+type userTable struct {
+	created int64
+	later   bool // a dump has it after the marker tables
+}
+
+// reloads follows the latest load of a participant's marker tables.
+type reloads struct {
+	mu      sync.Mutex // held during queries, so that concurrent checks share their results
+	latest  reload
+	sampled time.Time // the last search for a loading session
+}
+
+// markErased changes the status of the commits that a load may have erased. The statuses must have been read before.
+func (p *participant) markErased(ctx context.Context, s *session, names []marker.Branch, statuses []participants.Status) error {
+	r, err := p.followReload(ctx, s)
+	if err != nil || r.until == 0 || len(names) == 0 {
+		return err
+	}
+	args := []any{r.from, r.until + 1}
+	for _, name := range names {
+		args = append(args, name.GID())
+	}
+	rows, err := s.query(ctx, p.sql.WrittenBetween(len(names)), args...)
+	erased := pairs(rows)
+	for i, name := range names {
+		if _, ok := erased[name.GID()]; ok && statuses[i] == participants.StatusCommitted {
+			statuses[i] = participants.StatusPossiblyLost
+		}
+	}
+	return err
+}
+
+// followReload returns the latest load. It costs one query unless a load is running.
+func (p *participant) followReload(ctx context.Context, s *session) (reload, error) {
+	var created, written int64
+	rows, err := s.query(ctx, p.sql.ResourceTimes)
+	if err == nil && len(rows) > 0 {
+		err = rows[0].scan(&created, &written)
+	}
+	if err != nil {
+		return reload{}, fmt.Errorf("read when the marker tables were created: %w", err)
+	}
+	p.reloads.mu.Lock()
+	defer p.reloads.mu.Unlock()
+	r := p.reloads.latest
+	// OPTIMIZE TABLE and a copy of the files also change the time of creation, but only a load then writes the row.
+	if created != r.id && written >= created && written-created < loadSilence && written != 0 {
+		if r, err = p.findReload(ctx, s, created, r.id != 0); err != nil {
+			return r, fmt.Errorf("examine a load of the marker tables: %w", err)
+		}
+	}
+	if r.id != 0 && !r.over {
+		if err := p.watchReload(ctx, s, &r); err != nil {
+			return r, fmt.Errorf("follow the load of a dump: %w", err)
+		}
+	}
+	p.reloads.latest = r
+	return r, nil
+}
+
+// findReload describes a load that this instance of the driver has not seen. replaced is true if it has seen
+// earlier marker tables.
+func (p *participant) findReload(ctx context.Context, s *session, id int64, replaced bool) (reload, error) {
+	r := reload{id: id}
+	times, err := s.row(ctx, p.sql.BranchTimes)
+	if err == nil {
+		err = times.scan(&r.from, &r.lastSign)
+	}
+	if err != nil {
+		return r, err
+	}
+	if ended, err := readNote(ctx, s, p.sql, marker.LoadKey(id, true)); err != nil || ended.known {
+		r.until, _ = strconv.ParseInt(ended.reason, 10, 64)
+		r.over = true
+		return r, err
+	}
+	if began, err := readNote(ctx, s, p.sql, marker.LoadKey(id, false)); err != nil || began.known {
+		return r, err
+	}
+	// A leader looks within seconds of a commit. If there are earlier commits, an older release missed the load.
+	missed, err := s.number(ctx, p.sql.AnyWrittenBetween, r.from+1, r.lastSign-loadSilence)
+	if r.over = true; err != nil || missed != 0 {
+		return r, err
+	}
+	if !replaced { // Registration also creates the tables, but then no row is older than they are.
+		if restored, err := s.number(ctx, p.sql.AnyWrittenBetween, int64(0), r.from); err != nil || restored == 0 {
+			return r, err
+		}
+	}
+	r.over = false
+	p.log.Warn("a dump has replaced the marker tables; commits during its load may be erased")
+	_, err = s.exec(ctx, p.sql.Note, marker.LoadKey(id, false), "")
+	return r, err
+}
+
+// loadingSessions counts this database's sessions that load data as dump tools do, or wait to replace a table.
+const loadingSessions = "SELECT COUNT(*) FROM " + sessionList + " p LEFT JOIN information_schema.innodb_trx t ON t.trx_mysql_thread_id = p.id" +
+	" WHERE p.db = DATABASE() AND (t.trx_foreign_key_checks = 0 OR p.info LIKE 'DROP TABLE %' OR p.info LIKE '%ALTER TABLE % ENABLE KEYS%') AND p.id <> CONNECTION_ID()"
+
+// watchReload updates a load that is not over, and records its end in the database for later leaders.
+func (p *participant) watchReload(ctx context.Context, s *session, r *reload) (err error) {
+	var running int64
+	if time.Since(p.reloads.sampled) >= time.Second/2 { // More frequent reads would freeze the list of transactions.
+		p.reloads.sampled = time.Now()
+		if running, err = s.number(ctx, loadingSessions); err != nil {
+			return err
+		}
+	}
+	tables, err := p.userTables(ctx, s)
+	if err != nil {
+		return err
+	}
+	now, err := s.number(ctx, "SELECT UNIX_TIMESTAMP()")
+	if err != nil {
+		return err
+	}
+	// The times have no fraction, so a commit later in this second would look erased. Resuming a participant waits here.
+	if r.observe(now, tables, running > 0); r.until >= now {
+		_, err = s.exec(ctx, "DO SLEEP(LEAST(1, GREATEST(0, ? - UNIX_TIMESTAMP(NOW(6)))))", r.until+1)
+	}
+	if err == nil && r.over {
+		_, err = s.exec(ctx, p.sql.Note, marker.LoadKey(r.id, true), strconv.FormatInt(r.until, 10))
+	}
+	return err
+}
+
+func (p *participant) userTables(ctx context.Context, s *session) (tables []userTable, err error) {
+	rows, err := s.query(ctx, "SELECT table_name, UNIX_TIMESTAMP(create_time) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type <> 'VIEW'")
+	for _, row := range rows {
+		var name string
+		var created int64
+		if err := row.scan(&name, &created); err != nil {
+			return nil, err
+		}
+		if !marker.IsMySQLTable(name) {
+			tables = append(tables, userTable{created, p.cfg.Schema != "" || strings.ToLower(name) > "decree_branch"})
+		}
+	}
+	return tables, err
+}
+
+func readNote(ctx context.Context, s *session, sql marker.MySQL, key string) (branchState, error) {
+	rows, err := s.query(ctx, sql.Look, key)
+	if err != nil {
+		return branchState{}, err
+	}
+	return parseRow(rows)
+}
