@@ -420,3 +420,24 @@ func TestOnlyOrdinaryReceiptsWaitForAnOpenBlock(t *testing.T) {
 		}
 	})
 }
+
+func TestBlockThatStartedDuringAPauseIsRolledBack(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		refused, overtaken := r.preparedBlock(), r.preparedBlock()
+		r.log.mu.Lock()
+		b := r.log.participants["b"]
+		b.Paused = true
+		r.log.participants["b"] = b
+		r.log.mu.Unlock()
+		_, err := r.c.Open(background, refused)
+		if busy, ok := errors.AsType[*BusyError](err); !ok || busy.Participant != "b" {
+			t.Errorf("the opening returned %v", err)
+		}
+		if res, err := r.commitBlock(overtaken); !errors.Is(err, ErrAborted) && (err != nil || !res.Transaction.Reason.MayRetry()) {
+			t.Errorf("the commit returned %+v, %v", res, err)
+		}
+		time.Sleep(time.Second)
+		r.wantBlock(refused, participants.StatusAborted)
+		r.wantBlock(overtaken, participants.StatusAborted)
+	})
+}

@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 )
 
 // backgroundPace is the time between two pages of the full checks that no caller waits for, across all databases.
@@ -45,6 +46,9 @@ func (c *commitChecks) run() {
 		for _, db := range c.state.Databases() {
 			if w := c.watch(db); w != nil {
 				async.Signal(w.wake)
+			}
+			if db.Paused {
+				c.t.ifOpen(db.Name, func(participants.Participant) { c.t.work.Go(func() { c.t.disconnectIfIdle(db.Name) }) })
 			}
 		}
 		async.SleepOrWake(c.t.ctx, commitcheck.ConfirmInterval, c.changed)
@@ -201,7 +205,7 @@ func (w *databaseWatch) runConfirmations(ctx context.Context) {
 			return
 		}
 		w.t.mu.Lock()
-		ready := w.core.CanConfirm(db)
+		ready := w.core.CanConfirm(db) && !db.Paused
 		w.t.mu.Unlock()
 		pace := w.t.pacingOf(w.name)
 		if !ready || pace.paced && pace == confirmed {

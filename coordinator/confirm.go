@@ -258,6 +258,9 @@ func (r *read) checkAfter(ctx context.Context, p *readPart) error {
 }
 
 func (r *read) checkRecovering(p *readPart) error {
+	if r.t.paused(p.name) {
+		return txn.PausedError(p.name)
+	}
 	if r.t.hooks.recovering != nil && slices.ContainsFunc(p.names, r.t.hooks.recovering) {
 		return errRecovering
 	}

@@ -49,6 +49,9 @@ func (h *driverHandle) call(ctx context.Context, call func(participants.Particip
 			defer h.endCall()
 			return call(p)
 		}
+		if err := h.t.checkConnectable(r); err != nil {
+			return err
+		}
 		if err := h.open(ctx, r); err != nil {
 			return err
 		}
@@ -69,7 +72,7 @@ func (t *term) ifOpen(name string, call func(participants.Participant)) {
 }
 
 // errReopened is the cause with which a lease is revoked.
-var errReopened = errors.New("the participant's registration has changed")
+var errReopened = errors.New("the participant was paused, or its registration has changed")
 
 // lease keeps the driver open until endLease is called, which may take hours. If the driver has to be closed
 // earlier, revoke is called, because transactions are waiting for it to be reopened.
@@ -221,6 +224,13 @@ func (h *driverHandle) close() {
 	h.mu.Lock()
 	h.closed = true
 	h.mu.Unlock()
+	h.closeDriver()
+}
+
+// disconnect waits for the calls in flight and closes the driver. The next call opens it again.
+func (h *driverHandle) disconnect() {
+	h.openLock <- struct{}{}
+	defer func() { <-h.openLock }()
 	h.closeDriver()
 }
 

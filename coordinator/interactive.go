@@ -37,8 +37,12 @@ func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 		}
 	}
 	a, err := t.admitOpening(o, CallerOf(ctx).Owner)
-	for began := time.Now(); mayAwaitScan(err, began, began.Add(cmp.Or(o.Timeout, c.cfg.DefaultTimeout))) && async.Sleep(ctx, scanPoll); {
+	began, timeout := time.Now(), cmp.Or(o.Timeout, c.cfg.DefaultTimeout)
+	for mayAwaitScan(err, began, began.Add(timeout)) && async.Sleep(ctx, scanPoll) || awaitResume(ctx, err, began, timeout) {
 		a, err = t.admitOpening(o, CallerOf(ctx).Owner)
+	}
+	if a.paused != nil {
+		return Result{}, a.paused
 	}
 	tx := a.finished
 	if a.drive != nil {
@@ -254,6 +258,9 @@ func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, err
 		if err := d.t.pauses.await(ctx, func(p *dumpPause) bool { return p.Delays(d.scheduled.ForPause(), b.Participant) }); err != nil {
 			return nil, err
 		}
+	}
+	if err := d.awaitUnpaused(ctx, b); err != nil {
+		return nil, err
 	}
 	payloadErr := d.t.checkPayloads([]txn.Branch{b})
 	if b.Joined = b.External && CallerOf(ctx).Secret != ""; b.Joined {

@@ -12,8 +12,11 @@ import (
 
 // This file asks databases for their commits, commits prepared branches again, and logs losses as damage.
 
-// lostCommit is the evidence of a commit that a database does not have.
-const lostCommit = "the database acknowledged the commit, but no longer has it"
+// The evidence of a commit that a database does not have, or may not have.
+const (
+	lostCommit         = "the database acknowledged the commit, but no longer has it"
+	possiblyLostCommit = "a dump that was being loaded replaced tables after the commit; check whether its changes are still there"
+)
 
 // CheckCommits asks a participant whether it still has the commits that it acknowledged for up to
 // participants.MaxCheckedCommits transactions. It commits the branches that are only prepared, and
@@ -51,8 +54,11 @@ func (c *Coordinator) repairCommits(ctx context.Context, participant string, rep
 		return found, err
 	}
 	found.Completed += missing - len(repair.Lost)
-	found.Lost, found.Unknown = len(repair.Lost), repair.Unknown
-	_, err = c.eachBranch(ctx, commitcheck.BranchesAt(participant, repair.Lost...), reportLoss)
+	found.Lost, found.PossiblyLost, found.Unknown = len(repair.Lost), len(repair.PossiblyLost), repair.Unknown
+	if _, err = c.eachBranch(ctx, commitcheck.BranchesAt(participant, repair.Lost...), reportLoss); err != nil {
+		return found, err
+	}
+	_, err = c.eachBranch(ctx, commitcheck.BranchesAt(participant, repair.PossiblyLost...), reportPossibleLoss)
 	return found, err
 }
 
@@ -135,19 +141,28 @@ func (q *participantQueue) watchCommit(id BranchID) {
 }
 
 func reportLoss(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
-	if _, err := t.propose(ctx, txn.ReportLoss{ID: tx.ID, Branch: branch}); err != nil {
+	damage := Damage{tx.ID, tx.Branches[branch-1].Participant, branch, txn.HeuristicAbort, lostCommit}
+	return t.logLoss(ctx, damage, "damaged transaction: a database has lost a commit")
+}
+
+func reportPossibleLoss(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
+	damage := Damage{tx.ID, tx.Branches[branch-1].Participant, branch, txn.HeuristicHazard, possiblyLostCommit}
+	return t.logLoss(ctx, damage, "damaged transaction: a dump may have erased a commit")
+}
+
+func (t *term) logLoss(ctx context.Context, d Damage, message string) error {
+	if _, err := t.propose(ctx, txn.ReportLoss{ID: d.TxID, Branch: d.Branch, Possible: d.Receipt == txn.HeuristicHazard}); err != nil {
 		var busy *BusyError
 		if errors.As(err, &busy) { // eachBranch would skip the branch, and the loss would go unreported
 			return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
 		}
 		return err
 	}
-	participant := tx.Branches[branch-1].Participant
-	t.logger.Error("damaged transaction: a database has lost a commit", "txid", tx.ID, "participant", participant, "branch", branch)
+	t.logger.Error(message, "txid", d.TxID, "participant", d.Participant, "branch", d.Branch)
 	if report := t.cfg.OnDamage; report != nil {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		report(Damage{tx.ID, participant, branch, txn.HeuristicAbort, lostCommit})
+		report(d)
 	}
 	return nil
 }

@@ -201,6 +201,7 @@ func (c *Coordinator) ChooseServer(ctx context.Context, name, host string) error
 		return err
 	}
 	defer done()
+	defer t.connect(name)()
 	q := t.queueFor(name)
 	err = q.driver.call(ctx, func(p participants.Participant) error {
 		follower, ok := p.(participants.ServerFollower)

@@ -137,6 +137,7 @@ func (s *orphanScanner) each(names []string, visit func(ctx context.Context, par
 		err := visit(s.t.ctx, name)
 		switch {
 		case err == nil, s.t.ctx.Err() != nil:
+		case s.t.paused(name): // It is scanned when it is resumed.
 		case errors.Is(err, errors.ErrUnsupported): // it cannot list, so it is never prepared before staging (R4)
 		default:
 			s.t.logger.Warn("cannot scan a participant for orphaned branches", "participant", name, "error", err)

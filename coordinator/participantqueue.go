@@ -46,6 +46,7 @@ type participantQueue struct {
 
 	unfinished *btree.BTreeG[txn.TxID] // transactions with a branch here that has not ended
 	replacing  bool                    // the resource is being replaced, so new transactions are rejected
+	operators  int                     // the commands that may connect to it during a pause
 	owedBytes  int                     // the size of the payloads that deliveries still need
 
 	startedPrepares startedCalls // the asynchronous prepares in flight

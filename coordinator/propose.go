@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -58,6 +59,9 @@ func (s *callerCommands) send(c txn.Command, answers chan<- commandResult) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		s.finish(c)
+		if paused, ok := errors.AsType[txn.PausedError](err); ok {
+			err = pausedError{cause: paused, t: t}
+		}
 		t.noteTombstone(c, tx, err)
 		if tx != nil {
 			t.noteResolved(tx)

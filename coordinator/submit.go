@@ -20,6 +20,16 @@ import (
 // ErrOutcomeUnknown and the transaction continues. If it ends between the decision and its delivery,
 // Result.Delivered is false.
 func (c *Coordinator) Submit(ctx context.Context, s Submission) (Result, error) {
+	began, timeout := time.Now(), cmp.Or(s.Timeout, c.cfg.DefaultTimeout)
+	r, err := c.submit(ctx, s)
+	for awaitResume(ctx, err, began, timeout) {
+		s.Timeout = max(timeout-time.Since(began), time.Millisecond)
+		r, err = c.submit(ctx, s)
+	}
+	return r, err
+}
+
+func (c *Coordinator) submit(ctx context.Context, s Submission) (Result, error) {
 	if s.Key != "" {
 		return c.awaitKeyed(ctx, s)
 	}
@@ -34,7 +44,8 @@ func (c *Coordinator) Submit(ctx context.Context, s Submission) (Result, error) 
 }
 
 // SubmitAsync is the non-blocking form of Submit. If it returns nil, it calls the listener exactly once,
-// possibly before it returns. An error means that nothing was proposed or sent to a participant.
+// possibly before it returns. An error means that nothing was proposed or sent to a participant. Unlike Submit,
+// it does not wait for the end of a pause, and returns an error that wraps a txn.PausedError.
 func (c *Coordinator) SubmitAsync(s Submission, w *Waiter, to Listener) error {
 	if s.Key != "" {
 		return c.submitKeyed(s, w, to)
@@ -56,7 +67,8 @@ func (c *Coordinator) SubmitAsync(s Submission, w *Waiter, to Listener) error {
 type accepted struct {
 	drive    *drive
 	finished *txn.Transaction
-	started  bool // this request started the drive
+	started  bool  // this request started the drive
+	paused   error // why the drive of a block was aborted at once
 }
 
 // replay is the response to a request whose transaction had already finished.
@@ -167,8 +179,15 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, started *Opening, pay
 		return a, err
 	}
 	if err = cmp.Or(t.checkNewTransaction(s), payloads.err, t.templates.check(started)); err == nil {
+		if a.paused = t.checkPaused(s.Branches...); a.paused != nil && started == nil {
+			return accepted{}, a.paused
+		}
 		failpoint("before-stage")
 		a.drive, err = t.begin(s, client, started != nil, payloads)
+	}
+	if paused, ok := a.paused.(pausedError); ok && err == nil {
+		// The application's branches may be prepared already. Only a drive rolls them back during the pause.
+		t.prepares.refuse(a.drive, paused.busy())
 	}
 	if a.started = err == nil; !a.started {
 		t.cfg.Meter.Refused(err)

@@ -56,6 +56,7 @@ type term struct {
 	queues map[string]*participantQueue // by participant
 
 	stagings        heldStagings
+	maintenance     maintenance
 	resuming        bool // see resumeTogether
 	contention      txn.Contention
 	policy          txn.Policy

@@ -54,6 +54,9 @@ func (c *Coordinator) VerifyCommits(ctx context.Context, name string) (Verificat
 	if checks == nil {
 		return Verification{}, ErrNotLeader
 	}
+	if checks.t.paused(name) {
+		defer checks.t.connect(append(checks.otherNames(name), name)...)()
+	}
 	c.FollowDSN(ctx, name) // If that pauses the database, the check fails.
 	total, _, err := checks.verify(ctx, name)
 	for _, other := range checks.otherNames(name) {
@@ -69,7 +72,7 @@ func (c *Coordinator) VerifyCommits(ctx context.Context, name string) (Verificat
 // LossWarnings waits briefly for the full check after a database was registered again, and describes the result.
 func (c *Coordinator) LossWarnings(ctx context.Context, name string) (warnings []string) {
 	checks := c.currentChecks()
-	if checks == nil {
+	if checks == nil || checks.t.paused(name) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, registrationCheckTimeout)

@@ -39,6 +39,8 @@ type Registration struct {
 	// Database is equal for participants that reach the same database on the same running server,
 	// whatever their addresses and schemas. It is empty until the driver has connected.
 	Database string
+	// Paused is true while an operator has paused the participant. Drivers can ignore it.
+	Paused bool
 }
 
 // Driver opens one kind of participant.

@@ -105,11 +105,16 @@ func (s *commits) Verify(ctx context.Context, req *decreev1.VerifyCommitsRequest
 		readOnly: true,
 		local: func(ctx context.Context) (*decreev1.VerifyCommitsResponse, error) {
 			found, err := verifier.VerifyCommits(ctx, req.GetName())
-			return &decreev1.VerifyCommitsResponse{
-				Intact: number(found.Intact), Lost: number(found.Lost), CommittedAgain: number(found.Completed), Unknown: number(found.Unknown),
-				Oldest: timeMessage(found.Oldest), Horizon: timeMessage(found.Horizon), Warning: s.serverWarning(req.GetName()),
-			}, err
+			return s.verificationMessage(req.GetName(), found), err
 		},
 		remote: rpc(decreev1.NewCommitsClient, decreev1.CommitsClient.Verify, req),
 	})
+}
+
+func (s *Server) verificationMessage(name string, found coordinator.Verification) *decreev1.VerifyCommitsResponse {
+	return &decreev1.VerifyCommitsResponse{
+		Intact: number(found.Intact), Lost: number(found.Lost), PossiblyLost: number(found.PossiblyLost),
+		CommittedAgain: number(found.Completed), Unknown: number(found.Unknown),
+		Oldest: timeMessage(found.Oldest), Horizon: timeMessage(found.Horizon), Warning: s.serverWarning(name),
+	}
 }

@@ -93,12 +93,13 @@ func (s *registry) participantMessage(p fsm.Participant) (*decreev1.Participant,
 		return nil, fmt.Errorf("configuration of participant %q: %w", p.Name, err)
 	}
 	return &decreev1.Participant{
-		Name:       p.Name,
-		Driver:     p.Driver,
-		Config:     config,
-		Revision:   p.Revision,
-		Identity:   p.Identity,
-		Unfinished: uint64(max(0, s.cfg.Machine.OpenAt(p.Name))),
+		Name:        p.Name,
+		Driver:      p.Driver,
+		Config:      config,
+		Revision:    p.Revision,
+		Identity:    p.Identity,
+		Unfinished:  uint64(max(0, s.cfg.Machine.OpenAt(p.Name))),
+		PausedSince: timeMessage(p.Paused.At),
 	}, nil
 }
 

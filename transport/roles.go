@@ -65,6 +65,8 @@ var methodRoles = map[string]roles{
 
 	decreev1.Commits_Verify_FullMethodName:         operators,
 	decreev1.Failovers_AcceptServer_FullMethodName: operators,
+	decreev1.Maintenance_Pause_FullMethodName:      operators,
+	decreev1.Maintenance_Resume_FullMethodName:     operators,
 
 	decreev1.Cluster_Status_FullMethodName:             everyone,
 	decreev1.Cluster_AddNode_FullMethodName:            operators,

@@ -65,6 +65,8 @@ var permissions = []struct {
 	{"decree.v1.Participants/Check", "o", []string{"POST /v1/participants/{name}:check"}},
 
 	{"decree.v1.Commits/Verify", "o", []string{"POST /v1/participants/{name}:verify"}},
+	{"decree.v1.Maintenance/Pause", "o", []string{"POST /v1/participants/{name}:pause"}},
+	{"decree.v1.Maintenance/Resume", "o", []string{"POST /v1/participants/{name}:resume"}},
 	{"decree.v1.Failovers/AcceptServer", "o", []string{"POST /v1/participants/{name}:acceptServer"}},
 
 	{"decree.v1.Cluster/Status", "cporn", []string{"GET /v1/cluster"}},

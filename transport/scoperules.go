@@ -62,6 +62,8 @@ var scopeRules = map[string]scopeRule{
 
 	decreev1.Commits_Verify_FullMethodName:         byName,
 	decreev1.Failovers_AcceptServer_FullMethodName: byName,
+	decreev1.Maintenance_Pause_FullMethodName:      byName,
+	decreev1.Maintenance_Resume_FullMethodName:     byName,
 
 	decreev1.Cluster_Status_FullMethodName:             inHandler,
 	decreev1.Cluster_AddNode_FullMethodName:            clusterWide,

@@ -146,6 +146,7 @@ func (s *Server) newGRPC() *grpc.Server {
 	decreev1.RegisterDeliveriesServer(g, &deliveries{Server: s})
 	decreev1.RegisterKeysServer(g, &keys{Server: s})
 	decreev1.RegisterCommitsServer(g, &commits{Server: s})
+	decreev1.RegisterMaintenanceServer(g, &maintenance{Server: s})
 	decreev1.RegisterFailoversServer(g, &failovers{Server: s})
 	healthv1.RegisterHealthServer(g, identifyingHealth{s.health, s.cfg.Node})
 	reflection.Register(g)

@@ -157,6 +157,7 @@ var refusals = [...]refusal{
 	{coordinator.ErrUnknownParticipant, codes.NotFound, reasonUnknownParticipant},
 	{fsm.ErrUnknownParticipant, codes.NotFound, reasonUnknownParticipant},
 	{fsm.ErrParticipantInUse, codes.FailedPrecondition, reasonParticipantInUse},
+	{coordinator.ErrNotDrained, codes.FailedPrecondition, reasonParticipantInUse},
 	{fsm.ErrGroupStays, codes.FailedPrecondition, reasonGroupStays},
 	{fsm.ErrTooLateForGroup, codes.FailedPrecondition, reasonTooLateForGroup},
 	{fsm.ErrNoCluster, codes.FailedPrecondition, reasonInvalidRequest},

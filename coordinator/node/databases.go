@@ -24,7 +24,10 @@ type resource struct{ participant, identity string }
 func (s *databaseState) Cluster() commitcheck.Cluster {
 	m := s.n.Machine
 	level := m.Level()
-	return commitcheck.Cluster{Cluster: m.Cluster(), Index: m.AppliedIndex(), LogsLineage: level >= fsm.LevelFailover, LogsScope: level >= fsm.LevelVerify}
+	return commitcheck.Cluster{
+		Cluster: m.Cluster(), Index: m.AppliedIndex(),
+		LogsLineage: level >= fsm.LevelFailover, LogsScope: level >= fsm.LevelVerify, LogsPossibleLoss: level >= fsm.LevelMaintenance,
+	}
 }
 
 func (s *databaseState) Database(name string) commitcheck.Database {

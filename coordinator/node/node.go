@@ -267,6 +267,6 @@ func (v machineView) Participants() []participants.Registration {
 func registration(p fsm.Participant) participants.Registration {
 	return participants.Registration{
 		Name: p.Name, Driver: p.Driver, Config: p.Config, Identity: p.Identity, Mode: p.Mode, Revision: p.Revision,
-		Database: p.Lineage.Database(),
+		Database: p.Lineage.Database(), Paused: p.IsPaused(),
 	}
 }

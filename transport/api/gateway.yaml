@@ -29,6 +29,8 @@ http:
     - {selector: decree.v1.Participants.Delete, delete: "/v1/participants/{name}"}
     - {selector: decree.v1.Participants.Check, post: "/v1/participants/{name}:check", body: "*"}
     - {selector: decree.v1.Commits.Verify, post: "/v1/participants/{name}:verify", body: "*"}
+    - {selector: decree.v1.Maintenance.Pause, post: "/v1/participants/{name}:pause", body: "*"}
+    - {selector: decree.v1.Maintenance.Resume, post: "/v1/participants/{name}:resume", body: "*"}
     - {selector: decree.v1.Failovers.AcceptServer, post: "/v1/participants/{name}:acceptServer", body: "*"}
     - {selector: decree.v1.Cluster.Status, get: /v1/cluster}
     - {selector: decree.v1.Cluster.AddNode, post: /v1/cluster/nodes, body: "*"}

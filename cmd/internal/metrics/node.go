@@ -102,10 +102,11 @@ var nodeMetrics = []nodeMetric{
 		func(m *nodeState) float64 { return unixSeconds(m.scrubbed) }),
 }
 
-// The per-participant series. Every node reports unfinished transactions, and only the leader
+// The per-participant series. Every node reports the first two, and only the leader
 // reports the others.
 var (
 	unfinishedAt = newDesc("participant_unfinished_transactions", "Unfinished transactions with a branch at a participant.", "participant")
+	pausedAt     = newDesc("participant_paused", "1 while an operator has paused a participant.", "participant")
 	pendingAt    = newDesc("participant_deliveries_pending", "Deliveries to a participant that are in flight or queued.", "participant")
 	preparingAt  = newDesc("participant_prepares_pending", "Prepare calls to a participant that are in flight or queued.", "participant")
 	setAsideAt   = newDesc("participant_deliveries_set_aside", "Deliveries that keep failing although their participant is up, and are retried slowly.", "participant")
@@ -117,7 +118,7 @@ func (c nodeCollector) Describe(out chan<- *prometheus.Desc) {
 	for _, r := range nodeMetrics {
 		out <- r.desc
 	}
-	for _, d := range []*prometheus.Desc{unfinishedAt, pendingAt, preparingAt, setAsideAt, downAt} {
+	for _, d := range []*prometheus.Desc{unfinishedAt, pausedAt, pendingAt, preparingAt, setAsideAt, downAt} {
 		out <- d
 	}
 }
@@ -134,6 +135,7 @@ func (c nodeCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	for _, p := range n.Machine.Participants() {
 		out <- prometheus.MustNewConstMetric(unfinishedAt, prometheus.GaugeValue, float64(n.Machine.OpenAt(p.Name)), p.Name)
+		out <- prometheus.MustNewConstMetric(pausedAt, prometheus.GaugeValue, one(p.IsPaused()), p.Name)
 	}
 	for _, l := range n.Coordinator.Loads() {
 		collectLoad(out, l)

@@ -49,6 +49,7 @@ type Cluster struct {
 	Index uint64 // of the last applied entry
 	// During an upgrade, the log may not be able to hold a lineage yet, or only one without a scope and a horizon.
 	LogsLineage, LogsScope bool
+	LogsPossibleLoss       bool // it can hold txn.ReportLoss.Possible
 }
 
 // Database is a registered participant. It is checked once its driver has recorded a server.
@@ -92,9 +93,11 @@ type CommitCheck struct {
 	Lost      int // reported as damage
 	Completed int // found prepared, and committed again
 	Unknown   int // the participant no longer has proof either way
+	// PossiblyLost are reported as damage with an unknown outcome.
+	PossiblyLost int
 }
 
-// Verification is the result of a full check. Lost includes unresolved damage that was reported earlier.
+// Verification is the result of a full check. Lost and PossiblyLost include unresolved damage that was reported earlier.
 type Verification struct {
 	CommitCheck
 	Intact  int
@@ -108,6 +111,7 @@ func (v *Verification) Add(other Verification) {
 	v.Lost += other.Lost
 	v.Completed += other.Completed
 	v.Unknown += other.Unknown
+	v.PossiblyLost += other.PossiblyLost
 	v.Horizon = max(v.Horizon, other.Horizon)
 	if v.Oldest == 0 || other.Oldest != 0 && other.Oldest < v.Oldest {
 		v.Oldest = other.Oldest

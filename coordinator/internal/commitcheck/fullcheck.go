@@ -181,6 +181,8 @@ func (c *fullCheck) ask(page []*txn.Transaction, use pageFunc, next func() Step)
 			c.owed = append(c.owed, tx.ID)
 		case b.Receipt == txn.Done, b.Receipt == txn.HeuristicAbort:
 			txs = append(txs, tx)
+		case b.Receipt == txn.HeuristicHazard:
+			c.found.PossiblyLost++
 		}
 	}
 	if len(txs) == 0 {
@@ -224,7 +226,7 @@ func (c *fullCheck) count(txs []*txn.Transaction, statuses []participants.Status
 			c.found.Intact++
 		case reported && statuses[i] != participants.StatusPrepared:
 			c.found.Lost++
-		case statuses[i] == participants.StatusUnknown:
+		case statuses[i] == participants.StatusUnknown, statuses[i] == participants.StatusPossiblyLost && !c.w.cluster.LogsPossibleLoss:
 			c.found.Unknown++
 			continue
 		default:
@@ -308,5 +310,5 @@ func (c *fullCheck) outdated() bool {
 	w := c.w
 	background := !c.db.due() && c.request == w.answered
 	return w.db.Revision != c.db.Revision || w.db.Logged.Unchecked != c.db.Logged.Unchecked ||
-		background && w.requested > c.request
+		background && w.requested > c.request || w.suspended()
 }

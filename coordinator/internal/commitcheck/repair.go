@@ -17,6 +17,8 @@ func RepairFor(txs []*txn.Transaction, statuses []participants.Status) (r Repair
 			r.Lost = append(r.Lost, tx)
 		case participants.StatusPrepared:
 			r.Prepared = append(r.Prepared, tx)
+		case participants.StatusPossiblyLost:
+			r.PossiblyLost = append(r.PossiblyLost, tx)
 		default:
 			r.Unknown++
 		}

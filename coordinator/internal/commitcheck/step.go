@@ -55,6 +55,7 @@ type (
 	// damage, and sets Repaired.
 	Repair struct {
 		Prepared, Lost []*txn.Transaction
+		PossiblyLost   []*txn.Transaction
 		Unknown        int
 		intact         []*txn.Transaction
 	}

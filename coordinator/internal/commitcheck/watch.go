@@ -33,6 +33,9 @@ type Watch struct {
 // Next takes the result of the previous step and the present state, and returns the next step. The caller must
 // read db before c, so that c.Index covers the entry that made a check due.
 func (w *Watch) Next(now time.Time, c Cluster, db Database, last Result) Step {
+	if w.db.Paused && !db.Paused { // Earlier failures say nothing about the database after its maintenance.
+		w.full.err, w.confirming.err = nil, nil
+	}
 	w.now, w.cluster, w.db = now, c, db
 	if resume := w.resume; resume != nil {
 		w.resume = nil
@@ -47,11 +50,15 @@ func (w *Watch) start() Step {
 		return w.write(Update{w.db.Revision, func(Cluster, *txn.Lineage) {}}, w.start)
 	}
 	wanted := w.checked != w.db.Revision || w.answered < w.requested
-	if w.db.due() || wanted && w.cluster.LogsScope && w.db.HasServer() {
+	if !w.suspended() && (w.db.due() || wanted && w.cluster.LogsScope && w.db.HasServer()) {
 		return newFullCheck(w).begin()
 	}
 	return Idle{}
 }
+
+// suspended reports whether the database is paused and no operator waits for a check. A check would report the
+// commits that a restore has yet to load.
+func (w *Watch) suspended() bool { return w.db.Paused && w.waiters == 0 }
 
 // write returns a step that changes something. If it fails, the watch starts again after a delay.
 func (w *Watch) write(step Step, then func() Step) Step {
@@ -72,6 +79,9 @@ func (w *Watch) Confirmed(now time.Time, err error) { w.confirming.note(now, err
 
 // Err returns why the checks have been failing for some time, or nil.
 func (w *Watch) Err(now time.Time) error {
+	if w.db.Paused {
+		return nil
+	}
 	for _, f := range []failure{w.full, w.confirming} {
 		if f.err != nil && now.Sub(f.since) >= errorAfter {
 			return f.err

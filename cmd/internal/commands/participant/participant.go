@@ -37,6 +37,8 @@ func NewCommand(env *cli.Env) *cobra.Command {
 		participantShowCommand(env),
 		participantCheckCommand(env),
 		participantVerifyCommand(env),
+		participantPauseCommand(env),
+		participantResumeCommand(env),
 		participantAcceptServerCommand(env),
 		participantDeleteCommand(env),
 	}
@@ -324,6 +326,7 @@ func participantShowCommand(env *cli.Env) *cobra.Command {
 				"revision", strconv.FormatUint(registered.GetRevision(), 10),
 				"unfinished", strconv.FormatUint(registered.GetUnfinished(), 10),
 				"resource", registered.GetIdentity(),
+				"paused since", cli.FormatTime(cli.AsTime(registered.GetPausedSince())),
 			)
 			env.Out.Linef("config")
 			for line := range strings.SplitSeq(config, "\n") {

@@ -257,8 +257,8 @@ func (o *sqlStore) Posted(ctx context.Context, cluster string) (Contents, error)
 	if err != nil {
 		return Contents{}, err
 	}
-	// The marks that decree leaves on a promoted server are not branches.
-	_, err = query(ctx, tx, `SELECT gid, state FROM decree_branch WHERE gid NOT LIKE 'decree-server-%'`, func(row *sql.Rows) (struct{}, error) {
+	// The marks that decree leaves on a promoted server or after the load of a dump are not branches.
+	_, err = query(ctx, tx, `SELECT gid, state FROM decree_branch WHERE gid NOT LIKE 'decree-server-%' AND gid NOT LIKE 'decree-load-%'`, func(row *sql.Rows) (struct{}, error) {
 		var gid, state string
 		err := row.Scan(&gid, &state)
 		n := branchName{text: gid}

@@ -51,6 +51,8 @@ var operations = []operation{
 	{name: "restore-snapshot", run: (*dba).restoreSnapshot, mayLose: true},
 	{name: "restore-dump", run: (*dba).restoreDumpOnNewServer, mayLose: true},
 	{name: "reload-dump", run: (*dba).reloadDump, mayLose: true},
+	{name: "reload-dump-under-load", run: (*dba).reloadDumpDuringCommits, mysqlOnly: true},
+	{name: "pause", run: (*dba).maintainWhilePaused},
 	{name: "clone", run: (*dba).registerClone},
 	{name: "second-name", run: (*dba).registerSecondName},
 	{name: "misdirect-name", run: (*dba).misdirectSecondName},
@@ -69,9 +71,9 @@ var operations = []operation{
 // shortRun names the operations that fit into CI. make dba runs all of them.
 func shortRun(engine databases.Engine) []string {
 	if engine == databases.Postgres {
-		return []string{"fail-over-synchronously", "interrupt-check", "pg-upgrade"}
+		return []string{"fail-over-synchronously", "interrupt-check", "pg-upgrade", "pause"}
 	}
-	return []string{"reload-dump", "restore-dump", "second-name", "switch-pair"}
+	return []string{"reload-dump", "restore-dump", "second-name", "switch-pair", "reload-dump-under-load"}
 }
 
 // A seed repeats the operations and their variants, but not their timing against the transfers.

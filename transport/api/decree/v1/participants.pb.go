@@ -36,7 +36,9 @@ type Participant struct {
 	// Put can only point it at a different resource if replace is set.
 	Identity string `protobuf:"bytes,6,opt,name=identity,proto3" json:"identity,omitempty"`
 	// Warnings about the resource, one sentence each; output only, and only returned by Put.
-	Warnings      []string `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Warnings []string `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Set while an operator has paused the participant; output only.
+	PausedSince   *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=paused_since,json=pausedSince,proto3" json:"paused_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -116,6 +118,13 @@ func (x *Participant) GetIdentity() string {
 func (x *Participant) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *Participant) GetPausedSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PausedSince
 	}
 	return nil
 }
@@ -793,7 +802,10 @@ type VerifyCommitsResponse struct {
 	// Transactions that began before this time cannot be checked.
 	Horizon *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=horizon,proto3" json:"horizon,omitempty"`
 	// Set if the DSN no longer leads to the server that is in use and was checked.
-	Warning       string `protobuf:"bytes,7,opt,name=warning,proto3" json:"warning,omitempty"`
+	Warning string `protobuf:"bytes,7,opt,name=warning,proto3" json:"warning,omitempty"`
+	// Reported as damage with an unknown outcome, and not yet resolved by an operator. For example,
+	// a dump that was being loaded may have erased them.
+	PossiblyLost  uint32 `protobuf:"varint,8,opt,name=possibly_lost,json=possiblyLost,proto3" json:"possibly_lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -877,11 +889,226 @@ func (x *VerifyCommitsResponse) GetWarning() string {
 	return ""
 }
 
+func (x *VerifyCommitsResponse) GetPossiblyLost() uint32 {
+	if x != nil {
+		return x.PossiblyLost
+	}
+	return 0
+}
+
+type PauseRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"` // for the audit trail; at most 512 bytes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PauseRequest) Reset() {
+	*x = PauseRequest{}
+	mi := &file_decree_v1_participants_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PauseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PauseRequest) ProtoMessage() {}
+
+func (x *PauseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_participants_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
+func (*PauseRequest) Descriptor() ([]byte, []int) {
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *PauseRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PauseRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type PauseResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participants  []string               `protobuf:"bytes,1,rep,name=participants,proto3" json:"participants,omitempty"` // the names that are paused together
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PauseResponse) Reset() {
+	*x = PauseResponse{}
+	mi := &file_decree_v1_participants_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PauseResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PauseResponse) ProtoMessage() {}
+
+func (x *PauseResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_participants_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
+func (*PauseResponse) Descriptor() ([]byte, []int) {
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *PauseResponse) GetParticipants() []string {
+	if x != nil {
+		return x.Participants
+	}
+	return nil
+}
+
+type ResumeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`                         // for the audit trail; at most 512 bytes
+	SkipCheck     bool                   `protobuf:"varint,3,opt,name=skip_check,json=skipCheck,proto3" json:"skip_check,omitempty"` // end the pause at once, even if the participant is unreachable
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeRequest) Reset() {
+	*x = ResumeRequest{}
+	mi := &file_decree_v1_participants_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeRequest) ProtoMessage() {}
+
+func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_participants_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
+func (*ResumeRequest) Descriptor() ([]byte, []int) {
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *ResumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ResumeRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ResumeRequest) GetSkipCheck() bool {
+	if x != nil {
+		return x.SkipCheck
+	}
+	return false
+}
+
+type ResumeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participants  []string               `protobuf:"bytes,1,rep,name=participants,proto3" json:"participants,omitempty"` // the names that were resumed; empty if it was not paused
+	Commits       *VerifyCommitsResponse `protobuf:"bytes,2,opt,name=commits,proto3" json:"commits,omitempty"`           // set if a database was checked
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeResponse) Reset() {
+	*x = ResumeResponse{}
+	mi := &file_decree_v1_participants_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeResponse) ProtoMessage() {}
+
+func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_participants_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeResponse.ProtoReflect.Descriptor instead.
+func (*ResumeResponse) Descriptor() ([]byte, []int) {
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *ResumeResponse) GetParticipants() []string {
+	if x != nil {
+		return x.Participants
+	}
+	return nil
+}
+
+func (x *ResumeResponse) GetCommits() *VerifyCommitsResponse {
+	if x != nil {
+		return x.Commits
+	}
+	return nil
+}
+
 var File_decree_v1_participants_proto protoreflect.FileDescriptor
 
 const file_decree_v1_participants_proto_rawDesc = "" +
 	"\n" +
-	"\x1cdecree/v1/participants.proto\x12\tdecree.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xde\x01\n" +
+	"\x1cdecree/v1/participants.proto\x12\tdecree.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9d\x02\n" +
 	"\vParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06driver\x18\x02 \x01(\tR\x06driver\x12/\n" +
@@ -891,7 +1118,8 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"unfinished\x18\x05 \x01(\x04R\n" +
 	"unfinished\x12\x1a\n" +
 	"\bidentity\x18\x06 \x01(\tR\bidentity\x12\x1a\n" +
-	"\bwarnings\x18\a \x03(\tR\bwarnings\"x\n" +
+	"\bwarnings\x18\a \x03(\tR\bwarnings\x12=\n" +
+	"\fpaused_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vpausedSince\"x\n" +
 	"\n" +
 	"PutRequest\x128\n" +
 	"\vparticipant\x18\x01 \x01(\v2\x16.decree.v1.ParticipantR\vparticipant\x12\x16\n" +
@@ -928,7 +1156,7 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
 	"\apending\x18\x02 \x01(\bR\apending\"*\n" +
 	"\x14VerifyCommitsRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x8a\x02\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xaf\x02\n" +
 	"\x15VerifyCommitsResponse\x12\x16\n" +
 	"\x06intact\x18\x01 \x01(\rR\x06intact\x12\x12\n" +
 	"\x04lost\x18\x02 \x01(\rR\x04lost\x12'\n" +
@@ -936,7 +1164,21 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"\aunknown\x18\x04 \x01(\rR\aunknown\x122\n" +
 	"\x06oldest\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x06oldest\x124\n" +
 	"\ahorizon\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\ahorizon\x12\x18\n" +
-	"\awarning\x18\a \x01(\tR\awarning2\xde\x02\n" +
+	"\awarning\x18\a \x01(\tR\awarning\x12#\n" +
+	"\rpossibly_lost\x18\b \x01(\rR\fpossiblyLost\":\n" +
+	"\fPauseRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"3\n" +
+	"\rPauseResponse\x12\"\n" +
+	"\fparticipants\x18\x01 \x03(\tR\fparticipants\"Z\n" +
+	"\rResumeRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1d\n" +
+	"\n" +
+	"skip_check\x18\x03 \x01(\bR\tskipCheck\"p\n" +
+	"\x0eResumeResponse\x12\"\n" +
+	"\fparticipants\x18\x01 \x03(\tR\fparticipants\x12:\n" +
+	"\acommits\x18\x02 \x01(\v2 .decree.v1.VerifyCommitsResponseR\acommits2\xde\x02\n" +
 	"\fParticipants\x124\n" +
 	"\x03Put\x12\x15.decree.v1.PutRequest\x1a\x16.decree.v1.PutResponse\x12L\n" +
 	"\x03Get\x12!.decree.v1.ParticipantsGetRequest\x1a\".decree.v1.ParticipantsGetResponse\x12O\n" +
@@ -946,7 +1188,10 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"\tFailovers\x12O\n" +
 	"\fAcceptServer\x12\x1e.decree.v1.AcceptServerRequest\x1a\x1f.decree.v1.AcceptServerResponse2V\n" +
 	"\aCommits\x12K\n" +
-	"\x06Verify\x12\x1f.decree.v1.VerifyCommitsRequest\x1a .decree.v1.VerifyCommitsResponseB>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
+	"\x06Verify\x12\x1f.decree.v1.VerifyCommitsRequest\x1a .decree.v1.VerifyCommitsResponse2\x88\x01\n" +
+	"\vMaintenance\x12:\n" +
+	"\x05Pause\x12\x17.decree.v1.PauseRequest\x1a\x18.decree.v1.PauseResponse\x12=\n" +
+	"\x06Resume\x12\x18.decree.v1.ResumeRequest\x1a\x19.decree.v1.ResumeResponseB>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
 
 var (
 	file_decree_v1_participants_proto_rawDescOnce sync.Once
@@ -960,7 +1205,7 @@ func file_decree_v1_participants_proto_rawDescGZIP() []byte {
 	return file_decree_v1_participants_proto_rawDescData
 }
 
-var file_decree_v1_participants_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_decree_v1_participants_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_decree_v1_participants_proto_goTypes = []any{
 	(*Participant)(nil),              // 0: decree.v1.Participant
 	(*PutRequest)(nil),               // 1: decree.v1.PutRequest
@@ -977,36 +1222,46 @@ var file_decree_v1_participants_proto_goTypes = []any{
 	(*AcceptServerResponse)(nil),     // 12: decree.v1.AcceptServerResponse
 	(*VerifyCommitsRequest)(nil),     // 13: decree.v1.VerifyCommitsRequest
 	(*VerifyCommitsResponse)(nil),    // 14: decree.v1.VerifyCommitsResponse
-	(*structpb.Struct)(nil),          // 15: google.protobuf.Struct
-	(*timestamppb.Timestamp)(nil),    // 16: google.protobuf.Timestamp
+	(*PauseRequest)(nil),             // 15: decree.v1.PauseRequest
+	(*PauseResponse)(nil),            // 16: decree.v1.PauseResponse
+	(*ResumeRequest)(nil),            // 17: decree.v1.ResumeRequest
+	(*ResumeResponse)(nil),           // 18: decree.v1.ResumeResponse
+	(*structpb.Struct)(nil),          // 19: google.protobuf.Struct
+	(*timestamppb.Timestamp)(nil),    // 20: google.protobuf.Timestamp
 }
 var file_decree_v1_participants_proto_depIdxs = []int32{
-	15, // 0: decree.v1.Participant.config:type_name -> google.protobuf.Struct
-	0,  // 1: decree.v1.PutRequest.participant:type_name -> decree.v1.Participant
-	0,  // 2: decree.v1.PutResponse.participant:type_name -> decree.v1.Participant
-	0,  // 3: decree.v1.ParticipantsGetResponse.participant:type_name -> decree.v1.Participant
-	0,  // 4: decree.v1.ParticipantsListResponse.participants:type_name -> decree.v1.Participant
-	16, // 5: decree.v1.VerifyCommitsResponse.oldest:type_name -> google.protobuf.Timestamp
-	16, // 6: decree.v1.VerifyCommitsResponse.horizon:type_name -> google.protobuf.Timestamp
-	1,  // 7: decree.v1.Participants.Put:input_type -> decree.v1.PutRequest
-	3,  // 8: decree.v1.Participants.Get:input_type -> decree.v1.ParticipantsGetRequest
-	5,  // 9: decree.v1.Participants.List:input_type -> decree.v1.ParticipantsListRequest
-	7,  // 10: decree.v1.Participants.Delete:input_type -> decree.v1.DeleteRequest
-	9,  // 11: decree.v1.Participants.Check:input_type -> decree.v1.CheckRequest
-	11, // 12: decree.v1.Failovers.AcceptServer:input_type -> decree.v1.AcceptServerRequest
-	13, // 13: decree.v1.Commits.Verify:input_type -> decree.v1.VerifyCommitsRequest
-	2,  // 14: decree.v1.Participants.Put:output_type -> decree.v1.PutResponse
-	4,  // 15: decree.v1.Participants.Get:output_type -> decree.v1.ParticipantsGetResponse
-	6,  // 16: decree.v1.Participants.List:output_type -> decree.v1.ParticipantsListResponse
-	8,  // 17: decree.v1.Participants.Delete:output_type -> decree.v1.DeleteResponse
-	10, // 18: decree.v1.Participants.Check:output_type -> decree.v1.CheckResponse
-	12, // 19: decree.v1.Failovers.AcceptServer:output_type -> decree.v1.AcceptServerResponse
-	14, // 20: decree.v1.Commits.Verify:output_type -> decree.v1.VerifyCommitsResponse
-	14, // [14:21] is the sub-list for method output_type
-	7,  // [7:14] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	19, // 0: decree.v1.Participant.config:type_name -> google.protobuf.Struct
+	20, // 1: decree.v1.Participant.paused_since:type_name -> google.protobuf.Timestamp
+	0,  // 2: decree.v1.PutRequest.participant:type_name -> decree.v1.Participant
+	0,  // 3: decree.v1.PutResponse.participant:type_name -> decree.v1.Participant
+	0,  // 4: decree.v1.ParticipantsGetResponse.participant:type_name -> decree.v1.Participant
+	0,  // 5: decree.v1.ParticipantsListResponse.participants:type_name -> decree.v1.Participant
+	20, // 6: decree.v1.VerifyCommitsResponse.oldest:type_name -> google.protobuf.Timestamp
+	20, // 7: decree.v1.VerifyCommitsResponse.horizon:type_name -> google.protobuf.Timestamp
+	14, // 8: decree.v1.ResumeResponse.commits:type_name -> decree.v1.VerifyCommitsResponse
+	1,  // 9: decree.v1.Participants.Put:input_type -> decree.v1.PutRequest
+	3,  // 10: decree.v1.Participants.Get:input_type -> decree.v1.ParticipantsGetRequest
+	5,  // 11: decree.v1.Participants.List:input_type -> decree.v1.ParticipantsListRequest
+	7,  // 12: decree.v1.Participants.Delete:input_type -> decree.v1.DeleteRequest
+	9,  // 13: decree.v1.Participants.Check:input_type -> decree.v1.CheckRequest
+	11, // 14: decree.v1.Failovers.AcceptServer:input_type -> decree.v1.AcceptServerRequest
+	13, // 15: decree.v1.Commits.Verify:input_type -> decree.v1.VerifyCommitsRequest
+	15, // 16: decree.v1.Maintenance.Pause:input_type -> decree.v1.PauseRequest
+	17, // 17: decree.v1.Maintenance.Resume:input_type -> decree.v1.ResumeRequest
+	2,  // 18: decree.v1.Participants.Put:output_type -> decree.v1.PutResponse
+	4,  // 19: decree.v1.Participants.Get:output_type -> decree.v1.ParticipantsGetResponse
+	6,  // 20: decree.v1.Participants.List:output_type -> decree.v1.ParticipantsListResponse
+	8,  // 21: decree.v1.Participants.Delete:output_type -> decree.v1.DeleteResponse
+	10, // 22: decree.v1.Participants.Check:output_type -> decree.v1.CheckResponse
+	12, // 23: decree.v1.Failovers.AcceptServer:output_type -> decree.v1.AcceptServerResponse
+	14, // 24: decree.v1.Commits.Verify:output_type -> decree.v1.VerifyCommitsResponse
+	16, // 25: decree.v1.Maintenance.Pause:output_type -> decree.v1.PauseResponse
+	18, // 26: decree.v1.Maintenance.Resume:output_type -> decree.v1.ResumeResponse
+	18, // [18:27] is the sub-list for method output_type
+	9,  // [9:18] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_participants_proto_init() }
@@ -1020,9 +1275,9 @@ func file_decree_v1_participants_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_participants_proto_rawDesc), len(file_decree_v1_participants_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   19,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   4,
 		},
 		GoTypes:           file_decree_v1_participants_proto_goTypes,
 		DependencyIndexes: file_decree_v1_participants_proto_depIdxs,

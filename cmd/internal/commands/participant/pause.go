@@ -1,0 +1,85 @@
+package participant
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/transport/client"
+)
+
+// maintenanceTimeout is the default limit of both commands. An open block or a long history takes longer than
+// an ordinary request.
+const maintenanceTimeout = 2 * time.Minute
+
+func withMaintenanceTimeout(env *cli.Env, run cli.ClientFunc) func(*cobra.Command, []string) error {
+	return env.WithClientNoTimeout(func(ctx context.Context, c *client.Client, args []string) error {
+		timeout := cmp.Or(env.Conn.ExplicitTimeout(), maintenanceTimeout)
+		return env.WithTimeout(ctx, timeout, func(ctx context.Context) error { return run(ctx, c, args) })
+	})
+}
+
+func participantPauseCommand(env *cli.Env) *cobra.Command {
+	return cli.WithReason(&cobra.Command{
+		Use:        "pause NAME",
+		SuggestFor: []string{"drain", "disable", "stop", "suspend"},
+		Short:      "stop new work at a participant for maintenance",
+		Long: `Stops new work at a participant and at the other names of its database, waits until nothing is prepared
+or in progress there, and closes decree's connections. Start the maintenance once the command has succeeded.
+New transactions wait for up to two seconds and then get BUSY, until you run decree participant resume.
+
+The command waits for two minutes, or for --request-timeout. If it fails, new work stays stopped,
+and you can run it again.`,
+		Example: `  decree participant pause orders --reason "restore, ticket 4711"`,
+		Args:    cobra.ExactArgs(1),
+		RunE: withMaintenanceTimeout(env, func(ctx context.Context, c *client.Client, args []string) error {
+			paused, err := c.PauseParticipant(ctx, args[0])
+			if errors.Is(err, client.ErrParticipantInUse) {
+				env.Advice = "run the command again to keep waiting, or let new work in again with decree participant resume " + cli.ShellQuote(args[0]) + " --skip-check"
+			}
+			if err != nil {
+				return err
+			}
+			return env.ReportChange(paused, "paused %s; nothing is prepared or in progress there", strings.Join(paused.GetParticipants(), ", "))
+		}),
+	})
+}
+
+func participantResumeCommand(env *cli.Env) *cobra.Command {
+	var skipCheck bool
+	cmd := &cobra.Command{
+		Use:        "resume NAME",
+		SuggestFor: []string{"unpause", "enable", "continue"},
+		Short:      "check a paused participant, and let new work in again",
+		Long: `Opens new connections, checks a database as decree participant verify does, and ends the pause.
+If commits are lost, it still ends the pause, and exits with code 7. If the participant is
+unreachable, or the check takes longer than two minutes or --request-timeout, the pause continues.`,
+		Example: "  decree participant resume orders",
+		Args:    cobra.ExactArgs(1),
+		RunE: withMaintenanceTimeout(env, func(ctx context.Context, c *client.Client, args []string) error {
+			resumed, err := c.ResumeParticipant(ctx, args[0], skipCheck)
+			if errors.Is(err, client.ErrParticipantUnfit) {
+				env.Advice = "it is still paused; run the command again when the problem is fixed, or add --skip-check"
+			}
+			if err != nil {
+				return err
+			}
+			if names := resumed.GetParticipants(); len(names) > 0 {
+				err = env.ReportChange(resumed, "resumed %s", strings.Join(names, ", "))
+			} else {
+				err = env.ReportChange(resumed, "%s is not paused", args[0])
+			}
+			if err != nil || resumed.GetCommits() == nil {
+				return err
+			}
+			return reportCommits(env, args[0], resumed.GetCommits())
+		}),
+	}
+	cmd.Flags().BoolVar(&skipCheck, "skip-check", false, "end the pause at once, even if the participant is unreachable")
+	return cli.WithReason(cmd)
+}

@@ -1,0 +1,313 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// This file carries out an operator's pause of a participant, which the log records. New work there is refused after a
+// short wait. The leader connects to the participant only while a transaction is unfinished there or an operator's
+// command needs it, so that maintenance meets no sessions, logins or checks of decree's.
+
+const (
+	// pauseWait is how long new work waits for the end of a pause. It also leaves a request half of its timeout.
+	pauseWait = 2 * time.Second
+	// maxPauseWaiters keeps the waiting requests from using up the calls that other participants' work needs.
+	maxPauseWaiters = 256
+	// drainPoll is how often Drain looks for unfinished work, and drainListPoll how often it asks a participant again.
+	drainPoll     = 20 * time.Millisecond
+	drainListPoll = 250 * time.Millisecond
+	// drainSettle separates a database's last commit from its maintenance. MySQL reports only the second in which a
+	// table was created, so a commit of that second would look as if a dump had erased it.
+	drainSettle = time.Second
+)
+
+// ErrNotDrained is wrapped by the error for a pause that has not seen the end of the work in progress.
+var ErrNotDrained = errors.New("new work is paused, but maintenance is not safe yet")
+
+// maintenance is a term's state for paused participants. It is guarded by term.mu.
+type maintenance struct {
+	resumed chan struct{} // closed and replaced whenever a pause ends; nil until it is needed
+	waiters int
+}
+
+// pausedError is the BusyError for new work at a paused participant.
+type pausedError struct {
+	cause   txn.PausedError
+	t       *term
+	resumed <-chan struct{}
+}
+
+func (e pausedError) busy() *BusyError {
+	return &BusyError{What: e.cause.Error(), RetryAfter: time.Second, Participant: string(e.cause)}
+}
+
+func (e pausedError) Error() string   { return e.busy().Error() }
+func (e pausedError) Unwrap() []error { return []error{e.busy(), e.cause} }
+
+// checkPaused returns a pausedError if one of the branches is at a paused participant. mu is held.
+func (t *term) checkPaused(branches ...txn.Branch) error {
+	for i := range branches {
+		if name := branches[i].Participant; t.paused(name) {
+			if t.maintenance.resumed == nil {
+				t.maintenance.resumed = make(chan struct{})
+			}
+			return pausedError{txn.PausedError(name), t, t.maintenance.resumed}
+		}
+	}
+	return nil
+}
+
+func (t *term) paused(name string) bool {
+	r, _ := t.view.Participant(name)
+	return r.Paused
+}
+
+// awaitResume waits briefly if err is from checkPaused, and reports whether the request should be tried again.
+func awaitResume(ctx context.Context, err error, began time.Time, timeout time.Duration) bool {
+	paused, ok := errors.AsType[pausedError](err)
+	if !ok {
+		return false
+	}
+	t := paused.t
+	count := func(n int) int {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.maintenance.waiters += n
+		return t.maintenance.waiters
+	}
+	defer count(-1)
+	if count(+1) <= maxPauseWaiters {
+		ctx, cancel := context.WithDeadline(ctx, began.Add(min(pauseWait, cmp.Or(timeout, t.cfg.DefaultTimeout)/2)))
+		defer cancel()
+		select {
+		case <-paused.resumed:
+			return true
+		case <-t.endedDone:
+			return true
+		case <-ctx.Done():
+		}
+	}
+	t.cfg.Meter.Refused(err)
+	return false
+}
+
+// awaitUnpaused waits briefly until a block may add some branches. It takes mu.
+func (d *drive) awaitUnpaused(ctx context.Context, added ...txn.Branch) error {
+	for began := time.Now(); len(added) > 0; {
+		d.t.mu.Lock()
+		isNew := func(b txn.Branch) bool {
+			return !slices.ContainsFunc(d.Branches(), func(own txn.Branch) bool { return own.Participant == b.Participant })
+		}
+		var err error
+		if slices.ContainsFunc(added, isNew) && !d.t.ended {
+			err = d.t.checkPaused(added...)
+		}
+		left := d.scheduled.Deadline.Sub(began)
+		d.t.mu.Unlock()
+		if !awaitResume(ctx, err, began, left) {
+			return err
+		}
+	}
+	return nil
+}
+
+// Resumed tells the waiting requests that the log has ended a pause.
+func (c *Coordinator) Resumed() {
+	t := c.current()
+	if t == nil {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.maintenance.resumed != nil {
+		close(t.maintenance.resumed)
+		t.maintenance.resumed = nil
+	}
+}
+
+// connect lets the drivers of some paused participants be opened until release is called. It takes mu.
+func (t *term) connect(names ...string) (release func()) {
+	count := func(n int) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		for _, name := range names {
+			t.queue(name).operators += n
+		}
+	}
+	count(+1)
+	return func() { count(-1) }
+}
+
+// staysDisconnected reports whether the participant is paused and nothing needs its driver. It takes mu.
+func (t *term) staysDisconnected(name string) bool {
+	if !t.paused(name) {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	q := t.queue(name)
+	return q.operators <= 0 && q.unfinished.Len() == 0
+}
+
+// disconnectIfIdle closes the driver of a paused participant, unless it is needed. It blocks until the calls in flight
+// have ended.
+func (t *term) disconnectIfIdle(name string) {
+	if t.staysDisconnected(name) {
+		t.queueFor(name).driver.disconnect()
+	}
+}
+
+// Drain waits until some paused participants have no unfinished branch, according to both the leader and their own lists
+// of prepared branches, and then closes their connections. Errors are ErrNotLeader and ErrNotDrained.
+func (c *Coordinator) Drain(ctx context.Context, names []string) error {
+	t, ctx, done, err := c.enterTerm(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	release := t.connect(names...)
+	err = t.awaitDrained(ctx, names)
+	release()
+	if t.ctx.Err() != nil {
+		return ErrNotLeader
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %s", ErrNotDrained, err.Error())
+	}
+	for _, name := range names {
+		t.disconnectIfIdle(name)
+	}
+	if slices.ContainsFunc(names, t.hasMarkers) {
+		async.Sleep(ctx, drainSettle)
+	}
+	return nil
+}
+
+// awaitDrained returns the last obstacle if ctx ends first.
+func (t *term) awaitDrained(ctx context.Context, names []string) (obstacle error) {
+	for {
+		err, pause := t.checkFinished(names), drainPoll
+		for _, name := range names {
+			if err == nil {
+				err, pause = t.checkNonePrepared(ctx, name), drainListPoll
+			}
+		}
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() == nil || obstacle == nil {
+			obstacle = err
+		}
+		if !async.Sleep(ctx, pause) {
+			return obstacle
+		}
+	}
+}
+
+// checkFinished returns an error if a transaction may still call one of the participants. It takes mu.
+func (t *term) checkFinished(names []string) error {
+	unfinished := func(id txn.TxID, name string) error {
+		return fmt.Errorf("transaction %s is unfinished at %q", id, name)
+	}
+	for _, name := range names {
+		if !t.paused(name) {
+			return fmt.Errorf("%q has been resumed", name)
+		}
+		t.mu.Lock()
+		q := t.queue(name)
+		id, found := q.unfinished.Min()
+		preparing := q.preparing() > 0
+		t.mu.Unlock()
+		switch {
+		case found:
+			return unfinished(id, name)
+		case preparing:
+			return fmt.Errorf("a prepare is still running at %q", name)
+		}
+	}
+	for tx := range t.view.Open { // A branch that has just been added is in the log before its queue counts it.
+		for i := range tx.Branches {
+			if b := &tx.Branches[i]; slices.Contains(names, b.Participant) && (!tx.State.Decided() || b.Owed()) {
+				return unfinished(tx.ID, b.Participant)
+			}
+		}
+	}
+	return nil
+}
+
+// checkNonePrepared asks a participant for its prepared branches, and ends the orphans among them.
+func (t *term) checkNonePrepared(ctx context.Context, name string) error {
+	if r, _ := t.view.Participant(name); r.Mode == txn.Deferred || t.isXA(name) {
+		return nil
+	}
+	prepared, err := t.queueFor(name).listPrepared(ctx)
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		return nil
+	case err != nil:
+		return fmt.Errorf("cannot list the prepared branches of %q: %w", name, err)
+	case len(prepared) == 0:
+		return nil
+	}
+	_ = t.orphans.scanPatiently(ctx, name) // The next list shows what is left.
+	return fmt.Errorf("a branch of transaction %s is prepared at %q", prepared[0].TxID, name)
+}
+
+// Reconnect opens new connections to some paused participants, and checks the commits of those that are databases. The
+// result is nil if none is. Errors are ErrNotLeader and ErrUnverified.
+func (c *Coordinator) Reconnect(ctx context.Context, names []string) (total *Verification, err error) {
+	t, ctx, done, err := c.enterTerm(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	for _, name := range names {
+		t.queueFor(name).driver.disconnect()
+	}
+	defer t.connect(names...)()
+	for _, name := range names {
+		if _, err := c.Check(ctx, name); errors.Is(err, ErrNotLeader) {
+			return nil, err
+		} else if err != nil {
+			return nil, unusableError{name, err.Error()}
+		}
+	}
+	for _, name := range names {
+		if _, err := c.CommitStatuses(ctx, name, nil); errors.Is(err, errors.ErrUnsupported) || t.checks == nil {
+			continue
+		}
+		_ = t.orphans.scanPatiently(ctx, name) // A restore may have brought branches back. The regular scan tries again.
+		found, _, err := t.checks.verify(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		total = cmp.Or(total, &Verification{})
+		total.Add(found)
+	}
+	return total, nil
+}
+
+// unusableError is ErrUnverified for a participant that fails its check.
+type unusableError struct{ participant, problem string }
+
+func (e unusableError) Error() string {
+	return fmt.Sprintf("cannot use %s: %s", e.participant, e.problem)
+}
+func (unusableError) Unwrap() error { return ErrUnverified }
+
+// checkConnectable returns an error if the driver of a registration must stay closed. It takes mu.
+func (t *term) checkConnectable(r participants.Registration) error {
+	if r.Paused && t.staysDisconnected(r.Name) {
+		return txn.PausedError(r.Name)
+	}
+	return nil
+}
