@@ -242,7 +242,7 @@ kubernetes: databases ## as root, test the chart under load on a real Kubernetes
 ci: ## run what CI runs, or some of its steps (STEPS='lint test')
 	.ci/run $(STEPS)
 
-verify: ## run the checks that are too long for CI, or some of them (STEPS='model chaos')
+verify: ## run the long checks that this source has not passed, or some (STEPS='model chaos'), or print the results (STEPS=--status)
 	scripts/verify.sh $(STEPS)
 
 clean: ## remove the output of builds and scripts; stop scripts/cluster.sh first

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The step runner of .ci/run and scripts/verify.sh. A script sources this file, declares its
-# steps with "step", and ends with "run_steps".
+# steps with "step", and ends with "run_steps" or "resume_steps".
 
 step_names=()
 declare -A step_descriptions step_commands step_in_background
@@ -79,6 +79,23 @@ record_background_steps() {
   done
 }
 
+# check_step_names TITLE NAME... returns 2 if a name was not declared.
+check_step_names() {
+  local name
+  for name in "${@:2}"; do
+    [ -n "${step_commands[$name]-}" ] && continue
+    { echo "$1: unknown step '$name'. The steps are:"; list_steps; } >&2
+    return 2
+  done
+}
+
+# start_run creates $step_results, and makes a signal stop the steps that are running.
+start_run() {
+  step_results=$(mktemp -d) || return
+  trap 'rm -rf "$step_results"' EXIT
+  trap '[ -z "$background_pid" ] || kill "$background_pid" 2>/dev/null; stop_step; exit 130' INT TERM HUP
+}
+
 # run_steps TITLE MINUTES [NAME...] runs the named steps, or all of them, and prints a table of
 # results and times. It continues after a failure and returns 1 if any step failed. MINUTES limits
 # the whole run; 0 means no limit.
@@ -89,15 +106,8 @@ run_steps() {
     -h | --help | --list) printf 'Usage: %s [STEP...]\n\nSteps:\n' "$0"; list_steps; return ;;
   esac
   [ $# -gt 0 ] || set -- "${step_names[@]}"
-  for name; do
-    [ -n "${step_commands[$name]-}" ] && continue
-    { echo "$title: unknown step '$name'. The steps are:"; list_steps; } >&2
-    return 2
-  done
-
-  step_results=$(mktemp -d) || return
-  trap 'rm -rf "$step_results"' EXIT
-  trap '[ -z "$background_pid" ] || kill "$background_pid" 2>/dev/null; stop_step; exit 130' INT TERM HUP
+  check_step_names "$title" "$@" || return
+  start_run || return
   [ $# -gt 1 ] || step_in_background=()
   for name; do
     if [ -z "${step_in_background[$name]-}" ]; then
@@ -123,4 +133,98 @@ run_steps() {
     return 1
   fi
   printf '%s: passed %d of %d steps, %ds\n' "$title" $# ${#step_names[@]} "$SECONDS"
+}
+
+# scan_source sets source_hash to a hash of the names, modes and contents of the working tree's files,
+# apart from ignored files and the docs. It sets source_times to a hash of their modification times,
+# which reveal an edit that was undone. It writes nothing to the repository.
+scan_source() {
+  local index=$step_results/.index
+  rm -f "$index"
+  git ls-files -z --cached --others --exclude-standard -- ':!docs/' ':!*.md' |
+    GIT_INDEX_FILE=$index git update-index --add --remove --info-only -z --stdin || return
+  source_hash=$(GIT_INDEX_FILE=$index git ls-files --stage -z | git hash-object --stdin) || return
+  source_times=$(GIT_INDEX_FILE=$index git ls-files --debug | grep '^  mtime:' | git hash-object --stdin)
+}
+
+# resume_step NAME SOURCE DIRECTORY SEED runs a step. If the source had the hash SOURCE throughout, it
+# saves the step's row in the directory, and so a failure replaces an earlier pass.
+resume_step() {
+  local name=$1 source=$2 record=$3/$1 before row
+  scan_source || return
+  before="$source_hash $source_times"
+  record_step "$name" 0
+  row="$(<"$step_results/$name")  seed $4  $(date -u '+%F %RZ')"
+  scan_source || return
+  if [ "$source_hash" != "$source" ] || [ "$before" != "$source $source_times" ]; then
+    echo "=== $name: not recorded, because the source has changed"
+    echo "$row  NOT RECORDED" >"$step_results/$name"
+    return
+  fi
+  # A crash leaves the old record or the new one, and never a part of either.
+  mkdir -p "$3" && echo "$row" >"$record.$$" && sync "$record.$$" && mv "$record.$$" "$record" && sync "$3" || return
+  rm "$step_results/$name"
+}
+
+# has_passed FILE reports whether the file has the row of a step that passed and was recorded.
+has_passed() { grep -qs '^ok .*Z$' "$1"; }
+
+# print_records TITLE DIRECTORY NAME... prints the row of every declared step, and returns 1 unless the named
+# steps have passed. A row of this run that was not recorded takes the place of the recorded one.
+print_records() {
+  local title=$1 records=$2 name file seconds total=0 passed=0 missing=()
+  shift 2
+  for name in "${step_names[@]}"; do
+    file=$step_results/$name
+    [ -e "$file" ] || file=$records/$name
+    printf '%-18s %s\n' "$name" "$(cat "$file" 2>/dev/null || echo 'NOT RUN')"
+    if has_passed "$file"; then
+      read -r _ seconds _ <"$file"
+      passed=$((passed + 1)) total=$((total + ${seconds%s}))
+    elif [[ " $* " == *" $name "* ]]; then
+      missing+=("$name")
+    fi
+  done
+  printf '%s: %d of %d steps have passed, in %ds. The records are in %s\n' "$title" "$passed" ${#step_names[@]} "$total" "$records"
+  [ ${#missing[@]} -eq 0 ] && return
+  printf '%s: NOT PASSED: %s\n' "$title" "${missing[*]}" >&2
+  return 1
+}
+
+# resume_steps TITLE SEED [--status | NAME...] is like run_steps, but it records each result for the
+# current source, in the user's cache directory. Without names, it runs the steps that have not passed.
+# It has no time limit, and is not for background steps.
+resume_steps() {
+  local title=$1 seed=$2 name source records pending=()
+  shift 2
+  case $* in
+    -h | --help | --list)
+      printf 'Usage: %s [--status | STEP...]\n\n' "$0"
+      echo 'Runs the steps that have not passed for the current source, or the named steps. --status prints'
+      echo 'the results and runs nothing. The exit code is 0 if every step, or every named step, has passed.'
+      printf '\nSteps:\n'
+      list_steps
+      return
+      ;;
+    --status) ;;
+    *) check_step_names "$title" "$@" || return ;;
+  esac
+  start_run && scan_source || return
+  source=$source_hash
+  records=${XDG_CACHE_HOME:-$HOME/.cache}/decree-$title/$source
+
+  if [ $# -eq 0 ]; then
+    for name in "${step_names[@]}"; do has_passed "$records/$name" || pending+=("$name"); done
+  elif [ "$1" = --status ]; then
+    set --
+  else
+    pending=("$@")
+  fi
+  [ $# -gt 0 ] || set -- "${step_names[@]}"
+  [ ${#pending[@]} -eq 0 ] || echo "$title: to repeat this run's random cases, set DECREE_TEST_SEED=$seed" >&2
+  for name in "${pending[@]}"; do
+    resume_step "$name" "$source" "$records" "$seed" || { echo "$title: cannot record $name in $records" >&2; return 1; }
+  done
+  echo
+  print_records "$title" "$records" "$@"
 }

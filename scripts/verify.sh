@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
-# Runs the checks that take too long for .ci/run. Run both before a release. Name steps to run only
-# those, or list them with --list.
+# Runs the checks that take too long for .ci/run. Run both before a release. It records each result for
+# the current source, and skips the steps that have passed unless they are named. See --help.
+#
+# A change to the docs keeps the records. .ci/run checks the docs and runs their examples.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 # shellcheck source=scripts/steps.sh
@@ -11,7 +13,8 @@ export CI=true DECREE_TEST_FULL=1
 # CI repeats the same random cases, so new ones are tried here.
 export DECREE_TEST_SEED=${DECREE_TEST_SEED:-$((RANDOM * 32768 + RANDOM + 2))}
 export RAPID_SEED=$DECREE_TEST_SEED
-echo "verify: to repeat this run's random cases, set DECREE_TEST_SEED=$DECREE_TEST_SEED" >&2
+# A record stands for a whole step, so the Makefile's variables that select a part of one do not apply.
+unset MAKEFLAGS DBA DRILL FAILOVERS KUBERNETES ORM PAGE RELEASE SEED SERVER
 
 step check-generated 'the generated code matches the .proto files'
 step compatible 'the Go API of every release is still there'
@@ -40,4 +43,4 @@ step serializable 'no dependency cycle in 100,000 transactions over three databa
 step nats-versions 'the NATS driver on every tested server version, with loss of quorum'
 step databases-matrix 'the drivers and the bank on every supported database version'
 
-run_steps verify 0 "$@"
+resume_steps verify "$DECREE_TEST_SEED" "$@"
