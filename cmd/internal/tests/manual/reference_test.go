@@ -63,16 +63,14 @@ func TestCommandReferenceIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var forUsers, forContributors []*cobra.Command
-	for _, cmd := range root.Commands() {
-		switch {
-		case cmd.Hidden || cmd.Name() == "help":
-		case cmd.GroupID == testingGroup:
-			forContributors = append(forContributors, cmd)
-		default:
-			forUsers = append(forUsers, cmd)
+	for path := range explainedIn {
+		if cmd, _, err := root.Find(strings.Fields(path)[1:]); err != nil || cmd.CommandPath() != path {
+			t.Errorf("explainedIn lists %q, which is not a command", path)
 		}
 	}
+	forUsers := slices.DeleteFunc(subcommands(root), func(cmd *cobra.Command) bool {
+		return cmd.Name() == "help" || cmd.GroupID == testingGroup
+	})
 
 	manual := commandPage{connection: tx.PersistentFlags()}
 	manual.WriteString("| Command | Description |\n|---|---|\n")
@@ -87,16 +85,34 @@ func TestCommandReferenceIsCurrent(t *testing.T) {
 		manual.command(cmd, "##", nil)
 	}
 	checkGenerated(t, "docs/reference/commands.md", manual.String())
-
-	internals := commandPage{connection: tx.PersistentFlags()}
-	for _, cmd := range forContributors {
-		internals.command(cmd, "##", nil)
-	}
-	checkGenerated(t, "docs/internals/test-commands.md", strings.TrimPrefix(internals.String(), "\n"))
 }
 
 // testingGroup is the ID under which "decree help" lists the commands that test decree itself.
 const testingGroup = "try"
+
+// explainedIn names the guide that covers the same ground as a command's help. The reference then has only
+// the first paragraph of that help, and a link instead of the rest and of the examples.
+var explainedIn = map[string]string{
+	"decree cert issue":                "../operate/deploying.md#start-a-cluster",
+	"decree cluster accept-keys":       "../operate/backup-and-recovery.md#what-a-recovery-does-not-cover",
+	"decree cluster recover":           "../operate/backup-and-recovery.md#recover-from-the-loss-of-a-majority",
+	"decree cluster recovery-report":   "../operate/backup-and-recovery.md#finish-the-recovery",
+	"decree delivery list":             "../operate/runbooks.md#retry-or-resolve-failing-deliveries",
+	"decree delivery redirect":         "../operate/runbooks.md#redirect-or-discard-messages",
+	"decree delivery resend":           "../operate/runbooks.md#resend-a-damaged-request",
+	"decree delivery resolve":          "../operate/runbooks.md#retry-or-resolve-failing-deliveries",
+	"decree participant accept-server": "../operate/database-failover.md#which-server-decree-uses",
+	"decree participant put":           "../start/concepts.md#kinds-of-participant",
+	"decree participant test":          "../build/writing-a-participant.md#test-your-participant",
+	"decree participant verify":        "../operate/database-failover.md#find-and-repair-lost-commits",
+	"decree server":                    "../operate/deploying.md",
+	"decree snapshot restore":          "../operate/backup-and-recovery.md#restore-a-backup",
+	"decree token create":              "../operate/security.md#tokens",
+	"decree tx decide":                 "../operate/backup-and-recovery.md#finish-the-recovery",
+	"decree tx export-snapshots":       "../build/consistent-reads.md#back-up-several-databases",
+	"decree tx read":                   "../build/consistent-reads.md",
+	"decree tx resolve":                "../operate/runbooks.md#repair-a-damaged-transaction",
+}
 
 // commandPage formats help texts as Markdown.
 type commandPage struct {
@@ -107,7 +123,10 @@ type commandPage struct {
 // command writes the section of cmd, and those of its subcommands. shared has the rows of the flags
 // that the section of its parent describes.
 func (p *commandPage) command(cmd *cobra.Command, heading string, shared []string) {
-	fmt.Fprintf(p, "\n%s %s\n\n%s\n", heading, commandTitle(cmd), tableCell(cmd.Short))
+	fmt.Fprintf(p, "\n%s %s\n", heading, commandTitle(cmd))
+	if !cmd.HasAvailableSubCommands() { // The table of contents describes the groups.
+		fmt.Fprintf(p, "\n%s\n", tableCell(cmd.Short))
+	}
 	if help := helpText(cmd); help != "" {
 		fmt.Fprintf(p, "\n```text\n%s\n```\n", help)
 	}
@@ -122,6 +141,9 @@ func (p *commandPage) command(cmd *cobra.Command, heading string, shared []strin
 		}
 	}
 	p.flagTable(own)
+	if guide := explainedIn[cmd.CommandPath()]; guide != "" {
+		notes = append(notes, fmt.Sprintf("[The guide](%s) and `--help` explain more.", guide))
+	}
 	if len(names) > 0 {
 		notes = append(notes, fmt.Sprintf("[Shared flags](#%s): %s.", commandAnchor(cmd.Parent()), strings.Join(names, ", ")))
 	}
@@ -153,29 +175,31 @@ func (p *commandPage) sharedFlags(cmd *cobra.Command) (rows []string) {
 			}
 		}
 	}
-	if len(shared) < 2 {
-		return nil // A link to one flag is no shorter than its description.
+	if len(shared) == 0 {
+		return nil
 	}
 	p.WriteString("\nSeveral subcommands share these flags.\n")
 	p.flagTable(shared)
 	return rows
 }
 
-// subcommands returns the subcommands that get a section. The help that cobra writes for each shell's
-// completion script is left out.
+// subcommands returns the subcommands that get a section. The sample participants, and the help that
+// cobra writes for each shell's completion script, are left out.
 func subcommands(cmd *cobra.Command) []*cobra.Command {
 	if cmd.Name() == "completion" {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(cmd.Commands()), func(sub *cobra.Command) bool { return sub.Hidden })
+	return slices.DeleteFunc(slices.Clone(cmd.Commands()), func(sub *cobra.Command) bool {
+		return sub.Hidden || slices.Contains([]string{"decree participant kv", "decree participant sim"}, sub.CommandPath())
+	})
 }
 
 // helpText returns the help of cmd without the list of exit codes, and without the paragraphs that a
-// subcommand repeats.
+// subcommand repeats. The usage line is left out if it only repeats the heading.
 func helpText(cmd *cobra.Command) string {
 	var help []string
-	if cmd.Runnable() && !cmd.HasAvailableSubCommands() {
-		help = append(help, "Usage: "+cmd.UseLine())
+	if usage := strings.TrimSuffix(cmd.UseLine(), " [flags]"); usage != cmd.CommandPath() && !cmd.HasAvailableSubCommands() {
+		help = append(help, "Usage: "+usage)
 	}
 	long := strings.Replace(cmd.Long, ":\n\n"+cli.ExitCodeHelp, ".", 1)
 	for paragraph := range strings.SplitSeq(strings.Trim(long, "\n"), "\n\n") {
@@ -183,8 +207,11 @@ func helpText(cmd *cobra.Command) string {
 		if paragraph != "" && !slices.ContainsFunc(subcommands(cmd), repeats) {
 			help = append(help, paragraph)
 		}
+		if explainedIn[cmd.CommandPath()] != "" && !strings.HasSuffix(paragraph, ":") {
+			break
+		}
 	}
-	if cmd.Example != "" {
+	if cmd.Example != "" && explainedIn[cmd.CommandPath()] == "" {
 		help = append(help, "Examples:\n"+strings.Trim(cmd.Example, "\n"))
 	}
 	return strings.Join(help, "\n\n")
