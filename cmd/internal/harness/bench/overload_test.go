@@ -43,7 +43,20 @@ type comparison struct {
 }
 
 // BenchmarkOverload offers load at fixed arrival rates, and prints each figure next to its goal. A missed goal is
-// not an error. docs/reference/performance.md describes the scenarios.
+// not an error. Each scenario starts new clusters of this version and of the baseline, which by default has no
+// admission control. The capacity is the rate that 14 clients reach on the baseline when each waits for its response.
+// Bystanders are ten transactions a second on another database of the same server.
+//
+//   - Curve: An order holds one of seven connections for 250 ms. Orders arrive for 20 seconds with a timeout of
+//     4 seconds, and the commits of the last 10 seconds count.
+//   - HotRow: The method is the same, but every order locks the same row for 30 ms. A busy host lowers the result.
+//   - HungService: Twenty orders a second each have a database branch and a payment. The payment service stops
+//     responding until the bystanders of the next 20 seconds have finished. The server has 64 prepared slots.
+//   - Recovery: Five times the capacity arrives for 20 seconds with the default timeout, and then four orders a
+//     second. Latency is normal from the start of the first three seconds in which every order commits within
+//     twice the earlier median.
+//   - Backlog: A service that handles 20 requests a second comes back to 600 committed notifications. The count
+//     ends when they are delivered, or after 50 seconds.
 func BenchmarkOverload(b *testing.B) {
 	binary, err := filepath.Abs(*apiBinary)
 	mustSucceed(b, err)
