@@ -1,6 +1,6 @@
 // Package xa is the driver for resources that only an application can reach, such as a JMS broker behind an
 // XAResource. decree never connects to them. The application prepares and finishes each branch, and acknowledges it.
-// docs/reference/xa-driver.md has the protocol.
+// transport/sdk/DESIGN.md has the protocol.
 package xa
 
 import (

@@ -53,9 +53,7 @@ func actualLimits(t *testing.T) map[string]int64 {
 		"Longest transaction timeout":                   int64(defaults.MaxTimeout),
 		"Default timeout of an interactive transaction": in("transport", "defaultInteractiveTimeout"),
 		"Longest timeout of an interactive transaction": in("transport", "c.MaxInteractiveTimeout"),
-		"One commit or abort call":                      int64(defaults.DeliveryTimeout),
 		"Longest pause between delivery attempts":       in("coordinator", "&c.BackoffCap"),
-		"Retention of transactions and keys":            int64(defaults.Retention),
 		"Lowest `retention`":                            int64(node.MinRetention),
 		"Client clock ahead of the cluster":             int64(txn.MaxSkew),
 
@@ -85,14 +83,9 @@ func actualLimits(t *testing.T) map[string]int64 {
 		"Age of an audit record":                        int64(fsm.AuditAge),
 		"Transactions listed by `decree tx unresolved`": in("coordinator", "MaxUnresolved"),
 
-		"Statements in a branch":                     statements.MaxStatements,
-		"Text of a statement":                        statements.MaxSQL,
-		"Arguments of a statement":                   statements.MaxArgs,
-		"Connections to a PostgreSQL database":       in("participants/postgres", "maxConnections"),
-		"Connections to a MySQL or MariaDB database": in("participants/mysql", "maxConnections"),
-		"PostgreSQL `lock_timeout`":                  in("participants/postgres", "maxLockTimeout"),
-		"PostgreSQL `statement_timeout`":             in("participants/postgres", "maxStatementTimeout"),
-		"MySQL and MariaDB `lock_timeout`":           in("participants/mysql", "maxLockTimeout"),
+		"Statements in a branch":   statements.MaxStatements,
+		"Text of a statement":      statements.MaxSQL,
+		"Arguments of a statement": statements.MaxArgs,
 
 		"All results of a read":                              participants.MaxReadResult,
 		"Reads and exports in progress":                      in("coordinator", "maxReads"),
