@@ -125,7 +125,7 @@ spec:
           labelSelector: {matchLabels: {app.kubernetes.io/name: decree}}
       containers:
         - name: decree
-          image: decree:0.5.0
+          image: decree:0.6.0
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
