@@ -105,6 +105,7 @@ func (d *dba) restoreWithMarkerSchema() {
 	}
 	d.underLoad(func() {
 		d.wasMissing[d.openAccount(store, "kept")] = true // The restore empties the tables for a moment.
+		d.awaitNextSecond()
 		dump, lost := d.dump(name, "--databases", markers), map[string]bool{}
 		for n := range commitsPerStep {
 			lost[d.openAccount(store, fmt.Sprint("lost-", n))] = true

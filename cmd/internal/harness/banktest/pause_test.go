@@ -62,13 +62,9 @@ func (d *dba) reloadDumpDuringCommits() {
 	store := d.store(name, d.primary)
 	_, err := d.Cluster.Admin.PutParticipant(d.t.Context(), store.Registration())
 	d.must(err)
-	nextSecond := func() { // The server reports when a table was created in whole seconds.
-		now := d.exec(d.primary, "SELECT UNIX_TIMESTAMP()")
-		poll.Until(d.t, "the next second", func() bool { return d.exec(d.primary, "SELECT UNIX_TIMESTAMP()") != now })
-	}
 	d.underLoad(func() {
 		d.wasMissing[d.openAccount(store, "kept")] = true // The restore empties the tables for a moment.
-		nextSecond()
+		d.awaitNextSecond()
 		dump, erased := d.dump(name, "--compact", "--add-drop-table", "--ignore-table="+name+".account"), map[string]bool{}
 		open := func(prefix string) {
 			for n := range commitsPerStep {
@@ -84,7 +80,7 @@ func (d *dba) reloadDumpDuringCommits() {
 		open("during-")
 		d.maybeChangeLeader()
 		d.must(d.primary.Exec(d.t.Context(), name, dump[at:]))
-		nextSecond()
+		d.awaitNextSecond()
 		d.openAccount(store, "after")
 		poll.NoError(d.t, "the erased commits to be reported", func() error { return d.compareList(name, erased) })
 		for txid := range erased {
@@ -94,4 +90,10 @@ func (d *dba) reloadDumpDuringCommits() {
 		d.unregister(name)
 	})
 	drop()
+}
+
+// awaitNextSecond separates a commit from the load of a dump, because MySQL reports in whole seconds when it created a table.
+func (d *dba) awaitNextSecond() {
+	now := d.exec(d.primary, "SELECT UNIX_TIMESTAMP()")
+	poll.Until(d.t, "the next second", func() bool { return d.exec(d.primary, "SELECT UNIX_TIMESTAMP()") != now })
 }
