@@ -120,7 +120,7 @@ func (d *drive) awaitUnpaused(ctx context.Context, added ...txn.Branch) error {
 	return nil
 }
 
-// Resumed tells the waiting requests that the log has ended a pause.
+// Resumed wakes the waiting requests after the log has ended a pause.
 func (c *Coordinator) Resumed() {
 	t := c.current()
 	if t == nil {

@@ -25,7 +25,7 @@ func (n *Node) Pause(ctx context.Context, by fsm.Operator, name string) ([]strin
 	return names, n.Coordinator.Drain(ctx, names)
 }
 
-// Resume ends a participant's pause, and returns the names that it has resumed. With check, it first connects anew and
+// Resume ends a participant's pause, and returns the names that it has resumed. With check, it first connects again and
 // checks a database's commits, and the pause continues if that fails with coordinator.ErrUnverified. The other errors
 // are those of Pause.
 func (n *Node) Resume(ctx context.Context, by fsm.Operator, name string, check bool) ([]string, *coordinator.Verification, error) {

@@ -109,7 +109,7 @@ func TestPausedDatabaseGetsNoWorkAndNoCallsFromAnyLeader(t *testing.T) {
 			_, err = c.Seal(x.ctx(), txn.Prepare{ID: block.ID, Branches: []txn.Branch{txn.NewBranch("db", nil)}}, coordinator.WaitDecision)
 			wantPaused(t, err)
 			if replay := x.submit(payment("paid")); !replay.Replayed || x.submit(transfer(newID())).Decision() != txn.Commit {
-				t.Error("a retry of a commit, or the work of other participants, does not go on")
+				t.Error("a retry of a commit, or the work of other participants, does not continue")
 			}
 			time.Sleep(time.Minute / 4)
 			if err := x.leader(nil).CommitCheckError("db"); err != nil {
