@@ -4,8 +4,8 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: decree
-  labels: {app.kubernetes.io/name: decree}
+  name: "decree"
+  labels: {app.kubernetes.io/name: "decree"}
 data:
   # A container of the previous version reads this file if it restarts during an upgrade, so new
   # settings belong in the StatefulSet's args. The peers are here so that scaling restarts no pod.
@@ -27,14 +27,14 @@ data:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: decree
-  labels: {app.kubernetes.io/name: decree}
+  name: "decree"
+  labels: {app.kubernetes.io/name: "decree"}
 spec:
-  podSelector: {matchLabels: {app.kubernetes.io/name: decree}}
+  podSelector: {matchLabels: {app.kubernetes.io/name: "decree"}}
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: grpc}, {port: http}]
-    - from: [{podSelector: {matchLabels: {app.kubernetes.io/name: decree}}}]
+    - from: [{podSelector: {matchLabels: {app.kubernetes.io/name: "decree"}}}]
       ports: [{port: raft}]
 ---
 # A DNS name for each node, published before the node is ready. Nodes use these names to
@@ -42,12 +42,12 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: decree
-  labels: {app.kubernetes.io/name: decree}
+  name: "decree"
+  labels: {app.kubernetes.io/name: "decree"}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: decree}
+  selector: {app.kubernetes.io/name: "decree"}
   ports:
     - {name: grpc, port: 7101, targetPort: grpc, appProtocol: grpc}
     - {name: http, port: 7201, targetPort: http}
@@ -59,9 +59,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: decree-client
-  labels: {app.kubernetes.io/name: decree}
+  labels: {app.kubernetes.io/name: "decree"}
 spec:
-  selector: {app.kubernetes.io/name: decree}
+  selector: {app.kubernetes.io/name: "decree"}
   ports:
     - {name: grpc, port: 7101, targetPort: grpc, appProtocol: grpc}
     - {name: http, port: 7201, targetPort: http}
@@ -70,26 +70,26 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: decree
-  labels: {app.kubernetes.io/name: decree}
+  name: "decree"
+  labels: {app.kubernetes.io/name: "decree"}
 spec:
   maxUnavailable: 1
-  selector: {matchLabels: {app.kubernetes.io/name: decree}}
+  selector: {matchLabels: {app.kubernetes.io/name: "decree"}}
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: decree
-  labels: {app.kubernetes.io/name: decree}
+  name: "decree"
+  labels: {app.kubernetes.io/name: "decree"}
 automountServiceAccountToken: false
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: decree
-  labels: {app.kubernetes.io/name: decree}
+  name: "decree"
+  labels: {app.kubernetes.io/name: "decree"}
 spec:
-  serviceName: decree
+  serviceName: "decree"
   replicas: 3
   # All pods must start together, both the first time and after a full outage.
   podManagementPolicy: Parallel
@@ -97,12 +97,13 @@ spec:
   # the majority. The chart's rollout job and upgrade.sh respect the PodDisruptionBudget instead.
   updateStrategy: {type: OnDelete}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
-  selector: {matchLabels: {app.kubernetes.io/name: decree}}
+  selector: {matchLabels: {app.kubernetes.io/name: "decree"}}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: decree}
+      labels:
+        app.kubernetes.io/name: decree
     spec:
-      serviceAccountName: decree
+      serviceAccountName: "decree"
       automountServiceAccountToken: false
       enableServiceLinks: false # its variables would begin with DECREE_
       securityContext:
@@ -117,12 +118,12 @@ spec:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
-              labelSelector: {matchLabels: {app.kubernetes.io/name: decree}}
+              labelSelector: {matchLabels: {app.kubernetes.io/name: "decree"}}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector: {matchLabels: {app.kubernetes.io/name: decree}}
+          labelSelector: {matchLabels: {app.kubernetes.io/name: "decree"}}
       containers:
         - name: decree
           image: decree:0.6.0
@@ -172,9 +173,9 @@ spec:
             - {name: certs, mountPath: /etc/decree-certs, readOnly: true}
       volumes:
         - name: config
-          configMap: {name: decree, items: [{key: decree.yaml, path: decree.yaml}, {key: access, path: access}]}
+          configMap: {name: "decree", items: [{key: decree.yaml, path: decree.yaml}, {key: access, path: access}]}
         - name: certs
-          secret: {secretName: decree-certs, defaultMode: 0440}
+          secret: {secretName: "decree-certs", defaultMode: 0440}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -1,4 +1,11 @@
-# The manual is docs/operate/kubernetes.md. Every object is named after the release.
+# The manual is docs/operate/kubernetes.md.
+
+# The name of the StatefulSet and the Service, and the prefix of all other names. It cannot change after the
+# installation. The default is the release's name, which stands for it below. A subchart adds its own name, as
+# in shop-decree, unless its nodes already have the release's name.
+fullnameOverride: ""
+# For the condition of a parent chart. With "helm template", a subchart adds its name only if this is set.
+# enabled: true
 
 # Required: an image of this chart's version, such as registry.example.com/decree:VERSION.
 image: ""
@@ -28,7 +35,11 @@ clusterDomain: cluster.local
 # Participants in the format of "decree participant apply". Each install and upgrade registers them.
 # Removing one here does not delete it from the cluster.
 #   orders: {driver: postgres, dsn: "file:/etc/decree-secrets/databases/orders", raw_sql: true}
+# Helm reads unquoted words such as no, on and y as booleans, and rounds large integers. The chart restores
+# the name of a service's "no" setting, and warns about the rest.
 participants: {}
+# Or the text of such a file, which Helm leaves as it is: --set-file participantsFile=participants.yaml
+participantsFile: ""
 
 # The names of Secrets to mount. Each key becomes the file /etc/decree-secrets/SECRET/KEY.
 secrets: []
@@ -79,10 +90,18 @@ resources:
   requests: {cpu: "1", memory: 1Gi}
   limits: {memory: 2Gi}
 
+# The user of all pods. It owns the files on the volumes, so choose it before the installation.
+user:
+  uid: 65532
+  gid: 65532
+  assigned: false # leaves both to the platform, as OpenShift requires
+
 # Requires a different machine for each pod. Turn it off only for a trial.
 separateMachines: true
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-podAnnotations: {}
+podLabels: {} # for the nodes and the jobs' pods
+podAnnotations: {} # for the nodes
+jobAnnotations: {} # for the jobs and their pods, such as {linkerd.io/inject: disabled}
 serviceAccountAnnotations: {}

@@ -17,15 +17,21 @@ import (
 
 const (
 	accountDir     = "/var/run/secrets/kubernetes.io/serviceaccount/"
-	httpPort       = "7201" // as in the chart
+	grpcPort       = "7101" // as in the chart
+	httpPort       = "7201"
 	requestTimeout = 10 * time.Second
 )
+
+var errNotFound = errors.New("not found")
 
 // statefulSet reads and restarts a StatefulSet's pods with the service account of its own pod.
 type statefulSet struct {
 	namespace, name string
 	server          string // the API server's URL
+	tokenFile       string
 	api, probes     *http.Client
+	// These identify the rollout to the nodes. The chart of 0.5.0 passes none, and relies on readiness alone.
+	certFile, keyFile string
 }
 
 func openStatefulSet(namespace, name string) (*statefulSet, error) {
@@ -42,22 +48,60 @@ func openStatefulSet(namespace, name string) (*statefulSet, error) {
 		namespace: namespace,
 		name:      name,
 		server:    "https://" + net.JoinHostPort(os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")),
+		tokenFile: accountDir + "token",
 		api:       client(&tls.Config{RootCAs: roots}),
 		probes:    client(&tls.Config{InsecureSkipVerify: true}), // Like the kubelet's probes, these carry no secret.
 	}, nil
 }
 
-// pods returns one entry for each replica, including those whose pods are missing.
-func (s *statefulSet) pods(ctx context.Context) ([]pod, error) {
-	var set struct {
-		Metadata struct{ Generation int64 }
-		Spec     struct{ Replicas int }
-		Status   struct {
-			ObservedGeneration int64
-			UpdateRevision     string
+// setObject and podObject have the fields of the API's objects that this package reads.
+type setObject struct {
+	Metadata struct{ Generation int64 }
+	Spec     struct {
+		Replicas int
+		Template struct {
+			Spec struct{ Containers []struct{ Args []string } }
 		}
 	}
-	if err := s.call(ctx, http.MethodGet, "/apis/apps/v1/namespaces/"+s.namespace+"/statefulsets/"+s.name, nil, &set); err != nil {
+	Status struct {
+		ObservedGeneration int64
+		UpdateRevision     string
+	}
+}
+
+type podObject struct {
+	Metadata struct {
+		UID, DeletionTimestamp string
+		Labels                 map[string]string
+	}
+	Spec   struct{ Subdomain string }
+	Status struct {
+		PodIP             string
+		Conditions        []condition
+		ContainerStatuses []struct{ State struct{ Running *struct{} } }
+	}
+}
+
+type condition struct{ Type, Status string }
+
+func (p podObject) ready() bool {
+	return slices.Contains(p.Status.Conditions, condition{"Ready", "True"})
+}
+
+func (s *statefulSet) readSet(ctx context.Context, name string) (set setObject, err error) {
+	err = s.call(ctx, http.MethodGet, "/apis/apps/v1/namespaces/"+s.namespace+"/statefulsets/"+name, nil, &set)
+	return set, err
+}
+
+func (s *statefulSet) readPod(ctx context.Context, name string) (p podObject, err error) {
+	err = s.call(ctx, http.MethodGet, s.podPath(name), nil, &p)
+	return p, err
+}
+
+// pods returns one entry for each replica, including those whose pods are missing.
+func (s *statefulSet) pods(ctx context.Context) ([]pod, error) {
+	set, err := s.readSet(ctx, s.name)
+	if err != nil {
 		return nil, err
 	}
 	if set.Status.ObservedGeneration < set.Metadata.Generation {
@@ -65,26 +109,14 @@ func (s *statefulSet) pods(ctx context.Context) ([]pod, error) {
 	}
 	pods := make([]pod, set.Spec.Replicas)
 	for i := range pods {
-		pods[i] = s.pod(ctx, fmt.Sprintf("%s-%d", s.name, i), set.Status.UpdateRevision)
+		pods[i] = s.pod(ctx, s.podName(i), set.Status.UpdateRevision)
 	}
 	return pods, nil
 }
 
 func (s *statefulSet) pod(ctx context.Context, name, revision string) pod {
-	type condition struct{ Type, Status string }
-	var read struct {
-		Metadata struct {
-			UID, DeletionTimestamp string
-			Labels                 map[string]string
-		}
-		Spec   struct{ Subdomain string }
-		Status struct {
-			PodIP             string
-			Conditions        []condition
-			ContainerStatuses []struct{ State struct{ Running *struct{} } }
-		}
-	}
-	if err := s.call(ctx, http.MethodGet, s.podPath(name), nil, &read); err != nil {
+	read, err := s.readPod(ctx, name)
+	if err != nil {
 		return pod{name: name, unready: err}
 	}
 	if read.Metadata.DeletionTimestamp != "" {
@@ -99,8 +131,11 @@ func (s *statefulSet) pod(ctx context.Context, name, revision string) pod {
 	for _, c := range read.Status.ContainerStatuses {
 		p.running = p.running || c.State.Running != nil
 	}
-	if slices.Contains(read.Status.Conditions, condition{"Ready", "True"}) {
+	if read.ready() {
 		p.unready = s.probe(ctx, name+"."+read.Spec.Subdomain, read.Status.PodIP)
+	}
+	if p.unready == nil && s.certFile != "" {
+		p.health, p.healthErr = askHealth(ctx, net.JoinHostPort(read.Status.PodIP, grpcPort), s.certFile, s.keyFile)
 	}
 	return p
 }
@@ -142,12 +177,14 @@ func (s *statefulSet) restart(ctx context.Context, p *pod) error {
 	return s.call(ctx, http.MethodPost, s.podPath(p.name)+"/eviction", eviction, &object{})
 }
 
+func (s *statefulSet) podName(ordinal int) string { return fmt.Sprintf("%s-%d", s.name, ordinal) }
+
 func (s *statefulSet) podPath(name string) string {
 	return "/api/v1/namespaces/" + s.namespace + "/pods/" + name
 }
 
 func (s *statefulSet) call(ctx context.Context, method, path string, in, out any) error {
-	token, err := os.ReadFile(accountDir + "token") // The kubelet rotates it.
+	token, err := os.ReadFile(s.tokenFile) // The kubelet rotates it.
 	if err != nil {
 		return err
 	}
@@ -168,6 +205,9 @@ func (s *statefulSet) call(ctx context.Context, method, path string, in, out any
 		return err
 	}
 	defer response.Body.Close()
+	if response.StatusCode == http.StatusNotFound {
+		return fmt.Errorf("%s %s: %w", method, path, errNotFound)
+	}
 	if response.StatusCode >= http.StatusMultipleChoices {
 		var status struct{ Message string }
 		_ = json.NewDecoder(response.Body).Decode(&status) // A proxy's error need not be JSON.

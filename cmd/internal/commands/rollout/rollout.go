@@ -6,6 +6,7 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/fsm/async"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
 // pollInterval is short compared with the restart of a pod.
@@ -23,7 +25,10 @@ const pollInterval = time.Second
 
 // NewCommand returns the command. It is hidden, because only the chart needs it.
 func NewCommand(env *cli.Env) *cobra.Command {
-	return &cobra.Command{
+	var certFile, keyFile string
+	var onlyCheck bool
+	var c change
+	cmd := &cobra.Command{
 		Use:     "rollout NAMESPACE STATEFULSET",
 		Short:   "restart outdated pods one at a time, from inside Kubernetes",
 		Example: "  decree rollout default decree",
@@ -34,9 +39,23 @@ func NewCommand(env *cli.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if onlyCheck {
+				return preflight(cmd.Context(), set, c)
+			}
+			set.certFile, set.keyFile = certFile, keyFile
 			return run(cmd.Context(), set, env.Stderr)
 		},
 	}
+	flags := cmd.Flags()
+	flags.StringVar(&certFile, "cert", "", "certificate `file` with which to ask the nodes for the failure tolerance")
+	flags.StringVar(&keyFile, "key", "", "`file` with the certificate's key")
+	flags.BoolVar(&onlyCheck, "preflight", false, "restart nothing, and fail if the change that the other flags describe is unsafe")
+	flags.IntVar(&c.replicas, "replicas", 0, "the new `number` of pods")
+	flags.BoolVar(&c.restore, "restore", false, "the change restores a backup")
+	flags.StringArrayVar(&c.otherNames, "other-name", nil, "a StatefulSet's `name` that the nodes must not have now")
+	cmd.MarkFlagsRequiredTogether("cert", "key")
+	cmd.MarkFlagsRequiredTogether("preflight", "replicas")
+	return cmd
 }
 
 // pod is what a rollout needs to know about one replica.
@@ -46,6 +65,9 @@ type pod struct {
 	outdated bool   // it has an earlier revision, and is not terminating yet
 	running  bool   // its container is running, so it may be voting even if it is not ready
 	unready  error  // why it cannot be counted toward a majority, or nil
+
+	health    *decreev1.Health // its assessment of the cluster; nil if it was not asked, or makes none
+	healthErr error            // why it did not respond when it was asked
 }
 
 // run returns when all pods are current and ready. It keeps no state, so it can be interrupted at any time.
@@ -76,19 +98,41 @@ func run(ctx context.Context, set *statefulSet, log io.Writer) error {
 	}
 }
 
-// next returns the pod to restart, or the reason to wait, or neither if the rollout is complete. A running
-// pod may restart only while all others are ready. Replacing a pod that is not running costs no vote, and
-// repairs an earlier upgrade with a wrong setting.
+// next returns the pod to restart, or the reason to wait, or neither if the rollout is complete. Replacing a
+// pod that is not running costs no vote, and repairs an earlier upgrade with a wrong setting.
 func next(pods []pod) (*pod, error) {
-	unready := slices.DeleteFunc(slices.Clone(pods), func(p pod) bool { return p.unready == nil })
+	var wait error
 	for _, p := range slices.Backward(pods) {
-		othersReady := len(unready) == 0 || len(unready) == 1 && p.unready != nil
-		if p.outdated && (othersReady || !p.running) {
+		if !p.outdated {
+			continue
+		}
+		err := mayStop(p.name, pods)
+		if err == nil || !p.running {
 			return &p, nil
 		}
+		wait = cmp.Or(wait, err)
 	}
-	if len(unready) > 0 {
-		return nil, fmt.Errorf("%s: %w", unready[0].name, unready[0].unready)
+	for _, p := range pods {
+		if p.unready != nil && wait == nil {
+			wait = fmt.Errorf("%s: %w", p.name, p.unready)
+		}
 	}
-	return nil, nil
+	return nil, wait
+}
+
+// mayStop returns nil if all other pods are ready, and each of them reports that the cluster tolerates the loss
+// of this one. An assessment is a few seconds old, but that of the last restarted pod is newer than its restart.
+func mayStop(name string, pods []pod) error {
+	others := slices.DeleteFunc(slices.Clone(pods), func(p pod) bool { return p.name == name })
+	for _, p := range others {
+		if err := cmp.Or(p.unready, p.healthErr); err != nil {
+			return fmt.Errorf("%s: %w", p.name, err)
+		}
+	}
+	for _, p := range others {
+		if err := tolerates(p.health, name); err != nil {
+			return err
+		}
+	}
+	return nil
 }

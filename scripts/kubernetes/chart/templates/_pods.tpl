@@ -1,6 +1,45 @@
 {{/* The only label in the StatefulSet's selector, which cannot change in an existing cluster. */}}
 {{- define "decree.labels" -}}
-{app.kubernetes.io/name: {{ .Release.Name }}}
+{app.kubernetes.io/name: {{ include "decree.name" . | quote }}}
+{{- end }}
+
+{{/* A pod's labels. Takes the root context and the name by which the pod is selected. */}}
+{{- define "decree.podLabels" }}
+{{- merge (dict "app.kubernetes.io/name" (last .)) (default dict (first .).Values.podLabels) | toYaml }}
+{{- end }}
+
+{{/* The start of a Job. Takes the root context, the job's name, and annotations that override the user's. */}}
+{{- define "decree.job" -}}
+{{- $root := first . -}}
+{{- $name := index . 1 -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}
+  labels: {{ include "decree.labels" $root }}
+  annotations:
+    {{- merge (last . | fromYaml) (default dict $root.Values.jobAnnotations) | toYaml | nindent 4 }}
+spec:
+  template:
+    metadata:
+      labels:
+        {{- include "decree.podLabels" (list $root $name) | nindent 8 }}
+      {{- with $root.Values.jobAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
+    spec:
+      restartPolicy: Never
+      {{- include "decree.pod" $root | nindent 6 }}
+{{- end }}
+
+{{/* A hook's annotations. Takes Helm's events and weight, and Argo CD's phase and wave. */}}
+{{- define "decree.hook" -}}
+helm.sh/hook: {{ index . 0 }}
+helm.sh/hook-weight: {{ index . 1 | quote }}
+helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+argocd.argoproj.io/hook: {{ index . 2 }}
+argocd.argoproj.io/sync-wave: {{ index . 3 | quote }}
+argocd.argoproj.io/hook-delete-policy: BeforeHookCreation,HookSucceeded
 {{- end }}
 
 {{/* The part of a pod's spec that nodes and jobs share. */}}
@@ -8,9 +47,13 @@
 enableServiceLinks: false # its variables would begin with DECREE_
 securityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
+  {{- /* With --reuse-values, the values of an earlier version have no user. */}}
+  {{- $user := .Values.user | default dict }}
+  {{- if not $user.assigned }}
+  runAsUser: {{ dig "uid" 65532 $user | int64 }}
+  runAsGroup: {{ dig "gid" 65532 $user | int64 }}
+  fsGroup: {{ dig "gid" 65532 $user | int64 }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}

@@ -6,8 +6,9 @@
 {{/* The host names of a node's certificate, separated by commas. Takes the root context and a pod's name. */}}
 {{- define "decree.hosts" }}
 {{- $root := first . }}
+{{- $name := include "decree.name" $root }}
 {{- $namespace := $root.Release.Namespace }}
-{{- range list (printf "%s.%s" (last .) $root.Release.Name) (printf "%s-client" $root.Release.Name) }}
+{{- range list (printf "%s.%s" (last .) $name) (printf "%s-client" $name) }}
 {{- . }},{{ . }}.{{ $namespace }},{{ . }}.{{ $namespace }}.svc,{{ . }}.{{ $namespace }}.svc.{{ $root.Values.clusterDomain }},
 {{- end }}
 {{- range $root.Values.tls.extraHosts }}{{ . }},{{ end }}localhost
@@ -51,12 +52,12 @@ authority's key. Nothing renews the certificate while the pod runs, so it is val
 {{- $root := first . -}}
 - name: certs
 {{- if include "decree.ownCA" $root }}
-  secret: {secretName: {{ $root.Release.Name }}-ca, items: [{key: ca.pem, path: ca.pem}]}
+  secret: {secretName: {{ include "decree.name" $root }}-ca, items: [{key: ca.pem, path: ca.pem}]}
 - name: ca
-  secret: {secretName: {{ $root.Release.Name }}-ca, defaultMode: 0440}
+  secret: {secretName: {{ include "decree.name" $root }}-ca, defaultMode: 0440}
 - name: issued
   emptyDir: {medium: Memory}
 {{- else }}
-  secret: {secretName: {{ last . }}, defaultMode: 0440}
+  secret: {secretName: {{ last . | quote }}, defaultMode: 0440}
 {{- end }}
 {{- end }}

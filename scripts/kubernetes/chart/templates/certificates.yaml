@@ -1,4 +1,4 @@
-{{- $name := .Release.Name }}
+{{- $name := include "decree.name" . }}
 {{- if include "decree.ownCA" . }}
 apiVersion: v1
 kind: Secret

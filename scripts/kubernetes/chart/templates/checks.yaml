@@ -1,8 +1,8 @@
 {{- /* Rules between values, and between the values and a running release. This file renders nothing. */}}
-{{- $name := .Release.Name }}
+{{- $name := include "decree.name" . }}
 {{- $tls := .Values.tls }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) }}
-{{- fail "the release name becomes a host name: use up to 52 letters, digits and hyphens, starting with a letter" }}
+{{- fail (printf "%s becomes a host name: give the release or fullnameOverride up to 52 lowercase letters, digits and hyphens, starting with a letter" $name) }}
 {{- end }}
 {{- if and $tls.existingSecret $tls.issuerRef }}
 {{- fail "set only one of tls.existingSecret and tls.issuerRef" }}
@@ -10,7 +10,16 @@
 {{- if and (or $tls.perNode $tls.operatorSecret) (not $tls.existingSecret) }}
 {{- fail "tls.perNode and tls.operatorSecret require tls.existingSecret" }}
 {{- end }}
-{{- if and .Values.participants $tls.existingSecret (not $tls.operatorSecret) }}
+{{- if and .Values.participants .Values.participantsFile }}
+{{- fail "set only one of participants and participantsFile" }}
+{{- end }}
+{{- $participants := .Values.participants | default (.Values.participantsFile | default "" | fromYaml) }}
+{{- range $participant, $config := $participants }}
+  {{- if not (and (kindIs "map" $config) (hasKey $config "driver")) }}
+  {{- fail "participantsFile must be YAML that gives each participant a driver: check it with \"decree participant apply --dry-run\"" }}
+  {{- end }}
+{{- end }}
+{{- if and $participants $tls.existingSecret (not $tls.operatorSecret) }}
 {{- fail "registering participants with tls.existingSecret requires tls.operatorSecret" }}
 {{- end }}
 {{- if eq (hasPrefix "/" .Values.backup.to) (empty .Values.backup.existingClaim) }}
@@ -22,7 +31,7 @@
   {{- end }}
 {{- end }}
 {{- /* The schema could check these references, but its error would show the secret. */}}
-{{- range $participant, $config := .Values.participants }}
+{{- range $participant, $config := $participants }}
   {{- range $key, $value := pick $config "dsn" "password" "token" "credentials" "sign" }}
     {{- if and $value (not (regexMatch "^(env:|file:/)" (toString $value))) }}
     {{- fail (printf "participants.%s.%s must be env:NAME or file:/PATH: keep the value itself in a Secret" $participant $key) }}
@@ -53,6 +62,14 @@
     {{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
       {{- if and (eq .type "Ready") (eq .status "True") }}
       {{- fail (printf "%s is still a member: before you lower replicas, run \"decree cluster remove %s\" and wait until the pod is not ready" $pod $pod) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- else }}
+  {{- range $other := include "decree.otherNames" . | splitList " " | compact }}
+    {{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace $other }}
+      {{- if include "decree.runsNodes" . }}
+      {{- fail (printf "the nodes cannot be renamed to %s: set fullnameOverride to %s" $name $other) }}
       {{- end }}
     {{- end }}
   {{- end }}

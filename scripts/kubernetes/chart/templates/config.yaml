@@ -1,7 +1,8 @@
+{{- $name := include "decree.name" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote $name }}
   labels: {{ include "decree.labels" . }}
 data:
   # A container of the previous version reads this file if it restarts during an upgrade, so new
@@ -10,7 +11,7 @@ data:
     data_dir: /var/lib/decree
     {{- $peers := list }}
     {{- range until (int .Values.replicas) }}
-    {{- $peers = printf "%[1]s-%[2]d=%[1]s-%[2]d.%[1]s:7301" $.Release.Name . | append $peers }}
+    {{- $peers = printf "%[1]s-%[2]d=%[1]s-%[2]d.%[1]s:7301" $name . | append $peers }}
     {{- end }}
     peers: {{ join "," $peers }}
     raft_addr: 0.0.0.0:7301
@@ -23,6 +24,8 @@ data:
     drain_delay: 5s
     stop_timeout: 20s
   access: {{ default "" .Values.access | quote }}
-  {{- with .Values.participants }}
-  participants.json: {{ toJson . | quote }}
+  {{- if .Values.participants }}
+  participants.json: {{ include "decree.participants" . | quote }}
+  {{- else if .Values.participantsFile }}
+  participants.yaml: {{ toJson .Values.participantsFile }}
   {{- end }}

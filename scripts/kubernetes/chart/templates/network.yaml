@@ -1,9 +1,10 @@
+{{- $name := include "decree.name" . -}}
 # A DNS name for each node, published before the node is ready. Nodes use these names to
 # find each other, and so do SDK clients (decree-0.decree:7101,decree-1.decree:7101,...).
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote $name }}
   labels: {{ include "decree.labels" . }}
 spec:
   clusterIP: None
@@ -22,7 +23,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-client
+  name: {{ $name }}-client
   labels: {{ include "decree.labels" . }}
 spec:
   selector: {{ include "decree.labels" . }}
@@ -34,7 +35,7 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote $name }}
   labels: {{ include "decree.labels" . }}
 spec:
   podSelector: {matchLabels: {{ include "decree.labels" . }}}

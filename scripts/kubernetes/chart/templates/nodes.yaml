@@ -1,9 +1,14 @@
+{{- $name := include "decree.name" . -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote $name }}
   labels: {{ include "decree.labels" . }}
-  {{- with .Values.serviceAccountAnnotations }}
+  {{- $annotations := default dict .Values.serviceAccountAnnotations }}
+  {{- if and .Values.restore.from (include "decree.offline" .) }}
+  {{- $annotations = merge (dict "argocd.argoproj.io/sync-wave" "-1") $annotations }}{{/* for the restore */}}
+  {{- end }}
+  {{- with $annotations }}
   annotations: {{ toJson . }}
   {{- end }}
 automountServiceAccountToken: false
@@ -12,7 +17,7 @@ automountServiceAccountToken: false
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote $name }}
   labels: {{ include "decree.labels" . }}
 spec:
   maxUnavailable: 1
@@ -21,10 +26,10 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote $name }}
   labels: {{ include "decree.labels" . }}
 spec:
-  serviceName: {{ .Release.Name }}
+  serviceName: {{ quote $name }}
   replicas: {{ .Values.replicas }}
   # All pods must start together, both the first time and after a full outage.
   podManagementPolicy: Parallel
@@ -35,12 +40,13 @@ spec:
   selector: {matchLabels: {{ include "decree.labels" . }}}
   template:
     metadata:
-      labels: {{ include "decree.labels" . }}
+      labels:
+        {{- include "decree.podLabels" (list . $name) | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
     spec:
-      serviceAccountName: {{ .Release.Name }}
+      serviceAccountName: {{ quote $name }}
       automountServiceAccountToken: false
       {{- include "decree.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: 30 # longer than stop_timeout
@@ -68,7 +74,7 @@ spec:
             - server
             - --config=/etc/decree/decree.yaml
             - --node-id=$(POD_NAME)
-            - --grpc-advertise=$(POD_NAME).{{ .Release.Name }}:7101
+            - --grpc-advertise=$(POD_NAME).{{ $name }}:7101
             - --auto-admit
             - --access-file=/etc/decree/access
             {{- if include "decree.ownCA" . }}
@@ -93,6 +99,8 @@ spec:
             {{- end }}
             {{- /* toJson writes large numbers without an exponent. */}}
             {{- range $key, $value := .Values.settings }}
+            {{- if and (eq $key "log_level") (not $value) }}{{ $value = "off" }}{{ end }}
+            {{- /* Helm reads off as false. */}}
             - {{ printf "--%s=%s" (replace "_" "-" $key) (kindIs "string" $value | ternary $value (toJson $value)) | quote }}
             {{- end }}
           env:
@@ -133,8 +141,8 @@ spec:
             {{- print (include "decree.certMounts" .) (include "decree.userMounts" .) | nindent 12 }}
       volumes:
         - name: config
-          configMap: {name: {{ .Release.Name }}, items: [{key: decree.yaml, path: decree.yaml}, {key: access, path: access}]}
-        {{- $secret := .Values.tls.existingSecret | default (print .Release.Name "-node") }}
+          configMap: {name: {{ quote $name }}, items: [{key: decree.yaml, path: decree.yaml}, {key: access, path: access}]}
+        {{- $secret := .Values.tls.existingSecret | default (print $name "-node") }}
         {{- print (include "decree.certVolumes" (list . $secret)) (include "decree.userVolumes" .) | nindent 8 }}
   volumeClaimTemplates:
     - metadata: {name: data}

@@ -1,51 +1,46 @@
 {{- /*
-These hooks fill the first pod's volume before the StatefulSet exists. An init container would restore
+A job fills the first pod's volume before the StatefulSet exists. An init container would restore
 again when that pod lost its volume, and would then start a second cluster from old data.
 */}}
 {{- if and .Values.restore.from .Release.IsInstall }}
-{{- $name := .Release.Name }}
+{{- $name := include "decree.name" . }}
+{{- $offline := include "decree.offline" . }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: data-{{ $name }}-0
   labels: {{ include "decree.labels" . }}
   annotations:
+    {{- if $offline }}
+    # This is not a hook, because Argo CD would delete that after any failed sync. It shares the job's
+    # wave, because a wave ends only when its claims are bound, which can require a pod.
+    argocd.argoproj.io/sync-wave: "-1"
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    {{- else }}
     helm.sh/hook: pre-install
     helm.sh/hook-delete-policy: hook-failed # the default policy would delete an existing claim
+    {{- end }}
 spec:
   {{- include "decree.claim" . | nindent 2 }}
+{{- if not $offline }}
 ---
 # A temporary copy of the nodes' account, so that the job has their web identity.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   annotations:
     helm.sh/hook: pre-install
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     {{- with .Values.serviceAccountAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
+{{- end }}
 ---
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: {{ $name }}-restore
-  labels: {{ include "decree.labels" . }}
-  annotations:
-    helm.sh/hook: pre-install
-    helm.sh/hook-weight: "1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-spec:
-  backoffLimit: 0
-  template:
-    metadata:
-      labels: {app.kubernetes.io/name: {{ $name }}-restore}
-    spec:
-      serviceAccountName: {{ $name }}
+{{ include "decree.job" (list . (print $name "-restore") (include "decree.hook" (list "pre-install" 1 "Sync" -1))) }}
+      serviceAccountName: {{ quote $name }}
       automountServiceAccountToken: false
-      restartPolicy: Never
-      {{- include "decree.pod" . | nindent 6 }}
       containers:
         - name: restore
           {{- include "decree.container" . | nindent 10 }}
@@ -71,4 +66,5 @@ spec:
         - name: data
           persistentVolumeClaim: {claimName: data-{{ $name }}-0}
         {{- include "decree.userVolumes" . | indent 8 }}
+  backoffLimit: 0
 {{- end }}
