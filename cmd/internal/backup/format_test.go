@@ -1,12 +1,15 @@
 package backup
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"io"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"testing"
+	"testing/iotest"
 	"time"
 )
 
@@ -81,6 +84,59 @@ func checkDamage(t *testing.T, file []byte, at int) {
 	case damage.Offset > int64(at):
 		t.Errorf("corruption at byte %d is reported at %d", at, damage.Offset)
 	}
+}
+
+func TestFramesWithValidChecksumsAreCheckedToo(t *testing.T) {
+	file, _, _ := saved(t, 2*chunkBytes)
+	const frameBytes = chunkBytes + 8
+	start := len(magic) + 4
+	first := bytes.Index(file, []byte{0, 0x10, 0, 0}) // the length of a whole chunk
+	a, b, rest := file[first:][:frameBytes], file[first+frameBytes:][:frameBytes], file[first+2*frameBytes:]
+	var unknown bytes.Buffer
+	w := &Writer{to: bufio.NewWriter(&unknown)}
+	must(t, errors.Join(w.json(map[string]bool{"encrypted": true}), w.to.Flush()))
+	for _, tt := range []struct {
+		file []byte
+		want string
+	}{
+		{slices.Concat(file[:first], b, a, rest), "the trailer records"},
+		{slices.Concat(file[:first], a, rest), "the trailer records"},
+		{slices.Concat(file, file), "unexpected data after the trailer"},
+		{slices.Concat(file[:start], unknown.Bytes(), file[first:]), "cannot read the header"},
+		{slices.Concat(file[:first], []byte{1, 0, 0, 0}), "but the limit is"},
+		{file[:first+2], "truncated"},
+	} {
+		_, _, err := read(tt.file)
+		wantError(t, err, tt.want)
+	}
+}
+
+var errBroken = errors.New("the connection broke")
+
+func failAfter(content []byte) io.Reader {
+	return io.MultiReader(bytes.NewReader(content), iotest.ErrReader(errBroken))
+}
+
+func TestAFailedReadIsNotReportedAsCorruption(t *testing.T) {
+	file, _, _ := saved(t, 10)
+	for i := range len(file) + 1 {
+		r, err := NewReader(failAfter(file[:i]))
+		if err == nil {
+			_, err = io.ReadAll(r)
+		}
+		if !errors.Is(err, errBroken) {
+			t.Errorf("after %d bytes: %v", i, err)
+		}
+	}
+}
+
+func TestAFailedWriteStopsTheCopyOfTheState(t *testing.T) {
+	r, to := io.Pipe()
+	r.CloseWithError(errBroken)
+	w, err := NewWriter(to, Header{})
+	must(t, err)
+	_, err = w.Write(make([]byte, chunkBytes))
+	wantError(t, err, errBroken.Error())
 }
 
 func FuzzReader(f *testing.F) {

@@ -1,6 +1,8 @@
 package backup
 
 import (
+	"io"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -51,4 +53,53 @@ func TestASuspectLogIsNotBackedUp(t *testing.T) {
 		time.Sleep(time.Minute)
 		wantBackups(t, dir, "01:00 02:00 07:30")
 	})
+}
+
+func TestALogThatBecomesSuspectDuringABackupDeletesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		inDirectory(dir).runFor(t, 150*time.Minute)
+		l := inDirectory(dir)
+		l.Source.Verify = func(io.Reader) error { l.suspect.Store(true); return nil }
+		l.runFor(t, time.Hour)
+		wantBackups(t, dir, "00:00 01:00 02:00 03:00")
+	})
+}
+
+func TestEachListOfMembersIsRecordedOnceForEachSeries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := inDirectory(t.TempDir())
+		record := func(series Series, m Members) error {
+			time.Sleep(time.Second)
+			names, err := l.Store.names(t.Context())
+			must(t, err)
+			return l.Store.recordMembers(t.Context(), names, series, []Members{m})
+		}
+		for range 2 {
+			must(t, record(Series{"a", 0}, Members{"n1=a:1"}))
+			must(t, record(Series{"a", 0}, Members{"n1=b:1"}))
+			must(t, record(Series{"b", 0}, Members{"n1=a:1"}))
+		}
+		if names, _ := l.Store.names(t.Context()); len(names) != 3 {
+			t.Errorf("the store has %v", names)
+		}
+		l.inject("full")
+		wantError(t, record(Series{"c", 0}, Members{"n1=a:1"}), "no space left")
+	})
+}
+
+func TestOnlyTheNewestVerifiedBackupOfAnEarlierClusterIsReported(t *testing.T) {
+	dir, members, earlier := t.TempDir(), []Members{{"n1=a:1"}}, Series{"a", 0}
+	s, newest := NewStore(Location{Path: dir}, nil), entry{earlier, time.Now(), 2, true}
+	must(t, s.recordMembers(t.Context(), nil, earlier, members))
+	for _, e := range []entry{{earlier, time.Now(), 1, true}, newest, {earlier, time.Now(), 3, false}} {
+		plant(t, dir, e)
+	}
+	if got, err := s.BackupsOf(t.Context(), members[0]); err != nil || !slices.Equal(got, []string{s.at.join(newest.name()).String()}) {
+		t.Errorf("got %v, %v", got, err)
+	}
+	names, err := s.names(t.Context())
+	if got := s.oldBackups(names, Series{"b", 5}, members); err != nil || got != nil {
+		t.Errorf("a restored cluster reports %v, %v", got, err)
+	}
 }

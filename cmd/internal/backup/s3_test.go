@@ -11,6 +11,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
+	"path"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -50,7 +51,7 @@ func tempFile(t *testing.T, content []byte) string {
 	return path
 }
 
-// objectStore is a SeaweedFS server with the bucket "backups".
+// objectStore is a server with the bucket "backups".
 type objectStore struct {
 	env   variables
 	proxy http.Handler
@@ -71,6 +72,19 @@ func TestSeaweedFS(t *testing.T) {
 	must(t, err)
 	poll.NoError(t, "the bucket", func() error { return client.MakeBucket(t.Context(), "backups", minio.MakeBucketOptions{}) })
 	poll.NoError(t, "a volume", func() error { return NewStore(Location{Bucket: "backups"}, o.env.get).Probe(t.Context()) })
+	o.test(t)
+	wantError(t, o.open(t, o.env.with("AWS_SECRET_ACCESS_KEY", "wrong")).Probe(t.Context()), "SignatureDoesNotMatch")
+}
+
+// TestS3InMemory runs the same tests as TestSeaweedFS, which keeps the mock close to a real server.
+func TestS3InMemory(t *testing.T) {
+	t.Parallel()
+	m := newMemoryS3()
+	objectStore{variablesFor(serve(t, m.ServeHTTP)), m}.test(t)
+}
+
+func (o objectStore) test(t *testing.T) {
+	must(t, o.open(t, o.env).Probe(t.Context()))
 	t.Run("RetentionAndRestore", o.testRetentionAndRestore)
 	t.Run("Mistakes", o.testMistakes)
 	t.Run("CorruptUpload", o.testCorruptUpload)
@@ -109,7 +123,7 @@ func (o objectStore) testRetentionAndRestore(t *testing.T) {
 	_, err = Load(t.Context(), s.at.String(), o.env.get, ignoreState)
 	wantError(t, err, "checksum mismatch")
 	wantError(t, err, "the backup before it is "+second)
-	_, err = Load(t.Context(), "s3://backups/TestSeaweedFS", o.env.get, ignoreState)
+	_, err = Load(t.Context(), "s3://backups/"+path.Dir(t.Name()), o.env.get, ignoreState)
 	wantError(t, err, "no verified backup")
 }
 
@@ -124,9 +138,8 @@ func (o objectStore) testMistakes(t *testing.T) {
 		bucket string
 		env    variables
 	}{
-		"SignatureDoesNotMatch": {"backups", o.env.with("AWS_SECRET_ACCESS_KEY", "wrong")},
-		"InvalidAccessKeyId":    {"backups", o.env.with("AWS_ACCESS_KEY_ID", "wrong")},
-		"NoSuchBucket":          {"missing", o.env},
+		"InvalidAccessKeyId": {"backups", o.env.with("AWS_ACCESS_KEY_ID", "wrong")},
+		"NoSuchBucket":       {"missing", o.env},
 	} {
 		for _, region := range []string{"", "us-east-1"} {
 			at, env := Location{c.bucket, "prod"}, c.env.with("AWS_REGION", region)
@@ -209,7 +222,7 @@ func TestWrongVariablesAreNamedWithoutTheirSecrets(t *testing.T) {
 		{"AWS_ENDPOINT_URL", strings.TrimPrefix(endpoint, "http://")},
 		{"AWS_ENDPOINT_URL", strings.Replace(endpoint, "//", "//user:"+secretKey+"@", 1)},
 		{"AWS_ENDPOINT_URL_S3", endpoint + "/bucket"},
-		{"AWS_ACCESS_KEY_ID", ""},
+		{"AWS_ENDPOINT_URL", "http:///"},
 		{"AWS_CA_BUNDLE", tempFile(t, []byte(secretKey))},
 	} {
 		err := CheckEnvironment(valid.with(wrong[0], wrong[1]).get)
@@ -218,4 +231,37 @@ func TestWrongVariablesAreNamedWithoutTheirSecrets(t *testing.T) {
 		}
 	}
 	wantError(t, CheckEnvironment(variables{"AWS_ENDPOINT_URL": endpoint}.get), "no credentials")
+}
+
+func TestIncompleteCredentialsAreRefused(t *testing.T) {
+	endpoint := serve(t, func(http.ResponseWriter, *http.Request) { t.Error("the check sent a request") })
+	keys, missing := variablesFor(endpoint), filepath.Join(t.TempDir(), "missing")
+	identity := variables{"AWS_ENDPOINT_URL": endpoint, "AWS_WEB_IDENTITY_TOKEN_FILE": tempFile(t, []byte("token"))}
+	must(t, CheckEnvironment(identity.get))
+	for _, tt := range []struct {
+		env  variables
+		want string
+	}{
+		{keys.with("AWS_ACCESS_KEY_ID", ""), "must be set together"},
+		{keys.with("AWS_SECRET_ACCESS_KEY", ""), "must be set together"},
+		{keys.with("AWS_CA_BUNDLE", missing), "no such file"},
+		{identity.with("AWS_WEB_IDENTITY_TOKEN_FILE", missing), "no such file"},
+		{identity.with("AWS_WEB_IDENTITY_TOKEN_FILE", tempFile(t, []byte("\n"))), "the file is empty"},
+		{identity.with("AWS_ENDPOINT_URL_STS", endpoint+"/sts"), "AWS_ENDPOINT_URL_STS"},
+	} {
+		wantError(t, NewStore(Location{Bucket: "backups"}, tt.env.get).Probe(t.Context()), tt.want)
+	}
+}
+
+// This test only computes addresses, and connects to none of them.
+func TestEndpointFollowsTheVariablesAndTheRegion(t *testing.T) {
+	for want, env := range map[string]variables{
+		"https://127.0.0.1:9000":                 {"AWS_ENDPOINT_URL": "https://127.0.0.1:9000/", "AWS_REGION": "eu-west-1"},
+		"https://s3.eu-west-1.amazonaws.com":     {"AWS_DEFAULT_REGION": "eu-west-1"},
+		"https://s3.cn-north-1.amazonaws.com.cn": {"AWS_REGION": "cn-north-1"},
+	} {
+		if got, err := environment(env.get).endpoint("s3"); err != nil || got.String() != want {
+			t.Errorf("got %v, %v; want %s", got, err, want)
+		}
+	}
 }

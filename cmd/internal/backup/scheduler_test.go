@@ -162,6 +162,13 @@ func (d faultyDirectory) has(fault string) bool {
 	}
 }
 
+func (d faultyDirectory) list(ctx context.Context) ([]string, error) {
+	if d.has("unlistable") {
+		return nil, os.ErrPermission
+	}
+	return d.directory.list(ctx)
+}
+
 func (d faultyDirectory) put(ctx context.Context, name string, from io.Reader) error {
 	switch {
 	case d.has("full"):
@@ -184,6 +191,13 @@ func (d faultyDirectory) get(ctx context.Context, name string, to io.Writer) err
 	if d.has("hanging read") {
 		<-d.repaired
 	}
+	if d.has("swapping") { // with another valid backup
+		w, err := NewWriter(to, Header{})
+		if err == nil {
+			_, err = w.Close()
+		}
+		return err
+	}
 	return d.directory.get(ctx, name, to)
 }
 
@@ -204,6 +218,7 @@ func TestAFailedBackupIsReportedAndReplacesNothing(t *testing.T) {
 	for fault, want := range map[string]string{
 		"full": "no space left", "truncating": "truncated", "slow": "took more than 1h",
 		"hanging write": errStalled.Error(), "hanging read": errStalled.Error(), "invalid state": "cannot decode",
+		"unlistable": "list ", "swapping": "a different backup", "no copy": "copy the state", "partial copy": errBroken.Error(),
 	} {
 		t.Run(fault, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -219,13 +234,23 @@ func TestAFailedBackupIsReportedAndReplacesNothing(t *testing.T) {
 					}
 					return nil
 				}
+				whole := l.Source.Copy
+				l.Source.Copy = func(ctx context.Context) (Header, func(io.Writer) error, error) {
+					if d.has("no copy") {
+						return Header{}, nil, errBroken
+					} else if d.has("partial copy") {
+						return Header{}, func(io.Writer) error { return errBroken }, nil
+					}
+					return whole(ctx)
+				}
+				l.status.Last = first.Saved // as for a leader that has listed the store before the fault
 				l.start(t)
 				if time.Sleep(90 * time.Minute); l.Status().Overdue {
 					t.Error("overdue within two intervals")
 				}
 				time.Sleep(time.Hour)
 				status := l.Status()
-				if wantError(t, status.Err, want); !status.Overdue || !status.Last.Equal(first.Saved) || status.Failures == 0 || status.Failures > 15 {
+				if wantError(t, status.Err, want); !status.Overdue || !status.Last.Equal(first.Saved) || status.Failures == 0 || status.Failures > 20 {
 					t.Errorf("status %+v", status)
 				}
 				if got, err := Load(t.Context(), dir, nil, ignoreState); err != nil || got != first {
@@ -284,6 +309,48 @@ func TestBackupsContinueIfOldOnesCannotBeDeleted(t *testing.T) {
 		wantBackups(t, dir, "00:00 01:00 02:00 03:00 04:00")
 		if wantError(t, l.Status().Err, "delete "); l.Status().Overdue {
 			t.Error("the backup is overdue")
+		}
+	})
+}
+
+func TestAnotherClustersBackupDoesNotPostponeTheFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		plant(t, dir, entry{Series{"b", 0}, time.Now().Add(-time.Minute), 1, true})
+		inDirectory(dir).runFor(t, time.Minute)
+		wantBackups(t, dir, "00:00 23:59")
+	})
+}
+
+func TestASlowFirstBackupIsOverdueAndAShutdownIsNotAFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := inDirectory(t.TempDir())
+		if l.Interval = time.Minute; l.Status().Overdue {
+			t.Error("overdue before the first attempt")
+		}
+		defer time.Sleep(stallTimeout) // for the abandoned write
+		l.inject("slow")
+		stop := l.start(t)
+		time.Sleep(2 * time.Minute)
+		if status := l.Status(); !status.Overdue || status.Err != nil {
+			t.Errorf("status %+v", status)
+		}
+		if stop(); l.Status().Failures > 0 {
+			t.Errorf("status after the shutdown: %+v", l.Status())
+		}
+	})
+}
+
+func TestAFormerLeaderReportsNoFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := inDirectory(t.TempDir())
+		l.inject("full")
+		l.start(t)
+		time.Sleep(time.Minute)
+		wantError(t, l.Status().Err, "no space left")
+		l.deposed.Store(true)
+		if time.Sleep(time.Minute); l.Status().Err != nil || l.Status().Overdue {
+			t.Errorf("status %+v", l.Status())
 		}
 	})
 }
