@@ -10,6 +10,9 @@ fail() { printf 'check.sh: %s\n' "$*" >&2; exit 1; }
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cp -RP chart "$work/decree"
+# "helm template" does not print the notes.
+echo '{kind: ConfigMap, apiVersion: v1, metadata: {name: notes}, data: {text: {{ include (print .Template.BasePath "/NOTES.txt") . | toJson }}}}' \
+  >"$work/decree/templates/notes.yaml"
 cmp -s {../monitoring,chart}/alerts.yaml || fail 'the alert rules are out of date: cp scripts/monitoring/alerts.yaml scripts/kubernetes/chart'
 
 # use_values VALUES sets options. The values are in the format of --set, or YAML in braces.
@@ -26,7 +29,7 @@ renders() {
   local out options
   use_values "$1"
   out=$(helm lint --strict --kube-version 1.34.0 "${options[@]}" 2>&1) || fail "$1: $out"
-  out=$(helm install decree --dry-run=client "${options[@]}" 2>&1) || fail "$1: $out"
+  out=$(helm template decree "${options[@]}" 2>&1) || fail "$1: $out"
   [[ $out == *"$2"* ]] || fail "$1 does not render $2"
 }
 

@@ -2,8 +2,9 @@
 // against a real kube-apiserver, kube-controller-manager and etcd.
 //
 // Stand-ins replace the scheduler and the kubelet (kubelet_test.go), the container runtime and the volumes
-// (container_test.go), and the cluster's DNS and kube-proxy (network_test.go). Everything runs in private
-// network, mount and process namespaces, so it cannot reach other hosts and leaves no process behind.
+// (container_test.go), the cluster's DNS and kube-proxy (network_test.go), and Argo CD (argocd_test.go).
+// Everything runs in private network, mount and process namespaces, so it cannot reach other hosts and leaves
+// no process behind.
 //
 // The tests need root on Linux and have the build tag "kubernetes". Run them with "make kubernetes".
 package kubernetes

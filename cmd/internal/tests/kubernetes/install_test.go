@@ -43,6 +43,14 @@ func testDefaultInstall(t *testing.T, w *world) {
 		term.awaitReady(3, newImage)
 		term.mustBeUntouched(pods[:2]...)
 	})
+	// Without the Secret, a pod is ready but lowers the failure tolerance.
+	pods := term.pods()
+	term.mustFail(strings.TrimSpace(manual("helm upgrade"))+" --set-json secrets=[] --timeout 10s", "UPGRADE FAILED")
+	term.awaitRollout("decree-2 could not work as the leader")
+	term.mustBeUntouched(pods[:2]...)
+	term.upgrade()
+	term.mustBeUntouched(pods[:2]...)
+
 	l.during("upgrade behind one address", func() {
 		term.defineKinds("monitoring.coreos.com", "ServiceMonitor", "PrometheusRule")
 		term.values["metrics"] = object{"enabled": true, "serviceMonitor": true, "alertRules": true}
@@ -51,6 +59,11 @@ func testDefaultInstall(t *testing.T, w *world) {
 	})
 }
 
+const createBackupClaim = `echo 'kind: PersistentVolumeClaim
+apiVersion: v1
+metadata: {name: backups}
+spec: {accessModes: [ReadWriteMany], resources: {requests: {storage: 1Gi}}}' | kubectl apply -f -`
+
 // testCertManager issues what the chart's Certificates ask for, in place of cert-manager. It also backs up to a volume.
 func testCertManager(t *testing.T, w *world) {
 	term := w.newTerminal(t, "managed")
@@ -58,28 +71,27 @@ func testCertManager(t *testing.T, w *world) {
 	term.startDatabase("orders", databases.Postgres, "pgx")
 	term.run(`decree cert ca; decree cert issue operator ada
 		kubectl create secret generic databases --from-file=ORDERS_DSN=dsn/orders
-		echo 'kind: PersistentVolumeClaim
-apiVersion: v1
-metadata: {name: backups}
-spec: {accessModes: [ReadWriteMany], resources: {requests: {storage: 1Gi}}}' | kubectl apply -f -`)
+		` + createBackupClaim)
 	term.values = object{
-		"tls":          object{"issuerRef": object{"name": "decree"}},
-		"envFrom":      []object{{"secretRef": object{"name": "databases"}}},
-		"participants": object{"orders": object{"driver": "postgres", "dsn": "env:ORDERS_DSN", "raw_sql": true}},
-		"backup":       object{"to": "/backups", "existingClaim": "backups", "interval": "10s"},
+		"tls":              object{"issuerRef": object{"name": "decree"}},
+		"envFrom":          []object{{"secretRef": object{"name": "databases"}}},
+		"participantsFile": `no: {driver: postgres, dsn: "env:ORDERS_DSN", raw_sql: true}`,
+		"backup":           object{"to": "/backups", "existingClaim": "backups", "interval": "10s"},
 	}
 	install := term.start(strings.TrimSpace(manual("helm install")) + " -f values.yaml")
 	term.issue("decree-node")
 	term.issue("decree-operator")
 	term.finish(install)
 	term.connect()
-	term.run("decree participant check orders")
+	term.run("decree participant check no")
 	term.retry("decree snapshot inspect " + term.pods()[0].volumePath("backups"))
 
 	term.issue("decree-node")
 	for _, endpoint := range term.endpoints(3) {
 		term.awaitCertificate(endpoint, term.path("certs/node-decree.pem"), term.path("certs/node-decree.key"))
 	}
+	term.values["podLabels"] = object{"team": "payments"}
+	term.upgrade()
 }
 
 // issue writes the Secret of a cert-manager Certificate.

@@ -75,7 +75,8 @@ func (p pod) path(resource, name string) string {
 
 func startKubelet(t *testing.T, api *apiServer) *kubelet {
 	k := &kubelet{api: api}
-	check(api.call("POST", "/api/v1/nodes", object{"metadata": object{"name": machine}}, nil))
+	status := object{"addresses": []object{{"type": "InternalIP", "address": hostIP}}, "daemonEndpoints": object{"kubeletEndpoint": object{"Port": serveLogs()}}}
+	check(api.call("POST", "/api/v1/nodes", object{"metadata": object{"name": machine}, "status": status}, nil))
 	go func() {
 		stops := map[string]context.CancelFunc{}
 		for async.Sleep(t.Context(), syncInterval) {
@@ -99,7 +100,19 @@ func startKubelet(t *testing.T, api *apiServer) *kubelet {
 	return k
 }
 
-// schedule binds a pod to the machine once its claims exist.
+// serveLogs serves "kubectl logs", with the output of all containers of a pod, and returns its port.
+func serveLogs() int {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /containerLogs/{namespace}/{pod}/{container}", func(w http.ResponseWriter, r *http.Request) {
+		http.ServeFile(w, r, workPath(r.PathValue("namespace")+"."+r.PathValue("pod")+".log"))
+	})
+	l := must(net.Listen("tcp", hostIP+":0"))
+	go func() { check(http.ServeTLS(l, mux, workPath("api.pem"), workPath("api.key"))) }()
+	return l.Addr().(*net.TCPAddr).Port
+}
+
+// schedule binds a pod to the machine once its claims exist. As with the volume binding mode
+// WaitForFirstConsumer, the claims are pending until then.
 func (k *kubelet) schedule(p pod) bool {
 	if _, held := k.held.Load(p.Metadata.Namespace + "/" + cmp.Or(p.Metadata.Labels["job-name"], p.Metadata.Name)); held {
 		return false
@@ -114,6 +127,9 @@ func (k *kubelet) schedule(p pod) bool {
 			return false
 		}
 		v.PersistentVolumeClaim.uid = claim.Metadata.UID
+		if k.api.call("PATCH", p.path("persistentvolumeclaims", claim.Metadata.Name)+"/status", object{"status": object{"phase": "Bound"}}, nil) != nil {
+			return false
+		}
 	}
 	binding := object{"metadata": object{"name": p.Metadata.Name, "uid": p.Metadata.UID}, "target": object{"name": machine}}
 	return k.api.call("POST", p.path("pods", p.Metadata.Name)+"/binding", binding, nil) == nil
@@ -126,6 +142,7 @@ type sandbox struct {
 	ip       string
 	log      *os.File
 	restarts int
+	exitCode int // of the main container
 }
 
 // run runs the pod until ctx ends, and then completes its deletion.
@@ -206,6 +223,7 @@ func (s *sandbox) runContainer(ctx context.Context, c container, main bool) erro
 	err = cmd.Wait()
 	stop()
 	probes.Wait()
+	s.exitCode = cmd.ProcessState.ExitCode()
 	s.report("Running", "waiting", false)
 	return err
 }
@@ -243,13 +261,16 @@ func (s *sandbox) passes(c container, p *probe) bool {
 
 // report writes the pod's phase and the state of its main container.
 func (s *sandbox) report(phase, state string, ready bool) {
-	c := s.Spec.Containers[0]
+	c, details := s.Spec.Containers[0], object{}
+	if state == "terminated" {
+		details["exitCode"] = s.exitCode
+	}
 	s.note(s.api.call("PATCH", s.path("pods", s.Metadata.Name)+"/status", object{
 		"metadata": object{"uid": s.Metadata.UID},
 		"status": object{
 			"phase": phase, "podIP": s.ip, "podIPs": []object{{"ip": s.ip}},
 			"conditions":        []object{{"type": "Ready", "status": map[bool]string{true: "True", false: "False"}[ready]}},
-			"containerStatuses": []object{{"name": c.Name, "image": c.Image, "ready": ready, "restartCount": s.restarts, "state": object{state: object{}}}},
+			"containerStatuses": []object{{"name": c.Name, "image": c.Image, "ready": ready, "restartCount": s.restarts, "state": object{state: details}}},
 		},
 	}, nil))
 }

@@ -43,8 +43,10 @@ func testLifecycle(t *testing.T, w *world) {
 	l.during("reused addresses with stale DNS", l.swapAddresses)
 	for _, volumes := range []string{"new", "retained"} {
 		before := term.pods()
+		revision := strings.TrimSpace(term.run("helm status decree -o json | jq .version"))
+		command := map[string]string{"new": manual("helm upgrade"), "retained": "helm rollback decree " + revision}[volumes]
 		l.during("scale to five on "+volumes+" volumes", l.grow)
-		l.during("scale to three", l.shrink)
+		l.during("scale to three", func() { l.shrink(command) })
 		term.mustBeUntouched(before...)
 	}
 	l.during("certificate renewal", l.renewCertificates)
@@ -129,12 +131,15 @@ func (l *load) grow() {
 	l.awaitReady(5, newImage)
 }
 
-func (l *load) shrink() {
+func (l *load) shrink(command string) {
+	defer l.watchMajority()()
 	l.makeLeader("decree-4")
 	l.values["replicas"] = 3
-	l.mustFail(manual("helm upgrade"), "is still a member")
+	before := l.pods()
+	l.mustFail(command, "is still a member")
+	l.mustBeUntouched(before...)
 	l.run(manual("cluster remove"))
-	l.upgrade()
+	l.run(command)
 	l.awaitReady(3, newImage)
 }
 

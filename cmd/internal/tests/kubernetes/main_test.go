@@ -20,6 +20,8 @@ const (
 	workVariable = "KUBERNETES_TEST_DIR"
 	oldVersion   = "0.4.0"
 	oldImage     = "decree:" + oldVersion
+	chartVersion = "0.5.0" // the first release with a chart
+	chartImage   = "decree:" + chartVersion
 	newImage     = "decree:new"
 )
 
@@ -36,6 +38,9 @@ func TestKubernetes(t *testing.T) {
 		"DefaultInstall": testDefaultInstall,
 		"CertManager":    testCertManager,
 		"Manifest":       testManifest,
+		"Subchart":       testSubchart,
+		"Recovery":       testRecovery,
+		"ArgoCD":         testArgoCD,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -54,7 +59,9 @@ type world struct {
 // runIsolated builds the images, which may need the network, and runs the test again in new namespaces.
 func runIsolated(t *testing.T) {
 	dir := must(os.MkdirTemp("", "decree-kubernetes-"))
-	releases.Build(t, repository(), oldVersion, filepath.Join(dir, oldVersion), "")
+	for _, version := range []string{oldVersion, chartVersion} {
+		releases.Build(t, repository(), version, filepath.Join(dir, version), "")
+	}
 	must(testcluster.Build(filepath.Join(dir, "new")))
 	// The shell stays as process 1 to reap orphans.
 	cmd := exec.Command("setpriv", "--pdeathsig=KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child", "sh", "-c", `"$@"; exit`, "sh", os.Args[0], "-test.v")

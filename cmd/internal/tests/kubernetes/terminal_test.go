@@ -112,6 +112,14 @@ func (term *terminal) installOldVersion() {
 	term.awaitReady(3, oldImage)
 }
 
+// oldChart returns the directory of the first released chart.
+func oldChart() string { return workPath(chartVersion, "scripts/kubernetes/chart") }
+
+// claims returns the names and UIDs of the namespace's claims.
+func (term *terminal) claims() string {
+	return term.run("kubectl get pvc -o custom-columns=:metadata.name,:metadata.uid,:metadata.deletionTimestamp")
+}
+
 // credentials returns a certificate that "decree cert issue" has written, such as client-web.
 func (term *terminal) credentials(name string) client.Security {
 	return client.Security{CA: term.path("certs/ca.pem"), Certificate: term.path("certs/" + name + ".pem"), Key: term.path("certs/" + name + ".key")}
@@ -203,5 +211,5 @@ func (term *terminal) signal(p pod, signal os.Signal) {
 // awaitRollout waits until the latest rollout job has logged text.
 func (term *terminal) awaitRollout(text string) {
 	term.t.Helper()
-	term.retry(fmt.Sprintf(`grep %q "../%s.$(kubectl get pods -l job-name=decree-rollout -o jsonpath={.items[0].metadata.name}).log"`, text, term.namespace))
+	term.retry(fmt.Sprintf("kubectl logs job/decree-rollout -c rollout | grep %q", text))
 }
