@@ -29,7 +29,8 @@ func testSubchart(t *testing.T, w *world) {
 	term.run("helm upgrade old shop -f values.yaml")
 	stop()
 	term.awaitReady(3, newImage)
-	term.run("helm uninstall old --cascade foreground --wait; helm install old shop -f values.yaml")
+	term.run(`helm uninstall old; kubectl wait --for=delete pod -l app.kubernetes.io/name=old --timeout 5m
+		helm install old shop -f values.yaml`)
 	term.awaitReady(3, newImage)
 	if now := term.claims(); now != claims {
 		t.Fatalf("the claims were %s\nand are now %s", claims, now)
