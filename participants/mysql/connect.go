@@ -31,6 +31,7 @@ type dialer struct {
 	mode     string       // the sessions' sql_mode, as SQL
 	refused  *atomic.Bool // the server or a proxy has rejected a session reset
 	log      hclog.Logger
+	logins   *sqldriver.Logins
 	servers  *sqldriver.Servers // nil during registration
 	share    *sqldriver.Share   // nil during registration
 }
@@ -47,8 +48,8 @@ const (
 
 // newDialers returns a dialer for the driver's own statements, whose sessions wait for locks as
 // briefly as the server allows, and one for users' statements.
-func newDialers(c Config, sql marker.MySQL, identity string, log hclog.Logger) (own, users *dialer) {
-	own = &dialer{dsn: c.DSN, sql: sql, identity: identity, timeout: time.Duration(c.ConnectTimeout), mode: ownMode, refused: new(atomic.Bool), log: log}
+func newDialers(c Config, sql marker.MySQL, identity string, logins *sqldriver.Logins, log hclog.Logger) (own, users *dialer) {
+	own = &dialer{dsn: c.DSN, sql: sql, identity: identity, timeout: time.Duration(c.ConnectTimeout), mode: ownMode, refused: new(atomic.Bool), logins: logins, log: log}
 	both := *own
 	users = &both
 	users.mode, users.lockWait = usersMode, int(time.Duration(c.LockTimeout)/time.Second)
@@ -73,7 +74,10 @@ func (d *dialer) parse(dsn string) (*mysql.Config, error) {
 }
 
 // dial opens a session. Its errors contain neither the password nor the DSN.
-func (d *dialer) dial(ctx context.Context) (*session, error) {
+func (d *dialer) dial(ctx context.Context) (*session, error) { return d.dialFor(ctx, false) }
+
+// dialFor is dial for a caller that says whether it fails without a new session.
+func (d *dialer) dialFor(ctx context.Context, needed bool) (*session, error) {
 	resolve := d.dsn.Resolve
 	if d.servers != nil {
 		resolve = func() (string, error) { return d.servers.DSN(ctx) }
@@ -82,10 +86,10 @@ func (d *dialer) dial(ctx context.Context) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
-	return d.dialDSN(ctx, dsn)
+	return d.dialDSN(ctx, dsn, needed)
 }
 
-func (d *dialer) dialDSN(ctx context.Context, dsn string) (*session, error) {
+func (d *dialer) dialDSN(ctx context.Context, dsn string, needed bool) (*session, error) {
 	cfg, err := d.parse(dsn)
 	if err != nil {
 		return nil, err
@@ -105,11 +109,11 @@ func (d *dialer) dialDSN(ctx context.Context, dsn string) (*session, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
-	conn, err := connector.Connect(ctx)
+	s, err := d.logIn(ctx, connector, cfg, needed)
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
 	}
-	s := &session{conn: conn, dsn: dsn, resettable: makeResettable(conn, d.refused)}
+	s.dsn = dsn
 	if err := d.setUp(ctx, s, cfg, variables); err != nil {
 		s.close()
 		return nil, fmt.Errorf("connect: %w", err)
@@ -121,6 +125,9 @@ func (d *dialer) dialDSN(ctx context.Context, dsn string) (*session, error) {
 // checks that the server is the registered database's primary.
 func (d *dialer) setUp(ctx context.Context, s *session, cfg *mysql.Config, variables map[string]string) error {
 	if err := s.identify(ctx); err != nil {
+		return err
+	}
+	if err := s.describeAccount(ctx); err != nil {
 		return err
 	}
 	theirs, err := s.setVariables(ctx, variables)

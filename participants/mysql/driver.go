@@ -108,7 +108,7 @@ func (d Driver) newParticipant(r participants.Registration, c Config, log hclog.
 	}
 	p := &participant{cfg: c, sql: sql, log: log, branches: newBranchTable()}
 	p.ctx, p.stop = context.WithCancel(context.Background())
-	own, users := newDialers(c, sql, r.Identity, log)
+	own, users := newDialers(c, sql, r.Identity, d.Budgets.Logins(), log)
 	p.pool = newPool(own, ownSessions, sqldriver.ForFinish, "short operations")
 	p.branchPool = newPool(users, c.MaxConnections, sqldriver.ForPrepare, "branches (limited by max_connections)")
 	p.branchPool.reserve, p.pool.donor = p.pool, p.branchPool

@@ -17,6 +17,11 @@ const (
 	errReadOnlySchema = 3989 // ER_SCHEMA_READ_ONLY
 	errTableDenied    = 1142 // ER_TABLEACCESS_DENIED_ERROR
 
+	errWrongPassword  = 1045 // ER_ACCESS_DENIED_ERROR
+	errLoginDenied    = 1698 // ER_ACCESS_DENIED_NO_PASSWORD_ERROR
+	errBlockedMySQL   = 3955 // because of FAILED_LOGIN_ATTEMPTS
+	errBlockedMariaDB = 4150 // ER_USER_IS_BLOCKED, because of max_password_errors
+
 	errManyConnections = 1040 // ER_CON_COUNT_ERROR
 	errNull            = 1048 // ER_BAD_NULL_ERROR; for a marker row, the fence rejected the branch
 	errDuplicateKey    = 1062 // ER_DUP_ENTRY
@@ -72,14 +77,20 @@ var kinds = map[uint16]string{
 	errXAState:               "not allowed in a branch",
 }
 
+// isRetryable reports whether a statement that the server has refused may succeed in a new transaction. That includes
+// one whose table a migration has replaced meanwhile.
+func isRetryable(err error) bool {
+	number := mysqlerr.Number(err)
+	return mysqlerr.Retryable(err) || number == errTableChanged || number == errReprepare
+}
+
 // isRetryableRead reports whether a consistent read that the server has refused may succeed later.
 func isRetryableRead(err error) bool {
 	var refused *mysql.MySQLError
 	if !errors.As(err, &refused) {
 		return false
 	}
-	return mysqlerr.Retryable(err) || refused.Number == errTableChanged || refused.Number == errReprepare || refused.Number == errKilled ||
-		string(refused.SQLState[:]) == connectionFailure
+	return isRetryable(err) || refused.Number == errKilled || string(refused.SQLState[:]) == connectionFailure
 }
 
 // signalled returns the message that a procedure or trigger raised with SIGNAL, or an empty string

@@ -74,7 +74,7 @@ func (h hosts) SurveyDSN(ctx context.Context, dsn string, visit func([]sqldriver
 	d := h.p.pool.dialer
 	unchecked := *d
 	unchecked.identity, unchecked.share = "", nil
-	s, err := unchecked.dialDSN(ctx, dsn)
+	s, err := unchecked.dialDSN(ctx, dsn, false)
 	if err != nil {
 		if atConnectionLimit(err) {
 			err = sqldriver.ErrFull
@@ -108,7 +108,7 @@ func (h hosts) Borrow(ctx context.Context, visit func(sqldriver.Server)) bool {
 		pool.noteLent(s)
 		if !s.usable(ctx) {
 			s.dead = true
-		} else if seen, err := pool.dialer.describe(ctx, s); err == nil {
+		} else if seen, err := pool.dialer.describe(ctx, s); err == nil && s.describeAccount(ctx) == nil { // The password may have been set back.
 			visit(seen)
 		}
 		if !pool.keep(s) {

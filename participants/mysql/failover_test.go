@@ -184,7 +184,7 @@ func checkSwitchover(t *testing.T, b *testDatabase, p *participant, replica *dat
 	must(t, replica.Exec(t.Context(), "", "SET GLOBAL read_only = OFF"))
 	poll.Until(t, "the writable replica to pause the database", func() bool { return p.FollowDSN(callContext(t)) != nil })
 	must(t, replica.Promote(t.Context()))
-	if _, err := p.pool.dialer.dialDSN(callContext(t), dsn(replica)); !errors.Is(err, sqldriver.ErrTwoPrimaries) {
+	if _, err := p.pool.dialer.dialDSN(callContext(t), dsn(replica), false); !errors.Is(err, sqldriver.ErrTwoPrimaries) {
 		t.Fatalf("a connection to a second writable server returned %v", err)
 	}
 	pointAt(t, p, dsn(b.server))
@@ -224,7 +224,7 @@ func checkSwitchover(t *testing.T, b *testDatabase, p *participant, replica *dat
 	}
 	pointAt(t, p, dsn(b.server))
 	closeIdleSessions(p)
-	if _, err := p.pool.dialer.dialDSN(callContext(t), dsn(b.server)); !errors.Is(err, sqldriver.ErrFormerPrimary) {
+	if _, err := p.pool.dialer.dialDSN(callContext(t), dsn(b.server), false); !errors.Is(err, sqldriver.ErrFormerPrimary) {
 		t.Errorf("a new connection to the old primary returned %v", err)
 	}
 }

@@ -89,7 +89,7 @@ func (p *pool) takeFor(ctx context.Context, tx txn.TxID) (*session, error) {
 
 // mustShare reports whether a caller that could not connect should wait for one of the open sessions.
 func (p *pool) mustShare(err error) bool {
-	return atConnectionLimit(err) || err != nil && p.open() > 0 && p.dialer.servers.OnlyOpenConnections()
+	return atConnectionLimit(err) || err != nil && (p.dialer.servers.LoginRejected(err) || p.dialer.servers.OnlyOpenConnections()) && p.open() > 0
 }
 
 // takeBranchless returns a session that has never run a branch. It fails without waiting if the
@@ -146,9 +146,9 @@ func (p *pool) find(ctx context.Context, branchless bool) (*session, error) {
 	dialed := s == nil
 	if dialed {
 		var err error
-		if s, err = p.dialer.dial(ctx); err != nil {
-			if p.mustShare(err) && branchless {
-				p.gate.Limit(p.open()) // The caller can use the reserve, so no read has to be stopped.
+		if s, err = p.dialer.dialFor(ctx, !branchless && p.open() == 0); err != nil {
+			if p.mustShare(err) && (branchless || errors.Is(err, sqldriver.ErrLoginRejected)) {
+				p.gate.Limit(p.open()) // The caller can use the reserve, or closing another connection would not help.
 			} else if p.mustShare(err) {
 				p.shareOpenSessions()
 			}

@@ -295,7 +295,7 @@ func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal e
 		reason = fmt.Sprintf("%s%s (lock_timeout %s)", p.listing(ctx).LockTimeoutHint(w.Cluster), reason, time.Duration(p.cfg.LockTimeout))
 	}
 	vote := participants.No("%s", reason)
-	vote.Retry = mysqlerr.Retryable(refusal) && !writeRemains
+	vote.Retry = isRetryable(refusal) && !writeRemains
 	return p.voteNo(ctx, w, vote)
 }
 

@@ -31,7 +31,7 @@ func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclo
 
 // ProbeWarnings implements [participants.WarningProber]. It creates the marker
 // tables if they are missing and runs a test branch.
-func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (identity string, warnings []string, err error) {
+func (d Driver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (identity string, warnings []string, err error) {
 	unfit := func(err error) (string, []string, error) {
 		return "", nil, fmt.Errorf("%w: %w", participants.ErrUnfit, err)
 	}
@@ -43,7 +43,7 @@ func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, lo
 	if err != nil {
 		return "", nil, err
 	}
-	own, users := newDialers(c, sql, "", log)
+	own, users := newDialers(c, sql, "", d.Budgets.Logins(), log)
 	own.lockWait = users.lockWait // another node may be storing the identity at the same time
 	s, err := own.dial(ctx)
 	if err != nil {

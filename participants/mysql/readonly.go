@@ -77,7 +77,7 @@ func (p *participant) read(ctx context.Context, s *session, w *work) (participan
 			refusal = st.expect(rows)
 		default:
 			vote := participants.No("%s: %s", st, reasonOf(refusal))
-			vote.Retry = mysqlerr.Retryable(refusal)
+			vote.Retry = isRetryable(refusal)
 			return vote, nil
 		}
 		if refusal != nil {

@@ -23,6 +23,7 @@ type session struct {
 	// set once
 	conn       driver.Conn
 	resettable *resettableConn // wraps conn's socket; nil if the session cannot be reset
+	login      *sqldriver.LoginAttempt
 	owner      marker.MySQLOwner
 	mode       string // the session's sql_mode
 	server     *server

@@ -84,10 +84,10 @@ func touchedRows(e *pgconn.PgError) (rows int64, miscounted bool) {
 }
 
 // mayBeStale reports whether a checked form may have failed because a table changed after it was parsed. That
-// includes the form's own check, an argument that does not fit its type, and a missing object or privilege.
+// includes the form's own check, an argument that does not fit its type, and a missing object, type or privilege.
 func mayBeStale(e *pgconn.PgError) bool {
 	switch e.Code[:min(len(e.Code), 2)] {
-	case "0A", "22", "42":
+	case "0A", "22", "42", "XX":
 		return true
 	case "23":
 		return e.TableName == "" // a domain constraint

@@ -74,11 +74,13 @@ const serverQuery = `SELECT 'postgresql:' || system_identifier || '/' || current
 	` (SELECT oid FROM pg_database WHERE datname = current_database()),` +
 	` current_setting('max_prepared_transactions'),` +
 	` current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int,` +
-	` coalesce((SELECT rolconnlimit FROM pg_roles WHERE rolname = session_user AND NOT rolsuper AND rolconnlimit > 0), 0) FROM pg_control_system()`
+	` coalesce((SELECT rolconnlimit FROM pg_roles WHERE rolname = session_user AND NOT rolsuper AND rolconnlimit > 0), 0),` +
+	` current_setting('credcheck.max_auth_failure', true) FROM pg_control_system()`
 
 // configure returns the settings for a connection to the current primary. pgx tries each host of the DSN until
 // setUp accepts one, which makes target_session_attrs unnecessary. It may first close an idle connection of another database.
-func (p *participant) configure(ctx context.Context) (*pgx.ConnConfig, error) {
+// needed means that the caller has no other connection to use.
+func (p *participant) configure(ctx context.Context, needed bool) (*pgx.ConnConfig, error) {
 	dsn, err := p.servers.DSN(ctx)
 	if err != nil {
 		return nil, err
@@ -106,6 +108,7 @@ func (p *participant) configure(ctx context.Context) (*pgx.ConnConfig, error) {
 			return setUpError{err}
 		}
 	}
+	cc.Config = *guardLogins(cc.Config.Copy(), p.logins, p.login(needed))
 	return cc, nil
 }
 
@@ -146,6 +149,19 @@ func (p *participant) connectError(err error) error {
 	return err
 }
 
+// connect opens a session outside the pool. Its error may quote the DSN until it has passed connectError.
+func (p *participant) connect(ctx context.Context, needed bool) (*session, error) {
+	cc, err := p.configure(ctx, needed)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := pgconn.ConnectConfig(ctx, &cc.Config)
+	if err != nil {
+		return nil, err
+	}
+	return sessionOf(conn), nil
+}
+
 // withOwnSession runs a call on a connection outside the pool. If the server allows no further
 // connection, the call waits for one of the pool's.
 func (p *participant) withOwnSession(ctx context.Context, call func(*session) error) error {
@@ -155,19 +171,14 @@ func (p *participant) withOwnSession(ctx context.Context, call func(*session) er
 	}
 	leave := sync.OnceFunc(turn.Leave)
 	defer leave()
-	cc, err := p.configure(ctx)
-	if err != nil {
-		return err
-	}
-	conn, err := pgconn.ConnectConfig(ctx, &cc.Config)
-	if p.refused(err) && p.share.Server().Connections > 0 {
+	s, err := p.connect(ctx, false)
+	if p.refused(err) && p.share.Server().Connections > 0 || p.loginRejected(err) && p.open.Load() > 0 {
 		leave()
 		return p.withSession(ctx, call)
 	}
 	if err != nil {
 		return p.connectError(err)
 	}
-	s := sessionOf(conn)
 	defer s.close(ctx)
 	return call(s)
 }
@@ -203,6 +214,9 @@ func (s *session) identify(ctx context.Context, isolation string) (serverInfo, e
 	s.server.PreparedSlots, _ = strconv.Atoi(r.text(8)) // these three are integers
 	s.server.MaxConnections, _ = strconv.Atoi(r.text(9))
 	s.server.LoginConnections, _ = strconv.Atoi(r.text(10))
+	if s.loginLimit, _ = strconv.Atoi(r.text(11)); s.loginLimit <= 0 { // Only an extension locks roles.
+		s.loginLimit = sqldriver.NoLockout
+	}
 	s.begin = "BEGIN"
 	if isolation != readCommitted { // the session's default, and naming it costs the server time
 		s.begin += " ISOLATION LEVEL " + isolation

@@ -237,7 +237,7 @@ func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
 	b.exec("CREATE ROLE app LOGIN PASSWORD 'hunter2'; GRANT ALL ON ALL TABLES IN SCHEMA public TO app; GRANT ALL ON SCHEMA public TO app")
 	requirePasswords(b)
 	socket := server.Dir()
-	found, err := probe(t.Context(), registrationOf(t, server.DSN(b.database), nil), "", mustConfig(t, registrationOf(t, server.DSN(b.database), nil)), hclog.NewNullLogger())
+	found, err := Driver{}.probe(t.Context(), registrationOf(t, server.DSN(b.database), nil), "", mustConfig(t, registrationOf(t, server.DSN(b.database), nil)), hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}

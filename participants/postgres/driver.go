@@ -106,6 +106,8 @@ type participant struct {
 	fences            *sqldriver.Fences
 	servers           *sqldriver.Servers
 	share             *sqldriver.Share
+	plans             *plans
+	logins            *sqldriver.Logins
 	hosts             *hosts
 	standbysSuspected chan struct{}    // wakes watchStandbys
 	validations       chan *validation // read only by runValidations
@@ -154,6 +156,8 @@ func (d Driver) newParticipant(r participants.Registration, cfg Config, log hclo
 		prepareGate:  sqldriver.NewGate(cfg.MaxConnections - reserved(cfg.MaxConnections)),
 		readers:      newReaderPool(),
 		slotFreed:    make(chan struct{}),
+		plans:        newPlans(),
+		logins:       d.Budgets.Logins(),
 		log:          log,
 		alarm:        &alarm{log: log},
 

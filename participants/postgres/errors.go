@@ -22,6 +22,7 @@ import (
 // SQLSTATEs that the driver tests for, in addition to those in pgerr.
 const (
 	undefinedObject         = "42704" // no such prepared transaction
+	syntaxError             = "42601"
 	undefinedTable          = "42P01"
 	noMatchingIndex         = "42P10" // for ON CONFLICT
 	undefinedFunction       = "42883"
@@ -32,6 +33,7 @@ const (
 	untranslatableCharacter = "22P05"
 	permissionDenied        = "42501"
 	invalidText             = "22P02" // for example, a malformed number
+	invalidPassword         = "28P01"
 	tooManyConnections      = "53300" // max_connections, or the CONNECTION LIMIT of a role or database
 	featureNotSupported     = "0A000"
 	invalidStatement        = "26000" // no such prepared statement
@@ -159,8 +161,9 @@ func explainConnect(dsn participants.Reference, err error) error {
 		return err // the driver's own error, or the context's
 	}
 	var (
-		former formerPrimaryError
-		own    setUpError
+		former  formerPrimaryError
+		own     setUpError
+		delayed delayedLoginError
 	)
 	switch {
 	case pgerr.Code(err) == tooManyConnections: // takes precedence over the errors of other hosts
@@ -168,6 +171,8 @@ func explainConnect(dsn participants.Reference, err error) error {
 		return former.error
 	case errors.As(err, &own):
 		return own.error
+	case errors.As(err, &delayed):
+		return fmt.Errorf("cannot connect with %s: %w", dsn, delayed.error)
 	case errors.Is(err, context.Canceled):
 		return fmt.Errorf("cannot connect with %s: %w", dsn, context.Canceled)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
@@ -215,7 +220,7 @@ func connectFailure(err error) string {
 func connectRejection(e *pgconn.PgError) string {
 	why := "the server refused the connection"
 	switch e.Code {
-	case "28P01", "28000":
+	case invalidPassword, "28000":
 		why = "authentication failed: check the role, its password and pg_hba.conf"
 	case "3D000":
 		why = "the database does not exist"

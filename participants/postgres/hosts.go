@@ -87,7 +87,7 @@ func (h *hosts) SurveyDSN(ctx context.Context, dsn string, visit func([]sqldrive
 	if current, _ := h.p.cfg.DSN.Resolve(); dsn == current {
 		h.p.severalHosts.Store(hasSeveralHosts(cc))
 	}
-	sessions, problems := connectAll(ctx, splitHosts(cc), h.remember)
+	sessions, problems := connectAll(ctx, splitHosts(cc), h.p.logins, h.p.login(false), h.remember)
 	defer closeAll(ctx, sessions)
 	servers := make([]sqldriver.Server, len(sessions))
 	for i, s := range sessions {
@@ -145,7 +145,7 @@ func (h *hosts) Borrow(ctx context.Context, visit func(sqldriver.Server)) bool {
 
 // connectAll connects to several hosts at once, and returns a session or a problem for each. A primary that is read-only
 // has both. It passes each session to reached as soon as that is open.
-func connectAll(ctx context.Context, hosts []*pgconn.Config, reached func(*session)) ([]*session, []error) {
+func connectAll(ctx context.Context, hosts []*pgconn.Config, logins *sqldriver.Logins, login sqldriver.Login, reached func(*session)) ([]*session, []error) {
 	sessions, problems := make([]*session, len(hosts)), make([]error, len(hosts))
 	var all sync.WaitGroup
 	for i, host := range hosts {
@@ -163,9 +163,9 @@ func connectAll(ctx context.Context, hosts []*pgconn.Config, reached func(*sessi
 			return nil
 		}
 		all.Go(func() {
-			conn, err := pgconn.ConnectConfig(ctx, host)
+			conn, err := pgconn.ConnectConfig(ctx, guardLogins(host, logins, login))
 			if readOnlyOK = errors.Is(err, errReadOnly); readOnlyOK {
-				conn, err = pgconn.ConnectConfig(ctx, host)
+				conn, err = pgconn.ConnectConfig(ctx, guardLogins(host, logins, login))
 			}
 			if err != nil {
 				problems[i] = err
@@ -182,8 +182,8 @@ func connectAll(ctx context.Context, hosts []*pgconn.Config, reached func(*sessi
 
 // survey returns a session on each writable server of one database. An empty identity means the first database that
 // is listed.
-func survey(ctx context.Context, hosts []*pgconn.Config, identity string, reached func(*session)) (found []*session) {
-	sessions, problems := connectAll(ctx, hosts, reached)
+func survey(ctx context.Context, hosts []*pgconn.Config, logins *sqldriver.Logins, login sqldriver.Login, identity string) (found []*session) {
+	sessions, problems := connectAll(ctx, hosts, logins, login, func(*session) {})
 	for i, s := range sessions {
 		if problems[i] == nil && s.databaseID == cmp.Or(identity, s.databaseID) {
 			found, identity = append(found, s), s.databaseID

@@ -26,7 +26,7 @@ func TestAPromotedSpareDoesNotReplaceAPrimaryWithASynchronousStandby(t *testing.
 		b := branchOf(named("add", "paid"))
 		mustPrepare(t, p, b)
 		mustCommit(t, p, b)
-		cc, err := p.configure(t.Context())
+		cc, err := p.configure(t.Context(), false)
 		must(t, err)
 		if got := at.count("paid"); got != want || !strings.Contains(at.server.DSN(""), cc.Host) {
 			t.Fatalf("the primary has %d of %d payments, and new connections first try %s", got, want, cc.Host)

@@ -32,7 +32,7 @@ func (p *participant) newPool(ctx context.Context) (*pgxpool.Pool, error) {
 		if ctx.Value(idleOnly{}) != nil {
 			return errNoneIdle
 		}
-		fresh, err := p.configure(ctx)
+		fresh, err := p.configure(ctx, p.open.Load() == 0)
 		if err == nil {
 			*cc = *fresh
 		}
@@ -102,6 +102,9 @@ func (p *participant) withSessionFor(ctx context.Context, prepare *sqldriver.Pre
 		err = p.explainTables(ctx, s, call(s))
 		if pgerr.Code(err) == readOnlyTransaction { // A switchover leaves connections open.
 			p.servers.RequestSurvey()
+		}
+		if e := serverError(err); e != nil && e.Routine == "RevalidateCachedQuery" { // One of decree's own tables was altered.
+			s.conn.Close(ctx)
 		}
 		lost := err != nil && conn.Conn().IsClosed()
 		// The check for lost commits may already have run, so an answer that a replaced
@@ -196,7 +199,7 @@ func (p *participant) refused(err error) bool {
 // noteLimit reports whether the server refused a connection because of a limit, or the DSN has stopped
 // leading there. If so, callers share the open connections for a while, and consistent reads give up theirs.
 func (p *participant) noteLimit(err error) bool {
-	if !p.refused(err) && (!p.servers.OnlyOpenConnections() || p.open.Load() == 0) {
+	if !p.refused(err) && (!p.loginRejected(err) && !p.servers.OnlyOpenConnections() || p.open.Load() == 0) {
 		return false
 	}
 	p.readers.yield()

@@ -143,6 +143,8 @@ func (p *participant) vote(ctx context.Context, w work) (participants.Vote, erro
 		case errors.Is(err, errStaleStatement):
 			w.reparse = true
 			continue
+		case errors.Is(err, errRunAgain):
+			continue
 		case errors.Is(err, errNoSlot):
 			if w.slotWaitStart.IsZero() {
 				w.slotWaitStart = time.Now()
@@ -190,20 +192,40 @@ func (p *participant) parse(payload []byte) ([]statement, error) {
 
 // tryPrepare makes one attempt to run a branch, and records the vote if it is no.
 func (p *participant) tryPrepare(ctx context.Context, w work, run func(context.Context, *session, work) (participants.Vote, error)) (vote participants.Vote, err error) {
-	err = p.withPrepareSession(ctx, w, func(s *session) error {
+	var d doubt
+	attempt := func(s *session) error {
+		s.suspect = ""
 		err := p.interruptibly(ctx, s, w, func(ctx context.Context) (err error) {
 			vote, err = run(ctx, s, w)
 			return err
 		})
-		if err == nil && vote.Kind == txn.VoteAbort {
-			if strings.Contains(vote.Reason, "(SQLSTATE "+pgerr.LockNotAvailable+")") {
-				s.rollback(ctx)
-				vote.Reason = s.listing(ctx).LockTimeoutHint(w.Cluster) + vote.Reason
-			}
-			vote, err = p.voteNo(ctx, s, w.branch, vote)
+		if err != nil {
+			return err
 		}
+		if vote.Kind != txn.VoteAbort {
+			_ = p.checkAnswer(s, &d) // Only a rejection can be in doubt.
+			return nil
+		}
+		switch err := p.checkAnswer(s, &d); {
+		case errors.Is(err, errNoNewSession):
+			vote.Retry = true
+		case err != nil:
+			return err
+		}
+		if strings.Contains(vote.Reason, "(SQLSTATE "+pgerr.LockNotAvailable+")") {
+			s.rollback(ctx)
+			vote.Reason = s.listing(ctx).LockTimeoutHint(w.Cluster) + vote.Reason
+		}
+		vote, err = p.voteNo(ctx, s, w.branch, vote)
 		return err
-	})
+	}
+	err = p.withPrepareSession(ctx, w, attempt)
+	if errors.Is(err, errDoubted) {
+		err = p.withNewSession(ctx, w, d, attempt)
+	}
+	if errors.Is(err, errNoNewSession) {
+		err = p.withPrepareSession(ctx, w, attempt)
+	}
 	return vote, err
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
+	"github.com/decree-tx/decree/participants/sqldriver"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
@@ -33,12 +34,12 @@ func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclo
 
 // ProbeWarnings implements [participants.WarningProber]. It creates the marker
 // tables and the procedure if they are missing and the role is allowed to.
-func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (string, []string, error) {
+func (d Driver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (string, []string, error) {
 	cfg, err := parseConfig(r.Config)
 	if err != nil {
 		return "", nil, fmt.Errorf("%w: %w", participants.ErrUnfit, err)
 	}
-	found, err := probe(ctx, r, "", cfg, log) // a new registration may lead to any database
+	found, err := d.probe(ctx, r, "", cfg, log) // a new registration may lead to any database
 	if err = errors.Join(found.badStatements, err); err != nil {
 		return "", nil, fmt.Errorf("%w: %w", participants.ErrUnfit, err)
 	}
@@ -54,18 +55,19 @@ type findings struct {
 
 // probe inspects the database on a dedicated connection. Its error lists every problem that makes the database
 // unusable, such as an identity other than the required one.
-func probe(ctx context.Context, r participants.Registration, required string, cfg Config, log hclog.Logger) (findings, error) {
+func (d Driver) probe(ctx context.Context, r participants.Registration, required string, cfg Config, log hclog.Logger) (findings, error) {
 	cc, err := connConfig(r, cfg)
 	if err != nil {
 		return findings{}, err
 	}
 	several := hasSeveralHosts(cc)
+	logins := d.Budgets.Logins()
 	var sessions []*session
 	if several {
-		sessions = survey(ctx, splitHosts(cc), required, func(*session) {})
+		sessions = survey(ctx, splitHosts(cc), logins, sqldriver.Login{Secret: cfg.DSN, Forced: true}, required)
 	}
 	if len(sessions) == 0 { // inspect the first host that responds, to report its problems
-		conn, err := pgconn.ConnectConfig(ctx, &cc.Config)
+		conn, err := pgconn.ConnectConfig(ctx, guardLogins(&cc.Config, logins, sqldriver.Login{Secret: cfg.DSN, Forced: !several}))
 		if err != nil {
 			return findings{}, explainConnect(cfg.DSN, err)
 		}

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
@@ -108,18 +106,11 @@ func (p *participant) tryReaderSession(ctx context.Context) (*session, error) {
 		}
 		s.close(ctx)
 	}
-	cc, err := p.configure(ctx)
-	if err != nil {
-		return nil, err
-	}
-	conn, err := pgconn.ConnectConfig(ctx, &cc.Config)
+	s, err := p.connect(ctx, true)
 	if p.refused(err) {
 		return p.takeFromWriters(ctx)
 	}
-	if err != nil {
-		return nil, err
-	}
-	return sessionOf(conn), nil
+	return s, err
 }
 
 func (s *session) alive(ctx context.Context) bool {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -17,7 +18,8 @@ import (
 
 // session is one connection to the server, used by one goroutine at a time.
 type session struct {
-	conn *pgconn.PgConn // set once
+	conn   *pgconn.PgConn // set once
+	opened time.Time      // set once
 
 	// parsed maps SQL to the name of its cached statement on the server, for the driver's own statements, those of
 	// members, and checked forms. The name is empty if the server could not parse a checked form.
@@ -34,6 +36,7 @@ type session struct {
 	serializable            bool
 	user, role              string
 	databaseOID, databaseID string // its OID and its identity; set by identify
+	loginLimit              int    // the consecutive failed logins that lock the role; set by identify
 	// The configured timeouts, for error messages; set by setUp.
 	lockTimeout, statementTimeout Duration
 	// The server, and the period in which it is the primary; set by admit. Only a survey sets host.
@@ -46,6 +49,8 @@ type session struct {
 	turn                     sqldriver.Turn // of the caller that took it from the pool
 	// used is true if a branch's SQL has run since the last successful reset.
 	used bool
+	// suspect is the first error of the current attempt that the session itself may have caused; see plans.go.
+	suspect errorKind
 	// notified is set when the server reports a NOTIFY; see traceNotifications.
 	notified bool
 	// unreplicated is set when the server warns that it stopped waiting for its synchronous standbys, so a
@@ -57,7 +62,7 @@ type session struct {
 const sessionKey = "decree"
 
 func newSession(conn *pgconn.PgConn) *session {
-	s := &session{conn: conn, parsed: map[string]string{}, paramTypes: map[string][]uint32{}, guarded: map[string]kinds{}, uncount: func() {}}
+	s := &session{conn: conn, opened: time.Now(), parsed: map[string]string{}, paramTypes: map[string][]uint32{}, guarded: map[string]kinds{}, uncount: func() {}}
 	conn.CustomData()[sessionKey] = s
 	return s
 }
@@ -337,6 +342,9 @@ func (b *batch) readResponse(st step) (response, error) {
 		}
 	case pgErr != nil && !endsSession(pgErr) && !statementsOutOfSync(pgErr):
 		a.err = pgErr
+		if st.kind != cacheStep {
+			b.s.suspect = cmp.Or(b.s.suspect, suspectKind(pgErr))
+		}
 	default:
 		return response{}, err
 	}

@@ -25,7 +25,8 @@ const (
 	// BEGIN alone takes no snapshot. The first SELECT after it does.
 	beginSnapshot = `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; `
 	// The savepoint lets the statements run again in the same snapshot.
-	openRead    = beginSnapshot + traceNotifications + `; SAVEPOINT decree_read`
+	startRead   = traceNotifications + `; SAVEPOINT decree_read`
+	openRead    = beginSnapshot + startRead
 	restartRead = `ROLLBACK TO SAVEPOINT decree_read`
 	// An export outlasts transaction_timeout, which exists since PostgreSQL 17. The idle timeout
 	// stays in force, so that the server frees the snapshot of a leader that has vanished.
@@ -157,6 +158,22 @@ func (r *reader) Run(ctx context.Context) (string, error) {
 		r.startHeartbeat()
 		return r.exported, nil
 	}
+	var d doubt
+	for {
+		result, err := r.runStatements(ctx)
+		if _, rejected := errors.AsType[*participants.ReadRejected](err); err != nil && !rejected {
+			return "", err
+		}
+		if r.p.checkAnswer(r.s, &d) == nil || err == nil {
+			return result, err
+		}
+		if failure := r.moveToNewSession(ctx, d); failure != nil {
+			return "", fmt.Errorf("%s; %w", err.Error(), failure) // It must not wrap the rejection, which is final.
+		}
+	}
+}
+
+func (r *reader) runStatements(ctx context.Context) (string, error) {
 	// Each try can correct the parameter types of one statement.
 	for range len(r.statements) + maxTries {
 		result, err := r.try(ctx)
@@ -173,7 +190,7 @@ func (r *reader) Run(ctx context.Context) (string, error) {
 // try runs the statements in one round trip.
 func (r *reader) try(ctx context.Context) (string, error) {
 	s := r.s
-	s.used, s.notified = true, false
+	s.used, s.notified, s.suspect = true, false, ""
 	b := s.batch(ctx)
 	b.returned = &returned{results: statements.Results{Limit: participants.MaxReadResult}}
 	for _, st := range r.statements {

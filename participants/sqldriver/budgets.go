@@ -22,6 +22,8 @@ import (
 type Budgets struct {
 	mu      sync.Mutex // also guards every budget and Share
 	servers []*budget
+
+	logins Logins
 }
 
 // ServerInfo is what a connection has learned about its server.
