@@ -45,7 +45,7 @@ var (
 	externalPlugin = regexp.MustCompile(`IDENTIFIED (VIA|WITH) \S*(pam|ldap)`)
 )
 
-// describeAccount tells [sqldriver.Logins] when the server locks the session's account. That needs no privilege. On
+// describeAccount reports to [sqldriver.Logins] when the server locks the session's account. That needs no privilege. On
 // MariaDB, the account's definition includes the hash of its password.
 func (s *session) describeAccount(ctx context.Context) error {
 	results, err := s.queryAll(ctx, "SHOW CREATE USER CURRENT_USER();\nSHOW GLOBAL VARIABLES LIKE 'max_password_errors'")

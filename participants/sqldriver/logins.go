@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -83,7 +84,7 @@ type account struct {
 type credentials struct {
 	secret         participants.Reference
 	used, accepted time.Time
-	definition     string    // of the account, when they were last accepted
+	definitions    []string  // of the account, just after they were accepted
 	rejection      error     // nil unless the last answer was a rejection
 	failures       int       // since they were last accepted
 	tried          time.Time // since the rejection; zero allows an attempt at once
@@ -107,9 +108,10 @@ func (b *Budgets) Logins() *Logins {
 	return &b.logins
 }
 
-// Begin waits briefly for other logins to the account. Its error wraps [ErrLoginRejected] if the caller must not connect.
+// Begin waits briefly for other logins to the account. Its error wraps [ErrLoginRejected] if the caller must not
+// connect.
 func (l *Logins) Begin(ctx context.Context, login Login) (*LoginAttempt, error) {
-	waiting, cancel := context.WithTimeout(ctx, loginWait)
+	waiting, cancel := withinHalf(ctx, loginWait)
 	defer cancel()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -273,13 +275,14 @@ func (t *LoginAttempt) Describe(limit int, definition string) {
 	defer t.all.mu.Unlock()
 	a, definition := t.account, Fingerprint(definition)
 	for _, c := range a.credentials {
-		if c.definition == definition && a.definition != definition {
+		if a.definition != definition && slices.Contains(c.definitions, definition) {
 			c.tried = time.Time{}
 		}
 	}
-	if !t.described {
-		t.credentials.definition, t.described = definition, true
+	if c := t.credentials; !t.described && !slices.Contains(c.definitions, definition) {
+		c.definitions = append(c.definitions, definition) // The password may have changed since the login, so keep the others.
 	}
+	t.described = true
 	a.limit, a.definition = limit, definition
 	t.all.limits[t.credentials.secret] = limit
 }

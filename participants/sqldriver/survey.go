@@ -64,12 +64,17 @@ func (s *Servers) awaitSurvey(ctx context.Context) error {
 
 // refresh waits for a new survey, but leaves the caller at least half of its time.
 func (s *Servers) refresh(ctx context.Context, limit time.Duration) {
+	ctx, cancel := withinHalf(ctx, limit)
+	defer cancel()
+	_ = s.awaitSurvey(ctx) // The result is in the record and the route.
+}
+
+// withinHalf returns a context that ends after limit, or after half of the time that ctx has left.
+func withinHalf(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)/2)
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	_ = s.awaitSurvey(ctx) // The result is in the record and the route.
+	return context.WithTimeout(ctx, limit)
 }
 
 // Ready is [Servers.Paused] for a transaction or a read. If the database was too idle for regular surveys, it first

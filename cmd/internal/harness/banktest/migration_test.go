@@ -12,7 +12,7 @@ import (
 // This file has the DBA operations that migrate the schema under load. Each leaves the table as it found it.
 
 // migrate runs the engine's steps under load, while a trigger reads each new balance. Transfers must commit after every
-// step, and no database error may reject one for good.
+// step, and no database error may reject one permanently.
 func (d *dba) migrate(postgres, mysql []string) {
 	steps, before := mysql, len(d.Ledger.Entries())
 	dropTrigger := "DROP TRIGGER IF EXISTS guard"
@@ -27,7 +27,7 @@ func (d *dba) migrate(postgres, mysql []string) {
 	})
 	for _, e := range d.Ledger.Entries()[before:] {
 		if reason := e.Result.Reason; !reason.Retry && (strings.Contains(reason.Detail, "SQLSTATE") || strings.Contains(reason.Detail, "Error ")) {
-			d.t.Fatalf("%s was rejected for good: %s", e.TxID, reason)
+			d.t.Fatalf("%s was rejected permanently: %s", e.TxID, reason)
 		}
 	}
 }

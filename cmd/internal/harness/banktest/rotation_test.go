@@ -62,7 +62,7 @@ func (d *dba) rotatePassword() {
 	d.awaitNoWarning()
 }
 
-// commitDespiteWarning makes decree want more new connections than the account survives. Transfers must go on.
+// commitDespiteWarning makes decree want more new connections than the account survives. Transfers must continue.
 func (d *dba) commitDespiteWarning() {
 	for range 2 * failedLoginLimit {
 		d.awaitWarning(ledgerA)
