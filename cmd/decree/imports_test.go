@@ -96,7 +96,7 @@ var importRules = []importRule{
 	{"transport/internal/portmux", "transport/internal/budget"},
 	{"transport/internal/requeststats", "transport/api/..."},
 	// The web UI and the command line share their descriptions of problems.
-	{"transport/troubles", "transport/api/... transport/internal/deadlock transport/internal/requeststats"},
+	{"transport/troubles", "participants transport/api/... transport/internal/deadlock transport/internal/requeststats"},
 	// Nodes and applications share the handling of certificates.
 	{"transport/certs", "participants/input"},
 	{"transport/access", "transport/certs participants/input"},

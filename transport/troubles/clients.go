@@ -16,8 +16,9 @@ const maxExample = 240
 
 // Clients reports what clients experience: the requests that a restore blocks, and each kind of
 // request that mostly fails. best is the leader's status, and all are those of every node that
-// responded, in any order and possibly with repeats or nils.
-func Clients(best *decreev1.StatusResponse, all []*decreev1.StatusResponse) []Trouble {
+// responded, in any order and possibly with repeats or nils. A kind is left out if another trouble
+// explains its most common failure.
+func Clients(best *decreev1.StatusResponse, all []*decreev1.StatusResponse, explained func(*decreev1.RequestFailure) bool) []Trouble {
 	byNode := map[string]*decreev1.StatusResponse{}
 	for _, s := range all {
 		byNode[s.GetNode()] = s
@@ -34,7 +35,7 @@ func Clients(best *decreev1.StatusResponse, all []*decreev1.StatusResponse) []Tr
 	found := restored(best.GetRestoration())
 	for _, name := range slices.Sorted(maps.Keys(kinds)) {
 		// The restoration reports KEYS_LOST, and stops as soon as an operator has accepted keys.
-		if k := kinds[name]; k.failed >= requeststats.Enough && k.failures[0].GetReason() != "KEYS_LOST" {
+		if k := kinds[name]; k.failed >= requeststats.Enough && k.failures[0].GetReason() != "KEYS_LOST" && !explained(k.failures[0]) {
 			found = append(found, k.trouble(name))
 		}
 	}

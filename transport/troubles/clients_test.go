@@ -34,7 +34,7 @@ func TestClientsReportsFailingRequestsAndRestores(t *testing.T) {
 		{"lost txids", &decreev1.Restoration{TxidsLostUntil: timestamppb.New(time.Unix(300, 0))}, nil, "TXID_LOST until 1970-01-01T00:05:00Z."},
 		{"undecided", &decreev1.Restoration{Undecided: 2}, nil, "2 transactions from before the restore are waiting"},
 	} {
-		found := Clients(&decreev1.StatusResponse{Restoration: c.restored}, c.nodes)
+		found := Clients(&decreev1.StatusResponse{Restoration: c.restored}, c.nodes, func(*decreev1.RequestFailure) bool { return false })
 		if len(found) != min(1, len(c.want)) || c.want != "" && !strings.Contains(found[0].Problem+found[0].Remedy, c.want) {
 			t.Errorf("%s: got %+v, want %q", c.name, found, c.want)
 		}

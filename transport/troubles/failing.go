@@ -54,46 +54,41 @@ func Failover(name string) Trouble {
 	}
 }
 
-// Database returns the troubles with a participant's commits and prepared branches. explained means that
-// another trouble already says why its calls fail.
-func Database(l *decreev1.Load, explained bool) (found []Trouble) {
-	name := l.GetParticipant()
-	if l.GetCheckingCommits() {
-		found = append(found, Failover(name))
+// failingCommitCheck describes a database that works, except for the check for lost commits.
+func failingCommitCheck(name, failure string) Trouble {
+	return explainServer(Trouble{
+		Kind: "participant", Subject: name,
+		Problem: "The check for lost commits at " + name + " is failing: " + Cause(failure) + ".",
+		Lost:    "A loss would go unnoticed until it works again.",
+		Remedy:  "Fix the database of " + name + "; decree retries automatically.",
+	}, failure)
+}
+
+// movedDSN describes a DSN that does not lead to the server in use.
+func movedDSN(name, warning string) Trouble {
+	problem, _, _ := strings.Cut(strings.TrimPrefix(warning, "the DSN "), "; point the DSN")
+	t := Trouble{
+		Kind: "dsn", Subject: name, Problem: "The DSN of " + name + " " + problem + ".",
+		Lost:   "Nothing is lost, but decree may not reach that server after a restart.",
+		Remedy: "Correct the DSN or its password, or finish moving the database.",
 	}
-	if failure := l.GetCommitCheckError(); failure != "" && !explained {
-		t := Trouble{
-			Kind: "participant", Subject: name,
-			Problem: "decree cannot confirm that " + name + " still has its recent commits: " + Cause(failure) + ".",
-			Lost:    "A loss would go unnoticed until it can.",
-			Remedy:  "Fix the database of " + name + "; decree retries automatically.",
-		}
-		found = append(found, explainServer(t, failure))
+	if command := acceptCommand.FindString(warning); command != "" {
+		t.Remedy += " To move now and give up the commits that the other server lacks, run " + command
 	}
-	if warning := l.GetServerWarning(); warning != "" && !explained {
-		problem, _, _ := strings.Cut(strings.TrimPrefix(warning, "the DSN "), "; point the DSN")
-		t := Trouble{
-			Kind: "dsn", Subject: name, Problem: "The DSN of " + name + " " + problem + ".",
-			Lost:   "Nothing is lost, but decree may not reach that server after a restart.",
-			Remedy: "Correct the DSN or its password, or finish moving the database.",
-		}
-		if command := acceptCommand.FindString(warning); command != "" {
-			t.Remedy += " To move now and give up the commits that the other server lacks, run " + command
-		}
-		found = append(found, t)
+	return t
+}
+
+// leftPrepared describes the prepared branches that decree leaves to an operator.
+func leftPrepared(l *decreev1.Load) Trouble {
+	what := "a prepared branch that decree will not end: "
+	if n := l.GetLeftPrepared(); n > 1 {
+		what = fmt.Sprintf("%d prepared branches that decree will not end. The oldest is ", n)
 	}
-	if n := l.GetLeftPrepared(); n > 0 {
-		what := "a prepared branch that decree will not end: "
-		if n > 1 {
-			what = fmt.Sprintf("%d prepared branches that decree will not end. The oldest is ", n)
-		}
-		found = append(found, Trouble{
-			Kind: "prepared", Subject: name, Problem: name + " has " + what + l.GetLeftPreparedExample() + ".",
-			Lost:   "Its rows stay locked.",
-			Remedy: "Look up the outcome with decree tx show TXID, and commit or roll back the branch at the participant. The next scan clears this message.",
-		})
+	return Trouble{
+		Kind: "prepared", Subject: l.GetParticipant(), Problem: l.GetParticipant() + " has " + what + l.GetLeftPreparedExample() + ".",
+		Lost:   "Its rows stay locked.",
+		Remedy: "Look up the outcome with decree tx show TXID, and commit or roll back the branch at the participant. The next scan clears this message.",
 	}
-	return found
 }
 
 // explainServer rewrites a participant's trouble if its driver refuses a database server.

@@ -39,13 +39,11 @@ func TestFormerPrimaryNamesItsRemedy(t *testing.T) {
 }
 
 func TestAPauseNamesTheServersAndTheParticipantToCorrect(t *testing.T) {
-	load := &decreev1.Load{Participant: "orders", CommitCheckError: "two servers are writable (it was using timeline 1, and found timeline 2); make the DSN of audit lead only"}
-	found := Database(load, false)
+	found := Diagnose(withStock(&decreev1.Load{
+		CommitCheckError: "two servers are writable (it was using timeline 1, and found timeline 2); make the DSN of audit lead only",
+	})).Troubles
 	if len(found) != 1 || !strings.HasSuffix(found[0].Problem, "and found timeline 2).") || !strings.Contains(found[0].Remedy, "accept-server audit") {
 		t.Errorf("got %+v", found)
-	}
-	if found := Database(load, true); len(found) != 0 {
-		t.Errorf("an explained failure is repeated: %+v", found)
 	}
 }
 

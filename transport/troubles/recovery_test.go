@@ -33,7 +33,7 @@ func TestRecoveryAdvice(t *testing.T) {
 		if err := prototext.Unmarshal([]byte(c.view), &v); err != nil {
 			t.Fatal(err)
 		}
-		others := append(Clients(v.GetStatus(), nil), Nodes([]string{"n1 (a:1)"}))
+		others := append(Clients(v.GetStatus(), nil, nil), Nodes([]string{"n1 (a:1)"}))
 		got := fmt.Sprint(WithRecovery(v.GetStatus(), v.GetLoads(), others), RecoveryNotes(v.GetStatus()))
 		if !regexp.MustCompile(c.want).MatchString(got) || regexp.MustCompile(c.not).MatchString(got) {
 			t.Errorf("%s:\n%s\nwant %q without %q", c.view, got, c.want, c.not)

@@ -1,5 +1,5 @@
-// Package troubles describes a cluster's problems, so that decree status and the web UI use the
-// same wording. It works only on the data passed to it and makes no requests.
+// Package troubles diagnoses a cluster's problems. decree status and the web UI each collect an [Observation],
+// and show what [Diagnose] returns. The package works only on the data passed to it and makes no requests.
 package troubles
 
 import (
@@ -287,7 +287,7 @@ func roughDuration(d time.Duration) string {
 }
 
 // wrapping matches the prefixes that gRPC and the system add to the cause of a connection error.
-var wrapping = regexp.MustCompile(`^.*(desc = |Error while dialing: |: connect: |: write: |: read: |: lookup \S+ on \S+: |open participant "[^"]*": |\w+ [0-9a-f-]{36}/\d+: )`)
+var wrapping = regexp.MustCompile(`^.*(desc = |Error while dialing: |: connect: |: write: |: read: |: lookup \S+ on \S+: |open participant "[^"]*": |check commits: |\w+ [0-9a-f-]{36}/\d+: )`)
 
 // grpcCode matches the status code at the end of an error.
 var grpcCode = regexp.MustCompile(` \([A-Z][A-Za-z]+\)$`)

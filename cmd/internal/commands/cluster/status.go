@@ -1,9 +1,7 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
@@ -16,7 +14,6 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/fsm/async"
-	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 	"github.com/decree-tx/decree/transport/troubles"
@@ -45,8 +42,6 @@ const (
 	checkTime = 3 * time.Second
 	// maxConcurrentChecks bounds concurrent checks, to limit the load that status causes.
 	maxConcurrentChecks = 16
-	// maxListed bounds the number of transactions read when looking for waiting or stuck ones.
-	maxListed = 500
 )
 
 func statusCommand(env *cli.Env) *cobra.Command {
@@ -63,45 +58,53 @@ func statusCommand(env *cli.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return judge(env, seen)
+		d := seen.diagnose()
+		showStatus(env, seen, d)
+		return exitErrors[d.Severity]
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if expired := expiredCertificate(env.Conn.Security.Certificate, time.Now()); expired != nil {
-			return judge(env, clusterState{expired: expired}) // A client cannot be created with an expired certificate.
+			showStatus(env, clusterState{}, expiredCaller(expired)) // A client cannot be created with an expired certificate.
+			return cli.AlreadyShown(cli.UsageError(errTrouble))
 		}
 		return ask(cmd, args)
 	}
 	return cmd
 }
 
-func judge(env *cli.Env, seen clusterState) error {
-	found := seen.troubles()
-	showStatus(env, seen, found)
-	if len(found) > 0 {
-		return cli.AlreadyShown(found[0].err)
-	}
-	return nil
+var errTrouble = errors.New("the cluster needs attention")
+
+// exitErrors has the error that gives each severity its exit code.
+var exitErrors = map[troubles.Severity]error{
+	troubles.NeedsAttention: cli.AlreadyShown(errTrouble),
+	troubles.Damaged:        cli.AlreadyShown(client.ErrDamaged),
+	troubles.Stopped:        cli.AlreadyShown(client.ErrUnavailable),
 }
 
 // clusterState holds everything that the status command has observed about the cluster.
 type clusterState struct {
 	frame
-	expired      *x509.Certificate // the caller's certificate, if it has expired
-	participants []participantView
-	hidden       bool // the caller may not list the participants
-	damaged      []*decreev1.Transaction
-	delivering   []*decreev1.Transaction
-	refused      []troubles.Refusal
+	seen   troubles.Observation // the participants and the transactions
+	hidden bool                 // the caller may not list the participants
 }
 
-// participantView is a participant and the result of checking it.
-type participantView struct {
-	*decreev1.Participant
-	failure string // why its check or its deliveries fail, or empty
-	since   time.Time
-	holders []string // the lock holders, each followed by a sentence of advice
-	// reconnected says that recent transactions could not connect to it, but the check could.
-	reconnected bool
+func (s clusterState) diagnose() troubles.Diagnosis {
+	if s.best == nil && s.allDown() {
+		return s.noNodeReachable()
+	}
+	o := s.seen
+	o.At, o.Best, o.AskedAll = s.at, s.best, s.askedPeers
+	for _, v := range s.views {
+		switch {
+		case v.err == nil && v.live != nil:
+			o.Views = append(o.Views, v.live)
+		case v.err == nil: // The node is too old for a view, or the caller may read only its status.
+			o.Views = append(o.Views, &decreev1.View{Node: v.status.GetNode(), Status: v.status})
+		case !s.singleLocalNode(): // Otherwise the other default endpoints are not expected to respond.
+			o.Views = append(o.Views, &decreev1.View{Node: v.endpoint, Error: v.err.Error()})
+		}
+	}
+	return troubles.Diagnose(o)
 }
 
 // collectState collects the state of the cluster. It returns an error only for failures that are not the
@@ -116,26 +119,42 @@ func collectState(ctx context.Context, env *cli.Env, c *client.Client) (clusterS
 		async.Sleep(ctx, caughtUpPoll)
 		s.frame = observe(ctx, env, c)
 	}
-	if s.best == nil && !s.allDown() && len(s.expiredNodes()) == 0 {
+	if s.best == nil && !s.allDown() && !s.hasExpiredNode() {
 		return s, noneAnswered(slices.CompactFunc(s.views, sameFailure))
 	}
-	if s.best.GetLeader() == "" || s.best.GetLostLog().GetHalted() { // A halted cluster calls no participant.
+	if s.best.GetLostLog().GetHalted() { // A halted cluster calls no participant.
 		return s, nil
 	}
-	registered, err := c.Participants(ctx)
-	if err != nil && !cli.IsUnsupported(err) {
+	if s.best.GetLeader() == "" {
+		if s.best.GetDamaged() > 0 { // An error here must not hide why there is no leader.
+			_ = env.WithTimeout(ctx, cli.NodeTimeout, func(ctx context.Context) error { return s.listDamaged(ctx, c) })
+		}
+		return s, nil
+	}
+	var err error
+	if s.seen.Participants, err = c.Participants(ctx); err != nil && !cli.IsUnsupported(err) {
 		return s, err
 	}
 	s.hidden = err != nil
-	s.participants = checkParticipants(ctx, c, registered, s.leading().GetLoads())
-	if s.damaged, err = listRecent(ctx, c, client.Filter{Damaged: true}); err != nil {
+	s.seen.Checks = checkParticipants(ctx, c, s.seen.Participants)
+	if err = s.listDamaged(ctx, c); err != nil {
 		return s, err
 	}
-	if s.delivering, err = listRecent(ctx, c, client.Filter{States: cli.DeliveringStates}); err != nil {
+	if s.seen.Delivering, err = listRecent(ctx, c, client.Filter{States: cli.DeliveringStates}); err != nil {
 		return s, err
 	}
-	s.refused, err = lockRefusals(ctx, c, s.at)
+	decided, err := listRecent(ctx, c, client.Filter{States: cli.DecidedStates})
+	s.seen.Refusals = troubles.Refusals(slices.Values(decided), s.at, func(txid string) *decreev1.Transaction {
+		t, _ := c.Get(ctx, txid)
+		return t
+	})
 	return s, err
+}
+
+func (s *clusterState) listDamaged(ctx context.Context, c *client.Client) (err error) {
+	s.seen.Damaged, err = listRecent(ctx, c, client.Filter{Damaged: true})
+	s.seen.MoreDamaged = len(s.seen.Damaged) == troubles.MaxListed
+	return err
 }
 
 // sameFailure reports whether two endpoints fail for the same reason.
@@ -202,101 +221,66 @@ func observe(ctx context.Context, env *cli.Env, c *client.Client) frame {
 }
 
 // checkParticipants has the leader check each participant, up to maxConcurrentChecks at a time.
-func checkParticipants(ctx context.Context, c *client.Client, registered []*decreev1.Participant, loads []*decreev1.Load) []participantView {
-	load := map[string]*decreev1.Load{}
-	for _, l := range loads {
-		load[l.GetParticipant()] = l
-	}
-	views := make([]participantView, len(registered))
+func checkParticipants(ctx context.Context, c *client.Client, registered []*decreev1.Participant) map[string]*decreev1.CheckResponse {
+	results := make([]*decreev1.CheckResponse, len(registered))
 	slots := make(chan struct{}, maxConcurrentChecks)
 	var asked sync.WaitGroup
 	for i, r := range registered {
 		slots <- struct{}{}
 		asked.Go(func() {
 			defer func() { <-slots }()
-			views[i] = examine(ctx, c, r, load[r.GetName()])
-			if views[i].failure != "" {
-				views[i].since = cli.AsTime(load[r.GetName()].GetFailingSince())
-			}
-			if views[i].failure != "" && views[i].since.IsZero() {
-				views[i].since = waitingSince(ctx, c, r.GetName())
-			}
+			results[i] = checkParticipant(ctx, c, r.GetName())
 		})
 	}
 	asked.Wait()
-	return views
+	byName := map[string]*decreev1.CheckResponse{}
+	for i, r := range registered {
+		byName[r.GetName()] = results[i]
+	}
+	return byName
 }
 
-// examine checks one participant for failures and lock holders.
-func examine(ctx context.Context, c *client.Client, p *decreev1.Participant, load *decreev1.Load) participantView {
+// checkParticipant returns nil if the check could not run, for example because the caller is not an operator.
+func checkParticipant(ctx context.Context, c *client.Client, name string) *decreev1.CheckResponse {
 	checking, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
-	found, err := c.CheckParticipant(checking, p.GetName())
-	v := participantView{Participant: p, holders: found.GetWarnings()}
-	if err == nil && load != nil { // The check is newer than the load.
-		load.ServerWarning = warningWith(found.GetWarnings(), participants.DSNWarning)
-	}
-	switch {
-	case err == nil && !found.GetReachable():
-		v.failure = found.GetError()
-	case err == nil && troubles.Down(load) && !troubles.Disconnected(load.GetLastError()):
-		v.failure = load.GetLastError() // it passes the check, but its deliveries fail or hang
+	switch found, err := c.CheckParticipant(checking, name); {
 	case err == nil:
-		// A service without a list of prepared branches may pass without being called.
-		v.reconnected = found.GetRecovers() && load.GetRecentError() != "" && troubles.Disconnected(load.GetRecentError())
-	case ctx.Err() != nil:
-	case checking.Err() != nil:
-		v.failure = "no answer within " + checkTime.String()
-	case troubles.Down(load): // Only operators may run the check.
-		v.failure = cmp.Or(load.GetLastError(), "deliveries to it fail")
+		return found
+	case ctx.Err() == nil && checking.Err() != nil:
+		return &decreev1.CheckResponse{Error: "no answer within " + checkTime.String()}
+	default:
+		return nil
 	}
-	return v
 }
 
-// waitingSince returns the time of the oldest decision that a participant has not acknowledged.
-func waitingSince(ctx context.Context, c *client.Client, name string) (since time.Time) {
-	waiting, err := listRecent(ctx, c, client.Filter{Participant: name, States: cli.DeliveringStates})
-	if err != nil {
-		return time.Time{} // The problem is reported without a time.
-	}
-	for _, t := range waiting {
-		if at := cli.AsTime(t.GetDecided().GetTime()); since.IsZero() || at.Before(since) {
-			since = at
-		}
-	}
-	return since
-}
-
-// listRecent lists at most maxListed transactions, newest first.
+// listRecent lists at most troubles.MaxListed transactions, newest first.
 func listRecent(ctx context.Context, c *client.Client, f client.Filter) (found []*decreev1.Transaction, err error) {
 	for t, err := range c.List(ctx, f) {
 		if err != nil {
 			return nil, err
 		}
-		if found = append(found, t); len(found) == maxListed {
+		if found = append(found, t); len(found) == troubles.MaxListed {
 			break
 		}
 	}
 	return found, nil
 }
 
-var errTrouble = errors.New("the cluster needs attention")
-
 // showStatus prints the overall result, then any other problems, then the nodes and participants.
-func showStatus(env *cli.Env, s clusterState, found []trouble) {
-	health := s.health()
-	notes := slices.Concat(s.cutOverNotes(), troubles.BottleneckNotes(s.leading()), troubles.Notes(health, s.leading().GetLoads()), troubles.RecoveryNotes(s.best))
+func showStatus(env *cli.Env, s clusterState, d troubles.Diagnosis) {
+	found, notes, health := d.Troubles, d.Notes, d.Health
 	if env.Out.IsJSON() {
 		env.Out.Object(struct {
-			OK       bool      `json:"ok"`
-			Cluster  string    `json:"cluster,omitempty"`
-			Leader   string    `json:"leader,omitempty"`
-			Problems []trouble `json:"problems"`
-			Notes    []string  `json:"notes,omitempty"`
-			Halted   bool      `json:"halted,omitempty"`
+			OK       bool               `json:"ok"`
+			Cluster  string             `json:"cluster,omitempty"`
+			Leader   string             `json:"leader,omitempty"`
+			Problems []troubles.Trouble `json:"problems"`
+			Notes    []string           `json:"notes,omitempty"`
+			Halted   bool               `json:"halted,omitempty"`
 			healthJSON
 			loadJSON
-		}{len(found) == 0, s.best.GetCluster(), s.best.GetLeader(), append([]trouble{}, found...), notes, s.best.GetLostLog().GetHalted(), newHealthJSON(health), newLoadJSON(s.leading())})
+		}{len(found) == 0, s.best.GetCluster(), s.best.GetLeader(), append([]troubles.Trouble{}, found...), notes, s.best.GetLostLog().GetHalted(), newHealthJSON(health), newLoadJSON(s.leading())})
 		return
 	}
 	if len(found) == 0 {
@@ -314,7 +298,7 @@ func showStatus(env *cli.Env, s clusterState, found []trouble) {
 		if i == 1 {
 			env.Out.Linef("\nOther problems:")
 		}
-		env.Out.Trouble(t.Trouble)
+		env.Out.Trouble(t)
 	}
 	for _, note := range notes {
 		env.Out.Print([]byte(env.Out.Paint(cli.Yellow, "Note:") + " " + cli.Escape(note) + "\n"))
@@ -329,7 +313,7 @@ func showStatus(env *cli.Env, s clusterState, found []trouble) {
 		"nodes", s.nodesText(),
 		"tolerance", troubles.Tolerance(s.best, health),
 		"last backup", troubles.LastBackup(health),
-		"participants", s.participantsText(),
+		"participants", s.participantsText(d.Unusable),
 		"transactions", strconv.FormatUint(s.best.GetUnfinished(), 10) + " unfinished, " + strconv.FormatUint(s.best.GetRetained(), 10) + " known",
 	}
 	for _, server := range s.leading().GetServers() {
@@ -345,7 +329,7 @@ func (s clusterState) wellText() string {
 	if caller := s.best.GetCaller(); caller.GetLimited() {
 		return "Only the nodes and the participants of " + caller.GetIdentity() + " were checked."
 	}
-	if len(s.participants) == 0 {
+	if len(s.seen.Participants) == 0 {
 		return "No participants are registered yet. Add a database with decree participant put NAME --driver postgres --dsn env:VARIABLE, " +
 			"or see decree participant put --help"
 	}
@@ -372,17 +356,17 @@ func (s clusterState) nodesText() string {
 	return text
 }
 
-func (s clusterState) participantsText() string {
-	if len(s.participants) == 0 {
+func (s clusterState) participantsText(unusable []string) string {
+	if len(s.seen.Participants) == 0 {
 		return ""
 	}
 	var names []string
-	for _, r := range s.participants {
-		if r.failure == "" {
+	for _, r := range s.seen.Participants {
+		if !slices.Contains(unusable, r.GetName()) {
 			names = append(names, r.GetName())
 		}
 	}
-	text := fmt.Sprintf("%d of %d reachable", len(names), len(s.participants))
+	text := fmt.Sprintf("%d of %d reachable", len(names), len(s.seen.Participants))
 	if list := strings.Join(names, ", "); list != "" && len(list) <= cli.MaxCellWidth {
 		text += ": " + list
 	}

@@ -10,7 +10,13 @@ import (
 )
 
 // health returns nil if every node that responded is too old to assess the cluster.
-func (s clusterState) health() *decreev1.Health { return troubles.BestHealth(s.best, s.statuses()) }
+func (s clusterState) health() *decreev1.Health {
+	var all []*decreev1.StatusResponse
+	for _, v := range s.views {
+		all = append(all, v.status)
+	}
+	return troubles.BestHealth(s.best, all)
+}
 
 // healthSettled reports whether the assessment is complete and agrees with who has just responded. It lags by
 // about a second when a node starts or stops.
@@ -26,17 +32,6 @@ func (s clusterState) healthSettled() bool {
 		}
 	}
 	return !troubles.HealthPending(s.health())
-}
-
-func (s clusterState) healthTroubles(others []trouble) (found []trouble) {
-	var known []troubles.Trouble
-	for _, t := range others {
-		known = append(known, t.Trouble)
-	}
-	for _, t := range troubles.Health(s.health(), known) {
-		found = append(found, trouble{t, errTrouble})
-	}
-	return found
 }
 
 // healthJSON is the assessment in the JSON output. FailureTolerance is left out if there is no assessment.

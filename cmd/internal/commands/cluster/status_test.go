@@ -4,42 +4,9 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"time"
-
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
-
-func TestStatusOfAParticipantsExpiredCertificate(t *testing.T) {
-	s := clusterState{participants: []participantView{{Participant: &decreev1.Participant{Name: "mail"}, failure: "authentication handshake failed: " +
-		"x509: certificate has expired or is not yet valid: current time 2026-12-24T14:04:43Z is after 2026-12-24T14:04:37Z"}}}
-	s.best = &decreev1.StatusResponse{Leader: "n1"}
-	found := s.participantTroubles()
-	if len(found) != 1 || !strings.Contains(found[0].Problem, "The certificate of mail expired at 2026-12-24T14:04:37Z") ||
-		!strings.Contains(found[0].Remedy, "decree cert issue participant mail --replace") {
-		t.Errorf("%+v", found)
-	}
-}
-
-// The participant accepts every commit except one.
-func TestStatusOfAStuckTransaction(t *testing.T) {
-	s := clusterState{participants: []participantView{{Participant: &decreev1.Participant{Name: "billing"}}}}
-	s.best, s.at = &decreev1.StatusResponse{Leader: "n1"}, time.Now()
-	for txid, age := range map[string]time.Duration{"young": time.Second, "old": 8 * time.Minute} {
-		s.delivering = append(s.delivering, &decreev1.Transaction{
-			Txid: txid, Decided: &decreev1.Stamp{Time: timestamppb.New(s.at.Add(-age))}, Branches: []*decreev1.Branch{{Participant: "billing"}},
-		})
-	}
-	if found := s.troubles(); len(found) != 1 || found[0].Problem != "A transaction has been waiting for a participant for 8 minutes." ||
-		!strings.HasSuffix(found[0].Remedy, "decree tx show old") {
-		t.Errorf("%+v", found)
-	}
-	s.participants[0].failure = "connection refused"
-	if found := s.troubles(); len(found) != 1 || found[0].Kind != "participant" {
-		t.Errorf("want each cause reported once: %+v", found)
-	}
-}
 
 func TestStatusCountsOnlyMembersAsReachable(t *testing.T) {
 	s := clusterState{}
@@ -68,31 +35,9 @@ func TestStatusAdvisesStartingOnlyMembers(t *testing.T) {
 	} {
 		s := clusterState{frame: frame{views: c.views, askedPeers: c.askedPeers}}
 		s.best = &decreev1.StatusResponse{Leader: "n1", Nodes: []*decreev1.Node{{Id: "n1"}, {Id: "n4"}, {Id: "n5"}}}
-		if found := s.troubles(); len(found) != 1 || !strings.HasPrefix(found[0].Remedy, c.want) {
+		if found := s.diagnose().Troubles; len(found) != 1 || !strings.HasPrefix(found[0].Remedy, c.want) {
 			t.Errorf("%s: %+v", c.name, found)
 		}
-	}
-}
-
-func TestFailingRequestsFollowCausesAndPrecedeWarnings(t *testing.T) {
-	n1 := &decreev1.StatusResponse{Node: "n1", Leader: "n1", DiskLowInSeconds: 3600, FailingRequests: []*decreev1.FailingRequests{
-		{Kind: "submit", Total: 9, Failures: []*decreev1.RequestFailure{{Reason: "BUSY", Count: 9}}},
-	}}
-	s := clusterState{frame: frame{best: n1, views: []nodeView{{status: n1}}}}
-	if found := s.troubles(); len(found) != 2 || found[0].Kind != "requests" {
-		t.Errorf("with a warning: %+v", found)
-	}
-	n1.DiskLowInSeconds, n1.DiskLow = 0, true
-	if found := s.troubles(); len(found) != 2 || found[0].Kind != "disk" {
-		t.Errorf("with a cause: %+v", found)
-	}
-}
-
-func TestStatusReportsAStaleAccessFile(t *testing.T) {
-	n1 := &decreev1.StatusResponse{Node: "n1", Leader: "n1"}
-	s := clusterState{frame: frame{best: n1, views: []nodeView{{status: n1}, {status: &decreev1.StatusResponse{Node: "n2", AccessFileStale: true}}}}}
-	if found := s.troubles(); len(found) != 1 || found[0].Kind != "access-file" || found[0].Subject != "n2" {
-		t.Errorf("got %+v", found)
 	}
 }
 
@@ -125,7 +70,7 @@ func TestASingleNodeAtTheDefaultEndpointsIsNotAFault(t *testing.T) {
 		s := clusterState{frame: frame{best: only, views: []nodeView{
 			{endpoint: host + ":7101", status: only}, {endpoint: host + ":7102", err: down}, {endpoint: host + ":7103", err: down},
 		}}}
-		if found := s.nodeTroubles(); len(found) != want {
+		if found := s.diagnose().Troubles; len(found) != want {
 			t.Errorf("at %s: got %v, want %d problems", host, found, want)
 		}
 	}

@@ -1,0 +1,239 @@
+package troubles
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/decree-tx/decree/participants"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+)
+
+// A condition returns the troubles of one kind that a participant has.
+type condition func(*participantState) []Trouble
+
+// causes are the conditions that keep transactions from using a participant. Only the first one that applies is
+// reported. It explains the participant's failed calls, its waiting transactions and its clients' errors.
+var causes = []condition{
+	(*participantState).outage,
+}
+
+// otherConditions follow the causes of all participants. Each leaves out what a cause explains.
+var otherConditions = []condition{
+	(*participantState).locks,
+	(*participantState).failingTransactions,
+	(*participantState).database,
+	(*participantState).setAside,
+}
+
+// participantState is everything that is known about one participant.
+type participantState struct {
+	*decreev1.Participant
+	seen    *Observation
+	load    *decreev1.Load          // nil if the leader has not used it, or did not respond
+	check   *decreev1.CheckResponse // nil if it was not checked
+	refusal *Refusal                // nil unless its last transaction failed there
+
+	explained bool // one of the causes applies; set by diagnose
+}
+
+type participantStates []*participantState
+
+func (o *Observation) participantStates(loads []*decreev1.Load) (all participantStates) {
+	byName := map[string]*participantState{}
+	add := func(p *decreev1.Participant) {
+		byName[p.GetName()] = &participantState{Participant: p, seen: o, check: o.Checks[p.GetName()]}
+		all = append(all, byName[p.GetName()])
+	}
+	for _, p := range o.Participants {
+		add(p)
+	}
+	for _, r := range o.Refusals {
+		if byName[r.Participant] == nil && r.Locked { // A client cannot list the participants, but sees its own aborts.
+			add(&decreev1.Participant{Name: r.Participant})
+		}
+		if p := byName[r.Participant]; p != nil {
+			p.refusal = &r
+		}
+	}
+	for _, l := range loads {
+		if p := byName[l.GetParticipant()]; p != nil {
+			p.load = l
+		}
+	}
+	return all
+}
+
+func (all participantStates) diagnose() (found []Trouble) {
+	for _, cause := range causes {
+		for _, p := range all {
+			if !p.explained {
+				troubles := cause(p)
+				found, p.explained = append(found, troubles...), len(troubles) > 0
+			}
+		}
+	}
+	for _, other := range otherConditions {
+		for _, p := range all {
+			found = append(found, other(p)...)
+		}
+	}
+	return found
+}
+
+// outage reports a participant that is unreachable or rejects every call.
+func (p *participantState) outage() []Trouble {
+	failure := p.failure()
+	if failure == "" {
+		return nil
+	}
+	return []Trouble{Participant(p.Participant, failure, p.failingSince(), p.seen.At)}
+}
+
+// failure returns the newest evidence that the participant does not work, or "".
+func (p *participantState) failure() string {
+	switch {
+	case p.check != nil && !p.check.GetReachable():
+		return p.check.GetError()
+	case p.check != nil && (!Down(p.load) || Disconnected(p.load.GetLastError())):
+		return ""
+	case Down(p.load): // Deliveries can fail or hang even though a check passes.
+		return cmp.Or(p.load.GetLastError(), "deliveries to it fail")
+	case stopsTransactions(p.load.GetCommitCheckError()): // This is the only sign that an idle database has stopped.
+		return p.load.GetCommitCheckError()
+	case p.refusal != nil && !p.refusal.Locked:
+		return cmp.Or(p.refusal.Detail, "no answer")
+	default:
+		return ""
+	}
+}
+
+// connecting matches the errors of the SQL drivers for a connection that could not be opened.
+var connecting = regexp.MustCompile(`cannot connect with |(^|: )connect: `)
+
+// stopsTransactions reports whether an error of the check for lost commits would fail any other call too.
+func stopsTransactions(failure string) bool {
+	return failure != "" && (Silent(Cause(failure)) || connecting.MatchString(failure) || MissingTables(failure) != "" ||
+		formerPrimary.MatchString(failure) || twoPrimaries.MatchString(failure))
+}
+
+// failingSince returns the time of the first failed delivery, or else of the oldest decision that the participant
+// has not acknowledged. It is zero if there is neither.
+func (p *participantState) failingSince() (since time.Time) {
+	if first := p.load.GetFailingSince(); first != nil {
+		return first.AsTime()
+	}
+	owed := func(b *decreev1.Branch) bool { return b.GetParticipant() == p.GetName() && b.GetReceipt() == 0 }
+	for _, t := range p.seen.Delivering {
+		if at := t.GetDecided().GetTime().AsTime(); slices.ContainsFunc(t.GetBranches(), owed) && (since.IsZero() || at.Before(since)) {
+			since = at
+		}
+	}
+	return since
+}
+
+// reconnected reports whether an earlier call failed only for lack of a connection, which the check has had since.
+// A service without a list of prepared branches may pass a check without being called.
+func (p *participantState) reconnected(failure string) bool {
+	return p.check.GetRecovers() && failure != "" && Disconnected(failure)
+}
+
+func (p *participantState) locked() bool { return p.refusal != nil && p.refusal.Locked }
+
+func (p *participantState) locks() []Trouble {
+	// A lock can make calls time out, but it cannot close their connections.
+	if !p.locked() || p.explained && Disconnected(p.failure()) {
+		return nil
+	}
+	return Lock(*p.refusal, slices.DeleteFunc(slices.Clone(p.check.GetWarnings()), func(warning string) bool {
+		return strings.HasPrefix(warning, participants.ReplicationWarning) ||
+			strings.HasPrefix(warning, participants.DSNWarning) || strings.HasPrefix(warning, participants.CutOverWarning)
+	}))
+}
+
+func (p *participantState) failingTransactions() []Trouble {
+	if p.load.GetRecentFailures() == 0 || Declining(p.load) || p.explained || p.locked() || p.reconnected(p.load.GetRecentError()) {
+		return nil
+	}
+	return []Trouble{Failing(p.load)}
+}
+
+// database reports unchecked commits, a DSN that leads elsewhere, and branches that are left prepared.
+func (p *participantState) database() (found []Trouble) {
+	name := p.GetName()
+	if p.load.GetCheckingCommits() {
+		found = append(found, Failover(name))
+	}
+	if failure := p.load.GetCommitCheckError(); failure != "" && !p.explained && !p.locked() && !p.reconnected(failure) {
+		found = append(found, failingCommitCheck(name, failure))
+	}
+	warning := p.load.GetServerWarning()
+	if p.check != nil {
+		warning = p.warning(participants.DSNWarning)
+	}
+	if warning != "" && !p.explained {
+		found = append(found, movedDSN(name, warning))
+	}
+	if p.load.GetLeftPrepared() > 0 {
+		found = append(found, leftPrepared(p.load))
+	}
+	return found
+}
+
+func (p *participantState) setAside() []Trouble {
+	if p.load.GetSetAside() == 0 || p.explained && Disconnected(p.load.GetSetAsideError()) {
+		return nil
+	}
+	return []Trouble{SetAside(p.load)}
+}
+
+// warning returns the check's first warning with a prefix, or "".
+func (p *participantState) warning(prefix string) string {
+	for _, warning := range p.check.GetWarnings() {
+		if strings.HasPrefix(warning, prefix) {
+			return warning
+		}
+	}
+	return ""
+}
+
+// explainsDelay reports whether a trouble already says why transactions wait for a participant.
+func (all participantStates) explainsDelay(name string) bool {
+	return slices.ContainsFunc(all, func(p *participantState) bool {
+		return p.GetName() == name && (p.explained || p.load.GetSetAside() > 0)
+	})
+}
+
+// explainsFailure reports whether a cause already says why clients get an error. Failures are counted without their
+// participant, so the message must name it or repeat its error.
+func (all participantStates) explainsFailure(f *decreev1.RequestFailure) bool {
+	cause := Cause(f.GetMessage())
+	words := strings.FieldsFunc(f.GetMessage(), func(r rune) bool { return strings.ContainsRune(` "':,;()`, r) })
+	named := func(p *participantState) bool {
+		return (f.GetReason() == "BUSY" || f.GetReason() == "READ_UNAVAILABLE") && slices.Contains(words, p.GetName())
+	}
+	return cause != "" && slices.ContainsFunc(all, func(p *participantState) bool {
+		return p.explained && (named(p) || cause == Cause(p.failure()) || cause == Cause(p.load.GetRecentError()))
+	})
+}
+
+func (all participantStates) unusable() (names []string) {
+	for _, p := range all {
+		if p.explained {
+			names = append(names, p.GetName())
+		}
+	}
+	return names
+}
+
+// notes names the databases that lack the commits from before their registration.
+func (all participantStates) notes() (notes []string) {
+	for _, p := range all {
+		if warning := p.warning(participants.CutOverWarning); warning != "" {
+			notes = append(notes, "At "+p.GetName()+", "+warning)
+		}
+	}
+	return notes
+}
