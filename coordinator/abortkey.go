@@ -18,7 +18,7 @@ import (
 // an abort and a delayed request reaches the log first, or which leader proposes them.
 
 // ErrAbortKeyUnavailable is returned while the log cannot hold a run that aborts its key.
-var ErrAbortKeyUnavailable error = &BusyError{What: "a key cannot be aborted or inquired about until all nodes are upgraded", RetryAfter: time.Second}
+var ErrAbortKeyUnavailable error = &BusyError{What: "a key cannot be aborted or inquired about until every node is running and supports that", RetryAfter: time.Second}
 
 // AbortKey ensures that nothing commits with an owner's key for as long as the key is retained, or
 // returns ErrCommitted. After a restore it may return txn.ErrKeyOutcomeLost or txn.ErrLost. It

@@ -253,7 +253,7 @@ func (d *drive) storableVote(number int, v participants.Vote) participants.Vote 
 	}
 	problem := d.CheckResult(len(v.Result))
 	if !upgraded {
-		problem = errors.New("the participant returned a result, which decree cannot store until all nodes are upgraded")
+		problem = errors.New("the participant returned a result, which decree cannot store until every node is running and supports results")
 	}
 	if problem == nil {
 		return v

@@ -102,7 +102,7 @@ const (
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
-var ErrLevel = errors.New("some nodes run a version of decree that is too old for this feature")
+var ErrLevel = errors.New("some nodes are down, or run a version of decree that is too old for this feature")
 
 // RaiseLevel raises the cluster's level. The proposer must know that every node can read the new
 // level. A level below the current one has no effect.
@@ -322,6 +322,6 @@ func allows(has, needed Level, c Command) error {
 	if _, raises := c.(RaiseLevel); raises || needed <= has {
 		return nil
 	}
-	return fmt.Errorf("%w: it requires level %d and the cluster is at level %d; the level rises automatically once all nodes are upgraded",
+	return fmt.Errorf("%w: it requires level %d and the cluster is at level %d; the level rises automatically once every node is running and supports it",
 		ErrLevel, needed, has)
 }

@@ -18,18 +18,6 @@ import (
 // maxCallID is the length limit of EnlistRequest.call_id, in bytes.
 const maxCallID = 64
 
-// checkBlockLevel rejects a request that uses these fields until all nodes understand them. Each node checks
-// before it forwards, because an older leader would ignore them.
-func (s *Server) checkBlockLevel(used bool) error {
-	if !used || s.cfg.Machine.HoldsBlocks() {
-		return nil
-	}
-	return &coordinator.BusyError{
-		What:       "isolation, lock_timeout, started and the branches of a commit are unavailable until all nodes are upgraded",
-		RetryAfter: upgradeRetryDelay,
-	}
-}
-
 func (s *Server) parseBranchOptions(isolation string, lockTimeout *durationpb.Duration, bad *invalidError) participants.BranchOptions {
 	level := strings.ToUpper(strings.ReplaceAll(isolation, "_", " "))
 	switch level {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/decree-tx/decree/coordinator"
@@ -42,10 +43,13 @@ func (s *transactions) Begin(ctx context.Context, req *decreev1.BeginRequest) (*
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.BeginResponse]{
 		txid:   req.GetTxid(),
 		budget: callBudget,
+		needs: cmp.Or(featureBlocks.when(req.GetStarted() || req.GetTemplateOnly() || options != participants.BranchOptions{}),
+			featureJoin.when(o.Key != "" || o.Secret != "" || len(o.External) > 0)),
 		local: func(ctx context.Context) (*decreev1.BeginResponse, error) {
-			if err := s.checkOwners(coordinator.CallerOf(ctx).Owner); err != nil {
+			if err := s.checkFeature(ctx, ownersFor(coordinator.CallerOf(ctx).Owner)); err != nil {
 				return nil, err
 			}
+			o.Secret = s.addSecret(req)
 			template, err := s.cfg.Coordinator.Template(o.External, options)
 			if c, ok := s.cfg.Coordinator.(templateRefresher); ok && err == nil && template.ID != req.GetTemplate() {
 				template, err = c.RefreshTemplate(ctx, o.External, options)
@@ -62,12 +66,24 @@ func (s *transactions) Begin(ctx context.Context, req *decreev1.BeginRequest) (*
 			}
 			return s.beginMessage(req, r, template, options)
 		},
-		remote: rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Begin, req),
+		remote: func(ctx context.Context, conn *grpc.ClientConn) (*decreev1.BeginResponse, error) {
+			s.addSecret(req)
+			return decreev1.NewTransactionsClient(conn).Begin(ctx, req)
+		},
 	})
 }
 
-// parseOpening checks a request, and adds the txid and the secret that it lacks, so that every
-// attempt of this node is for the same transaction.
+// addSecret gives a request a secret if it lacks one and the log can record it, and returns the request's secret.
+// Each attempt calls it, because a node that has restarted learns the level only while the request waits.
+func (s *Server) addSecret(req *decreev1.BeginRequest) string {
+	if req.GetSecret() == "" && s.cfg.Machine.Level() >= fsm.LevelJoin {
+		req.Secret = rand.Text()
+	}
+	return req.GetSecret()
+}
+
+// parseOpening checks a request, and adds the txid if it lacks one, so that every attempt of this
+// node is for the same transaction.
 func (s *Server) parseOpening(req *decreev1.BeginRequest) (o coordinator.Opening, options participants.BranchOptions, err error) {
 	if req.GetKey() != "" && req.GetTxid() == noTxID {
 		req.Txid = ""
@@ -87,26 +103,7 @@ func (s *Server) parseOpening(req *decreev1.BeginRequest) (o coordinator.Opening
 		}
 		req.Txid = o.ID.String()
 	}
-	if err := s.checkJoinLevel(o.Key != "" || o.Secret != "" || len(o.External) > 0, bad); err != nil {
-		return o, options, err
-	}
-	if o.Secret == "" && s.cfg.Machine.Level() >= fsm.LevelJoin {
-		o.Secret = rand.Text()
-		req.Secret = o.Secret
-	}
-	return o, options, s.checkBlockLevel(req.GetStarted() || req.GetTemplateOnly() || options != participants.BranchOptions{})
-}
-
-// checkJoinLevel returns a request's mistakes, or else rejects it if it uses fields that the log
-// cannot record yet. Each node checks before it forwards, because an older leader would ignore them.
-func (s *Server) checkJoinLevel(used bool, bad invalidError) error {
-	if len(bad) > 0 || !used || s.cfg.Machine.Level() >= fsm.LevelJoin {
-		return bad.err()
-	}
-	return &coordinator.BusyError{
-		What:       "keys, secrets, values and early prepares in interactive transactions are unavailable until all nodes are upgraded",
-		RetryAfter: upgradeRetryDelay,
-	}
+	return o, options, bad.err()
 }
 
 func parseSecret(secret string, bad *invalidError) string {
@@ -204,7 +201,7 @@ func (s *transactions) Enlist(ctx context.Context, req *decreev1.EnlistRequest) 
 		bad.add(reasonInvalidRequest, "call_id", "%d bytes exceeds the limit of %d", n, maxCallID)
 	}
 	start, err := s.carriedBegin(ctx, req.GetBegin(), id)
-	if err := cmp.Or(s.checkJoinLevel(req.GetPrepare() || secret != "", bad), err, s.checkBlockLevel(hasOptions)); err != nil {
+	if err := cmp.Or(bad.err(), err); err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
 	branch.Trace = incomingTrace(ctx)
@@ -214,6 +211,7 @@ func (s *transactions) Enlist(ctx context.Context, req *decreev1.EnlistRequest) 
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.EnlistResponse]{
 		txid:   req.GetTxid(),
+		needs:  cmp.Or(featureBlocks.when(hasOptions || req.GetBegin() != nil), featureJoin.when(req.GetPrepare() || secret != "")),
 		budget: budget,
 		local: func(ctx context.Context) (*decreev1.EnlistResponse, error) {
 			if err := start(ctx); err != nil {
@@ -268,11 +266,12 @@ func (s *transactions) Commit(ctx context.Context, req *decreev1.CommitRequest) 
 		added = parseBranches(req.GetBranches(), &bad)
 	}
 	start, err := s.carriedBegin(ctx, req.GetBegin(), id)
-	if err := cmp.Or(s.checkJoinLevel(len(seal.Value) > 0, bad), err, s.checkBlockLevel(len(added) > 0)); err != nil {
+	if err := cmp.Or(bad.err(), err); err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
 	call := &leaderCall[*decreev1.CommitResponse]{
 		txid:   req.GetTxid(),
+		needs:  cmp.Or(featureBlocks.when(len(added) > 0 || req.GetBegin() != nil), featureJoin.when(len(seal.Value) > 0)),
 		budget: s.cfg.DefaultTimeout + callBudget,
 		local: func(ctx context.Context) (_ *decreev1.CommitResponse, err error) {
 			if err := start(ctx); err != nil {
@@ -331,7 +330,7 @@ func (s *transactions) Abort(ctx context.Context, req *decreev1.AbortRequest) (*
 	id := parseTxID(req.GetTxid(), &bad)
 	wait, secret := parseWait(req.GetWait(), &bad), parseSecret(req.GetSecret(), &bad)
 	start, err := s.carriedBegin(ctx, req.GetBegin(), id)
-	if err := cmp.Or(s.checkJoinLevel(secret != "", bad), err); err != nil {
+	if err := cmp.Or(bad.err(), err); err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
 	if secret != "" {
@@ -340,6 +339,7 @@ func (s *transactions) Abort(ctx context.Context, req *decreev1.AbortRequest) (*
 	}
 	response, err := callLeader(ctx, s.Server, &leaderCall[*decreev1.AbortResponse]{
 		txid:   req.GetTxid(),
+		needs:  cmp.Or(featureBlocks.when(req.GetBegin() != nil), featureJoin.when(secret != "")),
 		budget: callBudget,
 		local: func(ctx context.Context) (*decreev1.AbortResponse, error) {
 			why := clip(req.GetReason(), txn.MaxReasonDetail)

@@ -67,8 +67,6 @@ func (s *Server) parseKeyQuery(ctx context.Context, req keyQuery, bad invalidErr
 		return owner, fmt.Errorf("%w: a participant can inquire only by txid", errDenied)
 	case owner != caller.Owner && !caller.All:
 		return owner, fmt.Errorf("%w: only an operator can name the owner of a key", errDenied)
-	case !s.cfg.Machine.HoldsAbortedKeys(): // checked before forwarding, because an older leader ignores the key
-		return owner, coordinator.ErrAbortKeyUnavailable
 	}
 	return owner, nil
 }
@@ -105,6 +103,7 @@ func (s *transactions) abortKey(ctx context.Context, req *decreev1.AbortRequest)
 	}
 	why := clip(req.GetReason(), txn.MaxReasonDetail)
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.AbortResponse]{
+		needs:  featureKeyQueries,
 		budget: callBudget,
 		local: func(ctx context.Context) (*decreev1.AbortResponse, error) {
 			if err := s.admitKeyQuery(ctx, req, owner, "abort key", why); err != nil {
@@ -127,6 +126,7 @@ func (s *transactions) inquireKey(ctx context.Context, req *decreev1.InquireRequ
 		return nil, refuse(err, "")
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.InquireResponse]{
+		needs:  featureKeyQueries,
 		budget: callBudget,
 		local: func(ctx context.Context) (*decreev1.InquireResponse, error) {
 			if err := s.admitKeyQuery(ctx, req, owner, "inquire key", ""); err != nil {

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strconv"
@@ -23,6 +24,7 @@ type leaderCall[A any] struct {
 	once   bool          // do not retry after an attempt that may have run
 	// readOnly means that the call changes nothing, so its outcome is never unknown.
 	readOnly bool
+	needs    feature // checked before each attempt
 
 	// local executes the call on this node, and remote forwards it to the leader. Both must be
 	// idempotent unless once is set.
@@ -91,6 +93,8 @@ func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error
 			}
 		case reasonOf(err) == reasonBusy && !call.mayHaveRun:
 			return none, err // Leave the backoff to the client, which knows its other work.
+		case errors.Is(err, errCatchingUp) && time.Since(began) >= s.cfg.LeaderTimeout:
+			return none, err // The leader may be fine, so the client should try another node.
 		}
 		if !pause(ctx, n, after, now.changed) || !time.Now().Before(s.leaderDeadline(began)) {
 			return giveUp(call, err)
@@ -117,13 +121,19 @@ func attempt[A any](ctx context.Context, s *Server, call *leaderCall[A], now lea
 	if err := call.takeFailed(); err != nil {
 		return none, err
 	}
+	leads := s.cfg.Coordinator.Leads()
 	switch {
-	case s.cfg.Coordinator.Leads():
-		return call.local(ctx)
+	case leads:
 	case now.leader == (cluster.Peer{}):
 		return none, fmt.Errorf("%w and no leader is known", coordinator.ErrNotLeader)
 	case now.leader.ID == s.observer.self:
 		return none, fmt.Errorf("%w yet", coordinator.ErrNotLeader)
+	}
+	if err := s.checkFeature(ctx, call.needs); err != nil {
+		return none, err
+	}
+	if leads {
+		return call.local(ctx)
 	}
 	connecting, cancel := context.WithDeadline(ctx, s.leaderDeadline(began))
 	conn, err := s.leaderLink.connect(connecting, now.leader)
@@ -168,6 +178,9 @@ func runForwarded[A any](ctx context.Context, s *Server, hops int, call *leaderC
 	}
 	if hops > maxHops || !s.leadsSoon(ctx) {
 		return none, fmt.Errorf("%w and cannot forward a request that was already forwarded", coordinator.ErrNotLeader)
+	}
+	if err := s.checkFeature(ctx, call.needs); err != nil {
+		return none, err
 	}
 	return call.local(ctx)
 }

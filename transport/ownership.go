@@ -3,10 +3,8 @@ package transport
 import (
 	"context"
 	"maps"
-	"time"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
@@ -64,24 +62,5 @@ func restrictToJoiner(r *decreev1.Result) {
 	}
 }
 
-// upgradeRetryDelay is the retry delay for a request that needs a feature level that the cluster has not
-// reached. The leader of a new cluster needs a moment to hear from every node, and an upgrade takes
-// longer.
-const upgradeRetryDelay = time.Second
-
-// checkKeys returns an error if the log cannot record idempotency keys yet. Each node checks before
-// it forwards a submission, because an older leader would run it without the key.
-func (s *Server) checkKeys() error {
-	if s.cfg.Machine.HoldsResults() {
-		return nil
-	}
-	return &coordinator.BusyError{What: "idempotency keys are unavailable until all nodes are upgraded", RetryAfter: upgradeRetryDelay}
-}
-
-// checkOwners refuses a transaction whose owner the log cannot record yet.
-func (s *Server) checkOwners(owner txn.Owner) error {
-	if !owner.Known() || s.cfg.Machine.Level() >= fsm.LevelOwner {
-		return nil
-	}
-	return &coordinator.BusyError{What: "cannot record the transaction's owner until all nodes are upgraded", RetryAfter: upgradeRetryDelay}
-}
+// ownersFor returns the feature that the leader needs to record an owner, which may be unknown.
+func ownersFor(owner txn.Owner) feature { return featureOwners.when(owner.Known()) }

@@ -153,7 +153,7 @@ func TestIdempotencyKey(t *testing.T) {
 		{tx, []string{"order 4711"}, `{"txid":"-",` + twoBranches[1:], "order 4711"},
 		{tx, []string{"a"}, `{"key":"a","txid":"` + someTxID + `",` + twoBranches[1:], "cannot be combined with a txid"},
 		{begin, []string{"a", "b"}, `{}`, "conflicts with the key"},
-		{begin, []string{"a"}, `{}`, "unavailable until all nodes are upgraded"},
+		{begin, []string{"a"}, `{}`, "unavailable until every node is running and supports them"},
 		{begin, []string{"a"}, `{"txid":"` + someTxID + `"}`, `"deadline":`},
 		{other, []string{"a", "b"}, `{}`, `"txid":`},
 	} {

@@ -83,12 +83,10 @@ func (c *submitCall) begin(req *decreev1.SubmitRequest, by coordinator.Caller) e
 		req.Txid = id.String()
 	}
 	sub, err := c.server.parseSubmission(req)
-	if err == nil && sub.Key != "" {
-		err = c.server.checkKeys()
-	}
 	sub.Owner = by.Owner
 	c.request, c.submission = req, sub
 	c.call.txid, c.call.mayHaveRun, c.call.failed = req.GetTxid(), false, nil
+	c.call.needs = featureKeys.when(sub.Key != "")
 	c.call.budget = orDefault(sub.Timeout, c.server.cfg.DefaultTimeout) + callBudget
 	return err
 }
@@ -125,7 +123,7 @@ func (c *submitCall) rerun(ctx context.Context, hops int, victim *decreev1.Resul
 
 // local runs the submission on this node's coordinator.
 func (c *submitCall) local(ctx context.Context) (*decreev1.Result, error) {
-	if err := c.server.checkOwners(c.submission.Owner); err != nil {
+	if err := c.server.checkFeature(ctx, ownersFor(c.submission.Owner)); err != nil {
 		return nil, err
 	}
 	r, err := c.server.cfg.Coordinator.Submit(ctx, c.submission)
@@ -346,7 +344,7 @@ func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*de
 	if err := bad.err(); err != nil {
 		return nil, refuse(err, "")
 	}
-	if q.Key != "" && hops(ctx) == 0 && !s.cfg.Coordinator.Leads() && s.checkKeys() == nil {
+	if q.Key != "" && hops(ctx) == 0 && !s.cfg.Coordinator.Leads() && s.cfg.Machine.HoldsResults() {
 		if answer, err := askLeader(ctx, s.Server, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.List, req)); err == nil {
 			return s.filterByOwner(answer, req.GetOwner())
 		}

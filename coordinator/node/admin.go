@@ -46,7 +46,7 @@ func (n *Node) withAudit(a fsm.Audited) fsm.Command {
 		return a.Command
 	}
 	if n.Machine.Level() < fsm.LevelAudit {
-		n.logger.Warn("action not recorded in the audit trail because some nodes are not upgraded", "who", a.Who, "action", a.Action,
+		n.logger.Warn("action not recorded in the audit trail because some nodes are down or not upgraded", "who", a.Who, "action", a.Action,
 			"target", a.Target, "detail", a.Detail, "why", a.Why)
 		return a.Command
 	}

@@ -129,8 +129,8 @@ type Error struct {
 	values     *Value // of an early prepare's no vote; a pointer, so that %#v does not print them
 }
 
-// errKeysUnavailable replaces the error of a node that predates keys. It is the error that a newer node
-// returns while the cluster still has such nodes.
+// errKeysUnavailable replaces the error of a node that predates keys. A newer node returns the same
+// reason while the cluster still has such nodes.
 var errKeysUnavailable = &Error{
 	Reason: ErrBusy, Code: codes.ResourceExhausted, RetryAfter: time.Second,
 	Message: "idempotency keys are unavailable until all nodes are upgraded", fromNode: true,

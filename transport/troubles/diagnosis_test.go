@@ -102,6 +102,21 @@ func TestAPassedCheckOverridesOnlyConnectionErrors(t *testing.T) {
 	}
 }
 
+func TestADatabaseThatHasRolledBackIsNoLongerUnreachable(t *testing.T) {
+	o := withStock(&decreev1.Load{})
+	aborted := &decreev1.Transaction{
+		Decided: &decreev1.Stamp{Time: timestamppb.New(o.At)},
+		Reason:  &decreev1.AbortReason{Code: decreev1.AbortCode_ABORT_CODE_UNAVAILABLE, Participant: "stock", Detail: refusedByPostgres},
+	}
+	for _, want := range []string{"participant", ""} {
+		o.Refusals = Refusals(slices.Values([]*decreev1.Transaction{aborted}), o.At, nil)
+		if got := kinds(Diagnose(o)); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+		aborted.Finished = aborted.GetDecided()
+	}
+}
+
 func TestAnOutageDoesNotHideUnrelatedProblems(t *testing.T) {
 	o := withStock(&decreev1.Load{CheckingCommits: true, LeftPrepared: 1, SetAside: 1, SetAsideError: "permission denied"})
 	o.checked(&decreev1.CheckResponse{Error: refusedByPostgres})

@@ -103,10 +103,12 @@ func (p *participantState) failure() string {
 		return cmp.Or(p.load.GetLastError(), "deliveries to it fail")
 	case stopsTransactions(p.load.GetCommitCheckError()): // This is the only sign that an idle database has stopped.
 		return p.load.GetCommitCheckError()
-	case p.refusal != nil && !p.refusal.Locked:
-		return cmp.Or(p.refusal.Detail, "no answer")
-	default:
+	case p.refusal == nil, p.refusal.Locked:
 		return ""
+	case p.refusal.Finished && isDatabase(p.Participant): // It has responded since, to roll back.
+		return ""
+	default:
+		return cmp.Or(p.refusal.Detail, "no answer")
 	}
 }
 

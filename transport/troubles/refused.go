@@ -17,6 +17,8 @@ type Refusal struct {
 	// set if an unfinished transaction holds the lock.
 	Locked bool
 	Holder *decreev1.Transaction
+	// Finished means that every participant has acknowledged the abort.
+	Finished bool
 }
 
 const (
@@ -42,6 +44,7 @@ func Refusals(decided iter.Seq[*decreev1.Transaction], now time.Time, get func(t
 		reason := t.GetReason()
 		if name := reason.GetParticipant(); name != "" && !seen[name] {
 			if r, stands := refusal(reason, now, get); stands {
+				r.Finished = t.GetFinished() != nil
 				found = append(found, r)
 			}
 		}

@@ -5,20 +5,26 @@ import { get, now } from "./api.js";
 import { check, firstTransaction, operator, removeParticipant } from "./actions.js";
 import { abridged, clock, count, duration, h, show, span, spoken, time, update } from "./dom.js";
 import { live } from "./live.js";
-import { cause } from "./verdict.js";
+import { cause, place } from "./verdict.js";
 
 const PACE = 3000;
 const MAX_NAMED = 3; // A server can have hundreds of participants.
 
 // How a participant is, the worst first.
 const healths = [["bad", "Down"], ["warn", "Failing"], ["warn", "Needs attention"], ["good", "Responding"], ["idle", "No calls from the current leader yet"]];
-const health = (l) => (!l ? 4 : l.down ? 0 : l.failures > 0 || l.set_aside > 0 || l.commit_check_error ? 1 : l.server_warning || l.checking_commits || l.left_prepared > 0 || l.pressure?.bottleneck ? 2 : 3);
+const ownHealth = (l) => (!l ? 4 : l.down ? 0 : l.failures > 0 || l.set_aside > 0 || l.commit_check_error ? 1 : l.server_warning || l.checking_commits || l.left_prepared > 0 || l.pressure?.bottleneck ? 2 : 3);
+
+// A card never looks better than the diagnosis in the banner, which also knows of aborted transactions.
+const diagnosis = (name) => live.troubles.find((t) => t.subject === name && place(t).startsWith("#/participants/"))?.problem;
+const unreachable = /^\S+ (is|has been) unreachable[^:]*: /;
+const health = (name, l) => (!diagnosis(name) ? ownHealth(l) : unreachable.test(diagnosis(name)) ? 0 : Math.min(2, ownHealth(l)));
 
 const transactions = (n) => `${count(n)} ${n === 1 ? "transaction" : "transactions"}`;
 
 // reasonFor says why a participant is not healthy.
-const reasonFor = (l) => cause(l.last_error || l.set_aside_error || l.commit_check_error || l.server_warning || "")
+const reasonFor = (name, l = {}) => cause(l.last_error || l.set_aside_error || l.commit_check_error || l.server_warning || "")
   || (l.checking_commits ? "decree is checking its database for lost commits" : l.left_prepared > 0 ? `a prepared branch needs an operator: ${l.left_prepared_example}` : "")
+  || diagnosis(name)?.replace(unreachable, "").replace(/\.$/, "")
   || (l.pressure?.bottleneck ? "it is a bottleneck, so new transactions wait or get BUSY" : "");
 
 const fact = (k, v, more) => h("div", {}, h("dt", {}, k), h("dd", {}, v, more && h("small", {}, ` ${more}`)));
@@ -46,7 +52,7 @@ function serverCard(s) {
 function stalledLink(name, l) {
   const n = l?.stalled || l?.set_aside;
   return n > 0 && h("p", { class: "stalled" }, h("a", { href: `#/deliveries/${encodeURIComponent(name)}` },
-    `${count(n)} ${health(l) < 2 ? "failing" : "delayed"} ${n === 1 ? "delivery" : "deliveries"}`));
+    `${count(n)} ${ownHealth(l) < 2 ? "failing" : "delayed"} ${n === 1 ? "delivery" : "deliveries"}`));
 }
 
 const unbroken = (command) => command.split(" ").map((word, i) => [i > 0 && " ", h("span", {}, word)]); // a line does not end in an option
@@ -73,7 +79,7 @@ export function participants(main, signal, wanted) {
       update(box, firstSteps(access.partial ? "None of your participants is registered" : "No participants are registered"));
       return;
     }
-    const rank = (p) => Math.min(3, health(loads.get(p.name)));
+    const rank = (p) => Math.min(3, health(p.name, loads.get(p.name)));
     const servers = (full) => (lead?.servers ?? []).filter((s) => Boolean(s.pressure?.bottleneck) === full).map(serverCard);
     update(box, servers(true), [...all].sort((a, b) => rank(a) - rank(b)).map((p) => card(p, loads.get(p.name))), servers(false));
     if (wanted) document.getElementById(`participant-${wanted}`)?.scrollIntoView({ block: "center" });
@@ -81,7 +87,7 @@ export function participants(main, signal, wanted) {
   }
 
   function card(p, l) {
-    const [sign, state] = healths[health(l)];
+    const [sign, state] = healths[health(p.name, l)];
     const address = p.config?.target ?? p.config?.url; // a database's is a secret
     const told = checks.get(p.name);
     // p.unfinished also counts transactions that are done here and wait for another participant.
@@ -89,7 +95,7 @@ export function participants(main, signal, wanted) {
     return h("article", { class: `card${p.name === chosen ? " chosen" : ""}`, id: `participant-${p.name}` },
       h("div", { class: "head" }, h("h2", {}, h("span", { class: `dot ${sign}` }), p.name), h("span", { class: "tag" }, p.driver)),
       address && h("p", { class: "address" }, h("code", {}, address)),
-      health(l) < 3 ? h("p", { class: "told" }, h("strong", {}, l.failing_since ? `${state} for ${spoken(now() - time(l.failing_since))}` : state), reasonFor(l) && `: ${abridged(reasonFor(l))}`)
+      health(p.name, l) < 3 ? h("p", { class: "told" }, h("strong", {}, l?.failing_since ? `${state} for ${spoken(now() - time(l.failing_since))}` : state), reasonFor(p.name, l) && `: ${abridged(reasonFor(p.name, l))}`)
         : h("p", { class: "dim" }, state),
       stalledLink(p.name, l),
       h("dl", { class: "facts" },

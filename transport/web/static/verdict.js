@@ -10,7 +10,7 @@ const ended = (b) => b.acknowledged !== undefined || b.earlier || (b.receipt && 
 const left = (b) => b.vote === "VOTE_READ_ONLY" || (b.resolved && b.resolved !== "OUTCOME_UNSPECIFIED");
 // These three patterns match the ones in transport/troubles.
 const silent = /refused$|unreachable|no such host|deadline|time(d )?out|reset by peer|EOF|no answer|starting or stopping|go on once/i;
-const wrapping = /^.*(desc = |Error while dialing: |: connect: |: write: |: read: |: lookup \S+ on \S+: |open participant "[^"]*": |\w+ [0-9a-f-]{36}\/\d+: )/;
+const wrapping = /^.*(desc = |Error while dialing: |: connect: |: write: |: read: |: lookup \S+ on \S+: |open participant "[^"]*": |check commits: |\w+ [0-9a-f-]{36}\/\d+: )/;
 const grpcCode = / \([A-Z][A-Za-z]+\)$/;
 
 const of = (branches) => and([...new Set(branches.map((b) => b.participant))]);
