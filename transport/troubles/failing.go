@@ -9,7 +9,11 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-var disconnected = regexp.MustCompile(`(?i)connection refused|unreachable|no such host|reset by peer|EOF$|starting or stopping|go on once`)
+// noConnection matches the causes for a server that is not there. The last two are those of a Unix socket.
+const noConnection = `unreachable|no such host|cannot resolve the host|no route to host|reset by peer|starting or stopping|go on once|` +
+	`socket does not exist|^no such file or directory$`
+
+var disconnected = regexp.MustCompile(`(?i)connection refused|EOF$|` + noConnection)
 
 // Disconnected reports whether an error says that there was no connection. A participant that
 // passes a check has recovered from that, but not necessarily from a timeout or a refusal.

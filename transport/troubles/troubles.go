@@ -229,7 +229,7 @@ func MissingTables(failure string) string {
 
 // silent matches the errors of a participant that does not respond, as opposed to one that rejects
 // requests.
-var silent = regexp.MustCompile(`(?i)refused$|unreachable|no such host|deadline|time(d )?out|reset by peer|EOF|no answer|starting or stopping|deliveries to it fail|go on once|reporting to decree`)
+var silent = regexp.MustCompile(`(?i)refused$|deadline|time(d )?out|EOF|no answer|deliveries to it fail|reporting to decree|` + noConnection)
 
 // Silent reports whether cause indicates that a participant needs to be started. For any other
 // cause, it is running and needs to be fixed.

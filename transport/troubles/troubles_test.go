@@ -20,6 +20,20 @@ func TestBrokerWithAlarmIsNotSilent(t *testing.T) {
 	}
 }
 
+func TestAStoppedDatabaseIsSilentAtAnyKindOfAddress(t *testing.T) {
+	for failure, want := range map[string]bool{
+		"cannot connect with env:A: the server's Unix socket does not exist: check that the server is running": true,
+		"cannot connect with env:A: cannot resolve the host name":                                              true,
+		"connect: dial unix /run/mysqld/mysqld.sock: connect: no such file or directory":                       true,
+		"connect: dial tcp 10.0.0.7:3306: connect: no route to host":                                           true,
+		"open /etc/decree/a.dsn: no such file or directory":                                                    false,
+	} {
+		if Silent(Cause(failure)) != want || Disconnected(failure) != want {
+			t.Errorf("%q: want %t", failure, want)
+		}
+	}
+}
+
 func TestCause(t *testing.T) {
 	for failure, want := range map[string]string{
 		`recover: rpc error: code = Unavailable desc = connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`: "connection refused",

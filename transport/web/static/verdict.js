@@ -9,7 +9,7 @@ import { live } from "./live.js";
 const ended = (b) => b.acknowledged !== undefined || b.earlier || (b.receipt && b.receipt !== "RECEIPT_UNSPECIFIED");
 const left = (b) => b.vote === "VOTE_READ_ONLY" || (b.resolved && b.resolved !== "OUTCOME_UNSPECIFIED");
 // These three patterns match the ones in transport/troubles.
-const silent = /refused$|unreachable|no such host|deadline|time(d )?out|reset by peer|EOF|no answer|starting or stopping|go on once/i;
+const silent = /refused$|unreachable|no such host|deadline|time(d )?out|reset by peer|EOF|no answer|starting or stopping|go on once|cannot resolve the host|no route to host|socket does not exist|^no such file or directory$/i;
 const wrapping = /^.*(desc = |Error while dialing: |: connect: |: write: |: read: |: lookup \S+ on \S+: |open participant "[^"]*": |check commits: |\w+ [0-9a-f-]{36}\/\d+: )/;
 const grpcCode = / \([A-Z][A-Za-z]+\)$/;
 
