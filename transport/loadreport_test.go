@@ -42,7 +42,7 @@ func TestLoadReportNamesTheWorstBottlenecksOfManyTenants(t *testing.T) {
 	}) {
 		t.Errorf("the notes are %q", got)
 	}
-	if got := troubles.Server(view.Servers[0]); got != "db1:5432 (t000, t001, t002 and 197 more): connections 8 of 50, prepared slots 19 of 20" {
+	if got := troubles.Server(view.Servers[0]); got != "db1:5432 (t000, t001, t002 and 197 more): connections 8 of 50, reserved slots 19 of 20" {
 		t.Errorf("the server's line is %q", got)
 	}
 }

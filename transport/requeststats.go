@@ -83,7 +83,7 @@ func (c *methodCounter) count(now time.Time, keyed bool, result *decreev1.Result
 		return // An unauthenticated caller must not be able to raise or hide an alert.
 	case reasonCommitted, reasonKeyInProgress:
 		f = requeststats.Failure{} // these errors report a transaction's state
-	case reasonNotFound, reasonExpired, reasonFuture:
+	case reasonNotFound, reasonExpired, reasonFuture, reasonMalformedTxID: // Operators mistype the txids that they look up.
 		if c.lookup {
 			f = requeststats.Failure{}
 		}

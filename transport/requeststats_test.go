@@ -72,6 +72,10 @@ func TestOrdinaryResponsesAreNotFailures(t *testing.T) {
 	c.Inquire(t.Context(), &decreev1.InquireRequest{Txid: id})
 	c.Get(t.Context(), &decreev1.GetRequest{Txid: id})
 	n.curl(t, "GET", "/v1/participants/unknown", "")
+	for range 5 {
+		c.Get(t.Context(), &decreev1.GetRequest{Txid: "typo"})
+		n.curl(t, "GET", "/v1/transactions/typo/timeline", "")
+	}
 	expectFailing(t, n, "")
 
 	slow := submission()

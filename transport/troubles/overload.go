@@ -81,7 +81,7 @@ func BottleneckNotes(leader *decreev1.View) (notes []string) {
 func Server(s *decreev1.ServerLoad) string {
 	line := fmt.Sprintf("%s (%s): connections %s", s.GetName(), someOf(s.GetParticipants()), share(s.GetConnections(), s.GetConnectionBudget()))
 	if s.GetPreparedSlots() > 0 {
-		line += ", prepared slots " + share(s.GetPreparedSlotsInUse(), s.GetPreparedSlots())
+		line += ", reserved slots " + share(s.GetPreparedSlotsInUse(), s.GetPreparedSlots())
 	}
 	return line
 }

@@ -145,6 +145,11 @@ func TestShowGivesOneReasonForAWaitingPrepare(t *testing.T) {
 	if !strings.HasPrefix(got, "Waiting for bank-a to vote. The prepare at courier waits for the next batch. ") || strings.Contains(got, "in order") {
 		t.Errorf("got:\n%s", got)
 	}
+	tx.Branches[0].WaitsFor = "the next batch"
+	got = run(t, &fakeNode{timeline: timeline}, "", "tx", "show", someTxID).stdout
+	if !strings.HasPrefix(got, "The prepares at bank-a and courier wait for the next batch. The transaction ") {
+		t.Errorf("with two branches in one queue, got:\n%s", got)
+	}
 }
 
 func TestListLabelsABatchAndShowListsItsMembers(t *testing.T) {

@@ -43,7 +43,7 @@ function serverCard(s) {
     s.pressure?.bottleneck && h("p", { class: "told" }, h("strong", {}, "Needs attention"), ": its prepared slots are a bottleneck"),
     h("dl", { class: "facts" },
       fact("Connections", share(s.connections, s.connection_budget)),
-      s.prepared_slots > 0 && fact("Prepared slots", share(s.prepared_slots_in_use, s.prepared_slots)),
+      s.prepared_slots > 0 && fact("Reserved slots", share(s.prepared_slots_in_use, s.prepared_slots)),
       pressure(s.pressure)));
 }
 

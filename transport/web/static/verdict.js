@@ -67,7 +67,10 @@ const waited = (stamp) => spoken(now() - (time(stamp?.time) ?? now()));
 
 function preparing(x, branches) {
   const open = branches.filter((b) => !b.answered && !b.waits_for && (!b.vote || b.vote === "VOTE_UNSPECIFIED"));
-  const waits = branches.filter((b) => b.waits_for).map((b) => `The prepare at ${b.participant} waits for ${b.waits_for}.`);
+  const waits = [...new Set(branches.map((b) => b.waits_for).filter(Boolean))].map((why) => {
+    const queued = branches.filter((b) => b.waits_for === why);
+    return queued.length === 1 ? `The prepare at ${of(queued)} waits for ${why}.` : `The prepares at ${of(queued)} wait for ${why}.`;
+  });
   if (!x.staged) return { ...undecided, problem: [...waits, "The transaction is not in the log yet."].join(" "), remedy: "It is refused or aborted if it cannot finish in time." };
   if (open.length) waits.unshift(`Waiting for ${of(open)} to vote (${waited(x.staged)} so far).`);
   return { problem: waits.join(" ") || "All participants have voted, and the decision is being logged.", ...undecided };

@@ -27,7 +27,8 @@ problems follow in order of severity.
 The line "tolerance" says how many more nodes can fail. A node counts if it is replicating,
 could work as the leader and could restart. Notes, such as a setting that differs between the
 nodes or a participant that is a bottleneck, do not change the exit code. Each line "server"
-shows a database server with its participants, connections and prepared slots.
+shows a database server with its participants, its connections, and the slots for prepared
+transactions that are reserved, including those of transactions that have yet to prepare.
 
 To check only the nodes, use "decree cluster status".
 

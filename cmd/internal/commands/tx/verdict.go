@@ -24,12 +24,7 @@ func verdict(t *decreev1.Transaction, now time.Time) troubles.Trouble {
 	if stranded, ok := troubles.Stranded(t); ok {
 		return stranded
 	}
-	waits := ""
-	for _, b := range t.GetBranches() {
-		if b.GetWaitsFor() != "" {
-			waits += "The prepare at " + b.GetParticipant() + " waits for " + b.GetWaitsFor() + ". "
-		}
-	}
+	waits := prepareWaits(t)
 	switch t.GetState() {
 	case decreev1.State_STATE_ACTIVE:
 		return undecided(waits+"The transaction has been open", t, now)
@@ -53,6 +48,24 @@ func verdict(t *decreev1.Transaction, now time.Time) troubles.Trouble {
 		}
 	}
 	return troubles.Trouble{}
+}
+
+// prepareWaits returns one sentence, with a trailing space, for each reason why prepares have not been sent.
+func prepareWaits(t *decreev1.Transaction) (waits string) {
+	seen := map[string]bool{"": true}
+	for _, b := range t.GetBranches() {
+		why := b.GetWaitsFor()
+		if seen[why] {
+			continue
+		}
+		seen[why] = true
+		if names := namesOf(t, func(other *decreev1.Branch) bool { return other.GetWaitsFor() == why }); len(names) == 1 {
+			waits += "The prepare at " + names[0] + " waits for " + why + ". "
+		} else {
+			waits += "The prepares at " + troubles.And(names) + " wait for " + why + ". "
+		}
+	}
+	return waits
 }
 
 // diagnose is verdict, except during a halt and for a commit that was recovered.
