@@ -82,7 +82,7 @@ func (c *Coordinator) LossWarnings(ctx context.Context, name string) (warnings [
 		return []string{err.Error()}
 	}
 	if err == nil && found.Lost > 0 {
-		warnings = append(warnings, fmt.Sprintf("the database lacks %d of the commits that it acknowledged since %s: list them with decree delivery list --participant %s --state damaged",
+		warnings = append(warnings, fmt.Sprintf("the database lacks %d of the commits that it acknowledged since %s: list them with decree tx lost-commits --participant %s",
 			found.Lost, found.Oldest.Std().UTC().Format(time.RFC3339), name))
 	}
 	if err == nil && uncheckable > 0 {

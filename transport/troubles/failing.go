@@ -126,44 +126,83 @@ var formerPrimary = regexp.MustCompile(`the server is not the current primary(: 
 // damagesListed is the most damaged branches at one participant that are reported one by one.
 const damagesListed = 3
 
+// LostCommit reports whether a branch of a committed transaction lacks or may lack the commit, and no operator has resolved it.
+func LostCommit(t *decreev1.Transaction, b *decreev1.Branch) bool {
+	committed := t.GetState() == decreev1.State_STATE_COMMITTING || t.GetState() == decreev1.State_STATE_COMMITTED
+	lost := b.GetReceipt() == decreev1.Receipt_RECEIPT_HEURISTIC_ABORT || b.GetReceipt() == decreev1.Receipt_RECEIPT_HEURISTIC_HAZARD
+	return committed && lost && b.GetResolved() == 0
+}
+
+// IsBatch reports whether a transaction is a batch, which only holds the changes of its members.
+func IsBatch(t *decreev1.Transaction) bool { return t.GetBatch() != "" && t.GetBatch() == t.GetTxid() }
+
+// participantDamage sums up the damaged branches at one participant.
+type participantDamage struct {
+	name                 string
+	troubles             []Trouble
+	batches, lostCommits int
+	resendable           bool
+}
+
 // Damages reports the unresolved damage in transactions. Many branches at one participant become
 // one trouble, whose subject is the first of their transactions. more says that the list is incomplete.
 func Damages(damaged []*decreev1.Transaction, more bool) (found []Trouble) {
-	var names []string
-	at, resendable := map[string][]Trouble{}, map[string]bool{}
+	var all []*participantDamage
+	at := map[string]*participantDamage{}
 	for _, t := range damaged {
 		for _, b := range t.GetBranches() {
-			if trouble, ok := branchDamage(t, b); ok {
-				name := b.GetParticipant()
-				resendable[name] = resendable[name] || b.GetResendable()
-				if at[name] = append(at[name], trouble); len(at[name]) == 1 {
-					names = append(names, name)
-				}
+			trouble, ok := branchDamage(t, b)
+			if !ok {
+				continue
+			}
+			d := at[b.GetParticipant()]
+			if d == nil {
+				d = &participantDamage{name: b.GetParticipant()}
+				at[d.name], all = d, append(all, d)
+			}
+			d.troubles, d.resendable = append(d.troubles, trouble), d.resendable || b.GetResendable()
+			if IsBatch(t) {
+				d.batches++
+			}
+			if LostCommit(t, b) {
+				d.lostCommits++
 			}
 		}
 	}
-	for _, name := range names {
-		if len(at[name]) <= damagesListed {
-			found = append(found, at[name]...)
-			continue
+	for _, d := range all {
+		if len(d.troubles) <= damagesListed {
+			found = append(found, d.troubles...)
+		} else {
+			found = append(found, d.summary(more))
 		}
-		count := fmt.Sprint(len(at[name]))
-		if more {
-			count = "At least " + count
-		}
-		// "tx list --damaged --participant" would also list transactions that are damaged only elsewhere.
-		filter := "--participant " + name + " --state damaged"
-		all := Trouble{
-			Kind: "damage", Subject: at[name][0].Subject,
-			Problem: count + " transactions are damaged at " + name + ", which can happen when a database fails over or is restored.",
-			Lost:    "Its data may not match their outcomes.",
-			Remedy:  "List them with decree delivery list " + filter + ", repair the data, then run decree delivery resolve " + filter + " --as decided --reason TEXT",
-		}
-		if resendable[name] {
-			all.Problem = count + " transactions are damaged at " + name + "."
-			all.Remedy = "Check the service's records, then resend or resolve the requests; see decree delivery list " + filter
-		}
-		found = append(found, all)
 	}
 	return found
+}
+
+func (d *participantDamage) summary(more bool) Trouble {
+	members := len(d.troubles) - d.batches
+	count := fmt.Sprintf("%d transactions are", cmp.Or(members, d.batches))
+	if members == 1 {
+		count = "1 transaction is"
+	}
+	if more {
+		count = "At least " + count
+	}
+	// "tx list --damaged --participant" would also list transactions that are damaged only elsewhere.
+	filter := "--participant " + d.name + " --state damaged"
+	list := "decree delivery list " + filter
+	if d.lostCommits == len(d.troubles) && members > 0 {
+		list = "decree tx lost-commits --participant " + d.name
+	}
+	t := Trouble{
+		Kind: "damage", Subject: d.troubles[0].Subject,
+		Problem: count + " damaged at " + d.name + ", which can happen when a database fails over or is restored.",
+		Lost:    "Its data may not match their outcomes.",
+		Remedy:  "List them with " + list + ", repair the data, then run decree delivery resolve " + filter + " --as decided --reason TEXT",
+	}
+	if d.resendable {
+		t.Problem = count + " damaged at " + d.name + "."
+		t.Remedy = "Check the service's records, then resend or resolve the requests; see decree delivery list " + filter
+	}
+	return t
 }

@@ -30,6 +30,19 @@ func TestRemedyForLostCommitsListsOnlyTheParticipantsOwnBranches(t *testing.T) {
 	}
 }
 
+func TestLostCommitsAreCountedWithoutTheirBatches(t *testing.T) {
+	lost := func(txid string) *decreev1.Transaction {
+		return &decreev1.Transaction{Txid: txid, Batch: "batch", State: decreev1.State_STATE_COMMITTED, Branches: []*decreev1.Branch{
+			{Participant: "shop", Receipt: decreev1.Receipt_RECEIPT_HEURISTIC_ABORT},
+		}}
+	}
+	found := Damages([]*decreev1.Transaction{lost("batch"), lost("a"), lost("b"), lost("c")}, false)
+	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "3 transactions are damaged at shop") ||
+		!strings.HasPrefix(found[0].Remedy, "List them with decree tx lost-commits --participant shop,") {
+		t.Errorf("%+v", found)
+	}
+}
+
 func TestFormerPrimaryNamesItsRemedy(t *testing.T) {
 	found := Participant(&decreev1.Participant{Name: "shop", Driver: "postgres"},
 		"connect: the server is not the current primary: it reports timeline 1, which was replaced by timeline 2; point the DSN at", time.Time{}, time.Now())

@@ -69,7 +69,7 @@ func reportCommits(env *cli.Env, name string, found *decreev1.VerifyCommitsRespo
 		env.WarnAll([]string{"look for the changes of the possibly lost commits in the database before you apply them again"})
 	}
 	if found.GetLost()+found.GetPossiblyLost() > 0 {
-		env.WarnAll([]string{"list the lost commits with decree delivery list --state damaged"})
+		env.WarnAll([]string{"list the lost commits with decree tx lost-commits"})
 		return cli.AlreadyShown(client.ErrDamaged)
 	}
 	return nil

@@ -35,6 +35,7 @@ func NewCommand(env *cli.Env) *cobra.Command {
 		resolveCommand(env),
 		showCommand(env),
 		listCommand(env),
+		lostCommitsCommand(env),
 		unresolvedCommand(env),
 		decideCommand(env),
 		watchCommand(env),
