@@ -36,7 +36,7 @@ func (f feature) when(used bool) feature {
 // leader of a new cluster needs a moment to hear from every node, and an upgrade takes longer.
 const levelRetryDelay = time.Second
 
-// errCatchingUp means that this node cannot tell yet whether the cluster has a feature.
+// errCatchingUp means that this node does not know yet whether the cluster has a feature.
 var errCatchingUp = fmt.Errorf("%w and is still catching up with the cluster", coordinator.ErrNotLeader)
 
 // checkFeature returns nil if the cluster has a feature, a *coordinator.BusyError if it does not, and otherwise

@@ -35,7 +35,7 @@ func (o *Observation) nodeTroubles(h *decreev1.Health) (found []Trouble) {
 			t.Lost = noneRuns
 			found = append(found, t)
 		}
-	case len(failed) == 0: // A member that nobody has asked counts only while there is no leader.
+	case len(failed) == 0: // A member that was not asked counts only while there is no leader.
 	case len(silent) == len(failed) || len(silent) > 0 && o.AskedAll && len(expired) == 0:
 		found = append(found, Absent(silent, voters, false, h)...)
 	default:

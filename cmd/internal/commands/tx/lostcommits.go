@@ -58,7 +58,7 @@ type lostCommit struct {
 type lostBranch struct {
 	Number      uint32 `json:"number"`
 	Participant string `json:"participant"`
-	// Certain is false if the participant cannot tell whether it has the commit.
+	// Certain is false if the participant cannot determine whether it has the commit.
 	Certain bool `json:"certain"`
 }
 
