@@ -22,6 +22,7 @@ var (
 	featureJoin       = feature{fsm.LevelJoin, "keys, secrets, values and early prepares in interactive transactions"}
 	featureKeyQueries = feature{fsm.LevelAbortKey, "aborts and inquiries by key"}
 	featureBlocks     = feature{fsm.LevelBlock, "isolation, lock_timeout, started and the branches of a commit"}
+	featurePauses     = feature{fsm.LevelMaintenance, "pauses"}
 )
 
 // when returns the feature if a request uses it, and the zero feature otherwise.

@@ -2,6 +2,8 @@ package transport
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -24,19 +26,29 @@ type Pauser interface {
 // pauseBudget bounds a Pause whose client has set no deadline.
 const pauseBudget = time.Minute
 
-var errNoMaintenance = status.Error(codes.Unimplemented, "this node does not pause participants")
-
 // maintenance serves decree.v1.Maintenance.
 type maintenance struct {
 	decreev1.UnimplementedMaintenanceServer
 	*Server
 }
 
-// Pause implements the RPC.
-func (s *maintenance) Pause(ctx context.Context, req *decreev1.PauseRequest) (*decreev1.PauseResponse, error) {
+// pauser fails during an upgrade, because an older leader would not know the service.
+func (s *maintenance) pauser(ctx context.Context) (Pauser, error) {
 	pauser, ok := s.cfg.Registrar.(Pauser)
 	if !ok {
-		return nil, errNoMaintenance
+		return nil, status.Error(codes.Unimplemented, "this node does not pause participants")
+	}
+	if _, upgrading := errors.AsType[*coordinator.BusyError](s.checkFeature(ctx, featurePauses)); upgrading {
+		return nil, refuse(fmt.Errorf("%w: pausing a participant", fsm.ErrLevel), "")
+	}
+	return pauser, nil
+}
+
+// Pause implements the RPC.
+func (s *maintenance) Pause(ctx context.Context, req *decreev1.PauseRequest) (*decreev1.PauseResponse, error) {
+	pauser, err := s.pauser(ctx)
+	if err != nil {
+		return nil, err
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.PauseResponse]{
 		budget: pauseBudget,
@@ -52,9 +64,9 @@ func (s *maintenance) Pause(ctx context.Context, req *decreev1.PauseRequest) (*d
 
 // Resume implements the RPC.
 func (s *maintenance) Resume(ctx context.Context, req *decreev1.ResumeRequest) (*decreev1.ResumeResponse, error) {
-	pauser, ok := s.cfg.Registrar.(Pauser)
-	if !ok {
-		return nil, errNoMaintenance
+	pauser, err := s.pauser(ctx)
+	if err != nil {
+		return nil, err
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.ResumeResponse]{
 		budget: verifyBudget,

@@ -241,3 +241,14 @@ func TestNodeTroubles(t *testing.T) {
 		}
 	}
 }
+
+func TestPauseIsTheOnlyTroubleOfAPausedParticipant(t *testing.T) {
+	const paused = `participant "stock" is paused for maintenance`
+	o := withStock(&decreev1.Load{CheckingCommits: true})
+	o.Participants[0].PausedSince = timestamppb.New(o.At.Add(-time.Hour))
+	o.checked(&decreev1.CheckResponse{Error: paused})
+	o.requestsFail("BUSY", paused+": try again in 1s")
+	if d := Diagnose(o); kinds(d) != "paused" || d.Severity != NeedsAttention || !strings.Contains(d.Troubles[0].Remedy, "decree participant resume stock") {
+		t.Errorf("the diagnosis is %+v", d)
+	}
+}

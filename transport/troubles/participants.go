@@ -17,6 +17,7 @@ type condition func(*participantState) []Trouble
 // causes are the conditions that keep transactions from using a participant. Only the first one that applies is
 // reported. It explains the participant's failed calls, its waiting transactions and its clients' errors.
 var causes = []condition{
+	(*participantState).paused,
 	(*participantState).outage,
 }
 
@@ -81,6 +82,26 @@ func (all participantStates) diagnose() (found []Trouble) {
 		}
 	}
 	return found
+}
+
+// paused reports an operator's pause, during which a check fails without trying to connect.
+func (p *participantState) paused() []Trouble {
+	if p.GetPausedSince() == nil {
+		return nil
+	}
+	name := p.GetName()
+	t := Trouble{
+		Kind: "paused", Subject: name, Problem: name + " is paused for maintenance.",
+		Lost:   "New transactions that use it get BUSY.",
+		Remedy: "When the maintenance is finished, run decree participant resume " + name,
+	}
+	if waited := p.seen.At.Sub(p.GetPausedSince().AsTime()); waited >= time.Minute {
+		t.Problem = name + " has been paused for maintenance for " + roughDuration(waited) + "."
+	}
+	if Down(p.load) {
+		t.Lost += " Earlier ones cannot finish there: " + Cause(p.load.GetLastError()) + "."
+	}
+	return []Trouble{t}
 }
 
 // outage reports a participant that is unreachable or rejects every call.
@@ -165,7 +186,7 @@ func (p *participantState) failingTransactions() []Trouble {
 // database reports unchecked commits, a DSN that leads elsewhere, and branches that are left prepared.
 func (p *participantState) database() (found []Trouble) {
 	name := p.GetName()
-	if p.load.GetCheckingCommits() {
+	if p.load.GetCheckingCommits() && p.GetPausedSince() == nil {
 		found = append(found, Failover(name))
 	}
 	if failure := p.load.GetCommitCheckError(); failure != "" && !p.explained && !p.locked() && !p.reconnected(failure) {

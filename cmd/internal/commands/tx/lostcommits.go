@@ -76,6 +76,7 @@ func lostCommitsCommand(env *cli.Env) *cobra.Command {
 				return err
 			}
 			found := findLostCommits(damaged, leader, participant)
+			found.Warnings = append(found.Warnings, pauseWarnings(ctx, c, participant)...)
 			if len(found.Commits) == 0 {
 				warnOfUnregistered(ctx, env, c, participant)
 			}
@@ -166,6 +167,17 @@ func incompleteness(leader *decreev1.View, damaged int, participant string) []st
 	return warnings
 }
 
+// pauseWarnings names the paused databases, which decree checks only on request.
+func pauseWarnings(ctx context.Context, c *client.Client, participant string) (warnings []string) {
+	registered, _ := cli.Request(ctx, cli.NodeTimeout, c.Participants) // The caller's role may not list them.
+	for _, p := range registered {
+		if name := p.GetName(); p.GetPausedSince() != nil && (participant == "" || name == participant) {
+			warnings = append(warnings, "the list may be incomplete, because "+name+" is paused; if it is a database, check it with decree participant verify "+name)
+		}
+	}
+	return warnings
+}
+
 func newLostCommit(t *decreev1.Transaction, branches []lostBranch, restored *decreev1.Restoration) lostCommit {
 	c := lostCommit{
 		TxID: t.GetTxid(), Key: t.GetKey(), Owner: t.GetOwner(), Decided: cli.AsTime(t.GetDecided().GetTime()), Batch: t.GetBatch(),
@@ -208,6 +220,11 @@ func (l lostCommits) show(env *cli.Env, participant string) {
 	env.Out.Linef("\n%s to repair, oldest decision first.", cli.Plural(len(l.Commits), "commit"))
 	if slices.ContainsFunc(l.Commits, func(c lostCommit) bool { return len(c.Unknown) > 0 }) {
 		env.Out.Linef("A restore of the cluster lost the records of the commits marked \"?\". Take their order and what is unknown from your own records.")
+	}
+	if slices.ContainsFunc(l.Commits, func(c lostCommit) bool {
+		return slices.ContainsFunc(c.Branches, func(b lostBranch) bool { return !b.Certain })
+	}) {
+		env.Out.Linef("Look for the changes marked \"maybe\" before you apply them again. If a dump was loaded while they ran, look for the others too.")
 	}
 	if n := len(l.Batches); n > 0 {
 		env.Out.Linef("The batches that held them (%d) are damaged too, but have no changes of their own.", n)
