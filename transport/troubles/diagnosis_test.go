@@ -103,7 +103,7 @@ func TestAPassedCheckOverridesOnlyConnectionErrors(t *testing.T) {
 }
 
 func TestADatabaseThatHasRolledBackIsNoLongerUnreachable(t *testing.T) {
-	o := withStock(&decreev1.Load{})
+	o := withStock(&decreev1.Load{RecentFailures: 9, RecentTransactions: 9, RecentError: refusedByPostgres})
 	aborted := &decreev1.Transaction{
 		Decided: &decreev1.Stamp{Time: timestamppb.New(o.At)},
 		Reason:  &decreev1.AbortReason{Code: decreev1.AbortCode_ABORT_CODE_UNAVAILABLE, Participant: "stock", Detail: refusedByPostgres},

@@ -124,9 +124,7 @@ func (p *participantState) failure() string {
 		return cmp.Or(p.load.GetLastError(), "deliveries to it fail")
 	case stopsTransactions(p.load.GetCommitCheckError()): // This is the only sign that an idle database has stopped.
 		return p.load.GetCommitCheckError()
-	case p.refusal == nil, p.refusal.Locked:
-		return ""
-	case p.refusal.Finished && isDatabase(p.Participant): // It has responded since, to roll back.
+	case p.refusal == nil, p.refusal.Locked, p.rolledBack():
 		return ""
 	default:
 		return cmp.Or(p.refusal.Detail, "no answer")
@@ -157,10 +155,15 @@ func (p *participantState) failingSince() (since time.Time) {
 	return since
 }
 
-// reconnected reports whether an earlier call failed only for lack of a connection, which the check has had since.
+// rolledBack reports whether a database has responded since its last transaction failed there.
+func (p *participantState) rolledBack() bool {
+	return p.refusal != nil && p.refusal.Finished && isDatabase(p.Participant)
+}
+
+// reconnected reports whether an earlier call failed only for lack of a connection, which a later one has had.
 // A service without a list of prepared branches may pass a check without being called.
 func (p *participantState) reconnected(failure string) bool {
-	return p.check.GetRecovers() && failure != "" && Disconnected(failure)
+	return (p.check.GetRecovers() || p.rolledBack()) && failure != "" && Disconnected(failure)
 }
 
 func (p *participantState) locked() bool { return p.refusal != nil && p.refusal.Locked }
