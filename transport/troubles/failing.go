@@ -107,7 +107,7 @@ func explainServer(t Trouble, failure string) Trouble {
 		}
 	}
 	if by := twoPrimaries.FindStringSubmatch(failure); by != nil {
-		t.Problem = "decree has paused " + name + ": two servers are writable, or were at the same time, and it cannot determine which is the primary" + by[1] + "."
+		t.Problem = "decree has stopped using " + name + ": two servers are writable, or were at the same time, and it cannot determine which is the primary" + by[1] + "."
 		t.Lost = "Transactions that use it abort, and the two servers may have different commits."
 		t.Remedy = "To stay, make the DSN of " + by[2] + " lead only to the first server. To move once the second has every commit, make the first read-only. " +
 			"To move now and give up any commits that it lacks, run " +
