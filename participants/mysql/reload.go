@@ -3,6 +3,7 @@ package mysql
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -17,8 +18,12 @@ import (
 // its marker row, but loses its changes to every table that is replaced later. DESIGN.md explains the evidence under
 // "Dumps that are loaded in place". All times are Unix seconds by the server's clock.
 
-// loadSilence is how long after the last sign of it a load counts as over, if it has not replaced every table.
-const loadSilence = 60
+const (
+	// loadSilence is how long after the last sign of it a load counts as over, if it has not replaced every table.
+	loadSilence = 60
+	// newTables is how long the tables of a registration are watched for a load that began in the same second.
+	newTables = 5
+)
 
 // reload is one load of a dump that included the marker tables.
 type reload struct {
@@ -60,7 +65,7 @@ type reloads struct {
 
 // markErased changes the status of the commits that a load may have erased. The statuses must have been read before.
 func (p *participant) markErased(ctx context.Context, s *session, names []marker.Branch, statuses []participants.Status) error {
-	r, err := p.followReload(ctx, s)
+	r, err := p.followReload(ctx, s, slices.Contains(statuses, participants.StatusAborted))
 	if err != nil || r.until == 0 || len(names) == 0 {
 		return err
 	}
@@ -78,8 +83,9 @@ func (p *participant) markErased(ctx context.Context, s *session, names []marker
 	return err
 }
 
-// followReload returns the latest load. It costs one query unless a load is running.
-func (p *participant) followReload(ctx context.Context, s *session) (reload, error) {
+// followReload returns the latest load. It costs one query unless a load is running. lost is true if a marker
+// row is missing.
+func (p *participant) followReload(ctx context.Context, s *session, lost bool) (reload, error) {
 	var created, written int64
 	rows, err := s.query(ctx, p.sql.ResourceTimes)
 	if err == nil && len(rows) > 0 {
@@ -93,7 +99,7 @@ func (p *participant) followReload(ctx context.Context, s *session) (reload, err
 	r := p.reloads.latest
 	// OPTIMIZE TABLE and a copy of the files also change the time of creation, but only a load then writes the row.
 	if created != r.id && written >= created && written-created < loadSilence && written != 0 {
-		if r, err = p.findReload(ctx, s, created, r.id != 0); err != nil {
+		if r, err = p.findReload(ctx, s, created, r.id != 0, lost); err != nil {
 			return r, fmt.Errorf("examine a load of the marker tables: %w", err)
 		}
 	}
@@ -107,8 +113,8 @@ func (p *participant) followReload(ctx context.Context, s *session) (reload, err
 }
 
 // findReload describes a load that this instance of the driver has not seen. replaced is true if it has seen
-// earlier marker tables.
-func (p *participant) findReload(ctx context.Context, s *session, id int64, replaced bool) (reload, error) {
+// earlier marker tables. The result is zero if it is too early to know.
+func (p *participant) findReload(ctx context.Context, s *session, id int64, replaced, lost bool) (reload, error) {
 	r := reload{id: id}
 	times, err := s.row(ctx, p.sql.BranchTimes)
 	if err == nil {
@@ -131,7 +137,14 @@ func (p *participant) findReload(ctx context.Context, s *session, id int64, repl
 		return r, err
 	}
 	if !replaced { // Registration also creates the tables, but then no row is older than they are.
-		if restored, err := s.number(ctx, p.sql.AnyWrittenBetween, int64(0), r.from); err != nil || restored == 0 {
+		signs, err := s.number(ctx, p.sql.AnyWrittenBetween, int64(0), r.from)
+		if err == nil && signs == 0 && r.lastSign-id < newTables {
+			if signs, err = p.countLoading(ctx, s); signs == 0 && !lost {
+				return reload{}, err
+			}
+			signs = 1
+		}
+		if err != nil || signs == 0 {
 			return r, err
 		}
 	}
@@ -145,14 +158,21 @@ func (p *participant) findReload(ctx context.Context, s *session, id int64, repl
 const loadingSessions = "SELECT COUNT(*) FROM " + sessionList + " p LEFT JOIN information_schema.innodb_trx t ON t.trx_mysql_thread_id = p.id" +
 	" WHERE p.db = DATABASE() AND (t.trx_foreign_key_checks = 0 OR p.info LIKE 'DROP TABLE %' OR p.info LIKE '%ALTER TABLE % ENABLE KEYS%') AND p.id <> CONNECTION_ID()"
 
+// countLoading returns 0 if it has run within half a second, because the server refreshes its list of transactions only
+// when that has gone unread for a while. reloads.mu is held.
+func (p *participant) countLoading(ctx context.Context, s *session) (int64, error) {
+	if time.Since(p.reloads.sampled) < time.Second/2 {
+		return 0, nil
+	}
+	p.reloads.sampled = time.Now()
+	return s.number(ctx, loadingSessions)
+}
+
 // watchReload updates a load that is not over, and records its end in the database for later leaders.
-func (p *participant) watchReload(ctx context.Context, s *session, r *reload) (err error) {
-	var running int64
-	if time.Since(p.reloads.sampled) >= time.Second/2 { // More frequent reads would freeze the list of transactions.
-		p.reloads.sampled = time.Now()
-		if running, err = s.number(ctx, loadingSessions); err != nil {
-			return err
-		}
+func (p *participant) watchReload(ctx context.Context, s *session, r *reload) error {
+	running, err := p.countLoading(ctx, s)
+	if err != nil {
+		return err
 	}
 	tables, err := p.userTables(ctx, s)
 	if err != nil {

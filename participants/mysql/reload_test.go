@@ -1,6 +1,7 @@
 package mysql
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -156,7 +157,7 @@ func TestLoadThatAnOlderReleaseMissedDoesNotIncludeLaterMigrations(t *testing.T)
 		if _, err := s.exec(callContext(t), "SET timestamp = UNIX_TIMESTAMP() + 3600"); err != nil {
 			return err
 		}
-		_, err := b.p.followReload(callContext(t), s)
+		_, err := b.p.followReload(callContext(t), s, false)
 		return err
 	}))
 	b.want(participants.StatusCommitted, old)
@@ -185,4 +186,32 @@ func TestSessionThatLoadsADumpIsRecognized(t *testing.T) {
 	_, err = tx.Exec("INSERT INTO payment VALUES ()")
 	must(t, err)
 	poll.Until(t, "the session to count as a load", func() bool { return loading() == 1 })
+}
+
+func TestLoadRightAfterTheRegistrationIsFoundByItsLoss(t *testing.T) {
+	b := newReloadBench(t)
+	loadStart, loadRest := b.dump() // No row is older than the tables.
+	lost := b.pay()
+	loadStart()
+	var found reload
+	must(t, b.p.withSession(callContext(t), func(s *session) error {
+		defer s.close()
+		var created, written int64
+		times, err := s.row(callContext(t), b.p.sql.ResourceTimes)
+		must(t, errors.Join(err, times.scan(&created, &written)))
+		if _, err := s.exec(callContext(t), "SET timestamp = ?", created+1); err != nil {
+			return err
+		}
+		if early, err := b.p.findReload(callContext(t), s, created, false, false); err != nil || early != (reload{}) {
+			t.Errorf("without a sign of a load, the result is %+v, %v", early, err)
+		}
+		found, err = b.p.findReload(callContext(t), s, created, false, true)
+		return err
+	}))
+	erased := b.pay()
+	loadRest()
+	b.want(participants.StatusPossiblyLost, erased)
+	if b.want(participants.StatusAborted, lost); found.id == 0 || found.over {
+		t.Errorf("after a loss, the result is %+v", found)
+	}
 }

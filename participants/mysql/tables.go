@@ -24,7 +24,7 @@ func (p *participant) CheckResource(ctx context.Context) error {
 		if err := p.checkTables(ctx, s); err != nil {
 			return err
 		}
-		if _, err := p.followReload(ctx, s); err != nil {
+		if _, err := p.followReload(ctx, s, false); err != nil {
 			return err
 		}
 		return s.checkReplicas(ctx)
