@@ -50,6 +50,37 @@ func TestAPromotedSpareDoesNotReplaceAPrimaryWithASynchronousStandby(t *testing.
 	}
 }
 
+func TestPrepareThatHangsAtAReplacedPrimaryMovesToTheNewOne(t *testing.T) {
+	t.Parallel()
+	old, next := replicatedDatabase(t)
+	cascaded := databases.ReplicaForTest(t, old.server, databases.Options{})
+	must(t, cascaded.StopReceiving(t.Context()))
+	must(t, cascaded.Follow(t.Context(), next.server))
+	must(t, next.server.SetSynchronous(t.Context(), true))
+	must(t, old.server.SetSynchronous(t.Context(), true))
+	r := registrationOf(t, databases.MultiHostDSN(old.database, old.server, next.server, cascaded), nil)
+	r.Lineage = new(sharedLineage)
+	p, first, stranded := mustOpen(t, r), branchOf(named("add", "first")), branchOf(named("add", "stranded"))
+	mustPrepare(t, p, first)
+	mustCommit(t, p, first)
+	must(t, next.server.StopReceiving(t.Context()))
+	voted := make(chan error, 1)
+	go func() {
+		_, err := p.Prepare(callContext(t), stranded)
+		voted <- err
+	}()
+	poll.Until(t, "the prepare to wait for a standby", func() bool {
+		return old.query("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%PREPARE TRANSACTION%'") == "1"
+	})
+	must(t, next.server.Promote(t.Context()))
+	poll.NoError(t, "the failover", func() error { return p.CheckResource(callContext(t)) })
+	must(t, <-voted)
+	mustCommit(t, p, stranded)
+	if got := next.count("stranded"); got != 1 {
+		t.Errorf("the new primary has the payment %d times", got)
+	}
+}
+
 func TestNoLossIsReportedWhileADumpIsLoading(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)

@@ -99,7 +99,10 @@ func (p *participant) withSessionFor(ctx context.Context, prepare *sqldriver.Pre
 			return err
 		}
 		s := sessionOf(conn.Conn().PgConn())
+		socket := s.conn.Conn()
+		stop := p.servers.OnReplaced(s.generation, func() { socket.Close() })
 		err = p.explainTables(ctx, s, call(s))
+		stop()
 		if pgerr.Code(err) == readOnlyTransaction { // A switchover leaves connections open.
 			p.servers.RequestSurvey()
 		}

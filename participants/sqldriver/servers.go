@@ -60,6 +60,7 @@ type Servers struct {
 	admitted   atomic.Pointer[Generation] // of the latest connection
 	nextSurvey atomic.Pointer[survey]     // has not begun yet
 	lost       atomic.Bool                // a connection to the recorded primary has failed since one last answered
+	tenure     atomic.Pointer[tenure]     // ends when admitted changes
 	fenced     atomic.Bool                // the recorded primary was read-only when it was last examined
 	refusing   atomic.Bool                // the last survey found a writable server that is not the primary
 }
@@ -80,6 +81,7 @@ func NewServers(r participants.Registration, log hclog.Logger, failedOver func()
 	}
 	s.movable, _ = r.Lineage.(participants.MovableLineage)
 	s.primarySeen, s.rivalSeen = time.Now(), time.Now()
+	s.tenure.Store(newTenure())
 	s.nextSurvey.Store(&survey{done: make(chan struct{})})
 	new(Budgets).Join(s, func() bool { return false })
 	return s
@@ -90,6 +92,27 @@ func NewServers(r participants.Registration, log hclog.Logger, failedOver func()
 func (s *Servers) Current(g Generation) bool {
 	record, _ := s.store.Load()
 	return generationOf(record) == g
+}
+
+// tenure is the time during which new connections belong to one generation.
+type tenure struct {
+	ctx context.Context
+	end context.CancelFunc
+}
+
+func newTenure() *tenure {
+	ctx, end := context.WithCancel(context.Background())
+	return &tenure{ctx, end}
+}
+
+// OnReplaced calls interrupt on a new goroutine if another server replaces that of a generation before stop is called.
+// A former primary may never answer, for example because it waits for the standby that was promoted.
+func (s *Servers) OnReplaced(g Generation, interrupt func()) (stop func() bool) {
+	return context.AfterFunc(s.tenure.Load().ctx, func() {
+		if !s.Current(g) {
+			interrupt()
+		}
+	})
 }
 
 func (s *Servers) known() (lineage, error) {
@@ -172,6 +195,7 @@ func (s *Servers) Admit(ctx context.Context, seen Server) (Generation, error) {
 	if last := s.admitted.Swap(&generation); last != nil && *last != generation {
 		s.fenced.Store(false)
 		s.failedOver()
+		s.tenure.Swap(newTenure()).end()
 	}
 	return generation, nil
 }
