@@ -225,9 +225,11 @@ func (t *term) checkFinished(names []string) error {
 		t.mu.Lock()
 		q := t.queue(name)
 		id, found := q.unfinished.Min()
-		preparing := q.preparing() > 0
+		preparing, deliveries := q.preparing() > 0, q.deliveries.Stats()
 		t.mu.Unlock()
 		switch {
+		case found && deliveries.Failures > 0:
+			return fmt.Errorf("%w, whose last call failed: %s", unfinished(id, name), deliveries.LastError)
 		case found:
 			return unfinished(id, name)
 		case preparing:
@@ -275,10 +277,8 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string) (total *Ver
 	}
 	defer t.connect(names...)()
 	for _, name := range names {
-		if _, err := c.Check(ctx, name); errors.Is(err, ErrNotLeader) {
+		if err := t.awaitUsable(ctx, name); err != nil {
 			return nil, err
-		} else if err != nil {
-			return nil, unusableError{name, err.Error()}
 		}
 	}
 	for _, name := range names {
@@ -294,6 +294,23 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string) (total *Ver
 		total.Add(found)
 	}
 	return total, nil
+}
+
+// awaitUsable checks a participant, and repeats that while a dump is being loaded.
+func (t *term) awaitUsable(ctx context.Context, name string) error {
+	_, err := t.Check(ctx, name)
+	for errors.Is(err, participants.ErrLoading) && async.Sleep(ctx, drainListPoll) {
+		if _, again := t.Check(ctx, name); again == nil || ctx.Err() == nil {
+			err = again
+		}
+	}
+	switch {
+	case t.ctx.Err() != nil:
+		return ErrNotLeader
+	case err != nil:
+		return unusableError{name, err.Error()}
+	}
+	return nil
 }
 
 // unusableError is ErrUnverified for a participant that fails its check.

@@ -240,6 +240,9 @@ type StatusReporter interface {
 	Status(ctx context.Context, b Branch) (Status, error)
 }
 
+// ErrLoading is wrapped by the error of a check that has found a dump being loaded into the resource.
+var ErrLoading = errors.New("a dump is still being loaded there")
+
 // ErrStaleEpoch is returned for a call whose epoch is lower than one that the
 // participant has already seen. It means that the cluster has a newer leader.
 var ErrStaleEpoch = errors.New("the caller's epoch is stale")

@@ -2,7 +2,6 @@ package mysql
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -45,7 +44,7 @@ func (m marks) Restricted(ctx context.Context) (bool, error) {
 // IsCopy is false, because the identity is in a table and a copy keeps it.
 func (marks) IsCopy(context.Context) (bool, error) { return false, nil }
 
-var errLoading = errors.New("a dump is still being loaded there")
+var errLoading = participants.ErrLoading
 
 // CheckLoaded recognizes a dump by the way that it is loaded: it creates one table after another, and locks each while
 // it inserts the rows. A database whose marker table is older than a day is not a new copy, and is never delayed.

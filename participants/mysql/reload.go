@@ -21,6 +21,8 @@ import (
 const (
 	// loadSilence is how long after the last sign of it a load counts as over, if it has not replaced every table.
 	loadSilence = 60
+	// loadActive is how long after such a sign the check of the database fails, and so resuming waits.
+	loadActive = 3
 	// newTables is how long the tables of a registration are watched for a load that began in the same second.
 	newTables = 5
 )
@@ -32,6 +34,7 @@ type reload struct {
 	until    int64 // when it last replaced one of the users' tables, or 0
 	lastSign int64 // when it was last known to be running
 	over     bool
+	active   bool // it is not over, and has shown a sign within loadActive
 }
 
 // observe takes the users' tables. running is true if a session is loading data now.
@@ -48,6 +51,7 @@ func (r *reload) observe(now int64, tables []userTable, running bool) {
 		r.lastSign = now
 	}
 	r.over = complete || now-r.lastSign >= loadSilence
+	r.active = !r.over && now-r.lastSign < loadActive
 }
 
 // userTable is a table of the participant's database other than the marker tables.

@@ -86,6 +86,22 @@ func (b *reloadBench) want(status participants.Status, branches ...participants.
 	}
 }
 
+// wantLoading checks the database while a session writes as a dump does.
+func (b *reloadBench) wantLoading() {
+	conn, err := b.db.Conn(b.t.Context())
+	must(b.t, err)
+	defer conn.Close()
+	run := func(statements ...string) {
+		for _, statement := range statements {
+			_, err := conn.ExecContext(b.t.Context(), statement)
+			must(b.t, err)
+		}
+	}
+	run("SET foreign_key_checks = 0", "BEGIN", "INSERT INTO taken VALUES ('loading')")
+	defer run("ROLLBACK", "SET foreign_key_checks = 1")
+	poll.Until(b.t, "the check to report the load", func() bool { return errors.Is(b.p.CheckResource(callContext(b.t)), participants.ErrLoading) })
+}
+
 func TestCommitDuringTheLoadOfADumpIsPossiblyLost(t *testing.T) {
 	for name, checkedBefore := range map[string]bool{"one leader": true, "a new leader at each step": false} {
 		t.Run(name, func(t *testing.T) {
@@ -102,6 +118,7 @@ func TestCommitDuringTheLoadOfADumpIsPossiblyLost(t *testing.T) {
 			step()
 			erased := b.pay()
 			b.want(participants.StatusCommitted, dumped, erased)
+			b.wantLoading()
 			loadRest()
 			step()
 			b.want(participants.StatusPossiblyLost, erased)

@@ -24,8 +24,10 @@ func (p *participant) CheckResource(ctx context.Context) error {
 		if err := p.checkTables(ctx, s); err != nil {
 			return err
 		}
-		if _, err := p.followReload(ctx, s, false); err != nil {
+		if r, err := p.followReload(ctx, s, false); err != nil {
 			return err
+		} else if r.active {
+			return participants.ErrLoading
 		}
 		return s.checkReplicas(ctx)
 	})

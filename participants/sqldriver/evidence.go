@@ -3,6 +3,7 @@ package sqldriver
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -62,7 +63,9 @@ func (c *choice) checkSuccessor(ctx context.Context, r rival, disputed bool) err
 		}
 	}
 	if examiner, ok := r.Marks.(Examiner); ok && !r.Replicating {
-		if err := examiner.CheckLoaded(ctx); err != nil {
+		if err := examiner.CheckLoaded(ctx); errors.Is(err, participants.ErrLoading) {
+			return fmt.Errorf("%w: %w; decree moves to it when the load has finished", ErrFormerPrimary, err)
+		} else if err != nil {
 			return refuse(err.Error())
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -243,12 +244,20 @@ func TestNodeTroubles(t *testing.T) {
 }
 
 func TestPauseIsTheOnlyTroubleOfAPausedParticipant(t *testing.T) {
-	const paused = `participant "stock" is paused for maintenance`
+	paused := txn.PausedError("stock").Error()
 	o := withStock(&decreev1.Load{CheckingCommits: true})
 	o.Participants[0].PausedSince = timestamppb.New(o.At.Add(-time.Hour))
 	o.checked(&decreev1.CheckResponse{Error: paused})
 	o.requestsFail("BUSY", paused+": try again in 1s")
 	if d := Diagnose(o); kinds(d) != "paused" || d.Severity != NeedsAttention || !strings.Contains(d.Troubles[0].Remedy, "decree participant resume stock") {
 		t.Errorf("the diagnosis is %+v", d)
+	}
+	o.Views[0].Loads[0].Unfinished = 1
+	if d := Diagnose(o); kinds(d) != "paused" || !strings.Contains(d.Troubles[0].Problem, "not safe yet") {
+		t.Errorf("with an unfinished transaction, the diagnosis is %+v", d)
+	}
+	o = withStock(&decreev1.Load{})
+	if o.requestsFail("BUSY", paused+": try again in 1s"); Diagnose(o).Severity != Healthy {
+		t.Errorf("after the pause, the diagnosis is %+v", Diagnose(o))
 	}
 }

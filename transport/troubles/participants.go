@@ -98,11 +98,18 @@ func (p *participantState) paused() []Trouble {
 	if waited := p.seen.At.Sub(p.GetPausedSince().AsTime()); waited >= time.Minute {
 		t.Problem = name + " has been paused for maintenance for " + roughDuration(waited) + "."
 	}
+	if p.load.GetUnfinished() > 0 {
+		t.Problem = name + " is paused, but transactions are still unfinished there, so maintenance is not safe yet."
+		t.Remedy = "Wait for them with decree participant pause " + name
+	}
 	if Down(p.load) {
-		t.Lost += " Earlier ones cannot finish there: " + Cause(p.load.GetLastError()) + "."
+		t.Lost += " Earlier ones cannot finish: " + Cause(p.load.GetLastError()) + "."
 	}
 	return []Trouble{t}
 }
+
+// pausedMessage matches a txn.PausedError.
+var pausedMessage = regexp.MustCompile(`participant "[^"]+" is paused for maintenance`)
 
 // outage reports a participant that is unreachable or rejects every call.
 func (p *participantState) outage() []Trouble {
@@ -235,6 +242,9 @@ func (all participantStates) explainsDelay(name string) bool {
 // explainsFailure reports whether a cause already says why clients get an error. Failures are counted without their
 // participant, so the message must name it or repeat its error.
 func (all participantStates) explainsFailure(f *decreev1.RequestFailure) bool {
+	if pausedMessage.MatchString(f.GetMessage()) { // The pause is reported, or it has ended.
+		return true
+	}
 	cause := Cause(f.GetMessage())
 	words := strings.FieldsFunc(f.GetMessage(), func(r rune) bool { return strings.ContainsRune(` "':,;()`, r) })
 	named := func(p *participantState) bool {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -17,10 +18,12 @@ import (
 // an ordinary request.
 const maintenanceTimeout = 2 * time.Minute
 
-func withMaintenanceTimeout(env *cli.Env, run cli.ClientFunc) func(*cobra.Command, []string) error {
+func withMaintenanceTimeout(env *cli.Env, activity string, run cli.ClientFunc) func(*cobra.Command, []string) error {
 	return env.WithClientNoTimeout(func(ctx context.Context, c *client.Client, args []string) error {
 		timeout := cmp.Or(env.Conn.ExplicitTimeout(), maintenanceTimeout)
-		return env.WithTimeout(ctx, timeout, func(ctx context.Context) error { return run(ctx, c, args) })
+		defer env.Progress(fmt.Sprintf("%s %s, at most %s", activity, args[0], timeout))()
+		_, err := cli.Request(ctx, timeout, func(ctx context.Context) (any, error) { return nil, run(ctx, c, args) })
+		return err
 	})
 }
 
@@ -33,11 +36,11 @@ func participantPauseCommand(env *cli.Env) *cobra.Command {
 or in progress there, and closes decree's connections. Start the maintenance once the command has succeeded.
 New transactions wait for up to two seconds and then get BUSY, until you run decree participant resume.
 
-The command waits for two minutes, or for --request-timeout. If it fails, new work stays stopped,
+The command waits for two minutes, unless you set --request-timeout. If it fails, new work stays stopped,
 and you can run it again.`,
 		Example: `  decree participant pause orders --reason "restore, ticket 4711"`,
 		Args:    cobra.ExactArgs(1),
-		RunE: withMaintenanceTimeout(env, func(ctx context.Context, c *client.Client, args []string) error {
+		RunE: withMaintenanceTimeout(env, "finishing the work in progress at", func(ctx context.Context, c *client.Client, args []string) error {
 			paused, err := c.PauseParticipant(ctx, args[0])
 			if errors.Is(err, client.ErrParticipantInUse) {
 				env.Advice = "run the command again to keep waiting, or let new work in again with decree participant resume " + cli.ShellQuote(args[0]) + " --skip-check"
@@ -61,10 +64,10 @@ If commits are lost, it still ends the pause, and exits with code 7. If the part
 unreachable, or the check takes longer than two minutes or --request-timeout, the pause continues.`,
 		Example: "  decree participant resume orders",
 		Args:    cobra.ExactArgs(1),
-		RunE: withMaintenanceTimeout(env, func(ctx context.Context, c *client.Client, args []string) error {
+		RunE: withMaintenanceTimeout(env, "checking", func(ctx context.Context, c *client.Client, args []string) error {
 			resumed, err := c.ResumeParticipant(ctx, args[0], skipCheck)
 			if errors.Is(err, client.ErrParticipantUnfit) {
-				env.Advice = "it is still paused; run the command again when the problem is fixed, or add --skip-check"
+				env.Advice = "it is still paused; finish the maintenance, including any restore, and run the command again"
 			}
 			if err != nil {
 				return err

@@ -78,7 +78,9 @@ func lostCommitsCommand(env *cli.Env) *cobra.Command {
 			found := findLostCommits(damaged, leader, participant)
 			found.Warnings = append(found.Warnings, pauseWarnings(ctx, c, participant)...)
 			if len(found.Commits) == 0 {
-				warnOfUnregistered(ctx, env, c, participant)
+				if err := requireKnown(ctx, env, c, participant); err != nil {
+					return err
+				}
 			}
 			if env.Out.IsJSON() {
 				env.Out.Object(found)

@@ -32,6 +32,16 @@ func (d *dba) maintainWhilePaused() {
 		poll.Until(d.t, "decree's sessions to end", func() bool { return d.exec(d.primary, sessions) == "0" })
 		d.oneOf(map[string]func(){
 			"reload a new dump": func() { d.exec(d.primary, d.dump(bank.SQLDatabase)) },
+			"move to a new server": func() {
+				old, target := d.primary, d.addEmptyServer()
+				d.exec(target, d.dump(bank.SQLDatabase))
+				if d.maybe("make the old server read-only instead of stopping it") {
+					d.makeReadOnly(old)
+				} else {
+					d.must(old.Stop(ctx))
+				}
+				d.migrateTo(target)
+			},
 			"restart the server": func() {
 				d.must(d.primary.Stop(ctx))
 				if _, err := d.Cluster.Admin.ResumeParticipant(ctx, ledgerA, false); err == nil {
