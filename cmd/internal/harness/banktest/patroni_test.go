@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"os"
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
@@ -99,8 +100,11 @@ func (b *patroniBank) switchOver() {
 }
 
 // failOver kills the leader, and restarts it after its lease has expired and Patroni has replaced it.
-func (b *patroniBank) failOver() {
+func (b *patroniBank) failOver() { b.failOverAnd(func() {}) }
+
+func (b *patroniBank) failOverAnd(whileDown func()) {
 	b.must(b.primary.Kill())
+	whileDown()
 	b.swapRoles()
 	poll.Until(b.t, "Patroni to promote the standby", func() bool {
 		standby, err := b.primary.Query(b.t.Context(), "", "SELECT pg_is_in_recovery()")
@@ -115,12 +119,16 @@ func (b *patroniBank) failOverAsynchronously() {
 	b.standbyRole = "Replica"
 	b.awaitHealthy()
 	// Only local connections remain allowed, and Patroni keeps the one that it has.
-	b.exec(b.primary, `COPY (SELECT 'local all all trust') TO '`+b.exec(b.primary, "SHOW hba_file")+`'; SELECT pg_reload_conf()`)
+	path := b.exec(b.primary, "SHOW hba_file")
+	rules, err := os.ReadFile(path)
+	b.must(err)
+	b.exec(b.primary, `COPY (SELECT 'local all all trust') TO '`+path+`'; SELECT pg_reload_conf()`)
 	poll.Until(b.t, "the standbys to be disconnected", func() bool {
 		return b.exec(b.primary, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication") == "0"
 	})
 	b.awaitCommits()
-	b.failOver() // pg_rewind restores pg_hba.conf.
+	// Patroni may restart the server as a standby, and must then connect to find that it needs pg_rewind.
+	b.failOverAnd(func() { b.must(os.WriteFile(path, rules, 0o600)) })
 }
 
 func (b *patroniBank) promoteSpare() {
