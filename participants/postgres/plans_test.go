@@ -18,6 +18,9 @@ const (
 	recreateKind  = `ALTER TYPE kind RENAME TO former; CREATE TYPE kind AS ENUM ('cash', 'card');
 		ALTER TABLE payment ALTER kind TYPE kind USING kind::text::kind; DROP TYPE former`
 	checkCents = `BEGIN IF NEW.cents < 0 THEN RAISE 'negative'; END IF; RETURN NEW; END`
+	// recreateTier outdates a function's variables. A plan would not do, because the server also resets a session's
+	// plans if it has missed too much of other tests' DDL.
+	recreateTier = `DROP TYPE IF EXISTS tier; CREATE TYPE tier AS ENUM ('gold');`
 )
 
 func triggerFunction(body string) string {
@@ -99,10 +102,10 @@ func TestPaymentsCommitAfterAMigration(t *testing.T) {
 func TestConcurrentPaymentsReplaceTheSessionsOnce(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
-	db.exec(paymentTables + paymentTrigger(checkCents))
+	db.exec(paymentTables + recreateTier + paymentTrigger(`DECLARE t tier := 'gold'; BEGIN RETURN NEW; END`))
 	p, log := openWithLog(t, db.registered(map[string]any{"catalogue": batchCatalogue(t, payStatement)}))
 	payOnSeveralSessions(t, db, p)
-	db.exec(widenCents)
+	db.exec(recreateTier)
 	payOnSeveralSessions(t, db, p)
 	if n := strings.Count(log.String(), "replacing the database sessions"); n != 1 || db.query("SELECT count(*) FROM payment") != "8" {
 		t.Errorf("the sessions were replaced %d times, or a payment is missing", n)
@@ -189,12 +192,12 @@ func TestOutdatedSessionIsReplacedAtTheConnectionLimitAndIsNoVerdictWithoutALogi
 func TestReadKeepsItsSnapshotOnANewSession(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
-	db.exec(paymentTables + `INSERT INTO payment VALUES (1); CREATE FUNCTION total() RETURNS int STABLE LANGUAGE plpgsql AS
-		$$ DECLARE r record; n int := 0; BEGIN FOR r IN SELECT * FROM payment LOOP n := n + r.cents; END LOOP; RETURN n; END $$`)
+	db.exec(paymentTables + recreateTier + `INSERT INTO payment VALUES (1); CREATE FUNCTION total() RETURNS int STABLE LANGUAGE plpgsql AS
+		$$ DECLARE t tier := 'gold'; BEGIN RETURN (SELECT sum(cents) FROM payment); END $$`)
 	p, total := readingParticipant(db), readOf(nil, "SELECT total()")
 	_, err := readOnce(callContext(t), p, total)
 	must(t, err)
-	db.exec(widenCents)
+	db.exec(recreateTier)
 	r := snapshotOf(t, p, total)
 	defer r.Close()
 	outdated := r.s
