@@ -180,7 +180,7 @@ func (p *participant) withNewSession(ctx context.Context, w work, d doubt, call 
 	}
 	defer s.close(ctx)
 	defer s.rollback(ctx)
-	if err = call(s); !p.servers.Current(s.generation) {
+	if err = p.explainTables(ctx, s, call(s)); !p.servers.Current(s.generation) {
 		return errFailedOver
 	}
 	return err

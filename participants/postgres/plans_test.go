@@ -104,10 +104,17 @@ func TestConcurrentPaymentsReplaceTheSessionsOnce(t *testing.T) {
 	db := sharedDatabase(t)
 	db.exec(paymentTables + recreateTier + paymentTrigger(`DECLARE t tier := 'gold'; BEGIN RETURN NEW; END`))
 	p, log := openWithLog(t, db.registered(map[string]any{"catalogue": batchCatalogue(t, payStatement)}))
+	waitUsable(t, p)
 	payOnSeveralSessions(t, db, p)
 	db.exec(recreateTier)
+	replaced, payments := func() int { return strings.Count(log.String(), "replacing the database sessions") }, 4
+	poll.Until(t, "a payment to doubt its session", func() bool { // Its second attempt may get a new session by chance.
+		payOnSeveralSessions(t, db, p)
+		payments += 4
+		return replaced() > 0
+	})
 	payOnSeveralSessions(t, db, p)
-	if n := strings.Count(log.String(), "replacing the database sessions"); n != 1 || db.query("SELECT count(*) FROM payment") != "8" {
+	if n := replaced(); n != 1 || db.query("SELECT count(*) FROM payment") != strconv.Itoa(payments+4) {
 		t.Errorf("the sessions were replaced %d times, or a payment is missing", n)
 	}
 }

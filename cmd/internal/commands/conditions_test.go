@@ -62,7 +62,9 @@ var commandCases = []commandCase{
 	{line: "participant check $NAME", says: "yes", misspelled: 5},
 	{line: "participant delete $NAME", kind: changes, says: "is removed", misspelled: 5},
 	{line: "participant list", kind: local, says: "failing"},
+	{line: "participant pause $NAME", kind: changes, says: "paused", misspelled: 5},
 	{line: "participant put other --driver service --config @service.json", kind: changes, says: "is registered"},
+	{line: "participant resume $NAME", kind: changes, says: "is not paused", misspelled: 5},
 	{line: "participant show $NAME", kind: local, says: "service", misspelled: 5},
 	{line: "participant verify $NAME", exit: 1, says: "can be verified", misspelled: 5},
 	{line: "snapshot save --force state.snap", says: "as of entry"},
@@ -78,7 +80,7 @@ var commandCases = []commandCase{
 	{line: "tx export-snapshots $NAME -- true", exit: 1, says: "read rejected", misspelled: 5},
 	{line: "tx inquire $DONE", kind: changes, says: "committed", misspelled: 3},
 	{line: "tx list --participant $NAME", kind: local, says: "committed", misspelled: 0},               // It warns.
-	{line: "tx lost-commits --participant $NAME", kind: local, says: "no lost commits", misspelled: 0}, // It warns.
+	{line: "tx lost-commits --participant $NAME", kind: local, says: "no lost commits", misspelled: 5},
 	{line: "tx read --branch $NAME={}", exit: 1, says: "read rejected", misspelled: 5},
 	{line: "tx show $DONE", kind: local, says: "committed", misspelled: 5},
 	{line: "tx submit --branch $NAME={}", kind: changes, says: "committed", misspelled: 5},

@@ -32,12 +32,13 @@ func participantPauseCommand(env *cli.Env) *cobra.Command {
 		Use:        "pause NAME",
 		SuggestFor: []string{"drain", "disable", "stop", "suspend"},
 		Short:      "stop new work at a participant for maintenance",
-		Long: `Stops new work at a participant and at the other names of its database, waits until nothing is prepared
-or in progress there, and closes decree's connections. Start the maintenance once the command has succeeded.
-New transactions wait for up to two seconds and then get BUSY, until you run decree participant resume.
+		Long: `Stops new work at a participant and at the other names of its database, waits until nothing is
+prepared or in progress there, and closes decree's connections. Start the maintenance once the
+command has succeeded. New transactions wait for up to two seconds and then get BUSY, until you
+run decree participant resume.
 
-The command waits for two minutes, unless you set --request-timeout. If it fails, new work stays stopped,
-and you can run it again.`,
+The command waits for two minutes, unless you set --request-timeout. If it fails, new work stays
+stopped, and you can run it again.`,
 		Example: `  decree participant pause orders --reason "restore, ticket 4711"`,
 		Args:    cobra.ExactArgs(1),
 		RunE: withMaintenanceTimeout(env, "finishing the work in progress at", func(ctx context.Context, c *client.Client, args []string) error {
