@@ -67,8 +67,8 @@ type MySQL struct {
 	// server does not know. BranchTimes returns when decree_branch was created, and the present time. These and the
 	// following times are Unix seconds.
 	ResourceTimes, BranchTimes string
-	// WrittenBetween is like States for the rows that were written in a period. Arguments: its start, its exclusive
-	// end, the keys.
+	// WrittenBetween returns a query for the gid and time of those of n rows that were written in a period.
+	// Arguments: its start, its exclusive end, the keys.
 	WrittenBetween func(n int) string
 	// AnyWrittenBetween returns 1 if any marker row was written in a period. Arguments: its start, its exclusive end.
 	AnyWrittenBetween string
@@ -177,7 +177,7 @@ func NewMySQL(schema string) (MySQL, error) {
 			"SELECT UNIX_TIMESTAMP(create_time), UNIX_TIMESTAMP(update_time)" + table + "'decree_resource'",
 		BranchTimes: "SELECT UNIX_TIMESTAMP(create_time), UNIX_TIMESTAMP()" + table + "'decree_branch'",
 		WrittenBetween: func(n int) string {
-			return in(`SELECT gid, state FROM @decree_branch WHERE `+between+` AND gid IN `) + keys(n)
+			return in(`SELECT gid, FLOOR(UNIX_TIMESTAMP(created)) FROM @decree_branch WHERE `+between+` AND gid IN `) + keys(n)
 		},
 		AnyWrittenBetween: in(`SELECT EXISTS (SELECT 1 FROM @decree_branch WHERE state = 'prepared' AND ` + between + `)`),
 		KeepResult:        in(`INSERT INTO @decree_branch (gid, state, reason) VALUES (?, 'result', ?)`),

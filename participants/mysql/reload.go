@@ -64,13 +64,15 @@ type userTable struct {
 type reloads struct {
 	mu      sync.Mutex // held during queries, so that concurrent checks share their results
 	latest  reload
+	busy    int64     // the id of the last load during which transactions are known to have run
 	sampled time.Time // the last search for a loading session
 }
 
 // markErased changes the status of the commits that a load may have erased. The statuses must have been read before.
 func (p *participant) markErased(ctx context.Context, s *session, names []marker.Branch, statuses []participants.Status) error {
-	r, err := p.followReload(ctx, s, slices.Contains(statuses, participants.StatusAborted))
-	if err != nil || r.until == 0 || len(names) == 0 {
+	lost := slices.Contains(statuses, participants.StatusAborted)
+	r, err := p.followReload(ctx, s, lost)
+	if err != nil || r.until == 0 {
 		return err
 	}
 	args := []any{r.from, r.until + 1}
@@ -78,13 +80,35 @@ func (p *participant) markErased(ctx context.Context, s *session, names []marker
 		args = append(args, name.GID())
 	}
 	rows, err := s.query(ctx, p.sql.WrittenBetween(len(names)), args...)
-	erased := pairs(rows)
+	written, first := pairs(rows), strconv.FormatInt(r.from, 10)
+	busy := lost
+	for _, second := range written {
+		busy = busy || second != first
+	}
+	status := p.reloads.statusOfFirstSecond(r, busy)
 	for i, name := range names {
-		if _, ok := erased[name.GID()]; ok && statuses[i] == participants.StatusCommitted {
-			statuses[i] = participants.StatusPossiblyLost
+		if second, ok := written[name.GID()]; ok && statuses[i] == participants.StatusCommitted {
+			if statuses[i] = participants.StatusPossiblyLost; second == first {
+				statuses[i] = status
+			}
 		}
 	}
 	return err
+}
+
+// statusOfFirstSecond returns the status of a commit from the second in which a load began. A small dump can be made and
+// loaded within that second, and then has the commit. So that is damage only if the load took longer, or if busy shows
+// that transactions were running.
+func (rs *reloads) statusOfFirstSecond(r reload, busy bool) participants.Status {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if busy {
+		rs.busy = r.id
+	}
+	if r.until > r.from+1 || rs.busy == r.id {
+		return participants.StatusPossiblyLost
+	}
+	return participants.StatusUnknown
 }
 
 // followReload returns the latest load. It costs one query unless a load is running. lost is true if a marker

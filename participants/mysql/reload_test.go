@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -116,6 +117,7 @@ func TestCommitDuringTheLoadOfADumpIsPossiblyLost(t *testing.T) {
 			loadStart, loadRest := b.dump()
 			loadStart() // It loses no commit, so only the tables show it.
 			step()
+			b.nextSecond()
 			erased := b.pay()
 			b.want(participants.StatusCommitted, dumped, erased)
 			b.wantLoading()
@@ -225,10 +227,24 @@ func TestLoadRightAfterTheRegistrationIsFoundByItsLoss(t *testing.T) {
 		found, err = b.p.findReload(callContext(t), s, created, false, true)
 		return err
 	}))
+	b.nextSecond()
 	erased := b.pay()
 	loadRest()
 	b.want(participants.StatusPossiblyLost, erased)
 	if b.want(participants.StatusAborted, lost); found.id == 0 || found.over {
 		t.Errorf("after a loss, the result is %+v", found)
+	}
+}
+
+func TestCommitFromTheFirstSecondOfALoadIsDamageUnlessTheDumpMayHaveIt(t *testing.T) {
+	var rs reloads
+	short, long, next := reload{id: 7, from: 7, until: 8}, reload{id: 7, from: 7, until: 9}, reload{id: 20, from: 20, until: 20}
+	got := []participants.Status{
+		rs.statusOfFirstSecond(short, false), rs.statusOfFirstSecond(long, false),
+		rs.statusOfFirstSecond(short, true), rs.statusOfFirstSecond(short, false), rs.statusOfFirstSecond(next, false),
+	}
+	const unknown, damage = participants.StatusUnknown, participants.StatusPossiblyLost
+	if want := []participants.Status{unknown, damage, damage, damage, unknown}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }

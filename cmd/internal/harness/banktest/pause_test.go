@@ -87,6 +87,7 @@ func (d *dba) reloadDumpDuringCommits() {
 		}
 		at := strings.Index(dump, "DROP TABLE IF EXISTS `wallet`")
 		d.must(d.primary.Exec(d.t.Context(), name, dump[:at]))
+		d.awaitNextSecond()
 		open("during-")
 		d.maybeChangeLeader()
 		d.must(d.primary.Exec(d.t.Context(), name, dump[at:]))
