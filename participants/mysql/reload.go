@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 )
@@ -50,7 +51,7 @@ func (r *reload) observe(now int64, tables []userTable, running bool) {
 	if r.lastSign = max(r.lastSign, r.until); running {
 		r.lastSign = now
 	}
-	r.over = complete || now-r.lastSign >= loadSilence
+	r.over = complete && !running || now-r.lastSign >= loadSilence
 	r.active = !r.over && now-r.lastSign < loadActive
 }
 
@@ -182,9 +183,10 @@ func (p *participant) findReload(ctx context.Context, s *session, id int64, repl
 	return r, err
 }
 
-// loadingSessions counts this database's sessions that load data as dump tools do, or wait to replace a table.
+// loadingSessions counts this database's sessions that load data as dump tools do, or replace a table.
 const loadingSessions = "SELECT COUNT(*) FROM " + sessionList + " p LEFT JOIN information_schema.innodb_trx t ON t.trx_mysql_thread_id = p.id" +
-	" WHERE p.db = DATABASE() AND (t.trx_foreign_key_checks = 0 OR p.info LIKE 'DROP TABLE %' OR p.info LIKE '%ALTER TABLE % ENABLE KEYS%') AND p.id <> CONNECTION_ID()"
+	" WHERE p.db = DATABASE() AND (t.trx_foreign_key_checks = 0 OR p.info LIKE 'DROP TABLE %' OR p.info LIKE 'CREATE TABLE %'" +
+	" OR p.info LIKE '%ALTER TABLE % ENABLE KEYS%') AND p.id <> CONNECTION_ID()"
 
 // countLoading returns 0 if it has run within half a second, because the server refreshes its list of transactions only
 // when that has gone unread for a while. reloads.mu is held.
@@ -198,11 +200,27 @@ func (p *participant) countLoading(ctx context.Context, s *session) (int64, erro
 
 // watchReload updates a load that is not over, and records its end in the database for later leaders.
 func (p *participant) watchReload(ctx context.Context, s *session, r *reload) error {
-	running, err := p.countLoading(ctx, s)
+	if err := p.observeReload(ctx, s, r); err != nil || !r.over {
+		return err
+	}
+	// The last table may have been missing because it was between its DROP and its CREATE.
+	if !async.Sleep(ctx, loadingPause) {
+		return context.Cause(ctx)
+	}
+	p.reloads.sampled = time.Time{}
+	if err := p.observeReload(ctx, s, r); err != nil || !r.over {
+		return err
+	}
+	_, err := s.exec(ctx, p.sql.Note, marker.LoadKey(r.id, true), strconv.FormatInt(r.until, 10))
+	return err
+}
+
+func (p *participant) observeReload(ctx context.Context, s *session, r *reload) error {
+	tables, err := p.userTables(ctx, s)
 	if err != nil {
 		return err
 	}
-	tables, err := p.userTables(ctx, s)
+	running, err := p.countLoading(ctx, s) // After the list, so that it finds the session that creates a missing table.
 	if err != nil {
 		return err
 	}
@@ -213,9 +231,6 @@ func (p *participant) watchReload(ctx context.Context, s *session, r *reload) er
 	// The times have no fraction, so a commit later in this second would look erased. Resuming a participant waits here.
 	if r.observe(now, tables, running > 0); r.until >= now {
 		_, err = s.exec(ctx, "DO SLEEP(LEAST(1, GREATEST(0, ? - UNIX_TIMESTAMP(NOW(6)))))", r.until+1)
-	}
-	if err == nil && r.over {
-		_, err = s.exec(ctx, p.sql.Note, marker.LoadKey(r.id, true), strconv.FormatInt(r.until, 10))
 	}
 	return err
 }

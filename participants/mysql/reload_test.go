@@ -21,6 +21,7 @@ func TestLoadEndsWithItsLastTableOrAfterSilence(t *testing.T) {
 	}{
 		"no later table":             {now: from, tables: []userTable{{from, false}, {from - 5, false}}, over: true},
 		"all replaced":               {now: from + 9, tables: []userTable{{from, true}, {from + 8, true}}, until: from + 8, over: true},
+		"the last one is loading":    {now: from + 9, tables: []userTable{{from + 8, true}}, running: true, until: from + 8},
 		"one left":                   {now: from + 9, tables: []userTable{{from + 1, true}, {1, true}}, until: from + 1},
 		"one left, after silence":    {now: from + 1 + loadSilence, tables: []userTable{{from + 1, true}, {1, true}}, until: from + 1, over: true},
 		"a large table is loading":   {now: from + 3600, tables: []userTable{{from + 1, true}, {1, true}}, running: true, until: from + 1},
@@ -247,4 +248,30 @@ func TestCommitFromTheFirstSecondOfALoadIsDamageUnlessTheDumpMayHaveIt(t *testin
 	if want := []participants.Status{unknown, damage, damage, damage, unknown}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
+}
+
+func TestLoadIsNotOverWhileItsLastTableIsBeingReplaced(t *testing.T) {
+	b := newReloadBench(t)
+	b.pay()
+	loadStart, _ := b.dump()
+	loadStart()
+	b.nextSecond()
+	erased := b.pay()
+	b.exec(t, "DROP TABLE payment, taken") // No later table is left.
+	lock, err := b.db.Conn(t.Context())
+	must(t, err)
+	defer lock.Close()
+	_, err = lock.ExecContext(t.Context(), "LOCK TABLES counter WRITE")
+	must(t, err)
+	created := make(chan error, 1)
+	go func() {
+		created <- b.server.Exec(t.Context(), b.database, "CREATE TABLE payment SELECT * FROM counter")
+	}()
+	poll.Until(t, "the creation to wait", func() bool {
+		return b.lookup("SELECT COUNT(*) FROM "+sessionList+" WHERE db = DATABASE() AND info LIKE 'CREATE TABLE%'") == 1
+	})
+	b.want(participants.StatusCommitted, erased)
+	_, err = lock.ExecContext(t.Context(), "UNLOCK TABLES")
+	must(t, errors.Join(err, <-created))
+	b.want(participants.StatusPossiblyLost, erased)
 }
