@@ -79,7 +79,7 @@ var commandCases = []commandCase{
 	{line: "tx enlist $OPEN --branch other={}", kind: changes, says: "enlisted", misspelled: 5},
 	{line: "tx export-snapshots $NAME -- true", exit: 1, says: "read rejected", misspelled: 5},
 	{line: "tx inquire $DONE", kind: changes, says: "committed", misspelled: 3},
-	{line: "tx list --participant $NAME", kind: local, says: "committed", misspelled: 0},               // It warns.
+	{line: "tx list --participant $NAME", kind: local, says: "committed", misspelled: 0}, // It warns.
 	{line: "tx lost-commits --participant $NAME", kind: local, says: "no lost commits", misspelled: 5},
 	{line: "tx read --branch $NAME={}", exit: 1, says: "read rejected", misspelled: 5},
 	{line: "tx show $DONE", kind: local, says: "committed", misspelled: 5},

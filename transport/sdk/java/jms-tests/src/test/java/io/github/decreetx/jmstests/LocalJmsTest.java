@@ -48,6 +48,7 @@ import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.boot.test.system.CapturedOutput;
 import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.context.ApplicationContext;
+import org.springframework.jms.UncategorizedJmsException;
 import org.springframework.jms.config.DefaultJmsListenerContainerFactory;
 import org.springframework.jms.config.JmsListenerEndpointRegistry;
 import org.springframework.jms.config.SimpleJmsListenerEndpoint;
@@ -361,10 +362,16 @@ class LocalJmsTest extends JmsRules {
     @Test
     void refusedMessageSaysThatTheTransactionHasCommitted() {
         var settings = new AddressSettings().setMaxSizeMessages(1).setAddressFullMessagePolicy(AddressFullMessagePolicy.FAIL);
-        beans.getBean(EmbeddedActiveMQ.class).getActiveMQServer().getAddressSettingsRepository().addMatch("full", settings);
+        beans.getBean(EmbeddedActiveMQ.class).getActiveMQServer().getAddressSettingsRepository().addMatch("full.#", settings);
         var error = assertThrows(SynchedLocalTransactionFailedException.class, () -> {
-            for (int i = 0; i < 10; i++) {
-                transaction.executeWithoutResult(status -> jms.convertAndSend("full", "tea"));
+            // If the client already knows that a queue is full, the send fails instead of the commit. The next queue is then tried.
+            for (int i = 0; i < 200; i++) {
+                String queue = "full." + i / 10;
+                try {
+                    transaction.executeWithoutResult(status -> jms.convertAndSend(queue, "tea"));
+                } catch (UncategorizedJmsException refusedEarly) {
+                    assertThat(refusedEarly).hasStackTraceContaining("is full");
+                }
             }
         });
         assertThat(error).hasMessageContainingAll("The transaction has committed", "do not repeat it", "\"jmsConnectionFactory\"");
