@@ -145,11 +145,19 @@ func collectState(ctx context.Context, env *cli.Env, c *client.Client) (clusterS
 		return s, err
 	}
 	decided, err := listRecent(ctx, c, client.Filter{States: cli.DecidedStates})
-	s.seen.Refusals = troubles.Refusals(slices.Values(decided), s.at, func(txid string) *decreev1.Transaction {
+	s.addRefusals(troubles.Refusals(slices.Values(decided), s.at, func(txid string) *decreev1.Transaction {
 		t, _ := c.Get(ctx, txid)
 		return t
-	})
+	}))
 	return s, err
+}
+
+// addRefusals leaves out a failed call to a participant that the caller may not check. The participant may be back, and
+// a reader's monitoring script would otherwise fail for a minute after each such call.
+func (s *clusterState) addRefusals(refusals []troubles.Refusal) {
+	s.seen.Refusals = slices.DeleteFunc(refusals, func(r troubles.Refusal) bool {
+		return !r.Locked && s.seen.Checks[r.Participant] == nil
+	})
 }
 
 func (s *clusterState) listDamaged(ctx context.Context, c *client.Client) (err error) {
@@ -362,14 +370,20 @@ func (s clusterState) participantsText(unusable []string) string {
 		return ""
 	}
 	var names []string
+	paused := 0
 	for _, r := range s.seen.Participants {
-		if !slices.Contains(unusable, r.GetName()) {
+		if r.GetPausedSince() != nil {
+			paused++
+		} else if !slices.Contains(unusable, r.GetName()) {
 			names = append(names, r.GetName())
 		}
 	}
 	text := fmt.Sprintf("%d of %d reachable", len(names), len(s.seen.Participants))
 	if list := strings.Join(names, ", "); list != "" && len(list) <= cli.MaxCellWidth {
 		text += ": " + list
+	}
+	if paused > 0 {
+		text += fmt.Sprintf("; %d paused", paused)
 	}
 	return text
 }

@@ -5,7 +5,10 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/troubles"
 )
 
 func TestStatusCountsOnlyMembersAsReachable(t *testing.T) {
@@ -17,6 +20,26 @@ func TestStatusCountsOnlyMembersAsReachable(t *testing.T) {
 	s.views = append(s.views, nodeView{endpoint: "n3", err: errors.New("away")})
 	if got := s.nodesText(); got != "1 of 2 reachable; n1 is not a member" {
 		t.Error(got)
+	}
+}
+
+func TestStatusCountsPausedParticipants(t *testing.T) {
+	s := clusterState{}
+	s.seen.Participants = []*decreev1.Participant{{Name: "orders"}, {Name: "stock", PausedSince: timestamppb.Now()}, {Name: "mail"}}
+	if got := s.participantsText([]string{"stock", "mail"}); got != "1 of 3 reachable: orders; 1 paused" {
+		t.Error(got)
+	}
+}
+
+func TestOneFailedCallDoesNotFailAReadersStatus(t *testing.T) {
+	status := &decreev1.StatusResponse{Node: "n1", Leader: "n1", Nodes: []*decreev1.Node{{Id: "n1"}}}
+	for locked, want := range map[bool]troubles.Severity{false: troubles.Healthy, true: troubles.NeedsAttention} {
+		s := clusterState{frame: frame{views: []nodeView{{endpoint: "n1", status: status}}, best: status}}
+		s.seen.Participants = []*decreev1.Participant{{Name: "mail", Driver: "http"}}
+		s.addRefusals([]troubles.Refusal{{Participant: "mail", Detail: "no answer", Locked: locked}})
+		if got := s.diagnose(); got.Severity != want {
+			t.Errorf("locked is %v: %+v", locked, got)
+		}
 	}
 }
 
