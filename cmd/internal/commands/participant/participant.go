@@ -267,10 +267,14 @@ func participantListCommand(env *cli.Env) *cobra.Command {
 
 func participantTable(env *cli.Env, all []*decreev1.Participant) error {
 	var rows [][]string
+	var warnings []string
 	for _, registered := range all {
 		config, err := configText(registered, "")
 		if err != nil {
 			return err
+		}
+		if registered.GetPausedSince() != nil {
+			warnings = append(warnings, registered.GetName()+" is paused for maintenance")
 		}
 		rows = append(rows, []string{
 			registered.GetName(), registered.GetDriver(), strconv.FormatUint(registered.GetRevision(), 10),
@@ -278,6 +282,7 @@ func participantTable(env *cli.Env, all []*decreev1.Participant) error {
 		})
 	}
 	env.Out.Table([]string{"NAME", "DRIVER", "REVISION", "UNFINISHED", "RESOURCE", "CONFIG"}, rows)
+	env.WarnAll(warnings)
 	return nil
 }
 
