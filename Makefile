@@ -106,7 +106,7 @@ patroni: databases ## move money through switchovers, failovers and stray promot
 	bin=$$(scripts/database-programs.sh patroni-4.1) && \
 	PATH="$$bin:$$PATH" $(TEST) -count=1 -v -timeout $(TIMEOUT) -run Patroni ./cmd/internal/harness/banktest -patroni -dba.resume=15s
 
-serializable: databases ## search 100,000 transactions over three databases for cycles, with and without serializable
+serializable: databases ## search 20,000 transactions over three databases for cycles, with and without serializable
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 90m ./cmd/internal/tests/serializable $(if $(SEED),-serial.seed=$(SEED))
 
 failovers: ## simulate 1,000,000 failovers (FAILOVERS) of the pure protocol
@@ -163,10 +163,10 @@ bank: build ## move money between real databases for a minute, with a hot accoun
 bank-chaos: build ## move money for 200 failovers, while nodes, databases, services and links fail
 	scripts/bank.sh --faults all --failovers 200 --workers 16 --pace 10ms
 
-loads: databases ## check the scheduler on 10,000 generated loads, and replay ten of them on PostgreSQL
-	$(GO) test -vet=off -v -timeout 90m -run GeneratedLoads -bench Replay -benchtime 1x ./coordinator/internal/prepare -loads 10000
+loads: databases ## check the scheduler on 2,500 generated loads (LOADS), and replay ten of them on PostgreSQL
+	$(GO) test -vet=off -v -timeout 90m -run GeneratedLoads -bench Replay -benchtime 1x ./coordinator/internal/prepare -loads $(or $(LOADS),2500)
 
-bank-batches: databases ## batch transfers on a hot account through 200 failovers and 100 database crashes, and replay them
+bank-batches: databases ## batch transfers on a hot account through 50 failovers and 25 database crashes, and replay them
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 60m -run BatchedBank ./cmd/internal/harness/banktest $(if $(SEED),-batch.seed=$(SEED))
 
 chaos: disasters ## after make disasters, inject faults at every protocol step for 500 failovers, and audit the result

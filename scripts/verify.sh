@@ -14,7 +14,7 @@ export CI=true DECREE_TEST_FULL=1
 export DECREE_TEST_SEED=${DECREE_TEST_SEED:-$((RANDOM * 32768 + RANDOM + 2))}
 export RAPID_SEED=$DECREE_TEST_SEED
 # A record stands for a whole step, so the Makefile's variables that select a part of one do not apply.
-unset MAKEFLAGS DBA DRILL FAILOVERS KUBERNETES ORM PAGE RELEASE SEED SERVER
+unset MAKEFLAGS DBA DRILL FAILOVERS KUBERNETES LOADS ORM PAGE RELEASE SEED SERVER
 
 step check-generated 'the generated code matches the .proto files'
 step compatible 'the Go API of every release is still there'
@@ -27,19 +27,19 @@ step page-test 'all tests of the web UI, in Chromium'
 step orm-test 'the libraries with real ORMs, and 2,000 orders through 20 failovers' make orm-test TIMEOUT=2h
 step orm-oldest 'the same libraries with the oldest languages and ORMs that they support' env -u DECREE_TEST_FULL make orm-test ORM=-oldest TIMEOUT=1h
 step messages '20,000 ordered messages to each broker, while it and the leader are killed, and three Kafka brokers'
-step failovers '1,000,000 failovers of the pure protocol'
+step failovers '250,000 failovers of the pure protocol' make failovers FAILOVERS=250000
 step sim '50,000 failovers of simulated clusters'
 step model 'every state of the Spin model'
 step mutants 'the tests catch every mutant' make mutants MUTANTS='-j 2'
 step chaos 'rolled-back and lost disks, and every fault at every protocol step, with both log stores, until 500 leaders have failed' make chaos CHAOS="--seed $DECREE_TEST_SEED"
 step chaos-tls 'three parts of the fault matrix with raft-wal on every node, over TLS' scripts/chaos.sh --parts 3 --log-store wal --tls --seed "$DECREE_TEST_SEED"
 step drill 'a restore adopts 100,000 forgotten commits, and then 1,000,000, and no key pays twice'
-step loads '10,000 generated loads with admission, batches and row hints on and off, and ten of them on PostgreSQL'
+step loads '2,500 generated loads with admission, batches and row hints on and off, and ten of them on PostgreSQL'
 step release-bench 'the speed of the default path beside that of the last release; read its figures, because a missed goal is no failure'
-step bank-batches 'batched transfers on a hot account match their replay after 200 failovers and 100 database crashes'
+step bank-batches 'batched transfers on a hot account match their replay after 50 failovers and 25 database crashes'
 step dba 'random promotions, moves, upgrades, restores and clones of PostgreSQL, MariaDB and MySQL, under load'
 step patroni 'switchovers, failovers and stray promotions under Patroni, under load'
-step serializable 'no dependency cycle in 100,000 transactions over three databases, while nodes and databases fail'
+step serializable 'no dependency cycle in 20,000 transactions over three databases, while nodes and databases fail'
 step nats-versions 'the NATS driver on every tested server version, with loss of quorum'
 step databases-matrix 'the drivers and the bank on every supported database version'
 

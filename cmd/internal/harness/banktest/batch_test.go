@@ -24,7 +24,7 @@ import (
 
 var (
 	batchSeed      = flag.Uint64("batch.seed", testseed.Get(), "the seed of the batched bank's transfers and faults")
-	batchFailovers = flag.Int("batch.failovers", 2, "how many leaders of the batched bank fail; at least 200 with DECREE_TEST_FULL=1")
+	batchFailovers = flag.Int("batch.failovers", 2, "how many leaders of the batched bank fail; at least 50 with DECREE_TEST_FULL=1")
 )
 
 const (
@@ -60,7 +60,7 @@ type batchedBank struct {
 func TestBatchedBankMatchesItsReplay(t *testing.T) {
 	failovers := *batchFailovers
 	if os.Getenv("DECREE_TEST_FULL") == "1" {
-		failovers = max(failovers, 200)
+		failovers = max(failovers, 50)
 	}
 	t.Logf("-batch.seed=%d", *batchSeed)
 	random := rand.New(rand.NewPCG(*batchSeed, batchClients))

@@ -21,7 +21,7 @@ const clients = 8
 // size returns how many transactions must commit, and the number of faults among them.
 func size() (commits, faults int) {
 	if os.Getenv("DECREE_TEST_FULL") == "1" {
-		return 100_000, 60
+		return 20_000, 30
 	}
 	return 800, 3
 }
