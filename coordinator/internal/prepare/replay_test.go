@@ -49,6 +49,7 @@ func (l load) replayable() bool {
 func BenchmarkReplay(b *testing.B) {
 	for seed, n := *firstSeed, 0; n < replayedLoads; seed++ {
 		l := generate(seed)
+		l.rowHints = true // The driver names the row of every statement here.
 		if !l.replayable() {
 			continue
 		}
