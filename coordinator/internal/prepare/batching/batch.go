@@ -29,6 +29,7 @@ type Batch struct {
 	failedPasses int
 	busyUntil    time.Time     // see queue.unlocked
 	work, queued time.Duration // the time that passes have spent on statements, and behind other batches
+	blocked      time.Duration // in passes that have met an outside lock
 	passAt       time.Time     // when the current pass began
 	workAt       time.Time     // when it began, or may have got a lock
 	preparedAt   time.Time
@@ -156,7 +157,9 @@ func (b *Batch) AfterPass(passes []participants.Pass, now time.Time) Step {
 		b.LockTimeout = min(4*b.LockTimeout, b.maxWait*3/4)
 		b.queued += took
 		b.setDeadline(now)
-	case !blocked:
+	case blocked:
+		b.blocked += took
+	default:
 		b.addWork(now)
 		b.failedPasses += min(len(removals), 1)
 	}
@@ -193,7 +196,7 @@ func (b *Batch) addWork(now time.Time) {
 
 func (b *Batch) updateCost() {
 	if !b.Crowded {
-		b.queue.cost.add(b.work, b.size, b.failedPasses)
+		b.queue.cost.add(b.work, b.blocked, b.size, b.failedPasses)
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 const (
 	// usualMembers is about how many members the long-term means cover.
 	usualMembers = 100
+	// blockedMembers is larger, because an outside lock may stop only one batch in several.
+	blockedMembers = 1000
 	// changeFactor separates statements that have become slower from the usual differences between batches.
 	changeFactor = 3
 	// trendMembers is about how many members count as the latest in a trend.
@@ -23,6 +25,7 @@ type cost struct {
 	recent   mean // in the last few batches
 	usual    mean // in the long term
 	repeated mean // the part of usual that was rolled back because a member was rejected
+	blocked  mean // in passes that met an outside lock, which is not part of usual
 
 	streak int // the members that have committed since one did not
 }
@@ -37,7 +40,7 @@ func (m *mean) add(work time.Duration, members, keep float64) {
 }
 
 // add records the time of all passes of a batch.
-func (c *cost) add(work time.Duration, size, failedPasses int) {
+func (c *cost) add(work, blocked time.Duration, size, failedPasses int) {
 	n, failed := float64(size), time.Duration(failedPasses)
 	// Earlier batches may have been slow for a reason that has passed.
 	c.recent.work = min(c.recent.work, 4*float64(work)/n*c.recent.members)
@@ -45,6 +48,7 @@ func (c *cost) add(work time.Duration, size, failedPasses int) {
 	keep := usualMembers / (usualMembers + n)
 	c.usual.add(work, n, keep)
 	c.repeated.add(work*failed/(1+failed), n, keep)
+	c.blocked.add(blocked, n, blockedMembers/(blockedMembers+n))
 }
 
 // member returns the time that each member adds to a batch, which is positive.
@@ -54,6 +58,10 @@ func (c *cost) member() time.Duration { return max(c.recent.value(), 1) }
 func (c *cost) usualMember() time.Duration {
 	return min(c.member(), max(c.usual.value(), c.member()/changeFactor))
 }
+
+// lockDelay returns the time that outside locks add to a batch for each member. It stays well below a commit, which is
+// what each member of a hot row takes alone.
+func (c *cost) lockDelay() time.Duration { return min(c.blocked.value(), c.commit/4) }
 
 // quick reports whether statements take so little time that differences between batches are mostly noise.
 func (c *cost) quick() bool { return c.usualMember() < c.commit/8 }

@@ -11,15 +11,15 @@ func steadyCost(commit, member time.Duration) cost {
 
 func TestOneSlowBatchBarelyChangesTheUsualCost(t *testing.T) {
 	c := steadyCost(5*ms, 4*ms)
-	if c.add(44*ms, 2, 0); c.member() < 9*ms || c.usualMember() > 5*ms {
+	if c.add(44*ms, 0, 2, 0); c.member() < 9*ms || c.usualMember() > 5*ms {
 		t.Errorf("a member costs %s, and usually %s", c.member(), c.usualMember())
 	}
 }
 
 func TestUsualCostFollowsLargeChanges(t *testing.T) {
 	slower, faster := steadyCost(5*ms, ms), steadyCost(5*ms, 100*ms)
-	slower.add(400*ms, 4, 0)
-	faster.add(4*ms, 4, 0)
+	slower.add(400*ms, 0, 4, 0)
+	faster.add(4*ms, 0, 4, 0)
 	if slower.usualMember() < 15*ms || faster.usualMember() > 3*ms {
 		t.Errorf("a member costs %s after a rise from 1 to 100 ms, and %s after a fall", slower.usualMember(), faster.usualMember())
 	}
@@ -28,7 +28,7 @@ func TestUsualCostFollowsLargeChanges(t *testing.T) {
 func TestBatchesAreWastefulOnlyWhileMembersAreRejected(t *testing.T) {
 	q := newQueue()
 	c := &q.queueAt(q.databases).cost
-	if c.add(80*ms, 4, 1); c.wasteful() {
+	if c.add(80*ms, 0, 4, 1); c.wasteful() {
 		t.Error("they are wasteful although no commit has been measured")
 	}
 	if c.commit, c.committedAt = 11*ms, q.now; c.wasteful() {

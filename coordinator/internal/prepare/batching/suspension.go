@@ -33,6 +33,8 @@ const (
 	lengthFactor = 50
 	// Renewals grow if at most one member in this many has waited for a lock, which also happens on random rows.
 	rareWaits = 32
+	// If more than one member in this many has waited for a lock, they may have waited for each other.
+	fewWaits = 8
 	// The pause after a suspension that has lost its lead grows each time.
 	firstPause, longestInterval = 250 * time.Millisecond, 30 * time.Second
 	// After a deadlock, passes are sequential and look slow until the lock waits end. A suspension would prolong that.
@@ -64,6 +66,7 @@ func (p *period) reason(length time.Duration) string {
 type suspension struct {
 	began, until time.Time
 	busySince    time.Time // when it began, or the queue was last idle
+	waiterAt     time.Time // when it last compared a member that had waited for a lock
 	reason       string
 	permits      int
 	lead         time.Duration // the time that it has gained on batches
@@ -166,7 +169,7 @@ func (q *queue) compare(m *Member, committed bool, now time.Time) {
 	if s.members++; m.WaitedForLock {
 		s.waiters++
 	}
-	if !committed {
+	if !committed || m.WaitedForLock && s.waitedOutside(commit, now) {
 		s.permits = min(s.permits+1, most)
 		return
 	}
@@ -192,6 +195,16 @@ func (q *queue) compare(m *Member, committed bool, now time.Time) {
 	} else if now.Before(s.until) {
 		s.endIfChanged(m, took, now)
 	}
+}
+
+// waitedOutside reports whether a member that has waited for a lock was probably behind another session, so that it
+// would have left a batch and waited anyway. Such members end together, while those of a hot row commit one at a time.
+func (s *suspension) waitedOutside(commit time.Duration, now time.Time) bool {
+	if s.waiters*fewWaits <= s.members && now.Sub(s.waiterAt) < commit/2 {
+		return true
+	}
+	s.waiterAt = now
+	return false
 }
 
 // warmingUp reports whether a member was probably slow only because it was among the first. If it had waited that long
@@ -230,8 +243,8 @@ func (q *queue) saved(m *Member, took time.Duration) time.Duration {
 	n := time.Duration(m.beside)
 	batch := q.cost.commit + n*min(q.cost.usualMember(), took)
 	saved := batch - took
-	if !m.WaitedForLock { // An unusually slow statement would have slowed the batch too.
-		saved = max(saved, -batch)
+	if !m.WaitedForLock { // An unusually slow statement would have slowed the batch too, as would the locks of others.
+		saved = max(saved+n*q.cost.lockDelay(), -batch)
 	}
 	if q.cost.wasteful() && !m.Sequential {
 		saved = max(saved, q.cost.commit)

@@ -126,7 +126,7 @@ func TestPauseAfterASuspensionHasLostItsLead(t *testing.T) {
 
 func TestWastefulBatchesAreNeverFasterUnlessMembersDeadlock(t *testing.T) {
 	q := queue{cost: cost{commit: 4 * ms}}
-	q.cost.add(80*ms, 4, 1)
+	q.cost.add(80*ms, 0, 4, 1)
 	for _, sequential := range []bool{false, true} {
 		if saved := q.saved(&Member{beside: 2, Sequential: sequential}, time.Second); saved < 0 != sequential {
 			t.Errorf("sequential %t: saved %s", sequential, saved)
@@ -177,5 +177,63 @@ func TestPauseGrowsSlowlyIfNewConnectionsMayHaveLostTheLead(t *testing.T) {
 		if got := q.nextPause(); got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
+	}
+}
+
+// Twenty members end after half a second behind locks.
+func TestWaitersThatEndTogetherDoNotEndASuspension(t *testing.T) {
+	for name, c := range map[string]struct {
+		quick int
+		apart time.Duration
+		ends  bool
+	}{
+		"outside locks":     {1000, ms / 10, false},
+		"one commit apart":  {1000, 4 * ms, true},
+		"most members wait": {40, ms / 10, true},
+	} {
+		q, now := queue{maxWait: longestWait, cost: steadyCost(4*ms, ms)}, time.Unix(1e9, 0)
+		q.suspension.begin("", now)
+		for range c.quick {
+			q.compare(&Member{aloneAt: now, beside: 60}, true, now.Add(20*ms))
+		}
+		for i := range time.Duration(20) {
+			q.compare(&Member{aloneAt: now, beside: 60, WaitedForLock: true}, true, now.Add(500*ms+i*c.apart))
+		}
+		if ended := q.suspension.until.Before(now.Add(firstLength)); ended != c.ends {
+			t.Errorf("%s: ended %t", name, ended)
+		}
+	}
+}
+
+// Without the locks, a batch of 50 would take 9 ms. Only one of the three batches meets a lock.
+func TestMembersSaveTheTimeThatBatchesLoseToOutsideLocks(t *testing.T) {
+	for name, c := range map[string]struct {
+		lost, took    time.Duration
+		locked, saves bool
+	}{
+		"no outside lock":           {0, 20 * ms, false, false},
+		"outside lock":              {50 * ms, 20 * ms, false, true},
+		"it has waited itself":      {50 * ms, 20 * ms, true, false},
+		"hot row, not yet reported": {400 * ms, 50 * 4 * ms, false, false},
+	} {
+		q := queue{cost: steadyCost(4*ms, ms/10)}
+		for _, lost := range []time.Duration{c.lost, 0, 0} {
+			q.cost.add(5*ms, lost, 50, 0)
+		}
+		if saved := q.saved(&Member{beside: 50, WaitedForLock: c.locked}, c.took); saved > 0 != c.saves {
+			t.Errorf("%s: saved %s", name, saved)
+		}
+	}
+}
+
+func TestPassThatMeetsAnOutsideLockIsNotCountedAsWork(t *testing.T) {
+	q := newQueue()
+	b := q.batchOf(10)
+	q.after(50 * ms)
+	b.AfterPass(blocked, q.now)
+	q.after(10 * ms)
+	b.AfterPass(clean, q.now)
+	if c := b.queue.cost; c.member() != ms || c.blocked.value() != 5*ms {
+		t.Errorf("a member costs %s, and %s behind locks", c.member(), c.blocked.value())
 	}
 }
