@@ -60,7 +60,8 @@ func (d *dba) grantOverride() (revoke func()) {
 // still work afterwards, and both must have the same data.
 func (d *dba) switchOverInPair() {
 	ctx, revoke := d.t.Context(), func() {}
-	if d.maybe("decree's user can write in spite of read_only") {
+	override := d.maybe("decree's user can write in spite of read_only")
+	if override {
 		revoke = d.grantOverride()
 	}
 	d.useHostOrAlias()
@@ -85,7 +86,8 @@ func (d *dba) switchOverInPair() {
 		// Commits alone would prove nothing, because a privileged user can make them on the old server.
 		poll.Until(d.t, "decree to write to the new primary", func() bool { return d.ownGTIDs(peer) != unused })
 	}
-	if d.maybe("stop the application first") {
+	// With the override, read_only does not stop transfers on the old server, and their rows could break replication.
+	if d.maybe("stop the application first") || override {
 		d.underLoad(func() {})
 		d.awaitSettled()
 		swap()
