@@ -214,7 +214,7 @@ func TestMembersSaveTheTimeThatBatchesLoseToOutsideLocks(t *testing.T) {
 		"no outside lock":           {0, 20 * ms, false, false},
 		"outside lock":              {50 * ms, 20 * ms, false, true},
 		"it has waited itself":      {50 * ms, 20 * ms, true, false},
-		"hot row, not yet reported": {400 * ms, 50 * 4 * ms, false, false},
+		"hot row, not yet reported": {900 * ms, 50 * 4 * ms, false, false},
 	} {
 		q := queue{cost: steadyCost(4*ms, ms/10)}
 		for _, lost := range []time.Duration{c.lost, 0, 0} {
