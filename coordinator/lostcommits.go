@@ -73,13 +73,18 @@ func (c *Coordinator) CommitStatuses(ctx context.Context, participant string, id
 	return t.queueFor(participant).commitStatuses(ctx, ids)
 }
 
-func (q *participantQueue) commitStatuses(ctx context.Context, ids []BranchID) (statuses []participants.Status, err error) {
+func (q *participantQueue) commitStatuses(ctx context.Context, ids []BranchID) ([]participants.Status, error) {
+	return q.branchStatuses(ctx, ids, false)
+}
+
+// branchStatuses passes undecided on as [participants.Branch.Undecided].
+func (q *participantQueue) branchStatuses(ctx context.Context, ids []BranchID, undecided bool) (statuses []participants.Status, err error) {
 	q.t.mu.Lock()
 	b := q.branch(txn.TxID{}, 0, txn.Branch{})
 	q.t.mu.Unlock()
 	branches := make([]participants.Branch, len(ids))
 	for i, id := range ids {
-		b.TxID, b.Number = id.ID, id.Branch
+		b.TxID, b.Number, b.Undecided = id.ID, id.Branch, undecided
 		branches[i] = b
 	}
 	err = q.askDatabase(ctx, func(ctx context.Context, p participants.Participant) (err error) {

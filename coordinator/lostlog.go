@@ -204,7 +204,7 @@ func (q *participantQueue) readMarkers(ctx context.Context, query participants.M
 		for i, row := range rows {
 			ids[i] = BranchID{ID: row.TxID, Branch: row.Number}
 		}
-		statuses, err := q.commitStatuses(ctx, ids)
+		statuses, err := q.branchStatuses(ctx, ids, true)
 		if err != nil {
 			return page, err
 		}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,6 +29,8 @@ type oneRow struct {
 	state     txn.Recovery
 	recordErr error
 	delay     time.Duration // of each query
+	// If set, the row is listed without its status, and this is called for each branch that is checked.
+	checked func(participants.Branch)
 }
 
 func runWithRow(t *testing.T, scenario func(r *rig, x *oneRow)) {
@@ -80,7 +83,26 @@ func (x *oneRow) prepareUnlisted(r *rig, shared bool) {
 
 func (x *oneRow) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	p, err := x.Driver.Open(ctx, r, log)
+	if x.checked != nil {
+		return unknownRowDatabase{oneRowDatabase{p, x.row, x.delay}, x.checked}, err
+	}
 	return oneRowDatabase{p, x.row, x.delay}, err
+}
+
+type unknownRowDatabase struct {
+	oneRowDatabase
+	checked func(participants.Branch)
+}
+
+func (d unknownRowDatabase) Markers(context.Context, participants.MarkerQuery) (participants.MarkerPage, error) {
+	return participants.MarkerPage{Rows: []participants.Marker{{TxID: d.row, Number: 1, Status: participants.StatusUnknown}}}, nil
+}
+
+func (d unknownRowDatabase) CheckCommits(_ context.Context, branches []participants.Branch) ([]participants.Status, error) {
+	for _, b := range branches {
+		d.checked(b)
+	}
+	return slices.Repeat([]participants.Status{participants.StatusAborted}, len(branches)), nil
 }
 
 type oneRowDatabase struct {
@@ -140,6 +162,21 @@ func TestUnscannedHorizonAdvancesOnceTheRestoreHasExpired(t *testing.T) {
 		r.mustRun(transfer(r.id(), "a"), txn.Commit)
 		if got := r.fakes["a"].Calls()[0].Branch.Horizon; got != r.log.Cluster().Horizon {
 			r.t.Errorf("the prepare has the horizon %s", got.Std())
+		}
+	})
+}
+
+func TestScanTellsTheDriverThatABranchIsUndecided(t *testing.T) {
+	runWithRow(t, func(r *rig, x *oneRow) {
+		var asked atomic.Bool
+		x.state.Scan, x.checked = txn.Scan{Required: true}, func(b participants.Branch) {
+			if asked.Store(true); !b.Undecided {
+				r.t.Errorf("%s is checked as an acknowledged commit", b.Name())
+			}
+		}
+		r.restore(r.save())
+		if time.Sleep(time.Minute); !asked.Load() {
+			r.t.Error("the row was not checked")
 		}
 	})
 }

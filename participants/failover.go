@@ -27,7 +27,8 @@ const MaxCheckedCommits = 500
 // that they acknowledged.
 type CommitChecker interface {
 	// CheckCommits returns a status for each branch. All belong to one cluster, and their
-	// commits were acknowledged earlier. It changes no branch and none of the users' data.
+	// commits were acknowledged earlier, unless [Branch.Undecided] is set. It changes no branch
+	// and none of the users' data.
 	//
 	//   - StatusCommitted: the commit is there.
 	//   - StatusPrepared: the server has the prepare but not the commit.

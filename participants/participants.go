@@ -56,6 +56,9 @@ type Branch struct {
 	// MayRerun is set for Abort if the same work may follow in another
 	// transaction (see [txn.Transaction.WorkMayRerun]).
 	MayRerun bool
+	// Undecided is set for [CommitChecker.CheckCommits] if the log has no decision
+	// for the branch. It may never have committed, so its absence shows no loss.
+	Undecided bool
 	// Legacy is set if the branch is not of mode txn.Prepared and began before
 	// the cluster reached format level 18. An older node may have sent its
 	// requests or may repeat them, so they must be the same in both releases.

@@ -30,7 +30,7 @@ func (p *participant) CheckCommits(ctx context.Context, branches []participants.
 					return err
 				}
 			}
-			if err := p.markErased(ctx, s, names, statuses); err != nil {
+			if err := p.markErased(ctx, s, names, statuses, showsLoss(branches, statuses)); err != nil {
 				return err
 			}
 			return s.checkUnmoved(ctx)

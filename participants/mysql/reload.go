@@ -3,7 +3,6 @@ package mysql
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -69,9 +68,18 @@ type reloads struct {
 	sampled time.Time // the last search for a loading session
 }
 
+// showsLoss reports whether a commit that the database has acknowledged is missing.
+func showsLoss(branches []participants.Branch, statuses []participants.Status) bool {
+	for i, b := range branches {
+		if statuses[i] == participants.StatusAborted && !b.Undecided {
+			return true
+		}
+	}
+	return false
+}
+
 // markErased changes the status of the commits that a load may have erased. The statuses must have been read before.
-func (p *participant) markErased(ctx context.Context, s *session, names []marker.Branch, statuses []participants.Status) error {
-	lost := slices.Contains(statuses, participants.StatusAborted)
+func (p *participant) markErased(ctx context.Context, s *session, names []marker.Branch, statuses []participants.Status, lost bool) error {
 	r, err := p.followReload(ctx, s, lost)
 	if err != nil || r.until == 0 {
 		return err

@@ -150,6 +150,16 @@ func TestCommitsStayIntactWhenTablesAreRebuiltOrAdded(t *testing.T) {
 	b.want(participants.StatusCommitted, first, between)
 }
 
+// After a restore, the leader asks about branches that may never have been prepared.
+func TestUndecidedBranchRightAfterTheRegistrationShowsNoLoad(t *testing.T) {
+	b := newReloadBench(t)
+	first, undecided := b.pay(), branchOf(raw("INSERT INTO payment VALUES ()"))
+	undecided.Undecided = true
+	b.exec(t, "CREATE TABLE refund (id INT PRIMARY KEY)")
+	b.want(participants.StatusAborted, undecided)
+	b.want(participants.StatusCommitted, first)
+}
+
 func TestCommitRightAfterACheckOfAFinishedLoadIsIntact(t *testing.T) {
 	b := newReloadBench(t)
 	dumped := b.pay()
