@@ -30,7 +30,9 @@ import (
 
 const (
 	replayedLoads = 10
-	// tolerance is how far the requests that PostgreSQL serves may differ from the model's.
+	// modelRuns evens out chance, by which two runs of an overloaded model can differ by more than the tolerance.
+	modelRuns = 100
+	// tolerance is how far the requests that PostgreSQL serves may differ from the model's mean.
 	tolerance = 0.25
 
 	// Row 0 is the shared one. A statement spends its time after it has locked its row.
@@ -45,6 +47,16 @@ func (l load) replayable() bool {
 		float64(simulate(l, allOn).total().served) < 150*l.length.Seconds()
 }
 
+// meanServed returns the mean number of requests that the model serves, with different random numbers in each run.
+func meanServed(l load) float64 {
+	served := 0
+	for range modelRuns {
+		served += simulate(l, allOn).total().served
+		l.seed++
+	}
+	return float64(served) / modelRuns
+}
+
 // BenchmarkReplay runs the first loads that are replayable on a node and real servers, and compares them with the model.
 func BenchmarkReplay(b *testing.B) {
 	for seed, n := *firstSeed, 0; n < replayedLoads; seed++ {
@@ -55,11 +67,11 @@ func BenchmarkReplay(b *testing.B) {
 		}
 		n++
 		b.Run(fmt.Sprint(seed), func(b *testing.B) {
-			model, got := simulate(l, allOn), startReplay(b, l).run()
-			ratio := float64(got.total().served) / float64(model.total().served)
+			mean, got := meanServed(l), startReplay(b, l).run()
+			ratio := float64(got.total().served) / mean
 			b.ReportMetric(ratio, "served/model")
-			if b.Logf("%s\nmodel:      %v\nPostgreSQL: %v", l, model, got); math.Abs(ratio-1) > tolerance {
-				b.Errorf("PostgreSQL has served %.2f times as many requests as the model", ratio)
+			if b.Logf("%s\nmodel:      %v\nPostgreSQL: %v", l, simulate(l, allOn), got); math.Abs(ratio-1) > tolerance {
+				b.Errorf("PostgreSQL has served %.2f times the model's mean of %.0f requests", ratio, mean)
 			}
 		})
 	}
