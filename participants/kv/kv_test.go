@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"testing"
-	"time"
 
+	"github.com/google/uuid"
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -90,12 +90,13 @@ func newStore(t testing.TB) *Store {
 	return openStore(t, filepath.Join(t.TempDir(), "kv.db"))
 }
 
-// branch is a new branch of cluster "c" with these operations.
+// branch is a new branch of cluster "c" with these operations. Its transaction ID sorts after those
+// of earlier calls, even within one millisecond.
 func branch(ops string) participants.Branch {
 	payload := []byte(`{"ops": [` + ops + `]}`)
 	return participants.Branch{
 		Cluster: "c",
-		TxID:    participanttest.NewTxID(txn.Time(time.Now().UnixNano())),
+		TxID:    txn.TxID(uuid.Must(uuid.NewV7())),
 		Number:  1,
 		Epoch:   1,
 		Digest:  txn.NewBranch("kv", payload).Digest,
