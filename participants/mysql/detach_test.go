@@ -34,6 +34,18 @@ func TestBranchesOfAnotherNodeEndAsAcknowledged(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(t, b.server.DSN(b.database), "")
 	owner, ender := openAs(t, r), openAs(t, r)
+	// MySQL 8.0.33 can send a killed session's last reply to a new connection that reuses its socket's
+	// descriptor. The test's own connections are therefore all open before the first KILL.
+	b.db.SetMaxIdleConns(callers)
+	readers := make([]*sql.Conn, callers)
+	for i := range readers {
+		var err error
+		readers[i], err = b.db.Conn(t.Context())
+		must(t, err)
+	}
+	for _, c := range readers {
+		must(t, c.Close()) // returns it to the pool
+	}
 	var committed atomic.Int64
 	var all sync.WaitGroup
 	for i := range callers {
