@@ -22,7 +22,8 @@ func (p *participant) CheckCommits(ctx context.Context, branches []participants.
 			if err := readStatuses(ctx, s, p.sql, branches, names, statuses); err != nil {
 				return err
 			}
-			if slices.Contains(statuses, participants.StatusAborted) {
+			missing := slices.Contains(statuses, participants.StatusAborted)
+			if missing {
 				p.fences.Reset() // the fence may have been lost too
 				// A missing row may still arrive on a server that is read-only or is loading a dump.
 				if err := p.pool.dialer.checkServer(ctx, s); err != nil {
@@ -32,6 +33,9 @@ func (p *participant) CheckCommits(ctx context.Context, branches []participants.
 			}
 			if err := p.markErased(ctx, s, names, statuses, showsLoss(branches, statuses)); err != nil {
 				return err
+			}
+			if missing {
+				p.servers.RestoreMark(ctx, marks{s, p.sql})
 			}
 			return s.checkUnmoved(ctx)
 		})

@@ -163,6 +163,9 @@ func checkSemiSync(t *testing.T, b *testDatabase, p *participant, replica *datab
 func checkSwitchover(t *testing.T, b *testDatabase, p *participant, replica *databases.Server, dsn func(*databases.Server) string) {
 	kept, half, lost := branchOf(add("kept")), branchOf(add("half")), branchOf(add("lost"))
 	pending, stranded := branchOf(add("pending")), branchOf(add("stranded"))
+	// Beside a lost commit, one from the second in which the tables were created could have been erased by a dump.
+	must(t, replica.CatchUp(t.Context(), b.server))
+	b.awaitNextSecond(t)
 	mustPrepare(t, p, kept)
 	mustCommit(t, p, kept)
 	mustPrepare(t, p, half)
@@ -222,6 +225,20 @@ func checkSwitchover(t *testing.T, b *testDatabase, p *participant, replica *dat
 	if n := b.count(t, "after") + b.count(t, "stranded") + b.count(t, "pending"); n != 0 {
 		t.Errorf("the old primary got %d commits after the switchover", n)
 	}
+
+	// A dump from before the switchover lacks the mark, without which the server is refused after a restart.
+	const markRows = " FROM decree_branch WHERE gid LIKE 'decree-server-%' AND gid NOT LIKE 'decree-server-of-%'"
+	must(t, replica.Exec(t.Context(), b.database, "DELETE"+markRows))
+	// Each check waits up to a second for the write. A longer wait would see the write of some new connection.
+	for checks, marks := 0, "0"; marks != "1"; checks++ {
+		if checks == 30 {
+			t.Fatal("finding a lost commit did not bring back the primary's mark")
+		}
+		wantStatuses(t, p, []participants.Branch{lost}, participants.StatusAborted)
+		marks, err = replica.Query(t.Context(), b.database, "SELECT COUNT(*)"+markRows)
+		must(t, err)
+	}
+
 	pointAt(t, p, dsn(b.server))
 	closeIdleSessions(p)
 	if _, err := p.pool.dialer.dialDSN(callContext(t), dsn(b.server), false); !errors.Is(err, sqldriver.ErrFormerPrimary) {

@@ -60,9 +60,11 @@ func (b *reloadBench) pay() participants.Branch {
 	return branch
 }
 
-func (b *reloadBench) nextSecond() {
-	now := b.number(b.t, "SELECT UNIX_TIMESTAMP()")
-	poll.Until(b.t, "the next second", func() bool { return b.lookup("SELECT UNIX_TIMESTAMP()") > now })
+func (b *reloadBench) nextSecond() { b.awaitNextSecond(b.t) }
+
+func (b *testDatabase) awaitNextSecond(t *testing.T) {
+	now := b.number(t, "SELECT UNIX_TIMESTAMP()")
+	poll.Until(t, "the next second", func() bool { return b.lookup("SELECT UNIX_TIMESTAMP()") > now })
 }
 
 // dump returns functions that load a dump up to the table payment, and from there on.

@@ -21,7 +21,9 @@ func (p *participant) CheckCommits(ctx context.Context, branches []participants.
 			err := p.readStatuses(ctx, s, branches, names, statuses)
 			if err == nil && slices.Contains(statuses, participants.StatusAborted) {
 				p.fences.Reset() // the fence may have been lost too
-				err = p.checkRestored(ctx, s)
+				if err = p.checkRestored(ctx, s); err == nil {
+					p.servers.RestoreMark(ctx, marks{s, p})
+				}
 			}
 			return err
 		})

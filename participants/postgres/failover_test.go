@@ -149,6 +149,17 @@ func TestPromotedStandbyReplacesARunningPrimaryOnceThatIsReadOnly(t *testing.T) 
 		t.Errorf("%d failovers were recorded, want 1", n)
 	}
 
+	// A dump from before the failover lacks the mark, without which the server is refused after a restart.
+	const markRows = " FROM decree_branch WHERE gid LIKE 'decree-server-%' AND gid NOT LIKE 'decree-server-of-%'"
+	next.exec("DELETE" + markRows)
+	// Each check waits up to a second for the write. A longer wait would see the write of some new connection.
+	for checks := 0; next.query("SELECT count(*)"+markRows) != "1"; checks++ {
+		if checks == 30 {
+			t.Fatal("finding a lost commit did not bring back the primary's mark")
+		}
+		wantCommits(t, p, []participants.Branch{lost}, participants.StatusAborted)
+	}
+
 	old.exec("DROP TABLE owed, counter") // the catalogue now runs only on the new primary
 	if _, err := probeOf(t, registrationOf(t, both, nil)); err != nil {
 		t.Errorf("the probe did not choose the highest timeline: %v", err)

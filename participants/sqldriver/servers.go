@@ -63,6 +63,7 @@ type Servers struct {
 	tenure     atomic.Pointer[tenure]     // ends when admitted changes
 	fenced     atomic.Bool                // the recorded primary was read-only when it was last examined
 	refusing   atomic.Bool                // the last survey found a writable server that is not the primary
+	markLost   atomic.Bool                // the next survey must write the recorded primary's mark again
 }
 
 // NewServers uses the registration's Lineage, or memory if it has none. failedOver is called when
@@ -182,9 +183,7 @@ func (s *Servers) Admit(ctx context.Context, seen Server) (Generation, error) {
 		return "", cmp.Or(refusal, err, known.notPrimary(s.participant, seen, "another server is in use"))
 	case errors.Is(err, ErrFormerPrimary) && seen.Instance != "":
 		// This is certainly the primary. Its mark is in another participant's schema, or a restore removed it.
-		if err := seen.Marks.WriteMark(ctx, known.Mark); err != nil {
-			s.log.Debug("cannot mark the primary; the next connection will retry", "error", err)
-		}
+		s.rewriteMark(ctx, seen)
 	case err != nil:
 		return "", err
 	}
@@ -198,6 +197,32 @@ func (s *Servers) Admit(ctx context.Context, seen Server) (Generation, error) {
 		s.tenure.Swap(newTenure()).end()
 	}
 	return generation, nil
+}
+
+// RestoreMark gives the recorded primary its mark again if a connection to it finds none. Call it when a commit is
+// missing and no dump is being loaded. An old dump removes the mark too, and without it the server would be refused
+// after its next restart. It may wait a second for a survey, which does the write on a new connection, because a proxy
+// may have moved the caller's connection to another server.
+func (s *Servers) RestoreMark(ctx context.Context, marks Marks) {
+	known, err := s.known()
+	if err != nil || known.Mark == "" {
+		return
+	}
+	if marked, err := marks.HasMark(ctx, known.Mark); err == nil && !marked {
+		s.markLost.Store(true)
+		s.refresh(ctx, callWait)
+	}
+}
+
+// rewriteMark writes the record's mark, if a new connection has certainly reached the recorded primary.
+func (s *Servers) rewriteMark(ctx context.Context, seen Server) {
+	known, err := s.known()
+	if err != nil || seen.Instance == "" || seen.Instance != known.Instance {
+		return
+	}
+	if err := seen.Marks.WriteMark(ctx, known.Mark); err != nil {
+		s.log.Debug("cannot mark the primary; the next connection will retry", "error", err)
+	}
 }
 
 // consider makes a choice that includes a server which is not the recorded one.

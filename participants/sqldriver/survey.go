@@ -154,6 +154,9 @@ func (s *Servers) survey(ctx context.Context) (err error) {
 				s.fenced.Store(seen.ReadOnly)
 				s.reached(seen.DSN)
 				problem = nil
+				if seen.Unusable == nil && s.markLost.Swap(false) {
+					s.rewriteMark(ctx, seen)
+				}
 			}
 		}
 	})

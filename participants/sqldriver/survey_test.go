@@ -486,3 +486,43 @@ func TestOneOfManyIdleDatabasesIsSurveyedBeforeItsNextTransaction(t *testing.T) 
 		})
 	})
 }
+
+func TestMarkThatADumpRemovedIsWrittenAgainOnlyOnThePrimary(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.old.down = true
+		s.edit("next")
+		s.want("next")
+		marks := maps.Clone(s.next.markRows)
+		if len(marks) == 0 {
+			s.t.Fatal("the failover left no mark")
+		}
+
+		// A proxy has moved a connection to the former primary.
+		s.await(func() { s.RestoreMark(s.t.Context(), s.old) })
+		if len(s.old.markRows) > 0 {
+			s.t.Fatalf("the former primary has the marks %v", s.old.markRows)
+		}
+
+		// While the dump is loading, a mark could collide with the dump's own.
+		clear(s.next.markRows)
+		s.want("next")
+		if len(s.next.markRows) > 0 {
+			s.t.Fatalf("a regular survey wrote %v", s.next.markRows)
+		}
+		s.await(func() { s.RestoreMark(s.t.Context(), s.next) })
+		if !maps.Equal(s.next.markRows, marks) {
+			s.t.Fatalf("the primary has the marks %v, want %v", s.next.markRows, marks)
+		}
+
+		surveys := s.surveys
+		s.await(func() { s.RestoreMark(s.t.Context(), s.next) })
+		if s.surveys != surveys {
+			s.t.Error("a mark that is there caused a survey")
+		}
+
+		s.next.Instance = Fingerprint("restarted")
+		if _, err := s.Admit(s.t.Context(), s.next.Server); err != nil {
+			s.t.Errorf("after a restart: %v", err)
+		}
+	})
+}
