@@ -18,8 +18,8 @@ files go.mod go.sum scripts '*.proto' transport/api/gateway.yaml |
   done
 "$copy/scripts/generate.sh"
 
-want=$(cd "$copy" && find . -name '*.pb.go' -o -name '*.pb.gw.go' -o -name openapi.json | sed 's|^\./||' | LC_ALL=C sort)
-have=$(files '*.pb.go' '*.pb.gw.go' '*/openapi.json' | tr '\0' '\n' | LC_ALL=C sort)
+want=$(cd "$copy" && find . -name '*.pb.go' -o -name openapi.json | sed 's|^\./||' | LC_ALL=C sort)
+have=$(files '*.pb.go' '*/openapi.json' | tr '\0' '\n' | LC_ALL=C sort)
 status=0
 diff -u --label 'generated files here' --label 'generated files by the .proto files' \
   <(printf '%s\n' "$have") <(printf '%s\n' "$want") || status=1

@@ -6,10 +6,6 @@ plugins:
   - local: [go, tool, protoc-gen-go-grpc]
     out: .
     opt: paths=source_relative
-  - local: [go, tool, protoc-gen-grpc-gateway]
-    strategy: all
-    out: .
-    opt: [paths=source_relative, grpc_api_configuration=gateway.yaml]
   - local: [go, run, github.com/decree-tx/decree/scripts/openapi]
     strategy: all
     out: .

@@ -1,7 +1,6 @@
 # The JSON face of the API. The mapping stands here and not in the .proto files,
 # so that those need nothing but protobuf's own types.
 # The server reads its routes from openapi.json, which is generated from this file.
-# The generated *.pb.gw.go files are only for programs that import them.
 type: google.api.Service
 config_version: 3
 http:
