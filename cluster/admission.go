@@ -39,6 +39,8 @@ func (n *Node) acceptAdmission(q infoRequest) error {
 	switch {
 	case q.Admit.ID != me.ID || q.Admit.Incarnation != me.Incarnation:
 		return fmt.Errorf("this is node %s, but with a different data directory", me.ID)
+	case q.Admit.Cluster == nil:
+		return oldPeerError(q.ID)
 	case me.Phase != phaseEmpty && !repeated:
 		return fmt.Errorf("node %s already has data", me.ID)
 	case repeated && me.Lineage != q.Admit.Lineage:
@@ -47,9 +49,7 @@ func (n *Node) acceptAdmission(q infoRequest) error {
 	me.Phase, me.Lineage = phaseAdmitted, q.Admit.Lineage
 	known := newRosterState(me)
 	known.AdmissionTerm, known.Address = q.Admit.Term, string(n.mux.advertise)
-	if q.Admit.Cluster != nil {
-		known.Cluster, known.Disks[me.ID] = *q.Admit.Cluster, memberDisk{me.Incarnation, q.Admit.Index}
-	}
+	known.Cluster, known.Disks[me.ID] = *q.Admit.Cluster, memberDisk{me.Incarnation, q.Admit.Index}
 	if repeated {
 		if same, _ := n.roster.get().Cluster.compare(known.Cluster); same && q.Admit.Index < n.admittedAt() {
 			return nil // a delayed request must not undo a later one

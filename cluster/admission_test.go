@@ -137,24 +137,6 @@ func TestAnEmptyNodeDoesNotReplaceAMemberThatRuns(t *testing.T) {
 	})
 }
 
-func TestAMemberIsNotReplacedWhileAnotherRunsAnOldRelease(t *testing.T) {
-	inMemory(t, func(cfg *cluster.Config) {
-		if autoAdmit(cfg); cfg.ID == "n3" {
-			cfg.Network = legacyNetwork{cfg.Network, new(sync.Map)}
-		}
-	}, func(t *testing.T, c *clustertest.Cluster, _ *journals) {
-		loseDisks(t, c, "n2")
-		time.Sleep(manyElections)
-		if err := c.Node("n1").AddNode(t.Context(), peer("n2")); !errors.Is(err, cluster.ErrEmptyDisk) {
-			t.Fatalf("got %v, want ErrEmptyDisk", err)
-		}
-		if err := c.Node("n1").RemoveNode(t.Context(), "n2"); err != nil {
-			t.Fatal(err)
-		}
-		awaitReady(t, c, "n2")
-	})
-}
-
 func TestAnAdmittedNodeCannotBeCountedAsItsPredecessor(t *testing.T) {
 	inMemory(t, nil, func(t *testing.T, c *clustertest.Cluster, _ *journals) {
 		makeLeader(t, c, "n3")

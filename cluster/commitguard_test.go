@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"sync"
 	"testing"
 	"time"
 
@@ -16,22 +15,22 @@ import (
 )
 
 // n1 and n3 commit some entries. Then n1's disk is rolled back, which no handshake can detect, and n1 and n2 elect
-// a leader without those entries. A legacy leader sends no summary of its terms, so n3 has only its Raft messages.
+// a leader without those entries. Without the leader's summary of its terms, n3 has only its Raft messages.
 func TestANodeStopsRatherThanReplaceACommittedEntry(t *testing.T) {
 	const many = 200 // enough for a snapshot, and for the log to be truncated
 	for name, tt := range map[string]struct {
-		lost, later                         int // entries before and after the rollback
-		restart, powerCut, sameTerm, legacy bool
+		lost, later                            int // entries before and after the rollback
+		restart, powerCut, sameTerm, noSummary bool
 	}{
-		"running":                          {lost: 5, later: 1},
-		"running, legacy":                  {lost: 5, later: 1, legacy: true},
-		"restarted":                        {lost: 5, later: 1, restart: true},
-		"restarted, legacy":                {lost: 1, later: 20, restart: true, legacy: true},
-		"only a snapshot shows it, legacy": {lost: many, later: 1, restart: true, powerCut: true, legacy: true},
-		"sent an older snapshot, legacy":   {lost: 2 * many, later: many, restart: true, legacy: true},
-		"sent a newer snapshot":            {lost: 1, later: many, restart: true},
-		"two leaders had one term":         {lost: 5, later: 20, restart: true, sameTerm: true},
-		"two leaders had one term, legacy": {lost: 20, later: 5, restart: true, sameTerm: true, legacy: true},
+		"running":                              {lost: 5, later: 1},
+		"running, no summary":                  {lost: 5, later: 1, noSummary: true},
+		"restarted":                            {lost: 5, later: 1, restart: true},
+		"restarted, no summary":                {lost: 1, later: 20, restart: true, noSummary: true},
+		"only a snapshot shows it, no summary": {lost: many, later: 1, restart: true, powerCut: true, noSummary: true},
+		"sent an older snapshot, no summary":   {lost: 2 * many, later: many, restart: true, noSummary: true},
+		"sent a newer snapshot":                {lost: 1, later: many, restart: true},
+		"two leaders had one term":             {lost: 5, later: 20, restart: true, sameTerm: true},
+		"two leaders had one term, no summary": {lost: 20, later: 5, restart: true, sameTerm: true, noSummary: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var rolledBack cluster.Storage
@@ -40,8 +39,8 @@ func TestANodeStopsRatherThanReplaceACommittedEntry(t *testing.T) {
 				if cfg.ID == "n1" && rolledBack != nil {
 					cfg.Storage = rolledBack
 				}
-				if tt.legacy {
-					cfg.Network = legacyNetwork{cfg.Network, new(sync.Map)}
+				if tt.noSummary {
+					cfg.Network = hidingNetwork{cfg.Network, "terms"}
 				}
 			}
 			inMemory(t, configure, func(t *testing.T, c *clustertest.Cluster, js *journals) {

@@ -37,7 +37,7 @@ func (n *Node) stopForConflict(conflict error) {
 	n.exit(conflict)
 }
 
-// reportConflict makes one handshake with the leader, which carries the report. Releases up to 0.5.0 ignore it.
+// reportConflict makes one handshake with the leader, which carries the report.
 func (n *Node) reportConflict(ctx context.Context) error {
 	// During an election, findLeader would use up all the time on a member that is down.
 	search, cancel := context.WithTimeout(ctx, conflictTimeout/3)

@@ -10,6 +10,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// kindRaft starts the connections of NewTransport.
+const kindRaft = 'R'
+
 // RaceDetector reports whether the race detector is on.
 const RaceDetector = raceDetector
 
@@ -18,7 +21,7 @@ type TransportOptions struct {
 	Direct bool // use the library's transport, without rpcFilter
 }
 
-// NewTransport listens at an address and returns a Raft transport over it, which has no handshake, like a legacy peer.
+// NewTransport listens at an address and returns a Raft transport over it, which has no handshake.
 // Close the transport, then call wait.
 func NewTransport(network Network, address string, o TransportOptions) (t raft.Transport, wait func(), err error) {
 	p, err := listen(Config{Bind: address, Advertise: address, Network: network, Logger: hclog.NewNullLogger()})

@@ -62,7 +62,7 @@ func (n *Node) foundOrAwaitAdmission(ctx context.Context) error {
 		case err == nil:
 			return n.agree(founders)
 		case waiting.Err() != nil:
-		case errors.Is(err, errFoundingRefused):
+		case errors.Is(err, errFoundingRefused), errors.Is(err, ErrTooOld):
 			n.cfg.OnWaiting()
 			reportRefused(err)
 			pause = foundingPause
@@ -149,6 +149,8 @@ func (n *Node) mayFound(me identity, p Peer, a infoResponse) error {
 	mine := configuredFounders(n.cfg.Peers)
 	excluded := a.Phase != phaseEmpty && !includesDisk(a.Founders, me.ID, me.Incarnation)
 	switch {
+	case a.ID == p.ID && a.Level < n.cfg.MinLevel:
+		return oldPeerError(a.ID)
 	case excluded && (a.KnowsYou || len(a.Members) == 0):
 		return fmt.Errorf("%w (reported by %s)", ErrEmptyDisk, a.ID)
 	case len(a.Members) > 0 && !a.KnowsYou:

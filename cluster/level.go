@@ -6,6 +6,36 @@ import (
 	"strings"
 )
 
+// OldestPeer is the first release whose level is the server's [Config.MinLevel].
+const OldestPeer = "0.6.0"
+
+// oldPeerError reports that the node with this ID is below [Config.MinLevel]. It matches [ErrTooOld].
+type oldPeerError string
+
+func (id oldPeerError) Error() string {
+	return fmt.Sprintf("node %s runs a release before %s, which cannot run beside this one: stop all nodes, upgrade them, and start them again",
+		string(id), OldestPeer)
+}
+
+func (oldPeerError) Unwrap() error { return ErrTooOld }
+
+// refuseOldPeer returns the error for a response from a node that is too old. A request does not have its sender's
+// level, so this is also how a node learns to refuse that process's own connections. watchProcesses dials every
+// member as soon as Raft starts. Until then this node may follow an old leader, which is safe because it reads every level.
+func (n *Node) refuseOldPeer(p Peer, a infoResponse) error {
+	if a.ID != p.ID {
+		return fmt.Errorf("%w: it is node %s: check the address and its DNS record", ErrWrongNode, a.ID)
+	}
+	var process string
+	if a.Hello != nil {
+		process = a.Hello.Process
+	}
+	if n.processes.refuse(a.ID, process) {
+		n.log.Error("refusing a member", "error", oldPeerError(a.ID))
+	}
+	return oldPeerError(a.ID)
+}
+
 // AtLowestLevel asks every member for its [Config.Level] and calls do with the lowest. It must be called on
 // the leader. It waits for any membership change in progress and blocks further ones until do returns, so
 // that no node with a lower level can join in between.
@@ -44,7 +74,7 @@ func (n *Node) checkLevel(a infoResponse) error {
 	if n.cfg.LevelInUse == nil {
 		return nil
 	}
-	if inUse := n.cfg.LevelInUse(); a.Level < inUse {
+	if inUse := max(n.cfg.LevelInUse(), n.cfg.MinLevel); a.Level < inUse {
 		return fmt.Errorf("%w: node %s supports levels up to %d, but the cluster is at level %d: upgrade decree on that node",
 			ErrTooOld, a.ID, a.Level, inUse)
 	}

@@ -12,13 +12,13 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// The nodes run different releases. AtLowestLevel needs a response from every node, and counts one that
-// reports no level as 0. AddNode rejects a node below the cluster's level until it is upgraded.
+// The nodes run different releases. AtLowestLevel needs a response from every node.
+// AddNode rejects a node below the cluster's level until it is upgraded.
 func TestLowestLevelAndLevelCheckOnAddNode(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		var mu sync.Mutex
-		levels := map[string]uint32{"n1": 3, "n2": 2, "n4": 1} // n3 predates levels
+		levels := map[string]uint32{"n1": 3, "n2": 2, "n3": 1, "n4": 1}
 		inUse := uint32(0)
 		set := func(f func()) {
 			mu.Lock()
@@ -40,8 +40,8 @@ func TestLowestLevelAndLevelCheckOnAddNode(t *testing.T) {
 			})
 			return level, err
 		}
-		if l, err := lowest(); l != 0 || err != nil {
-			t.Errorf("lowest level %d, %v; n3 reports no level", l, err)
+		if l, err := lowest(); l != 1 || err != nil {
+			t.Errorf("lowest level %d, %v; n3 reads 1", l, err)
 		}
 		c.Crash("n3")
 		if l, err := lowest(); !errors.Is(err, cluster.ErrUnreachable) || !strings.Contains(err.Error(), "n3") {

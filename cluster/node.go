@@ -126,7 +126,7 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 		return err
 	}
 	n.useOriginalAddress()
-	n.processes = &processes{self: randomID(), timeout: 2 * n.cfg.ElectionTimeout, mux: n.mux, current: map[string]*process{}}
+	n.processes = &processes{self: randomID(), timeout: 2 * n.cfg.ElectionTimeout, mux: n.mux, current: map[string]*process{}, tooOld: map[string]string{}}
 	n.mux.start(n.serveConn)
 	if err := n.joinCluster(ctx); err != nil {
 		return err

@@ -42,7 +42,7 @@ type admission struct {
 	ID          string `json:"id"`
 	Incarnation string `json:"incarnation"`
 	Lineage     string `json:"lineage,omitempty"` // of the sender's cluster
-	// Releases up to 0.4.0 send none of these. See memberDisk.Admitted.
+	// See memberDisk.Admitted. Cluster is nil only if the sender is too old.
 	Cluster *clusterIdentity `json:"cluster,omitempty"`
 	Index   uint64           `json:"index,omitempty"`
 	Term    uint64           `json:"term,omitempty"`
@@ -65,19 +65,19 @@ type infoResponse struct {
 	Term    uint64   `json:"term,omitempty"`
 	// LastIndex is the last entry in its log.
 	LastIndex uint64 `json:"last_index,omitempty"`
-	// CommitIndex is the last entry that it knows to be committed; 0 from older nodes.
+	// CommitIndex is the last entry that it knows to be committed.
 	CommitIndex uint64 `json:"commit_index,omitempty"`
 	// KnowsYou reports whether the sender is in the committed or the latest configuration.
 	KnowsYou bool `json:"knows_you,omitempty"`
 	DiskLow  bool `json:"disk_low,omitempty"`
 	// Clock is the node's wall clock, in nanoseconds since 1970. See [Node.MajorityClock].
 	Clock int64 `json:"clock,omitempty"`
-	// Level is Config.Level, or 0 from releases that predate levels.
+	// Level is Config.Level.
 	Level uint32 `json:"level,omitempty"`
 	Error string `json:"error,omitempty"` // why the admission or the handshake was refused
 	Hello *hello `json:"hello,omitempty"` // set if the request had one
 	Added bool   `json:"added,omitempty"` // the sender of JoinAt is in the committed configuration
-	// These are nil from releases up to 0.4.0.
+	// Cluster is nil from releases up to 0.4.0, which a restored node must still recognize.
 	Cluster *clusterIdentity `json:"cluster,omitempty"`
 	Report  *Report          `json:"report,omitempty"`
 
@@ -233,7 +233,8 @@ type PeerInfo struct {
 	Term        uint64
 	LastIndex   uint64
 	DiskLow     bool
-	// Clock is the node's wall clock, or zero if the node does not report it. RoundTrip is the duration of
+	Level       uint32 // its Config.Level
+	// Clock is the node's wall clock. RoundTrip is the duration of
 	// the request. The clock was read at Halfway, plus or minus half of RoundTrip (Cristian, 1989).
 	Clock     time.Time
 	RoundTrip time.Duration
@@ -250,13 +251,9 @@ func AskPeer(ctx context.Context, network Network, to string) (PeerInfo, error) 
 	if err != nil {
 		return PeerInfo{}, err
 	}
-	g := PeerInfo{
+	return PeerInfo{
 		ID: a.ID, RaftAddress: a.RaftAddress, APIAddress: a.APIAddress, Phase: string(a.Phase), Members: a.Members,
-		Leader: a.Leader, Term: a.Term, LastIndex: a.LastIndex, DiskLow: a.DiskLow,
-		RoundTrip: a.took, Halfway: a.asked.Add(a.took / 2),
-	}
-	if a.Clock != 0 {
-		g.Clock = time.Unix(0, a.Clock)
-	}
-	return g, nil
+		Leader: a.Leader, Term: a.Term, LastIndex: a.LastIndex, DiskLow: a.DiskLow, Level: a.Level,
+		Clock: time.Unix(0, a.Clock), RoundTrip: a.took, Halfway: a.asked.Add(a.took / 2),
+	}, nil
 }

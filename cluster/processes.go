@@ -24,6 +24,7 @@ type processes struct {
 
 	mu      sync.Mutex
 	current map[string]*process // guarded by mu: by node ID
+	tooOld  map[string]string   // guarded by mu: by node ID, the last process that was below Config.MinLevel
 }
 
 // process is the accepted process of a member. Its fields, except hello, are guarded by processes.mu.
@@ -41,6 +42,9 @@ func (ps *processes) bind(ctx context.Context, conn *muxConn, peer *hello) error
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	for {
+		if process, ok := ps.tooOld[peer.From]; ok && process == peer.Process {
+			return oldPeerError(peer.From)
+		}
 		old := ps.current[peer.From]
 		if old != nil && old.hello.Process == peer.Process {
 			break
@@ -56,6 +60,19 @@ func (ps *processes) bind(ctx context.Context, conn *muxConn, peer *hello) error
 	}
 	conn.peer.Store(peer)
 	return nil
+}
+
+// refuse closes the connections of a member's process that is too old, and makes bind reject it. It returns false
+// if it has done that before.
+func (ps *processes) refuse(member, process string) (first bool) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if known, ok := ps.tooOld[member]; ok && known == process {
+		return false
+	}
+	ps.tooOld[member] = process
+	ps.mux.closeWhere(func(h *hello) bool { return h.From == member && h.Process == process })
+	return true
 }
 
 // responds reports whether a member's process responds on its existing connection, wherever its address leads now.
@@ -160,8 +177,7 @@ func (n *Node) watchProcesses() {
 }
 
 // ProcessID returns the random ID of the process that last proved to be a member, which may be this node. It
-// lets other kinds of connections confirm that they lead to the same process. It is empty if there was no
-// contact, or if the member runs a release up to 0.4.0.
+// lets other kinds of connections confirm that they lead to the same process. It is empty if there was no contact.
 func (n *Node) ProcessID(member string) string {
 	if member == n.cfg.ID {
 		return n.processes.self

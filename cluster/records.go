@@ -6,7 +6,7 @@ import (
 )
 
 // recordStore is an optional part of a [Store] that keeps small records by name. The records only strengthen the
-// node's checks, so a node starts without them, and releases up to 0.4.0 ignore them.
+// node's checks, so a node starts without them.
 type recordStore interface {
 	// ReadRecord returns nil if the record is missing or unreadable.
 	ReadRecord(name string) []byte

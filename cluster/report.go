@@ -6,7 +6,7 @@ import (
 )
 
 // Report is what a node sends the other members about its configuration and health. It is sent as JSON with
-// every response to an info request, so it must be small and cheap to build. Releases up to 0.4.0 send none.
+// every response to an info request, so it must be small and cheap to build.
 type Report struct {
 	Settings  map[string]string `json:"settings,omitempty"`   // Config.Settings
 	SelfCheck *SelfCheck        `json:"self_check,omitempty"` // Config.SelfCheck
@@ -45,13 +45,11 @@ func (n *Node) report() *Report {
 // MemberReport is the result of asking one member for its [Report].
 type MemberReport struct {
 	Member
-	Report *Report // nil if the member did not respond, or is too old to send one
+	Report *Report // nil if the member did not respond
 	Err    error   // why the member did not respond
 
-	// Older releases send these fields too.
 	Follows     string // the ID of the leader that it knows, which may be its own; empty if it knows none
 	CommitIndex uint64
-	LastIndex   uint64
 	DiskLow     bool
 }
 
@@ -67,7 +65,7 @@ func (n *Node) Reports(ctx context.Context) []MemberReport {
 		r := MemberReport{Member: m, Err: replies[i].err}
 		if a := replies[i].info; r.Err == nil {
 			leader, _ := find(a.Members, func(m Member) bool { return m.Leader })
-			r.Report, r.Follows, r.CommitIndex, r.LastIndex, r.DiskLow = a.Report, leader.ID, a.CommitIndex, a.LastIndex, a.DiskLow
+			r.Report, r.Follows, r.CommitIndex, r.DiskLow = a.Report, leader.ID, a.CommitIndex, a.DiskLow
 		}
 		reports = append(reports, r)
 	}

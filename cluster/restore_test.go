@@ -27,7 +27,7 @@ func checkSingleNode(t *testing.T, dir string, log LogStore) {
 	must(t, err)
 	me, err := parseIdentity(contents.Identity, dir, "n1")
 	must(t, err, mayOpen(me, contents, dir))
-	if me.Phase != phaseMember || len(me.Lineage) != lineageBytes || len(me.Founders) != 0 {
+	if me.Phase != phaseMember || len(me.Lineage) != 2*incarnationBytes || len(me.Founders) != 0 {
 		t.Fatalf("identity %+v", me)
 	}
 	s, err := f.Open(hclog.NewNullLogger())

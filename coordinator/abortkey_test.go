@@ -118,23 +118,16 @@ func TestAbortByKeyStopsReruns(t *testing.T) {
 }
 
 func TestAbortOfAFailedRunStopsReruns(t *testing.T) {
-	for _, upgraded := range []bool{true, false} {
-		t.Run(fmt.Sprint("upgraded=", upgraded), func(t *testing.T) {
-			run(t, Config{}, func(r *rig) {
-				r.log.noAbortedKeys = !upgraded
-				w, failed := r.submitBlocked("o1")
-				res, err := r.c.Abort(background, failed, "gave up", WaitDelivery)
-				r.mustDecide(res, err, txn.Abort)
-				r.mustEnd(w, txn.Abort)
-				if upgraded { // A follower would send the request to the next leader.
-					r.depose()
-					r.lead()
-					r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)
-				}
-				r.wantNoCommit()
-			})
-		})
-	}
+	run(t, Config{}, func(r *rig) {
+		w, failed := r.submitBlocked("o1")
+		res, err := r.c.Abort(background, failed, "gave up", WaitDelivery)
+		r.mustDecide(res, err, txn.Abort)
+		r.mustEnd(w, txn.Abort)
+		r.depose() // A follower would send the request to the next leader.
+		r.lead()
+		r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)
+		r.wantNoCommit()
+	})
 }
 
 func TestAbortOfAFailedRunLeavesAnIdleKeyAvailable(t *testing.T) {
@@ -257,7 +250,6 @@ func TestKeyIsNotReportedAbortedWithoutEvidence(t *testing.T) {
 		change func(*memLog)
 		want   error
 	}{
-		"a node is too old":  {func(l *memLog) { l.noAbortedKeys = true }, ErrAbortKeyUnavailable},
 		"after a restore":    {restored(false), txn.ErrKeyOutcomeLost},
 		"after accept-keys":  {restored(true), txn.ErrKeyOutcomeLost},
 		"in the wrong group": {func(l *memLog) { l.cluster.Group = elsewhere }, txn.ErrOtherGroup},

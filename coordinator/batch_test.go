@@ -196,17 +196,6 @@ func TestMembersRunAloneIfTheLogRefusesTheirBatch(t *testing.T) {
 	})
 }
 
-func TestNoBatchRunsWhileANodeIsOld(t *testing.T) {
-	runWithBatches(t, Config{}, func(r *rig) {
-		r.depose()
-		r.log.hasOldNode = true
-		r.lead()
-		time.Sleep(time.Minute) // The orphan scan opens the drivers.
-		_, calls := r.submitTogether("ok", "ok")
-		r.wantBatched(calls, false, false)
-	})
-}
-
 func TestLoadReportsSuspendedBatches(t *testing.T) {
 	runWithBatches(t, Config{}, func(r *rig) {
 		r.submitTogether("ok", "hangs")

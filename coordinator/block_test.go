@@ -85,19 +85,15 @@ func TestBlockTakesOneLogEntry(t *testing.T) {
 	})
 }
 
-func TestVotesAndDecisionShareACommandOnceAllNodesAreUpgraded(t *testing.T) {
-	for hasOldNode, decisions := range map[bool]int{false: 0, true: 1} {
-		runWithDatabases(t, func(r *rig) {
-			r.log.hasOldNode = hasOldNode
-			id := r.beginInteractive()
-			res, err := r.c.Commit(background, id, []txn.BranchVote{r.enlistExternal(background, id, "a", true)}, WaitDelivery)
-			r.mustDecide(res, err, txn.Commit)
-			template, _ := r.c.Template([]string{"a"}, participants.BranchOptions{})
-			if n := r.written("txn.Decide"); n != decisions || (template.ID == "") != hasOldNode {
-				t.Errorf("with an old node %t: %d separate decisions and the template %q", hasOldNode, n, template.ID)
-			}
-		})
-	}
+func TestVotesAndDecisionShareACommand(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		id := r.beginInteractive()
+		res, err := r.c.Commit(background, id, []txn.BranchVote{r.enlistExternal(background, id, "a", true)}, WaitDelivery)
+		r.mustDecide(res, err, txn.Commit)
+		if n := r.written("txn.Decide"); n != 0 {
+			t.Errorf("%d separate decisions", n)
+		}
+	})
 }
 
 func TestAddedBranchMustVote(t *testing.T) {

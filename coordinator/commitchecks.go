@@ -256,7 +256,7 @@ func (w *databaseWatch) recheckDamage(ctx context.Context, db commitcheck.Databa
 	if err != nil {
 		return next, err
 	}
-	return next, w.withdraw(ctx, db.Withdrawals(w.state.Cluster(), page, statuses))
+	return next, w.withdraw(ctx, db.Withdrawals(page, statuses))
 }
 
 // await blocks until a wait is over. mu is held, and is released meanwhile.

@@ -25,15 +25,18 @@ type mailbox struct {
 	aborts   int
 }
 
-func (*mailbox) Check([]byte) error   { return nil }
-func (*mailbox) Mode([]byte) txn.Mode { return txn.Deferred }
-func (*mailbox) Recovers() bool       { return false }
-func (*mailbox) Close() error         { return nil }
-func (m *mailbox) setDown(down bool)  { m.mu.Lock(); m.down = down; m.mu.Unlock() }
+func (*mailbox) Check([]byte) error  { return nil }
+func (*mailbox) Recovers() bool      { return false }
+func (*mailbox) Close() error        { return nil }
+func (m *mailbox) setDown(down bool) { m.mu.Lock(); m.down = down; m.mu.Unlock() }
 func (m *mailbox) messages() (all []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return append(all, m.payloads...)
+}
+
+func (*mailbox) Traits() participants.Traits {
+	return participants.Traits{Mode: func([]byte) txn.Mode { return txn.Deferred }}
 }
 
 func (*mailbox) CheckPayload(_, payload []byte) error {

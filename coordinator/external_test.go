@@ -24,10 +24,6 @@ func external(participant string) txn.Branch {
 // databases makes fakes confirm votes, as SQL databases do. Confirmations at c hang.
 type databases struct{ participants.Driver }
 
-func (databases) BranchSQL(participants.Registration, participants.Branch) (participants.BranchSQL, error) {
-	return participants.BranchSQL{Dialect: "postgres"}, nil
-}
-
 func (d databases) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	p, err := d.Driver.Open(ctx, r, log)
 	return database{p, r.Name == "c"}, err

@@ -279,11 +279,8 @@ type memLog struct {
 	entries             map[string]int // the number of commands written, by type
 	onParticipantLookup func()         // if set, called by Participant
 	// fault injects a failure into a command. If it is nil, all commands succeed.
-	fault      func(txn.Command) fault
-	barrier    func() error // nil means that barriers pass
-	hasOldNode bool         // one node is too old to read results, records or traces
-
-	noAbortedKeys bool // a node of the cluster cannot read a run that aborts its key
+	fault   func(txn.Command) fault
+	barrier func() error // nil means that barriers pass
 }
 
 type queued struct {
@@ -424,8 +421,6 @@ func (l *memLog) commitBatch(c txn.CommitBatch) (*txn.Transaction, error) {
 	return tx, err
 }
 
-func (l *memLog) HoldsBatches() bool { return !l.hasOldNode }
-
 func (l *memLog) Now() txn.Time { return txn.Time(time.Now().UnixNano()) }
 
 func (l *memLog) Barrier(ctx context.Context) error {
@@ -445,15 +440,6 @@ func (l *memLog) Transaction(id txn.TxID) (*txn.Transaction, bool) {
 	return tx, ok
 }
 
-func (l *memLog) HoldsResults() bool { return !l.hasOldNode }
-func (l *memLog) HoldsRecords() bool { return !l.hasOldNode }
-func (l *memLog) HoldsBlocks() bool  { return !l.hasOldNode }
-func (l *memLog) HoldsTraces() bool  { return !l.hasOldNode }
-
-func (l *memLog) HoldsResends() bool { return !l.hasOldNode }
-
-func (l *memLog) HoldsLocations() bool { return !l.hasOldNode }
-
 func (l *memLog) DamagedBytes(participant string) (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -464,8 +450,6 @@ func (l *memLog) DamagedBytes(participant string) (n int) {
 	}
 	return n
 }
-
-func (l *memLog) HoldsAbortedKeys() bool { return !l.hasOldNode && !l.noAbortedKeys }
 
 func (l *memLog) Runs(key string) (runs []*txn.Transaction) {
 	l.mu.Lock()

@@ -4,7 +4,6 @@ package coordinator
 
 import (
 	"errors"
-	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -166,17 +165,9 @@ func TestAbortThatOvertakesStagingReachesTheBranches(t *testing.T) {
 	})
 }
 
-// The reason that an application gives with its no vote becomes the reason of the abort. The retry flag is
-// omitted while an old node could not read it.
+// The reason that an application gives with its no vote becomes the reason of the abort.
 func TestAbortReportsTheApplicationsReason(t *testing.T) {
-	for _, old := range []bool{false, true} {
-		t.Run(fmt.Sprint("old=", old), func(t *testing.T) { testAbortReportsTheApplicationsReason(t, old) })
-	}
-}
-
-func testAbortReportsTheApplicationsReason(t *testing.T, old bool) {
 	run(t, Config{}, func(r *rig) {
-		r.log.hasOldNode = old
 		id := r.id()
 		if _, err := r.c.Begin(background, id, time.Minute); err != nil {
 			t.Fatal(err)
@@ -194,7 +185,7 @@ func testAbortReportsTheApplicationsReason(t *testing.T, old bool) {
 		if !votes[0].Retry {
 			t.Error("the caller's votes were modified")
 		}
-		want := txn.Reason{Code: txn.ReasonVote, Branch: 2, Detail: "sold out", Retry: !old}
+		want := txn.Reason{Code: txn.ReasonVote, Branch: 2, Detail: "sold out", Retry: true}
 		if res.Transaction.Reason != want || r.stored(id).Reason != want {
 			t.Errorf("returned %s, stored %s", res.Transaction.Reason, r.stored(id).Reason)
 		}

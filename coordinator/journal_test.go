@@ -26,7 +26,9 @@ type journaling struct {
 	aborts []string
 }
 
-func (*journaling) KeepsJournal([]byte) bool { return true }
+func (*journaling) Traits() participants.Traits {
+	return participants.Traits{KeepsJournal: func([]byte) bool { return true }}
+}
 
 func (j *journaling) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	p, err := j.Driver.Open(ctx, r, log)
@@ -120,15 +122,6 @@ func TestNewLeaderFindsTheRecordAndDamageKeepsIt(t *testing.T) {
 		if err != nil || tx.Branches[0].Record != "" {
 			t.Errorf("after resolving: %+v, %v", tx, err)
 		}
-	})
-}
-
-func TestNoJournalUntilAllNodesAreUpgraded(t *testing.T) {
-	j := &journaling{}
-	j.runScenario(t, func(r *rig) {
-		r.log.hasOldNode = true
-		r.mustRun(transfer(r.id(), "a"), txn.Abort)
-		j.wantAborts(t, "no journal")
 	})
 }
 

@@ -35,12 +35,12 @@ func (c *commitChecks) updateLineage(ctx context.Context, name string, revision 
 		if db.Name == "" || db.Revision != revision {
 			return txn.ErrLineageChanged
 		}
-		next := db.Current
-		if edit(c.state.Cluster(), &next); next == db.Logged {
+		next := db.Lineage
+		if edit(c.state.Cluster(), &next); next == db.Lineage {
 			return nil
 		}
 		err := c.state.SetLineage(ctx, db, next)
-		if next.Record != db.Logged.Record || next.Unchecked > db.Logged.Unchecked {
+		if next.Record != db.Lineage.Record || next.Unchecked > db.Lineage.Unchecked {
 			async.Signal(c.changed)
 		}
 		if !errors.Is(err, txn.ErrLineageChanged) {
@@ -75,8 +75,8 @@ func (d driverLineage) Save(ctx context.Context, old, record string, failover bo
 // Others implements participants.SharedLineage.
 func (d driverLineage) Others() (others []participants.OtherLineage) {
 	for _, db := range d.state.Databases() {
-		if db.Current.Record != "" && db.Name != d.name {
-			others = append(others, participants.OtherLineage{Participant: db.Name, Identity: db.Identity, Record: db.Current.Record})
+		if db.Lineage.Record != "" && db.Name != d.name {
+			others = append(others, participants.OtherLineage{Participant: db.Name, Identity: db.Identity, Record: db.Lineage.Record})
 		}
 	}
 	return others

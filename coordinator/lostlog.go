@@ -20,7 +20,7 @@ import (
 // RecoveryState is what the coordinator needs besides [View] and [Log] to detect and repair a loss of its log.
 // Package node implements it.
 type RecoveryState interface {
-	// Recovery returns the applied state, which is zero until all nodes are upgraded. It must not block.
+	// Recovery returns the applied state. It must not block.
 	Recovery() txn.Recovery
 	// ForgottenRun returns a transaction for which [txn.Transaction.BlocksKey] is true, or nil.
 	ForgottenRun(owner txn.Owner, key string) *txn.Transaction

@@ -260,7 +260,7 @@ func TestDecisionWithoutAScanNeedsNoRecoveryCommand(t *testing.T) {
 	runWithRow(t, func(r *rig, x *oneRow) {
 		x.prepareUnlisted(r, true)
 		x.state.Scan.Required = false
-		x.failRecords(errors.New("some nodes are not upgraded"))
+		x.failRecords(errors.New("the log is full"))
 		r.restore(r.save())
 		if r.arbitrate(txn.Commit, x.row); r.fakes["b"].Held()+r.fakes["c"].Held() != 0 {
 			r.t.Error("a branch is still prepared")

@@ -32,7 +32,11 @@ func (*broker) Keys(payload []byte) []string {
 	return strings.FieldsFunc(keys, func(r rune) bool { return r == ',' })
 }
 
-func (b *broker) MaxRun() int { return b.maxRun }
+func (b *broker) Traits() participants.Traits {
+	t := b.mailbox.Traits()
+	t.Keys, t.MaxRun = b.Keys, b.maxRun
+	return t
+}
 
 func (b *broker) Open(context.Context, participants.Registration, hclog.Logger) (participants.Participant, error) {
 	return b, nil

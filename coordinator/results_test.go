@@ -14,29 +14,25 @@ type policyDriver struct {
 	policy participants.ResultPolicy
 }
 
-func (d policyDriver) ResultPolicy() participants.ResultPolicy { return d.policy }
+func (d policyDriver) Traits() participants.Traits {
+	return participants.Traits{ResultPolicy: d.policy}
+}
 
 func TestResultThatCannotBeStoredFollowsThePolicy(t *testing.T) {
 	large := strings.Repeat("x", txn.MaxResult+1)
 	for name, tt := range map[string]struct {
-		policy    participants.ResultPolicy
-		upgrading bool
-		result    string
-		want      txn.Decision
-		stored    string
+		policy participants.ResultPolicy
+		result string
+		want   txn.Decision
+		stored string
 	}{
-		"required, upgrading":       {participants.ResultRequired, true, "ok", txn.Abort, ""},
-		"required, too large":       {participants.ResultRequired, false, large, txn.Abort, ""},
-		"until upgraded, upgrading": {participants.ResultOptionalUntilUpgraded, true, "ok", txn.Commit, ""},
-		"until upgraded, too large": {participants.ResultOptionalUntilUpgraded, false, large, txn.Abort, ""},
-		"optional, upgrading":       {participants.ResultOptional, true, "ok", txn.Commit, ""},
-		"optional, too large":       {participants.ResultOptional, false, large, txn.Commit, ""},
-		"optional, fits":            {participants.ResultOptional, false, "ok", txn.Commit, "ok"},
+		"required, too large": {participants.ResultRequired, large, txn.Abort, ""},
+		"optional, too large": {participants.ResultOptional, large, txn.Commit, ""},
+		"optional, fits":      {participants.ResultOptional, "ok", txn.Commit, "ok"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withPolicy := func(d participants.Driver) participants.Driver { return policyDriver{d, tt.policy} }
 			runWithDriver(t, Config{}, false, withPolicy, func(r *rig) {
-				r.log.hasOldNode = tt.upgrading
 				r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: yesWith(tt.result)})
 				res := r.mustRun(transfer(r.id(), "a"), tt.want)
 				if got := string(res.Transaction.Result(1)); got != tt.stored {

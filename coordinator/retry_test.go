@@ -107,7 +107,9 @@ func TestThrottledParticipantGetsNoDelivery(t *testing.T) {
 
 type minuteTimeout struct{ participants.Driver }
 
-func (minuteTimeout) Timeout([]byte) time.Duration { return time.Minute }
+func (minuteTimeout) Traits() participants.Traits {
+	return participants.Traits{Timeout: func([]byte) time.Duration { return time.Minute }}
+}
 
 func TestParticipantSetsItsOwnDeliveryTimeout(t *testing.T) {
 	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver {

@@ -28,11 +28,9 @@ type card struct {
 	calls []string // guarded by mu
 }
 
-func (*card) Mode([]byte) txn.Mode { return txn.WithPayload }
-
 func (*card) Traits() participants.Traits {
 	always := func([]byte) bool { return true }
-	return participants.Traits{KeepsJournal: always, PreparesLast: always}
+	return participants.Traits{Mode: func([]byte) txn.Mode { return txn.WithPayload }, KeepsJournal: always, PreparesLast: always}
 }
 
 func (c *card) Open(context.Context, participants.Registration, hclog.Logger) (participants.Participant, error) {
@@ -155,16 +153,12 @@ func TestLastBranchThatHadNoEffectCanBeRetried(t *testing.T) {
 	}, "authorize")
 }
 
-func TestRejectionHasItsValuesOnceAllNodesAreUpgraded(t *testing.T) {
+func TestRejectionHasItsValues(t *testing.T) {
 	declined := participants.No("declined: %s", participants.Quote("no funds"))
 	declined.Values = `{"code":51}`
 	(&card{vote: declined}).run(t, Config{}, func(r *rig) {
-		for _, want := range []string{declined.Values, ""} {
-			if why := r.mustRun(transfer(r.id(), "card"), txn.Abort).Transaction.Reason; why.Values != want || why.Detail != "declined: no funds" {
-				t.Errorf("got %+v, want the values %q", why, want)
-			}
-			time.Sleep(time.Minute)
-			r.log.hasOldNode = true
+		if why := r.mustRun(transfer(r.id(), "card"), txn.Abort).Transaction.Reason; why.Values != declined.Values || why.Detail != "declined: no funds" {
+			t.Errorf("got %+v, want the values %q", why, declined.Values)
 		}
 	}, "authorize")
 }
@@ -216,18 +210,6 @@ func TestDamagedBranchIsResentWithItsPayload(t *testing.T) {
 			}, "authorize", "resent work for card")
 		})
 	}
-}
-
-func TestBranchFromBeforeTheUpgradeCannotBeResent(t *testing.T) {
-	hazardous().run(t, Config{}, func(r *rig) {
-		r.log.hasOldNode = true
-		id := r.mustRun(transfer(r.id(), "card"), txn.Commit).Transaction.ID
-		time.Sleep(time.Minute)
-		r.log.hasOldNode = false
-		if err := r.resend(id, 1); !errors.Is(err, txn.ErrNotResendable) || r.stored(id).Branches[0].Payload != nil {
-			t.Errorf("got %v for %+v", err, r.stored(id))
-		}
-	})
 }
 
 func TestPayloadsOfDamagedBranchesAreBounded(t *testing.T) {

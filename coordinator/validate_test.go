@@ -209,19 +209,14 @@ func TestBranchThatIsPreparedDuringValidationRepeatsIt(t *testing.T) {
 
 func TestNewLeaderValidatesAgain(t *testing.T) {
 	runWithValidators(t, false, func(r *rig, v *validators) {
-		// The log has every vote of this transaction, so the new leader has nothing to prepare.
-		r.log.hasOldNode = true
 		id := r.beginInteractive()
 		votes := []txn.BranchVote{r.enlistExternal(background, id, "b", true)}
-		v.script(func(context.Context, string) (participants.Vote, error) {
-			v.script(neverAnswers)
-			return participants.Yes(), nil
-		})
-		wait := inBackground(func() (Result, error) { return r.c.Commit(background, id, votes, WaitDelivery) })
-		time.Sleep(100 * time.Millisecond)
 		r.depose()
-		if err := wait(); !errors.Is(err, ErrOutcomeUnknown) || r.stored(id).State != txn.Preparing {
-			t.Fatalf("the old leader returned %v, and the transaction is %s", err, r.stored(id).State)
+		// The log has every vote of this transaction and no decision, so the new leader has nothing to prepare.
+		r.log.Propose(r.log.Cluster().Epoch, txn.Prepare{ID: id, Votes: votes}, func(*txn.Transaction, error) {})
+		time.Sleep(100 * time.Millisecond)
+		if state := r.stored(id).State; state != txn.Preparing {
+			t.Fatalf("the transaction is %s", state)
 		}
 		v.script(conflictAtB)
 		r.lead()

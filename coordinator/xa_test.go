@@ -231,16 +231,6 @@ func TestXABranchThatOneInstanceCannotFindGoesToTheNext(t *testing.T) {
 	})
 }
 
-func TestXAReceiptIsNotUnconfirmedDuringAnUpgrade(t *testing.T) {
-	runWithXA(t, func(r *rig) {
-		id := r.commitXA(r.id(), []string{"jms"}).Transaction.ID
-		r.log.hasOldNode = true
-		if r.wantXAReceipt("jms", XAReport{ID: id, Ending: XAMissing}, false); r.stored(id).Branches[0].Unconfirmed {
-			t.Error("the log has a receipt that an older node cannot read")
-		}
-	})
-}
-
 func TestXAHorizonDoesNotPassAnOwedBranch(t *testing.T) {
 	runWithXA(t, func(r *rig) {
 		id := r.commitXA(r.id(), []string{"db"}).Transaction.ID

@@ -29,9 +29,9 @@ func TestAbortedKeyIsEnforcedByTheStateMachine(t *testing.T) {
 		}
 	}
 
-	j.must(RaiseLevel{Level: LevelAbortKey - 1})
+	j.must(RaiseLevel{Level: levelAbortKey - 1})
 	rejects(abort(), ErrLevel)
-	j.must(RaiseLevel{Level: LevelAbortKey})
+	j.must(RaiseLevel{Level: levelAbortKey})
 	first := order()
 	j.must(first)
 	rejects(abort(), txn.ErrKeyHeld)

@@ -139,9 +139,9 @@ func (m *Machine) applyEntry(l *raft.Log, e Entry, out *Applied) (changed []*txn
 		out.Err = err
 		return nil, nil
 	}
-	if before := m.state.cluster; cluster.Epoch != before.Epoch && m.state.level >= LevelHistory {
+	if before := m.state.cluster; cluster.Epoch != before.Epoch && m.state.level.hasHistory() {
 		m.state.stored.addGap(before.Now, cluster.Now)
-		if m.state.level >= LevelRecovery {
+		if m.state.level.hasRecovery() {
 			m.state.recovery = m.state.recovery.Lead(before, cluster, e.Commands[0].(Lead).Followed)
 		}
 	}
@@ -153,7 +153,7 @@ func (m *Machine) applyEntry(l *raft.Log, e Entry, out *Applied) (changed []*txn
 	out.Results = make([]Result, len(e.Commands))
 	for i, c := range e.Commands {
 		r := &out.Results[i]
-		if r.Err = allows(m.state.level, NeededLevel(c), c); r.Err != nil {
+		if r.Err = allows(m.state.level, c); r.Err != nil {
 			continue // Leaders never propose such a command, but nodes must not diverge if one does.
 		}
 		at := txn.At{Cluster: m.state.cluster, Index: l.Index} // An earlier command may have set the group.
@@ -219,7 +219,7 @@ func (s *state) step(at txn.At, c txn.Command) (r Result, moved bool) {
 		return Result{Err: readError{err}}, false
 	}
 	next, due, err := txn.Step(at, prev, c)
-	if next != prev && s.level >= LevelRecovery && !s.noteCommit(c, prev, next) {
+	if next != prev && s.level.hasRecovery() && !s.noteCommit(c, prev, next) {
 		next, due, err = txn.Step(at, prev, txn.Decide{ID: prev.ID, Decision: txn.Abort, Reason: txn.KeyUnproven})
 	}
 	if err == nil && next != prev {

@@ -20,7 +20,7 @@ import (
 func newAuditedJournal(t tester) *journal {
 	t.Helper()
 	j := newJournal(t)
-	j.must(RaiseLevel{Level: LevelKey})
+	j.must(RaiseLevel{Level: levelKey})
 	return j
 }
 

@@ -47,7 +47,7 @@ func benchmarkApply(b *testing.B, batch, kept int) {
 func BenchmarkApplyWithHistory(b *testing.B) {
 	const batch = 64
 	j := newJournal(b)
-	j.must(RaiseLevel{Level: LevelChecksums})
+	j.must(RaiseLevel{Level: levelChecksums})
 	if err := j.m.OpenHistory(HistoryOptions{Dir: b.TempDir()}); err != nil {
 		b.Fatal(err)
 	}

@@ -12,21 +12,16 @@ import (
 
 // This file connects the replicated state with the checksums of the history.
 
-// beginChecksums starts keeping checksums once the level allows them. Records that are already
+// beginChecksums starts keeping checksums. Records that are already
 // stored never get one. Computing it would require reading the whole history, and a leader with a
 // damaged history would impose its result on the healthy nodes.
 func (s *state) beginChecksums() {
-	if s.level >= LevelChecksums && s.stored.checksums == nil {
-		s.stored.checksums = history.NewChecksums(s.reader().view)
-	}
+	s.stored.checksums = history.NewChecksums(s.reader().view)
 }
 
 func (s *state) restoreChecksums(h *fsmpb.Header) (err error) {
 	if s.stored.checksums, err = history.DecodeChecksums(h.HistoryChecksums); err != nil {
 		return err
-	}
-	if (s.stored.checksums != nil) != (s.level >= LevelChecksums) {
-		return fmt.Errorf("the snapshot is at level %d, but it must have the history's checksums exactly from level %d on", s.level, LevelChecksums)
 	}
 	if s.contents().Forgotten > s.cluster.Forgotten {
 		return errors.New("the history's checksums begin after transactions that have not expired")
@@ -58,7 +53,7 @@ func (s *state) checkStream(stream history.Stream) error {
 // HistoryCheck is the result of reading a whole history that matches its checksums.
 type HistoryCheck struct {
 	Verified uint64 `json:"verified"`
-	// Unverified transactions were stored below LevelChecksums.
+	// Unverified transactions were stored by a release before 0.4.0, which had no checksums.
 	Unverified uint64 `json:"unverified"`
 	// Missing estimates how many unverified transactions are lost. The state has only an
 	// approximate count of them, so Missing is 0 unless at least a tenth of the history is lost.

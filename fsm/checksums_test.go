@@ -40,7 +40,7 @@ func wantStopped(t *testing.T, halted *atomic.Pointer[error]) {
 
 func TestTheScrubStopsANodeThatLacksTransactions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, r, halted := withHole(t, LevelChecksums)
+		_, r, halted := withHole(t, levelChecksums)
 		r.must(r.m.store().Sync())
 		r.close()
 		r.m = New(Options{Halt: r.m.halt})
@@ -57,7 +57,7 @@ func TestTheScrubStopsANodeThatLacksTransactions(t *testing.T) {
 
 func TestADamagedHistoryDoesNotSpread(t *testing.T) {
 	t.Run("into a backup", func(t *testing.T) {
-		_, r, halted := withHole(t, LevelChecksums)
+		_, r, halted := withHole(t, levelChecksums)
 		state, err := r.m.Copy()
 		r.must(err)
 		var backup bytes.Buffer
@@ -77,14 +77,14 @@ func TestADamagedHistoryDoesNotSpread(t *testing.T) {
 		}
 	})
 	t.Run("to a new node", func(t *testing.T) {
-		_, r, halted := withHole(t, LevelChecksums)
+		_, r, halted := withHole(t, levelChecksums)
 		if err := r.m.SendHistory(io.Discard, r.snapshot, 0); !errors.Is(err, history.ErrMismatch) {
 			t.Errorf("the transfer ended with %v", err)
 		}
 		wantStopped(t, halted)
 	})
 	t.Run("to a follower that was away", func(t *testing.T) {
-		j, r, _ := withHole(t, LevelChecksums)
+		j, r, _ := withHole(t, levelChecksums)
 		follower := newReplica(t)
 		defer follower.close()
 		follower.m.ApplyBatch(j.logs[:len(j.logs)-1])
@@ -93,7 +93,7 @@ func TestADamagedHistoryDoesNotSpread(t *testing.T) {
 		}
 	})
 	t.Run("into a recovered cluster", func(t *testing.T) {
-		_, r, _ := withHole(t, LevelChecksums)
+		_, r, _ := withHole(t, levelChecksums)
 		if err := r.m.ForkHistory("fork"); !errors.Is(err, history.ErrMismatch) {
 			t.Errorf("the fork ended with %v", err)
 		}
@@ -101,7 +101,7 @@ func TestADamagedHistoryDoesNotSpread(t *testing.T) {
 }
 
 func TestInspectSaysWhichPartOfAHistoryIsVerified(t *testing.T) {
-	j, damaged, _ := withHole(t, LevelFailover)
+	j, damaged, _ := withHole(t, levelFailover)
 	check := func(m *Machine, want HistoryCheck) {
 		t.Helper()
 		if found, err := InspectBackup(bytes.NewReader(backupOf(t, m))); err != nil || found.History != want {
@@ -110,7 +110,7 @@ func TestInspectSaysWhichPartOfAHistoryIsVerified(t *testing.T) {
 	}
 	check(damaged.m, HistoryCheck{Unverified: 20, Missing: 100})
 	check(j.m, HistoryCheck{Unverified: 120})
-	j.must(RaiseLevel{Level: LevelChecksums})
+	j.must(RaiseLevel{Level: levelChecksums})
 	j.pay("after the upgrade")
 	check(j.m, HistoryCheck{Verified: 1, Unverified: 120})
 }

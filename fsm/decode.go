@@ -471,8 +471,8 @@ func collectFromProto(pb *fsmpb.Collect) (Collect, error) {
 }
 
 func raiseLevelFromProto(pb *fsmpb.RaiseLevel) (RaiseLevel, error) {
-	if level := Level(pb.Level); level <= LevelFirst || level > Newest {
-		return RaiseLevel{}, fmt.Errorf("level %d is outside the range %d to %d", level, LevelFirst+1, Newest)
+	if level := Level(pb.Level); level <= levelFirst || level > Newest {
+		return RaiseLevel{}, fmt.Errorf("level %d is outside the range %d to %d", level, levelFirst+1, Newest)
 	}
 	return RaiseLevel{Level: Level(pb.Level)}, nil
 }

@@ -82,8 +82,8 @@ type DeleteParticipant struct {
 // Collect forgets finished transactions whose txid timestamp and finish time are both before a
 // cutoff. Damaged transactions are kept.
 //
-// Below LevelHistory, the cutoff is the horizon. From that level on it is txn.Cluster.Forgotten,
-// which Retention advances, and all transactions before it are forgotten at once.
+// The cutoff is txn.Cluster.Forgotten, which Retention advances, and all transactions before it are
+// forgotten at once. At the levels without a history, it is the horizon.
 type Collect struct {
 	Limit     int           // the most to remove from memory, oldest first; 1 to MaxCollect
 	Retention time.Duration // 0 leaves Forgotten unchanged

@@ -218,7 +218,7 @@ func TestBadCommandsAreNeverProposed(t *testing.T) {
 		"collect limit 0":                {Collect{}, "limit 0"},
 		"collect limit too high":         {Collect{Limit: MaxCollect + 1}, "limit 10001"},
 		"raise to level 0":               {RaiseLevel{}, "level 0"},
-		"raise to level 1":               {RaiseLevel{Level: LevelFirst}, "level 1"},
+		"raise to level 1":               {RaiseLevel{Level: levelFirst}, "level 1"},
 		"no retention":                   {SetRetention{}, "must be positive"},
 		"raise too far":                  {RaiseLevel{Level: Newest + 1}, "too old"},
 		"resolve, no txid":               {txn.Resolve{Branch: 1, As: txn.Commit}, "wrong UUID version"},

@@ -42,13 +42,10 @@ func (s *state) setGroup(g group.Group) error {
 	return nil
 }
 
-// restoreGroup loads the group from a snapshot. Snapshots below LevelGroup have none.
+// restoreGroup loads the group from a snapshot, if it has one.
 func (s *state) restoreGroup(pb *fsmpb.Group) (err error) {
-	switch {
-	case pb == nil:
+	if pb == nil {
 		return nil
-	case s.level < LevelGroup:
-		return fmt.Errorf("the cluster is at level %d, but a group requires level %d", s.level, LevelGroup)
 	}
 	s.cluster.Group, err = groupFromProto(pb)
 	return err

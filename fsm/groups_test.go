@@ -171,7 +171,7 @@ func TestSnapshotsKeepTheGroup(t *testing.T) {
 		t.Errorf("reopened as %+v, %v", m.Cluster(), err)
 	}
 	for want, change := range map[string]func(h *fsmpb.Header){
-		"a group requires level 7": func(h *fsmpb.Header) { h.Version = uint32(LevelResolve) },
+		"a group requires level 7": func(h *fsmpb.Header) { h.Version = uint32(levelResolve) },
 		"group 4 of 3":             func(h *fsmpb.Header) { h.Group.Number = 4 },
 		"got 0 groups":             func(h *fsmpb.Header) { h.Group.Of = 0 },
 		"or group is set without":  func(h *fsmpb.Header) { *h = fsmpb.Header{Version: h.Version, Group: h.Group} },

@@ -15,7 +15,7 @@ import (
 )
 
 // This file connects the state machine with the node's history store, which holds the finished
-// transactions from LevelHistory on.
+// transactions.
 
 var errNoStore = errors.New("the state has a history, but no history store is open")
 
@@ -123,8 +123,8 @@ func checkStoreHas(store *history.Store, v history.View) error {
 	return nil
 }
 
-// backlogPerEntry is how many transactions an entry moves to the disk besides its own. Only an
-// upgrade to LevelHistory leaves such a backlog, and moving it all at once would stall the cluster.
+// backlogPerEntry is how many transactions an entry moves to the disk besides its own. Only data
+// from before the history store leaves such a backlog, and moving it all at once would stall the cluster.
 // The number is part of the format, because nodes must store each record at the same entry.
 const backlogPerEntry = 1000
 
@@ -133,7 +133,7 @@ const backlogPerEntry = 1000
 // find the transactions in memory until the write is complete.
 func (m *Machine) moveToDisk(commands int) error {
 	s := m.state
-	if commands == 0 || s.level < LevelHistory || s.store == nil || m.frozen || s.retention.Len() == 0 {
+	if commands == 0 || !s.level.hasHistory() || s.store == nil || m.frozen || s.retention.Len() == 0 {
 		return nil
 	}
 	n := min(s.retention.Len(), commands+backlogPerEntry)

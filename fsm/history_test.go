@@ -95,12 +95,12 @@ func (r *replica) recordBytes() (n int64) {
 	return n
 }
 
-// historyJournal is a journal at LevelHistory whose machine has a store.
+// historyJournal is a journal at levelHistory whose machine has a store.
 func historyJournal(t tester) (*journal, *replica) {
 	r := newReplica(t)
 	j := &journal{t: t, m: r.m, now: beginning}
 	j.lead()
-	j.must(put("bank"), RaiseLevel{Level: LevelHistory})
+	j.must(put("bank"), RaiseLevel{Level: levelHistory})
 	return j, r
 }
 
@@ -156,7 +156,7 @@ func sameTransactions(t tester, what string, got, want []*txn.Transaction) {
 
 var (
 	someKeys      = []string{"a", "b", "c"}
-	historyLevels = []Level{LevelKey, LevelHistory, LevelChecksums}
+	historyLevels = []Level{levelKey, levelHistory, levelChecksums}
 )
 
 func sameReads(t tester, got, want *Machine) {
@@ -371,12 +371,12 @@ func TestAnUpgradeMovesTheBacklogToDiskInSteps(t *testing.T) {
 	defer r.close()
 	j := &journal{t: t, m: r.m, now: beginning}
 	j.lead()
-	j.must(put("bank"), RaiseLevel{Level: LevelKey})
+	j.must(put("bank"), RaiseLevel{Level: levelKey})
 	j.payMany("order", 2500)
 	if r.m.store().Index() != 0 {
 		t.Fatal("the store was written at a level that older nodes share")
 	}
-	j.must(RaiseLevel{Level: LevelHistory})
+	j.must(RaiseLevel{Level: levelHistory})
 	for _, want := range []int{1499, 498, 0} {
 		if s := j.m.Stats(); s.InMemory != want || s.Retained != 2500 || len(listAll(j.m, Query{Key: "order2499"})) != 1 {
 			t.Fatalf("%+v, want %d of 2,500 in memory", s, want)

@@ -265,7 +265,7 @@ func (j *journal) anyCommand(t *rapid.T) Command {
 			return Audited{Who: "ann", Action: "resolve", Target: id.String(), Command: c}
 		}
 		if rapid.IntRange(0, 5).Draw(t, "raise") == 0 {
-			return RaiseLevel{Level: Level(rapid.IntRange(int(LevelRaise), int(cmp.Or(j.highest, Newest))).Draw(t, "level"))}
+			return RaiseLevel{Level: Level(rapid.IntRange(int(levelRaise), int(cmp.Or(j.highest, Newest))).Draw(t, "level"))}
 		}
 		var c Command = put(anyName.Draw(t, "name"))
 		if rapid.Bool().Draw(t, "delete") {

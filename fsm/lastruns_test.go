@@ -11,7 +11,7 @@ import (
 func TestLastRunsHasTheLatestRunOfEachOwner(t *testing.T) {
 	j := newJournal(t)
 	j.must(put("bank"))
-	j.must(RaiseLevel{Level: LevelKey})
+	j.must(RaiseLevel{Level: levelKey})
 	want := map[txn.Owner]txn.TxID{}
 	for _, name := range []string{"", "client/web", "client/shop"} {
 		owner := txn.OwnerOf(name)

@@ -10,9 +10,10 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/txn"
-	"google.golang.org/protobuf/proto"
 )
 
 // The test data was written by a level 1 binary. This binary must read it, and must write the same
@@ -24,7 +25,7 @@ func TestTheFirstLevelIsUnchanged(t *testing.T) {
 	}
 	var first []Command
 	for _, c := range everyCommand() {
-		if NeededLevel(c) == LevelFirst {
+		if neededLevel(c) == levelFirst {
 			first = append(first, c)
 		}
 	}
@@ -42,7 +43,7 @@ func TestTheFirstLevelIsUnchanged(t *testing.T) {
 		t.Errorf("\n got %x\nwant %x", got, snapshot)
 	}
 	m := newMachine(t)
-	if err := restore(m, snapshot); err != nil || m.Level() != LevelFirst {
+	if err := restore(m, snapshot); err != nil || m.Level() != levelFirst {
 		t.Errorf("level %d, %v", m.Level(), err)
 	}
 }
@@ -51,8 +52,8 @@ func TestTheFirstLevelIsUnchanged(t *testing.T) {
 // knows which level it needs. Any other version is rejected.
 func TestEntryVersionIsLowestRequiredLevel(t *testing.T) {
 	for _, c := range everyCommand() {
-		needed := NeededLevel(c)
-		if needed < LevelFirst || needed > Newest {
+		needed := neededLevel(c)
+		if needed < levelFirst || needed > Newest {
 			t.Errorf("%T needs level %d", c, needed)
 		}
 		b, err := Encode(Entry{Header: someHeader, Commands: []Command{txn.Presume{ID: someID}, c}})
@@ -63,7 +64,7 @@ func TestEntryVersionIsLowestRequiredLevel(t *testing.T) {
 		if err := proto.Unmarshal(b, &pb); err != nil || Level(pb.Version) != needed {
 			t.Errorf("%T in version %d, %v", c, pb.Version, err)
 		}
-		for v := LevelFirst; v <= Newest; v++ {
+		for v := levelFirst; v <= Newest; v++ {
 			if v == needed {
 				continue
 			}
@@ -82,12 +83,12 @@ func TestEntryVersionIsLowestRequiredLevel(t *testing.T) {
 // Repeating a level or proposing a lower one has no effect, and snapshots keep the level.
 func TestLevelNeverDecreases(t *testing.T) {
 	j := newJournal(t)
-	if j.m.Level() != LevelFirst {
+	if j.m.Level() != levelFirst {
 		t.Fatalf("a new machine is at level %d", j.m.Level())
 	}
-	for level := LevelFirst + 1; level <= Newest; level++ {
+	for level := levelFirst + 1; level <= Newest; level++ {
 		j.must(RaiseLevel{Level: level})
-		j.must(RaiseLevel{Level: LevelRaise})
+		j.must(RaiseLevel{Level: levelRaise})
 		if j.m.Level() != level {
 			t.Errorf("level %d, want %d", j.m.Level(), level)
 		}
@@ -108,7 +109,7 @@ func TestCommandAboveClusterLevelChangesNothing(t *testing.T) {
 		j := newJournal(t)
 		before := persist(t, j.m)
 		_, raises := c.(RaiseLevel)
-		refused := NeededLevel(c) > LevelFirst && !raises
+		refused := neededLevel(c) > levelFirst && !raises
 		if err := j.m.Allows(c); errors.Is(err, ErrLevel) != refused {
 			t.Errorf("%T: allowed with %v", c, err)
 		}
@@ -127,8 +128,8 @@ func TestCommandAboveClusterLevelChangesNothing(t *testing.T) {
 			t.Errorf("%T changed something", c)
 		}
 	}
-	low := allows(LevelFirst, LevelFirst+1, txn.Presume{})
-	if !errors.Is(low, ErrLevel) || !strings.Contains(low.Error(), "requires level 2 and the cluster is at level 1") {
+	low := allows(levelFirst, txn.Arbitrate{})
+	if !errors.Is(low, ErrLevel) || !strings.Contains(low.Error(), "requires level 3 and the cluster is at level 1") {
 		t.Error(low)
 	}
 }

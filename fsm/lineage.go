@@ -12,15 +12,8 @@ import (
 // Lineage is what the cluster knows about the servers behind a participant.
 type Lineage = txn.Lineage
 
-func lineageLevel(l Lineage) Level {
-	if l.Scope != 0 || l.Horizon != 0 {
-		return LevelVerify
-	}
-	return LevelFailover
-}
-
 // SetLineage replaces a participant's lineage if it is still Old. Setting Accept gives the
-// participant a new revision, so that the leader connects again. From LevelVerify, a new Record and a
+// participant a new revision, so that the leader connects again. A new Record and a
 // raised Unchecked also apply to the other participants of the old and the new database.
 type SetLineage struct {
 	Participant string
@@ -49,7 +42,7 @@ func (s *state) setLineage(c SetLineage) error {
 	for i := range s.participants {
 		other := &s.participants[i].Lineage
 		database := other.Database()
-		if s.level < LevelVerify || i == place || database == "" || database != c.Old.Database() && database != c.New.Database() {
+		if !s.level.sharesLineages() || i == place || database == "" || database != c.Old.Database() && database != c.New.Database() {
 			continue
 		}
 		if c.New.Record != c.Old.Record {

@@ -35,7 +35,7 @@ func skewed(random *rand.Rand, n int) (i int) {
 // later than their neighbors, and some are stored twice.
 func randomHistory(t *testing.T, random *rand.Rand, transactions int) *journal {
 	j := newJournal(t)
-	j.must(RaiseLevel{Level: LevelChecksums})
+	j.must(RaiseLevel{Level: levelChecksums})
 	var late [][]Command
 	for n := range transactions {
 		j.now = j.now.Add([]time.Duration{10 * time.Millisecond, time.Millisecond, 500 * time.Millisecond, 40 * time.Second}[skewed(random, 4)])

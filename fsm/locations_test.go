@@ -13,7 +13,7 @@ func TestLocationsAndUnconfirmedReceiptsNeedTheirLevelAndSurviveSnapshots(t *tes
 	j, b := newJournal(t), txn.NewBranch("broker", nil)
 	b.External = true
 	id := idAt(j.now, 1)
-	j.must(RaiseLevel{Level: LevelLocations - 1}, put("broker"), txn.Stage{ID: id, Interactive: true, Branches: []txn.Branch{b}, Timeout: time.Minute})
+	j.must(RaiseLevel{Level: levelLocations - 1}, put("broker"), txn.Stage{ID: id, Interactive: true, Branches: []txn.Branch{b}, Timeout: time.Minute})
 	commit := txn.Prepare{ID: id, Votes: []txn.BranchVote{{Branch: 1, Vote: txn.VoteCommit, Record: "node-1"}}, CommitBranches: 1}
 	missing := txn.Acknowledge{ID: id, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Unconfirmed}}}
 	for _, c := range []Command{commit, missing} {
@@ -21,7 +21,7 @@ func TestLocationsAndUnconfirmedReceiptsNeedTheirLevelAndSurviveSnapshots(t *tes
 			t.Errorf("below its level, %T returned %v", c, err)
 		}
 	}
-	j.must(RaiseLevel{Level: LevelLocations})
+	j.must(RaiseLevel{Level: levelLocations})
 	for _, step := range []struct {
 		command     Command
 		record      string

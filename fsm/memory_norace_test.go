@@ -11,7 +11,7 @@ import (
 )
 
 // This test bounds the memory of a transaction with two branches of 100 bytes each (R14): while it
-// is open, after it has finished below LevelHistory, and the garbage that it creates. Each bound is
+// is open, after it has finished below levelHistory, and the garbage that it creates. Each bound is
 // about 20% above the measured value.
 func TestMemoryOfATransaction(t *testing.T) {
 	const finished, open, batch = 64_000, 12_800, 64

@@ -21,7 +21,7 @@ func TestATransactionKeepsItsOwner(t *testing.T) {
 	if r := j.apply(owned(1, web))[0]; !errors.Is(r.Err, ErrLevel) {
 		t.Errorf("an owner at level %d: %v", j.m.Level(), r.Err)
 	}
-	j.must(RaiseLevel{Level: LevelOwner})
+	j.must(RaiseLevel{Level: levelOwner})
 	j.must(owned(1, web), owned(2, shop), owned(3, txn.Owner{}))
 	first := idAt(j.now, 1)
 	j.must(txn.Decide{ID: first, Decision: txn.Commit}, txn.Acknowledge{ID: first, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Done}}})

@@ -23,11 +23,11 @@ func TestPauseCoversADatabaseAndSurvivesSnapshotsAndRegistrations(t *testing.T) 
 	at := func(name, instance string) SetLineage {
 		return SetLineage{Participant: name, Identity: "at " + name, New: Lineage{Record: `{"instance":"` + instance + `"}`}}
 	}
-	j.must(RaiseLevel{Level: LevelMaintenance - 1}, put("a"), put("alias"), put("other"), put("service"), put("service2"), at("a", "1"), at("alias", "1"), at("other", "2"))
+	j.must(RaiseLevel{Level: levelMaintenance - 1}, put("a"), put("alias"), put("other"), put("service"), put("service2"), at("a", "1"), at("alias", "1"), at("other", "2"))
 	if err := j.apply(SetPause{Participant: "a", Paused: true})[0].Err; !errors.Is(err, ErrLevel) {
 		t.Errorf("below its level, a pause returned %v", err)
 	}
-	j.must(RaiseLevel{Level: LevelMaintenance})
+	j.must(RaiseLevel{Level: levelMaintenance})
 	if err := j.apply(SetPause{Participant: "z", Paused: true})[0].Err; !errors.Is(err, ErrUnknownParticipant) {
 		t.Errorf("pausing an unknown participant returned %v", err)
 	}
@@ -66,7 +66,7 @@ func TestPauseRejectsOnlyNewBranchesAtItsParticipant(t *testing.T) {
 }
 
 func TestPossibleLossNeedsItsLevel(t *testing.T) {
-	if got := NeededLevel(txn.ReportLoss{Possible: true}); got != LevelMaintenance {
+	if got := neededLevel(txn.ReportLoss{Possible: true}); got != levelMaintenance {
 		t.Errorf("it needs level %d", got)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Recovery returns what the cluster knows about commits that its log may have lost. It is zero below LevelRecovery.
+// Recovery returns what the cluster knows about commits that its log may have lost.
 func (m *Machine) Recovery() txn.Recovery {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -40,7 +40,7 @@ func (m *Machine) ForgottenRun(owner txn.Owner, key string) (found *txn.Transact
 	return found
 }
 
-// beginRecovery runs when the cluster reaches LevelRecovery. The current leader may be the first after a rollback,
+// beginRecovery runs when the cluster reaches a level that has recovery. The current leader may be the first after a rollback,
 // unless no database can have had a commit.
 func (s *state) beginRecovery() {
 	if n := len(s.stored.gaps); n > 0 && len(s.participants) > 0 {
@@ -73,7 +73,7 @@ func (s *state) noteCommit(c txn.Command, prev, next *txn.Transaction) (allowed 
 }
 
 func (s *state) recoveryProto() *fsmpb.Recovery {
-	if s.level < LevelRecovery {
+	if !s.level.hasRecovery() {
 		return nil
 	}
 	r := s.recovery
@@ -96,9 +96,7 @@ func (s *state) recoveryProto() *fsmpb.Recovery {
 }
 
 func (s *state) restoreRecovery(pb *fsmpb.Recovery) error {
-	if (pb != nil) != (s.level >= LevelRecovery) {
-		return fmt.Errorf("the snapshot is at level %d, but it must have the state of recovery exactly from level %d on", s.level, LevelRecovery)
-	} else if pb == nil {
+	if pb == nil {
 		return nil
 	}
 	scan, err := recordScanFromProto(pb.Scan)

@@ -134,7 +134,7 @@ func TestParticipantInUseCannotChangeItsResource(t *testing.T) {
 		t.Errorf("the same again is revision %d, was %d", again.Revision, moved.Revision)
 	}
 	// An operator can override the check. The decision is then still to be delivered.
-	j.must(RaiseLevel{Level: LevelReplace})
+	j.must(RaiseLevel{Level: levelReplace})
 	replaced := at("postgres", `{"a":3}`, "postgresql:3/orders")
 	replaced.Replaces = true
 	j.must(replaced)

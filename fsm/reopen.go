@@ -27,12 +27,13 @@ func (m *Machine) Reopen(r txn.Restored) error {
 	if err != nil {
 		return err
 	}
-	if s.cluster = cluster; s.level < LevelRecovery {
-		// A cluster of one raises its level when it starts, but the time of the loss must be saved before that.
-		s.raiseLevel(LevelRecovery)
+	// A leader would raise the level too, but the time of the loss must be saved before that.
+	hadRecovery := s.level.hasRecovery()
+	s.cluster = cluster
+	s.raiseLevel(Baseline)
+	if !hadRecovery {
 		s.recovery = txn.Recovery{Checked: before.Epoch}
 	}
-	s.raiseLevel(LevelUnfinished)
 	s.recovery = s.recovery.Reopen(before, cluster.Restored)
 	m.level.Store(uint32(m.state.level))
 	return nil

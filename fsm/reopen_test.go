@@ -57,7 +57,7 @@ func TestAReopenedStatePresumesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkIndices(t, again)
-	if again.Cluster() != j.m.Cluster() || again.Level() != LevelUnfinished {
+	if again.Cluster() != j.m.Cluster() || again.Level() != Baseline {
 		t.Errorf("restored %+v at level %d", again.Cluster(), again.Level())
 	}
 	tx, ok := again.Transaction(lost)
@@ -81,7 +81,7 @@ func TestReopenRejectsInvalidRestore(t *testing.T) {
 			t.Errorf("reopened with %+v", r)
 		}
 	}
-	if !bytes.Equal(before, persist(t, j.m)) || j.m.Level() != LevelFirst {
+	if !bytes.Equal(before, persist(t, j.m)) || j.m.Level() != levelFirst {
 		t.Error("the state has changed")
 	}
 }
@@ -89,7 +89,7 @@ func TestReopenRejectsInvalidRestore(t *testing.T) {
 // The encoding of a level 3 header must never change.
 func TestReopenedHeaderEncodingIsStable(t *testing.T) {
 	j, _ := reopened(t)
-	j.m.state.level, j.m.state.cluster.Forgotten, j.m.state.stored.checksums = LevelRestore, 0, nil // as the first release left it
+	j.m.state.level, j.m.state.cluster.Forgotten, j.m.state.stored.checksums = levelRestore, 0, nil // as the first release left it
 	const want = "0000002d0a2b08031209636c75737465722d3118e907208080a8b1e39fe7cb173003380450e8075880f0bafcc0a8e7cb17"
 	if got := hex.EncodeToString(persist(t, j.m)[:49]); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
@@ -99,7 +99,7 @@ func TestReopenedHeaderEncodingIsStable(t *testing.T) {
 func TestRestoreRejectsInvalidReopenedHeader(t *testing.T) {
 	j, _ := reopened(t)
 	for name, how := range map[string]func(*fsmpb.Header){
-		"a level without restores": func(h *fsmpb.Header) { h.Version = uint32(LevelRaise) },
+		"a level without restores": func(h *fsmpb.Header) { h.Version = uint32(levelRaise) },
 		"no epoch":                 func(h *fsmpb.Header) { h.RestoredEpoch = 0 },
 		"a future epoch":           func(h *fsmpb.Header) { h.RestoredEpoch = h.Epoch + 1 },
 		"no time":                  func(h *fsmpb.Header) { h.RestoredUntil = 0 },

@@ -39,7 +39,7 @@ func (j *journal) restart() {
 }
 
 func TestDamagedPayloadSurvivesSnapshotsUntilItIsDeliveredOrResolved(t *testing.T) {
-	j, b := withService(t, LevelResend)
+	j, b := withService(t, levelResend)
 	b.Resendable = true
 	resent, resolved := idAt(j.now, 1), idAt(j.now, 2)
 	j.damage(resent, b)
@@ -71,7 +71,7 @@ func TestDamagedPayloadSurvivesSnapshotsUntilItIsDeliveredOrResolved(t *testing.
 }
 
 func TestResendNeedsItsParticipant(t *testing.T) {
-	j, b := withService(t, LevelResend)
+	j, b := withService(t, levelResend)
 	b.Resendable = true
 	id := j.damage(idAt(j.now, 1), b).ID
 	j.must(DeleteParticipant{Name: "mail"})
@@ -82,7 +82,7 @@ func TestResendNeedsItsParticipant(t *testing.T) {
 
 // An older node drops the payload and cannot read the new fields, and all nodes must have the same state.
 func TestOlderLevelDropsADamagedPayloadAndRejectsTheNewFields(t *testing.T) {
-	j, b := withService(t, LevelBlock)
+	j, b := withService(t, levelBlock)
 	id := idAt(j.now, 1)
 	if tx := j.damage(id, b); tx.Branches[0].Payload != nil {
 		t.Errorf("got %+v", tx)
@@ -103,7 +103,7 @@ func TestOlderLevelDropsADamagedPayloadAndRejectsTheNewFields(t *testing.T) {
 }
 
 func TestFinalAbortKeepsItsKeyAndValuesThroughASnapshot(t *testing.T) {
-	j, b := withService(t, LevelResend)
+	j, b := withService(t, levelResend)
 	b.Last = true
 	run := func() txn.Stage {
 		j.now = j.now.Add(time.Second)

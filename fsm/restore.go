@@ -134,16 +134,10 @@ func (s *state) restoreHeader(h *fsmpb.Header) error {
 		}
 		return nil // The snapshot predates the first leader.
 	}
-	if err := s.restoreRestored(h); err != nil {
+	if err := cmp.Or(checkHeaderLevel(h), s.restoreRestored(h), s.restoreGroup(h.Group)); err != nil {
 		return fmt.Errorf("header: %w", err)
 	}
-	if err := s.restoreGroup(h.Group); err != nil {
-		return fmt.Errorf("header: %w", err)
-	}
-	switch {
-	case s.level < LevelHistory && (h.HistoryIndex != 0 || h.Forgotten != 0 || h.HistoryFollows):
-		return fmt.Errorf("header: the snapshot is at level %d, but a history requires level %d", s.level, LevelHistory)
-	case h.HistoryIndex > h.Index, h.Forgotten < 0, h.Forgotten > max(h.Horizon, 1):
+	if h.HistoryIndex > h.Index || h.Forgotten < 0 || h.Forgotten > max(h.Horizon, 1) {
 		return fmt.Errorf("header: history index %d or forgotten time %d is out of range", h.HistoryIndex, h.Forgotten)
 	}
 	header := txn.Header{Epoch: s.cluster.Epoch, Time: s.cluster.Now, Horizon: s.cluster.Horizon}
@@ -158,8 +152,6 @@ func (s *state) restoreRestored(h *fsmpb.Header) error {
 	switch {
 	case r == txn.Restored{}:
 		return nil
-	case s.level < LevelRestore:
-		return fmt.Errorf("the snapshot is at level %d, but a restore requires level %d", s.level, LevelRestore)
 	case r.Epoch == 0 || r.Epoch > s.cluster.Epoch || r.Until <= 0 || r.Until > maxTime:
 		return fmt.Errorf("invalid restore: epoch %d (the cluster's epoch is %d), time %d", r.Epoch, s.cluster.Epoch, r.Until)
 	}

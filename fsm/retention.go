@@ -76,7 +76,7 @@ func (s *state) evict(id txn.TxID) {
 // many there are.
 type storedSummary struct {
 	index uint64 // the index of the last entry that stored a transaction
-	// checksums identify the exact set of stored records. They are nil below LevelChecksums.
+	// checksums identify the exact set of stored records. They are nil at the levels that have none.
 	checksums *history.Checksums
 	// finished counts the stored transactions by finish time, oldest first. Recent periods are a
 	// second long, and older ones are merged. Only statistics and the leader's choice of the
@@ -206,8 +206,8 @@ func (s *storedSummary) proto() *fsmpb.History {
 }
 
 func (s *state) restoreSummary(pb *fsmpb.History) (err error) {
-	if s.level < LevelHistory {
-		return fmt.Errorf("the cluster is at level %d, but a history requires level %d", s.level, LevelHistory)
+	if !s.level.hasHistory() {
+		return fmt.Errorf("the snapshot is at level %d, which has no history", s.level)
 	}
 	if err := known(pb); err != nil {
 		return err

@@ -16,7 +16,7 @@ func (j *journal) collectTo(horizon txn.Time, limit int) int {
 	h := j.header()
 	h.Horizon = horizon
 	c := Collect{Limit: limit}
-	if j.m.Level() >= LevelHistory {
+	if j.m.Level() >= levelHistory {
 		c.Retention = max(j.now.Sub(horizon), 1)
 	}
 	out := j.write(h, c)
@@ -140,7 +140,7 @@ func TestAnAbortThatTakesOverBranchesIsNotCollected(t *testing.T) {
 func TestCollectAgainstAModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		j := newJournal(t)
-		j.highest = LevelKey // later levels have TestHistoryOnDiskAnswersLikeMemory
+		j.highest = levelKey // later levels have TestHistoryOnDiskAnswersLikeMemory
 		for range rapid.IntRange(5, 30).Draw(t, "entries") {
 			j.draw(t)
 		}

@@ -64,9 +64,6 @@ func (s *state) restoreRetention(pb *fsmpb.Retention) error {
 	if pb == nil {
 		return nil
 	}
-	if s.level < LevelRetention {
-		return fmt.Errorf("the snapshot is at level %d, but a recorded retention requires level %d", s.level, LevelRetention)
-	}
 	c, err := setRetentionFromProto(pb)
 	s.policy = c.Retention
 	return cmp.Or(known(pb), err)

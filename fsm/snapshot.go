@@ -123,7 +123,7 @@ func (s *snapshot) write(to io.Writer) error {
 			break
 		}
 	}
-	if Level(s.header.Version) >= LevelHistory {
+	if Level(s.header.Version).hasHistory() {
 		w.record(&fsmpb.Record{Kind: &fsmpb.Record_History{History: s.stored.proto()}})
 	}
 	w.record(&fsmpb.Record{Kind: &fsmpb.Record_Trailer{Trailer: &fsmpb.Trailer{

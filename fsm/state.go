@@ -47,7 +47,7 @@ const degree = 32
 
 func newState() *state {
 	return &state{
-		level:        LevelFirst,
+		level:        levelFirst,
 		transactions: newTransactionTable(),
 		damaged:      btree.NewG(degree, txn.TxID.Before),
 		retention:    btree.NewG(degree, expiry.before),

@@ -37,7 +37,7 @@ func newerFirst(a, b item) bool { return b.id.Before(a.id) }
 // original, and any goroutine may read it.
 type transactionTable struct {
 	live *btree.BTreeG[item] // unfinished or damaged
-	// finished holds all others. From LevelHistory on they move to the disk after each entry.
+	// finished holds all others. They move to the disk after each entry.
 	finished *btree.BTreeG[item]
 }
 

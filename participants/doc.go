@@ -6,7 +6,7 @@
 //   - [Participant] prepares, commits and aborts one [Branch] of each transaction, and lists prepared branches.
 //
 // Facts about a driver, such as its mode or its own timeout, are fields of [Traits]. A driver that differs
-// from the defaults returns them from a method, which replaces the older ModeDriver, TimeoutDriver and so on:
+// from the defaults returns them from a method:
 //
 //	func (Driver) Traits() participants.Traits {
 //		return participants.Traits{Timeout: func([]byte) time.Duration { return time.Minute }}

@@ -73,25 +73,23 @@ type BranchOptions struct {
 	Isolation string
 	// LockTimeout limits each wait for a lock. Zero means the participant's setting.
 	LockTimeout time.Duration
-	// OwnPrepare means that the application may prepare the branch with a statement of its own,
-	// instead of [BranchSQL.Prepare]. PostgreSQL then does not refuse a COMMIT in the branch.
-	OwnPrepare bool
 }
 
-// TemplateDriver is a SQLDriver whose statements an application can reuse, and so
-// start a branch before decree has heard of its transaction. Its participants must
-// support Recover, because only the orphan scan finds such a branch after a crash.
-type TemplateDriver interface {
-	SQLDriver
+// SQLDriver is implemented by drivers for databases in which an application can run a
+// branch itself. The application can reuse the statements, and so start a branch before
+// decree has heard of its transaction. The participants must support Recover, because
+// only the orphan scan finds such a branch after a crash.
+type SQLDriver interface {
+	Driver
 	// BranchTemplate returns the statements for the branch with this number in any
 	// transaction of a cluster. It performs no I/O and reads no secrets.
 	BranchTemplate(r Registration, cluster string, number int, o BranchOptions) (BranchTemplate, error)
 }
 
-// ProcedureDriver is a TemplateDriver with a faster form of its templates, which calls a stored
+// ProcedureDriver is a SQLDriver with a faster form of its templates, which calls a stored
 // procedure. Its participants implement [ProcedureChecker].
 type ProcedureDriver interface {
-	TemplateDriver
+	SQLDriver
 	// ProcedureTemplate is like BranchTemplate, and has the same scope. Its Begin fails in a
 	// database without the procedure.
 	ProcedureTemplate(r Registration, cluster string, number int, o BranchOptions) (BranchTemplate, error)
@@ -106,21 +104,12 @@ type ProcedureChecker interface {
 
 // Scope returns the [BranchTemplate.Scope] of a registration, or its identity if the driver has no templates.
 func (d Drivers) Scope(r Registration) string {
-	if driver, ok := d[r.Driver].(TemplateDriver); ok {
+	if driver, ok := d[r.Driver].(SQLDriver); ok {
 		if template, err := driver.BranchTemplate(r, "any", 1, BranchOptions{}); err == nil {
 			return template.Scope
 		}
 	}
 	return r.Identity
-}
-
-// SQLDriver is implemented by drivers for databases in which an application can
-// run a branch itself.
-type SQLDriver interface {
-	Driver
-	// BranchSQL returns the statements for a branch of the registered
-	// participant. It performs no I/O and reads no secrets.
-	BranchSQL(r Registration, b Branch) (BranchSQL, error)
 }
 
 // Confirmer is implemented by participants that can check the vote of a branch

@@ -59,8 +59,8 @@ type Branch struct {
 	// Undecided is set for [CommitChecker.CheckCommits] if the log has no decision
 	// for the branch. It may never have committed, so its absence shows no loss.
 	Undecided bool
-	// Legacy is set if the branch is not of mode txn.Prepared and began before
-	// the cluster reached format level 18. An older node may have sent its
+	// Legacy is set if the branch is not of mode txn.Prepared and began under
+	// a release before 0.4.0, which may have sent its
 	// requests or may repeat them, so they must be the same in both releases.
 	Legacy bool
 	// KeepFence asks a [MarkerReader] to check Epoch, but to store neither it nor

@@ -23,7 +23,6 @@ import (
 // leader has learned of the cancellation.
 func TestCancellationReachesTheLeader(t *testing.T) {
 	x := newTestCluster(t)
-	x.upgraded()
 	x.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked"), Stay: true})
 	ways := map[string]func(context.Context, *member, *decreev1.SubmitRequest) error{
 		"grpc": func(ctx context.Context, m *member, req *decreev1.SubmitRequest) error {
@@ -70,7 +69,6 @@ func TestCancellationReachesTheLeader(t *testing.T) {
 
 func TestAbortAndInquireByKeyThroughAFollower(t *testing.T) {
 	x := newTestCluster(t)
-	x.upgraded()
 	committed, err := x.client.Submit(x.ctx(), keyed("paid"))
 	if err != nil {
 		t.Fatal(err)

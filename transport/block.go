@@ -28,14 +28,6 @@ func (s *Server) parseBranchOptions(isolation string, lockTimeout *durationpb.Du
 	return participants.BranchOptions{Isolation: level, LockTimeout: durationOf("lock_timeout", lockTimeout, s.cfg.MaxInteractiveTimeout, bad)}
 }
 
-// allowOwnPrepare returns the options for the statements of one branch. A program for 0.3.0 may run its own
-// PREPARE TRANSACTION, and sends no options, template ID or call ID. The blocks take their statements from the
-// template or send a call ID, and so keep the guard against COMMIT.
-func allowOwnPrepare(o participants.BranchOptions, templateOrCallID string) participants.BranchOptions {
-	o.OwnPrepare = o == participants.BranchOptions{} && templateOrCallID == ""
-	return o
-}
-
 // parseStarted returns the template from which the application has started its branches, if it has.
 func parseStarted(req *decreev1.BeginRequest, bad *invalidError) string {
 	if !req.GetStarted() {

@@ -33,7 +33,6 @@ func (x *testCluster) deliveries(req *decreev1.ListDeliveriesRequest) (refs []*d
 func TestStuckAndDamagedDeliveriesAreResolvedInBulk(t *testing.T) {
 	t.Parallel()
 	x := newTestCluster(t)
-	x.upgraded()
 	for name, err := range map[string]error{
 		"a": &participants.Undeliverable{Err: errors.New("no such account")},
 		"b": &participants.Heuristic{Receipt: txn.HeuristicHazard, Detail: "the key has expired"},

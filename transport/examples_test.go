@@ -78,7 +78,6 @@ func newExampleCluster(t *testing.T) *testCluster {
 		x.fakes[name] = participanttest.NewFake()
 	}
 	x.register()
-	x.upgraded()
 	for name, result := range map[string]string{"bank-a": `{"alice":"70"}`, "orders": `{"order":[{"id":1}]}`} {
 		x.fakes[name].Script(participanttest.Prepare, participanttest.AnyTx,
 			participanttest.Answer{Vote: participants.Vote{Kind: txn.VoteCommit, Result: result}, Stay: true})

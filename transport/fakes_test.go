@@ -120,6 +120,20 @@ func (c *fakeCoordinator) EnlistPrepared(ctx context.Context, id txn.TxID, b txn
 	return c.Enlist(ctx, id, b)
 }
 
+func (c *fakeCoordinator) RefreshTemplate(_ context.Context, external []string, o participants.BranchOptions) (coordinator.Template, error) {
+	return c.Template(external, o)
+}
+
+func (c *fakeCoordinator) ExportForDump(ctx context.Context, names []string, timeout, _ time.Duration, ready func(coordinator.ReadResult, string) error) error {
+	return c.Export(ctx, names, timeout, func(r coordinator.ReadResult) error { return ready(r, "") })
+}
+
+func (*fakeCoordinator) EndPause(context.Context, string) error        { return nil }
+func (*fakeCoordinator) Load() coordinator.LoadReport                  { return coordinator.LoadReport{} }
+func (*fakeCoordinator) LogHeld(context.Context, txn.TxID)             {}
+func (*fakeCoordinator) Unstaged(txn.TxID, string) []*txn.Transaction  { return nil }
+func (*fakeCoordinator) CheckBatches(context.Context, string) []string { return nil }
+
 func (c *fakeCoordinator) BranchSQL(*txn.Transaction, int, participants.BranchOptions) (participants.BranchTemplate, error) {
 	return participants.BranchTemplate{}, nil
 }
@@ -279,6 +293,8 @@ type fakeNode struct {
 	addNode, removeNode, transfer func(ctx context.Context, id string) error
 }
 
+func (*fakeNode) ProcessID(member string) string { return "process of " + member }
+
 func (n *fakeNode) Leader() (cluster.Peer, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -379,6 +395,21 @@ func (r *fakeRegistrar) AcceptKeys(context.Context, fsm.Operator) error { return
 func (r *fakeRegistrar) Resolve(context.Context, fsm.Operator, txn.Resolve) (*txn.Transaction, error) {
 	return nil, txn.ErrUnknown
 }
+
+func (*fakeRegistrar) Pause(context.Context, fsm.Operator, string) ([]string, error) { return nil, nil }
+
+func (*fakeRegistrar) Resume(context.Context, fsm.Operator, string, bool) ([]string, *coordinator.Verification, error) {
+	return nil, nil, nil
+}
+
+func (*fakeRegistrar) VerifyCommits(context.Context, string) (coordinator.Verification, error) {
+	return coordinator.Verification{}, nil
+}
+
+func (*fakeRegistrar) AcceptServer(context.Context, fsm.Operator, string) error         { return nil }
+func (*fakeRegistrar) ChooseServer(context.Context, fsm.Operator, string, string) error { return nil }
+func (*fakeRegistrar) ServerWarning(string) string                                      { return "" }
+func (*fakeRegistrar) CommitCheckError(string) error                                    { return nil }
 
 func (r *fakeRegistrar) PutParticipant(_ context.Context, _ fsm.Operator, p participants.Registration) (participants.Registration, error) {
 	if r.put == nil {
@@ -544,6 +575,7 @@ type testLog struct {
 func newTestLog(t testing.TB, m *fsm.Machine) *testLog {
 	l := &testLog{t: t, machine: m, epoch: 1}
 	l.apply(fsm.Lead{Node: "n1", Cluster: "test"})
+	l.apply(fsm.RaiseLevel{Level: fsm.Newest})
 	return l
 }
 

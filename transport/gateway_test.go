@@ -123,7 +123,7 @@ func TestParticipantsAndClusterOverHTTP(t *testing.T) {
 		}
 	}
 	_, st := n.curl(t, "GET", "/v1/cluster", "")
-	for field, want := range map[string]any{"node": "n1", "leader": "n1", "epoch": "1", "commit_index": "41", "last_index": "42", "applied_index": "2", "cluster": "test", "version": "v0.0.0-test", "entries": "2",
+	for field, want := range map[string]any{"node": "n1", "leader": "n1", "epoch": "1", "commit_index": "41", "last_index": "42", "applied_index": "3", "cluster": "test", "version": "v0.0.0-test", "entries": "3",
 		"disk_free": "3221225472", "disk_reserve": "67108864", "disk_low": true} {
 		if st[field] != want {
 			t.Errorf("status: %s is %v, want %v", field, st[field], want)

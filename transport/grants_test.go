@@ -42,7 +42,6 @@ func grantCluster(t *testing.T, leaderFile, followerFile string) (c *securedClus
 	})
 	follower.follow("n1")
 	for _, n := range []*testNode{leader, follower} {
-		n.log.apply(fsm.RaiseLevel{Level: fsm.Newest})
 		n.log.register("orders", "stock", "billing")
 		n.log.apply(fsm.PutParticipant{Participant: fsm.Participant{Name: "payments", Driver: "service", Config: []byte("{}")}})
 	}
@@ -225,7 +224,6 @@ func TestAbortSucceedsWithoutOpeningForbiddenBranches(t *testing.T) {
 	c := newSecuredCluster(t, shopGrant)
 	n := c.node("n1", func(cfg *Config) { cfg.Coordinator = startCounter{cfg.Coordinator.(*fakeCoordinator), &opened} })
 	n.coordinator.lead(true)
-	n.log.apply(fsm.RaiseLevel{Level: fsm.Newest})
 	for participant, want := range map[string]int32{"orders": 1, "billing": 0} {
 		id := txid(t).String()
 		begin := &decreev1.BeginRequest{Txid: id, External: []string{participant}, Started: true, Secret: joinSecret, Template: "t"}

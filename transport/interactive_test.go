@@ -8,18 +8,13 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
-	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 // followerPoster returns a function that posts to a follower and checks the response's status.
 func followerPoster(t *testing.T, x *testCluster) func(path, body string, want int) map[string]any {
-	for _, m := range x.members {
-		poll.Until(t, m.id+" to reach the level", func() bool { return m.node.Machine.Level() >= fsm.LevelBlock })
-	}
 	follower := x.follower()
 	return func(path, body string, want int) map[string]any {
 		t.Helper()

@@ -51,8 +51,7 @@ func decodeBody(text []byte, header http.Header, m proto.Message) (bad invalidEr
 	return bad
 }
 
-// callIDHeader is the default for the field call_id of Enlist. Older nodes reject the field, but
-// ignore the header.
+// callIDHeader is the default for the field call_id of Enlist.
 const callIDHeader = "Decree-Call-Id"
 
 // invalidBody converts JSON decoding errors to field violations.

@@ -12,7 +12,6 @@ import (
 
 func TestKeyInGRPCMetadata(t *testing.T) {
 	x := newTestCluster(t)
-	x.upgraded()
 	api := x.follower().dial(t)
 	withKey := func(keys ...string) context.Context {
 		return metadata.NewOutgoingContext(x.ctx(), metadata.MD{"idempotency-key": keys})

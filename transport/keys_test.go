@@ -50,7 +50,6 @@ func (x *testCluster) runs(key string) (txids []string) {
 // A follower applies a decision later than the client receives it.
 func TestFollowerListsAKeyImmediatelyAfterCommit(t *testing.T) {
 	x := newTestCluster(t)
-	x.upgraded()
 	follower := x.follower().dial(t)
 	for i := range 10 {
 		order := keyed(fmt.Sprintf("order-%d", i))
@@ -183,7 +182,6 @@ func TestPermanentRejectionOfAKeyIsFinal(t *testing.T) {
 // first transaction, at the leader and through a follower, by every protocol.
 func TestRepeatedRequestsDescribeTheFirst(t *testing.T) {
 	x := newTestCluster(t)
-	x.upgraded()
 	for role, m := range map[string]*member{"leader": x.leader(nil), "follower": x.follower()} {
 		for protocol, submit := range map[string]submitter{"SDK": m.submitBySDK, "gRPC": m.submitByGRPC, "HTTP": m.submitByHTTP} {
 			t.Run(role+"/"+protocol, func(t *testing.T) {

@@ -23,7 +23,6 @@ func TestCredentialsOfOneIdentityShareAKeyScope(t *testing.T) {
 	secondToken, secondLine := access.NewToken(web)
 	c := newSecuredCluster(t, firstLine, secondLine)
 	n := c.leaderNode("n1")
-	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelKey})
 	for i, tt := range []struct{ certificate, token, owner string }{
 		{"client/web", "", "client/web"},
 		{"", firstToken, "client/web"},
@@ -54,7 +53,6 @@ func TestOperatorAbortIsNotReplayedFromStateWhileKeysAreLost(t *testing.T) {
 	m := fsm.New(fsm.Options{})
 	log := newTestLog(t, m)
 	log.register("a")
-	log.apply(fsm.RaiseLevel{Level: fsm.LevelKey})
 	s := coordinator.Submission{Key: "order-4711", Branches: []txn.Branch{txn.NewBranch("a", nil)}}
 	id := txn.KeyedID(s.Owner, s.Key, m.Cluster().Now)
 	log.apply(txn.Stage{ID: id, Key: s.Key, Branches: s.Branches, Timeout: time.Second})
@@ -77,7 +75,6 @@ func TestOnlyAnOperatorNamesTheOwnerOfAKey(t *testing.T) {
 	c := newSecuredCluster(t)
 	n := c.leaderNode("n1")
 	n.log.register("a")
-	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelAbortKey})
 	web := txn.OwnerOf("client/web")
 	n.log.apply(txn.Stage{
 		ID: txn.KeyedID(web, "used", n.log.machine.Cluster().Now), Owner: web, Key: "used", Branches: []txn.Branch{txn.NewBranch("a", nil)},

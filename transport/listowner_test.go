@@ -56,29 +56,3 @@ func TestListFiltersByOwner(t *testing.T) {
 		}
 	}
 }
-
-// An older leader ignores the filter and reports no owners.
-func TestAFollowerCompletesAnOlderLeadersList(t *testing.T) {
-	n := newSecuredCluster(t).node("n1", nil)
-	n.log.register("a")
-	shop, web := n.stageFor(t, "client/shop"), n.stageFor(t, "client/web")
-	pageOf := func(txids ...string) *decreev1.ListResponse {
-		page := &decreev1.ListResponse{}
-		for _, id := range txids {
-			page.Transactions = append(page.Transactions, &decreev1.Transaction{Txid: id})
-		}
-		return page
-	}
-	for filter, want := range map[string]string{"": "client/shop client/web", "client/web": "client/web", "client/other": ""} {
-		if page, err := n.filterByOwner(pageOf(shop, web), filter); err != nil || ownersIn(page) != want {
-			t.Errorf("the filter %q leaves transactions of %q, want %q: %v", filter, ownersIn(page), want, err)
-		}
-	}
-	notApplied := txid(t).String()
-	if page, err := n.filterByOwner(pageOf(notApplied, web), "client/web"); status.Code(err) != codes.ResourceExhausted {
-		t.Errorf("with a transaction whose owner is unknown: %v, %v", page, err)
-	}
-	if page, err := n.filterByOwner(pageOf(notApplied), ""); err != nil || len(page.GetTransactions()) != 1 {
-		t.Errorf("the same without a filter: %v, %v", page, err)
-	}
-}

@@ -17,7 +17,7 @@ import (
 func TestLoadReportNamesTheWorstBottlenecksOfManyTenants(t *testing.T) {
 	view := &decreev1.View{Loads: []*decreev1.Load{{Participant: "t007", Unfinished: 5}}}
 	if notes := troubles.BottleneckNotes(view); notes != nil {
-		t.Errorf("the view of an older leader has the notes %q", notes)
+		t.Errorf("a view without pressure has the notes %q", notes)
 	}
 	server := coordinator.ServerLoad{
 		Server:     participants.Server{Name: "db1:5432", PreparedSlots: 20, Connections: 8, ConnectionBudget: 50},

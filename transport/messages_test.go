@@ -30,10 +30,12 @@ type broker struct {
 	published map[string]participants.Branch // by txid
 }
 
+func (*broker) Traits() participants.Traits {
+	return participants.Traits{Mode: func([]byte) txn.Mode { return txn.Deferred }, KeepsJournal: func([]byte) bool { return true }}
+}
+
 func (*broker) Check([]byte) error             { return nil }
 func (*broker) CheckPayload(_, _ []byte) error { return nil }
-func (*broker) Mode([]byte) txn.Mode           { return txn.Deferred }
-func (*broker) KeepsJournal([]byte) bool       { return true }
 func (*broker) Recovers() bool                 { return false }
 func (*broker) Close() error                   { return nil }
 
@@ -62,7 +64,6 @@ func (k *broker) Commit(_ context.Context, b participants.Branch) error {
 // startBroker registers the participant "events", at which only the next leader can publish.
 func (x *testCluster) startBroker() {
 	x.t.Helper()
-	x.upgraded()
 	x.broker.mu.Lock()
 	x.broker.minEpoch, x.broker.published = x.leader(nil).node.Machine.Cluster().Epoch+1, map[string]participants.Branch{}
 	x.broker.mu.Unlock()

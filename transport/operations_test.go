@@ -9,30 +9,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// upgraded waits until every node has applied the newest level.
-func (x *testCluster) upgraded() {
-	x.t.Helper()
-	poll.Until(x.t, "the newest level", func() bool {
-		for _, m := range x.members {
-			if m.node.Machine.Level() != fsm.Newest {
-				return false
-			}
-		}
-		return true
-	})
-}
-
 // Operator actions through any node appear in every node's audit trail, in order and with their
 // reasons, even if they were rejected or failed.
 func TestOperatorActionsAreAudited(t *testing.T) {
 	x := newTestCluster(t)
-	x.upgraded()
 	before, err := x.client.Audit(x.ctx(), 0, 0, 0)
 	if err != nil {
 		t.Fatal(err)

@@ -20,29 +20,17 @@ import (
 // process IDs. The first call on an API connection between nodes is a health check that exchanges those IDs again.
 const metadataNode, metadataProcess = "decree-node", "decree-process"
 
-// processID returns [cluster.Node.ProcessID], or "" for a Node without that method.
-func processID(node Node, member string) string {
-	if n, ok := node.(interface{ ProcessID(string) string }); ok {
-		return n.ProcessID(member)
-	}
-	return ""
-}
-
-// checkPeer returns nil if conn leads to the member, or if the member's release is too old to prove it.
+// checkPeer returns nil if conn leads to the member.
 func checkPeer(ctx context.Context, node Node, member string, conn *grpc.ClientConn) error {
-	want := processID(node, member)
-	if want == "" {
-		return nil
-	}
 	ctx, cancel := context.WithTimeout(ctx, 2*addressTimeout) // to connect, and for the call
 	defer cancel()
 	self := node.Status().ID
-	ctx = metadata.NewOutgoingContext(ctx, metadata.Pairs(metadataNode, self, metadataProcess, processID(node, self)))
+	ctx = metadata.NewOutgoingContext(ctx, metadata.Pairs(metadataNode, self, metadataProcess, node.ProcessID(self)))
 	var header metadata.MD
 	if _, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{}, grpc.Header(&header)); err != nil {
 		return errors.New(message(err))
 	}
-	if !slices.Contains(header.Get(metadataProcess), want) {
+	if !slices.Contains(header.Get(metadataProcess), node.ProcessID(member)) {
 		return cluster.ErrWrongNode
 	}
 	return nil
@@ -57,8 +45,8 @@ type identifyingHealth struct {
 // Check adds this node's process ID to the response if the caller is a member's current process.
 func (h identifyingHealth) Check(ctx context.Context, req *healthv1.HealthCheckRequest) (*healthv1.HealthCheckResponse, error) {
 	from, process := metadata.ValueFromIncomingContext(ctx, metadataNode), metadata.ValueFromIncomingContext(ctx, metadataProcess)
-	if len(from) == 1 && len(process) == 1 && process[0] != "" && process[0] == processID(h.node, from[0]) {
-		if err := grpc.SetHeader(ctx, metadata.Pairs(metadataProcess, processID(h.node, h.node.Status().ID))); err != nil {
+	if len(from) == 1 && len(process) == 1 && process[0] != "" && process[0] == h.node.ProcessID(from[0]) {
+		if err := grpc.SetHeader(ctx, metadata.Pairs(metadataProcess, h.node.ProcessID(h.node.Status().ID))); err != nil {
 			return nil, err
 		}
 	}

@@ -27,9 +27,8 @@ func TestCallsAreForwardedOnlyToTheMembersProcess(t *testing.T) {
 		connects          bool
 	}{
 		"the member":                      {ours, ours, true},
-		"a member with an old release":    {map[string]string{"n2": "b"}, nil, true},
 		"another cluster":                 {ours, map[string]string{"n1": "x", "n2": "y"}, false},
-		"an old node of another cluster":  {ours, nil, false},
+		"a node that knows no members":    {ours, nil, false},
 		"a second process of the member":  {ours, map[string]string{"n1": "x", "n2": "b"}, false},
 		"from a second process of a node": {map[string]string{"n1": "a", "n2": "y"}, ours, false},
 	} {

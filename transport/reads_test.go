@@ -220,25 +220,6 @@ func TestInterruptedReadHasNoUnknownOutcome(t *testing.T) {
 	wantReason(t, err, codes.Unavailable, reasonNotLeader)
 }
 
-func TestOldVersionIsExplainedToReaders(t *testing.T) {
-	w, l, old := &testNetwork{}, listen(t), grpc.NewServer()
-	go old.Serve(l)
-	t.Cleanup(old.Stop)
-	w.set("raft-n1", l.Addr().String())
-	follower := w.serve(t, "n2", nil)
-	follower.follow("n1")
-	for address, who := range map[string]string{follower.api: "leader", l.Addr().String(): "node"} {
-		c := sdkAt(t, address)
-		_, readErr := c.Read(readContext(t), oneQuery)
-		_, exportErr := c.ExportSnapshots(readContext(t), []string{"orders"}, 0)
-		for _, err := range []error{readErr, exportErr} {
-			if !errors.Is(err, client.ErrLevel) || !strings.Contains(err.Error(), who+"'s version does not support consistent reads") {
-				t.Errorf("an old %s: %v", who, err)
-			}
-		}
-	}
-}
-
 // fakeExports holds exports open as the coordinator does.
 type fakeExports struct {
 	calls, open atomic.Int32

@@ -23,7 +23,6 @@ func (l *testLog) restore() {
 
 func TestEveryoneSeesAHaltButOnlyTheirOwnEvidence(t *testing.T) {
 	c, n, _ := grantCluster(t, shopScope, "")
-	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelRecovery})
 	for _, name := range []string{"orders", "payroll"} {
 		n.log.apply(txn.ReportFinding{Halt: true, Finding: txn.Finding{Participant: name, Commits: 1, Newest: txid(t), LostSince: 1}})
 	}
@@ -78,7 +77,6 @@ func TestAnAbortIsNotReplayedOverAForgottenCommit(t *testing.T) {
 	log := newSecuredCluster(t).leaderNode("n1").log
 	m := log.machine
 	log.register("a")
-	log.apply(fsm.RaiseLevel{Level: fsm.LevelRecovery})
 	s := coordinator.Submission{Key: "order-4711", Branches: []txn.Branch{txn.NewBranch("a", nil)}}
 	first, second := txn.KeyedID(s.Owner, s.Key, m.Cluster().Now), txn.KeyedID(s.Owner, s.Key, m.Cluster().Now.Add(time.Second))
 	log.apply(txn.Stage{ID: first, Key: s.Key, Branches: s.Branches, Timeout: time.Second})

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -32,7 +31,6 @@ func TestRequestWithoutTxIDOrKeyIsNeverAReplay(t *testing.T) {
 // A node that reaches no leader in time answers from its own state.
 func TestResponseFromLocalStateIsAReplay(t *testing.T) {
 	n := (&testNetwork{}).serve(t, "n1", nil)
-	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelKey})
 	n.log.register("bank-a", "bank-b")
 	id := txn.KeyedID(txn.Owner{}, "order-1", txn.Time(time.Now().UnixNano()))
 	branches := []txn.Branch{txn.NewBranch("bank-a", []byte("debit")), txn.NewBranch("bank-b", []byte("credit"))}

@@ -50,8 +50,7 @@ func newTxID(g group.Group) (txn.TxID, error) {
 	}
 }
 
-// noTxID is a placeholder txid that a client may send with a key. A server that predates keys
-// rejects it, instead of ignoring the key and running the submission.
+// noTxID is the placeholder txid that the libraries of 0.6.0 send with a key.
 const noTxID = "-"
 
 // keyedRequest is a SubmitRequest or a BeginRequest.

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -32,9 +31,6 @@ func TestRequestsAreCountedOnceAtTheNodeThatTheClientCalled(t *testing.T) {
 	var network testNetwork
 	leader, follower := network.leader(t, "n1"), network.serve(t, "n2", nil)
 	follower.follow("n1")
-	for _, n := range []*testNode{leader, follower} {
-		n.log.apply(fsm.RaiseLevel{Level: fsm.Newest})
-	}
 	leader.coordinator.submit = func(_ context.Context, s coordinator.Submission) (coordinator.Result, error) {
 		if s.Key != "" {
 			return coordinator.Result{}, txn.ErrKeysLost

@@ -13,7 +13,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -61,7 +60,6 @@ func TestResponsesStartWithASummary(t *testing.T) {
 // Get, List and Watch report the same summary and results as the response to the submission.
 func TestGetListAndWatchIncludeTheSummary(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
-	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelKey})
 	n.log.register("bank-a", "bank-b")
 	id := txn.KeyedID(txn.Owner{}, "order 1", txn.Time(time.Now().UnixNano()))
 	n.log.apply(txn.Stage{ID: id, Key: "order 1", Branches: []txn.Branch{txn.NewBranch("bank-a", nil), txn.NewBranch("bank-b", nil)}, Timeout: 1e9})
@@ -133,7 +131,6 @@ func (n *testNode) submitJSON(t *testing.T, key, transaction string) (*http.Resp
 // The header sets the key of Submit and Begin, with or without quotes. Other requests ignore it.
 func TestIdempotencyKey(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
-	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelKey})
 	tx, begin, other := "/v1/transactions", "/v1/transactions:begin", "/v1/transactions/"+someTxID+":abort"
 	for _, tt := range []struct {
 		path string
@@ -153,7 +150,7 @@ func TestIdempotencyKey(t *testing.T) {
 		{tx, []string{"order 4711"}, `{"txid":"-",` + twoBranches[1:], "order 4711"},
 		{tx, []string{"a"}, `{"key":"a","txid":"` + someTxID + `",` + twoBranches[1:], "cannot be combined with a txid"},
 		{begin, []string{"a", "b"}, `{}`, "conflicts with the key"},
-		{begin, []string{"a"}, `{}`, "unavailable until every node is running and supports them"},
+		{begin, []string{"a"}, `{}`, `"deadline":`},
 		{begin, []string{"a"}, `{"txid":"` + someTxID + `"}`, `"deadline":`},
 		{other, []string{"a", "b"}, `{}`, `"txid":`},
 	} {

@@ -18,7 +18,7 @@ import (
 //
 // scoperules.go applies a scope to each method, and scopefilters.go to each response. The node that
 // receives a call enforces the whole scope itself, and so does the leader, because the other node
-// may have an older release or access file.
+// may have an older access file.
 //
 // A scope belongs to one call. A nil scope has every participant and sees every transaction.
 type scope struct {

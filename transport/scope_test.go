@@ -71,7 +71,7 @@ func (x *teams) commit(t *testing.T, names ...string) string {
 	return s.ID.String()
 }
 
-// eitherNode runs a test with the limits on only one node, as if the other had an older release.
+// eitherNode runs a test with the limits on only one node, as if the other had an older access file.
 func eitherNode(t *testing.T, file string, test func(t *testing.T, x *teams, limiting *testNode)) {
 	t.Run("leader", func(t *testing.T) { x := newTeams(t, file, ""); test(t, x, x.leader) })
 	t.Run("follower", func(t *testing.T) { x := newTeams(t, "", file); test(t, x, x.follower) })

@@ -12,7 +12,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
@@ -113,7 +112,6 @@ func (c *securedCluster) node(id string, edit func(*Config)) *testNode {
 			edit(cfg)
 		}
 	})
-	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelOwner})
 	return n
 }
 

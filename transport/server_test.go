@@ -434,7 +434,7 @@ func TestGetOfAForgottenTransaction(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.machine.Apply(&raft.Log{Type: raft.LogCommand, Index: 2, Term: 1, Data: data})
+	n.machine.Apply(&raft.Log{Type: raft.LogCommand, Index: n.machine.AppliedIndex() + 1, Term: 1, Data: data})
 	_, err = n.client(t).Get(t.Context(), &decreev1.GetRequest{Txid: old.String()})
 	wantReason(t, err, codes.OutOfRange, reasonExpired)
 }

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -55,8 +54,6 @@ func TestEitherNodeCapsEveryTimeout(t *testing.T) {
 		leader.coordinator.lead(true)
 		follower := c.node("n2", func(cfg *Config) { cfg.Security.Access = newSecuredCluster(t, files[1]).access })
 		follower.follow("n1")
-		leader.log.apply(fsm.RaiseLevel{Level: fsm.Newest})
-		follower.log.apply(fsm.RaiseLevel{Level: fsm.Newest})
 
 		ctx, conn, id, branches := t.Context(), c.dial(follower, "operator/shop"), txid(t).String(), submission().GetBranches()
 		api, reads := decreev1.NewTransactionsClient(conn), decreev1.NewReadsClient(conn)

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -25,7 +24,6 @@ const (
 // coordinator answer every call with it.
 func declineCard(t *testing.T, n *testNode, owner txn.Owner) string {
 	id := txid(t)
-	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelResend})
 	n.log.register("card", "stock")
 	n.log.apply(
 		txn.Stage{ID: id, Interactive: true, Timeout: time.Minute, Owner: owner, Secret: joinSecret},

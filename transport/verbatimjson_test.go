@@ -17,7 +17,7 @@ import (
 // verbatimFakes are fakes that get JSON as it was written.
 type verbatimFakes struct{ participanttest.Fakes }
 
-func (verbatimFakes) Verbatim() {}
+func (verbatimFakes) Traits() participants.Traits { return participants.Traits{Verbatim: true} }
 
 func TestJSONReachesAVerbatimDriverAsWritten(t *testing.T) {
 	const (

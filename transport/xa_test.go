@@ -8,25 +8,13 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
-	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
-	"github.com/decree-tx/decree/participants/xa"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-func TestXADriverNeedsItsLevel(t *testing.T) {
-	for config, want := range map[string]fsm.Level{``: fsm.LevelXA, `{"markers": "create"}`: fsm.LevelLocations} {
-		if level, _ := (participants.Drivers{"xa": xa.Driver{}}).Level(participants.Registration{Driver: "xa", Config: []byte(config)}); level != int(want) {
-			t.Errorf("with %q, the driver asks for level %d, want %d", config, level, want)
-		}
-	}
-}
-
 func TestXABranchThroughAFollower(t *testing.T) {
 	x := newTestCluster(t)
-	x.upgraded()
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -43,7 +43,6 @@ var importRules = []importRule{
 	// Every participant server shares the server side of the CallMany stream.
 	{"transport/api/decree/participant/callmany", "transport/api/decree/participant/v1 transport/api/decree/window"},
 	{"transport/api/decree/submitmany", "transport/api/decree/v1 transport/internal/grpcerr"},
-	{"transport/api/decree/unread", "transport/internal/grpcerr"}, // a deprecated alias
 	{"transport/api/...", ""},
 	{"fsm/internal/history", "fsm/txn fsm/failpoints fsm/filewatch"},
 	{"fsm", "fsm/txn fsm/failpoints fsm/group fsm/fsmpb fsm/internal/history"},
@@ -110,8 +109,6 @@ var importRules = []importRule{
 	// decreepg and decreesql share this test suite.
 	{"transport/branch/branchtest", "transport/branch transport/api/... participants participants/grpc participants/marker participants/participanttest participants/participanttest/databases fsm/txn"},
 	// Aliases of packages that have moved.
-	{"transport/loopback/...", "participants/loopback/..."},
-	{"coordinator/history", "coordinator/linearizability"},
 	{"transport/web", ""},
 	{"transport/examples/consumer", "transport/client"},
 	{"transport/examples/tutorial", "transport/client transport/branch/decreesql"},

@@ -163,10 +163,6 @@ func (d *countingDriver) Open(context.Context, participants.Registration, hclog.
 	return &countingDatabase{driver: d, rowLock: make(chan struct{}, 1)}, nil
 }
 
-func (*countingDriver) BranchSQL(participants.Registration, participants.Branch) (participants.BranchSQL, error) {
-	return participants.BranchSQL{Dialect: "postgres"}, nil
-}
-
 func (*countingDriver) BranchTemplate(participants.Registration, string, int, participants.BranchOptions) (participants.BranchTemplate, error) {
 	return participants.BranchTemplate{BranchSQL: participants.BranchSQL{Dialect: "postgres"}}, nil
 }

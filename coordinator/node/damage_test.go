@@ -22,7 +22,6 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -124,7 +123,7 @@ func newDamageTrial(t *testing.T, store cluster.LogStore, killed bool) *damageTr
 			}
 		}
 	})
-	poll.Until(t, "the newest level", func() bool { return d.leader(nil).Machine.Level() == fsm.Newest })
+	d.leader(nil)
 	d.submitRequests()
 	d.snapshot()
 	d.copyVictim("oldest")

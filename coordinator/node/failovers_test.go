@@ -122,7 +122,7 @@ func newFailoverCluster(t *testing.T, changes ...func(*Config)) failoverCluster 
 			}
 		}
 	}), db, lineages}
-	poll.Until(t, "the newest level", func() bool { return x.leader(nil).Machine.Level() == fsm.Newest })
+	x.leader(nil)
 	if err := x.atLeader(func(n *Node) error {
 		_, err := n.PutParticipant(x.ctx(), fsm.Operator{}, participants.Registration{Name: "db", Driver: "probed", Config: []byte("{}")})
 		return err

@@ -37,6 +37,7 @@ type testCluster struct {
 	wall  func(id string) func() time.Time
 	// extraDriver, if set, is registered under the name "probed".
 	extraDriver participants.Driver
+	founded     func() // if set, called before the participants are registered
 	adjust      func(id string, c *Config)
 	inMemory    bool
 
@@ -69,6 +70,9 @@ func newTestCluster(t *testing.T, configure func(*testCluster)) *testCluster {
 		starts.Go(func() { x.start(id) })
 	}
 	starts.Wait()
+	if x.founded != nil {
+		x.founded()
+	}
 	for name := range x.fakes {
 		x.put(name)
 	}

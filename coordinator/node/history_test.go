@@ -16,7 +16,7 @@ func TestAFollowerThatWasAwayGetsTheHistory(t *testing.T) {
 		x := newTestCluster(t, func(x *testCluster) {
 			x.adjust = func(_ string, c *Config) { c.Cluster.TrailingLogs = 1 }
 		})
-		poll.Until(t, "the newest level", func() bool { return x.leader(nil).Machine.Level() == fsm.Newest })
+		x.leader(nil)
 		away := "n1"
 		if x.leader(nil).cfg.Cluster.ID == away {
 			away = "n2"

@@ -2,13 +2,17 @@ package node
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/decree-tx/decree/fsm"
-	"github.com/decree-tx/decree/participants"
-	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/fsm/fsmpb"
+	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -16,16 +20,14 @@ import (
 // transactions from before the upgrade are kept (R10, R12).
 func TestLevelRisesAfterTheLastNodeIsUpgraded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		const previous = fsm.Newest - 1
 		old := map[string]bool{"n1": true, "n2": true, "n3": true}
-		driver := &probingDriver{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}, opened: make(chan string, 1)}
-		driver.found.Store(probeResult{identity: "db"})
 		x := newTestCluster(t, func(x *testCluster) {
-			x.extraDriver = driver
 			x.adjust = func(id string, c *Config) {
 				x.mu.Lock()
 				defer x.mu.Unlock()
-				if old[id] {
-					c.Cluster.Level = uint32(fsm.LevelFirst)
+				if c.Cluster.MinLevel = uint32(previous); old[id] {
+					c.Cluster.Level = uint32(previous)
 				}
 			}
 		})
@@ -46,32 +48,18 @@ func TestLevelRisesAfterTheLastNodeIsUpgraded(t *testing.T) {
 				return strings.Contains(err.Error(), why)
 			})
 			for _, n := range x.all() {
-				if level := n.Machine.Level(); level != fsm.LevelFirst {
+				if level := n.Machine.Level(); level != previous {
 					t.Errorf("%s is at level %d", n.cfg.Cluster.ID, level)
 				}
 			}
 		}
 
-		// A leader on the old version could not read the configurations that are registered below.
-		register := func(config string) error {
-			return x.atLeader(func(n *Node) error {
-				_, err := n.PutParticipant(x.ctx(), fsm.Operator{}, participants.Registration{Name: "db", Driver: "probed", Config: []byte(config)})
-				return err
-			})
-		}
-
 		first := transfer(newID())
 		x.submit(first)
-		wantBlocked("levels only up to 1")
+		wantBlocked(fmt.Sprint("levels only up to ", previous))
 		upgrade("n1")
 		upgrade("n2")
-		newConfigs := []string{`{"returns": "rows"}`, `{"types": {}}`, `{"prepare_last": true}`}
-		for _, config := range newConfigs {
-			if err := register(config); !errors.Is(err, fsm.ErrLevel) {
-				t.Errorf("%s is registered while an old node may lead: %v", config, err)
-			}
-		}
-		wantBlocked("levels only up to 1")
+		wantBlocked(fmt.Sprint("levels only up to ", previous))
 		x.stop("n3")
 		wantBlocked("the node is unreachable: n3")
 		upgrade("n3")
@@ -83,24 +71,40 @@ func TestLevelRisesAfterTheLastNodeIsUpgraded(t *testing.T) {
 			}
 			return true
 		})
-		for _, config := range newConfigs {
-			if err := register(config); err != nil {
-				t.Errorf("%s is refused although all nodes can read it: %v", config, err)
-			}
-		}
 		x.submit(transfer(newID()))
 		x.awaitSameOutcome(first.ID)
 	})
 }
 
-// The audit trail needs a higher level than the initial one, but it must include the first registrations.
-func TestNewClusterAuditsItsFirstActions(t *testing.T) {
+// levelBefore returns the highest level that cannot log a command. A node with that level writes the data of an old release.
+func levelBefore(t *testing.T, c fsm.Command) fsm.Level {
+	t.Helper()
+	var entry fsmpb.Entry
+	raw, err := fsm.Encode(fsm.Entry{Header: txn.Header{Epoch: 1}, Commands: []fsm.Command{c}})
+	if err = errors.Join(err, proto.Unmarshal(raw, &entry)); err != nil {
+		t.Fatal(err)
+	}
+	return fsm.Level(entry.GetVersion()) - 1
+}
+
+func TestNewClusterHasKeysAndAnAuditTrailWhileANodeIsDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTestCluster(t, func(*testCluster) {})
+		x := newTestCluster(t, func(x *testCluster) {
+			x.founded = func() {
+				if x.stop("n3"); slices.ContainsFunc(x.all(), func(n *Node) bool { return n.Machine.Level() >= fsm.Baseline }) {
+					t.Fatal("n3 has stopped too late")
+				}
+			}
+		})
 		m := x.leader(nil).Machine
 		trail, _ := m.Trail(0, 0, 100)
 		if puts := m.Stats().Participants; len(trail) != puts || puts == 0 {
-			t.Errorf("%d of %d registrations are recorded, at level %d", len(trail), puts, m.Level())
+			t.Errorf("%d of %d registrations are recorded", len(trail), puts)
+		}
+		keyed := transfer(txn.TxID{})
+		keyed.Key = "order-1"
+		if r := x.submit(keyed); r.Decision() != txn.Commit {
+			t.Errorf("the keyed request has ended as %s", r.Decision())
 		}
 	})
 }

@@ -10,7 +10,7 @@ import (
 
 // Pause stops new work at a participant and the other names of its database, which it returns, and waits until nothing
 // is in progress there. If ctx ends first, the error wraps coordinator.ErrNotDrained, the pause continues, and the call
-// can be repeated. Other errors are coordinator.ErrUnknownParticipant, fsm.ErrLevel, and those of a coordinator.Log.
+// can be repeated. Other errors are coordinator.ErrUnknownParticipant, and those of a coordinator.Log.
 func (n *Node) Pause(ctx context.Context, by fsm.Operator, name string) ([]string, error) {
 	names, changes, err := n.sharedPause(name, true)
 	if err == nil && changes {

@@ -110,7 +110,7 @@ func startLoadedNode(t *testing.T, n int, memory bool, level fsm.Level) *loadedN
 		},
 	})
 	member := net.Config("n1")
-	member.Level = uint32(level)
+	member.Level, member.MinLevel = uint32(level), uint32(min(level, fsm.Baseline))
 	x := &loadedNode{t: t, dir: member.Dir, maxRetained: n / 10, open: n / 100}
 	var err error
 	x.Node, err = Open(t.Context(), Config{

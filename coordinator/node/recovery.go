@@ -23,8 +23,7 @@ func (s recoveryState) Record(ctx context.Context, epoch uint64, c txn.RecoveryC
 // dismissed names each kind of dismissal in the audit trail.
 var dismissed = map[txn.Dismissal]string{txn.DismissFindings: "lost-log", txn.DismissBackups: "old-backups", txn.DismissServices: "reconcile"}
 
-// Dismiss ends a halt or a warning, and records that in the audit trail. It returns fsm.ErrLevel if some nodes are
-// not upgraded, and the errors of a coordinator.Log.
+// Dismiss ends a halt or a warning, and records that in the audit trail. It returns the errors of a coordinator.Log.
 func (n *Node) Dismiss(ctx context.Context, by fsm.Operator, kind txn.Dismissal) error {
 	defer n.Coordinator.FollowHalt()
 	_, err := n.propose(ctx, n.withAudit(fsm.Audited{Who: by.Who, Why: by.Why, Action: "dismiss", Target: dismissed[kind], Command: kind}))

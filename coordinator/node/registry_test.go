@@ -77,22 +77,9 @@ func (p *probingDriver) ProbeWarnings(ctx context.Context, r participants.Regist
 	return identity, p.found.Load().(probeResult).warnings, err
 }
 
-func (p *probingDriver) NamesResults(config []byte) bool {
-	return strings.Contains(string(config), "returns")
-}
-
-func (p *probingDriver) NamesTypes(config []byte) bool {
-	return strings.Contains(string(config), "types")
-}
-
 func (p *probingDriver) Traits() participants.Traits {
 	serializable := func(config []byte) bool { return strings.Contains(string(config), "serializable") }
-	return participants.Traits{Serializable: serializable, Level: func(config []byte) (int, string) {
-		if strings.Contains(string(config), "prepare_last") {
-			return int(fsm.LevelResend), "prepare_last"
-		}
-		return 0, ""
-	}}
+	return participants.Traits{Serializable: serializable}
 }
 
 func (p *probingDriver) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -40,25 +39,27 @@ func TestHorizonAdvancesEarlyAboveMaxRetained(t *testing.T) {
 	}
 }
 
-// TestAFullMemoryRejectsTransactionsAndKeepsKeys checks that a cluster without a history on disk
-// never frees memory by forgetting an idempotency key early (rules R11 and R14).
-func TestAFullMemoryRejectsTransactionsAndKeepsKeys(t *testing.T) {
+// Without a history, a key is forgotten as soon as the horizon passes it, so the horizon must not advance early
+// before the level has risen (R11).
+func TestUpgradeOfAFullMemoryKeepsKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := startLoadedNode(t, 1000, true, fsm.LevelKey)
-		defer n.close()
+		n := startLoadedNode(t, 1000, true, levelBefore(t, fsm.Collect{Limit: 1, Retention: time.Hour}))
 		first := n.mustPay("order-1")
 		n.write(2 * n.maxRetained)
 		time.Sleep(time.Hour)
+		n.close()
 
+		cfg := n.cfg
+		cfg.Cluster.Level, cfg.Cluster.MinLevel = 0, 0
+		var err error
+		if n.Node, err = Open(t.Context(), cfg); err != nil {
+			t.Fatal(err)
+		}
+		defer n.close()
+		awaitLeader(t, func() []*Node { return []*Node{n.Node} }, nil)
 		if again := n.mustPay("order-1"); again != first {
 			t.Errorf("the key committed as %s and again as %s", first, again)
 		}
-		var busy *coordinator.BusyError
-		if _, err := n.pay("order-2"); !errors.As(err, &busy) {
-			t.Errorf("a new key while memory is full: %v, want a BusyError", err)
-		}
-		time.Sleep(n.cfg.Retention)
-		n.mustPay("order-2")
 	})
 }
 

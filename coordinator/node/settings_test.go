@@ -18,14 +18,16 @@ var (
 // retentionCluster is a cluster whose nodes can be restarted with other retention settings.
 type retentionCluster struct {
 	*testCluster
-	next fsm.Retention // for the next node that starts
+	next  fsm.Retention // for the next node that starts
+	level fsm.Level     // of the nodes that start next
 }
 
 func newRetentionCluster(t *testing.T, level fsm.Level, r fsm.Retention) *retentionCluster {
-	x := &retentionCluster{next: r}
+	x := &retentionCluster{next: r, level: level}
 	x.testCluster = newTestCluster(t, func(base *testCluster) {
 		base.adjust = func(_ string, c *Config) {
-			c.Retention, c.MaxRetained, c.Cluster.Level = x.next.Period, x.next.MaxRetained, uint32(level)
+			c.Retention, c.MaxRetained = x.next.Period, x.next.MaxRetained
+			c.Cluster.Level, c.Cluster.MinLevel = uint32(x.level), uint32(min(x.level, fsm.Baseline))
 			// Slow timers make half an hour of virtual time cheap.
 			c.Cluster.HeartbeatTimeout, c.Cluster.ElectionTimeout, c.Cluster.LeaderLease = 5*time.Second, 5*time.Second, 5*time.Second
 			c.Coordinator.ScanInterval = time.Minute
@@ -106,19 +108,21 @@ func TestRetentionFallsOnceEveryMemberHasLoweredIt(t *testing.T) {
 	})
 }
 
-// During an upgrade nothing is recorded yet, and a member may send no report.
+// The data of releases before 0.5.0 has no recorded retention, and a member that is down sends no report.
 func TestRetentionOfEarlierLeadersAppliesUntilItIsRecorded(t *testing.T) {
-	for _, level := range []fsm.Level{fsm.LevelKey, fsm.LevelRetention - 1} {
+	withoutHistory := levelBefore(t, fsm.Collect{Limit: 1, Retention: time.Hour})
+	for _, level := range []fsm.Level{withoutHistory, levelBefore(t, fsm.SetRetention{Retention: longRetention})} {
 		synctest.Test(t, func(t *testing.T) {
 			x := newRetentionCluster(t, level, longRetention)
 			x.stop("n1")
 			x.stop("n2")
-			if level >= fsm.LevelHistory {
-				x.stop("n3")
+			x.stop("n3")
+			if level != withoutHistory {
 				time.Sleep(time.Hour) // An outage must not be mistaken for a longer retention.
-				x.start("n3")
 			}
-			x.restart(shortRetention, "n2", "n3")
+			x.level, x.next = fsm.Newest, shortRetention
+			x.start("n2")
+			x.start("n3")
 			x.wantKeyKeptFor(longRetention.Period)
 		})
 	}

@@ -25,9 +25,6 @@ func (w *World) finish() {
 		return
 	}
 	w.reconcileMembers()
-	if !w.await(finishTimeout, w.levelRaised) {
-		w.violation("the cluster level is lower than the level that all its nodes support")
-	}
 	if w.plan.Databases {
 		w.settleDatabases()
 	}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/coordinator/node"
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -36,7 +35,6 @@ const (
 	batchLost       = "a database lost a committed batch"
 	batchReverted   = "a committed batch became prepared again"
 	batchArbitrated = "an operator decided a batch after a restore"
-	mixedReleases   = "transfers ran on mixed releases"
 )
 
 // bank is guarded by World.mu.
@@ -64,7 +62,6 @@ func newBank(w *World) *bank {
 
 // openBank registers the bank's participants, and waits until the leader checks their commits.
 func (w *World) openBank() {
-	w.await(finishTimeout, w.levelRaised)
 	w.register(brokerName)
 	for _, name := range ledgerNames {
 		w.register(name)
@@ -111,21 +108,8 @@ func (w *World) bankRound() {
 	} else if leader := w.leader(); leader != nil && w.rounds%5 == 0 {
 		w.transfer(leader) // This leader may have suspended batches.
 	}
-	w.upgradeOneNode()
 	w.sleep(between(w.rng, 0, 500*time.Millisecond))
 	w.resolveDamage()
-}
-
-// upgradeOneNode restarts a node that runs the release before batches, if there is one.
-func (w *World) upgradeOneNode() {
-	procs := w.running()
-	if i := slices.IndexFunc(procs, func(p *process) bool { return p.maxLevel < fsm.Newest }); i >= 0 {
-		if slices.ContainsFunc(procs, func(p *process) bool { return p.maxLevel == fsm.Newest }) {
-			w.countBatchEvent(mixedReleases)
-		}
-		w.crash(procs[i])
-		w.repairAll()
-	}
 }
 
 // startTransfers starts a burst of transfers. Some are submitted twice, and some are aborted by another client.

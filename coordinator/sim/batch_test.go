@@ -10,7 +10,7 @@ import (
 
 var batchEvents = []string{
 	memberCommitted, memberWithKey, memberMessage, failedOnOthers, blockedPass, batchAborted, batchInherited,
-	readBesideBatch, batchLost, batchReverted, batchArbitrated, mixedReleases,
+	readBesideBatch, batchLost, batchReverted, batchArbitrated,
 }
 
 // The test runs worlds, every other one with cluster faults, until each event has happened several times.

@@ -16,8 +16,8 @@
 // In the other two, an application has XA resources, and its instances die or freeze at any step. Every branch must
 // follow the decision or be reported as damage, and no message may commit before its rows.
 //
-// Every seventh world is instead a bank whose transfers run in batches (R18), through a rolling upgrade and
-// database crashes. Replaying the committed transfers one by one must give the balances, the clients' results and
+// Every seventh world is instead a bank whose transfers run in batches (R18), through database crashes.
+// Replaying the committed transfers one by one must give the balances, the clients' results and
 // the order of the messages. TestBatchesMeetEveryFeature also restores such worlds from backups.
 //
 // The databases keep marker rows, and none of those worlds may halt or report a lost log (R19).

@@ -11,7 +11,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -26,8 +25,7 @@ type bankDriver struct {
 // Check implements participants.Driver.
 func (bankDriver) Check([]byte) error { return nil }
 
-// Traits implements participants.TraitsDriver. It has no Level, so only the coordinator delays batches until all
-// nodes are upgraded.
+// Traits implements participants.TraitsDriver.
 func (d bankDriver) Traits() participants.Traits {
 	if !d.broker {
 		return participants.Traits{Markers: true, Batches: func([]byte) bool { return true }}
@@ -41,12 +39,7 @@ func (d bankDriver) Traits() participants.Traits {
 // ledgerDriver also lets applications run blocks.
 type ledgerDriver struct{ bankDriver }
 
-// BranchSQL implements participants.SQLDriver.
-func (d ledgerDriver) BranchSQL(r participants.Registration, b participants.Branch) (participants.BranchSQL, error) {
-	return d.proc.BranchSQL(r, b)
-}
-
-// BranchTemplate implements participants.TemplateDriver.
+// BranchTemplate implements participants.SQLDriver.
 func (d ledgerDriver) BranchTemplate(r participants.Registration, cluster string, number int, o participants.BranchOptions) (participants.BranchTemplate, error) {
 	return d.proc.BranchTemplate(r, cluster, number, o)
 }
@@ -207,9 +200,6 @@ func (ledgerConnection) Batchable(payload []byte) bool { return parsePosting(pay
 
 // RunBatch implements participants.Batcher.
 func (c ledgerConnection) RunBatch(ctx context.Context, batch participants.Branch, members []participants.Branch, decide func(participants.Pass) bool) error {
-	if level := c.to.process.node.Machine.Level(); level < fsm.LevelBatch {
-		c.w.violation("the batch %s runs at level %d", batch.TxID, level)
-	}
 	if slices.ContainsFunc(members, func(m participants.Branch) bool { return !c.Batchable(m.Payload) }) {
 		c.w.violation("the batch %s has a member that must run alone", batch.TxID)
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/coordinator/node"
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/xa"
@@ -29,7 +28,6 @@ type member struct {
 	initial  bool
 	process  *process // guarded by World.mu; nil while the node is down
 	starting bool     // guarded by World.mu
-	starts   int      // guarded by World.mu
 
 	// A member whose disk is swapped becomes a new member with these fields.
 	former      *clustertest.Disk // the previous disk; set once
@@ -39,15 +37,14 @@ type member struct {
 
 // process is one run of a member, from its start to its exit.
 type process struct {
-	world    *World
-	member   *member
-	host     *clustertest.Host
-	maxLevel fsm.Level     // the highest level that this process supports
-	ready    chan struct{} // closed when node is set
-	node     *node.Node
-	dead     atomic.Bool // blocks further calls to participants
-	exit     chan error
-	killed   chan struct{} // closed when it was killed
+	world  *World
+	member *member
+	host   *clustertest.Host
+	ready  chan struct{} // closed when node is set
+	node   *node.Node
+	dead   atomic.Bool // blocks further calls to participants
+	exit   chan error
+	killed chan struct{} // closed when it was killed
 }
 
 // newMember creates a member with an empty disk.
@@ -129,7 +126,7 @@ func (proc *process) config() node.Config {
 			HeartbeatTimeout: heartbeat, ElectionTimeout: heartbeat, LeaderLease: lease,
 			RPCTimeout: rpcTimeout, StoreTimeout: storeTimeout,
 			SnapshotThreshold: snapshotThreshold, SnapshotInterval: snapshotInterval, TrailingLogs: trailingLogs,
-			Exit: proc.requestExit, Level: uint32(proc.maxLevel), AutoAdmit: proc.world.plan.LostDisks,
+			Exit: proc.requestExit, AutoAdmit: proc.world.plan.LostDisks,
 		},
 		Coordinator: coordinator.Config{
 			PrepareTimeout: proc.world.plan.prepareTimeout(), DeliveryTimeout: 200 * time.Millisecond,
@@ -190,7 +187,7 @@ func (proc *process) requestExit(err error) {
 
 func (w *World) newProcess(m *member, host string) *process {
 	return &process{
-		world: w, member: m, host: w.network.Host(host), maxLevel: fsm.Newest,
+		world: w, member: m, host: w.network.Host(host),
 		ready: make(chan struct{}), exit: make(chan error, 1), killed: make(chan struct{}),
 	}
 }
@@ -200,7 +197,6 @@ func (w *World) start(ctx context.Context, m *member, off time.Duration) error {
 	w.setStarting(m, true)
 	defer w.setStarting(m, false)
 	proc := w.newProcess(m, m.id)
-	proc.maxLevel = w.nextLevel(m)
 	cfg := proc.config()
 	cfg.Wall = func() time.Time { return time.Now().Add(off) }
 	n, err := node.Open(ctx, cfg)
@@ -323,37 +319,4 @@ func (w *World) stop(proc *process) {
 		w.violation("stop %s: %v", proc.member.id, err)
 	}
 	proc.kill()
-}
-
-// nextLevel returns the highest level that a member's next process supports. In a quarter of the worlds, the
-// initial members begin as an old release that supports only the first level, and are upgraded as they restart.
-func (w *World) nextLevel(m *member) fsm.Level {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	m.starts++
-	if w.plan.Batches && w.plan.Disasters == 0 && m.initial && m.starts == 1 {
-		return fsm.LevelBatch - 1
-	}
-	if w.plan.Batches || w.plan.Seed%4 != 1 || !m.initial || m.former != nil || m.starts > 1+int(m.id[1])%3 {
-		return fsm.Newest
-	}
-	return fsm.LevelFirst
-}
-
-// checkLevel checks that a node supports the cluster level. Otherwise it could meet entries that it cannot
-// apply.
-func (w *World) checkLevel(proc *process) {
-	if level := proc.node.Machine.Level(); level > proc.maxLevel {
-		w.violation("%s supports levels up to %d, but the cluster is at level %d", proc.member.id, proc.maxLevel, level)
-	}
-}
-
-// levelRaised reports whether the cluster level is the highest that all running nodes support.
-func (w *World) levelRaised() bool {
-	lowest := fsm.Newest
-	for _, proc := range w.running() {
-		lowest = min(lowest, proc.maxLevel)
-	}
-	leader := w.leader()
-	return leader != nil && leader.node.Machine.Level() == lowest
 }

@@ -98,7 +98,6 @@ func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 // One leader finds every loss, without the full check that each new leader begins with.
 func TestDamageMatchesLostCommitsWithoutFailovers(t *testing.T) {
 	p := Plan{Seed: *seed, Failovers: 60, Calm: true, Databases: true}
-	p.Seed += p.Seed % 2 // With some odd seeds, the nodes begin as a release that cannot check commits.
 	if tally, _ := runWorld(t, p); tally.LostCommits == 0 {
 		t.Errorf("seed %d: no commit was lost", p.Seed)
 	}
@@ -106,7 +105,6 @@ func TestDamageMatchesLostCommitsWithoutFailovers(t *testing.T) {
 
 func TestOtherInstancesRecoverXABranches(t *testing.T) {
 	p := Plan{Seed: *seed, Failovers: 150, Calm: true, XA: true}
-	p.Seed += p.Seed % 2 // With some odd seeds, the nodes begin as a release without the xa driver.
 	if tally, _ := runWorld(t, p); tally.RecoveredXA == 0 || tally.RecoveredXA == tally.BranchesXA {
 		t.Errorf("seed %d: recovery committed %d of %d branches", p.Seed, tally.RecoveredXA, tally.BranchesXA)
 	}

@@ -34,8 +34,7 @@ type Plan struct {
 	Databases bool
 	// XA adds an application with two XA resources.
 	XA bool
-	// Batches replaces the usual clients with a bank whose transfers run in batches. The nodes begin as the
-	// release before batches.
+	// Batches replaces the usual clients with a bank whose transfers run in batches.
 	Batches bool
 	// LostDisks makes nodes lose their disks and rejoin automatically. No operator adds, removes or moves nodes.
 	LostDisks bool
@@ -289,7 +288,6 @@ func putParticipant(ctx context.Context, at *process, name string) error {
 // repair has occurred since the previous term began.
 func (w *World) observeTerms() {
 	for _, proc := range w.running() {
-		w.checkLevel(proc)
 		w.checkNoAlarm(proc)
 		epoch := proc.node.Machine.Cluster().Epoch
 		if epoch <= w.epoch || !proc.node.Coordinator.Leads() {

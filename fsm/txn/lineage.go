@@ -14,7 +14,7 @@ type Lineage struct {
 	Unchecked uint64
 	// Accept is an operator's instruction to use the next server that the driver reaches.
 	Accept bool
-	// Scope identifies the marker table that Since refers to. It is 0 below fsm.LevelVerify.
+	// Scope identifies the marker table that Since refers to. It is 0 in the data of releases before 0.4.0.
 	Scope uint64
 	// Horizon limits the horizon that the database receives, if Scope is set. It advances only while no
 	// commit is waiting to be checked, because a missing marker row before the horizon proves nothing.

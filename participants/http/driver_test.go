@@ -75,7 +75,7 @@ func TestPayloadsCrossTheWire(t *testing.T) {
 // A result can be raw bytes or any JSON value except null, and keeps every digit. A result that is
 // too large does not change the vote.
 func TestResultsOnTheWire(t *testing.T) {
-	if got := (httpparticipant.Driver{}).ResultPolicy(); got != participants.ResultOptional {
+	if got := (httpparticipant.Driver{}).Traits().ResultPolicy; got != participants.ResultOptional {
 		t.Errorf("the result policy is %d, so a large result would abort its transaction", got)
 	}
 	for answer, want := range map[string]participants.Vote{

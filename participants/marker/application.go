@@ -26,9 +26,6 @@ type Application struct {
 	// Serializable makes a PostgreSQL branch fail to begin at any other isolation level, and
 	// take the lock that [Postgres.Witness] looks for.
 	Serializable bool
-	// OwnPrepare lets the application run PREPARE TRANSACTION instead of the prepare statements.
-	// PostgreSQL then cannot refuse a COMMIT, because whatever stops one also stops the other.
-	OwnPrepare bool
 }
 
 // Template holds the statements of an application's branch in any transaction, with the
@@ -60,26 +57,6 @@ func (a Application) lockTimeoutIn(unit time.Duration) int64 {
 	return min(int64(math.Ceil(float64(a.LockTimeout)/float64(unit))), 1<<30)
 }
 
-// fill replaces the placeholders in statements, and returns the same slice.
-func (b Branch) fill(statements []string) []string {
-	values := strings.NewReplacer(
-		"{txid}", b.TxID.String(),
-		"{millis}", strconv.FormatInt(b.TxID.Time().Std().UnixMilli(), 10),
-		"{lock}", strconv.FormatInt(b.PostgresLock(), 10),
-	)
-	for i, statement := range statements {
-		statements[i] = values.Replace(statement)
-	}
-	return statements
-}
-
-// ApplicationSQL returns the statements of [Postgres.Template] for one transaction, with OwnPrepare set.
-func (p Postgres) ApplicationSQL(a Application) (begin, prepare []string) {
-	a.OwnPrepare = true
-	t := p.Template(a, "")
-	return a.Branch.fill(t.Begin), a.Branch.fill(t.Prepare)
-}
-
 // Template returns the branch's statements. All of their effects are local to the
 // transaction, so they work through a pooler in transaction mode. isolation must be a
 // level in SQL, such as "READ COMMITTED", or empty for the connection's own.
@@ -109,19 +86,6 @@ func postgresRaise(message string) string { return "current_setting(" + quote(me
 // template returns the branch's statements, given the one that writes the marker row.
 func (p Postgres) template(a Application, isolation, mark string) Template {
 	gid := quote(a.gid())
-	// A COMMIT runs the query of a cursor WITH HOLD, and so fails and rolls back.
-	hold, checkGuard := "WITH HOLD", []string{`CLOSE "` + guardCursor + `"`}
-	if a.OwnPrepare {
-		// This cursor can stay open. After CLOSE ALL, the lock from the marker row shows that the
-		// transaction is still the same. MOVE runs the query without returning its row.
-		hold, checkGuard = "WITHOUT HOLD", []string{
-			fmt.Sprintf(`DECLARE decree_check CURSOR FOR SELECT CASE WHEN EXISTS (SELECT FROM pg_cursors WHERE name = %s) THEN NULL WHEN NOT EXISTS`+
-				` (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = to_regclass(%s) AND mode = 'RowExclusiveLock') THEN %s END`,
-				quote(guardCursor), quote(p.qualifier+"decree_branch"), postgresRaise(guardCursor)),
-			"MOVE decree_check",
-		}
-	}
-
 	var begin []string
 	if isolation != "" {
 		begin = append(begin, "SET TRANSACTION ISOLATION LEVEL "+isolation)
@@ -129,13 +93,14 @@ func (p Postgres) template(a Application, isolation, mark string) Template {
 	return Template{
 		Begin: append(begin,
 			fmt.Sprintf("SET LOCAL lock_timeout = %d", a.lockTimeoutIn(time.Millisecond)),
-			fmt.Sprintf(`DECLARE "%s" CURSOR %s FOR SELECT %s`, guardCursor, hold, postgresRaise(strayCommit)),
+			// A COMMIT runs the query of a cursor WITH HOLD, and so fails and rolls back.
+			fmt.Sprintf(`DECLARE "%s" CURSOR WITH HOLD FOR SELECT %s`, guardCursor, postgresRaise(strayCommit)),
 			mark,
 		),
-		// checkGuard fails if the transaction was ended, and after a swallowed error, where PREPARE
+		// CLOSE fails if the transaction was ended, and after a swallowed error, where PREPARE
 		// TRANSACTION would roll back silently. synchronous_commit is set last, so that the
 		// application cannot lower it again: a failover would lose the branch.
-		Prepare:  append(checkGuard, "SET LOCAL synchronous_commit = on", "PREPARE TRANSACTION "+gid, "BEGIN READ ONLY"),
+		Prepare:  []string{`CLOSE "` + guardCursor + `"`, "SET LOCAL synchronous_commit = on", "PREPARE TRANSACTION " + gid, "BEGIN READ ONLY"},
 		Discard:  []string{"ROLLBACK", "ROLLBACK PREPARED " + gid, "BEGIN READ ONLY"},
 		LockName: nameLockPrefix + a.gid(),
 	}
@@ -153,12 +118,6 @@ func postgresText(text string) string {
 
 // quote returns an SQL string literal for text without backslashes.
 func quote(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }
-
-// ApplicationSQL returns the statements of [MySQL.Template] for one transaction.
-func (m MySQL) ApplicationSQL(a Application) (begin, prepare, rollback []string) {
-	t := m.Template(a, "")
-	return a.Branch.fill(t.Begin), a.Branch.fill(t.Prepare), a.Branch.fill(t.Rollback)
-}
 
 // Template returns the branch's statements. On MariaDB the first one fails, because a
 // session that has prepared a branch there is unusable until it is closed. isolation is

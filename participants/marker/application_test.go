@@ -3,6 +3,7 @@ package marker
 import (
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -23,11 +24,11 @@ func TestApplicationSQLHasNoPlaceholders(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	pgBegin, pgPrepare := postgres.ApplicationSQL(a)
-	begin, prepare, rollback := mysql.ApplicationSQL(a)
+	pg, my := postgres.Template(a, ""), mysql.Template(a, "")
+	filled := strings.NewReplacer("{txid}", "", "{millis}", "", "{lock}", "")
 	placeholder := regexp.MustCompile(`[%?$:{}\\]`)
-	for _, statement := range slices.Concat(pgBegin, pgPrepare, begin, prepare, rollback) {
-		if found := placeholder.FindString(statement); found != "" {
+	for _, statement := range slices.Concat(pg.Begin, pg.Prepare, my.Begin, my.Prepare, my.Rollback) {
+		if found := placeholder.FindString(filled.Replace(statement)); found != "" {
 			t.Errorf("%q in %s", found, statement)
 		}
 	}

@@ -32,8 +32,6 @@ type Postgres struct {
 	LockTables string
 	// Version returns the version of the existing tables.
 	Version string
-	// StoreVersion stores the version unless the tables have one. Tables includes it.
-	StoreVersion string
 
 	// Insert writes the marker row, and is the first statement of a branch's transaction. If the
 	// branch must not start, it fails with an error that [PostgresRefused] recognizes. It waits for
@@ -156,7 +154,6 @@ func NewPostgres(schema string) (Postgres, error) {
 			` SELECT pid, pg_terminate_backend(pid) FROM worker`
 	}
 	mask := fmt.Sprintf(" # %d", uint64(postgresLock("serializable\x00"+schema))>>1)
-	storeVersion := in(`INSERT INTO @decree_schema (one, version) VALUES (true, 1) ON CONFLICT (one) DO NOTHING`)
 	return Postgres{
 		qualifier: in("@"), serializableMask: mask,
 		Tables: []string{
@@ -178,11 +175,10 @@ func NewPostgres(schema string) (Postgres, error) {
   one boolean PRIMARY KEY CHECK (one),
   version int NOT NULL
 )`),
-			storeVersion,
+			in(`INSERT INTO @decree_schema (one, version) VALUES (true, 1) ON CONFLICT (one) DO NOTHING`),
 		},
-		LockTables:   `SELECT pg_advisory_xact_lock(` + postgresTablesLock + `)`,
-		Version:      in(`SELECT version FROM @decree_schema`),
-		StoreVersion: storeVersion,
+		LockTables: `SELECT pg_advisory_xact_lock(` + postgresTablesLock + `)`,
+		Version:    in(`SELECT version FROM @decree_schema`),
 
 		// A rejected branch gets a NULL state, which raises an error and so stops the rest of the
 		// batch.

@@ -198,7 +198,7 @@ func TestNATSBranchWithSeveralMessagesIsRedirected(t *testing.T) {
 		{"destination": "orders.shipped", "key": "a", "body": `+long+`}]}`)
 	journal := &memoryJournal{}
 	b.Journal, b.Sequence, b.Tracestate = journal, "0007", "vendor=1"
-	if keys := message.NATS("").Keys(b.Payload); !slices.Equal(keys, []string{"a", "b"}) {
+	if keys := message.NATS("").Traits().Keys(b.Payload); !slices.Equal(keys, []string{"a", "b"}) {
 		t.Errorf("got keys %v", keys)
 	}
 

@@ -138,9 +138,6 @@ func parseConfig(config []byte) (Config, error) {
 	if err == nil {
 		err = c.Validate()
 	}
-	if err == nil && statements.MentionsBatch(config) { // Older nodes cannot read even "batch": false.
-		err = fmt.Errorf("catalogue: %w", errBatch)
-	}
 	if err != nil {
 		return Config{}, fmt.Errorf("mysql configuration: %w", err)
 	}

@@ -12,18 +12,11 @@ import (
 )
 
 var (
-	_ participants.TemplateDriver = Driver{}
-	_ participants.Confirmer      = (*participant)(nil)
+	_ participants.SQLDriver = Driver{}
+	_ participants.Confirmer = (*participant)(nil)
 )
 
-// BranchSQL implements [participants.SQLDriver]. On MariaDB the first statement
-// fails with the reason. That is not an error here, because a program that manages
-// the connection itself can still run the branch.
-func (d Driver) BranchSQL(r participants.Registration, b participants.Branch) (participants.BranchSQL, error) {
-	return sqldriver.BranchSQL(d, r, b)
-}
-
-// BranchTemplate implements [participants.TemplateDriver].
+// BranchTemplate implements [participants.SQLDriver].
 func (Driver) BranchTemplate(r participants.Registration, cluster string, number int, o participants.BranchOptions) (participants.BranchTemplate, error) {
 	cfg, err := parseConfig(r.Config)
 	if err != nil {

@@ -79,11 +79,11 @@ func (a application) state() (state string) {
 func applicationBranch(t *testing.T, r participants.Registration) (participants.Branch, participants.BranchSQL) {
 	t.Helper()
 	b := branchOf("")
-	statements, err := Driver{}.BranchSQL(r, b)
+	template, err := Driver{}.BranchTemplate(r, b.Cluster, b.Number, participants.BranchOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return b, statements
+	return b, template.Fill(b.TxID).BranchSQL
 }
 
 // wantConfirmation expects a yes vote if words is empty, and otherwise a no vote with them.

@@ -63,19 +63,6 @@ func NewProxyFunc(t testing.TB, network, address string, serve func(ctx context.
 	return p
 }
 
-// Wire is an alias for [Proxy].
-//
-// Deprecated: Use [Proxy].
-type Wire = Proxy
-
-// NewWire calls [NewProxy].
-//
-// Deprecated: Use [NewProxy].
-func NewWire(t testing.TB, network, address string) *Wire {
-	t.Helper()
-	return NewProxy(t, network, address)
-}
-
 // Addr returns the address that the proxy listens on. A Unix socket has the
 // same base name as the resource's socket, in a separate directory, because
 // PostgreSQL clients are configured with the directory.

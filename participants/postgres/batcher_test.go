@@ -272,19 +272,18 @@ func TestBatchNeedsStandbysAndAPreparedSlot(t *testing.T) {
 func TestBatchSettingTraits(t *testing.T) {
 	for _, c := range []struct {
 		field, setting string
-		level          int
 		batches        bool
 	}{
-		{``, ``, 0, false},
-		{`, "batch": false`, ``, 23, false},
-		{`, "Batch": null`, ``, 23, false},
-		{`, "batch": true`, ``, 23, true},
-		{`, "batch": true`, `, "serializable": true`, 23, false},
-		{`, "batch": true`, `, "isolation": "repeatable read"`, 23, false},
+		{``, ``, false},
+		{`, "batch": false`, ``, false},
+		{`, "Batch": null`, ``, false},
+		{`, "batch": true`, ``, true},
+		{`, "batch": true`, `, "serializable": true`, false},
+		{`, "batch": true`, `, "isolation": "repeatable read"`, false},
 	} {
 		config := []byte(`{"dsn": "env:A", "catalogue": {"batch": {"sql": "SELECT 1"` + c.field + `}}` + c.setting + `}`)
-		if got, _ := level(config); got != c.level || batches(config) != c.batches {
-			t.Errorf("%s: level %d, batches %t", config, got, batches(config))
+		if batches(config) != c.batches {
+			t.Errorf("%s: batches %t", config, batches(config))
 		}
 	}
 }

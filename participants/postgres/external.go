@@ -13,16 +13,11 @@ import (
 )
 
 var (
-	_ participants.TemplateDriver = Driver{}
-	_ participants.Confirmer      = (*participant)(nil)
+	_ participants.SQLDriver = Driver{}
+	_ participants.Confirmer = (*participant)(nil)
 )
 
-// BranchSQL implements [participants.SQLDriver].
-func (d Driver) BranchSQL(r participants.Registration, b participants.Branch) (participants.BranchSQL, error) {
-	return sqldriver.BranchSQL(d, r, b)
-}
-
-// BranchTemplate implements [participants.TemplateDriver].
+// BranchTemplate implements [participants.SQLDriver].
 func (Driver) BranchTemplate(r participants.Registration, cluster string, number int, o participants.BranchOptions) (participants.BranchTemplate, error) {
 	return buildTemplate(r, cluster, number, o, marker.Postgres.Template)
 }

@@ -115,12 +115,8 @@ func TestBranchSQLWorksWithTheApplicationsCursors(t *testing.T) {
 	db.exec(`CREATE SCHEMA "Books"`)
 	p, conn := mustOpen(t, db.registered(map[string]any{"schema": "Books"})), db.connect()
 	mustRun(t, conn, "DECLARE earlier CURSOR WITH HOLD FOR SELECT 1")
-	for _, statement := range []string{"RESET ALL", "FETCH earlier", "CLOSE ALL"} {
-		b := phaseTwo(branchOf(nil))
-		sql, err := Driver{}.BranchSQL(p.registration, b)
-		if err != nil {
-			t.Fatal(err)
-		}
+	for _, statement := range []string{"RESET ALL", "FETCH earlier"} {
+		b, sql := applicationBranch(t, p)
 		mustRun(t, conn, slices.Concat([]string{"BEGIN"}, sql.Begin, []string{statement}, sql.Prepare, []string{"COMMIT"})...)
 		wantConfirmation(t, p, b, "")
 		mustCommit(t, p, b)
@@ -332,10 +328,7 @@ func TestBranchSQLAcceptsAnyDatabaseName(t *testing.T) {
 	if r.Identity, err = probeOf(t, r); err != nil {
 		t.Fatal(err)
 	}
-	sql, err := Driver{}.BranchSQL(r, branchOf(nil))
-	if err != nil {
-		t.Fatal(err)
-	}
+	_, sql := applicationBranch(t, mustOpen(t, r))
 	conn, err := pgx.Connect(t.Context(), db.server.DSN(odd))
 	if err != nil {
 		t.Fatal(err)

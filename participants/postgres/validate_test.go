@@ -198,17 +198,9 @@ func TestConflictIsFoundAfterTheServerHasSummarizedIt(t *testing.T) {
 func TestSerializableSetting(t *testing.T) {
 	config := func(more string) []byte { return []byte(`{"dsn": "env:A", "raw_sql": true` + more + `}`) }
 	traits := Driver{}.Traits()
-	for more, want := range map[string]struct {
-		validates bool
-		level     int
-	}{
-		``:                              {false, 0},
-		`, "isolation": "serializable"`: {false, 0},
-		`, "serializable": false`:       {false, 20},
-		`, "serializable": true`:        {true, 20},
-	} {
-		if level, _ := traits.Level(config(more)); level != want.level || traits.Serializable(config(more)) != want.validates {
-			t.Errorf("%s: level %d and validation %t, want %+v", more, level, traits.Serializable(config(more)), want)
+	for more, want := range map[string]bool{``: false, `, "isolation": "serializable"`: false, `, "serializable": false`: false, `, "serializable": true`: true} {
+		if got := traits.Serializable(config(more)); got != want {
+			t.Errorf("%s: validation is %t, want %t", more, got, want)
 		}
 	}
 	err := Driver{}.Check(config(`, "serializable": true, "isolation": "repeatable read"`))

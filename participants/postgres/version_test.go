@@ -41,19 +41,7 @@ func TestSchemaOnlyCopyCanBeRegistered(t *testing.T) {
 	t.Parallel()
 	db := schemaOnlyCopy(t)
 	commitOne(t, db.participant())
-	db.wantVersion("1")
-}
-
-func TestSchemaOnlyCopyWorksForARoleThatCannotStoreTheVersion(t *testing.T) {
-	t.Parallel()
-	db := schemaOnlyCopy(t)
-	login := "copy_" + db.database
-	db.exec("CREATE ROLE " + login + " LOGIN; GRANT ALL ON counter, decree_branch, decree_fence TO " + login + "; GRANT SELECT ON decree_schema TO " + login)
-	r := registrationOf(t, asLogin(db.server.DSN(db.database), login), nil)
-	_, remedy, _ := strings.Cut(warningsOf(t, r), "run as the table's owner: ")
-	commitOne(t, mustOpen(t, r))
-	db.exec(remedy)
-	db.wantVersion("1")
+	db.wantVersion("")
 }
 
 func TestTruncatedDatabaseStaysUsableAndReportsItsLostCommits(t *testing.T) {
@@ -62,9 +50,7 @@ func TestTruncatedDatabaseStaysUsableAndReportsItsLostCommits(t *testing.T) {
 	r := db.registered(nil)
 	lost := commitOne(t, mustOpen(t, r))
 	db.exec(emptyMarkerTables + ", counter, owed")
-	if got := warningsOf(t, r); !strings.Contains(got, "decree_schema is empty") {
-		t.Errorf("the warnings are %q", got)
-	}
+	warningsOf(t, r) // The probe must succeed.
 	p := mustOpen(t, r)
 	wantCommits(t, p, []participants.Branch{lost, commitOne(t, p)}, participants.StatusAborted, participants.StatusCommitted)
 	db.wantVersion("") // a data-only dump may still bring the row

@@ -179,7 +179,7 @@ func TestTimeoutEndsARequest(t *testing.T) {
 	if err := s.open(t, settings).Commit(t.Context(), branch("")); ending(err) != "down" {
 		t.Errorf("got %v", err)
 	}
-	if got := (service.Driver{}).Timeout([]byte(`{"url": "https://a", "without_keys": "at-most-once", "commit": {"post": "/m"}}`)); got < 30*time.Second {
+	if got := (service.Driver{}).Traits().Timeout([]byte(`{"url": "https://a", "without_keys": "at-most-once", "commit": {"post": "/m"}}`)); got < 30*time.Second {
 		t.Errorf("the coordinator allows a service without keys only %s", got)
 	}
 }

@@ -119,28 +119,27 @@ func TestRedactedErrorsHaveNoPayload(t *testing.T) {
 	}
 }
 
-func TestRegistrationWarningsAndLevels(t *testing.T) {
+func TestRegistrationWarnings(t *testing.T) {
 	const put = `"prepare": {"put": "/holds/{{key}}"}, `
 	for _, c := range []struct {
 		settings, warning string
-		level             int
 	}{
-		{put + `"abort": {"delete": "/holds/{{key}}"}`, "abort: {{key}} is this request's own", 0},
-		{put + `"abort": {"post": "/void", "body": {"of": "{{key}}"}}`, "use {{prepare_key}}", 0},
-		{put + `"abort": {"post": "/void/{{result.id}}"}, "lookup": {"get": "/find?key={{key}}"}`, "lookup: {{key}}", 0},
-		{put + `"abort": {"post": "/void", "body": {"key": "{{key}}", "of": "{{prepare_key}}"}}`, "", 0},
-		{put + `"abort": {"post": "/void", "body": {"key": "{{key}}", "of": "{{payload.order}}"}}`, "", 0},
-		{credit, "", 0},
-		{notify + `, "sign": "env:S"`, "at-least-once", 0},
-		{voidByID + `, "prepare_last": true`, "", 18},
-		{`"prepare": {"get": "/hold"}, "abort": {"post": "/void"}`, "", 18},
-		{`"token": "env:T", "commit": {"post": "/{{token}}"}`, "", 18},
+		{put + `"abort": {"delete": "/holds/{{key}}"}`, "abort: {{key}} is this request's own"},
+		{put + `"abort": {"post": "/void", "body": {"of": "{{key}}"}}`, "use {{prepare_key}}"},
+		{put + `"abort": {"post": "/void/{{result.id}}"}, "lookup": {"get": "/find?key={{key}}"}`, "lookup: {{key}}"},
+		{put + `"abort": {"post": "/void", "body": {"key": "{{key}}", "of": "{{prepare_key}}"}}`, ""},
+		{put + `"abort": {"post": "/void", "body": {"key": "{{key}}", "of": "{{payload.order}}"}}`, ""},
+		{credit, ""},
+		{notify + `, "sign": "env:S"`, "at-least-once"},
+		{voidByID + `, "prepare_last": true`, ""},
+		{`"prepare": {"get": "/hold"}, "abort": {"post": "/void"}`, ""},
+		{`"token": "env:T", "commit": {"post": "/{{token}}"}`, ""},
 	} {
 		config := []byte(`{"url": "https://a.example", "keeps_keys": "24h", ` + c.settings + `}`)
 		_, warnings, err := service.Driver{}.ProbeWarnings(t.Context(), participants.Registration{Config: config}, hclog.NewNullLogger())
 		got := strings.Join(warnings, "\n")
-		if level, _ := (service.Driver{}).Traits().Level(config); err != nil || (got == "") != (c.warning == "") || !strings.Contains(got, c.warning) || level != c.level {
-			t.Errorf("%s: got %q, level %d and %v; want %q and level %d", c.settings, got, level, err, c.warning, c.level)
+		if err != nil || (got == "") != (c.warning == "") || !strings.Contains(got, c.warning) {
+			t.Errorf("%s: got %q and %v; want %q", c.settings, got, err, c.warning)
 		}
 	}
 }

@@ -34,7 +34,6 @@ func (t Templates) For(cluster string, number int, o participants.BranchOptions)
 	}
 	sql := t.Build(marker.Application{
 		Branch: name, Identity: t.Identity, LockTimeout: cmp.Or(o.LockTimeout, t.LockTimeout), Serializable: t.Serializable,
-		OwnPrepare: o.OwnPrepare,
 	}, o.Isolation)
 	return participants.BranchTemplate{
 		BranchSQL: participants.BranchSQL{Dialect: t.Dialect, Begin: sql.Begin, Prepare: sql.Prepare, Rollback: sql.Rollback},
@@ -46,15 +45,6 @@ func (t Templates) For(cluster string, number int, o participants.BranchOptions)
 
 		Serializable: t.Serializable,
 	}, nil
-}
-
-// BranchSQL returns a driver's template with only OwnPrepare set, filled in for one branch.
-func BranchSQL(d participants.TemplateDriver, r participants.Registration, b participants.Branch) (participants.BranchSQL, error) {
-	if _, err := NameOf(b); err != nil {
-		return participants.BranchSQL{}, err
-	}
-	t, err := d.BranchTemplate(r, b.Cluster, b.Number, participants.BranchOptions{OwnPrepare: true})
-	return t.Fill(b.TxID).BranchSQL, err
 }
 
 // AlreadyEnded returns the vote for an application-run branch whose marker row or

@@ -1,7 +1,8 @@
 package sqldriver
 
 import (
-	"slices"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -9,33 +10,35 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 )
 
-func postgresTemplates(t *testing.T) (marker.Postgres, Templates) {
+func postgresTemplates(t *testing.T) Templates {
 	t.Helper()
 	sql, err := marker.NewPostgres("")
 	if err != nil {
 		t.Fatal(err)
 	}
-	return sql, Templates{Dialect: "postgres", Identity: "postgresql:1/shop", LockTimeout: time.Second, Build: sql.Template}
+	return Templates{Dialect: "postgres", Identity: "postgresql:1/shop", LockTimeout: time.Second, Build: sql.Template}
 }
 
-func TestFilledTemplateEqualsApplicationSQL(t *testing.T) {
-	sql, templates := postgresTemplates(t)
+func TestFilledTemplateHasTheNameAndLockOfItsBranch(t *testing.T) {
+	templates := postgresTemplates(t)
 	name, err := marker.Named("c1", "01990a5d-ac96-774b-bcce-b302099a8058", 2)
 	if err != nil {
 		t.Fatal(err)
 	}
-	template, err := templates.For(name.Cluster, name.Number, participants.BranchOptions{OwnPrepare: true})
+	template, err := templates.For(name.Cluster, name.Number, participants.BranchOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	begin, prepare := sql.ApplicationSQL(marker.Application{Branch: name, Identity: templates.Identity, LockTimeout: templates.LockTimeout})
-	if got := template.Fill(name.TxID); !slices.Equal(got.Begin, begin) || !slices.Equal(got.Prepare, prepare) {
-		t.Errorf("got %q and %q, want %q and %q", got.Begin, got.Prepare, begin, prepare)
+	begin := strings.Join(template.Fill(name.TxID).Begin, "\n")
+	for _, want := range []string{"'" + name.GID() + "'", fmt.Sprintf("(%d)", name.PostgresLock()), fmt.Sprintf("> %d ", name.TxID.Time())} {
+		if !strings.Contains(begin, want) {
+			t.Errorf("%s lacks %s", begin, want)
+		}
 	}
 }
 
 func TestTemplatesRejectInvalidInput(t *testing.T) {
-	_, templates := postgresTemplates(t)
+	templates := postgresTemplates(t)
 	for _, c := range []struct {
 		cluster string
 		number  int

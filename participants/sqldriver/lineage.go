@@ -33,9 +33,8 @@ const (
 	maxHost   = 128
 )
 
-// lineage is the content of a participants.Lineage. Versions before format level 19 know only ID,
-// Timeline, Mark and Former, and ignore the rest. Version 0.4.0 ignores Host, RivalHost and ListedBy, which each
-// survey fills in again.
+// lineage is the content of a participants.Lineage. A record of a release before 0.4.0 has only ID, Timeline,
+// Mark and Former. One of 0.4.0 lacks Host, RivalHost and ListedBy, which each survey fills in again.
 type lineage struct {
 	Instance string   `json:"instance,omitempty"` // txn.InstanceOf requires this to be first
 	Location string   `json:"location,omitempty"`

@@ -1,7 +1,6 @@
 package statements
 
 import (
-	"encoding/json"
 	"slices"
 
 	"github.com/decree-tx/decree/participants/input"
@@ -29,21 +28,4 @@ func (s Set) Batchable(payload []byte) bool {
 		return !alone(r.item)
 	}
 	return r.Name == "" && r.SQL == "" && !slices.ContainsFunc(r.statements, alone)
-}
-
-// MentionsBatch reports whether a statement in a driver's configuration has the field "batch", with any value.
-// Releases without batches cannot read such a configuration.
-func MentionsBatch(config []byte) bool {
-	var c struct {
-		Catalogue map[string]struct{ Batch json.RawMessage }
-	}
-	if json.Unmarshal(config, &c) != nil {
-		return false
-	}
-	for _, e := range c.Catalogue {
-		if e.Batch != nil {
-			return true
-		}
-	}
-	return false
 }

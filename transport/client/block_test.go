@@ -27,7 +27,6 @@ import (
 type blockTest struct {
 	*testing.T
 	decree *client.Client
-	old    bool // the cluster has no templates
 	// fault runs before each call, and its error replaces the response.
 	fault       func(ctx context.Context, req any) error
 	abortedWith *decreev1.AbortReason // the reason of an earlier abort
@@ -71,9 +70,7 @@ func (b *blockTest) respond(ctx context.Context, _ string, req, reply any, _ *gr
 	switch reply := reply.(type) {
 	case *decreev1.BeginResponse:
 		reply.Txid = result.Txid
-		if b.old {
-			reply.Branches = []*decreev1.EnlistResponse{{Branch: 1, Participant: "orders", Sql: templateSQL}}
-		} else if reply.Template = (&decreev1.Template{Id: "t"}); req.(*decreev1.BeginRequest).GetTemplate() != "t" {
+		if reply.Template = (&decreev1.Template{Id: "t"}); req.(*decreev1.BeginRequest).GetTemplate() != "t" {
 			reply.Template.Branches = []*decreev1.BranchSQL{templateSQL}
 		}
 	case *decreev1.EnlistResponse:
@@ -180,22 +177,6 @@ func TestEarlyTxIDsStayInTheGroupOfTheCluster(t *testing.T) {
 		}
 		if len(slots) != 1 {
 			b.Errorf("the txids are in the slots %v", slots)
-		}
-	})
-}
-
-func TestBlockUsesOnlyTheBasicCallsOfAnOlderCluster(t *testing.T) {
-	testBlocks(t, func(b *blockTest) {
-		b.old = true
-		b.want(b.transact(b.Context(), client.BeginOptions{}, addEvent), nil) // It drops the template.
-		b.want(b.transact(b.Context(), client.BeginOptions{}, addEvent), nil)
-		if got := methods(b.requests); got != "Begin Abort Begin Enlist Commit Begin Enlist Commit" {
-			b.Errorf("the calls were %q", got)
-		}
-		for _, o := range []client.BeginOptions{{Isolation: "serializable"}, {LockTimeout: time.Second}} {
-			b.want(b.transact(b.Context(), o, noWork), client.ErrLevel)
-			o.External = []string{"billing"}
-			b.want(client.JoinOn(b.Context(), b.decree, uuid.NewString()+".secret", o, b, noWork), client.ErrLevel)
 		}
 	})
 }

@@ -155,15 +155,8 @@ func (c *Client) submitNew(ctx context.Context, t *Transaction) (*decreev1.Resul
 	})
 }
 
-// noTxID is the placeholder txid that is sent with a key. A node that predates keys rejects it,
-// instead of ignoring the key and running every retry.
-const noTxID = "-"
-
 func (c *Client) submitAs(ctx context.Context, t Transaction) (*decreev1.Result, error) {
 	req := &decreev1.SubmitRequest{Txid: text(t.TxID), Key: text(t.Key), Timeout: durationProto(t.Timeout), Wait: t.Wait.proto()}
-	if t.Key != "" {
-		req.Txid = noTxID
-	}
 	var err error
 	if req.Branches, err = protos(t.Branches); err != nil {
 		return nil, err

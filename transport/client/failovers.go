@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -18,12 +17,8 @@ func (c *Client) AcceptServer(ctx context.Context, participant string) error {
 // ChooseServer is like [Client.AcceptServer] for the host that decree's error names. If it succeeds, that host is in
 // use. If host is empty, the response says whether the participant is still waiting for a writable server.
 func (c *Client) ChooseServer(ctx context.Context, participant, host string) (*decreev1.AcceptServerResponse, error) {
-	accepted, err := do(ctx, c, &call{}, rpc(decreev1.NewFailoversClient, decreev1.FailoversClient.AcceptServer,
+	return do(ctx, c, &call{}, rpc(decreev1.NewFailoversClient, decreev1.FailoversClient.AcceptServer,
 		&decreev1.AcceptServerRequest{Name: participant, Reason: because(ctx), Server: text(host)}))
-	if err == nil && host != "" && accepted.GetServer() == "" {
-		return nil, errors.New("the leader is too old to choose a server by name, and has accepted the next one that the DSN leads to: check which that is")
-	}
-	return accepted, err
 }
 
 // VerifyParticipant checks that a database participant still has each commit that it acknowledged, back to

@@ -12,7 +12,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"github.com/decree-tx/decree/fsm/group"
@@ -61,32 +60,12 @@ func retryUsesTheSameKey(t *testing.T) {
 	}
 }
 
-// A node that predates keys rejects the placeholder txid as malformed. The client reports the real
-// cause.
-func TestAnOldNodeRunsNothingWithoutItsKey(t *testing.T) {
-	nodes, _ := start(t, 1, true)
-	nodes[0].script(answer(refusal(codes.InvalidArgument, "MALFORMED_TXID", 0)))
-	ctx, cancel := context.WithCancel(t.Context())
-	giveUp := func(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-		defer cancel() // once there is an answer
-		return invoke(ctx, method, req, reply, conn, opts...)
-	}
-	c, err := client.New(client.Config{Endpoints: []string{nodes[0].addr}, DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(giveUp)}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	_, err = c.Submit(ctx, order())
-	if !errors.Is(err, client.ErrBusy) || errors.Is(err, client.ErrOutcomeUnknown) || !strings.Contains(err.Error(), "until all nodes are upgraded") {
-		t.Errorf("got %v", err)
-	}
-	if sent := nodes[0].seen(); !slices.Equal(sent, []string{"-"}) {
-		t.Errorf("the txids %q were sent", sent)
-	}
+func TestAKeyWithATxIDIsNotSent(t *testing.T) {
+	nodes, c := start(t, 1, true)
 	both := order()
-	both.TxID = "01890a5d-ac96-774b-bcce-b302099a8057" // An old node would run this without its key.
-	if _, err := c.Submit(t.Context(), both); err == nil || len(nodes[0].seen()) != 1 {
-		t.Errorf("a key and a txid: %v", err)
+	both.TxID = "01890a5d-ac96-774b-bcce-b302099a8057"
+	if _, err := c.Submit(t.Context(), both); err == nil || len(nodes[0].seen()) != 0 {
+		t.Errorf("got %v after %d requests", err, len(nodes[0].seen()))
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/decree-tx/decree/cluster/clustertest"
+	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -31,7 +32,7 @@ type node struct {
 	grpc   *grpc.Server
 	health *health.Server
 	addr   string
-	calls  bool // it lacks SubmitMany, like an older node
+	calls  bool // it lacks SubmitMany
 
 	window uint32        // announced on its streams, unless it is 0
 	say    chan struct{} // makes a stream announce that it is draining
@@ -355,7 +356,7 @@ func answer(err error) step {
 func abort(code decreev1.AbortCode) step {
 	return func(context.Context, *node) (*decreev1.Result, error) {
 		return &decreev1.Result{Outcome: decreev1.Outcome_OUTCOME_ABORTED, Delivered: true, Reason: &decreev1.AbortReason{
-			Code: code, Branch: 1, Participant: "bank-a", Detail: "insufficient funds"}}, nil
+			Code: code, Branch: 1, Participant: "bank-a", Detail: "insufficient funds", Retry: txn.Reason{Code: txn.ReasonCode(code)}.MayRetry()}}, nil
 	}
 }
 

@@ -142,23 +142,6 @@ func TestBeginStopsWaitingForAKeyInProgress(t *testing.T) {
 	})
 }
 
-func TestFieldsThatAnOlderServerIgnoresAreErrors(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		byClient := abort(decreev1.AbortCode_ABORT_CODE_CLIENT)
-		decree, requests := recordedNode(t, nil, byClient, nil, byClient)
-		_, err := decree.BeginWith(t.Context(), client.BeginOptions{External: []string{"orders"}})
-		if !errors.Is(err, client.ErrLevel) {
-			t.Errorf("BeginWith returned %v", err)
-		}
-		if _, _, err := decree.Resume(uuid.NewString()).Prepare(t.Context(), client.Bytes("a", nil)); !errors.Is(err, client.ErrLevel) {
-			t.Errorf("Prepare returned %v", err)
-		}
-		if got := methods(*requests); got != "Begin Abort Enlist Abort" {
-			t.Errorf("calls %q", got)
-		}
-	})
-}
-
 func TestJoinRejectsAMalformedHeaderWithoutQuotingIt(t *testing.T) {
 	_, decree := cluster(t, 1)
 	for _, header := range []string{"", uuid.NewString(), uuid.NewString() + ".", "txid.hunter2"} {

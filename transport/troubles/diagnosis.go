@@ -53,7 +53,7 @@ type Diagnosis struct {
 	Unusable []string
 	// Notes are facts that an operator should know but that are not faults.
 	Notes []string
-	// Health is nil if every node that responded is too old to assess the cluster.
+	// Health is nil if no node has responded.
 	Health *decreev1.Health
 }
 
@@ -66,7 +66,7 @@ func Diagnose(o Observation) Diagnosis {
 			leader = v
 		}
 	}
-	d := Diagnosis{Health: BestHealth(o.Best, statuses)}
+	d := Diagnosis{Health: o.Best.GetHealth()}
 	found := slices.Concat(o.nodeTroubles(d.Health), Damages(o.Damaged, o.MoreDamaged), diskTroubles(statuses))
 	var all participantStates
 	if o.Best.GetLeader() != "" { // Without a leader nothing is delivered, and no participant is at fault.

@@ -9,17 +9,6 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// BestHealth returns the assessment in best, which should be the leader's status. A leader of an older release
-// has none, so BestHealth then returns that of one of its followers, or nil. A status may be nil.
-func BestHealth(best *decreev1.StatusResponse, all []*decreev1.StatusResponse) *decreev1.Health {
-	for _, s := range append([]*decreev1.StatusResponse{best}, all...) {
-		if s.GetHealth() != nil && s.GetCluster() == best.GetCluster() && s.GetLeader() == best.GetLeader() {
-			return s.GetHealth()
-		}
-	}
-	return nil
-}
-
 // HealthPending reports whether a check has no result yet.
 func HealthPending(h *decreev1.Health) bool {
 	return slices.ContainsFunc(h.GetMembers(), func(m *decreev1.MemberHealth) bool {
@@ -49,6 +38,7 @@ var remedies = map[decreev1.HealthCause]string{
 	decreev1.HealthCause_HEALTH_CAUSE_UNREACHABLE: "Check the process, the DNS record and the firewall for the Raft address of NODES.",
 	decreev1.HealthCause_HEALTH_CAUSE_WRONG_NODE:  "Correct the DNS record or the peers setting for NODES. A node from before a restore needs an empty data directory.",
 	decreev1.HealthCause_HEALTH_CAUSE_EMPTY:       "While a majority has its data, admit NODES with decree cluster add ID ADDRESS. Otherwise use decree cluster recover.",
+	decreev1.HealthCause_HEALTH_CAUSE_TOO_OLD:     "Stop all nodes, upgrade NODES, and start all nodes again.",
 	decreev1.HealthCause_HEALTH_CAUSE_BEHIND:      "Let NODES catch up before you stop another node. If the gap does not shrink, check the disk and the network.",
 	decreev1.HealthCause_HEALTH_CAUSE_PARTICIPANT: "Provide any missing secrets on NODES; a new environment variable needs a restart.",
 	decreev1.HealthCause_HEALTH_CAUSE_PEER:        "Check DNS and the firewall on NODES.",
@@ -147,16 +137,6 @@ func voterIDs(h *decreev1.Health) (ids []string) {
 	return ids
 }
 
-// uncheckedIDs returns the members that are replicating, but whose release has no self-check.
-func uncheckedIDs(h *decreev1.Health) (ids []string) {
-	for _, m := range h.GetMembers() {
-		if m.GetReplicating().GetState() == decreev1.HealthState_HEALTH_STATE_OK && m.GetCanRestart().GetState() == decreev1.HealthState_HEALTH_STATE_UNKNOWN {
-			ids = append(ids, m.GetId())
-		}
-	}
-	return ids
-}
-
 // Tolerance says how many more failures the cluster can take, such as "1 more node can fail". h may be nil.
 func Tolerance(best *decreev1.StatusResponse, h *decreev1.Health) string {
 	n := h.GetFailureTolerance()
@@ -165,16 +145,13 @@ func Tolerance(best *decreev1.StatusResponse, h *decreev1.Health) string {
 	case best.GetLeader() == "":
 		return "none (no leader)"
 	case h == nil:
-		return "not checked by this version of the nodes"
+		return "not checked"
 	case len(voterIDs(h)) == 1:
 		return "none (a single node)"
 	case n == 0:
 		text = "no node to spare"
 	case n == 1:
 		text = "1 more node can fail"
-	}
-	if n > 0 && len(uncheckedIDs(h)) > 0 {
-		text = "at most " + text
 	}
 	if HealthPending(h) {
 		text += " (still checking)"
@@ -184,9 +161,6 @@ func Tolerance(best *decreev1.StatusResponse, h *decreev1.Health) string {
 
 // Notes returns the facts that an operator should know but that are not faults. h may be nil.
 func Notes(h *decreev1.Health, loads []*decreev1.Load) (notes []string) {
-	if ids := uncheckedIDs(h); len(ids) > 0 {
-		notes = append(notes, OneOrMore(ids, "runs", "run")+" an older version, which does not check whether it could lead or restart.")
-	}
 	if b := h.GetBackups(); b.GetError() != "" && !b.GetOverdue() {
 		notes = append(notes, "A recent backup exists, but the latest attempt had an error: "+b.GetError()+".")
 	}

@@ -29,15 +29,6 @@ func TestHealthDoesNotRepeatOtherTroubles(t *testing.T) {
 	}
 }
 
-func TestAFollowerAssessesForAnOlderLeader(t *testing.T) {
-	leader := &decreev1.StatusResponse{Leader: "n1"}
-	cutOff := &decreev1.StatusResponse{Health: &decreev1.Health{}}
-	follower := &decreev1.StatusResponse{Leader: "n1", Health: &decreev1.Health{FailureTolerance: 1}}
-	if h := BestHealth(leader, []*decreev1.StatusResponse{nil, leader, cutOff, follower}); h != follower.GetHealth() {
-		t.Errorf("got %v", h)
-	}
-}
-
 func TestOnlyBusinessRefusalsAreDeclines(t *testing.T) {
 	for reason, want := range map[string]bool{
 		"sold out": true,

@@ -14,7 +14,6 @@ import (
 	"unicode"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
 
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/participants/input"
@@ -202,13 +201,6 @@ func WithReason(cmd *cobra.Command) *cobra.Command {
 		return run(cmd, args)
 	}
 	return cmd
-}
-
-// IsUnsupported reports whether the node's version lacks the method or the caller's role may not
-// call it.
-func IsUnsupported(err error) bool {
-	var refusal *client.Error
-	return errors.As(err, &refusal) && (refusal.Code == codes.Unimplemented || refusal.Reason == client.ErrDenied)
 }
 
 // ReadCertificate returns the certificate in a PEM file or in PEM text, or nil if there is none.

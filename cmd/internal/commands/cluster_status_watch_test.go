@@ -19,9 +19,9 @@ type fakeLive struct {
 	*fakeNode
 }
 
-func (f fakeLive) Look(ctx context.Context, r *decreev1.LookRequest) (*decreev1.LookResponse, error) {
+func (f fakeLive) Look(_ context.Context, r *decreev1.LookRequest) (*decreev1.LookResponse, error) {
 	if f.live == nil {
-		return f.UnimplementedLiveServer.Look(ctx, r)
+		return nil, errDenied
 	}
 	return &decreev1.LookResponse{View: f.live}, f.heard(r)
 }
@@ -31,9 +31,9 @@ func TestWatchCluster(t *testing.T) {
 		Cluster: "c1", Node: "n1", Leader: "n1", Epoch: 4,
 		Nodes: []*decreev1.Node{{Id: "n1", Voter: true, Leader: true}, {Id: "n2", Voter: true}},
 	}
-	old := &fakeNode{status: status} // An older version has no live view.
+	denying := &fakeNode{status: status} // It denies the live view.
 	node := &fakeNode{live: &decreev1.View{Node: "n1", Leading: true, Status: status, Pulse: &decreev1.Pulse{Transactions: 250}}}
-	endpoints := "--endpoints=" + node.serve(t) + "," + old.serve(t) + "," + ports.ForTest(t)
+	endpoints := "--endpoints=" + node.serve(t) + "," + denying.serve(t) + "," + ports.ForTest(t)
 
 	r := start(t, "cluster", "status", "--watch", "--interval", "100ms", endpoints)
 	r.await("three lines", func() bool { return strings.Count(r.stdout.String(), "\n") >= 3 })

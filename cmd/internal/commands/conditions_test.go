@@ -206,7 +206,7 @@ func TestEveryCommandGivesUpOnASilentNode(t *testing.T) {
 		var received atomic.Bool
 		at := serveStreams(t, func(method string, stream grpc.ServerStream) error {
 			if strings.HasSuffix(method, "/SubmitMany") {
-				return errUnimplemented
+				return errDenied
 			}
 			if strings.HasPrefix(method, "/decree.") {
 				received.Store(true)

@@ -17,10 +17,10 @@ import (
 // These tests check that an exit code claims only what the command knows, and that the checks behind it
 // let ordinary uses through.
 
-var errUnimplemented = status.Error(codes.Unimplemented, "unknown method")
+var errDenied = refuse(codes.PermissionDenied, "PERMISSION_DENIED", "not for this role")
 
 // replies holds the responses and errors of a node by method, in order. The last one repeats. Other
-// methods are unknown, as in an older version.
+// methods are denied.
 type replies map[string][]any
 
 func (r replies) serve(t *testing.T) (endpoint string) {
@@ -31,7 +31,7 @@ func (r replies) serve(t *testing.T) (endpoint string) {
 		defer mu.Unlock()
 		method = strings.TrimPrefix(method, "/decree.v1.")
 		if len(r[method]) == 0 {
-			return errUnimplemented
+			return errDenied
 		}
 		calls[method]++
 		reply := r[method][min(calls[method], len(r[method]))-1]
@@ -48,7 +48,6 @@ func TestExitCodeFollowsTheEvidence(t *testing.T) {
 	var (
 		noLeader = retryInAnHour(refuse(codes.Unavailable, "NOT_LEADER", "no leader"))
 		unknown  = refuse(codes.NotFound, "UNKNOWN_PARTICIPANT", "unknown participant old")
-		denied   = refuse(codes.PermissionDenied, "PERMISSION_DENIED", "not for this role")
 		follower = &decreev1.StatusResponse{Node: "n2", Leader: "n1"}
 		one      = []*decreev1.Transaction{someTransaction()}
 		none     = []any{&decreev1.ListDeliveriesResponse{}}
@@ -66,8 +65,7 @@ func TestExitCodeFollowsTheEvidence(t *testing.T) {
 		says       string
 		node       replies
 	}{
-		{"the caller may not read participants", retry, 0, "0 of 0", replies{list: none, get: {denied}}},
-		{"the server has no audit log", retry, 0, "0 of 0", replies{list: none, get: {unknown}}},
+		{"the caller may not read participants", retry, 0, "0 of 0", replies{list: none, get: {errDenied}}},
 		{"a removed participant has deliveries", retry, 0, "1 of 1", replies{
 			list: {&decreev1.ListDeliveriesResponse{Deliveries: []*decreev1.Delivery{{Txid: someTxID, Branch: 1}}}}, get: {unknown},
 			"Deliveries/UpdateDeliveries": {&decreev1.UpdateDeliveriesResponse{Updated: 1}},
@@ -79,10 +77,10 @@ func TestExitCodeFollowsTheEvidence(t *testing.T) {
 			list: none, get: {unknown}, "Operations/ListAudit": trimmed, "Transactions/List": {&decreev1.ListResponse{}},
 		}},
 		{"bench may not read participants", bench, 0, "", replies{
-			"Cluster/Status": {follower}, get: {denied}, "Transactions/Submit": {&decreev1.SubmitResponse{Result: committed}},
+			"Cluster/Status": {follower}, get: {errDenied}, "Transactions/Submit": {&decreev1.SubmitResponse{Result: committed}},
 		}},
 		{"every transaction of bench fails", bench, 5, "nothing was measured", replies{
-			"Cluster/Status": {follower}, get: {denied}, "Transactions/Submit": {unknown},
+			"Cluster/Status": {follower}, get: {errDenied}, "Transactions/Submit": {unknown},
 		}},
 		{"bench loses the leader", bench + shortTimeout, 1, "stopped partway", replies{
 			"Cluster/Status": {follower, follower, noLeader}, "Transactions/Submit": {&decreev1.SubmitResponse{Result: committed}},
@@ -124,12 +122,12 @@ func TestDefaultTimeoutDoesNotLimitDecide(t *testing.T) {
 	} {
 		endpoint := serveStreams(t, func(method string, stream grpc.ServerStream) error {
 			if !strings.Contains(method, "Unresolved/") {
-				return errUnimplemented
+				return errDenied
 			}
 			if _, limited := stream.Context().Deadline(); limited {
 				t.Errorf("decree %s: %s has a deadline", line, method)
 			}
-			return refuse(codes.PermissionDenied, "PERMISSION_DENIED", "not for this role")
+			return errDenied
 		})
 		if err := runContext(t.Context(), "", argsAt(endpoint, line)...).expect("not for this role", 1); err != nil {
 			t.Error(err)

@@ -34,13 +34,13 @@ type fakeNode struct {
 	result      *decreev1.Result // of submit, commit, abort and inquire
 	refusal     error            // of every call, if set
 	transaction *decreev1.Transaction
-	timeline    *decreev1.GetTimelineResponse // nil simulates an older version
+	timeline    *decreev1.GetTimelineResponse // nil denies the call
 	list        []*decreev1.Transaction
 	events      []*decreev1.Transaction
 	status      *decreev1.StatusResponse
-	live        *decreev1.View // nil simulates an older version
+	live        *decreev1.View // nil denies the call
 	check       *decreev1.CheckResponse
-	reads       decreev1.ReadsServer // nil simulates an older version
+	reads       decreev1.ReadsServer
 	recovery    decreev1.RecoveryServer
 
 	mu       sync.Mutex

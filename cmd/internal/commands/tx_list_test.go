@@ -107,10 +107,3 @@ func TestListByOwner(t *testing.T) {
 		}
 	}
 }
-
-func TestListByOwnerFailsOnAnOlderNode(t *testing.T) {
-	got := run(t, &fakeNode{list: []*decreev1.Transaction{{Txid: someTxID}}}, "", "tx", "list", "--owner", "client/shop")
-	if got.exit == cli.ExitOK || got.stdout != "" || !strings.Contains(got.stderr, "cannot filter by owner") {
-		t.Errorf("exit %d: %s%s", got.exit, got.stdout, got.stderr)
-	}
-}

@@ -78,7 +78,6 @@ func TestReadAndExportOutput(t *testing.T) {
 		{"read rejected", rejected, read, ran{cli.ExitFailed, "", "no snapshots"}},
 		{"read unavailable", func(f *fakeReads) { f.refusal = retryInAnHour(refuse(codes.Unavailable, "READ_UNAVAILABLE", "down")) },
 			append(read, "--patience", "200ms"), ran{cli.ExitUnavailable, "", "decree: "}},
-		{"read from an old node", func(f *fakeReads) { f.reads = nil }, read, ran{cli.ExitFailed, "", "upgrade"}},
 		{"read without branches", nil, read[:2], ran{cli.ExitUsage, "", "one of --branch, --file is required"}},
 
 		{"variables", nil, export("orders", "eu-stock.1", "--", "sh", "-c", "echo $DECREE_POSITION $DECREE_SNAPSHOT_ORDERS $DECREE_SNAPSHOT_EU_STOCK_1"),

@@ -23,7 +23,7 @@ type fakeTimelines struct {
 
 func (f fakeTimelines) GetTimeline(_ context.Context, r *decreev1.GetTimelineRequest) (*decreev1.GetTimelineResponse, error) {
 	if f.timeline == nil {
-		return f.UnimplementedTimelinesServer.GetTimeline(context.Background(), r)
+		return nil, errDenied
 	}
 	return f.timeline, f.heard(r)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/fsm"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -114,6 +115,8 @@ func (e *checker) checkPeer(m nodeInfo, alone bool) {
 		e.report("peer", m.id, Fail, fmt.Sprintf("start that node, and allow TCP connections to %s", m.address), "%s is unreachable (%s)", m.address, cause(m.err))
 	case m.ID != m.id:
 		e.report("peer", m.id, Fail, "correct --peers, or that node's --raft-addr", "node %s answers at %s", m.ID, m.address)
+	case fsm.Level(m.Level) < fsm.Baseline:
+		e.report("peer", m.id, Fail, "stop all nodes, upgrade them, and start them again", "runs a release before %s, which cannot run beside this one", cluster.OldestPeer)
 	case m.Phase == "removed":
 		e.report("peer", m.id, Fail, "remove it from --peers, or add it again with an empty directory", "was removed from the cluster")
 	case len(m.Members) > 0 && !knowsUs && e.Config.NodeID != "" && !e.Config.AutoAdmit:
@@ -137,10 +140,6 @@ func cause(err error) string {
 func (e *checker) clocks() {
 	for _, m := range e.nodes {
 		if m.err != nil || m.self {
-			continue
-		}
-		if m.Clock.IsZero() {
-			e.report("clock", m.ID, Skip, "", "runs an older version that does not report its clock")
 			continue
 		}
 		ahead, give := m.Clock.Sub(m.Halfway.Round(0)), m.RoundTrip/2
@@ -255,7 +254,7 @@ func (e *checker) versions(answers []*decreev1.StatusResponse) {
 	switch {
 	case len(answers) == 0:
 	case len(nodes) > 1:
-		e.report("version", "", Warn, "finish the upgrade, node by node", "%s", strings.Join(each, "; "))
+		e.report("version", "", Warn, "finish the upgrade", "%s", strings.Join(each, "; "))
 	case !same:
 		e.report("version", "", Warn, "upgrade or downgrade this binary before you start the node with it", "%s, but this binary is %s", each[0], e.Version)
 	default:

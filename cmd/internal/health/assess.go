@@ -2,7 +2,7 @@
 //
 // Each node regularly checks whether it could lead and could restart, and asks all members over the Raft port
 // for their results and their position in the log. It derives its own assessment from those reports, so any
-// node can answer, even under a leader of an older release. The assessment only informs operators: it affects
+// node can answer. The assessment only informs operators: it affects
 // neither elections nor readiness.
 //
 // assess.go is pure code that takes the reports and the time. monitor.go does the I/O.
@@ -60,7 +60,7 @@ func (a *assessor) observe(now time.Time, reports []cluster.MemberReport) {
 	for _, r := range a.reports {
 		if r.Leader && r.Follows == r.ID {
 			a.leader = &r
-			a.commits = append(a.commits, commit{now, cmp.Or(r.CommitIndex, r.LastIndex)})
+			a.commits = append(a.commits, commit{now, r.CommitIndex})
 		}
 	}
 	for len(a.commits) > 1 && now.Sub(a.commits[1].at) >= maxLag {
@@ -83,15 +83,13 @@ func (a *assessor) track(before map[string]time.Time, find func(cluster.MemberRe
 
 // replicationFault returns the evidence that a member is not replicating, or nil if there is none.
 func (a *assessor) replicationFault(r cluster.MemberReport) *cluster.Fault {
-	applied := r.LastIndex
-	if r.Report != nil {
-		applied = r.Report.Applied
-	}
 	switch {
 	case r.Err != nil && a.leaderReaches(r):
 		return nil // the fault is this node's own; see connectionFault
 	case errors.Is(r.Err, cluster.ErrEmptyDisk):
 		return Fault(decreev1.HealthCause_HEALTH_CAUSE_EMPTY, "it has an empty data directory, and waits at %s to be admitted", r.RaftAddress)
+	case errors.Is(r.Err, cluster.ErrTooOld):
+		return Fault(decreev1.HealthCause_HEALTH_CAUSE_TOO_OLD, "%v", r.Err)
 	case errors.Is(r.Err, cluster.ErrWrongNode):
 		return Fault(decreev1.HealthCause_HEALTH_CAUSE_WRONG_NODE, "%v", r.Err)
 	case r.Err != nil:
@@ -100,8 +98,8 @@ func (a *assessor) replicationFault(r cluster.MemberReport) *cluster.Fault {
 		return nil
 	case r.Follows != a.leader.ID:
 		return Fault(decreev1.HealthCause_HEALTH_CAUSE_NO_LEADER, "it receives no heartbeats from the leader, %s", a.leader.ID)
-	case applied < a.commits[0].index:
-		return Fault(decreev1.HealthCause_HEALTH_CAUSE_BEHIND, "it has applied only %d of %d entries", applied, a.commits[len(a.commits)-1].index)
+	case r.Report.Applied < a.commits[0].index:
+		return Fault(decreev1.HealthCause_HEALTH_CAUSE_BEHIND, "it has applied only %d of %d entries", r.Report.Applied, a.commits[len(a.commits)-1].index)
 	}
 	return nil
 }
@@ -206,8 +204,7 @@ func (a *assessor) afterGrace(f *cluster.Fault, since time.Time) *decreev1.Healt
 	return failure(f)
 }
 
-// tolerance returns how many more nodes can fail. A member of an older release counts if it is replicating,
-// because every upgrade would otherwise raise an alert.
+// tolerance returns how many more nodes can fail.
 func tolerance(members []*decreev1.MemberHealth) uint32 {
 	voters, healthy := 0, 0
 	for _, m := range members {

@@ -20,7 +20,7 @@ func healthyRound(size int, index uint64) (r round) {
 		r = append(r, cluster.MemberReport{
 			Member:  cluster.Member{Peer: cluster.Peer{ID: fmt.Sprint("n", i+1)}, Voter: true, Leader: i == 0},
 			Report:  &cluster.Report{Applied: index, SelfCheck: &cluster.SelfCheck{}, Settings: map[string]string{"retention": "24h"}},
-			Follows: "n1", CommitIndex: index, LastIndex: index,
+			Follows: "n1", CommitIndex: index,
 		})
 	}
 	return r
@@ -90,8 +90,8 @@ func TestAssessment(t *testing.T) {
 		{"before the first self-check", "n1", 3, 1, func(r round) { r[1].Report.SelfCheck = nil }, "1 more node can fail (still checking)"},
 		{"the registry has changed", "n1", 3, 1, func(r round) { r[1].Report.SelfCheck = &cluster.SelfCheck{Revision: 1, CannotLead: fault} },
 			"1 more node can fail (still checking)"},
-		{"an upgrade", "n2", 3, 10, func(r round) { r[0].Report, r[2].Report = nil, nil },
-			"at most 1 more node can fail | n1 and n3 run an older version, which does not check whether it could lead or restart."},
+		{"an old release", "n1", 3, 4, func(r round) { fail(r, 2, cluster.ErrTooOld) },
+			"no node to spare | n3 is not replicating: " + cluster.ErrTooOld.Error() + "."},
 		{"settings differ", "n1", 3, 1, func(r round) { r[1].Report.Settings = map[string]string{"retention": "10m", "newer": "1"} },
 			"1 more node can fail | The setting retention differs between the nodes: 24h on n1 and n3; 10m on n2."},
 	} {

@@ -84,22 +84,15 @@ func TestAnotherMarkerTableIsCheckedFromItsOldestCommit(t *testing.T) {
 	w.want("uncheckable 1, list urgent, list urgent, query [3 2], suspect")
 	w.until("update")
 	w.want("finished intact=1 lost=1 completed=0 unknown=1")
-	if _, uncheckable := w.Result(); uncheckable != 1 || w.reg.Logged.Scope != 3 {
-		t.Errorf("%d commits are uncheckable, and the lineage is %+v", uncheckable, w.reg.Logged)
+	if _, uncheckable := w.Result(); uncheckable != 1 || w.reg.Lineage.Scope != 3 {
+		t.Errorf("%d commits are uncheckable, and the lineage is %+v", uncheckable, w.reg.Lineage)
 	}
 }
 
-func TestChecksBeginAsTheClusterIsUpgraded(t *testing.T) {
-	w := newWorld(t, committed)
-	w.log.LogsLineage, w.log.LogsScope = false, false
-	w.reg.Logged, w.reg.Current = txn.Lineage{}, txn.Lineage{Record: "standby", Unchecked: 1}
-	w.want("idle")
-	w.log.LogsLineage = true
-	w.want("update, list urgent, query [1], update, finished intact=1 lost=0 completed=0 unknown=0, idle")
-	w.wantPoll(w.AwaitPrimed(w.reg), false, nil)
-
-	// A failover that lost everything must not be mistaken for an unrelated table.
-	w.status[1], w.log.LogsScope = aborted, true
+// Releases before 0.4.0 recorded no scope. A failover that lost everything must not be mistaken for an unrelated table.
+func TestFailoverIsCheckedInALineageWithoutAScope(t *testing.T) {
+	w := newWorld(t, aborted)
+	w.reg.Lineage = txn.Lineage{Record: "standby"}
 	w.edit(RequireCheck)
 	w.want("identify, forget, update, list urgent, query [1], sleep 250ms, query [1], repair prepared=[] lost=[1]")
 }

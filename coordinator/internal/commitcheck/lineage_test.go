@@ -10,7 +10,7 @@ import (
 )
 
 func database(name, identity string, l txn.Lineage) Database {
-	return Database{participants.Registration{Name: name, Identity: identity, Revision: 2}, l, l}
+	return Database{participants.Registration{Name: name, Identity: identity, Revision: 2}, l}
 }
 
 var currentDriver, earlierDriver, foreignDriver = Driver{"shop", 2}, Driver{"shop", 1}, Driver{"other", 1}
@@ -21,12 +21,10 @@ func TestSaveReplacesOnlyTheRecordThatTheDriverHasSeen(t *testing.T) {
 	for name, tt := range map[string]struct {
 		from, want L
 		save       Save
-		oldLevel   bool
 		err        error
 	}{
 		"first server":         {save: Save{By: currentDriver, New: "a", Scope: 7}, want: L{Record: "a", Since: 9, Scope: 7, Horizon: 50}},
 		"second name":          {save: Save{By: currentDriver, New: "a", Scope: 3}, want: L{Record: "a", Since: 9, Scope: 3, Horizon: 40}},
-		"during an upgrade":    {save: Save{By: currentDriver, New: "a", Scope: 3}, oldLevel: true, want: L{Record: "a", Since: 9}},
 		"new identity":         {from: L{Scope: 5}, save: Save{By: currentDriver, New: "a", Scope: 7}, want: L{Record: "a", Scope: 5}},
 		"failover":             {from: L{Record: "a"}, save: Save{By: currentDriver, Old: "a", New: "b", Failover: true}, want: L{Record: "b", Unchecked: 9}},
 		"stale record":         {from: L{Record: "b"}, save: Save{By: currentDriver, Old: "a", New: "c"}, want: L{Record: "b"}, err: txn.ErrLineageChanged},
@@ -35,7 +33,7 @@ func TestSaveReplacesOnlyTheRecordThatTheDriverHasSeen(t *testing.T) {
 		"accept is used up":    {from: L{Record: "a", Accept: true}, save: Save{By: currentDriver, Old: "a", New: "b"}, want: L{Record: "b"}},
 		"accept is for others": {from: L{Record: "a", Accept: true}, save: Save{By: earlierDriver, Old: "a", New: "b"}, want: L{Record: "b", Accept: true}},
 	} {
-		c, got := Cluster{Cluster: txn.Cluster{Horizon: 50}, Index: 9, LogsScope: !tt.oldLevel}, tt.from
+		c, got := Cluster{Cluster: txn.Cluster{Horizon: 50}, Index: 9}, tt.from
 		if err := tt.save.Apply(c, database("db", "shop", tt.from), others, &got); got != tt.want || !errors.Is(err, tt.err) {
 			t.Errorf("%s: got %+v, %v", name, got, err)
 		}
@@ -44,7 +42,7 @@ func TestSaveReplacesOnlyTheRecordThatTheDriverHasSeen(t *testing.T) {
 
 func TestOnlyTheCurrentDriverMayAcceptAServer(t *testing.T) {
 	db := database("db", "shop", txn.Lineage{Record: "a", Accept: true})
-	for driver, want := range map[Driver]txn.Lineage{currentDriver: db.Current, earlierDriver: {Record: "a"}, foreignDriver: {}} {
+	for driver, want := range map[Driver]txn.Lineage{currentDriver: db.Lineage, earlierDriver: {Record: "a"}, foreignDriver: {}} {
 		if record, accept := driver.Load(db); record != want.Record || accept != want.Accept {
 			t.Errorf("%+v loads %q, %t", driver, record, accept)
 		}
@@ -89,12 +87,12 @@ func TestHorizonWaitsForEveryNameOfTheMarkerTable(t *testing.T) {
 	}{
 		"all confirmed":            {func(_, _ *world) {}, horizon},
 		"a check is due":           {func(_, other *world) { other.edit(RequireCheck) }, 0},
-		"due in another table":     {func(_, other *world) { other.reg.Logged = txn.Lineage{Scope: 3, Unchecked: 1} }, horizon},
+		"due in another table":     {func(_, other *world) { other.reg.Lineage = txn.Lineage{Scope: 3, Unchecked: 1} }, horizon},
 		"a check is requested":     {func(_, other *world) { other.Request() }, 0},
 		"registered again":         {func(_, other *world) { other.reg.Revision++ }, 0},
 		"confirmations fail":       {func(_, other *world) { other.Confirmed(other.clock, errDown) }, 0},
 		"not watched yet":          {func(_, other *world) { other.reg.Name = "new" }, 0},
-		"due just before the edit": {func(own, _ *world) { own.reg.Current.Unchecked = 1 }, 0},
+		"due just before the edit": {func(own, _ *world) { own.reg.Lineage.Unchecked = 1 }, 0},
 	} {
 		own, other := newWorld(t), newWorld(t)
 		own.until("idle")
@@ -105,7 +103,7 @@ func TestHorizonWaitsForEveryNameOfTheMarkerTable(t *testing.T) {
 		if edit := own.reg.AdvanceHorizon(horizon, []Database{own.reg, other.reg}, func(name string) *Watch { return watches[name] }); edit != nil {
 			own.edit(edit)
 		}
-		if got := own.reg.Logged.Horizon; got != tt.want || own.reg.HorizonLags(horizon+1) != (got == 0) {
+		if got := own.reg.Lineage.Horizon; got != tt.want || own.reg.HorizonLags(horizon+1) != (got == 0) {
 			t.Errorf("%s: the horizon is %d, want %d", name, got, tt.want)
 		}
 	}

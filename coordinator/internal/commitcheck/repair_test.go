@@ -20,16 +20,14 @@ func TestOnlyUnresolvedLossesThatAreBackAreWithdrawn(t *testing.T) {
 	}
 	resolve, remember := txn.Resolve{ID: id(1), Branch: 2, As: txn.Commit}, Remember{Commits: []Commit{{BranchID{id(1), 2}, page[0].Decided.Index}}}
 	for _, tt := range []struct {
-		state     txn.State
-		logsScope bool
-		want      Withdrawal
+		state txn.State
+		want  Withdrawal
 	}{
-		{txn.Committed, true, Withdrawal{txn.ReportLoss{ID: id(1), Branch: 2, Withdraw: true}, remember}},
-		{txn.Committing, true, Withdrawal{resolve, remember}},
-		{txn.Committed, false, Withdrawal{Command: resolve}},
+		{txn.Committed, Withdrawal{txn.ReportLoss{ID: id(1), Branch: 2, Withdraw: true}, remember}},
+		{txn.Committing, Withdrawal{resolve, remember}},
 	} {
 		page[0].State = tt.state
-		if got := w.reg.Withdrawals(Cluster{LogsScope: tt.logsScope}, page, w.statuses(commits(1, 2))); !reflect.DeepEqual(got, Withdraw{tt.want}) {
+		if got := w.reg.Withdrawals(page, w.statuses(commits(1, 2))); !reflect.DeepEqual(got, Withdraw{tt.want}) {
 			t.Errorf("%+v: got %+v", tt, got)
 		}
 	}

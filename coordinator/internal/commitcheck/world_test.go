@@ -57,7 +57,7 @@ type world struct {
 
 // newWorld returns a world with a commit for each status.
 func newWorld(t *testing.T, statuses ...participants.Status) *world {
-	w := &world{t: t, log: Cluster{LogsLineage: true, LogsScope: true}, table: 1, pageSize: 100, status: map[int]participants.Status{}}
+	w := &world{t: t, table: 1, pageSize: 100, status: map[int]participants.Status{}}
 	w.reg.Name, w.reg.Revision = "db", 1
 	w.edit(func(_ Cluster, l *txn.Lineage) { l.Record, l.Scope = "primary", 1 })
 	for _, s := range statuses {
@@ -80,8 +80,8 @@ func (w *world) commit() int {
 func (w *world) branch(n int) *txn.Branch { return &w.history[n-1].Branches[1] }
 
 func (w *world) edit(edit Edit) {
-	edit(w.log, &w.reg.Current)
-	w.reg.Logged = w.reg.Current
+	edit(w.log, &w.reg.Lineage)
+	w.reg.Lineage = w.reg.Lineage
 	w.log.Index++
 }
 
@@ -179,7 +179,7 @@ func (w *world) perform(step Step) (r Result) {
 	case Remember:
 		w.recent.Remember(s)
 	case Repair:
-		if w.reg.Logged.Unchecked == 0 {
+		if w.reg.Lineage.Unchecked == 0 {
 			w.t.Error("a repair ran although no check was due")
 		}
 		for _, tx := range s.Prepared {

@@ -100,7 +100,7 @@ func startReplay(b *testing.B, l load) *replay {
 	})
 	p.must(err)
 	b.Cleanup(func() { _ = p.node.Close(context.Background()) })
-	poll.Until(b, "support for batches", p.node.Machine.HoldsBatches)
+	poll.Until(b, "a leader", p.node.Coordinator.Leads)
 	for _, name := range databaseNames {
 		p.addDatabase(name)
 	}

@@ -148,7 +148,7 @@ func (w *world) leader() (*member, *node.Node) {
 			}
 		}
 		w.mu.Unlock()
-		if n != nil && n.Machine.HoldsRecords() {
+		if n != nil {
 			return found, n
 		}
 		time.Sleep(50 * time.Millisecond)

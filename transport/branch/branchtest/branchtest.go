@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/google/uuid"
 
@@ -79,11 +78,6 @@ type Work[Tx any] interface {
 	Prepare(context.Context) (branch.Vote, error)
 	Rollback(context.Context) error
 }
-
-// Patience is a timeout for a step of a test.
-//
-// Deprecated: Use [poll.Timeout], which a busy machine does not reach.
-const Patience = 30 * time.Second
 
 // Until calls [poll.Until].
 func Until(t testing.TB, what string, holds func() bool) { t.Helper(); poll.Until(t, what, holds) }

@@ -23,11 +23,10 @@ import (
 // with three differences:
 //   - A response about a transaction starts with a summary.
 //   - A branch result that is valid JSON is embedded as JSON, without rounding its numbers.
-//   - Zero values are written, so that scripts find "delivered": false, except for newFields.
+//   - Zero values are written, so that scripts find "delivered": false, except for omittedIfEmpty.
 
-// newFields lists fields added after the first release. They are omitted when empty, so that
-// responses that do not use them look the same to released clients.
-var newFields = map[protoreflect.FullName]bool{
+// omittedIfEmpty lists the fields that only some responses use. They are omitted when empty.
+var omittedIfEmpty = map[protoreflect.FullName]bool{
 	"decree.v1.AbortReason.no_rerun":             true,
 	"decree.v1.AbortReason.retry":                true,
 	"decree.v1.AbortReason.values":               true,
@@ -266,7 +265,7 @@ func (w *answerWriter) message(m protoreflect.Message, s *summary) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
-		if !m.Has(f) && (f.HasPresence() || newFields[f.FullName()]) {
+		if !m.Has(f) && (f.HasPresence() || omittedIfEmpty[f.FullName()]) {
 			continue
 		}
 		w.name(f.TextName())

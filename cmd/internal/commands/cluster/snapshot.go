@@ -261,7 +261,7 @@ func showInspection(env *cli.Env, i inspection) {
 	}
 	checked := fmt.Sprintf("%d records match the cluster's checksums", i.History.Verified)
 	if n := i.History.Unverified; n > 0 {
-		checked += fmt.Sprintf("; %d were stored before level %d and have none", n, fsm.LevelChecksums)
+		checked += fmt.Sprintf("; %d were stored by a release before 0.4.0 and have none", n)
 	}
 	env.Out.Fields(
 		"file", i.File,

@@ -99,7 +99,7 @@ func (s clusterState) diagnose() troubles.Diagnosis {
 		switch {
 		case v.err == nil && v.live != nil:
 			o.Views = append(o.Views, v.live)
-		case v.err == nil: // The node is too old for a view, or the caller may read only its status.
+		case v.err == nil: // The caller may read only its status.
 			o.Views = append(o.Views, &decreev1.View{Node: v.status.GetNode(), Status: v.status})
 		case !s.singleLocalNode(): // Otherwise the other default endpoints are not expected to respond.
 			o.Views = append(o.Views, &decreev1.View{Node: v.endpoint, Error: v.err.Error()})
@@ -133,7 +133,7 @@ func collectState(ctx context.Context, env *cli.Env, c *client.Client) (clusterS
 		return s, nil
 	}
 	var err error
-	if s.seen.Participants, err = c.Participants(ctx); err != nil && !cli.IsUnsupported(err) {
+	if s.seen.Participants, err = c.Participants(ctx); err != nil && !errors.Is(err, client.ErrDenied) {
 		return s, err
 	}
 	s.hidden = err != nil
@@ -198,7 +198,7 @@ func (f frame) unansweredMembers() []*decreev1.Node {
 }
 
 // observe queries every endpoint, and then asks one node about the members that have not responded.
-// It skips the second step if the caller's role forbids it or the node is too old.
+// It skips the second step if the caller's role forbids it.
 func observe(ctx context.Context, env *cli.Env, c *client.Client) frame {
 	f := askAllLive(ctx, env, c, cli.NodeTimeout)
 	someFailed := f.answered() < len(f.views)

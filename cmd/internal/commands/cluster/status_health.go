@@ -9,29 +9,20 @@ import (
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
-// health returns nil if every node that responded is too old to assess the cluster.
-func (s clusterState) health() *decreev1.Health {
-	var all []*decreev1.StatusResponse
-	for _, v := range s.views {
-		all = append(all, v.status)
-	}
-	return troubles.BestHealth(s.best, all)
-}
-
 // healthSettled reports whether the assessment is complete and agrees with who has just responded. It lags by
 // about a second when a node starts or stops.
 func (s clusterState) healthSettled() bool {
 	if s.best.GetLeader() == "" {
 		return true
 	}
-	for _, m := range s.health().GetMembers() {
+	for _, m := range s.best.GetHealth().GetMembers() {
 		responded := !slices.ContainsFunc(s.unansweredMembers(), func(n *decreev1.Node) bool { return n.GetId() == m.GetId() })
 		replicating := m.GetReplicating().GetState() == decreev1.HealthState_HEALTH_STATE_OK
 		if responded && !replicating || !responded && replicating && s.askedPeers {
 			return false
 		}
 	}
-	return !troubles.HealthPending(s.health())
+	return !troubles.HealthPending(s.best.GetHealth())
 }
 
 // healthJSON is the assessment in the JSON output. FailureTolerance is left out if there is no assessment.

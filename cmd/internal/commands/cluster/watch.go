@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -83,10 +84,10 @@ func askAllLive(ctx context.Context, env *cli.Env, c *client.Client, bound time.
 	return frame{at: time.Now(), views: views, best: bestView(views)}
 }
 
-// askLive requests a node's live view, and falls back to its status if the node is too old.
+// askLive requests a node's live view, and falls back to its status if the caller may not see that.
 func askLive(ctx context.Context, c *client.Client, endpoint string) nodeView {
 	live, err := c.Look(ctx, endpoint)
-	if cli.IsUnsupported(err) {
+	if errors.Is(err, client.ErrDenied) {
 		status, err := c.NodeStatus(ctx, endpoint)
 		return nodeView{endpoint: endpoint, status: status, err: err}
 	}

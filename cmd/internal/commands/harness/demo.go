@@ -34,8 +34,6 @@ func demoCommand(env *cli.Env) *cobra.Command {
 			return demo.Run(cmd.Context(), cfg)
 		},
 	}
-	cmd.Flags().String("script", "", "the cluster's `script`")
-	_ = cmd.Flags().MarkDeprecated("script", "the demo starts its own nodes")
 	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "keep data and logs in this `directory` (default: a temporary one)")
 	cmd.Flags().IntVar(&cfg.Port, "port", testcluster.UsualPort, "serve gRPC at `port`+1 to +3, HTTP at +101 to +103 and Raft at +201 to +203, if they are free")
 	cmd.Flags().Uint64Var(&cfg.Seed, "seed", 0, "random seed, to repeat a run")

@@ -30,7 +30,7 @@ type statefulSet struct {
 	server          string // the API server's URL
 	tokenFile       string
 	api, probes     *http.Client
-	// These identify the rollout to the nodes. The chart of 0.5.0 passes none, and relies on readiness alone.
+	// These identify the rollout to the nodes.
 	certFile, keyFile string
 }
 
@@ -134,7 +134,7 @@ func (s *statefulSet) pod(ctx context.Context, name, revision string) pod {
 	if read.ready() {
 		p.unready = s.probe(ctx, name+"."+read.Spec.Subdomain, read.Status.PodIP)
 	}
-	if p.unready == nil && s.certFile != "" {
+	if p.unready == nil {
 		p.health, p.healthErr = askHealth(ctx, net.JoinHostPort(read.Status.PodIP, grpcPort), s.certFile, s.keyFile)
 	}
 	return p

@@ -53,6 +53,7 @@ func NewCommand(env *cli.Env) *cobra.Command {
 	flags.IntVar(&c.replicas, "replicas", 0, "the new `number` of pods")
 	flags.BoolVar(&c.restore, "restore", false, "the change restores a backup")
 	flags.StringArrayVar(&c.otherNames, "other-name", nil, "a StatefulSet's `name` that the nodes must not have now")
+	cmd.MarkFlagsOneRequired("cert", "preflight")
 	cmd.MarkFlagsRequiredTogether("cert", "key")
 	cmd.MarkFlagsRequiredTogether("preflight", "replicas")
 	return cmd
@@ -66,7 +67,7 @@ type pod struct {
 	running  bool   // its container is running, so it may be voting even if it is not ready
 	unready  error  // why it cannot be counted toward a majority, or nil
 
-	health    *decreev1.Health // its assessment of the cluster; nil if it was not asked, or makes none
+	health    *decreev1.Health // its assessment of the cluster; nil if it was not asked
 	healthErr error            // why it did not respond when it was asked
 }
 

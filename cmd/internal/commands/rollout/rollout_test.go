@@ -34,7 +34,7 @@ func TestNextStopsARunningPodOnlyWhileAllOthersAreReady(t *testing.T) {
 		{[]pod{oldCrashed, oldCrashed, starting}, "1"},
 	} {
 		for i := range tt.pods {
-			tt.pods[i].name = strconv.Itoa(i)
+			tt.pods[i].name, tt.pods[i].health = strconv.Itoa(i), assessment(1, "ok ok ok")
 		}
 		got := "done"
 		if p, err := next(tt.pods); p != nil {
@@ -48,7 +48,7 @@ func TestNextStopsARunningPodOnlyWhileAllOthersAreReady(t *testing.T) {
 	}
 }
 
-// assessment takes a word for each member: ok, down, no-lead, no-restart, pending, lagging, nonvoter or 0.4.0.
+// assessment takes a word for each member: ok, down, no-lead, no-restart, pending, lagging or nonvoter.
 func assessment(tolerance uint32, members string) *decreev1.Health {
 	h := &decreev1.Health{FailureTolerance: tolerance}
 	for i, word := range strings.Fields(members) {
@@ -59,7 +59,7 @@ func assessment(tolerance uint32, members string) *decreev1.Health {
 				state = decreev1.HealthState_HEALTH_STATE_FAILED
 			case word == "pending" && failsIf != "down", word == "lagging" && failsIf == "down":
 				state = decreev1.HealthState_HEALTH_STATE_PENDING
-			case word == "down", word == "0.4.0" && failsIf != "down":
+			case word == "down":
 				state = decreev1.HealthState_HEALTH_STATE_UNKNOWN
 			}
 			return &decreev1.HealthCheck{State: state}
@@ -79,7 +79,6 @@ func TestNextAsksReadyPodsForTheFailureTolerance(t *testing.T) {
 		want     string
 	}{
 		"all are healthy":                 {3, assessment(1, "ok ok ok"), nil, "restart 2"},
-		"older nodes run no checks":       {2, assessment(1, "0.4.0 0.4.0 ok"), nil, "restart 1"},
 		"a member without a vote":         {3, assessment(1, "ok ok ok nonvoter"), nil, "restart 2"},
 		"the new revision is unchecked":   {2, assessment(1, "ok ok pending"), nil, "2 have no result yet"},
 		"the new revision cannot lead":    {2, assessment(0, "ok ok no-lead"), nil, "2 could not work as the leader"},

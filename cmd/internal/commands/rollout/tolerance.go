@@ -12,7 +12,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// askHealth returns a node's assessment of the cluster, or nil if its version makes none.
+// askHealth returns a node's assessment of the cluster.
 func askHealth(ctx context.Context, address, certFile, keyFile string) (*decreev1.Health, error) {
 	cert, err := tls.LoadX509KeyPair(certFile, keyFile) // It may be renewed while a rollout waits.
 	if err != nil {
@@ -34,7 +34,7 @@ func askHealth(ctx context.Context, address, certFile, keyFile string) (*decreev
 	return status.GetHealth(), nil
 }
 
-// tolerates returns nil if an assessment, which may be nil, allows a node to stop.
+// tolerates returns nil if an assessment allows a node to stop.
 //
 // That normally takes a failure tolerance of at least one. A node that fails a check may also stop while the
 // others keep a majority, because its new revision may be the repair, such as a Secret that all nodes lack.
@@ -60,7 +60,7 @@ func tolerates(h *decreev1.Health, node string) error {
 			others++
 		}
 	}
-	if h == nil || h.GetFailureTolerance() > 0 || !counted && others > voters/2 {
+	if h.GetFailureTolerance() > 0 || !counted && others > voters/2 {
 		return nil
 	}
 	if len(faults) == 0 {

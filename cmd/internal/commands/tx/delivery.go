@@ -464,7 +464,7 @@ func showSelected(ctx context.Context, env *cli.Env, c *client.Client, refs []*d
 }
 
 // pinVersion reads a delivery, and sets the version in ref if it has none. It returns nil if the branch has no
-// delivery or the server is too old, because the action that follows explains that better.
+// delivery, because the action that follows explains that better.
 func pinVersion(ctx context.Context, env *cli.Env, c *client.Client, ref *decreev1.DeliveryRef) (*decreev1.GetDeliveryResponse, error) {
 	found, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) (*decreev1.GetDeliveryResponse, error) {
 		return c.Delivery(ctx, ref.GetTxid(), ref.GetBranch())

@@ -47,8 +47,6 @@ func beginCommand(env *cli.Env) *cobra.Command {
 				return showReplayed(env, replayed.Result, quiet)
 			case err != nil:
 				return err
-			case showJoin && tx.Header() == "":
-				return errors.New("this cluster cannot let services join a transaction yet; start any node that is down, or finish the upgrade")
 			}
 			showBegun(env, tx, quiet, showJoin)
 			return nil

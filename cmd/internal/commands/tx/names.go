@@ -40,7 +40,7 @@ func checkRegistered(ctx context.Context, env *cli.Env, c *client.Client, name s
 	case errors.Is(err, client.ErrUnknownParticipant):
 		near, _ := cli.SuggestParticipant(ctx, c, name)
 		return &unregisteredError{name, near}
-	case cli.IsUnsupported(err):
+	case errors.Is(err, client.ErrDenied):
 		return nil
 	}
 	return err
@@ -64,7 +64,7 @@ func requireKnown(ctx context.Context, env *cli.Env, c *client.Client, name stri
 		return wasRegistered(ctx, c, name)
 	})
 	switch {
-	case removed || cli.IsUnsupported(err):
+	case removed || errors.Is(err, client.ErrDenied):
 		env.Warn(unregistered.Error())
 		return nil
 	case err != nil:
@@ -110,7 +110,7 @@ func requireExisting(ctx context.Context, env *cli.Env, c *client.Client, skippe
 		} else if err == nil && t.GetDecided() == nil {
 			err = client.ErrNotDecided
 		}
-		if err != nil && !errors.Is(err, client.ErrExpired) && !cli.IsUnsupported(err) {
+		if err != nil && !errors.Is(err, client.ErrExpired) && !errors.Is(err, client.ErrDenied) {
 			env.Advice = "decree delivery list shows the deliveries that have not succeeded"
 			return fmt.Errorf("delivery %s: %w", deliveryName(s.GetTxid(), s.GetBranch()), err)
 		}

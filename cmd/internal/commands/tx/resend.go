@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -67,8 +65,6 @@ func deliveryResendCommand(env *cli.Env) *cobra.Command {
 			}
 			skipped, err := b.apply(ctx, env, c, action, refs, "queued")
 			switch {
-			case lacksResend(err):
-				return errors.New("nothing was resent, because a node runs a version of decree that cannot resend deliveries; upgrade all nodes first")
 			case errors.Is(err, client.ErrOutcomeUnknown):
 				env.Advice = "some deliveries may have been queued; check with decree delivery list before you resend them again"
 			case err == nil && len(skipped) > 0:
@@ -81,12 +77,6 @@ func deliveryResendCommand(env *cli.Env) *cobra.Command {
 	cmd.Flags().BoolVar(&newKey, "new-key", false, "use a new idempotency key; the service acts twice if an earlier attempt took effect")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
-}
-
-// lacksResend reports whether an error comes from a node that does not know the action, or the API for deliveries.
-func lacksResend(err error) bool {
-	refusal, ok := errors.AsType[*client.Error](err)
-	return ok && (refusal.Code == codes.Unimplemented || refusal.Reason == client.ErrInvalidRequest && strings.Contains(refusal.Message, "must be an action"))
 }
 
 func waitsForDatabase(d *decreev1.Delivery) bool { return d.GetWaitReason() == "database" }

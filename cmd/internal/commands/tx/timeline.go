@@ -23,7 +23,7 @@ import (
 // fetches only the transaction.
 func timelineOf(ctx context.Context, c *client.Client, txid string) (*decreev1.GetTimelineResponse, error) {
 	response, err := c.LiveTimeline(ctx, txid)
-	if !cli.IsUnsupported(err) {
+	if !errors.Is(err, client.ErrDenied) {
 		return response, err
 	}
 	t, err := c.Get(ctx, txid)

@@ -2,7 +2,6 @@ package banktest
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -119,10 +118,7 @@ func startBatchedBank(t *testing.T) *batchedBank {
 			"sql": batchMove, "params": []any{"amount", "id", "quiet"}, "expect_rows": 1, "returns": "account", "batch": true,
 		}}})
 		b.must(err)
-		poll.Until(t, "the cluster's level to allow batches", func() bool {
-			_, err = b.Cluster.Admin.PutParticipant(t.Context(), &decreev1.Participant{Name: name, Driver: "postgres", Config: config})
-			return !errors.Is(err, client.ErrLevel)
-		})
+		_, err = b.Cluster.Admin.PutParticipant(t.Context(), &decreev1.Participant{Name: name, Driver: "postgres", Config: config})
 		b.must(err)
 	}
 	return b

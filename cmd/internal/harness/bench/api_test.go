@@ -62,7 +62,6 @@ type apiLoad struct {
 
 func startAPILoad(b *testing.B) *apiLoad {
 	cfg := Defaults()
-	cfg.Keys = true // makes startCluster wait until the cluster has all features
 	var err error
 	if cfg.Binary, err = filepath.Abs(*apiBinary); err != nil {
 		b.Fatal(err)

@@ -81,25 +81,7 @@ func startCluster(ctx context.Context, cfg Config) (*cluster, error) {
 	if err := start(ctx, cfg); err != nil {
 		return c, c.explain(err)
 	}
-	if cfg.Keys {
-		if err := c.awaitNewestLevel(ctx); err != nil {
-			return c, c.explain(err)
-		}
-	}
 	return c, nil
-}
-
-// awaitNewestLevel waits until every group uses all features of its release. A new cluster
-// rejects idempotency keys until its leader has learned the version of every node.
-func (c *cluster) awaitNewestLevel(ctx context.Context) error {
-	return testcluster.Await(ctx, "the cluster to reach its newest level", func(ctx context.Context) (bool, error) {
-		for _, admin := range c.admins {
-			if view, err := leaderOf(ctx, admin); err != nil || view.GetLevel() < view.GetNewestLevel() {
-				return false, err
-			}
-		}
-		return true, nil
-	})
 }
 
 // newDirectory creates a new subdirectory of below, so that a cluster never finds another's data.
@@ -166,15 +148,7 @@ func (c *cluster) assignGroups(ctx context.Context) error {
 		return nil
 	}
 	for i, admin := range c.admins {
-		is := client.Group{Number: i + 1, Of: len(c.admins)}
-		err := testcluster.Await(ctx, "the nodes of "+is.String()+" to know each other's release", func(ctx context.Context) (bool, error) {
-			err := admin.SetGroup(ctx, is)
-			if errors.Is(err, client.ErrLevel) {
-				return false, nil
-			}
-			return err == nil, err
-		})
-		if err != nil {
+		if err := admin.SetGroup(ctx, client.Group{Number: i + 1, Of: len(c.admins)}); err != nil {
 			return err
 		}
 	}

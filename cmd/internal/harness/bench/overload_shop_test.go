@@ -62,10 +62,7 @@ func startDefaultNodes(b *testing.B, binary string) *testcluster.Cluster {
 	mustSucceed(b, err)
 	c := &cluster{supervisor: supervisor}
 	b.Cleanup(func() { c.close() })
-	ctx, cancel := context.WithTimeout(b.Context(), timeout)
-	defer cancel()
 	mustSucceed(b, c.startNodes(Defaults()))
-	mustSucceed(b, c.awaitNewestLevel(ctx))
 	return c.groups[0]
 }
 

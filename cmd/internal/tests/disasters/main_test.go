@@ -3,7 +3,6 @@ package disasters
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"io"
 	"net"
 	"os"
@@ -22,7 +21,6 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
-	"github.com/decree-tx/decree/transport/client"
 )
 
 // binary is the path of decree. It is set once by TestMain.
@@ -106,10 +104,7 @@ func (w *world) addDatabase(name string, server *databases.Server, address, pay 
 	}
 	config, err := structpb.NewStruct(map[string]any{"dsn": "file:" + dsn, "catalogue": map[string]any{"pay": statement}})
 	w.must(err)
-	poll.Until(w.t, "the cluster's level to allow batches", func() bool {
-		_, err = w.Admin.PutParticipant(w.context(), &decreev1.Participant{Name: name, Driver: driver, Config: config})
-		return !errors.Is(err, client.ErrLevel)
-	})
+	_, err = w.Admin.PutParticipant(w.context(), &decreev1.Participant{Name: name, Driver: driver, Config: config})
 	w.must(err)
 	return d
 }

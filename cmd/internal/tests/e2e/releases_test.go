@@ -93,7 +93,7 @@ func (c *testCluster) awaitNewestLevel() {
 // commitKeysIfSupported is commitKeys for a cluster of a release, which may have no keys yet.
 func (c *testCluster) commitKeysIfSupported() map[string]client.Result {
 	c.t.Helper()
-	if c.releaseLevel() < fsm.LevelKey {
+	if c.releaseLevel() < fsm.Baseline {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(c.t.Context(), hangTimeout)

@@ -36,11 +36,7 @@ func TestBranchesWithoutALibrary(t *testing.T) {
 		},
 		"enlist with a call ID": func(ctx context.Context, tx *client.Tx) error { return tx.Add(ctx, client.External(orders)) },
 	} {
-		endings := []string{"CLOSE ALL", "ROLLBACK AND CHAIN", "PREPARE"}
-		if call == "enlist with a call ID" { // This is how the libraries join.
-			endings = []string{"ROLLBACK AND CHAIN", "COMMIT"}
-		}
-		for _, ending := range endings {
+		for _, ending := range []string{"SELECT 1", "COMMIT", "ROLLBACK AND CHAIN", "PREPARE"} {
 			t.Run(call+"/"+ending, func(t *testing.T) {
 				id, options := w.newID(), client.BeginOptions{}
 				if enlist == nil {
@@ -60,7 +56,7 @@ func TestBranchesWithoutALibrary(t *testing.T) {
 					defer func() { check(t, conn.Exec(ctx, "ROLLBACK").Close()) }()
 					return nil, conn.Exec(ctx, strings.Join(slices.Concat([]string{"BEGIN"}, b.SQL.GetBegin(), []string{insertSQL(id)}, end), ";")).Close()
 				})
-				want, exists := ending == "CLOSE ALL" || ending == "PREPARE", w.orders.note(t, id) != ""
+				want, exists := ending == "SELECT 1", w.orders.note(t, id) != ""
 				if (err == nil) != want || exists != want {
 					t.Errorf("the transaction returned %v; its row exists: %t, want %t", err, exists, want)
 				}

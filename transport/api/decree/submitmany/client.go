@@ -23,8 +23,8 @@ const (
 	// maxBytes is the size of the largest submission that uses the stream. A larger one would delay
 	// the others, so it is sent as a unary call.
 	maxBytes = 256 << 10
-	// streamRetry is how long unary calls are used after a node failed to serve the stream. The
-	// client then tries a stream again, because the node may have been upgraded.
+	// streamRetry is how long unary calls are used after a node failed to serve the stream, as it
+	// may behind a proxy. The client then tries a stream again.
 	streamRetry = time.Minute
 	// drainRetry is the same for a node that is about to stop.
 	drainRetry = time.Second

@@ -30,7 +30,7 @@ const (
 	HealthState_HEALTH_STATE_OK          HealthState = 1
 	HealthState_HEALTH_STATE_FAILED      HealthState = 2
 	HealthState_HEALTH_STATE_PENDING     HealthState = 3 // there is no result yet, for example just after an election
-	HealthState_HEALTH_STATE_UNKNOWN     HealthState = 4 // the member is unreachable, or its version does not run the check
+	HealthState_HEALTH_STATE_UNKNOWN     HealthState = 4 // the member is unreachable
 )
 
 // Enum value maps for HealthState.
@@ -96,6 +96,7 @@ const (
 	HealthCause_HEALTH_CAUSE_CHECK_STUCK HealthCause = 12 // reading its files does not finish
 	HealthCause_HEALTH_CAUSE_DUPLICATE   HealthCause = 13 // a second process runs on a copy of its data directory
 	HealthCause_HEALTH_CAUSE_EMPTY       HealthCause = 14 // it has lost its data directory, and waits to be admitted
+	HealthCause_HEALTH_CAUSE_TOO_OLD     HealthCause = 15 // it runs a release that cannot work beside the node that reports it
 )
 
 // Enum value maps for HealthCause.
@@ -116,6 +117,7 @@ var (
 		12: "HEALTH_CAUSE_CHECK_STUCK",
 		13: "HEALTH_CAUSE_DUPLICATE",
 		14: "HEALTH_CAUSE_EMPTY",
+		15: "HEALTH_CAUSE_TOO_OLD",
 	}
 	HealthCause_value = map[string]int32{
 		"HEALTH_CAUSE_UNSPECIFIED": 0,
@@ -133,6 +135,7 @@ var (
 		"HEALTH_CAUSE_CHECK_STUCK": 12,
 		"HEALTH_CAUSE_DUPLICATE":   13,
 		"HEALTH_CAUSE_EMPTY":       14,
+		"HEALTH_CAUSE_TOO_OLD":     15,
 	}
 )
 
@@ -1981,7 +1984,7 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x0fHEALTH_STATE_OK\x10\x01\x12\x17\n" +
 	"\x13HEALTH_STATE_FAILED\x10\x02\x12\x18\n" +
 	"\x14HEALTH_STATE_PENDING\x10\x03\x12\x18\n" +
-	"\x14HEALTH_STATE_UNKNOWN\x10\x04*\xaa\x03\n" +
+	"\x14HEALTH_STATE_UNKNOWN\x10\x04*\xc4\x03\n" +
 	"\vHealthCause\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_UNREACHABLE\x10\x01\x12\x1b\n" +
@@ -1998,7 +2001,8 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x18HEALTH_CAUSE_CONFIG_FILE\x10\v\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_CHECK_STUCK\x10\f\x12\x1a\n" +
 	"\x16HEALTH_CAUSE_DUPLICATE\x10\r\x12\x16\n" +
-	"\x12HEALTH_CAUSE_EMPTY\x10\x0e*s\n" +
+	"\x12HEALTH_CAUSE_EMPTY\x10\x0e\x12\x18\n" +
+	"\x14HEALTH_CAUSE_TOO_OLD\x10\x0f*s\n" +
 	"\tScanState\x12\x1a\n" +
 	"\x16SCAN_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12SCAN_STATE_PENDING\x10\x01\x12\x19\n" +

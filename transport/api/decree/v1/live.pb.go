@@ -683,8 +683,7 @@ type Load struct {
 	Stalled uint32 `protobuf:"varint,23,opt,name=stalled,proto3" json:"stalled,omitempty"`
 	// True if recent_failures are mostly final votes to abort, rather than timeouts, errors or conflicts.
 	RecentRefused bool `protobuf:"varint,24,opt,name=recent_refused,json=recentRefused,proto3" json:"recent_refused,omitempty"`
-	// The transactions that it keeps from starting. This and the next three fields are unset if the
-	// leader's version does not report them.
+	// The transactions that it keeps from starting.
 	Pressure *Pressure `protobuf:"bytes,25,opt,name=pressure,proto3" json:"pressure,omitempty"`
 	// How many prepares and deliveries decree currently lets run at once. Both adapt to the participant.
 	PrepareLimit   uint32  `protobuf:"varint,26,opt,name=prepare_limit,json=prepareLimit,proto3" json:"prepare_limit,omitempty"`

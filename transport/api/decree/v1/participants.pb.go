@@ -697,7 +697,7 @@ func (x *AcceptServerRequest) GetServer() string {
 
 type AcceptServerResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Server        string                 `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`    // repeats the request's, unless the leader is too old to choose by name
+	Server        string                 `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`    // repeats the request's
 	Pending       bool                   `protobuf:"varint,2,opt,name=pending,proto3" json:"pending,omitempty"` // no server was named, and the DSN has not led to a writable one yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -787,9 +787,6 @@ type SubmitRequest struct {
 	// different order, fails with KEY_REUSED; the error's first_txid and first_outcome
 	// describe the first request. A key is scoped to the caller's identity and is retained
 	// as long as its transaction.
-	//
-	// A server that predates keys would run every repeat. To prevent that, set txid to "-",
-	// which such a server rejects with MALFORMED_TXID.
 	Key string `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`
 	// The W3C tracestate that belongs to traceparent. Entries beyond 512 bytes are dropped.
 	Tracestate    string `protobuf:"bytes,7,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
@@ -1544,7 +1541,7 @@ type EnlistRequest struct {
 	LockTimeout *durationpb.Duration `protobuf:"bytes,7,opt,name=lock_timeout,json=lockTimeout,proto3" json:"lock_timeout,omitempty"`
 	// A random string of up to 64 bytes that stays the same when this call is retried. With
 	// it, a second call with the same content fails with DUPLICATE_BRANCH instead of counting
-	// as a retry. Over HTTP, the Decree-Call-Id header works too, and older nodes ignore that.
+	// as a retry. Over HTTP, the Decree-Call-Id header works too.
 	CallId        string        `protobuf:"bytes,8,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
 	Begin         *BeginRequest `protobuf:"bytes,9,opt,name=begin,proto3" json:"begin,omitempty"` // see CommitRequest.begin
 	unknownFields protoimpl.UnknownFields
@@ -1870,7 +1867,7 @@ type BranchVote struct {
 	Retry bool `protobuf:"varint,5,opt,name=retry,proto3" json:"retry,omitempty"`
 	// Where recovery must look for an XA branch: the IDs of the resource managers that have
 	// prepared it, and "marker" if it has written marker rows. There can be 32, each with up to
-	// 64 printable ASCII characters other than spaces. See RecoverBranchesResponse.takes_locations.
+	// 64 printable ASCII characters other than spaces.
 	Locations     []string `protobuf:"bytes,6,rep,name=locations,proto3" json:"locations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2860,8 +2857,7 @@ type ListRequest struct {
 	PageSize    uint32                 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`         // default 100, at most 1000
 	PageToken   string                 `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	Key         string                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"` // only transactions submitted with this idempotency key
-	// Only transactions that this identity began, such as "client/shop". A server that predates
-	// this field ignores it and reports no owners, so check Transaction.owner in the response.
+	// Only transactions that this identity began, such as "client/shop".
 	Owner string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
 	// If key is the only filter, the first page also has the submissions that are not in the log
 	// yet; see GetTimelineRequest.unstaged.

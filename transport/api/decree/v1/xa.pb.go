@@ -120,7 +120,7 @@ type RecoverBranchesResponse struct {
 	// those that it has listed.
 	Commit   []string `protobuf:"bytes,2,rep,name=commit,proto3" json:"commit,omitempty"`
 	Rollback []string `protobuf:"bytes,3,rep,name=rollback,proto3" json:"rollback,omitempty"`
-	// True once all nodes accept BranchVote.locations and BranchEnding.searched.
+	// Always true. The libraries of 0.6.0 send BranchVote.locations and BranchEnding.searched only if it is.
 	TakesLocations bool `protobuf:"varint,4,opt,name=takes_locations,json=takesLocations,proto3" json:"takes_locations,omitempty"`
 	// True if the participant is registered with "markers: create".
 	CreateMarkers bool `protobuf:"varint,5,opt,name=create_markers,json=createMarkers,proto3" json:"create_markers,omitempty"`
