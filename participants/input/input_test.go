@@ -38,23 +38,28 @@ func TestText(t *testing.T) {
 	for _, tt := range []struct {
 		name, saved  string
 		line, column int
-		want         string
 	}{
-		{"Latin-1", "a\nb: M\xE4rz", 2, 5, "0xE4 would be ä in Latin-1"},
-		{"Windows-1252", "M\xE4rz: 5 \x80", 1, 2, "ä in Windows-1252"},
-		{"Latin-1 after UTF-8", "é M\xE4rz", 1, 4, "Latin-1"},
-		{"Shift JIS", "a\x8D\x82", 1, 2, "neither UTF-8 nor Latin-1"},
-		{"UTF-32", "\xFF\xFE\x00\x00a\x00\x00\x00", 0, 0, "UTF-32"},
-		{"UTF-16 without a BOM", "a\x00b\x00", 0, 0, "UTF-16 without"},
-		{"half an emoji in UTF-16", "\xFF\xFEa\x00\x3D\xD8b\x00", 1, 2, "unpaired"},
-		{"half an emoji at the end of UTF-16", "\xFF\xFEa\x00\x3D\xD8", 1, 2, "unpaired"},
-		{"UTF-16 cut within a character", "\xFF\xFEa\x00b", 1, 2, "ends in the middle"},
+		{"Latin-1", "a\nb: M\xE4rz", 2, 5},
+		{"Windows-1252", "5 \x80", 1, 3},
+		{"Latin-1 after UTF-8", "é\uFFFD M\xE4rz", 1, 5},
+		{"Latin-1 after a UTF-8 mark", "\uFEFFM\xE4rz", 1, 2},
+		{"UTF-32, little endian", "\xFF\xFE\x00\x00a\x00\x00\x00", 1, 1},
+		{"UTF-32, big endian", "\x00\x00\xFE\xFF\x00\x00\x00a", 1, 1},
+		{"UTF-16 without a mark, little endian", "a\x00b\x00", 1, 2},
+		{"UTF-16 without a mark, big endian", "\x00a\x00b", 1, 1},
+		{"UTF-16 appended to UTF-8, as by PowerShell's >>", "a\nb\x00\n\x00", 2, 2},
+		{"half an emoji in UTF-16", "\xFF\xFEa\x00\x3D\xD8b\x00", 1, 2},
+		{"half an emoji at the end of UTF-16", "\xFF\xFEa\x00\x3D\xD8", 1, 2},
+		{"UTF-16 cut within a character", "\xFF\xFEa\x00b", 1, 2},
 	} {
 		_, err := Text([]byte(tt.saved))
 		var m *Mistake
-		if !errors.As(err, &m) || m.Line != tt.line || m.Column != tt.column || !strings.Contains(m.Text, tt.want) {
+		if !errors.As(err, &m) || m.Line != tt.line || m.Column != tt.column || !strings.Contains(m.Text, "save the text as UTF-8") {
 			t.Errorf("%s: %v", tt.name, err)
 		}
+	}
+	if got, err := Text([]byte("a\uFFFD")); err != nil || string(got) != "a\uFFFD" {
+		t.Errorf("a replacement character that was saved as UTF-8: %q, %v", got, err)
 	}
 }
 
@@ -81,7 +86,7 @@ func TestJSONErrorsIncludeThePosition(t *testing.T) {
 		{"a key twice in another case", `{"count": 1, "Count": 5}`, 1, 14, "Count", "duplicate key"},
 		{"half an emoji", `{"names": ["", "done \ud83d"]}`, 1, 22, "names[1]", `\ud83d is an unpaired surrogate`},
 		{"the other half", `{"names": ["\uDE00"]}`, 1, 13, "names[0]", "unpaired"},
-		{"Latin-1", "{\"names\":\n [\"M\xE4rz\"]}", 2, 5, "", "Latin-1"},
+		{"Latin-1", "{\"names\":\n [\"M\xE4rz\"]}", 2, 5, "", "not UTF-8"},
 		{"cut short", `{"count": `, 1, 11, "", "ends too early, without }"},
 		{"truncated inside a string", `{"names": ["a", "b`, 1, 19, "", "ends too early, without \"]}"},
 		{"a word without quotes", `{"names": [bank-a]}`, 1, 12, "names[0]", "want double quotes around bank-a"},

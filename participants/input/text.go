@@ -7,16 +7,14 @@ package input
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
 	"io"
 	"os"
-	"unicode/utf16"
 	"unicode/utf8"
 
 	"github.com/go-json-experiment/json/jsontext"
-
-	"golang.org/x/text/encoding/charmap"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // Mistake is an error in a text.
@@ -59,35 +57,27 @@ func At(text []byte, offset int, in jsontext.Pointer, problem string) *Mistake {
 	return m
 }
 
-// The byte-order marks of Unicode's encodings.
-var (
-	utf8Mark = []byte("\xEF\xBB\xBF")
-	utf16LE  = []byte("\xFF\xFE")
-	utf16BE  = []byte("\xFE\xFF")
-	utf32LE  = []byte("\xFF\xFE\x00\x00")
-	utf32BE  = []byte("\x00\x00\xFE\xFF")
-)
-
-const saveAsUTF = "save the text as UTF-8"
-
 // Text returns saved as UTF-8 without a byte-order mark. It converts UTF-16 that has a byte-order
-// mark. For any other encoding, it returns a Mistake that names the encoding.
+// mark. For anything else, it returns a Mistake at the first invalid character.
 func Text(saved []byte) ([]byte, error) {
-	switch {
-	case bytes.HasPrefix(saved, utf32LE), bytes.HasPrefix(saved, utf32BE):
-		return nil, &Mistake{Text: "this is UTF-32: " + saveAsUTF}
-	case bytes.HasPrefix(saved, utf16LE):
-		return fromUTF16(saved[2:], binary.LittleEndian)
-	case bytes.HasPrefix(saved, utf16BE):
-		return fromUTF16(saved[2:], binary.BigEndian)
-	case len(saved) > 1 && (saved[0] == 0) != (saved[1] == 0):
-		return nil, &Mistake{Text: "this looks like UTF-16 without a byte-order mark: " + saveAsUTF}
+	text := saved
+	if len(saved) > 0 && saved[0] >= utf8.RuneSelf { // No mark starts with ASCII, so a payload is not copied.
+		text, _, _ = transform.Bytes(unicode.BOMOverride(transform.Nop), saved) // Its decoders do not fail.
 	}
-	text := bytes.TrimPrefix(saved, utf8Mark)
-	if utf8.Valid(text) {
+	// The decoder replaces invalid UTF-16 with U+FFFD, so that character is valid only if it was saved.
+	// No text has a NUL, but UTF-16 without a mark and UTF-32 would be misread as text that does.
+	converted := !bytes.HasSuffix(saved, text)
+	if !converted && utf8.Valid(text) && bytes.IndexByte(text, 0) < 0 {
 		return text, nil
 	}
-	return nil, wrongEncoding(text)
+	for at := 0; at < len(text); {
+		r, size := utf8.DecodeRune(text[at:])
+		if r == 0 || r == utf8.RuneError && (size == 1 || converted) {
+			return nil, mistakeAt(text, at, "not UTF-8: save the text as UTF-8")
+		}
+		at += size
+	}
+	return text, nil
 }
 
 // Unmark is like Text, but returns the input unchanged instead of failing. It is for values that
@@ -121,51 +111,4 @@ func ReadFile(path string, most int64) ([]byte, error) {
 		err = fmt.Errorf("%s: the file is larger than %d bytes", path, most)
 	}
 	return Unmark(content), err
-}
-
-// wrongEncoding guesses the encoding of text that is not UTF-8, and reports it with the first
-// offending character.
-func wrongEncoding(text []byte) *Mistake {
-	first, encoding, known := -1, "Latin-1 (ISO 8859-1)", true
-	for at := 0; at < len(text); {
-		r, size := utf8.DecodeRune(text[at:])
-		if r == utf8.RuneError && size == 1 {
-			if first < 0 {
-				first = at
-			}
-			// In Latin-1 these bytes are control characters, which are unlikely in text. DecodeByte
-			// returns utf8.RuneError for the bytes that Windows-1252 does not define.
-			if text[at] < 0xA0 {
-				encoding = "Windows-1252"
-				known = known && charmap.Windows1252.DecodeByte(text[at]) != utf8.RuneError
-			}
-		}
-		at += size
-	}
-	if !known {
-		return mistakeAt(text, first, "the byte 0x%X is neither UTF-8 nor Latin-1: %s", text[first], saveAsUTF)
-	}
-	return mistakeAt(text, first, "not UTF-8: the byte 0x%X would be %c in %s; %s",
-		text[first], charmap.Windows1252.DecodeByte(text[first]), encoding, saveAsUTF)
-}
-
-func fromUTF16(saved []byte, order binary.ByteOrder) ([]byte, error) {
-	text := make([]byte, 0, len(saved)/2+len(saved)/8)
-	for i := 0; i+1 < len(saved); i += 2 {
-		r := rune(order.Uint16(saved[i:]))
-		if utf16.IsSurrogate(r) {
-			var next rune
-			if i += 2; i+1 < len(saved) {
-				next = rune(order.Uint16(saved[i:]))
-			}
-			if r = utf16.DecodeRune(r, next); r == utf8.RuneError {
-				return nil, mistakeAt(text, len(text), "unpaired UTF-16 surrogate, such as a truncated emoji")
-			}
-		}
-		text = utf8.AppendRune(text, r)
-	}
-	if len(saved)%2 != 0 {
-		return nil, mistakeAt(text, len(text), "the UTF-16 text ends in the middle of a character")
-	}
-	return text, nil
 }

@@ -217,6 +217,10 @@ func parse(raw []byte) (*table, error) {
 			problems = append(problems, fmt.Errorf("line %d: %w", number, err))
 		}
 	}
+	// The encoding matters only if a line is invalid. A comment in Latin-1 must not keep a revoked token in use.
+	if _, err := input.Text(raw); err != nil && len(problems) > 0 {
+		return nil, err
+	}
 	return t, errors.Join(problems...)
 }
 

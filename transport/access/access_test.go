@@ -114,9 +114,29 @@ func TestErrorsListEveryInvalidLineWithoutSecrets(t *testing.T) {
 	}
 }
 
+func TestEncodingsOfTheFile(t *testing.T) {
+	token, line := access.NewToken(web)
+	utf16 := strings.Join(strings.Split(line+"\r\n", ""), "\x00") + "\x00"
+	for name, content := range map[string]string{
+		"a UTF-8 mark": "\uFEFF" + line, "UTF-16": "\xFF\xFE" + utf16, "a comment in Latin-1": "# J\xFCrgen\n" + line,
+	} {
+		f, _ := open(t, content)
+		if who, _ := f.Identify(token); who != web {
+			t.Errorf("%s: the token belongs to %q, want %s", name, who, web)
+		}
+	}
+	f, path := open(t, line)
+	for name, content := range map[string]string{"UTF-16 without a mark": utf16, "a space in Latin-1": "client/web\xA0rate=1"} {
+		write(t, path, content)
+		if err := f.Reload(); err == nil || !strings.Contains(err.Error(), "save the text as UTF-8") {
+			t.Errorf("%s: got %v, want the advice to save it as UTF-8", name, err)
+		}
+	}
+}
+
 func TestLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, _ := open(t, "client/web rate=10 burst=3\nclient/batch in-flight=2\n")
+		f, path := open(t, "client/web rate=10 burst=3\nclient/batch in-flight=2\n")
 		ms := access.NewLimiter(f, access.Limits{Rate: 1})
 		batch, guest := certs.Identity{Role: certs.Client, Name: "batch"}, certs.Identity{Role: certs.Client, Name: "guest"}
 		enter := func(who certs.Identity, wait time.Duration) access.Pass {
@@ -156,6 +176,14 @@ func TestLimits(t *testing.T) {
 
 		enter(guest, 0) // The default limits apply.
 		enter(guest, time.Second)
+
+		write(t, path, "client/web rate=0.5\n")
+		if err := f.Reload(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Hour)
+		enter(web, 0)
+		enter(web, 2*time.Second)
 	})
 }
 

@@ -66,7 +66,7 @@ func TestBareIPv6(t *testing.T) {
 func TestErrorsIncludeTheLineNumber(t *testing.T) {
 	const head = "# n1 of three\n\nlog_level: info\nretention: 48h\n"
 	for text, want := range map[string]string{
-		"# f\xFCr K\xF6ln\n":                 ":5: not UTF-8: the byte 0xFC would be ü in Latin-1",
+		"# f\xFCr K\xF6ln\n":                 ":5: not UTF-8: save the text as UTF-8",
 		"max_payload: 512KB\n":               `:5: max_payload: "512KB": use 512KiB for powers of 1024, or 512000 for powers of 1000`,
 		"max_payload: 1 M\n":                 `:5: max_payload: "1 M": use 1MiB for powers of 1024, or 1000000 for powers of 1000`,
 		"default_timeout: 5\n":               `:5: default_timeout: "5": want a duration with its unit, such as 5s`,
