@@ -11,18 +11,13 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/hashicorp/go-hclog"
-
-	"github.com/decree-tx/decree/participants"
 )
 
 // errBadDSN replaces all errors from the DSN parsers, because some of them quote the DSN.
-var errBadDSN = errors.New("invalid DSN: expected user:password@tcp(host:3306)/database?parameters or mysql://user:password@host:3306/database?parameters (in a URL, percent-encode the password, such as %40 for @)")
+var errBadDSN = errors.New("invalid DSN: expected only user:password@tcp(host:3306)/database?parameters or mysql://user:password@host:3306/database?parameters (in a URL, percent-encode the password, such as %40 for @)")
 
 // parseDSN parses a DSN, reads the certificate files that it names, and overrides the options that the driver depends on.
 func parseDSN(dsn string, log hclog.Logger) (*mysql.Config, error) {
-	if err := participants.CheckBareDSN(dsn); err != nil {
-		return nil, err
-	}
 	cfg, err := parseLibraryDSN(dsn)
 	if errors.Is(err, errBadDSN) {
 		if scheme := urlForm.FindString(dsn); scheme != "" {
@@ -85,7 +80,8 @@ func parseLibraryDSN(dsn string) (cfg *mysql.Config, err error) {
 			cfg, err = nil, errors.New("the DSN parameter strict is no longer supported: remove it; sessions always use strict mode")
 		}
 	}()
-	if cfg, err = mysql.ParseDSN(dsn); err != nil {
+	// The library would read NAME=user:password@... as the login of the user "NAME=user".
+	if cfg, err = mysql.ParseDSN(dsn); err != nil || strings.Contains(cfg.User, "=") {
 		return nil, errBadDSN
 	}
 	return cfg, nil

@@ -15,20 +15,13 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
-
-	"github.com/decree-tx/decree/participants"
 )
+
+var errBadDSN = errors.New("invalid PostgreSQL connection string: expected only postgres://USER:PASSWORD@HOST:5432/DATABASE, or the libpq form host=HOST user=USER")
 
 // parseDSN parses a libpq connection string. Its errors never quote the input, because one misplaced character
 // can make the password parse as any other field, even as a parameter name.
 func parseDSN(secret string) (*pgx.ConnConfig, error) {
-	const want = "expected " + participants.PostgresDSN + ", or the libpq form host=HOST user=USER"
-	if err := participants.CheckBareDSN(secret); err != nil {
-		return nil, err
-	}
-	if tool := participants.ForeignDSN(secret); tool != "" {
-		return nil, fmt.Errorf("the DSN is %s: %s", tool, want)
-	}
 	pc, err := pgxpool.ParseConfig(secret) // this also accepts pgx's pool parameters
 	if err != nil {
 		for _, known := range parseErrors {
@@ -36,15 +29,24 @@ func parseDSN(secret string) (*pgx.ConnConfig, error) {
 				return nil, errors.New(known.message)
 			}
 		}
-		return nil, errors.New("invalid PostgreSQL connection string: " + want)
+		return nil, errBadDSN
 	}
 	cc := pc.ConnConfig
-	for name := range cc.RuntimeParams {
-		if !settingName.MatchString(name) {
-			return nil, errors.New("invalid PostgreSQL connection string: " + want)
+	if err := applyParameters(cc); err != nil {
+		return nil, err
+	}
+	// pgx accepts any text that starts with NAME=. If a whole connection string ends up in one value, it
+	// would connect to the default server, or send the password to a name server.
+	for name, value := range cc.RuntimeParams {
+		freeText := name == "options" || name == "application_name" || strings.Contains(name, ".")
+		if !settingName.MatchString(name) || !freeText && (strings.Contains(value, "=") || strings.Contains(value, "://")) {
+			return nil, errBadDSN
 		}
 	}
-	return cc, applyParameters(cc)
+	if names := cc.Host + cc.User + cc.Database; strings.Contains(names, ";") && strings.Contains(names, "=") {
+		return nil, errBadDSN
+	}
+	return cc, nil
 }
 
 // settingName matches the name of a server setting.

@@ -73,6 +73,28 @@ func TestNonLibpqConnectionStringsAreRejected(t *testing.T) {
 	}
 }
 
+func TestDSNIsUsedOnlyInTheExpectedForms(t *testing.T) {
+	for _, dsn := range []string{
+		"r2dbc:postgresql://bob:hunter2@db/orders", "pgsql:host=db;dbname=orders;password=hunter2",
+		"host=db;username=bob;password=hunter2", "user=bob;password=hunter2;host=db", "Server=db;Port=5432;User Id=bob;Password=hunter2",
+		"Driver={PostgreSQL Unicode};Server=db;Uid=bob;Pwd=hunter2", "DATABASE_URL=postgres://bob:hunter2@db/orders",
+		"# orders\nDATABASE_URL = 'postgres://bob:hunter2@db/orders'", `export dsn="host=db password=hunter2"`,
+		`DSN="host=db user=bob password=hunter2"`, `"postgres://bob:hunter2@db/orders?sslmode=require"`,
+	} {
+		if _, err := parseDSN(dsn); err != errBadDSN {
+			t.Errorf("%q: got %v, want the expected forms", dsn, err)
+		}
+	}
+	for _, dsn := range []string{
+		"postgresql:///orders?host=db&user=bob", "postgres://bob:a;b=c@db/orders?options=-csearch_path%3Dshop", "host=db password=a;b=c",
+		"password=a://b host=db", "TimeZone=Europe/Berlin host = db options='-c work_mem=1MB' shop.url=https://shop.example",
+	} {
+		if cc, err := parseDSN(dsn); err != nil || cc.Host != "db" {
+			t.Errorf("%q: got %v, want the host db", dsn, err)
+		}
+	}
+}
+
 func TestHostaddrAndTLSParametersAreApplied(t *testing.T) {
 	cc, err := parseDSN("postgres://bob@db.example:7,other.example/orders?hostaddr=127.0.0.1,127.0.0.2&ssl_min_protocol_version=TLSv1.3&sslmode=verify-full")
 	if err != nil {
