@@ -1,6 +1,11 @@
 package input
 
-import "strings"
+import (
+	"slices"
+	"strings"
+
+	"github.com/agnivade/levenshtein"
+)
 
 // maxDistance is the maximum edit distance of a suggestion. With a higher limit, unrelated short
 // names would match each other.
@@ -8,7 +13,7 @@ const maxDistance = 2
 
 // Near returns the known word that is closest to typed, or "" if none is close. A word is close if
 // it needs at most two edits, which affect fewer than half the letters. An edit inserts, deletes or
-// changes a letter, or swaps two adjacent ones. Failing that, Near returns the shortest word that
+// changes a letter, or swaps two. Failing that, Near returns the shortest word that
 // has typed as a prefix. The first word wins a tie.
 func Near(typed string, known []string) string {
 	typed = strings.ToLower(typed)
@@ -32,28 +37,12 @@ func Near(typed string, known []string) string {
 	return best
 }
 
-// distance returns the optimal string alignment distance between a and b, which is the Levenshtein
-// distance with adjacent transpositions. It compares bytes, because names are ASCII.
+// distance is the Levenshtein distance, except that a swap is one edit and not two. Otherwise "josn"
+// would be as far from "json" as "name" is from "node".
 func distance(a, b string) int {
-	var before []int // two rows up
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
+	d := levenshtein.ComputeDistance(a, b)
+	if d == 2 && slices.Equal(slices.Sorted(strings.SplitSeq(a, "")), slices.Sorted(strings.SplitSeq(b, ""))) {
+		return 1
 	}
-	for i := range len(a) {
-		next := make([]int, len(b)+1)
-		next[0] = i + 1
-		for j := range len(b) {
-			change := row[j]
-			if a[i] != b[j] {
-				change++
-			}
-			next[j+1] = min(change, row[j+1]+1, next[j]+1)
-			if i > 0 && j > 0 && a[i] == b[j-1] && a[i-1] == b[j] {
-				next[j+1] = min(next[j+1], before[j-1]+1)
-			}
-		}
-		before, row = row, next
-	}
-	return row[len(b)]
+	return d
 }

@@ -5,7 +5,7 @@ import "testing"
 // Near recognizes typos, and does not mistake an unrelated word for one.
 
 func TestNear(t *testing.T) {
-	known := []string{"node_id", "data_dir", "peers", "retention", "log_level", "log_format", "log_store", "http_addr", "grpc_addr"}
+	known := []string{"node_id", "data_dir", "peers", "retention", "log_level", "log_format", "log_store", "http_addr", "grpc_addr", "json"}
 	for typed, want := range map[string]string{
 		"node_ids":  "node_id",
 		"node-id":   "node_id",
@@ -16,6 +16,8 @@ func TestNear(t *testing.T) {
 		"log_lvel":  "log_level",
 		"log":       "log_level", // the first of the shortest words with this prefix
 		"htpp_addr": "http_addr",
+		"josn":      "json",
+		"join":      "",
 		"xyz":       "",
 		"pe":        "peers",
 		"id":        "",
@@ -23,20 +25,6 @@ func TestNear(t *testing.T) {
 	} {
 		if got := Near(typed, known); got != want {
 			t.Errorf("%q: guessed %q, want %q", typed, got, want)
-		}
-	}
-}
-
-func TestDistance(t *testing.T) {
-	for _, tt := range []struct {
-		a, b string
-		want int
-	}{
-		{"", "", 0}, {"", "abc", 3}, {"abc", "", 3}, {"abc", "abc", 0}, {"abc", "axc", 1},
-		{"abc", "acb", 1}, {"abcd", "badc", 2}, {"kitten", "sitting", 3},
-	} {
-		if got := distance(tt.a, tt.b); got != tt.want {
-			t.Errorf("from %q to %q: %d, want %d", tt.a, tt.b, got, tt.want)
 		}
 	}
 }

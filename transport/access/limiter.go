@@ -1,9 +1,13 @@
 package access
 
 import (
+	"cmp"
 	"fmt"
+	"math"
 	"sync"
 	"time"
+
+	"golang.org/x/time/rate"
 
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -48,7 +52,7 @@ func (l *Limiter) Enter(who certs.Identity) (Pass, error) {
 		return Pass{}, nil
 	}
 	m := l.meter(who)
-	if err := m.enter(who, limits, time.Now()); err != nil {
+	if err := m.enter(who, limits); err != nil {
 		return Pass{}, err
 	}
 	return Pass{m}, nil
@@ -83,29 +87,25 @@ func (l *Limiter) meter(who certs.Identity) *meter {
 // meter counts one identity's calls, with a token bucket that fills at the identity's rate.
 type meter struct {
 	mu       sync.Mutex
-	inFlight int       // guarded by mu
-	taken    float64   // tokens missing from the bucket; guarded by mu
-	at       time.Time // when taken was updated; guarded by mu
+	inFlight int           // guarded by mu
+	bucket   *rate.Limiter // guarded by mu; nil until a rate applies
 }
 
-func (m *meter) enter(who certs.Identity, l Limits, now time.Time) error {
+func (m *meter) enter(who certs.Identity, l Limits) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if l.InFlight > 0 && m.inFlight >= l.InFlight {
 		return &LimitError{fmt.Sprintf("%s reached its limit of %d concurrent calls on this node", who, m.inFlight), inFlightDelay}
 	}
 	if l.Rate > 0 {
-		size := max(float64(l.Burst), 1)
-		if l.Burst == 0 {
-			size = max(l.Rate, 1)
+		burst := cmp.Or(l.Burst, int(min(math.Ceil(l.Rate), math.MaxInt32)))
+		if m.bucket == nil || m.bucket.Limit() != rate.Limit(l.Rate) || m.bucket.Burst() != burst { // A reload can change the limits.
+			m.bucket = rate.NewLimiter(rate.Limit(l.Rate), burst)
 		}
-		m.taken = max(0, m.taken-now.Sub(m.at).Seconds()*l.Rate)
-		m.at = now
-		if over := m.taken + 1 - size; over > 0 {
-			wait := time.Duration(over / l.Rate * float64(time.Second))
+		if now := time.Now(); !m.bucket.AllowN(now, 1) {
+			wait := time.Duration((1 - m.bucket.TokensAt(now)) / l.Rate * float64(time.Second))
 			return &LimitError{fmt.Sprintf("%s exceeded its rate limit of %g calls per second on this node", who, l.Rate), max(wait, time.Millisecond)}
 		}
-		m.taken++
 	}
 	m.inFlight++
 	return nil

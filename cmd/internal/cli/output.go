@@ -11,7 +11,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"golang.org/x/text/width"
+	"github.com/mattn/go-runewidth"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/decree-tx/decree/transport"
@@ -290,22 +290,9 @@ func isNumber(s string) bool {
 	return s != "" && strings.Trim(s, "0123456789") == ""
 }
 
-// DisplayWidth returns the number of terminal columns that s takes. Wide East Asian characters take
-// two, and combining marks none.
+// DisplayWidth returns the number of terminal columns that s takes. It does not depend on the locale.
 func DisplayWidth(s string) int {
-	places := 0
-	for _, r := range s {
-		switch {
-		case r < unicode.MaxLatin1:
-			places++
-		case unicode.In(r, unicode.Mn, unicode.Me):
-		case width.LookupRune(r).Kind() == width.EastAsianWide, width.LookupRune(r).Kind() == width.EastAsianFullwidth:
-			places += 2
-		default:
-			places++
-		}
-	}
-	return places
+	return (&runewidth.Condition{StrictEmojiNeutral: true}).StringWidth(s)
 }
 
 // ReportChange reports a successful change, as the API's response in JSON mode and as a formatted
