@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/google/renameio/v2"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 )
@@ -234,9 +235,10 @@ func (o *dirStore) PutIdentity(raw []byte) error {
 
 // replaceFile replaces a file atomically and durably.
 func replaceFile(path string, data []byte) error {
-	err := writeSynced(path+".new", data)
+	dir := filepath.Dir(path)
+	err := renameio.WriteFile(path, data, 0o600, renameio.WithTempDir(dir))
 	if err == nil {
-		err = errors.Join(os.Rename(path+".new", path), syncDir(filepath.Dir(path)))
+		err = syncDir(dir) // renameio syncs only the file.
 	}
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)

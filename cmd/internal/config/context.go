@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,6 +10,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/google/renameio/v2"
 
 	"github.com/decree-tx/decree/participants/input"
 )
@@ -194,19 +195,16 @@ func (s Contexts) replace(file, text string) error {
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return err
 	}
-	fresh, err := os.CreateTemp(filepath.Dir(file), ".new-*") // readable only by its owner
+	// Unlike renameio.WriteFile, this does not copy the permissions of the old file, which others may be able to read.
+	fresh, err := renameio.NewPendingFile(file, renameio.WithTempDir(filepath.Dir(file)))
 	if err != nil {
 		return err
 	}
-	_, err = fresh.WriteString(text)
-	err = cmp.Or(err, fresh.Close())
-	if err == nil {
-		err = os.Rename(fresh.Name(), file)
+	defer fresh.Cleanup()
+	if _, err := fresh.WriteString(text); err != nil {
+		return err
 	}
-	if err != nil {
-		return errors.Join(err, os.Remove(fresh.Name()))
-	}
-	return nil
+	return fresh.CloseAtomicallyReplace()
 }
 
 // Delete removes a context. If it was the default, the default is cleared.

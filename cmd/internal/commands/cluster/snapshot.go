@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/renameio/v2"
 	"github.com/spf13/cobra"
 
 	"github.com/decree-tx/decree/cluster"
@@ -129,26 +130,22 @@ func seekStart(f *os.File) error {
 }
 
 // writeFile writes the backup to path atomically.
-func (s *snapshotSave) writeFile(path string, force bool) (err error) {
+func (s *snapshotSave) writeFile(path string, force bool) error {
 	if _, err := os.Lstat(path); err == nil && !force {
 		return cli.Usagef("%s already exists; use --force to overwrite it", path)
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
+	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)))
 	if err != nil {
 		return err
 	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(f.Name()))
-		}
-	}()
-	if err := errors.Join(s.writeTo(f), f.Sync(), f.Close()); err != nil {
+	defer f.Cleanup()
+	if err := s.writeTo(f.File); err != nil {
 		return err
 	}
-	if err := os.Rename(f.Name(), path); err != nil {
+	if err := f.CloseAtomicallyReplace(); err != nil {
 		return err
 	}
-	dir, err := os.Open(filepath.Dir(path))
+	dir, err := os.Open(filepath.Dir(path)) // renameio syncs only the file.
 	if err != nil {
 		return err
 	}
