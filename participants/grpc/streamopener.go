@@ -107,7 +107,7 @@ func (o *streamOpener) askForStream() { async.Signal(o.wanted) }
 // run opens one stream at a time, on demand, until ctx is done.
 func (o *streamOpener) run(ctx context.Context) {
 	defer close(o.stopped)
-	pause := streamPause
+	retry := async.NewBackoff(streamPause, streamPauseMax)
 	for {
 		select {
 		case <-o.wanted:
@@ -116,13 +116,12 @@ func (o *streamOpener) run(ctx context.Context) {
 		}
 		answered, err := o.runStream(ctx)
 		o.log.Debug("call stream ended", "answered", answered, "error", err)
-		switch {
-		case answered, err == nil:
-			pause = streamPause
-		case status.Code(err) == codes.Unimplemented:
+		if answered || err == nil {
+			retry.Reset()
+		}
+		pause := retry.NextBackOff()
+		if !answered && status.Code(err) == codes.Unimplemented {
 			pause = unsupportedPause
-		default:
-			pause = min(2*pause, streamPauseMax)
 		}
 		if !async.Sleep(ctx, pause) {
 			return

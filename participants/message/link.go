@@ -123,7 +123,7 @@ func (l *link) current() (*connection, error) {
 
 func (l *link) run(ctx context.Context) {
 	defer close(l.stopped)
-	pause := shortestPause
+	retry := async.NewBackoff(shortestPause, longestPause)
 	for first := true; ctx.Err() == nil; first = false {
 		s, err := l.connect(ctx)
 		lifetime, end := context.WithCancel(ctx)
@@ -148,12 +148,11 @@ func (l *link) run(ctx context.Context) {
 			end()
 			s.close()
 			if time.Since(since) > longestPause {
-				pause = shortestPause
+				retry.Reset()
 			}
 		}
 		end()
-		async.Sleep(ctx, pause)
-		pause = min(2*pause, longestPause)
+		retry.Wait(ctx)
 	}
 }
 

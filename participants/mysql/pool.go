@@ -72,7 +72,7 @@ var errBudget = errors.New("the participants on this database server are using a
 // takeFor is take for a branch of a transaction.
 func (p *pool) takeFor(ctx context.Context, tx txn.TxID) (*session, error) {
 	var refusal error = errFull{p}
-	for pause := limitPause; p.gate.Enter(ctx); pause = min(2*pause, 10*limitPause) {
+	for retry := async.NewBackoff(limitPause, 10*limitPause); p.gate.Enter(ctx); {
 		s, err := p.lend(ctx, p.use, tx)
 		if err == nil && p.use == sqldriver.ForPrepare && p.dialer.share.Overdrawn() {
 			p.put(s)
@@ -80,7 +80,7 @@ func (p *pool) takeFor(ctx context.Context, tx txn.TxID) (*session, error) {
 		} else if !p.mustShare(err) {
 			return s, err
 		}
-		if refusal = err; !async.Sleep(ctx, pause) {
+		if refusal = err; !retry.Wait(ctx) {
 			break
 		}
 	}

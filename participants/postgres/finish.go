@@ -38,7 +38,7 @@ func (p *participant) deliver(ctx context.Context, what string, b participants.B
 	if _, err := p.fences.Admit(ctx, b); err != nil {
 		return fmt.Errorf("%s %s: %w", what, b.Name(), err)
 	}
-	for retry := backoff(0); ; {
+	for retry := newBackoff(); ; {
 		done := false
 		err := p.withSession(ctx, func(s *session) (err error) {
 			done, err = try(ctx, s, branch{b, name})
@@ -59,7 +59,7 @@ func (p *participant) deliver(ctx context.Context, what string, b participants.B
 			default:
 			}
 			return nil
-		case !retry.wait(ctx):
+		case !retry.Wait(ctx):
 			return fmt.Errorf("%s %s: another session is working on the branch: %w", what, b.Name(), context.Cause(ctx))
 		}
 	}

@@ -138,7 +138,7 @@ func (p *participant) acquire(ctx context.Context, prepare *sqldriver.Prepare) (
 		defer prepare.Working()
 	}
 	var limitErr error
-	for retry := backoff(0); ; {
+	for retry := newBackoff(); ; {
 		turn, ok := p.enter(ctx, use)
 		if !ok {
 			break
@@ -156,7 +156,7 @@ func (p *participant) acquire(ctx context.Context, prepare *sqldriver.Prepare) (
 		} else if limitErr == nil || ctx.Err() == nil {
 			return nil, p.connectError(err)
 		}
-		if !retry.wait(ctx) {
+		if !retry.Wait(ctx) {
 			break
 		}
 	}
@@ -279,10 +279,4 @@ const (
 	maxBackoff = 100 * time.Millisecond
 )
 
-// backoff is an exponentially growing delay. Its wait method returns false if the context is done.
-type backoff time.Duration
-
-func (b *backoff) wait(ctx context.Context) bool {
-	*b = min(max(2**b, backoff(minBackoff)), backoff(maxBackoff))
-	return async.Sleep(ctx, time.Duration(*b))
-}
+func newBackoff() async.Backoff { return async.NewBackoff(minBackoff, maxBackoff) }

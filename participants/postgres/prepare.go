@@ -80,7 +80,7 @@ func (p *participant) withPrepareTurn(ctx context.Context, w work, call func() e
 	if missing := p.noStandby.Load(); missing != nil {
 		return *missing
 	}
-	for retry := backoff(0); ; {
+	for retry := newBackoff(); ; {
 		w.tracked.Queued()
 		entered := p.prepareGate.Enter(ctx)
 		w.tracked.Working()
@@ -92,7 +92,7 @@ func (p *participant) withPrepareTurn(ctx context.Context, w work, call func() e
 			err = call()
 		}
 		p.prepareGate.Leave()
-		if !errors.Is(err, errLastConnection) || !retry.wait(ctx) {
+		if !errors.Is(err, errLastConnection) || !retry.Wait(ctx) {
 			return err
 		}
 	}
@@ -134,7 +134,7 @@ func (p *participant) vote(ctx context.Context, w work) (participants.Vote, erro
 	} else if w.statements = parsed; allLookReadOnly(parsed) && !p.cfg.Serializable { // validation needs a prepared branch
 		run = p.readOnly
 	}
-	for retry := backoff(0); ; {
+	for retry := newBackoff(); ; {
 		vote, err := p.tryPrepare(ctx, w, run)
 		switch {
 		case errors.Is(err, errNotReadOnly):
@@ -161,7 +161,7 @@ func (p *participant) vote(ctx context.Context, w work) (participants.Vote, erro
 		default:
 			return vote, err
 		}
-		if !retry.wait(ctx) {
+		if !retry.Wait(ctx) {
 			return participants.Vote{}, fmt.Errorf("another session is working on the branch: %w", context.Cause(ctx))
 		}
 	}

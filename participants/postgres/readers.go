@@ -81,7 +81,7 @@ var errWritersFirst = errors.New("the server's connection limit is reached, and 
 // waits until writers can spare one.
 func (p *participant) readerSession(ctx context.Context) (*session, error) {
 	atLimit := false
-	for retry := backoff(0); ; atLimit = true {
+	for retry := newBackoff(); ; atLimit = true {
 		s, err := p.tryReaderSession(ctx)
 		switch {
 		case err == nil:
@@ -90,7 +90,7 @@ func (p *participant) readerSession(ctx context.Context) (*session, error) {
 		case !atLimit || ctx.Err() == nil:
 			return nil, p.connectError(err)
 		}
-		if !retry.wait(ctx) {
+		if !retry.Wait(ctx) {
 			return nil, fmt.Errorf("%w: %w", errWritersFirst, context.Cause(ctx))
 		}
 	}

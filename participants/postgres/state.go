@@ -130,7 +130,7 @@ func (p *participant) Status(ctx context.Context, b participants.Branch) (status
 	if err != nil {
 		return participants.StatusUnknown, err
 	}
-	for retry := backoff(0); err == nil; { // The wait holds no connection, because it can last as long as a batch is prepared.
+	for retry := newBackoff(); err == nil; { // The wait holds no connection, because it can last as long as a batch is prepared.
 		var seen branchState
 		err = p.withSession(ctx, func(s *session) (err error) {
 			seen, err = p.readState(ctx, s, branch{b, name})
@@ -142,7 +142,7 @@ func (p *participant) Status(ctx context.Context, b participants.Branch) (status
 			return rec.Status, nil
 		case seen.prepared: // by an application that did not take the name's lock
 			return participants.StatusPrepared, nil
-		case !retry.wait(ctx):
+		case !retry.Wait(ctx):
 			err = context.Cause(ctx)
 		}
 	}

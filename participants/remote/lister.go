@@ -85,7 +85,7 @@ func (l *Lister) recover(ctx context.Context, cluster string, mayWait bool) ([]p
 
 func (l *Lister) probe(ctx context.Context) {
 	defer close(l.stopped)
-	for pause := probePause; ; pause = min(2*pause, probePauseMax) {
+	for retry := async.NewBackoff(probePause, probePauseMax); ; {
 		call, cancel := context.WithTimeout(ctx, probeTimeout)
 		_, err := l.recover(call, probeCluster, true)
 		cancel()
@@ -93,9 +93,9 @@ func (l *Lister) probe(ctx context.Context) {
 			return
 		}
 		if errors.Is(err, errors.ErrUnsupported) {
-			pause = probePauseMax
+			retry = async.NewBackoff(probePauseMax, probePauseMax)
 		}
-		if !async.Sleep(ctx, pause) {
+		if !retry.Wait(ctx) {
 			return
 		}
 	}

@@ -54,7 +54,7 @@ func (p prepareRecord) vote() participants.Vote {
 func (c *call) prepareUntilAnswered(ctx context.Context) error {
 	var last error
 	notBefore, storedError := c.known.Prepare.NotBefore, c.known.Prepare.Stored
-	for failures, pause := 0, minPause; failures < maxFailures && !storedError; pause = min(2*pause, maxPause) {
+	for failures, retry := 0, async.NewBackoff(minPause, maxPause); failures < maxFailures && !storedError; {
 		if deadline, ok := ctx.Deadline(); ok && notBefore.After(deadline) || !async.Sleep(ctx, time.Until(notBefore)) {
 			break
 		}
@@ -74,6 +74,7 @@ func (c *call) prepareUntilAnswered(ctx context.Context) error {
 			p.VotedNo, p.Reason, p.Values = true, a.Error(), a.rejectionValues(c.returns)
 			return c.savePrepare(p)
 		}
+		pause := retry.NextBackOff()
 		notBefore = time.Now().Add(pause)
 		if err != nil {
 			if c.known.Prepare.State == neverSent {

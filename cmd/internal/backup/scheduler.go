@@ -86,11 +86,12 @@ func (s *Scheduler) update(change func()) {
 // if the node loses leadership, because the copied state is committed.
 func (s *Scheduler) Run(ctx context.Context) {
 	var next time.Time
-	retry, surveyed := minRetry, false
+	retry, surveyed := async.NewBackoff(minRetry, maxRetry), false
 	for async.Sleep(ctx, MinInterval) {
 		series, leads := s.Source.Leads()
 		if !leads {
-			next, retry = time.Time{}, minRetry
+			next = time.Time{}
+			retry.Reset()
 			s.update(func() { s.status.Err = nil })
 		}
 		if !leads || time.Now().Before(next) {
@@ -111,9 +112,9 @@ func (s *Scheduler) Run(ctx context.Context) {
 		s.update(func() { s.status.Err, s.dueSince = err, time.Time{} })
 		pause := s.Interval - time.Since(last)
 		if last.IsZero() {
-			pause, retry = min(retry, s.Interval), min(2*retry, maxRetry)
+			pause = min(retry.NextBackOff(), s.Interval)
 		} else {
-			retry = minRetry
+			retry.Reset()
 		}
 		next = time.Now().Add(pause)
 		if err != nil {

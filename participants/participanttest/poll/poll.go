@@ -55,11 +55,11 @@ func NoError(t TB, description string, check func() error) {
 // Wait calls check until it returns true or an error, or until ctx ends. It calls check at least
 // once. It is for code that has no testing.TB, such as the chaos and benchmark runners.
 func Wait(ctx context.Context, description string, check func() (bool, error)) error {
-	for pause := firstPause; ; pause = min(2*pause, maxPause) {
+	for retry := async.NewBackoff(firstPause, maxPause); ; {
 		if ok, err := check(); ok || err != nil {
 			return err
 		}
-		if !async.Sleep(ctx, pause) {
+		if !retry.Wait(ctx) {
 			return fmt.Errorf("stopped waiting for %s: %w", description, ctx.Err())
 		}
 	}

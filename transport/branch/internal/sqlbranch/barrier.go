@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"github.com/decree-tx/decree/fsm/async"
@@ -78,8 +77,10 @@ var ErrCommitUnknown = errors.New("the response to a commit was lost")
 // Retry calls f until it succeeds, its error is not retryable, the attempts are used up or ctx is
 // done. It returns the last error of f.
 func Retry(ctx context.Context, retryable func(error) bool, f func() error) (err error) {
+	retry := async.NewBackoff(firstBackoff, firstBackoff<<maxAttempts)
+	retry.RandomizationFactor = 1
 	for attempt := range maxAttempts {
-		if attempt > 0 && !async.Sleep(ctx, rand.N(firstBackoff<<attempt)) {
+		if attempt > 0 && !retry.Wait(ctx) {
 			return err
 		}
 		if err = f(); err == nil || !retryable(err) {
