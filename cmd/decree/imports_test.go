@@ -50,7 +50,7 @@ var importRules = []importRule{
 	{"participants/marker", "fsm/txn"},
 	// Every API parses user input with this package.
 	{"participants/input", ""},
-	// Both SQL drivers share the payload format.
+	// Both SQL drivers share the payload format, and the SDK shares their lexers.
 	{"participants/statements", "participants/input fsm/txn"},
 	// This package has the code that both SQL drivers share.
 	{"participants/sqldriver", "participants participants/marker fsm/txn"},
@@ -102,7 +102,7 @@ var importRules = []importRule{
 	{"transport/client", "transport/api/... transport/certs transport/internal/deadlock transport/internal/grpcerr fsm/group fsm/txn participants/input"},
 	{"transport/branch", "transport/api/..."},
 	{"transport/branch/internal/sqlbranch", "transport/branch"},
-	{"transport/branch/internal/sqlblock", "transport/branch/internal/sqlbranch transport/client transport/api/..."},
+	{"transport/branch/internal/sqlblock", "participants/statements transport/branch/internal/sqlbranch transport/client transport/api/..."},
 	{"transport/branch/decreepg", "participants/postgres/pgerr transport/branch transport/branch/internal/... transport/client transport/api/... participants/marker"},
 	{"transport/branch/decreesql", "participants/mysql/mysqlerr transport/branch transport/branch/internal/... transport/client transport/api/... participants/marker"},
 	{"transport/branch/decreegorm", "transport/branch/decreesql transport/client"},

@@ -231,10 +231,10 @@ func (s statement) inlined(mode string) string {
 	}
 	var sql strings.Builder
 	rest := s.args
-	l := lexer{sql: s.text}
-	l.scan() // compile has accepted the statement, and literals change nothing
-	for i, part := range l.parts {
+	o, _ := outlineOf(s.text) // compile has accepted the statement, and literals change nothing
+	last := len(o.parts) - 1
+	for i, part := range o.parts[:last] {
 		sql.WriteString(part + "'" + escape.Replace(rest[i].(string)) + "'")
 	}
-	return sql.String() + s.text[l.partStart:]
+	return sql.String() + o.parts[last]
 }

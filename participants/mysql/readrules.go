@@ -21,9 +21,9 @@ func (p *participant) parseRead(payload []byte) (*work, error) {
 		return nil, err
 	}
 	for _, s := range parsed {
-		// If the scan fails, newWork reports that.
-		if l := (lexer{sql: s.SQL}); l.scan() == nil && len(l.words) > 0 && !verbs[l.words[0]].reads {
-			return nil, fmt.Errorf("%s: %.32s is not allowed in a consistent read, which is read-only: use SELECT", s, l.words[0])
+		// newWork reports the other errors.
+		if o, err := outlineOf(s.SQL); err == nil && len(o.words) > 0 && !verbs[o.words[0]].reads {
+			return nil, fmt.Errorf("%s: %.32s is not allowed in a consistent read, which is read-only: use SELECT", s, o.words[0])
 		}
 	}
 	w, err := newWork(branch{}, parsed)
@@ -104,7 +104,7 @@ func addCalls(names map[string]bool, terms []term) {
 	}
 }
 
-// The lexer does not accept a routine's body, so these patterns also match in strings and comments.
+// A routine has its own sql_mode, which decides where its strings end, so these patterns also match in strings and comments.
 var (
 	routineWord      = regexp.MustCompile(`[\pL\pN_$]+`)
 	forbiddenInReads = regexp.MustCompile(`\b(?:(?:FOR|LOCK\s+IN)\s+SHARE|GET_LOCK|INTO\s+(?:OUTFILE|DUMPFILE))\b`)

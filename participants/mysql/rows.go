@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/internal/rowhint"
 	"github.com/decree-tx/decree/participants/sqldriver"
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 var _ participants.RowNamer = (*participant)(nil)
@@ -28,7 +29,7 @@ func (p *participant) FirstRow(payload []byte) participants.Row {
 func (p *participant) readUniqueIndexes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, sqldriver.InspectTimeout)
 	defer cancel()
-	err := p.rows.Load(p.cfg.Catalogue, func(table []string) (indexes []rowhint.Index, err error) {
+	err := p.rows.Load(statements.MySQL, p.cfg.Catalogue, func(table []string) (indexes []rowhint.Index, err error) {
 		var schema any
 		if len(table) > 1 {
 			schema = rowhint.Unquote(table[0])

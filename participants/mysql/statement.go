@@ -47,37 +47,37 @@ var refusedWords = map[string]bool{"GET_LOCK": true, "RELEASE_LOCK": true, "RELE
 // compile validates and classifies a statement. An error is a reason to vote no.
 func compile(sql string) (compiled, error) {
 	sql = strings.TrimSuffix(strings.TrimSpace(sql), ";")
-	l := lexer{sql: sql}
-	if err := l.scan(); err != nil {
+	o, err := outlineOf(sql)
+	if err != nil {
 		return compiled{}, err
 	}
-	if len(l.words) == 0 {
+	if len(o.words) == 0 {
 		return compiled{}, errors.New("the statement is empty")
 	}
-	c, ok := verbs[l.words[0]]
+	c, ok := verbs[o.words[0]]
 	if !ok {
-		return compiled{}, fmt.Errorf("%.32s is not allowed in a branch: use SELECT, INSERT, UPDATE, DELETE, REPLACE or CALL", l.words[0])
+		return compiled{}, fmt.Errorf("%.32s is not allowed in a branch: use SELECT, INSERT, UPDATE, DELETE, REPLACE or CALL", o.words[0])
 	}
-	for _, name := range append(l.quotedNames, l.words...) {
+	for _, name := range append(o.quotedNames, o.words...) {
 		if refusedWords[name] {
 			return compiled{}, fmt.Errorf("%s is not allowed in a branch: the driver uses named locks to identify its sessions", name)
 		}
 	}
 	queries := c.reads
-	for i, word := range l.words {
+	for i, word := range o.words {
 		switch {
 		case word == "RETURNING":
 			c.rows = true
-		case word == "DUPLICATE" && l.words[i-1] == "ON":
+		case word == "DUPLICATE" && o.words[i-1] == "ON":
 			c.upserts = true
 		case queries && word == "INTO": // also after FOR UPDATE
 			return compiled{}, errors.New("SELECT INTO is not allowed in a branch: it cannot be rolled back")
-		case c.reads && (word == "UPDATE" || word == "SHARE") && (l.words[i-1] == "FOR" || l.words[i-1] == "IN"):
+		case c.reads && (word == "UPDATE" || word == "SHARE") && (o.words[i-1] == "FOR" || o.words[i-1] == "IN"):
 			c.reads = false // the lock must be held until the decision
 		}
 	}
-	c.parts = append(l.parts, sql[l.partStart:])
-	c.escapedQuotes, c.inserts, c.names = l.escapedQuotes, l.inserts, slices.Concat(l.words, l.quotedNames, l.possibleNames)
+	c.parts = o.parts
+	c.escapedQuotes, c.inserts, c.names = o.escapedQuotes, o.inserts, slices.Concat(o.words, o.quotedNames, o.possibleNames)
 	return c, nil
 }
 
@@ -97,13 +97,10 @@ func (c compiled) checkMode(mode string) error {
 	return nil
 }
 
-// lexer finds a statement's placeholders and unquoted words.
-type lexer struct {
-	sql       string
-	at        int
-	partStart int // where the text after the last placeholder begins
-	parts     []string
-	words     []string // in upper case
+// outline has a statement's placeholders and unquoted words.
+type outline struct {
+	parts []string // see compiled
+	words []string // in upper case
 
 	quotedNames   []string // in upper case; a quoted name can call a function
 	possibleNames []string // in double quotes, so they are names only under ANSI_QUOTES
@@ -114,94 +111,76 @@ type lexer struct {
 	valuesOver    bool // past the end of that list
 }
 
-func (l *lexer) scan() error {
-	for l.at < len(l.sql) {
-		c := l.sql[l.at]
-		next := byte(0)
-		if l.at+1 < len(l.sql) {
-			next = l.sql[l.at+1]
-		}
-		switch {
-		case c == '\'' || c == '"' || c == '`':
-			if err := l.quoted(c); err != nil {
-				return err
-			}
-			continue
+var errSeveralStatements = errors.New("only one statement is allowed: pass text that contains a semicolon as an argument")
+
+func outlineOf(sql string) (o outline, err error) {
+	o.words = make([]string, 0, 16) // enough for a typical statement
+	l, part := statements.MySQL.Lex(sql), sql
+	for t := l.NextOrComment(); t.Kind != statements.End && err == nil; t = l.NextOrComment() {
+		switch c := t.Text[0]; {
+		case t.Kind == statements.Word:
+			o.addWord(strings.ToUpper(t.Text))
+		case t.Kind == statements.Placeholder:
+			o.parts, part = append(o.parts, part[:len(part)-len(l.Rest())-1]), l.Rest()
+		case t.Kind == statements.String, t.Kind == statements.QuotedName:
+			err = o.addQuoted(t.Text, l.Rest())
+		// Two minus signs would start a comment if a number replaced the placeholder in --?.
+		case t.Kind == statements.Comment, strings.HasPrefix(t.Text, "/*"), t.Text == "-" && strings.HasPrefix(l.Rest(), "-"):
+			err = errors.New("comments are not allowed; separate two minus signs with a space")
+		case t.Kind == statements.Unterminated:
+			err = errors.New("unterminated quote")
 		case c == ';':
-			return errors.New("only one statement is allowed: pass text that contains a semicolon as an argument")
-		case c == '#', c == '-' && next == '-', c == '/' && next == '*':
-			return errors.New("comments are not allowed; separate two minus signs with a space")
-		case c < ' ' && c != '\t' && c != '\n' && c != '\r':
-			return errors.New("the statement contains a control character")
+			err = errSeveralStatements
+		case c < ' ':
+			err = errors.New("the statement contains a control character")
 		case c == '(':
-			if l.inValues && l.depth == 0 {
-				l.inserts++
+			if o.inValues && o.depth == 0 {
+				o.inserts++
 			}
-			l.depth++
+			o.depth++
 		case c == ')':
-			l.depth--
-		case c == '?':
-			l.parts = append(l.parts, l.sql[l.partStart:l.at])
-			l.partStart = l.at + 1
-		case isLetter(c):
-			l.word()
-			continue
+			o.depth--
 		}
-		l.at++
+	}
+	o.parts = append(o.parts, part)
+	return o, err
+}
+
+// addQuoted records a string or a quoted name, given the text that follows it.
+func (o *outline) addQuoted(token, rest string) error {
+	quote, text := token[0], token[1:len(token)-1]
+	for i := 0; i < len(text); i++ {
+		if text[i] == ';' {
+			return errSeveralStatements
+		}
+		if text[i] == '\\' && quote != '`' {
+			if i++; text[i] == quote { // see checkMode
+				o.escapedQuotes += string(quote)
+			}
+		}
+	}
+	// Under ANSI_QUOTES, double quotes also enclose a name.
+	if quote == '`' || quote == '"' && strings.HasPrefix(strings.TrimSpace(rest), "(") {
+		o.quotedNames = append(o.quotedNames, strings.ToUpper(text))
+	} else if quote == '"' {
+		o.possibleNames = append(o.possibleNames, strings.ToUpper(text))
 	}
 	return nil
 }
 
-// quoted skips a string or a quoted name. It treats a doubled quote as two adjacent strings, which
-// cover the same text.
-func (l *lexer) quoted(quote byte) error {
-	start := l.at + 1
-	for l.at++; l.at < len(l.sql); l.at++ {
-		switch c := l.sql[l.at]; {
-		case c == quote:
-			name := l.sql[start:l.at]
-			l.at++
-			// Under ANSI_QUOTES, double quotes also enclose a name.
-			if quote == '`' || quote == '"' && strings.HasPrefix(strings.TrimSpace(l.sql[l.at:]), "(") {
-				l.quotedNames = append(l.quotedNames, strings.ToUpper(name))
-			} else if quote == '"' {
-				l.possibleNames = append(l.possibleNames, strings.ToUpper(name))
-			}
-			return nil
-		case c == ';':
-			return errors.New("only one statement is allowed: pass text that contains a semicolon as an argument")
-		case c == '\\' && quote != '`':
-			l.at++ // see checkMode
-			if l.at < len(l.sql) && l.sql[l.at] == quote {
-				l.escapedQuotes += string(quote)
-			}
-		}
-	}
-	return errors.New("unterminated quote")
-}
-
-func (l *lexer) word() {
-	start := l.at
-	for l.at < len(l.sql) && (isLetter(l.sql[l.at]) || l.sql[l.at] >= '0' && l.sql[l.at] <= '9' || l.sql[l.at] == '$') {
-		l.at++
-	}
-	word := strings.ToUpper(l.sql[start:l.at])
-	l.words = append(l.words, word)
-	if l.depth != 0 || l.valuesOver {
+func (o *outline) addWord(word string) {
+	o.words = append(o.words, word)
+	if o.depth != 0 || o.valuesOver {
 		return
 	}
 	switch word {
 	case "VALUES", "VALUE":
-		l.inValues = true
+		o.inValues = true
 	case "SET":
-		l.inserts, l.valuesOver = 1, true
+		o.inserts, o.valuesOver = 1, true
 	case "ON", "AS", "SELECT", "RETURNING":
-		l.inValues, l.valuesOver = false, true
+		o.inValues, o.valuesOver = false, true
 	}
-}
-
-func isLetter(c byte) bool {
-	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c == '_' || c >= 0x80
 }
 
 // text substitutes the arguments into the statement. Strings keep their placeholders and are

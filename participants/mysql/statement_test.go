@@ -37,6 +37,8 @@ func TestCompileRejectsUnsafeStatements(t *testing.T) {
 		"INSERT INTO a SELECT `Get_Lock`('a',0)": "GET_LOCK",
 		"SELECT 1 INTO OUTFILE '/tmp/x'":         "SELECT INTO",
 		"SELECT 1 FOR UPDATE INTO OUTFILE '/x'":  "SELECT INTO",
+		"SELECT 1e0INTO OUTFILE '/x'":            "SELECT INTO",
+		"SELECT .5INTO OUTFILE '/x'":             "SELECT INTO",
 		"SELECT 1; COMMIT":                       "one statement",
 		"SELECT ';'":                             "one statement",
 		"SELECT 1 -- more":                       "comments",
@@ -44,6 +46,7 @@ func TestCompileRejectsUnsafeStatements(t *testing.T) {
 		"SELECT 1 /* more */":                    "comments",
 		"SELECT 1 /*! , SLEEP(1) */":             "comments",
 		"/*M!100000 COMMIT */":                   "comments",
+		"SELECT 1 /* open":                       "comments",
 		"SELECT 'open":                           "quote",
 		"SELECT `open":                           "quote",
 		`SELECT 'open\'`:                         "quote",
@@ -157,4 +160,12 @@ func FuzzCompile(f *testing.F) {
 			t.Fatalf("%q was cut inside a character", sql)
 		}
 	})
+}
+
+func BenchmarkCompile(b *testing.B) {
+	for b.Loop() {
+		if _, err := compile("UPDATE `account` SET balance = balance + ?, note = 'it''s paid' WHERE id = ? AND balance + ? >= 0"); err != nil {
+			b.Fatal(err)
+		}
+	}
 }

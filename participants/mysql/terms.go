@@ -3,6 +3,8 @@ package mysql
 import (
 	"slices"
 	"strings"
+
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 // term is a token of a statement, or a group of terms. This is all the structure that is needed
@@ -52,24 +54,20 @@ const maxNesting = 200
 
 // termReader splits a statement that compile has accepted.
 type termReader struct {
-	lexer
+	statements.Lexer
 	ansiQuotes   bool
 	placeholders int
 }
 
 func readTerms(sql, mode string) []term {
-	r := termReader{lexer: lexer{sql: sql}, ansiQuotes: strings.Contains(mode, "ANSI_QUOTES")}
+	r := termReader{Lexer: statements.MySQL.Lex(sql), ansiQuotes: strings.Contains(mode, "ANSI_QUOTES")}
 	return r.until("", 0)
 }
 
 // until reads terms up to the token that closes the current group.
 func (r *termReader) until(end string, depth int) (terms []term) {
-	for r.at < len(r.sql) {
-		if r.sql[r.at] <= ' ' {
-			r.at++
-			continue
-		}
-		t, bare := r.token()
+	for token := r.Next(); token.Kind != statements.End; token = r.Next() {
+		t, bare := r.termOf(token)
 		n := len(terms)
 		qualified := n > 1 && terms[n-1].kind == operatorTerm && terms[n-1].text == "." && terms[n-2].kind == nameTerm
 		switch {
@@ -85,7 +83,7 @@ func (r *termReader) until(end string, depth int) (terms []term) {
 			if n > 0 && terms[n-1].kind == nameTerm {
 				t.text, t.qualifier, terms = terms[n-1].text, terms[n-1].qualifier, terms[:n-1]
 			}
-		case keywordFunctions[bare] && strings.HasPrefix(r.sql[r.at:], "("):
+		case keywordFunctions[bare] && strings.HasPrefix(r.Rest(), "("):
 		case keywords[bare], comparisons[bare], bare == ",":
 			t = term{kind: separatorTerm, text: bare}
 		case arithmetic[bare], bare == "INTERVAL":
@@ -96,48 +94,24 @@ func (r *termReader) until(end string, depth int) (terms []term) {
 	return terms
 }
 
-// token reads one token. For an unquoted word or an operator, it also returns it in upper case.
-func (r *termReader) token() (t term, bare string) {
-	start, c := r.at, r.sql[r.at]
-	switch {
-	case c == '\'' || c == '"' || c == '`':
-		for r.at < len(r.sql) && r.sql[r.at] == c { // a doubled quote continues the token
-			if r.quoted(c) != nil {
-				return term{kind: stringTerm}, ""
-			}
-		}
-		if c == '\'' || c == '"' && !r.ansiQuotes {
-			return term{kind: stringTerm}, ""
-		}
-		return term{kind: nameTerm, text: strings.ReplaceAll(r.sql[start+1:r.at-1], string([]byte{c, c}), string(c))}, ""
-	case strings.HasPrefix(r.sql[start:], "->"): // a JSON path is neither a minus nor a comparison
-		r.at = len(r.sql) - len(strings.TrimLeft(r.sql[start+1:], ">"))
-		return term{kind: operatorTerm, text: "->"}, ""
-	case c == '?':
-		r.at++
+// termOf converts a token. For an unquoted word or an operator, it also returns it in upper case.
+func (r *termReader) termOf(token statements.Token) (t term, bare string) {
+	text, quote := token.Text, token.Text[:1]
+	switch kind := token.Kind; {
+	case kind == statements.QuotedName, kind == statements.String && quote == `"` && r.ansiQuotes:
+		return term{kind: nameTerm, text: strings.ReplaceAll(text[1:len(text)-1], quote+quote, quote)}, ""
+	case kind == statements.Placeholder:
 		r.placeholders++
 		return term{kind: placeholderTerm, arg: r.placeholders - 1}, ""
-	case isLetter(c) || isDigit(c) || c == '@' || c == '$':
-		for r.at++; r.at < len(r.sql); r.at++ {
-			next := r.sql[r.at]
-			if !isLetter(next) && !isDigit(next) && next != '$' && (next != '.' || !isDigit(c)) {
-				break
-			}
-		}
-		t = term{kind: nameTerm, text: r.sql[start:r.at]}
-		if strings.Trim(t.text, "0123456789.") == "" {
-			t.kind = numberTerm
-		}
-		return t, strings.ToUpper(t.text)
+	case kind == statements.Number && !strings.ContainsAny(text, "eE"):
+		return term{kind: numberTerm, text: text}, text
+	case kind == statements.Word, kind == statements.Number:
+		return term{kind: nameTerm, text: text}, strings.ToUpper(text)
+	case kind == statements.Symbol:
+		return term{kind: operatorTerm, text: text}, text
 	}
-	const comparing = "<=>!"
-	for r.at++; strings.IndexByte(comparing, c) >= 0 && r.at < len(r.sql) && strings.IndexByte(comparing, r.sql[r.at]) >= 0; {
-		r.at++
-	}
-	return term{kind: operatorTerm, text: r.sql[start:r.at]}, r.sql[start:r.at]
+	return term{kind: stringTerm}, ""
 }
-
-func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
 // operand is an expression between two separators. It is empty where two separators meet.
 type operand struct {
@@ -173,7 +147,7 @@ func hasOperator(terms []term, operator string) bool {
 
 // calculates reports whether an operand is arithmetic on numbers.
 func calculates(terms []term) bool {
-	return len(terms) > 1 && !hasOperator(terms, "INTERVAL") && !hasOperator(terms, "|") &&
+	return len(terms) > 1 && !hasOperator(terms, "INTERVAL") && !hasOperator(terms, "|") && !hasOperator(terms, "||") &&
 		slices.ContainsFunc(terms, func(t term) bool { return t.kind == operatorTerm && arithmetic[t.text] })
 }
 

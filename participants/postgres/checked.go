@@ -34,22 +34,19 @@ const (
 // literalsAreStable reports whether the statement's literals mean the same in every branch. Date and time
 // literals do not: the server evaluates them at parse time, with that moment's date and time zone.
 func literalsAreStable(sql string) bool {
-	parts := strings.Split(betweenLiterals.ReplaceAllString(sql, ""), "'")
-	if len(parts) > 1 && hidesLiterals.MatchString(sql) {
-		return false
-	}
-	for i, part := range parts {
-		if i%2 == 1 && timeLiteral.MatchString(part) {
+	l := statements.PostgreSQL.Lex(sql)
+	for t := l.Next(); t.Kind != statements.End; t = l.Next() {
+		// A backslash can spell any word.
+		if t.Kind == statements.String && (t.Text[0] == '$' || strings.Contains(t.Text, `\`) ||
+			timeLiteral.MatchString(betweenLiterals.ReplaceAllString(t.Text[strings.Index(t.Text, "'")+1:], ""))) {
 			return false
 		}
 	}
-	return !dollarQuote.MatchString(sql)
+	return true
 }
 
 var (
-	betweenLiterals = regexp.MustCompile(`'\s*'`) // an escaped quote, or a literal continued on the next line
-	hidesLiterals   = regexp.MustCompile(`["\\]|--|/\*`)
-	dollarQuote     = regexp.MustCompile(`\$[^0-9]`)
+	betweenLiterals = regexp.MustCompile(`'(\s|--[^\r\n]*)*'`) // an escaped quote, or a literal continued on the next line
 	timeLiteral     = regexp.MustCompile(`(?i)[0-9]|(^|[^a-z])(now|today|tomorrow|yesterday)($|[^a-z])`)
 )
 

@@ -85,7 +85,7 @@ func TestExpectRowsIsEnforcedWithAndWithoutACheckedForm(t *testing.T) {
 func TestTimeLiteralsAreNotStable(t *testing.T) {
 	for _, sql := range []string{
 		"UPDATE t SET n = n + 1 WHERE id = $1 -- at 10", "UPDATE t SET state = 'paid', n = 2 WHERE id = $1",
-		"INSERT INTO t VALUES ('unknown', '', 'it''s', 5)",
+		"INSERT INTO t VALUES ('unknown', '', 'it''s', 5)", `UPDATE "t" /* it's 10 */ SET state = 'paid'`,
 	} {
 		if !literalsAreStable(sql) {
 			t.Errorf("%s: want stable literals", sql)
@@ -94,7 +94,7 @@ func TestTimeLiteralsAreNotStable(t *testing.T) {
 	for _, sql := range []string{
 		"INSERT INTO t VALUES ('2026-12-24 18:00')", "INSERT INTO t VALUES ('a', 'NOW')", "INSERT INTO t VALUES ('to'\n'day')",
 		`INSERT INTO t VALUES (E'no\x77')`, "INSERT INTO t VALUES ($$today$$)", "INSERT INTO t VALUES ('''', ' _today')",
-		"INSERT INTO t /* it's */ VALUES ('now')",
+		"INSERT INTO t /* it's */ VALUES ('now')", "INSERT INTO t VALUES ('to' -- it's\n'day')", "INSERT INTO t VALUES (e'now')",
 	} {
 		if literalsAreStable(sql) {
 			t.Errorf("%s: want unstable literals", sql)

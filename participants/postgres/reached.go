@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"time"
+
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 // PostgreSQL records no dependencies for the body of most functions, so this file follows the names in SQL text.
@@ -18,10 +20,9 @@ var (
 		identifier + `\s*\.\s*)?` + identifier + `\s*(\(?)`)
 	assignment = regexp.MustCompile(`(?i)(\bset|,)\s*(` + identifier + `|\([^()]*\))\s*=`)
 	upsert     = regexp.MustCompile(`(?i)\bdo\s+update\s+set\b`)
-	comment    = regexp.MustCompile(`('[^']*'|"[^"]*")|--.*|/\*(?s:.*?)\*/`)
 	// rowTimestamp matches the usual ways to fill created_at and updated_at, which a shared time does not break.
 	rowTimestamp = regexp.MustCompile(`(?i)(^default|\bnew\.\s*` + identifier + `\s*:?=)\s*\(?(timezone\([^,]*,\s*)?` +
-		`(now\(\)|transaction_timestamp\(\)|(current_timestamp|localtimestamp|current_date)(\(\d\))?)( at time zone '[^']*' (::text)?)?\)?\s*;`)
+		`(now\(\)|transaction_timestamp\(\)|(current_timestamp|localtimestamp|current_date)(\(\d\))?)( at time zone '[^']*'\s*(::text)?)?\)?\s*;`)
 	// triggerEvents are the bits of pg_trigger.tgtype. reachedQuery adds 1 for an update by a foreign key.
 	triggerEvents = map[string]int{"insert": 4, "delete": 8, "update": 16, "merge": 4 | 8 | 16, "truncate": 32}
 )
@@ -101,7 +102,24 @@ func (s *session) reached(ctx context.Context, sql string, deadline time.Time) (
 	}
 }
 
-func withoutComments(sql string) string { return comment.ReplaceAllString(sql, "$1 ") }
+// withoutComments replaces each comment with a space, also in dollar quotes, which hold the body of a function.
+func withoutComments(sql string) string {
+	var out strings.Builder
+	for l := statements.PostgreSQL.Lex(sql); l.Rest() != ""; {
+		before := l.Rest()
+		t := l.NextOrComment()
+		out.WriteString(before[:len(before)-len(l.Rest())-len(t.Text)])
+		switch {
+		case t.Kind == statements.Comment:
+			t.Text = " "
+		case t.Kind == statements.String && t.Text[0] == '$':
+			n := strings.Index(t.Text[1:], "$") + 2
+			t.Text = t.Text[:n] + withoutComments(t.Text[n:len(t.Text)-n]) + t.Text[:n]
+		}
+		out.WriteString(t.Text)
+	}
+	return out.String()
+}
 
 // foldName returns an identifier as the system catalogs store it.
 func foldName(name string) string {

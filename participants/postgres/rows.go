@@ -7,6 +7,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/internal/rowhint"
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 var _ participants.RowNamer = (*participant)(nil)
@@ -28,7 +29,7 @@ func (p *participant) FirstRow(payload []byte) participants.Row {
 
 // readUniqueIndexes updates what FirstRow knows. A failure costs only speed.
 func (p *participant) readUniqueIndexes(ctx context.Context, s *session) {
-	err := p.rows.Load(p.cfg.Catalogue, func(table []string) (indexes []rowhint.Index, err error) {
+	err := p.rows.Load(statements.PostgreSQL, p.cfg.Catalogue, func(table []string) (indexes []rowhint.Index, err error) {
 		a, err := s.query(ctx, uniqueIndexesQuery, strings.Join(table, "."))
 		for _, r := range a.rows {
 			indexes = rowhint.AddColumn(indexes, r.text(0), r.text(1))

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 // checkStatement rejects statements that would end the branch's transaction, change its role, or leave state in
@@ -67,54 +69,16 @@ func looksReadOnly(sql string) bool {
 	return false
 }
 
-// firstWord returns the first word of sql in upper case, and the rest. It skips leading whitespace, comments,
-// semicolons and opening parentheses.
+// firstWord returns the first word or quoted name of sql in upper case, and the rest. It skips comments,
+// semicolons and opening parentheses, and returns "" if anything else comes first.
 func firstWord(sql string) (first, rest string) {
-	sql = skipToWord(sql)
-	end := strings.IndexFunc(sql, func(r rune) bool {
-		return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r == '_')
-	})
-	if end < 0 {
-		end = len(sql)
+	l := statements.PostgreSQL.Lex(sql)
+	t := l.Next()
+	for t.Is("(", ";") {
+		t = l.Next()
 	}
-	return strings.ToUpper(sql[:end]), sql[end:]
-}
-
-func skipToWord(sql string) string {
-	for {
-		sql = strings.TrimLeft(sql, " \t\r\n\f\v(;")
-		switch {
-		case strings.HasPrefix(sql, "--"):
-			if end := strings.IndexAny(sql, "\r\n"); end >= 0 {
-				sql = sql[end:]
-			} else {
-				sql = ""
-			}
-		case strings.HasPrefix(sql, "/*"):
-			sql = skipComment(sql[len("/*"):])
-		default:
-			return sql
-		}
+	if t.Kind != statements.Word && t.Kind != statements.QuotedName {
+		return "", ""
 	}
-}
-
-// skipComment skips to the end of a block comment. In PostgreSQL they can be nested.
-func skipComment(sql string) string {
-	for depth := 1; depth > 0; {
-		next := strings.IndexAny(sql, "/*")
-		switch {
-		case next < 0:
-			return ""
-		case strings.HasPrefix(sql[next:], "*/"):
-			depth--
-			next += 2
-		case strings.HasPrefix(sql[next:], "/*"):
-			depth++
-			next += 2
-		default:
-			next++
-		}
-		sql = sql[next:]
-	}
-	return sql
+	return strings.ToUpper(strings.Trim(t.Text, `"`)), l.Rest()
 }

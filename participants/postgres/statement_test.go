@@ -26,6 +26,7 @@ func TestTransactionAndSessionCommandsAreRejected(t *testing.T) {
 		"SET work_mem = '1MB'":        "SET LOCAL",
 		"SET SESSION work_mem = 1000": "SET LOCAL",
 		"SET LOCAL ROLE postgres":     "role",
+		`SET LOCAL "role" = postgres`: "role",
 		"RESET ALL":                   "RESET",
 		"LISTEN news":                 "LISTEN",
 		"COPY counter FROM STDIN":     "COPY",

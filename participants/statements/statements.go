@@ -1,8 +1,9 @@
 // Package statements defines the payload of the SQL drivers, and the catalogue of statements that
 // an operator registers with a participant.
 //
-// It parses both, and resolves a payload against the catalogue. It is independent of the SQL
-// dialect: statements pass through unchanged, and their arguments stay separate.
+// It parses both, and resolves a payload against the catalogue. That is independent of the SQL
+// dialect: statements pass through unchanged, and their arguments stay separate. The package also has
+// the [Lexer] for each dialect.
 package statements
 
 import (

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 // target is what the text of an UPDATE or DELETE says about its rows.
@@ -19,21 +21,11 @@ type operand struct {
 	literal  string
 }
 
-const namePattern = `[\pL_][\pL\d_$]*|"[^"]+"|` + "`[^`]+`"
-
-var (
-	token = regexp.MustCompile(`--.*|/\*(?s:.*?)\*/|'(?:[^']|'')*'|` + namePattern + `|\$?\d+|::|\|\||\S`)
-	name  = regexp.MustCompile(`^(?:` + namePattern + `)$`)
-	// unusual matches the escapes, quotes and comments on whose end the dialects and their settings disagree.
-	unusual = regexp.MustCompile(`[\\#]|\$[^0-9]|/\*M?!`)
-)
+var name = regexp.MustCompile(`^(?:[\pL_][\pL\d_$]*|"[^"]+"|` + "`[^`]+`)$")
 
 // parse recognizes a statement that changes one table, and whose WHERE clause is a conjunction.
-func parse(sql string) (t target, ok bool) {
-	if unusual.MatchString(sql) {
-		return t, false
-	}
-	words := topLevel(sql)
+func parse(dialect statements.Dialect, sql string) (t target, ok bool) {
+	words := topLevel(dialect, sql)
 	head, rest := cut(words, "SET", "WHERE")
 	switch {
 	case hasPrefix(head, "UPDATE") && hasPrefix(rest, "SET"):
@@ -64,14 +56,17 @@ func parse(sql string) (t target, ok bool) {
 	return t, true
 }
 
-// topLevel returns the tokens outside comments and brackets. It numbers the placeholder ? like $1.
-func topLevel(sql string) (words []string) {
+// topLevel returns the tokens outside comments and brackets. It numbers the placeholder ? like $1. It returns nil
+// if a string has a backslash, because the server's settings then decide where the string ends.
+func topLevel(dialect statements.Dialect, sql string) (words []string) {
 	depth, placeholders := 0, 0
-	for _, word := range token.FindAllString(sql, -1) {
+	l := dialect.Lex(sql)
+	for t := l.Next(); t.Kind != statements.End; t = l.Next() {
+		word := t.Text
 		switch {
-		case strings.HasPrefix(word, "--"), strings.HasPrefix(word, "/*"):
-			continue
-		case word == "?":
+		case t.Kind == statements.Unterminated, t.Kind == statements.String && strings.Contains(word, `\`):
+			return nil
+		case t.Kind == statements.Placeholder && word == "?":
 			placeholders++
 			word = "$" + strconv.Itoa(placeholders)
 		case word == "(", word == "[":
@@ -138,11 +133,12 @@ func (t target) addEquality(left, right []string) {
 	key, value := strings.ToLower(Unquote(column[len(column)-1])), right[0]
 	switch first := value[0]; {
 	case first == '$':
-		position, _ := strconv.Atoi(value[1:])
-		t.equal[key] = operand{position: position}
-	case first == '\'' && len(value) > 1:
+		if position, err := strconv.Atoi(value[1:]); err == nil {
+			t.equal[key] = operand{position: position}
+		}
+	case first == '\'':
 		t.equal[key] = operand{literal: strings.ReplaceAll(value[1:len(value)-1], "''", "'")}
-	case first >= '0' && first <= '9':
+	case strings.Trim(value, "0123456789") == "":
 		t.equal[key] = operand{literal: value}
 	}
 }

@@ -53,13 +53,13 @@ func AddColumn(indexes []Index, index, column string) []Index {
 
 // Load replaces the hints. uniqueIndexes gets the parts of a table's name as they are written, and returns the primary
 // key first. The statements of a table for which it fails get no hint.
-func (h *Hints) Load(catalogue map[string]statements.Entry, uniqueIndexes func(table []string) ([]Index, error)) (err error) {
+func (h *Hints) Load(dialect statements.Dialect, catalogue map[string]statements.Entry, uniqueIndexes func(table []string) ([]Index, error)) (err error) {
 	hints, tables := map[string]hint{}, map[string][]Index{}
 	for name, entry := range catalogue {
 		if entry.ExpectRows == nil || *entry.ExpectRows != 1 {
 			continue
 		}
-		t, ok := parse(entry.SQL)
+		t, ok := parse(dialect, entry.SQL)
 		if !ok || len(t.equal) == 0 {
 			continue
 		}

@@ -25,7 +25,11 @@ func entry(sql string) statements.Entry {
 
 func keyOf(catalogue map[string]statements.Entry, payload string) string {
 	var h Hints
-	_ = h.Load(catalogue, indexesOf)
+	dialect := statements.PostgreSQL
+	if strings.Contains(catalogue["s"].SQL, "?") {
+		dialect = statements.MySQL
+	}
+	_ = h.Load(dialect, catalogue, indexesOf)
 	return strings.ReplaceAll(h.FirstRow(statements.Set{Catalogue: catalogue, RawSQL: true}, []byte(payload), time.Second).Key, "\x00", " ")
 }
 
@@ -53,6 +57,9 @@ func TestRowOfAStatement(t *testing.T) {
 		`DELETE FROM account USING t WHERE t.id = $2`:                                       "",
 		`UPDATE account SET note = 'a\' WHERE id = 1 -- ' WHERE id = $2`:                    "",
 		`UPDATE account SET note = $$ WHERE id = 1 AND $$`:                                  "",
+		`UPDATE account SET n = 1 WHERE id = $$7$$`:                                         "",
+		`UPDATE account SET n = 1 /* /* */ WHERE id = 1 AND */ WHERE id = $2`:               "pk 7",
+		`UPDATE account SET n = ? WHERE id = 2fa`:                                           "",
 		`UPDATE account SET n = 1`:                                                          "",
 		`UPDATE account.`:                                                                   "",
 		`UPDATE history SET n = 1 WHERE id = $2`:                                            "",
@@ -91,7 +98,7 @@ func TestRowOfAPayload(t *testing.T) {
 func TestShortLockTimeoutHasNoRows(t *testing.T) {
 	set := statements.Set{Catalogue: map[string]statements.Entry{"s": entry("DELETE FROM account WHERE id = $1")}}
 	var h Hints
-	if err := h.Load(set.Catalogue, indexesOf); err != nil {
+	if err := h.Load(statements.PostgreSQL, set.Catalogue, indexesOf); err != nil {
 		t.Fatal(err)
 	}
 	for maxWait, named := range map[time.Duration]bool{minWait: true, minWait - 1: false} {
