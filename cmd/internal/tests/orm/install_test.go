@@ -60,8 +60,8 @@ func TestMain(m *testing.M) {
 type installation struct {
 	checkout, dir string
 
-	decree, manual, mysql, pgbouncer         func() (string, error)
-	python, pythonFromGit, node, java, goapp func() (launcher, error)
+	decree, manual, vectors, mysql, pgbouncer func() (string, error)
+	python, pythonFromGit, node, java, goapp  func() (launcher, error)
 }
 
 // A launcher says how to start a scenario program. The stack's name is appended to args.
@@ -73,6 +73,8 @@ type launcher struct {
 func newInstallation(checkout, dir string) *installation {
 	in := &installation{checkout: checkout, dir: dir}
 	in.manual = sync.OnceValues(func() (string, error) { return in.source("docs"), in.copy("docs", in.source("docs")) })
+	const vectors = "transport/sdk/testdata" // The unit tests of all libraries read it.
+	in.vectors = sync.OnceValues(func() (string, error) { return in.source(vectors), in.copy(vectors, in.source(vectors)) })
 	in.decree = sync.OnceValues(func() (string, error) {
 		if *decreeBinary != "" {
 			return *decreeBinary, nil

@@ -48,6 +48,9 @@ func (in *installation) installJava() (launcher, error) {
 			"_JAVA_SR_SIGNUM=40", // The JVM would otherwise keep SIGUSR2 for itself.
 		},
 	}
+	if _, err := in.vectors(); err != nil {
+		return l, err
+	}
 	if err := in.copy(javaLibrary, in.source(javaLibrary)); err != nil {
 		return l, err
 	}

@@ -98,6 +98,7 @@ func TestNodeUnitTests(t *testing.T) {
 	skipIfEmpty(t, stacks(names(nodeStacks)...))
 	node := must(t, installed.node)
 	must(t, installed.manual) // Some tests compare the manual's code with their own.
+	must(t, installed.vectors)
 	env := slices.Concat(node.env, []string{"DECREE_BIN=" + must(t, installed.decree)})
 	tests := "node --test test/*.test.mjs" // "npm test" would compile the library again.
 	_, err := run(installed.source(nodeLibrary), env, "sh", "-c", tests)

@@ -75,6 +75,7 @@ func TestPythonUnitTests(t *testing.T) {
 	skipIfEmpty(t, stacks(names(pythonStacks)...))
 	python := must(t, installed.python)
 	must(t, installed.manual) // A test compares the manual's fixture with its own.
+	must(t, installed.vectors)
 	must(t, installed.mysql)
 	ordersDB, billingDB := startDatabase(t, databases.Postgres, orders), startDatabase(t, databases.MySQL, billing)
 	check(t, billingDB.server.Exec(t.Context(), "", "GRANT XA_RECOVER_ADMIN, PROCESS ON *.* TO app"))

@@ -54,7 +54,8 @@ func forEachRelease(t *testing.T, library string, test func(t *testing.T, releas
 			}
 			t.Run(version+"/"+name, func(t *testing.T) {
 				dir := t.TempDir() // Some tests compare their fixture with the release's manual.
-				_, err := run(installed.checkout, nil, "sh", "-c", `git archive "$1" "$2" docs/build | tar -x -C "$3"`, "sh", commit, library, dir)
+				const extract = `git archive "$1" "$2" docs/build $(git ls-tree --name-only "$1" transport/sdk/testdata) | tar -x -C "$3"`
+				_, err := run(installed.checkout, nil, "sh", "-c", extract, "sh", commit, library, dir)
 				check(t, err)
 				test(t, filepath.Join(dir, library), upgraded)
 			})

@@ -4,6 +4,10 @@ const ENDING = /^(?:commit|end|abort|prepare transaction(?! as | \()|rollback(?!
 const NAME_START = String.raw`a-z_\u0080-\uffff`;
 // A token is a line comment, the start of a block comment or of an escape string, a dollar quote, a word, or one other character.
 const TOKEN = new RegExp(String.raw`--[^\r\n]*|/\*|e'|\$(?:[${NAME_START}][${NAME_START}\d]*)?\$|[${NAME_START}][${NAME_START}\d$]*|\S`, "gi");
+// An escape string continues after an escaped character, a doubled quote, or two quotes with only space and comments between them.
+const ESCAPE_MARK = /\\.|'(?:\s|--[^\r\n]*[\r\n])*'|'/gs;
+// MySQL executes the text between /*! and */.
+const MYSQL_COMMENT = /(?:#|--(?!\S))[^\n]*|\/\*M?!\d*|\/\*.*?(?:\*\/|$)|\*\//gs;
 // ENDING needs no more than the first few words of a statement.
 const HEAD_LENGTH = 40;
 
@@ -13,7 +17,7 @@ const HEAD_LENGTH = 40;
  * differently, so only the first statement is read there.
  */
 export function endsTransaction(dialect: string, sql: string): boolean {
-  return KEYWORD.test(sql) && hasStatement(dialect, sql, ENDING);
+  return KEYWORD.test(sql) && hasStatement(dialect, dialect === "postgres" ? sql : sql.replace(MYSQL_COMMENT, " "), ENDING);
 }
 
 /** Reports whether SQL has PostgreSQL's CLOSE ALL, which also closes the cursor that sql.begin opens. */
@@ -56,7 +60,7 @@ function* tokens(sql: string): Generator<string> {
       yield token.toLowerCase();
     }
     if (token === "e'" || token === "E'") {
-      while (next(/\\.|''|'/gs)?.length === 2) continue;
+      while ((next(ESCAPE_MARK) ?? "'") !== "'") continue;
     } else if (/^(['"]|\$.*\$)$/.test(token)) {
       const end = sql.indexOf(token, at);
       at = end < 0 ? sql.length : end + token.length;

@@ -1,8 +1,10 @@
 """Tests of the parts that need no server."""
 
 import hashlib
+import json
 import socket
 import unittest
+from pathlib import Path
 
 from decree._http import Node
 from decree._io import IO, run
@@ -16,31 +18,23 @@ class Protocol(unittest.TestCase):
         lock = int.from_bytes(hashlib.sha256(f"a{txid}".encode()).digest()[:8], "big", signed=True)
         self.assertEqual(sql["begin"], [f"{txid}; {0x01890A5DAC96} {lock}"])
 
-    def test_closes_all_cursors_only_after_the_application_has(self):
-        template = {"dialect": "postgres", "prepare": ["CLOSE guard"]}
-        for query, want in (("SELECT 1; close /**/ all", "CLOSE ALL"), ("SELECT '; CLOSE ALL'", "CLOSE guard")):
-            sql = Statements(template, "")
-            sql.allow_close_all(query)
-            self.assertEqual(sql["prepare"], [want])
-
     def test_keeps_a_bounded_number_of_templates(self):
         templates = Templates()
         for shape in range(2 * MAX_TEMPLATES):
             templates.learn(shape, None, {"template": {"id": "x"}})
         self.assertLessEqual(len(templates), MAX_TEMPLATES)
 
-    def test_recognizes_the_end_of_a_transaction(self):
-        for sql in ("end", " Abort;", "/* x */ COMMIT", "-- x\nROLLBACK WORK", r"SELECT '\'; ROLLBACK; SELECT ''"):
-            self.assertTrue(ends_transaction(sql, postgres=True), sql)
-        for sql in (
-            "ROLLBACK TO a",
-            "rollback work /* x */ to savepoint a",
-            "SELECT 'it''s; COMMIT', \"; COMMIT\" -- ; COMMIT",
-            r"SELECT E'\'; COMMIT'",
-            "CREATE PROCEDURE p() LANGUAGE plpgsql AS $a$ BEGIN NULL; COMMIT; END $a$",
-            "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; END",
-        ):
-            self.assertFalse(ends_transaction(sql, postgres=True), sql)
+    def test_screens_match_the_shared_vectors(self) -> None:
+        vectors = json.loads((Path(__file__).parents[2] / "testdata" / "sql.json").read_bytes())
+        for dialect, groups in vectors.items():
+            for group in ("ends", "closes_all_cursors", "harmless", "invalid"):
+                for query in groups.get(group, ()):
+                    with self.subTest(dialect=dialect, query=query):
+                        self.assertEqual(ends_transaction(query, dialect == "postgres"), group == "ends")
+                        sql = Statements({"dialect": dialect, "prepare": ["CLOSE guard"]}, "")
+                        sql.allow_close_all(query)
+                        want = "CLOSE ALL" if group == "closes_all_cursors" else "CLOSE guard"
+                        self.assertEqual(sql["prepare"], [want])
 
     def test_tells_reads_from_statements_that_may_write(self):
         for sql in ("(SELECT 1) UNION SELECT 2;", "/* x */ with a AS (SELECT t.update FROM t) SELECT 'delete'"):
@@ -50,6 +44,8 @@ class Protocol(unittest.TestCase):
             "WITH a AS (DELETE FROM t RETURNING 1) SELECT 1",
             "SELECT 1; TRUNCATE t",
             "SELECT 1 INTO t",
+            "/* /* */ SELECT */ TRUNCATE t",
+            r"SELECT 'it\'s' FROM t FOR UPDATE",
             "SELECT 1 FROM t FOR UPDATE",
         ):
             self.assertTrue(may_write(sql), sql)

@@ -75,7 +75,7 @@ class Statements:
 
     def allow_close_all(self, sql: str) -> None:
         """If the application's SQL closes all cursors, "prepare" can no longer close its own by name."""
-        if self.postgres and "close" in sql.lower() and _CLOSE_ALL.search(_QUOTED.sub(" ", sql)):
+        if self.postgres and "close" in sql.lower() and _CLOSE_ALL.search(_without_quoted(sql)[0]):
             prepare = ["CLOSE ALL" if s.startswith("CLOSE ") else s for s in self.sql["prepare"]]
             self.sql = self.sql | {"prepare": prepare}
 
@@ -133,26 +133,59 @@ def is_conflict(error: BaseException | None) -> bool:
     return False
 
 
-_COMMENT = r"--[^\n]*|/\*.*?\*/"
+_NOT_IN_NAME = r"\x00-/:-@\[-^`{-\x7f"  # A name can have any character outside ASCII.
+_STARTS_TOKEN = rf"(?<![^{_NOT_IN_NAME}].)(?<!\$.)"  # This follows the token's first character, which is faster.
+_LINE_COMMENT = r"--[^\r\n]*"
+# This matches a line comment or quoted text. Of a block comment or an unterminated quote, it matches the start.
 _QUOTED = re.compile(
-    rf"""{_COMMENT}|\be'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(?<![\w$])(\$\w*\$).*?\1""", re.IGNORECASE | re.DOTALL
+    rf"""{_LINE_COMMENT}|/\*|'(?:[^']*')?|"(?:[^"]*")?"""
+    rf"""|[eE]{_STARTS_TOKEN}'(?:(?:[^'\\]|\\.|'(?:\s|{_LINE_COMMENT}[\r\n])*')*')?"""
+    rf"""|\${_STARTS_TOKEN}(?![0-9])([^{_NOT_IN_NAME}]*)\$(.*?\$\1\$)?""",
+    re.DOTALL,
 )
-_END = r"\s*(?:commit|abort|rollback(?!\s+(?:work\s+|transaction\s+)?to\b))\b"
+_COMMENT_MARK = re.compile(r"/\*|\*/")
+# MySQL executes the text between /*! and */.
+_MYSQL_COMMENT = re.compile(r"(?:#|--(?!\S))[^\n]*|/\*M?!\d*|/\*.*?(?:\*/|$)|\*/", re.DOTALL)
+_END = r"(commit|end|abort|prepare\s+transaction(?!\s*(?:as\b|\())|rollback(?!\s+(?:work\s+|transaction\s+)?to\b))\b"
+# The semicolons and the END of CREATE FUNCTION ... BEGIN ATOMIC belong to that statement.
+_ROUTINE = r"create\s+(?:or\s+replace\s+)?(?:function|procedure)\b[^;]*?\bbegin\s+atomic\b(?:.*?;)??\s*end\b"
+_ENDS = re.compile(rf";\s*(?:{_END}|{_ROUTINE})", re.IGNORECASE | re.DOTALL)
+_MAY_END = re.compile(r"\s*(?:commit|end|abort|prepare|rollback|--|/\*|#)", re.IGNORECASE)
 _CLOSE_ALL = re.compile(r"(?:^|;)\s*close\s+all\b", re.IGNORECASE)
-_MAY_END = re.compile(r"\s*(?:commit|abort|rollback|end|--|/\*)", re.IGNORECASE)
-# After a semicolon, END can also close the body of a function.
-_FIRST_ENDS, _LATER_ENDS = re.compile(rf"{_END}|\s*end\b", re.IGNORECASE), re.compile(f";{_END}", re.IGNORECASE)
+
+
+def _without_quoted(sql: str) -> tuple[str, str]:
+    """Replaces PostgreSQL's comments and quoted text with spaces.
+
+    If one of them is unterminated, the second result has the text from its start.
+    """
+    parts: list[str] = []
+    at = 0
+    while found := _QUOTED.search(sql, at):
+        start, end = found.span()
+        parts.append(sql[at:start])
+        token, at = sql[start:end], end
+        if token == "/*":
+            depth = 1
+            while depth and (mark := _COMMENT_MARK.search(sql, at)):
+                depth, at = depth + (1 if mark[0] == "/*" else -1), mark.end()
+            if not depth:
+                continue
+        elif token not in {"'", '"', "e'", "E'"} and found.lastindex != 1:  # Group 2 is the rest of a dollar quote.
+            continue
+        return " ".join(parts), sql[start:]
+    return " ".join([*parts, sql[at:]]), ""
 
 
 def ends_transaction(sql: str, postgres: bool) -> bool:
-    """Reports whether the text has a COMMIT or ROLLBACK.
+    """Reports whether the text has a statement that would end the transaction.
 
-    On MySQL it checks only the first statement, because the server rejects both in a branch.
+    On MySQL it checks only the first statement, because the server rejects such statements in a branch.
     """
     if ";" not in sql and not _MAY_END.match(sql):
         return False
-    sql = _QUOTED.sub(" ", sql)
-    return bool(_FIRST_ENDS.match(sql) or (postgres and _LATER_ENDS.search(sql)))
+    sql = _without_quoted(sql)[0] if postgres else _MYSQL_COMMENT.sub(" ", sql).partition(";")[0]
+    return any(_ENDS.findall(";" + sql))
 
 
 _READ = re.compile(r"[\s(]*(?:select|with|values|table|show|explain|set|savepoint|release|rollback)\b", re.IGNORECASE)
@@ -167,5 +200,8 @@ def changes_rows(sql: object) -> bool:
 
 def may_write(sql: str) -> bool:
     """Reports whether a statement's text could change or lock rows. It cannot see what a function does."""
-    sql = _QUOTED.sub(" ", sql)
+    lower = sql.lower()
+    if _READ.match(sql) and not any(word in lower for word in ("into", "delete", "update", ";")):  # the usual query
+        return False
+    sql = " ".join(_without_quoted(sql))  # MySQL may see the end of a quote or comment where PostgreSQL does not.
     return not _READ.match(sql) or bool(_WRITE.search(sql))

@@ -14,12 +14,16 @@ final class SqlText {
     private static final Pattern FUNCTION = Pattern.compile("create (or replace )?(function|procedure) ");
     private static final Pattern QUERY = Pattern.compile("(?:select|with|values|show|\\() ");
     private static final Pattern CHANGE = Pattern.compile("\\b(?:insert|update|delete|merge|into)\\b|;\\s*\\S");
-    private static final String NAME_START = "a-z_\\x{80}-\\x{10ffff}";
+    private static final String NAME_START = "A-Za-z_\\x{80}-\\x{10ffff}";
     /** A token is a line comment, the start of a block comment or of an escape string, a dollar quote, a word, or one other character. */
     private static final Pattern TOKEN = Pattern.compile(
-            "--[^\\r\\n]*|/\\*|e'|\\$(?:[N][N\\d]*+)?\\$|[N][N\\d$]*|\\S".replace("N", NAME_START));
+            "--[^\\r\\n]*|/\\*|[eE]'|\\$(?:[N][N\\d]*+)?\\$|[N][N\\d$]*|\\S".replace("N", NAME_START));
     private static final Pattern COMMENT_MARK = Pattern.compile("/\\*|\\*/");
-    private static final Pattern ESCAPE_MARK = Pattern.compile("\\\\.|''|'", Pattern.DOTALL);
+    /** An escape string continues after an escaped character, a doubled quote, or two quotes with only space and comments between them. */
+    private static final Pattern ESCAPE_MARK = Pattern.compile("\\\\.|'(?:\\s++|--[^\\r\\n]*+)*+'|'", Pattern.DOTALL);
+    /** MySQL executes the text of a comment that starts with an exclamation mark. */
+    private static final Pattern MYSQL_COMMENT =
+            Pattern.compile("(?:#|--(?!\\S))[^\\n]*|/\\*M?!\\d*|/\\*.*?(?:\\*/|$)|\\*/", Pattern.DOTALL);
     /** ENDING needs no more than the first few words of a statement. */
     private static final int HEAD_LENGTH = 40;
 
@@ -38,7 +42,7 @@ final class SqlText {
         String lower = sql.toLowerCase(Locale.ROOT);
         for (String keyword : KEYWORDS) {
             if (lower.contains(keyword)) {
-                return new SqlText(lower).scan(postgres, ENDING);
+                return new SqlText(postgres ? sql : MYSQL_COMMENT.matcher(sql).replaceAll(" ")).scan(postgres, ENDING);
             }
         }
         return false;
@@ -46,18 +50,16 @@ final class SqlText {
 
     /** Returns whether the text is one query. Databases quote differently, so a word such as UPDATE counts even inside quotes. */
     static boolean onlyReads(String sql) {
-        String lower = sql.toLowerCase(Locale.ROOT);
-        return new SqlText(lower).scan(false, QUERY) && !CHANGE.matcher(lower).find();
+        return new SqlText(sql).scan(false, QUERY) && !CHANGE.matcher(sql.toLowerCase(Locale.ROOT)).find();
     }
 
     /** Returns whether a savepoint around the text would change its meaning. */
     static boolean controlsTransaction(String sql) {
-        return new SqlText(sql.toLowerCase(Locale.ROOT)).scan(true, CONTROL);
+        return new SqlText(sql).scan(true, CONTROL);
     }
 
     static boolean closesAllCursors(String sql) {
-        String lower = sql.toLowerCase(Locale.ROOT);
-        return lower.contains("close") && new SqlText(lower).scan(true, CLOSE_ALL);
+        return sql.toLowerCase(Locale.ROOT).contains("close") && new SqlText(sql).scan(true, CLOSE_ALL);
     }
 
     private boolean scan(boolean postgres, Pattern wanted) {
@@ -86,7 +88,7 @@ final class SqlText {
         return wanted.matcher(head).lookingAt();
     }
 
-    /** Returns PostgreSQL's next token that is not a comment, or null. Of quoted text, it returns only the opening quote. */
+    /** Returns PostgreSQL's next token that is not a comment in lower case, or null. Of quoted text, it returns only the opening quote. */
     private String nextToken() {
         String token = next(TOKEN);
         while (token != null && (token.equals("/*") || token.startsWith("--"))) {
@@ -96,7 +98,7 @@ final class SqlText {
             }
             token = next(TOKEN);
         }
-        if ("e'".equals(token)) {
+        if ("e'".equalsIgnoreCase(token)) {
             String mark;
             do {
                 mark = next(ESCAPE_MARK);
@@ -105,7 +107,7 @@ final class SqlText {
             int end = sql.indexOf(token, at);
             at = end < 0 ? sql.length() : end + token.length();
         }
-        return token;
+        return token == null ? null : token.toLowerCase(Locale.ROOT); // Not earlier, because the tags of dollar quotes are case-sensitive.
     }
 
     private String next(Pattern pattern) {
