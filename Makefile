@@ -137,7 +137,7 @@ man: build ## write the manual pages of all commands into bin/man
 lint: ## run gofmt, go vet, staticcheck, go mod tidy, shellcheck, actionlint, mypy, ruff, ESLint, tsc and Checkstyle
 	scripts/lint.sh
 
-compatible: ## check that Go programs written for the releases still compile
+compatible: ## check that Go programs written for the last release still compile
 	scripts/compatible.sh
 
 generate: ## regenerate the protobuf code

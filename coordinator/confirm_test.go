@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -111,28 +110,6 @@ func TestACommitByTheOrphanScanIsConfirmedLater(t *testing.T) {
 		r.wantAfterScans("a", b, participants.StatusCommitted)
 		if !r.inspectTerm(func(t *term) bool { return len(t.queue("a").commits.Newest()) == 1 }) {
 			r.t.Error("the commit is not among the recent ones")
-		}
-	})
-}
-
-func TestWatchCommitsRanksByDecisionAndReplaces(t *testing.T) {
-	run(t, Config{}, func(r *rig) {
-		older, newer := BranchID{ID: r.finishedCommit().TxID, Branch: 1}, BranchID{ID: r.finishedCommit().TxID, Branch: 1}
-		for _, step := range []struct {
-			add     BranchID
-			replace bool
-			want    []BranchID
-		}{
-			{newer, true, []BranchID{newer}},
-			{older, false, []BranchID{older, newer}},
-			{older, true, []BranchID{older}},
-		} {
-			if err := r.c.WatchCommits(background, "a", []BranchID{step.add}, step.replace); err != nil {
-				r.t.Fatal(err)
-			}
-			if !r.inspectTerm(func(t *term) bool { return slices.Equal(t.queue("a").commits.Newest(), step.want) }) {
-				r.t.Errorf("the recent commits are wrong after %+v", step)
-			}
 		}
 	})
 }

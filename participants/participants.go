@@ -37,8 +37,8 @@ type Branch struct {
 	// with the decision.
 	Result string
 	// Journal is set if [Traits.KeepsJournal] asks for it. It is nil if the
-	// record cannot be trusted to be complete: the branch was admitted before
-	// all nodes were upgraded, or the cluster has been restored since.
+	// record cannot be trusted to be complete: the branch began under
+	// a release before 0.3.0, or the cluster has been restored since.
 	Journal Journal
 	// Sequence is set for Commit if the driver has [Traits.Keys]. It has a fixed length,
 	// sorts as text in the order in which branches with a common key are

@@ -54,7 +54,7 @@ func TestJSONReachesAVerbatimDriverAsWritten(t *testing.T) {
 	}
 
 	first := post("", `{"branches": [{"participant": "a", "json": `+written+`}, {"participant": "b", "json": `+written+`}]}`, http.StatusOK)
-	// These are retries, one in another spelling and one as an older node forwards it.
+	// These are retries, one in another spelling and one in its canonical form.
 	txid := first["txid"].(string)
 	submit(txid, client.JSONText("a", []byte(written)), client.JSONText("b", []byte(`{"a":"<1>", "z":1.05e1}`)))
 	submit(txid, client.Bytes("a", []byte(canonical)), client.Bytes("b", []byte(canonical)))

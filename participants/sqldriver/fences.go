@@ -109,17 +109,6 @@ const (
 // from. It returns the last key if it reached the limit, and otherwise an empty string.
 type DeleteBatch func(ctx context.Context, cluster, from string, before txn.Time, limit int) (next string, err error)
 
-// Forget is the older form of [Fences.DeleteExpired], whose batches all start at the first key. some returns
-// how many rows it has deleted.
-func (f *Fences) Forget(ctx context.Context, due map[string]txn.Time, some func(ctx context.Context, cluster string, before txn.Time, limit int) (int, error)) map[string]txn.Time {
-	return f.DeleteExpired(ctx, due, func(ctx context.Context, cluster, from string, before txn.Time, limit int) (string, error) {
-		if n, err := some(ctx, cluster, before, limit); err != nil || n != limit {
-			return "", err
-		}
-		return from, nil
-	})
-}
-
 // DeleteExpired deletes each cluster's rows that are older than its horizon in due (R11). It
 // returns the currently stored horizons, which the caller passes as due next time. Deletion thus
 // lags by one call, which gives a marker insert that read an older fence time to finish.

@@ -108,12 +108,12 @@ func TestShowListsLockWaitsAndOrderedPrepares(t *testing.T) {
 	}
 }
 
-// One node has only the log entries, and the other is too old to support timelines.
+// One node has only the log entries, and the other denies the timeline.
 func TestShowWorksWithoutRecordings(t *testing.T) {
 	forgotten := someTimeline()
 	forgotten.Recordings, forgotten.Leading = nil, false
-	old := &fakeNode{transaction: someTransaction()}
-	for why, node := range map[string]*fakeNode{"no leader has more details about this transaction\n": {timeline: forgotten}, "the timeline is unavailable": old} {
+	denying := &fakeNode{transaction: someTransaction()}
+	for why, node := range map[string]*fakeNode{"no leader has more details about this transaction\n": {timeline: forgotten}, "the timeline is unavailable": denying} {
 		got := run(t, node, "", "tx", "show", someTxID)
 		if got.exit != cli.ExitOK || !strings.Contains(got.stdout, "staged (entry 10, epoch 3)\n") ||
 			!strings.Contains(got.stdout, why) || strings.Contains(got.stdout, "░ prepare") {

@@ -15,7 +15,7 @@ import (
 	"github.com/decree-tx/decree/transport/branch/internal/sqlblock"
 )
 
-const uniqueViolation, inFailedTransaction = "23505", "25P02"
+const inFailedTransaction = "25P02"
 
 func (dbs Databases) block() *sqlblock.Block[*blockConn] {
 	return &sqlblock.Block[*blockConn]{
@@ -50,10 +50,7 @@ func (b *blockConn) Begin(ctx context.Context) error {
 		BeginQuery:  "BEGIN;\n" + strings.Join(b.sql.GetBegin(), ";\n"),
 		CommitQuery: strings.Join(sqlblock.PrepareSQL(b.sql, false), ";\n"),
 	})
-	switch {
-	case pgerr.Code(err) == uniqueViolation:
-		return sqlblock.ErrUsed
-	case err == nil:
+	if err == nil {
 		b.handle = &blockTx{Tx: tx, state: &blockState{}}
 	}
 	return err

@@ -35,10 +35,7 @@ func (b *blockConn) postgres() bool { return b.sql.GetDialect() == "postgres" }
 
 func (b *blockConn) Begin(ctx context.Context) error {
 	err := b.exec(ctx, append([]string{"BEGIN"}, b.sql.GetBegin()...))
-	switch {
-	case sqlState(err) == uniqueViolation || is(err, duplicateEntry):
-		return sqlblock.ErrUsed
-	case err != nil:
+	if err != nil {
 		return err
 	}
 	if b.session, err = openSession(context.WithoutCancel(ctx), b.conn, mysqlerr.EndsTransaction); err == nil {

@@ -25,7 +25,6 @@ const (
 
 // PostgreSQL's SQLSTATEs that this package tests for.
 const (
-	uniqueViolation     = "23505"
 	inFailedTransaction = "25P02"
 	undefinedObject     = "42704" // such as a prepared transaction
 )

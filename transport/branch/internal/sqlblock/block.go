@@ -32,10 +32,6 @@ type Conn interface {
 // ErrNested means that a transaction block was opened inside another transaction.
 var ErrNested = errors.New("decree: cannot open a transaction block inside another transaction; pass the open transaction to the inner code instead")
 
-// ErrUsed replaces the duplicate key error with which an older node's statements report the marker
-// row. An application must not mistake that for its own row.
-var ErrUsed = errors.New("decree has aborted this branch, or it was already started")
-
 // ErrEndStatement is the error for a statement that [EndsTransaction].
 var ErrEndStatement = errors.New("do not run COMMIT or ROLLBACK in a branch's transaction; decree ends it")
 
@@ -92,7 +88,7 @@ func (k *Block[C]) Run(ctx context.Context, tx *client.Tx, work func(context.Con
 	defer release()
 	for _, external := range tx.External() {
 		if external.SQL == nil {
-			return fmt.Errorf("decree: the cluster supplied no SQL for branch %d (%q); register the participant with the postgres or mysql driver, and upgrade all nodes",
+			return fmt.Errorf("decree: the cluster supplied no SQL for branch %d (%q); register the participant with the postgres or mysql driver",
 				external.Branch, external.Participant)
 		}
 		conn, err := k.Connect(ctx, external.Participant, external.SQL)
