@@ -78,16 +78,19 @@ func Absent(silent []string, voters int, stopped bool, h *decreev1.Health) (foun
 	intact := voters
 	for _, node := range silent {
 		id, address, _ := strings.Cut(node, " ")
-		i := slices.IndexFunc(h.GetMembers(), func(m *decreev1.MemberHealth) bool {
-			return m.GetId() == id && m.GetReplicating().GetCause() == decreev1.HealthCause_HEALTH_CAUSE_EMPTY
-		})
-		if i < 0 {
-			down = append(down, node)
-			continue
+		var member *decreev1.MemberHealth
+		if i := slices.IndexFunc(h.GetMembers(), func(m *decreev1.MemberHealth) bool { return m.GetId() == id }); i >= 0 {
+			member = h.GetMembers()[i]
 		}
-		empty, commands = append(empty, node), append(commands, "decree cluster add "+id+" "+strings.Trim(address, "()"))
-		if h.GetMembers()[i].GetVoter() {
-			intact--
+		switch member.GetReplicating().GetCause() {
+		case decreev1.HealthCause_HEALTH_CAUSE_TOO_OLD: // It is running, and Health reports it.
+		case decreev1.HealthCause_HEALTH_CAUSE_EMPTY:
+			empty, commands = append(empty, node), append(commands, "decree cluster add "+id+" "+strings.Trim(address, "()"))
+			if member.GetVoter() {
+				intact--
+			}
+		default:
+			down = append(down, node)
 		}
 	}
 	problem := func() string { return OneOrMore(empty, "has an empty data directory", "have empty data directories") }

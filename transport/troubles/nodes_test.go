@@ -37,3 +37,15 @@ func TestEmptyNodesAreNotReportedAsDown(t *testing.T) {
 		}
 	}
 }
+
+func TestNodesThatAreTooOldAreNotReportedAsDown(t *testing.T) {
+	tooOld := &decreev1.HealthCheck{State: decreev1.HealthState_HEALTH_STATE_FAILED, Cause: decreev1.HealthCause_HEALTH_CAUSE_TOO_OLD}
+	h := &decreev1.Health{Members: []*decreev1.MemberHealth{
+		{Id: "n1", Voter: true}, {Id: "n2", Voter: true, Replicating: tooOld}, {Id: "n3", Voter: true, Replicating: tooOld},
+	}}
+	found := Absent([]string{"n2 (b:1)", "n3 (c:1)"}, 3, true, h)
+	found = append(found, Health(h, found)...)
+	if len(found) != 2 || found[0] != Leaderless() || found[1].Remedy != "Stop all nodes, upgrade n2 and n3, and start all nodes again." {
+		t.Errorf("got %q", found)
+	}
+}

@@ -89,7 +89,7 @@ func (a *assessor) replicationFault(r cluster.MemberReport) *cluster.Fault {
 	case errors.Is(r.Err, cluster.ErrEmptyDisk):
 		return Fault(decreev1.HealthCause_HEALTH_CAUSE_EMPTY, "it has an empty data directory, and waits at %s to be admitted", r.RaftAddress)
 	case errors.Is(r.Err, cluster.ErrTooOld):
-		return Fault(decreev1.HealthCause_HEALTH_CAUSE_TOO_OLD, "%v", r.Err)
+		return Fault(decreev1.HealthCause_HEALTH_CAUSE_TOO_OLD, "a release before %s cannot run beside that of %s", cluster.OldestPeer, a.self)
 	case errors.Is(r.Err, cluster.ErrWrongNode):
 		return Fault(decreev1.HealthCause_HEALTH_CAUSE_WRONG_NODE, "%v", r.Err)
 	case r.Err != nil:

@@ -98,6 +98,6 @@ func versionLines(env *cli.Env, b cli.BuildInfo, nodes []nodeVersion, mixed bool
 	env.Out.Linef("")
 	env.Out.Table([]string{"NODE", "ENDPOINT", "VERSION", "ERROR"}, rows)
 	if mixed {
-		env.Warn("the nodes run different versions; finish the rolling upgrade")
+		env.Warn("the nodes run different versions; finish the upgrade")
 	}
 }
