@@ -10,6 +10,7 @@ import (
 	"net"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -51,6 +52,8 @@ type Options struct {
 	// Exit ends the process immediately and does not return. It is called when continuing could
 	// violate a guarantee, for example after a failed fsync.
 	Exit func(error)
+	// Wall is the node's wall clock. If it is nil, the node uses time.Now.
+	Wall func() time.Time
 
 	// onWaiting, if set, is called when Open finds that a leader must first admit the node.
 	onWaiting func()
@@ -240,6 +243,7 @@ func nodeConfig(cfg config.Server, o Options, api string, s *security) node.Conf
 		},
 		Drivers:     o.Drivers,
 		Logger:      o.Logger,
+		Wall:        o.Wall,
 		Retention:   cfg.Retention,
 		MaxRetained: cfg.MaxRetained,
 	}
