@@ -41,7 +41,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench release-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench release-bench release-data failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -139,6 +139,10 @@ lint: ## run gofmt, go vet, staticcheck, go mod tidy, shellcheck, actionlint, my
 
 compatible: ## check that Go programs written for the last release still compile
 	scripts/compatible.sh
+
+release-data: databases ## make a release write the data that every later version must open (RELEASE=0.6.0)
+	$(if $(RELEASE),,$(error name a release in scripts/releases.txt, as in make release-data RELEASE=0.6.0))
+	$(GO) test -vet=off -count=1 ./cmd/internal/tests/releasedata -write $(RELEASE)
 
 generate: ## regenerate the protobuf code
 	scripts/generate.sh

@@ -1,0 +1,76 @@
+/*!40101 SET @saved_cs_client     = @@character_set_client */;
+/*!40101 SET character_set_client = utf8mb4 */;
+CREATE TABLE `decree_branch` (
+  `gid` varchar(128) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
+  `state` varchar(8) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
+  `digest` binary(32) DEFAULT NULL,
+  `owner` varchar(96) CHARACTER SET ascii COLLATE ascii_bin NOT NULL DEFAULT '',
+  `reason` varchar(512) NOT NULL DEFAULT '',
+  `created` timestamp(3) NOT NULL DEFAULT current_timestamp(3),
+  PRIMARY KEY (`gid`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci COMMENT='decree: what became of each branch';
+/*!40101 SET character_set_client = @saved_cs_client */;
+INSERT INTO `decree_branch` VALUES ('decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_01a2e5c1-c045-73b0-b120-0756b2924f26_2','prepared',0xE02082943D49DEACF1A4CBFD08A0918CF880A8DCC1F3D0FCB2F9070BFF32AA94,'10 1799151008 decree:1b7bfe34-f18b-46da-8f13-f1191db81c8e','','2027-01-05 12:10:09.887');
+INSERT INTO `decree_branch` VALUES ('decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_01a2e5c1-c0eb-73b0-841a-ba2dde85e324_2','aborted',NULL,'','','2027-01-05 12:10:10.061');
+INSERT INTO `decree_branch` VALUES ('decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_01a2e5c1-c91a-73b0-b85b-961ddc84344c_2','prepared',0xE6C237F8143385A68326F2F82A04F23B6111623984FEFD94364190B726DA72A2,'16 1799151008 decree:fc9d2c57-9c94-42f5-a75d-914e9b57c6fd','','2027-01-05 12:10:12.182');
+INSERT INTO `decree_branch` VALUES ('decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_01a2e5c1-c9cb-73b0-8958-09c071ce2185_2','aborted',NULL,'','','2027-01-05 12:10:12.327');
+INSERT INTO `decree_branch` VALUES ('decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_01a2e5c1-ca5c-73b0-b1df-8440bf434997_2','prepared',0xB3C4B0941570A85339BC08DCCDC0A5E646A09C8D6A1D996DFE6B3E722DA38EE3,'16 1799151008 decree:fc9d2c57-9c94-42f5-a75d-914e9b57c6fd','','2027-01-05 12:10:12.454');
+/*!40101 SET @saved_cs_client     = @@character_set_client */;
+/*!40101 SET character_set_client = utf8mb4 */;
+CREATE TABLE `decree_fence` (
+  `cluster` varchar(48) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
+  `epoch` bigint(20) unsigned NOT NULL,
+  `horizon` bigint(20) NOT NULL,
+  PRIMARY KEY (`cluster`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci COMMENT='decree: the highest epoch and horizon heard of';
+/*!40101 SET character_set_client = @saved_cs_client */;
+INSERT INTO `decree_fence` VALUES ('cf948bb5-33fc-4687-9ae2-1f33c28d76e9',2,1799064609419131435);
+/*!40101 SET @saved_cs_client     = @@character_set_client */;
+/*!40101 SET character_set_client = utf8mb4 */;
+CREATE TABLE `decree_resource` (
+  `one` tinyint(4) NOT NULL CHECK (`one` = 1),
+  `identity` char(36) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
+  `version` int(11) NOT NULL,
+  PRIMARY KEY (`one`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci COMMENT='decree: the name of this database, and the version of these tables';
+/*!40101 SET character_set_client = @saved_cs_client */;
+INSERT INTO `decree_resource` VALUES (1,'ca2d61eb-4d22-4131-a8b4-757a5d93dc46',1);
+/*!40101 SET @saved_cs_client     = @@character_set_client */;
+/*!40101 SET character_set_client = utf8mb4 */;
+CREATE TABLE `orders` (
+  `name` varchar(32) NOT NULL
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci;
+/*!40101 SET character_set_client = @saved_cs_client */;
+INSERT INTO `orders` VALUES ('committed-1');
+INSERT INTO `orders` VALUES ('committed-2');
+INSERT INTO `orders` VALUES ('owed-2');
+-- In a new session:
+XA START '01a2e5c1-cc0b-73b0-90c3-ab9133e73cd5','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+INSERT INTO `decree_branch` VALUES ('decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_01a2e5c1-cc0b-73b0-90c3-ab9133e73cd5_2','prepared',0xF075B57D3FEC80C70D3B37D7F2A134891E8AB1592350D8C03894EF25FC6CEC46,'20 1799151008 decree:76fcf11a-e284-48f8-9382-065dff64341f','','2027-01-05 12:10:12.909');
+INSERT INTO `orders` VALUES ('undecided-2');
+XA END '01a2e5c1-cc0b-73b0-90c3-ab9133e73cd5','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+XA PREPARE '01a2e5c1-cc0b-73b0-90c3-ab9133e73cd5','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+-- In a new session:
+XA START '01a2e5c1-c13e-73b0-b8b5-39e049206aef','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+INSERT INTO `decree_branch` VALUES ('decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_01a2e5c1-c13e-73b0-b8b5-39e049206aef_2','prepared',0x7285C6DEC182CF19817BE4B01C4D54C319847AFDDAA5B2DD415AB7E659087B7A,'10 1799151008 decree:1b7bfe34-f18b-46da-8f13-f1191db81c8e','','2027-01-05 12:10:10.129');
+INSERT INTO `orders` VALUES ('owed-1');
+XA END '01a2e5c1-c13e-73b0-b8b5-39e049206aef','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+XA PREPARE '01a2e5c1-c13e-73b0-b8b5-39e049206aef','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+-- In a new session:
+XA START '01a2e5c1-cb41-73b0-be82-71cc491fbc6e','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+INSERT INTO `decree_branch` VALUES ('decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_01a2e5c1-cb41-73b0-be82-71cc491fbc6e_2','prepared',0x80800FA6D9E13FF9799028008750B23A6E666AAE9C484C412338025621401F07,'18 1799151008 decree:af7cc957-e048-4de0-83c5-e44b88398dcd','','2027-01-05 12:10:12.708');
+INSERT INTO `orders` VALUES ('refused-2');
+XA END '01a2e5c1-cb41-73b0-be82-71cc491fbc6e','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+XA PREPARE '01a2e5c1-cb41-73b0-be82-71cc491fbc6e','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+-- In a new session:
+XA START '01a2e5c1-c20e-73b0-8a2e-7676bd478c2d','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+INSERT INTO `decree_branch` VALUES ('decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_01a2e5c1-c20e-73b0-8a2e-7676bd478c2d_2','prepared',0x9F843EC6F762B6F626B19AD17DA43C0A7CB2A86167EF8EFA6385E4A28B8DF5EE,'14 1799151008 decree:0615595d-e7c3-49f8-bff5-76400bb42068','','2027-01-05 12:10:10.355');
+INSERT INTO `orders` VALUES ('undecided-1');
+XA END '01a2e5c1-c20e-73b0-8a2e-7676bd478c2d','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+XA PREPARE '01a2e5c1-c20e-73b0-8a2e-7676bd478c2d','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+-- In a new session:
+XA START '01a2e5c1-c1a0-73b0-804d-724f7c8c3a58','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+INSERT INTO `decree_branch` VALUES ('decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_01a2e5c1-c1a0-73b0-804d-724f7c8c3a58_2','prepared',0x0CEBDEA807519D35E514A71FC1FE61990C5402C504BAF7957E4AAC644BA03CB7,'12 1799151008 decree:1d9e165e-32b9-49a1-9cca-362517b27d60','','2027-01-05 12:10:10.234');
+INSERT INTO `orders` VALUES ('refused-1');
+XA END '01a2e5c1-c1a0-73b0-804d-724f7c8c3a58','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;
+XA PREPARE '01a2e5c1-c1a0-73b0-804d-724f7c8c3a58','decree_cf948bb5-33fc-4687-9ae2-1f33c28d76e9_2',14600174;

@@ -1,0 +1,76 @@
+/*!40101 SET @saved_cs_client     = @@character_set_client */;
+/*!40101 SET character_set_client = utf8mb4 */;
+CREATE TABLE `decree_branch` (
+  `gid` varchar(128) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
+  `state` varchar(8) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
+  `digest` binary(32) DEFAULT NULL,
+  `owner` varchar(96) CHARACTER SET ascii COLLATE ascii_bin NOT NULL DEFAULT '',
+  `reason` varchar(512) NOT NULL DEFAULT '',
+  `created` timestamp(3) NOT NULL DEFAULT current_timestamp(3),
+  PRIMARY KEY (`gid`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci COMMENT='decree: what became of each branch';
+/*!40101 SET character_set_client = @saved_cs_client */;
+INSERT INTO `decree_branch` VALUES ('decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_01a2e5c7-aaaf-73b0-b120-0756b2924f26_2','prepared',0xE02082943D49DEACF1A4CBFD08A0918CF880A8DCC1F3D0FCB2F9070BFF32AA94,'10 1799151396 decree:13b5aff7-beb1-4f1d-b053-28420b84534f','','2027-01-05 12:16:37.584');
+INSERT INTO `decree_branch` VALUES ('decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_01a2e5c7-ab2c-73b0-841a-ba2dde85e324_2','aborted',NULL,'','','2027-01-05 12:16:37.710');
+INSERT INTO `decree_branch` VALUES ('decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_01a2e5c7-b394-73b0-b85b-961ddc84344c_2','prepared',0xE6C237F8143385A68326F2F82A04F23B6111623984FEFD94364190B726DA72A2,'17 1799151396 decree:d1e87ce6-dfdf-494d-8c6d-9b4e996e8374','','2027-01-05 12:16:39.863');
+INSERT INTO `decree_branch` VALUES ('decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_01a2e5c7-b3f1-73b0-8958-09c071ce2185_2','aborted',NULL,'','','2027-01-05 12:16:39.957');
+INSERT INTO `decree_branch` VALUES ('decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_01a2e5c7-b44f-73b0-b1df-8440bf434997_2','prepared',0xB3C4B0941570A85339BC08DCCDC0A5E646A09C8D6A1D996DFE6B3E722DA38EE3,'17 1799151396 decree:d1e87ce6-dfdf-494d-8c6d-9b4e996e8374','','2027-01-05 12:16:40.024');
+/*!40101 SET @saved_cs_client     = @@character_set_client */;
+/*!40101 SET character_set_client = utf8mb4 */;
+CREATE TABLE `decree_fence` (
+  `cluster` varchar(48) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
+  `epoch` bigint(20) unsigned NOT NULL,
+  `horizon` bigint(20) NOT NULL,
+  PRIMARY KEY (`cluster`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci COMMENT='decree: the highest epoch and horizon heard of';
+/*!40101 SET character_set_client = @saved_cs_client */;
+INSERT INTO `decree_fence` VALUES ('ab9b9d55-64a5-467f-82f3-a74d0562ea6d',2,1799064997288214920);
+/*!40101 SET @saved_cs_client     = @@character_set_client */;
+/*!40101 SET character_set_client = utf8mb4 */;
+CREATE TABLE `decree_resource` (
+  `one` tinyint(4) NOT NULL CHECK (`one` = 1),
+  `identity` char(36) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
+  `version` int(11) NOT NULL,
+  PRIMARY KEY (`one`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci COMMENT='decree: the name of this database, and the version of these tables';
+/*!40101 SET character_set_client = @saved_cs_client */;
+INSERT INTO `decree_resource` VALUES (1,'80f24855-d8c9-47e0-8ef5-8d2884cb554e',1);
+/*!40101 SET @saved_cs_client     = @@character_set_client */;
+/*!40101 SET character_set_client = utf8mb4 */;
+CREATE TABLE `orders` (
+  `name` varchar(32) NOT NULL
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci;
+/*!40101 SET character_set_client = @saved_cs_client */;
+INSERT INTO `orders` VALUES ('committed-1');
+INSERT INTO `orders` VALUES ('committed-2');
+INSERT INTO `orders` VALUES ('owed-2');
+-- In a new session:
+XA START '01a2e5c7-b4d1-73b0-be82-71cc491fbc6e','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+INSERT INTO `decree_branch` VALUES ('decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_01a2e5c7-b4d1-73b0-be82-71cc491fbc6e_2','prepared',0x80800FA6D9E13FF9799028008750B23A6E666AAE9C484C412338025621401F07,'19 1799151396 decree:b838708d-a431-4422-a6a5-cebcf0916259','','2027-01-05 12:16:40.169');
+INSERT INTO `orders` VALUES ('refused-2');
+XA END '01a2e5c7-b4d1-73b0-be82-71cc491fbc6e','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+XA PREPARE '01a2e5c7-b4d1-73b0-be82-71cc491fbc6e','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+-- In a new session:
+XA START '01a2e5c7-b53b-73b0-90c3-ab9133e73cd5','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+INSERT INTO `decree_branch` VALUES ('decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_01a2e5c7-b53b-73b0-90c3-ab9133e73cd5_2','prepared',0xF075B57D3FEC80C70D3B37D7F2A134891E8AB1592350D8C03894EF25FC6CEC46,'21 1799151396 decree:ade74408-98ca-4b92-b658-d6cb210af30d','','2027-01-05 12:16:40.291');
+INSERT INTO `orders` VALUES ('undecided-2');
+XA END '01a2e5c7-b53b-73b0-90c3-ab9133e73cd5','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+XA PREPARE '01a2e5c7-b53b-73b0-90c3-ab9133e73cd5','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+-- In a new session:
+XA START '01a2e5c7-abfb-73b0-804d-724f7c8c3a58','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+INSERT INTO `decree_branch` VALUES ('decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_01a2e5c7-abfb-73b0-804d-724f7c8c3a58_2','prepared',0x0CEBDEA807519D35E514A71FC1FE61990C5402C504BAF7957E4AAC644BA03CB7,'12 1799151396 decree:b7529f31-6427-4a97-974c-23fe935fe3f7','','2027-01-05 12:16:37.913');
+INSERT INTO `orders` VALUES ('refused-1');
+XA END '01a2e5c7-abfb-73b0-804d-724f7c8c3a58','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+XA PREPARE '01a2e5c7-abfb-73b0-804d-724f7c8c3a58','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+-- In a new session:
+XA START '01a2e5c7-ab91-73b0-b8b5-39e049206aef','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+INSERT INTO `decree_branch` VALUES ('decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_01a2e5c7-ab91-73b0-b8b5-39e049206aef_2','prepared',0x7285C6DEC182CF19817BE4B01C4D54C319847AFDDAA5B2DD415AB7E659087B7A,'10 1799151396 decree:13b5aff7-beb1-4f1d-b053-28420b84534f','','2027-01-05 12:16:37.794');
+INSERT INTO `orders` VALUES ('owed-1');
+XA END '01a2e5c7-ab91-73b0-b8b5-39e049206aef','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+XA PREPARE '01a2e5c7-ab91-73b0-b8b5-39e049206aef','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+-- In a new session:
+XA START '01a2e5c7-ac60-73b0-8a2e-7676bd478c2d','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+INSERT INTO `decree_branch` VALUES ('decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_01a2e5c7-ac60-73b0-8a2e-7676bd478c2d_2','prepared',0x9F843EC6F762B6F626B19AD17DA43C0A7CB2A86167EF8EFA6385E4A28B8DF5EE,'14 1799151396 decree:2792601d-ff4d-4c69-9f82-1684a9ef2506','','2027-01-05 12:16:38.017');
+INSERT INTO `orders` VALUES ('undecided-1');
+XA END '01a2e5c7-ac60-73b0-8a2e-7676bd478c2d','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
+XA PREPARE '01a2e5c7-ac60-73b0-8a2e-7676bd478c2d','decree_ab9b9d55-64a5-467f-82f3-a74d0562ea6d_2',14600174;
