@@ -50,14 +50,13 @@ large=(
   TestFilteredListsMatchAPlainScan TestMemoryOfATransaction TestTheRegistryIsBounded TestARareMatchIsFoundWithoutAScan
   TestLateFounderRejectsWipedPeer TestNodesFindEachOtherAtNewAddresses TestAClusterGrowsAgainWithRetainedVolumes TestWipedNodeNeverVotes
 )
-# These check the test tools rather than the coordinator, are variants of a test that runs here, or are the
-# only ones to build an intermediate release. "make test-race" runs them.
+# These check the test tools rather than the coordinator, or are variants of a test that runs here.
+# "make test-race" runs them.
 tools=(
   TestInterruptedRunCleansUp TestKilledRunLeavesNothingBehind TestBankStopsAfterEnoughFailovers TestCutLinksCauseUnknownOutcomes
   TestChaosLeavesNothing TestSerializableIsolationAloneHasCycles
   TestAuditDetectsALeftoverPreparedTransaction TestBank TestBankWithFailovers
   TestTutorialScriptCleansUpAfterAnInterruptedStart
-  TestBatchRegistrationWaitsForTheUpgrade TestOlderLeaderRejectsResend
 )
 
 # pattern NAME... prints a regular expression that matches exactly these tests.
@@ -83,7 +82,7 @@ quick() {
   mkdir -p bin
   # Tests of databases and clusters often wait, so more packages run at once than there are cores, and the slowest start first.
   report -allow-skips -postponed "$postponed" "$go" test -short -p 4 -skip "$(pattern "${large[@]}")" \
-    ./participants/{postgres,mysql} ./cmd/{embedded,decree} "${packages[@]}" || return
+    ./participants/{postgres,mysql} "$tests/releasedata" ./cmd/{embedded,decree} "${packages[@]}" || return
   # This test kills the leader of three real processes, before a decision and after one.
   run -run "$(pattern TestDemo)" "$harness/demo"
 }
