@@ -1,7 +1,7 @@
 package storage
 
-// These tests use a directory that release 0.1.0 wrote, without checksums. Upgrades and downgrades must keep
-// every entry, the term and the vote.
+// These tests use a directory that release 0.1.0 wrote, without checksums. Unlike the data in
+// cmd/internal/tests/releasedata, its log comes from raft-wal v0.4.2.
 
 import (
 	"archive/zip"
@@ -12,13 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	walfs "github.com/hashicorp/raft-wal/fs"
-	"github.com/hashicorp/raft-wal/metadb"
-
-	"github.com/decree-tx/decree/cluster/internal/raftwal"
 )
 
 // releasedDir returns a copy of that directory. It has a snapshot at index 123 and entries 60 to 152.
@@ -40,19 +34,6 @@ func oldReleaseEntries(from, to uint64, size int) []*raft.Log {
 		l.Extensions = nil
 	}
 	return ls
-}
-
-// openAsOldRelease opens the log without checksums, as the old release did.
-func openAsOldRelease(t *testing.T, f Dir) raftStore {
-	t.Helper()
-	if f.kind == BoltDB {
-		s, err := raftboltdb.NewBoltStore(f.path(boltFile))
-		must(t, err)
-		return s
-	}
-	s, err := raftwal.Open(f.path(walDir), &metadb.BoltMetaDB{}, walfs.New(), f.segment, hclog.NewNullLogger())
-	must(t, err)
-	return s
 }
 
 // requireReleasedLog checks that s holds what the old release wrote, followed by more entries.
@@ -80,21 +61,14 @@ func requireReleasedLog(t *testing.T, s raftStore, more uint64) {
 	}
 }
 
-func TestLogSurvivesUpgradeAndDowngrade(t *testing.T) {
+func TestOldReleaseLogAcceptsEntries(t *testing.T) {
 	onBothLogStores(t, func(t *testing.T, kind LogStore) {
 		f := releasedDir(t, kind)
-		more := uint64(0)
-		for range 3 {
+		for more := uint64(0); more < 24; more += 8 {
 			s, closeStore := mustOpen(t, f)
 			requireReleasedLog(t, s, more)
 			must(t, s.StoreLogs(entries(153+more, 160+more, 20)), s.SetUint64(KeyCurrentTerm, 2))
-			more += 8
 			closeStore()
-			o := openAsOldRelease(t, f)
-			requireReleasedLog(t, o, more)
-			must(t, o.StoreLogs(oldReleaseEntries(153+more, 160+more, 20)), o.SetUint64(KeyCurrentTerm, 2))
-			more += 8
-			must(t, o.Close())
 		}
 	})
 }

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"context"
-	"errors"
 	"os"
 	"strconv"
 	"strings"
@@ -10,7 +9,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -91,35 +89,6 @@ func (h *hotCounters) awaitValue(database, query, want string) {
 		got, err := h.server.Query(ctx, database, query)
 		return err == nil && got == want
 	})
-}
-
-func TestBatchRegistrationWaitsForTheUpgrade(t *testing.T) {
-	t.Parallel()
-	release, current := buildRelease(t, "0.4.0"), build(t, "")
-	h := startHotCounters(startClusterFrom(t, release, testcluster.Config{Binary: release}))
-	h.releaseLevel()
-	h.restart(h.Nodes[0], current)
-	h.restart(h.Nodes[1], current)
-	h.await("an upgraded leader to refuse the registration", func(context.Context) bool {
-		h.makeLeader(h.Nodes[0])
-		err := h.register(true)
-		if err == nil {
-			t.Fatal("the registration was accepted although one node cannot read it")
-		}
-		return errors.Is(err, client.ErrLevel) // An election may have brought back the old leader.
-	})
-	h.must(h.register(false))
-	stopAndCheck := h.startClients()
-	h.await("a commit before the upgrade", func(context.Context) bool { return h.commits.Load() > 0 })
-
-	h.restart(h.Nodes[2], current)
-	h.awaitNewestLevel()
-	h.must(h.register(true))
-	h.await("a commit in a batch", func(ctx context.Context) bool {
-		tx, err := h.Client.Get(ctx, h.lastCommit.Load().(string))
-		return err == nil && tx.GetBatch() != ""
-	})
-	stopAndCheck()
 }
 
 // The scan that follows the grace period is held, so the test need not measure time to show that it was not needed.

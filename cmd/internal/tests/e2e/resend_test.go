@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -166,26 +165,4 @@ func TestResend(t *testing.T) {
 		c.prints(t, exitOK, "delivery resend --yes "+name, "queued 1 of 1")
 		poll.Until(t, "the notification", func() bool { return len(hook.received()) > 0 })
 	})
-}
-
-func TestOlderLeaderRejectsResend(t *testing.T) {
-	t.Parallel()
-	c := startClusterOf(t, testcluster.Config{Binary: buildRelease(t, firstWithHistory), Args: steadyLeader})
-	name := c.commitOne() + "/1"
-	leader, _ := c.leader(0, nil)
-	follower := c.Others(leader)[0]
-	c.restart(follower, build(t, "failpoints"))
-	c.prints(t, exitFailed, "delivery resend --yes "+name+" --endpoints "+leader.Endpoint, "cannot resend deliveries; upgrade")
-
-	// A client would find the leader, so only a request over HTTP is certain to be forwarded.
-	body := `{"action": "DELIVERY_ACTION_RESEND_WITH_NEW_KEY", "deliveries": [{"txid": "` + strings.TrimSuffix(name, "/1") + `", "branch": 1}]}`
-	answer, err := http.Post("http://"+follower.HTTP+"/v1/deliveries:update", "application/json", strings.NewReader(body))
-	c.must(err)
-	defer answer.Body.Close()
-	if text, _ := io.ReadAll(answer.Body); !strings.Contains(string(text), "the leader's version cannot resend deliveries") {
-		t.Errorf("the follower answered %s: %s", answer.Status, text)
-	}
-	if exit, trail := c.runLine(t, "audit --endpoints "+leader.Endpoint); exit != exitOK || strings.Contains(trail, "deliveries") {
-		t.Errorf("want an audit trail without an action on deliveries, got exit code %d and:\n%s", exit, trail)
-	}
 }

@@ -1,9 +1,10 @@
 package e2e
 
-// Scripts and dashboards that were written for a release keep working. Each test describes what a
-// binary offers as a set of facts, and every fact of the release must hold for the current code.
+// Scripts and dashboards that were written for the newest release keep working. Each test describes
+// what a binary offers as a set of facts, and every fact of the release must hold for the current code.
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -71,52 +72,50 @@ func output(t *testing.T, binary string, args ...string) (string, int) {
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-func TestCommandsAndFlagsOfTheReleasesRemain(t *testing.T) {
+func TestCommandsAndFlagsOfTheNewestReleaseRemain(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, release string) {
-		current := build(t, "failpoints")
-		commands := 0
-		var walk func(path ...string)
-		walk = func(path ...string) {
-			commands++
-			name := strings.Join(append([]string{"decree"}, path...), " ")
-			before, _ := output(t, release, append(path, "--help")...)
-			after, _ := output(t, current, append(path, "--help")...)
-			if !strings.Contains(after, "Usage:\n  "+name+" ") && !strings.Contains(after, "Usage:\n  "+name+"\n") {
-				t.Errorf("the command %q is gone", name)
-				return
+	release, current := newestRelease(t), build(t, "failpoints")
+	commands := 0
+	var walk func(path ...string)
+	walk = func(path ...string) {
+		commands++
+		name := strings.Join(append([]string{"decree"}, path...), " ")
+		before, _ := output(t, release, append(path, "--help")...)
+		after, _ := output(t, current, append(path, "--help")...)
+		if !strings.Contains(after, "Usage:\n  "+name+" ") && !strings.Contains(after, "Usage:\n  "+name+"\n") {
+			t.Errorf("the command %q is gone", name)
+			return
+		}
+		// A flag may be hidden from the help now, so the parser is asked about those not listed.
+		listed := helpFlag.FindAllString(after, -1)
+		for _, flag := range helpFlag.FindAllStringSubmatch(before, -1) {
+			if slices.Contains(listed, flag[0]) {
+				continue
 			}
-			// A flag may be hidden from the help now, so the parser is asked about those not listed.
-			listed := helpFlag.FindAllString(after, -1)
-			for _, flag := range helpFlag.FindAllStringSubmatch(before, -1) {
-				if slices.Contains(listed, flag[0]) {
+			for _, spelling := range flag[1:] {
+				if spelling == "" {
 					continue
 				}
-				for _, spelling := range flag[1:] {
-					if spelling == "" {
-						continue
-					}
-					said, _ := exec.Command(current, slices.Concat(path, []string{"--help", spelling + "=1"})...).CombinedOutput()
-					if unknownFlag.Match(said) {
-						t.Errorf("%s: the flag %s is gone", name, spelling)
-					}
-				}
-			}
-			if strings.Contains(before, name+" [command]") {
-				names, _ := output(t, release, slices.Concat([]string{"__complete"}, path, []string{""})...)
-				for _, sub := range completedCommand.FindAllStringSubmatch(names, -1) {
-					if sub[1] != "help" { // Its completions are the other commands again.
-						walk(append(slices.Clip(path), sub[1])...)
-					}
+				said, _ := exec.Command(current, slices.Concat(path, []string{"--help", spelling + "=1"})...).CombinedOutput()
+				if unknownFlag.Match(said) {
+					t.Errorf("%s: the flag %s is gone", name, spelling)
 				}
 			}
 		}
-		walk()
-		if commands == 1 {
-			t.Error("no subcommand was found in the release")
+		if strings.Contains(before, name+" [command]") {
+			names, _ := output(t, release, slices.Concat([]string{"__complete"}, path, []string{""})...)
+			for _, sub := range completedCommand.FindAllStringSubmatch(names, -1) {
+				if sub[1] != "help" { // Its completions are the other commands again.
+					walk(append(slices.Clip(path), sub[1])...)
+				}
+			}
 		}
-		t.Logf("compared %d commands", commands)
-	})
+	}
+	walk()
+	if commands == 1 {
+		t.Error("no subcommand was found in the release")
+	}
+	t.Logf("compared %d commands", commands)
 }
 
 var (
@@ -125,21 +124,19 @@ var (
 	unknownFlag      = regexp.MustCompile(`unknown (shorthand )?flag`)
 )
 
-func TestAnswersAndMetricsOfTheReleasesRemain(t *testing.T) {
+func TestAnswersAndMetricsOfTheNewestReleaseRemain(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, release string) {
-		current := build(t, "")
-		start := func(binary string) *testCluster {
-			return startClusterFrom(t, binary, testcluster.Config{Binary: binary, Nodes: 1, Profiles: true, Args: []string{"--log-store", "boltdb"}})
-		}
-		before, after := start(release), start(current)
-		want := before.commandAnswers(t, release)
-		after.commandAnswers(t, current).mustInclude(t, "current command, current node", want)
-		after.commandAnswers(t, release).mustInclude(t, "released command, current node", want)
-		before.commandAnswers(t, current).mustInclude(t, "current command, released node", want)
-		after.httpAnswers().mustInclude(t, "HTTP", before.httpAnswers())
-		after.metrics().mustInclude(t, "metrics", before.metrics())
-	})
+	release, current := newestRelease(t), build(t, "")
+	start := func(binary string) *testCluster {
+		return startClusterFrom(t, binary, testcluster.Config{Binary: binary, Nodes: 1, Profiles: true, Args: []string{"--log-store", "boltdb"}})
+	}
+	before, after := start(release), start(current)
+	want := before.commandAnswers(t, release)
+	after.commandAnswers(t, current).mustInclude(t, "current command, current node", want)
+	after.commandAnswers(t, release).mustInclude(t, "released command, current node", want)
+	before.commandAnswers(t, current).mustInclude(t, "current command, released node", want)
+	after.httpAnswers().mustInclude(t, "HTTP", before.httpAnswers())
+	after.metrics().mustInclude(t, "metrics", before.metrics())
 }
 
 // commandAnswers returns the exit codes and the JSON fields of common commands.
@@ -195,7 +192,13 @@ func (c *testCluster) httpAnswers() facts {
 	ask("invalid txid", "POST", "/v1/transactions", submit("x", "bank-a", 1))
 	ask("unknown participant", "POST", "/v1/transactions", submit(mustTxID(c.t), "nobody", 1))
 	ask("invalid JSON", "POST", "/v1/transactions", "{")
-	c.storedState(committed, aborted) // This waits until both are finished.
+	for _, txid := range []string{committed, aborted} {
+		c.await(txid+" to finish", func(ctx context.Context) bool {
+			tx, _ := c.Client.Get(ctx, txid)
+			// For a moment after the last receipt, the leader still adds its delivery attempts to the answer.
+			return tx.GetFinished() != nil && tx.GetBranches()[0].GetAttempts() == 0
+		})
+	}
 	ask("committed", "GET", "/v1/transactions/"+committed, "")
 	ask("aborted", "GET", "/v1/transactions/"+aborted, "")
 	ask("unknown txid", "GET", "/v1/transactions/"+mustTxID(c.t), "")

@@ -2,6 +2,9 @@ package e2e
 
 import (
 	"context"
+	"errors"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -12,18 +15,61 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// TestRollingUpgradeCausesNoClientErrors upgrades a release's cluster node by node under load. Nodes of
+const repositoryRoot = "../../../.."
+
+// newestRelease builds the last release in scripts/releases.txt. Package releasedata tests the stored data of all.
+func newestRelease(t *testing.T) string {
+	t.Helper()
+	versions := releases.Versions(t, repositoryRoot)
+	return buildRelease(t, versions[len(versions)-1])
+}
+
+// buildRelease builds a release from the repository's history, once. The binary has failpoints,
+// which do nothing unless a test sets them.
+func buildRelease(t *testing.T, version string) string {
+	t.Helper()
+	long(t)
+	commit := releases.Commit(t, repositoryRoot, version)
+	builds.Lock()
+	defer builds.Unlock()
+	if path, ok := builds.done[commit]; ok {
+		return path
+	}
+	builds.done[commit] = releases.Build(t, repositoryRoot, version, filepath.Join(builds.dir, version), "failpoints")
+	return builds.done[commit]
+}
+
+// releaseLevel waits until the cluster has the newest level of the release that it runs, and returns it.
+func (c *testCluster) releaseLevel() (level fsm.Level) {
+	c.t.Helper()
+	c.await("the release's level", func(ctx context.Context) bool {
+		st, err := c.Client.Status(ctx)
+		level = fsm.Level(st.GetLevel())
+		return err == nil && st.GetLevel() == st.GetNewestLevel()
+	})
+	return level
+}
+
+// awaitNewestLevel waits until every node has the level of the current code.
+func (c *testCluster) awaitNewestLevel() {
+	c.t.Helper()
+	for _, n := range c.Nodes {
+		c.await("the level to rise on "+n.Name(), func(ctx context.Context) bool {
+			st, err := c.Client.NodeStatus(ctx, n.Endpoint)
+			return err == nil && st.GetLevel() == uint32(fsm.Newest)
+		})
+	}
+}
+
+// TestRollingUpgradeCausesNoClientErrors upgrades the newest release node by node under load. Nodes of
 // both versions lead on the way, and one that has led goes back to the release. Once every node is
 // upgraded the cluster's level rises, and a release that lacks that level refuses to start.
 func TestRollingUpgradeCausesNoClientErrors(t *testing.T) {
-	versions := releases.Versions(t, repositoryRoot)
-	forEachVersion(t, versions, rollingUpgrade, versions[0])
-}
-
-func rollingUpgrade(t *testing.T, before string) {
-	after := build(t, "")
+	before, after := newestRelease(t), build(t, "")
+	ctx, cancel := context.WithTimeout(t.Context(), 10*hangTimeout)
+	defer cancel()
 	c := startClusterFrom(t, before, testcluster.Config{Binary: before})
-	level, keys := c.releaseLevel(), c.commitKeysIfSupported()
+	level, keys := c.releaseLevel(), c.commitKeys(ctx)
 	w := c.startTraffic()
 	known := c.commitOne()
 	upgrade := func(s *testcluster.Node, path string) {
@@ -59,38 +105,111 @@ func rollingUpgrade(t *testing.T, before string) {
 	}
 	w.audit()
 	c.sameHistory()
-	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
-	defer cancel()
 	c.checkKeys(ctx, n1, keys)
 	if level < fsm.Newest {
 		c.checkDowngradeFails(n2, before, after)
 	}
 }
 
-// TestSnapshotsCrossVersions makes a node of each version catch up from a snapshot that a leader of
-// the other version took, and then lead. TestHistoryOfAReleaseIsKept does that for the later releases.
-func TestSnapshotsCrossVersions(t *testing.T) {
-	withoutHistory, _ := splitReleases(t)
-	forEachVersion(t, withoutHistory, func(t *testing.T, release string) {
-		current := build(t, "")
-		c := startClusterFrom(t, release, testcluster.Config{Binary: release})
-		n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
-		c.restart(n1, current) // n2 and n3 keep the cluster at the release's level.
-		for round, pair := range [][2]*testcluster.Node{{n1, n3}, {n2, n1}} {
-			leader, behind := pair[0], pair[1]
-			c.makeLeader(leader)
-			c.must(behind.Stop())
-			c.commitOne()
-			// Both running nodes compact, so that it does not matter if the leader changes.
-			c.fillLogUntilSnapshot(c.Others(behind))
-			c.must(behind.Start())
-			c.caughtUp(behind)
-			c.logged(behind, "Installed remote snapshot")
-			c.makeLeader(behind)
-			c.check("bank-a", "one", round+1)
-			c.sameHistory()
-		}
-	})
+// TestHistoryOfAReleaseIsKept follows keys that are only in the newest release's history store, and no longer
+// in its log, through a mixed cluster, a rollback and the upgrade.
+func TestHistoryOfAReleaseIsKept(t *testing.T) {
+	t.Parallel()
+	release, current := newestRelease(t), build(t, "failpoints")
+	c := startClusterFrom(t, release, frequentSnapshots())
+	ctx, cancel := context.WithTimeout(t.Context(), 10*hangTimeout)
+	defer cancel()
+	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+	c.releaseLevel()
+	keys := c.commitKeys(ctx)
+	c.compactLogs(ctx)
+
+	// The current code opens the store after a crash of the release.
+	c.killAndStart(n1, current)
+	c.checkKeys(ctx, n1, keys)
+
+	// A node of each version gets the records that it missed from a leader of the other version.
+	for _, pair := range [][2]*testcluster.Node{{n1, n3}, {n2, n1}} {
+		leader, behind := pair[0], pair[1]
+		c.makeLeader(leader)
+		c.must(behind.Stop())
+		key := "missed-by-" + behind.Name()
+		r, err := c.Client.Submit(ctx, keyed(key))
+		c.must(errors.Join(err, r.Err()))
+		keys[key] = r
+		all := c.Nodes
+		c.Nodes = c.Others(behind)
+		c.compactLogs(ctx)
+		c.Nodes = all
+		c.must(behind.Start())
+		c.caughtUp(behind)
+		c.logged(behind, "Installed remote snapshot")
+		c.checkKeys(ctx, behind, keys)
+	}
+
+	// The release opens a store that the current code has written to.
+	c.killAndStart(n1, release)
+	c.checkKeys(ctx, n1, keys)
+
+	for _, n := range c.Nodes {
+		c.restart(n, current)
+	}
+	c.awaitNewestLevel()
+	c.compactLogs(ctx)
+	for _, n := range c.Nodes {
+		c.killAndStart(n, current)
+		c.checkKeys(ctx, n, keys)
+	}
+	c.sameHistory()
+}
+
+func TestNodeRefusesPeersBeforeTheBaseline(t *testing.T) {
+	t.Parallel()
+	old, current := buildRelease(t, "0.5.0"), build(t, "")
+	c := startClusterFrom(t, old, testcluster.Config{Binary: old})
+	ctx, cancel := context.WithTimeout(t.Context(), 10*hangTimeout)
+	defer cancel()
+	c.releaseLevel()
+	keys := c.commitKeys(ctx)
+	// The operator tries a rolling upgrade. Whichever nodes are the majority keep committing.
+	for i, n := range c.Nodes[:2] {
+		c.must(n.Stop())
+		n.Use(current)
+		c.must(n.Start())
+		refusal := regexp.MustCompile(`node n3 runs a release before 0\.6\.0.*stop all nodes`)
+		c.await(n.Name()+" to refuse n3", func(context.Context) bool { return refusal.MatchString(c.log(n.Process)) })
+		majority, err := client.New(client.Config{Endpoints: c.Endpoints()[1-i : 3-i]})
+		c.must(err)
+		defer majority.Close()
+		key := "after-" + n.Name()
+		r, err := majority.Submit(ctx, keyed(key))
+		c.must(errors.Join(err, r.Err()))
+		keys[key] = r
+	}
+
+	for _, n := range c.Nodes {
+		c.must(n.Stop())
+		n.Use(current)
+	}
+	c.must(c.StartEnded())
+	c.awaitNewestLevel()
+	for _, n := range c.Nodes {
+		c.checkKeys(ctx, n, keys)
+	}
+	c.commitOne()
+	c.sameHistory()
+}
+
+// killAndStart crashes a node whose history is on disk, and starts it with the given binary.
+func (c *testCluster) killAndStart(n *testcluster.Node, binary string) {
+	c.t.Helper()
+	c.must(n.Kill())
+	if tables, err := filepath.Glob(filepath.Join(c.dataDir(n), "history", "records", "*.sst")); len(tables) == 0 {
+		c.t.Fatalf("%s has no history on disk: %v", n.Name(), err)
+	}
+	n.Use(binary)
+	c.must(n.Start())
+	c.caughtUp(n)
 }
 
 // checkDowngradeFails checks that an older binary exits with an explanation, and leaves the node's data
