@@ -173,18 +173,3 @@ func TestShardsOfOneServerDoNotDeadlockOnPreparedSlots(t *testing.T) {
 		s.awaitItems(name, clients*each)
 	}
 }
-
-// addDatabase starts a database server with five empty accounts and registers it under the name of
-// its driver.
-func (c *testCluster) addDatabase(driver string, engine databases.Engine) *databases.Server {
-	c.t.Helper()
-	ctx := c.t.Context()
-	server, secret := databases.ForTest(c.t, engine, databases.Options{}), c.Path(driver+".dsn")
-	const tables = "CREATE TABLE account (id int PRIMARY KEY, balance int DEFAULT 0); INSERT INTO account (id) VALUES (1), (2), (3), (4), (5)"
-	c.must(errors.Join(server.Create(ctx, "shop"), server.Exec(ctx, "shop", tables), os.WriteFile(secret, []byte(server.DSN("shop")), 0o600)))
-	config := mustStruct(c.t, map[string]any{"dsn": "file:" + secret, "raw_sql": true})
-	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
-	defer cancel()
-	c.must(c.Register(ctx, &decreev1.Participant{Name: driver, Driver: driver, Config: config}))
-	return server
-}
