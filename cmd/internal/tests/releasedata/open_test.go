@@ -3,6 +3,7 @@ package releasedata
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"maps"
@@ -330,7 +331,7 @@ func (r *reader) checkMessages(t *testing.T, committed []string) {
 	var got []string
 	for next := uint64(1); ; {
 		message, err := r.stream.GetMsg(t.Context(), next, jetstream.WithGetMsgSubject("orders."+r.database()))
-		if err == jetstream.ErrMsgNotFound {
+		if errors.Is(err, jetstream.ErrMsgNotFound) {
 			break
 		}
 		must(t, err)
@@ -420,8 +421,11 @@ func startNode(t *testing.T, dataDir, raftAddress string, wall func() time.Time,
 	ended := make(chan error, 1)
 	stop = sync.OnceFunc(func() {
 		cancel()
-		if err := <-ended; err != nil || t.Failed() {
-			t.Errorf("the node ended with the error %v, and logged:\n%s", err, &log)
+		if err := <-ended; err != nil {
+			t.Errorf("run the node: %v", err)
+		}
+		if t.Failed() {
+			t.Logf("the node logged:\n%s", &log)
 		}
 	})
 	t.Cleanup(stop)
