@@ -126,7 +126,7 @@ func TestAClusterIsRecoveredFromANodeThatProtectedItsLog(t *testing.T) {
 		}
 		state := &journal{}
 		if err = s.Replay(state, nil); err == nil {
-			_, err = s.Recover(cluster.SingleNode{ID: "n3", RaftAddress: clustertest.Address("n3"), Term: 1000, Index: s.Last, State: state})
+			_, err = s.Recover(cluster.WithoutHistory(cluster.SingleNode{ID: "n3", RaftAddress: clustertest.Address("n3"), Term: 1000, Index: s.Last, State: state}))
 		}
 		if err := errors.Join(err, s.Close()); err != nil {
 			t.Fatal(err)

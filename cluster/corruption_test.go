@@ -64,7 +64,7 @@ func TestCorruptEntryStopsRunningNode(t *testing.T) {
 func TestCorruptSnapshotPreventsStart(t *testing.T) {
 	cfg, _ := singleNodeConfig(t, BoltDB)
 	cfg.FSM = fixedFSM("")
-	must(t, Restore(cfg.Dir, singleNode(BoltDB), hclog.NewNullLogger()))
+	must(t, Restore(cfg.Dir, WithoutHistory(singleNode(BoltDB)), hclog.NewNullLogger()))
 	corrupt, err := filepath.Glob(filepath.Join(cfg.Dir, "snapshots", "*", "state.bin"))
 	must(t, err)
 	if len(corrupt) != 1 {

@@ -158,3 +158,8 @@ func (n *Node) SendApplied(ctx context.Context, from, lineage string, index, ter
 	h.From, h.Cluster.Lineage, h.Applied = from, lineage, position{index, term}
 	_, _ = ask(ctx, n.cfg.Network, to.RaftAddress, infoRequest{Hello: h})
 }
+
+// WithoutHistory is the Builder of a node whose snapshot holds its whole state.
+func WithoutHistory(node SingleNode) Builder {
+	return func(_ string, write func(SingleNode) error) error { return write(node) }
+}

@@ -42,7 +42,7 @@ func withRestore(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, r
 			c.Crash(id)
 			dirs[id] = t.TempDir()
 			node := cluster.SingleNode{ID: id, RaftAddress: clustertest.Address(id), Term: 1000, Index: 3, State: &journalOf{cluster: clusterID}}
-			if err := cluster.Restore(dirs[id], node, hclog.NewNullLogger()); err != nil {
+			if err := cluster.Restore(dirs[id], cluster.WithoutHistory(node), hclog.NewNullLogger()); err != nil {
 				t.Fatal(err)
 			}
 		})

@@ -33,13 +33,13 @@ func TestOfflineCommandsLeaveFilesToTheDirectorysOwner(t *testing.T) {
 		}
 		check("a failed recovery")
 		node := singleNode(kind)
-		must(t, Restore(filepath.Join(dir, "rebuilt"), node, log))
+		must(t, Restore(filepath.Join(dir, "rebuilt"), WithoutHistory(node), log))
 		_, _, err := OpenSurvivor(dir, log)
 		must(t, err)
 		check("a resumed recovery")
 
 		dir = t.TempDir()
-		must(t, os.Chown(dir, owner, -1), Restore(dir, node, log))
+		must(t, os.Chown(dir, owner, -1), Restore(dir, WithoutHistory(node), log))
 		check("a restore")
 
 		must(t, os.Chown(dir, os.Geteuid(), -1)) // like a Kubernetes volume, where only the files show the account
@@ -48,7 +48,7 @@ func TestOfflineCommandsLeaveFilesToTheDirectorysOwner(t *testing.T) {
 		must(t, os.Mkdir(filepath.Join(dir, HistoryDir), 0o700), s.Replay(node.State, nil))
 		check("an unconfirmed recovery")
 		node.Term++
-		_, err = s.Recover(node)
+		_, err = s.Recover(WithoutHistory(node))
 		must(t, err, s.Close())
 		check("a recovery")
 	}

@@ -150,15 +150,10 @@ func (s *Survivor) restoreSnapshot(machine raft.FSM) (next uint64, err error) {
 	return meta.Index + 1, nil
 }
 
-// Recover is RecoverWith for a state without a history.
-func (s *Survivor) Recover(node SingleNode) (replaced string, err error) {
-	return s.RecoverWith(withoutHistory(node))
-}
-
-// RecoverWith replaces the directory's contents with a single-node cluster that uses the same log store. It
+// Recover replaces the directory's contents with a single-node cluster that uses the same log store. It
 // returns the path to which the old contents were moved. They include the old history, so build must close
 // it.
-func (s *Survivor) RecoverWith(build Builder) (replaced string, err error) {
+func (s *Survivor) Recover(build Builder) (replaced string, err error) {
 	if err := s.keepLockOnly(); err != nil {
 		return "", err
 	}

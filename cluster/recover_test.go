@@ -34,7 +34,7 @@ func TestRecoveredNodeIgnoresFormerPeers(t *testing.T) {
 			t.Fatalf("%v of %v, term %d of %d: %v", state.all(), s.Members, s.LastTerm, s.Term, err)
 		}
 		node := cluster.SingleNode{ID: s.ID, RaftAddress: clustertest.Address(s.ID), Term: s.Term + 1000, Index: s.Last, State: state}
-		if _, err := s.Recover(node); err != nil {
+		if _, err := s.Recover(cluster.WithoutHistory(node)); err != nil {
 			t.Fatal(err)
 		}
 		if err := s.Close(); err != nil {

@@ -40,20 +40,10 @@ func (l SingleNode) validate() error {
 // one, to historyDir, calls write once, and closes the history before it returns.
 type Builder func(historyDir string, write func(SingleNode) error) error
 
-// withoutHistory is the Builder of a node whose snapshot holds its whole state.
-func withoutHistory(node SingleNode) Builder {
-	return func(_ string, write func(SingleNode) error) error { return write(node) }
-}
-
-// Restore is RestoreWith for a state without a history.
-func Restore(dir string, node SingleNode, log hclog.Logger) error {
-	return RestoreWith(dir, withoutHistory(node), log)
-}
-
-// RestoreWith creates the data directory of a single-node cluster. The directory must be empty or missing,
+// Restore creates the data directory of a single-node cluster. The directory must be empty or missing,
 // and stays so if build fails. The errors are [ErrNotEmpty], [ErrDirInUse] and those of build. After a crash,
 // no node starts in the directory. [OpenSurvivor] finishes the restore if all data had been written.
-func RestoreWith(dir string, build Builder, log hclog.Logger) error {
+func Restore(dir string, build Builder, log hclog.Logger) error {
 	return storage.Create(dir, build.forStorage, log)
 }
 

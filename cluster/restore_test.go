@@ -55,9 +55,9 @@ func checkSingleNode(t *testing.T, dir string, log LogStore) {
 func TestRestoreRequiresEmptyDirectory(t *testing.T) {
 	for _, log := range []LogStore{BoltDB, WAL} {
 		dir := filepath.Join(t.TempDir(), "n1")
-		must(t, Restore(dir, singleNode(log), hclog.NewNullLogger()))
+		must(t, Restore(dir, WithoutHistory(singleNode(log)), hclog.NewNullLogger()))
 		checkSingleNode(t, dir, log)
-		if err := Restore(dir, singleNode(log), hclog.NewNullLogger()); !errors.Is(err, ErrNotEmpty) {
+		if err := Restore(dir, WithoutHistory(singleNode(log)), hclog.NewNullLogger()); !errors.Is(err, ErrNotEmpty) {
 			t.Errorf("a second time: %v", err)
 		}
 		checkSingleNode(t, dir, log)
@@ -69,7 +69,7 @@ func TestFirstStartChoosesTheLogStoreAfterARestore(t *testing.T) {
 		{"", "", BoltDB}, {"", WAL, WAL}, {"", BoltDB, BoltDB}, {BoltDB, "", BoltDB}, {WAL, "", WAL},
 	} {
 		dir := filepath.Join(t.TempDir(), "n1")
-		must(t, Restore(dir, singleNode(tt.restored), hclog.NewNullLogger()))
+		must(t, Restore(dir, WithoutHistory(singleNode(tt.restored)), hclog.NewNullLogger()))
 		for _, selected := range []LogStore{tt.started, ""} { // A later start keeps the choice.
 			checkSingleNode(t, dir, selected)
 			_, err := os.Stat(filepath.Join(dir, "raft.db"))
@@ -91,7 +91,7 @@ func TestRestoreRejectsInvalidNode(t *testing.T) {
 		node := singleNode(BoltDB)
 		broken(&node)
 		dir := filepath.Join(t.TempDir(), "n1")
-		if err := Restore(dir, node, hclog.NewNullLogger()); err == nil {
+		if err := Restore(dir, WithoutHistory(node), hclog.NewNullLogger()); err == nil {
 			t.Errorf("%s: Restore succeeded", name)
 		}
 		if _, err := os.Stat(dir); err == nil {
@@ -111,7 +111,7 @@ func TestOpenSurvivorRejectsUnusableDirectories(t *testing.T) {
 		if _, _, err := OpenSurvivor(dir, log); !errors.Is(err, ErrDirInUse) {
 			t.Errorf("open twice: %v", err)
 		}
-		if _, err := s.Recover(SingleNode{ID: "n1", RaftAddress: "n1:7000", Term: 77, Index: 40, State: fixedFSM("")}); err == nil {
+		if _, err := s.Recover(WithoutHistory(SingleNode{ID: "n1", RaftAddress: "n1:7000", Term: 77, Index: 40, State: fixedFSM("")})); err == nil {
 			t.Error("Recover accepted a term that the node has already seen")
 		}
 		must(t, s.Close())

@@ -60,12 +60,6 @@ type Inspection struct {
 	History HistoryCheck
 }
 
-// Inspect returns the Machine and the States of InspectBackup.
-func Inspect(from io.Reader) (*Machine, map[txn.State]int, error) {
-	found, err := InspectBackup(from)
-	return found.Machine, found.States, err
-}
-
 // InspectBackup verifies a backup without storing its history.
 func InspectBackup(from io.Reader) (Inspection, error) {
 	var check HistoryCheck

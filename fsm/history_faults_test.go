@@ -134,7 +134,7 @@ func TestDamageToABackupsHistoryIsDetected(t *testing.T) {
 		flipped := bytes.Clone(good)
 		flipped[i] ^= 0x10
 		for what, b := range map[string][]byte{"flipped": flipped, "cut": good[:i]} {
-			if _, _, err := Inspect(bytes.NewReader(b)); err == nil {
+			if _, err := InspectBackup(bytes.NewReader(b)); err == nil {
 				t.Fatalf("a backup that is %s at byte %d of %d was accepted", what, i, len(good))
 			}
 		}

@@ -361,8 +361,8 @@ func TestSnapshotsAndTransfersDoNotGrowWithTheHistory(t *testing.T) {
 	}
 	follower.install(leader)
 	follower.crash(0)
-	if _, counts, err := Inspect(bytes.NewReader(backupOf(t, follower.m))); err != nil || counts[txn.Committed] != 5101 {
-		t.Errorf("the follower's backup holds %v, %v; want 5,101 commits", counts, err)
+	if found, err := InspectBackup(bytes.NewReader(backupOf(t, follower.m))); err != nil || found.States[txn.Committed] != 5101 {
+		t.Errorf("the follower's backup holds %v, %v; want 5,101 commits", found.States, err)
 	}
 }
 

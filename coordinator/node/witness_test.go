@@ -242,7 +242,7 @@ func (x *witnessCluster) backUp() (restore func()) {
 	return func() {
 		id, now := x.net.IDs()[0], time.Now()
 		x.dir = x.t.TempDir()
-		x.must(cluster.RestoreWith(filepath.Join(x.dir, id), func(historyDir string, write func(cluster.SingleNode) error) error {
+		x.must(cluster.Restore(filepath.Join(x.dir, id), func(historyDir string, write func(cluster.SingleNode) error) error {
 			m, r := fsm.New(fsm.Options{}), txn.Restored{Epoch: uint64(now.UnixMilli()), Until: txn.Time(now.UnixNano())}
 			x.must(cmp.Or(m.OpenHistory(fsm.HistoryOptions{Dir: historyDir}), m.Restore(io.NopCloser(&backup)), m.Reopen(r)))
 			if !x.rehearses {

@@ -96,7 +96,7 @@ func (w *World) hasPreparedBatch() bool {
 }
 
 func (m *member) restore(backup io.Reader, r txn.Restored) error {
-	return cluster.RestoreWith(m.dir, func(historyDir string, write func(cluster.SingleNode) error) (err error) {
+	return cluster.Restore(m.dir, func(historyDir string, write func(cluster.SingleNode) error) (err error) {
 		state := fsm.New(fsm.Options{})
 		if err := state.OpenHistory(fsm.HistoryOptions{Dir: historyDir}); err != nil {
 			return err
@@ -136,7 +136,7 @@ func (m *member) recover(r txn.Restored) (err error) {
 	if err := reopen(state.Machine, r); err != nil {
 		return err
 	}
-	_, err = s.RecoverWith(func(historyDir string, write func(cluster.SingleNode) error) error {
+	_, err = s.Recover(func(historyDir string, write func(cluster.SingleNode) error) error {
 		single := cluster.SingleNode{ID: m.id, RaftAddress: clustertest.Address(m.id), Term: r.Epoch, Index: s.Last, State: state.Machine}
 		return errors.Join(state.ForkHistory(historyDir), write(single), state.CloseHistory())
 	})

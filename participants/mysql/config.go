@@ -49,9 +49,9 @@ type Config struct {
 	// shorter than the transaction timeout, because neither database can detect
 	// a deadlock that spans two of them. It must be a whole number of seconds.
 	// The default is 2s.
-	LockTimeout Duration `json:"lock_timeout,omitempty"`
+	LockTimeout input.Duration `json:"lock_timeout,omitempty"`
 	// ConnectTimeout limits how long it may take to connect. The default is 5s.
-	ConnectTimeout Duration `json:"connect_timeout,omitempty"`
+	ConnectTimeout input.Duration `json:"connect_timeout,omitempty"`
 	// Serializable is a setting of the PostgreSQL driver. It is here only so
 	// that Validate can say why this driver rejects it.
 	Serializable *bool `json:"serializable,omitempty"`
@@ -68,10 +68,6 @@ const (
 	defaultConnectTimeout = 5 * time.Second
 	maxConnectTimeout     = time.Minute
 )
-
-// Duration is a [time.Duration] that is encoded in JSON as a string, such as
-// "2s".
-type Duration = input.Duration
 
 // Validate reports every problem with c.
 func (c Config) Validate() error {
@@ -124,10 +120,10 @@ func (c Config) withDefaults() Config {
 		c.MaxConnections = defaultConnections
 	}
 	if c.LockTimeout == 0 {
-		c.LockTimeout = Duration(defaultLockTimeout)
+		c.LockTimeout = input.Duration(defaultLockTimeout)
 	}
 	if c.ConnectTimeout == 0 {
-		c.ConnectTimeout = Duration(defaultConnectTimeout)
+		c.ConnectTimeout = input.Duration(defaultConnectTimeout)
 	}
 	return c
 }

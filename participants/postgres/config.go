@@ -74,15 +74,11 @@ type Config struct {
 	MaxConnections int `json:"max_connections,omitempty"`
 	// LockTimeout limits each wait for a lock. A branch that exceeds it votes
 	// no. The default is 2s and the maximum is 1m.
-	LockTimeout Duration `json:"lock_timeout,omitempty"`
+	LockTimeout input.Duration `json:"lock_timeout,omitempty"`
 	// StatementTimeout limits the run time of each statement. The default is
 	// 30s and the maximum is 1h.
-	StatementTimeout Duration `json:"statement_timeout,omitempty"`
+	StatementTimeout input.Duration `json:"statement_timeout,omitempty"`
 }
-
-// Duration is a [time.Duration] that is encoded in JSON as a string, such as
-// "2s".
-type Duration = input.Duration
 
 // parseConfig parses and validates a configuration, and fills in defaults. It rejects unknown fields and
 // trailing data.
@@ -90,8 +86,8 @@ func parseConfig(raw []byte) (Config, error) {
 	c := Config{
 		Schema:           marker.PostgresSchema,
 		MaxConnections:   defaultConnections,
-		LockTimeout:      Duration(defaultLockTimeout),
-		StatementTimeout: Duration(defaultStatementTimeout),
+		LockTimeout:      input.Duration(defaultLockTimeout),
+		StatementTimeout: input.Duration(defaultStatementTimeout),
 	}
 	if err := input.Decode(raw, &c); err != nil {
 		return Config{}, fmt.Errorf(`config: %w; expected an object such as {"dsn": "env:ORDERS_DSN", "catalogue": {...}}`, err)
@@ -136,7 +132,7 @@ func (c Config) Validate() error {
 }
 
 // checkTimeout requires at least 1ms, because the server counts in milliseconds and treats 0 as no limit.
-func checkTimeout(d Duration, limit time.Duration) error {
+func checkTimeout(d input.Duration, limit time.Duration) error {
 	if time.Duration(d) < time.Millisecond || time.Duration(d) > limit {
 		return fmt.Errorf("%s is out of range; it must be 1ms to %s", time.Duration(d), limit)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/decree-tx/decree/participants/input"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -38,7 +39,7 @@ type session struct {
 	databaseOID, databaseID string // its OID and its identity; set by identify
 	loginLimit              int    // the consecutive failed logins that lock the role; set by identify
 	// The configured timeouts, for error messages; set by setUp.
-	lockTimeout, statementTimeout Duration
+	lockTimeout, statementTimeout input.Duration
 	// The server, and the period in which it is the primary; set by admit. Only a survey sets host.
 	instance, location, host string
 	name, dsn                string // what the server calls itself, and the secret that led there

@@ -34,20 +34,16 @@ type Config struct {
 
 	// DelayMax is the maximum random delay of a call. The default is 0 and the
 	// limit is 100ms. The fixed delays below, each at most 1m, are added to it.
-	DelayMax     Duration `json:"delay_max"`
-	PrepareDelay Duration `json:"prepare_delay"`
-	CommitDelay  Duration `json:"commit_delay"`
-	AbortDelay   Duration `json:"abort_delay"`
+	DelayMax     input.Duration `json:"delay_max"`
+	PrepareDelay input.Duration `json:"prepare_delay"`
+	CommitDelay  input.Duration `json:"commit_delay"`
+	AbortDelay   input.Duration `json:"abort_delay"`
 
 	// Seed makes a run reproducible. With the same seed, the nth call of a
 	// given kind on a given branch has the same outcome, however calls
 	// interleave. By default a random seed is chosen and logged.
 	Seed *uint64 `json:"seed"`
 }
-
-// Duration is a [time.Duration] that is encoded in JSON as a string, such as
-// "50ms".
-type Duration = input.Duration
 
 // Validate reports every problem with c.
 func (c Config) Validate() error {
@@ -67,7 +63,7 @@ func (c Config) Validate() error {
 	}
 	for _, d := range []struct {
 		name  string
-		delay Duration
+		delay input.Duration
 		most  time.Duration
 	}{
 		{"delay_max", c.DelayMax, maxRandomDelay},
@@ -111,7 +107,7 @@ func (c Config) rate(o op) float64 {
 }
 
 func (c Config) delay(o op) time.Duration {
-	return time.Duration([...]Duration{prepare: c.PrepareDelay, commit: c.CommitDelay, abort: c.AbortDelay}[o])
+	return time.Duration([...]input.Duration{prepare: c.PrepareDelay, commit: c.CommitDelay, abort: c.AbortDelay}[o])
 }
 
 // behaviour holds the instructions that a payload can give the service. Any other payload is
@@ -122,7 +118,7 @@ type behaviour struct {
 	Retry  bool   // makes an abort vote retryable
 	Result string // JSON, for the other votes
 	// These are added to the configured delays of prepare, commit and abort.
-	Delay, CommitDelay, AbortDelay Duration
+	Delay, CommitDelay, AbortDelay input.Duration
 }
 
 func isObject(payload []byte) bool {
@@ -159,7 +155,7 @@ func parseBehaviour(payload []byte) (behaviour, error) {
 	default:
 		return behaviour{}, fmt.Errorf("payload: invalid vote %.32q: use commit, read-only or abort", w.Vote)
 	}
-	for _, d := range []Duration{w.Delay, w.CommitDelay, w.AbortDelay} {
+	for _, d := range []input.Duration{w.Delay, w.CommitDelay, w.AbortDelay} {
 		if d < 0 || time.Duration(d) > maxDelay {
 			return behaviour{}, fmt.Errorf("payload: delay %s is out of range; it must be 0 to %s", time.Duration(d), maxDelay)
 		}

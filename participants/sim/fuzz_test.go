@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/participants/input"
 )
 
 // FuzzParseBehaviour checks that a payload that is not a JSON object is treated as plain data,
@@ -24,7 +26,7 @@ func FuzzParseBehaviour(f *testing.F) {
 		if err != nil && (w != behaviour{}) {
 			t.Fatalf("refused, and wishes for %+v", w)
 		}
-		for _, d := range []Duration{w.Delay, w.CommitDelay, w.AbortDelay} {
+		for _, d := range []input.Duration{w.Delay, w.CommitDelay, w.AbortDelay} {
 			if d < 0 || time.Duration(d) > maxDelay {
 				t.Fatalf("a delay of %s", time.Duration(d))
 			}

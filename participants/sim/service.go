@@ -12,6 +12,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/input"
 )
 
 const (
@@ -126,7 +127,7 @@ func (s *Service) sweep() {
 
 // countAttempt counts an attempt to end a branch, and returns the delay that the branch's
 // payload asked for.
-func (s *Service) countAttempt(o op, b participants.Branch) (attempt uint32, delay Duration, err error) {
+func (s *Service) countAttempt(o op, b participants.Branch) (attempt uint32, delay input.Duration, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known, err := s.entry(b)

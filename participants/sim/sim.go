@@ -31,6 +31,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/input"
 )
 
 // errSimulated is the error of a call that failed at random.
@@ -174,7 +175,7 @@ func (p *participant) end(ctx context.Context, o op, b participants.Branch, deci
 }
 
 // call sleeps for a call's delay and decides at random whether the call succeeds.
-func (p *participant) call(ctx context.Context, chance *rand.Rand, o op, asked Duration) (success bool, err error) {
+func (p *participant) call(ctx context.Context, chance *rand.Rand, o op, asked input.Duration) (success bool, err error) {
 	delay := p.config.delay(o) + time.Duration(asked)
 	if most := p.config.DelayMax; most > 0 {
 		delay += time.Duration(chance.Int64N(int64(most) + 1))

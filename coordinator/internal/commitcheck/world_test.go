@@ -81,7 +81,6 @@ func (w *world) branch(n int) *txn.Branch { return &w.history[n-1].Branches[1] }
 
 func (w *world) edit(edit Edit) {
 	edit(w.log, &w.reg.Lineage)
-	w.reg.Lineage = w.reg.Lineage
 	w.log.Index++
 }
 

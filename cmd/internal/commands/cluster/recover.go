@@ -211,7 +211,7 @@ func recoverNode(env *cli.Env, r recoveryFlags) (err error) {
 		return err
 	}
 	defer env.Progress("writing the directory")()
-	replaced, err := s.RecoverWith(func(historyDir string, write func(cluster.SingleNode) error) error {
+	replaced, err := s.Recover(func(historyDir string, write func(cluster.SingleNode) error) error {
 		if err := m.ForkHistory(historyDir); err != nil {
 			return err
 		}

@@ -321,7 +321,7 @@ func restoreCommand(env *cli.Env) *cobra.Command {
 
 func restore(ctx context.Context, env *cli.Env, file, id string, log cluster.LogStore, r recoveryFlags) error {
 	var restored txn.Restored
-	err := cluster.RestoreWith(r.dir, func(historyDir string, write func(cluster.SingleNode) error) (err error) {
+	err := cluster.Restore(r.dir, func(historyDir string, write func(cluster.SingleNode) error) (err error) {
 		m := fsm.New(fsm.Options{Halt: func(error) {}}) // Restore returns the error.
 		if err := m.OpenHistory(fsm.HistoryOptions{Dir: historyDir}); err != nil {
 			return err
