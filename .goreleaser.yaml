@@ -19,6 +19,7 @@ archives:
   - name_template: "decree_{{ .Version }}_{{ .Os }}_{{ .Arch }}"
     files:
       - README.md
+      - CHANGELOG.md
       - src: scripts/systemd/decree.* # below dst, as there are several
         dst: systemd
       - src: scripts/kubernetes/decree.yaml
@@ -54,7 +55,9 @@ nfpms:
       - src: scripts/systemd/decree.yaml
         dst: /etc/decree/decree.yaml.example
         type: config
+      - src: CHANGELOG.md
+        dst: /usr/share/doc/decree/CHANGELOG.md
 
+# CHANGELOG.md takes the place of a list of commits.
 changelog:
-  use: git
-  sort: asc
+  disable: true

@@ -16,12 +16,21 @@ import (
 
 const upgradingPage = "docs/operate/upgrading.md"
 
-func TestUpgradingPageHasASectionForEveryEarlierRelease(t *testing.T) {
-	page := readRepositoryFile(t, upgradingPage)
-	for _, release := range releases.Versions(t, repository) {
-		if release != version.Number && !strings.Contains(page, "\n## From "+release+"\n") {
-			t.Errorf("%s has no section \"From %s\"", upgradingPage, release)
+func TestChangelogHasASectionForEveryRelease(t *testing.T) {
+	want := releases.Versions(t, repository)
+	if !slices.Contains(want, version.Number) {
+		want = append(want, version.Number)
+	}
+	want = append(want, "Unreleased")
+	slices.Reverse(want)
+	var got []string
+	for line := range strings.Lines(readRepositoryFile(t, "CHANGELOG.md")) {
+		if heading, ok := strings.CutPrefix(line, "## "); ok {
+			got = append(got, strings.TrimSpace(heading))
 		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("CHANGELOG.md has the sections %q, want %q", got, want)
 	}
 }
 
