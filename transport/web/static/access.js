@@ -6,15 +6,13 @@ import { get, session } from "./api.js";
 const listeners = new Set();
 let asks = 0; // counts requests, so that a late answer is ignored
 
-// identify returns the state and the caller. A node that predates the parameter rejects it.
+// identify returns the state and the caller.
 async function identify() {
-  const refused = ({ status }) => status === 401 || status === 403;
   try {
     const { caller } = await get("/v1/cluster?caller=true");
     return { state: caller ? "identified" : "open", caller };
-  } catch (problem) {
-    if (problem.status !== 400) return { state: refused(problem) ? "asks" : undefined };
-    return { state: await get("/v1/participants").then(() => "open", (e) => (refused(e) ? "asks" : undefined)) };
+  } catch ({ status }) {
+    return { state: status === 401 || status === 403 ? "asks" : undefined };
   }
 }
 

@@ -92,7 +92,3 @@ export const query = (params) => {
   const text = q.toString();
   return text && `?${text}`;
 };
-
-// getUnstaged also finds submissions that are not in the log yet. An older node behind a load balancer rejects the parameter.
-export const getUnstaged = (path, options) => get(`${path}${path.includes("?") ? "&" : "?"}unstaged=true`, options)
-  .catch((e) => (e.status === 400 ? get(path, options) : Promise.reject(e)));

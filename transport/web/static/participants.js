@@ -30,7 +30,7 @@ const reasonFor = (name, l = {}) => cause(l.last_error || l.set_aside_error || l
 const fact = (k, v, more) => h("div", {}, h("dt", {}, k), h("dd", {}, v, more && h("small", {}, ` ${more}`)));
 const share = (used, limit) => (limit ? `${count(used)} of ${count(limit)}` : count(used));
 
-// pressure lists the transactions that a participant or a server keeps from starting. An older leader does not report them.
+// pressure lists the transactions that a participant or a server keeps from starting.
 const pressure = (p) => [
   p?.waiting > 0 && fact("Waiting to start", count(p.waiting), `for up to ${span(duration(p.wait))}`),
   Number(p?.refused) > 0 && fact("BUSY responses", count(p.refused), "from this leader")];
@@ -47,10 +47,10 @@ function serverCard(s) {
       pressure(s.pressure)));
 }
 
-// stalledLink leads to the deliveries that do not succeed. An older leader counts only those that
-// are set aside. A healthy participant's deliveries can be held up by another participant.
+// stalledLink leads to the deliveries that do not succeed.
+// A healthy participant's deliveries can be held up by another participant.
 function stalledLink(name, l) {
-  const n = l?.stalled || l?.set_aside;
+  const n = l?.stalled;
   return n > 0 && h("p", { class: "stalled" }, h("a", { href: `#/deliveries/${encodeURIComponent(name)}` },
     `${count(n)} ${ownHealth(l) < 2 ? "failing" : "delayed"} ${n === 1 ? "delivery" : "deliveries"}`));
 }

@@ -1,7 +1,7 @@
 // One transaction, as it came to where it is.
 
 import { access } from "./access.js";
-import { exactNumbers, getUnstaged, query } from "./api.js";
+import { exactNumbers, get, query } from "./api.js";
 import { abort, examine, operator, resendBranch, resolve, showRequest } from "./actions.js";
 import { abridged, clock, count, day, h, passage, show, span, time, update, word } from "./dom.js";
 import { against, draw, plot, waitKinds, waitLabels } from "./timeline.js";
@@ -48,7 +48,7 @@ export function transaction(main, signal, txid) {
 
   async function refresh() {
     try {
-      answer = await getUnstaged(`/v1/transactions/${encodeURIComponent(txid)}/timeline`, { signal, reviver: exactNumbers });
+      answer = await get(`/v1/transactions/${encodeURIComponent(txid)}/timeline?unstaged=true`, { signal, reviver: exactNumbers });
       asked = performance.now();
       figure.hidden = table.hidden = false;
       all();

@@ -2,7 +2,7 @@
 // can be seen are in the document.
 
 import { access } from "./access.js";
-import { get, getUnstaged, query } from "./api.js";
+import { get, query } from "./api.js";
 import { become, clock, count, day, h, inUse, short, show, span, time, update, word } from "./dom.js";
 import { released } from "./hold.js";
 import { live } from "./live.js";
@@ -136,10 +136,10 @@ export function transactions(main, signal) {
     try {
       const what = sought(find.value);
       const key = find.value.trim(); // which may look like anything, a txid too
-      const keyed = key && searched === 0 ? (await getUnstaged(`/v1/transactions${query({ ...filter(), key, page_size: PAGE })}`, { signal })).transactions : [];
+      const keyed = key && searched === 0 ? (await get(`/v1/transactions${query({ ...filter(), key, page_size: PAGE, unstaged: true })}`, { signal })).transactions : [];
       if (mineGeneration !== generation) return;
       if (what.prefix.length === 32 && keyed.length === 0) {
-        const { transaction } = await getUnstaged(`/v1/transactions/${hex(what.prefix)}/timeline`, { signal });
+        const { transaction } = await get(`/v1/transactions/${hex(what.prefix)}/timeline?unstaged=true`, { signal });
         if (mineGeneration !== generation) return;
         rows = [transaction];
         token = null;

@@ -66,8 +66,7 @@ func TestTransactionPageShowsWaitsAndMembers(t *testing.T) {
 				transaction: { txid: waiting, state: "STATE_PREPARING", branches: [{ number: 1, participant: "orders", waits_for: "the next batch" }] },
 				recordings: [{ node: "n1", epoch: 1, begun, as_of: begun, branches: [{ number: 1, held_back: begun }] }],
 			}],
-			[txid + "/timeline?unstaged=true"]: [{}, { status: 400 }], // as an older node responds
-			[txid + "/timeline"]: [{ ...%s, members: [waiting], members_partial: true }],
+			[txid + "/timeline?unstaged=true"]: [{ ...%s, members: [waiting], members_partial: true }],
 		};
 		window.fetch = async (path, options) => {
 			const answer = answers[path.split("/transactions/")[1]];

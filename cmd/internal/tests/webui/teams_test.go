@@ -2,10 +2,6 @@ package webui
 
 import (
 	"fmt"
-	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"strings"
 	"testing"
 
@@ -80,19 +76,6 @@ func TestRolesSeeOnlyTheButtonsThatTheyCanUse(t *testing.T) {
 		if tabs := p.text("nav a"); tabs != "Overview Transactions" {
 			t.Errorf("a client has the tabs %s", tabs)
 		}
-	})
-	t.Run("older node", func(t *testing.T) {
-		target, err := url.Parse(home)
-		must(t, err)
-		node := httputil.NewSingleHostReverseProxy(target)
-		node.Transport, node.FlushInterval = x.web.Transport, -1
-		older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			r.URL.RawQuery = strings.Replace(r.URL.RawQuery, "caller=", "unknown_parameter=", 1)
-			node.ServeHTTP(w, r)
-		}))
-		t.Cleanup(func() { older.CloseClientConnections(); older.Close() })
-		p := open(t, signedIn(browser, reader), older.URL+"/#/participants", look{width: 1280, height: 860, refused: true})
-		p.offers("Test connection", "Remove…")
 	})
 }
 
