@@ -87,6 +87,7 @@ renders '{participants: {a: {driver: service, commit: {body: [9007199254740993]}
 renders '{participants: {a: {driver: postgres, raw_sql: yes, catalogue: {values: {batch: true, params: ["y"]}}}}}' '[\"y\"]'
 renders '{participantsFile: "n: {driver: service, commit: {body: {on: NO}}}"}' 'participants.yaml: "n: {driver: service, commit: {body: {on: NO}}}"'
 renders '{settings: {log_level: off}}' --log-level=off
+renders '{user: null}' 'runAsUser: 65532' # as --reuse-values leaves the values of a release that 0.5.0 installed
 renders '{tls: {existingSecret: "no"}}' 'secretName: "no"'
 rejects '{participants: {a: {driver: postgres, catalogue: {move: {params: [x, y]}}}}}' 'move.params.1 must be a string'
 rejects '{participants: {a: {driver: service, commit: {form: {country: NO}}}}}' 'form.country must be a string'
@@ -102,7 +103,7 @@ names_nodes() {
   [[ $(helm template shop "$work/shop" --set "decree.image=decree,$1") == *"serviceName: \"$2\""* ]] || fail "$1 does not name the nodes $2"
 }
 names_nodes decree.enabled=true,global.region=eu shop-decree
-names_nodes decree.replicas=3 shop # These values could be those of a release of 0.5.0.
+names_nodes decree.replicas=3 shop # These values could be those of existing nodes with the release's name.
 names_nodes decree.enabled=true,decree.fullnameOverride=shop shop
 
 ./manifest.sh | diff -u decree.yaml - || fail 'decree.yaml is out of date: run make manifest'

@@ -18,10 +18,8 @@ import (
 const (
 	// workVariable names the directory with the images and logs. It is set only inside the namespaces.
 	workVariable = "KUBERNETES_TEST_DIR"
-	oldVersion   = "0.4.0"
+	oldVersion   = "0.6.0" // the oldest release that can be upgraded under load
 	oldImage     = "decree:" + oldVersion
-	chartVersion = "0.5.0" // the first release with a chart
-	chartImage   = "decree:" + chartVersion
 	newImage     = "decree:new"
 )
 
@@ -59,9 +57,7 @@ type world struct {
 // runIsolated builds the images, which may need the network, and runs the test again in new namespaces.
 func runIsolated(t *testing.T) {
 	dir := must(os.MkdirTemp("", "decree-kubernetes-"))
-	for _, version := range []string{oldVersion, chartVersion} {
-		releases.Build(t, repository(), version, filepath.Join(dir, version), "")
-	}
+	releases.Build(t, repository(), oldVersion, filepath.Join(dir, oldVersion), "")
 	must(testcluster.Build(filepath.Join(dir, "new")))
 	// The shell stays as process 1 to reap orphans.
 	cmd := exec.Command("setpriv", "--pdeathsig=KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child", "sh", "-c", `"$@"; exit`, "sh", os.Args[0], "-test.v")

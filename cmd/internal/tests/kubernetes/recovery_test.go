@@ -8,18 +8,18 @@ import (
 	"testing"
 )
 
-// testRecovery upgrades a release of the first chart, and takes it through both recovery procedures. One
+// testRecovery upgrades a release of the old chart, and takes it through both recovery procedures. One
 // volume has all commits each time, so the audit must find nothing.
 func testRecovery(t *testing.T, w *world) {
 	term := w.newTerminal(t, "recovery")
 	stores := term.startStores()
 	term.run("kubectl create secret generic databases --from-file=dsn")
 	term.values["secrets"] = []string{"databases"}
-	term.run("helm install decree " + oldChart() + " -f values.yaml --set image=" + chartImage)
+	term.run("helm install decree " + oldChart() + " -f values.yaml --set image=" + oldImage)
 	term.run(manual("decree-ca"))
 	term.connect()
 	l := term.openBank(stores("/etc/decree-secrets/databases"), term.endpoints(3))
-	l.during("upgrade from the chart of "+chartVersion, func() {
+	l.during("upgrade from the chart of "+oldVersion, func() {
 		defer term.watchMajority()()
 		term.run(`helm upgrade decree scripts/kubernetes/chart --reuse-values --set image="$IMAGE"`)
 		term.awaitReady(3, newImage)

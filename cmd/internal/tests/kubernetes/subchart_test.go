@@ -14,12 +14,12 @@ metadata: {name: {{ .Release.Name }}}
 spec: {selector: {app.kubernetes.io/name: {{ .Release.Name }}}, ports: [{port: 80}]}
 {{ end }}' >shop/templates/web.yaml`
 
-// testSubchart upgrades a subchart of the first released version, and then installs a new one.
+// testSubchart upgrades an old subchart whose nodes have the release's name, and then installs a new one.
 func testSubchart(t *testing.T, w *world) {
 	term := w.newTerminal(t, "parent")
 	const newChart = "rm -r shop/charts/decree; cp -RP scripts/kubernetes/chart/. shop/charts/decree\n"
 	term.release = "old"
-	term.run(parentChart + "\ncp -RL " + oldChart() + " shop/charts/decree; helm install old shop --set decree.image=" + chartImage)
+	term.run(parentChart + "\ncp -RL " + oldChart() + " shop/charts/decree; helm install old shop --set decree.fullnameOverride=old,decree.image=" + oldImage)
 	claims := term.claims()
 	term.values = object{"decree": object{"image": newImage, "enabled": true}, "global": object{"region": "eu"}}
 	term.mustFail(newChart+"helm upgrade old shop -f values.yaml --set decree.fullnameOverride=tx", "set fullnameOverride to old")

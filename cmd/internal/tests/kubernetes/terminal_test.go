@@ -112,8 +112,8 @@ func (term *terminal) installOldVersion() {
 	term.awaitReady(3, oldImage)
 }
 
-// oldChart returns the directory of the first released chart.
-func oldChart() string { return workPath(chartVersion, "scripts/kubernetes/chart") }
+// oldChart returns the directory of the old version's chart.
+func oldChart() string { return workPath(oldVersion, "scripts/kubernetes/chart") }
 
 // claims returns the names and UIDs of the namespace's claims.
 func (term *terminal) claims() string {

@@ -2,9 +2,9 @@
 The name of the StatefulSet, from which all other names follow. It cannot change, because the claims, the
 nodes' IDs and their addresses contain it.
 
-A subchart leaves the release's name to its parent, but version 0.5.0 did not. So it adds its own name only
-if it knows that the release has no such nodes: it can read the cluster and finds none, or "enabled" is set,
-which 0.5.0 rejected. The result is stored, so that the cluster is read only once.
+A subchart leaves the release's name to its parent, but existing nodes and their claims can have that name. So it
+adds its own name only if it knows that the release has no such nodes: it can read the cluster and finds none,
+or "enabled" is set. The result is stored, so that the cluster is read only once.
 */}}
 {{- define "decree.name" }}
 {{- if not .Values.fullnameOverride }}
