@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
-	"github.com/decree-tx/decree/cmd/internal/version"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
@@ -93,26 +92,27 @@ func testJTARules(t *testing.T, w *world, p *program) {
 	})
 }
 
-// TestJavaLibrary runs the JUnit tests that need databases, and those of the releases.
+// TestJavaLibrary runs the JUnit tests that need databases, also with the last release's library and with its server.
 func TestJavaLibrary(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(javaStacks)...))
-	runJUnit(t, filepath.Join(installed.dir, "java"), "surefire:test")
+	current, tests := must(t, installed.decree), filepath.Join(installed.dir, "java")
+	runJUnit(t, current, tests, "surefire:test")
 	selected := "-Dtest=**/tests/*Test"
 	if *quick {
 		selected = "-Dtest=**/tests/ClientTest"
 	}
-	forEachRelease(t, javaLibrary, func(t *testing.T, released string, upgraded bool) {
-		if upgraded {
-			tests := filepath.Join(released, "tests")
-			editPOM(t, tests, `(decree-spring-boot-starter</artifactId>\s*<version>)[^<]+`, "${1}"+version.Number)
-			runJUnit(t, tests, "test", selected)
-			return
-		}
-		// The library and its tests are built together, because installing it could replace the current one.
-		editPOM(t, released, "</modules>", "<module>tests</module></modules>")
-		runJUnit(t, released, "test", "--projects", "tests", "--also-make", selected, "-Dsurefire.failIfNoSpecifiedTests=false")
+	withReleasedLibrary(t, javaLibrary, func(t *testing.T, released string) {
+		runJUnit(t, current, released, append(addTestsModule(t, released), selected)...)
 	})
+	withReleasedServer(t, func(t *testing.T, decree string) { runJUnit(t, decree, tests, "surefire:test", selected) })
+}
+
+// addTestsModule makes a copy of the library build together with its tests, because installing it could replace the
+// current one. It returns Maven's arguments for running them.
+func addTestsModule(t *testing.T, library string) []string {
+	editPOM(t, library, "</modules>", "<module>tests</module></modules>")
+	return []string{"test", "--projects", "tests", "--also-make", "-Dsurefire.failIfNoSpecifiedTests=false"}
 }
 
 // TestJavaLibraryOnSpringBoot3 runs the starter's tests with the same jars on the oldest supported Spring Boot.
@@ -126,7 +126,7 @@ func TestJavaLibraryOnSpringBoot3(t *testing.T) {
 	if !*quick {
 		selected += ",EmbeddedDatabaseTest*"
 	}
-	runJUnit(t, tests, "test", "--activate-profiles", "boot3", selected)
+	runJUnit(t, must(t, installed.decree), tests, "test", "--activate-profiles", "boot3", selected)
 }
 
 // editPOM replaces a regular expression in a Maven project's pom.xml.
@@ -141,11 +141,11 @@ func editPOM(t *testing.T, dir, pattern, replacement string) {
 }
 
 // runJUnit runs Maven with new databases, and a cluster that requires TLS and a token.
-func runJUnit(t *testing.T, dir string, args ...string) {
+func runJUnit(t *testing.T, decree, dir string, args ...string) {
 	t.Helper()
 	java := must(t, installed.java)
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
-	w := startWorld(t, databases.MySQL, testcluster.Config{Nodes: 1, Access: []string{line}})
+	w := startWorldOf(t, decree, databases.MySQL, testcluster.Config{Nodes: 1, Access: []string{line}})
 	check(t, w.billing.server.Exec(t.Context(), "", "GRANT XA_RECOVER_ADMIN ON *.* TO app"))
 	env := slices.Concat(java.env, w.newProgram(t, stack{}, false).env,
 		[]string{"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP, "DECREE_TOKEN=" + token, "DECREE_CA=" + w.cluster.Operator().CA})

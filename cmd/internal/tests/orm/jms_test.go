@@ -23,7 +23,6 @@ func TestJMS(t *testing.T) {
 	t.Run("Starter", func(t *testing.T) {
 		t.Parallel()
 		testJMSStarter(t, project, "compiler:testCompile", "surefire:test")
-		forEachXARelease(t, func(t *testing.T, released string) { testJMSStarter(t, released+"/jms-tests", "test") })
 	})
 	t.Run("Kills", func(t *testing.T) {
 		t.Parallel()

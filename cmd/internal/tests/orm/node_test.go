@@ -106,16 +106,16 @@ func TestNodeUnitTests(t *testing.T) {
 	if *quick {
 		tests = "node --test test/cluster.test.mjs"
 	}
-	forEachRelease(t, nodeLibrary, func(t *testing.T, released string, upgraded bool) {
-		current := installed.source(nodeLibrary)
-		if upgraded {
-			check(t, os.CopyFS(filepath.Join(released, "dist"), os.DirFS(filepath.Join(current, "dist"))))
-		} else {
-			check(t, os.Symlink(filepath.Join(current, "node_modules"), filepath.Join(released, "node_modules")))
-			_, err := run(released, env, node.args[0], "node_modules/typescript/bin/tsc", "--noCheck")
-			check(t, err)
-		}
-		_, err := run(released, env, "sh", "-c", tests)
+	current := installed.source(nodeLibrary)
+	withReleasedLibrary(t, nodeLibrary, func(t *testing.T, released string) {
+		check(t, os.Symlink(filepath.Join(current, "node_modules"), filepath.Join(released, "node_modules")))
+		_, err := run(released, env, node.args[0], "node_modules/typescript/bin/tsc", "--noCheck")
+		check(t, err)
+		_, err = run(released, env, "sh", "-c", tests)
+		check(t, err)
+	})
+	withReleasedServer(t, func(t *testing.T, decree string) {
+		_, err := run(current, append(slices.Clip(env), "DECREE_BIN="+decree), "sh", "-c", tests)
 		check(t, err)
 	})
 }

@@ -85,18 +85,16 @@ func TestPythonUnitTests(t *testing.T) {
 	unittest := []string{"-m", "unittest"}
 	_, err := run(installed.source(pythonLibrary+"/tests"), env, python.args[0], unittest...)
 	check(t, err)
-	if *oldest {
-		return // The tests of the releases need Python 3.11.
-	}
 	if *quick {
 		unittest = append(unittest, "test_blocks.Psycopg")
 	}
-	forEachRelease(t, pythonLibrary, func(t *testing.T, released string, upgraded bool) {
-		env := env
-		if !upgraded {
-			env = append(slices.Clip(env), "PYTHONPATH="+filepath.Join(released, "src"))
-		}
+	withReleasedLibrary(t, pythonLibrary, func(t *testing.T, released string) {
+		env := append(slices.Clip(env), "PYTHONPATH="+filepath.Join(released, "src"))
 		_, err := run(filepath.Join(released, "tests"), env, python.args[0], unittest...)
+		check(t, err)
+	})
+	withReleasedServer(t, func(t *testing.T, decree string) {
+		_, err := run(installed.source(pythonLibrary+"/tests"), append(slices.Clip(env), "DECREE_BIN="+decree), python.args[0], unittest...)
 		check(t, err)
 	})
 }

@@ -17,8 +17,7 @@ import (
 // BenchmarkRelease compares these nodes with those of the last release, on the loads that "make release-bench" lacks:
 // slow links, Spring and JMS. Both sides have the current libraries, and their own servers.
 func BenchmarkRelease(b *testing.B) {
-	versions := releases.Versions(b, installed.checkout)
-	release := releases.Build(b, installed.checkout, versions[len(versions)-1], b.TempDir(), "")
+	release := releases.Build(b, installed.checkout, lastRelease(b), b.TempDir(), "")
 	for _, l := range []struct {
 		name    string
 		clients []int

@@ -4,7 +4,7 @@ package orm
 
 import (
 	"path/filepath"
-	"slices"
+	"sync"
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
@@ -17,51 +17,42 @@ var librarySources = map[string][]string{
 	javaLibrary:   {"core/src/main", "spring-boot-starter/src/main"},
 }
 
-// forEachRelease runs two subtests for each release in scripts/releases.txt that has the library.
-// Each gets its own copy of the release's library, whose tests stand for the programs that were
-// written for it. They must pass against the current server, both with the released library and,
-// if upgraded is set, with the current one.
-//
-// Two kinds of subtests repeat earlier work, and run only with DECREE_TEST_FULL=1: those of a release
-// whose source equals the current one, and the upgrades to a library that has already been released.
-// With -quick only the newest release is tested, and the callers run only a part of its tests.
-func forEachRelease(t *testing.T, library string, test func(t *testing.T, released string, upgraded bool)) {
+func lastRelease(t testing.TB) string {
+	versions := releases.Versions(t, installed.checkout)
+	return versions[len(versions)-1]
+}
+
+// withReleasedLibrary runs a subtest with a copy of the last release's library, whose own tests must pass against the
+// current server. If the library's source has not changed since then, the subtest runs only with DECREE_TEST_FULL=1.
+func withReleasedLibrary(t *testing.T, library string, test func(t *testing.T, released string)) {
 	t.Helper()
-	unchangedSince := func(version string) bool {
-		diff := []string{"diff", "--quiet", releases.Commit(t, installed.checkout, version), "--"}
-		_, err := run(filepath.Join(installed.checkout, library), nil, "git", append(diff, librarySources[library]...)...)
-		return err == nil
+	version := lastRelease(t)
+	commit := releases.Commit(t, installed.checkout, version)
+	diff := append([]string{"diff", "--quiet", commit, "--"}, librarySources[library]...)
+	if _, err := run(filepath.Join(installed.checkout, library), nil, "git", diff...); err == nil && !full() {
+		t.Logf("the source of %s has not changed since %s, so the current tests cover that release", library, version)
+		return
 	}
-	tested, versions := false, releases.Versions(t, installed.checkout)
-	if *quick {
-		versions = versions[len(versions)-1:]
-	}
-	for _, version := range versions {
-		commit := releases.Commit(t, installed.checkout, version)
-		found, err := run(installed.checkout, nil, "git", "ls-tree", commit, library)
+	t.Run("library of "+version, func(t *testing.T) {
+		dir := t.TempDir() // Some tests compare their fixture with the release's manual.
+		const extract = `git archive "$1" "$2" docs/build $(git ls-tree --name-only "$1" transport/sdk/testdata) | tar -x -C "$3"`
+		_, err := run(installed.checkout, nil, "sh", "-c", extract, "sh", commit, library, dir)
 		check(t, err)
-		if found == "" {
-			continue
-		}
-		tested = true
-		if unchangedSince(version) && !full() {
-			t.Logf("the source of %s has not changed since %s, so the current tests cover that release", library, version)
-			continue
-		}
-		for name, upgraded := range map[string]bool{"released library": false, "current library": true} {
-			if upgraded && !full() && slices.ContainsFunc(versions, unchangedSince) {
-				continue
-			}
-			t.Run(version+"/"+name, func(t *testing.T) {
-				dir := t.TempDir() // Some tests compare their fixture with the release's manual.
-				const extract = `git archive "$1" "$2" docs/build $(git ls-tree --name-only "$1" transport/sdk/testdata) | tar -x -C "$3"`
-				_, err := run(installed.checkout, nil, "sh", "-c", extract, "sh", commit, library, dir)
-				check(t, err)
-				test(t, filepath.Join(dir, library), upgraded)
-			})
-		}
+		test(t, filepath.Join(dir, library))
+	})
+}
+
+// buildingRelease lets parallel tests find the release in Go's build cache, instead of compiling it side by side.
+var buildingRelease sync.Mutex
+
+// withReleasedServer runs a subtest with the last release's decree binary, against which the current libraries must work.
+func withReleasedServer(t *testing.T, test func(t *testing.T, decree string)) {
+	t.Helper()
+	version := lastRelease(t)
+	build := func(t *testing.T) string {
+		buildingRelease.Lock()
+		defer buildingRelease.Unlock()
+		return releases.Build(t, installed.checkout, version, t.TempDir(), "")
 	}
-	if !tested {
-		t.Errorf("no release has %s", library)
-	}
+	t.Run("server of "+version, func(t *testing.T) { test(t, build(t)) })
 }

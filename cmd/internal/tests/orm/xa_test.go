@@ -3,13 +3,11 @@
 package orm
 
 import (
-	"os"
 	"path/filepath"
 	"slices"
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
-	"github.com/decree-tx/decree/cmd/internal/version"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -19,29 +17,20 @@ func TestJavaXAResources(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(javaStacks)...))
 	must(t, installed.java)
-	testXAResources(t, filepath.Join(installed.dir, "java"), "surefire:test")
-	forEachXARelease(t, func(t *testing.T, released string) { testXAResources(t, filepath.Join(released, "tests"), "test") })
-}
-
-// forEachXARelease runs the tests of each release that has XA against the current library, unless -quick is set.
-func forEachXARelease(t *testing.T, test func(t *testing.T, released string)) {
+	current, tests := must(t, installed.decree), filepath.Join(installed.dir, "java")
+	testXAResources(t, current, tests, "surefire:test")
 	if *quick {
 		return
 	}
-	forEachRelease(t, javaLibrary, func(t *testing.T, released string, upgraded bool) {
-		if _, err := os.Stat(filepath.Join(released, "jms-tests")); err != nil || !upgraded {
-			return
-		}
-		for _, project := range []string{"tests", "jms-tests"} {
-			editPOM(t, filepath.Join(released, project), `(decree-spring-boot-starter</artifactId>\s*<version>)[^<]+`, "${1}"+version.Number)
-		}
-		test(t, released)
+	withReleasedLibrary(t, javaLibrary, func(t *testing.T, released string) {
+		testXAResources(t, current, released, addTestsModule(t, released)...)
 	})
+	withReleasedServer(t, func(t *testing.T, decree string) { testXAResources(t, decree, tests, "surefire:test") })
 }
 
-func testXAResources(t *testing.T, project, goal string) {
+func testXAResources(t *testing.T, decree, project string, args ...string) {
 	java := must(t, installed.java)
-	w := startWorld(t, databases.MariaDB, testcluster.Config{Nodes: 1})
+	w := startWorldOf(t, decree, databases.MariaDB, testcluster.Config{Nodes: 1})
 	const login, parallel = "?user=app&password=secret", "-Djunit.jupiter.execution.parallel."
 	env := slices.Concat(java.env, []string{
 		"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP,
@@ -49,6 +38,6 @@ func testXAResources(t *testing.T, project, goal string) {
 		"MARIADB_URL=jdbc:mariadb://" + w.billing.address + "/" + billing + login,
 		"H2_DIR=" + t.TempDir(),
 	})
-	check(t, maven(project, env, goal, "-Dtest=**/xa/*IT", "-DtempDir=surefire-xa",
-		parallel+"enabled=true", parallel+"mode.default=concurrent", parallel+"config.strategy=fixed", parallel+"config.fixed.parallelism=48"))
+	check(t, maven(project, env, append(args, "-Dtest=**/xa/*IT", "-DtempDir=surefire-xa",
+		parallel+"enabled=true", parallel+"mode.default=concurrent", parallel+"config.strategy=fixed", parallel+"config.fixed.parallelism=48")...))
 }

@@ -12,7 +12,6 @@ import (
 
 // startDecree runs a cluster until the test ends, registers the participants
 // in a YAML file, and returns a client. The decree command must be on the PATH.
-// Applications have copied this fixture from the manual of 0.5.0, so it must keep working.
 func startDecree(t *testing.T, participantsFile string) *client.Client {
 	t.Helper()
 	dev := exec.CommandContext(t.Context(), "decree", "dev", "--port", "0", "-o", "json")
