@@ -26,10 +26,10 @@ import compatibility  # noqa: F401
 from decree_fixture import DECREE
 
 import decree
-from decree._client import encode
+from decree._messages import encode
 
 COMMITTED = 200, {"outcome": "committed", "txid": "t", "results": {"a": 1}}
-BEGUN = 200, {"txid": "t", "join": "t.secret"}
+BEGUN = 200, {"txid": "t", "join": "t.secret", "template": {"id": "t1"}}
 DROP, HANG = "drop", "hang"
 # The client gives up at once, because the wait exceeds its patience.
 LOST = 504, {"reason": "OUTCOME_UNKNOWN"}, "3600"
@@ -157,13 +157,11 @@ class ScriptedNodes(unittest.TestCase):
                 client.submit({"a": {}})
             self.assertEqual([len(node.bodies) for node in nodes], counts)
 
-    def test_a_block_uses_the_basic_calls_with_an_older_cluster(self):
+    def test_a_repeated_enlist_keeps_its_call_id(self):
         node = self.node(*[BEGUN, DROP, (200, {}), COMMITTED] * 2)
         client = self.client(node)
-        for _ in range(2):
-            decree.psycopg.transaction(client=client).run(lambda tx: tx.add("a", {}))
-        fields = [["external", "secret", "timeout", "txid"], ["branch"], ["branch"], ["votes"]]
-        self.assertEqual([sorted(body) for body in node.bodies], fields * 2)
+        for key in ("order-1", "order-2"):
+            decree.psycopg.transaction(client=client).run(prepare_card, key=key)
         self.assertEqual(node.headers[1]["Decree-Call-Id"], node.headers[2]["Decree-Call-Id"])
         self.assertNotEqual(node.headers[1]["Decree-Call-Id"], node.headers[5]["Decree-Call-Id"])
         self.assertEqual(node.headers[3]["Grpc-Timeout"], "9000m")
@@ -195,7 +193,7 @@ class ScriptedNodes(unittest.TestCase):
 
             node = self.node(*[BEGUN, *[(200, {})] * calls, abort] * 2)
             with self.assertRaises(decree.Aborted if runs == 1 else DatabaseError) as caught:
-                decree.psycopg.transaction(client=self.client(node)).run(conflict, attempts=2)
+                decree.psycopg.transaction(client=self.client(node)).run(conflict, key="order-1", attempts=2)
             self.assertEqual(len(node.bodies), runs * (calls + 2))
             if runs == 1:
                 self.assertEqual((caught.exception.no_rerun, caught.exception.retry), (True, False))
@@ -206,7 +204,7 @@ class ScriptedNodes(unittest.TestCase):
         check(prepare_card, 1, aborted(False, code="client", detail="the application raised DatabaseError"), runs=2)
         check(prepare_card, 1, LOST, runs=1)
         check(lambda tx: tx.header, 0, LOST, runs=1)
-        check(lambda tx: tx.add("card", {}), 1, LOST, runs=2)
+        check(lambda tx: tx.add("card", {}), 0, LOST, runs=2)
 
     def test_an_abort_has_the_values_of_the_no_vote_but_does_not_print_them(self):
         values = {"secret": "pi_secret"}
@@ -342,8 +340,6 @@ class ScriptedNodes(unittest.TestCase):
         for step, reason, message in (
             (rejection(400, "READ_REJECTED"), "READ_REJECTED", "read_rejected"),
             (rejection(404, "UNKNOWN_PARTICIPANT"), "UNKNOWN_PARTICIPANT", "unknown_participant"),
-            (rejection(404, "NO_SUCH_METHOD"), "UNIMPLEMENTED", "upgrade"),
-            ((501, b""), "UNIMPLEMENTED", "upgrade"),
         ):
             node = self.node(step)
             with self.subTest(step), self.assertRaisesRegex(decree.Rejected, message) as caught:

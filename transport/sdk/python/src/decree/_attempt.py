@@ -18,7 +18,7 @@ from ._adapter import Adapter, execute
 from ._drivers import IDLE
 from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown, record_outcome
 from ._io import GRACE
-from ._protocol import JSON, Statements, has_class, is_conflict, is_database_error, is_permanent, rejected_with
+from ._protocol import JSON, Statements, is_conflict, is_database_error, is_permanent, rejected_with
 from ._transaction import BaseTransaction, abort_reason, latest, log
 
 X = TypeVar("X", bound=BaseTransaction)
@@ -65,8 +65,6 @@ class Attempt(Generic[X]):
 
     async def _open(self, statements: Sequence[JSON]) -> None:
         tx = self.tx
-        if len(statements) != len(self.branches) or not tx._header:
-            raise Refused("the cluster is too old for transaction blocks; upgrade decree", tx.txid)
         for (name, branch), sql in zip(self.named.items(), statements, strict=True):
             if not sql.get("dialect"):
                 raise Refused(f"participant {name!r} is not a SQL database; use tx.add for it", tx.txid)
@@ -348,9 +346,6 @@ class Attempt(Generic[X]):
                     vars(error).setdefault("__notes__", []).append(str(confirmed))
             elif self.phase == Phase.BEGINNING:
                 restartable = tx._begin is not None
-                # This is how older clusters reject an aborted branch.
-                if has_class(error, "IntegrityError", "UniqueViolationError"):
-                    error = Aborted(f"transaction {tx.txid} was aborted before it began", tx.txid, retry=True)
         if isinstance(error, Aborted):
             # The abort of another transaction, raised by the function, is not retried.
             retryable = error.retry and error.txid == tx.txid

@@ -15,11 +15,11 @@ from ._attempt import Attempt
 from ._begin import Begin, TaskBegin, ThreadBegin
 from ._client import AsyncClient, Client
 from ._cluster import Cluster, backoff, busy_pause
-from ._errors import Aborted, Error, Refused, Rejected, record_outcome
+from ._errors import Aborted, Error, Refused, record_outcome
 from ._fastapi_exit import end_before_response
 from ._io import run
 from ._messages import Result, identify, result_of
-from ._protocol import JSON, Template
+from ._protocol import JSON, rejected_with
 from ._simulation import SimulatedAsyncClient, SimulatedClient
 from ._transaction import AsyncTransaction, BaseTransaction, Transaction
 
@@ -124,30 +124,25 @@ class BaseBlock(Generic[T, X]):
             tx = self._transaction_class(client, request["txid"], f"{request['txid']}.{request['secret']}")
             tx._begin = begin
         else:
-            waiting = self._wait_for_begin(client, request, template)
+            waiting = self._wait_for_begin(client, request)
             answer = await client._io.protect(waiting, interruptions, BEGIN_GRACE)
             if answer.get("outcome"):
                 return result_of(answer)
             template = client._templates.learn(self._shape, template, answer)
-            tx = self._transaction_class(client, answer["txid"], answer.get("join", ""))
-        if not template:
+            tx = self._transaction_class(client, answer["txid"], answer["join"])
+        if not template:  # The block is simulated, or names a participant that is not a database.
             return tx, [branch.get("sql") or {} for branch in answer.get("branches") or ()]
         tx._commit_request["branches"] = []
         return tx, list(template.branches)
 
-    async def _wait_for_begin(self, client: Cluster, request: JSON, template: Template | None) -> JSON:
+    async def _wait_for_begin(self, client: Cluster, request: JSON) -> JSON:
         try:
             return await client._call(":begin", request, request.get("txid", ""))
         except Error as error:
             client._templates.pop(self._shape, None)
-            reason = error.reason if isinstance(error, Rejected) else ""
-            if "key" in request and reason == "TRANSACTION_ABORTED":  # the key itself was aborted
+            if "key" in request and rejected_with(error, "TRANSACTION_ABORTED"):  # the key itself was aborted
                 raise Aborted(error.message, error.txid, "client") from error
-            # An older node rejects the field, which only saves bytes.
-            if not template or reason not in ("TEMPLATE_STALE", "INVALID_REQUEST"):
-                raise
-        del request["template"]
-        return await self._wait_for_begin(client, request, None)
+            raise
 
     async def _join(self, header: str) -> Attempt[X]:
         # The header comes from the network, and the txid becomes part of a URL.

@@ -7,7 +7,6 @@ from ._cluster import Cluster, backoff
 from ._errors import Aborted, Rejected, Unavailable, Unknown, record_outcome
 from ._io import AsyncIO, run
 from ._messages import KeyOutcome, ReadResult, Result, identify, result_of
-from ._messages import encode as encode
 from ._protocol import JSON
 
 
@@ -39,10 +38,7 @@ class _Requests(Cluster):
         except Rejected as error:
             if error.reason in ("KEYS_LOST", "TXID_LOST"):
                 raise Unknown(error.message, error.txid) from error
-            if error.status not in (404, 405, 501):
-                raise
-            message = f"this cluster cannot abort or inquire by key; upgrade all of its nodes ({error})"
-            raise Rejected(message, "", "UNIMPLEMENTED", error.status) from error
+            raise
         if verb == ":inquire" and answer.get("outcome") == "undecided":
             return KeyOutcome("undecided")
         try:
@@ -53,13 +49,7 @@ class _Requests(Cluster):
     async def _read(self, branches: Mapping[str, Any], timeout: float) -> ReadResult:
         if timeout <= 0:
             raise ValueError("timeout must be positive")
-        try:
-            answer = await self._send("/v1/reads", _request(branches, timeout), "", extra=timeout)
-        except Rejected as error:
-            if error.status not in (404, 501) or error.reason == "UNKNOWN_PARTICIPANT":
-                raise
-            message = f"this cluster does not support consistent reads; upgrade all of its nodes ({error})"
-            raise Rejected(message, "", "UNIMPLEMENTED", error.status) from error
+        answer = await self._send("/v1/reads", _request(branches, timeout), "", extra=timeout)
         return ReadResult(answer["position"], answer.get("results") or {}, tuple(answer.get("damaged") or ()))
 
 

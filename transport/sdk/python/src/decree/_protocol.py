@@ -47,7 +47,7 @@ class Templates(dict[object, Template]):
     """A client's templates by participants and settings. Threads share it without a lock."""
 
     def learn(self, shape: object, sent: Template | None, answer: JSON) -> Template | None:
-        """Returns the current template according to a response to :begin. Older clusters have none."""
+        """Returns the current template according to a response to :begin. Only SQL databases have one."""
         if not (received := answer.get("template")):
             self.pop(shape, None)
             return None

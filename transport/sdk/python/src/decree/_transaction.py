@@ -33,7 +33,7 @@ class BaseTransaction:
         self._joined = {"secret": secret} if secret else {}
         # This is set if the block did not wait for :begin.
         self._begin: Begin | None = None
-        # The body of :commit. It has the field "branches" if the cluster supports that.
+        # The body of :commit. It has the field "branches" if the block has a template.
         self._commit_request: JSON = {}
         self._hooks: list[Callable[[], object]] = []
         self._enlisted: set[str] = set()
@@ -58,10 +58,6 @@ class BaseTransaction:
         """The value of the Decree-Transaction header. Anyone who has it can join or abort the transaction."""
         self._may_have_prepared = True
         return self._header
-
-    @header.setter
-    def header(self, value: str) -> None:
-        self._header = value
 
     def on_commit(self, hook: Callable[[], object]) -> None:
         """Calls hook after the transaction has committed. A joined transaction cannot have hooks."""
@@ -91,7 +87,6 @@ class BaseTransaction:
         if self._requested_abort:
             raise copy(self._requested_abort)
         try:
-            # An older cluster would take a second identical branch for a retry, and run it only once.
             if participant in self._enlisted:
                 message = f"participant {participant!r} already has a branch; combine its work into one"
                 raise Refused(message, self.txid)
