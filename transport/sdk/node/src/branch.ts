@@ -72,15 +72,11 @@ export class Branch {
   }
 
   async #begin(): Promise<void> {
-    const { dialect, begin = [], discard } = this.sql;
+    const { dialect, begin = [] } = this.sql;
     this.#state = "begun";
     this.#inTransaction = !this.database.managed;
     // On MySQL, sql.begin starts its own transaction.
-    if (this.database.managed || dialect !== "postgres") return this.#run(begin);
-    if (discard) return this.#run(["BEGIN", ...begin]);
-    // Older nodes send no sql.discard, and get the sequence of the basic protocol.
-    await this.#run(["BEGIN"]);
-    await this.#run(begin);
+    await this.#run(this.database.managed || dialect !== "postgres" ? begin : ["BEGIN", ...begin]);
   }
 
   /** Runs the application's function in the way that the ORM would. */

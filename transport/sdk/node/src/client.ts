@@ -4,7 +4,7 @@ import { inAmbientBlock } from "./ambient.js";
 import { busyCause } from "./busy.js";
 import { backoffMs, type ClientOptions, Connection } from "./connection.js";
 import type { Database } from "./database.js";
-import { DamagedError, RefusedError, RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
+import { DamagedError, isRejection, RefusedError, RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
 import { type BlockSettings, checkKey, duration, type JoinOptions, settingsOf, type TransactionOptions } from "./options.js";
 import { type Decision, errorOf, type KeyOutcome, type Result, resultOf } from "./outcome.js";
 import { Protocol } from "./protocol.js";
@@ -48,8 +48,6 @@ type Ending<T> = { attempt?: Attempt } & ({ result: Result<T> } | { result?: und
 
 // The server's limit for a stored value, which is checked here before anything is prepared.
 const MAX_VALUE_BYTES = 4096;
-// A request gets one of these reasons if the node, or the leader behind it, is too old to have the route.
-const NO_SUCH_ROUTE = ["NO_SUCH_METHOD", "HTTP_404", "UNIMPLEMENTED"];
 const HEADER_VALUE = /^([0-9a-f-]{36})\.([\w-]{16,64})$/i;
 
 /** A client for one cluster. Create one for the whole process; concurrent calls are safe. */
@@ -93,10 +91,8 @@ export class Client {
     try {
       answer = await this.#connection.post(verb, { ...request, key: checkKey(key ?? "") });
     } catch (error) {
-      const reason = error instanceof RejectedError ? error.reason : "";
-      if (error instanceof UnavailableError || reason === "KEYS_LOST" || reason === "TXID_LOST") throw new UnknownError(undefined, error as Error);
-      if (!NO_SUCH_ROUTE.includes(reason)) throw error;
-      throw new RejectedError("UNIMPLEMENTED", `this cluster cannot abort or inquire by key; upgrade all of its nodes (${(error as Error).message})`);
+      const unknown = error instanceof UnavailableError || isRejection(error, "KEYS_LOST", "TXID_LOST");
+      throw unknown ? new UnknownError(undefined, error) : error;
     }
     if (answer.outcome !== "committed" && answer.outcome !== "aborted") return { outcome: "undecided" };
     if (answer.outcome === "aborted" && !answer.damage) return withValues({ outcome: "aborted" }, answer.reason?.values);
@@ -110,14 +106,9 @@ export class Client {
   async read<R = Record<string, unknown>>(payloads: Record<string, unknown>, options: ReadOptions = {}): Promise<ReadResult<R>> {
     const { timeoutMs = 15_000 } = options;
     const request = { branches: branchesOf(payloads), timeout: duration(timeoutMs) };
-    try {
-      const call = { extraMs: timeoutMs, workMs: timeoutMs };
-      const response = await this.#connection.send<{ position: number; results?: R; damaged?: string[] }>("/v1/reads", request, call);
-      return { position: response.position, results: response.results ?? ({} as R), damaged: response.damaged ?? [] };
-    } catch (error) {
-      if (!(error instanceof RejectedError) || !NO_SUCH_ROUTE.includes(error.reason)) throw error;
-      throw new RejectedError("UNIMPLEMENTED", `this cluster does not support consistent reads; upgrade all of its nodes (${error.message})`);
-    }
+    const call = { extraMs: timeoutMs, workMs: timeoutMs };
+    const response = await this.#connection.send<{ position: number; results?: R; damaged?: string[] }>("/v1/reads", request, call);
+    return { position: response.position, results: response.results ?? ({} as R), damaged: response.damaged ?? [] };
   }
 
   /** Runs work in a transaction on each database, commits all or none of them, and returns what work returned. */

@@ -14,8 +14,6 @@ export class Protocol {
   txid = "";
   header = "";
   branches: Enlisted[] = [];
-  /** Whether :commit can carry branches. */
-  defersBranches = false;
   /** Whether decree is known to have the transaction and its branches. */
   confirmed = true;
   /** The error of a :begin that was not awaited. */
@@ -63,6 +61,7 @@ export class Protocol {
     this.txid = response.txid;
     this.header = response.join;
     const template = this.#remember(response, known);
+    // There is no template if a participant is not a database, which Attempt.open then reports.
     if (template) this.#use(template);
     else this.branches = response.branches ?? [];
   }
@@ -165,7 +164,6 @@ export class Protocol {
 
   #use({ branches = [] }: Template): void {
     this.branches = branches.map((sql, i) => ({ branch: i + 1, sql }));
-    this.defersBranches = true;
   }
 
   async #post<T>(verb: string, request: object, call: Call = {}, members = ""): Promise<T> {

@@ -257,7 +257,7 @@ export class Attempt {
     }
     this.#participants.add(participant);
     const branch = { participant, json };
-    if (!prepare && this.protocol.defersBranches) return void this.#added.push(JSON.stringify(branch));
+    if (!prepare && !this.protocol.joined) return void this.#added.push(JSON.stringify(branch));
     if (prepare) this.#mayHavePrepared = true;
     try {
       const { result } = await this.protocol.enlist<{ result?: unknown }>({ branch, prepare });

@@ -122,8 +122,6 @@ test("a read is never unknown", async (t) => {
 for (const [status, sent, reason, message] of [
   [400, "READ_REJECTED", "READ_REJECTED", /read_rejected/],
   [404, "UNKNOWN_PARTICIPANT", "UNKNOWN_PARTICIPANT", /unknown_participant/],
-  [404, "NO_SUCH_METHOD", "UNIMPLEMENTED", /upgrade/],
-  [501, "UNIMPLEMENTED", "UNIMPLEMENTED", /upgrade/],
 ]) {
   test(`a read is not retried after ${sent}`, async (t) => {
     const node = await startNode(t, [failure(status, sent)]);

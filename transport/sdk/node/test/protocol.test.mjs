@@ -1,4 +1,4 @@
-// These tests cover the protocol with templates. transaction.test.mjs covers the basic calls, which older nodes need.
+// These tests cover blocks that already have a template. transaction.test.mjs covers a client's first block.
 import assert from "node:assert/strict";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { test } from "node:test";

@@ -14,7 +14,7 @@ const prepareCard = (tx) => tx.prepare("card", {});
 
 // Returns a client of a node that has one reply for each call.
 async function clientWith(t, script) {
-  const replies = { begin: { txid: TXID, join: header }, enlist: {}, ...script };
+  const replies = { begin: { txid: TXID, join: header, template: { id: "t1" } }, enlist: {}, ...script };
   const { url } = await startNode(t, [(response) => {
     const reply = replies[response.req.url.split(":")[1] ?? "submit"];
     return typeof reply === "function" ? reply(response) : response.end(JSON.stringify(reply));

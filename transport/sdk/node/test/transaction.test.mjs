@@ -5,7 +5,7 @@ import { aborted, committed, disconnect, failure, fakePool, SECRET, startNode, T
 
 const header = `${TXID}.${SECRET}`;
 const branch = { branch: 1, sql: { dialect: "postgres", begin: ["MARK"], prepare: ["PREPARE"] } };
-const begun = { txid: TXID, join: header, branches: [branch] };
+const begun = { txid: TXID, join: header, template: { id: "t1", branches: [branch.sql] } };
 
 // The log has the calls to the node and the statements on the pool, in the order in which they happened.
 async function setUp(t, replies, failing) {
@@ -14,7 +14,7 @@ async function setUp(t, replies, failing) {
   const client = new Client({ endpoints: [url] });
   const orders = pg(fakePool(log, failing));
   const run = (work, options) => client.transactionWithResult({ orders, ...options }, work);
-  return { client, orders, run, requests, steps: () => log.join(" ") };
+  return { client, orders, run, requests, steps: () => log.join(" ").replaceAll(";\n", " ") };
 }
 
 test("the ORM commits after the decision, and its failure to do so is ignored", async (t) => {
@@ -61,9 +61,9 @@ test("a lost response to Commit is unknown, and does not abort", async (t) => {
   assert.equal(steps(), ":begin BEGIN MARK PREPARE :commit :commit ROLLBACK release");
 });
 
-test("a failed tx.add aborts even if it was not awaited", async (t) => {
+test("a failed tx.prepare aborts even if it was not awaited", async (t) => {
   const { run, steps } = await setUp(t, [begun, failure(404, "UNKNOWN_PARTICIPANT"), aborted()]);
-  await assert.rejects(run(({ tx }) => void tx.add("events", {})), { reason: "UNKNOWN_PARTICIPANT" });
+  await assert.rejects(run(({ tx }) => void tx.prepare("events", {})), { reason: "UNKNOWN_PARTICIPANT" });
   assert.equal(steps(), ":begin BEGIN MARK :enlist ROLLBACK release :abort");
 });
 
@@ -118,8 +118,8 @@ test("tx.abort returns the value after a caught no vote", async (t) => {
 test("tx.abort does not hide an error, damage, or the lack of a result", async (t) => {
   const { client, run } = await setUp(t, [begun, aborted(), begun, aborted(), begun, { ...aborted(), damage: "heuristic-commit" }]);
   await assert.rejects(run(({ tx }) => tx.abort("declined")), { name: "AbortedError", message: /declined/ });
-  await assert.rejects(client.transaction({ attempts: 2 }, ({ tx }) => (tx.abort(), Promise.reject({ code: "40001" }))), { code: "40001" });
-  await assert.rejects(client.transaction({}, ({ tx }) => tx.abort()), { name: "DamagedError" });
+  await assert.rejects(client.transaction({ key: "order-1", attempts: 2 }, ({ tx }) => (tx.abort(), Promise.reject({ code: "40001" }))), { code: "40001" });
+  await assert.rejects(client.transaction({ key: "order-2" }, ({ tx }) => tx.abort()), { name: "DamagedError" });
 });
 
 test("tx.abort in a joined block returns only if the caller cannot commit", async (t) => {

@@ -1,10 +1,9 @@
 // Each setup that can commit alone or write to the wrong database gets one warning, and ordinary code gets none.
 // A warning is emitted once in a process, so each test runs its ordinary code first.
 import assert from "node:assert/strict";
-import { EventEmitter, once } from "node:events";
 import { test } from "node:test";
 import { outsideTransaction, typeorm } from "@decree-tx/client";
-import { decree, newID, onMySQL, openFor, outOfStock } from "./setup.mjs";
+import { decree, newID, onMySQL, openFor } from "./setup.mjs";
 
 /** Returns a function that runs a program twice and checks its warnings, which are given as patterns for the code and the text. */
 function warningsOf(t) {
@@ -19,31 +18,12 @@ function warningsOf(t) {
   };
 }
 
-test("a TypeORM subscriber whose events have changed is named until the application chooses", async (t) => {
+test("TypeORM subscribers get no warning, and asking for other events than TypeORM's is an error", async (t) => {
   const [db, expect] = [await openFor(t, "typeorm"), warningsOf(t)];
-  const run = (options, ambient) => () => decree.transaction({ billing: typeorm(db.root, options), ambient }, () => {});
-  db.root.subscribers.push({ afterInsert() {}, beforeTransactionCommit() {} });
-  await expect(run());
-  db.root.subscribers.push(new class Mailer { afterTransactionCommit() {} }(), { afterTransactionRollback() {} });
-  for (const subscriberEvents of ["typeorm", "block"]) await expect(run({ subscriberEvents }));
-  await expect(run({}, true));
-  await expect(run(), /SUBSCRIBER.* Mailer .*each savepoint.*"typeorm".*"block"/, /SUBSCRIBER.* at index 2 .*after a rollback/);
-  assert.throws(() => typeorm(db.root, { subscriberEvents: true }), /must be "typeorm" or "block"/);
+  db.root.subscribers.push({ afterTransactionCommit() {}, afterTransactionRollback() {} });
+  for (const options of [undefined, { subscriberEvents: "typeorm" }]) await expect(() => decree.transaction({ billing: typeorm(db.root, options) }, () => {}));
+  assert.throws(() => typeorm(db.root, { subscriberEvents: "block" }), /remove the option subscriberEvents/);
 });
-
-for (const [end, want] of [[() => {}, ["afterTransactionCommit"]], [outOfStock, ["beforeTransactionRollback", "afterTransactionRollback"]]]) {
-  test(`with subscriberEvents: "block", ${want.at(-1)} runs once, with a manager that a worker can use`, async (t) => {
-    const [db, id, events, queue] = [await openFor(t, "typeorm"), newID(), [], new EventEmitter()];
-    const names = ["afterTransactionCommit", "beforeTransactionRollback", "afterTransactionRollback"];
-    db.root.subscribers.push(Object.fromEntries(names.map((name) => [name, ({ manager }) => void (events.push(name), queue.emit(name, manager))])));
-    const job = once(queue, want.at(-1));
-    let handle;
-    await decree.transaction({ billing: typeorm(db.root, { subscriberEvents: "block" }) }, ({ billing }) => db.nest((handle = billing), () => {}).then(end)).catch(() => {});
-    await db.insert((await job)[0], id, "tea");
-    await assert.rejects(db.insert(handle, newID(), "late"));
-    assert.deepEqual([events, await db.exists(id)], [want, true]);
-  });
-}
 
 test("an ambient block reports a write on a connection that it cannot redirect", async (t) => {
   const expect = warningsOf(t);

@@ -7,7 +7,6 @@ import { RefusedError } from "../errors.js";
 import { requirePrivateNames } from "../private-names.js";
 import { bindMethods, dialectOf, disconnect, type DriverConnection, lease, type Method, refuseEnd, refuseRelease, requireIsolation, requireMethod } from "./driver.js";
 import { interceptCalls, redirect } from "./typeorm-ambient.js";
-import { announceBlock, type Subscriber, warnAboutSubscribers } from "./typeorm-subscribers.js";
 import { findPlugin, pinRepositories, requireSourceName, type TransactionalContext, warnInsideMethod, watchMethods } from "./typeorm-transactional.js";
 
 export interface Manager {
@@ -32,7 +31,7 @@ export interface QueryRunner {
 interface DataSource<M> {
   readonly options: { type: string; isolationLevel?: string };
   readonly manager: M;
-  readonly subscribers: Subscriber[];
+  readonly subscribers: { afterTransactionCommit?: unknown }[];
   createQueryRunner(mode: "master"): unknown;
 }
 
@@ -45,11 +44,6 @@ export interface Source extends DataSource<Manager> {
 export interface TypeormOptions {
   /** What typeorm-transactional's initializeTransactionalContext returned. Only ambient blocks need it, in a bundled application. */
   transactional?: TransactionalContext;
-  /**
-   * How subscribers learn a block's outcome. With "typeorm", the default, they get the events of TypeORM's own transactions. With
-   * "block", as in 0.4.0, they get one commit or rollback for the block, with the DataSource's manager, and none for a released savepoint.
-   */
-  subscriberEvents?: "typeorm" | "block";
 }
 
 const START = /^(BEGIN$|START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/;
@@ -78,8 +72,10 @@ const startedByBlock = new AsyncLocalStorage<boolean>();
  */
 export function typeorm<M extends object>(source: DataSource<M>, options: TypeormOptions = {}): Database<M> {
   requireMethod("typeorm", "a DataSource, not an EntityManager or a QueryRunner", source, "createQueryRunner");
-  if (![undefined, "typeorm", "block"].includes(options.subscriberEvents)) {
-    throw new TypeError(`subscriberEvents must be "typeorm" or "block", not "${options.subscriberEvents}"`);
+  // Ignoring another value would silently change the events that the application's subscribers get.
+  if ("subscriberEvents" in options && (options.subscriberEvents ?? "typeorm") !== "typeorm") {
+    throw new TypeError("remove the option subscriberEvents, and make your subscribers expect TypeORM's own events: "
+      + "afterTransactionCommit also runs for each savepoint, and after a rollback other code must use dataSource.manager instead of event.manager");
   }
   const dialect = dialectOf("typeorm", source.options.type);
   return new Database(dialect, (block) => open(source as unknown as Source, dialect, block, options) as Promise<Session<M>>, { ambient: true });
@@ -91,9 +87,6 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
   if (block.joined && observed) {
     throw new RefusedError("a joined transaction ends before the decision, so its DataSource cannot have a subscriber with afterTransactionCommit", block.txid);
   }
-  // Version 0.4.0 had no ambient blocks.
-  if (!options.subscriberEvents && !block.ambient) warnAboutSubscribers(source.subscribers);
-  const perBlock = options.subscriberEvents === "block";
   await requireSourceName(source);
   warnInsideMethod(source, block);
   const plugin = block.ambient ? await findPlugin(source, block, options.transactional) : undefined;
@@ -103,7 +96,7 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
   if (block.ambient) interceptCalls(source, runner);
   const connection = await holder.connect();
   const leased = lease(connection, dialect, block);
-  const transaction = new RunnerTransaction(source, runner, leased.checked, block, perBlock);
+  const transaction = new RunnerTransaction(source, runner, leased.checked, block);
   pinRepositories(source, runner.manager);
   const redirection = block.ambient ? { ...redirect(source, runner, block), suspended: () => plugin?.suspended() ?? false } : undefined;
   // After the decision there is no branch to hold a savepoint, so a subscriber gets a transaction of its own.
@@ -123,7 +116,7 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
       return holder.release();
     },
     afterCommit() {
-      if (observed && !perBlock) keepManagerUsable(source, runner);
+      if (observed) keepManagerUsable(source, runner);
       return transaction.end().finally(() => plugin?.end());
     },
     afterRollback: (failure) => transaction.end(failure).finally(() => plugin?.end(failure)),
@@ -199,8 +192,6 @@ class RunnerTransaction {
     private readonly runner: QueryRunner,
     connection: DriverConnection,
     private readonly block: BlockContext,
-    /** Whether subscribers learn only the outcome of the whole block. */
-    private readonly perBlock: boolean,
   ) {
     const [connect, query] = [runner.connect.bind(runner), runner.query.bind(runner)];
     const broadcast = (this.#broadcast = runner.broadcaster.broadcast.bind(runner.broadcaster));
@@ -255,7 +246,6 @@ class RunnerTransaction {
       this.#decide?.(failure);
       await (failure ? this.#rollBack() : this.#committing!).finally(this.#release).finally(() => (this.finished = true));
     }
-    if (this.perBlock) await announceBlock(this.source, this.runner, !failure);
   }
 
   async #rollBack(): Promise<void> {
@@ -269,7 +259,6 @@ class RunnerTransaction {
   async #announce(event: string): Promise<void> {
     const depth = this.runner.transactionDepth;
     if (event === "AfterTransactionStart") this.#starting = false;
-    if (this.perBlock && (this.#caller || event === "AfterTransactionCommit")) return;
     if (event === "AfterTransactionCommit" && !this.#caller) {
       this.#released = [...this.#released.map((each) => Math.min(each, depth)), depth];
       return;
