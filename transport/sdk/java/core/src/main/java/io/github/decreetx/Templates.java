@@ -72,15 +72,7 @@ final class Templates {
     Template fetch(List<String> participants) {
         var call = new Cluster.Call(Cluster.TRANSACTIONS + ":begin", Map.of("external", participants, "template_only", true));
         call.brief = true;
-        Template template;
-        try {
-            template = Template.parse(participants, cluster.send(call));
-        } catch (RejectedException e) {
-            if (e.getMessage().contains("template_only")) {
-                throw new RejectedException("UNIMPLEMENTED", "this cluster is too old for the Java library; upgrade all of its nodes", null);
-            }
-            throw e;
-        }
+        Template template = Template.parse(participants, cluster.send(call));
         if (templates.size() >= MAX_TEMPLATES) {
             templates.clear();
         }

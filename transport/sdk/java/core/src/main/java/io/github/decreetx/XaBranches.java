@@ -106,8 +106,7 @@ final class XaBranches {
     /** Returns the locations for the votes, by participant. */
     Map<String, List<String>> locations() {
         Map<String, List<String>> known = new HashMap<>();
-        participants.keySet().stream().filter(participant -> participant.client.recovery().takesLocations())
-                .filter(participant -> !locationsOf(participant).isEmpty())
+        participants.keySet().stream().filter(participant -> !locationsOf(participant).isEmpty())
                 .forEach(participant -> known.put(participant.name(), List.copyOf(locationsOf(participant))));
         return known;
     }

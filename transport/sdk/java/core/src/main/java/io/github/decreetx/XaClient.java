@@ -37,11 +37,11 @@ final class XaClient {
     private final AtomicBoolean flushScheduled = new AtomicBoolean();
     private volatile BranchId.Namespace namespace;
     private volatile RejectedException rejection;
-    private volatile Recovery recovery = new Recovery(null, false, false, 0);
+    private volatile Recovery recovery = new Recovery(null, false, 0);
     private volatile boolean closed;
 
-    /** The settings in decree's latest response to a report. */
-    record Recovery(String cluster, boolean takesLocations, boolean createMarkers, long horizonMillis) {}
+    /** The settings in decree's latest response to a report. The cluster is null before the first one. */
+    record Recovery(String cluster, boolean createMarkers, long horizonMillis) {}
 
     XaClient(Cluster cluster, Executor executor, String name, boolean messages) {
         this.cluster = cluster;
@@ -88,8 +88,7 @@ final class XaClient {
         rejection = null;
         String actual = Json.text(response, "cluster");
         String horizon = Json.text(response, "horizon");
-        recovery = new Recovery(actual, Json.flag(response, "takes_locations"), Json.flag(response, "create_markers"),
-                horizon == null ? 0 : Instant.parse(horizon).toEpochMilli());
+        recovery = new Recovery(actual, Json.flag(response, "create_markers"), horizon == null ? 0 : Instant.parse(horizon).toEpochMilli());
         if (actual != null && !actual.equals(namespace.cluster())) {
             namespace = new BranchId.Namespace(actual, name);
         }
@@ -100,9 +99,6 @@ final class XaClient {
         if (RejectedException.matches(error, "UNKNOWN_PARTICIPANT")) {
             return new RejectedException(error.reason(), "the XA resource \"" + name + "\" is not registered with decree; add \"" + name
                     + ": {driver: xa}\" to a file, and run \"decree participant apply -f FILE\"", null);
-        }
-        if (RejectedException.matches(error, "UNIMPLEMENTED", "NO_SUCH_METHOD")) {
-            return new RejectedException("UNIMPLEMENTED", "this cluster is too old for XA resources; upgrade all of its nodes", null);
         }
         return error;
     }
@@ -174,7 +170,7 @@ final class XaClient {
 
     private Map<String, Object> toJson(XaEnding ending) {
         Map<String, Object> json = ending.toJson();
-        if (recovery.takesLocations() && !ending.searched.isEmpty()) {
+        if (!ending.searched.isEmpty()) {
             json.put("searched", List.copyOf(ending.searched));
         }
         return json;

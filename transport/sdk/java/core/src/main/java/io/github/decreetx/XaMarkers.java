@@ -76,7 +76,7 @@ final class XaMarkers {
     /** Looks for the table and deletes old rows in the background, if that is due. It returns false if there can be no marker rows yet. */
     synchronized boolean maintain() {
         XaClient.Recovery recovery = client.recovery();
-        if (source == null || !recovery.takesLocations()) { // An older cluster never says which rows may be deleted.
+        if (source == null || recovery.cluster() == null) {
             return false;
         }
         if (check.isDone() && (System.nanoTime() - due >= 0 || creates != recovery.createMarkers())) {

@@ -20,15 +20,12 @@ import javax.transaction.xa.XAException;
 import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
 import org.h2.jdbcx.JdbcDataSource;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
 import org.mariadb.jdbc.MariaDbDataSource;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.jdbc.XADataSourceWrapper;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
-import org.springframework.boot.test.system.CapturedOutput;
-import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.jta.JtaTransactionManager;
@@ -104,12 +101,10 @@ class XaDataSourceTest {
     }
 
     @Test
-    @ExtendWith(OutputCaptureExtension.class)
-    void onlyAMisspelledPropertyIsReported(CapturedOutput output) {
+    void onlyAMisspelledPropertyStopsTheApplication() {
         application.run(beans -> assertThat(beans).hasNotFailed());
-        assertThat(output).doesNotContain("unknown properties");
-        application.withPropertyValues("decree.xa.connection-factory.broker.bean=secret").run(beans -> assertThat(beans).hasNotFailed());
-        assertThat(output).contains("unknown properties [decree.xa.connection-factory.broker.bean]");
+        application.withPropertyValues("decree.xa.connection-factory.broker.bean=secret").run(beans -> assertThat(beans).getFailure()
+                .hasMessageContaining("unknown properties [decree.xa.connection-factory.broker.bean]").hasMessageNotContaining("secret"));
     }
 
     @Test

@@ -2,7 +2,6 @@ package io.github.decreetx.spring;
 
 import io.github.decreetx.Decree;
 import java.util.List;
-import org.apache.commons.logging.LogFactory;
 import org.springframework.beans.factory.InitializingBean;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
@@ -94,7 +93,7 @@ public final class DecreeXaAutoConfiguration {
         }
     }
 
-    /** A misspelled property would leave a broker without XA. It is not an error, because earlier releases have ignored it. */
+    /** A misspelled property would leave a broker without XA. */
     @Bean
     InitializingBean decreeXaPropertyCheck(Environment environment) {
         return () -> {
@@ -103,11 +102,12 @@ public final class DecreeXaAutoConfiguration {
                         new NoUnboundElementsBindHandler(BindHandler.DEFAULT, new UnboundElementsSourceFilter()));
             } catch (BindException e) {
                 if (e.getCause() instanceof UnboundConfigurationPropertiesException unbound) {
-                    LogFactory.getLog(DecreeXaAutoConfiguration.class).warn("decree ignores the unknown properties "
+                    throw new IllegalStateException("Correct or remove the unknown properties "
                             + unbound.getUnboundProperties().stream().map(ConfigurationProperty::getName).toList()
                             + ". Under decree.xa.data-sources.NAME and decree.xa.connection-factories.NAME, "
-                            + "it knows bean, pool-size, recovery-user and recovery-password.");
+                            + "decree knows bean, pool-size, recovery-user and recovery-password.");
                 }
+                throw e;
             }
         };
     }

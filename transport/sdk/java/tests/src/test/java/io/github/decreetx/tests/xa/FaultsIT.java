@@ -416,12 +416,6 @@ class FaultsIT {
     }
 
     @Test
-    void aClusterWithoutTheRoutesIsTooOld() {
-        start(Cluster.client().endpoints(List.of("http://" + System.getenv("DECREE_ENDPOINTS") + "/v1/old")));
-        assertThatThrownBy(decree::check).hasMessageContaining("too old for XA resources");
-    }
-
-    @Test
     void testModeNeedsNoCluster() throws Exception {
         start(Cluster.client().endpoints(List.of()).testMode(true));
         decree.check();
