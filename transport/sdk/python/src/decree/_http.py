@@ -1,4 +1,9 @@
-"""Connections to the nodes. The standard library's HTTP client costs more CPU than the rest of a block."""
+"""Connections to the nodes. The standard library's HTTP client costs more CPU than the rest of a block.
+
+The responses are parsed here because neither maintained parser fits. With h11, a block that inserts a row into each of
+two databases takes about 20% more CPU time. httptools is as fast as this code, but it is a C extension of 1.8 MB that
+is built for each platform and version of Python, and this package is pure Python without dependencies.
+"""
 
 import os
 import re
