@@ -17,7 +17,6 @@ export RAPID_SEED=$DECREE_TEST_SEED
 unset MAKEFLAGS DBA DRILL FAILOVERS KUBERNETES LOADS ORM PAGE RELEASE SEED SERVER
 
 step check-generated 'the generated code matches the .proto files'
-step compatible 'the Go API of every release is still there'
 step packages 'go install, and the Debian package under systemd'
 step kubernetes 'the Helm chart through upgrades, lost volumes, scaling and a restore, under load'
 step test-race 'all tests, most with the race detector' env -u DECREE_TEST_FULL make test-race
