@@ -36,6 +36,16 @@ func (n *Node) refuseOldPeer(p Peer, a infoResponse) error {
 	return oldPeerError(a.ID)
 }
 
+// checkAdmittingLeader refuses an old leader that has admitted this node. The node has no member to dial yet, and if it
+// caught up and got a vote before it refused the leader, the cluster could lose its majority. A leader of 0.5.0 sends
+// its terms, but no applied entry.
+func (n *Node) checkAdmittingLeader(peer *hello) error {
+	if len(peer.Terms) > 0 && peer.Applied == (position{}) && len(n.Status().Members) == 0 {
+		return oldPeerError(peer.From)
+	}
+	return nil
+}
+
 // AtLowestLevel asks every member for its [Config.Level] and calls do with the lowest. It must be called on
 // the leader. It waits for any membership change in progress and blocks further ones until do returns, so
 // that no node with a lower level can join in between.

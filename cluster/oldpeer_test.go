@@ -122,3 +122,13 @@ func TestAPeerWithoutAHandshakeIsRefused(t *testing.T) {
 		}
 	})
 }
+
+func TestAnOldLeaderCannotMakeANewNodeAVoter(t *testing.T) {
+	inMemory(t, func(cfg *cluster.Config) { cfg.Network = hidingNetwork{cfg.Network, "applied"} }, func(t *testing.T, c *clustertest.Cluster, js *journals) {
+		startWaiting(t, c, "n4")
+		if err := c.Node("n1").AddNode(within(t, time.Minute), peer("n4")); err == nil || js.of("n4").has("first") {
+			t.Errorf("AddNode returned %v, and n4 has applied %v", err, js.of("n4").all())
+		}
+		checkTooOld(t, c.Node("n1").Ask(t.Context(), peer("n4")), "n1")
+	})
+}
