@@ -14,7 +14,7 @@ import (
 )
 
 // errBadDSN replaces all errors from the DSN parsers, because some of them quote the DSN.
-var errBadDSN = errors.New("invalid DSN: expected only user:password@tcp(host:3306)/database?parameters or mysql://user:password@host:3306/database?parameters (in a URL, percent-encode the password, such as %40 for @)")
+var errBadDSN = errors.New("invalid DSN: expected only user:password@tcp(host:3306)/database?parameters or mysql://user:password@host:3306/database?parameters, without a variable name or quotes (in a URL, percent-encode the password, such as %40 for @)")
 
 // parseDSN parses a DSN, reads the certificate files that it names, and overrides the options that the driver depends on.
 func parseDSN(dsn string, log hclog.Logger) (*mysql.Config, error) {
@@ -80,8 +80,8 @@ func parseLibraryDSN(dsn string) (cfg *mysql.Config, err error) {
 			cfg, err = nil, errors.New("the DSN parameter strict is no longer supported: remove it; sessions always use strict mode")
 		}
 	}()
-	// The library would read NAME=user:password@... as the login of the user "NAME=user".
-	if cfg, err = mysql.ParseDSN(dsn); err != nil || strings.Contains(cfg.User, "=") {
+	// The library would read a variable name or an opening quote as a part of the user name.
+	if cfg, err = mysql.ParseDSN(dsn); err != nil || strings.ContainsAny(cfg.User, `="'`) {
 		return nil, errBadDSN
 	}
 	return cfg, nil

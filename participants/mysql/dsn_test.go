@@ -41,6 +41,7 @@ func TestDSNForms(t *testing.T) {
 		secret:  "user:password@tcp(host:3306)/database",
 		"mysql": "mysql://user:password@host:3306/database",
 		"host=db.example user=ann password=" + secret:                     "user:password@tcp(host:3306)/database",
+		`"ann:` + secret + `@tcp(db.example)/shop"`:                       "without a variable name or quotes",
 		"DSN=ann:" + secret + "@tcp(db.example)/shop":                     "user:password@tcp(host:3306)/database",
 		"export URL='mysql://ann:" + secret + "@db.example/shop'":         "user:password@tcp(host:3306)/database",
 		"Server=db.example;Database=shop;Uid=ann;Pwd=" + secret:           "user:password@tcp(host:3306)/database",

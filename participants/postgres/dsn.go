@@ -17,11 +17,14 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-var errBadDSN = errors.New("invalid PostgreSQL connection string: expected only postgres://USER:PASSWORD@HOST:5432/DATABASE, or the libpq form host=HOST user=USER")
+var errBadDSN = errors.New("invalid PostgreSQL connection string: expected only postgres://USER:PASSWORD@HOST:5432/DATABASE, or the libpq form host=HOST user=USER, without a variable name or quotes")
 
 // parseDSN parses a libpq connection string. Its errors never quote the input, because one misplaced character
 // can make the password parse as any other field, even as a parameter name.
 func parseDSN(secret string) (*pgx.ConnConfig, error) {
+	if !namesServer.MatchString(secret) {
+		return nil, errBadDSN
+	}
 	pc, err := pgxpool.ParseConfig(secret) // this also accepts pgx's pool parameters
 	if err != nil {
 		for _, known := range parseErrors {
@@ -48,6 +51,10 @@ func parseDSN(secret string) (*pgx.ConnConfig, error) {
 	}
 	return cc, nil
 }
+
+// namesServer matches a URL, or the libpq form with a host, a service or a database. pgx would send any other
+// NAME=VALUE pairs, such as PGPASSWORD=... from a .env file, to the default server as settings.
+var namesServer = regexp.MustCompile(`^postgres(ql)?://|(^|\s)(host|hostaddr|service|dbname)\s*=`)
 
 // settingName matches the name of a server setting.
 var settingName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.]*$`)

@@ -80,6 +80,7 @@ func TestDSNIsUsedOnlyInTheExpectedForms(t *testing.T) {
 		"Driver={PostgreSQL Unicode};Server=db;Uid=bob;Pwd=hunter2", "DATABASE_URL=postgres://bob:hunter2@db/orders",
 		"# orders\nDATABASE_URL = 'postgres://bob:hunter2@db/orders'", `export dsn="host=db password=hunter2"`,
 		`DSN="host=db user=bob password=hunter2"`, `"postgres://bob:hunter2@db/orders?sslmode=require"`,
+		"PGHOST=db\nPGUSER=bob\nPGPASSWORD=hunter2", "password=hunter2;host=db;user=bob",
 	} {
 		if _, err := parseDSN(dsn); err != errBadDSN {
 			t.Errorf("%q: got %v, want the expected forms", dsn, err)
