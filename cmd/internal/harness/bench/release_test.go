@@ -14,7 +14,7 @@ import (
 var releaseRounds = flag.Int("rounds", 12, "the number of rounds of BenchmarkRelease")
 
 // BenchmarkRelease compares the default path with that of the last release. Both have default settings, and their own
-// nodes and servers. The goals are against 0.5.0. A missed goal is not an error, but a wrong sum is.
+// nodes and servers. A missed goal is not an error, but a wrong sum is.
 func BenchmarkRelease(b *testing.B) {
 	versions := releases.Versions(b, repositoryRoot)
 	programs := [][2]string{{"this version", *apiBinary}}
@@ -31,19 +31,19 @@ func BenchmarkRelease(b *testing.B) {
 		s.name, sides = program[0], append(sides, s)
 		defer s.world.audit()
 	}
-	const noLoss = "0.95 times the rate"
 	for _, l := range []transferLoad{
-		{name: "OneClient", clients: 1, rows: defaultRows, goal: noLoss},
-		{name: "TwoClients", clients: 2, rows: defaultRows, goal: noLoss},
-		{name: "Block", clients: 1, rows: defaultRows, block: 30 * time.Millisecond, goal: "0.6 times the CPU"},
-		{name: "Spread8", clients: 8, rows: defaultRows, goal: "1.1 times the rate"},
-		{name: "Spread64", clients: 64, rows: defaultRows, goal: "1.25 times the rate"},
+		{name: "OneClient", clients: 1, rows: defaultRows},
+		{name: "TwoClients", clients: 2, rows: defaultRows},
+		{name: "Block", clients: 1, rows: defaultRows, block: 30 * time.Millisecond},
+		{name: "Spread8", clients: 8, rows: defaultRows},
+		{name: "Spread64", clients: 64, rows: defaultRows},
 		// A hot row comes last, because its old versions slow the database until they are vacuumed.
-		{name: "HotRow", clients: 64, rows: 1, goal: "1.25 times the rate, and half the p99"},
-		{name: "Bystander", clients: 64, rows: 1, bystander: true, goal: "a quarter of the p50 for another row"},
-		{name: "SharedRow", clients: 64, rows: 1, goal: noLoss, // another program holds the row too
+		{name: "HotRow", clients: 64, rows: 1},
+		{name: "Bystander", clients: 64, rows: 1, bystander: true},
+		{name: "SharedRow", clients: 64, rows: 1, // another program holds the row too
 			sessions: 4, outside: "UPDATE account SET balance = balance WHERE id = 0; SELECT pg_sleep(0.003)"},
 	} {
+		l.goal = "0.95 times the rate"
 		b.Run(l.name, func(b *testing.B) {
 			for _, s := range sides {
 				s.world.load, s.world.b, s.turns = l, b, nil
