@@ -21,6 +21,10 @@ type Observation struct {
 	// Best is the status of the leader, or else of the node that knows most.
 	Best *decreev1.StatusResponse
 
+	// TooOld, if set, reports nodes whose release is too old. It replaces what the nodes say about each other,
+	// because they take a refusal for an outage.
+	TooOld *Trouble
+
 	Participants []*decreev1.Participant
 	// Checks has the results of checks that have just run, by participant. They override what earlier
 	// calls have shown.
@@ -53,7 +57,7 @@ type Diagnosis struct {
 	Unusable []string
 	// Notes are facts that an operator should know but that are not faults.
 	Notes []string
-	// Health is nil if no node has responded.
+	// Health is nil if no node has responded, or some are too old.
 	Health *decreev1.Health
 }
 
@@ -67,7 +71,11 @@ func Diagnose(o Observation) Diagnosis {
 		}
 	}
 	d := Diagnosis{Health: o.Best.GetHealth()}
-	found := slices.Concat(o.nodeTroubles(d.Health), Damages(o.Damaged, o.MoreDamaged), diskTroubles(statuses))
+	nodes := o.nodeTroubles(d.Health)
+	if o.TooOld != nil {
+		d.Health, nodes = nil, []Trouble{*o.TooOld}
+	}
+	found := slices.Concat(nodes, Damages(o.Damaged, o.MoreDamaged), diskTroubles(statuses))
 	var all participantStates
 	if o.Best.GetLeader() != "" { // Without a leader nothing is delivered, and no participant is at fault.
 		all = o.participantStates(leader.GetLoads())

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -54,5 +55,16 @@ func TestWatchCluster(t *testing.T) {
 	if err := json.Unmarshal([]byte(first), &report); err != nil || report.Leader != "n1" ||
 		report.Nodes[0].Live.Pulse.Transactions != "250" || report.Nodes[1].Live != nil || report.Nodes[2].Status != nil {
 		t.Errorf("%s (%v)", first, err)
+	}
+}
+
+// An old leader takes a node that refuses it for a healthy one, or for one that is down.
+func TestStatusNamesNodesBeforeTheBaseline(t *testing.T) {
+	for level, tooOld := range map[uint32]bool{1: true, uint32(fsm.Baseline): false} {
+		status := &decreev1.StatusResponse{Node: "n1", NewestLevel: level, Nodes: []*decreev1.Node{{Id: "n1", Voter: true}, {Id: "n2", Voter: true}}}
+		got := run(t, &fakeNode{status: status}, "", "status")
+		if strings.HasPrefix(got.stdout, "n1 runs a release before 0.6.0") != tooOld || strings.Contains(got.stdout, "Start n2") == tooOld {
+			t.Errorf("at level %d: exit %d:\n%s%s", level, got.exit, got.stdout, got.stderr)
+		}
 	}
 }

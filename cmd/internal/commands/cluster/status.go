@@ -12,7 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -105,7 +107,26 @@ func (s clusterState) diagnose() troubles.Diagnosis {
 			o.Views = append(o.Views, &decreev1.View{Node: v.endpoint, Error: v.err.Error()})
 		}
 	}
+	o.TooOld = s.tooOld()
 	return troubles.Diagnose(o)
+}
+
+// tooOld reports the nodes that have responded and run a release before the baseline, or returns nil.
+func (s clusterState) tooOld() *troubles.Trouble {
+	var old []string
+	for _, v := range s.views {
+		if level := fsm.Level(v.status.GetNewestLevel()); level != 0 && level < fsm.Baseline {
+			old = append(old, v.status.GetNode())
+		}
+	}
+	if len(old) == 0 {
+		return nil
+	}
+	return &troubles.Trouble{
+		Kind: "version", Subject: strings.Join(old, ", "), Lost: "Nothing is lost.",
+		Problem: troubles.OneOrMore(old, "runs", "run") + " a release before " + cluster.OldestPeer + ", which works with neither newer nodes nor this command.",
+		Remedy:  "Stop all nodes, upgrade them, and start them again.",
+	}
 }
 
 // collectState collects the state of the cluster. It returns an error only for failures that are not the
