@@ -159,7 +159,7 @@ const standardOnly = "fsm/txn"
 // topOutputs, and any name that starts with a dot.
 var (
 	topDirs    = []string{"cluster", "cmd", "coordinator", "docs", "fsm", "participants", "scripts", "transport"}
-	topFiles   = []string{"CONTRIBUTING.md", "Dockerfile", "LICENSE", "LICENSE.md", "LICENSE.txt", "Makefile", "NOTICE", "README.md", "compose.yaml", "go.mod", "go.sum"}
+	topFiles   = []string{"CHANGELOG.md", "CONTRIBUTING.md", "Dockerfile", "LICENSE", "LICENSE.md", "LICENSE.txt", "Makefile", "NOTICE", "README.md", "compose.yaml", "go.mod", "go.sum"}
 	topOutputs = []string{"bin", "data", "*.test", "*.prof"}
 )
 
