@@ -58,13 +58,12 @@ const (
 	// levelVerify adds a Lineage's Scope and Horizon and ReportLoss's Withdraw, and shares a lineage's record
 	// among the names of one database.
 	levelVerify Level = 19
-	// levelSerializable changes no encoding. Nodes at this level read registrations with "serializable", and
-	// validate the branches of those participants before a commit.
-	levelSerializable Level = 20
+	// Level 20 changes no encoding. It allows registrations with "serializable".
+
 	// levelRetention adds SetRetention.
 	levelRetention Level = 21
-	// levelXA changes no encoding. Nodes at this level have the xa driver, whose branches applications acknowledge.
-	levelXA Level = 22
+	// Level 22 changes no encoding. It allows the xa driver.
+
 	// levelBatch adds txn.CommitBatch and the batch of a transaction. Nodes at this level read statements with "batch".
 	levelBatch Level = 23
 	// levelRecovery adds txn.Recovery and its commands, the halt, Lead's Followed, txn.Adopt and recovered transactions.

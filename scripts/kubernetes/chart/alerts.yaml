@@ -21,7 +21,7 @@ groups:
           description: "A node is down, or its operator address is unreachable. The cluster keeps working as long as a majority is running."
           runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreenodedown
       - alert: DecreeQuorumAtRisk
-        # The second condition also works for nodes that are too old to report a tolerance.
+        # The second condition does not depend on the nodes' own assessment.
         expr: >-
           max by (job, cluster) (decree_failure_tolerance) == 0 and max by (job, cluster) (decree_voters) > 1
           or sum by (job, cluster) (decree_leader_known) <= floor(max by (job, cluster) (decree_voters) / 2) + 1 and max by (job, cluster) (decree_voters) > 2
