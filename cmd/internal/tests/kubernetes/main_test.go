@@ -21,6 +21,8 @@ const (
 	oldVersion   = "0.6.0" // the oldest release that can be upgraded under load
 	oldImage     = "decree:" + oldVersion
 	newImage     = "decree:new"
+
+	stopAllVersion = "0.5.0" // the newest release whose nodes must all stop for an upgrade
 )
 
 func TestKubernetes(t *testing.T) {
@@ -39,6 +41,7 @@ func TestKubernetes(t *testing.T) {
 		"Subchart":       testSubchart,
 		"Recovery":       testRecovery,
 		"ArgoCD":         testArgoCD,
+		"StopAll":        testStopAll,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -57,7 +60,9 @@ type world struct {
 // runIsolated builds the images, which may need the network, and runs the test again in new namespaces.
 func runIsolated(t *testing.T) {
 	dir := must(os.MkdirTemp("", "decree-kubernetes-"))
-	releases.Build(t, repository(), oldVersion, filepath.Join(dir, oldVersion), "")
+	for _, version := range []string{oldVersion, stopAllVersion} {
+		releases.Build(t, repository(), version, filepath.Join(dir, version), "")
+	}
 	must(testcluster.Build(filepath.Join(dir, "new")))
 	// The shell stays as process 1 to reap orphans.
 	cmd := exec.Command("setpriv", "--pdeathsig=KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child", "sh", "-c", `"$@"; exit`, "sh", os.Args[0], "-test.v")
