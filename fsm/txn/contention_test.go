@@ -36,7 +36,7 @@ func (c *contended) stage(participants string) txn.Stage {
 // open begins and stages a transaction, and returns the participants that it asked to prepare.
 func (c *contended) open(participants string) (*txn.Drive, string) {
 	s := c.stage(participants)
-	d, first := c.Open(s, true)
+	d, first := txn.Policy{Contention: &c.Contention}.Open(s, true)
 	return d, preparesIn(d, first) + preparesIn(d, d.OnOwnProposal(s, txn.Applied, newMachine(c.t).apply(s), nil))
 }
 
@@ -180,7 +180,7 @@ func TestWaitsWithoutACycleAbortNothing(t *testing.T) {
 		"the other waiter's branch is deferred": func(c *contended) []*txn.Drive {
 			s := c.stage("ab")
 			s.Branches[0].Mode = txn.Deferred
-			d, _ := c.Open(s, true)
+			d, _ := txn.Policy{Contention: &c.Contention}.Open(s, true)
 			return []*txn.Drive{d}
 		},
 	} {
@@ -267,7 +267,7 @@ func TestAbortSendsNoHeldBackPrepare(t *testing.T) {
 
 	// Before staging is applied, the abort cannot be proposed yet.
 	s, k := c.stage("ab"), newMachine(t)
-	d, _ := c.Open(s, true)
+	d, _ := txn.Policy{Contention: &c.Contention}.Open(s, true)
 	c.wantPreparesAfterVote(d, "a", txn.VoteAbort, "")
 	k.wantActs(d.OnOwnProposal(s, txn.Applied, k.apply(s), nil), proposesAbort, txn.Continue)
 }
@@ -277,7 +277,7 @@ func TestAbortSendsNoHeldBackPrepare(t *testing.T) {
 func TestResumedTransactionPreparesEveryBranch(t *testing.T) {
 	c := newContended(t)
 	c.crossWaits("a", "b")
-	d, acts := c.Resume(newMachine(t).apply(c.stage("ba")), c.now)
+	d, acts := txn.Policy{Contention: &c.Contention}.Resume(newMachine(t).apply(c.stage("ba")), c.now)
 	if got := preparesIn(d, acts); got != "ba" {
 		t.Errorf("a transaction that was preparing asks %q, want both branches", got)
 	}
@@ -285,7 +285,7 @@ func TestResumedTransactionPreparesEveryBranch(t *testing.T) {
 	// A transaction that is not sealed has sent no prepares, so they can still be sequential.
 	s, k := c.stage(""), newMachine(t)
 	s.Interactive = true
-	d, _ = c.Resume(k.apply(s), c.now)
+	d, _ = txn.Policy{Contention: &c.Contention}.Resume(k.apply(s), c.now)
 	for _, b := range branchesAt("ba") {
 		d.OnOtherCommand(txn.Applied, k.apply(txn.Enlist{ID: s.ID, Branch: b}))
 	}
@@ -298,7 +298,7 @@ func TestResumedTransactionPreparesEveryBranch(t *testing.T) {
 func (c *contended) sealed(participants, external string) (*txn.Drive, string) {
 	s, k := c.stage(""), newMachine(c.t)
 	s.Interactive = true
-	d, _ := c.Open(s, true)
+	d, _ := txn.Policy{Contention: &c.Contention}.Open(s, true)
 	d.OnOwnProposal(s, txn.Applied, k.apply(s), nil)
 	for _, b := range branchesAt(participants) {
 		b.External = b.Participant == external

@@ -81,14 +81,6 @@ const (
 // is safe only if every participant can list its prepared branches, because the orphan scan must find them if
 // the entry is lost (R4). For an interactive transaction, eager means that the application may already be
 // preparing its external branches.
-func Open(s Stage, eager bool) (*Drive, Acts) { return Policy{}.Open(s, eager) }
-
-// Open is like the function [Open], but the drive prepares contended participants sequentially.
-func (c *Contention) Open(s Stage, eager bool) (*Drive, Acts) {
-	return Policy{Contention: c}.Open(s, eager)
-}
-
-// Open is like the function [Open], but the drive follows the policy.
 func (p Policy) Open(s Stage, eager bool) (*Drive, Acts) {
 	d := p.newDrive(s.ID, s.Branches, ContentFingerprint(s.Interactive, s.Branches))
 	d.owner, d.timeout = s.Owner, s.Timeout
@@ -133,14 +125,6 @@ func (d *Drive) timeoutReason() Reason {
 
 // Resume builds a drive from a transaction's applied state. The leader calls it at the start of its epoch, and
 // after a proposal with an unknown outcome. now is cluster time.
-func Resume(tx *Transaction, now Time) (*Drive, Acts) { return Policy{}.Resume(tx, now) }
-
-// Resume is like the function [Resume], but the drive prepares contended participants sequentially.
-func (c *Contention) Resume(tx *Transaction, now Time) (*Drive, Acts) {
-	return Policy{Contention: c}.Resume(tx, now)
-}
-
-// Resume is like the function [Resume], but the drive follows the policy.
 func (p Policy) Resume(tx *Transaction, now Time) (*Drive, Acts) {
 	d := p.newDrive(tx.ID, tx.Branches, tx.Fingerprint)
 	d.owner, d.timeout = tx.Owner, tx.Timeout

@@ -82,7 +82,7 @@ const (
 func TestPreparesAreSentBeforeOrAfterStaging(t *testing.T) {
 	for _, eager := range []bool{true, false} {
 		k := newMachine(t)
-		d, acts := txn.Open(stageCommand(), eager)
+		d, acts := txn.Policy{}.Open(stageCommand(), eager)
 		if eager {
 			k.wantActs(acts, proposesStage, txn.Continue, prepares...)
 			k.wantNoActs(d.OnVote(1, txn.VoteCommit, nil, txn.Reason{}))
@@ -93,7 +93,7 @@ func TestPreparesAreSentBeforeOrAfterStaging(t *testing.T) {
 			k.wantActs(d.OnOwnProposal(acts.Propose, txn.Applied, k.apply(acts.Propose), nil), noProposal, txn.Continue, commits...)
 
 			k = newMachine(t)
-			d, _ = txn.Open(stageCommand(), true)
+			d, _ = txn.Policy{}.Open(stageCommand(), true)
 			k.wantNoActs(d.OnVote(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote, Branch: 1}))
 			k.wantActs(d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil), proposesAbort, txn.Continue)
 			continue
@@ -106,7 +106,7 @@ func TestPreparesAreSentBeforeOrAfterStaging(t *testing.T) {
 // A client that repeats its votes must not erase the results that branches have returned since.
 func TestRepeatedVotesKeepResults(t *testing.T) {
 	k := newMachine(t)
-	d, _ := txn.Open(stageCommand(), false)
+	d, _ := txn.Policy{}.Open(stageCommand(), false)
 	d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil)
 	d.OnVote(1, txn.VoteCommit, []byte("17"), txn.Reason{})
 	d.SetRejectionReasons([]txn.BranchVote{{Branch: 2, Vote: txn.VoteCommit}})
@@ -120,7 +120,7 @@ func TestRepeatedVotesKeepResults(t *testing.T) {
 // omits the payloads, which may have caused the rejection.
 func TestRejectedStagingAbortsPreparedBranches(t *testing.T) {
 	k := newMachine(t)
-	d, _ := txn.Open(stageCommand(), true)
+	d, _ := txn.Policy{}.Open(stageCommand(), true)
 	acts := d.OnOwnProposal(stageCommand(), txn.Refused, nil, txn.ErrFuture)
 	k.wantActs(acts, proposesAbort, txn.Continue)
 	if !acts.Refused {
@@ -138,7 +138,7 @@ func TestRejectedStagingAbortsPreparedBranches(t *testing.T) {
 func TestPipelinedCommitIsIgnoredAfterRejectedStaging(t *testing.T) {
 	for _, tombstone := range []bool{false, true} {
 		k := newMachine(t)
-		d, _ := txn.Open(stageCommand(), true)
+		d, _ := txn.Policy{}.Open(stageCommand(), true)
 		d.OnVote(1, txn.VoteCommit, nil, txn.Reason{})
 		commit := d.OnVote(2, txn.VoteCommit, nil, txn.Reason{}).Propose
 		var abort txn.Acts
@@ -162,7 +162,7 @@ func TestPipelinedCommitIsIgnoredAfterRejectedStaging(t *testing.T) {
 func TestFailedPipelinedCommitStopsTheDrive(t *testing.T) {
 	for _, fate := range []txn.Fate{txn.Unclear, txn.Unwritten} {
 		k := newMachine(t)
-		d, _ := txn.Open(stageCommand(), true)
+		d, _ := txn.Policy{}.Open(stageCommand(), true)
 		d.OnVote(1, txn.VoteCommit, nil, txn.Reason{})
 		commit := d.OnVote(2, txn.VoteCommit, nil, txn.Reason{}).Propose
 		k.wantActs(d.OnOwnProposal(commit, fate, nil, nil), noProposal, txn.AwaitBarrier)
@@ -182,7 +182,7 @@ func TestFailedStagingEndsWithoutAnAbort(t *testing.T) {
 		{true, txn.Unwritten, nil}, // the orphan scan ends the prepared branches
 	} {
 		k := newMachine(t)
-		d, _ := txn.Open(stageCommand(), tt.eager)
+		d, _ := txn.Policy{}.Open(stageCommand(), tt.eager)
 		acts := d.OnOwnProposal(stageCommand(), tt.fate, nil, tt.why)
 		k.wantActs(acts, noProposal, txn.Release)
 		if !acts.Refused || !d.Stopped() {
@@ -195,7 +195,7 @@ func TestFailedStagingEndsWithoutAnAbort(t *testing.T) {
 func TestTombstoneAdoptsPreparedBranches(t *testing.T) {
 	k := newMachine(t)
 	k.apply(txn.Presume{ID: stageCommand().ID})
-	d, _ := txn.Open(stageCommand(), true)
+	d, _ := txn.Policy{}.Open(stageCommand(), true)
 	acts := d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil)
 	k.wantActs(acts, proposesAbort, txn.Continue)
 	if acts.Refused {
@@ -208,7 +208,7 @@ func TestTombstoneAdoptsPreparedBranches(t *testing.T) {
 // whether a new drive continues (R5).
 func TestUnknownProposalOutcomeStopsTheDrive(t *testing.T) {
 	open := func() (*machine, *txn.Drive) {
-		d, _ := txn.Open(stageCommand(), true)
+		d, _ := txn.Policy{}.Open(stageCommand(), true)
 		return newMachine(t), d
 	}
 	k, d := open()
@@ -233,7 +233,7 @@ func TestUnknownProposalOutcomeStopsTheDrive(t *testing.T) {
 	_, acts = d.AfterBarrier(nil, beginning) // it was not
 	k.wantActs(acts, proposesAbort, txn.Continue)
 
-	late, _ := txn.Open(stageCommand(), false)
+	late, _ := txn.Policy{}.Open(stageCommand(), false)
 	late.OnOwnProposal(stageCommand(), txn.Unclear, nil, nil)
 	if next, acts := late.AfterBarrier(nil, beginning); next != nil || acts.Propose != nil {
 		t.Errorf("got %+v, although nothing was prepared", acts)
@@ -254,11 +254,11 @@ func TestUnknownProposalOutcomeStopsTheDrive(t *testing.T) {
 // because the transaction has expired, the drive just ends.
 func TestFailedProposalIsNotRepeated(t *testing.T) {
 	k := newMachine(t)
-	d, _ := txn.Resume(k.apply(stageCommand()), beginning)
+	d, _ := txn.Policy{}.Resume(k.apply(stageCommand()), beginning)
 	c := d.RequestAbort(txn.TimeIsUp).Propose
 	k.wantActs(d.OnOwnProposal(c, txn.Unwritten, nil, nil), noProposal, txn.AwaitBarrier)
 
-	d, _ = txn.Resume(k.apply(c), beginning)
+	d, _ = txn.Policy{}.Resume(k.apply(c), beginning)
 	d.OnReceipt(1, txn.Done)
 	d.OnReceipt(2, txn.Done)
 	receipts := d.Receipts()
@@ -274,7 +274,7 @@ func TestOlderStatesAreDropped(t *testing.T) {
 	preparing := k.apply(stageCommand())
 	committing := k.apply(txn.Decide{ID: stageCommand().ID, Decision: txn.Commit})
 	half := k.apply(txn.Acknowledge{ID: stageCommand().ID, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Done}}})
-	d, acts := txn.Resume(half, beginning)
+	d, acts := txn.Policy{}.Resume(half, beginning)
 	k.wantActs(acts, noProposal, txn.Continue, commits[1])
 	for _, older := range []*txn.Transaction{preparing, committing} {
 		k.wantNoActs(d.OnOtherCommand(txn.Applied, older))
@@ -287,7 +287,7 @@ func TestOlderStatesAreDropped(t *testing.T) {
 	begun.apply(txn.Stage{ID: stageCommand().ID, Interactive: true, Timeout: time.Minute})
 	without := begun.state
 	with := begun.apply(txn.Enlist{ID: stageCommand().ID, Branch: twoBranches()[0]})
-	d, _ = txn.Resume(with, beginning)
+	d, _ = txn.Policy{}.Resume(with, beginning)
 	k.wantNoActs(d.OnOtherCommand(txn.Applied, without))
 	if len(d.Branches()) != 1 {
 		t.Error("lost a branch")
@@ -298,9 +298,9 @@ func TestOlderStatesAreDropped(t *testing.T) {
 func TestResumeAfterTheDeadline(t *testing.T) {
 	k := newMachine(t)
 	tx := k.apply(stageCommand())
-	_, acts := txn.Resume(tx, tx.Deadline()-1)
+	_, acts := txn.Policy{}.Resume(tx, tx.Deadline()-1)
 	k.wantActs(acts, noProposal, txn.Continue, prepares...)
-	_, acts = txn.Resume(tx, tx.Deadline())
+	_, acts = txn.Policy{}.Resume(tx, tx.Deadline())
 	k.wantActs(acts, proposesAbort, txn.Continue)
 }
 
@@ -308,7 +308,7 @@ func TestResumeAfterTheDeadline(t *testing.T) {
 func TestDeliveredWaitsUntilDamageIsReplicated(t *testing.T) {
 	k := newMachine(t)
 	k.apply(stageCommand())
-	d, _ := txn.Resume(k.apply(txn.Decide{ID: stageCommand().ID, Decision: txn.Commit}), beginning)
+	d, _ := txn.Policy{}.Resume(k.apply(txn.Decide{ID: stageCommand().ID, Decision: txn.Commit}), beginning)
 	if d.OnReceipt(1, txn.Done); d.Delivered() {
 		t.Error("delivered after one of two receipts")
 	}
@@ -375,11 +375,11 @@ func TestOrphanFollowsTheLoggedDecision(t *testing.T) {
 // Before staging, no prepared branch of the txid is an orphan. Afterwards, the drive owns only its own
 // branches.
 func TestDriveOwnsEveryBranchUntilStaged(t *testing.T) {
-	d, _ := txn.Open(stageCommand(), true)
+	d, _ := txn.Policy{}.Open(stageCommand(), true)
 	if !d.OwnsBranch("bank", 1) || !d.OwnsBranch("shop", 2) {
 		t.Error("the drive does not own its branches before staging")
 	}
-	d, _ = txn.Resume(newMachine(t).apply(stageCommand()), beginning)
+	d, _ = txn.Policy{}.Resume(newMachine(t).apply(stageCommand()), beginning)
 	if !d.OwnsBranch("bank", 1) || !d.OwnsBranch("shop", 2) || d.OwnsBranch("bank", 2) || d.OwnsBranch("bank", 3) {
 		t.Error("the drive owns the wrong branches")
 	}
@@ -387,13 +387,13 @@ func TestDriveOwnsEveryBranchUntilStaged(t *testing.T) {
 
 // Only the same content joins a drive, except that a tombstone matches any content (R11).
 func TestOnlyTheSameContentJoinsADrive(t *testing.T) {
-	d, _ := txn.Open(stageCommand(), false)
+	d, _ := txn.Policy{}.Open(stageCommand(), false)
 	fingerprint := txn.ContentFingerprint(false, twoBranches())
 	other := txn.ContentFingerprint(false, twoBranches()[:1])
 	if !d.MatchesContent(fingerprint) || d.MatchesContent(other) {
 		t.Error("the drive matches the wrong content")
 	}
-	d, _ = txn.Resume(newMachine(t).apply(txn.Presume{ID: stageCommand().ID}), beginning)
+	d, _ = txn.Policy{}.Resume(newMachine(t).apply(txn.Presume{ID: stageCommand().ID}), beginning)
 	if !d.MatchesContent(fingerprint) || !d.MatchesContent(other) {
 		t.Error("a tombstone does not match all content")
 	}
@@ -412,7 +412,7 @@ func TestResumeDoesNotCommitAnUnsealedTransaction(t *testing.T) {
 	k.apply(s)
 	message := txn.NewBranch("events", []byte("paid"))
 	message.Mode = txn.Deferred
-	d, acts := txn.Resume(k.apply(txn.Enlist{ID: s.ID, Branch: message}), beginning)
+	d, acts := txn.Policy{}.Resume(k.apply(txn.Enlist{ID: s.ID, Branch: message}), beginning)
 	k.wantNoActs(acts)
 	k.wantActs(d.OnOtherCommand(txn.Applied, k.apply(txn.Prepare{ID: s.ID})), proposesCommit, txn.Continue)
 }

@@ -189,7 +189,7 @@ func (l *leader) lookup(id txn.TxID) (*drive, *txn.Transaction) {
 func (l *leader) inDoubt(tx *txn.Transaction) bool { return tx != nil && l.w.cluster.Held(tx) }
 
 func (l *leader) resume(tx *txn.Transaction) *drive {
-	core, acts := l.contention.Resume(tx, l.clock())
+	core, acts := txn.Policy{Contention: &l.contention}.Resume(tx, l.clock())
 	return l.addDrive(tx.ID, core, acts)
 }
 
@@ -206,7 +206,7 @@ func (l *leader) addDrive(id txn.TxID, core *txn.Drive, acts txn.Acts) *drive {
 func (l *leader) begin(s txn.Stage) *drive {
 	eager := !slices.ContainsFunc(s.Branches, func(b txn.Branch) bool { return !l.w.resource(b.Participant).canList })
 	l.contention.Advance(l.clock())
-	core, acts := l.contention.Open(s, eager)
+	core, acts := txn.Policy{Contention: &l.contention}.Open(s, eager)
 	if l.w.hasBatches && eager && !s.Interactive && !l.w.chance(200) {
 		core, acts = txn.Policy{Contention: &l.contention}.OpenMember(s)
 	}

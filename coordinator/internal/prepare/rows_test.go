@@ -249,7 +249,7 @@ func TestResumedTransactionJoinsNoRow(t *testing.T) {
 	head, stage := s.update(time.Minute, "x"), s.stage("a")
 	resumed := &prepare.Transaction{ID: stage.ID, Resumed: true, Rows: head.Rows}
 	var acts txn.Acts
-	resumed.Drive, acts = txn.Open(stage, true)
+	resumed.Drive, acts = txn.Policy{}.Open(stage, true)
 	s.Request(resumed, acts.Calls, epoch)
 	s.wantSent(0, resumed, head)
 }

@@ -46,7 +46,7 @@ func (s *stepper) submit(stage txn.Stage, resumed bool, batchAt ...string) *prep
 	if s.Submit(tx, stage, batchAt, epoch); !tx.Queued() && s.Join(tx, epoch) {
 		tx.Drive, acts = txn.Policy{}.OpenMember(stage)
 	} else {
-		tx.Drive, acts = txn.Open(stage, true)
+		tx.Drive, acts = txn.Policy{}.Open(stage, true)
 	}
 	s.Request(tx, acts.Calls, epoch)
 	return tx
