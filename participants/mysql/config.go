@@ -52,6 +52,8 @@ type Config struct {
 	LockTimeout input.Duration `json:"lock_timeout,omitempty"`
 	// ConnectTimeout limits how long it may take to connect. The default is 5s.
 	ConnectTimeout input.Duration `json:"connect_timeout,omitempty"`
+	// Accept lists the findings whose risk the user takes, such as "async-standby".
+	Accept participants.Accepted `json:"accept,omitempty"`
 	// Serializable is a setting of the PostgreSQL driver. It is here only so
 	// that Validate can say why this driver rejects it.
 	Serializable *bool `json:"serializable,omitempty"`

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
@@ -181,5 +180,3 @@ func (i inspection) nontransactionalWarnings(ctx context.Context, tables nontran
 	}
 	return warnings, nil
 }
-
-var _ participants.WarningProber = Driver{}

@@ -78,6 +78,8 @@ type Config struct {
 	// StatementTimeout limits the run time of each statement. The default is
 	// 30s and the maximum is 1h.
 	StatementTimeout input.Duration `json:"statement_timeout,omitempty"`
+	// Accept lists the findings whose risk the user takes, such as "async-standby".
+	Accept participants.Accepted `json:"accept,omitempty"`
 }
 
 // parseConfig parses and validates a configuration, and fills in defaults. It rejects unknown fields and

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -16,7 +15,6 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
-	"github.com/decree-tx/decree/participants/statements"
 )
 
 // oldestServer is the oldest supported version. The features that the driver uses exist since 11, but older
@@ -244,73 +242,6 @@ func (i *inspection) checkConnectionLimits(ctx context.Context) error {
 		i.warn(`the server allows %s connections and the participant may open %d, so branches may have to wait and other clients may be refused: raise %s, or lower the participant's "max_connections"`, r.text(0), i.cfg.MaxConnections, r.text(1))
 	}
 	return nil
-}
-
-// checkCatalogue parses each catalogue statement in its own transaction, whose locks then show which tables the
-// statement writes.
-func (i *inspection) checkCatalogue(ctx context.Context) error {
-	names := slices.Sorted(maps.Keys(i.cfg.Catalogue))
-	b := i.batch(ctx)
-	for _, name := range names {
-		b.exec("BEGIN")
-		b.describe(i.cfg.Catalogue[name].SQL)
-		b.query(unloggedWritten)
-		b.endPart()
-		b.exec("ROLLBACK")
-		b.endPart()
-	}
-	responses, err := b.send()
-	if err != nil {
-		return fmt.Errorf("checking the catalogue: %w", err)
-	}
-	binary, err := i.binaryTypes(ctx)
-	if err != nil {
-		return fmt.Errorf("checking the catalogue: %w", err)
-	}
-	var problems []error
-	for n, name := range names {
-		parsed, written := responses[4*n+1], responses[4*n+2]
-		entry := i.cfg.Catalogue[name]
-		var pgErr *pgconn.PgError
-		switch want := len(entry.Params); {
-		case errors.As(parsed.err, &pgErr):
-			problems = append(problems, fmt.Errorf("catalogue %q: %s (SQLSTATE %s)", name, pgErr.Message, pgErr.Code))
-		case errors.Join(parsed.err, written.err) != nil:
-			return fmt.Errorf("checking the catalogue: %q: %w", name, errors.Join(parsed.err, written.err))
-		case len(parsed.described.ParamOIDs) != want:
-			problems = append(problems, fmt.Errorf(`catalogue %q: the statement has %d parameters, but "params" has %d names`, name, len(parsed.described.ParamOIDs), want))
-		case written.rows[0][0] != nil:
-			problems = append(problems, fmt.Errorf("catalogue %q: %s: %s", name, written.rows[0].text(0), unloggedAdvice))
-		default:
-			if err := statements.CheckColumns(entry.Returns, namesOf(parsed.described.Fields)); err != nil && entry.Returns != "" {
-				problems = append(problems, fmt.Errorf("catalogue %q: %w", name, err))
-			}
-			for n, param := range entry.Params {
-				if entry.Types[param] == "" && binary[int64(parsed.described.ParamOIDs[n])] {
-					i.warn("%s", statements.UntypedBinaryWarning(name, param))
-				}
-			}
-		}
-	}
-	i.badStatements = errors.Join(problems...)
-	return nil
-}
-
-// binaryTypes returns the OIDs of bytea and of its domains, which inherit its output function.
-func (i *inspection) binaryTypes(ctx context.Context) (map[int64]bool, error) {
-	a, err := i.query(ctx, `SELECT oid FROM pg_catalog.pg_type WHERE typoutput = 'pg_catalog.byteaout'::regproc`)
-	if err != nil {
-		return nil, err
-	}
-	oids := map[int64]bool{}
-	for _, r := range a.rows {
-		oid, err := r.number(0)
-		if err != nil {
-			return nil, err
-		}
-		oids[oid] = true
-	}
-	return oids, nil
 }
 
 // checkTables creates any missing marker tables and checks that the role can use them.
