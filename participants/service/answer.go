@@ -38,7 +38,7 @@ const (
 	unclear     verdict = iota // nothing certain, as with a 500
 	succeeded                  // a 2xx that has what the registration expects
 	unexpected                 // a 2xx that does not
-	accepted                   // a 202 that does not have it yet
+	accepted                   // a 202 that is not declared as a success
 	refused                    // matches no or no_if
 	conflicted                 // matches retry or retry_if
 	lost                       // matches lost or lost_if
@@ -87,6 +87,11 @@ func (a *answer) firstMatch() verdict {
 	}
 	switch {
 	case a.Status >= 200 && a.Status <= 299:
+		// A commit or abort cannot be refused, so it is enough that the service has taken it on.
+		if a.Status == http.StatusAccepted && (e.op == opPrepare || e.op == opLookup) && !e.describesSuccess() {
+			a.note = `it counts as pending; if it means success, set "ok_if": "status == 202"`
+			return accepted
+		}
 		if a.expected() {
 			return succeeded
 		}
@@ -107,7 +112,7 @@ func (a *answer) firstMatch() verdict {
 
 // notCarriedOut reports a status code whose definition says that the server has not acted on the request. Others
 // do not say so: 302 and 303 also report finished work, 424 can follow a part of it, and a proxy sends codes such
-// as 499 while the request is still running. See also declinesByDefault.
+// as 499 while the request is still running.
 func notCarriedOut(code int) bool {
 	return code >= 400 && code <= 407 || code >= 410 && code <= 417 ||
 		slices.Contains([]int{301, 307, 308, 421, 422, 423, 425, 426, 428, 429, 431, 451}, code)

@@ -33,6 +33,8 @@ func TestPrepareClassifiesResponses(t *testing.T) {
 		"redirect":        {`"no": [402]`, []string{"308\nLocation: https://new.example/hold"}, "retry", "a redirect to https://new.example/hold"},
 		"listed 404":      {`"no": [404]`, []string{"404"}, "no", "404"},
 		"202, then done":  {`"expect": {"status": "held"}`, []string{`202 {"status": "pending"}`, "202", "202", `200 {"status": "held"}`}, "yes", ""},
+		"undeclared 202":  {`"no": [402]`, []string{"202", "202", "402"}, "no", "402"},
+		"declared 202":    {`"ok_if": "status == 202"`, []string{"202"}, "yes", ""},
 		"see other":       {`"no": [402]`, []string{"303\nLocation: /holds/1"}, "error", "a redirect to /holds/1"},
 		"too costly":      {`"no_if": "body.exists(a, body.exists(b, a != b))"`, []string{many}, "error", "exceeds the cost limit"},
 		"values":          {`"values": {"sum": "body.a[0].sum", "code": "status"}, "returns": ["sum", "code", "a.1.id", "note?"]`, []string{`201 {"a": [{"sum": 10.50}, {"id": 7, "x": 1}]}`}, "yes", `{"a":[null,{"id":7}],"code":201,"sum":10.50}`},
@@ -71,6 +73,7 @@ func TestPrepareThatStaysAccepted(t *testing.T) {
 		"is refused and undone":         {voidByID, "no", "done", "/void/h1", false},
 		"is undone after a timeout":     {voidByID, "error", "done", "/void/h1", true},
 		"is undone without keys":        {voidByID + `, "without_keys": "at-least-once"`, "no", "done", "/void/h1", false},
+		"is no yes without expect":      {`"prepare": {"post": "/hold"}, "abort": {"post": "/void/{{result.id}}"}, "without_keys": "at-most-once"`, "no", "done", "/void/h1", false},
 		"is not undone by a blind undo": {credit, "error", "undeliverable", "/hold", true},
 	} {
 		t.Run(name, func(t *testing.T) {

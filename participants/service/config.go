@@ -61,6 +61,9 @@ type Config struct {
 	// automatically.
 	PrepareLast bool `json:"prepare_last,omitempty"`
 
+	// Accept lists the findings whose risk the user takes.
+	Accept participants.Accepted `json:"accept,omitempty"`
+
 	Prepare *Request `json:"prepare,omitempty"`
 	Commit  *Request `json:"commit,omitempty"`
 	Abort   *Request `json:"abort,omitempty"`
@@ -76,7 +79,8 @@ const (
 
 // Request describes one endpoint of the service and how to interpret its
 // responses. By default, a status code from 200 to 299 means success, and an
-// ordinary 4xx to the first attempt of a prepare is a rejection.
+// ordinary 4xx to the first attempt of a prepare is a rejection. A 202 to a
+// prepare or a lookup is a success only if it meets Expect or OKIf.
 //
 // The fields that end in If are conditions in the Common Expression Language
 // (CEL) over status, headers, body, text and payload. A condition that reads a
@@ -98,8 +102,7 @@ type Request struct {
 
 	// Expect lists fields, with their values as text, that a 2xx response must
 	// contain to count as success. A response to prepare that lacks them is a
-	// no vote. Without NoIf, such a response to the first attempt also means that
-	// the prepare had no effect, unless it is a 202 or names something to undo.
+	// no vote with an unknown outcome, unless it matches NoIf or RetryIf.
 	Expect Fields `json:"expect,omitempty"`
 	// OKIf is a condition that a 2xx response must meet, like Expect.
 	OKIf string `json:"ok_if,omitempty"`
@@ -164,9 +167,6 @@ const (
 	defaultSettlesWithin = defaultTimeout
 	// defaultGiveUpAfter is long enough to roll back a failed deployment of the service.
 	defaultGiveUpAfter = 15 * time.Minute
-	// shortKeys is the value of keeps_keys below which a registration gets a warning, because an
-	// outage can last a day.
-	shortKeys = 24 * time.Hour
 )
 
 // The operations. Their names are part of the idempotency keys, so they must never change.

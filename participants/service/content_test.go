@@ -5,8 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/service"
 )
@@ -85,14 +83,6 @@ func TestMalformedResponseDoesNotShowTheToken(t *testing.T) {
 	}
 }
 
-func TestPlaceholderInTheBaseURLGetsAWarning(t *testing.T) {
-	config := []byte(`{"url": "https://a.example/{{token}}", "keeps_keys": "24h", ` + notify + `}`)
-	_, warnings, err := service.Driver{}.ProbeWarnings(t.Context(), participants.Registration{Config: config}, hclog.NewNullLogger())
-	if err != nil || len(warnings) != 1 || !strings.HasPrefix(warnings[0], "url: ") {
-		t.Errorf("got %q and %v", warnings, err)
-	}
-}
-
 func TestLocationCannotStoreATokenFromThePath(t *testing.T) {
 	err := service.Driver{}.Check([]byte(`{"url": "https://a.example", "keeps_keys": "24h", "token": "env:T",
 		"prepare": {"post": "/{{token}}/holds"}, "abort": {"delete": "{{location}}"}}`))
@@ -115,31 +105,6 @@ func TestRedactedErrorsHaveNoPayload(t *testing.T) {
 			if logged := participants.Redact(err.Error()[:end]); strings.Contains(logged, "ann") {
 				t.Fatalf("the log would get %s", logged)
 			}
-		}
-	}
-}
-
-func TestRegistrationWarnings(t *testing.T) {
-	const put = `"prepare": {"put": "/holds/{{key}}"}, `
-	for _, c := range []struct {
-		settings, warning string
-	}{
-		{put + `"abort": {"delete": "/holds/{{key}}"}`, "abort: {{key}} is this request's own"},
-		{put + `"abort": {"post": "/void", "body": {"of": "{{key}}"}}`, "use {{prepare_key}}"},
-		{put + `"abort": {"post": "/void/{{result.id}}"}, "lookup": {"get": "/find?key={{key}}"}`, "lookup: {{key}}"},
-		{put + `"abort": {"post": "/void", "body": {"key": "{{key}}", "of": "{{prepare_key}}"}}`, ""},
-		{put + `"abort": {"post": "/void", "body": {"key": "{{key}}", "of": "{{payload.order}}"}}`, ""},
-		{credit, ""},
-		{notify + `, "sign": "env:S"`, "at-least-once"},
-		{voidByID + `, "prepare_last": true`, ""},
-		{`"prepare": {"get": "/hold"}, "abort": {"post": "/void"}`, ""},
-		{`"token": "env:T", "commit": {"post": "/{{token}}"}`, ""},
-	} {
-		config := []byte(`{"url": "https://a.example", "keeps_keys": "24h", ` + c.settings + `}`)
-		_, warnings, err := service.Driver{}.ProbeWarnings(t.Context(), participants.Registration{Config: config}, hclog.NewNullLogger())
-		got := strings.Join(warnings, "\n")
-		if err != nil || (got == "") != (c.warning == "") || !strings.Contains(got, c.warning) {
-			t.Errorf("%s: got %q and %v; want %q", c.settings, got, err, c.warning)
 		}
 	}
 }

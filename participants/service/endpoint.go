@@ -164,6 +164,9 @@ func precedesKeyCheck(code int) bool {
 	}, code)
 }
 
+// describesSuccess reports whether the registration says which 2xx responses are a success.
+func (e *endpoint) describesSuccess() bool { return len(e.Expect) > 0 || e.OKIf != "" }
+
 // needsResult reports whether the request requires a value from the response to prepare.
 func (e *endpoint) needsResult() bool {
 	return slices.ContainsFunc(slices.Collect(e.placeholders), func(p part) bool { return p.inResult() != nil && !p.optional })

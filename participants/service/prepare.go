@@ -168,20 +168,7 @@ func (a *answer) provesNoEffect(v verdict, first, existing bool) bool {
 	if existing { // The response must say that the reservation does not exist, or is not this branch's.
 		return v == refused || v == invalid && (a.rejectsContent() || a.Status == http.StatusNotFound || a.Status == http.StatusGone)
 	}
-	return v == refused && (first || !a.mayMeanInProgress()) || first && (v == conflicted || v == invalid || a.declinesByDefault(v))
-}
-
-// statusClientClosed is what a proxy such as nginx reports while the service may still be running the request.
-const statusClientClosed = 499
-
-// declinesByDefault reports whether the response to a first attempt is a rejection because the registration has no
-// no_if to describe the service's rejections. Servers also use 302 and 303 to report finished work.
-func (a *answer) declinesByDefault(v verdict) bool {
-	if a.to.no != nil || a.undecided {
-		return false
-	}
-	return v == unexpected ||
-		v == unclear && a.Status >= 300 && a.Status < statusClientClosed && a.Status != http.StatusFound && a.Status != http.StatusSeeOther
+	return v == refused && (first || !a.mayMeanInProgress()) || first && (v == conflicted || v == invalid)
 }
 
 // canUndo reports whether the abort can be sent after a response that was not a success, with the result that

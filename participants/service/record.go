@@ -133,7 +133,7 @@ func (c *call) original() (*endpoint, time.Duration, error) {
 		return nil, 0, err
 	}
 	e.base, e.keyHeader, e.rules = r.Base, r.KeyHeader, c.prepare.rules
-	e.Expect, e.No, e.Retry = c.prepare.Expect, c.prepare.No, c.prepare.Retry
+	e.Expect, e.OKIf, e.No, e.Retry = c.prepare.Expect, c.prepare.OKIf, c.prepare.No, c.prepare.Retry
 	return e, time.Duration(min(r.KeepsKeys, c.KeepsKeys)), nil
 }
 

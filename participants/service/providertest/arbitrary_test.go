@@ -53,7 +53,6 @@ const (
 	meansPromised meaning = "accepted"        // a successful 202 to a prepare, which takes effect within settles_within
 	meansRefused  meaning = "refused"         // no attempt has taken effect, and none will
 	meansIgnored  meaning = "not carried out" // says nothing about other attempts
-	meansDeclined meaning = "declined"        // as meansIgnored for a first attempt, and nothing for a repeat
 )
 
 // rulesApply is false for the statuses that a gateway can send without looking at the request.
@@ -80,15 +79,6 @@ func (w *wire) judge(no, ok bool) meaning {
 		return meansIgnored
 	}
 	return meansNothing
-}
-
-// judgeWithoutNoIf is judge for a prepare that has no no_if.
-func (w *wire) judgeWithoutNoIf(no, ok bool) meaning {
-	m := w.judge(no, ok)
-	if m == meansNothing && w.status < 499 && !slices.Contains([]int{202, 302, 303, 408, 409}, w.status) {
-		return meansDeclined
-	}
-	return m
 }
 
 // judgeDelivery does the same for a commit or abort. The rules that report damage need no restating, because
@@ -124,7 +114,6 @@ const anyTx = "<txid>"
 func (p *provider) answerArbitrarily(route route, r *request) response {
 	c := p.chaos
 	when := pick(c.rng, never, atOnce, delayed)
-	repeat := len(p.byTx[r.txid]) > 0 || p.promised[r.txid]
 	var truth *wire
 	switch when {
 	case atOnce:
@@ -141,9 +130,6 @@ func (p *provider) answerArbitrarily(route route, r *request) response {
 	for {
 		w, kind := c.drawResponse(r.txid, truth)
 		m := p.means(route.op, r, w)
-		if m == meansDeclined && !repeat && p.idIn(route.op, w) == nil { // A response with an ID is still undone.
-			m = meansIgnored
-		}
 		if !p.isTrue(route.op, r, w, m, when, truth) {
 			continue
 		}

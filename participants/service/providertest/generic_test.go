@@ -9,7 +9,7 @@ import (
 // mistaken for proof that nothing happened.
 var generic = map[string]string{
 	"by-key": `{
-		"prepare": {"post": "/holds", "body": {"card": "{{payload.card}}"}, "no": [402]},
+		"prepare": {"post": "/holds", "body": {"card": "{{payload.card}}"}, "no": [402], "ok_if": "status in [200, 201, 202]"},
 		"commit": {"post": "/holds/{{prepare_key}}/confirm", "lost": [410]},
 		"abort": {"delete": "/holds/{{prepare_key}}"}}`,
 	"graphql": `{
@@ -99,7 +99,7 @@ func byKey() api {
 		}},
 	}, func(op operation, _ *request, w *wire) meaning {
 		if op == prepare {
-			return w.judgeWithoutNoIf(w.status == 402, true)
+			return w.judge(w.status == 402, w.status <= 202)
 		}
 		return w.judgeDelivery(false, true)
 	})
@@ -148,7 +148,7 @@ func graphQL() api {
 
 func chargeMeans(op operation, _ *request, w *wire) meaning {
 	if op == prepare {
-		return w.judgeWithoutNoIf(w.status == 402, w.text("status") == "succeeded")
+		return w.judge(w.status == 402, w.text("status") == "succeeded")
 	}
 	return w.judgeDelivery(false, true)
 }
