@@ -35,6 +35,8 @@ type KafkaConfig struct {
 	// Idempotent can be set to false for brokers that reject an idempotent
 	// producer.
 	Idempotent *bool `json:"idempotent,omitempty"`
+
+	tokenFailures oauth.Failures // outlives the sessions, so that reconnecting does not end a pause
 }
 
 // OAuth2 configures the client credentials grant of RFC 6749.

@@ -100,7 +100,7 @@ func (c *KafkaConfig) bearerToken(ctx context.Context) func(context.Context) (st
 	}
 	server := httpparticipant.Connect(httpparticipant.Config{URL: c.OAuth2.TokenURL}, hclog.NewNullLogger(), c.allowTokenServer)
 	context.AfterFunc(ctx, server.Close)
-	source := tokens.NewSource(*c.OAuth2, server.Client())
+	source := tokens.NewSource(*c.OAuth2, server.Client(), &c.tokenFailures)
 	return func(ctx context.Context) (string, error) { return source.Get(ctx, "") }
 }
 

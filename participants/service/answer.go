@@ -181,24 +181,9 @@ func (a *answer) rejectsContent() bool {
 	return false
 }
 
-// maxRetryAfter keeps a mistaken Retry-After from stopping deliveries for days.
-const maxRetryAfter = time.Hour
-
-// retryAfter returns the pause that the response asks for, in seconds or as a date.
-func (a *answer) retryAfter() (_ time.Duration, ok bool) {
-	text := a.Header.Get("Retry-After")
-	if seconds, err := strconv.ParseFloat(text, 64); err == nil && seconds >= 0 {
-		return time.Duration(min(seconds, maxRetryAfter.Seconds()) * float64(time.Second)), true
-	}
-	if at, err := http.ParseTime(text); err == nil {
-		return min(max(time.Until(at), 0), maxRetryAfter), true
-	}
-	return 0, false
-}
-
 // throttled reports whether the service as a whole asks for a pause.
 func (a *answer) throttled() bool {
-	_, hasRetryAfter := a.retryAfter()
+	_, hasRetryAfter := httpparticipant.RetryAfter(a.Header)
 	return a.Status == http.StatusTooManyRequests || a.Status == http.StatusServiceUnavailable && hasRetryAfter
 }
 
@@ -206,7 +191,7 @@ func (a *answer) throttled() bool {
 func (a *answer) failure(v verdict) error {
 	switch {
 	case a.throttled():
-		wait, hasRetryAfter := a.retryAfter()
+		wait, hasRetryAfter := httpparticipant.RetryAfter(a.Header)
 		if !hasRetryAfter {
 			wait = time.Second
 		}

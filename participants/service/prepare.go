@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	httpparticipant "github.com/decree-tx/decree/participants/http"
 )
 
 const (
@@ -84,7 +85,7 @@ func (c *call) prepareUntilAnswered(ctx context.Context) error {
 			continue
 		}
 		last, storedError = a, v == stored
-		if wait, hasRetryAfter := a.retryAfter(); hasRetryAfter && wait > pause {
+		if wait, hasRetryAfter := httpparticipant.RetryAfter(a.Header); hasRetryAfter && wait > pause {
 			notBefore = time.Now().Add(wait)
 		}
 		// Only pending_if makes a prepare wait for as long as the transaction lasts.

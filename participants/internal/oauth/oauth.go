@@ -2,12 +2,14 @@
 package oauth
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/oauth2"
@@ -17,8 +19,14 @@ import (
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 )
 
-// requestTimeout limits a token request whose caller has no earlier deadline.
-const requestTimeout = 30 * time.Second
+const (
+	// requestTimeout limits a token request whose caller has no earlier deadline.
+	requestTimeout = 30 * time.Second
+	// From the second failure in a row, the pause between token requests doubles from minPause to maxPause. Payments
+	// can resume that much later than the authorization server.
+	minPause = 100 * time.Millisecond
+	maxPause = 10 * time.Second
+)
 
 // Config configures the client credentials grant of RFC 6749.
 type Config struct {
@@ -62,19 +70,22 @@ func (o *Config) Validate(insecure *bool) error {
 // Source caches an access token. Unlike the sources of package oauth2, it honors the context
 // of each call, reads the secret again for each new token, and can drop a token that was revoked.
 type Source struct {
-	config Config
-	client *http.Client
-	held   chan *oauth2.Token // has the cached token or nil, and is empty while a call uses it
+	config   Config
+	client   *http.Client
+	failures *Failures
+	held     chan *oauth2.Token // has the cached token or nil, and is empty while a call uses it
 }
 
-// NewSource returns a source that sends its requests with client.
-func NewSource(config Config, client *http.Client) *Source {
-	s := &Source{config: config, client: client, held: make(chan *oauth2.Token, 1)}
+// NewSource returns a source that sends its requests with client. Sources for the same credentials should
+// share their failures.
+func NewSource(config Config, client *http.Client, failures *Failures) *Source {
+	s := &Source{config: config, client: client, failures: failures, held: make(chan *oauth2.Token, 1)}
 	s.held <- nil
 	return s
 }
 
-// Get returns a valid access token. It requests a new one if the cached one equals rejected.
+// Get returns a valid access token. It requests a new one if the cached one equals rejected. While
+// requests are held back, it returns the last failure at once, as a [participants.Throttled] after Retry-After.
 func (s *Source) Get(ctx context.Context, rejected string) (_ string, err error) {
 	var token *oauth2.Token
 	select {
@@ -92,6 +103,9 @@ func (s *Source) Get(ctx context.Context, rejected string) (_ string, err error)
 }
 
 func (s *Source) request(ctx context.Context) (*oauth2.Token, error) {
+	if err := s.failures.holdingBack(); err != nil {
+		return nil, err
+	}
 	secret, err := s.config.ClientSecret.Resolve()
 	if err != nil {
 		return nil, err
@@ -106,11 +120,53 @@ func (s *Source) request(ctx context.Context) (*oauth2.Token, error) {
 	for name, value := range s.config.Params {
 		c.EndpointParams.Set(name, value)
 	}
-	ctx, cancel := context.WithTimeout(context.WithValue(ctx, oauth2.HTTPClient, s.client), requestTimeout)
+	limited, cancel := context.WithTimeout(context.WithValue(ctx, oauth2.HTTPClient, s.client), requestTimeout)
 	defer cancel()
-	token, err := c.Token(ctx)
-	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok { // its text has the whole body, which may quote the secret
-		return nil, fmt.Errorf("the authorization server answered %d with the error code %.40q", refusal.Response.StatusCode, strings.ReplaceAll(refusal.ErrorCode, secret, "?"))
+	token, err := c.Token(limited)
+	if err != nil && ctx.Err() != nil {
+		return nil, err // The caller gave up, which says nothing about the server.
 	}
-	return token, err
+	var retryAfter time.Duration
+	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok { // its text has the whole body, which may quote the secret
+		err = fmt.Errorf("the authorization server answered %d with the error code %.40q", refusal.Response.StatusCode, strings.ReplaceAll(refusal.ErrorCode, secret, "?"))
+		retryAfter, _ = httpparticipant.RetryAfter(refusal.Response.Header)
+	}
+	s.failures.record(err, retryAfter)
+	return token, cmp.Or(s.failures.holdingBack(), err)
+}
+
+// Failures holds back token requests after they have failed. The zero value is ready to use, and it is safe for
+// concurrent use.
+type Failures struct {
+	mu sync.Mutex
+	// Guarded by mu.
+	last      error
+	next      time.Duration // the pause after the next failure
+	notBefore time.Time
+	throttled bool // notBefore is from Retry-After
+}
+
+// record notes the result of a request.
+func (f *Failures) record(err error, retryAfter time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.last = err; err == nil {
+		f.next = 0
+		return
+	}
+	f.notBefore, f.throttled = time.Now().Add(max(f.next, retryAfter)), retryAfter > 0
+	f.next = min(max(2*f.next, minPause), maxPause)
+}
+
+// holdingBack returns the last failure if no request may be sent yet.
+func (f *Failures) holdingBack() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	switch wait := time.Until(f.notBefore); {
+	case f.last == nil || wait <= 0:
+		return nil
+	case f.throttled:
+		return &participants.Throttled{Wait: wait, Err: fmt.Errorf("%w, and asked for no requests until %s", f.last, f.notBefore.UTC().Format(time.RFC3339))}
+	}
+	return f.last
 }
