@@ -28,6 +28,8 @@ const (
 	neededWait, backgroundWait = surveyInterval, 15 * time.Second
 	// longWait precedes the last safe attempt, and lastResortWait each one that may lock the account.
 	longWait, lastResortWait = time.Minute, 15 * time.Minute
+	// quickWait precedes the first retry of credentials that have worked until now.
+	quickWait = 500 * time.Millisecond
 	// unknownLimitWait is the first wait if the account's limit is unknown. It doubles twice.
 	unknownLimitWait = 30 * time.Second
 	// loginWait bounds the wait for other logins, so that a host that does not answer delays no survey for long.
@@ -43,6 +45,8 @@ const (
 //
 //   - New credentials are tried at once.
 //   - Few logins run at the same time, because a pool that grows just after a rotation could use up the limit.
+//   - Credentials that have worked until now get one quick retry, because a directory such as LDAP sometimes refuses
+//     a valid login. That retry is never the one that reaches a known limit.
 //   - Rejected credentials are tried again at once if there is evidence of a change. Otherwise they wait, and the wait
 //     grows as the account nears its limit (retryAfter).
 //
@@ -181,6 +185,9 @@ func (a *account) mayRetry(c *credentials, limit int, needed bool) bool {
 		limit = NoLockout
 	}
 	wait, ever := retryAfter(limit, a.failures, c.failures, needed)
+	if c.failures == 1 && !c.accepted.IsZero() && !a.locked && (limit == 0 && a.failures <= 1 || needed && a.failures+1 < limit) {
+		wait = quickWait
+	}
 	return ever && time.Since(c.tried) >= wait && (limit == NoLockout || time.Since(a.failed) >= wait)
 }
 

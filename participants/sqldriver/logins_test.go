@@ -1,6 +1,7 @@
 package sqldriver
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -13,9 +14,10 @@ import (
 
 // lockingServer has one account, which it locks after a limit of consecutive failures.
 type lockingServer struct {
-	t      *testing.T
-	logins Logins
-	limit  int
+	t          *testing.T
+	logins     Logins
+	limit      int
+	hidesLimit bool // as a directory does
 
 	mu              sync.Mutex
 	password        string
@@ -58,7 +60,11 @@ func (s *lockingServer) logIn(login Login) bool {
 	}
 	s.inRow = 0
 	attempt.Accepted()
-	attempt.Describe(s.limit, "")
+	if s.hidesLimit {
+		attempt.Describe(0, "")
+	} else {
+		attempt.Describe(s.limit, "")
+	}
 	return true
 }
 
@@ -164,6 +170,27 @@ func TestRejectedPasswordIsTriedAtOnceOnlyForAReason(t *testing.T) {
 			}
 			s.want(true, login)
 		})
+	}
+}
+
+func TestCredentialsThatJustWorkedGetOneQuickRetry(t *testing.T) {
+	for _, limit := range []int{0, 3, 5, NoLockout} {
+		for _, refusals := range []int{1, 2} {
+			withLockingServer(t, cmp.Or(limit, 3), func(s *lockingServer) {
+				s.hidesLimit = limit == 0
+				s.want(true, loginWith("old"))
+				s.password = "new"
+				for range refusals {
+					s.want(false, neededWith("old"))
+					time.Sleep(quickWait)
+				}
+				s.password = "old"
+				s.want(refusals == 1, neededWith("old"))
+				if s.failures != refusals {
+					s.t.Errorf("the server saw %d failures, want %d", s.failures, refusals)
+				}
+			})
+		}
 	}
 }
 
