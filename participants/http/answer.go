@@ -96,8 +96,7 @@ func (a answer) withResult(v participants.Vote) (participants.Vote, error) {
 	case len(raw) > 0 && value.Len() > 0:
 		return participants.Vote{}, errors.New("the response has both result and result_base64; at most one is allowed")
 	}
-	v.Result = value.String() + string(raw) // the coordinator omits it if it is too large
-	return v, nil
+	return v.With(value.String() + string(raw)), nil
 }
 
 // receipt parses the response to a commit or abort. done is the status that means success, and

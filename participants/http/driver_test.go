@@ -73,11 +73,8 @@ func TestPayloadsCrossTheWire(t *testing.T) {
 }
 
 // A result can be raw bytes or any JSON value except null, and keeps every digit. A result that is
-// too large does not change the vote.
+// too large makes the vote a no, because the client could not receive it.
 func TestResultsOnTheWire(t *testing.T) {
-	if got := (httpparticipant.Driver{}).Traits().ResultPolicy; got != participants.ResultOptional {
-		t.Errorf("the result policy is %d, so a large result would abort its transaction", got)
-	}
 	for answer, want := range map[string]participants.Vote{
 		`"result": {"id" : 12345678901234567890, "price": 1.10, "note": "<é>"}`: participants.Yes().With(`{"id":12345678901234567890,"price":1.10,"note":"<é>"}`),
 		`"result": 17`:                participants.Yes().With(`17`),
@@ -90,8 +87,8 @@ func TestResultsOnTheWire(t *testing.T) {
 		`"retry": true, "reason": ""`: participants.Yes(),
 		`"result": [` + strings.Repeat(" ", 2*txn.MaxResult) + `]`:  participants.Yes().With(`[]`),
 		`"result": "` + strings.Repeat("x", txn.MaxResult-2) + `"`:  participants.Yes().With(`"` + strings.Repeat("x", txn.MaxResult-2) + `"`),
-		`"result": "` + strings.Repeat("x", txn.MaxResult-1) + `"`:  {Kind: txn.VoteCommit, Result: `"` + strings.Repeat("x", txn.MaxResult-1) + `"`},
-		`"result_base64": "` + strings.Repeat("AAAA", 10_000) + `"`: {Kind: txn.VoteCommit, Result: strings.Repeat("\x00", 30_000)},
+		`"result": "` + strings.Repeat("x", txn.MaxResult-1) + `"`:  participants.No("the result is 4097 bytes; the limit is 4096"),
+		`"result_base64": "` + strings.Repeat("AAAA", 10_000) + `"`: participants.No("the result is 30000 bytes; the limit is 4096"),
 		`"result_base64": "no base 64"`:                             {},
 		`"result_base64": 7`:                                        {},
 		`"result": 1, "result_base64": "AA=="`:                      {},

@@ -401,8 +401,8 @@ components:
             Any JSON value to return to the client when the transaction commits, such as a
             generated id or a new balance. Numbers keep all their digits. decree
             stores at most 4 KiB for a branch and 16 KiB for a transaction. If a result does
-            not fit, the vote still counts, the client does not get the result, and the
-            leader logs a warning. null means no result. An abort vote has no result.
+            not fit, the transaction aborts.
+            null means no result. An abort vote has no result.
         result_base64:
           type: string
           contentEncoding: base64
