@@ -12,11 +12,14 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// dependsOnKinds reports whether the meaning of an argument depends on its parameter's type. This applies only
-// to two kinds of untyped argument: a list, and a binary result that the client passes back.
-func (st statement) dependsOnKinds() bool {
+// needsType reports whether an argument is refused if its parameter is binary. A result has binary data in base64,
+// and nothing in a string shows whether the client means that or its characters.
+func (st statement) needsType(i int) bool { return st.TypeOf(i) == "" }
+
+// hasList reports whether an argument is an untyped list, whose encoding depends on its parameter's type.
+func (st statement) hasList() bool {
 	for i, arg := range st.Args {
-		if st.TypeOf(i) == "" && isList(arg) || st.IsBinaryResult(i) {
+		if st.TypeOf(i) == "" && isList(arg) {
 			return true
 		}
 	}
@@ -49,8 +52,8 @@ func (st statement) encode(k kinds) ([]any, error) {
 		switch kind := k.of(i); {
 		case st.TypeOf(i) != "", kind == kindOther:
 		case kind == kindBytes:
-			if st.IsBinaryResult(i) {
-				return nil, st.ambiguous(i)
+			if st.needsType(i) {
+				return nil, st.untypedBinary(i)
 			}
 		case isList(arg):
 			literal, err := arrayLiteral(arg.(statements.JSONText), kind)
@@ -63,13 +66,18 @@ func (st statement) encode(k kinds) ([]any, error) {
 	return args, nil
 }
 
-func (st statement) ambiguous(i int) error {
-	fix := `"types": [` + strings.Repeat("null, ", i) + `"bytes"] to the statement`
+func (st statement) untypedBinary(i int) error {
 	if st.Name != "" {
-		fix = fmt.Sprintf(`"types": {%q: "bytes"} to the catalogue entry`, st.params[i])
+		return untypedBinaryParam(st.Name, st.params[i])
 	}
-	return fmt.Errorf(`arg %d is ambiguous for bytea, because a recent result had it as base64: add %s to decode it, or use "text" to store its characters (%s)`, i+1, fix, st)
+	return fmt.Errorf(`arg %d is binary and has no type: add "types": [%s"bytes"] to the statement %s (%s)`, i+1, strings.Repeat("null, ", i), bytesOrText, st)
 }
+
+func untypedBinaryParam(statement, param string) error {
+	return fmt.Errorf(`catalogue %q: the binary parameter %q has no type: add "types": {%[2]q: "bytes"} %s`, statement, param, bytesOrText)
+}
+
+const bytesOrText = `to send base64, as results have it, or use "text" to send characters or \x and hexadecimal digits`
 
 var escapeElement = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"testing"
 
@@ -14,7 +13,6 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
-	"github.com/decree-tx/decree/participants/statements"
 )
 
 var valuesSeed = flag.Uint64("values-seed", testseed.Get(), "the seed of TestValuesSurviveARoundTrip")
@@ -166,7 +164,6 @@ func TestArgumentsDependOnTheParameterType(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE DOMAIN blob AS bytea; CREATE DOMAIN blobs AS blob[]; CREATE DOMAIN album AS blobs`)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
-	returnBinary(t, p)
 	for _, tt := range []struct{ column, arg, types, want, refusal string }{
 		{column: "int[]", arg: `[[1,2],[3,null]]`, want: `{{1,2},{3,NULL}}`},
 		{column: "int[]", arg: `[]`, want: `{}`},
@@ -179,14 +176,17 @@ func TestArgumentsDependOnTheParameterType(t *testing.T) {
 		{column: "jsonb", arg: `"tea"`, refusal: `the type "json"`},
 		{column: "text", arg: `[1,2]`, want: `[1,2]`},
 		{column: "int4range", arg: `[1,2]`, want: `[1,3)`},
-		{column: "bytea", arg: `"\\x00ff10"`, want: `\x00ff10`},
-		{column: "bytea", arg: `"tea"`, want: `\x746561`},
+		{column: "bytea", arg: `"\\x00ff10"`, types: `"text"`, want: `\x00ff10`},
 		{column: "bytea", arg: `"AP8Q"`, types: `"text"`, want: `\x41503851`},
-		{column: "bytea", arg: `"John"`, want: `\x4a6f686e`},
-		{column: "blob", arg: `"9f86d081"`, want: `\x3966383664303831`},
+		{column: "blob", arg: `"AP8Q"`, types: `"bytes"`, want: `\x00ff10`},
+		{column: "bytea", arg: `null`, types: `"bytes"`, want: ``},
 		{column: "text", arg: `"AP8Q"`, want: `AP8Q`},
+		{column: "bytea[]", arg: `"{\"\\\\x01\"}"`, want: `{"\\x01"}`},
 		{column: "bytea", arg: `"AP8Q"`, refusal: `add "types": ["bytes"]`},
-		{column: "blob", arg: `"AP8Q"`, refusal: "ambiguous"},
+		{column: "blob", arg: `"tea"`, refusal: "has no type"},
+		{column: "bytea", arg: `[1]`, refusal: "has no type"},
+		{column: "bytea", arg: `"\\x00ff10"`, refusal: "has no type"},
+		{column: "bytea", arg: `null`, refusal: "has no type"},
 		{column: "varbit", arg: `101`, types: `"bit"`, refusal: "binary digits"},
 	} {
 		// The table is created by the branch, so its types cannot be known beforehand.
@@ -212,11 +212,10 @@ func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
 	b.exec("CREATE TABLE v (v text)")
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2,
 		"catalogue": json.RawMessage(`{"put": {"sql": "INSERT INTO v VALUES ($1)", "params": ["value"]}}`)}))
-	returnBinary(t, p)
 	for _, tt := range []struct {
 		column string
 		arg    any
-		want   string // empty if the argument is ambiguous
+		want   string // empty if the argument needs a type
 	}{
 		{"text", "AP8Q", "AP8Q"}, {"bytea", "AP8Q", ""}, {"text", "AP8Q", "AP8Q"},
 		{"int[]", []int{}, "{}"}, {"jsonb", []int{}, "[]"}, {"text[]", []int{1}, "{1}"}, {"text", []int{1}, "[1]"},
@@ -235,40 +234,37 @@ func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
 	}
 }
 
-// returnBinary makes the participant return "AP8Q" for a binary value.
-func returnBinary(t *testing.T, p *participant) {
-	t.Helper()
-	if v := voteOf(t, p, branchOf(returning(`SELECT '\x00ff10'::bytea AS v`))); v.Result != `{"r":[{"v":"AP8Q"}]}` {
-		t.Fatalf("got %+v", v)
+func TestBinaryParameterOfTheCatalogueNeedsAType(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	b.exec("CREATE DOMAIN digest AS bytea; CREATE TABLE v (name text, photo text, sum text)")
+	const insert = `"sql": "INSERT INTO v VALUES ($1, $2, $3)", "params": ["name", "photo", "sum"], "batch": true`
+	stored := b.registered(map[string]any{"max_connections": 2, "catalogue": json.RawMessage(
+		`{"untyped": {` + insert + `}, "typed": {` + insert + `, "types": {"photo": "bytes", "sum": "text"}}}`)})
+	b.exec("ALTER TABLE v ALTER photo TYPE bytea USING NULL, ALTER sum TYPE digest USING NULL")
+	_, err := Driver{}.Probe(callContext(t), stored, hclog.NewNullLogger())
+	if got := fmt.Sprint(err); strings.Count(got, "has no type") != 2 || strings.Count(got, `"untyped": the binary parameter`) != 2 {
+		t.Errorf("registration returned %v, want a refusal of two parameters", err)
+	}
+	p := waitUsable(t, mustOpen(t, stored))
+	typed, untyped := named("typed", "a", "AP8Q", "b"), named("untyped", "a", "AP8Q", "b")
+	for range 4 { // The two entries share their cached statements.
+		commitPayload(t, p, typed)
+		mustRefuse(t, p, branchOf(untyped), `"types": {"photo": "bytes"}`)
+		wantFailed(t, p, []int{1}, typed, untyped)
 	}
 }
 
-func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
+func TestFloatsAreNotRoundedByTheDatabasesSetting(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
-	b.exec("CREATE TABLE v (v bytea)")
-	r := b.registered(map[string]any{"raw_sql": true})
-	br := branchOf(rawSQL("INSERT INTO v VALUES ($1)", "AP8Q"))
-	mustPrepare(t, mustOpen(t, r), br)
-	next := mustOpen(t, r)
-	returnBinary(t, next)
-	mustPrepare(t, next, br)
-	mustCommit(t, next, br)
-	if got := b.query("SELECT encode(v, 'escape') FROM v"); got != "AP8Q" {
-		t.Errorf("stored %s", got)
-	}
-}
-
-func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
-	t.Parallel()
-	b := sharedDatabase(t)
-	b.exec("CREATE DOMAIN digest AS bytea; CREATE TABLE v (name text, photo bytea, sum digest, typed bytea)")
-	r := registrationOf(b, b.server.DSN(b.database), map[string]any{"catalogue": json.RawMessage(
-		`{"put": {"sql": "INSERT INTO v VALUES ($1, $2, $3, $4)", "params": ["name", "photo", "sum", "typed"], "types": {"typed": "text"}}}`)})
-	_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, hclog.NewNullLogger())
-	warnings = slices.DeleteFunc(warnings, func(w string) bool { return !strings.Contains(w, "binary parameter") })
-	if want := []string{statements.UntypedBinaryWarning("put", "photo"), statements.UntypedBinaryWarning("put", "sum")}; err != nil || !slices.Equal(warnings, want) {
-		t.Errorf("got %q, %v; want %q", warnings, err, want)
+	b.exec("ALTER DATABASE " + b.database + " SET extra_float_digits = 0")
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
+	for range 4 {
+		if v := voteOf(t, p, branchOf(returning("SELECT 0.1::float8 + 0.2 AS v"))); v.Result != `{"r":[{"v":0.30000000000000004}]}` {
+			t.Fatalf("got %+v", v)
+		}
+		commitPayload(t, p, rawSQL("INSERT INTO counter VALUES (txid_current() || set_config('extra_float_digits', '0', false), 1)"))
 	}
 }
 
@@ -278,7 +274,6 @@ func TestGuardsTakeNoRoundTrip(t *testing.T) {
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
 	list := rawSQL("DELETE FROM counter WHERE n = ANY($1)", []int{7, 8})
 	commitPayload(t, p, list) // the participant learns that the parameter is an array
-	returnBinary(t, p)
 	trips := countRoundTrips(t, p)
 	for _, request := range [][]byte{list, rawSQL("INSERT INTO counter VALUES ($1, 1)", "AP8Q"), named("add_quietly", "AP8Q"), named("add_quietly", "AP8Q"), named("add_quietly", "AP8Q")} {
 		br := branchOf(request)

@@ -53,7 +53,7 @@ func (i *inspection) checkCatalogue(ctx context.Context) error {
 			}
 			for n, param := range entry.Params {
 				if entry.Types[param] == "" && binary[int64(parsed.described.ParamOIDs[n])] {
-					i.warn("%s", statements.UntypedBinaryWarning(name, param))
+					problems = append(problems, untypedBinaryParam(name, param))
 				}
 			}
 		}

@@ -57,6 +57,7 @@ func connConfigFor(secret string, r participants.Registration, c Config) (*pgx.C
 		"statement_timeout":                   milliseconds(time.Duration(c.StatementTimeout)),
 		"idle_in_transaction_session_timeout": milliseconds(idleInTransaction),
 		"bytea_output":                        "hex",     // for parseRecord
+		"extra_float_digits":                  "1",       // at 0 or less, the server rounds floating-point results
 		"client_min_messages":                 "warning", // onNotice needs warnings
 	} {
 		cc.RuntimeParams[name] = value

@@ -10,7 +10,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// Some arguments mean different things for different parameter types; see dependsOnKinds.
+// An untyped list is encoded for its parameter's type, and a binary parameter refuses an untyped argument.
 // Asking for the types first would cost a round trip, and a cached answer is wrong after ALTER
 // TABLE. So the driver encodes the arguments for the types that it expects, and sends a guard
 // between parsing the statement and running it. If the expectation is wrong, the guard fails
@@ -27,6 +27,7 @@ const (
 	kindBytesArray = 'B'
 	kindJSONArray  = 'J'
 	kindBoxArray   = 'X' // its elements are separated by semicolons
+	kindNotBytes   = '?' // only in an expectation: any kind except kindBytes
 )
 
 func (k kinds) of(i int) byte {
@@ -58,6 +59,10 @@ SELECT rtrim(string_agg((
 	FROM pg_catalog.pg_type t WHERE t.oid = p.type), '' ORDER BY p.n), '-') AS found
 FROM unnest((SELECT parameter_types FROM pg_catalog.pg_prepared_statements WHERE name = $1)) WITH ORDINALITY p (type, n)
 OFFSET 0) k WHERE found <> $2`
+	// guardNotBytes is a cheaper guard for a statement without lists. It checks only where $2 has kindNotBytes.
+	guardNotBytes = `SELECT ('` + kindsMark + `' || lpad('b', n, '-') || ']')::int
+FROM pg_catalog.pg_prepared_statement(), generate_subscripts(parameter_types, 1) n WHERE name = $1 AND substr($2, n, 1) = '?'
+AND (SELECT typoutput FROM pg_catalog.pg_type WHERE oid = parameter_types[n]) = 'pg_catalog.byteaout'::regproc`
 )
 
 // maxHints limits the memory used when requests keep sending new SQL.
@@ -92,26 +97,36 @@ func (h *kindHints) put(sql string, k kinds) {
 	h.bySQL[h.key(sql)] = k
 }
 
-// expected returns the kinds that the statement is expected to have, and its arguments for them.
-// Only the server's answer justifies a no vote, so a hint that the arguments do not fit is ignored.
-func (st statement) expected() (kinds, []any) {
-	args, err := st.encode(st.kinds)
-	if err != nil {
-		return "", st.Args
+// expected returns the guard that the statement needs, the kinds for that guard, and the arguments for those kinds.
+// The guard is empty if no argument depends on its parameter's type. Only the server's answer justifies a no vote, so
+// a hint that the arguments do not fit is ignored.
+func (st statement) expected() (guard string, k kinds, args []any) {
+	if st.hints != nil {
+		args, err := st.encode(st.kinds)
+		if err != nil {
+			return guardKinds, "", st.Args
+		}
+		return guardKinds, st.kinds, args
 	}
-	return st.kinds, args
+	letters := make([]byte, len(st.Args))
+	for i := range letters {
+		if letters[i] = kindOther; st.needsType(i) {
+			guard, letters[i] = guardNotBytes, kindNotBytes
+		}
+	}
+	return guard, kinds(letters), st.Args
 }
 
 // plain adds a statement that is parsed for this branch only.
 func (b *batch) plain(st statement) {
-	if st.hints == nil {
-		b.execOnce(st.SQL, st.Args...)
+	guard, k, args := st.expected()
+	if guard == "" {
+		b.execOnce(st.SQL, args...)
 		return
 	}
-	k, args := st.expected()
 	name := b.parse(parseOnceStep, st.SQL) // the guard cannot see an unnamed statement
 	b.s.toDeallocate = append(b.s.toDeallocate, name)
-	b.guard(name, step{kind: guardStep, kinds: k})
+	b.guard(guard, name, step{kind: guardStep, kinds: k})
 	b.pipeline.SendQueryPrepared(name, texts(args), nil, nil)
 	b.steps = append(b.steps, step{kind: execStep})
 }
@@ -119,20 +134,17 @@ func (b *batch) plain(st statement) {
 // guarded adds a statement in a form that the session caches. Its parameters keep their types, so
 // the guard has to pass only once.
 func (b *batch) guarded(kind stepKind, form string, st statement) {
-	name, args := b.cachedName(form), st.Args
-	if st.hints != nil {
-		var k kinds
-		k, args = st.expected()
-		if known, ok := b.s.guarded[name]; !ok || known != k {
-			b.guard(name, step{kind: guardStep, kinds: k, name: name})
-		}
+	name := b.cachedName(form)
+	guard, k, args := st.expected()
+	if known, ok := b.s.guarded[name]; guard != "" && (!ok || known != k) {
+		b.guard(guard, name, step{kind: guardStep, kinds: k, name: name})
 	}
 	b.cached(kind, form, args)
 }
 
 // guard adds the guard of a parsed statement. Its failure is reported as that of the statement.
-func (b *batch) guard(name string, as step) {
-	b.exec(guardKinds, name, string(as.kinds))
+func (b *batch) guard(guard, name string, as step) {
+	b.exec(guard, name, string(as.kinds))
 	b.steps[len(b.steps)-1] = as
 }
 
@@ -146,8 +158,10 @@ func foundKinds(e *pgconn.PgError) (kinds, bool) {
 // learn records the real kinds of the statement. It returns a no vote if the arguments do not fit
 // them, and otherwise errStaleStatement, so that the branch runs again.
 func (st *statement) learn(k kinds) (participants.Vote, error) {
-	st.kinds = k
-	st.hints.put(st.SQL, k)
+	if st.hints != nil {
+		st.kinds = k
+		st.hints.put(st.SQL, k)
+	}
 	if _, err := st.encode(k); err != nil {
 		return participants.No("%v", err), nil
 	}

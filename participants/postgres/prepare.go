@@ -40,10 +40,11 @@ type statement struct {
 	statements.Statement
 	checked string // its checked form, if it has one; see checked.go
 
-	// These are set only if the meaning of an argument depends on its parameter's type.
-	hints  *kindHints
-	kinds  kinds    // the expected kinds of the parameters
 	params []string // the parameters' names in the catalogue
+
+	// These are set only if an argument is an untyped list.
+	hints *kindHints
+	kinds kinds // the expected kinds of the parameters
 }
 
 // hasRawSQL reports whether any statement is not from the catalogue, and so was not checked at registration.
@@ -182,9 +183,9 @@ func (p *participant) parse(payload []byte) ([]statement, error) {
 		if err != nil {
 			return nil, fmt.Errorf("statement %d: %w", i+1, err)
 		}
-		work[i] = statement{Statement: st, checked: p.checked[st.Name]}
-		if s := &work[i]; s.dependsOnKinds() {
-			s.hints, s.kinds, s.params = &p.hints, p.hints.get(st.SQL), p.cfg.Catalogue[st.Name].Params
+		work[i] = statement{Statement: st, checked: p.checked[st.Name], params: p.cfg.Catalogue[st.Name].Params}
+		if s := &work[i]; s.hasList() {
+			s.hints, s.kinds = &p.hints, p.hints.get(st.SQL)
 		}
 	}
 	return work, nil

@@ -31,9 +31,9 @@ func TestRoundTripsPerCall(t *testing.T) {
 	take()
 	for range 2 { // each connection parses what it will need
 		(<-connections).Release()
-		warm := branchOf(payload(call{"add", []any{"x"}}, call{"add_quietly", []any{"x"}}, call{"take", []any{"x", 1}}))
-		mustPrepare(t, p, warm)
-		mustCommit(t, p, warm)
+		for range 2 { // The second branch uses the checked forms, and guards them.
+			commitPayload(t, p, payload(call{"add", []any{"x"}}, call{"add_quietly", []any{"x"}}, call{"take", []any{"x", 1}}))
+		}
 		mustAbort(t, p, branchOf(named("add", "x")))
 		voteOf(t, p, branchOf(named("read", "x")))
 		take()
@@ -65,7 +65,7 @@ func TestRoundTripsPerCall(t *testing.T) {
 			mustCommit(t, p, br)
 		}},
 		{"a no vote", trafficCounts{2, 10, 1}, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
-		{"a branch that reads", trafficCounts{1, 9, 1}, func() {
+		{"a branch that reads", trafficCounts{1, 10, 1}, func() {
 			if v := voteOf(t, p, branchOf(named("read", "x"))); v.Kind != txn.VoteReadOnly {
 				t.Errorf("reading: %s", v.Kind)
 			}

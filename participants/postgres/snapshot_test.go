@@ -163,8 +163,7 @@ CREATE FUNCTION hold() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_lock(1)'
 	reject(readOf(nil, "SELECT repeat('x', 1000) FROM generate_series(1, 5000)"), "limit of 1048576 bytes")
 	reject(participants.ReadRequest{Payload: named("read", "x")}, `no statement has "returns"`)
 	reject(participants.ReadRequest{Payload: []byte(`{"sql":"TABLE counter","returns":"r","expect_rows":2}`)}, "expected 2")
-	returnBinary(t, p)
-	reject(readOf([]any{"AP8Q"}, "SELECT $1::bytea"), "ambiguous for bytea")
+	reject(readOf([]any{"AP8Q"}, "SELECT $1::bytea"), "has no type")
 
 	const left = `SELECT (SELECT count(*) FROM pg_largeobject_metadata) + (SELECT is_called::int FROM ids) + (SELECT count(*) FROM pg_locks
 WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))`
