@@ -71,6 +71,9 @@ func (c *Coordinator) runTerm(ctx context.Context, epoch uint64) {
 	}
 	c.term.Store(t)
 	t.work.Go(t.scans.run)
+	if !t.halted {
+		t.work.Go(t.runFitnessChecks)
+	}
 	if t.checks != nil && !t.halted {
 		t.work.Go(t.checks.run)
 	}

@@ -95,6 +95,11 @@ func (q *participantQueue) use(ctx context.Context, call func(participants.Parti
 	if err := q.delayRetry(ctx, voters); err != nil {
 		return err
 	}
+	if len(voters) > 0 {
+		if err := q.fitness.admit(ctx); err != nil {
+			return err
+		}
+	}
 	return q.driver.call(ctx, call)
 }
 

@@ -209,6 +209,8 @@ type Load struct {
 	RecentError                        string
 	// RecentRefused means that those failures are mostly final no votes.
 	RecentRefused bool
+	// Findings are the results of the last fitness check.
+	Findings []Finding
 }
 
 // Down reports whether the participant counts as down, in which case it gets one delivery at a time.
@@ -234,6 +236,8 @@ func (c *Coordinator) Loads() []Load {
 			Failures: s.Failures, LastError: s.LastError, FailingSince: t.clock.ClusterTime(s.FailingSince),
 			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: left.count, LeftExample: left.example,
 		}
+		r, _ := t.view.Participant(q.name)
+		l.Findings = q.fitness.result(r).findings
 		if l.RecentFailures, l.RecentTransactions = q.recent.failing(time.Now()); l.RecentFailures > 0 {
 			l.RecentError, l.RecentRefused = q.recent.lastError, q.recent.mostlyRefused(l.RecentTransactions)
 		}

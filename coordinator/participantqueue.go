@@ -24,11 +24,12 @@ import (
 // All fields are guarded by term.mu.
 type participantQueue struct {
 	// Set once by newParticipantQueue.
-	t      *term
-	name   string
-	driver *driverHandle // has its own lock
-	meter  ParticipantMeter
-	load   *prepare.Participant
+	t       *term
+	name    string
+	driver  *driverHandle // has its own lock
+	fitness *fitnessWatch // safe for concurrent use
+	meter   ParticipantMeter
+	load    *prepare.Participant
 
 	logChecked atomic.Bool // see checkLog
 	requested  bool        // a request of this term has named the participant; see mayFence
@@ -85,6 +86,7 @@ func newParticipantQueue(t *term, name string) *participantQueue {
 		t: t, name: name, driver: newDriverHandle(t, name), meter: t.cfg.Meter.Participant(name),
 		unfinished: btree.NewG(treeDegree, txn.TxID.Before),
 	}
+	q.fitness = newFitnessWatch(q.driver)
 	r, _ := t.view.Participant(name)
 	_, database := t.drivers[r.Driver].(participants.SQLDriver)
 	q.load = t.prepares.NewParticipant(name, t.cfg.PreparesInFlight, database)

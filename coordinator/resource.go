@@ -23,8 +23,8 @@ type Inspection struct {
 	Holders []participants.Holder
 	// Locking are the oldest of this cluster's transactions that hold locks there.
 	Locking []LockingTransaction
-	// Replication warns of settings that let a failover of its resource lose commits.
-	Replication []string
+	// Findings are the results of its driver's fitness check.
+	Findings []Finding
 	// Server has any participants.DSNWarning and participants.CutOverWarning.
 	Server []string
 }
@@ -42,7 +42,7 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 	}
 	q := t.queueFor(participant)
 	// The resource is checked first, because its problem may make the other calls hang.
-	replication, err := q.checkResource(ctx)
+	findings, err := q.checkResource(ctx)
 	if err != nil && t.ctx.Err() == nil {
 		return Inspection{}, err
 	}
@@ -55,7 +55,7 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 	case t.ctx.Err() != nil:
 		return Inspection{}, ErrNotLeader
 	case errors.Is(err, errors.ErrUnsupported): // it is reachable, but cannot list its branches
-		return Inspection{}, nil
+		return Inspection{Findings: findings}, nil
 	case err != nil:
 		return Inspection{}, err
 	}
@@ -65,7 +65,7 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 	}
 	return Inspection{
 		Recovers: q.driver.recovers(), Prepared: len(prepared), Leftovers: leftovers, Holders: holders, Locking: locking,
-		Replication: replication, Server: q.serverWarnings(ctx),
+		Findings: findings, Server: q.serverWarnings(ctx),
 	}, nil
 }
 
@@ -93,41 +93,14 @@ func (q *participantQueue) leftovers(ctx context.Context) (found []participants.
 	return found, err
 }
 
-// checkResource asks the participant whether its resource is still usable, and how it is replicated.
-func (q *participantQueue) checkResource(ctx context.Context) (warnings []string, err error) {
+// checkResource asks the participant whether its resource is still usable and safe.
+func (q *participantQueue) checkResource(ctx context.Context) ([]Finding, error) {
 	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
 	defer cancel()
 	if err := q.followDSN(ctx); err != nil {
 		return nil, err
 	}
-	err = q.driver.call(ctx, func(p participants.Participant) (err error) {
-		if checker, ok := p.(participants.ResourceChecker); ok {
-			err = checker.CheckResource(ctx)
-		}
-		if checker, ok := p.(participants.ReplicationChecker); ok && err == nil {
-			warnings, err = checker.CheckReplication(ctx)
-		}
-		return err
-	})
-	return warnings, err
-}
-
-// CheckBatches warns about the statements of a participant that may behave differently in a batch.
-func (c *Coordinator) CheckBatches(ctx context.Context, name string) (warnings []string) {
-	t, ctx, done, err := c.enterTerm(ctx)
-	if err == nil {
-		defer done()
-		err = t.queueFor(name).driver.call(ctx, func(p participants.Participant) (err error) {
-			if checker, ok := p.(participants.BatchChecker); ok {
-				warnings, err = checker.CheckBatches(ctx)
-			}
-			return err
-		})
-	}
-	if err != nil {
-		return []string{fmt.Sprintf("its statements were not checked for batches (%v): try again", err)}
-	}
-	return warnings
+	return q.fitness.check(ctx)
 }
 
 // replaceTimeout limits how long Replace waits for the new resource to acknowledge the old one's pending

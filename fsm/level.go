@@ -32,8 +32,11 @@ const (
 	// that cannot read it, so a leader raises a new cluster or older data to it without asking them. Only the
 	// state machine deals with lower levels; see oldlevels.go.
 	Baseline Level = 28
+	// LevelSafeDefaults allows the settings of a registration that release 0.6.0 rejects, such as "accept". It changes
+	// no encoding, so the proposer checks it.
+	LevelSafeDefaults Level = 29
 	// Newest is the highest level that this binary supports.
-	Newest = Baseline
+	Newest = LevelSafeDefaults
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
@@ -84,10 +87,17 @@ func (m *Machine) Allows(c Command) error {
 }
 
 func allows(has Level, c Command) error {
-	needed := neededLevel(c)
-	if _, raises := c.(RaiseLevel); raises || needed <= has {
+	if _, raises := c.(RaiseLevel); raises {
+		return nil
+	}
+	return has.Require(neededLevel(c))
+}
+
+// Require returns an error that wraps ErrLevel if a cluster at level l is below the needed one.
+func (l Level) Require(needed Level) error {
+	if needed <= l {
 		return nil
 	}
 	return fmt.Errorf("%w: it requires level %d and the cluster is at level %d; the level rises automatically once every node is running and supports it",
-		ErrLevel, needed, has)
+		ErrLevel, needed, l)
 }

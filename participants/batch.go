@@ -27,12 +27,6 @@ type Batcher interface {
 	RunBatch(ctx context.Context, batch Branch, members []Branch, decide func(Pass) bool) error
 }
 
-// BatchChecker is implemented by a [Batcher] that can examine what its members' statements run.
-type BatchChecker interface {
-	// CheckBatches returns a warning for each statement that may behave differently in a batch. It changes nothing.
-	CheckBatches(ctx context.Context) ([]string, error)
-}
-
 // Pass is the result of running the members of a batch at one participant. It refers to them by their index.
 type Pass struct {
 	// Failed lists the members that did not succeed. That is not a vote, because another member may be the cause.

@@ -13,7 +13,7 @@
 //	}
 //
 // Everything else is an optional operation, which decree uses if it is implemented. On the Driver:
-//   - [Prober] or [WarningProber] checks the resource when it is registered.
+//   - [Prober] checks the resource when it is registered.
 //   - [LocalChecker] reports a secret or file that a node lacks, before that node becomes the leader.
 //   - [PayloadChecker] rejects an invalid payload when it is submitted.
 //   - [SQLDriver] returns the statements with which an application runs a branch on its own connection.
@@ -30,7 +30,7 @@
 //   - [CommitChecker] checks that commits have survived a failover.
 //
 // On the Participant, for operators:
-//   - [ResourceChecker] and [ReplicationChecker] report problems with the resource.
+//   - [FitnessChecker] reports what makes the resource unusable or unsafe.
 //   - [HolderLister] and [LeftoverLister] list the other sessions and branches that hold locks.
 //   - [Describer] shows what a delivery sends, and [Redirector] sends it elsewhere.
 //

@@ -2,6 +2,9 @@ package participants
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
 	"slices"
 	"strings"
 )
@@ -15,9 +18,15 @@ type Finding struct {
 	Name string
 	// Detail gives the risk and its fix in one line.
 	Detail string
-	// Latent means that a commit is at risk only after a further step by the user, such as pointing the DSN at a
-	// standby. If such a finding appears after registration, status fails but transactions continue.
+	// Latent means that decree cannot tell whether the next commit is at risk, because that depends on a further
+	// step by the user, such as promoting a standby, or on something that it cannot see. If such a finding appears
+	// after registration, status fails but transactions continue. Any other finding stops new prepares.
 	Latent bool
+}
+
+// Refusal returns the risk, its fix, and the setting that accepts it instead.
+func (f Finding) Refusal() string {
+	return fmt.Sprintf(`%s. To take this risk instead, register the participant with "accept": [%q]`, f.Detail, f.Name)
 }
 
 // Accepted is the setting "accept" of a registration. It lists the findings whose risk the user has chosen to take.
@@ -28,6 +37,38 @@ type Accepted []string
 func (a Accepted) Has(name string) bool {
 	kind, _, _ := strings.Cut(name, ":")
 	return slices.Contains(a, name) || slices.Contains(a, kind)
+}
+
+// Refuse returns an error with a line for each finding that is not accepted, or nil if there is none. A driver's
+// Probe calls it with the findings that CheckFitness would return.
+func (a Accepted) Refuse(found []Finding) error {
+	var refusals []error
+	for _, f := range found {
+		if !a.Has(f.Name) {
+			refusals = append(refusals, errors.New(f.Refusal()))
+		}
+	}
+	return errors.Join(refusals...)
+}
+
+// Accepted returns the findings that r accepts.
+func (d Drivers) Accepted(r Registration) Accepted {
+	var config struct{ Accept Accepted }
+	if len(d.Traits(r.Driver).Findings) > 0 {
+		_ = json.Unmarshal(r.Config, &config) // The driver's Check reports a configuration that cannot be read.
+	}
+	return config.Accept
+}
+
+// checkAccepted rejects the names that the driver never reports, so that a misspelled one is noticed.
+func (d Drivers) checkAccepted(r Registration) error {
+	known := d.Traits(r.Driver).Findings
+	for _, name := range d.Accepted(r) {
+		if kind, _, _ := strings.Cut(name, ":"); !slices.Contains(known, kind) {
+			return fmt.Errorf(`"accept": the %s driver has no finding %.64q; its findings are %s`, r.Driver, name, strings.Join(known, ", "))
+		}
+	}
+	return nil
 }
 
 // FitnessChecker is implemented by participants whose resource can respond and still be unusable or unsafe.

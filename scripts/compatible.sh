@@ -17,6 +17,8 @@ stable_in_participants='^- (\(\*?)?(Participant|Branch|Vote)\b'
 accepted=(
   'transport/api/decree/v1 - Register\w+Handler(Client|FromEndpoint|Server)?: removed'
   'participants/participanttest - (New)?Wire: removed'
+  'transport/client - \(\*Client\)\.CheckParticipantAndBatches: removed'
+  'transport/api/decree/v1 - (CheckRequest\.|\(\*CheckRequest\)\.Get)Batches: removed'
 )
 
 work=$(mktemp -d)

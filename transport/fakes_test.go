@@ -127,11 +127,10 @@ func (c *fakeCoordinator) ExportForDump(ctx context.Context, names []string, tim
 	return c.Export(ctx, names, timeout, func(r coordinator.ReadResult) error { return ready(r, "") })
 }
 
-func (*fakeCoordinator) EndPause(context.Context, string) error        { return nil }
-func (*fakeCoordinator) Load() coordinator.LoadReport                  { return coordinator.LoadReport{} }
-func (*fakeCoordinator) LogHeld(context.Context, txn.TxID)             {}
-func (*fakeCoordinator) Unstaged(txn.TxID, string) []*txn.Transaction  { return nil }
-func (*fakeCoordinator) CheckBatches(context.Context, string) []string { return nil }
+func (*fakeCoordinator) EndPause(context.Context, string) error       { return nil }
+func (*fakeCoordinator) Load() coordinator.LoadReport                 { return coordinator.LoadReport{} }
+func (*fakeCoordinator) LogHeld(context.Context, txn.TxID)            {}
+func (*fakeCoordinator) Unstaged(txn.TxID, string) []*txn.Transaction { return nil }
 
 func (c *fakeCoordinator) BranchSQL(*txn.Transaction, int, participants.BranchOptions) (participants.BranchTemplate, error) {
 	return participants.BranchTemplate{}, nil

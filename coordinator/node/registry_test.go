@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -63,18 +62,12 @@ type probingDriver struct {
 
 type probeResult struct {
 	identity string
-	warnings []string
 	err      error
 }
 
 func (p *probingDriver) Probe(context.Context, participants.Registration, hclog.Logger) (string, error) {
 	f := p.found.Load().(probeResult)
 	return f.identity, f.err
-}
-
-func (p *probingDriver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (string, []string, error) {
-	identity, err := p.Probe(ctx, r, log)
-	return identity, p.found.Load().(probeResult).warnings, err
 }
 
 func (p *probingDriver) Traits() participants.Traits {
@@ -93,7 +86,7 @@ func (p *probingDriver) Open(ctx context.Context, r participants.Registration, l
 	return p.Fakes.Open(ctx, r, log)
 }
 
-// A resource that fails its probe is not registered. Otherwise the caller receives the probe's warnings, and
+// A resource that fails its probe is not registered. Otherwise
 // the participant is opened with the identity that the probe found.
 func TestRegistrationProbesTheResource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -113,11 +106,11 @@ func TestRegistrationProbesTheResource(t *testing.T) {
 		if _, ok := x.leader(nil).Machine.Participant("db"); ok {
 			t.Fatal("an unfit resource is registered")
 		}
-		driver.found.Store(probeResult{identity: "db 1", warnings: []string{"slow"}})
+		driver.found.Store(probeResult{identity: "db 1"})
 		if err := put(); err != nil {
 			t.Fatal(err)
 		}
-		if registered.Identity != "db 1" || !slices.Equal(registered.Warnings, []string{"slow"}) {
+		if registered.Identity != "db 1" {
 			t.Errorf("registered %+v, want what the driver found", registered)
 		}
 		x.submit(coordinator.Submission{ID: newID(), Branches: []txn.Branch{txn.NewBranch("db", nil)}})

@@ -59,8 +59,7 @@ func parseConfig(config []byte) (Config, error) {
 // copied.
 type Driver struct {
 	// Node is the name of the node if this process runs only one node of the
-	// cluster. The files are then local to that node, and registration returns
-	// a warning that says so.
+	// cluster. The files are then local to that node.
 	Node string
 
 	mu   sync.Mutex
@@ -83,35 +82,22 @@ func (d *Driver) Check(config []byte) error {
 	return err
 }
 
-// Probe implements participants.Prober.
-func (d *Driver) Probe(ctx context.Context, r participants.Registration, log hclog.Logger) (string, error) {
-	identity, _, err := d.ProbeWarnings(ctx, r, log)
-	return identity, err
-}
-
-// ProbeWarnings implements [participants.WarningProber]. For a new
+// Probe implements [participants.Prober]. For a new
 // registration, it creates the file if it does not exist. An existing
 // registration keeps its file, wherever that is, and is given the file's
 // identity if it has none yet.
-func (d *Driver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (string, []string, error) {
+func (d *Driver) Probe(ctx context.Context, r participants.Registration, log hclog.Logger) (string, error) {
 	if r.Revision == 0 {
 		r.Identity = "" // It may belong to the file at the previous path.
 	}
 	p, err := d.Open(ctx, r, log)
 	switch {
 	case err != nil && r.Revision > 0:
-		return r.Identity, []string{"the registration is unchanged, but this node cannot open the file: " + err.Error()}, nil
+		return r.Identity, nil // The file may be on another node.
 	case err != nil:
-		return "", nil, fmt.Errorf("%w: %w", participants.ErrUnfit, err)
+		return "", fmt.Errorf("%w: %w", participants.ErrUnfit, err)
 	}
-	s := p.(*user)
-	if err := s.Close(); err != nil {
-		return "", nil, err
-	}
-	if d.Node == "" {
-		return s.identity, nil, nil
-	}
-	return s.identity, []string{fmt.Sprintf("%s is a file on node %s, so transactions that use it work only while the leader is %[2]s or another node that has the same file at that path. In a multi-machine cluster, serve it with decree participant kv and register it with --target", s.path, d.Node)}, nil
+	return p.(*user).identity, p.Close()
 }
 
 // Open implements [participants.Driver]. It waits for the file lock no longer

@@ -25,14 +25,14 @@ func registration(path string) participants.Registration {
 }
 
 // register probes the file, as a leader does.
-func register(t *testing.T, d *Driver, r participants.Registration) (registered participants.Registration, warnings []string) {
+func register(t *testing.T, d *Driver, r participants.Registration) participants.Registration {
 	t.Helper()
-	identity, warnings, err := d.ProbeWarnings(t.Context(), r, hclog.NewNullLogger())
+	identity, err := d.Probe(t.Context(), r, hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.Identity, r.Revision = identity, 7
-	return r, warnings
+	return r
 }
 
 // opened opens the registration's store and closes it when the test ends.
@@ -72,10 +72,7 @@ func expectMissing(t *testing.T, d *Driver, r participants.Registration, path st
 func TestMissingRegisteredFileIsNotRecreated(t *testing.T) {
 	home := filepath.Join(t.TempDir(), "vault.db")
 	n1, n2 := &Driver{Node: "n1"}, &Driver{Node: "n2"}
-	r, warnings := register(t, n1, registration(home))
-	if len(warnings) != 1 || !strings.Contains(warnings[0], "n1") {
-		t.Errorf("warnings of n1: %q", warnings)
-	}
+	r := register(t, n1, registration(home))
 	t.Run("at home", func(t *testing.T) {
 		do(t, opened(t, n1, r), `{"op": "add", "key": "alice", "amount": 100}`)
 	})
@@ -85,11 +82,11 @@ func TestMissingRegisteredFileIsNotRecreated(t *testing.T) {
 	there := r
 	there.Config = registration(away).Config
 	expectMissing(t, n2, there, away, "n2", "n1 leads", away)
-	if again, warnings := register(t, n2, there); again.Identity != r.Identity || len(warnings) != 1 || !strings.Contains(warnings[0], "n1 leads") {
-		t.Errorf("registered again on n2: %+v, %q; want it as it was", again, warnings)
+	if again := register(t, n2, there); again.Identity != r.Identity {
+		t.Errorf("registered again on n2: %+v; want it as it was", again)
 	}
 	expectMissing(t, n2, there, away)
-	other, _ := register(t, n2, registration(away))
+	other := register(t, n2, registration(away))
 	expectMissing(t, n2, there, away, "a different file", other.Identity)
 	t.Run("in use", func(t *testing.T) {
 		opened(t, n2, other)
@@ -120,7 +117,7 @@ func TestRegistrationWithoutIdentity(t *testing.T) {
 	if got := value(t, opened(t, d, old), "key-0"); len(got) != 1000 {
 		t.Errorf("key-0 = %.20s", got)
 	}
-	r, _ := register(t, d, old)
+	r := register(t, d, old)
 	if !strings.HasSuffix(r.Identity, "/n1") {
 		t.Errorf("identity %q, want one of n1", r.Identity)
 	}
@@ -131,7 +128,7 @@ func TestRegistrationWithoutIdentity(t *testing.T) {
 	away := filepath.Join(t.TempDir(), "vault.db")
 	old.Config = registration(away).Config
 	expectMissing(t, d, old, away, "register it again")
-	if again, _ := register(t, d, old); again.Identity != "" {
+	if again := register(t, d, old); again.Identity != "" {
 		t.Errorf("without a file it got the identity %s", again.Identity)
 	}
 	expectMissing(t, d, old, away)
@@ -140,8 +137,8 @@ func TestRegistrationWithoutIdentity(t *testing.T) {
 // Two participants with the same file share its locks, even within one transaction.
 func TestTwoNamesOfAFileShareItsLocks(t *testing.T) {
 	d, path := new(Driver), filepath.Join(t.TempDir(), "vault.db")
-	first, _ := register(t, d, registration(path))
-	second, _ := register(t, d, registration(path))
+	first := register(t, d, registration(path))
+	second := register(t, d, registration(path))
 	if first.Identity != second.Identity {
 		t.Fatalf("identities %s and %s of one file", first.Identity, second.Identity)
 	}
@@ -160,10 +157,7 @@ func TestStoreResumesWhenItsFileIsRestored(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "vault.db")
 	aside := path + ".aside"
 	d := new(Driver)
-	r, warnings := register(t, d, registration(path))
-	if len(warnings) > 0 {
-		t.Errorf("warnings where all nodes are in one process: %q", warnings)
-	}
+	r := register(t, d, registration(path))
 	s := opened(t, d, r)
 	do(t, s, `{"op": "add", "key": "alice", "amount": 100}`)
 	held := branch(`{"op": "add", "key": "alice", "amount": -30}`)
@@ -284,13 +278,13 @@ func TestFileComesBackUnderLoad(t *testing.T) {
 func TestReplacementFileCanBeRegistered(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "vault.db")
 	d := &Driver{}
-	r, _ := register(t, d, registration(path))
+	r := register(t, d, registration(path))
 	t.Run("open", func(t *testing.T) {
 		opened(t, d, r)
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
 		}
-		next, _ := register(t, d, registration(path))
+		next := register(t, d, registration(path))
 		if next.Identity == r.Identity {
 			t.Fatal("the file that is gone is registered again")
 		}

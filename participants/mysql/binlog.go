@@ -2,18 +2,17 @@ package mysql
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 )
 
-// This file warns about the effects of XA on the readers of the binary log.
+// This file reports the effects of XA on the readers of the binary log.
 
 const (
 	xaManual = "docs/operate/mysql-xa.md"
-
-	binaryLogWarning = "the binary log will contain the rows of aborted XA branches, and a replica seeded from a dump that was taken under load can stop: see " + xaManual
 
 	// suspectFor is how long a check mentions a restart. The driver cannot see the repair of a replica.
 	suspectFor = 24 * time.Hour
@@ -40,13 +39,31 @@ func (p *participant) noteInherited(ctx context.Context, s *session, name marker
 	return err
 }
 
-// applierWarning says what is known about whether the replicas apply the log. One that has stopped
-// applying it still receives and acknowledges it, so it looks healthy from the primary.
-func (p *participant) applierWarning(now time.Time) string {
-	const advice = "Run SHOW REPLICA STATUS on each replica, and see " + xaManual
-	if at := p.branches.inherited.Load(); at != nil && now.Sub(*at) < suspectFor {
-		return participants.ReplicationSuspect + "at " + at.UTC().Format(time.RFC3339) + ", decree had to end a branch from before a restart or failover of MariaDB. " +
-			"After a crash, that can stop a replica with error 1397. " + advice
+// stoppedReplicas reports an event that is known to stop replicas. One that has stopped applying the log
+// still receives and acknowledges it, so it looks healthy from the primary.
+func stoppedReplicas(inherited *time.Time, now time.Time) []participants.Finding {
+	if inherited == nil || now.Sub(*inherited) >= suspectFor {
+		return nil
 	}
-	return participants.ReplicationUnchecked + "decree cannot see whether the replicas apply what they receive. " + advice
+	return []participants.Finding{{Name: stoppedReplica, Latent: true,
+		Detail: "at " + inherited.UTC().Format(time.RFC3339) + ", decree had to end a branch from before a restart or failover of MariaDB, which after a crash " +
+			"can stop a replica with error 1397: run SHOW REPLICA STATUS on each replica, and see " + xaManual}}
+}
+
+// keylessTables reports the tables on which XA can stall a replica. Without a key, the replica scans
+// for each changed row, and waits for the locks of a prepared branch whose commit is further on in
+// the same log. A unique key on NOT NULL columns also shows as PRI, and serves as well.
+func (s *session) keylessTables(ctx context.Context) (found []participants.Finding, err error) {
+	rows, err := s.query(ctx, "SELECT table_name FROM information_schema.tables"+
+		" WHERE table_schema = DATABASE() AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') AND engine = 'InnoDB' AND table_name NOT IN"+
+		" (SELECT table_name FROM information_schema.columns WHERE table_schema = DATABASE() AND column_key = 'PRI') ORDER BY 1")
+	if err != nil {
+		return nil, fmt.Errorf("list the tables without a primary key: %w", err)
+	}
+	for _, r := range rows {
+		table := fmt.Sprint(r[0])
+		found = append(found, participants.Finding{Name: keylessTable + ":" + table, Latent: true,
+			Detail: "the table " + table + " has no primary key, so XA branches that update or delete its rows can stop a replica permanently: add a primary key"})
+	}
+	return found, nil
 }

@@ -57,15 +57,3 @@ func TestPrivilegedRegistrationWritesNothingOnAReadOnlyServer(t *testing.T) {
 		t.Error("the registration stored an identity")
 	}
 }
-
-func TestRegistrationWarnsThatASeparateSchemaHidesARestore(t *testing.T) {
-	t.Parallel()
-	db := sharedDatabase(t)
-	for schema, want := range map[string]bool{"": false, db.database: false, db.database + "_decree": true} {
-		r := db.registration(t, db.server.DSN(db.database), `, "schema": "`+schema+`"`)
-		_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, logger())
-		if err != nil || strings.Contains(fmt.Sprint(warnings), "restore it together with") != want {
-			t.Errorf("schema %q: %q, %v", schema, warnings, err)
-		}
-	}
-}

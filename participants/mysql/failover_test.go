@@ -57,22 +57,23 @@ func TestReplicatedDatabase(t *testing.T) {
 	primary := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, primary)
 	dsn := b.login(t, "clerk")
-	registrationWarnings := func() string {
-		_, warnings, err := Driver{}.ProbeWarnings(callContext(t), b.registration(t, dsn(primary), ""), logger())
-		must(t, err)
-		return strings.Join(warnings, "\n")
-	}
-	if got := registrationWarnings(); got != binaryLogWarning {
-		t.Errorf("a standalone server with a binary log has the warnings: %s", got)
-	}
 	b.exec(t, "CREATE TABLE keyless (n INT, KEY (n))")
 	b.exec(t, "CREATE TABLE unique_key (n INT NOT NULL UNIQUE)")
 	b.exec(t, "CREATE VIEW a_view AS SELECT 1")
+	refusal := func(settings string) string { return refusalOf(t, b.registration(t, dsn(primary), settings)) }
+	if got := refusal(""); got != "" {
+		t.Errorf("a standalone server with a binary log is refused: %s", got)
+	}
 	replica := databases.ReplicaForTest(t, primary, databases.Options{})
-	if got := registrationWarnings(); !strings.Contains(got, "replication is asynchronous") || !strings.HasSuffix(got, "add a primary key to keyless") {
-		t.Errorf("registration warned: %s", got)
+	if got := refusal(""); !strings.Contains(got, `["async-standby"]`) || !strings.Contains(got, `["keyless-table:keyless"]`) {
+		t.Errorf("with an asynchronous replica, the refusal is %q", got)
+	}
+	if got := refusal(`, "accept": ["async-standby", "keyless-table:keyless"]`); got != "" {
+		t.Errorf("accepted findings are refused: %s", got)
 	}
 	p := b.openAt(t, dsn(primary), `, "raw_sql": true`)
+	awaitFindings(t, p, "async-standby keyless-table:keyless")
+	b.exec(t, "DROP TABLE keyless")
 	checkWriteTest(t, b, p, replica)
 	checkSemiSync(t, b, p, replica)
 	checkSwitchover(t, b, p, replica, dsn)
@@ -135,22 +136,17 @@ func checkSemiSync(t *testing.T, b *testDatabase, p *participant, replica *datab
 	must(t, replica.Exec(t.Context(), "", enable))
 	b.exec(t, set+"wait_point = AFTER_COMMIT")
 	b.exec(t, set+"enabled = ON")
-	warnings, err := p.CheckReplication(callContext(t))
-	if got := strings.Join(warnings, "\n"); err != nil || !strings.Contains(got, "within 10000 ms") || !strings.Contains(got, "AFTER_COMMIT") {
-		t.Errorf("warnings for a timeout and AFTER_COMMIT: %q, %v", warnings, err)
+	found, err := p.CheckFitness(callContext(t))
+	if got := fmt.Sprint(found); err != nil || !strings.Contains(got, "within 10000 ms") || !strings.Contains(got, "AFTER_COMMIT") {
+		t.Errorf("the findings for a timeout and AFTER_COMMIT are %s, %v", got, err)
 	}
 	b.exec(t, set+"wait_point = AFTER_SYNC")
 	b.exec(t, set+"timeout = "+longestFallback)
-	if warnings, err := p.CheckReplication(callContext(t)); err != nil || slices.ContainsFunc(warnings, func(w string) bool {
-		return !strings.HasPrefix(w, participants.ReplicationUnchecked)
-	}) {
-		t.Errorf("warnings for safe settings: %q, %v", warnings, err)
-	}
-	if err := p.CheckResource(callContext(t)); !errors.Is(err, errNoReplica) {
-		t.Errorf("CheckResource without a replica returned %v", err)
+	if err := fitnessError(t, p); !errors.Is(err, errNoReplica) {
+		t.Errorf("the check without a replica returned %v", err)
 	}
 	must(t, replica.Follow(t.Context(), b.server))
-	poll.Until(t, "the replica to be seen", func() bool { return p.CheckResource(callContext(t)) == nil })
+	awaitFindings(t, p, "")
 	branch := branchOf(add("acknowledged"))
 	mustPrepare(t, p, branch)
 	mustCommit(t, p, branch)
@@ -294,7 +290,7 @@ func TestMovedConnectionIsReplaced(t *testing.T) {
 	if _, err := p.Recover(callContext(t), cluster); !errors.Is(err, errMoved) {
 		t.Errorf("Recover on a moved connection returned %v", err)
 	}
-	must(t, p.CheckResource(callContext(t)))
+	must(t, fitnessError(t, p))
 }
 
 func TestAnotherLoginEndsBranches(t *testing.T) {

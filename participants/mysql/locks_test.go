@@ -139,10 +139,6 @@ func TestBranchesWaitForConnections(t *testing.T) {
 		t.Run(fmt.Sprint(limit), func(t *testing.T) {
 			b := sharedDatabase(t)
 			r := b.asNewUser(t, limit)
-			_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, logger())
-			if err != nil || !strings.Contains(strings.Join(warnings, "\n"), "max_user_connections") {
-				t.Errorf("registration warned %q, %v", warnings, err)
-			}
 			p := openAs(t, r)
 			var clients sync.WaitGroup
 			for range 12 {

@@ -31,18 +31,14 @@ var mariadbServer = server{
 	logsEndTwice:     true,
 
 	section: "mariadbd",
-	rejected: []settingCheck{
-		{"@@global.read_only <> 0", "the server is read-only: point the DSN at the primary, or SET GLOBAL read_only = OFF"},
-		{"@@global.innodb_flush_log_at_trx_commit NOT IN (1, 3)", "a crash could lose prepared or committed branches: set innodb_flush_log_at_trx_commit = 1@configuration"},
-		{"@@global.log_bin <> 0 AND @@global.sync_binlog <> 1", "a crash could undo a commit: with the binary log on, set sync_binlog = 1@configuration"},
-		{"@@global.log_bin <> 0 AND @@global.binlog_format = 'STATEMENT'", "branches run at READ COMMITTED, which statement-based binary logging does not support: set binlog_format = MIXED or ROW@configuration"},
-		{"EXISTS (SELECT 1 FROM information_schema.global_variables WHERE variable_name = 'WSREP_ON' AND variable_value IN ('ON', '1'))", "the server is a node of a Galera cluster, which refuses XA transactions (wsrep_on = ON)"},
-		{withoutInnoDB, "InnoDB is unavailable on the server or does not support XA"},
+	requirements: []settingCheck{
+		{when: "@@global.read_only <> 0", advice: "the server is read-only: point the DSN at the primary, or SET GLOBAL read_only = OFF"},
+		{when: "EXISTS (SELECT 1 FROM information_schema.global_variables WHERE variable_name = 'WSREP_ON' AND variable_value IN ('ON', '1'))", advice: "the server is a node of a Galera cluster, which refuses XA transactions (wsrep_on = ON)"},
+		{when: withoutInnoDB, advice: "InnoDB is unavailable on the server or does not support XA"},
 	},
-	suspicious: []settingCheck{
-		{mariadbApplies, isReplica},
-	},
-	killRight: "CONNECTION ADMIN",
+	relaxedLog: "@@global.innodb_flush_log_at_trx_commit NOT IN (1, 3)",
+	replica:    mariadbApplies,
+	killRight:  "CONNECTION ADMIN",
 	rights: []right{
 		{"SELECT 1 FROM information_schema.innodb_trx LIMIT 1", errDenied, "PROCESS", "decree reads InnoDB's transaction list to see whether a branch can be committed"},
 	},

@@ -29,20 +29,17 @@ var mysqlServer = server{
 	semiSyncPrefix:   "rpl_semi_sync_source_",
 
 	section: "mysqld",
-	rejected: []settingCheck{
-		{"@@global.read_only <> 0", "the server is read-only: point the DSN at the primary, or SET GLOBAL read_only = OFF"},
-		{"@@global.xa_detach_on_prepare = 0", "prepared branches stay attached to the session that prepared them: set xa_detach_on_prepare = ON@configuration"},
-		{"@@global.performance_schema = 0", "decree needs performance_schema to see whether a session has released a branch: set performance_schema = ON@configuration, and restart the server"},
-		{"@@global.innodb_flush_log_at_trx_commit <> 1", "a crash could lose prepared or committed branches: set innodb_flush_log_at_trx_commit = 1@configuration"},
-		{"@@global.log_bin <> 0 AND @@global.sync_binlog <> 1", "a crash could undo a commit: with the binary log on, set sync_binlog = 1@configuration"},
-		{"@@global.log_bin <> 0 AND @@global.binlog_format = 'STATEMENT'", "branches run at READ COMMITTED, which statement-based binary logging does not support: set binlog_format = ROW@configuration"},
-		{"EXISTS (SELECT 1 FROM performance_schema.global_variables WHERE variable_name = 'wsrep_on' AND variable_value IN ('ON', '1'))", "the server is a node of a Galera cluster, which refuses XA transactions (wsrep_on = ON)"},
-		{withoutInnoDB, "InnoDB is unavailable on the server or does not support XA"},
+	requirements: []settingCheck{
+		{when: "@@global.read_only <> 0", advice: "the server is read-only: point the DSN at the primary, or SET GLOBAL read_only = OFF"},
+		{when: "@@global.xa_detach_on_prepare = 0", advice: "prepared branches stay attached to the session that prepared them: set xa_detach_on_prepare = ON@configuration"},
+		{when: "@@global.performance_schema = 0", advice: "decree needs performance_schema to see whether a session has released a branch: set performance_schema = ON@configuration, and restart the server"},
+		{when: "EXISTS (SELECT 1 FROM performance_schema.global_variables WHERE variable_name = 'wsrep_on' AND variable_value IN ('ON', '1'))", advice: "the server is a node of a Galera cluster, which refuses XA transactions (wsrep_on = ON)"},
+		{when: withoutInnoDB, advice: "InnoDB is unavailable on the server or does not support XA"},
 	},
-	suspicious: []settingCheck{
-		// The thread that receives from the source. Group replication has none on its primary.
-		{"EXISTS (SELECT 1 FROM performance_schema.processlist WHERE user = 'system user' AND command = 'Connect' AND state LIKE '%source%')", isReplica},
-	},
+	relaxedLog: "@@global.innodb_flush_log_at_trx_commit <> 1" +
+		" OR EXISTS (SELECT 1 FROM performance_schema.global_status WHERE variable_name = 'Innodb_redo_log_enabled' AND variable_value = 'OFF')",
+	// This is the thread that receives from the source. Group replication has none on its primary.
+	replica:   "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE user = 'system user' AND command = 'Connect' AND state LIKE '%source%')",
 	killRight: "CONNECTION_ADMIN (and SYSTEM_USER, if the other user has it)",
 	rights: []right{
 		{"XA RECOVER", errXARights, "XA_RECOVER_ADMIN", "decree lists prepared branches with XA RECOVER"},

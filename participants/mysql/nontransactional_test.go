@@ -37,15 +37,9 @@ func TestWritesToNontransactionalTablesAreRejected(t *testing.T) {
 	b.exec(t, `CREATE PROCEDURE sum_up() BEGIN CREATE TEMPORARY TABLE scratch ENGINE=MEMORY SELECT line FROM isam;
 		INSERT INTO counter SELECT line, 1 FROM scratch ON DUPLICATE KEY UPDATE n = n + 1; DROP TEMPORARY TABLE scratch; END`)
 	r := b.registration(t, server.DSN(b.database), rawSQL)
-	identity, warnings, err := (Driver{}).ProbeWarnings(callContext(t), r, logger())
+	identity, err := (Driver{}).Probe(callContext(t), r, logger())
 	if err != nil {
 		t.Fatal(err)
-	}
-	all := strings.Join(warnings, "\n")
-	for _, word := range []string{"isam (MyISAM)", "`csv` ENGINE = InnoDB", "the trigger gossip refers to", "the procedure tell refers to"} {
-		if !strings.Contains(all, word) {
-			t.Errorf("the warnings are\n%s\nwant a word about %q", all, word)
-		}
 	}
 	r.Identity = identity
 	p := openAs(t, r)

@@ -17,28 +17,19 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
-// Probe implements participants.Prober.
-func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclog.Logger) (string, error) {
-	identity, warnings, err := d.ProbeWarnings(ctx, r, log)
-	for _, warning := range warnings {
-		log.Warn(warning)
-	}
-	return identity, err
-}
-
-// ProbeWarnings implements [participants.WarningProber]. It creates the marker
+// Probe implements [participants.Prober]. It creates the marker
 // tables if they are missing and runs a test branch.
-func (d Driver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (identity string, warnings []string, err error) {
-	unfit := func(err error) (string, []string, error) {
-		return "", nil, fmt.Errorf("%w: %w", participants.ErrUnfit, err)
+func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclog.Logger) (identity string, err error) {
+	unfit := func(err error) (string, error) {
+		return "", fmt.Errorf("%w: %w", participants.ErrUnfit, err)
 	}
 	c, err := parseConfig(r.Config)
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
 	sql, err := marker.NewMySQL(c.Schema)
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
 	own, users := newDialers(c, sql, "", d.Budgets.Logins(), log)
 	own.lockWait = users.lockWait // another node may be storing the identity at the same time
@@ -64,31 +55,27 @@ func (d Driver) ProbeWarnings(ctx context.Context, r participants.Registration, 
 	if readOnly, err := s.number(ctx, "SELECT "+readOnlyServer); err != nil || readOnly != 0 && problems[0] != nil {
 		return unfit(errors.Join(append(problems, err)...))
 	}
+	found, err := s.findings(ctx, nil)
+	problems = append(problems, err, c.Accept.Refuse(found))
+	// The tables and the test branch would be errant transactions on a writable replica too.
+	if !c.Accept.Has(writableReplica) && slices.ContainsFunc(found, func(f participants.Finding) bool { return f.Name == writableReplica }) {
+		return unfit(errors.Join(problems...))
+	}
 	switch tables := i.tables(ctx, r.Identity != ""); {
 	case tables == nil:
 		problems = append(problems, i.runTestBranch(ctx))
 	case mysqlerr.Number(tables) != errPrevented || problems[0] == nil:
 		problems = append(problems, tables) // for a read-only server, the settings check has better advice
 	}
-	warnings, err = i.warnings(ctx)
+	_, err = i.statements(ctx)
 	if err := errors.Join(append(problems, err)...); err != nil {
 		return unfit(err)
 	}
-	if logged, err := s.hasBinaryLog(ctx); err != nil {
-		return unfit(err)
-	} else if logged {
-		warnings = slices.Insert(warnings, 0, binaryLogWarning)
-	}
-	if c.Schema != "" && c.Schema != s.database {
-		warnings = append(warnings, fmt.Sprintf("the marker tables are in a separate database, so decree cannot detect the commits that are lost if you restore only %s: "+
-			"always back up and restore it together with %s", quoteName(s.database), quoteName(c.Schema)))
-	}
-	identity, err = readIdentity(ctx, s, sql)
-	return identity, warnings, err
+	return readIdentity(ctx, s, sql)
 }
 
-// inspect checks the database again, because it may have changed since registration. It logs
-// warnings and returns problems.
+// inspect checks the database again, because it may have changed since registration. It leaves findings
+// to CheckFitness.
 func (p *participant) inspect(ctx context.Context) error {
 	users, err := p.branchPool.take(ctx)
 	if err != nil {
@@ -105,10 +92,7 @@ func (p *participant) inspect(ctx context.Context) error {
 			return err
 		}
 		p.usable.Store(true)
-		warnings, err := i.warnings(ctx)
-		for _, warning := range warnings {
-			p.log.Warn(warning)
-		}
+		_, err := i.statements(ctx)
 		return errors.Join(i.settings(ctx), i.rights(ctx), err)
 	})
 	if !p.usable.Load() {
@@ -130,28 +114,6 @@ type inspection struct {
 	log     hclog.Logger
 }
 
-// connections warns if the participant may want more connections than the server allows. In a
-// session, max_user_connections is the account's own limit if it has one.
-func (i inspection) connections(ctx context.Context) (warnings []string, err error) {
-	row, err := i.session.row(ctx, "SELECT @@global.max_connections, @@max_user_connections")
-	if err != nil {
-		return nil, err
-	}
-	var allowed, perUser int64
-	if err := row.scan(&allowed, &perUser); err != nil {
-		return nil, err
-	}
-	setting := "max_connections" + i.session.server.inConfiguration()
-	if perUser > 0 && perUser < allowed {
-		allowed, setting = perUser, "max_user_connections of the account or the server"
-	}
-	if wanted := int64(i.cfg.MaxConnections + ownSessions + readSessions); wanted > allowed {
-		warnings = append(warnings, fmt.Sprintf("the server allows %d connections and the participant may open %d, so branches may have to wait and other clients may be refused: raise %s, or lower the participant's \"max_connections\"",
-			allowed, wanted, setting))
-	}
-	return warnings, nil
-}
-
 // user returns the session's account, quoted for a GRANT statement.
 func (s *session) user(ctx context.Context) string {
 	var user string
@@ -161,29 +123,6 @@ func (s *session) user(ctx context.Context) string {
 	}
 	at := strings.LastIndex(user, "@") // the name can be an email address
 	return fmt.Sprintf("'%s'@'%s'", user[:at], user[at+1:])
-}
-
-// warnings collects all warnings about the database. It returns an error if the catalogue is
-// invalid.
-func (i inspection) warnings(ctx context.Context) ([]string, error) {
-	doubts, err := i.findings(ctx, i.session.server.suspicious)
-	if err != nil {
-		return nil, err
-	}
-	limits, err := i.connections(ctx)
-	if err != nil {
-		return nil, err
-	}
-	replication, _, err := i.session.replicationWarnings(ctx)
-	if err != nil {
-		return nil, err
-	}
-	keyless, err := i.keylessTables(ctx)
-	if err != nil {
-		return nil, err
-	}
-	warnings, err := i.statements(ctx)
-	return slices.Concat(doubts, limits, replication, keyless, i.unusedAuthority(), warnings), err
 }
 
 // tables creates any missing marker tables and gives the database an identity. Several nodes can

@@ -7,7 +7,6 @@ import (
 	"bytes"
 	"errors"
 	"net"
-	"slices"
 	"strings"
 	"testing"
 
@@ -15,7 +14,6 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
-	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 func TestIdentityIsStableAndUniquePerDatabase(t *testing.T) {
@@ -73,19 +71,22 @@ func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: map[string]string{
 		"log_bin": "binlog", "server_id": "1", "binlog_format": "STATEMENT", "sync_binlog": "0",
-		"innodb_flush_log_at_trx_commit": "2", "max_connections": "50",
+		"innodb_flush_log_at_trx_commit": "2",
 	}})
 	b := newTestDatabase(t, server)
 	r := b.registration(t, server.DSN(b.database), "")
 	mustBeUnfit(t, r, "innodb_flush_log_at_trx_commit = 1", "sync_binlog = 1", "set binlog_format = ")
+	p := b.open(t, `, "accept": ["relaxed-durability", "statement-binlog"]`)
+	awaitFindings(t, p, "relaxed-durability! relaxed-durability! statement-binlog!")
 	b.exec(t, "SET GLOBAL innodb_flush_log_at_trx_commit = 1")
 	b.exec(t, "SET GLOBAL sync_binlog = 1")
 	b.exec(t, "SET GLOBAL binlog_format = MIXED")
-	_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, logger())
-	if err != nil || !strings.Contains(strings.Join(warnings, "\n"), "allows 50 connections") {
-		t.Errorf("registration warned %q, %v", warnings, err)
+	awaitFindings(t, p, "")
+	if b.isMySQL() {
+		b.exec(t, "ALTER INSTANCE DISABLE INNODB REDO_LOG")
+		awaitFindings(t, p, "relaxed-durability!")
+		b.exec(t, "ALTER INSTANCE ENABLE INNODB REDO_LOG")
 	}
-	r = b.registration(t, server.DSN(b.database), `, "max_connections": 38`)
 	b.exec(t, "SET GLOBAL read_only = ON")
 	if b.isMySQL() {
 		b.exec(t, "SET GLOBAL super_read_only = ON") // for root too
@@ -100,9 +101,7 @@ func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
 	}
 }
 
-// A writable replica may be a mistake or one of two primaries, so it causes only a warning. A
-// promoted replica causes none.
-func TestProbeWarnsAboutAWritableReplica(t *testing.T) {
+func TestWritableReplicaIsUnsafeUntilItIsPromoted(t *testing.T) {
 	t.Parallel()
 	source, err := net.Listen("tcp", "127.0.0.1:0") // the replica waits for its greeting
 	if err != nil {
@@ -116,23 +115,16 @@ func TestProbeWarnsAboutAWritableReplica(t *testing.T) {
 	if b.isMySQL() {
 		change, start, stop = "CHANGE REPLICATION SOURCE TO source_host = '127.0.0.1', source_user = 'x', source_port = "+port, "START REPLICA", "STOP REPLICA"
 	}
-	warned := func() bool {
-		_, warnings, err := (Driver{}).ProbeWarnings(callContext(t), b.registration(t, server.DSN(b.database), ""), logger())
-		if err != nil {
-			t.Fatal(err)
-		}
-		return slices.Contains(warnings, isReplica)
-	}
 	b.exec(t, change)
-	if warned() {
-		t.Error("warned of a replica that replicates nothing")
-	}
+	p := b.open(t, "")
 	b.exec(t, start)
-	poll.Until(t, "a warning about the replica", warned)
-	b.exec(t, stop)
-	if warned() {
-		t.Error("warned of a replica that was promoted")
+	awaitFindings(t, p, "writable-replica!")
+	mustBeUnfit(t, b.registration(t, server.DSN(b.database), ""), "point the DSN at the source", `["writable-replica"]`)
+	if got := refusalOf(t, b.registration(t, server.DSN(b.database), `, "accept": ["writable-replica"]`)); got != "" {
+		t.Errorf("one of two primaries is refused: %s", got)
 	}
+	b.exec(t, stop)
+	awaitFindings(t, p, "")
 }
 
 func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {

@@ -103,7 +103,7 @@ func (b *reloadBench) wantLoading() {
 	}
 	run("SET foreign_key_checks = 0", "BEGIN", "INSERT INTO taken VALUES ('loading')")
 	defer run("ROLLBACK", "SET foreign_key_checks = 1")
-	poll.Until(b.t, "the check to report the load", func() bool { return errors.Is(b.p.CheckResource(callContext(b.t)), participants.ErrLoading) })
+	poll.Until(b.t, "the check to report the load", func() bool { return errors.Is(fitnessError(b.t, b.p), participants.ErrLoading) })
 }
 
 func TestCommitDuringTheLoadOfADumpIsPossiblyLost(t *testing.T) {
@@ -169,7 +169,7 @@ func TestCommitRightAfterACheckOfAFinishedLoadIsIntact(t *testing.T) {
 	loadStart()
 	loadRest()
 	b.changeLeader()
-	must(t, b.p.CheckResource(callContext(t)))
+	must(t, fitnessError(t, b.p))
 	b.want(participants.StatusCommitted, b.pay(), dumped)
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 const (
@@ -57,66 +58,40 @@ func (r semiSync) number(key string) uint64 {
 // fallsBack reports whether commits soon stop waiting for a replica that is missing.
 func (r semiSync) fallsBack() bool { return r.number("timeout") < uint64(safeFallback.Milliseconds()) }
 
-// warnings says how a failover can lose commits. replicas counts the readers of the binary log.
-func (r semiSync) warnings(replicas int64) []string {
-	const loses = ", so a failover to a replica can lose committed branches: "
-	if !r.on("enabled") {
-		if replicas == 0 {
-			return nil
-		}
-		return []string{fmt.Sprintf("%sis asynchronous%senable semi-synchronous replication with %[3]senabled = ON, %[3]swait_point = AFTER_SYNC and %[3]stimeout = %s",
-			participants.ReplicationWarning, loses, r.prefix, longestFallback)}
+// findings says how a failover can lose commits. replicas counts the readers of the binary log. A DSN has only one
+// address, so decree never follows a failover by itself.
+func (r semiSync) findings(replicas int64) (found []participants.Finding) {
+	report := func(problem, fix string) {
+		found = append(found, participants.Finding{Name: sqldriver.AsyncStandby, Latent: true,
+			Detail: "replication " + problem + ", so a failover to a replica can lose committed branches: " + fix})
 	}
-	var warnings []string
-	warn := func(problem, fix string) {
-		warnings = append(warnings, participants.ReplicationWarning+problem+loses+fix)
+	if !r.on("enabled") {
+		if replicas > 0 {
+			report("is asynchronous", fmt.Sprintf("enable semi-synchronous replication with %senabled = ON, %[1]swait_point = AFTER_SYNC and %[1]stimeout = %s", r.prefix, longestFallback))
+		}
+		return found
 	}
 	if !r.on("status") {
-		warn("has fallen back from semi-synchronous to asynchronous", "start or repair a semi-synchronous replica")
+		report("has fallen back from semi-synchronous to asynchronous", "start or repair a semi-synchronous replica")
 	}
 	if r.fallsBack() {
-		warn("becomes asynchronous if no replica answers within "+r.values["timeout"]+" ms", "set "+r.prefix+"timeout = "+longestFallback)
+		report("becomes asynchronous if no replica answers within "+r.values["timeout"]+" ms", "set "+r.prefix+"timeout = "+longestFallback)
 	}
 	if r.values["wait_no_replica"] == "OFF" {
 		setting := "wait_no_replica"
 		if r.prefix == mariadbServer.semiSyncPrefix {
 			setting = "wait_no_slave"
 		}
-		warn("becomes asynchronous when the replicas disconnect", "set "+r.prefix+setting+" = ON")
+		report("becomes asynchronous when the replicas disconnect", "set "+r.prefix+setting+" = ON")
 	}
 	if r.values["wait_point"] == "AFTER_COMMIT" {
-		warn("makes a commit visible before a replica has it (AFTER_COMMIT)", "set "+r.prefix+"wait_point = AFTER_SYNC")
+		report("makes a commit visible before a replica has it (AFTER_COMMIT)", "set "+r.prefix+"wait_point = AFTER_SYNC")
 	}
-	return warnings
+	return found
 }
 
 // sessionList is the table of all sessions, which PROCESS may read.
 const sessionList = "/*M! information_schema.processlist */ /*!80000 performance_schema.processlist */"
-
-var _ participants.ReplicationChecker = (*participant)(nil)
-
-// CheckReplication implements [participants.ReplicationChecker].
-func (p *participant) CheckReplication(ctx context.Context) (warnings []string, err error) {
-	err = p.withSession(ctx, func(s *session) (err error) {
-		var replicated bool
-		if warnings, replicated, err = s.replicationWarnings(ctx); replicated {
-			warnings = append(warnings, p.applierWarning(time.Now()))
-		}
-		return err
-	})
-	return warnings, err
-}
-
-// replicationWarnings finds replicas in the process list, because SHOW REPLICAS needs another
-// privilege. It cannot see one that is disconnected.
-func (s *session) replicationWarnings(ctx context.Context) (warnings []string, replicated bool, err error) {
-	replicas, err := s.number(ctx, "SELECT COUNT(*) FROM "+sessionList+" WHERE command LIKE 'Binlog Dump%'")
-	if err != nil {
-		return nil, false, fmt.Errorf("list the replicas: %w", err)
-	}
-	state, err := s.readSemiSync(ctx)
-	return state.warnings(replicas), replicas > 0, err
-}
 
 // errNoReplica is wrapped by the error for a primary whose commits wait for a replica.
 var errNoReplica = errors.New("a semi-synchronous replica is missing, so nothing can commit")
@@ -169,31 +144,4 @@ func (p *participant) awaitReplicasIfSemiSync(ctx context.Context, cluster strin
 		return err
 	}
 	return p.awaitReplicas(ctx, cluster)
-}
-
-// keylessTables warns of tables on which XA can stall a replica. Without a key, the replica scans
-// for each changed row, and waits for the locks of a prepared branch whose commit is further on in
-// the same log. A unique key on NOT NULL columns also shows as PRI, and serves as well.
-func (i inspection) keylessTables(ctx context.Context) ([]string, error) {
-	if logged, err := i.session.hasBinaryLog(ctx); err != nil || !logged {
-		return nil, err
-	}
-	rows, err := i.session.query(ctx, "SELECT table_name FROM information_schema.tables"+
-		" WHERE table_schema = DATABASE() AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') AND engine = 'InnoDB' AND table_name NOT IN"+
-		" (SELECT table_name FROM information_schema.columns WHERE table_schema = DATABASE() AND column_key = 'PRI') ORDER BY 1")
-	if err != nil {
-		return nil, fmt.Errorf("list the tables without a primary key: %w", err)
-	}
-	if len(rows) == 0 {
-		return nil, nil
-	}
-	var names []string
-	for _, r := range rows[:min(len(rows), maxWarnings)] {
-		names = append(names, fmt.Sprint(r[0]))
-	}
-	if more := len(rows) - len(names); more > 0 {
-		names = append(names, fmt.Sprintf("and %d more", more))
-	}
-	return []string{"the binary log is on, and XA transactions that update or delete rows of a table without a primary key can stop a replica permanently: add a primary key to " +
-		strings.Join(names, ", ")}, nil
 }

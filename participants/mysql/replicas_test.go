@@ -3,8 +3,6 @@ package mysql
 import (
 	"context"
 	"errors"
-	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -59,13 +57,7 @@ func TestCheckSuspectsReplicasAfterAMariaDBCrash(t *testing.T) {
 	b := newTestDatabase(t, primary)
 	p := b.open(t, "")
 	replica := databases.ReplicaForTest(t, primary, databases.Options{})
-	awaitWarning := func(prefix string) {
-		poll.Until(t, "the warning "+prefix, func() bool {
-			warnings, _ := p.CheckReplication(callContext(t))
-			return slices.ContainsFunc(warnings, func(w string) bool { return strings.HasPrefix(w, prefix) })
-		})
-	}
-	awaitWarning(participants.ReplicationUnchecked)
+	awaitFindings(t, p, "async-standby")
 	if b.isMySQL() {
 		return
 	}
@@ -76,8 +68,8 @@ func TestCheckSuspectsReplicasAfterAMariaDBCrash(t *testing.T) {
 	must(t, primary.Restart(t.Context()))
 	must(t, replica.Follow(t.Context(), primary))
 	must(t, persist(t, "commit", func() error { return p.Commit(callContext(t), branch) }))
-	awaitWarning(participants.ReplicationSuspect)
-	if got := p.applierWarning(time.Now().Add(suspectFor)); !strings.HasPrefix(got, participants.ReplicationUnchecked) {
-		t.Errorf("a day later, the warning is %q", got)
+	awaitFindings(t, p, "async-standby stopped-replica")
+	if got := stoppedReplicas(p.branches.inherited.Load(), time.Now().Add(suspectFor)); got != nil {
+		t.Errorf("a day later, the findings are %v", got)
 	}
 }

@@ -196,10 +196,6 @@ func TestStatementsFollowTheServerSQLMode(t *testing.T) {
 			t.Errorf("%q: '7' || '8' is %d beside the text that was sent, want %d", mode, n, want)
 		}
 		mustRefuse(t, p, branchOf(raw("UPDATE note SET n = 1000")), "Out of range")
-		_, warnings, err := (Driver{}).ProbeWarnings(callContext(t), b.registration(t, server.DSN(b.database), ""), logger())
-		if told := len(warnings) == 1; err != nil || told == (mode == "TRADITIONAL") {
-			t.Errorf("%q: registering the database returned %q, %v", mode, warnings, err)
-		}
 		mustRefuse(t, p, branchOf(raw("UPDATE note SET text = REPEAT('x', 50)")), "too long")
 		mustAbort(t, p, branchOf(add("x")))
 		if strings.Contains(mode, "ESCAPES") {

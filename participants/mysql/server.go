@@ -56,22 +56,17 @@ type server struct {
 
 	// section is the server's section in its configuration file.
 	section string
-	// rejected lists the settings that fail registration, for example because a crash could lose a
-	// prepare or a commit.
-	rejected []settingCheck
-	// suspicious lists the settings that cause a warning.
-	suspicious []settingCheck
+	// requirements lists the settings without which the driver cannot work.
+	requirements []settingCheck
+	// relaxedLog is a condition that holds if InnoDB does not flush its log for each prepare and commit.
+	relaxedLog string
+	// replica is a condition that holds while the server receives and applies another one's changes.
+	replica string
 	// rights lists the global privileges that the driver needs. killRight is the privilege to kill
 	// other users' sessions.
 	rights    []right
 	killRight string
 }
-
-// settingCheck is an SQL condition that detects a bad setting, and the advice to fix it.
-type settingCheck struct{ when, advice string }
-
-// isReplica is only a warning, because two primaries may replicate from each other on purpose.
-const isReplica = "the server is a writable replica, so its source will not receive these writes: point the DSN at the source, unless the two replicate from each other"
 
 // right is a privilege, with a query that tests for it.
 type right struct {
@@ -140,29 +135,6 @@ func (s *session) identify(ctx context.Context) error {
 // inConfiguration returns a phrase that says where to change a setting.
 func (s *server) inConfiguration() string {
 	return " in the [" + s.section + "] section of the server's configuration"
-}
-
-// settings returns an error that lists all unsafe server settings.
-func (i inspection) settings(ctx context.Context) error {
-	found, err := i.findings(ctx, i.session.server.rejected)
-	if err != nil || len(found) == 0 {
-		return err
-	}
-	return errors.New(strings.Join(found, "\n"))
-}
-
-// findings returns the advice for each condition that holds on the server.
-func (i inspection) findings(ctx context.Context, settings []settingCheck) (advice []string, err error) {
-	for _, wrong := range settings {
-		is, err := i.session.number(ctx, "SELECT "+wrong.when)
-		if err != nil {
-			return nil, fmt.Errorf("read the server's settings: %w", err)
-		}
-		if is != 0 {
-			advice = append(advice, strings.ReplaceAll(wrong.advice, "@configuration", i.session.server.inConfiguration()))
-		}
-	}
-	return advice, nil
 }
 
 // rights checks the global privileges that the driver needs.

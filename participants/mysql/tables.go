@@ -10,29 +10,6 @@ import (
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-var _ participants.ResourceChecker = (*participant)(nil)
-
-// CheckResource implements [participants.ResourceChecker].
-func (p *participant) CheckResource(ctx context.Context) error {
-	if err := cmp.Or(p.servers.Paused(), p.servers.Writable()); err != nil {
-		return err
-	}
-	return p.withSession(ctx, func(s *session) error {
-		if err := s.checkUnmoved(ctx); err != nil {
-			return err
-		}
-		if err := p.checkTables(ctx, s); err != nil {
-			return err
-		}
-		if r, err := p.followReload(ctx, s, false); err != nil {
-			return err
-		} else if r.active {
-			return participants.ErrLoading
-		}
-		return s.checkReplicas(ctx)
-	})
-}
-
 func (p *participant) checkTables(ctx context.Context, s *session) error {
 	missing, err := missingTables(ctx, s, p.sql)
 	if len(missing) > 0 {

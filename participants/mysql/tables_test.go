@@ -22,7 +22,7 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 	mustCommit(t, p, b)
 
 	db.exec(t, "DROP TABLE decree_branch, decree_fence")
-	for _, err := range []error{p.CheckResource(callContext(t)), p.Commit(callContext(t), b)} {
+	for _, err := range []error{fitnessError(t, p), p.Commit(callContext(t), b)} {
 		if err == nil || !strings.Contains(err.Error(), "missing (decree_branch, decree_fence)") {
 			t.Fatalf("got %v, want the names of the missing tables", err)
 		}
@@ -81,7 +81,7 @@ func TestParticipantsShareASchemaThatRegistrationCreates(t *testing.T) {
 	}
 
 	db.exec(t, "DROP DATABASE "+schema)
-	if err := p.CheckResource(callContext(t)); err == nil || !strings.Contains(err.Error(), "marker tables are missing") {
+	if err := fitnessError(t, p); err == nil || !strings.Contains(err.Error(), "marker tables are missing") {
 		t.Errorf("got %v, want the names of the missing tables", err)
 	}
 }

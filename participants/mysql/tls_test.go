@@ -114,10 +114,9 @@ func TestTLSOptionsWorkInEveryDSNForm(t *testing.T) {
 		t.Helper()
 		for _, form := range []string{"app:pw@tcp(%s:%d)/%s?%s", "mysql://app:pw@%s:%d/%s?%s", "jdbc:mysql://%s:%d/%s?%s&user=app&password=pw"} {
 			dsn := fmt.Sprintf(form, host, port, db.database, strings.ReplaceAll(parameters, "DIR", dir))
-			_, warnings, err := Driver{}.ProbeWarnings(callContext(t), db.registration(t, dsn, ""), logger())
-			if (err == nil) != (wantError == "") || !strings.Contains(fmt.Sprint(err), wantError) ||
-				(len(warnings) == 0) != (wantWarning == "") || !strings.Contains(fmt.Sprint(warnings), wantWarning) {
-				t.Errorf("%s: %v and %q, want %q and %q", dsn, err, warnings, wantError, wantWarning)
+			_, err := Driver{}.Probe(callContext(t), db.registration(t, dsn, ""), logger())
+			if (err == nil) != (wantError == "") || !strings.Contains(fmt.Sprint(err), wantError) {
+				t.Errorf("%s: %v, want %q", dsn, err, wantError)
 			}
 		}
 	}

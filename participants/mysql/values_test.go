@@ -7,13 +7,11 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/url"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
-	"github.com/decree-tx/decree/participants/statements"
 )
 
 var valuesSeed = flag.Uint64("values-seed", testseed.Get(), "seed of TestValuesSurviveARoundTrip")
@@ -263,20 +261,6 @@ func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
 	mustPrepare(t, next, br)
 	if err := next.Commit(callContext(t), br); err != nil || b.number(t, "SELECT COUNT(*) FROM v WHERE v = 'AP8Q'") != 1 {
 		t.Errorf("the row was not committed: %v", err)
-	}
-}
-
-func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
-	t.Parallel()
-	b := sharedDatabase(t)
-	b.exec(t, "CREATE TABLE v (name TEXT, photo BLOB, typed BINARY(16))")
-	r := b.registration(t, b.server.DSN(b.database), "")
-	r.Config = []byte(strings.Replace(string(r.Config), catalogue, `{"put": {"sql": "UPDATE v SET name = ?, photo = ?, typed = ? WHERE photo <> ?",
-		"params": ["name", "photo", "typed", "photo"], "types": {"typed": "bytes"}}}`, 1))
-	_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, logger())
-	warnings = slices.DeleteFunc(warnings, func(w string) bool { return !strings.Contains(w, "binary parameter") })
-	if want := []string{statements.UntypedBinaryWarning("put", "photo")}; err != nil || !slices.Equal(warnings, want) {
-		t.Errorf("got %q, %v; want %q", warnings, err, want)
 	}
 }
 

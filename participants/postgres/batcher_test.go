@@ -300,7 +300,7 @@ func TestRegistrationWarnsAboutBatchStatements(t *testing.T) {
 		entries[fmt.Sprint("differs", i)] = statements.Entry{SQL: "SELECT " + sql, Batch: true}
 	}
 	r := db.registered(map[string]any{"catalogue": entries})
-	if got := warningsOf(t, r); strings.Count(got, `"batch"`) != len(differing) || strings.Count(got, "differs") != len(differing) {
+	if got := refusalOf(t, r); strings.Count(got, `"batch"`) != len(differing) || strings.Count(got, "differs") != len(differing) {
 		t.Errorf("the warnings are:\n%s", got)
 	}
 	p := waitUsable(t, mustOpen(t, r))
@@ -312,7 +312,7 @@ func TestRegistrationWarnsAboutBatchStatements(t *testing.T) {
 	db.exec("ALTER DATABASE " + db.database + " SET default_transaction_isolation = 'repeatable read'")
 	for _, r := range []participants.Registration{r, db.registered(map[string]any{"catalogue": entries, "serializable": true})} {
 		p := waitUsable(t, mustOpen(t, r))
-		if got := warningsOf(t, r); !strings.Contains(got, "has no effect") || p.Batchable(named("harmless")) {
+		if got := refusalOf(t, r); !strings.Contains(got, "has no effect") || p.Batchable(named("harmless")) {
 			t.Errorf("want no batches and a warning, got:\n%s", got)
 		}
 		wantFailed(t, p, []int{0}, named("harmless"))

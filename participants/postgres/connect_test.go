@@ -237,7 +237,7 @@ func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
 	b.exec("CREATE ROLE app LOGIN PASSWORD 'hunter2'; GRANT ALL ON ALL TABLES IN SCHEMA public TO app; GRANT ALL ON SCHEMA public TO app")
 	requirePasswords(b)
 	socket := server.Dir()
-	found, err := Driver{}.probe(t.Context(), registrationOf(t, server.DSN(b.database), nil), "", mustConfig(t, registrationOf(t, server.DSN(b.database), nil)), hclog.NewNullLogger())
+	identity, err := probeOf(t, registrationOf(t, server.DSN(b.database), nil))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -258,7 +258,7 @@ func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := registrationOf(t, dsn, nil)
-			r.Identity = found.identity
+			r.Identity = identity
 			p, j := openWithLog(t, r)
 			br := branchOf(named("add", "x"))
 			_, prepared := p.Prepare(callContext(t), br)

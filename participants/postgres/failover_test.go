@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
@@ -111,7 +109,7 @@ func TestPromotedStandbyReplacesARunningPrimaryOnceThatIsReadOnly(t *testing.T) 
 	_, confirmErr := p.ConfirmPrepared(callContext(t), branchOf(nil))
 	_, readErr := p.BeginRead(callContext(t), participants.ReadRequest{Export: true})
 	_, checkErr := p.CheckCommits(callContext(t), []participants.Branch{lost})
-	for i, err := range []error{prepareErr, confirmErr, readErr, checkErr, p.CheckResource(callContext(t))} {
+	for i, err := range []error{prepareErr, confirmErr, readErr, checkErr, fitnessError(t, p)} {
 		if !errors.Is(err, sqldriver.ErrTwoPrimaries) {
 			t.Errorf("call %d with two writable servers: %v", i, err)
 		}
@@ -142,7 +140,7 @@ func TestPromotedStandbyReplacesARunningPrimaryOnceThatIsReadOnly(t *testing.T) 
 
 	stale := open(asLogin(old.server.DSN(old.database), "app"), lineage)
 	wantNoOutcome(t, stale, lost, "at a former primary")
-	if err := stale.CheckResource(callContext(t)); !errors.Is(err, sqldriver.ErrFormerPrimary) {
+	if err := fitnessError(t, stale); !errors.Is(err, sqldriver.ErrFormerPrimary) {
 		t.Errorf("check of a former primary: %v", err)
 	}
 	if n := lineage.count(); n != 1 {
@@ -166,17 +164,10 @@ func TestPromotedStandbyReplacesARunningPrimaryOnceThatIsReadOnly(t *testing.T) 
 	}
 
 	next.exec("DROP TABLE decree_branch")
-	err := open(asLogin(next.server.DSN(next.database), "app"), lineage).CheckResource(callContext(t))
+	err := fitnessError(t, open(asLogin(next.server.DSN(next.database), "app"), lineage))
 	if err == nil || !strings.Contains(err.Error(), "marker tables are missing (decree_branch)") {
 		t.Errorf("check without the marker table: %v", err)
 	}
-}
-
-func warningsOf(t *testing.T, r participants.Registration) string {
-	t.Helper()
-	_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, hclog.NewNullLogger())
-	must(t, err)
-	return strings.Join(warnings, "\n")
 }
 
 func TestCheckCommitsClaimsALossOnlyWithProof(t *testing.T) {
@@ -243,27 +234,15 @@ func TestCheckCommitsDuringTheCommits(t *testing.T) {
 	}
 }
 
-func TestReplicationProblemsAreNamed(t *testing.T) {
+func TestMissingStandbyIsNamed(t *testing.T) {
 	t.Parallel()
 	db, standby := replicatedDatabase(t)
 	r := registrationOf(t, asLogin(db.server.DSN(db.database), "app"), map[string]any{"max_connections": minConnections})
 	p := mustOpen(t, r)
-	checked, err := p.CheckReplication(callContext(t))
-	for _, got := range []string{warningsOf(t, r), strings.Join(checked, "\n")} {
-		if err != nil || !strings.Contains(got, "synchronous_standby_names is empty") {
-			t.Errorf("with an asynchronous standby: %q, %v", got, err)
-		}
-	}
 	must(t, db.server.SetSynchronous(t.Context(), true))
-	if got := warningsOf(t, r); strings.Contains(got, "synchronous") {
-		t.Errorf("with a synchronous standby: %q", got)
-	}
 	db.exec("ALTER ROLE app SET synchronous_commit = local")
-	if got := warningsOf(t, r); !strings.Contains(got, "synchronous_commit = local") {
-		t.Errorf("with synchronous_commit = local: %q", got)
-	}
 	mustAbort(t, p, branchOf(nil))
-	must(t, p.CheckResource(callContext(t)))
+	must(t, fitnessError(t, p))
 
 	must(t, standby.server.StopReceiving(t.Context()))
 	var aborts sync.WaitGroup
@@ -278,7 +257,7 @@ func TestReplicationProblemsAreNamed(t *testing.T) {
 	poll.Until(t, "the whole pool to wait for the standby", func() bool {
 		return db.query("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'") == "2"
 	})
-	poll.Until(t, "the check to name the standby", func() bool { return errors.Is(p.CheckResource(callContext(t)), errNoStandby) })
+	poll.Until(t, "the check to name the standby", func() bool { return errors.Is(fitnessError(t, p), errNoStandby) })
 	poll.Until(t, "prepares to fail with that reason", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()

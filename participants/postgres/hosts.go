@@ -28,7 +28,8 @@ type hosts struct {
 	located    chan struct{} // closed when a survey has found the primary or has ended
 	setLocated func()
 
-	primary atomic.Value // the result of hostName
+	primary    atomic.Value // the result of hostName
+	replicated atomic.Value // the instance of the last primary that was seen with a standby
 }
 
 func newHosts(p *participant) *hosts {

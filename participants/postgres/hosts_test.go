@@ -34,16 +34,13 @@ func TestAPromotedSpareDoesNotReplaceAPrimaryWithASynchronousStandby(t *testing.
 	}
 	pay(primary, 1)
 	must(t, spare.Promote(t.Context()))
-	poll.Until(t, "a warning about the spare", func() bool {
-		warnings, _ := p.CheckReplication(callContext(t))
-		return strings.Contains(strings.Join(warnings, " "), "is split")
-	})
+	poll.Until(t, "a finding about the spare", func() bool { return strings.Contains(findingsOf(t, p), sqldriver.SecondPrimary) })
 	pay(primary, 2)
 
 	must(t, primary.server.Kill())
-	poll.Until(t, "the spare to be refused", func() bool { return errors.Is(p.CheckResource(callContext(t)), sqldriver.ErrFormerPrimary) })
+	poll.Until(t, "the spare to be refused", func() bool { return errors.Is(fitnessError(t, p), sqldriver.ErrFormerPrimary) })
 	must(t, standby.server.Promote(t.Context())) // to the same timeline as the spare
-	poll.NoError(t, "the failover", func() error { return p.CheckResource(callContext(t)) })
+	poll.NoError(t, "the failover", func() error { return fitnessError(t, p) })
 	pay(standby, 3)
 	if n := lineage.count(); n != 1 {
 		t.Errorf("%d failovers were recorded, want 1", n)
@@ -73,7 +70,7 @@ func TestPrepareThatHangsAtAReplacedPrimaryMovesToTheNewOne(t *testing.T) {
 		return old.query("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%PREPARE TRANSACTION%'") == "1"
 	})
 	must(t, next.server.Promote(t.Context()))
-	poll.NoError(t, "the failover", func() error { return p.CheckResource(callContext(t)) })
+	poll.NoError(t, "the failover", func() error { return fitnessError(t, p) })
 	must(t, <-voted)
 	mustCommit(t, p, stranded)
 	if got := next.count("stranded"); got != 1 {

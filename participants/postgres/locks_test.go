@@ -155,10 +155,6 @@ func TestBranchesWaitForConnections(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			b := sharedDatabase(t)
 			r := b.asNewRole(setup)
-			_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, hclog.NewNullLogger())
-			if err != nil || !strings.Contains(strings.Join(warnings, "\n"), "CONNECTION LIMIT of the "+name) {
-				t.Errorf("registration warned %q, %v", warnings, err)
-			}
 			p := mustOpen(t, r)
 			var clients sync.WaitGroup
 			for range 12 {

@@ -62,9 +62,9 @@ func TestPasswordThatIsSetBackWorks(t *testing.T) {
 	t.Parallel()
 	b, p, _ := openAsApp(t, nil)
 	b.exec("ALTER ROLE app PASSWORD 'new'; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
-	poll.Until(t, "the rejection", func() bool { return errors.Is(p.CheckResource(callContext(t)), sqldriver.ErrLoginRejected) })
+	poll.Until(t, "the rejection", func() bool { return errors.Is(fitnessError(t, p), sqldriver.ErrLoginRejected) })
 	b.exec("ALTER ROLE app PASSWORD 'old'")
-	poll.NoError(t, "a new connection", func() error { return p.CheckResource(callContext(t)) })
+	poll.NoError(t, "a new connection", func() error { return fitnessError(t, p) })
 }
 
 func TestRefusalThatIsNoFailedLoginCausesNoDelay(t *testing.T) {

@@ -49,8 +49,8 @@ func TestFailoverIsDetectedWithoutTheWALFunctions(t *testing.T) {
 		r.Lineage = lineage
 		return r
 	}
-	if got := warningsOf(t, at(old.server)); strings.Contains(got, "cannot detect a failover") {
-		t.Errorf("the warnings are %q", got)
+	if got := refusalOf(t, at(old.server)); strings.Contains(got, "cannot detect a failover") {
+		t.Errorf("the refusal is %q", got)
 	}
 	p := mustOpen(t, at(old.server, next))
 	kept, prepared := commitOne(t, p), branchOf(named("add", "prepared"))
@@ -61,18 +61,18 @@ func TestFailoverIsDetectedWithoutTheWALFunctions(t *testing.T) {
 
 	must(t, old.server.Kill())
 	must(t, next.Promote(t.Context()))
-	poll.Until(t, "the failover", func() bool { return p.CheckResource(callContext(t)) == nil && lineage.count() == 1 })
+	poll.Until(t, "the failover", func() bool { return fitnessError(t, p) == nil && lineage.count() == 1 })
 	mustCommit(t, p, prepared)
 	wantCommits(t, p, []participants.Branch{kept, prepared, lost}, participants.StatusCommitted, participants.StatusCommitted, participants.StatusAborted)
 
 	must(t, old.server.Restart(t.Context()))
-	if err := mustOpen(t, at(old.server)).CheckResource(callContext(t)); !errors.Is(err, sqldriver.ErrFormerPrimary) {
+	if err := fitnessError(t, mustOpen(t, at(old.server))); !errors.Is(err, sqldriver.ErrFormerPrimary) {
 		t.Errorf("check of the former primary: %v", err)
 	}
 
 	must(t, next.Exec(t.Context(), old.database, "REVOKE EXECUTE ON FUNCTION pg_postmaster_start_time FROM PUBLIC"))
-	if got := warningsOf(t, at(next)); !strings.Contains(got, "cannot detect a failover") {
-		t.Errorf("without the start time, the warnings are %q", got)
+	if got := refusalOf(t, at(next)); !strings.Contains(got, "cannot detect a failover") {
+		t.Errorf("without the start time, the refusal is %q", got)
 	}
 }
 
@@ -117,13 +117,13 @@ func TestRotatingTokenIsSentAsACleartextPasswordOverTLS(t *testing.T) {
 			}
 		}
 		must(t, os.WriteFile(file, []byte(dsn(token)+"\n"), 0o600))
-		if got := warningsOf(t, r); got != "" {
-			t.Errorf("the warnings are %q", got)
+		if got := refusalOf(t, r); got != "" {
+			t.Errorf("the refusal is %q", got)
 		}
 		if p == nil {
 			p = mustOpen(t, r)
 		}
-		poll.Until(t, "a connection with the token", func() bool { return p.CheckResource(callContext(t)) == nil })
+		poll.Until(t, "a connection with the token", func() bool { return fitnessError(t, p) == nil })
 		commitOne(t, p)
 	}
 }

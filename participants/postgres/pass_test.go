@@ -80,7 +80,7 @@ func TestEachMemberHasTheDeclaredConstraintModes(t *testing.T) {
 
 	db.exec("ALTER TABLE strict RENAME CONSTRAINT renamed TO later")
 	wantFailed(t, p, []int{0, 1}, named("add", "a"), named("add", "a"))
-	if got := warningsOf(t, p.registration); p.Batchable(named("add", "a")) || !strings.Contains(got, "public.later") {
+	if got := refusalOf(t, p.registration); p.Batchable(named("add", "a")) || !strings.Contains(got, "public.later") {
 		t.Errorf("want no batches and a warning about the ambiguous name, got:\n%s", got)
 	}
 

@@ -21,95 +21,70 @@ import (
 // versions are unmaintained and untested.
 const oldestServer = 12_00_00
 
-// Probe implements participants.Prober.
+// Probe implements [participants.Prober]. It creates the marker tables and the
+// procedure if they are missing and the role is allowed to.
 func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclog.Logger) (string, error) {
-	identity, warnings, err := d.ProbeWarnings(ctx, r, log)
-	for _, warning := range warnings {
-		log.Warn(warning)
-	}
-	return identity, err
-}
-
-// ProbeWarnings implements [participants.WarningProber]. It creates the marker
-// tables and the procedure if they are missing and the role is allowed to.
-func (d Driver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (string, []string, error) {
 	cfg, err := parseConfig(r.Config)
 	if err != nil {
-		return "", nil, fmt.Errorf("%w: %w", participants.ErrUnfit, err)
+		return "", fmt.Errorf("%w: %w", participants.ErrUnfit, err)
 	}
-	found, err := d.probe(ctx, r, "", cfg, log) // a new registration may lead to any database
-	if err = errors.Join(found.badStatements, err); err != nil {
-		return "", nil, fmt.Errorf("%w: %w", participants.ErrUnfit, err)
+	identity, err := d.probe(ctx, r, cfg, log)
+	if err != nil {
+		return "", fmt.Errorf("%w: %w", participants.ErrUnfit, err)
 	}
-	return found.identity, found.warnings, nil
+	return identity, nil
 }
 
-// findings are the results of an inspection, apart from the problems that make the database unusable.
-type findings struct {
-	identity      string
-	badStatements error // catalogue statements that cannot run; other branches are unaffected
-	warnings      []string
-}
-
-// probe inspects the database on a dedicated connection. Its error lists every problem that makes the database
-// unusable, such as an identity other than the required one.
-func (d Driver) probe(ctx context.Context, r participants.Registration, required string, cfg Config, log hclog.Logger) (findings, error) {
+// probe inspects the database on a dedicated connection. Its error lists every problem at once.
+func (d Driver) probe(ctx context.Context, r participants.Registration, cfg Config, log hclog.Logger) (identity string, err error) {
 	cc, err := connConfig(r, cfg)
 	if err != nil {
-		return findings{}, err
+		return "", err
 	}
 	several := hasSeveralHosts(cc)
 	logins := d.Budgets.Logins()
 	var sessions []*session
 	if several {
-		sessions = survey(ctx, splitHosts(cc), logins, sqldriver.Login{Secret: cfg.DSN, Forced: true}, required)
+		sessions = survey(ctx, splitHosts(cc), logins, sqldriver.Login{Secret: cfg.DSN, Forced: true}, "") // a new registration may lead to any database
 	}
 	if len(sessions) == 0 { // inspect the first host that responds, to report its problems
 		conn, err := pgconn.ConnectConfig(ctx, guardLogins(&cc.Config, logins, sqldriver.Login{Secret: cfg.DSN, Forced: !several}))
 		if err != nil {
-			return findings{}, explainConnect(cfg.DSN, err)
+			return "", explainConnect(cfg.DSN, err)
 		}
 		sessions = append(sessions, newSession(conn))
 	}
 	defer closeAll(ctx, sessions)
 	s := likelyPrimary(ctx, sessions, r.Database)
-	found, err := probeSession(ctx, s, r, required, cfg, several, log)
-	if err == nil && found.badStatements == nil {
-		err = s.tryInstallProcedure(ctx, cfg.Schema, log)
-	}
-	return found, err
-}
-
-func probeSession(ctx context.Context, s *session, r participants.Registration, required string, cfg Config, severalHosts bool, log hclog.Logger) (findings, error) {
 	sql, err := marker.NewPostgres(cfg.Schema)
 	if err != nil {
-		return findings{}, err
+		return "", err
 	}
-	i := &inspection{session: s, cfg: cfg, sql: sql, log: log, previous: r.Identity, severalHosts: severalHosts}
-	err = i.run(ctx, required)
-	return i.findings, err
+	i := &inspection{session: s, cfg: cfg, sql: sql, log: log, previous: r.Identity, severalHosts: several}
+	err = i.run(ctx, "", i.checkFindings)
+	if err = errors.Join(i.badStatements, err); err != nil {
+		return "", err
+	}
+	return i.identity, s.tryInstallProcedure(ctx, cfg.Schema, log)
 }
 
-// inspect checks the registered database again, because it may have changed since registration, and logs any
-// warnings.
+// inspect checks the registered database again, because it may have changed since registration. It leaves findings
+// to CheckFitness, because decisions must still be delivered to a database that has some.
 func (p *participant) inspect(ctx context.Context) error {
-	var found findings
-	err := p.withOwnSession(ctx, func(s *session) (err error) {
-		found, err = probeSession(ctx, s, p.registration, p.registration.Identity, p.cfg, p.severalHosts.Load(), p.log)
-		if err == nil {
-			err = p.readSchema(ctx, s)
+	i := &inspection{cfg: p.cfg, sql: p.sql, log: p.log, previous: p.registration.Identity}
+	err := p.withOwnSession(ctx, func(s *session) error {
+		i.session, i.problems = s, nil
+		if err := i.run(ctx, p.registration.Identity); err != nil {
+			return err
 		}
-		return err
+		return p.readSchema(ctx, s)
 	})
 	if err != nil {
 		return err
 	}
 	p.usable.Store(true)
-	if found.badStatements != nil {
-		p.log.Error("some catalogue statements cannot run; branches that use them will vote no", "error", found.badStatements)
-	}
-	for _, warning := range found.warnings {
-		p.log.Warn(warning)
+	if i.badStatements != nil {
+		p.log.Error("some catalogue statements cannot run; branches that use them will vote no", "error", i.badStatements)
 	}
 	return nil
 }
@@ -123,7 +98,7 @@ func (p *participant) readSchema(ctx context.Context, s *session) error {
 	return p.readConstraintModes(ctx, s)
 }
 
-// inspection collects a database's problems and warnings.
+// inspection collects the problems that make a database unusable.
 type inspection struct {
 	*session
 	cfg          Config
@@ -132,8 +107,11 @@ type inspection struct {
 	previous     string // the identity of the existing registration, if there is one
 	role         string // quoted as an identifier
 	severalHosts bool   // the DSN lists several hosts
-	problems     []error
-	findings
+
+	identity      string
+	problems      []error
+	badStatements error // catalogue statements that cannot run; other branches are unaffected
+	warnings      []string
 }
 
 func (i *inspection) problem(format string, args ...any) {
@@ -144,9 +122,9 @@ func (i *inspection) warn(format string, args ...any) {
 	i.warnings = append(i.warnings, fmt.Sprintf(format, args...))
 }
 
-// run performs all checks. It reads or creates tables only if the server is the primary of the registered
-// database.
-func (i *inspection) run(ctx context.Context, registered string) error {
+// run performs all checks. It runs the additional ones, and reads or creates tables, only if the server is the
+// primary of the registered database.
+func (i *inspection) run(ctx context.Context, registered string, additional ...func(context.Context) error) error {
 	info, err := i.identify(ctx, i.cfg.Isolation)
 	if err != nil {
 		return i.explainIdentityDenied(ctx, err)
@@ -156,9 +134,9 @@ func (i *inspection) run(ctx context.Context, registered string) error {
 	if wrongServer != nil {
 		i.problems = append(i.problems, wrongServer)
 	}
-	steps := []func(context.Context) error{i.checkSettings, i.checkConnectionLimits, i.checkOtherRoles, i.checkOtherWriters}
+	steps := []func(context.Context) error{i.checkSettings}
 	if wrongServer == nil {
-		steps = append(steps, i.checkFailover, i.checkCutOver, i.checkCatalogue, i.checkBatches, i.checkTables) // tables last, so that their SQL ends the message
+		steps = append(append(steps, additional...), i.checkCutOver, i.checkCatalogue, i.checkTables) // tables last, so that their SQL ends the message
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
@@ -182,7 +160,7 @@ func (s *session) explainIdentityDenied(ctx context.Context, err error) error {
 
 func (i *inspection) checkSettings(ctx context.Context) error {
 	const query = `SELECT current_setting('server_version_num'), current_setting('server_version'),` +
-		` current_setting('max_prepared_transactions'), current_setting('fsync'), current_setting('full_page_writes'), quote_ident(current_user)`
+		` current_setting('max_prepared_transactions'), quote_ident(current_user)`
 	a, err := i.query(ctx, query)
 	if err != nil {
 		return fmt.Errorf("reading the server's settings: %w", err)
@@ -196,52 +174,25 @@ func (i *inspection) checkSettings(ctx context.Context) error {
 		return err
 	case slots == 0:
 		i.problem("max_prepared_transactions = 0 disables prepared transactions: set max_prepared_transactions = %d (or more) in postgresql.conf and restart the server", 2*i.cfg.MaxConnections)
-	case slots < int64(i.cfg.MaxConnections):
-		i.warn("the server allows %d prepared transactions, so additional branches will have to wait: set max_prepared_transactions = %d (or more) in postgresql.conf and restart the server", slots, 2*i.cfg.MaxConnections)
 	}
-	if r.text(3) != "on" {
-		i.problem("fsync = off, so a crash of the database host can lose prepared branches: set fsync = on in postgresql.conf")
-	}
-	if r.text(4) != "on" {
-		i.warn("full_page_writes is off, so a crash of the database host can corrupt the database: set full_page_writes = on in postgresql.conf")
-	}
-	i.role = r.text(5)
+	i.role = r.text(3)
 	return nil
 }
 
-// checkFailover warns if a failover can lose commits or go unnoticed, or if a standby blocks commits now.
-func (i *inspection) checkFailover(ctx context.Context) error {
+// checkFindings refuses the findings that the registration does not accept.
+func (i *inspection) checkFindings(ctx context.Context) error {
 	if err := i.readInstance(ctx); err != nil {
 		return err
 	}
-	if i.timeline == 0 && i.instance == "" { // either one changes with a failover
-		i.warn("the server reveals neither its timeline nor its start time and address, so decree cannot detect a failover: GRANT EXECUTE ON FUNCTION pg_postmaster_start_time(), inet_server_addr() TO %s;", i.role)
+	replicas, err := i.readReplication(ctx)
+	if err != nil {
+		return err
 	}
-	found, err := i.readReplication(ctx)
-	i.warnings = append(i.warnings, found.warnings(i.severalHosts)...)
-	if blocked := found.check(); blocked != nil {
-		i.warn("%v", blocked)
+	found, err := i.findings(ctx, i.cfg)
+	if refusal := i.cfg.Accept.Refuse(append(found, replicas.findings(i.severalHosts, false)...)); refusal != nil {
+		i.problems = append(i.problems, refusal)
 	}
 	return err
-}
-
-// checkConnectionLimits warns if the pool is larger than the lowest limit that applies to the role.
-// Superusers are exempt from CONNECTION LIMIT, and may use the connections that are reserved.
-func (i *inspection) checkConnectionLimits(ctx context.Context) error {
-	const query = `SELECT n, name FROM pg_roles r, pg_database d, LATERAL (VALUES` +
-		` (CASE WHEN NOT rolsuper THEN rolconnlimit END, 'the CONNECTION LIMIT of the role'),` +
-		` (CASE WHEN NOT rolsuper THEN datconnlimit END, 'the CONNECTION LIMIT of the database'),` +
-		` (current_setting('max_connections')::int - CASE WHEN rolsuper THEN 0 ELSE current_setting('superuser_reserved_connections')::int END,` +
-		` 'max_connections in postgresql.conf')) l (n, name)` +
-		` WHERE rolname = session_user AND datname = current_database() AND n >= 0 AND n < $1 ORDER BY n LIMIT 1`
-	a, err := i.query(ctx, query, i.cfg.MaxConnections)
-	if err != nil {
-		return fmt.Errorf("reading the connection limits: %w", err)
-	}
-	for _, r := range a.rows {
-		i.warn(`the server allows %s connections and the participant may open %d, so branches may have to wait and other clients may be refused: raise %s, or lower the participant's "max_connections"`, r.text(0), i.cfg.MaxConnections, r.text(1))
-	}
-	return nil
 }
 
 // checkTables creates any missing marker tables and checks that the role can use them.
@@ -257,9 +208,6 @@ func (i *inspection) checkTables(ctx context.Context) error {
 			return nil
 		}
 		i.log.Info("created the marker tables", "schema", i.cfg.Schema)
-		if strings.Trim(i.role, `"`) == i.cfg.Schema {
-			i.warn("the schema has the same name as the role, so by default the role creates its tables there: if your migrations use this role, run: ALTER ROLE %s SET search_path = public;", i.role)
-		}
 	}
 	if err := i.checkTablesLogged(ctx); err != nil {
 		return err
@@ -357,23 +305,4 @@ func (i *inspection) checkPrivileges(ctx context.Context) error {
 		return nil
 	}
 	return i.checkVersion(ctx)
-}
-
-// checkOtherRoles warns about prepared branches that belong to another role and that this login cannot finish.
-func (i *inspection) checkOtherRoles(ctx context.Context) error {
-	const query = `SELECT min(gid), count(*) FROM pg_prepared_xacts WHERE database = current_database() AND starts_with(gid, 'decree_') GROUP BY owner`
-	a, err := i.query(ctx, query)
-	if err != nil {
-		return fmt.Errorf("reading pg_prepared_xacts: %w", err)
-	}
-	for _, r := range a.rows {
-		advice, err := i.adviceToFinish(ctx, r.text(0))
-		if err != nil {
-			return err
-		}
-		if advice != "" {
-			i.warn("another role has prepared branches here (%s), which this login cannot finish: %s", r.text(1), advice)
-		}
-	}
-	return nil
 }

@@ -1,13 +1,9 @@
 package postgres
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"testing"
-	"time"
-
-	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/participants/statements"
 )
@@ -86,7 +82,7 @@ func TestRegistrationWarnsAboutWhatABatchReaches(t *testing.T) {
 		{"INSERT INTO ordinary DEFAULT VALUES", ""},
 		{"UPDATE ordinary SET owner = 1", ""},
 	} {
-		got := warningsOf(t, db.registered(batchOnly(c.sql)))
+		got := refusalOf(t, db.registered(batchOnly(c.sql)))
 		if strings.Count(got, `catalogue "it"`) != min(len(c.want), 1) || !strings.Contains(got, c.want) {
 			t.Errorf("%s: want %q, got:\n%s", c.sql, c.want, got)
 		}
@@ -103,20 +99,5 @@ func TestCheckFindsATriggerAddedAfterRegistration(t *testing.T) {
 			t.Errorf("got %q and %v, want warning=%t", got, err, want)
 		}
 		db.exec("ALTER TABLE ordinary ENABLE TRIGGER off")
-	}
-}
-
-func TestRegistrationSucceedsIfTriggersCannotBeExamined(t *testing.T) {
-	t.Parallel()
-	db := sharedDatabase(t)
-	db.exec(reachedSchema)
-	_, err := db.connect().Exec(t.Context(), `BEGIN; LOCK tenant."Log"`)
-	must(t, err)
-	config := batchOnly("SELECT outer_call()")
-	config["lock_timeout"], config["statement_timeout"] = "1m", "2m"
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	if _, got, err := (Driver{}).ProbeWarnings(ctx, db.registered(config), hclog.NewNullLogger()); err != nil || !strings.Contains(fmt.Sprint(got), "were not examined") {
-		t.Errorf("got %q and %v, want only a warning", got, err)
 	}
 }

@@ -13,35 +13,43 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
+	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // replication is what any role can see of a primary's standbys.
 type replication struct {
 	names     string   // synchronous_standby_names
-	commit    string   // synchronous_commit, before the driver raises it
 	connected []string // the application_name of each replication client that may confirm writes
 	standbys  int      // physical standbys
+	hidden    bool     // an administrator has revoked access to the views, so only names is known
 	stalled   bool     // a session has waited too long for a confirmation
 }
+
+// backupTools matches the application_name of the programs that copy the WAL but cannot be promoted.
+const backupTools = `^(pg_receivewal|barman_receive_wal|barman_streaming_backup)$`
 
 // readReplication needs no privileges. Without pg_read_all_stats, the state of a standby is NULL and
 // only the waits of the role's own sessions are visible. Logical replication has a database.
 func (s *session) readReplication(ctx context.Context) (replication, error) {
 	b := s.batch(ctx)
-	b.query(`SELECT current_setting('synchronous_standby_names'), reset_val, EXISTS (SELECT FROM pg_stat_activity` +
-		` WHERE wait_event = 'SyncRep' AND query_start < now() - interval '` + stalledAfter + `' - current_setting('lock_timeout')::interval)` +
-		` FROM pg_settings WHERE name = 'synchronous_commit'`)
-	b.query(`SELECT r.application_name, coalesce(r.state, 'streaming') IN ('streaming', 'stopping'), a.datid IS NULL` +
+	b.query(`SELECT current_setting('synchronous_standby_names'), EXISTS (SELECT FROM pg_stat_activity` +
+		` WHERE wait_event = 'SyncRep' AND query_start < now() - interval '` + stalledAfter + `' - current_setting('lock_timeout')::interval)`)
+	b.query(`SELECT r.application_name, coalesce(r.state, 'streaming') IN ('streaming', 'stopping'),` +
+		` a.datid IS NULL AND r.state IS DISTINCT FROM 'backup' AND r.application_name !~ '` + backupTools + `'` +
 		` FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) WHERE r.application_name <> 'pg_basebackup'`)
 	responses, err := sendAll(b)
 	if pgerr.Code(err) == permissionDenied {
-		return replication{}, nil // an administrator has revoked access to the views
+		a, err := s.query(ctx, `SELECT current_setting('synchronous_standby_names')`)
+		if err != nil {
+			return replication{}, fmt.Errorf("read the state of replication: %w", err)
+		}
+		return replication{names: a.rows[0].text(0), hidden: true}, nil
 	}
 	if err != nil {
 		return replication{}, fmt.Errorf("read the state of replication: %w", err)
 	}
 	settings := responses[0].rows[0]
-	found := replication{names: settings.text(0), commit: settings.text(1), stalled: settings.bool(2)}
+	found := replication{names: settings.text(0), stalled: settings.bool(1)}
 	for _, r := range responses[1].rows {
 		if r.bool(1) {
 			found.connected = append(found.connected, r.text(0))
@@ -57,30 +65,18 @@ func (s *session) readReplication(ctx context.Context) (replication, error) {
 // when a statement began, so the time that it may have waited for a lock is added.
 const stalledAfter = "5s"
 
-var _ participants.ReplicationChecker = (*participant)(nil)
-
-// CheckReplication implements [participants.ReplicationChecker].
-func (p *participant) CheckReplication(ctx context.Context) (warnings []string, err error) {
-	err = p.withSession(ctx, func(s *session) error {
-		found, err := s.readReplication(ctx)
-		warnings = append(found.warnings(p.severalHosts.Load()), p.servers.Warnings()...)
-		return err
-	})
-	return warnings, err
-}
-
-// warnings describes the commits that a failover can lose.
-func (r replication) warnings(severalHosts bool) []string {
-	switch {
-	case r.standbys == 0 && !severalHosts:
-	case r.names == "":
-		return []string{participants.ReplicationWarning + "is asynchronous (synchronous_standby_names is empty), so a failover to a standby can lose committed branches: " +
-			"set synchronous_standby_names, or enable synchronous_mode and synchronous_mode_strict in Patroni"}
-	case r.commit == "off" || r.commit == "local":
-		return []string{participants.ReplicationWarning + "is asynchronous for this role (synchronous_commit = " + r.commit + "). decree's own sessions wait for the standbys anyway, " +
-			"but a failover can lose the role's other commits: set synchronous_commit = on for the server, the database and the role"}
+// findings reports whether a failover can lose commits. decree follows a failover by itself only if the DSN lists
+// several hosts. Even then, a server that has never had a standby is no reason to stop, because every promotion of the
+// only standby leaves one. hadStandby says that one was connected earlier.
+func (r replication) findings(severalHosts, hadStandby bool) []participants.Finding {
+	if r.names != "" || r.standbys == 0 && !severalHosts {
+		return nil
 	}
-	return nil
+	return []participants.Finding{{
+		Name: sqldriver.AsyncStandby, Latent: !severalHosts || r.standbys == 0 && !hadStandby,
+		Detail: "replication is asynchronous (synchronous_standby_names is empty), so a failover to a standby can lose committed branches: " +
+			"set synchronous_standby_names, or enable synchronous_mode and synchronous_mode_strict in Patroni",
+	}}
 }
 
 var (
@@ -110,6 +106,7 @@ func (r replication) check() error {
 		}
 	}
 	switch {
+	case r.hidden:
 	case len(listed) > 0 && present < needed:
 		return fmt.Errorf("%w (synchronous_standby_names = '%s' needs %d, and has %d): %s", errNoStandby, r.names, needed, present, advice)
 	case r.stalled:
@@ -140,7 +137,7 @@ func (p *participant) watchStandbys() {
 		}
 		for missing, end := true, time.Now().Add(suspicionTimeout); missing; {
 			ctx, cancel := context.WithTimeout(p.ctx, connectTimeout)
-			err := p.CheckResource(ctx)
+			_, err := p.CheckFitness(ctx)
 			cancel()
 			if missing = errors.Is(err, errNoStandby) && time.Now().Before(end); missing {
 				p.noStandby.Store(&err)

@@ -14,8 +14,8 @@ func TestApplicationVoteWaitsForStandbys(t *testing.T) {
 	db, standby := replicatedDatabase(t)
 	r := registrationOf(t, asLogin(db.server.DSN(db.database), "app"), nil)
 	p, other := mustOpen(t, r), mustOpen(t, r)
-	must(t, p.CheckResource(callContext(t)))
-	must(t, other.CheckResource(callContext(t)))
+	must(t, fitnessError(t, p))
+	must(t, fitnessError(t, other))
 
 	// The standby misses both prepares and the note, as it does if their waits are cancelled.
 	must(t, standby.server.StopReceiving(t.Context()))

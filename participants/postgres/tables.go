@@ -4,37 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"time"
 
-	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
-
-var _ participants.ResourceChecker = (*participant)(nil)
-
-// poolWait is how long a check waits for the pool, whose sessions may all be waiting for a standby.
-const poolWait = 250 * time.Millisecond
-
-// CheckResource implements [participants.ResourceChecker].
-func (p *participant) CheckResource(ctx context.Context) error {
-	if err := cmp.Or(p.servers.Paused(), p.servers.Writable()); err != nil {
-		return err
-	}
-	check := func(s *session) error {
-		if err := p.checkTables(ctx, s); err != nil {
-			return err
-		}
-		found, err := s.readReplication(ctx)
-		return cmp.Or(err, found.check())
-	}
-	wait, cancel := context.WithTimeout(ctx, poolWait)
-	defer cancel()
-	if err := p.withSession(wait, check); err == nil || wait.Err() == nil || ctx.Err() != nil {
-		return err
-	}
-	return p.withOwnSession(ctx, check)
-}
 
 func (p *participant) checkTables(ctx context.Context, s *session) error {
 	missing, err := missingTables(ctx, s, p.cfg.Schema)

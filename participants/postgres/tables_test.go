@@ -24,7 +24,7 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 	mustCommit(t, p, b)
 
 	db.exec("DROP TABLE decree_branch, decree_fence")
-	for _, err := range []error{p.CheckResource(callContext(t)), p.Commit(callContext(t), b)} {
+	for _, err := range []error{fitnessError(t, p), p.Commit(callContext(t), b)} {
 		if err == nil || !strings.Contains(err.Error(), "missing (decree_branch, decree_fence)") {
 			t.Fatalf("got %v, want the names of the missing tables", err)
 		}
@@ -57,12 +57,6 @@ func TestSchemaOfARoleThatMayNotCreateOne(t *testing.T) {
 	db.exec(sql)
 	if _, err := probeOf(t, r); err != nil {
 		t.Fatalf("after running the suggested SQL: %v", err)
-	}
-
-	r = registrationOf(t, dsn, map[string]any{"schema": role})
-	_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, hclog.NewNullLogger())
-	if err != nil || !strings.Contains(strings.Join(warnings, " "), "SET search_path") {
-		t.Fatalf("in the role's own schema: %q, %v; want a warning about the search path", warnings, err)
 	}
 }
 

@@ -50,7 +50,7 @@ func TestTruncatedDatabaseStaysUsableAndReportsItsLostCommits(t *testing.T) {
 	r := db.registered(nil)
 	lost := commitOne(t, mustOpen(t, r))
 	db.exec(emptyMarkerTables + ", counter, owed")
-	warningsOf(t, r) // The probe must succeed.
+	refusalOf(t, r) // The probe must succeed.
 	p := mustOpen(t, r)
 	wantCommits(t, p, []participants.Branch{lost, commitOne(t, p)}, participants.StatusAborted, participants.StatusCommitted)
 	db.wantVersion("") // a data-only dump may still bring the row

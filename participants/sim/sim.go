@@ -66,20 +66,12 @@ func (d *Driver) Check(config []byte) error {
 // inProcess, followed by a node's name, is the identity of the services in that node's process.
 const inProcess = "sim:"
 
-// Probe implements participants.Prober.
-func (d *Driver) Probe(ctx context.Context, r participants.Registration, log hclog.Logger) (string, error) {
-	identity, _, err := d.ProbeWarnings(ctx, r, log)
-	return identity, err
-}
-
-// ProbeWarnings implements [participants.WarningProber]. A service that is
-// already registered stays on its node.
-func (d *Driver) ProbeWarnings(_ context.Context, r participants.Registration, _ hclog.Logger) (string, []string, error) {
+// Probe implements [participants.Prober]. A service that is already registered stays on its node.
+func (d *Driver) Probe(_ context.Context, r participants.Registration, _ hclog.Logger) (string, error) {
 	if d.Node == "" {
-		return r.Identity, nil, nil
+		return r.Identity, nil
 	}
-	identity := cmp.Or(r.Identity, inProcess+d.Node)
-	return identity, []string{fmt.Sprintf("%s is simulated inside the process of node %s, so transactions that use it work only while %[2]s is the leader. In a multi-process cluster, run decree participant sim and register it with --target", r.Name, strings.TrimPrefix(identity, inProcess))}, nil
+	return cmp.Or(r.Identity, inProcess+d.Node), nil
 }
 
 // errElsewhere means that the service is in another node's process.

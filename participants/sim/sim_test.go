@@ -299,9 +299,9 @@ func TestReopenFindsTheService(t *testing.T) {
 func TestServiceIsInOneProcess(t *testing.T) {
 	home, away := &Driver{Node: "n1"}, &Driver{Node: "n2"}
 	r := participants.Registration{Name: "s", Driver: "sim"}
-	identity, warnings, err := home.ProbeWarnings(t.Context(), r, hclog.NewNullLogger())
-	if err != nil || len(warnings) != 1 || !strings.Contains(warnings[0], "n1") {
-		t.Fatalf("warnings %q, %v; want one of n1", warnings, err)
+	identity, err := home.Probe(t.Context(), r, hclog.NewNullLogger())
+	if err != nil {
+		t.Fatal(err)
 	}
 	r.Identity, r.Revision = identity, 1
 	at := func(d *Driver) participants.Participant {

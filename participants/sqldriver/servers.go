@@ -151,13 +151,13 @@ func (s *Servers) Writable() error {
 	return errors.New("the server is read-only: make it writable, or point the DSN at the new primary")
 }
 
-// Warnings returns a warning if the DSN also lists a writable server that decree refuses.
-func (s *Servers) Warnings() []string {
+// Findings reports whether the DSN also lists a writable server that decree refuses.
+func (s *Servers) Findings() []participants.Finding {
 	if !s.refusing.Load() {
 		return nil
 	}
-	return []string{participants.ReplicationWarning + "is split: the DSN lists a writable server that is not the primary. " +
-		"decree does not use it, but applications might: stop it, or rebuild it as a standby"}
+	return []participants.Finding{{Name: SecondPrimary, Latent: true, Detail: "the DSN lists a writable server that is not the primary. " +
+		"decree does not use it, but applications might: stop it, or rebuild it as a standby"}}
 }
 
 // Admit checks the writable server of a new connection, and records it if it has taken over. If the

@@ -19,11 +19,13 @@ type condition func(*participantState) []Trouble
 var causes = []condition{
 	(*participantState).paused,
 	(*participantState).outage,
+	(*participantState).unsafe,
 }
 
 // otherConditions follow the causes of all participants. Each leaves out what a cause explains.
 var otherConditions = []condition{
 	(*participantState).locks,
+	(*participantState).atRisk,
 	(*participantState).failingTransactions,
 	(*participantState).database,
 	(*participantState).setAside,
@@ -181,8 +183,7 @@ func (p *participantState) locks() []Trouble {
 		return nil
 	}
 	return Lock(*p.refusal, slices.DeleteFunc(slices.Clone(p.check.GetWarnings()), func(warning string) bool {
-		return strings.HasPrefix(warning, participants.ReplicationWarning) ||
-			strings.HasPrefix(warning, participants.DSNWarning) || strings.HasPrefix(warning, participants.CutOverWarning)
+		return strings.HasPrefix(warning, participants.DSNWarning) || strings.HasPrefix(warning, participants.CutOverWarning)
 	}))
 }
 

@@ -23,7 +23,7 @@ Each command prints one object on one line, unless noted otherwise:
   tx watch               a Transaction for each change, one per line
   participant put, show  a Participant (participants.proto)
   participant list       {participants: [Participant]}
-  participant check      {reachable, error, recovers, prepared, promise, warnings?}
+  participant check      {reachable, error, recovers, prepared, promise, findings?, warnings?}
   participant test       {kept, kept_in_part, not_tested, broken, promises: [{promise,
                          state, missing?, reason?, problems?, cost?, last?}]}
   status                 {ok, cluster, leader, problems: [{kind, subject?, problem, lost,

@@ -62,8 +62,13 @@ func (e *checker) participant(ctx context.Context, p *decreev1.Participant) {
 	if err != nil {
 		return // Only the leader uses an embedded participant.
 	}
+	for _, f := range checked.GetFindings() { // The leader knows some that a new connection cannot show.
+		if !f.GetAccepted() {
+			e.report("participant", name, Fail, fmt.Sprintf("make that change, or accept %q in the registration", f.GetName()), "%s", f.GetDetail())
+		}
+	}
 	for _, warning := range checked.GetWarnings() {
-		result, remedy := Warn, "contact the operator of that cluster"
+		remedy := "contact the operator of that cluster"
 		switch {
 		case strings.HasPrefix(warning, participants.TransactionWarning):
 			continue // Running transactions hold locks, which is not a fault of the setup.
@@ -71,14 +76,8 @@ func (e *checker) participant(ctx context.Context, p *decreev1.Participant) {
 			remedy = "finish the move, or correct the DSN"
 		case strings.HasPrefix(warning, participants.CutOverWarning):
 			remedy = "check that the database has the data of those transactions"
-		case strings.HasPrefix(warning, participants.ReplicationUnchecked):
-			result, remedy = Skip, ""
-		case strings.HasPrefix(warning, participants.ReplicationSuspect):
-			remedy = "repair any replica that has stopped before you promote it"
-		case strings.HasPrefix(warning, participants.ReplicationWarning):
-			remedy = "make replication synchronous if the database may fail over"
 		}
-		e.report("participant", name, result, remedy, "%s", warning)
+		e.report("participant", name, Warn, remedy, "%s", warning)
 	}
 }
 

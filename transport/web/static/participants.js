@@ -55,6 +55,11 @@ function stalledLink(name, l) {
     `${count(n)} ${ownHealth(l) < 2 ? "failing" : "delayed"} ${n === 1 ? "delivery" : "deliveries"}`));
 }
 
+// findings names what the last fitness check has found. The card's first line gives the details of one.
+const findings = (all = []) => all.length > 0 && h("p", { class: "dim" }, "Findings: ",
+  all.slice(0, MAX_NAMED).map((f, i) => [i > 0 && ", ", h("code", { title: f.detail }, f.name), f.accepted && " (accepted)"]),
+  all.length > MAX_NAMED && ` and ${count(all.length - MAX_NAMED)} more`);
+
 const unbroken = (command) => command.split(" ").map((word, i) => [i > 0 && " ", h("span", {}, word)]); // a line does not end in an option
 
 // firstSteps begin with a button: the page does not know the nodes' gRPC addresses, which commands need.
@@ -97,6 +102,7 @@ export function participants(main, signal, wanted) {
       address && h("p", { class: "address" }, h("code", {}, address)),
       health(p.name, l) < 3 ? h("p", { class: "told" }, h("strong", {}, l?.failing_since ? `${state} for ${spoken(now() - time(l.failing_since))}` : state), reasonFor(p.name, l) && `: ${abridged(reasonFor(p.name, l))}`)
         : h("p", { class: "dim" }, state),
+      findings(told?.reachable ? told.findings : l?.findings),
       stalledLink(p.name, l),
       h("dl", { class: "facts" },
         fact("Waiting for it", waiting === undefined ? "unknown" : waiting === 0 ? transactions(0)

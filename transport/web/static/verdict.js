@@ -163,7 +163,7 @@ function damage(damaged, branches) {
 }
 
 // place is where a trouble of the cluster can be looked at.
-export const place = ({ kind, subject }) => (kind === "damage" || kind === "transaction" ? `#/tx/${subject}` : ["participant", "lock", "failover", "prepared", "dsn", "paused"].includes(kind) ? `#/participants/${encodeURIComponent(subject)}`
+export const place = ({ kind, subject }) => (kind === "damage" || kind === "transaction" ? `#/tx/${subject}` : ["participant", "lock", "failover", "prepared", "dsn", "paused", "finding"].includes(kind) ? `#/participants/${encodeURIComponent(subject)}`
   : kind === "delivery" ? `#/deliveries/${encodeURIComponent(subject)}` : "#/cluster");
 
 // damageLabel marks damage with a word and a symbol, so that it does not depend on colour.

@@ -188,6 +188,11 @@ func checkDatabases(ctx context.Context, c *client.Client, steps []applyStep, ti
 			} else if found.GetError() != "" {
 				steps[i].warnings = []string{s.name + " is not usable: " + found.GetError()}
 			}
+			for _, f := range found.GetFindings() {
+				if !f.GetAccepted() {
+					steps[i].warnings = append(steps[i].warnings, s.name+": "+participants.Finding{Name: f.GetName(), Detail: f.GetDetail()}.Refusal())
+				}
+			}
 			for _, warning := range found.GetWarnings() {
 				if strings.HasPrefix(warning, participants.DSNWarning) {
 					steps[i].warnings = append(steps[i].warnings, s.name+": "+warning)

@@ -58,7 +58,8 @@ func participantPutCommand(env *cli.Env) *cobra.Command {
 		SuggestFor: []string{"add", "create", "register", "set", "update"},
 		Short:      "register a participant, or change its configuration",
 		Long: `Registers a resource under NAME so that transactions can use it. A database is checked first,
-so that problems with its setup are reported now instead of by the first transaction.
+so that problems with its setup are reported now instead of by the first transaction. A setting
+that could lose commits is a finding, and is refused unless you name it with --accept.
 
 The kv and sim drivers run inside the current leader's process and work only while that node
 is the leader. For a cluster on several machines, run decree participant kv or sim as a
@@ -148,6 +149,7 @@ type registrationFlags struct {
 	target, url    string // imply their driver
 	dsn, catalogue string // of an SQL driver
 	rawSQL         bool
+	accept         []string
 }
 
 func (f *registrationFlags) register(cmd *cobra.Command) {
@@ -159,6 +161,7 @@ func (f *registrationFlags) register(cmd *cobra.Command) {
 	flags.StringVar(&f.dsn, "dsn", "", "where each node reads the database's connection string: `env:NAME` or file:/PATH")
 	flags.StringVar(&f.catalogue, "catalogue", "", "the named SQL statements that transactions may run, `JSON` or @file")
 	flags.BoolVar(&f.rawSQL, "raw-sql", false, "allow transactions to send arbitrary SQL")
+	flags.StringSliceVar(&f.accept, "accept", nil, "take the risk of the `findings` with these names, which otherwise refuse the registration")
 	for _, service := range []string{"target", "url"} {
 		for _, other := range []string{"driver", "dsn", "catalogue", "raw-sql"} {
 			cmd.MarkFlagsMutuallyExclusive(service, other)
@@ -178,6 +181,13 @@ func fields(env *cli.Env, f registrationFlags) (map[string]*structpb.Value, erro
 	}
 	if f.rawSQL {
 		fields["raw_sql"] = structpb.NewBoolValue(true)
+	}
+	if len(f.accept) > 0 {
+		names := &structpb.ListValue{}
+		for _, name := range f.accept {
+			names.Values = append(names.Values, structpb.NewStringValue(name))
+		}
+		fields["accept"] = structpb.NewListValue(names)
 	}
 	if f.catalogue != "" {
 		catalogue, err := object(env, f.catalogue)
@@ -342,21 +352,39 @@ func participantShowCommand(env *cli.Env) *cobra.Command {
 	}
 }
 
-var errUnreachable = errors.New("the participant is unreachable")
+var (
+	errUnreachable = errors.New("the participant is unreachable")
+	errUnsafe      = errors.New("the participant has a finding that is not accepted")
+)
+
+func showFindings(env *cli.Env, findings []*decreev1.ParticipantFinding) {
+	for _, f := range findings {
+		state, text := "not accepted", participants.Finding{Name: f.GetName(), Detail: f.GetDetail()}.Refusal()
+		if f.GetAccepted() {
+			state, text = "accepted", f.GetDetail()
+		} else if f.GetStops() {
+			state = "stops new transactions"
+		}
+		env.Out.Linef("\nfinding %s (%s)\n  %s", f.GetName(), state, text)
+	}
+}
 
 func participantCheckCommand(env *cli.Env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "check NAME",
-		Short: "check that the leader can reach a participant",
+		Short: "check that a participant is reachable and safe",
 		Long: `Asks the leader to list a participant's prepared branches, over the connection that transactions
-use. For a database, it also warns about lock holders and says how to release them. These are
-sessions whose transaction has been open for longer than a branch waits for a lock, and
-prepared transactions left by other clusters. The check fails if decree's marker tables are
-missing from the database; decree participant apply restores them.`,
+use, and to repeat the checks of registration. It fails if the participant is unreachable, if it
+has a finding that its registration does not accept, or if decree's marker tables are missing
+from the database; decree participant apply restores them.
+
+For a database, it also lists lock holders and says how to release them. These are sessions
+whose transaction has been open for longer than a branch waits for a lock, and prepared
+transactions left by other clusters.`,
 		Example: "  decree participant check orders",
 		Args:    cobra.ExactArgs(1),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			found, err := c.CheckParticipantAndBatches(ctx, args[0])
+			found, err := c.CheckParticipant(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -375,10 +403,14 @@ missing from the database; decree participant apply restores them.`,
 					"prepared", prepared,
 					"promise", found.GetPromise(),
 				)
+				showFindings(env, found.GetFindings())
 			}
 			env.WarnAll(found.GetWarnings())
 			if !found.GetReachable() {
 				return cli.AlreadyShown(errUnreachable)
+			}
+			if slices.ContainsFunc(found.GetFindings(), func(f *decreev1.ParticipantFinding) bool { return !f.GetAccepted() }) {
+				return cli.AlreadyShown(errUnsafe)
 			}
 			return nil
 		}),

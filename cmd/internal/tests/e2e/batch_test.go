@@ -120,20 +120,3 @@ func TestOrphanedBatchIsAbortedWithoutTheGracePeriod(t *testing.T) {
 	h.releaseAll("before-orphan-scan")
 	stopAndCheck()
 }
-
-// Status checks every participant, and must not wait for the search for triggers.
-func TestCheckExaminesTriggersOnRequest(t *testing.T) {
-	t.Parallel()
-	h := startHotCounters(startCluster(t))
-	h.awaitNewestLevel()
-	h.must(h.register(true))
-	h.must(h.server.Exec(t.Context(), "sales", `CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM txid_current(); RETURN NEW; END';
-CREATE TRIGGER history BEFORE UPDATE ON counter FOR EACH ROW EXECUTE FUNCTION keep()`))
-	h.await("a warning about the trigger", func(ctx context.Context) bool {
-		found, _ := h.Admin.CheckParticipantAndBatches(ctx, "sales")
-		return strings.Contains(found.String(), "trigger history")
-	})
-	if found, err := h.Admin.CheckParticipant(t.Context(), "sales"); err != nil || strings.Contains(found.String(), "trigger") {
-		t.Errorf("the plain check got %v and %v", found, err)
-	}
-}

@@ -341,7 +341,7 @@ type Trouble struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For example certificate, majority, election, node, damage, disk, participant,
 	// transaction, lock, restore, requests, replication, leadership, restart, voters,
-	// lost-log, fenced, old-backups or reconcile.
+	// finding, lost-log, fenced, old-backups or reconcile.
 	Kind          string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Subject       string `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"` // the node, participant, transaction or kind of request
 	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
@@ -686,10 +686,11 @@ type Load struct {
 	// The transactions that it keeps from starting.
 	Pressure *Pressure `protobuf:"bytes,25,opt,name=pressure,proto3" json:"pressure,omitempty"`
 	// How many prepares and deliveries decree currently lets run at once. Both adapt to the participant.
-	PrepareLimit   uint32  `protobuf:"varint,26,opt,name=prepare_limit,json=prepareLimit,proto3" json:"prepare_limit,omitempty"`
-	DeliveryLimit  uint32  `protobuf:"varint,27,opt,name=delivery_limit,json=deliveryLimit,proto3" json:"delivery_limit,omitempty"`
-	VotesPerSecond float64 `protobuf:"fixed64,28,opt,name=votes_per_second,json=votesPerSecond,proto3" json:"votes_per_second,omitempty"` // its rate when it was last fully used; 0 if it never was
-	ServerWarning  string  `protobuf:"bytes,29,opt,name=server_warning,json=serverWarning,proto3" json:"server_warning,omitempty"`        // why its DSN does not lead to the database server in use
+	PrepareLimit   uint32                `protobuf:"varint,26,opt,name=prepare_limit,json=prepareLimit,proto3" json:"prepare_limit,omitempty"`
+	DeliveryLimit  uint32                `protobuf:"varint,27,opt,name=delivery_limit,json=deliveryLimit,proto3" json:"delivery_limit,omitempty"`
+	VotesPerSecond float64               `protobuf:"fixed64,28,opt,name=votes_per_second,json=votesPerSecond,proto3" json:"votes_per_second,omitempty"` // its rate when it was last fully used; 0 if it never was
+	ServerWarning  string                `protobuf:"bytes,29,opt,name=server_warning,json=serverWarning,proto3" json:"server_warning,omitempty"`        // why its DSN does not lead to the database server in use
+	Findings       []*ParticipantFinding `protobuf:"bytes,30,rep,name=findings,proto3" json:"findings,omitempty"`                                       // the results of the leader's last fitness check
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -927,6 +928,13 @@ func (x *Load) GetServerWarning() string {
 	return ""
 }
 
+func (x *Load) GetFindings() []*ParticipantFinding {
+	if x != nil {
+		return x.Findings
+	}
+	return nil
+}
+
 // The transactions that a participant or a database server keeps from starting.
 type Pressure struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1147,7 +1155,7 @@ var File_decree_v1_live_proto protoreflect.FileDescriptor
 
 const file_decree_v1_live_proto_rawDesc = "" +
 	"\n" +
-	"\x14decree/v1/live.proto\x12\tdecree.v1\x1a\x17decree/v1/cluster.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"'\n" +
+	"\x14decree/v1/live.proto\x12\tdecree.v1\x1a\x17decree/v1/cluster.proto\x1a\x1cdecree/v1/participants.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"'\n" +
 	"\vLookRequest\x12\x18\n" +
 	"\ahistory\x18\x01 \x01(\bR\ahistory\"`\n" +
 	"\fLookResponse\x12#\n" +
@@ -1200,7 +1208,7 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\x03p50\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
 	"\x03p99\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03p99\x12\x1f\n" +
 	"\vabort_share\x18\x06 \x01(\x01R\n" +
-	"abortShare\"\xf2\b\n" +
+	"abortShare\"\xad\t\n" +
 	"\x04Load\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x1e\n" +
 	"\n" +
@@ -1236,7 +1244,8 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\rprepare_limit\x18\x1a \x01(\rR\fprepareLimit\x12%\n" +
 	"\x0edelivery_limit\x18\x1b \x01(\rR\rdeliveryLimit\x12(\n" +
 	"\x10votes_per_second\x18\x1c \x01(\x01R\x0evotesPerSecond\x12%\n" +
-	"\x0eserver_warning\x18\x1d \x01(\tR\rserverWarning\"\x8d\x01\n" +
+	"\x0eserver_warning\x18\x1d \x01(\tR\rserverWarning\x129\n" +
+	"\bfindings\x18\x1e \x03(\v2\x1d.decree.v1.ParticipantFindingR\bfindings\"\x8d\x01\n" +
 	"\bPressure\x12\x18\n" +
 	"\awaiting\x18\x01 \x01(\rR\awaiting\x12-\n" +
 	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x18\n" +
@@ -1290,6 +1299,7 @@ var file_decree_v1_live_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
 	(*StatusResponse)(nil),        // 14: decree.v1.StatusResponse
 	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
+	(*ParticipantFinding)(nil),    // 16: decree.v1.ParticipantFinding
 }
 var file_decree_v1_live_proto_depIdxs = []int32{
 	6,  // 0: decree.v1.LookResponse.view:type_name -> decree.v1.View
@@ -1314,17 +1324,18 @@ var file_decree_v1_live_proto_depIdxs = []int32{
 	13, // 19: decree.v1.Load.scanned:type_name -> google.protobuf.Timestamp
 	13, // 20: decree.v1.Load.failing_since:type_name -> google.protobuf.Timestamp
 	9,  // 21: decree.v1.Load.pressure:type_name -> decree.v1.Pressure
-	15, // 22: decree.v1.Pressure.wait:type_name -> google.protobuf.Duration
-	9,  // 23: decree.v1.ServerLoad.pressure:type_name -> decree.v1.Pressure
-	0,  // 24: decree.v1.Live.Look:input_type -> decree.v1.LookRequest
-	2,  // 25: decree.v1.Live.WatchCluster:input_type -> decree.v1.WatchClusterRequest
-	1,  // 26: decree.v1.Live.Look:output_type -> decree.v1.LookResponse
-	3,  // 27: decree.v1.Live.WatchCluster:output_type -> decree.v1.WatchClusterResponse
-	26, // [26:28] is the sub-list for method output_type
-	24, // [24:26] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	16, // 22: decree.v1.Load.findings:type_name -> decree.v1.ParticipantFinding
+	15, // 23: decree.v1.Pressure.wait:type_name -> google.protobuf.Duration
+	9,  // 24: decree.v1.ServerLoad.pressure:type_name -> decree.v1.Pressure
+	0,  // 25: decree.v1.Live.Look:input_type -> decree.v1.LookRequest
+	2,  // 26: decree.v1.Live.WatchCluster:input_type -> decree.v1.WatchClusterRequest
+	1,  // 27: decree.v1.Live.Look:output_type -> decree.v1.LookResponse
+	3,  // 28: decree.v1.Live.WatchCluster:output_type -> decree.v1.WatchClusterResponse
+	27, // [27:29] is the sub-list for method output_type
+	25, // [25:27] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_live_proto_init() }
@@ -1333,6 +1344,7 @@ func file_decree_v1_live_proto_init() {
 		return
 	}
 	file_decree_v1_cluster_proto_init()
+	file_decree_v1_participants_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -493,10 +493,8 @@ func (*DeleteResponse) Descriptor() ([]byte, []int) {
 }
 
 type CheckRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Also warn about statements that may behave differently in a batch. That can take a few seconds.
-	Batches       bool `protobuf:"varint,2,opt,name=batches,proto3" json:"batches,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -538,25 +536,19 @@ func (x *CheckRequest) GetName() string {
 	return ""
 }
 
-func (x *CheckRequest) GetBatches() bool {
-	if x != nil {
-		return x.Batches
-	}
-	return false
-}
-
 type CheckResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Reachable bool                   `protobuf:"varint,1,opt,name=reachable,proto3" json:"reachable,omitempty"`
 	Error     string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`        // why it is not reachable
 	Recovers  bool                   `protobuf:"varint,3,opt,name=recovers,proto3" json:"recovers,omitempty"` // true if it can list its prepared branches
 	Prepared  uint32                 `protobuf:"varint,4,opt,name=prepared,proto3" json:"prepared,omitempty"` // the number of its prepared branches that belong to this cluster
-	// Warnings about the resource, one sentence each, for example about branches left by
-	// another cluster.
+	// What delays transactions at the resource, or has changed there, one sentence each: for example,
+	// branches that another cluster has left. Risks are in findings.
 	Warnings []string `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// A guarantee stated in the registration that decree relies on but cannot verify. It is
 	// empty for most participants.
-	Promise       string `protobuf:"bytes,6,opt,name=promise,proto3" json:"promise,omitempty"`
+	Promise       string                `protobuf:"bytes,6,opt,name=promise,proto3" json:"promise,omitempty"`
+	Findings      []*ParticipantFinding `protobuf:"bytes,7,rep,name=findings,proto3" json:"findings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -633,6 +625,83 @@ func (x *CheckResponse) GetPromise() string {
 	return ""
 }
 
+func (x *CheckResponse) GetFindings() []*ParticipantFinding {
+	if x != nil {
+		return x.Findings
+	}
+	return nil
+}
+
+// A fact about a resource that can cause a wrong result. Registration refuses it until its cause is
+// removed, or its name is listed in the setting "accept".
+type ParticipantFinding struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`     // such as "async-standby" or "keyless-table:orders"
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"` // the risk and its fix
+	Accepted      bool                   `protobuf:"varint,3,opt,name=accepted,proto3" json:"accepted,omitempty"`
+	Stops         bool                   `protobuf:"varint,4,opt,name=stops,proto3" json:"stops,omitempty"` // true if new transactions that use the participant get BUSY because of it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ParticipantFinding) Reset() {
+	*x = ParticipantFinding{}
+	mi := &file_decree_v1_participants_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ParticipantFinding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ParticipantFinding) ProtoMessage() {}
+
+func (x *ParticipantFinding) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_participants_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ParticipantFinding.ProtoReflect.Descriptor instead.
+func (*ParticipantFinding) Descriptor() ([]byte, []int) {
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ParticipantFinding) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ParticipantFinding) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *ParticipantFinding) GetAccepted() bool {
+	if x != nil {
+		return x.Accepted
+	}
+	return false
+}
+
+func (x *ParticipantFinding) GetStops() bool {
+	if x != nil {
+		return x.Stops
+	}
+	return false
+}
+
 type AcceptServerRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Name   string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -646,7 +715,7 @@ type AcceptServerRequest struct {
 
 func (x *AcceptServerRequest) Reset() {
 	*x = AcceptServerRequest{}
-	mi := &file_decree_v1_participants_proto_msgTypes[11]
+	mi := &file_decree_v1_participants_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -658,7 +727,7 @@ func (x *AcceptServerRequest) String() string {
 func (*AcceptServerRequest) ProtoMessage() {}
 
 func (x *AcceptServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_participants_proto_msgTypes[11]
+	mi := &file_decree_v1_participants_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -671,7 +740,7 @@ func (x *AcceptServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptServerRequest.ProtoReflect.Descriptor instead.
 func (*AcceptServerRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_participants_proto_rawDescGZIP(), []int{11}
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AcceptServerRequest) GetName() string {
@@ -705,7 +774,7 @@ type AcceptServerResponse struct {
 
 func (x *AcceptServerResponse) Reset() {
 	*x = AcceptServerResponse{}
-	mi := &file_decree_v1_participants_proto_msgTypes[12]
+	mi := &file_decree_v1_participants_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -717,7 +786,7 @@ func (x *AcceptServerResponse) String() string {
 func (*AcceptServerResponse) ProtoMessage() {}
 
 func (x *AcceptServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_participants_proto_msgTypes[12]
+	mi := &file_decree_v1_participants_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -730,7 +799,7 @@ func (x *AcceptServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptServerResponse.ProtoReflect.Descriptor instead.
 func (*AcceptServerResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_participants_proto_rawDescGZIP(), []int{12}
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AcceptServerResponse) GetServer() string {
@@ -756,7 +825,7 @@ type VerifyCommitsRequest struct {
 
 func (x *VerifyCommitsRequest) Reset() {
 	*x = VerifyCommitsRequest{}
-	mi := &file_decree_v1_participants_proto_msgTypes[13]
+	mi := &file_decree_v1_participants_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -768,7 +837,7 @@ func (x *VerifyCommitsRequest) String() string {
 func (*VerifyCommitsRequest) ProtoMessage() {}
 
 func (x *VerifyCommitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_participants_proto_msgTypes[13]
+	mi := &file_decree_v1_participants_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -781,7 +850,7 @@ func (x *VerifyCommitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyCommitsRequest.ProtoReflect.Descriptor instead.
 func (*VerifyCommitsRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_participants_proto_rawDescGZIP(), []int{13}
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *VerifyCommitsRequest) GetName() string {
@@ -812,7 +881,7 @@ type VerifyCommitsResponse struct {
 
 func (x *VerifyCommitsResponse) Reset() {
 	*x = VerifyCommitsResponse{}
-	mi := &file_decree_v1_participants_proto_msgTypes[14]
+	mi := &file_decree_v1_participants_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -824,7 +893,7 @@ func (x *VerifyCommitsResponse) String() string {
 func (*VerifyCommitsResponse) ProtoMessage() {}
 
 func (x *VerifyCommitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_participants_proto_msgTypes[14]
+	mi := &file_decree_v1_participants_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -837,7 +906,7 @@ func (x *VerifyCommitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyCommitsResponse.ProtoReflect.Descriptor instead.
 func (*VerifyCommitsResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_participants_proto_rawDescGZIP(), []int{14}
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *VerifyCommitsResponse) GetIntact() uint32 {
@@ -906,7 +975,7 @@ type PauseRequest struct {
 
 func (x *PauseRequest) Reset() {
 	*x = PauseRequest{}
-	mi := &file_decree_v1_participants_proto_msgTypes[15]
+	mi := &file_decree_v1_participants_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -918,7 +987,7 @@ func (x *PauseRequest) String() string {
 func (*PauseRequest) ProtoMessage() {}
 
 func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_participants_proto_msgTypes[15]
+	mi := &file_decree_v1_participants_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -931,7 +1000,7 @@ func (x *PauseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
 func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_participants_proto_rawDescGZIP(), []int{15}
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PauseRequest) GetName() string {
@@ -957,7 +1026,7 @@ type PauseResponse struct {
 
 func (x *PauseResponse) Reset() {
 	*x = PauseResponse{}
-	mi := &file_decree_v1_participants_proto_msgTypes[16]
+	mi := &file_decree_v1_participants_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1038,7 @@ func (x *PauseResponse) String() string {
 func (*PauseResponse) ProtoMessage() {}
 
 func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_participants_proto_msgTypes[16]
+	mi := &file_decree_v1_participants_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1051,7 @@ func (x *PauseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
 func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_participants_proto_rawDescGZIP(), []int{16}
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PauseResponse) GetParticipants() []string {
@@ -1003,7 +1072,7 @@ type ResumeRequest struct {
 
 func (x *ResumeRequest) Reset() {
 	*x = ResumeRequest{}
-	mi := &file_decree_v1_participants_proto_msgTypes[17]
+	mi := &file_decree_v1_participants_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1015,7 +1084,7 @@ func (x *ResumeRequest) String() string {
 func (*ResumeRequest) ProtoMessage() {}
 
 func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_participants_proto_msgTypes[17]
+	mi := &file_decree_v1_participants_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1028,7 +1097,7 @@ func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_participants_proto_rawDescGZIP(), []int{17}
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ResumeRequest) GetName() string {
@@ -1062,7 +1131,7 @@ type ResumeResponse struct {
 
 func (x *ResumeResponse) Reset() {
 	*x = ResumeResponse{}
-	mi := &file_decree_v1_participants_proto_msgTypes[18]
+	mi := &file_decree_v1_participants_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1074,7 +1143,7 @@ func (x *ResumeResponse) String() string {
 func (*ResumeResponse) ProtoMessage() {}
 
 func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_participants_proto_msgTypes[18]
+	mi := &file_decree_v1_participants_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1087,7 +1156,7 @@ func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeResponse.ProtoReflect.Descriptor instead.
 func (*ResumeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_participants_proto_rawDescGZIP(), []int{18}
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ResumeResponse) GetParticipants() []string {
@@ -1137,17 +1206,22 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"\rDeleteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x10\n" +
-	"\x0eDeleteResponse\"<\n" +
+	"\x0eDeleteResponse\"1\n" +
 	"\fCheckRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\abatches\x18\x02 \x01(\bR\abatches\"\xb1\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04nameJ\x04\b\x02\x10\x03R\abatches\"\xec\x01\n" +
 	"\rCheckResponse\x12\x1c\n" +
 	"\treachable\x18\x01 \x01(\bR\treachable\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1a\n" +
 	"\brecovers\x18\x03 \x01(\bR\brecovers\x12\x1a\n" +
 	"\bprepared\x18\x04 \x01(\rR\bprepared\x12\x1a\n" +
 	"\bwarnings\x18\x05 \x03(\tR\bwarnings\x12\x18\n" +
-	"\apromise\x18\x06 \x01(\tR\apromise\"Y\n" +
+	"\apromise\x18\x06 \x01(\tR\apromise\x129\n" +
+	"\bfindings\x18\a \x03(\v2\x1d.decree.v1.ParticipantFindingR\bfindings\"r\n" +
+	"\x12ParticipantFinding\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
+	"\baccepted\x18\x03 \x01(\bR\baccepted\x12\x14\n" +
+	"\x05stops\x18\x04 \x01(\bR\x05stops\"Y\n" +
 	"\x13AcceptServerRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
@@ -1205,7 +1279,7 @@ func file_decree_v1_participants_proto_rawDescGZIP() []byte {
 	return file_decree_v1_participants_proto_rawDescData
 }
 
-var file_decree_v1_participants_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_decree_v1_participants_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_decree_v1_participants_proto_goTypes = []any{
 	(*Participant)(nil),              // 0: decree.v1.Participant
 	(*PutRequest)(nil),               // 1: decree.v1.PutRequest
@@ -1218,50 +1292,52 @@ var file_decree_v1_participants_proto_goTypes = []any{
 	(*DeleteResponse)(nil),           // 8: decree.v1.DeleteResponse
 	(*CheckRequest)(nil),             // 9: decree.v1.CheckRequest
 	(*CheckResponse)(nil),            // 10: decree.v1.CheckResponse
-	(*AcceptServerRequest)(nil),      // 11: decree.v1.AcceptServerRequest
-	(*AcceptServerResponse)(nil),     // 12: decree.v1.AcceptServerResponse
-	(*VerifyCommitsRequest)(nil),     // 13: decree.v1.VerifyCommitsRequest
-	(*VerifyCommitsResponse)(nil),    // 14: decree.v1.VerifyCommitsResponse
-	(*PauseRequest)(nil),             // 15: decree.v1.PauseRequest
-	(*PauseResponse)(nil),            // 16: decree.v1.PauseResponse
-	(*ResumeRequest)(nil),            // 17: decree.v1.ResumeRequest
-	(*ResumeResponse)(nil),           // 18: decree.v1.ResumeResponse
-	(*structpb.Struct)(nil),          // 19: google.protobuf.Struct
-	(*timestamppb.Timestamp)(nil),    // 20: google.protobuf.Timestamp
+	(*ParticipantFinding)(nil),       // 11: decree.v1.ParticipantFinding
+	(*AcceptServerRequest)(nil),      // 12: decree.v1.AcceptServerRequest
+	(*AcceptServerResponse)(nil),     // 13: decree.v1.AcceptServerResponse
+	(*VerifyCommitsRequest)(nil),     // 14: decree.v1.VerifyCommitsRequest
+	(*VerifyCommitsResponse)(nil),    // 15: decree.v1.VerifyCommitsResponse
+	(*PauseRequest)(nil),             // 16: decree.v1.PauseRequest
+	(*PauseResponse)(nil),            // 17: decree.v1.PauseResponse
+	(*ResumeRequest)(nil),            // 18: decree.v1.ResumeRequest
+	(*ResumeResponse)(nil),           // 19: decree.v1.ResumeResponse
+	(*structpb.Struct)(nil),          // 20: google.protobuf.Struct
+	(*timestamppb.Timestamp)(nil),    // 21: google.protobuf.Timestamp
 }
 var file_decree_v1_participants_proto_depIdxs = []int32{
-	19, // 0: decree.v1.Participant.config:type_name -> google.protobuf.Struct
-	20, // 1: decree.v1.Participant.paused_since:type_name -> google.protobuf.Timestamp
+	20, // 0: decree.v1.Participant.config:type_name -> google.protobuf.Struct
+	21, // 1: decree.v1.Participant.paused_since:type_name -> google.protobuf.Timestamp
 	0,  // 2: decree.v1.PutRequest.participant:type_name -> decree.v1.Participant
 	0,  // 3: decree.v1.PutResponse.participant:type_name -> decree.v1.Participant
 	0,  // 4: decree.v1.ParticipantsGetResponse.participant:type_name -> decree.v1.Participant
 	0,  // 5: decree.v1.ParticipantsListResponse.participants:type_name -> decree.v1.Participant
-	20, // 6: decree.v1.VerifyCommitsResponse.oldest:type_name -> google.protobuf.Timestamp
-	20, // 7: decree.v1.VerifyCommitsResponse.horizon:type_name -> google.protobuf.Timestamp
-	14, // 8: decree.v1.ResumeResponse.commits:type_name -> decree.v1.VerifyCommitsResponse
-	1,  // 9: decree.v1.Participants.Put:input_type -> decree.v1.PutRequest
-	3,  // 10: decree.v1.Participants.Get:input_type -> decree.v1.ParticipantsGetRequest
-	5,  // 11: decree.v1.Participants.List:input_type -> decree.v1.ParticipantsListRequest
-	7,  // 12: decree.v1.Participants.Delete:input_type -> decree.v1.DeleteRequest
-	9,  // 13: decree.v1.Participants.Check:input_type -> decree.v1.CheckRequest
-	11, // 14: decree.v1.Failovers.AcceptServer:input_type -> decree.v1.AcceptServerRequest
-	13, // 15: decree.v1.Commits.Verify:input_type -> decree.v1.VerifyCommitsRequest
-	15, // 16: decree.v1.Maintenance.Pause:input_type -> decree.v1.PauseRequest
-	17, // 17: decree.v1.Maintenance.Resume:input_type -> decree.v1.ResumeRequest
-	2,  // 18: decree.v1.Participants.Put:output_type -> decree.v1.PutResponse
-	4,  // 19: decree.v1.Participants.Get:output_type -> decree.v1.ParticipantsGetResponse
-	6,  // 20: decree.v1.Participants.List:output_type -> decree.v1.ParticipantsListResponse
-	8,  // 21: decree.v1.Participants.Delete:output_type -> decree.v1.DeleteResponse
-	10, // 22: decree.v1.Participants.Check:output_type -> decree.v1.CheckResponse
-	12, // 23: decree.v1.Failovers.AcceptServer:output_type -> decree.v1.AcceptServerResponse
-	14, // 24: decree.v1.Commits.Verify:output_type -> decree.v1.VerifyCommitsResponse
-	16, // 25: decree.v1.Maintenance.Pause:output_type -> decree.v1.PauseResponse
-	18, // 26: decree.v1.Maintenance.Resume:output_type -> decree.v1.ResumeResponse
-	18, // [18:27] is the sub-list for method output_type
-	9,  // [9:18] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	11, // 6: decree.v1.CheckResponse.findings:type_name -> decree.v1.ParticipantFinding
+	21, // 7: decree.v1.VerifyCommitsResponse.oldest:type_name -> google.protobuf.Timestamp
+	21, // 8: decree.v1.VerifyCommitsResponse.horizon:type_name -> google.protobuf.Timestamp
+	15, // 9: decree.v1.ResumeResponse.commits:type_name -> decree.v1.VerifyCommitsResponse
+	1,  // 10: decree.v1.Participants.Put:input_type -> decree.v1.PutRequest
+	3,  // 11: decree.v1.Participants.Get:input_type -> decree.v1.ParticipantsGetRequest
+	5,  // 12: decree.v1.Participants.List:input_type -> decree.v1.ParticipantsListRequest
+	7,  // 13: decree.v1.Participants.Delete:input_type -> decree.v1.DeleteRequest
+	9,  // 14: decree.v1.Participants.Check:input_type -> decree.v1.CheckRequest
+	12, // 15: decree.v1.Failovers.AcceptServer:input_type -> decree.v1.AcceptServerRequest
+	14, // 16: decree.v1.Commits.Verify:input_type -> decree.v1.VerifyCommitsRequest
+	16, // 17: decree.v1.Maintenance.Pause:input_type -> decree.v1.PauseRequest
+	18, // 18: decree.v1.Maintenance.Resume:input_type -> decree.v1.ResumeRequest
+	2,  // 19: decree.v1.Participants.Put:output_type -> decree.v1.PutResponse
+	4,  // 20: decree.v1.Participants.Get:output_type -> decree.v1.ParticipantsGetResponse
+	6,  // 21: decree.v1.Participants.List:output_type -> decree.v1.ParticipantsListResponse
+	8,  // 22: decree.v1.Participants.Delete:output_type -> decree.v1.DeleteResponse
+	10, // 23: decree.v1.Participants.Check:output_type -> decree.v1.CheckResponse
+	13, // 24: decree.v1.Failovers.AcceptServer:output_type -> decree.v1.AcceptServerResponse
+	15, // 25: decree.v1.Commits.Verify:output_type -> decree.v1.VerifyCommitsResponse
+	17, // 26: decree.v1.Maintenance.Pause:output_type -> decree.v1.PauseResponse
+	19, // 27: decree.v1.Maintenance.Resume:output_type -> decree.v1.ResumeResponse
+	19, // [19:28] is the sub-list for method output_type
+	10, // [10:19] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_participants_proto_init() }
@@ -1275,7 +1351,7 @@ func file_decree_v1_participants_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_participants_proto_rawDesc), len(file_decree_v1_participants_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

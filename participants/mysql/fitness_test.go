@@ -1,0 +1,49 @@
+package mysql
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+)
+
+func fitnessError(t *testing.T, p *participant) error {
+	_, err := p.CheckFitness(callContext(t))
+	return err
+}
+
+// findingsOf returns the names of the participant's findings, with a "!" after each that stops prepares.
+func findingsOf(t *testing.T, p *participant) string {
+	found, err := p.CheckFitness(callContext(t))
+	if err != nil {
+		return err.Error()
+	}
+	var names []string
+	for _, f := range found {
+		names = append(names, f.Name+map[bool]string{false: "!"}[f.Latent])
+	}
+	return strings.Join(names, " ")
+}
+
+func awaitFindings(t *testing.T, p *participant, want string) {
+	t.Helper()
+	poll.NoError(t, "the findings "+strconv.Quote(want), func() error {
+		if got := findingsOf(t, p); got != want {
+			return fmt.Errorf("got %q", got)
+		}
+		return nil
+	})
+}
+
+// refusalOf returns why a registration is refused, or "".
+func refusalOf(t *testing.T, r participants.Registration) string {
+	if _, err := (Driver{}).Probe(callContext(t), r, hclog.NewNullLogger()); err != nil {
+		return err.Error()
+	}
+	return ""
+}
