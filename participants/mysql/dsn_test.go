@@ -12,11 +12,11 @@ import (
 
 func TestDSNForms(t *testing.T) {
 	for dsn, want := range map[string]string{
-		"ann:s3cret/@tcp(db.example:3307)/shop":                                             "ann s3cret/ tcp db.example:3307 shop",
-		"mysql://ann:s3cret%2F%40@db.example:3307/shop":                                     "ann s3cret/@ tcp db.example:3307 shop",
+		"ann:s3cret/@tcp(db.example:3307)/shop":                                             "ann s3cret/ tcp db.example:3307 shop tls unverified",
+		"mysql://ann:s3cret%2F%40@db.example:3307/shop?ssl-mode=DISABLED":                   "ann s3cret/@ tcp db.example:3307 shop",
 		"mysql://ann:s3cret@db.example/shop?ssl-mode=REQUIRED":                              "ann s3cret tcp db.example:3306 shop tls unverified",
 		"mariadb://ann:s3cret@[::1]:3307/shop?sslmode=verify_identity":                      "ann s3cret tcp [::1]:3307 shop tls ::1",
-		"mysql+pymysql://ann:s3cret@db.example/shop?charset=latin1":                         "ann s3cret tcp db.example:3306 shop",
+		"mysql+pymysql://ann:s3cret@db.example/shop?charset=latin1&tls=false":               "ann s3cret tcp db.example:3306 shop",
 		"mysql+pymysql://ann:s3cret@/shop?unix_socket=/run/mysqld.sock":                     "ann s3cret unix /run/mysqld.sock shop",
 		"jdbc:mariadb://db.example:3307/shop?user=ann&password=s3cret%26&sslMode=PREFERRED": "ann s3cret& tcp db.example:3307 shop tls unverified",
 	} {

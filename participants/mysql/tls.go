@@ -91,8 +91,8 @@ func configureTLS(cfg *mysql.Config) error {
 
 func (o tlsOptions) setMode(cfg *mysql.Config) {
 	switch {
-	case o.mode == "", o.mode == "DISABLED":
-	case o.mode == "PREFERRED":
+	case o.mode == "DISABLED", o.mode == "" && cfg.Net == "unix": // As in the mysql client, a socket needs no encryption.
+	case o.mode == "PREFERRED", o.mode == "":
 		cfg.TLS, cfg.AllowFallbackToPlaintext = &tls.Config{InsecureSkipVerify: true}, true
 	case o.mode == "REQUIRED":
 		cfg.TLS = &tls.Config{InsecureSkipVerify: true}

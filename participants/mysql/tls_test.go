@@ -137,6 +137,26 @@ func TestTLSOptionsWorkInEveryDSNForm(t *testing.T) {
 	check(unnamed, "ssl-cert=DIR/both.pem", "", "")
 }
 
+func TestDSNWithoutAModeUsesTLSIfTheServerOffersIt(t *testing.T) {
+	t.Parallel()
+	cipher := func(db *testDatabase, port int) string {
+		p := db.openAt(t, db.server.DSNAt(fmt.Sprintf("127.0.0.1:%d", port), db.database), rawSQL)
+		return returnedValue(t, p, raw("SELECT variable_value AS v FROM "+map[bool]string{true: "performance", false: "information"}[db.isMySQL()]+
+			"_schema.session_status WHERE variable_name = 'Ssl_cipher'"))
+	}
+	if db, _, port := managedDatabase(t); cipher(db, port) == `""` {
+		t.Error("the connection is not encrypted, although the server offers TLS")
+	}
+	port := int(netip.MustParseAddrPort(ports.ForTest(t)).Port())
+	off := map[string]string{"ssl": "OFF"}
+	if databases.MySQLOrMariaDB() == databases.MySQL {
+		off = map[string]string{"tls_version": "''"}
+	}
+	if got := cipher(newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Port: port, Settings: off})), port); got != `""` {
+		t.Errorf("the cipher is %s on a server without TLS", got)
+	}
+}
+
 func TestOpenParticipantUsesRenewedFilesAndTokens(t *testing.T) {
 	t.Parallel()
 	db, dir, port := managedDatabase(t)
