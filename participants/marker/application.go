@@ -26,6 +26,10 @@ type Application struct {
 	// Serializable makes a PostgreSQL branch fail to begin at any other isolation level, and
 	// take the lock that [Postgres.Witness] looks for.
 	Serializable bool
+	// A MySQL branch fails to prepare if it has written to a non-transactional table, unless AnyEngine is set or
+	// AcceptedTables has every such table, as "name" or "database.name". The server does not say which one it was.
+	AnyEngine      bool
+	AcceptedTables []string
 }
 
 // Template holds the statements of an application's branch in any transaction, with the
@@ -177,6 +181,11 @@ func (m MySQL) Template(a Application, isolation string) Template {
 		Discard:  []string{"ROLLBACK", "XA ROLLBACK " + xid, readOnly},
 		LockName: nameLockPrefix + a.gid(),
 	}
+	if !a.AnyEngine {
+		// After such a write, even a rollback to a new savepoint raises a warning.
+		check := raise("WHEN @@warning_count THEN " + nontransactionalRefusal(a.AcceptedTables))
+		t.Prepare = append([]string{"SAVEPOINT decree", "ROLLBACK TO SAVEPOINT decree", check}, t.Prepare...)
+	}
 	if isolation == "" {
 		// Unlike SET, SELECT INTO locks no rows, unless the session's own level is SERIALIZABLE.
 		t.XID, t.Adopt = xid, []string{
@@ -185,4 +194,24 @@ func (m MySQL) Template(a Application, isolation string) Template {
 		}
 	}
 	return t
+}
+
+// nontransactionalRefusal returns an expression for the reason to refuse a write to a non-transactional table, which is
+// @@completion_type if all such tables are accepted. The server's error quotes 200 characters of it.
+func nontransactionalRefusal(accepted []string) string {
+	reason := func(table string) string {
+		return "CONCAT('an abort cannot undo this block''s write to a non-transactional table. Use ENGINE = InnoDB, or let the participant accept nontransactional-table', CHAR(58 USING ascii), " + table + ")"
+	}
+	if len(accepted) == 0 {
+		return reason("'NAME'")
+	}
+	var names []string
+	for _, name := range accepted {
+		names = append(names, fmt.Sprintf("'%X'", name))
+	}
+	const qualified = "CONCAT(table_schema, '.', table_name)"
+	const name = "IF(table_schema = DATABASE(), table_name, " + qualified + ")"
+	return fmt.Sprintf("IFNULL((SELECT %s FROM information_schema.tables JOIN information_schema.engines USING (engine) WHERE transactions <> 'YES'"+
+		" AND table_schema NOT IN ('information_schema', 'performance_schema', 'mysql', 'sys') AND HEX(%s) NOT IN (%s) AND HEX(%s) NOT IN (%[3]s)), @@completion_type)",
+		reason("MIN("+name+")"), name, strings.Join(names, ", "), qualified)
 }

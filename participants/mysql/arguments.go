@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/big"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -38,23 +37,21 @@ func (p *participant) bind(ctx context.Context, s *session, w *work) (refusal, e
 }
 
 func (p *participant) bindStatement(ctx context.Context, s *session, st *statement, since time.Time) (refusal, err error) {
-	affected := slices.ContainsFunc(st.Args, dependsOnUse)
-	if !affected && st.Types == nil && st.Returns == "" {
+	if len(st.Args) == 0 && st.Returns == "" {
 		return nil, nil
 	}
-	st.analysis = &analysis{uses: make([]use, len(st.Args))}
-	if affected || st.Returns != "" {
-		if st.analysis, err = p.columns.analyze(ctx, s, st.SQL, len(st.Args), since); err != nil {
-			return nil, err
-		}
+	if st.analysis, err = p.columns.analyze(ctx, s, st.SQL, len(st.Args), since); err != nil {
+		return nil, err
 	}
 	st.bound = make([]any, len(st.Args))
 	for i, arg := range st.Args {
 		switch t, u := st.TypeOf(i), st.analysis.uses[i]; {
 		case t != "":
 			st.bound[i], refusal = typedArgument(arg, t, u, s.server)
-		case u.class == binaryClass && st.IsBinaryResult(i):
-			refusal = fmt.Errorf(`is ambiguous for the binary column %q, because a recent result had it as base64: set its entry in "types" to "bytes" to decode it, or to "text" to use its characters`, u.name)
+		case u.class == binaryClass && st.Name != "":
+			refusal = fmt.Errorf(`has no type, but belongs to the binary column %q: add %s`, u.name, typeAdvice(p.cfg.Catalogue[st.Name].Params[i]))
+		case u.class == binaryClass:
+			refusal = fmt.Errorf(`has no type, but belongs to the binary column %q: set its entry in "types" to "bytes" %s`, u.name, bytesOrText)
 		default:
 			st.bound[i], refusal = inferredArgument(arg, u)
 		}
@@ -67,18 +64,12 @@ func (p *participant) bindStatement(ctx context.Context, s *session, st *stateme
 
 var numberForm = regexp.MustCompile(`^[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d{1,3})?$`)
 
-// dependsOnUse reports whether the right way to send an argument depends on how the statement uses
-// it.
-func dependsOnUse(arg any) bool {
-	switch arg := arg.(type) {
-	case json.Number:
-		return strings.ContainsAny(string(arg), ".eE") || len(arg) > 7 // FLOAT holds 7 digits
-	case string:
-		_, zoned := parseInstant(arg)
-		_, encoded := decodeBase64(arg)
-		return zoned || encoded || numberForm.MatchString(arg)
-	}
-	return false
+// A result has binary data in base64, but the server would store the characters of such a string. Being valid base64
+// proves nothing, because "John" and every hexadecimal digest are, so a binary parameter always needs a type.
+const bytesOrText = `for base64, which results use, or use "text" to store the characters`
+
+func typeAdvice(param string) string {
+	return fmt.Sprintf(`"types": {%q: "bytes"} %s`, param, bytesOrText)
 }
 
 // decodeBase64 accepts only what a result could contain. An empty string needs no decoding.
@@ -137,7 +128,6 @@ func (u use) needsExactNumber() bool {
 
 func inferredString(arg string, u use) (any, error) {
 	switch {
-	case u.class == binaryClass: // the string's own characters are stored
 	case u.class == encodedClass:
 		if decoded, ok := decodeBase64(arg); ok {
 			return decoded, nil

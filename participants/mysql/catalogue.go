@@ -14,34 +14,13 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// statements validates the catalogue. It warns about non-transactional tables, untyped binary
-// parameters, and an sql_mode that is not strict.
-func (i inspection) statements(ctx context.Context) (warnings []string, err error) {
-	tables, err := listNontransactionalTables(ctx, i.session)
+// catalogue has the server parse every catalogue statement. It rejects those that write to a non-transactional table
+// which is not accepted, or have a binary parameter without a type.
+func (i inspection) catalogue(ctx context.Context) error {
+	engines, err := readEngines(ctx, i.session, i.cfg.Accept)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if err := i.catalogue(ctx, tables); err != nil {
-		return nil, err
-	}
-	if warnings, err = i.nontransactionalWarnings(ctx, tables); err != nil {
-		return nil, err
-	}
-	untyped, err := i.untypedBinary(ctx)
-	if err != nil {
-		return nil, err
-	}
-	warnings = append(warnings, untyped...)
-	row, err := i.session.row(ctx, "SELECT @@global.sql_mode")
-	if err == nil && !strings.Contains(fmt.Sprint(row[0]), "STRICT") {
-		warnings = append(warnings, "the server's sql_mode is not strict, but branches run in strict mode: they reject values that other clients would truncate")
-	}
-	return warnings, err
-}
-
-// catalogue has the server parse every catalogue statement, and rejects those that write to a
-// non-transactional table.
-func (i inspection) catalogue(ctx context.Context, tables nontransactionalTables) error {
 	// A reused session sends its settings with its next statement, and PrepareContext would bypass
 	// that.
 	if _, err := i.users.exec(ctx, "DO 0"); err != nil {
@@ -75,33 +54,34 @@ func (i inspection) catalogue(ctx context.Context, tables nontransactionalTables
 		if err := stmt.Close(); err != nil {
 			return i.users.failed(err)
 		}
-		text := strings.Join(c.parts, "NULL")
-		if table, err := tables.changedBy(ctx, i.users, c, text); err != nil {
+		reach, err := engines.writesOf(ctx, i.users, c, strings.Join(c.parts, "NULL"))
+		if err != nil {
 			return err
-		} else if table != nil {
-			problems = append(problems, fmt.Errorf("catalogue %q: %w", name, table))
+		}
+		if refusal := reach.refusal(); refusal != nil {
+			problems = append(problems, fmt.Errorf("catalogue %q: %w", name, refusal))
+		}
+		untyped, err := i.untypedBinary(ctx, e)
+		if err != nil {
+			return err
+		}
+		for _, param := range untyped {
+			problems = append(problems, fmt.Errorf("catalogue %q: the binary parameter %q has no type: add %s", name, param, typeAdvice(param)))
 		}
 	}
 	return errors.Join(problems...)
 }
 
-// untypedBinary warns about the parameters of a valid catalogue that are used with a binary column
-// and have no type.
-func (i inspection) untypedBinary(ctx context.Context) (warnings []string, err error) {
-	var cache columnCache
-	for _, name := range slices.Sorted(maps.Keys(i.cfg.Catalogue)) {
-		e := i.cfg.Catalogue[name]
-		a, err := cache.analyze(ctx, i.users, e.SQL, len(e.Params), time.Time{})
-		if err != nil {
-			return nil, err
-		}
-		for n, param := range e.Params {
-			if e.Types[param] == "" && a.uses[n].class == binaryClass {
-				if warning := statements.UntypedBinaryWarning(name, param); !slices.Contains(warnings, warning) {
-					warnings = append(warnings, warning)
-				}
-			}
+// untypedBinary returns a statement's parameters that are used with a binary column and have no type.
+func (i inspection) untypedBinary(ctx context.Context, e statements.Entry) (params []string, err error) {
+	a, err := new(columnCache).analyze(ctx, i.users, e.SQL, len(e.Params), time.Time{})
+	if err != nil {
+		return nil, err
+	}
+	for n, param := range e.Params {
+		if e.Types[param] == "" && a.uses[n].class == binaryClass && !slices.Contains(params, param) {
+			params = append(params, param)
 		}
 	}
-	return warnings, nil
+	return params, nil
 }

@@ -110,7 +110,7 @@ func (c *columnCache) get(ctx context.Context, s *session, r relation, since tim
 	}
 	entry.read = time.Now()
 	columns, err := readColumns(ctx, s, r)
-	if err != nil && (mysqlerr.Number(err) == 0 || mysqlerr.Retryable(err)) {
+	if err != nil && (mysqlerr.Number(err) == 0 || mysqlerr.Retryable(err) || lostRole(err)) {
 		return nil, err
 	}
 	c.mu.Lock()

@@ -109,11 +109,12 @@ func (d *dialer) dialDSN(ctx context.Context, dsn string, needed bool) (*session
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
+	opened := time.Now()
 	s, err := d.logIn(ctx, connector, cfg, needed)
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
 	}
-	s.dsn = dsn
+	s.dsn, s.opened = dsn, opened
 	if err := d.setUp(ctx, s, cfg, variables); err != nil {
 		s.close()
 		return nil, fmt.Errorf("connect: %w", err)

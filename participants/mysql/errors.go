@@ -44,6 +44,12 @@ const (
 	errOutOfRange      = 1690 // ER_DATA_OUT_OF_RANGE
 	errReadOnlyTx      = 1792 // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
 
+	errDatabaseDenied = 1044 // ER_DBACCESS_DENIED_ERROR
+	errColumnDenied   = 1143 // ER_COLUMNACCESS_DENIED_ERROR
+	errRoutineDenied  = 1370 // ER_PROCACCESS_DENIED_ERROR
+	errInvalidRole    = 1959 // ER_INVALID_ROLE of MariaDB
+	errRoleNotGranted = 3530 // ER_ROLE_NOT_GRANTED of MySQL
+
 	errTableChanged = 1412 // ER_TABLE_DEF_CHANGED, after the snapshot was taken
 	errReprepare    = 1615 // ER_NEED_REPREPARE
 	errKilled       = 1927 // ER_CONNECTION_KILLED of MariaDB
@@ -58,6 +64,21 @@ func atConnectionLimit(err error) bool {
 	number := mysqlerr.Number(err)
 	return number == errManyConnections || number == errUserConnections ||
 		number == errUserLimit && strings.Contains(err.Error(), "max_user_connections")
+}
+
+// isDenied reports whether the session lacked a privilege. A new session may have it, because default roles and global
+// privileges take effect at login.
+func isDenied(err error) bool {
+	switch mysqlerr.Number(err) {
+	case errDatabaseDenied, errTableDenied, errColumnDenied, errDenied, errRoutineDenied:
+		return true
+	}
+	return lostRole(err)
+}
+
+// lostRole reports whether a session's setup failed because the role from its login was revoked.
+func lostRole(err error) bool {
+	return mysqlerr.Number(err) == errInvalidRole || mysqlerr.Number(err) == errRoleNotGranted
 }
 
 // isReadOnly reports whether a read-only server refused a write, or failed the guard before the

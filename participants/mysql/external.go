@@ -28,7 +28,11 @@ func (Driver) BranchTemplate(r participants.Registration, cluster string, number
 	}
 	return sqldriver.Templates{
 		Dialect: "mysql", Identity: r.Identity, Schema: cfg.Schema,
-		LockTimeout: time.Duration(cfg.LockTimeout), Build: sql.Template,
+		LockTimeout: time.Duration(cfg.LockTimeout),
+		Build: func(a marker.Application, isolation string) marker.Template {
+			a.AnyEngine, a.AcceptedTables = cfg.Accept.Has(nontransactionalFinding), acceptedTables(cfg.Accept)
+			return sql.Template(a, isolation)
+		},
 	}.For(cluster, number, o)
 }
 

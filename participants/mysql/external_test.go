@@ -86,6 +86,8 @@ func applicationBranch(t *testing.T, r participants.Registration) (participants.
 	return b, template.Fill(b.TxID).BranchSQL
 }
 
+func isXAPrepare(statement string) bool { return strings.HasPrefix(statement, "XA PREPARE") }
+
 // wantConfirmation expects a yes vote if words is empty, and otherwise a no vote with them.
 func wantConfirmation(t *testing.T, p *participant, b participants.Branch, words string) {
 	t.Helper()
@@ -283,7 +285,7 @@ func TestTemplateOptionsEndWithTheBranch(t *testing.T) {
 			app.run(all[:n]...)
 			app.rollBack(branch.BranchSQL)
 			unchanged()
-			if prepared := n > len(branch.Begin)+1; prepared {
+			if prepared := slices.ContainsFunc(all[:n], isXAPrepare); prepared {
 				app.run(branch.Discard...)
 			}
 		}
@@ -307,9 +309,10 @@ func TestConfirmationDoesNotProveTheOutcome(t *testing.T) {
 				t.Fatalf("state: %+v, %v; want detached = %t", seen, err, want)
 			}
 		}
-		app.run(append(branch.Begin, branch.Prepare[:2]...)...)
+		prepared := 1 + slices.IndexFunc(branch.Prepare, isXAPrepare)
+		app.run(append(branch.Begin, branch.Prepare[:prepared]...)...)
 		wantDetached(false) // while the session holds its lock, XA PREPARE may be running
-		app.run(branch.Prepare[2:]...)
+		app.run(branch.Prepare[prepared:]...)
 		wantDetached(true)
 		wantConfirmation(t, p, b, "")
 		return b

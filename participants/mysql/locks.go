@@ -106,7 +106,11 @@ func parseLockWaits(status string) map[uint64][]uint64 {
 func (p *participant) takeForBranch(ctx context.Context, w *work) (*session, error) {
 	w.tracked.Queued()
 	defer w.tracked.Working()
-	return p.branchPool.takeFor(ctx, w.TxID)
+	s, err := p.branchPool.takeFor(ctx, w.TxID)
+	if err == nil && s.opened.Before(w.denied) {
+		return p.branchPool.renew(ctx, s)
+	}
+	return s, err
 }
 
 // runBranch runs a branch's statements on its session, where LockWaits can find them, and has the

@@ -2,70 +2,176 @@ package mysql
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-// A rollback does not undo writes to MyISAM, Aria, MEMORY or CSV tables, so branches must not write
-// to them. The driver finds a direct write with EXPLAIN, and rejects the statement before it runs.
-// A write by a trigger or procedure can be detected only afterwards, from a server warning. The
-// branch then votes no, and the reason says that the write could not be rolled back.
+// A rollback does not undo writes to MyISAM, Aria, MEMORY or CSV tables, so a branch may write to one only if the
+// registration accepts it. The driver refuses a statement before it runs if EXPLAIN shows such a write, or if the
+// statement reaches one through triggers and routines (programs.go). Any other write is detected at the end of the
+// branch, from a server warning. The branch then votes no, and the reason says that the write remains.
 
 // nontransactionalTable is a table whose engine has no transactions. It is also the error for a
 // write to that table.
-type nontransactionalTable struct{ schema, name, engine string }
+type nontransactionalTable struct {
+	schema, name, engine string
+	finding              string // the entry of "accept" for it
+	accepted             bool
+}
 
 func (t *nontransactionalTable) Error() string {
-	return fmt.Sprintf("the table %s.%s (%s) is not transactional, so an abort could not undo writes to it: ALTER TABLE %s.%s ENGINE = InnoDB",
-		t.schema, t.name, t.engine, quoteName(t.schema), quoteName(t.name))
+	return fmt.Sprintf("the table %s (%s) is not transactional, so an abort could not undo writes to it: run ALTER TABLE %s.%s ENGINE = InnoDB, or add %q to \"accept\"",
+		t.name, t.engine, quoteName(t.schema), quoteName(t.name), t.finding)
 }
 
 // nontransactionalTables lists such tables in all user databases, by upper-case table name.
 type nontransactionalTables map[string][]*nontransactionalTable
 
-// maxNontransactionalTables limits the list. A write to a table beyond the limit is detected only
-// afterwards, like a write by a trigger.
-const maxNontransactionalTables = 10000
+// engines is what the driver knows about non-transactional tables and the ways to write to them. It is immutable.
+type engines struct {
+	tables     nontransactionalTables
+	unaccepted []*nontransactionalTable
+	programs   programs
+	expires    time.Time
+}
 
-func listNontransactionalTables(ctx context.Context, s *session) (nontransactionalTables, error) {
-	rows, err := s.query(ctx, "SELECT t.table_schema, t.table_name, t.engine FROM information_schema.tables t"+
+const (
+	// maxTables limits the list of tables. A write to a table beyond the limit is detected only afterwards.
+	maxTables = 10000
+	// The list is used for a second, or for enginesCostFactor times as long as it took to read.
+	minEnginesLifetime = time.Second
+	enginesCostFactor  = 200
+)
+
+// readEngines lists the non-transactional tables of all databases, and the programs of the session's own.
+func readEngines(ctx context.Context, s *session, accept participants.Accepted) (*engines, error) {
+	rows, err := s.query(ctx, "SELECT t.table_schema, t.table_name, t.engine, e.transactions = 'YES' FROM information_schema.tables t"+
 		" JOIN information_schema.engines e ON e.engine = t.engine"+
 		" WHERE t.table_schema NOT IN ('information_schema', 'performance_schema', 'mysql', 'sys')"+
-		" AND t.table_type = 'BASE TABLE' AND e.transactions <> 'YES' ORDER BY 1, 2 LIMIT ?", int64(maxNontransactionalTables))
+		" AND t.table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') AND (e.transactions <> 'YES' OR t.table_schema = DATABASE())"+
+		" ORDER BY 4, 1, 2 LIMIT ?", int64(maxTables))
 	if err != nil {
 		return nil, fmt.Errorf("read the storage engines of the tables: %w", err)
 	}
-	all := nontransactionalTables{}
+	e, known := &engines{tables: nontransactionalTables{}}, map[object]*nontransactionalTable{}
 	for _, r := range rows {
 		t := &nontransactionalTable{}
-		if err := r.scan(&t.schema, &t.name, &t.engine); err != nil {
+		var transactional int64
+		if err := r.scan(&t.schema, &t.name, &t.engine, &transactional); err != nil {
 			return nil, err
 		}
-		key := strings.ToUpper(t.name)
-		all[key] = append(all[key], t)
+		key := objectOf(t.schema, t.name)
+		if transactional != 0 {
+			known[key] = nil
+			continue
+		}
+		qualified := nontransactionalFinding + ":" + t.schema + "." + t.name
+		if t.finding = qualified; t.schema == s.database {
+			t.finding = nontransactionalFinding + ":" + t.name
+		}
+		if t.accepted = accept.Has(t.finding) || accept.Has(qualified); !t.accepted {
+			e.unaccepted = append(e.unaccepted, t)
+		}
+		known[key], e.tables[key.name] = t, append(e.tables[key.name], t)
 	}
-	return all, nil
+	e.programs, err = readPrograms(ctx, s, known)
+	return e, err
 }
 
-// refreshNontransactional reloads the list, to include newly created tables. It has a timeout,
-// because a concurrent ALTER TABLE can block the query.
-func (p *participant) refreshNontransactional(ctx context.Context) error {
+// currentEngines returns the engines, and first reads them again if they have expired. Under load, one caller does
+// that while the others use the previous ones.
+func (p *participant) currentEngines(ctx context.Context) (*engines, error) {
+	now, e := time.Now(), p.engines.Load()
+	if e != nil && (now.Before(e.expires) || len(p.readingEngines) > 0 && now.Before(e.expires.Add(minEnginesLifetime))) {
+		return e, nil
+	}
+	fresh, err := p.enginesAfter(ctx, e)
+	if err != nil && e != nil && ctx.Err() == nil {
+		return e, nil // A migration can block the query, which must not stop branches on other tables.
+	}
+	return fresh, err
+}
+
+// enginesAfter returns engines that were read later than old.
+func (p *participant) enginesAfter(ctx context.Context, old *engines) (e *engines, err error) {
+	select {
+	case p.readingEngines <- struct{}{}:
+		defer func() { <-p.readingEngines }()
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+	if e := p.engines.Load(); e != old {
+		return e, nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, sqldriver.InspectTimeout)
 	defer cancel()
-	return p.withSession(ctx, func(s *session) error {
-		tables, err := listNontransactionalTables(ctx, s)
-		if err == nil {
-			p.nontransactional.Store(&tables)
+	err = p.withSession(ctx, func(s *session) (err error) {
+		began := time.Now()
+		if e, err = readEngines(ctx, s, p.cfg.Accept); err != nil && old == nil {
+			return err
+		} else if err != nil {
+			e = new(*old)
 		}
+		e.expires = time.Now().Add(max(minEnginesLifetime, enginesCostFactor*time.Since(began)))
+		p.engines.Store(e)
 		return err
 	})
+	return e, err
+}
+
+// refreshNontransactional reads the engines again.
+func (p *participant) refreshNontransactional(ctx context.Context) error {
+	_, err := p.enginesAfter(ctx, p.engines.Load())
+	return err
+}
+
+// writesOf returns the non-transactional writes that a statement is known to make or to reach.
+func (e *engines) writesOf(ctx context.Context, s *session, c compiled, text string, args ...any) (reach, error) {
+	r := e.programs.reachOf(text, s.database)
+	table, err := e.tables.changedBy(ctx, s, c, text, args...)
+	if table != nil {
+		r.writes = slices.Insert(r.writes, 0, write{table: table})
+	}
+	return r, err
+}
+
+// checkWrites refuses a branch that is known to write to a non-transactional table which is not accepted, and decides
+// whether the branch needs checkNontransactional. See classify for the two results.
+func (p *participant) checkWrites(ctx context.Context, s *session, w *work) (refusal, err error) {
+	w.suspect = len(w.engines.unaccepted) > 0
+	for _, st := range w.statements {
+		r, err := w.engines.writesOf(ctx, s, st.compiled, st.text, st.args...)
+		if err != nil {
+			return classify(err)
+		}
+		if refusal := r.refusal(); refusal != nil {
+			return fmt.Errorf("%w (%s)", refusal, st), nil
+		}
+		w.suspect = w.suspect || r.hidden && len(acceptedTables(p.cfg.Accept)) == 0
+		w.leavesWrites = w.leavesWrites || len(r.writes) > 0
+	}
+	// The server's warning names no table, and a second attempt to count rows would repeat an accepted write.
+	if w.leavesWrites || p.cfg.Accept.Has(nontransactionalFinding) {
+		w.suspect, w.counted = false, true
+	}
+	return nil, nil
+}
+
+// acceptedTables returns the names of the tables that are accepted one by one.
+func acceptedTables(accept participants.Accepted) (names []string) {
+	for _, entry := range accept {
+		if name, ok := strings.CutPrefix(entry, nontransactionalFinding+":"); ok {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // changes matches the rewritten statement in EXPLAIN's note, and captures its first table, which is
@@ -79,7 +185,7 @@ func (p nontransactionalTables) changedBy(ctx context.Context, s *session, c com
 		return nil, nil
 	}
 	_, err := s.exec(ctx, s.server.explain+text, args...)
-	if mysqlerr.Retryable(err) {
+	if mysqlerr.Retryable(err) || lostRole(err) {
 		return nil, err // the statement itself might get the lock, and would run unchecked
 	}
 	if refusal, err := classify(err); refusal != nil || err != nil {
@@ -127,7 +233,14 @@ func suspectsNontransactional(err error) bool {
 	return number == errNoSavepoint || number == errOutOfRange && strings.Contains(err.Error(), "@@warning_count")
 }
 
-var errLeftBehind = errors.New("a trigger or procedure wrote to a non-transactional table, which is not allowed in a branch, and that write cannot be rolled back: ALTER TABLE ... ENGINE = InnoDB")
+// errLeftBehind explains a write that was detected only after it had happened.
+func (e *engines) errLeftBehind() error {
+	finding := nontransactionalFinding + ":NAME"
+	if len(e.unaccepted) == 1 {
+		finding = e.unaccepted[0].finding
+	}
+	return fmt.Errorf("the branch wrote to a non-transactional table, and that write cannot be rolled back: run ALTER TABLE ... ENGINE = InnoDB, or add %q to \"accept\"", finding)
+}
 
 // leftBehind reports whether the warnings of the session's last rollback show a write that was not
 // undone.
@@ -141,42 +254,4 @@ func (s *session) leftBehind(ctx context.Context, warnings []row) bool {
 		return err != nil || fmt.Sprint(made[1]) == "0"
 	}
 	return false
-}
-
-// maxWarnings keeps a list of warnings short enough to read.
-const maxWarnings = 20
-
-// nontransactionalWarnings returns warnings about non-transactional tables that raw SQL, triggers
-// or routines might write to.
-func (i inspection) nontransactionalWarnings(ctx context.Context, tables nontransactionalTables) ([]string, error) {
-	row, err := i.session.row(ctx, "SELECT DATABASE()")
-	if err != nil || len(tables) == 0 {
-		return nil, err
-	}
-	programs, err := i.session.query(ctx, "SELECT CONCAT('the trigger ', trigger_name), action_statement FROM information_schema.triggers WHERE trigger_schema = DATABASE()"+
-		" UNION ALL SELECT CONCAT('the ', LOWER(routine_type), ' ', routine_name), IFNULL(routine_definition, '') FROM information_schema.routines WHERE routine_schema = DATABASE()")
-	if err != nil {
-		return nil, fmt.Errorf("inspect triggers and procedures: %w", err)
-	}
-	var warnings []string
-	for _, key := range slices.Sorted(maps.Keys(tables)) {
-		for _, t := range tables[key] {
-			if t.schema != fmt.Sprint(row[0]) {
-				continue
-			}
-			if i.cfg.RawSQL {
-				warnings = append(warnings, "requests that write to this table will be refused: "+t.Error())
-			}
-			mention := regexp.MustCompile(`(?i)(^|[^\pL\pN_$])` + regexp.QuoteMeta(t.name) + `($|[^\pL\pN_$])`)
-			for _, program := range programs {
-				if mention.MatchString(fmt.Sprint(program[1])) {
-					warnings = append(warnings, fmt.Sprintf("%s refers to a table that branches must not write to: %v", program[0], t))
-				}
-			}
-		}
-	}
-	if more := len(warnings) - maxWarnings; more > 0 {
-		warnings = append(warnings[:maxWarnings], fmt.Sprintf("and %d more similar warnings", more))
-	}
-	return warnings, nil
 }

@@ -162,6 +162,23 @@ func (p *pool) find(ctx context.Context, branchless bool) (*session, error) {
 	return s, nil
 }
 
+// renew replaces a lent session with a new one. If it cannot connect, it returns the old one to the pool.
+func (p *pool) renew(ctx context.Context, old *session) (*session, error) {
+	s, err := p.dialer.dial(ctx)
+	if atConnectionLimit(err) { // The next attempt can use the old session's place.
+		old.retire()
+	}
+	if err != nil {
+		p.put(old)
+		return nil, err
+	}
+	s.turn = old.turn
+	p.noteLent(s)
+	old.retire()
+	p.keep(old)
+	return s, nil
+}
+
 func (p *pool) noteLent(s *session) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -225,6 +242,9 @@ func (p *participant) withSession(ctx context.Context, work func(*session) error
 	defer p.pool.put(s)
 	if err = work(s); isMissingTable(err) {
 		return cmp.Or(p.checkTables(ctx, s), err)
+	}
+	if isDenied(err) {
+		s.retire() // so that the caller's next attempt logs in again
 	}
 	if !s.current() {
 		return errFailedOver

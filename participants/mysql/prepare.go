@@ -62,9 +62,6 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	if err != nil {
 		return participants.No("%v", err), nil
 	}
-	if tables := p.nontransactional.Load(); tables != nil {
-		w.nontransactional = *tables
-	}
 	w.tracked = p.prepares.Begin(b)
 	defer w.tracked.End()
 	if w.reads {
@@ -75,20 +72,27 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	if err := p.servers.Writable(); err != nil {
 		return participants.Vote{}, err
 	}
+	if w.engines, err = p.currentEngines(ctx); err != nil {
+		return participants.Vote{}, err
+	}
 	return p.vote(ctx, e, w)
 }
 
 // work is the state of one prepare or consistent read.
 type work struct {
 	branch
-	statements       []statement
-	reads            bool                   // all statements look read-only
-	nontransactional nontransactionalTables // the tables that it must not write to
-	cleared          bool                   // an earlier attempt showed that it does not write to them
-	counted          bool                   // the driver checks expect_rows, so that it can report the count
-	results          statements.Results     // of the current attempt
-	interrupted      atomic.Bool            // the call was cancelled, and its statement is being killed
-	tracked          *sqldriver.Prepare
+	statements   []statement
+	reads        bool // all statements look read-only
+	engines      *engines
+	enginesFresh bool               // they were read again for this branch
+	suspect      bool               // it may write to a non-transactional table that is not accepted
+	leavesWrites bool               // it writes to one that is accepted
+	cleared      bool               // an earlier attempt showed that the suspicion is wrong
+	counted      bool               // the driver checks expect_rows, so that it can report the count
+	denied       time.Time          // when an attempt lacked a privilege; later ones need a newer session
+	results      statements.Results // of the current attempt
+	interrupted  atomic.Bool        // the call was cancelled, and its statement is being killed
+	tracked      *sqldriver.Prepare
 }
 
 func newWork(b branch, parsed []statements.Statement) (*work, error) {
@@ -106,6 +110,18 @@ func newWork(b branch, parsed []statements.Statement) (*work, error) {
 		w.reads = w.reads && c.reads
 	}
 	return w, nil
+}
+
+// errOutdatedSession means that the branch lacked a privilege and was rolled back. It must run again on a new session.
+var errOutdatedSession = errors.New("the session may have outdated privileges")
+
+// needsNewSession reports whether a refusal is the branch's first for a missing privilege.
+func (w *work) needsNewSession(refusal error) bool {
+	if !isDenied(refusal) || !w.denied.IsZero() {
+		return false
+	}
+	w.denied = time.Now()
+	return true
 }
 
 // checkMode returns an error if a statement would be parsed differently under the session's sql_mode.
@@ -132,6 +148,14 @@ func (p *participant) vote(ctx context.Context, e *entry, w *work) (participants
 		case errors.Is(err, errMiscounted):
 			w.counted = true
 			continue
+		case errors.Is(err, errOutdatedEngines):
+			if w.engines, err = p.enginesAfter(ctx, p.engines.Load()); err != nil {
+				return participants.Vote{}, err
+			}
+			w.enginesFresh = true
+			continue
+		case errors.Is(err, errOutdatedSession):
+			continue
 		case !errors.Is(err, errXIDInUse):
 			return vote, err
 		}
@@ -153,6 +177,9 @@ var errXIDInUse = errors.New("the branch's XID is already in use")
 // errFalseAlarm means that the branch was rolled back after a false alarm from checkNontransactional.
 // It must run again without that check.
 var errFalseAlarm = errors.New("the branch did not write to a non-transactional table")
+
+// errOutdatedEngines means that the branch was refused because of cached engines, and must be checked against current ones.
+var errOutdatedEngines = errors.New("the storage engines may have changed")
 
 // errMiscounted means that the branch was rolled back because the server's check of expect_rows
 // failed. It must run again to find the actual count.
@@ -204,27 +231,22 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 	if refusal := w.checkMode(s.mode); refusal != nil {
 		return refusal, nil
 	}
-	badArgument, err := p.bind(ctx, s, w)
+	invalid, err := p.bind(ctx, s, w)
 	if err != nil {
 		return nil, err
 	}
-	for _, st := range w.statements {
-		if badArgument != nil {
-			break
-		}
-		if table, err := w.nontransactional.changedBy(ctx, s, st.compiled, st.text, st.args...); err != nil {
-			return classify(err)
-		} else if table != nil {
-			return fmt.Errorf("%s: %w", st, table), nil
+	if invalid == nil {
+		if invalid, err = p.checkWrites(ctx, s, w); err != nil {
+			return nil, err
 		}
 	}
 	s.used, s.ranBranch, w.results = true, true, statements.Results{}
 	b := batch{session: s, counts: !w.counted}
 	b.add(nil, "XA START "+w.name.XID().String())
 	b.add(nil, p.sql.InsertOpen, w.name.GID(), hex.EncodeToString(w.Digest[:]), s.owner.String(), w.Cluster, w.Epoch, int64(w.TxID.Time()))
-	if badArgument != nil { // another leader may have accepted it, and then its vote stands
+	if invalid != nil { // another leader may have accepted it, and then its vote stands
 		refusal, err := b.send(ctx)
-		return cmp.Or(refusal, badArgument), err
+		return cmp.Or(refusal, invalid), err
 	}
 	if w.LockWaited > 0 {
 		p.limitLockWait(&b, w.LockWaited)
@@ -241,7 +263,7 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 		return context.Canceled, nil
 	}
 	p.storeResult(&b, w)
-	if len(w.nontransactional) > 0 && !w.cleared {
+	if w.suspect && !w.cleared {
 		b.checkNontransactional()
 	}
 	b.add(nil, "XA END "+w.name.XID().String())
@@ -272,14 +294,20 @@ func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal e
 	switch {
 	case taken:
 		return participants.Vote{}, errXIDInUse
+	case errors.As(refusal, new(*nontransactionalTable)) && !w.enginesFresh: // A no vote is final, and the table may have been converted.
+		return participants.Vote{}, errOutdatedEngines
+	case !writeRemains && w.needsNewSession(refusal):
+		return participants.Vote{}, errOutdatedSession
 	case !w.counted && miscounted(refusal) && !writeRemains:
 		return participants.Vote{}, errMiscounted
 	case suspectsNontransactional(refusal) && !writeRemains:
 		return participants.Vote{}, errFalseAlarm
 	case suspectsNontransactional(refusal):
-		refusal = errLeftBehind
+		refusal = w.engines.errLeftBehind()
+	case w.leavesWrites || p.cfg.Accept.Has(nontransactionalFinding):
+		writeRemains = false // The user has accepted that.
 	case writeRemains:
-		refusal = fmt.Errorf("%w; and %w", refusal, errLeftBehind)
+		refusal = fmt.Errorf("%w; and %w", refusal, w.engines.errLeftBehind())
 	}
 	if number == errNull || number == errDuplicateKey || number == mysqlerr.LockWaitTimeout {
 		// The marker insert may have failed because of the fence or an existing row.

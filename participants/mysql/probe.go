@@ -67,8 +67,7 @@ func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclo
 	case mysqlerr.Number(tables) != errPrevented || problems[0] == nil:
 		problems = append(problems, tables) // for a read-only server, the settings check has better advice
 	}
-	_, err = i.statements(ctx)
-	if err := errors.Join(append(problems, err)...); err != nil {
+	if err := errors.Join(append(problems, i.catalogue(ctx))...); err != nil {
 		return unfit(err)
 	}
 	return readIdentity(ctx, s, sql)
@@ -92,8 +91,7 @@ func (p *participant) inspect(ctx context.Context) error {
 			return err
 		}
 		p.usable.Store(true)
-		_, err := i.statements(ctx)
-		return errors.Join(i.settings(ctx), i.rights(ctx), err)
+		return errors.Join(i.catalogue(ctx), i.settings(ctx), i.rights(ctx))
 	})
 	if !p.usable.Load() {
 		return err

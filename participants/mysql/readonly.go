@@ -28,6 +28,9 @@ func (p *participant) readOnly(ctx context.Context, w *work) (participants.Vote,
 	if ctx.Err() != nil {
 		return participants.Vote{}, ctx.Err()
 	}
+	if errors.Is(err, errOutdatedSession) || w.needsNewSession(err) {
+		return p.readOnly(ctx, w)
+	}
 	if err == nil && vote.Kind == txn.VoteAbort {
 		return p.voteNo(ctx, w, vote)
 	}
@@ -47,6 +50,8 @@ func (p *participant) read(ctx context.Context, s *session, w *work) (participan
 	}
 	if refusal, err := p.bind(ctx, s, w); err != nil {
 		return participants.Vote{}, err
+	} else if w.needsNewSession(refusal) {
+		return participants.Vote{}, errOutdatedSession
 	} else if refusal != nil {
 		vote := participants.No("%v", refusal)
 		vote.Retry = mysqlerr.Retryable(refusal)
@@ -72,6 +77,8 @@ func (p *participant) read(ctx context.Context, s *session, w *work) (participan
 			return participants.Vote{}, err
 		case mysqlerr.Number(refusal) == errReadOnlyTx:
 			return participants.Vote{}, errWrites
+		case w.needsNewSession(refusal):
+			return participants.Vote{}, errOutdatedSession
 		case isResultError(refusal):
 		case refusal == nil:
 			refusal = st.expect(rows)

@@ -48,12 +48,12 @@ func checkSources(ctx context.Context, s *session, w *work) (refusal, err error)
 	called := map[string]bool{}
 	for _, st := range w.statements {
 		terms := readTerms(st.SQL, s.mode)
-		if t := w.nontransactional.readBy(s, terms, false); t != nil {
+		if t := w.engines.tables.readBy(s, terms, false); t != nil {
 			return fmt.Errorf("%s: %w", st, t.withoutSnapshots()), nil
 		}
 		addCalls(called, terms)
 	}
-	return checkRoutines(ctx, s, w.nontransactional, called)
+	return checkRoutines(ctx, s, w.engines.tables, called)
 }
 
 func (t *nontransactionalTable) withoutSnapshots() error {

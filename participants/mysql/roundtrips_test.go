@@ -34,6 +34,8 @@ func TestRoundTrips(t *testing.T) {
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	b.exec(t, "INSERT INTO account VALUES ('1', 1000)")
 	p := b.open(t, `, "max_connections": 1`)
+	poll.Until(t, "the first inspection to end", func() bool { return p.engines.Load() != nil })
+	p.engines.Store(&engines{expires: time.Now().Add(time.Hour)})
 	s, err := p.branchPool.take(callContext(t))
 	if err != nil {
 		t.Fatal(err)
@@ -50,7 +52,6 @@ func TestRoundTrips(t *testing.T) {
 	s.resettable.Conn = waitingConn{s.resettable.Conn, &sent}
 	p.branchPool.put(s)
 	if b.isMySQL() { // The only session for branches cannot also commit them.
-		poll.Until(t, "the first inspection to end", func() bool { return p.nontransactional.Load() != nil })
 		mustAbort(t, p, branchOf("")) // stores the fence
 		other, err := p.pool.take(callContext(t))
 		if err != nil {
@@ -104,7 +105,7 @@ func TestApplicationBranchTakesTwoRoundTrips(t *testing.T) {
 	}
 	r := db.registered(t, db.server.DSN(db.database), `, "max_connections": 1`)
 	p, app := openAs(t, r), db.application(t)
-	poll.Until(t, "the first inspection to end", func() bool { return p.nontransactional.Load() != nil })
+	poll.Until(t, "the first inspection to end", func() bool { return p.engines.Load() != nil })
 	mustAbort(t, p, branchOf("")) // stores the fence
 	var sent atomic.Int64
 	for _, pool := range []*pool{p.pool, p.branchPool} {

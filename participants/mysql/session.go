@@ -34,6 +34,7 @@ type session struct {
 	serverID   string
 	servers    *sqldriver.Servers // nil during registration
 	generation sqldriver.Generation
+	opened     time.Time
 	uncount    func() // removes it from the server's budget; nil if it was not admitted
 
 	turn            sqldriver.Turn // of the caller that took it from the pool
@@ -205,6 +206,12 @@ func (s *session) close() {
 	if s.uncount != nil {
 		s.uncount()
 	}
+}
+
+// retire closes a session whose connection still works, which says nothing about the server's health.
+func (s *session) retire() {
+	s.servers = nil
+	s.close()
 }
 
 func named(args []any) []driver.NamedValue {

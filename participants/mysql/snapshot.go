@@ -28,6 +28,7 @@ type reader struct {
 	session *session
 	work    *work
 	evicted context.Context
+	began   time.Time
 }
 
 // BeginRead implements [participants.Snapshotter].
@@ -46,19 +47,17 @@ func (p *participant) BeginRead(ctx context.Context, request participants.ReadRe
 	if err != nil {
 		return nil, rejected(err)
 	}
-	if p.nontransactional.Load() == nil { // the first inspection has not finished
-		if err := p.refreshNontransactional(ctx); err != nil {
-			return nil, err
-		}
+	if w.engines, err = p.currentEngines(ctx); err != nil {
+		return nil, err
 	}
-	w.nontransactional = *p.nontransactional.Load()
+	began := time.Now()
 	s, err := p.readPool.take(ctx)
 	if err != nil {
 		return nil, err
 	}
 	s.used = true
 	evicted, evict := context.WithCancelCause(context.Background())
-	r := &reader{p: p, session: s, work: w, evicted: evicted}
+	r := &reader{p: p, session: s, work: w, evicted: evicted, began: began}
 	p.readers.Store(r, evict)
 	if err := r.step(ctx, r.setUp); err != nil {
 		r.Close()
@@ -83,6 +82,15 @@ func (r *reader) step(ctx context.Context, run func(context.Context) (refusal, e
 	defer context.AfterFunc(r.evicted, func() { cancel(errEvicted) })()
 	var refusal, err error
 	r.p.runInterruptibly(ctx, r.session, r.work, func(ctx context.Context) { refusal, err = run(ctx) })
+	if isDenied(refusal) || isDenied(err) {
+		// The snapshot cannot move to a new session, so the next read gets one.
+		r.session.retire()
+		for r.p.readPool.closeIdle() {
+		}
+		if refusal != nil && r.session.opened.Before(r.began) {
+			return fmt.Errorf("%w: %w", errOutdatedSession, refusal)
+		}
+	}
 	switch {
 	case ctx.Err() != nil: // an interrupted statement may return a wrong value instead of failing
 		return context.Cause(ctx)

@@ -247,7 +247,7 @@ type statement struct {
 
 	resultLimit int // in bytes; 0 means that of a branch
 
-	// set by bind, unless the statement returns nothing and its arguments need no conversion
+	// set by bind, unless the statement has no arguments and returns nothing
 	analysis  *analysis
 	bound     []any          // the arguments as they are sent, except that instants are time.Time
 	fixedZone *time.Location // the offset that the statement must run at, or nil

@@ -151,16 +151,3 @@ func readPEM(parameter, path string) ([]byte, error) {
 	}
 	return input.Lines(text), nil
 }
-
-// unusedAuthority warns, as MySQL's clients do, if the DSN names an authority that its mode ignores.
-func (i inspection) unusedAuthority() []string {
-	dsn, err := i.cfg.DSN.Resolve()
-	if err != nil {
-		return nil // the next connection reports an unusable DSN
-	}
-	cfg, err := parseDSN(dsn, i.log)
-	if err != nil || cfg.TLS == nil || cfg.TLS.RootCAs == nil || !cfg.TLS.InsecureSkipVerify || cfg.TLS.VerifyConnection != nil {
-		return nil
-	}
-	return []string{"the DSN has ssl-ca, but its mode does not verify the server's certificate: set ssl-mode to VERIFY_IDENTITY or VERIFY_CA, and remove any tls parameter"}
-}

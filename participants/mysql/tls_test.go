@@ -110,7 +110,7 @@ func managedDatabase(t *testing.T) (db *testDatabase, dir string, port int) {
 func TestTLSOptionsWorkInEveryDSNForm(t *testing.T) {
 	t.Parallel()
 	db, dir, port := managedDatabase(t)
-	check := func(host, parameters, wantError, wantWarning string) {
+	check := func(host, parameters, wantError string) {
 		t.Helper()
 		for _, form := range []string{"app:pw@tcp(%s:%d)/%s?%s", "mysql://app:pw@%s:%d/%s?%s", "jdbc:mysql://%s:%d/%s?%s&user=app&password=pw"} {
 			dsn := fmt.Sprintf(form, host, port, db.database, strings.ReplaceAll(parameters, "DIR", dir))
@@ -121,20 +121,20 @@ func TestTLSOptionsWorkInEveryDSNForm(t *testing.T) {
 		}
 	}
 	const named, unnamed = "localhost", "127.0.0.1"
-	check(named, "ssl-mode=VERIFY_IDENTITY&ssl-ca=DIR/ca.pem", "", "")
-	check(named, "tls=true&ssl_ca=DIR%2Fbundle.pem", "", "")
-	check(named, "ssl-mode=VERIFY_IDENTITY&ssl-ca=DIR/other.pem", "unknown authority", "")
-	check(named, "ssl-mode=VERIFY_CA", "unknown authority", "")
-	check(unnamed, "ssl-mode=VERIFY_IDENTITY&ssl-ca=DIR/ca.pem", "cannot validate certificate for 127.0.0.1", "")
-	check(unnamed, "sslMode=verify_ca&sslCa=DIR/windows.pem", "", "")
-	check(unnamed, "ssl-ca=DIR/other.pem", "unknown authority", "")
-	check(unnamed, "ssl-mode=REQUIRED&ssl-ca=DIR/other.pem", "", "does not verify")
-	check(unnamed, "ssl-mode=DISABLED&ssl-ca=DIR/gone.pem", "Access denied", "")
+	check(named, "ssl-mode=VERIFY_IDENTITY&ssl-ca=DIR/ca.pem", "")
+	check(named, "tls=true&ssl_ca=DIR%2Fbundle.pem", "")
+	check(named, "ssl-mode=VERIFY_IDENTITY&ssl-ca=DIR/other.pem", "unknown authority")
+	check(named, "ssl-mode=VERIFY_CA", "unknown authority")
+	check(unnamed, "ssl-mode=VERIFY_IDENTITY&ssl-ca=DIR/ca.pem", "cannot validate certificate for 127.0.0.1")
+	check(unnamed, "sslMode=verify_ca&sslCa=DIR/windows.pem", "")
+	check(unnamed, "ssl-ca=DIR/other.pem", "unknown authority")
+	check(unnamed, "ssl-mode=REQUIRED&ssl-ca=DIR/other.pem", "")
+	check(unnamed, "ssl-mode=DISABLED&ssl-ca=DIR/gone.pem", "Access denied")
 
 	db.exec(t, "ALTER USER app REQUIRE X509")
-	check(unnamed, "ssl-ca=DIR/ca.pem", "Access denied", "")
-	check(unnamed, "ssl-ca=DIR/ca.pem&ssl-cert=DIR/client.pem&ssl-key=DIR/client.key", "", "")
-	check(unnamed, "ssl-cert=DIR/both.pem", "", "")
+	check(unnamed, "ssl-ca=DIR/ca.pem", "Access denied")
+	check(unnamed, "ssl-ca=DIR/ca.pem&ssl-cert=DIR/client.pem&ssl-key=DIR/client.key", "")
+	check(unnamed, "ssl-cert=DIR/both.pem", "")
 }
 
 func TestDSNWithoutAModeUsesTLSIfTheServerOffersIt(t *testing.T) {

@@ -213,15 +213,12 @@ func TestArgumentsAreExact(t *testing.T) {
 	mustRefuse(t, p, branchOf(raw("UPDATE w SET d = d + ?", "1e-300")), "argument 1", `"types" to "float"`)
 }
 
-func TestBinaryResultNeedsATypeToBePassedBack(t *testing.T) {
+func TestBinaryArgumentNeedsAType(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE k (hidden INT INVISIBLE, name VARCHAR(20), b VARBINARY(20))")
 	b.exec(t, "CREATE PROCEDURE put(n TEXT, v BLOB) INSERT INTO k VALUES (n, v)")
 	p := b.open(t, `, "raw_sql": true`)
-	if got := returnedValue(t, p, raw("SELECT UNHEX('00ff10') AS v")); got != `"AP8Q"` {
-		t.Fatalf("got %s", got)
-	}
 	for _, sql := range []string{
 		"INSERT INTO k VALUES (?, ?)",
 		"INSERT INTO k (name, b) VALUES (?, NULL), ('', ?)",
@@ -236,32 +233,38 @@ func TestBinaryResultNeedsATypeToBePassedBack(t *testing.T) {
 	} {
 		mustRefuse(t, p, branchOf(raw(sql, `"abcd"`, `"AP8Q"`)), "argument 2", `"types" to "bytes"`)
 	}
-	commitPayload(t, p, raw("INSERT INTO k VALUES (?, ?)", `"abcd"`, `"not base64"`))
-	commitPayload(t, p, raw("INSERT INTO k VALUES (?, ?)", `"AP8Q"`, `"John"`))
-	commitPayload(t, p, raw("INSERT INTO k VALUES (?, ?)", `""`, `"0012"`))
+	for _, value := range []string{`"not base64"`, `""`, "7", "null"} {
+		mustRefuse(t, p, branchOf(raw("INSERT INTO k VALUES (?, ?)", `"abcd"`, value)), "argument 2", "has no type")
+	}
+	commitPayload(t, p, typed("INSERT INTO k VALUES (?, ?)", `null, "bytes"`, `"AP8Q"`, `"Sm9obg=="`))
 	commitPayload(t, p, typed("INSERT INTO k VALUES (?, ?)", `null, "text"`, `"007"`, `"AP8Q"`))
 	b.exec(t, "ALTER TABLE k MODIFY b VARCHAR(20)")
 	commitPayload(t, p, raw("INSERT INTO k VALUES (?, ?)", `"1e3"`, `"AP8Q"`))
-	if n := b.number(t, "SELECT COUNT(*) FROM k WHERE CONCAT(name, b) IN ('abcdnot base64', 'AP8QJohn', '0012', '007AP8Q', '1e3AP8Q')"); n != 5 {
-		t.Errorf("%d of 5 rows hold their text", n)
+	if n := b.number(t, "SELECT COUNT(*) FROM k WHERE CONCAT(name, b) IN ('AP8QJohn', '007AP8Q', '1e3AP8Q')"); n != 3 {
+		t.Errorf("%d of 3 rows hold their value", n)
 	}
 }
 
-func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
+func TestBinaryParameterOfTheCatalogueNeedsAType(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
-	b.exec(t, "CREATE TABLE v (v BLOB)")
-	first, br := b.open(t, `, "raw_sql": true`), branchOf(raw("INSERT INTO v VALUES (?)", `"AP8Q"`))
-	mustPrepare(t, first, br)
-	if err := first.Close(); err != nil {
+	b.exec(t, "CREATE TABLE v (name TEXT, photo TEXT, typed BINARY(16))")
+	r := b.registered(t, b.server.DSN(b.database), "")
+	r.Config = []byte(strings.Replace(string(r.Config), catalogue, `{"put": {"sql": "INSERT INTO v SELECT ?, ?, ? FROM DUAL",
+		"params": ["name", "photo", "typed"], "types": {"typed": "bytes"}}}`, 1))
+	if _, err := (Driver{}).Probe(callContext(t), r, logger()); err != nil {
 		t.Fatal(err)
 	}
-	next := b.open(t, `, "raw_sql": true`)
-	returnedValue(t, next, raw("SELECT UNHEX('00ff10') AS v"))
-	mustPrepare(t, next, br)
-	if err := next.Commit(callContext(t), br); err != nil || b.number(t, "SELECT COUNT(*) FROM v WHERE v = 'AP8Q'") != 1 {
-		t.Errorf("the row was not committed: %v", err)
-	}
+	const put = `{"name": "put", "args": ["Ann", "AP8Q", "AP8Q"]}`
+	first, prepared := openAs(t, r), branchOf(put)
+	mustPrepare(t, first, prepared)
+	mustCommit(t, first, prepared)
+
+	b.exec(t, "ALTER TABLE v MODIFY photo BLOB")
+	mustBeUnfit(t, r, `catalogue "put"`, `"types": {"photo": "bytes"}`)
+	next := openAs(t, r)
+	mustRefuse(t, next, branchOf(put), "argument 2", `"types": {"photo": "bytes"}`)
+	mustPrepare(t, next, prepared) // An earlier vote stands.
 }
 
 func TestBitExpressionsReturnTheirValue(t *testing.T) {

@@ -36,8 +36,6 @@ type Set struct {
 	// RawSQL lets requests contain arbitrary SQL, which runs with all privileges of the
 	// participant's role.
 	RawSQL bool `json:"raw_sql,omitempty"`
-
-	recent *RecentBinary // set by RememberBinary
 }
 
 // Entry is one statement of a catalogue.
@@ -68,8 +66,6 @@ type Statement struct {
 	Types      []Type // nil, or as long as Args
 	ExpectRows *int64
 	Returns    string // see Entry
-
-	recent *RecentBinary // of its Set
 }
 
 // String describes the statement for error messages, without its arguments.
@@ -252,7 +248,6 @@ func (s Set) Parse(payload []byte) ([]Statement, error) {
 		if parsed[i], err = s.resolve(it); err != nil {
 			return nil, fmt.Errorf("statement %d: %w", i+1, err)
 		}
-		parsed[i].recent = s.recent
 		name := parsed[i].Returns
 		if name != "" && slices.ContainsFunc(parsed[:i], func(other Statement) bool { return other.Returns == name }) {
 			return nil, fmt.Errorf(`statement %d: result name %q is already in use: choose another with "returns"`, i+1, name)

@@ -13,7 +13,6 @@ import (
 	"github.com/decree-tx/decree/participants/service"
 	"github.com/decree-tx/decree/participants/sim"
 	"github.com/decree-tx/decree/participants/sqldriver"
-	"github.com/decree-tx/decree/participants/statements"
 	"github.com/decree-tx/decree/participants/xa"
 )
 
@@ -29,15 +28,15 @@ func All() participants.Drivers { return ForNode("", "") }
 // ForNode returns every participant driver for a node that has its own process. The drivers only
 // connect to services in the given networks.
 func ForNode(node string, networks remote.Networks) participants.Drivers {
-	binary, budgets, dsns := &statements.RecentBinary{}, &sqldriver.Budgets{}, &sqldriver.WorkingDSNs{}
+	budgets, dsns := &sqldriver.Budgets{}, &sqldriver.WorkingDSNs{}
 	return participants.Drivers{
 		GRPC:       grpcparticipant.Driver{Networks: networks},
 		HTTP:       httpparticipant.Driver{Networks: networks},
 		"kafka":    message.Kafka(networks),
 		"kv":       &kv.Driver{Node: node},
-		"mysql":    mysql.Driver{RecentBinary: binary, Budgets: budgets, WorkingDSNs: dsns},
+		"mysql":    mysql.Driver{Budgets: budgets, WorkingDSNs: dsns},
 		"nats":     message.NATS(networks),
-		"postgres": postgres.Driver{RecentBinary: binary, Budgets: budgets, WorkingDSNs: dsns},
+		"postgres": postgres.Driver{Budgets: budgets, WorkingDSNs: dsns},
 		"rabbitmq": message.RabbitMQ(networks),
 		"service":  service.Driver{Networks: networks},
 		"sim":      &sim.Driver{Node: node},
