@@ -51,7 +51,10 @@ type Config struct {
 	// message that the broker accepts. Larger messages are rejected at
 	// submission. The default is 1 MiB.
 	MaxMessage int `json:"max_message,omitempty"`
+	// Accept lists the findings despite which messages are published.
+	Accept participants.Accepted `json:"accept,omitempty"`
 
+	found    findings
 	networks remote.Networks // the networks that brokers are allowed to be in
 }
 

@@ -45,7 +45,7 @@ type OAuth2 = oauth.Config
 // Kafka returns the driver for Apache Kafka and compatible brokers. It connects
 // only to addresses that networks allows.
 func Kafka(networks remote.Networks) Driver {
-	return Driver{parse: readKafka, networks: networks, pipelined: true}
+	return Driver{parse: readKafka, networks: networks, pipelined: true, findings: []string{oneReplica}}
 }
 
 func readKafka(raw []byte) (broker, error) {

@@ -91,6 +91,11 @@ func (s *kafkaSession) startPublish(run []startedMessage) {
 // would hold up the metadata of the others.
 func (s *kafkaSession) lookUp(t *kafkaTopic, known int) {
 	partitions, err := s.partitionsOf(t.name)
+	var held error
+	if err == nil {
+		held = s.checkReplicas(t.name, partitions)
+		err = held
+	}
 	if err == nil && known > 0 && len(partitions) != known {
 		s.refreshClient(t.name, int32(len(partitions)-1))
 	}
@@ -102,6 +107,9 @@ func (s *kafkaSession) lookUp(t *kafkaTopic, known int) {
 	defer s.mu.Unlock()
 	waiting := t.waiting
 	t.waiting, t.lookingUp = nil, false
+	if held != nil {
+		t.confirmed = time.Time{} // Further messages wait for a lookup.
+	}
 	if err != nil {
 		t.nextLookup = time.Now().Add(kafkaPause)
 		if len(t.partitions) == 0 {

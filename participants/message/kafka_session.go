@@ -183,9 +183,18 @@ func (s *kafkaSession) close() {
 	s.running.Wait()
 }
 
-// metadata returns the first answer of any broker. It asks one more after each failure or pause,
-// so that a broker that hangs delays it only briefly.
 func (s *kafkaSession) metadata(topics ...string) (*kmsg.MetadataResponse, error) {
+	answer, err := s.askAny(s.ctx, func() kmsg.Request { return metadataRequest(topics...) })
+	if err != nil {
+		return nil, err
+	}
+	return answer.(*kmsg.MetadataResponse), nil
+}
+
+// askAny returns the first answer of any broker. It asks one more after each failure or pause,
+// so that a broker that hangs delays it only briefly. ctx ends only the wait, because canceling a
+// request would close its connection.
+func (s *kafkaSession) askAny(ctx context.Context, request func() kmsg.Request) (kmsg.Response, error) {
 	brokers := s.client.DiscoveredBrokers()
 	rand.Shuffle(len(brokers), func(i, j int) { brokers[i], brokers[j] = brokers[j], brokers[i] })
 	brokers = append(brokers, s.client.SeedBrokers()...)
@@ -200,19 +209,19 @@ func (s *kafkaSession) metadata(topics ...string) (*kmsg.MetadataResponse, error
 			b := brokers[asked]
 			asked++
 			s.running.Go(func() {
-				answer, err := b.Request(s.ctx, metadataRequest(topics...))
+				answer, err := b.Request(s.ctx, request())
 				results <- result{answer, err}
 			})
 		}
 		select {
 		case r := <-results:
 			if r.err == nil {
-				return r.answer.(*kmsg.MetadataResponse), nil
+				return r.answer, nil
 			}
 			problems = append(problems, s.config.explainLogin(r.err))
 		case <-time.After(kafkaPause):
-		case <-s.ctx.Done():
-			return nil, fmt.Errorf("no Kafka broker answered: %w", s.ctx.Err())
+		case <-ctx.Done():
+			return nil, fmt.Errorf("no Kafka broker answered: %w", ctx.Err())
 		}
 	}
 	return nil, fmt.Errorf("connect to Kafka: %w", errors.Join(problems...))

@@ -32,7 +32,7 @@ import (
 
 func cluster(t *testing.T, options ...kfake.Opt) *kfake.Cluster {
 	t.Helper()
-	c, err := kfake.NewCluster(options...)
+	c, err := kfake.NewCluster(append(options, kfake.BrokerConfigs(map[string]string{"min.insync.replicas": "2"}))...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,7 +30,9 @@ type NATSConfig struct {
 
 // NATS returns the driver for NATS JetStream. It connects only to addresses
 // that networks allows.
-func NATS(networks remote.Networks) Driver { return Driver{parse: readNATS, networks: networks} }
+func NATS(networks remote.Networks) Driver {
+	return Driver{parse: readNATS, networks: networks, findings: []string{memoryStream, noConsumer}}
+}
 
 func readNATS(raw []byte) (broker, error) {
 	c := &NATSConfig{}
@@ -94,8 +96,10 @@ func (c *NATSConfig) check(m *outgoing) error {
 // natsSession is one connection to NATS. The library's reconnection is disabled, so that each
 // connection reloads the credentials and no messages are buffered while the server is down.
 type natsSession struct {
-	conn *nats.Conn
-	lost chan struct{}
+	config  *Config
+	conn    *nats.Conn
+	lost    chan struct{}
+	streams natsStreams
 
 	mu sync.Mutex
 	// Guarded by mu.
@@ -104,7 +108,8 @@ type natsSession struct {
 }
 
 func (c *NATSConfig) connect(ctx context.Context) (session, error) {
-	s := &natsSession{lost: make(chan struct{}), waiting: map[*nats.Msg]context.CancelCauseFunc{}}
+	s := &natsSession{config: &c.Config, lost: make(chan struct{}), waiting: map[*nats.Msg]context.CancelCauseFunc{}}
+	s.streams.known = map[string]natsStream{}
 	o := nats.GetDefaultOptions()
 	for _, server := range c.Servers {
 		o.Servers = append(o.Servers, (&url.URL{Scheme: "nats", Host: server}).String())

@@ -27,6 +27,7 @@ const (
 // JetStream's error codes.
 const (
 	natsNotEnabledForAccount = 10039
+	natsStreamNotFound       = 10059
 	natsNotEnabled           = 10076
 	natsDuplicateInProgress  = 10158
 )
@@ -62,6 +63,9 @@ func (s *natsSession) publish(ctx context.Context, m *outgoing) error {
 	// This can only fail if the message was submitted while the participant had another driver.
 	if err := natsControls(m); err != nil {
 		return &participants.Undeliverable{Err: err}
+	}
+	if err := s.checkStream(ctx, m.Destination); err != nil {
+		return err
 	}
 	err := s.store(ctx, m, m.id)
 	if !errors.Is(err, errUnsettled) {

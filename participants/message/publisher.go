@@ -25,6 +25,7 @@ type publisher struct {
 
 var _ interface {
 	participants.Describer
+	participants.FitnessChecker
 	participants.Redirector
 	participants.RunCommitter
 } = (*publisher)(nil)

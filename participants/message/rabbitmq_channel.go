@@ -13,6 +13,8 @@ import (
 // maxUnconfirmed is how many messages can wait for their confirms on one channel.
 const maxUnconfirmed = 512
 
+var errUnroutable = errors.New("the message was not routed to any queue")
+
 // rabbitChannel is a channel in confirm mode. Its users keep to maxUnconfirmed.
 type rabbitChannel struct {
 	// Set once by openRabbitChannel.
@@ -64,7 +66,7 @@ func (c *rabbitChannel) publish(exchange, routingKey string, mandatory bool, m a
 		if exchange != "" {
 			advice = fmt.Sprintf("bind one to the exchange %q with this routing key", exchange)
 		}
-		return &participants.Undeliverable{Err: fmt.Errorf("the message was not routed to any queue: %s", advice)}
+		return &participants.Undeliverable{Err: fmt.Errorf("%w: %s", errUnroutable, advice)}
 	case acked:
 		return nil
 	case c.amqp.IsClosed(): // The library reports a closed channel as a nack.

@@ -2,8 +2,10 @@ package message
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -27,6 +29,7 @@ const (
 // Any other message is a trial and has a channel to itself.
 type rabbitSession struct {
 	// Set once by newRabbitSession.
+	config    *Config
 	conn      *amqp.Connection
 	socket    *blockableSocket
 	exchange  string
@@ -49,6 +52,8 @@ type route struct {
 	trial       semaphore // of one, so that a stuck route cannot take all channels
 	opening     semaphore // of one, held while shared is looked up or leased
 
+	checked atomic.Bool // see checkQueue
+
 	// Guarded by rabbitSession.mu.
 	users    int
 	accepted int            // the size of the largest body that did not close its channel, or -1
@@ -68,9 +73,9 @@ func (s semaphore) acquire(ctx context.Context) error {
 
 func (s semaphore) release() { <-s }
 
-func newRabbitSession(conn *amqp.Connection, socket *blockableSocket, exchange string, mandatory bool) *rabbitSession {
+func newRabbitSession(conn *amqp.Connection, socket *blockableSocket, c *RabbitMQConfig) *rabbitSession {
 	s := &rabbitSession{
-		conn: conn, socket: socket, exchange: exchange, mandatory: mandatory,
+		config: &c.Config, conn: conn, socket: socket, exchange: c.Exchange, mandatory: c.Mandatory == nil || *c.Mandatory,
 		leases: make(semaphore, min(maxChannels, int(conn.Config.ChannelMax))),
 		lost:   make(chan struct{}),
 		routes: map[routeKey]*route{},
@@ -106,6 +111,9 @@ func (s *rabbitSession) publish(ctx context.Context, m *outgoing) error {
 	key := routeKey{m.Destination, out.UserId}
 	r := s.enter(key)
 	defer s.leave(key, r)
+	if err := s.checkQueue(ctx, r, m.Destination); err != nil {
+		return err
+	}
 	if s.needsTrial(r, out) {
 		if err := r.trial.acquire(ctx); err != nil {
 			return err
@@ -203,6 +211,9 @@ func (s *rabbitSession) share(ctx context.Context, r *route) (*rabbitChannel, er
 // that were already past needsTrial fail without reaching the broker.
 func (s *rabbitSession) publishOn(c *rabbitChannel, r *route, routingKey string, out amqp.Publishing) error {
 	err := c.publish(s.exchange, routingKey, s.mandatory, out)
+	if errors.Is(err, errUnroutable) {
+		r.checked.Store(false)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	open := !c.amqp.IsClosed()

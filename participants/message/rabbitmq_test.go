@@ -101,6 +101,7 @@ func TestRabbitMQ(t *testing.T) {
 	t.Run("a blocked connection is reported and gets no copies", server.testBlocked)
 	t.Run("mandatory can be turned off", server.testNotMandatory)
 	t.Run("certificate authentication", server.testCertificateLogin)
+	t.Run("a transient queue gets no messages", server.testTransientQueue)
 
 	t.Run("a registration is checked", func(t *testing.T) {
 		for config, want := range map[string]string{
