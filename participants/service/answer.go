@@ -214,14 +214,14 @@ func (a *answer) headers() map[string]string {
 // shownAnswer limits how much of a response appears in errors.
 const shownAnswer = 200
 
-// shown prepares text from the service for display. It removes unprintable characters and the
-// token, and truncates the result.
+// shown prepares text from the service for display. It removes unprintable characters, the
+// token and the request's headers, and truncates the result.
 func (a *answer) shown(text string, limit int) string {
 	text = strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(r rune) bool { return !strconv.IsPrint(r) }), " ")
 	for _, secret := range spellings(a.token) {
 		text = strings.ReplaceAll(text, secret, tokenPlaceholder)
 	}
-	if len(text) > limit {
+	if text = a.to.headers.hideIn(text); len(text) > limit {
 		text = strings.ToValidUTF8(text[:limit], "") + "…"
 	}
 	return text

@@ -15,24 +15,26 @@ import (
 // The checks in this file are not part of Check or Open, because a stored registration must still open and finish
 // its branches.
 
-// Probe implements [participants.Prober]. It does not contact the service. The identity is always empty, because
-// a service has none.
+// Probe implements [participants.Prober]. It does not contact the service, and refuses only a new or changed
+// registration. The identity is always empty, because a service has none.
 func (Driver) Probe(_ context.Context, r participants.Registration, _ hclog.Logger) (string, error) {
 	p, err := readConfig(r.Config)
-	if err != nil {
+	if err != nil || r.Revision != 0 {
 		return "", err
 	}
-	var problems []error
+	problems := []error{p.Accept.Refuse(p.findings())}
+	if names := p.masked(); len(names) > 0 {
+		problems = append(problems, fmt.Errorf("headers: %s: got the mask that decree shows instead of a value, and this participant has no such value stored: give the value itself", strings.Join(names, ", ")))
+	}
 	if strings.Contains(p.URL, "{{") {
 		problems = append(problems, errors.New(`url: placeholders are not replaced here: move that part to each endpoint's path, as in "post": "/{{token}}"`))
 	}
-	// A stored registration with this gap gives no wrong result, so it may be registered again unchanged.
-	if r.Revision == 0 && p.lacksRejection() {
+	if p.lacksRejection() {
 		problems = append(problems, errors.New(`prepare: a response that fails expect or ok_if does not prove that the service did nothing, so each one could need an operator: `+
 			`describe the service's rejections, as in "no": [402] or "no_if": "body.status == 'declined'"`))
 	}
-	if len(problems) > 0 {
-		return "", fmt.Errorf("%w: %w", participants.ErrUnfit, errors.Join(problems...))
+	if err := errors.Join(problems...); err != nil {
+		return "", fmt.Errorf("%w: %w", participants.ErrUnfit, err)
 	}
 	return "", nil
 }
@@ -48,11 +50,15 @@ func (p *plan) lacksRejection() bool {
 const ownKey = "own-key"
 
 // CheckFitness implements [participants.FitnessChecker]. It does not contact the service.
-func (s *service) CheckFitness(context.Context) (findings []participants.Finding, _ error) {
-	if s.prepare == nil || s.prepare.Get != "" {
-		return nil, nil
+func (s *service) CheckFitness(context.Context) ([]participants.Finding, error) {
+	return s.findings(), nil
+}
+
+func (p *plan) findings() (findings []participants.Finding) {
+	if p.prepare == nil || p.prepare.Get != "" {
+		return nil
 	}
-	for _, e := range []*endpoint{s.commit, s.abort, s.lookup} {
+	for _, e := range []*endpoint{p.commit, p.abort, p.lookup} {
 		if e == nil || !e.uses("key") || e.uses("prepare_key") || e.needsResult() {
 			continue
 		}
@@ -66,7 +72,7 @@ func (s *service) CheckFitness(context.Context) (findings []participants.Finding
 			})
 		}
 	}
-	return findings, nil
+	return findings
 }
 
 var (

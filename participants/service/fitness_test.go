@@ -26,6 +26,8 @@ func probe(t *testing.T, url, settings string, revision uint64) error {
 func TestIncompleteRegistrationIsRefused(t *testing.T) {
 	for _, c := range []struct{ url, settings, want string }{
 		{"https://a.example/{{token}}", notify, "url: placeholders"},
+		{"https://a.example", hold + `, "abort": {"delete": "/holds/{{key}}"}`, "own-key:abort"},
+		{"https://a.example", `"commit": {"post": "/m", "headers": {"x-key": "(hidden 0123abcd)"}}`, "headers: X-Key: got the mask"},
 		{"https://a.example", noRejection + `"abort": {"post": "/credit"}`, "describe the service's rejections"},
 		{"https://a.example", `"prepare": {"post": "/hold", "ok_if": "body.ok"}, "abort": {"post": "/void/{{result.id}}"}`, "no_if"},
 	} {
@@ -40,6 +42,7 @@ func TestOrdinaryRegistrationIsNotRefused(t *testing.T) {
 		credit, strict, notify + `, "sign": "env:S"`,
 		`"prepare": {"post": "/hold"}, "abort": {"post": "/credit"}`,
 		`"prepare": {"get": "/hold", "expect": {"ok": true}}, "abort": {"post": "/void"}`,
+		hold + `, "abort": {"put": "/refunds/{{key}}", "body": "{{payload}}"}, "accept": ["own-key:abort"]`,
 		`"commit": {"post": "/send", "expect": {"ok": true}}`,
 		noRejection + `"abort": {"post": "/void/{{prepare_key}}"}`,
 		noRejection + `"abort": {"post": "/void/{{result.id}}"}` + find,

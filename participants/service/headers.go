@@ -33,10 +33,10 @@ func readHeader(name, text string) (template, error) {
 	t, err := parseTemplate(text)
 	secret := slices.Contains([]string{"Authorization", "Proxy-Authorization", "Cookie", "Api-Key", "X-Api-Key"}, http.CanonicalHeaderKey(name))
 	if secret && !t.hasToken() {
-		return nil, fmt.Errorf("%s would be visible to anyone who can read the registration: set token, and use {{token}} here", name)
+		return nil, fmt.Errorf("%s would be stored in decree's log and backups: set token, and use {{token}} here", name)
 	}
-	if err == nil {
-		_, err = asHeader(text)
+	if _, invalid := asHeader(text); err == nil && invalid != nil {
+		err = fmt.Errorf("the value %w", errNotInHeader) // It may be a secret.
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)

@@ -1,12 +1,15 @@
 package service_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/service"
 )
 
@@ -59,5 +62,42 @@ func TestReasonsDoNotRevealTheToken(t *testing.T) {
 	p := open(t, fmt.Sprintf(`{"url": %q, "keeps_keys": "24h", "token": "env:SERVICE_TOKEN", "commit": {"post": "/m"}}`, server.URL))
 	if err := p.Commit(t.Context(), branch("")); err == nil || !strings.HasSuffix(err.Error(), "unknown: Bearer {{token}}»") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestConcealedConfigurationHasNoHeaderValues(t *testing.T) {
+	conceal := func(text string) string {
+		var config map[string]any
+		if err := json.Unmarshal([]byte(text), &config); err != nil {
+			t.Fatal(err)
+		}
+		service.Driver{}.Conceal(config)
+		shown, _ := json.Marshal(config) // It was read from JSON.
+		return string(shown)
+	}
+	const config = `{"url": "https://a", "keeps_keys": "24h", "token": "env:T", "headers": {"X-Auth-Token": "s3cret", "Authorization": "Key {{token}}"},
+		"commit": {"post": "/m", "body": {"headers": {"To": "ann"}}, "headers": {"X-Shop": "s3cret/{{payload.shop?}}", "Content-Type": "text/json"}}}`
+	shown := conceal(config)
+	if strings.Contains(shown, "s3cret") || conceal(shown) != shown || conceal(strings.Replace(config, "s3cret", "s4cret", 1)) == shown {
+		t.Errorf("got %s, and then %s", shown, conceal(shown))
+	}
+	for _, want := range []string{"){{payload.shop?}}", "text/json", "ann"} {
+		if !strings.Contains(shown, want) {
+			t.Errorf("%s lacks %s", shown, want)
+		}
+	}
+	if err := (service.Driver{}).Check([]byte(shown)); err != nil { // decree doctor checks what it is shown.
+		t.Error(err)
+	}
+}
+
+func TestHeaderValuesAreSentAndNeverShown(t *testing.T) {
+	s, b := startScript(t, "403 s3cret-key is unknown"), branch("")
+	p := s.open(t, `"headers": {"X-Auth-Token": "Key s3cret-key"}, "commit": {"post": "/m"}`)
+	err := p.Commit(t.Context(), b)
+	invalid := service.Driver{}.Check([]byte(`{"url": "https://a", "keeps_keys": "24h", "headers": {"X-Key": "s3cret "}, "commit": {"post": "/m"}}`))
+	shown := fmt.Sprint(err, invalid, p.(participants.Describer).Describe(txn.CommitBranch, b))
+	if invalid == nil || strings.Contains(shown, "s3cret") || s.seen()[0].header.Get("X-Auth-Token") != "Key s3cret-key" {
+		t.Errorf("sent %v, and showed %s", s.seen(), shown)
 	}
 }

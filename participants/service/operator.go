@@ -68,7 +68,9 @@ func (s *service) Describe(kind txn.WorkKind, b participants.Branch) string {
 			return err.Error()
 		}
 	}
-	r, err := c.build(e, op)
+	shown := *e
+	shown.headers = e.headers.concealed()
+	r, err := c.build(&shown, op)
 	if err != nil {
 		return err.Error()
 	}

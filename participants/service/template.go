@@ -91,6 +91,22 @@ func parseTemplate(text string) (t template, err error) {
 	return t, nil
 }
 
+// String returns the template in the form that parseTemplate reads.
+func (t template) String() string {
+	var b strings.Builder
+	for _, p := range t {
+		switch {
+		case p.path == nil:
+			b.WriteString(p.text)
+		case p.optional:
+			b.WriteString("{{" + strings.Join(p.path, ".") + "?}}")
+		default:
+			b.WriteString("{{" + strings.Join(p.path, ".") + "}}")
+		}
+	}
+	return b.String()
+}
+
 func (p part) is(root string) bool { return p.path != nil && p.path[0] == root }
 
 func (p part) isToken() bool { return p.is("token") }
@@ -262,11 +278,13 @@ func asQuery(text string) (string, error) {
 	return url.QueryEscape(text), nil
 }
 
+var errNotInHeader = fmt.Errorf("is not allowed in a header: use at most %d printable ASCII characters, without leading or trailing spaces", maxText)
+
 // asHeader checks that text is a valid header value (RFC 9110). It rejects leading and trailing
 // spaces, which some servers strip.
 func asHeader(text string) (string, error) {
 	if len(text) > maxText || strings.TrimSpace(text) != text || strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) {
-		return "", fmt.Errorf("%.40q is not allowed in a header: use at most %d printable ASCII characters, without leading or trailing spaces", text, maxText)
+		return "", fmt.Errorf("%.40q %w", text, errNotInHeader)
 	}
 	return text, nil
 }
