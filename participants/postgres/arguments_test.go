@@ -246,6 +246,7 @@ func TestBinaryParameterOfTheCatalogueNeedsAType(t *testing.T) {
 	if got := fmt.Sprint(err); strings.Count(got, "has no type") != 2 || strings.Count(got, `"untyped": the binary parameter`) != 2 {
 		t.Errorf("registration returned %v, want a refusal of two parameters", err)
 	}
+	b.exec("ALTER TABLE v ALTER sum TYPE bytea") // A statement that writes a domain runs alone.
 	p := waitUsable(t, mustOpen(t, stored))
 	typed, untyped := named("typed", "a", "AP8Q", "b"), named("untyped", "a", "AP8Q", "b")
 	for range 4 { // The two entries share their cached statements.

@@ -1,134 +1,119 @@
 package postgres
 
 import (
-	"context"
-	"fmt"
-	"maps"
+	"bytes"
 	"regexp"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// batchableStatement describes a catalogue statement that has "batch": true.
-type batchableStatement struct {
-	cacheable bool // a connection may parse it once for all members
-	keepsPath bool // it is a plain write, which is not expected to change the search_path
+// This file reads a statement's text for the proof in proof.go.
+
+// sqlText is what a statement's text shows. It errs on the side of listing too much.
+type sqlText struct {
+	obstacle  string // why the statement must run alone in any database, or ""
+	cacheable bool   // a connection may parse it once for all members
+
+	// proofQuery looks these up in the system catalogs.
+	Events    int      `json:"events"`    // what it may do to the tables that it writes
+	Names     []string `json:"names"`     // all identifiers
+	Calls     []string `json:"calls"`     // those that may call a function
+	Fields    []string `json:"fields"`    // those that follow a dot, which may call a function of a row
+	Operators string   `json:"operators"` // all symbols
 }
 
-// batchableStatements returns the statements that members may run, by name.
-func batchableStatements(catalogue map[string]statements.Entry) map[string]*batchableStatement {
-	all := map[string]*batchableStatement{}
+// These are the bits of sqlText.Events. The last three are those of pg_trigger.tgtype.
+const (
+	setsDefault = 1
+	inserts     = 4
+	deletes     = 8
+	updates     = 16
+)
+
+var (
+	eventKeywords = map[string]int{"default": setsDefault, "insert": inserts, "delete": deletes, "update": updates}
+	// sharedState matches the keywords and names that expose a transaction's time, ID or locks. An escape could
+	// spell any name.
+	sharedState = regexp.MustCompile(`^(current_time(stamp)?|localtime(stamp)?|[xc](min|max)|ctid|nowait|uescape|.*\\.*)$`)
+	// nowInput matches the text that the server reads as the transaction's time, also in an array, range or row.
+	nowInput = regexp.MustCompile(`(?i)(^|[\[({,"'$])\s*now\s*($|[\])},"'$])`)
+)
+
+// readText examines a statement without the database.
+func readText(sql string) *sqlText {
+	text := &sqlText{cacheable: literalsAreStable(sql)}
+	switch first, _ := firstWord(sql); first {
+	case "INSERT", "UPDATE", "DELETE", "MERGE", "SELECT", "WITH", "VALUES":
+	default:
+		return &sqlText{obstacle: "the command " + first}
+	}
+	var earlier, previous statements.Token
+	target := false // the current name follows INTO, so a parenthesis after it lists columns
+	l := statements.PostgreSQL.Lex(sql)
+	for t := l.Next(); t.Kind != statements.End; earlier, previous, t = previous, t, l.Next() {
+		target = previous.Is("into") || target && (t.Is(".") || previous.Is("."))
+		switch t.Kind {
+		case statements.Symbol:
+			text.Operators += t.Text
+		case statements.String:
+			if nowInput.MatchString(t.Text) {
+				return &sqlText{obstacle: "the literal 'now'"}
+			}
+		case statements.Word, statements.QuotedName:
+			name, ahead := foldName(t), l
+			call := ahead.Next().Is("(") && !target || previous.Is(".") && earlier.Is(")")
+			switch {
+			case t.Is("into") && !previous.Is("insert", "merge"):
+				return &sqlText{obstacle: "SELECT INTO"}
+			case t.Is("locked") && previous.Is("skip"), sharedState.MatchString(name),
+				strings.HasPrefix(name, "pg_") && name != "pg_catalog" && !call: // a system table or view
+				return &sqlText{obstacle: "the word " + t.Text}
+			case call:
+				text.Calls = append(text.Calls, name)
+			case previous.Is("."):
+				text.Fields = append(text.Fields, name)
+			}
+			text.Events |= eventKeywords[name]
+			text.Names = append(text.Names, name)
+		}
+	}
+	return text
+}
+
+// foldName returns an identifier as the system catalogs store it. The server folds only ASCII letters.
+func foldName(t statements.Token) string {
+	if t.Kind == statements.QuotedName {
+		return strings.ReplaceAll(t.Text[1:len(t.Text)-1], `""`, `"`)
+	}
+	return strings.Map(func(r rune) rune {
+		if 'A' <= r && r <= 'Z' {
+			return r + 'a' - 'A'
+		}
+		return r
+	}, t.Text)
+}
+
+// passesNow reports whether the server could read an argument as the transaction's time.
+func (st statement) passesNow() bool {
+	for _, arg := range st.Args {
+		switch arg.(type) {
+		case string, statements.JSONText:
+			if value := text(arg); bytes.ContainsAny(value, "wW") && nowInput.Match(value) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// batchableStatements returns the statements that have "batch": true, by name.
+func batchableStatements(catalogue map[string]statements.Entry) map[string]*sqlText {
+	all := map[string]*sqlText{}
 	for name, entry := range catalogue {
-		if !entry.Batch {
-			continue
+		if entry.Batch {
+			all[name] = readText(entry.SQL)
 		}
-		st := &batchableStatement{}
-		switch first, _ := firstWord(entry.SQL); first {
-		case "INSERT", "UPDATE", "DELETE", "MERGE":
-			st.keepsPath = !strings.Contains(strings.ToLower(entry.SQL), "set_config")
-			fallthrough
-		case "SELECT", "WITH":
-			st.cacheable = literalsAreStable(entry.SQL)
-		}
-		all[name] = st
 	}
 	return all
-}
-
-// batchDifferences lists the SQL that is known to behave differently in a batch.
-var batchDifferences = []struct {
-	pattern *regexp.Regexp
-	effect  string
-}{
-	{regexp.MustCompile(`(?i)\b(now\s*\(\s*\)|(transaction_timestamp|current_timestamp|current_time|current_date|localtimestamp|localtime)\b)|'now'`),
-		"all transactions of a batch get the same time (clock_timestamp() gives each its own)"},
-	{regexp.MustCompile(`(?i)\b(txid_current\w*|pg_current_xact_id\w*|pg_current_snapshot|xmin|xmax)\b`),
-		"all transactions of a batch have the same PostgreSQL transaction ID"},
-	{regexp.MustCompile(`(?i)\b(skip\s+locked|nowait)\b`),
-		"the transactions of a batch share their locks, so several can lock the same row"},
-	{regexp.MustCompile(`(?i)\bpg_(try_)?advisory_\w+`),
-		"the transactions of a batch share their locks, so several can get the same advisory lock"},
-	{regexp.MustCompile(`(?i)\b(currval|lastval|setval)\b`),
-		"a statement in a batch may run several times, and a rollback does not undo changes to a sequence"},
-	{regexp.MustCompile(`(?i)\block_timeout\b`),
-		"all transactions of a batch wait for as long as one of them waits for a lock"},
-}
-
-// checkBatches warns if "batch": true has no effect, or may change what a statement does.
-func (i *inspection) checkBatches(ctx context.Context) error {
-	const noEffect = `"batch": true has no effect, because `
-	switch {
-	case !i.cfg.Batches():
-		return nil
-	case i.cfg.Serializable:
-		i.warn(noEffect + `the participant has "serializable": true`)
-		return nil
-	case i.isolation != readCommitted:
-		i.warn(noEffect+`branches run at the isolation level %s: batches need "isolation": "read committed"`, i.isolation)
-		return nil
-	}
-	i.warnings = append(i.warnings, i.batchWarnings(ctx, i.cfg)...)
-	a, err := i.query(ctx, deferrableQuery)
-	if err != nil {
-		return fmt.Errorf("reading the deferrable constraints: %w", err)
-	}
-	if name := parseConstraintModes(a.rows[0]).obstacle; name != "" {
-		i.warn(noEffect+"SET CONSTRAINTS cannot address the deferrable constraint %s: give it a name that is unique in its schema, and grant %s USAGE on that schema", name, i.role)
-	}
-	return nil
-}
-
-// CheckBatches implements [participants.BatchChecker].
-func (p *participant) CheckBatches(ctx context.Context) (warnings []string, err error) {
-	err = p.withSession(ctx, func(s *session) error {
-		warnings = s.batchWarnings(ctx, p.cfg)
-		return nil
-	})
-	return warnings, err
-}
-
-// maxBatchCheck limits the search for triggers and functions, which can wait for the lock on a table.
-const maxBatchCheck = 5 * time.Second
-
-// batchWarnings looks for batchDifferences in the statements and in all that they reach. It must not make a
-// registration or a check fail, so it uses at most a third of the caller's time, and reports an error as a warning.
-func (s *session) batchWarnings(ctx context.Context, cfg Config) (warnings []string) {
-	deadline := time.Now().Add(maxBatchCheck)
-	if end, ok := ctx.Deadline(); ok {
-		deadline = time.Now().Add(min(maxBatchCheck, time.Until(end)/3))
-	}
-	var err error
-	for _, name := range slices.Sorted(maps.Keys(cfg.Catalogue)) {
-		entry := cfg.Catalogue[name]
-		if !entry.Batch || cfg.Serializable || s.isolation != readCommitted {
-			continue
-		}
-		warn := func(format string, args ...any) {
-			warnings = append(warnings, fmt.Sprintf("catalogue %q %s", name, fmt.Sprintf(format, args...)))
-		}
-		examine := func(path, sql string) {
-			for _, d := range batchDifferences {
-				if found := d.pattern.FindString(sql); found != "" {
-					warn(`%suses %s, and %s: remove "batch": true if that matters`, path, strings.Join(strings.Fields(found), " "), d.effect)
-				}
-			}
-		}
-		if examine("", entry.SQL); err != nil {
-			continue
-		}
-		var objects []row
-		if objects, err = s.reached(ctx, entry.SQL, deadline); err != nil {
-			warn("and the statements after it may reach triggers or functions that were not examined (%v): run decree participant check later", err)
-		}
-		for _, r := range objects {
-			if r[1] == nil {
-				warn(`reaches the %s, whose source cannot be read: remove "batch": true if it depends on the transaction's ID, time or locks, as history triggers do`, r.text(0))
-			}
-			examine("reaches the "+r.text(0)+", which ", rowTimestamp.ReplaceAllString(withoutComments(r.text(1)), ""))
-		}
-	}
-	return warnings
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -11,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 // This file prepares batches of transactions, and pass.go runs their members. The type batch is unrelated: it is a
@@ -25,7 +27,42 @@ func batches(config []byte) bool {
 
 // Batchable implements [participants.Batcher]. It is false until a connection has shown the isolation level.
 func (p *participant) Batchable(payload []byte) bool {
-	return len(p.batchable) > 0 && p.readCommitted.Load() && p.constraints.Load().obstacle == "" && p.cfg.Batchable(payload)
+	if len(p.batchable) == 0 || !p.readCommitted.Load() || p.constraints.Load().obstacle != "" {
+		return false
+	}
+	return p.mayBatch.Load().Batchable(payload)
+}
+
+// prove examines a statement with "batch": true, and reports whether it may share a transaction in this session.
+// Batchable follows the answer.
+func (p *participant) prove(ctx context.Context, s *session, name, limitWait string) (bool, error) {
+	obstacle, err := s.prove(ctx, p.cfg.Catalogue[name].SQL, p.batchable[name], limitWait)
+	if err != nil {
+		return false, err
+	}
+	p.mayBatchMu.Lock()
+	defer p.mayBatchMu.Unlock()
+	catalogue := p.mayBatch.Load().Catalogue
+	if entry := catalogue[name]; entry.Batch != (obstacle == "") {
+		entry.Batch, catalogue = obstacle == "", maps.Clone(catalogue)
+		catalogue[name] = entry
+		p.mayBatch.Store(&statements.Set{Catalogue: catalogue})
+		if !entry.Batch {
+			p.log.Info("a statement runs alone, because it could behave differently in a batch", "statement", name, "cause", obstacle)
+		}
+	}
+	return obstacle == "", nil
+}
+
+// proveAgain lets the statements that run alone return to batches if a migration has removed their obstacle.
+func (p *participant) proveAgain(ctx context.Context, s *session) (err error) {
+	for name := range p.batchable {
+		if !p.mayBatch.Load().Catalogue[name].Batch {
+			_, failure := p.prove(ctx, s, name, setLockTimeout(participants.BatchLockTimeout))
+			err = errors.Join(err, failure)
+		}
+	}
+	return err
 }
 
 // RunBatch implements [participants.Batcher].
@@ -84,7 +121,7 @@ func (p *participant) parseMembers(branches []participants.Branch) ([]marker.Mem
 	for i, b := range branches {
 		name, nameErr := sqldriver.NameOf(b)
 		parsed, err := p.parse(b.Payload)
-		if nameErr == nil && err == nil && !slices.ContainsFunc(parsed, func(st statement) bool { return p.batchable[st.Name] == nil }) {
+		if nameErr == nil && err == nil && !slices.ContainsFunc(parsed, func(st statement) bool { return p.batchable[st.Name] == nil || st.passesNow() }) {
 			names[i], members[i] = marker.Member{Branch: name, Digest: b.Digest}, parsed
 		}
 	}

@@ -254,10 +254,10 @@ func TestCancelledOrDisconnectedBatchIsNotRepeated(t *testing.T) {
 func TestBatchNeedsStandbysAndAPreparedSlot(t *testing.T) {
 	t.Parallel()
 	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "1"}}))
-	p := db.batcher(setConfig)
+	p := db.batcher("")
 	first := branchOf(nil)
 	mustRunBatch(t, p, first, membersOf(named("add", "a")))
-	members := membersOf(named("add", "b"), named("set", "synchronous_commit", "off", false))
+	members := membersOf(named("add", "b"))
 	if err := p.RunBatch(callContext(t), branchOf(nil), members, participants.Pass.Clean); !errors.Is(err, errNoSlot) {
 		t.Errorf("without a slot: %v", err)
 	}
@@ -288,21 +288,11 @@ func TestBatchSettingTraits(t *testing.T) {
 	}
 }
 
-func TestRegistrationWarnsAboutBatchStatements(t *testing.T) {
+func TestOnlyDeclaredStatementsAtReadCommittedAreBatched(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
-	entries := batchCatalogue(t, "")
-	entries["alone"] = statements.Entry{SQL: "SELECT now()"}
-	entries["harmless"] = statements.Entry{SQL: "SELECT clock_timestamp() AS now", Batch: true}
-	differing := []string{"now()", "CURRENT_TIMESTAMP", "txid_current()", "pg_advisory_xact_lock(1)", "lastval()",
-		"FROM counter FOR UPDATE SKIP LOCKED", "FROM counter FOR UPDATE NOWAIT"}
-	for i, sql := range differing {
-		entries[fmt.Sprint("differs", i)] = statements.Entry{SQL: "SELECT " + sql, Batch: true}
-	}
+	entries := map[string]statements.Entry{"alone": {SQL: "SELECT 1"}, "harmless": {SQL: "SELECT clock_timestamp() AS now", Batch: true}}
 	r := db.registered(map[string]any{"catalogue": entries})
-	if got := refusalOf(t, r); strings.Count(got, `"batch"`) != len(differing) || strings.Count(got, "differs") != len(differing) {
-		t.Errorf("the warnings are:\n%s", got)
-	}
 	p := waitUsable(t, mustOpen(t, r))
 	if !p.Batchable(named("harmless")) || p.Batchable(named("alone")) {
 		t.Error("Batchable does not follow the catalogue")
@@ -312,19 +302,9 @@ func TestRegistrationWarnsAboutBatchStatements(t *testing.T) {
 	db.exec("ALTER DATABASE " + db.database + " SET default_transaction_isolation = 'repeatable read'")
 	for _, r := range []participants.Registration{r, db.registered(map[string]any{"catalogue": entries, "serializable": true})} {
 		p := waitUsable(t, mustOpen(t, r))
-		if got := refusalOf(t, r); !strings.Contains(got, "has no effect") || p.Batchable(named("harmless")) {
-			t.Errorf("want no batches and a warning, got:\n%s", got)
+		if p.Batchable(named("harmless")) {
+			t.Error("want no batches above read committed")
 		}
 		wantFailed(t, p, []int{0}, named("harmless"))
-	}
-}
-
-func TestBatchUsesTheLockTimeoutThatItIsGiven(t *testing.T) {
-	t.Parallel()
-	p, b := sharedDatabase(t).batcher(`"show": {"sql": "SELECT current_setting($1) AS value", "params": ["name"], "returns": "r"}`), branchOf(nil)
-	b.LockTimeout = 75 * time.Millisecond
-	pass := mustRunBatch(t, p, b, membersOf(named("show", "lock_timeout"), named("show", "lock_timeout")))
-	if mustCommit(t, p, b); strings.Count(strings.Join(pass.Results, ""), "75ms") != 2 {
-		t.Errorf("the members saw %q", pass.Results)
 	}
 }

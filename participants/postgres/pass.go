@@ -15,11 +15,12 @@ import (
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 )
 
-// A pass sends all members of a batch in one pipeline, with statements between them that reset the session.
+// A pass sends all members of a batch in one pipeline. Their statements have proofs (proof.go), so none of them
+// changes the session for the next.
 //
 // The prepare follows in another round trip, so a pass needs no checked forms. It runs on what the driver last knew
-// about parameter types and constraints, and verifies that from the responses. If anything was outdated, it starts
-// again. The driver also checks the row counts, so a wrong count does not stop the pipeline.
+// about parameter types, constraints and proofs, and verifies that from the responses. If anything was outdated, it
+// starts again. The driver also checks the row counts, so a wrong count does not stop the pipeline.
 //
 // An SQL error does stop it. The pass then continues behind that member in a new transaction, only to find the other
 // failures.
@@ -28,10 +29,10 @@ const (
 	// searchWindow is the number of members in each pipeline after an SQL error. The server discards all that
 	// follow the next error, so sending the whole rest each time would take quadratic work.
 	searchWindow = 16
-	// maxModeChanges limits how often one pass starts again because the deferrable constraints have changed.
-	maxModeChanges = 3
+	// maxSchemaChanges limits how often one pass starts again because constraints or proofs were outdated.
+	maxSchemaChanges = 3
 	// usualSteps estimates the steps of a member in a pipeline, including its boundary.
-	usualSteps = 7
+	usualSteps = 3
 )
 
 // errOutdated makes a pass start again. Each cause can occur only a limited number of times.
@@ -46,13 +47,15 @@ type pass struct {
 	limitWait string        // the statement that shortens the lock timeout
 
 	// These record why the pass has started again. The keys are the names of statements.
-	uncached    map[string]bool
-	learned     map[string]kinds
-	modeChanges int
+	uncached      map[string]bool
+	learned       map[string]kinds
+	outdated      map[string]bool // its sentinel has changed
+	schemaChanges int
 
 	// These belong to the current attempt.
 	modes    constraintModes
 	verified map[string]bool // the statements that the current transaction has described
+	proven   map[string]bool // whether each statement that was looked at has a proof
 	outcome  participants.Pass
 }
 
@@ -66,10 +69,12 @@ type sentMember struct {
 func newPass(p *participant, s *session, b branch, members [][]statement) *pass {
 	timeout := min(cmp.Or(b.LockTimeout, participants.BatchLockTimeout), time.Duration(p.cfg.LockTimeout))
 	return &pass{
-		p: p, s: s, branch: b, members: members, limitWait: "SET LOCAL lock_timeout = " + milliseconds(timeout),
-		uncached: map[string]bool{}, learned: map[string]kinds{}, verified: map[string]bool{},
+		p: p, s: s, branch: b, members: members, limitWait: setLockTimeout(timeout),
+		uncached: map[string]bool{}, learned: map[string]kinds{}, outdated: map[string]bool{}, verified: map[string]bool{},
 	}
 }
+
+func setLockTimeout(d time.Duration) string { return "SET LOCAL lock_timeout = " + milliseconds(d) }
 
 // run makes the pass and leaves its transaction open. It sends no further pipeline once cancelled returns an error.
 func (r *pass) run(ctx context.Context, cancelled func() error) (participants.Pass, error) {
@@ -84,20 +89,27 @@ func (r *pass) run(ctx context.Context, cancelled func() error) (participants.Pa
 			}
 			return r.outcome, err
 		}
-		if r.modeChanges > maxModeChanges {
-			return participants.Pass{}, errors.New("the database's deferrable constraints keep changing")
+		if r.schemaChanges > maxSchemaChanges {
+			return participants.Pass{}, errSchemaChanging
 		}
 	}
 }
 
 func (r *pass) attempt(ctx context.Context, cancelled func() error) error {
-	r.outcome, r.modes = participants.Pass{}, *r.p.constraints.Load()
+	r.outcome, r.modes, r.proven = participants.Pass{}, *r.p.constraints.Load(), map[string]bool{}
 	waiting := make([]int, 0, len(r.members))
 	for i, m := range r.members {
-		if m == nil || r.s.isolation != readCommitted || r.modes.obstacle != "" {
-			r.outcome.Failed = append(r.outcome.Failed, i)
-		} else {
+		ok, err := r.mayRun(ctx, m)
+		switch e := serverError(err); {
+		case ok:
 			waiting = append(waiting, i)
+		case e != nil && waitedForLock(e):
+			r.outcome.Blocked = []int{i}
+			return nil
+		case err == nil, e != nil && !r.s.conn.IsClosed():
+			r.outcome.Failed = append(r.outcome.Failed, i)
+		default:
+			return err
 		}
 	}
 	for n, begin := len(waiting), true; n > 0 && r.outcome.Blocked == nil; {
@@ -114,6 +126,28 @@ func (r *pass) attempt(ctx context.Context, cancelled func() error) error {
 	return nil
 }
 
+// mayRun reports whether a member may share the transaction. It makes the proofs that the session lacks.
+func (r *pass) mayRun(ctx context.Context, member []statement) (ok bool, err error) {
+	if member == nil || r.s.isolation != readCommitted || r.modes.obstacle != "" {
+		return false, nil
+	}
+	for _, st := range member {
+		ok, seen := r.proven[st.Name]
+		if !seen {
+			if _, ok = r.s.proofs[st.SQL]; !ok || r.outdated[st.Name] {
+				r.s.rollback(ctx)
+				delete(r.outdated, st.Name)
+				ok, err = r.p.prove(ctx, r.s, st.Name, r.limitWait)
+			}
+			r.proven[st.Name] = ok
+		}
+		if !ok {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
 // runPipeline runs some members in one round trip, and returns how many of them the server has reached.
 func (r *pass) runPipeline(ctx context.Context, indexes []int, begin bool) (done int, err error) {
 	r.s.used = true
@@ -126,8 +160,13 @@ func (r *pass) runPipeline(ctx context.Context, indexes []int, begin bool) (done
 	for n, i := range indexes {
 		sent[n] = r.addMember(pipe, r.members[i])
 	}
+	var names []string
 	if r.outcome.Clean() {
 		pipe.query(deferrableQuery) // By now, the members' locks keep the constraints of their tables from changing.
+		for name := range r.proven {
+			names = append(names, name)
+			pipe.query(r.proofOf(name).sentinel)
+		}
 	}
 	responses, err := pipe.send()
 	if err != nil {
@@ -145,11 +184,27 @@ func (r *pass) runPipeline(ctx context.Context, indexes []int, begin bool) (done
 		}
 	}
 	if r.outcome.Clean() {
-		if err = responses[0].err; err == nil {
-			err = r.checkModes(parseConstraintModes(responses[0].rows[0]))
+		if err = firstError(responses); err == nil {
+			err = cmp.Or(r.checkModes(parseConstraintModes(responses[0].rows[0])), r.checkProofs(names, responses[1:]))
 		}
 	}
 	return len(indexes), err
+}
+
+func (r *pass) proofOf(name string) proof { return r.s.proofs[r.p.cfg.Catalogue[name].SQL] }
+
+// checkProofs returns errOutdated if the sentinel of one of the named statements has changed.
+func (r *pass) checkProofs(names []string, sentinels []response) error {
+	for i, name := range names {
+		if !r.proofOf(name).holds(sentinels[i]) {
+			r.outdated[name] = true
+		}
+	}
+	if len(r.outdated) == 0 {
+		return nil
+	}
+	r.schemaChanges++
+	return errOutdated
 }
 
 // addBegin adds the statements that start a new transaction, and returns their number. The batch's own marker row
@@ -158,8 +213,7 @@ func (r *pass) addBegin(pipe *batch) (n int) {
 	clear(r.verified)
 	if r.s.conn.TxStatus() != idle {
 		pipe.exec("ROLLBACK")
-		pipe.exec(discardSequences)
-		n = 2
+		n = 1
 	}
 	b := r.branch
 	pipe.exec(r.s.begin)
@@ -172,48 +226,36 @@ func (r *pass) addBegin(pipe *batch) (n int) {
 // addMember adds a member's statements and the boundary that follows it.
 //
 // A cached statement keeps its parameter types when a table changes, so the server also describes its SQL afresh.
-// That locks the tables, and so is needed only once in a transaction, unless the member has another search_path.
+// That locks the tables, and so is needed only once in a transaction.
 func (r *pass) addMember(pipe *batch, member []statement) sentMember {
 	sent := sentMember{described: make([]bool, len(member))}
 	pipe.returned = nil
-	defaultPath := true
 	for n, st := range member {
 		if k, ok := r.learned[st.Name]; ok {
 			st.kinds = k
 		}
-		info := r.p.batchable[st.Name]
-		if info.cacheable && !r.uncached[st.Name] && pipe.canCache(st.SQL) {
-			if sent.described[n] = !defaultPath || !r.verified[st.Name]; sent.described[n] {
+		if r.p.batchable[st.Name].cacheable && !r.uncached[st.Name] && pipe.canCache(st.SQL) {
+			if sent.described[n] = !r.verified[st.Name]; sent.described[n] {
 				pipe.describe(st.SQL)
-				r.verified[st.Name] = r.verified[st.Name] || defaultPath
+				r.verified[st.Name] = true
 			}
 			pipe.guarded(execStep, st.SQL, st)
 		} else {
 			pipe.plain(st)
 		}
 		pipe.returns(st.Statement)
-		defaultPath = defaultPath && info.keepsPath
 	}
 	sent.returned, sent.boundary = pipe.returned, r.addBoundary(pipe)
 	return sent
 }
 
-// addBoundary adds the statements that separate two members, and returns their number. Deferred triggers run first,
-// so that they have their own member's settings. Each of these costs the server a fraction of even a trivial SELECT.
-func (r *pass) addBoundary(pipe *batch) (n int) {
-	if r.modes.deferrable {
-		pipe.exec(runDeferred)
-		n++
+// addBoundary adds the statements that check a member's deferred constraints, and returns their number.
+func (r *pass) addBoundary(pipe *batch) int {
+	if !r.modes.deferrable {
+		return 0
 	}
-	pipe.exec("RESET ALL")
-	pipe.exec(discardSequences)
-	pipe.exec("RESET SESSION AUTHORIZATION") // RESET ALL leaves the user and the role alone.
-	if r.s.role != "none" {
-		pipe.exec("RESET ROLE") // Older servers do not return to the login's default role without it.
-		n++
-	}
-	pipe.exec(r.limitWait)
-	return n + 4 + pipe.restoreConstraints(r.modes)
+	pipe.exec(runDeferred)
+	return 1 + pipe.restoreConstraints(r.modes)
 }
 
 func (m sentMember) responses() int {
@@ -287,7 +329,7 @@ func (r *pass) checkModes(found constraintModes) error {
 		return nil
 	}
 	r.p.constraints.Store(&found)
-	r.modeChanges++
+	r.schemaChanges++
 	return errOutdated
 }
 

@@ -31,6 +31,8 @@ type session struct {
 	paramTypes map[string][]uint32
 	// guarded has the parameter kinds that a guard has confirmed, by the name of the cached statement.
 	guarded map[string]kinds
+	// proofs has the statements that may share a transaction, by SQL.
+	proofs map[string]proof
 	// The statements that begin a branch, and the user and role that it runs as; set by identify.
 	begin, beginReadOnly    string
 	isolation               string
@@ -63,7 +65,7 @@ type session struct {
 const sessionKey = "decree"
 
 func newSession(conn *pgconn.PgConn) *session {
-	s := &session{conn: conn, opened: time.Now(), parsed: map[string]string{}, paramTypes: map[string][]uint32{}, guarded: map[string]kinds{}, uncount: func() {}}
+	s := &session{conn: conn, opened: time.Now(), parsed: map[string]string{}, paramTypes: map[string][]uint32{}, guarded: map[string]kinds{}, proofs: map[string]proof{}, uncount: func() {}}
 	conn.CustomData()[sessionKey] = s
 	return s
 }

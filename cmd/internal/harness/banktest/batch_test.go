@@ -33,14 +33,13 @@ const (
 	// maxAmount is large enough that several percent of the transfers would overdraw an account.
 	maxAmount = balance / 6
 
-	// The version of an account counts its committed transfers. The trigger reports the state that it rejects.
+	// The version of an account counts its committed transfers.
 	batchSchema = `CREATE TABLE account (id int PRIMARY KEY, balance bigint NOT NULL, version bigint NOT NULL);
-INSERT INTO account SELECT generate_series(0, %d), %d, 0;
-CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS $$
-BEGIN RAISE 'overdraft of %% at version %%', OLD.balance, OLD.version; END $$;
-CREATE TRIGGER overdraft BEFORE UPDATE ON account FOR EACH ROW WHEN (NEW.balance < 0) EXECUTE FUNCTION reject()`
-	// With $3, an overdraft matches no row instead of raising an error. A batch notices the two in different ways.
-	batchMove = `UPDATE account SET balance = balance + $1, version = version + 1
+INSERT INTO account SELECT generate_series(0, %d), %d, 0`
+	// An overdraft fails a cast, whose error quotes the state that it rejects. With $3, it matches no row instead. A
+	// batch notices the two in different ways.
+	batchMove = `UPDATE account SET version = version + 1,
+balance = CASE WHEN balance + $1 < 0 THEN ('overdraft of ' || balance || ' at version ' || version)::int ELSE balance + $1 END
 WHERE id = $2 AND NOT ($3 AND balance + $1 < 0) RETURNING balance::int, version::int`
 )
 

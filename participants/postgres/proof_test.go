@@ -1,0 +1,233 @@
+package postgres
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+)
+
+const (
+	// keepVersion is the usual history trigger, which saves a row once in each transaction.
+	keepVersion = `CREATE TABLE history (n int);
+CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+	IF OLD.xmin::text::bigint <> txid_current() % 4294967296 THEN INSERT INTO history VALUES (1); END IF; RETURN NEW; END $$;
+CREATE FUNCTION mine(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1; END';
+`
+	proofSchema = keepVersion + `
+CREATE EXTENSION "uuid-ossp"; CREATE EXTENSION citext; CREATE EXTENSION file_fdw;
+CREATE TABLE versioned (id int PRIMARY KEY, n int);
+CREATE TRIGGER history BEFORE UPDATE ON versioned FOR EACH ROW EXECUTE FUNCTION keep();
+CREATE FUNCTION doubled(versioned) RETURNS int LANGUAGE sql AS 'SELECT 2';
+CREATE VIEW facade AS SELECT * FROM versioned;
+CREATE VIEW recent AS SELECT now() AS at;
+CREATE VIEW clock AS SELECT localtimestamp AS at;
+CREATE VIEW jobs AS SELECT * FROM counter FOR UPDATE SKIP LOCKED;
+CREATE VIEW versions AS SELECT xmin AS version FROM counter;
+CREATE VIEW classes AS SELECT relname FROM pg_class;
+CREATE MATERIALIZED VIEW stored AS SELECT now() AS at;
+CREATE TABLE ruled (n int); CREATE RULE also AS ON INSERT TO ruled DO ALSO INSERT INTO history VALUES (1);
+CREATE TABLE secured (n int); ALTER TABLE secured ENABLE ROW LEVEL SECURITY;
+CREATE UNLOGGED TABLE fast (n int);
+CREATE SERVER files FOREIGN DATA WRAPPER file_fdw; CREATE FOREIGN TABLE remote (n int) SERVER files OPTIONS (filename 'none');
+CREATE TABLE whole (n int) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF whole DEFAULT;
+CREATE TRIGGER history AFTER INSERT ON part FOR EACH ROW EXECUTE FUNCTION keep();
+CREATE TABLE parent (id int PRIMARY KEY);
+CREATE TABLE child (ref int PRIMARY KEY REFERENCES parent ON DELETE CASCADE);
+CREATE TABLE grandchild (up int REFERENCES child ON DELETE SET NULL);
+CREATE TRIGGER history AFTER UPDATE ON grandchild FOR EACH ROW EXECUTE FUNCTION keep();
+CREATE TABLE stamped (n int, tx bigint DEFAULT txid_current());
+CREATE TABLE series (id int, at timestamptz DEFAULT now(), PRIMARY KEY (id, at));
+CREATE TABLE local_series (at timestamp DEFAULT localtimestamp); CREATE UNIQUE INDEX ON local_series (date_trunc('milliseconds', at));
+CREATE TABLE checked (n int CHECK (mine(n) > 0));
+CREATE TABLE indexed (n int); CREATE INDEX ON indexed (mine(n));
+CREATE TABLE computed (n int, m int GENERATED ALWAYS AS (mine(n)) STORED);
+CREATE DOMAIN positive AS int CHECK (mine(VALUE) > 0); CREATE TABLE typed (n positive[]);
+CREATE OPERATOR @@@@ (RIGHTARG = int, FUNCTION = mine);
+CREATE TYPE mood AS ENUM ('glad'); CREATE TYPE size AS ENUM ('large');
+CREATE FUNCTION to_size(int) RETURNS size LANGUAGE sql AS $$ SELECT 'large'::size $$; CREATE CAST (int AS size) WITH FUNCTION to_size;
+CREATE TABLE ordinary (id serial PRIMARY KEY, other bigint GENERATED ALWAYS AS IDENTITY, u uuid DEFAULT uuid_generate_v4(),
+	owner int REFERENCES versioned ON DELETE CASCADE, age int CHECK (age > 0), locked bool, email citext UNIQUE, feels mood, felt mood[],
+	at timestamptz DEFAULT now(), a timestamp DEFAULT CURRENT_TIMESTAMP(3), b timestamp DEFAULT (now() AT TIME ZONE 'utc'),
+	twice int GENERATED ALWAYS AS (2 * age) STORED);
+CREATE TABLE line (ref int REFERENCES ordinary ON DELETE CASCADE ON UPDATE CASCADE, at timestamptz DEFAULT now()) PARTITION BY HASH (ref);
+CREATE TABLE line0 PARTITION OF line FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+CREATE TRIGGER same BEFORE UPDATE ON ordinary FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+CREATE TRIGGER off BEFORE UPDATE ON ordinary FOR EACH ROW EXECUTE FUNCTION keep(); ALTER TABLE ordinary DISABLE TRIGGER off`
+)
+
+func TestProofFindsWhatCouldNoticeABatch(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	db.exec(proofSchema)
+	p := db.participant()
+	const history = "the trigger history on versioned"
+	for _, c := range []struct{ sql, obstacle string }{
+		{"UPDATE versioned SET n = 1", history},
+		{`WITH w AS (update /* ! */ only "public"."versioned" SET n = 1) SELECT 1`, history},
+		{"INSERT INTO versioned VALUES (1) ON CONFLICT (id) DO UPDATE SET n = 1", history},
+		{"UPDATE facade SET n = 1", history},
+		{"INSERT INTO whole VALUES (1)", "on part"},
+		{"UPDATE whole SET n = 2", "on part"},
+		{"DELETE FROM parent", "on grandchild"},
+		{"INSERT INTO ruled VALUES (1)", "rule also"},
+		{"SELECT * FROM secured", "row security"},
+		{"INSERT INTO fast VALUES (1)", "unlogged"},
+		{"SELECT * FROM remote", "foreign table"},
+		{"SELECT * FROM recent", "now in the view recent"},
+		{"SELECT * FROM clock", "view clock"},
+		{"SELECT * FROM jobs", "view jobs"},
+		{"SELECT * FROM versions", "view versions"},
+		{"SELECT * FROM classes", "view classes"},
+		{"INSERT INTO stamped VALUES (1)", "txid_current in the default of stamped.tx"},
+		{"UPDATE stamped SET tx = DEFAULT", "stamped.tx"},
+		{"INSERT INTO series VALUES (1)", "series.at"},
+		{"INSERT INTO local_series DEFAULT VALUES", "local_series.at"},
+		{"UPDATE ordinary SET at = DEFAULT", "ordinary.at"},
+		{"INSERT INTO ordinary (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET at = excluded.at", "ordinary.at"},
+		{"UPDATE ordinary SET at = now()", "function now"},
+		{"UPDATE ordinary SET at = CURRENT_TIMESTAMP(3)", "CURRENT_TIMESTAMP"},
+		{"UPDATE ordinary SET at = 'Now'", "'now'"},
+		{"UPDATE checked SET n = 1", "mine in the constraint"},
+		{"UPDATE indexed SET n = 1", "mine in the index"},
+		{"UPDATE computed SET n = 1", "computed.m"},
+		{"UPDATE typed SET n = '{1}'", "type positive[]"},
+		{"SELECT 1::positive", "type positive"},
+		{"SELECT public.Mine (1)", "function mine"},
+		{"SELECT v.doubled FROM versioned v", "function doubled"},
+		{"SELECT @@@@ 1", "operator @@@@"},
+		{"SELECT 1::size", "cast to size"},
+		{"SELECT txid_current()", "txid_current"},
+		{`SELECT "pg_try_advisory_xact_lock"(1)`, "advisory"},
+		{"SELECT ('ordinary_id_seq'::regclass).currval", "currval"},
+		{"SELECT set_config('a.b', 'c', true)", "set_config"},
+		{"SELECT current_setting('lock_timeout')", "current_setting"},
+		{"SELECT pg_notify('a', 'b')", "pg_notify"},
+		{"SELECT count(*) FROM pg_locks", "pg_locks"},
+		{"UPDATE counter SET n = 1 RETURNING xmax", "xmax"},
+		{"SELECT FROM counter FOR UPDATE SKIP LOCKED", "LOCKED"},
+		{"SELECT FROM counter FOR UPDATE NOWAIT", "NOWAIT"},
+		{"SELECT 1 INTO copy", "SELECT INTO"},
+		{"SET LOCAL search_path = other", "SET"},
+
+		{"INSERT INTO versioned VALUES (1) ON CONFLICT DO NOTHING", ""},
+		{"DELETE FROM whole", ""},
+		{"UPDATE parent SET id = 1", ""},
+		{"UPDATE stamped SET n = 1", ""},
+		{"SELECT * FROM facade, stored, fast, ruled, typed, checked", ""},
+		{"INSERT INTO ordinary DEFAULT VALUES RETURNING *", ""},
+		{"INSERT INTO public.ordinary (age) VALUES ($1) ON CONFLICT (email) DO UPDATE SET age = ordinary.age + 1", ""},
+		{"UPDATE ordinary o SET at = clock_timestamp(), locked = true WHERE o.age IN (1, 2) AND email = replace($1, 'buy now', '')", ""},
+		{"DELETE FROM ordinary WHERE at < current_date - interval '1 day' -- now()", ""},
+		{"INSERT INTO line (ref) SELECT coalesce(max(id), nextval('ordinary_id_seq')) FROM ordinary", ""},
+		{"SELECT jsonb_build_object('a', concat(n, pg_catalog.lower(name))), 'glad'::mood FROM counter FOR UPDATE", ""},
+	} {
+		err := p.withSession(callContext(t), func(s *session) error {
+			got, err := s.prove(t.Context(), c.sql, readText(c.sql), setLockTimeout(callTimeout))
+			if (got == "") != (c.obstacle == "") || !strings.Contains(got, c.obstacle) {
+				t.Errorf("%s: the obstacle is %q, want %q", c.sql, got, c.obstacle)
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatalf("%s: %v", c.sql, err)
+		}
+	}
+}
+
+func TestMigrationEndsTheBatchesOfAStatement(t *testing.T) {
+	t.Parallel()
+	const (
+		update  = "UPDATE item SET n = abs(n::int2)"
+		insert  = "INSERT INTO item (n) VALUES (1)"
+		trigger = "CREATE TRIGGER history AFTER UPDATE ON %s FOR EACH ROW EXECUTE FUNCTION keep();"
+	)
+	// The server is the test's own, because DDL in other databases can also make it parse a sentinel again.
+	server := databases.ForTest(t, databases.Postgres, databases.Options{})
+	for name, c := range map[string]struct{ sql, setup, migration string }{
+		"trigger":              {update, "", fmt.Sprintf(trigger, "item")},
+		"trigger on partition": {update, "", fmt.Sprintf(trigger, "part")},
+		"enabled trigger":      {update, fmt.Sprintf(trigger, "part") + "ALTER TABLE part DISABLE TRIGGER history", "ALTER TABLE part ENABLE TRIGGER history"},
+		"new partition":        {update, "CREATE TABLE next (LIKE item);" + fmt.Sprintf(trigger, "next"), "ALTER TABLE item ATTACH PARTITION next FOR VALUES IN (2)"},
+		"new heir": {"UPDATE history SET n = 1", "CREATE TABLE next (LIKE history);" + fmt.Sprintf(trigger, "next"),
+			"ALTER TABLE next INHERIT history"},
+		"new cascade": {"UPDATE counter SET n = 1", "CREATE TABLE next (name text);" + fmt.Sprintf(trigger, "next"),
+			"ALTER TABLE next ADD FOREIGN KEY (name) REFERENCES counter ON UPDATE CASCADE"},
+		"rule":          {update, "", "CREATE RULE also AS ON UPDATE TO item DO ALSO INSERT INTO history VALUES (1)"},
+		"row security":  {update, "", "ALTER TABLE item ENABLE ROW LEVEL SECURITY"},
+		"check":         {update, "", "ALTER TABLE part ADD CHECK (mine(n) > 0) NOT VALID"},
+		"unlogged":      {insert, "", "ALTER TABLE part SET UNLOGGED"},
+		"default":       {insert, "", "ALTER TABLE item ALTER at SET DEFAULT to_timestamp(txid_current())"},
+		"unique key":    {insert, "", "DELETE FROM item; CREATE UNIQUE INDEX ON part (at) WHERE n = 2"},
+		"replaced view": {"SELECT * FROM latest", "CREATE VIEW latest AS SELECT max(at) FROM item", "CREATE OR REPLACE VIEW latest AS SELECT now() AS max"},
+		"new overload":  {update, "", "CREATE FUNCTION abs(text) RETURNS int LANGUAGE sql AS 'SELECT 1'"},
+		"hidden table": {update, "CREATE SCHEMA AUTHORIZATION CURRENT_USER",
+			"CREATE TABLE item (n int);" + fmt.Sprintf(trigger, "item")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			db := newTestDatabase(t, server)
+			db.exec(keepVersion + `CREATE TABLE item (n int, at timestamptz DEFAULT now()) PARTITION BY LIST (n);
+				CREATE TABLE part PARTITION OF item DEFAULT;` + c.setup)
+			p := db.batcher(fmt.Sprintf(`"it": {"sql": %q}`, c.sql))
+			for range 4 { // Each connection has a proof afterwards.
+				wantFailed(t, p, nil, named("it"), named("it"))
+			}
+			db.exec(c.migration)
+			wantFailed(t, p, []int{0, 2}, named("it"), named("read", "a"), named("it"))
+			if p.Batchable(named("it")) || !p.Batchable(named("read", "a")) {
+				t.Error("want only the changed statement to stay out of batches")
+			}
+		})
+	}
+}
+
+func TestStatementReturnsToBatchesWhenItsTriggerIsDropped(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	db.exec(keepVersion + "CREATE TRIGGER history BEFORE UPDATE ON counter FOR EACH ROW EXECUTE FUNCTION keep()")
+	p, add := db.batcher(""), named("add", "a")
+	wantFailed(t, p, []int{0, 1}, add, add)
+	for _, want := range []bool{false, true} {
+		must(t, p.withSession(callContext(t), func(s *session) error { return p.proveAgain(t.Context(), s) }))
+		if got := p.Batchable(add); got != want {
+			t.Fatalf("Batchable is %t, want %t", got, want)
+		}
+		db.exec("DROP TRIGGER IF EXISTS history ON counter")
+	}
+	wantFailed(t, p, nil, add, add)
+}
+
+func TestPassNoticesATriggerThatItWaitedFor(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	db.exec(keepVersion)
+	p, add, migration := db.batcher(""), named("add", "a"), db.connect()
+	for range 4 {
+		wantFailed(t, p, nil, add, add)
+	}
+	mustRun(t, migration, "BEGIN", "CREATE TRIGGER history BEFORE UPDATE ON counter FOR EACH ROW EXECUTE FUNCTION keep()")
+	b, done := branchOf(nil), make(chan error)
+	b.LockTimeout = callTimeout
+	go func() {
+		done <- p.RunBatch(callContext(t), b, membersOf(add, add), func(pass participants.Pass) bool {
+			if len(pass.Failed) != 2 {
+				t.Errorf("the pass is %+v, want both members to run alone", pass)
+			}
+			return false
+		})
+	}()
+	poll.Until(t, "the pass to wait", func() bool {
+		return db.query("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'") == "1"
+	})
+	mustRun(t, migration, "COMMIT")
+	must(t, <-done)
+}
+
+func TestMemberThatPassesNowRunsAlone(t *testing.T) {
+	t.Parallel()
+	p := sharedDatabase(t).batcher(`"time": {"sql": "SELECT $1::timestamptz", "params": ["at"]}, "times": {"sql": "SELECT $1::timestamptz[]", "params": ["at"]}`)
+	wantFailed(t, p, []int{0, 2}, named("time", "NOW"), named("time", "2026-01-01"), named("times", []string{"now"}), named("add", "buy now"))
+}
