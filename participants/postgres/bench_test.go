@@ -141,7 +141,7 @@ func BenchmarkRawSQLBranch(b *testing.B) {
 		}
 		for _, scan := range []string{"pg_class", "pg_locks"} {
 			b.Run(fmt.Sprintf("locks=%d/%s", locks, scan), func(b *testing.B) {
-				p.scanLocks.Store(scan == "pg_locks")
+				p.branchesScanLocks.Store(scan == "pg_locks")
 				used := backendTime(b, db, b.N, func() {
 					br := branchOf(rawSQL("INSERT INTO counter VALUES (txid_current(), 1)"))
 					mustPrepare(b, p, br)

@@ -20,7 +20,7 @@ func (i *inspection) checkCatalogue(ctx context.Context) error {
 	for _, name := range names {
 		b.exec("BEGIN")
 		b.describe(i.cfg.Catalogue[name].SQL)
-		b.query(unloggedWritten)
+		b.query(unloggedWritten, acceptedJSON(i.cfg))
 		b.endPart()
 		b.exec("ROLLBACK")
 		b.endPart()
@@ -46,7 +46,7 @@ func (i *inspection) checkCatalogue(ctx context.Context) error {
 		case len(parsed.described.ParamOIDs) != want:
 			problems = append(problems, fmt.Errorf(`catalogue %q: the statement has %d parameters, but "params" has %d names`, name, len(parsed.described.ParamOIDs), want))
 		case written.rows[0][0] != nil:
-			problems = append(problems, fmt.Errorf("catalogue %q: %s: %s", name, written.rows[0].text(0), unloggedAdvice))
+			problems = append(problems, fmt.Errorf("catalogue %q: %s", name, unloggedRefusal(written.rows[0].text(0))))
 		default:
 			if err := statements.CheckColumns(entry.Returns, namesOf(parsed.described.Fields)); err != nil && entry.Returns != "" {
 				problems = append(problems, fmt.Errorf("catalogue %q: %w", name, err))

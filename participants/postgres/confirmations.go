@@ -96,12 +96,12 @@ func (p *participant) leadGroup(ctx context.Context, g *confirmGroup) error {
 		for i, b := range g.members {
 			gids[i], locks[i] = b.name.GID(), strconv.FormatInt(b.name.PostgresLock(), 10)
 		}
-		found, err := s.query(ctx, p.sql.ConfirmMarked, `{"`+strings.Join(gids, `","`)+`"}`, "{"+strings.Join(locks, ",")+"}", s.databaseOID)
+		found, unlogged, err := p.queryPrepared(ctx, s, p.sql.ConfirmMarked, `{"`+strings.Join(gids, `","`)+`"}`, "{"+strings.Join(locks, ",")+"}", s.databaseOID)
 		endTurn() // The next group need not wait for the standbys.
 		confirmed = make(map[string]bool, len(found.rows))
 		synchronous := false
 		for _, r := range found.rows {
-			confirmed[r.text(0)] = r.bool(1)
+			confirmed[r.text(0)] = r.bool(1) && unlogged[r.text(0)] == ""
 			synchronous = r.bool(2)
 		}
 		if synchronous && slices.ContainsFunc(gids, func(gid string) bool { return !confirmed[gid] }) {

@@ -72,7 +72,7 @@ func (p *participant) ConfirmPrepared(ctx context.Context, b participants.Branch
 // confirm checks one branch. Unlike a group, it explains a no vote, and accepts a branch without a marker row.
 func (p *participant) confirm(ctx context.Context, s *session, b branch) (participants.Vote, error) {
 	gid := b.name.GID()
-	found, err := s.query(ctx, p.sql.Confirm, gid, b.name.PostgresLock())
+	found, unlogged, err := p.queryPrepared(ctx, s, p.sql.Confirm, gid, b.name.PostgresLock())
 	if err != nil {
 		return participants.Vote{}, err
 	}
@@ -81,6 +81,9 @@ func (p *participant) confirm(ctx context.Context, s *session, b branch) (partic
 	for _, r := range found.rows {
 		database, here, owner, mayEnd, role, marked = r.text(0), r.text(0) == s.databaseOID, r.text(1), r.bool(2), r.text(3), r.bool(4)
 		synchronous = r.bool(5)
+	}
+	if table := unlogged[gid]; table != "" && mayEnd {
+		return participants.No("%s", unloggedRefusal(table)), nil
 	}
 	if here && mayEnd && marked {
 		return p.voteOnceReplicated(ctx, s, b, synchronous) // its own marker row excludes any other

@@ -119,6 +119,7 @@ func (st statement) expected() (guard string, k kinds, args []any) {
 
 // plain adds a statement that is parsed for this branch only.
 func (b *batch) plain(st statement) {
+	b.s.noUnlogged = false
 	guard, k, args := st.expected()
 	if guard == "" {
 		b.execOnce(st.SQL, args...)
@@ -134,6 +135,7 @@ func (b *batch) plain(st statement) {
 // guarded adds a statement in a form that the session caches. Its parameters keep their types, so
 // the guard has to pass only once.
 func (b *batch) guarded(kind stepKind, form string, st statement) {
+	b.s.noUnlogged = false
 	name := b.cachedName(form)
 	guard, k, args := st.expected()
 	if known, ok := b.s.guarded[name]; guard != "" && (!ok || known != k) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -45,11 +44,6 @@ type statement struct {
 	// These are set only if an argument is an untyped list.
 	hints *kindHints
 	kinds kinds // the expected kinds of the parameters
-}
-
-// hasRawSQL reports whether any statement is not from the catalogue, and so was not checked at registration.
-func (w work) hasRawSQL() bool {
-	return slices.ContainsFunc(w.statements, func(st statement) bool { return st.Name == "" })
 }
 
 // Prepare implements participants.Participant.
@@ -298,8 +292,11 @@ func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (pa
 	b := s.batch(ctx)
 	b.exec(s.begin)
 	b.exec(p.sql.Insert, w.name.PostgresArgs(w.Digest, &epoch)...)
+	noUnlogged := s.noUnlogged
 	oneRoundTrip := b.statements(w)
-	checks := b.finalChecks(w, p.unloggedCheck())
+	b.exec(runDeferred)
+	unloggedCheck := p.addUnloggedCheck(b, noUnlogged) // its index among the final checks
+	checks := unloggedCheck + 1 + b.resetSession()
 	if oneRoundTrip {
 		b.execOnce(prepare)
 	}
@@ -319,11 +316,12 @@ func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (pa
 		var pgErr *pgconn.PgError
 		switch {
 		case errors.As(a.err, &pgErr):
-			return finalCheckVote(pgErr), nil
+			return finalCheckVote(pgErr)
 		case a.err != nil: // skipped, because parsing a checked form failed
 			return participants.Vote{}, errStaleStatement
 		}
 	}
+	s.noUnlogged = responses[firstCheck+unloggedCheck].rows[0].bool(0)
 	clean := responses[firstCheck+checks-1].isClean()
 	if !oneRoundTrip {
 		if err := p.storeResult(ctx, w); err != nil {

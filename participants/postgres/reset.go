@@ -49,16 +49,6 @@ const (
 // resetTimeout limits a rollback or reset that no caller waits for. After it, the connection is closed instead.
 const resetTimeout = time.Second
 
-// finalChecks adds the statements that must run just before the prepare, and returns their number.
-func (b *batch) finalChecks(w work, unloggedCheck string) int {
-	b.exec(runDeferred)
-	if !w.hasRawSQL() {
-		return 1 + b.resetSession()
-	}
-	b.exec(unloggedCheck)
-	return 2 + b.resetSession()
-}
-
 // resetSession adds the statements that reset a session after a rollback or before a prepare, and returns their
 // number. It can do less than resetAll, because a rollback undoes cursors, LISTEN and temporary tables, and a
 // prepare rejects them.
@@ -73,12 +63,14 @@ func (b *batch) resetSession() int {
 func (a response) isClean() bool { return a.err == nil && !a.rows[0].bool(0) }
 
 // finalCheckVote is the vote for a transaction that has failed one of the final checks.
-func finalCheckVote(e *pgconn.PgError) participants.Vote {
-	if _, tables, ok := strings.Cut(e.Message, unloggedMark); ok {
-		tables, _, _ = strings.Cut(tables, "]")
-		return participants.No("%s", tables+": "+unloggedAdvice)
+func finalCheckVote(e *pgconn.PgError) (participants.Vote, error) {
+	if table, ok := refusedTable(e); ok {
+		return participants.No("%s", unloggedRefusal(table)), nil
 	}
-	return abortVote("prepare", e)
+	if e.Code == invalidText && e.Where == "" && strings.Contains(e.Message, oldSnapshotMark) {
+		return participants.Vote{}, errStaleStatement
+	}
+	return abortVote("prepare", e), nil
 }
 
 // The server's status for a session.

@@ -48,14 +48,14 @@ func TestRoundTripsPerCall(t *testing.T) {
 		want trafficCounts
 		call func()
 	}{
-		{"prepare with expect_rows", trafficCounts{1, 8, 1}, func() { mustPrepare(t, p, strict) }},
-		{"prepare without expect_rows", trafficCounts{1, 8, 1}, func() { mustPrepare(t, p, quiet) }},
+		{"prepare with expect_rows", trafficCounts{1, 9, 1}, func() { mustPrepare(t, p, strict) }},
+		{"prepare without expect_rows", trafficCounts{1, 9, 1}, func() { mustPrepare(t, p, quiet) }},
 		{"commit", trafficCounts{1, 1, 1}, func() { mustCommit(t, p, strict) }},
 		{"a second commit", trafficCounts{5, 8, 6}, func() { mustCommit(t, p, strict) }},
 		{"abort", trafficCounts{1, 3, 1}, func() { mustAbort(t, p, quiet) }},
 		{"a second abort", trafficCounts{1, 3, 1}, func() { mustAbort(t, p, quiet) }},
 		{"abort of an unknown branch", trafficCounts{1, 3, 1}, func() { mustAbort(t, p, gone) }},
-		{"confirm and commit of an application's branch", trafficCounts{2, 2, 2}, func() {
+		{"confirm and commit of an application's branch", trafficCounts{2, 3, 3}, func() {
 			br, sql := applicationBranch(t, p)
 			if n := len(sql.Begin) + len(sql.Prepare); n > 7 {
 				t.Errorf("the application runs %d statements for decree, want at most 7", n)
@@ -64,7 +64,7 @@ func TestRoundTripsPerCall(t *testing.T) {
 			wantConfirmation(t, p, br, "")
 			mustCommit(t, p, br)
 		}},
-		{"a no vote", trafficCounts{2, 10, 1}, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
+		{"a no vote", trafficCounts{2, 11, 1}, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
 		{"a branch that reads", trafficCounts{1, 10, 1}, func() {
 			if v := voteOf(t, p, branchOf(named("read", "x"))); v.Kind != txn.VoteReadOnly {
 				t.Errorf("reading: %s", v.Kind)

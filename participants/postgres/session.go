@@ -52,6 +52,9 @@ type session struct {
 	turn                     sqldriver.Turn // of the caller that took it from the pool
 	// used is true if a branch's SQL has run since the last successful reset.
 	used bool
+	// noUnlogged is true if the session is known not to have opened any unlogged table that still exists; see
+	// unlogged.go. Sending a user's SQL clears it.
+	noUnlogged bool
 	// suspect is the first error of the current attempt that the session itself may have caused; see plans.go.
 	suspect errorKind
 	// notified is set when the server reports a NOTIFY; see traceNotifications.
@@ -239,6 +242,7 @@ func (b *batch) execOnce(sql string, args ...any) {
 
 // describe adds a statement that is parsed and not run.
 func (b *batch) describe(sql string) {
+	b.s.noUnlogged = false
 	b.pipeline.SendPrepare("", sql, nil)
 	b.steps = append(b.steps, step{kind: describeStep})
 }
