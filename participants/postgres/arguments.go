@@ -14,7 +14,11 @@ import (
 
 // needsType reports whether an argument is refused if its parameter is binary. A result has binary data in base64,
 // and nothing in a string shows whether the client means that or its characters.
-func (st statement) needsType(i int) bool { return st.TypeOf(i) == "" }
+// Null and PostgreSQL's hexadecimal notation cannot be base64, and programs have long been told to use them.
+func (st statement) needsType(i int) bool {
+	text, _ := st.Args[i].(string)
+	return st.TypeOf(i) == "" && st.Args[i] != nil && !strings.HasPrefix(text, `\x`)
+}
 
 // hasList reports whether an argument is an untyped list, whose encoding depends on its parameter's type.
 func (st statement) hasList() bool {

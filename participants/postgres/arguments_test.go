@@ -185,8 +185,8 @@ func TestArgumentsDependOnTheParameterType(t *testing.T) {
 		{column: "bytea", arg: `"AP8Q"`, refusal: `add "types": ["bytes"]`},
 		{column: "blob", arg: `"tea"`, refusal: "has no type"},
 		{column: "bytea", arg: `[1]`, refusal: "has no type"},
-		{column: "bytea", arg: `"\\x00ff10"`, refusal: "has no type"},
-		{column: "bytea", arg: `null`, refusal: "has no type"},
+		{column: "bytea", arg: `"\\x00ff10"`, want: `\x00ff10`},
+		{column: "bytea", arg: `null`, want: ``},
 		{column: "varbit", arg: `101`, types: `"bit"`, refusal: "binary digits"},
 	} {
 		// The table is created by the branch, so its types cannot be known beforehand.
@@ -251,6 +251,7 @@ func TestBinaryParameterOfTheCatalogueNeedsAType(t *testing.T) {
 	typed, untyped := named("typed", "a", "AP8Q", "b"), named("untyped", "a", "AP8Q", "b")
 	for range 4 { // The two entries share their cached statements.
 		commitPayload(t, p, typed)
+		commitPayload(t, p, named("untyped", "a", `\x00ff`, nil))
 		mustRefuse(t, p, branchOf(untyped), `"types": {"photo": "bytes"}`)
 		wantFailed(t, p, []int{1}, typed, untyped)
 	}

@@ -300,7 +300,7 @@ func TestOnlyDeclaredStatementsAtReadCommittedAreBatched(t *testing.T) {
 	wantFailed(t, p, []int{1}, named("harmless"), named("alone"))
 
 	db.exec("ALTER DATABASE " + db.database + " SET default_transaction_isolation = 'repeatable read'")
-	for _, r := range []participants.Registration{r, db.registered(map[string]any{"catalogue": entries, "serializable": true})} {
+	for _, r := range []participants.Registration{r, db.registered(map[string]any{"catalogue": entries, "serializable": true, "accept": []string{"weak-isolation"}})} {
 		p := waitUsable(t, mustOpen(t, r))
 		if p.Batchable(named("harmless")) {
 			t.Error("want no batches above read committed")

@@ -111,15 +111,10 @@ type inspection struct {
 	identity      string
 	problems      []error
 	badStatements error // catalogue statements that cannot run; other branches are unaffected
-	warnings      []string
 }
 
 func (i *inspection) problem(format string, args ...any) {
 	i.problems = append(i.problems, fmt.Errorf(format, args...))
-}
-
-func (i *inspection) warn(format string, args ...any) {
-	i.warnings = append(i.warnings, fmt.Sprintf(format, args...))
 }
 
 // run performs all checks. It runs the additional ones, and reads or creates tables, only if the server is the

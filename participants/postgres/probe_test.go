@@ -144,7 +144,7 @@ func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 	message := mustBeUnfit(t, registrationOf(t, b.server.DSN(b.database), bad),
 		`"typo": syntax error`, `"gone": relation "nowhere" does not exist`, `"column": column "m"`,
 		`"few": the statement has 2 parameters, but "params" has 1`, `"many": the statement has 1 parameters, but "params" has 2`,
-		`"two": cannot insert multiple commands`, `"fleeing": journal: the table is UNLOGGED`, `"view": journal: the table is UNLOGGED`,
+		`"two": cannot insert multiple commands`, `"fleeing": table public.journal is UNLOGGED`, `"view": table public.journal is UNLOGGED`,
 		`the statement produces no result set to return as "counters"`, `duplicate column name "n"`)
 	if strings.Contains(message, `"add"`) || strings.Contains(message, `"reads"`) {
 		t.Errorf("a valid statement was rejected: %s", message)
