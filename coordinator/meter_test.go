@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -210,10 +211,10 @@ func TestLoadsCountCallsInFlight(t *testing.T) {
 		for _, l := range r.c.Loads() {
 			loads[l.Participant] = l
 		}
-		if got, want := loads["a"], (Load{Participant: "a", Unfinished: 1, Preparing: 1}); got != want {
+		if got, want := loads["a"], (Load{Participant: "a", Unfinished: 1, Preparing: 1}); !reflect.DeepEqual(got, want) {
 			t.Errorf("a: %+v, want %+v", got, want)
 		}
-		if got, want := loads["b"], (Load{Participant: "b", Unfinished: 1, Delivering: 1, Pace: 1}); got != want {
+		if got, want := loads["b"], (Load{Participant: "b", Unfinished: 1, Delivering: 1, Pace: 1}); !reflect.DeepEqual(got, want) {
 			t.Errorf("b: %+v, want %+v", got, want)
 		}
 		close(hold)

@@ -1,12 +1,14 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -21,13 +23,23 @@ var settingLevels = []struct {
 	{"isolation", []string{"mysql"}, fsm.LevelSafeDefaults},
 }
 
+// levelWait lets a registration succeed while the nodes of a new or upgraded cluster are still starting.
+const levelWait = 3 * levelInterval
+
 // checkSettingLevels returns an error that wraps fsm.ErrLevel unless every node knows the settings of r.
-func (n *Node) checkSettingLevels(r participants.Registration) error {
+func (n *Node) checkSettingLevels(ctx context.Context, r participants.Registration) error {
 	var config map[string]json.RawMessage
 	_ = json.Unmarshal(r.Config, &config) // The driver reports a configuration that is not an object.
+	ctx, cancel := context.WithTimeout(ctx, levelWait)
+	defer cancel()
 	for name := range config {
 		for _, s := range settingLevels {
-			if err := n.Machine.Level().Require(s.level); err != nil && strings.EqualFold(name, s.setting) && slices.Contains(s.drivers, r.Driver) {
+			if !strings.EqualFold(name, s.setting) || !slices.Contains(s.drivers, r.Driver) {
+				continue
+			}
+			for n.Machine.Level() < s.level && async.Sleep(ctx, levelInterval/20) {
+			}
+			if err := n.Machine.Level().Require(s.level); err != nil {
 				return n.explainLevel(fmt.Errorf("cannot store the setting %q: %w", s.setting, err))
 			}
 		}

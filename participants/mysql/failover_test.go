@@ -71,7 +71,7 @@ func TestReplicatedDatabase(t *testing.T) {
 	if got := refusal(`, "accept": ["async-standby", "keyless-table:keyless"]`); got != "" {
 		t.Errorf("accepted findings are refused: %s", got)
 	}
-	p := b.openAt(t, dsn(primary), `, "raw_sql": true`)
+	p := b.openAt(t, dsn(primary), `, "raw_sql": true, "accept": ["async-standby", "keyless-table"]`)
 	awaitFindings(t, p, "async-standby keyless-table:keyless")
 	b.exec(t, "DROP TABLE keyless")
 	checkWriteTest(t, b, p, replica)

@@ -19,13 +19,12 @@ const (
 	nontransactionalFinding = "nontransactional-table"
 	// keylessTable is followed by the table's name.
 	keylessTable    = "keyless-table"
-	statementBinlog = "statement-binlog"
 	stoppedReplica  = "stopped-replica"
 	writableReplica = "writable-replica"
 )
 
 var findingNames = []string{
-	sqldriver.AsyncStandby, keylessTable, nontransactionalFinding, sqldriver.RelaxedDurability, statementBinlog, stoppedReplica, writableReplica,
+	sqldriver.AsyncStandby, keylessTable, nontransactionalFinding, sqldriver.RelaxedDurability, stoppedReplica, writableReplica,
 }
 
 var _ participants.FitnessChecker = (*participant)(nil)
@@ -64,16 +63,13 @@ func (s *session) findings(ctx context.Context, inherited *time.Time) (found []p
 				"keep that log enabled, and set innodb_flush_log_at_trx_commit = 1 with SET GLOBAL and@configuration"},
 		{finding: sqldriver.RelaxedDurability, when: "@@global.log_bin <> 0 AND @@global.sync_binlog <> 1",
 			advice: "the binary log is not flushed for each commit, so a crash can undo a commit: set sync_binlog = 1 with SET GLOBAL and@configuration"},
-		{finding: statementBinlog, when: "@@global.log_bin <> 0 AND @@global.binlog_format = 'STATEMENT'",
-			advice: "the binary log contains statements, so a replica can compute other results for concurrent XA branches: set binlog_format = ROW@configuration"},
 		{finding: writableReplica, when: s.server.replica,
 			advice: "the server is a writable replica, so its source does not receive decree's commits, unless the two replicate from each other: point the DSN at the source"},
 	})
 	if err != nil {
 		return nil, err
 	}
-	// SHOW REPLICAS needs another privilege. Neither it nor the process list shows a replica that is disconnected.
-	replicas, err := s.number(ctx, "SELECT COUNT(*) FROM "+sessionList+" WHERE command LIKE 'Binlog Dump%'")
+	replicas, err := s.countReplicas(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list the replicas: %w", err)
 	}
@@ -110,9 +106,12 @@ func (s *session) matching(ctx context.Context, checks []settingCheck) (found []
 	return found, nil
 }
 
+var rowLogging = settingCheck{when: "@@global.log_bin <> 0 AND @@global.binlog_format = 'STATEMENT'",
+	advice: "decree's own statements run at READ COMMITTED, which statement-based binary logging does not support: set binlog_format = ROW@configuration"}
+
 // settings returns an error that lists the settings with which the driver cannot work.
 func (i inspection) settings(ctx context.Context) error {
-	found, err := i.session.matching(ctx, i.session.server.requirements)
+	found, err := i.session.matching(ctx, append([]settingCheck{rowLogging}, i.session.server.requirements...))
 	for _, f := range found {
 		err = errors.Join(err, errors.New(f.Detail))
 	}

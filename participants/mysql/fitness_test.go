@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -46,4 +47,17 @@ func refusalOf(t *testing.T, r participants.Registration) string {
 		return err.Error()
 	}
 	return ""
+}
+
+func TestBackupToolIsNotAReplica(t *testing.T) {
+	t.Parallel()
+	primary := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
+	b := newTestDatabase(t, primary)
+	stop, err := primary.StreamLog(t.Context())
+	must(t, err)
+	defer stop()
+	if got := refusalOf(t, b.registration(t, primary.DSN(b.database), "")); got != "" {
+		t.Errorf("with the privilege to list replicas: %s", got)
+	}
+	mustBeUnfit(t, b.registration(t, b.login(t, "clerk")(primary), ""), "REPLICATION SLAVE", `["async-standby"]`)
 }

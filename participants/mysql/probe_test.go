@@ -10,8 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
@@ -76,11 +74,11 @@ func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
 	b := newTestDatabase(t, server)
 	r := b.registration(t, server.DSN(b.database), "")
 	mustBeUnfit(t, r, "innodb_flush_log_at_trx_commit = 1", "sync_binlog = 1", "set binlog_format = ")
-	p := b.open(t, `, "accept": ["relaxed-durability", "statement-binlog"]`)
-	awaitFindings(t, p, "relaxed-durability! relaxed-durability! statement-binlog!")
+	b.exec(t, "SET GLOBAL binlog_format = MIXED")
+	p := b.open(t, `, "accept": ["relaxed-durability"]`)
+	awaitFindings(t, p, "relaxed-durability! relaxed-durability!")
 	b.exec(t, "SET GLOBAL innodb_flush_log_at_trx_commit = 1")
 	b.exec(t, "SET GLOBAL sync_binlog = 1")
-	b.exec(t, "SET GLOBAL binlog_format = MIXED")
 	awaitFindings(t, p, "")
 	if b.isMySQL() {
 		b.exec(t, "ALTER INSTANCE DISABLE INNODB REDO_LOG")
@@ -183,12 +181,6 @@ func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 	_, err := (Driver{}).Probe(callContext(t), r, logger())
 	if strings.Contains(err.Error(), `"fine"`) {
 		t.Errorf("probe: %v, though nothing is wrong with that", err)
-	}
-	// Raw SQL is not known in advance, so the probe can only warn.
-	var log bytes.Buffer
-	open := b.registration(t, server.DSN(b.database), rawSQL)
-	if _, err := (Driver{}).Probe(callContext(t), open, hclog.New(&hclog.LoggerOptions{Output: hclogSink{&log}})); err != nil || !strings.Contains(log.String(), "journal") {
-		t.Errorf("probe: %v, log %s; want a warning about the journal", err, log.String())
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -58,8 +59,8 @@ func (r semiSync) number(key string) uint64 {
 // fallsBack reports whether commits soon stop waiting for a replica that is missing.
 func (r semiSync) fallsBack() bool { return r.number("timeout") < uint64(safeFallback.Milliseconds()) }
 
-// findings says how a failover can lose commits. replicas counts the readers of the binary log. A DSN has only one
-// address, so decree never follows a failover by itself.
+// findings says how a failover can lose commits. A DSN has only one address,
+// so decree never follows a failover by itself.
 func (r semiSync) findings(replicas int64) (found []participants.Finding) {
 	report := func(problem, fix string) {
 		found = append(found, participants.Finding{Name: sqldriver.AsyncStandby, Latent: true,
@@ -67,7 +68,8 @@ func (r semiSync) findings(replicas int64) (found []participants.Finding) {
 	}
 	if !r.on("enabled") {
 		if replicas > 0 {
-			report("is asynchronous", fmt.Sprintf("enable semi-synchronous replication with %senabled = ON, %[1]swait_point = AFTER_SYNC and %[1]stimeout = %s", r.prefix, longestFallback))
+			report("is asynchronous", fmt.Sprintf("enable semi-synchronous replication with %senabled = ON, %[1]swait_point = AFTER_SYNC and %[1]stimeout = %s. "+
+				"If only backup or CDC tools read the binary log, let decree see that with the privilege REPLICATION SLAVE (on MariaDB, REPLICATION MASTER ADMIN)", r.prefix, longestFallback))
 		}
 		return found
 	}
@@ -92,6 +94,20 @@ func (r semiSync) findings(replicas int64) (found []participants.Finding) {
 
 // sessionList is the table of all sessions, which PROCESS may read.
 const sessionList = "/*M! information_schema.processlist */ /*!80000 performance_schema.processlist */"
+
+// countReplicas cannot see a replica that is disconnected. Backup and change data capture tools read the binary log
+// too. Only the list of registered replicas leaves them out, and that needs another privilege.
+func (s *session) countReplicas(ctx context.Context) (int64, error) {
+	readers, err := s.number(ctx, "SELECT COUNT(*) FROM "+sessionList+" WHERE command LIKE 'Binlog Dump%'")
+	if err != nil || readers == 0 {
+		return 0, err
+	}
+	registered, err := s.query(ctx, "SHOW /*M! SLAVE HOSTS */ /*!80000 REPLICAS */")
+	if mysqlerr.Number(err) == errDenied {
+		return readers, nil
+	}
+	return int64(len(registered)), err
+}
 
 // errNoReplica is wrapped by the error for a primary whose commits wait for a replica.
 var errNoReplica = errors.New("a semi-synchronous replica is missing, so nothing can commit")

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -46,4 +47,53 @@ func refusalOf(t *testing.T, r participants.Registration) string {
 		return err.Error()
 	}
 	return ""
+}
+
+func TestAsynchronousStandbyStopsPreparesOnlyIfDecreeWouldFollowIt(t *testing.T) {
+	t.Parallel()
+	db := newTestDatabase(t, databases.PrimaryForTest(t, databases.Postgres, databases.Options{}))
+	db.registered(nil)
+	db.exec("CREATE ROLE app LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO app")
+	dsn := asLogin(db.server.DSN(db.database), "app")
+	single := registrationOf(t, dsn, nil)
+	several := registrationOf(t, strings.Replace(dsn, db.server.Dir(), db.server.Dir()+","+t.TempDir(), 1), nil)
+	one, many := mustOpen(t, single), mustOpen(t, several)
+
+	stop, err := db.server.StreamLog(t.Context())
+	must(t, err)
+	awaitFindings(t, many, "async-standby")
+	if got := findingsOf(t, one) + refusalOf(t, single); got != "" {
+		t.Errorf("a backup tool counts as a standby: %s", got)
+	}
+	stop()
+
+	standby := databases.ReplicaForTest(t, db.server, databases.Options{})
+	awaitFindings(t, one, "async-standby")
+	awaitFindings(t, many, "async-standby!")
+	mustBeUnfit(t, single, "synchronous_standby_names is empty", `"accept": ["async-standby"]`)
+	if got := refusalOf(t, registrationOf(t, dsn, map[string]any{"accept": []string{"async-standby"}})); got != "" {
+		t.Errorf("an accepted standby is refused: %s", got)
+	}
+
+	must(t, db.server.SetSynchronous(t.Context(), true))
+	awaitFindings(t, many, "")
+	if got := refusalOf(t, several); got != "" {
+		t.Errorf("a synchronous standby is refused: %s", got)
+	}
+
+	must(t, db.server.SetSynchronous(t.Context(), false))
+	must(t, standby.Kill())
+	awaitFindings(t, one, "")
+	awaitFindings(t, many, "async-standby!") // The standby could come back and be promoted.
+}
+
+func TestSettingsThatChangeAfterRegistrationAreFound(t *testing.T) {
+	t.Parallel()
+	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
+	r := db.registered(nil)
+	p := mustOpen(t, r)
+	awaitFindings(t, p, "")
+	must(t, db.server.Exec(t.Context(), "", "ALTER SYSTEM SET fsync = off; ALTER SYSTEM SET full_page_writes = off; SELECT pg_reload_conf()"))
+	awaitFindings(t, p, "relaxed-durability! partial-page-writes")
+	mustBeUnfit(t, r, `["relaxed-durability"]`, `["partial-page-writes"]`)
 }

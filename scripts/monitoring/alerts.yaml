@@ -72,6 +72,14 @@ groups:
           summary: "Participant {{ $labels.participant }} is down"
           description: "Deliveries to a participant keep failing, and its prepared branches stay locked. decree retries indefinitely. Transactions that do not use it are not affected."
           runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreeparticipantdown
+      - alert: DecreeParticipantUnsafe
+        expr: 'max by (job, cluster, participant) (decree_participant_findings) > 0'
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Participant {{ $labels.participant }} could lose commits"
+          description: "A participant has a finding that its registration does not accept, such as relaxed durability or an asynchronous standby. Some findings stop its transactions."
+          runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreeparticipantunsafe
       - alert: DecreeDeliveriesSetAside
         expr: 'max by (job, cluster, participant) (decree_participant_deliveries_set_aside) > 0'
         for: 5m

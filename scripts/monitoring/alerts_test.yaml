@@ -243,6 +243,27 @@ tests:
       - eval_time: 5m
         alertname: DecreeParticipantDown
         exp_alerts: []
+  - name: DecreeParticipantUnsafe fires
+    interval: 1m
+    input_series:
+      - {series: 'decree_participant_findings{job="decree", instance="n1", participant="bank-a"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: DecreeParticipantUnsafe
+        exp_alerts:
+          - exp_labels: {"job": "decree", "participant": "bank-a", "severity": "critical"}
+            exp_annotations:
+              summary: "Participant bank-a could lose commits"
+              description: "A participant has a finding that its registration does not accept, such as relaxed durability or an asynchronous standby. Some findings stop its transactions."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreeparticipantunsafe
+  - name: DecreeParticipantUnsafe is quiet
+    interval: 1m
+    input_series:
+      - {series: 'decree_participant_findings{job="decree", instance="n1", participant="bank-a"}', values: '0x10'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: DecreeParticipantUnsafe
+        exp_alerts: []
   - name: DecreeDeliveriesSetAside fires
     interval: 1m
     input_series:

@@ -125,6 +125,7 @@ func TestNodeExportsItsActivity(t *testing.T) {
 		`decree_participant_deliveries_pending{participant="a"} 0`,
 		`decree_participant_deliveries_set_aside{participant="a"} 0`,
 		`decree_participant_down{participant="a"} 0`,
+		`decree_participant_findings{participant="a"} 0`,
 		`decree_participant_paused{participant="a"} 0`,
 		`decree_leader 1`, `decree_leader_known 1`, `decree_members 1`, `decree_voters 1`,
 		`decree_damaged_transactions 0`,

@@ -111,6 +111,7 @@ var (
 	preparingAt  = newDesc("participant_prepares_pending", "Prepare calls to a participant that are in flight or queued.", "participant")
 	setAsideAt   = newDesc("participant_deliveries_set_aside", "Deliveries that keep failing although their participant is up, and are retried slowly.", "participant")
 	downAt       = newDesc("participant_down", "1 if deliveries to a participant keep failing, so that only one is attempted at a time.", "participant")
+	findingsAt   = newDesc("participant_findings", "Findings of a participant's last fitness check that its registration does not accept.", "participant")
 )
 
 // Describe implements prometheus.Collector.
@@ -118,7 +119,7 @@ func (c nodeCollector) Describe(out chan<- *prometheus.Desc) {
 	for _, r := range nodeMetrics {
 		out <- r.desc
 	}
-	for _, d := range []*prometheus.Desc{unfinishedAt, pausedAt, pendingAt, preparingAt, setAsideAt, downAt} {
+	for _, d := range []*prometheus.Desc{unfinishedAt, pausedAt, pendingAt, preparingAt, setAsideAt, downAt, findingsAt} {
 		out <- d
 	}
 }
@@ -143,6 +144,10 @@ func (c nodeCollector) Collect(out chan<- prometheus.Metric) {
 }
 
 func collectLoad(out chan<- prometheus.Metric, l coordinator.Load) {
+	var findings float64
+	for _, f := range l.Findings {
+		findings += one(!f.Accepted)
+	}
 	for _, r := range []struct {
 		desc  *prometheus.Desc
 		value float64
@@ -151,6 +156,7 @@ func collectLoad(out chan<- prometheus.Metric, l coordinator.Load) {
 		{preparingAt, float64(l.Preparing + l.PreparesWaiting)},
 		{setAsideAt, float64(l.SetAside)},
 		{downAt, one(l.Down())},
+		{findingsAt, findings},
 	} {
 		out <- prometheus.MustNewConstMetric(r.desc, prometheus.GaugeValue, r.value, l.Participant)
 	}

@@ -106,3 +106,43 @@ func (s *Server) Dump(ctx context.Context, database string, flags ...string) (st
 	}
 	return string(dump), nil
 }
+
+// StreamLog copies the server's WAL or binary log as a backup tool does, through a replication connection. It returns
+// once the tool is connected. The tool runs until stop is called. On MySQL, it is MariaDB's mariadb-binlog.
+func (s *Server) StreamLog(ctx context.Context) (stop func(), err error) {
+	dir, err := os.MkdirTemp(s.dir, "stream-")
+	if err != nil {
+		return nil, err
+	}
+	name, sibling := "mariadb-binlog", "/usr/bin"
+	args := []string{"--no-defaults", "--user=root", "--socket=" + filepath.Join(s.dir, mariadbSocket),
+		"--read-from-remote-server", "--raw", "--stop-never", "--stop-never-slave-server-id=99999"}
+	connected := "SELECT COUNT(*) > 0 FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'"
+	if p, ok := s.engine.(postgres); ok {
+		name, sibling, args = "pg_receivewal", p.binDir(), []string{"--directory=.", "--no-sync", "--dbname=" + s.DSN("")}
+		connected = "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'pg_receivewal'"
+	} else if logs, err := s.Query(ctx, "", "SHOW BINARY LOGS"); err != nil {
+		return nil, err
+	} else {
+		newest := logs[strings.LastIndex(logs, "\n")+1:]
+		args = append(args, strings.Fields(newest)[0])
+	}
+	path, err := program(name, sibling)
+	if err != nil {
+		return nil, err
+	}
+	cmd := exec.CommandContext(ctx, path, args...)
+	cmd.Dir, cmd.Env = dir, environment()
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	stop = func() {
+		_ = cmd.Process.Kill() // It may have ended with its connection.
+		_ = cmd.Wait()
+	}
+	if err := s.await(ctx, name+" to connect", connected); err != nil {
+		stop()
+		return nil, err
+	}
+	return stop, nil
+}

@@ -112,6 +112,7 @@ type sqlStore struct {
 	name      string
 	reference string // to the DSN, as the nodes read it
 	db        *sql.DB
+	accept    []string
 }
 
 // SQLDatabase is the name of a store's database on its server.
@@ -133,12 +134,12 @@ func OpenSQL(ctx context.Context, c *testcluster.Cluster, name string, server *d
 
 // AttachSQL returns an account store for a database that already has an [AccountTable]. The nodes
 // read their DSN from dsnFile and the audit reads db, so a test can move the two separately. The
-// caller closes db.
-func AttachSQL(name string, engine databases.Engine, dsnFile string, db *sql.DB) AccountStore {
+// caller closes db. The store's registration accepts the named findings.
+func AttachSQL(name string, engine databases.Engine, dsnFile string, db *sql.DB, accept ...string) AccountStore {
 	if engine == databases.Postgres {
-		return &sqlStore{postgres(), name, "file:" + dsnFile, db}
+		return &sqlStore{postgres(), name, "file:" + dsnFile, db, accept}
 	}
-	return &sqlStore{mysql(), name, "file:" + dsnFile, db}
+	return &sqlStore{mysql(), name, "file:" + dsnFile, db, accept}
 }
 
 func openSQL(ctx context.Context, c *testcluster.Cluster, name string, engine databases.Engine, auditDSN, nodeDSN string) (AccountStore, error) {
@@ -168,14 +169,16 @@ func newSQLStore(ctx context.Context, engine databases.Engine, dsn, name, refere
 	if _, err := db.ExecContext(ctx, AccountTable); err != nil {
 		return nil, errors.Join(fmt.Errorf("create the accounts of %s: %w", name, err), db.Close())
 	}
-	return &sqlStore{d, name, reference, db}, nil
+	return &sqlStore{d, name, reference, db, nil}, nil
 }
 
 // Registration includes a catalogue, so that requests carry no SQL.
 func (o *sqlStore) Registration() *decreev1.Participant {
-	return registration(o.name, o.driver, map[string]any{
-		"dsn": o.reference, "catalogue": o.catalogue(),
-	})
+	config := map[string]any{"dsn": o.reference, "catalogue": o.catalogue()}
+	if len(o.accept) > 0 {
+		config["accept"] = o.accept
+	}
+	return registration(o.name, o.driver, config)
 }
 
 // statement refers to a catalogue entry in a payload.

@@ -35,6 +35,7 @@ type operation struct {
 	name         string
 	run          func(*dba)
 	mayLose      bool
+	harmless     bool // it resembles a danger, but must not stop a transfer even if no finding is accepted
 	postgresOnly bool
 	mysqlOnly    bool // MySQL and MariaDB
 }
@@ -58,12 +59,17 @@ var operations = []operation{
 	{name: "misdirect-name", run: (*dba).misdirectSecondName},
 	{name: "restart", run: (*dba).restart},
 	{name: "rotate-password", run: (*dba).rotatePassword},
-	{name: "add-column", run: (*dba).addAndDropColumn},
-	{name: "retype-column", run: (*dba).retypeColumn},
-	{name: "add-index", run: (*dba).addIndex},
-	{name: "replace-trigger", run: (*dba).replaceTrigger},
-	{name: "rebuild-table", run: (*dba).rebuildTable},
-	{name: "swap-table", run: (*dba).swapTable},
+	{name: "add-column", run: (*dba).addAndDropColumn, harmless: true},
+	{name: "retype-column", run: (*dba).retypeColumn, harmless: true},
+	{name: "add-index", run: (*dba).addIndex, harmless: true},
+	{name: "replace-trigger", run: (*dba).replaceTrigger, harmless: true},
+	{name: "rebuild-table", run: (*dba).rebuildTable, harmless: true},
+	{name: "swap-table", run: (*dba).swapTable, harmless: true},
+	{name: "stream-log", run: (*dba).streamLog, harmless: true},
+	{name: "add-subscriber", run: (*dba).runWithSubscriber, harmless: true, postgresOnly: true},
+	{name: "add-read-replica", run: (*dba).addReadReplica, harmless: true},
+	{name: "reset-test-schema", run: (*dba).resetTestSchema, harmless: true},
+	{name: "restart-all", run: (*dba).restartAll, harmless: true},
 	{name: "move", run: (*dba).moveByDump},
 	{name: "move-too-early", run: (*dba).moveByStaleDump, mayLose: true},
 	{name: "edit-dsn-early", run: (*dba).editDSNEarly},
@@ -78,7 +84,7 @@ var operations = []operation{
 // shortRun names the operations that fit into CI. make dba runs all of them.
 func shortRun(engine databases.Engine) []string {
 	if engine == databases.Postgres {
-		return []string{"fail-over-synchronously", "interrupt-check", "pg-upgrade", "pause"}
+		return []string{"fail-over-synchronously", "interrupt-check", "pg-upgrade", "pause", "stream-log"}
 	}
 	return []string{"reload-dump", "restore-dump", "second-name", "switch-pair", "reload-dump-under-load"}
 }
@@ -98,7 +104,11 @@ func TestRandomDBAOperationsReportExactlyTheLostCommits(t *testing.T) {
 			for n := range cmp.Or(count, len(only)) {
 				op := d.draw(only)
 				t.Logf("operation %d: %s", n+1, op.name)
-				if lost := d.perform(func() { op.run(d) }); lost > 0 && !op.mayLose {
+				run := func() { op.run(d) }
+				if op.harmless {
+					run = func() { d.withoutAccepting(op.run) }
+				}
+				if lost := d.perform(run); lost > 0 && !op.mayLose {
 					t.Fatalf("%d commits are not on the primary, but this operation loses none", lost)
 				}
 				d.closeOthers()

@@ -22,7 +22,7 @@ func (d *dba) migrate(postgres, mysql []string) {
 	d.underLoad(func() {
 		for _, step := range append(append([]string{d.guardTrigger("NEW.balance < 0")}, steps...), dropTrigger) {
 			poll.NoError(d.t, "the migration to run without a deadlock", func() error { return d.primary.Exec(d.t.Context(), bank.SQLDatabase, step) })
-			d.awaitCommits()
+			d.awaitCommitsAfterCheck()
 		}
 	})
 	for _, e := range d.Ledger.Entries()[before:] {
@@ -80,7 +80,7 @@ func (d *dba) replaceTrigger() {
 func (d *dba) rebuildTable() {
 	d.migrate(
 		[]string{"VACUUM FULL account", "REINDEX TABLE account"},
-		[]string{"ALTER TABLE account FORCE", "ALTER TABLE account FORCE, ALGORITHM = COPY"})
+		[]string{"OPTIMIZE TABLE account", "ALTER TABLE account FORCE", "ALTER TABLE account FORCE, ALGORITHM = COPY"})
 }
 
 // swapTable replaces the table with a copy. On MariaDB and MySQL, a trigger keeps the copy current until then.

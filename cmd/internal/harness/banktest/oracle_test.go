@@ -26,10 +26,11 @@ import (
 // primary, and the audit reads that server whatever decree believes.
 type movingBank struct {
 	*testBank
-	engine  databases.Engine
-	seed    uint64
-	primary *databases.Server
-	names   []*testBank // one bank for each name of ledger-a; they share the accounts and the ledger
+	engine   databases.Engine
+	seed     uint64
+	primary  *databases.Server
+	accepted []string    // the findings that new registrations accept
+	names    []*testBank // one bank for each name of ledger-a; they share the accounts and the ledger
 
 	lost       map[string]bool // the commits that the primary lacked at the last audit, by txid
 	wasMissing map[string]bool // the commits that the primary has lacked at any time
@@ -40,7 +41,7 @@ type movingBank struct {
 }
 
 func newMovingBank(b *testBank, engine databases.Engine, seed uint64) *movingBank {
-	return &movingBank{testBank: b, engine: engine, seed: seed, names: []*testBank{b}, wasMissing: map[string]bool{}}
+	return &movingBank{testBank: b, engine: engine, seed: seed, accepted: []string{"async-standby"}, names: []*testBank{b}, wasMissing: map[string]bool{}}
 }
 
 // openOn creates the accounts on the first primary.
@@ -79,7 +80,7 @@ func (b *movingBank) writeDSN(name, dsn string) {
 
 // store returns a store that decree reaches through the DSN of that name, and that the audit reads on s.
 func (b *movingBank) store(name string, s *databases.Server) bank.AccountStore {
-	return bank.AttachSQL(name, b.engine, b.Cluster.Path(name+".dsn"), b.connect(s))
+	return bank.AttachSQL(name, b.engine, b.Cluster.Path(name+".dsn"), b.connect(s), b.accepted...)
 }
 
 func (b *movingBank) connect(s *databases.Server) *sql.DB {

@@ -1,0 +1,153 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest"
+)
+
+// findingDriver gives the fake a, and no other, the findings that a test sets.
+type findingDriver struct {
+	participants.Driver
+
+	mu     sync.Mutex
+	found  []participants.Finding
+	err    error
+	checks int
+}
+
+func (*findingDriver) Traits() participants.Traits {
+	return participants.Traits{Findings: []string{"relaxed"}}
+}
+
+func (d *findingDriver) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+	p, err := d.Driver.Open(ctx, r, log)
+	if r.Name != "a" {
+		return p, err
+	}
+	return checkedParticipant{p, d}, err
+}
+
+func (d *findingDriver) set(err error, found ...participants.Finding) (checks int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.found, d.err = found, err
+	return d.checks
+}
+
+type checkedParticipant struct {
+	participants.Participant
+	of *findingDriver
+}
+
+func (p checkedParticipant) CheckFitness(context.Context) ([]participants.Finding, error) {
+	p.of.mu.Lock()
+	defer p.of.mu.Unlock()
+	p.of.checks++
+	return p.of.found, p.of.err
+}
+
+var relaxed = participants.Finding{Name: "relaxed", Detail: "a crash can lose commits"}
+
+func runWithFindings(t *testing.T, scenario func(*rig, *findingDriver)) {
+	d := &findingDriver{}
+	runWithDriver(t, Config{}, false, func(inner participants.Driver) participants.Driver {
+		d.Driver = inner
+		return d
+	}, func(r *rig) { scenario(r, d) })
+}
+
+func awaitFitnessCheck() { time.Sleep(fitnessInterval + 2*fitnessPoll) }
+
+func (r *rig) wantUnfit() {
+	r.t.Helper()
+	id := r.id()
+	_, err := r.run(background, transfer(id, "b", "a"))
+	if busy, ok := errors.AsType[*BusyError](err); !ok || busy.Participant != "a" || !strings.Contains(busy.What, relaxed.Name) {
+		r.t.Fatalf("got %v, want BUSY because of the finding", err)
+	}
+	r.wantCalls("b", id)
+}
+
+func TestFindingStopsNewWorkButNotDeliveries(t *testing.T) {
+	runWithFindings(t, func(r *rig, d *findingDriver) {
+		owed := r.id()
+		r.fakes["a"].Script(commitOp, owed, participanttest.Answer{Delay: time.Minute}, participanttest.Answer{})
+		r.submit(background, transfer(owed, "a", "b"))
+		r.stored(owed)
+		d.set(nil, relaxed)
+		awaitFitnessCheck()
+		r.wantUnfit()
+		r.mustRun(transfer(r.id(), "b", "c"), txn.Commit)
+		time.Sleep(time.Minute)
+		if got := r.fakes["a"].State(r.branch(owed, 1)); got != participants.StatusCommitted {
+			t.Errorf("the branch that was owed a commit is %s", got)
+		}
+
+		d.set(errors.New("no answer"))
+		awaitFitnessCheck()
+		r.wantUnfit()
+
+		d.set(nil)
+		awaitFitnessCheck()
+		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
+	})
+}
+
+func TestNewLeaderChecksFitnessBeforeItsFirstPrepare(t *testing.T) {
+	runWithFindings(t, func(r *rig, d *findingDriver) {
+		r.depose()
+		d.set(nil, relaxed)
+		r.lead()
+		id := r.id()
+		if why := r.mustRun(transfer(id, "a"), txn.Abort).Transaction.Reason; why.Code != txn.ReasonUnavailable || !strings.Contains(why.Detail, relaxed.Name) {
+			t.Errorf("the reason is %s", why)
+		}
+		if n := r.fakes["a"].Count(participanttest.Prepare, id); n > 0 {
+			t.Errorf("the participant got %d prepares", n)
+		}
+	})
+}
+
+func TestLatentAndAcceptedFindingsStopNothing(t *testing.T) {
+	runWithFindings(t, func(r *rig, d *findingDriver) {
+		d.set(nil, participants.Finding{Name: "relaxed", Latent: true})
+		awaitFitnessCheck()
+		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
+
+		d.set(nil, relaxed)
+		awaitFitnessCheck()
+		r.wantUnfit()
+		r.log.mu.Lock()
+		r.log.participants["a"] = participants.Registration{Name: "a", Driver: "fake", Revision: 2, Config: []byte(`{"accept": ["relaxed"]}`)}
+		r.log.mu.Unlock()
+		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
+		if found, err := r.c.Check(background, "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
+			t.Errorf("the check returned %+v, %v", found, err)
+		}
+	})
+}
+
+func TestPreparesShareAFitnessCheck(t *testing.T) {
+	runWithFindings(t, func(r *rig, d *findingDriver) {
+		var all []*submission
+		for range 20 {
+			all = append(all, r.submit(background, transfer(r.id(), "a")))
+		}
+		for _, w := range all {
+			r.mustEnd(w, txn.Commit)
+		}
+		if checks := d.set(nil); checks != 1 {
+			t.Errorf("20 prepares caused %d checks", checks)
+		}
+	})
+}
