@@ -62,7 +62,7 @@ type participantQueue struct {
 	commits           recentCommits
 	recovery          xarecovery.Tracker // used only with xa
 
-	asideLog, failureLog, omittedResultLog logLimiter
+	asideLog, failureLog logLimiter
 }
 
 // call is one prepare, commit or abort that is sent to a participant.

@@ -87,9 +87,8 @@ type Vote struct {
 	// permanent failure.
 	Retry bool
 	// Result is returned to the client after the transaction commits. It holds
-	// JSON or arbitrary bytes, up to txn.MaxResult bytes (but see
-	// [ResultOptional]). Until the branch has finished, preparing it again must
-	// return the same result.
+	// JSON or arbitrary bytes, up to txn.MaxResult bytes. Until the branch has
+	// finished, preparing it again must return the same result.
 	Result string
 	// Values is a JSON object that the client receives with a no vote. It is
 	// left out if it exceeds txn.MaxResult bytes.
