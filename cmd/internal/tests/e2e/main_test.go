@@ -28,7 +28,7 @@ const (
 
 // run runs a command line in this process. Because the tests link the commands, go test also
 // discards its cached results whenever the product changes.
-func run(t *testing.T, args ...string) ran {
+func run(t testing.TB, args ...string) ran {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
 	exit := commands.Run(t.Context(), args, strings.NewReader(""), &stdout, &stderr)
