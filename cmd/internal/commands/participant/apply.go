@@ -124,10 +124,10 @@ func plan(wanted, registered []*decreev1.Participant, prune bool) (steps []apply
 			step.verb = "add"
 		case r.GetDriver() != w.GetDriver():
 			step.changes = []string{"changes the driver from " + r.GetDriver() + " to " + w.GetDriver()}
-		case proto.Equal(r.GetConfig(), w.GetConfig()):
-			step.verb = "keep"
 		default:
-			step.changes = changedSettings("", r.GetConfig(), w.GetConfig())
+			if step.changes = changedSettings("", concealed(r), concealed(w)); len(step.changes) == 0 {
+				step.verb = "keep"
+			}
 		}
 		steps = append(steps, step)
 	}
@@ -139,6 +139,12 @@ func plan(wanted, registered []*decreev1.Participant, prune bool) (steps []apply
 		steps = append(steps, applyStep{verb: verb, name: name})
 	}
 	return steps
+}
+
+// concealed returns a configuration as the cluster shows it, with masks for the values of headers.
+func concealed(p *decreev1.Participant) *structpb.Struct {
+	config, _ := structpb.NewStruct(drivers.All().Conceal(p.GetDriver(), p.GetConfig().AsMap())) // It came from a Struct.
+	return config
 }
 
 // changedSettings names each setting that differs, by its path after prefix. It never includes a value,
