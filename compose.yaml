@@ -7,6 +7,10 @@
 #   docker compose down -v
 #
 # On the host, the nodes serve gRPC at 127.0.0.1:7101 to 7103 and HTTP at 7201 to 7203.
+# There, and in the web UI, a change to the cluster needs a node's operator token:
+#
+#   export DECREE_OPERATOR_TOKEN=$(docker compose exec -T n1 /decree token show)
+#
 # Every service runs without TLS (insecure), because the Compose network is private.
 # In any other environment, use certificates (docs/operate/security.md).
 name: decree

@@ -17,10 +17,11 @@ import (
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
-// This file authenticates and authorizes callers. Without Security, nothing is checked and every
-// call is allowed.
+// This file authenticates and authorizes callers. Without TLS, callers have no identity, and only
+// operatorgate.go applies.
 //
 // A caller is identified by its bearer token or, if it sends none, by its client certificate. A
 // node that forwards a call names the original caller in metadata, which is accepted only from
@@ -35,6 +36,12 @@ type Security struct {
 	Access *access.File
 	// Limits apply to identities that have no limits of their own in Access.
 	Limits access.Limits
+
+	// OperatorToken applies only without TLS. If it is set, the calls that change the cluster or save
+	// a backup need the token in that file.
+	OperatorToken operatortoken.File
+	// Hosts applies only without TLS. It lists more names that HTTP requests may use; see [CheckHost].
+	Hosts []string
 }
 
 // metadataCaller is the metadata key for the original caller of a forwarded call.

@@ -15,8 +15,6 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-
-	"github.com/decree-tx/decree/participants/loopback"
 )
 
 // This file serves the API as JSON over HTTP. Each route calls a gRPC handler in this process
@@ -73,7 +71,7 @@ func (s *Server) newHTTP() *http.Server {
 	}
 	server.Protocols.SetHTTP1(true)
 	if s.guard == nil {
-		server.Handler = loopback.Guard(server.Handler)
+		server.Handler = CheckHost(server.Handler, s.cfg.Security.Hosts)
 	} else {
 		server.Protocols.SetUnencryptedHTTP2(true) // portmux has already decrypted it.
 	}

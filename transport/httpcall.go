@@ -78,6 +78,9 @@ func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	ctx := r.Context()
+	if sent := r.Header["Authorization"]; sent != nil && s.gate != nil {
+		ctx = context.WithValue(ctx, authorizationKey{}, sent)
+	}
 	if r.Header["Traceparent"] != nil {
 		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(tracePairs(traceFromHeaders(r.Header.Values))...))
 	}

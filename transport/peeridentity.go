@@ -42,10 +42,12 @@ type identifyingHealth struct {
 	node Node
 }
 
-// Check adds this node's process ID to the response if the caller is a member's current process.
+// Check adds this node's process ID to the response if the caller is a member's current process. The
+// connection may then forward operators' calls.
 func (h identifyingHealth) Check(ctx context.Context, req *healthv1.HealthCheckRequest) (*healthv1.HealthCheckResponse, error) {
 	from, process := metadata.ValueFromIncomingContext(ctx, metadataNode), metadata.ValueFromIncomingContext(ctx, metadataProcess)
 	if len(from) == 1 && len(process) == 1 && process[0] != "" && process[0] == h.node.ProcessID(from[0]) {
+		connectionInfoOf(ctx).member.Store(true)
 		if err := grpc.SetHeader(ctx, metadata.Pairs(metadataProcess, h.node.ProcessID(h.node.Status().ID))); err != nil {
 			return nil, err
 		}

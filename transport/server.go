@@ -60,6 +60,7 @@ type Server struct {
 	history    history
 	requests   requestCounters
 	guard      *guard                // nil if the API is not secured
+	gate       *operatorGate         // nil if no operator token is needed
 	handlers   map[string]rpcHandler // for calls over HTTP
 	calls      *budget.Pool          // the calls in flight
 	memory     memoryBudget          // the bytes of large requests
@@ -99,7 +100,7 @@ func New(cfg Config) (*Server, error) {
 		workers:    &async.Pool{MaxIdle: maxIdleWorkers},
 		stopped:    make(chan struct{}),
 	}
-	s.guard = newGuard(cfg.Security, s)
+	s.guard, s.gate = newGuard(cfg.Security, s), newOperatorGate(cfg.Security)
 	s.peers.open = func() *peerLink { return newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security) }
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.drained, s.release = context.WithCancel(context.Background())
@@ -154,8 +155,12 @@ func (s *Server) newGRPC() *grpc.Server {
 }
 
 // interceptUnary runs around every unary call, over gRPC or HTTP. The counters come before the
-// guard, so that they include the calls that it rejects.
+// guard, so that they include the calls that it rejects. They omit the gate's refusals, because those
+// are how a client gets its challenge.
 func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if err := s.gate.check(ctx, info.FullMethod); err != nil {
+		return nil, err
+	}
 	admitted := func(ctx context.Context, req any) (any, error) {
 		slot, err := s.enterCall(ctx, info.FullMethod, req)
 		if err != nil {
@@ -174,6 +179,9 @@ func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnarySe
 
 // interceptStream does the same for every stream.
 func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if err := s.gate.check(stream.Context(), info.FullMethod); err != nil {
+		return err
+	}
 	admitted := func(srv any, stream grpc.ServerStream) error {
 		slot, err := s.enterCall(stream.Context(), info.FullMethod, nil)
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync/atomic"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -42,7 +43,9 @@ type connectionInfo struct {
 	credentials.TLSInfo // zero without TLS
 	slot                *portmux.Slot
 	who                 certs.Identity
-	err                 error // why the certificate gives no identity
+	err                 error        // why the certificate gives no identity
+	local               net.Addr     // the address at which it arrived
+	member              *atomic.Bool // another node has identified itself on it; see checkPeer
 }
 
 // connectionKey is the key for the *connectionInfo in an HTTP connection's context.
@@ -54,17 +57,19 @@ func withConnection(ctx context.Context, conn net.Conn) context.Context {
 }
 
 // connectionOf returns the slot of the connection on which a gRPC or HTTP call arrived.
-func connectionOf(ctx context.Context) *portmux.Slot {
+func connectionOf(ctx context.Context) *portmux.Slot { return connectionInfoOf(ctx).slot }
+
+func connectionInfoOf(ctx context.Context) connectionInfo {
 	if p, ok := peer.FromContext(ctx); ok {
-		return p.AuthInfo.(connectionInfo).slot
+		return p.AuthInfo.(connectionInfo)
 	}
-	return ctx.Value(connectionKey{}).(*connectionInfo).slot
+	return *ctx.Value(connectionKey{}).(*connectionInfo)
 }
 
 // describeConnection reads the certificate that the handshake has verified, if there was one.
 func describeConnection(conn net.Conn) (info connectionInfo) {
 	accepted := conn.(*portmux.Conn)
-	info.slot = accepted.Slot
+	info.slot, info.local, info.member = accepted.Slot, conn.LocalAddr(), new(atomic.Bool)
 	state := accepted.TLS
 	if state == nil {
 		info.SecurityLevel, info.err = credentials.NoSecurity, errUnauthenticated

@@ -21,6 +21,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apijson"
 	"github.com/decree-tx/decree/transport/internal/grpcerr"
+	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
 // This file is the only place that maps errors to gRPC codes.
@@ -286,6 +287,9 @@ func detailed(code codes.Code, reason string, err error, txid string) *status.St
 	}
 	if rejected, ok := errors.AsType[valuesError](err); ok {
 		info.Metadata[metadataValues] = rejected.values
+	}
+	if missing, ok := errors.AsType[*operatorTokenError](err); ok {
+		info.Metadata[operatortoken.ChallengeKey] = missing.gate.challenge
 	}
 	var elsewhere *txn.GroupError
 	if errors.As(err, &elsewhere) {

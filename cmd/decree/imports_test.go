@@ -87,7 +87,7 @@ var importRules = []importRule{
 	// The simulator, chaos and the bank share one history format.
 	{"coordinator/linearizability", ""},
 	{"coordinator/sim", "participants/xa coordinator/linearizability coordinator/node coordinator cluster cluster/clustertest fsm fsm/txn participants participants/participanttest"},
-	{"transport", "coordinator cluster fsm fsm/txn participants participants/input participants/statements transport/api/... transport/certs transport/access participants/loopback transport/troubles transport/internal/... fsm/group"},
+	{"transport", "coordinator cluster fsm fsm/txn participants participants/input participants/statements transport/api/... transport/certs transport/access transport/operatortoken transport/troubles transport/internal/... fsm/group"},
 	{"transport/internal/apijson", "transport/api/... participants/input"},
 	{"transport/internal/budget", ""},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
@@ -99,7 +99,8 @@ var importRules = []importRule{
 	// Nodes and applications share the handling of certificates.
 	{"transport/certs", "participants/input"},
 	{"transport/access", "transport/certs participants/input"},
-	{"transport/client", "transport/api/... transport/certs transport/internal/deadlock transport/internal/grpcerr fsm/group fsm/txn participants/input"},
+	{"transport/operatortoken", ""},
+	{"transport/client", "transport/api/... transport/certs transport/operatortoken transport/internal/deadlock transport/internal/grpcerr fsm/group fsm/txn participants/input"},
 	{"transport/branch", "transport/api/..."},
 	{"transport/branch/internal/sqlbranch", "transport/branch"},
 	{"transport/branch/internal/sqlblock", "participants/statements transport/branch/internal/sqlbranch transport/client transport/api/..."},
@@ -133,7 +134,7 @@ var importRules = []importRule{
 	// Command groups share code through cli and the packages below, never through each other.
 	{"cmd/internal/commands/harness", libraries + " cmd/internal/* cmd/internal/harness/..."},
 	{"cmd/internal/commands/*", libraries + " cmd/internal/*"},
-	{"cmd/internal/cli", "cmd/internal/config cmd/internal/logs cmd/internal/version participants/input transport transport/api/... transport/certs transport/client transport/troubles"},
+	{"cmd/internal/cli", "cmd/internal/config cmd/internal/logs cmd/internal/version participants/input transport transport/api/... transport/certs transport/client transport/operatortoken transport/troubles"},
 	{"cmd/internal/*", libraries + " cmd/internal/*"},
 }
 

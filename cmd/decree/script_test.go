@@ -21,6 +21,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
 // These tests run the real binary against a real cluster, and check each command's output, errors
@@ -52,6 +53,12 @@ func (scriptTB) Helper() {}
 var updateScripts = flag.Bool("update", false, "rewrite the expected output in testdata/script")
 
 func TestScripts(t *testing.T) {
+	// The nodes run in this process, but each script's commands have a home of their own.
+	file, err := operatortoken.Open(t.TempDir())
+	token, errToken := file.Token()
+	if err != nil || errToken != nil {
+		t.Fatal(err, errToken)
+	}
 	testscript.Run(t, testscript.Params{
 		Dir:           "testdata/script",
 		UpdateScripts: *updateScripts,
@@ -59,6 +66,7 @@ func TestScripts(t *testing.T) {
 			e.Values[normalizerKey{}] = &normalizer{names: map[string]string{}}
 			e.Setenv(endpointsEnv, "127.0.0.1:1") // a closed port
 			e.Setenv("TZ", "UTC")
+			e.Setenv(operatortoken.Env, token)
 			return nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
@@ -135,7 +143,7 @@ func scriptTerminal(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 	cmd := exec.Command(program, args...)
 	cmd.Dir = ts.MkAbs(".")
-	for _, name := range []string{endpointsEnv, "HOME", "PATH", "TERM", "NO_COLOR", "TZ"} {
+	for _, name := range []string{endpointsEnv, operatortoken.Env, "HOME", "PATH", "TERM", "NO_COLOR", "TZ"} {
 		cmd.Env = append(cmd.Env, name+"="+ts.Getenv(name))
 	}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty

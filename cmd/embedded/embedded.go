@@ -9,8 +9,8 @@
 //
 // The cluster has three real nodes, which replicate their log with Raft and sync it to disk. They share
 // one process, so they give no high availability: while the program is down, prepared branches keep
-// their locks. The nodes and services listen on free loopback ports without authentication, so every
-// user of the machine can reach them.
+// their locks. The nodes and services listen on free loopback ports without TLS, so every
+// user of the machine can run transactions. Only the program's account can change the cluster.
 package embedded
 
 import (

@@ -25,6 +25,10 @@ serves
 systemctl restart decree
 serves
 
+step 'root and its own account can administer it'
+decree participant put sample --driver sim --endpoints 127.0.0.1:7101
+runuser --user decree -- decree participant put sample --driver sim --endpoints 127.0.0.1:7101
+
 step 'it sees how many connections may wait'
 [ -r "/proc/$(systemctl show --property MainPID --value decree)/root/proc/sys/net/core/somaxconn" ]
 

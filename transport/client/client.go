@@ -22,7 +22,9 @@ type Config struct {
 	// of a node's two API ports. Without a scheme, TLS is used if Security is set. One reachable
 	// node is enough, but it is best to list them all.
 	Endpoints []string
-	// Security configures TLS and authentication. The zero value means plaintext.
+	// Security configures TLS and authentication. The zero value means plaintext. Administrative
+	// calls then need the node's operator token, which the client finds if it runs under the same
+	// account as a node, and otherwise takes from the variable DECREE_OPERATOR_TOKEN.
 	Security Security
 	// DialOptions are applied in addition to the client's own options.
 	DialOptions []grpc.DialOption

@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
 const (
@@ -45,7 +46,7 @@ const (
 )
 
 // ClientVariables are the environment variables that client commands read.
-var ClientVariables = []string{ContextEnv, EndpointsEnv, CAEnv, CertEnv, KeyEnv, TokenEnv, TokenFileEnv, OperatorEnv}
+var ClientVariables = []string{ContextEnv, EndpointsEnv, CAEnv, CertEnv, KeyEnv, TokenEnv, TokenFileEnv, OperatorEnv, operatortoken.Env}
 
 // ConnectionFlags hold the address of the cluster, the caller's credentials and the time limit.
 type ConnectionFlags struct {

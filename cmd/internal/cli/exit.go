@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
 // The exit codes, as ExitCodeHelp documents them. They are part of the interface:
@@ -259,7 +260,7 @@ func hintFor(err error) string {
 		return "check that the node was started with --join or the cluster's --peers, and that the leader can reach its --raft-addr"
 	case errors.Is(err, client.ErrWatchLagged):
 		return "the watch fell too far behind; use decree tx list for the current state, or decree tx watch TXID for one transaction"
-	case errors.Is(err, client.ErrUnauthenticated):
+	case errors.Is(err, client.ErrUnauthenticated) && !strings.Contains(err.Error(), operatortoken.Env):
 		return "authenticate with --cert and --key, or with --token-file (DECREE_CERT, DECREE_KEY, DECREE_TOKEN_FILE)"
 	case errors.Is(err, client.ErrEmptyTransaction):
 		return "add a branch with --branch NAME='{...}' (on tx submit or tx enlist), or read the transaction from a file with --file"

@@ -113,7 +113,7 @@ const keepsWaiting = -1
 var exemptCommands = map[string][]string{
 	"it uses only local files or a backup store": {
 		"cert ca", "cert issue", "cluster recover", "config check", "config print", "context delete", "context list",
-		"context put", "context show", "context use", "man", "snapshot inspect", "snapshot restore", "token create",
+		"context put", "context show", "context use", "man", "snapshot inspect", "snapshot restore", "token create", "token show",
 	},
 	"it only prints text":                        {"help", "completion bash", "completion fish", "completion powershell", "completion zsh"},
 	"it is a server":                             {"server", "participant kv", "participant sim", "participant trivial", "bench bare", "bank wallet"},

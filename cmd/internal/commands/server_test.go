@@ -259,16 +259,11 @@ func TestDev(t *testing.T) {
 
 // signsIn signs in to the web UI with the token that dev prints. Like a browser, it has no client
 // certificate and does not know the CA.
-func signsIn(t *testing.T, said, url string) {
+func signsIn(t *testing.T, url, token string) {
 	t.Helper()
-	_, token, found := strings.Cut(said, "Sign in with this token: ")
-	if !found {
-		return
-	}
-	token, _, _ = strings.Cut(token, "\n")
 	browser := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	for header, want := range map[string]int{"": http.StatusUnauthorized, "Bearer " + token: http.StatusOK} {
-		asked, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url+"/v1/cluster", nil)
+		asked, err := http.NewRequestWithContext(t.Context(), http.MethodPut, url+"/v1/participants/hello", strings.NewReader(`{"driver":"sim"}`))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -339,10 +334,17 @@ func testDev(t *testing.T, web *http.Client, flags ...string) {
 	}
 	_, page, _ := strings.Cut(said, "In a browser: ")
 	page, _, _ = strings.Cut(page, "\n")
-	if page != url || strings.Contains(said, "Sign in") != (len(flags) > 0) {
+	page, token, _ := strings.Cut(page, "/#token=")
+	if page != url {
 		t.Errorf("the web UI is at %s, but the output is\n%s", url, said)
 	}
-	signsIn(t, said, page)
+	signsIn(t, page, token)
+	if len(flags) == 0 {
+		shown := strings.TrimSpace(run(t, nil, "", "token", "show").stdout)
+		if signsIn(t, page, shown); strings.Contains(said, shown) {
+			t.Error("dev has printed the account's lasting token")
+		}
+	}
 
 	if code := r.end(); code != cli.ExitOK || r.stderr.String() != "" {
 		t.Errorf("exit %d, stderr:\n%s", code, r.stderr.String())

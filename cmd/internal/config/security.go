@@ -1,6 +1,9 @@
 package config
 
 import (
+	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/decree-tx/decree/participants/loopback"
@@ -17,6 +20,27 @@ func Loopback(address string) bool {
 
 // Secured reports whether the node uses TLS and authenticates its callers.
 func (c Server) Secured() bool { return c.TLSCert != "" || c.TLSKey != "" || c.TLSCA != "" }
+
+// Hosts returns the names under which the node is known: those in http-hosts and in its other addresses.
+func (c Server) Hosts() []string {
+	hosts := slices.Concat(c.HTTPHosts, []string{c.GRPCAddr, c.GRPCAdvertise, c.HTTPAddr, c.RaftAdvertise, c.OperatorAddr})
+	for _, p := range c.Peers {
+		hosts = append(hosts, p.Addr)
+	}
+	return hosts
+}
+
+var hostPattern = regexp.MustCompile(`^(\*|[\w.-]+(:\d+)?)$`)
+
+func parseHosts(s string) ([]string, error) {
+	hosts := strings.Fields(strings.ReplaceAll(s, ",", " "))
+	for _, host := range hosts {
+		if !hostPattern.MatchString(host) {
+			return nil, fmt.Errorf("%q: expected a host name, such as decree.example.com, or * alone", host)
+		}
+	}
+	return hosts, nil
+}
 
 func (c Server) validateSecurity(p *problems) {
 	if c.LimitRate < 0 {
@@ -63,5 +87,8 @@ func (c Server) validateSecured(p *problems) {
 	}
 	if c.Insecure {
 		p.add("insecure", "cannot be combined with tls-cert, tls-key and tls-ca")
+	}
+	if c.AnonymousOperators {
+		p.add("anonymous-operators", "cannot be combined with tls-cert, tls-key and tls-ca")
 	}
 }

@@ -68,8 +68,12 @@ type Server struct {
 	// unless the access file sets limits for it. Zero means no limit.
 	LimitRate     int
 	LimitInFlight int
-	// Insecure allows unauthenticated plaintext on addresses other than loopback.
+	// Insecure allows plaintext on addresses other than loopback.
 	Insecure bool
+	// AnonymousOperators lets every caller administer a node without TLS.
+	AnonymousOperators bool
+	// HTTPHosts lists more host names that HTTP requests without TLS may use.
+	HTTPHosts []string
 
 	// Peers lists the initial members of a new cluster, including this node. It must be the same on
 	// every node, and is ignored after the first start.
@@ -196,7 +200,9 @@ func (c *Server) settings() []setting {
 		{"access-file", path(&c.AccessFile), "`file` with hashed tokens and per-identity limits (see decree token create)"},
 		{"limit-rate", count(&c.LimitRate), "maximum requests per `second` for each identity on this node; 0 means unlimited"},
 		{"limit-in-flight", count(&c.LimitInFlight), "maximum concurrent requests for each identity on this node; 0 means unlimited"},
-		{"insecure", boolean(&c.Insecure), "allow non-loopback addresses without TLS or authentication"},
+		{"insecure", boolean(&c.Insecure), "allow non-loopback addresses without TLS"},
+		{"anonymous-operators", boolean(&c.AnonymousOperators), "without TLS, let every caller change the cluster and read the node's secrets, with no operator token"},
+		{"http-hosts", field(&c.HTTPHosts, "names", parseHosts, joinEndpoints), "more host `names` that HTTP requests without TLS may use, such as decree.example.com; * allows any"},
 		{"peers", peers(&c.Peers), "initial members of a new cluster, including this node, as `id=host:port,...` with Raft addresses"},
 		{"join", boolean(&c.Join), "wait to be added to a running cluster (see decree cluster add)"},
 		{"auto-admit", boolean(&c.AutoAdmit), "admit empty nodes to the running cluster without an operator; a removed node erases its data when it restarts, and rejoins"},

@@ -141,6 +141,10 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 	if d.node, err = node.Open(ctx, nodeCfg); err != nil {
 		return nameSetting(err, cfg)
 	}
+	apiSecurity, err := d.security.ofAPI(cfg, o.Logger)
+	if err != nil {
+		return errors.Join(err, d.node.Close(ctx))
+	}
 	d.server, err = transport.New(transport.Config{
 		DisableHTTP:    d.cfg.HTTPAddr == "",
 		Coordinator:    d.metrics.TimeReads(d.node.Coordinator),
@@ -150,7 +154,7 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 		Drivers:        o.Drivers,
 		Logger:         o.Logger,
 		Version:        o.Version,
-		Security:       d.security.ofAPI(cfg),
+		Security:       apiSecurity,
 		Pulse:          d.metrics.Pulse,
 		Health:         d.assess,
 		Dismiss:        d.node.Dismiss,

@@ -19,7 +19,7 @@ func (d *Daemon) serveOperators(levels *logs.Levels) error {
 	}
 	var err error
 	d.operators, err = operator.Listen(d.cfg.OperatorAddr, operator.Config{
-		Metrics: d.metrics.Handler(), Ready: d.readiness.check, Levels: levels,
+		Metrics: d.metrics.Handler(), Ready: d.readiness.check, Levels: levels, Hosts: d.cfg.Hosts(),
 	})
 	if err != nil {
 		return err

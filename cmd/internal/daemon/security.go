@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/transport"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
 // security holds a node's certificates and the data for authenticating callers. A nil *security
@@ -26,7 +27,7 @@ type security struct {
 func openSecurity(cfg config.Server, log hclog.Logger) (*security, error) {
 	if !cfg.Secured() {
 		if cfg.Insecure {
-			log.Warn("TLS is disabled: anyone who can reach this node has full access", "node", cfg.NodeID)
+			log.Warn("TLS is disabled: anyone who can reach this node can run transactions, and act as a node on its Raft port", "node", cfg.NodeID)
 		}
 		return nil, nil
 	}
@@ -61,16 +62,23 @@ func openAccess(cfg config.Server, log hclog.Logger) (*access.File, error) {
 	return access.Open(cfg.AccessFile, log)
 }
 
-// ofAPI returns the security settings for the API servers.
-func (s *security) ofAPI(cfg config.Server) transport.Security {
+// ofAPI returns the security settings for the API servers. Without TLS, it creates the operator token if necessary.
+func (s *security) ofAPI(cfg config.Server, log hclog.Logger) (transport.Security, error) {
+	if s == nil && cfg.AnonymousOperators {
+		return transport.Security{Hosts: cfg.Hosts()}, nil
+	}
 	if s == nil {
-		return transport.Security{}
+		token, err := operatortoken.Open(cfg.DataDir)
+		if err == nil {
+			log.Info("changes to the cluster need the operator token", "node", cfg.NodeID, "file", token)
+		}
+		return transport.Security{Hosts: cfg.Hosts(), OperatorToken: token}, err
 	}
 	return transport.Security{
 		Certificates: s.certificates,
 		Access:       s.access,
 		Limits:       access.Limits{Rate: float64(cfg.LimitRate), InFlight: cfg.LimitInFlight},
-	}
+	}, nil
 }
 
 // network returns the network for Raft traffic, or nil for plain TCP.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/logs"
 	"github.com/decree-tx/decree/participants/loopback"
+	"github.com/decree-tx/decree/transport"
 )
 
 // headerTimeout bounds the time for reading a request's headers.
@@ -47,6 +48,8 @@ type Config struct {
 	// Ready returns nil if the process can serve clients, and otherwise the reason.
 	Ready  func() error
 	Levels *logs.Levels
+	// Hosts lists more names under which profiles and log levels are served; see [transport.CheckHost].
+	Hosts []string
 }
 
 // Server serves operators.
@@ -86,16 +89,21 @@ func handler(cfg Config) http.Handler {
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
-	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok\n") })
-	mux.HandleFunc("GET /readyz", cfg.ready)
-	if cfg.Metrics != nil {
-		mux.Handle("GET /metrics", cfg.Metrics)
-	}
 	if cfg.Levels != nil {
 		mux.HandleFunc("GET /log-level", cfg.showLevels)
 		mux.HandleFunc("PUT /log-level", cfg.setLevel)
 	}
-	return mux
+	// Monitors call a public port by any name.
+	root := http.NewServeMux()
+	checked := transport.CheckHost(mux, cfg.Hosts)
+	root.Handle("/debug/", checked)
+	root.Handle("/log-level", checked)
+	root.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok\n") })
+	root.HandleFunc("GET /readyz", cfg.ready)
+	if cfg.Metrics != nil {
+		root.Handle("GET /metrics", cfg.Metrics)
+	}
+	return root
 }
 
 func (c Config) ready(w http.ResponseWriter, _ *http.Request) {

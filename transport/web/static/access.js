@@ -17,7 +17,7 @@ async function identify() {
 }
 
 export const access = {
-  // state is "open" if the node does not authenticate, "identified" if it knows the caller, "asks"
+  // state is "open" if the node has no TLS, "identified" if it knows the caller, "asks"
   // if it needs a token, and undefined if it has not answered.
   state: undefined,
   caller: undefined,

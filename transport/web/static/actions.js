@@ -2,16 +2,17 @@
 // typing what it is done to.
 
 import { access } from "./access.js";
-import { get, query, send, session } from "./api.js";
+import { get, query, send as sendOnce, session } from "./api.js";
 import { and, count, h } from "./dom.js";
 
 function dialog(title, content, label, done, danger) {
   return new Promise((resolve) => {
     const wrong = h("p", { class: "wrong", role: "alert" });
+    const id = `dialog-title-${document.querySelectorAll("dialog").length}`; // One dialog can open another.
     const go = h("button", { class: danger ? "danger" : "primary", type: "submit" }, label);
-    const form = h("form", {}, h("h2", { id: "dialog-title" }, title), content, wrong,
+    const form = h("form", {}, h("h2", { id }, title), content, wrong,
       h("div", { class: "row end" }, h("button", { type: "button", onclick: () => box.close() }, "Cancel"), go));
-    const box = h("dialog", { "aria-labelledby": "dialog-title" }, form);
+    const box = h("dialog", { "aria-labelledby": id }, form);
     let result;
     form.addEventListener("submit", async (e) => {
       e.preventDefault();
@@ -34,9 +35,11 @@ function dialog(title, content, label, done, danger) {
   });
 }
 
+const tokenField = () => h("label", {}, "Token", h("input", { name: "token", type: "password", autocomplete: "off", required: true, autofocus: true }));
+
 export const signIn = () => dialog("Sign in",
   [h("p", {}, "Enter a reader token to view the cluster, or an operator token to make changes. The token is kept only until you close this tab."),
-    h("label", {}, "Token", h("input", { name: "token", type: "password", autocomplete: "off", required: true, autofocus: true }))],
+    tokenField()],
   "Sign in", async (form) => {
     const before = session.signedIn;
     session.signIn(form.elements.token.value.trim());
@@ -47,6 +50,32 @@ export const signIn = () => dialog("Sign in",
       throw problem;
     }
   });
+
+// send calls the API. If a node without TLS wants its operator token, it asks for that and repeats the call.
+async function send(method, path, body) {
+  try {
+    return await sendOnce(method, path, body);
+  } catch (problem) {
+    if (problem.status !== 401 || access.state !== "open") throw problem;
+  }
+  const answer = await dialog("Operator token",
+    [h("p", {}, "This action needs the operator token. Run ", h("code", {}, "decree token show"),
+      " on this node's machine, under the account that started the node, and paste the token here. It is kept only until you close this tab."),
+    tokenField()],
+    "Continue", async (form) => {
+      session.signIn(form.elements.token.value.trim());
+      try {
+        return { result: await sendOnce(method, path, body) };
+      } catch (problem) {
+        if (problem.status !== 401) return { problem };
+        session.signOut();
+        throw new Error("That is not the operator token of this node.");
+      }
+    });
+  if (!answer) throw new Error("Nothing was changed, because this action needs the operator token.");
+  if (answer.problem) throw answer.problem;
+  return answer.result;
+}
 
 // confirm asks for a word to be typed before it acts.
 function confirm(title, told, typed, label, act, extra = []) {

@@ -13,6 +13,16 @@ export const session = {
   onChange(f) { listeners.add(f); },
 };
 
+// signInFromLink takes the token from a link that "decree dev" has printed, and removes it from the address bar.
+function signInFromLink() {
+  const [, linked] = /^#token=([\w-]+)$/.exec(location.hash) ?? [];
+  if (!linked) return;
+  history.replaceState(null, "", "#/");
+  session.signIn(linked);
+}
+signInFromLink();
+addEventListener("hashchange", signInFromLink);
+
 export class Problem extends Error {
   constructor(status, body) {
     super(body?.message || `HTTP ${status}`);

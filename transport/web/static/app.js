@@ -68,7 +68,7 @@ function tools() {
     session.signedIn
       ? h("button", { onclick: () => session.signOut() }, "Sign out")
       : access.state === "open"
-        ? h("span", { class: "open", title: "Authentication is off, so anyone who can reach this page can make changes. Use decree cert and decree token to secure the cluster." }, "Not secured")
+        ? h("span", { class: "open", title: "This node has no TLS, so anyone who can reach this page can see and run transactions. Use decree cert and decree token to secure the cluster." }, "Not secured")
         : access.state !== undefined && h("button", { onclick: () => signIn() }, "Sign in"));
 }
 

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"errors"
 	"strings"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
 const tokenHelp = `Creates a bearer token for a client that has no certificate. The token is printed once and is
@@ -25,8 +27,7 @@ only once. It can also have rate limits:
 func tokenCommand(env *cli.Env) *cobra.Command {
 	group := &cobra.Command{
 		Use:   "token",
-		Short: "create bearer tokens for clients without a certificate",
-		Long:  tokenHelp,
+		Short: "create bearer tokens, or show the operator token of a node without TLS",
 	}
 	var (
 		names      []string
@@ -73,8 +74,32 @@ func tokenCommand(env *cli.Env) *cobra.Command {
 	}
 	create.Flags().StringSliceVar(&names, "participants", nil, "limit a client, reader or operator to the participants with these `names`")
 	create.Flags().DurationVar(&maxTimeout, "max-timeout", 0, "cap the timeouts of a client or operator")
-	group.AddCommand(create)
+	group.AddCommand(create, showTokenCommand(env))
 	return cli.AsGroup(group)
+}
+
+func showTokenCommand(env *cli.Env) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show",
+		Short: "print the operator token of this account's nodes that have no TLS",
+		Long: `A node without TLS requires its operator token for the calls that change the cluster or save a
+backup. Commands that run under the node's account, on its machine, need no setting. Anywhere else,
+set ` + operatortoken.Env + ` to the token that this command prints there. The web UI asks for it too.`,
+		Example: "  export " + operatortoken.Env + "=$(docker compose exec -T n1 /decree token show)",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			tokens := operatortoken.Find()
+			switch {
+			case len(tokens) == 0:
+				return errors.New("this account has no operator token: run the command under the account of a node without TLS, on its machine")
+			case env.Out.IsJSON():
+				env.Out.Object(map[string]string{"token": tokens[0]})
+			default:
+				env.Out.Linef("%s", tokens[0])
+			}
+			return nil
+		},
+	}
 }
 
 // limitsLine returns the access file's line for the flags that were given, or "" if there are none.

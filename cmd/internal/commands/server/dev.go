@@ -109,7 +109,7 @@ func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
 	return nil
 }
 
-// devSecurity holds the credentials of nodes and users. It is empty without TLS.
+// devSecurity holds the credentials of nodes and users. Without TLS, it has only a token.
 type devSecurity struct {
 	*testcerts.Certificates
 	accessFile string
@@ -161,6 +161,11 @@ func announce(ctx context.Context, env *cli.Env, cluster *daemon.Local, dir stri
 		}
 		env.WarnAll(registered.GetWarnings())
 	}
+	if security.token == "" {
+		if security.token, err = cluster.SessionToken(); err != nil {
+			return err
+		}
+	}
 	if env.Out.IsJSON() {
 		env.Out.Object(devReport(nodes, dir, security))
 	} else {
@@ -183,7 +188,7 @@ func devReport(nodes []config.Server, dir string, security devSecurity) any {
 		CA           string   `json:"ca,omitempty"` // this and the next two fields are the client's TLS files
 		Certificate  string   `json:"certificate,omitempty"`
 		Key          string   `json:"key,omitempty"`
-		Token        string   `json:"token,omitempty"` // for signing in to the web UI
+		Token        string   `json:"token,omitempty"` // an operator's bearer token for the first node
 	}{Token: security.token, Data: dir, CA: security.Operator().CA, Certificate: security.Operator().Certificate, Key: security.Operator().Key}
 	for _, n := range nodes {
 		report.Nodes = append(report.Nodes, node{n.NodeID, n.GRPCAddr, n.HTTPAddr})
@@ -208,7 +213,7 @@ func devParticipants(dir string) []*decreev1.Participant {
 
 func introduction(nodes []config.Server, endpoints []string, dir string, security devSecurity) string {
 	scheme, curl := "http", "curl -s"
-	if security.token != "" {
+	if nodes[0].Secured() {
 		scheme, curl = "https", fmt.Sprintf(`curl -s --cacert "$%s" --cert "$%s" --key "$%s"`, cli.CAEnv, cli.CertEnv, cli.KeyEnv)
 	}
 	var b strings.Builder
@@ -217,10 +222,9 @@ func introduction(nodes []config.Server, endpoints []string, dir string, securit
 		fmt.Fprintf(&b, "  %s  gRPC %s  HTTP %s://%s\n", n.NodeID, n.GRPCAddr, scheme, n.HTTPAddr)
 	}
 	fmt.Fprintf(&b, "\nParticipants: bank-a and bank-b (kv), courier (sim). Data in %s\n", cli.Escape(dir))
-	fmt.Fprintf(&b, "\nIn a browser: %s://%s\n", scheme, nodes[0].HTTPAddr)
-	if security.token != "" {
-		b.WriteString("The browser will warn about the certificate, which was generated for this run. You can continue.\n" +
-			"Sign in with this token: " + security.token + "\n")
+	fmt.Fprintf(&b, "\nIn a browser: %s://%s/#token=%s\n", scheme, nodes[0].HTTPAddr, security.token)
+	if nodes[0].Secured() {
+		b.WriteString("The browser will warn about the certificate, which was generated for this run. You can continue.\n")
 	}
 	b.WriteString("\nIn another terminal:\n\n")
 	if all := strings.Join(endpoints, ","); all != cli.DefaultEndpoints {

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
@@ -26,7 +27,7 @@ func (s Suite) Run() int {
 	dir, err := os.MkdirTemp("", "decree-test-")
 	if err == nil {
 		defer os.RemoveAll(dir) // The directory is temporary.
-		err = os.Setenv("XDG_CONFIG_HOME", dir)
+		err = os.Setenv("XDG_CONFIG_HOME", filepath.Join(dir, "config"))
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
 // TestJavaXAResources runs the JUnit tests of XA resources. They have their own cluster because they cause damage,
@@ -36,6 +37,7 @@ func testXAResources(t *testing.T, decree, project string, args ...string) {
 		"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP,
 		"POSTGRES_URL=jdbc:postgresql://" + w.orders.address + "/" + orders + login,
 		"MARIADB_URL=jdbc:mariadb://" + w.billing.address + "/" + billing + login,
+		"OPERATOR_TOKEN=" + append(operatortoken.Find(), "none")[0], // A released server creates and needs none.
 		"H2_DIR=" + t.TempDir(),
 	})
 	check(t, maven(project, env, append(args, "-Dtest=**/xa/*IT", "-DtempDir=surefire-xa",

@@ -153,6 +153,37 @@ func TestSignIn(t *testing.T) {
 	p.reads("table", "operator/ada")
 }
 
+func TestOperatorTokenWithoutTLS(t *testing.T) {
+	t.Parallel()
+	x := startPlainNodes(t, testcluster.Config{Nodes: 1})
+	browser, home := signedOut(newBrowser(t)), "http://"+x.Nodes[0].HTTP
+	token := strings.TrimSpace(x.decree("token", "show"))
+	remove := func(url string) *tab {
+		x.decree("participant", "put", "ledger", "--driver", "sim")
+		p := open(t, browser, url, look{width: 1280, height: 800, refused: true})
+		p.wants("no token in the address", `!location.href.includes("token")`)
+		p.goTo("#/participants")
+		p.reads("article", "ledger")
+		p.run(chromedp.Click("#remove-ledger", chromedp.ByQuery), chromedp.SendKeys("dialog input[name=reason]", "a test", chromedp.ByQuery),
+			chromedp.SendKeys("dialog input[name=typed]", "ledger", chromedp.ByQuery), chromedp.Click("dialog button.danger", chromedp.ByQuery))
+		return p
+	}
+
+	p := remove(home)
+	p.reads("dialog + dialog", "decree token show")
+	enter := func(token string) {
+		p.eval(`document.querySelector("input[name=token]").value = "` + token + `"`)
+		p.run(chromedp.Click("dialog + dialog button.primary", chromedp.ByQuery))
+	}
+	enter("wrong")
+	p.reads("dialog + dialog .wrong", "not the operator token")
+	enter(token)
+	p.reads(".empty", "No participants are registered")
+	p.wants("no dialog", `!document.querySelector("dialog")`)
+
+	remove(home+"/#token="+token).reads(".empty", "No participants are registered")
+}
+
 // The web UI reports an expired certificate, and following its advice fixes the problem.
 func TestExpiredCertificate(t *testing.T) {
 	t.Parallel()

@@ -29,6 +29,7 @@ final class Cluster {
 
     static HttpResponse<String> send(String method, String path, String body) {
         var request = HttpRequest.newBuilder(URI.create("http://" + System.getenv("DECREE_ENDPOINTS") + path))
+                .header("Authorization", "Bearer " + System.getenv("OPERATOR_TOKEN"))
                 .header("Content-Type", "application/json").method(method, HttpRequest.BodyPublishers.ofString(body));
         return HTTP.sendAsync(request.build(), HttpResponse.BodyHandlers.ofString()).join();
     }
