@@ -29,7 +29,7 @@ func declineCard(t *testing.T, n *testNode, owner txn.Owner) string {
 		txn.Stage{ID: id, Interactive: true, Timeout: time.Minute, Owner: owner, Secret: joinSecret},
 		txn.Enlist{ID: id, Branch: txn.NewBranch("stock", []byte("1"))},
 		txn.Enlist{ID: id, Branch: txn.NewBranch("card", []byte("1"))},
-		txn.Decide{ID: id, Decision: txn.Abort, Reason: txn.Reason{Code: txn.ReasonVote, Branch: 2, Values: declineValues}},
+		txn.Decide{ID: id, Decision: txn.Abort, Reason: txn.Reason{Code: txn.ReasonVote, Branch: 2, Detail: "card 4242 is blocked", Values: declineValues}},
 	)
 	tx, _ := n.log.machine.Transaction(id)
 	r, c := coordinator.ResultOf(tx), n.coordinator
@@ -37,7 +37,7 @@ func declineCard(t *testing.T, n *testNode, owner txn.Owner) string {
 	c.inquire = func(context.Context, txn.TxID) (coordinator.Result, error) { return r, nil }
 	c.abort = func(context.Context, txn.TxID, string, coordinator.Wait) (coordinator.Result, error) { return r, nil }
 	c.enlist = func(context.Context, txn.TxID, txn.Branch) (*txn.Transaction, error) {
-		return nil, coordinator.ErrAborted
+		return nil, fmt.Errorf("%w: %s", coordinator.ErrAborted, tx.Reason.Detail)
 	}
 	return id.String()
 }
@@ -101,6 +101,26 @@ func TestValuesReachOnlyCallersThatMaySeeResults(t *testing.T) {
 	} {
 		if !strings.Contains(c.got, c.has) || strings.Contains(c.got, "pi_secret") != c.values {
 			t.Errorf("%s got %s, want %s and values: %t", name, c.got, c.has, c.values)
+		}
+	}
+}
+
+func TestJoinedServiceGetsOnlyTheMessageOfItsOwnBranch(t *testing.T) {
+	c := newSecuredCluster(t)
+	n := c.leaderNode("n1")
+	id := declineCard(t, n, txn.OwnerOf("client/shop"))
+	for who, seesAll := range map[string]bool{"client/billing": false, "client/shop": true, "operator/ada": true} {
+		api := decreev1.NewTransactionsClient(c.dial(n, who))
+		response, err := api.Abort(t.Context(), &decreev1.AbortRequest{Txid: id, Secret: joinSecret})
+		if why := response.GetResult().GetReason(); why.GetParticipant() != "card" || strings.Contains(why.GetDetail(), "4242") != seesAll {
+			t.Errorf("the abort of %s got %v, %v", who, why, err)
+		}
+		for participant, want := range map[string]bool{"card": true, "stock": seesAll} {
+			b := &decreev1.NewBranch{Participant: participant, Content: &decreev1.NewBranch_Payload{Payload: []byte("1")}}
+			_, err := api.Enlist(t.Context(), &decreev1.EnlistRequest{Txid: id, Secret: joinSecret, Prepare: true, Branch: b})
+			if reasonOf(err) != reasonAborted || strings.Contains(err.Error(), "4242") != want {
+				t.Errorf("the prepare of %s at %s got %v", who, participant, err)
+			}
 		}
 	}
 }

@@ -51,7 +51,7 @@ func endSpan(span trace.Span, traceparent string, outcome Outcome, err error) {
 		return // The span belongs to the caller.
 	}
 	if err != nil {
-		span.SetStatus(codes.Error, err.Error())
+		span.SetStatus(codes.Error, string(fromStatus(err).Reason)) // The message can quote a payload.
 	} else {
 		span.SetAttributes(attribute.String("decree.outcome", outcome.String()))
 	}

@@ -5,6 +5,9 @@
 // sampled at a configured rate. Spans are built from the timeline after the transaction ends, so
 // untraced transactions cost nothing. Tracing never delays a transaction: spans that the collector
 // does not accept in time are dropped.
+//
+// Spans contain no text from a participant. A database's error message can quote a statement's
+// arguments, and a collector has none of decree's access control.
 package traces
 
 import (
@@ -30,7 +33,6 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
-	"github.com/decree-tx/decree/participants"
 )
 
 // Config says where traces go.
@@ -207,7 +209,7 @@ func (x *transaction) branch(ctx context.Context, tl coordinator.Timeline, b coo
 		_, s := x.start(ctx, "decree.prepare", txn.PrepareBranch, b.Branch, b.Prepared, trace.WithSpanKind(trace.SpanKindClient), about)
 		s.SetAttributes(attribute.String("decree.vote", b.Vote.String()))
 		if b.VoteDetail != "" {
-			s.SetStatus(codes.Error, participants.Redact(b.VoteDetail))
+			s.SetStatus(codes.Error, "the participant did not prepare the branch")
 		}
 		end(s, b.Voted, tl.AsOf)
 	}
@@ -217,10 +219,13 @@ func (x *transaction) branch(ctx context.Context, tl coordinator.Timeline, b coo
 	_, s := x.start(ctx, "decree."+delivery.String(), delivery, b.Branch, b.FirstSent, trace.WithSpanKind(trace.SpanKindClient), about)
 	s.SetAttributes(attribute.Int("decree.deliveries", b.Attempts), attribute.String("decree.receipt", b.Receipt.String()))
 	for _, try := range b.Failed {
-		s.AddEvent("delivery failed", trace.WithTimestamp(toTime(try.Failed)), trace.WithAttributes(attribute.String("decree.last_error", participants.Redact(b.LastError))))
+		s.AddEvent("delivery failed", trace.WithTimestamp(toTime(try.Failed)))
 	}
-	if b.Answered == 0 || b.Receipt.Heuristic() {
-		s.SetStatus(codes.Error, participants.Redact(b.LastError+b.Evidence))
+	switch {
+	case b.Answered == 0:
+		s.SetStatus(codes.Error, "the participant has not acknowledged the decision")
+	case b.Receipt.Heuristic():
+		s.SetStatus(codes.Error, "the branch is damaged")
 	}
 	end(s, b.Answered, tl.AsOf)
 }
