@@ -270,7 +270,7 @@ func TestAccessFileReloadFailureIsReported(t *testing.T) {
 	for _, tt := range []struct {
 		content string
 		want    bool
-	}{{"client/shop participant=orders", true}, {shopGrant, false}} {
+	}{{"client/shop participant=orders", true}, {shopGrant + "\nclient/* participants=", false}} {
 		c.put("access", []byte(tt.content))
 		if err := c.access.Reload(); (err != nil) != tt.want {
 			t.Fatalf("%s: %v", tt.content, err)

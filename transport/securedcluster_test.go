@@ -48,10 +48,10 @@ func (c *securedCluster) put(name string, content []byte) {
 	}
 }
 
-// admit replaces the access file and loads it.
+// admit replaces the access file and loads it. Other clients may use every participant.
 func (c *securedCluster) admit(lines ...string) {
 	c.t.Helper()
-	c.put("access", []byte(strings.Join(lines, "\n")))
+	c.put("access", []byte(strings.Join(append(lines, "client/* participants=*"), "\n")))
 	if c.access != nil {
 		if err := c.access.Reload(); err != nil {
 			c.t.Fatal(err)

@@ -70,6 +70,9 @@ rejects participants.a.driver=postgress driver
 rejects participants.a.driver=postgres,participants.a.dsn=postgres://u:password@host/db 'in a Secret'
 rejects participants.a.driver=postgres,participants.a.dsn=file:/etc/decree-secrets/db/a 'add it to secrets'
 rejects access=garbage 'line 1 of access'
+rejects '{access: "client/web participants=orders\n# client/* participants="}' 'add the line'
+renders '{access: "client/web participants=orders\nclient/* max-timeout=1m participants="}' 'client/web participants=orders'
+renders '{access: "client/web participants=*"}' 'client/web participants=*'
 rejects backup.interval=0s interval
 rejects restore.from=/backups backup.existingClaim
 rejects backup.to=/backups backup.existingClaim

@@ -10,6 +10,8 @@
 //	reader/shop   participants=orders
 //	client/*      participants=             # other clients may use no participant
 //
+// A file that limits any identity to some participants must have participants= for client/*.
+//
 // The file stores the SHA-256 of each token. A token is 32 random bytes ([NewToken]) and cannot be
 // found by brute force, so a password hash would only slow down every call. To rotate a token, give
 // the identity two lines, each with one token.
@@ -107,6 +109,9 @@ func (f *File) Reload() error {
 		f.report(nil)
 		return nil
 	}
+	if err == nil && isBlank(raw) && !isBlank(f.raw) {
+		err = fmt.Errorf("%s is empty, which would lift every limit: to remove all tokens and limits on purpose, leave a comment in it", f.path)
+	}
 	var t *table
 	if err == nil {
 		if t, err = parse(raw); err != nil {
@@ -127,6 +132,9 @@ func (f *File) Reload() error {
 	}
 	return nil
 }
+
+// isBlank reports whether a file has not even a comment, like one that is being written in place.
+func isBlank(raw []byte) bool { return len(bytes.TrimSpace(input.Lines(raw))) == 0 }
 
 // report logs each new failure once, and logs the recovery.
 func (f *File) report(err error) {
@@ -221,7 +229,10 @@ func parse(raw []byte) (*table, error) {
 	if _, err := input.Text(raw); err != nil && len(problems) > 0 {
 		return nil, err
 	}
-	return t, errors.Join(problems...)
+	if len(problems) > 0 {
+		return nil, errors.Join(problems...)
+	}
+	return t, t.checkOtherClients()
 }
 
 // add adds one line.

@@ -160,4 +160,21 @@ func (t *table) addGrant(who certs.Identity, setting string) error {
 	return nil
 }
 
+// checkOtherClients returns an error if the file limits participants, but would let a client that it
+// does not name use them all.
+func (t *table) checkOtherClients() error {
+	if _, stated := t.grants[certs.Identity{Role: certs.Client, Name: wildcard}]; stated {
+		return nil
+	}
+	for _, g := range t.grants {
+		if !g.All() {
+			return errOtherClients
+		}
+	}
+	return nil
+}
+
+var errOtherClients = errors.New(`the file limits participants, but a client that it does not name could use them all: ` +
+	`add the line "client/* participants=" to give such clients none, or "client/* participants=*" to accept that`)
+
 var errGrantOnTokenLine = errors.New("put participants= and max-timeout= on a line without a token, or removing this token would lift the limit for the identity's other tokens")

@@ -39,8 +39,45 @@ client/*      participants=
 	}
 }
 
+func TestFileThatLimitsParticipantsMustCoverOtherClients(t *testing.T) {
+	f, path := open(t, "")
+	for content, valid := range map[string]bool{
+		"client/shop participants=orders":                          false,
+		"reader/shop participants=orders":                          false,
+		"client/shop participants=orders\nclient/* max-timeout=1m": false,
+		"client/shop participants=orders\nclient/* participants=":  true,
+		"client/shop participants=orders\nclient/* participants=*": true,
+		"client/shop participants=*":                               true,
+		"client/shop rate=5 max-timeout=1m":                        true,
+	} {
+		write(t, path, content)
+		_, errOpen := access.Open(path, nil)
+		for _, err := range []error{errOpen, f.Reload()} {
+			if (err == nil) != valid || !valid && !strings.Contains(err.Error(), `"client/* participants="`) {
+				t.Errorf("%q: got %v", content, err)
+			}
+		}
+	}
+}
+
+func TestEmptiedFileKeepsItsLimits(t *testing.T) {
+	f, path := open(t, "client/* participants=")
+	for _, content := range []string{"", " \r\n", "\uFEFF"} {
+		write(t, path, content)
+		err := f.Reload()
+		if _, limited := f.Grant(web); err == nil || !limited || !f.Stale() {
+			t.Errorf("%q: got %v, limited=%t, stale=%t", content, err, limited, f.Stale())
+		}
+	}
+	write(t, path, "# no limits\n")
+	err := f.Reload()
+	if _, limited := f.Grant(web); err != nil || limited || f.Stale() {
+		t.Errorf("a comment: got %v, limited=%t, stale=%t", err, limited, f.Stale())
+	}
+}
+
 func TestClientWithoutGrantIsNotLimited(t *testing.T) {
-	f, _ := open(t, "client/shop participants=orders\nclient/web rate=5")
+	f, _ := open(t, "client/web rate=5")
 	for _, file := range []*access.File{f, nil} {
 		if _, limited := file.Grant(web); limited {
 			t.Error("client/web is limited")
@@ -50,7 +87,7 @@ func TestClientWithoutGrantIsNotLimited(t *testing.T) {
 
 func TestInvalidGrantKeepsThePreviousOne(t *testing.T) {
 	token, line := access.NewToken(web)
-	f, path := open(t, "client/web participants=orders")
+	f, path := open(t, "client/web participants=orders\nclient/* participants=")
 	for content, want := range map[string]string{
 		"client/web participants=orders, stock":                "entry 2 is invalid",
 		"client/web participants=stock:catalog":                "entry 1 is invalid",
@@ -87,7 +124,7 @@ func TestInvalidGrantKeepsThePreviousOne(t *testing.T) {
 
 func TestCommentEndsWithAnyLineEnd(t *testing.T) {
 	for _, end := range []string{"\n", "\r\n", "\r"} {
-		f, path := open(t, "# teams"+end+"client/web participants=orders"+end)
+		f, path := open(t, "# teams"+end+"client/web participants=orders"+end+"client/* participants=")
 		if g, limited := f.Grant(web); !limited || g.At("orders") != access.Full {
 			t.Errorf("%q: the grant is lost", end)
 		}
@@ -99,13 +136,13 @@ func TestCommentEndsWithAnyLineEnd(t *testing.T) {
 }
 
 func TestEachSettingFallsBackToItsRole(t *testing.T) {
-	f, _ := open(t, "client/* max-timeout=30s\nclient/web participants=orders\nclient/batch max-timeout=1d\nreader/* participants=")
+	f, _ := open(t, "client/* max-timeout=30s participants=*\nclient/web participants=orders\nclient/batch max-timeout=1d\nreader/* participants=")
 	for name, want := range map[string]time.Duration{"client/web": 30 * time.Second, "client/batch": 24 * time.Hour, "reader/web": 0, "operator/web": 0} {
 		who, _ := certs.Parse(name)
 		if got, capped := f.MaxTimeout(who); got != want || capped != (want > 0) {
 			t.Errorf("%s: got the cap %s, want %s", who, got, want)
 		}
-		if _, limited := f.Grant(who); limited != (who == web || who.Role == certs.Reader) {
+		if _, limited := f.Grant(who); limited != (who.Role != certs.Operator) {
 			t.Errorf("%s: limited is %t", who, limited)
 		}
 		if _, own := f.Limits(who); own {

@@ -18,11 +18,12 @@ not stored. Give it to the client, and append the printed line, which contains o
 token's hash, to every node's access file (decree server --access-file). Nodes reload that
 file automatically. To rotate a token, append a new line and remove the old one later.
 
-A new identity has access to every participant. With --participants or --max-timeout, a second
-line is printed that limits the identity, whichever token or certificate it uses. Add that line
-only once. It can also have rate limits:
+With --participants or --max-timeout, a second line is printed that limits the identity, whichever
+token or certificate it uses. Add that line only once. It can also have rate limits. A file that
+limits participants must also say which ones all other clients get:
 
-  client/web  participants=orders,stock:catalogue max-timeout=30s rate=500 burst=1000 in-flight=200`
+  client/web  participants=orders,stock:catalogue max-timeout=30s rate=500 burst=1000 in-flight=200
+  client/*    participants=`
 
 func tokenCommand(env *cli.Env) *cobra.Command {
 	group := &cobra.Command{
@@ -68,6 +69,10 @@ func tokenCommand(env *cli.Env) *cobra.Command {
 			if limits != "" {
 				env.Out.Linef("line with its limits, to add in the same change:")
 				env.Out.Linef("  %s", limits)
+			}
+			if cmd.Flags().Changed("participants") {
+				env.Out.Linef("line that gives other clients no participants, unless the file already says what they get:")
+				env.Out.Linef("  client/* participants=")
 			}
 			return nil
 		},

@@ -33,7 +33,7 @@ func startSharedRows(t *testing.T, engine databases.Engine) *sharedRows {
 		}
 	}
 	s := &sharedRows{test: t, testCluster: startClusterOf(t, testcluster.Config{
-		Nodes: 1, Access: []string{tokens[0].Line, tokens[0].Limits, tokens[1].Line, tokens[1].Limits},
+		Nodes: 1, Access: []string{tokens[0].Line, tokens[0].Limits, tokens[1].Line, tokens[1].Limits, "client/* participants=*"},
 		Env: func(string) []string { return []string{"STOCK=" + server.DSN("stock")} },
 	})}
 	s.must(server.Create(t.Context(), "stock"))

@@ -20,7 +20,7 @@ func TestAccessByParticipant(t *testing.T) {
 	selected := stacks("psycopg", "pg", "gorm", "jdbc")
 	skipIfEmpty(t, selected)
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
-	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1, Access: []string{line, "client/shop participants=orders,billing max-timeout=25s"}})
+	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1, Access: []string{line, "client/* participants=", "client/shop participants=orders,billing max-timeout=25s"}})
 	var programs []*program
 	for _, s := range selected {
 		p := w.newProgram(t, s, false)
@@ -47,7 +47,7 @@ func TestAccessByParticipant(t *testing.T) {
 
 	// Each program now has a template, so it can prepare its branches before it is denied.
 	file := w.cluster.Path("access")
-	check(t, os.WriteFile(file+".new", []byte(line+"\nclient/shop participants=orders,billing:catalogue\n"), 0o600))
+	check(t, os.WriteFile(file+".new", []byte(line+"\nclient/* participants=\nclient/shop participants=orders,billing:catalogue\n"), 0o600))
 	check(t, os.Rename(file+".new", file))
 	for _, p := range programs {
 		eventually(t, p.String()+" to be denied", func() error {

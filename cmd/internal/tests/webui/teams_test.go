@@ -84,7 +84,7 @@ func TestLimitedIdentitiesSeeTheirOwnPart(t *testing.T) {
 	shop, shopAccess := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
 	ada, adaAccess := access.NewToken(certs.Identity{Role: certs.Operator, Name: "shop"})
 	x := startNodes(t, testcluster.Config{Nodes: 1, Access: []string{
-		shopAccess, adaAccess, "client/shop participants=orders,stock:catalogue max-timeout=30s", "operator/shop participants=orders",
+		shopAccess, adaAccess, "client/shop participants=orders,stock:catalogue max-timeout=30s", "operator/shop participants=orders", "client/* participants=*",
 	}})
 	for _, name := range []string{"orders", "billing"} {
 		x.decree("participant", "put", name, "--url", x.service.url+"/"+name)

@@ -48,6 +48,10 @@
   {{- fail (printf "line %d of access does not name an identity, such as client/web" (add1 $i)) }}
   {{- end }}
 {{- end }}
+{{- $access := regexReplaceAll `#[^\r\n]*` (default "" .Values.access) "" }}
+{{- if and (regexMatch `\sparticipants=($|[^*]|\*\S)` $access) (not (regexMatch `client/\*[^\r\n]*\sparticipants=` $access)) }}
+{{- fail "access limits participants, but a client that it does not name could use them all: add the line \"client/* participants=\" to give such clients none, or \"client/* participants=*\" to accept that" }}
+{{- end }}
 {{- if and (or .Values.metrics.serviceMonitor .Values.metrics.alertRules) (not .Values.metrics.enabled) }}
 {{- fail "metrics.serviceMonitor and metrics.alertRules require metrics.enabled" }}
 {{- end }}
