@@ -85,12 +85,31 @@ func TestTransactionMessage(t *testing.T) {
 	}
 }
 
+func TestNumbersThatGRPCMayHaveRoundedAreRefused(t *testing.T) {
+	n := (&testNetwork{}).leader(t, "n1")
+	for _, number := range []float64{1 << 53, -(1 << 53), 1234567890123456789} {
+		object, err := structpb.NewStruct(map[string]any{"ids": []any{1, number}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var branch, value invalidError
+		parseBranch(onlyBranch, &decreev1.NewBranch{Participant: "a", Content: &decreev1.NewBranch_Json{Json: structpb.NewStructValue(object)}}, &branch)
+		parseValue(&decreev1.CommitRequest{Stored: &decreev1.CommitRequest_Value{Value: structpb.NewStructValue(object)}}, &value)
+		_, config := (&registry{Server: n.Server}).parseRegistration(&decreev1.Participant{Name: "a", Driver: "sim", Config: object})
+		for advice, err := range map[string]error{"bytes field payload": branch.err(), "bytes field raw_value": value.err(), "as a string": config} {
+			if err == nil || !strings.Contains(err.Error(), advice) {
+				t.Errorf("%.0f: got %v, want %q", number, err, advice)
+			}
+		}
+	}
+}
+
 func TestEqualJSONGivesEqualBytes(t *testing.T) {
 	for _, row := range []struct{ in, want string }{
 		{`{"b": 1, "a": {"d": [], "c": null}}`, `{"a":{"c":null,"d":[]},"b":1}`},
 		{` {"a":{"c":null,"d":[ ]},"b":1.0}`, `{"a":{"c":null,"d":[]},"b":1}`},
 		{`"<&>\u00e9"`, `"<&>é"`},
-		{`9007199254740992`, `9007199254740992`},
+		{`[9007199254740991, -9007199254740991, "9007199254740993"]`, `[9007199254740991,-9007199254740991,"9007199254740993"]`},
 		{`-0.5`, `-0.5`},
 		{`null`, `null`},
 	} {

@@ -195,7 +195,7 @@ func parseBranch(at place, b *decreev1.NewBranch, bad *invalidError) txn.Branch 
 	payload := b.GetPayload()
 	if content, ok := b.GetContent().(*decreev1.NewBranch_Json); ok {
 		var err error
-		if payload, err = canonicalJSON(content.Json, content.Json.AsInterface()); err != nil {
+		if payload, err = valueJSON(content.Json, "payload"); err != nil {
 			bad.add(reasonInvalidRequest, at.field(".json"), "%v", err)
 		}
 	}

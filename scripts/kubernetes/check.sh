@@ -86,7 +86,8 @@ renders '{participants: {a: {driver: service, prepare: {no: [402]}}}}' '{\"no\":
 renders '{participants: {a: {driver: service, lookup: {"no": [402]}}}}' '{\"no\":[402]}'
 renders '{participants: {a: {driver: service, commit: {body: {on: 1}}}}}' 'the key participants.a.commit.body.true'
 renders '{participants: {a: {driver: service, commit: {body: {country: NO}}}}}' 'participants.a.commit.body.country: false'
-renders '{participants: {a: {driver: service, commit: {body: [9007199254740993]}}}}' 'participants.a.commit.body.0: 9007199254740992'
+rejects '{participants: {a: {driver: service, commit: {body: [9007199254740993]}}}}' 'participants.a.commit.body.0 is a number from 2^53'
+renders '{participants: {a: {driver: service, commit: {body: [9007199254740991, "9007199254740993"]}}}}' '[9007199254740991,\"9007199254740993\"]'
 renders '{participants: {a: {driver: postgres, raw_sql: yes, catalogue: {values: {batch: true, params: ["y"]}}}}}' '[\"y\"]'
 renders '{participantsFile: "n: {driver: service, commit: {body: {on: NO}}}"}' 'participants.yaml: "n: {driver: service, commit: {body: {on: NO}}}"'
 renders '{settings: {log_level: off}}' --log-level=off

@@ -36,7 +36,7 @@ clusterDomain: cluster.local
 # Removing one here does not delete it from the cluster.
 #   orders: {driver: postgres, dsn: "file:/etc/decree-secrets/databases/orders", raw_sql: true}
 # Helm reads unquoted words such as no, on and y as booleans, and rounds large integers. The chart restores
-# the name of a service's "no" setting, and warns about the rest.
+# the name of a service's "no" setting, rejects numbers from 2^53 upwards, and warns about the rest.
 participants: {}
 # Or the text of such a file, which Helm leaves as it is: --set-file participantsFile=participants.yaml
 participantsFile: ""

@@ -18,8 +18,8 @@ large integers. A template sees only the result. participantsFile avoids all tha
 {{- end }}
 
 {{/*
-Takes a path and its value. Prints a line for each key, boolean and number that Helm may have rewritten,
-and fails if a boolean cannot be right.
+Takes a path and its value. Prints a line for each key and boolean that Helm may have rewritten.
+Fails if a boolean cannot be right, or a number may have been rounded.
 */}}
 {{- define "decree.rewritten" }}
 {{- $path := first . }}
@@ -37,6 +37,6 @@ and fails if a boolean cannot be right.
   {{- printf "%s: %v\n" $path $value }}
   {{- end }}
 {{- else if and (kindIs "float64" $value) (or (ge $value 9007199254740992.0) (le $value -9007199254740992.0)) }}
-  {{- printf "%s: %s\n" $path (toJson $value) }}
+  {{- fail (printf "%s is a number from 2^53 upwards, which Helm rounds: put it in quotes" $path) }}
 {{- end }}
 {{- end }}

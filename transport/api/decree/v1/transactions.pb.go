@@ -469,7 +469,7 @@ type NewBranch_Payload struct {
 type NewBranch_Json struct {
 	// JSON, which is passed to the participant as UTF-8 text with sorted keys. Over HTTP,
 	// numbers keep every digit, and services and brokers get the text as it was written. Over
-	// gRPC, a Value rounds integers above 2^53, so send those in payload.
+	// gRPC, a Value would round numbers from 2^53 upwards, so they are refused: send those in payload.
 	Json *structpb.Value `protobuf:"bytes,3,opt,name=json,proto3,oneof"`
 }
 
