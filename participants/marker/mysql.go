@@ -13,7 +13,7 @@ import (
 const MySQLVersion = 1
 
 // MySQL holds the SQL for the marker tables in MariaDB and MySQL. The statements use question marks
-// as placeholders, and assume READ COMMITTED.
+// as placeholders. Those that a branch runs work at any isolation level, and the others assume READ COMMITTED.
 type MySQL struct {
 	// Tables creates any missing tables. Run the statements in order.
 	Tables []string
@@ -25,13 +25,15 @@ type MySQL struct {
 	// InsertHere is like Insert, but inserts nothing if a proxy has switched to another session.
 	// Arguments: gid, digest, owner, the owner's Connection.
 	InsertHere string
-	// InsertOpen is like Insert, but also checks the fence. If the fence rejects the branch, the
-	// state is NULL and the insert fails with error 1048. Arguments: gid, digest in hex, owner,
-	// cluster, epoch, txid time.
+	// CheckFence stores in a user variable whether the fence admits a branch. Arguments: cluster,
+	// epoch, txid time.
 	//
-	// It requires READ COMMITTED. At a higher level, the fence row stays locked while the branch is
-	// prepared. The next leader must raise the fence before it ends the branch, so the two would
-	// deadlock.
+	// It must run in autocommit mode, just before the branch starts. Inside the branch, it would start
+	// the snapshot too early, or keep the fence row locked while the branch is prepared. The next leader
+	// must raise the fence before it ends the branch, so the two would deadlock.
+	CheckFence string
+	// InsertOpen is like Insert, but follows CheckFence. If the fence has rejected the branch, the
+	// state is NULL and the insert fails with error 1048. Arguments: gid, digest in hex, owner.
 	InsertOpen string
 	// Guard checks whether a read-only branch, which inserts no row, may run. It returns two
 	// columns that are 0 or 1: whether the branch has a row, and whether the fence rejects it.
@@ -161,8 +163,8 @@ func NewMySQL(schema string) (MySQL, error) {
 		},
 		Insert:     in(`INSERT INTO @decree_branch (gid, state, digest, owner) VALUES (?, 'prepared', ?, ?)`),
 		InsertHere: in(`INSERT INTO @decree_branch (gid, state, digest, owner) SELECT ?, 'prepared', ?, ? FROM DUAL WHERE CONNECTION_ID() = ?`),
-		InsertOpen: in(`INSERT INTO @decree_branch (gid, digest, owner, reason, state) SELECT ?, UNHEX(?), ?, ` + database + `,` +
-			` IF(COUNT(*), NULL, 'prepared') FROM @decree_fence WHERE cluster = ? AND (epoch > ? OR horizon > ?)`),
+		CheckFence: in(`SELECT IF(COUNT(*), NULL, 'prepared') FROM @decree_fence WHERE cluster = ? AND (epoch > ? OR horizon > ?)`) + ` INTO @decree_state`,
+		InsertOpen: in(`INSERT INTO @decree_branch (gid, digest, owner, reason, state) VALUES (?, UNHEX(?), ?, `+database) + `, @decree_state)`,
 		Guard: in(`SELECT EXISTS (SELECT 1 FROM @decree_branch WHERE gid = ?),` +
 			` EXISTS (SELECT 1 FROM @decree_fence WHERE cluster = ? AND (epoch > ? OR horizon > ?))`),
 		Tombstone: in(`INSERT INTO @decree_branch (gid, state, reason) VALUES (?, 'aborted', ?)`),

@@ -44,7 +44,7 @@ func TestMySQLSchemas(t *testing.T) {
 	if strings.Contains(own.Script()+own.Insert, "`") || !strings.Contains(apart.Insert, " `audit-1`.decree_branch ") {
 		t.Errorf("%q and %q", own.Insert, apart.Insert)
 	}
-	for _, all := range []string{own.Script(), apart.Script(), own.InsertOpen, apart.Guard, own.Among(3), apart.Forgettable} {
+	for _, all := range []string{own.Script(), apart.Script(), own.Insert, apart.Guard, own.Among(3), apart.Forgettable} {
 		if strings.Contains(all, "@") {
 			t.Errorf("a table without its place: %s", all)
 		}

@@ -41,6 +41,10 @@ type Config struct {
 	// database. With any other, decree cannot detect the commits that are lost
 	// if only the DSN's database is restored.
 	Schema string `json:"schema,omitempty"`
+	// Isolation is the isolation level of branches: "read committed",
+	// "repeatable read" or "serializable". The default is the level that a new
+	// connection with this DSN has, and at least "read committed".
+	Isolation string `json:"isolation,omitempty"`
 	// MaxConnections limits the number of branches that run concurrently. On
 	// MariaDB, prepared branches also count, because a branch keeps its
 	// connection until it finishes. The default is 100.
@@ -87,6 +91,9 @@ func (c Config) Validate() error {
 	}
 	if _, err := marker.NewMySQL(c.Schema); err != nil {
 		problems = append(problems, fmt.Errorf(`"schema": %w`, err))
+	}
+	if !slices.Contains([]string{"", readCommitted, "repeatable read", "serializable"}, c.Isolation) {
+		problems = append(problems, fmt.Errorf(`"isolation": invalid value %.32q; use "read committed", "repeatable read" or "serializable"`, c.Isolation))
 	}
 	if c.MaxConnections < 0 || c.MaxConnections > maxConnections {
 		problems = append(problems, fmt.Errorf(`"max_connections" is %d; it must be 1 to %d`, c.MaxConnections, maxConnections))

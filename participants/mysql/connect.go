@@ -23,17 +23,18 @@ import (
 
 // dialer opens sessions to one database.
 type dialer struct {
-	dsn      participants.Reference
-	sql      marker.MySQL
-	identity string // the expected identity; empty during registration
-	timeout  time.Duration
-	lockWait int          // in seconds; 0 means no wait, if the server supports that
-	mode     string       // the sessions' sql_mode, as SQL
-	refused  *atomic.Bool // the server or a proxy has rejected a session reset
-	log      hclog.Logger
-	logins   *sqldriver.Logins
-	servers  *sqldriver.Servers // nil during registration
-	share    *sqldriver.Share   // nil during registration
+	dsn       participants.Reference
+	sql       marker.MySQL
+	identity  string // the expected identity; empty during registration
+	timeout   time.Duration
+	lockWait  int          // in seconds; 0 means no wait, if the server supports that
+	mode      string       // the sessions' sql_mode, as SQL
+	isolation string       // as in Config
+	refused   *atomic.Bool // the server or a proxy has rejected a session reset
+	log       hclog.Logger
+	logins    *sqldriver.Logins
+	servers   *sqldriver.Servers // nil during registration
+	share     *sqldriver.Share   // nil during registration
 }
 
 const (
@@ -49,10 +50,10 @@ const (
 // newDialers returns a dialer for the driver's own statements, whose sessions wait for locks as
 // briefly as the server allows, and one for users' statements.
 func newDialers(c Config, sql marker.MySQL, identity string, logins *sqldriver.Logins, log hclog.Logger) (own, users *dialer) {
-	own = &dialer{dsn: c.DSN, sql: sql, identity: identity, timeout: time.Duration(c.ConnectTimeout), mode: ownMode, refused: new(atomic.Bool), logins: logins, log: log}
+	own = &dialer{dsn: c.DSN, sql: sql, identity: identity, timeout: time.Duration(c.ConnectTimeout), mode: ownMode, isolation: readCommitted, refused: new(atomic.Bool), logins: logins, log: log}
 	both := *own
 	users = &both
-	users.mode, users.lockWait = usersMode, int(time.Duration(c.LockTimeout)/time.Second)
+	users.mode, users.isolation, users.lockWait = usersMode, c.Isolation, int(time.Duration(c.LockTimeout)/time.Second)
 	return own, users
 }
 
@@ -135,12 +136,16 @@ func (d *dialer) setUp(ctx context.Context, s *session, cfg *mysql.Config, varia
 	if err != nil {
 		return err
 	}
+	if err := s.findSnapshotIsolation(ctx); err != nil {
+		return err
+	}
 	names := "SET NAMES utf8mb4"
 	if cfg.Collation != "" {
 		names += " COLLATE " + cfg.Collation
 	}
 	ours := func(mode string) string {
-		return fmt.Sprintf("%s, SESSION sql_mode = %s, "+s.server.settings, names, mode, max(d.lockWait, s.server.shortestWait))
+		return fmt.Sprintf("%s, SESSION sql_mode = %s, "+s.server.settings, names, mode, max(d.lockWait, s.server.shortestWait)) +
+			", SESSION " + s.server.isolationVariable + " = " + s.server.level(d.isolation)
 	}
 	s.owner.Lock = marker.MySQLLock(uuid.NewString())
 	row, err := s.row(ctx, ours(d.mode)+", SESSION autocommit = 1;\n"+marker.MySQLClaim+", @@sql_mode, CURRENT_ROLE(), @@global.init_connect, @@global.max_connections, @@max_user_connections", s.owner.Lock)

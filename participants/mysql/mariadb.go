@@ -8,10 +8,9 @@ var mariadbServer = server{
 	earlier: "a prepared transaction is rolled back when its connection ends",
 	tried:   "10.11 and 11.8",
 
-	// Without READ COMMITTED, every branch would lock the fence row. Other values of
-	// completion_type and autocommit could end a transaction early. An idle timeout would detach a
-	// prepared branch from its session, which makes ending it slower.
-	settings: "SESSION tx_isolation = 'READ-COMMITTED', SESSION tx_read_only = 0, SESSION completion_type = 'NO_CHAIN'," +
+	// Other values of completion_type and autocommit could end a transaction early. An idle timeout
+	// would detach a prepared branch from its session, which makes ending it slower.
+	settings: "SESSION tx_read_only = 0, SESSION completion_type = 'NO_CHAIN'," +
 		" SESSION idle_transaction_timeout = 0, SESSION idle_readonly_transaction_timeout = 0, SESSION idle_write_transaction_timeout = 0," +
 		" SESSION max_statement_time = 0, SESSION wait_timeout = 31536000, " + lockTimeouts,
 	defaultRole: func(role string) string {
@@ -23,12 +22,14 @@ var mariadbServer = server{
 	explain:     "EXPLAIN EXTENDED ",
 	processList: "SHOW PROCESSLIST",
 
-	replicating:      mariadbApplies + " OR EXISTS (SELECT 1 FROM information_schema.processlist WHERE command = 'Slave_IO')",
-	readOnlyVariable: "tx_read_only",
-	idVariable:       "server_id",
-	semiSyncPrefix:   "rpl_semi_sync_master_",
-	killEndsSemiSync: true,
-	logsEndTwice:     true,
+	replicating:          mariadbApplies + " OR EXISTS (SELECT 1 FROM information_schema.processlist WHERE command = 'Slave_IO')",
+	isolationVariable:    "tx_isolation",
+	prepareReleasesLocks: true,
+	readOnlyVariable:     "tx_read_only",
+	idVariable:           "server_id",
+	semiSyncPrefix:       "rpl_semi_sync_master_",
+	killEndsSemiSync:     true,
+	logsEndTwice:         true,
 
 	section: "mariadbd",
 	requirements: []settingCheck{

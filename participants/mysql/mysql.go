@@ -14,7 +14,7 @@ var mysqlServer = server{
 	// fails with error 1231, so the rest of the query does not run.
 	guard: "SET autocommit = 1 + @@global.read_only;\n",
 
-	settings: "SESSION transaction_isolation = 'READ-COMMITTED', SESSION transaction_read_only = 0, SESSION completion_type = 'NO_CHAIN'," +
+	settings: "SESSION transaction_read_only = 0, SESSION completion_type = 'NO_CHAIN'," +
 		" SESSION max_execution_time = 0, SESSION wait_timeout = 31536000, " + lockTimeouts,
 	shortestWait: 1,
 	defaultRole:  func(role string) string { return "SET ROLE " + role }, // a list of names, or NONE
@@ -24,9 +24,10 @@ var mysqlServer = server{
 	// The primary of a replication group has applier threads too, so only a receiver counts there.
 	replicating: "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE user = 'system user' AND command IN ('Connect', 'Query')" +
 		" AND (state LIKE '%source%' OR NOT EXISTS (SELECT 1 FROM information_schema.plugins WHERE plugin_name = 'group_replication')))",
-	readOnlyVariable: "transaction_read_only",
-	idVariable:       "server_uuid",
-	semiSyncPrefix:   "rpl_semi_sync_source_",
+	isolationVariable: "transaction_isolation",
+	readOnlyVariable:  "transaction_read_only",
+	idVariable:        "server_uuid",
+	semiSyncPrefix:    "rpl_semi_sync_source_",
 
 	section: "mysqld",
 	requirements: []settingCheck{

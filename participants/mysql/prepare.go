@@ -242,8 +242,12 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 	}
 	s.used, s.ranBranch, w.results = true, true, statements.Results{}
 	b := batch{session: s, counts: !w.counted}
+	if set := s.keepLocks(w, p.cfg.Isolation); set != "" {
+		s.unsent = s.unsent.and(set)
+	}
+	b.add(nil, p.sql.CheckFence, w.Cluster, w.Epoch, int64(w.TxID.Time()))
 	b.add(nil, "XA START "+w.name.XID().String())
-	b.add(nil, p.sql.InsertOpen, w.name.GID(), hex.EncodeToString(w.Digest[:]), s.owner.String(), w.Cluster, w.Epoch, int64(w.TxID.Time()))
+	b.add(nil, p.sql.InsertOpen, w.name.GID(), hex.EncodeToString(w.Digest[:]), s.owner.String())
 	if invalid != nil { // another leader may have accepted it, and then its vote stands
 		refusal, err := b.send(ctx)
 		return cmp.Or(refusal, invalid), err

@@ -198,8 +198,9 @@ func (i inspection) runTestBranch(ctx context.Context) error {
 		sql  string
 		args []any
 	}{
+		{i.sql.CheckFence, []any{id, uint64(0), int64(0)}},
 		{"XA START " + xid, nil},
-		{i.sql.InsertOpen, []any{id, strings.Repeat("00", 32), i.session.owner.String(), id, uint64(0), int64(0)}},
+		{i.sql.InsertOpen, []any{id, strings.Repeat("00", 32), i.session.owner.String()}},
 		{"XA END " + xid, nil},
 		{"XA PREPARE " + xid, nil},
 		{rollback, nil},

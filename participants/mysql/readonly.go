@@ -58,7 +58,8 @@ func (p *participant) read(ctx context.Context, s *session, w *work) (participan
 		return vote, nil
 	}
 	s.used, w.results = true, statements.Results{}
-	row, err := s.row(ctx, "START TRANSACTION READ ONLY;\n"+p.sql.Guard, w.name.GID(), w.Cluster, w.Epoch, int64(w.TxID.Time()))
+	// Inside the transaction, the guard would start the snapshot, or lock rows at SERIALIZABLE.
+	row, err := s.row(ctx, p.sql.Guard+";\nSTART TRANSACTION READ ONLY", w.name.GID(), w.Cluster, w.Epoch, int64(w.TxID.Time()))
 	if err != nil {
 		return participants.Vote{}, err
 	}

@@ -70,9 +70,9 @@ func TestRoundTrips(t *testing.T) {
 			t.Errorf("%s waits for the server %d times, want once", what, sent.Load())
 		}
 	}
-	// XA START, marker row, statement, its check, XA END, XA PREPARE, XA COMMIT; role and
+	// Fence, XA START, marker row, statement, its check, XA END, XA PREPARE, XA COMMIT; role and
 	// settings after a reset, which counts as well.
-	want := 10
+	want := 11
 	if b.isMySQL() {
 		want++ // the guard before XA COMMIT
 	}

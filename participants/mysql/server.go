@@ -28,7 +28,7 @@ type server struct {
 	// guard is SQL that precedes XA COMMIT and XA ROLLBACK in the same query.
 	guard string
 
-	// settings are the session variables, apart from autocommit, that override the server's
+	// settings are the session variables, apart from autocommit and the isolation level, that override the server's
 	// defaults and the DSN. shortestWait is the lowest lock timeout that the server accepts, in
 	// seconds.
 	settings     string
@@ -43,6 +43,10 @@ type server struct {
 
 	// idVariable distinguishes a primary from its replicas, and survives a restart.
 	idVariable string
+	// isolationVariable is the session's isolation level.
+	isolationVariable string
+	// prepareReleasesLocks means that XA PREPARE releases shared locks and gap locks, except at SERIALIZABLE.
+	prepareReleasesLocks bool
 	// readOnlyVariable makes transactions read-only by default.
 	readOnlyVariable string
 	// replicating is a condition that holds while the server may still apply changes from another one.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -21,21 +22,22 @@ import (
 // connection error or a cancellation, because the server may still be running the last query.
 type session struct {
 	// set once
-	conn       driver.Conn
-	resettable *resettableConn // wraps conn's socket; nil if the session cannot be reset
-	login      *sqldriver.LoginAttempt
-	owner      marker.MySQLOwner
-	mode       string // the session's sql_mode
-	server     *server
-	version    string // the value of @@version
-	setup      setup  // restores the settings after a reset
-	dsn        string // a secret
-	database   string // from the DSN
-	serverID   string
-	servers    *sqldriver.Servers // nil during registration
-	generation sqldriver.Generation
-	opened     time.Time
-	uncount    func() // removes it from the server's budget; nil if it was not admitted
+	conn                 driver.Conn
+	resettable           *resettableConn // wraps conn's socket; nil if the session cannot be reset
+	login                *sqldriver.LoginAttempt
+	owner                marker.MySQLOwner
+	mode                 string // the session's sql_mode
+	server               *server
+	version              string // the value of @@version
+	setup                setup  // restores the settings after a reset
+	dsn                  string // a secret
+	database             string // from the DSN
+	serverID             string
+	servers              *sqldriver.Servers // nil during registration
+	generation           sqldriver.Generation
+	hasSnapshotIsolation bool // the server has MariaDB's variable innodb_snapshot_isolation
+	opened               time.Time
+	uncount              func() // removes it from the server's budget; nil if it was not admitted
 
 	turn            sqldriver.Turn // of the caller that took it from the pool
 	used            bool           // it needs a reset, because it ran users' statements or its setup failed
@@ -55,6 +57,14 @@ func (s setup) before(sql string) string {
 		return sql
 	}
 	return strings.Join(s, ";\n") + ";\n" + sql
+}
+
+// and returns the setup with further assignments. They join its last statement, which is always a SET.
+func (s setup) and(assignments string) setup {
+	if len(s) == 0 {
+		return setup{"SET " + assignments}
+	}
+	return append(slices.Clone(s[:len(s)-1]), s[len(s)-1]+", "+assignments)
 }
 
 // exec runs one or more statements and returns the number of rows that each affected. A server

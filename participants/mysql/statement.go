@@ -19,6 +19,8 @@ import (
 type compiled struct {
 	parts         []string // the text before, between and after the placeholders
 	reads         bool     // it is a query without a locking clause
+	shares        bool     // it is LOCK IN SHARE MODE or FOR SHARE
+	writes        bool     // it is an INSERT, UPDATE, DELETE or REPLACE
 	rows          bool     // it returns rows, which expect_rows counts
 	calls         bool     // it is a CALL, which may return any number of result sets
 	escapedQuotes string   // the quote characters that are escaped with a backslash
@@ -33,10 +35,10 @@ var verbs = map[string]compiled{
 	"SELECT":  {reads: true, rows: true},
 	"VALUES":  {reads: true, rows: true},
 	"WITH":    {reads: true, rows: true},
-	"INSERT":  {},
-	"UPDATE":  {},
-	"DELETE":  {},
-	"REPLACE": {upserts: true},
+	"INSERT":  {writes: true},
+	"UPDATE":  {writes: true},
+	"DELETE":  {writes: true},
+	"REPLACE": {writes: true, upserts: true},
 	"CALL":    {calls: true},
 }
 
@@ -72,8 +74,8 @@ func compile(sql string) (compiled, error) {
 			c.upserts = true
 		case queries && word == "INTO": // also after FOR UPDATE
 			return compiled{}, errors.New("SELECT INTO is not allowed in a branch: it cannot be rolled back")
-		case c.reads && (word == "UPDATE" || word == "SHARE") && (o.words[i-1] == "FOR" || o.words[i-1] == "IN"):
-			c.reads = false // the lock must be held until the decision
+		case i > 0 && (word == "UPDATE" || word == "SHARE") && (o.words[i-1] == "FOR" || o.words[i-1] == "IN"):
+			c.reads, c.shares = false, c.shares || word == "SHARE" // the lock must be held until the decision
 		}
 	}
 	c.parts = o.parts

@@ -1,0 +1,111 @@
+package mysql
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+)
+
+func TestBranchesRunAtTheServersIsolationLevel(t *testing.T) {
+	t.Parallel()
+	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
+	variable := map[bool]string{true: "transaction_isolation", false: "tx_isolation"}[b.isMySQL()]
+	for _, tt := range []struct{ server, dsn, setting, want string }{
+		{"REPEATABLE-READ", "", "", "REPEATABLE-READ"},
+		{"SERIALIZABLE", "", "", "SERIALIZABLE"},
+		{"READ-UNCOMMITTED", "", "", "READ-COMMITTED"},
+		{"REPEATABLE-READ", "READ-COMMITTED", "", "READ-COMMITTED"},
+		{"REPEATABLE-READ", "", "read committed", "READ-COMMITTED"},
+		{"READ-COMMITTED", "READ-COMMITTED", "serializable", "SERIALIZABLE"},
+	} {
+		b.exec(t, "SET GLOBAL "+variable+" = '"+tt.server+"'")
+		dsn := b.server.DSN(b.database)
+		if tt.dsn != "" {
+			dsn += "?" + variable + "='" + tt.dsn + "'"
+		}
+		p := b.openAt(t, dsn, rawSQL+fmt.Sprintf(`, "max_connections": 1, "isolation": %q`, tt.setting))
+		for range 2 { // The second branch follows a reset.
+			branch := branchOf(fmt.Sprintf(`{"statements": [%s, %s]}`, add("tea"), query("SELECT @@"+variable+" AS v FROM taken")))
+			vote, err := p.Prepare(callContext(t), branch)
+			if err != nil || !strings.Contains(vote.Result, `"`+tt.want+`"`) {
+				t.Fatalf("%+v: got %+v, %v", tt, vote, err)
+			}
+			mustCommit(t, p, branch)
+		}
+	}
+	if err := (Config{Isolation: "READ UNCOMMITTED"}).Validate(); !strings.Contains(fmt.Sprint(err), `"isolation": invalid value`) {
+		t.Errorf("an invalid level gives %v", err)
+	}
+}
+
+// Every wait in this test would last until its call times out.
+func TestPreparedBranchLocksNoOtherRowOfTheMarkerTables(t *testing.T) {
+	t.Parallel()
+	for _, level := range []string{"repeatable read", "serializable"} {
+		b := sharedDatabase(t)
+		setting := fmt.Sprintf(`, "isolation": %q`, level)
+		old, next := b.open(t, setting), b.open(t, setting)
+		before, held, after := branchOf(add("a")), branchOf(addWithResult("b")), branchOf(add("c"))
+		mustPrepare(t, old, held)
+		mustPrepare(t, old, before)
+		mustAbort(t, old, branchOf(""))
+		otherCluster := branchOf(add("d"))
+		otherCluster.Cluster = cluster + "2"
+		mustPrepare(t, old, otherCluster)
+		mustCommit(t, old, otherCluster)
+
+		after.Epoch, held.Epoch, before.Epoch = 2, 2, 2
+		mustPrepare(t, next, after)
+		if _, err := old.Prepare(callContext(t), branchOf(add("e"))); !strings.Contains(fmt.Sprint(err), "epoch") {
+			t.Errorf("%s: a prepare of the former leader returned %v", level, err)
+		}
+		mustCommit(t, next, held)
+		mustCommit(t, next, before)
+		mustCommit(t, next, after)
+	}
+}
+
+func TestSnapshotStartsAtTheBranchsFirstQuery(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	p := b.open(t, rawSQL)
+	const lock = `{"sql": "SELECT 1 FROM taken WHERE name = 'seat' FOR UPDATE"}`
+	first := branchOf(fmt.Sprintf(`{"statements": [%s, %s]}`, lock, add("tea")))
+	second := branchOf(fmt.Sprintf(`{"statements": [%s, %s]}`, lock, countRows))
+	mustPrepare(t, p, first)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if vote, err := p.Prepare(callContext(t), second); err != nil || vote.Kind != txn.VoteCommit || vote.Result != `{"r":[{"n":1}]}` {
+			t.Errorf("got %+v, %v; want the row that was committed during the wait", vote, err)
+		}
+	}()
+	poll.Until(t, "the second branch to wait", func() bool {
+		waits, _ := p.LockWaits(callContext(t))
+		return len(waits) > 0
+	})
+	mustCommit(t, p, first)
+	<-done
+	mustCommit(t, p, second)
+}
+
+func TestPreparedBranchKeepsItsSharedLocks(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	p := b.open(t, rawSQL)
+	for _, payload := range []string{
+		raw("INSERT INTO counter SELECT name, 1 FROM taken"),
+		fmt.Sprintf(`{"statements": [%s, %s]}`, raw("SELECT 1 FROM taken LOCK IN SHARE MODE"), countRows),
+	} {
+		branch := branchOf(payload)
+		mustPrepare(t, p, branch)
+		if _, err := b.db.ExecContext(callContext(t), "SELECT 1 FROM taken FOR UPDATE NOWAIT"); err == nil {
+			t.Errorf("%s: another client can lock the row that the branch has read", payload)
+		}
+		mustAbort(t, p, branch)
+	}
+}
