@@ -41,7 +41,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable serializable-bench check-bench overload-bench batch-bench release-bench release-data failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable differential serializable-bench check-bench overload-bench batch-bench release-bench release-data failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -108,6 +108,9 @@ patroni: databases ## move money through switchovers, failovers and stray promot
 
 serializable: databases ## search 20,000 transactions over three databases for cycles, with and without serializable
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 90m ./cmd/internal/tests/serializable $(if $(SEED),-serial.seed=$(SEED))
+
+differential: databases ## compare 15,000 generated races, and values of every type, with and without decree (SEED=2)
+	DECREE_TEST_FULL=1 $(if $(SEED),DECREE_TEST_SEED=$(SEED)) $(TEST) -count=1 -v -timeout 60m ./participants/internal/differential
 
 failovers: ## simulate 1,000,000 failovers (FAILOVERS) of the pure protocol
 	$(TEST) -count=1 ./fsm/txn -v -run '^TestFailovers$$' -timeout 60m -failovers=$(or $(FAILOVERS),1000000) $(if $(SEED),-failovers.seed=$(SEED))

@@ -1,0 +1,158 @@
+package differential
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	_ "github.com/jackc/pgx/v5/stdlib"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/mysql"
+	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/postgres"
+)
+
+// cases returns the number of cases to generate.
+func cases(quick, full int) int {
+	if os.Getenv("DECREE_TEST_FULL") != "" {
+		return full
+	}
+	return quick
+}
+
+func TestDecreeAllowsOnlyWhatTheServerAllows(t *testing.T) {
+	engines := []databases.Engine{databases.Postgres, databases.MariaDB}
+	if !testing.Short() { // MySQL may have to be downloaded.
+		bin, err := exec.Command("../../../scripts/database-programs.sh", "mysql-8.4").Output()
+		must(t, err)
+		t.Setenv("PATH", strings.TrimSpace(string(bin))+string(os.PathListSeparator)+os.Getenv("PATH"))
+		engines = append(engines, databases.MySQL)
+	}
+	t.Logf("DECREE_TEST_SEED=%d", testseed.Get())
+	for _, engine := range engines {
+		t.Run(engine.String(), func(t *testing.T) {
+			server := databases.ForTest(t, engine, databases.Options{})
+			random := func() *rand.Rand { return rand.New(rand.NewPCG(uint64(testseed.Get()), uint64(engine))) }
+			t.Run("values", func(t *testing.T) { compareValues(t, open(t, server, ""), random(), cases(3, 200)) })
+			t.Run("default level", func(t *testing.T) { compareRaces(t, open(t, server, ""), random(), cases(60, 3000)) })
+			others := []string{"read committed", "serializable"}
+			if engine == databases.Postgres {
+				others[0] = "repeatable read"
+			}
+			for _, level := range others {
+				t.Run(level, func(t *testing.T) { compareRaces(t, open(t, server, level), random(), cases(10, 1000)) })
+			}
+		})
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// database is a new database, which is open both directly and as a participant.
+type database struct {
+	*sql.DB
+	engine      databases.Engine
+	participant participants.Participant
+	template    participants.BranchTemplate
+}
+
+type driver interface {
+	participants.SQLDriver
+	participants.Prober
+}
+
+// open creates a database whose connections have an isolation level by default. decree is not told that level.
+func open(t *testing.T, server *databases.Server, level string) *database {
+	name := databases.FreshDatabase(t, server)
+	dsn, library, d := server.DSN(name), "mysql", driver(mysql.Driver{})
+	switch engine := server.Engine(); {
+	case engine == databases.Postgres:
+		library, d = "pgx", postgres.Driver{}
+		if level != "" {
+			must(t, server.Exec(t.Context(), name, fmt.Sprintf("ALTER DATABASE %s SET default_transaction_isolation = '%s'", name, level)))
+		}
+	case level != "":
+		variable := map[databases.Engine]string{databases.MariaDB: "tx_isolation", databases.MySQL: "transaction_isolation"}[engine]
+		dsn += fmt.Sprintf("?clientFoundRows=true&%s='%s'", variable, strings.ReplaceAll(level, " ", "-"))
+	default:
+		dsn += "?clientFoundRows=true"
+	}
+	db := &database{engine: server.Engine()}
+	var err error
+	db.DB, err = sql.Open(library, dsn)
+	must(t, err)
+	db.SetMaxIdleConns(4)
+	t.Cleanup(func() { db.Close() })
+
+	path := filepath.Join(t.TempDir(), "dsn")
+	must(t, os.WriteFile(path, []byte(dsn), 0o600))
+	r := participants.Registration{Name: "shop", Config: fmt.Appendf(nil, `{"dsn": "file:%s", "raw_sql": true, "lock_timeout": "1m"}`, path)}
+	r.Identity, err = d.Probe(t.Context(), r, hclog.NewNullLogger())
+	must(t, err)
+	db.participant, err = d.Open(context.Background(), r, hclog.NewNullLogger())
+	must(t, err)
+	t.Cleanup(func() { db.participant.Close() })
+	poll.Until(t, "the participant to connect", db.participant.Recovers)
+	db.template, err = d.BranchTemplate(r, cluster, 1, participants.BranchOptions{})
+	must(t, err)
+	return db
+}
+
+func (db *database) exec(t *testing.T, statements ...string) {
+	t.Helper()
+	for _, statement := range statements {
+		if _, err := db.ExecContext(t.Context(), statement); err != nil {
+			t.Fatalf("%s: %v", statement, err)
+		}
+	}
+}
+
+// dialect numbers the placeholders of a statement for PostgreSQL.
+func (db *database) dialect(sql string) string {
+	for n := 1; db.engine == databases.Postgres && strings.Contains(sql, "?"); n++ {
+		sql = strings.Replace(sql, "?", "$"+strconv.Itoa(n), 1)
+	}
+	return sql
+}
+
+const cluster = "c1"
+
+// item is one statement of a payload.
+type item struct {
+	SQL        string   `json:"sql"`
+	Args       []any    `json:"args,omitempty"`
+	Types      []string `json:"types,omitempty"`
+	ExpectRows int      `json:"expect_rows,omitempty"`
+	Returns    string   `json:"returns,omitempty"`
+}
+
+func branchOf(items ...item) participants.Branch {
+	payload, err := json.Marshal(map[string]any{"statements": items})
+	if err != nil {
+		panic(err)
+	}
+	return participants.Branch{
+		Cluster: cluster, TxID: participanttest.NewTxID(txn.Time(time.Now().UnixNano())), Number: 1, Epoch: 1,
+		Digest: txn.NewBranch("shop", payload).Digest, Payload: payload,
+	}
+}
