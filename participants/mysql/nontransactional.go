@@ -39,6 +39,7 @@ type engines struct {
 	tables     nontransactionalTables
 	unaccepted []*nontransactionalTable
 	programs   programs
+	read       time.Time // when the queries began
 	expires    time.Time
 }
 
@@ -92,23 +93,24 @@ func (p *participant) currentEngines(ctx context.Context) (*engines, error) {
 	if e != nil && (now.Before(e.expires) || len(p.readingEngines) > 0 && now.Before(e.expires.Add(minEnginesLifetime))) {
 		return e, nil
 	}
-	fresh, err := p.enginesAfter(ctx, e)
+	fresh, err := p.enginesSince(ctx, now.Add(-minEnginesLifetime))
 	if err != nil && e != nil && ctx.Err() == nil {
 		return e, nil // A migration can block the query, which must not stop branches on other tables.
 	}
 	return fresh, err
 }
 
-// enginesAfter returns engines that were read later than old.
-func (p *participant) enginesAfter(ctx context.Context, old *engines) (e *engines, err error) {
+// enginesSince returns the engines as they were at the given time or later.
+func (p *participant) enginesSince(ctx context.Context, since time.Time) (e *engines, err error) {
 	select {
 	case p.readingEngines <- struct{}{}:
 		defer func() { <-p.readingEngines }()
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	if e := p.engines.Load(); e != old {
-		return e, nil
+	old := p.engines.Load()
+	if old != nil && !old.read.Before(since) {
+		return old, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, sqldriver.InspectTimeout)
 	defer cancel()
@@ -117,9 +119,9 @@ func (p *participant) enginesAfter(ctx context.Context, old *engines) (e *engine
 		if e, err = readEngines(ctx, s, p.cfg.Accept); err != nil && old == nil {
 			return err
 		} else if err != nil {
-			e = new(*old)
+			e = new(*old) // Otherwise every waiting caller would repeat the blocked query.
 		}
-		e.expires = time.Now().Add(max(minEnginesLifetime, enginesCostFactor*time.Since(began)))
+		e.read, e.expires = began, time.Now().Add(max(minEnginesLifetime, enginesCostFactor*time.Since(began)))
 		p.engines.Store(e)
 		return err
 	})
@@ -128,7 +130,7 @@ func (p *participant) enginesAfter(ctx context.Context, old *engines) (e *engine
 
 // refreshNontransactional reads the engines again.
 func (p *participant) refreshNontransactional(ctx context.Context) error {
-	_, err := p.enginesAfter(ctx, p.engines.Load())
+	_, err := p.enginesSince(ctx, time.Now())
 	return err
 }
 

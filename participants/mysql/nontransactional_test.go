@@ -130,7 +130,7 @@ func TestNontransactionalTableIsNoticedAfterRegistration(t *testing.T) {
 	commitPayload(t, p, update)
 	b.exec(t, "ALTER TABLE journal ENGINE = MyISAM")
 	expired := *p.engines.Load()
-	expired.expires = time.Time{}
+	expired.read, expired.expires = time.Time{}, time.Time{}
 	p.engines.Store(&expired)
 	mustRefuse(t, p, branchOf(update), "the trigger log writes to it")
 }

@@ -149,7 +149,7 @@ func (p *participant) vote(ctx context.Context, e *entry, w *work) (participants
 			w.counted = true
 			continue
 		case errors.Is(err, errOutdatedEngines):
-			if w.engines, err = p.enginesAfter(ctx, p.engines.Load()); err != nil {
+			if w.engines, err = p.enginesSince(ctx, time.Now()); err != nil {
 				return participants.Vote{}, err
 			}
 			w.enginesFresh = true

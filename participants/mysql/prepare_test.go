@@ -230,7 +230,7 @@ func TestTextIsStoredExactlyOrRejected(t *testing.T) {
 	} {
 		b.exec(t, "CREATE TABLE "+set+"_text (v VARCHAR(40) CHARACTER SET "+set+")")
 		for text, usable := range checkMode {
-			branch := branchOf(raw("INSERT INTO "+set+"_text VALUES (?)", text))
+			branch := branchOf(typed("INSERT INTO "+set+"_text VALUES (?)", map[bool]string{true: `"text"`}[set == "binary"], text))
 			if !usable {
 				mustRefuse(t, p, branch, "Incorrect string value")
 				continue
