@@ -53,7 +53,7 @@ func Check(cfg config.Server) (problems, unchecked []*config.Problem) {
 
 // validateNode returns the errors that opening the node would find in its settings.
 func validateNode(cfg config.Server, m *metrics.Metrics) error {
-	n := nodeConfig(cfg, Options{Metrics: m}, cfg.AdvertisedGRPC(), nil)
+	n := nodeConfig(cfg, Options{Metrics: m}, cfg.AdvertisedGRPC())
 	n.Cluster.FSM = new(fsm.Machine) // Validate only requires that there is one.
 	return errors.Join(n.Validate(), n.Cluster.Validate())
 }

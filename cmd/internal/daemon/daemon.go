@@ -126,7 +126,8 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 	o.Logger.Info("starting node", "node", cfg.NodeID, "data", cfg.DataDir, "raft", cfg.AdvertisedRaft(),
 		"grpc", d.GRPC, "http", orOff(d.HTTP), "operator", orOff(d.Operator))
 	d.health = d.newMonitor(o)
-	nodeCfg := nodeConfig(cfg, o, d.advertisedAPI(), d.security)
+	nodeCfg := nodeConfig(cfg, o, d.advertisedAPI())
+	nodeCfg.Cluster.Network = d.security.network(cfg, o.Logger)
 	nodeCfg.Cluster.SelfCheck = d.health.SelfCheck
 	nodeCfg.Cluster.BeforeFounding = d.foundingCheck()
 	nodeCfg.Cluster.Exit = d.exitOrIdle(o.Exit)
@@ -199,7 +200,7 @@ func (d *Daemon) advertisedAPI() string {
 	return d.GRPC.String()
 }
 
-func nodeConfig(cfg config.Server, o Options, api string, s *security) node.Config {
+func nodeConfig(cfg config.Server, o Options, api string) node.Config {
 	var peers []cluster.Peer
 	for _, p := range cfg.Peers {
 		peers = append(peers, cluster.Peer{ID: p.ID, RaftAddress: p.Addr})
@@ -215,7 +216,6 @@ func nodeConfig(cfg config.Server, o Options, api string, s *security) node.Conf
 			LogStore:         cluster.LogStore(cfg.LogStore),
 			Peers:            peers,
 			AutoAdmit:        cfg.AutoAdmit,
-			Network:          s.network(),
 			HeartbeatTimeout: cfg.HeartbeatTimeout,
 			ElectionTimeout:  cfg.ElectionTimeout,
 			LeaderLease:      cfg.LeaderLease,

@@ -82,11 +82,19 @@ func (s *security) ofAPI(cfg config.Server, log hclog.Logger) (transport.Securit
 }
 
 // network returns the network for Raft traffic, or nil for plain TCP.
-func (s *security) network() cluster.Network {
-	if s == nil {
+func (s *security) network(cfg config.Server, log hclog.Logger) cluster.Network {
+	if s != nil {
+		return certs.Network{Source: s.certificates}
+	}
+	if cfg.Insecure || cfg.AnonymousOperators {
 		return nil
 	}
-	return certs.Network{Source: s.certificates}
+	own, err := newOwnAccountNetwork(log)
+	if err != nil {
+		log.Info("this system cannot keep other accounts from using the Raft port, so use TLS if you share it", "node", cfg.NodeID, "error", err)
+		return nil
+	}
+	return own
 }
 
 // watch reloads the files every few seconds until stop is called.

@@ -3,6 +3,7 @@ package e2e
 import (
 	"context"
 	"errors"
+	"io"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -61,6 +62,19 @@ func (c *testCluster) awaitNewestLevel() {
 	}
 }
 
+// saveThroughEveryNode checks that each follower can forward a call that needs the operator token.
+func (c *testCluster) saveThroughEveryNode() {
+	c.t.Helper()
+	for _, n := range c.Nodes {
+		through, err := c.DialNode(n)
+		c.must(err)
+		c.await("a backup through "+n.Name(), func(ctx context.Context) bool {
+			return through.SaveSnapshot(ctx, false, func(*decreev1.SnapshotHeader) (io.Writer, error) { return io.Discard, nil }) == nil
+		})
+		c.must(through.Close())
+	}
+}
+
 // TestRollingUpgradeCausesNoClientErrors upgrades the newest release node by node under load. Nodes of
 // both versions lead on the way, and one that has led goes back to the release. Once every node is
 // upgraded the cluster's level rises, and a release that lacks that level refuses to start.
@@ -82,6 +96,7 @@ func TestRollingUpgradeCausesNoClientErrors(t *testing.T) {
 		upgrade(s, after)
 		for _, leader := range []*testcluster.Node{n1, n3} { // one of each version
 			c.makeLeader(leader)
+			c.saveThroughEveryNode()
 			w.progress()
 		}
 	}
