@@ -153,6 +153,41 @@ func BenchmarkRawSQLBranch(b *testing.B) {
 	}
 }
 
+// BenchmarkChecks measures the server's CPU time for a branch with and without the checks for unlogged tables and
+// for untyped binary parameters, in a database that has neither. The sides alternate.
+func BenchmarkChecks(b *testing.B) {
+	db := sharedDatabase(b)
+	db.exec("INSERT INTO counter VALUES ('a', 1)")
+	checking := waitUsable(b, mustOpen(b, db.registered(map[string]any{"raw_sql": true, "max_connections": 2})))
+	accepting := waitUsable(b, mustOpen(b, db.registered(map[string]any{"raw_sql": true, "max_connections": 2, "accept": []string{unloggedTable}})))
+	branch := func(p *participant, payload []byte) func() {
+		return func() {
+			br := branchOf(payload)
+			mustPrepare(b, p, br)
+			mustCommit(b, p, br)
+		}
+	}
+	const update = `{"sql": "UPDATE counter SET n = $2 WHERE name = $1", "args": ["a", 1]`
+	for _, c := range []struct {
+		name          string
+		with, without func()
+	}{
+		{"unlogged", branch(checking, named("take", "a", 0)), branch(accepting, named("take", "a", 0))},
+		{"binary", branch(accepting, []byte(update+`}`)), branch(accepting, []byte(update+`, "types": ["text", "integer"]}`))},
+	} {
+		b.Run(c.name, func(b *testing.B) {
+			const turn = 100
+			var with, without time.Duration
+			for b.Loop() {
+				with += backendTime(b, db, turn, c.with)
+				without += backendTime(b, db, turn, c.without)
+			}
+			b.ReportMetric(float64(with.Microseconds())/float64(b.N*turn), "with-server-µs")
+			b.ReportMetric(float64(without.Microseconds())/float64(b.N*turn), "without-server-µs")
+		})
+	}
+}
+
 // backendTime makes n calls, and returns the CPU time that the database's open sessions used meanwhile. Unlike
 // ProcessorTime, it is not rounded to clock ticks. It needs Linux.
 func backendTime(b *testing.B, db *testDatabase, n int, call func()) time.Duration {

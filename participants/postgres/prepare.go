@@ -295,8 +295,8 @@ func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (pa
 	noUnlogged := s.noUnlogged
 	oneRoundTrip := b.statements(w)
 	b.exec(runDeferred)
-	unloggedCheck := p.addUnloggedCheck(b, noUnlogged) // its index among the final checks
-	checks := unloggedCheck + 1 + b.resetSession()
+	unloggedChecks := p.addUnloggedCheck(b, noUnlogged)
+	checks := 1 + unloggedChecks + b.resetSession()
 	if oneRoundTrip {
 		b.execOnce(prepare)
 	}
@@ -321,7 +321,7 @@ func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (pa
 			return participants.Vote{}, errStaleStatement
 		}
 	}
-	s.noUnlogged = responses[firstCheck+unloggedCheck].rows[0].bool(0)
+	s.noUnlogged = showsNoUnlogged(responses[firstCheck+1:][:unloggedChecks])
 	clean := responses[firstCheck+checks-1].isClean()
 	if !oneRoundTrip {
 		if err := p.storeResult(ctx, w); err != nil {

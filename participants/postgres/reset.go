@@ -67,7 +67,7 @@ func finalCheckVote(e *pgconn.PgError) (participants.Vote, error) {
 	if table, ok := refusedTable(e); ok {
 		return participants.No("%s", unloggedRefusal(table)), nil
 	}
-	if e.Code == invalidText && e.Where == "" && strings.Contains(e.Message, oldSnapshotMark) {
+	if e.Code == invalidText && e.Where == "" && strings.Contains(e.Message, runAgainMark) {
 		return participants.Vote{}, errStaleStatement
 	}
 	return abortVote("prepare", e), nil

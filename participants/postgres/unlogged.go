@@ -16,7 +16,7 @@ import (
 // knows that it has no unlogged table in its relation cache: to open a new table, or one that was altered, it has
 // to read the table's row through the OID index of pg_class, and the session's own statistics count those reads.
 //
-// In all of these statements, $1 is the registration's "accept" as JSON.
+// In these statements, $1 is the registration's "accept" as JSON.
 
 const (
 	// unloggedName is the name of the unlogged table with the OID "relation", or NULL if it is none or is accepted.
@@ -32,24 +32,27 @@ const (
 	unloggedMark   = `unlogged table [`
 
 	// openedNoTable is true if the session has not loaded a table's definition since its statistics were last flushed,
-	// which happens only between transactions.
+	// which happens only between transactions. It is volatile, so only a subquery makes the server test it before a scan.
 	openedNoTable = `pg_stat_get_xact_numscans('pg_catalog.pg_class_oid_index'::regclass) = 0 AND current_setting('track_counts') = 'on'`
 
 	// refuseUnloggedIfUsed is refuseUnlogged behind the scan of pg_class. The session's own statistics show scans
 	// and writes, and the age of the row shows CREATE, ALTER and TRUNCATE. Both can also reflect other
-	// transactions, which only costs time. $2 is session.noUnlogged, and the result is its new value.
-	refuseUnloggedIfUsed = `SELECT CASE WHEN $2 AND ` + openedNoTable + ` THEN true ELSE CASE (SELECT bool_or(` +
+	// transactions, which only costs time. It returns true if the database has no unlogged tables.
+	refuseUnloggedIfUsed = `SELECT CASE (SELECT bool_or(` +
 		`pg_stat_get_xact_numscans(oid) + pg_stat_get_xact_tuples_inserted(oid) + pg_stat_get_xact_tuples_updated(oid)` +
 		` + pg_stat_get_xact_tuples_deleted(oid) > 0 OR age(xmin) <= 0 OR current_setting('track_counts') = 'off')` +
 		` FROM pg_catalog.pg_class WHERE relpersistence = 'u')` +
-		` WHEN false THEN false WHEN true THEN (` + refuseUnlogged + `) IS NOT NULL ELSE true END END`
+		` WHEN false THEN false WHEN true THEN (` + refuseUnlogged + `) IS NOT NULL ELSE true END`
+	// stillNoUnlogged replaces it while session.noUnlogged is true, and fails once that may be wrong. Even a part that
+	// does not run costs the server time, so it leaves pg_locks to the branch's next attempt.
+	stillNoUnlogged = `SELECT ('` + runAgainMark + `' || oid)::int FROM pg_catalog.pg_class WHERE NOT (SELECT ` + openedNoTable + `) AND relpersistence = 'u'`
+	runAgainMark    = `decree runs the branch again because of the table `
 
 	// refuseOldSnapshot fails if the transaction has opened a table that was created or rewritten after its snapshot,
 	// in which pg_class would not show that the table is unlogged. pg_relation_filenode ignores the snapshot.
-	refuseOldSnapshot = `SELECT ('` + oldSnapshotMark + `' || relation)::int` + ownLocks + ` AND NOT (` + openedNoTable + `)` +
+	refuseOldSnapshot = `SELECT ('` + runAgainMark + `' || relation)::int` + ownLocks + ` AND NOT (SELECT ` + openedNoTable + `)` +
 		` AND pg_relation_filenode(relation) IS NOT NULL AND pg_relation_filenode(relation) NOT IN` +
 		` (SELECT relfilenode FROM pg_catalog.pg_class WHERE relfilenode >= 16384)`
-	oldSnapshotMark = `newer than the snapshot: table `
 
 	anyUnlogged = `SELECT EXISTS (SELECT FROM pg_catalog.pg_class WHERE relpersistence = 'u')`
 	// unloggedPrepared returns the gid of each prepared transaction of this database that has written to such a table,
@@ -81,22 +84,33 @@ func acceptedJSON(cfg Config) string {
 }
 
 // addUnloggedCheck adds statements that fail if the transaction has written to an unlogged table, and returns their
-// number. noUnlogged is the session's value from before the transaction, and the last statement returns the new one.
+// number. noUnlogged is the session's value from before the transaction.
 func (p *participant) addUnloggedCheck(b *batch, noUnlogged bool) (n int) {
 	if p.cfg.Accept.Has(unloggedTable) {
-		b.query("SELECT false")
-		return 1
+		return 0
 	}
 	if b.s.isolation != readCommitted {
 		b.exec(refuseOldSnapshot)
 		n++
 	}
-	if p.branchesScanLocks.Load() {
+	switch {
+	case p.branchesScanLocks.Load():
 		b.query(refuseUnlogged, p.accepted)
-	} else {
-		b.query(refuseUnloggedIfUsed, p.accepted, noUnlogged)
+	case noUnlogged:
+		b.query(stillNoUnlogged)
+	default:
+		b.query(refuseUnloggedIfUsed, p.accepted)
 	}
 	return n + 1
+}
+
+// showsNoUnlogged returns the new session.noUnlogged, given the successful responses to addUnloggedCheck.
+func showsNoUnlogged(responses []response) bool {
+	if len(responses) == 0 {
+		return false
+	}
+	rows := responses[len(responses)-1].rows
+	return len(rows) == 0 || rows[0].bool(0)
 }
 
 // refusedTable reads the table's name out of the error of refuseUnlogged.

@@ -13,7 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-var withArguments = strings.NewReplacer("$1", "'[]'", "$2", "true")
+var withArguments = strings.NewReplacer("$1", "'[]'")
 
 func TestBothUnloggedChecksFindEveryKindOfWrite(t *testing.T) {
 	t.Parallel()
@@ -57,6 +57,20 @@ func TestUnloggedCheckUsuallySkipsPgLocks(t *testing.T) {
 	const loops = `SELECT jsonb_path_query_first($1::text::jsonb, '$.** ? (@."Function Name" == "pg_lock_status")."Actual Loops"')::text`
 	if err := conn.QueryRow(t.Context(), loops, plan).Scan(&scans); err != nil || scans != "0" {
 		t.Fatalf("pg_locks was read %s times (%v): %s", scans, err, plan)
+	}
+}
+
+func TestSessionThatOpensNoNewTableScansNothing(t *testing.T) {
+	t.Parallel()
+	conn := sharedDatabase(t).connect()
+	for _, check := range []string{stillNoUnlogged, refuseOldSnapshot} {
+		poll.Until(t, "the statistics to be flushed", func() (skipped bool) {
+			var plan string
+			must(t, conn.QueryRow(t.Context(), "EXPLAIN (ANALYZE, FORMAT JSON) "+check).Scan(&plan))
+			const scans = `SELECT NOT jsonb_path_exists($1::text::jsonb, '$.** ? (@."Node Type" like_regex "Scan" && @."Actual Loops" > 0)')`
+			must(t, conn.QueryRow(t.Context(), scans, plan).Scan(&skipped))
+			return skipped
+		})
 	}
 }
 
