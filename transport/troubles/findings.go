@@ -10,12 +10,12 @@ import (
 
 // unsafe reports the findings that stop a participant's transactions.
 func (p *participantState) unsafe() []Trouble {
-	return p.findings(true, "is unsafe", "decree still finishes its transactions, but new ones get BUSY.")
+	return p.findings(true, "is unsafe", "New transactions that use it get BUSY.")
 }
 
 // atRisk reports its other findings, unless they are accepted.
 func (p *participantState) atRisk() []Trouble {
-	return p.findings(false, "is at risk", "decree still uses it.")
+	return p.findings(false, "is at risk", "Its transactions continue.")
 }
 
 // findings returns one trouble for each kind of finding, because a kind can apply to many tables.

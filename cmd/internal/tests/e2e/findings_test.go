@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -31,7 +32,10 @@ func (s shopDatabase) setDSN(dsn string) {
 }
 
 func (s shopDatabase) decree(args ...string) ran {
-	return run(s.t, append(args, "--endpoints", strings.Join(s.Endpoints(), ","))...)
+	if !slices.Contains(args, "--endpoints") {
+		args = append(args, "--endpoints", strings.Join(s.Endpoints(), ","))
+	}
+	return run(s.t, args...)
 }
 
 func (s shopDatabase) put(flags ...string) ran {
@@ -120,7 +124,7 @@ func TestUpgradeWithAReadReplicaStopsNoPayment(t *testing.T) {
 		if i > 0 {
 			continue
 		}
-		if r := s.put("--accept", "async-standby"); !strings.Contains(r.stderr, "requires level") {
+		if r := s.put("--accept", "async-standby", "--endpoints", n.Endpoint); !strings.Contains(r.stderr, "requires level") {
 			t.Errorf("while old nodes remain, accepting a finding returned %+v", r)
 		}
 	}
