@@ -49,13 +49,13 @@ func TestDecreeAllowsOnlyWhatTheServerAllows(t *testing.T) {
 			server := databases.ForTest(t, engine, databases.Options{})
 			random := func() *rand.Rand { return rand.New(rand.NewPCG(uint64(testseed.Get()), uint64(engine))) }
 			t.Run("values", func(t *testing.T) { compareValues(t, open(t, server, ""), random(), cases(3, 200)) })
-			t.Run("default level", func(t *testing.T) { compareRaces(t, open(t, server, ""), random(), cases(60, 3000)) })
+			t.Run("default level", func(t *testing.T) { compareRaces(t, open(t, server, ""), random(), cases(250, 3000)) })
 			others := []string{"read committed", "serializable"}
 			if engine == databases.Postgres {
 				others[0] = "repeatable read"
 			}
 			for _, level := range others {
-				t.Run(level, func(t *testing.T) { compareRaces(t, open(t, server, level), random(), cases(10, 1000)) })
+				t.Run(level, func(t *testing.T) { compareRaces(t, open(t, server, level), random(), cases(20, 1000)) })
 			}
 		})
 	}
