@@ -28,8 +28,8 @@
 // count, which is 2 for an updated row, is also accepted.
 //
 // A branch that writes to a non-transactional table (MyISAM, Aria, MEMORY or
-// CSV) is refused, because an abort could not undo the write. Registration
-// warns about such tables.
+// CSV) is refused, because an abort could not undo the write, unless
+// [Config.Accept] has the table.
 //
 // A branch that only reads votes read-only and leaves nothing in the database.
 // Locking reads (FOR UPDATE) hold their locks until the decision, as writes do.
