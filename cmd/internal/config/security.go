@@ -32,12 +32,12 @@ func (c Server) Hosts() []string {
 
 var hostPattern = regexp.MustCompile(`^(\*|[\w.-]+(:\d+)?)$`)
 
-func parseHosts(s string) ([]string, error) {
-	hosts := strings.Fields(strings.ReplaceAll(s, ",", " "))
-	for _, host := range hosts {
+func parseHosts(s string) (hosts []string, err error) {
+	for host := range strings.FieldsSeq(strings.ReplaceAll(s, ",", " ")) {
 		if !hostPattern.MatchString(host) {
 			return nil, fmt.Errorf("%q: expected a host name, such as decree.example.com, or * alone", host)
 		}
+		hosts = append(hosts, host)
 	}
 	return hosts, nil
 }
