@@ -73,6 +73,9 @@ func (s *session) findings(ctx context.Context, inherited *time.Time) (found []p
 	if err != nil {
 		return nil, fmt.Errorf("list the replicas: %w", err)
 	}
+	for i := range found { // The source may be one of the replicas, as in a pair of servers that swap roles.
+		found[i].Latent = found[i].Name == writableReplica && replicas > 0
+	}
 	state, err := s.readSemiSync(ctx)
 	if found = append(found, state.findings(replicas)...); err != nil || replicas == 0 {
 		return found, err

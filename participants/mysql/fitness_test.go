@@ -61,3 +61,17 @@ func TestBackupToolIsNotAReplica(t *testing.T) {
 	}
 	mustBeUnfit(t, b.registration(t, b.login(t, "clerk")(primary), ""), "REPLICATION SLAVE", `["async-standby"]`)
 }
+
+func TestServersThatReplicateFromEachOtherKeepWorking(t *testing.T) {
+	t.Parallel()
+	primary := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
+	b := newTestDatabase(t, primary)
+	p := b.open(t, "")
+	peer := databases.ReplicaForTest(t, primary, databases.Options{})
+	if !b.isMySQL() {
+		b.exec(t, "SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos")
+	}
+	must(t, primary.Follow(t.Context(), peer))
+	b.exec(t, "SET GLOBAL read_only = OFF")
+	awaitFindings(t, p, "writable-replica async-standby")
+}

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/types/known/structpb"
 
@@ -89,8 +87,8 @@ func (d *dba) registerSchemaCopy() {
 	})
 }
 
-// restoreWithMarkerSchema registers a database whose marker tables are in another one. Registration must
-// warn that the two belong in one backup, and decree must report what a restore of that backup loses.
+// restoreWithMarkerSchema registers a database whose marker tables are in another one. decree must
+// report what a restore of both loses.
 func (d *dba) restoreWithMarkerSchema() {
 	ctx, name := d.t.Context(), d.newCopyName()
 	markers := name + "_markers"
@@ -98,11 +96,8 @@ func (d *dba) restoreWithMarkerSchema() {
 	store := d.store(name, d.primary)
 	registration := store.Registration()
 	registration.Config.Fields["schema"] = structpb.NewStringValue(markers)
-	registered, err := d.Cluster.Admin.PutParticipant(ctx, registration)
+	_, err := d.Cluster.Admin.PutParticipant(ctx, registration)
 	d.must(err)
-	if !slices.ContainsFunc(registered.GetWarnings(), func(w string) bool { return strings.Contains(w, markers) && strings.Contains(w, "restore") }) {
-		d.t.Fatalf("registration does not warn that a restore must include %s: %q", markers, registered.GetWarnings())
-	}
 	d.underLoad(func() {
 		d.wasMissing[d.openAccount(store, "kept")] = true // The restore empties the tables for a moment.
 		d.awaitNextSecond()

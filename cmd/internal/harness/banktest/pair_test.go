@@ -65,6 +65,9 @@ func (d *dba) switchOverInPair() {
 		revoke = d.grantOverride()
 	}
 	d.useHostOrAlias()
+	accepted := d.accepted
+	d.registerAccepting(append([]string{"writable-replica"}, accepted...))
+	defer d.registerAccepting(accepted)
 	old, peer := d.primary, d.addPeer()
 	checkPeer := d.forbidErrantWrites(peer)
 	unused := d.ownGTIDs(peer)
