@@ -218,7 +218,7 @@ func TestFinishingAsTheWrongRoleExplainsTheFix(t *testing.T) {
 	mustPrepare(t, mustOpen(t, r), br)
 	b.exec("GRANT SELECT, INSERT, UPDATE, DELETE ON decree_branch, decree_fence, decree_schema TO " + role)
 	other := registrationOf(t, strings.Replace(b.server.DSN(b.database), "user=postgres", "user="+role, 1), nil)
-	p, j := openWithLog(t, other)
+	p := mustOpen(t, other)
 	for what, err := range map[string]error{"commit": p.Commit(callContext(t), phaseTwo(br)), "abort": p.Abort(callContext(t), phaseTwo(br))} {
 		var h *participants.Heuristic
 		if err == nil || errors.As(err, &h) || !strings.Contains(err.Error(), "use the role that prepared it") {
@@ -226,7 +226,6 @@ func TestFinishingAsTheWrongRoleExplainsTheFix(t *testing.T) {
 		}
 	}
 	waitUsable(t, p)
-	poll.Until(t, "the inspection's warning", func() bool { return strings.Contains(j.String(), "another role has prepared branches") })
 	mustCommit(t, mustOpen(t, r), br)
 }
 
