@@ -57,7 +57,7 @@ func TestProcedureRefusesLikeThePlainStatement(t *testing.T) {
 func TestProcedureBeginsSerializableBranches(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
-	p := mustOpen(t, db.registered(map[string]any{"serializable": true}))
+	p := mustOpen(t, db.registered(map[string]any{"serializable": true, "accept": []string{weakIsolation}}))
 	_, weak := procedureBranch(t, p, "REPEATABLE READ")
 	mustFail(t, db.connect(), "participant is serializable", weak.Begin...)
 	var overlapping []participants.Branch

@@ -16,7 +16,7 @@ const beginSerializable = "BEGIN ISOLATION LEVEL SERIALIZABLE"
 
 func (b *testDatabase) serializable() *participant {
 	b.Helper()
-	return mustOpen(b, b.registered(map[string]any{"serializable": true, "raw_sql": true}))
+	return mustOpen(b, b.registered(map[string]any{"serializable": true, "accept": []string{weakIsolation}, "raw_sql": true}))
 }
 
 // wantValidation expects a yes vote if reason is empty, and otherwise a no vote. Only a conflict is retryable.
@@ -121,7 +121,7 @@ func TestValidationRejectsABranchWhoseConflictsAreNotTracked(t *testing.T) {
 	}{
 		"the current statements":     {p, beginSerializable, ""},
 		"statements from before":     {plain, "BEGIN ISOLATION LEVEL REPEATABLE READ", notSerializable},
-		"a marker in another schema": {mustOpen(t, db.registered(map[string]any{"serializable": true, "schema": "elsewhere"})), beginSerializable, notSerializable},
+		"a marker in another schema": {mustOpen(t, db.registered(map[string]any{"serializable": true, "accept": []string{weakIsolation}, "schema": "elsewhere"})), beginSerializable, notSerializable},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b, sql := applicationBranch(t, c.templateOf)
