@@ -16,7 +16,7 @@ const beginSerializable = "BEGIN ISOLATION LEVEL SERIALIZABLE"
 
 func (b *testDatabase) serializable() *participant {
 	b.Helper()
-	return mustOpen(b, b.registered(map[string]any{"serializable": true, "accept": []string{weakIsolation}, "raw_sql": true}))
+	return mustOpen(b, b.registered(map[string]any{"serializable": true, "accept": []string{weakIsolation, "async-standby"}, "raw_sql": true}))
 }
 
 // wantValidation expects a yes vote if reason is empty, and otherwise a no vote. Only a conflict is retryable.
