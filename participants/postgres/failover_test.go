@@ -159,7 +159,7 @@ func TestPromotedStandbyReplacesARunningPrimaryOnceThatIsReadOnly(t *testing.T) 
 	}
 
 	old.exec("DROP TABLE owed, counter") // the catalogue now runs only on the new primary
-	if _, err := probeOf(t, registrationOf(t, both, nil)); err != nil {
+	if _, err := probeOf(t, registrationOf(t, both, map[string]any{"accept": []string{sqldriver.AsyncStandby}})); err != nil {
 		t.Errorf("the probe did not choose the highest timeline: %v", err)
 	}
 

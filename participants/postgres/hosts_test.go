@@ -120,7 +120,7 @@ func TestACutOverWaitsUntilTheSubscriptionIsDisabled(t *testing.T) {
 func TestASwitchoverIsFollowedAlthoughConnectionsStayOpen(t *testing.T) {
 	t.Parallel()
 	old, next := replicatedDatabase(t)
-	p := old.participant()
+	p := mustOpen(t, old.registered(map[string]any{"accept": []string{sqldriver.AsyncStandby}}))
 	mustAbort(t, p, branchOf(nil))
 	old.exec("ALTER SYSTEM SET default_transaction_read_only = on; SELECT pg_reload_conf()")
 	must(t, next.server.CatchUp(t.Context(), old.server))
