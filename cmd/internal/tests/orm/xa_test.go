@@ -19,19 +19,20 @@ func TestJavaXAResources(t *testing.T) {
 	skipIfEmpty(t, stacks(names(javaStacks)...))
 	must(t, installed.java)
 	current, tests := must(t, installed.decree), filepath.Join(installed.dir, "java")
-	testXAResources(t, current, tests, "surefire:test")
+	testXAResources(t, current, nil, tests, "surefire:test")
 	if *quick {
 		return
 	}
 	withReleasedLibrary(t, javaLibrary, func(t *testing.T, released string) {
-		testXAResources(t, current, released, addTestsModule(t, released)...)
+		// Its tests register their participants over HTTP, without an operator token.
+		testXAResources(t, current, []string{"--anonymous-operators"}, released, addTestsModule(t, released)...)
 	})
-	withReleasedServer(t, func(t *testing.T, decree string) { testXAResources(t, decree, tests, "surefire:test") })
+	withReleasedServer(t, func(t *testing.T, decree string) { testXAResources(t, decree, nil, tests, "surefire:test") })
 }
 
-func testXAResources(t *testing.T, decree, project string, args ...string) {
+func testXAResources(t *testing.T, decree string, flags []string, project string, args ...string) {
 	java := must(t, installed.java)
-	w := startWorldOf(t, decree, databases.MariaDB, testcluster.Config{Nodes: 1})
+	w := startWorldOf(t, decree, databases.MariaDB, testcluster.Config{Nodes: 1, Args: flags})
 	const login, parallel = "?user=app&password=secret", "-Djunit.jupiter.execution.parallel."
 	env := slices.Concat(java.env, []string{
 		"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP,
