@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"fmt"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -74,4 +75,20 @@ func TestServersThatReplicateFromEachOtherKeepWorking(t *testing.T) {
 	must(t, primary.Follow(t.Context(), peer))
 	b.exec(t, "SET GLOBAL read_only = OFF")
 	awaitFindings(t, p, "writable-replica async-standby")
+}
+
+func TestSnapshotAfterRegistrationHasNoPreparedBranch(t *testing.T) {
+	t.Parallel()
+	server := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
+	b := newTestDatabase(t, server)
+	for range 2 {
+		if got := refusalOf(t, b.registration(t, server.DSN(b.database), "")); got != "" {
+			t.Fatal(got)
+		}
+	}
+	snapshot, err := server.Snapshot(t.Context(), filepath.Join(t.TempDir(), "snapshot"))
+	must(t, err)
+	if got, err := snapshot.RestoreForTest(t, databases.Options{}).Query(t.Context(), "", "XA RECOVER"); err != nil || got != "" {
+		t.Errorf("XA RECOVER returned %q, %v", got, err)
+	}
 }

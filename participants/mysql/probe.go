@@ -210,6 +210,8 @@ func (i inspection) runTestBranch(ctx context.Context) error {
 		{i.sql.RaiseFence, []any{id, uint64(0), int64(0)}},
 		{i.sql.Forget, []any{id}},
 		{"ROLLBACK", nil},
+		// Only a commit flushes the rollback. A crash or a snapshot would otherwise bring the test branch back.
+		{"START TRANSACTION;\n" + i.sql.Mark + ";\n" + i.sql.Forget + ";\nCOMMIT", []any{id, id}},
 	}
 	for _, step := range steps {
 		// Another session ends the branch (see takeToEnd). If it cannot, for example because

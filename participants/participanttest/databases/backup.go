@@ -108,26 +108,30 @@ func (s *Server) Dump(ctx context.Context, database string, flags ...string) (st
 }
 
 // StreamLog copies the server's WAL or binary log as a backup tool does, through a replication connection. It returns
-// once the tool is connected. The tool runs until stop is called. On MySQL, it is MariaDB's mariadb-binlog.
+// once the tool is connected. The tool runs until stop is called.
 func (s *Server) StreamLog(ctx context.Context) (stop func(), err error) {
 	dir, err := os.MkdirTemp(s.dir, "stream-")
 	if err != nil {
 		return nil, err
 	}
-	name, sibling := "mariadb-binlog", "/usr/bin"
-	args := []string{"--no-defaults", "--user=root", "--socket=" + filepath.Join(s.dir, mariadbSocket),
-		"--read-from-remote-server", "--raw", "--stop-never", "--stop-never-slave-server-id=99999"}
+	var name, sibling string
+	args := []string{"--no-defaults", "--user=root", "--socket=" + filepath.Join(s.dir, mariadbSocket), "--read-from-remote-server", "--raw", "--stop-never"}
 	connected := "SELECT COUNT(*) > 0 FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'"
-	if p, ok := s.engine.(postgres); ok {
-		name, sibling, args = "pg_receivewal", p.binDir(), []string{"--directory=.", "--no-sync", "--dbname=" + s.DSN("")}
+	switch e := s.engine.(type) {
+	case postgres:
+		name, sibling, args = "pg_receivewal", filepath.Join(e.binDir(), "pg_receivewal"), []string{"--directory=.", "--no-sync", "--dbname=" + s.DSN("")}
 		connected = "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'pg_receivewal'"
-	} else if logs, err := s.Query(ctx, "", "SHOW BINARY LOGS"); err != nil {
-		return nil, err
-	} else {
-		newest := logs[strings.LastIndex(logs, "\n")+1:]
-		args = append(args, strings.Fields(newest)[0])
+	case mariadb:
+		name, sibling, args = "mariadb-binlog", e.shell, append(args, "binlog.000001")
+	case mysql:
+		name, sibling, args = "mysqlbinlog", e.shell, append(args, "binlog.000001")
+	default:
+		return nil, fmt.Errorf("read the log of a server that Patroni manages: %w", errors.ErrUnsupported)
 	}
-	path, err := program(name, sibling)
+	if sibling, err = filepath.EvalSymlinks(sibling); err != nil {
+		return nil, err
+	}
+	path, err := program(name, filepath.Dir(sibling))
 	if err != nil {
 		return nil, err
 	}
