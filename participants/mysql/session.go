@@ -301,7 +301,7 @@ func (b *batch) statement(ctx context.Context, st statement) (refusal, err error
 			return nil, nil
 		}
 		b.add(nil, st.text, st.args...)
-		b.add(nil, "SELECT "+rowCheck+st.unexpected()+"))")
+		b.add(nil, "SET @decree_rows = "+rowCheck+st.unexpected()+"))") // A SELECT would cost a result set.
 		return nil, nil
 	}
 	if refusal, err := b.send(ctx); refusal != nil || err != nil {
