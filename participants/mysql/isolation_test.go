@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -69,28 +70,46 @@ func TestPreparedBranchLocksNoOtherRowOfTheMarkerTables(t *testing.T) {
 	}
 }
 
-func TestSnapshotStartsAtTheBranchsFirstQuery(t *testing.T) {
-	t.Parallel()
-	b := sharedDatabase(t)
-	p := b.open(t, rawSQL)
-	const lock = `{"sql": "SELECT 1 FROM taken WHERE name = 'seat' FOR UPDATE"}`
-	first := branchOf(fmt.Sprintf(`{"statements": [%s, %s]}`, lock, add("tea")))
-	second := branchOf(fmt.Sprintf(`{"statements": [%s, %s]}`, lock, countRows))
-	mustPrepare(t, p, first)
-	done := make(chan struct{})
+// prepareAfterWait prepares second while first holds its lock, commits first, and returns the vote of second.
+func prepareAfterWait(t *testing.T, p *participant, first, second string) (vote participants.Vote) {
+	holder, waiter, done := branchOf(first), branchOf(second), make(chan error, 1)
+	mustPrepare(t, p, holder)
 	go func() {
-		defer close(done)
-		if vote, err := p.Prepare(callContext(t), second); err != nil || vote.Kind != txn.VoteCommit || vote.Result != `{"r":[{"n":1}]}` {
-			t.Errorf("got %+v, %v; want the row that was committed during the wait", vote, err)
-		}
+		var err error
+		vote, err = p.Prepare(callContext(t), waiter)
+		done <- err
 	}()
 	poll.Until(t, "the second branch to wait", func() bool {
 		waits, _ := p.LockWaits(callContext(t))
 		return len(waits) > 0
 	})
-	mustCommit(t, p, first)
-	<-done
-	mustCommit(t, p, second)
+	mustCommit(t, p, holder)
+	must(t, <-done)
+	mustAbort(t, p, waiter)
+	return vote
+}
+
+func TestSnapshotStartsAtTheBranchsFirstQuery(t *testing.T) {
+	t.Parallel()
+	const locked = `{"statements": [{"sql": "SELECT 1 FROM taken WHERE name = 'seat' FOR UPDATE"}, %s]}`
+	vote := prepareAfterWait(t, sharedDatabase(t).open(t, rawSQL), fmt.Sprintf(locked, add("tea")), fmt.Sprintf(locked, countRows))
+	if vote.Result != `{"r":[{"n":1}]}` {
+		t.Errorf("got %+v; want the row that was committed during the wait", vote)
+	}
+}
+
+// MariaDB 11.6.2 and later have this setting by default.
+func TestUpdateWaitsForItsRowUnderSnapshotIsolation(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	if b.isMySQL() {
+		return
+	}
+	b.exec(t, "INSERT INTO counter VALUES ('tea', 0)")
+	p, update := b.openAt(t, b.server.DSN(b.database)+"?innodb_snapshot_isolation=1", rawSQL), raw("UPDATE counter SET n = n + 1")
+	if vote := prepareAfterWait(t, p, update, update); vote.Kind != txn.VoteCommit {
+		t.Errorf("got %+v, want a yes vote", vote)
+	}
 }
 
 func TestPreparedBranchKeepsItsSharedLocks(t *testing.T) {
