@@ -128,21 +128,21 @@ func (c Config) Begin(ctx context.Context, db *sql.DB, e branch.Enlistment) (*Br
 	return b, nil
 }
 
-// sessionSettings selects the lock timeouts, the isolation level, and whether XA PREPARE detaches
+// sessionSettings selects the lock timeouts, autocommit, and whether XA PREPARE detaches
 // the branch from the session (NULL on MariaDB). Each server runs only the version comments that
 // apply to it.
-const sessionSettings = `, @@innodb_lock_wait_timeout, @@lock_wait_timeout, /*M! @@tx_isolation, NULL */ /*!80000 @@transaction_isolation, 0 */ /*!80029 + @@xa_detach_on_prepare */`
+const sessionSettings = `, @@innodb_lock_wait_timeout, @@lock_wait_timeout, @@autocommit, /*M! NULL */ /*!80000 0 */ /*!80029 + @@xa_detach_on_prepare */`
 
 // begin starts the XA transaction, inserts the marker row, and opens the session that the
 // application uses.
 func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name marker.Branch) error {
 	owner := marker.MySQLOwner{Lock: b.lock}
 	var claimed sql.NullInt64
-	var isolation string
+	var autocommit bool
 	var rowWait, metadataWait int64
 	var detaches sql.NullBool
 	err := b.conn.QueryRowContext(ctx, marker.MySQLClaim+sessionSettings, b.lock).
-		Scan(&owner.Connection, &owner.Started, &claimed, &rowWait, &metadataWait, &isolation, &detaches)
+		Scan(&owner.Connection, &owner.Started, &claimed, &rowWait, &metadataWait, &autocommit, &detaches)
 	if err == nil && claimed.Int64 != 1 {
 		err = errors.New("cannot acquire the session lock")
 	}
@@ -150,23 +150,20 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 		return fmt.Errorf("begin the branch: %w", err)
 	}
 	b.staysAttached, owner.Keeps = !detaches.Bool, detaches.Valid && !detaches.Bool
-	locks := isolation == "SERIALIZABLE"
-	if locks {
-		if err := b.checkFenceSeparately(ctx, text, name); err != nil {
-			return err
-		}
+	// Inside the branch, this read would start the snapshot too early or lock the fence; see
+	// marker.MySQL.CheckFence.
+	if autocommit {
+		err = checkFence(ctx, b.conn, text, name)
+	} else {
+		err = b.checkFenceSeparately(ctx, text, name)
+	}
+	if err != nil {
+		return err
 	}
 	if _, err := b.conn.ExecContext(ctx, "XA START "+b.xid); err != nil {
 		return markerError(err)
 	}
 	b.started = true
-	// Read the fence before the insert, so that the branch holds no lock on it; see
-	// marker.MySQL.Insert.
-	if !locks {
-		if err := checkFence(ctx, b.conn, text, name); err != nil {
-			return err
-		}
-	}
 	marked, err := b.conn.ExecContext(ctx, text.InsertHere, name.GID(), nil, owner.String(), owner.Connection)
 	if err != nil {
 		return b.explainDuplicate(ctx, text, name, err)
@@ -185,9 +182,7 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 	return err
 }
 
-// checkFenceSeparately checks the fence in its own transaction. In a SERIALIZABLE branch, the read
-// would lock the fence until the branch ends. A new leader raises the fence before it finishes any
-// branch, so it would wait forever.
+// checkFenceSeparately checks the fence in its own transaction, for a session without autocommit.
 func (b *Branch) checkFenceSeparately(ctx context.Context, text marker.MySQL, name marker.Branch) error {
 	tx, err := b.conn.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted, ReadOnly: true})
 	if err != nil {

@@ -320,3 +320,24 @@ func TestLockTimeoutCoversMetadataLocks(t *testing.T) {
 		t.Errorf("the session's lock_wait_timeout is %d, %v; want 777", after, err)
 	}
 }
+
+func TestSnapshotStartsAtTheApplicationsFirstQuery(t *testing.T) {
+	s := branchtest.NewApplication(t, kit)
+	other := newDB(t, s.DSN, nil)
+	if _, err := other.Exec("CREATE TABLE late (n INT)"); err != nil {
+		t.Fatal(err)
+	}
+	b, _ := branchtest.Enlisted()
+	work, err := s.Pool.Begin(t.Context(), b)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer work.Rollback(context.Background())
+	if _, err := other.Exec("INSERT INTO late VALUES (1)"); err != nil {
+		t.Fatal(err)
+	}
+	var n int
+	if err := work.Tx().QueryRowContext(t.Context(), "SELECT COUNT(*) FROM late").Scan(&n); err != nil || n != 1 {
+		t.Errorf("the branch sees %d rows, want 1: %v", n, err)
+	}
+}
