@@ -65,6 +65,7 @@ var importRules = []importRule{
 	// Commands start throwaway servers too.
 	{"participants/participanttest/databases", "participants/loopback/ports"},
 	{"participants/participanttest/brokers", "participants/loopback/ports"},
+	{"participants/internal/differential", ""},
 	{"participants/internal/oauth", "participants participants/http"},
 	{"participants/internal/rowhint", "participants participants/statements"},
 	{"participants/xa", "participants participants/input"},

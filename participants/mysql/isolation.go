@@ -35,19 +35,15 @@ func (s *session) findSnapshotIsolation(ctx context.Context) error {
 // MariaDB releases shared locks and gap locks at XA PREPARE, when the branch's changes are not visible yet. Another
 // transaction could then change a row that the branch has read, and still miss what the branch wrote. SERIALIZABLE
 // keeps the locks, and otherwise differs from REPEATABLE READ only in that plain queries lock rows too. That can cause
-// new deadlocks, so a branch with such a query is raised only if it is known to take shared locks.
+// new deadlocks, but the text of a statement does not show the locks of its triggers, foreign keys and gaps.
 func (s *session) keepLocks(w *work, isolation string) string {
 	if !s.server.prepareReleasesLocks {
 		return ""
 	}
-	level, raise := s.server.level(isolation), ""
-	switch {
-	case slices.ContainsFunc(w.statements, statement.asksForSharedLocks):
+	level := s.server.level(isolation)
+	raise := level + " = 'REPEATABLE-READ'"
+	if slices.ContainsFunc(w.statements, func(st statement) bool { return st.shares }) {
 		raise = "TRUE"
-	case slices.ContainsFunc(w.statements, statement.writesFromQuery), !slices.ContainsFunc(w.statements, statement.mayReadSnapshot):
-		raise = level + " = 'REPEATABLE-READ'"
-	default:
-		return ""
 	}
 	set := "SESSION tx_isolation = IF(" + raise + ", 'SERIALIZABLE', " + level + ")"
 	if s.hasSnapshotIsolation {
@@ -55,14 +51,4 @@ func (s *session) keepLocks(w *work, isolation string) string {
 		set += ", SESSION innodb_snapshot_isolation = @@innodb_snapshot_isolation AND NOT (" + raise + ")"
 	}
 	return set
-}
-
-func (s statement) asksForSharedLocks() bool { return s.shares }
-
-func (s statement) writesFromQuery() bool {
-	return s.writes && (slices.Contains(s.names, "SELECT") || slices.Contains(s.names, "JOIN"))
-}
-
-func (s statement) mayReadSnapshot() bool {
-	return s.calls || s.reads && slices.Contains(s.names, "FROM")
 }

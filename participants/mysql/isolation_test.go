@@ -15,8 +15,9 @@ func TestBranchesRunAtTheServersIsolationLevel(t *testing.T) {
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	variable := map[bool]string{true: "transaction_isolation", false: "tx_isolation"}[b.isMySQL()]
+	repeatableRead := map[bool]string{true: "REPEATABLE-READ", false: "SERIALIZABLE"}[b.isMySQL()] // see keepLocks
 	for _, tt := range []struct{ server, dsn, setting, want string }{
-		{"REPEATABLE-READ", "", "", "REPEATABLE-READ"},
+		{"REPEATABLE-READ", "", "", repeatableRead},
 		{"SERIALIZABLE", "", "", "SERIALIZABLE"},
 		{"READ-UNCOMMITTED", "", "", "READ-COMMITTED"},
 		{"REPEATABLE-READ", "READ-COMMITTED", "", "READ-COMMITTED"},
@@ -119,6 +120,7 @@ func TestPreparedBranchKeepsItsSharedLocks(t *testing.T) {
 	for _, payload := range []string{
 		raw("INSERT INTO counter SELECT name, 1 FROM taken"),
 		fmt.Sprintf(`{"statements": [%s, %s]}`, raw("SELECT 1 FROM taken LOCK IN SHARE MODE"), countRows),
+		fmt.Sprintf(`{"statements": [%s, %s]}`, raw("INSERT IGNORE INTO taken VALUES ('seat')"), countRows),
 	} {
 		branch := branchOf(payload)
 		mustPrepare(t, p, branch)

@@ -551,8 +551,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "declined-repeat-is-proof", rules: "R10", levels: "1", test: "participants/service.TestAbortActsOnWhatIsKnown",
-		breaks: "A decline in response to a repeated prepare counts as proof that the first attempt had no effect.",
-		in:     "participants/service answer.provesNoEffect", from: " || a.declinesByDefault(v))", to: ") || a.declinesByDefault(v)",
+		breaks: "A decline that may mean 'in progress' counts as proof that the first attempt had no effect.",
+		in:     "participants/service answer.provesNoEffect", from: "(first || !a.mayMeanInProgress())", to: "true",
 	},
 	{
 		name: "unseen-attempt-is-ignored", rules: "R11", levels: "1", test: "coordinator.TestActionAppliesOnlyToTheVersionThatTheOperatorSaw",

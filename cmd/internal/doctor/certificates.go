@@ -25,7 +25,7 @@ func (e *checker) certificates(now time.Time) {
 	if !c.Secured() {
 		if c.Insecure {
 			e.report("certificate", "", Warn, "create certificates with decree cert, and set --tls-cert, --tls-key and --tls-ca",
-				"TLS is disabled: anyone who can reach this node has full access")
+				"TLS is disabled: anyone who can reach this node can run transactions, and act as a node on its Raft port")
 		} else {
 			e.report("certificate", "", OK, "", "not needed on loopback addresses")
 		}

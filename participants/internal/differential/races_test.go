@@ -26,7 +26,6 @@ import (
 type shape struct {
 	sql, postgres string // postgres replaces sql there, if it is set
 	one           bool   // the transaction is rejected unless the statement matches one row
-	unseenLocks   bool   // it can take shared or gap locks that its text does not show
 }
 
 var shapes = []shape{
@@ -38,18 +37,18 @@ var shapes = []shape{
 	// Upserts
 	{sql: "INSERT INTO room VALUES (?, 1) ON DUPLICATE KEY UPDATE free = free + 1", postgres: "INSERT INTO room VALUES (?, 1) ON CONFLICT (id) DO UPDATE SET free = room.free + 1"},
 	{sql: "REPLACE INTO room VALUES (?, {id})", postgres: "INSERT INTO room VALUES (?, {id}) ON CONFLICT (id) DO UPDATE SET free = excluded.free"},
-	{sql: "INSERT IGNORE INTO room VALUES (?, {id})", postgres: "INSERT INTO room VALUES (?, {id}) ON CONFLICT DO NOTHING", unseenLocks: true},
+	{sql: "INSERT IGNORE INTO room VALUES (?, {id})", postgres: "INSERT INTO room VALUES (?, {id}) ON CONFLICT DO NOTHING"},
 	{sql: "INSERT INTO room VALUES (?, 0)"},
 	// Writes that depend on a read
 	{sql: "UPDATE room SET free = free - 1 WHERE id = ? AND free > 0", one: true},
-	{sql: "UPDATE room SET free = (SELECT COUNT(*) FROM booking WHERE room = ?) WHERE id = ?", unseenLocks: true},
+	{sql: "UPDATE room SET free = (SELECT COUNT(*) FROM booking WHERE room = ?) WHERE id = ?"},
 	{sql: "DELETE FROM room WHERE id = ? AND NOT EXISTS (SELECT 1 FROM booking WHERE room = ?)", one: true},
-	{sql: "DELETE FROM booking WHERE room = ?", unseenLocks: true},
-	{sql: "UPDATE booking SET room = 3 WHERE room = ?", unseenLocks: true},
+	{sql: "DELETE FROM booking WHERE room = ?"},
+	{sql: "UPDATE booking SET room = 3 WHERE room = ?"},
 	// Triggers
-	{sql: "INSERT INTO request VALUES ({id}, ?)", unseenLocks: true},
+	{sql: "INSERT INTO request VALUES ({id}, ?)"},
 	// Reads
-	{sql: "SELECT free AS v FROM room WHERE id = ? FOR UPDATE", unseenLocks: true},
+	{sql: "SELECT free AS v FROM room WHERE id = ? FOR UPDATE"},
 	{sql: "SELECT free AS v FROM room WHERE id = ? LOCK IN SHARE MODE", postgres: "SELECT free AS v FROM room WHERE id = ? FOR SHARE"},
 	{sql: "SELECT free AS v FROM room WHERE id = ?"},
 	{sql: "SELECT COUNT(*) AS v FROM booking WHERE room = ?"},
@@ -99,13 +98,12 @@ type transaction struct {
 
 func (db *database) generate(random *rand.Rand) (race [2]transaction) {
 	ways := []way{branch, branch, branch, direct, block}
-	if db.engine == databases.MariaDB {
+	if db.engine == databases.MariaDB { // It cannot run blocks.
 		ways = ways[:4]
 	}
 	room, favorite := 1+random.IntN(3), shapes[random.IntN(len(shapes))]
 	for i := range race {
 		tx := transaction{way: ways[random.IntN(len(ways))], aborts: i == 0 && random.IntN(8) == 0}
-		unseenLocks, plainQuery := false, false
 		for n := range 1 + random.IntN(3) {
 			s := shapes[random.IntN(len(shapes))]
 			if n == 0 && random.IntN(2) == 0 { // Requests of one kind are the most common race.
@@ -125,13 +123,7 @@ func (db *database) generate(random *rand.Rand) (race [2]transaction) {
 			if strings.HasPrefix(s.sql, "SELECT") {
 				it.Returns = fmt.Sprint("r", n)
 			}
-			unseenLocks = unseenLocks || s.unseenLocks
-			plainQuery = plainQuery || it.Returns != "" && strings.HasSuffix(s.sql, "?")
 			tx.statements = append(tx.statements, it)
-		}
-		// MariaDB releases these locks at XA PREPARE; see docs/operate/mysql-xa.md.
-		if i == 0 && db.engine == databases.MariaDB && unseenLocks && plainQuery {
-			tx.way = direct
 		}
 		race[i] = tx
 	}
