@@ -18,7 +18,7 @@ type Finding struct {
 	Name string
 	// Detail gives the risk and its fix in one line.
 	Detail string
-	// Latent means that decree cannot tell whether the next commit is at risk, because that depends on a further
+	// Latent means that decree cannot determine whether the next commit is at risk, because that depends on a further
 	// step by the user, such as promoting a standby, or on something that it cannot see. If such a finding appears
 	// after registration, status fails but transactions continue. Any other finding stops new prepares.
 	Latent bool

@@ -13,7 +13,7 @@ import (
 // A web page can make its own host name resolve to a node's address (DNS rebinding), and then call the node
 // as if it had the page's origin. With TLS, the certificate prevents that. Without TLS, only the Host header shows it.
 
-// privateSuffixes end names that nobody can register on the internet. ".local" includes Kubernetes' cluster.local.
+// privateSuffixes end names that cannot be registered on the internet. ".local" includes Kubernetes' cluster.local.
 var privateSuffixes = []string{".localhost", ".local", ".internal", ".svc"}
 
 // CheckHost rejects a request with status 421 unless its Host is an IP address, a name that no web

@@ -73,7 +73,7 @@ func TestPayloadsCrossTheWire(t *testing.T) {
 }
 
 // A result can be raw bytes or any JSON value except null, and keeps every digit. A result that is
-// too large makes the vote a no, because the client could not receive it.
+// too large causes a no vote, because the client could not receive it.
 func TestResultsOnTheWire(t *testing.T) {
 	for answer, want := range map[string]participants.Vote{
 		`"result": {"id" : 12345678901234567890, "price": 1.10, "note": "<é>"}`: participants.Yes().With(`{"id":12345678901234567890,"price":1.10,"note":"<é>"}`),

@@ -60,7 +60,7 @@ func (r semiSync) number(key string) uint64 {
 func (r semiSync) fallsBack() bool { return r.number("timeout") < uint64(safeFallback.Milliseconds()) }
 
 // findings says how a failover can lose commits. A DSN has only one address,
-// so decree never follows a failover by itself.
+// so decree never follows a failover automatically.
 func (r semiSync) findings(replicas int64) (found []participants.Finding) {
 	report := func(problem, fix string) {
 		found = append(found, participants.Finding{Name: sqldriver.AsyncStandby, Latent: true,

@@ -14,7 +14,7 @@ import (
 
 // needsType reports whether an argument is refused if its parameter is binary. A result has binary data in base64,
 // and nothing in a string shows whether the client means that or its characters.
-// Null and PostgreSQL's hexadecimal notation cannot be base64, and programs have long been told to use them.
+// Null and PostgreSQL's hexadecimal notation cannot be base64, so they cannot give a wrong result.
 func (st statement) needsType(i int) bool {
 	text, _ := st.Args[i].(string)
 	return st.TypeOf(i) == "" && st.Args[i] != nil && !strings.HasPrefix(text, `\x`)

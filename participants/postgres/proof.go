@@ -9,7 +9,7 @@ import (
 	"slices"
 )
 
-// A statement may share a transaction only with a proof that it cannot tell the difference: it runs no code of the
+// A statement may share a transaction only with a proof that it cannot observe the difference: it runs no code of the
 // user's, and nothing that depends on the transaction's time, ID or locks, or that changes the session.
 //
 // readText rules out what the text shows. prove then lets the server parse the statement, which locks its tables and

@@ -65,7 +65,7 @@ func (s *session) readReplication(ctx context.Context) (replication, error) {
 // when a statement began, so the time that it may have waited for a lock is added.
 const stalledAfter = "5s"
 
-// findings reports whether a failover can lose commits. decree follows a failover by itself only if the DSN lists
+// findings reports whether a failover can lose commits. decree follows a failover automatically only if the DSN lists
 // several hosts. Even then, a server that has never had a standby is no reason to stop, because every promotion of the
 // only standby leaves one. hadStandby says that one was connected earlier.
 func (r replication) findings(severalHosts, hadStandby bool) []participants.Finding {

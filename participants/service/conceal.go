@@ -15,7 +15,7 @@ import (
 var maskPattern = regexp.MustCompile(`\(hidden [0-9a-f]{8}\)`)
 
 // Conceal implements [participants.Concealer]. A mask has 32 bits of the value's hash, which is enough to notice a
-// change, and tells nothing useful about a random key.
+// change, and reveals nothing useful about a random key.
 func (Driver) Conceal(config map[string]any) {
 	for name, value := range config {
 		object, _ := value.(map[string]any)

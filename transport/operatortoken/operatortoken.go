@@ -4,7 +4,7 @@
 // share that file. A client of the same account finds the file, but does not send the token, because
 // another account could be listening on the port. Instead, the node's refusal carries a challenge
 // that changes with each start, and the client repeats the call with a [Proof] for that challenge and
-// the address that it is connected to. Whoever receives a proof cannot use it at another address,
+// the address that it is connected to. The recipient of a proof cannot use it at another address,
 // or at a node that later starts on the same one.
 package operatortoken
 

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// ownAccountNetwork is the Raft network of a node on loopback without TLS. Whoever can use the Raft
+// ownAccountNetwork is the Raft network of a node on loopback without TLS. Anyone who can use the Raft
 // port can act as a node and needs no operator token, so it connects only the processes of one
 // account, and root. It asks the kernel who owns the other end, which needs nothing from the peer.
 type ownAccountNetwork struct {
