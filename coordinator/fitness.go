@@ -89,13 +89,18 @@ func (w *fitnessWatch) check(ctx context.Context) ([]Finding, error) {
 	return next.findings, err
 }
 
-// judge marks the findings that a registration accepts, and logs the others if they are new.
+// judge marks or adds the findings that a registration accepts, and logs the others if they are new.
 func (w *fitnessWatch) judge(r participants.Registration, found []participants.Finding, before []Finding) (judged []Finding) {
 	accepted := w.t.drivers.Accepted(r)
 	for _, f := range found {
 		f := Finding{f, accepted.Has(f.Name)}
 		if judged = append(judged, f); !f.Accepted && !slices.Contains(before, f) {
 			w.t.logger.Error("a participant is unsafe", "participant", r.Name, "finding", f.Name, "stops_transactions", f.Stops(), "detail", f.Detail)
+		}
+	}
+	for _, name := range accepted { // Some findings appear only in the transactions that they would refuse.
+		if !slices.ContainsFunc(found, func(f participants.Finding) bool { return participants.Accepted{name}.Has(f.Name) }) {
+			judged = append(judged, Finding{participants.Finding{Name: name, Detail: "the registration takes this risk wherever it arises"}, true})
 		}
 	}
 	return judged

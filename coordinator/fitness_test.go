@@ -134,6 +134,10 @@ func TestLatentAndAcceptedFindingsStopNothing(t *testing.T) {
 		if found, err := r.c.Check(background, "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
 			t.Errorf("the check returned %+v, %v", found, err)
 		}
+		d.set(nil)
+		if found, err := r.c.Check(background, "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
+			t.Errorf("without the cause, the check returned %+v, %v", found, err)
+		}
 	})
 }
 

@@ -26,7 +26,7 @@ type Finding struct {
 
 // Refusal returns the risk, its fix, and the setting that accepts it instead.
 func (f Finding) Refusal() string {
-	return fmt.Sprintf(`%s. To take this risk instead, register the participant with "accept": [%q]`, f.Detail, f.Name)
+	return fmt.Sprintf(`%s. To take this risk instead, add %q to the participant's "accept" (the flag --accept)`, f.Detail, f.Name)
 }
 
 // Accepted is the setting "accept" of a registration. It lists the findings whose risk the user has chosen to take.
@@ -64,7 +64,7 @@ func (d Drivers) Accepted(r Registration) Accepted {
 func (d Drivers) checkAccepted(r Registration) error {
 	known := d.Traits(r.Driver).Findings
 	for _, name := range d.Accepted(r) {
-		if kind, _, _ := strings.Cut(name, ":"); !slices.Contains(known, kind) {
+		if kind, _, _ := strings.Cut(name, ":"); !slices.Contains(known, kind) || name == kind+":" {
 			return fmt.Errorf(`"accept": the %s driver has no finding %.64q; its findings are %s`, r.Driver, name, strings.Join(known, ", "))
 		}
 	}

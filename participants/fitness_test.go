@@ -27,7 +27,7 @@ func TestAcceptNamesOnlyTheDriversFindings(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	for _, name := range []string{"async_standby", "", "*"} {
+	for _, name := range []string{"async_standby", "", "*", "keyless-table:"} {
 		if err := check(name); err == nil || !strings.Contains(err.Error(), "async-standby, keyless-table") {
 			t.Errorf("%q: %v", name, err)
 		}

@@ -75,7 +75,7 @@ func (g *operatorGate) check(ctx context.Context, method string) error {
 			}
 		}
 	}
-	return refuse(&operatorTokenError{g}, "")
+	return refuse(&operatorTokenError{gate: g, wrong: len(sent) > 0}, "")
 }
 
 // sessionToken is a proof that is valid at any address of this server.
@@ -97,10 +97,17 @@ func (s *Server) SessionToken() (string, error) {
 }
 
 // operatorTokenError refuses a call that has no valid operator token.
-type operatorTokenError struct{ gate *operatorGate }
+type operatorTokenError struct {
+	gate  *operatorGate
+	wrong bool // the caller has sent another token
+}
 
 func (e *operatorTokenError) Error() string {
-	return fmt.Sprintf("this call needs the node's operator token, because anyone who can reach the node could otherwise change the cluster and read its secrets: "+
+	rejected := ""
+	if e.wrong {
+		rejected = "the token that was sent is not this node's; "
+	}
+	return rejected + fmt.Sprintf("this call needs the node's operator token, because anyone who can reach the node could otherwise change the cluster and read its secrets: "+
 		"run the command under the node's account, or set %s to the content of %s, which \"decree token show\" prints there "+
 		"(over HTTP, send it as Authorization: Bearer TOKEN); to accept the risk instead, set anonymous_operators on the nodes", operatortoken.Env, e.gate.file)
 }

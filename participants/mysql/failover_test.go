@@ -65,7 +65,7 @@ func TestReplicatedDatabase(t *testing.T) {
 		t.Errorf("a standalone server with a binary log is refused: %s", got)
 	}
 	replica := databases.ReplicaForTest(t, primary, databases.Options{})
-	if got := refusal(""); !strings.Contains(got, `["async-standby"]`) || !strings.Contains(got, `["keyless-table:keyless"]`) {
+	if got := refusal(""); !strings.Contains(got, `"async-standby"`) || !strings.Contains(got, `"keyless-table:keyless"`) {
 		t.Errorf("with an asynchronous replica, the refusal is %q", got)
 	}
 	if got := refusal(`, "accept": ["async-standby", "keyless-table:keyless"]`); got != "" {

@@ -60,7 +60,7 @@ func TestBackupToolIsNotAReplica(t *testing.T) {
 	if got := refusalOf(t, b.registration(t, primary.DSN(b.database), "")); got != "" {
 		t.Errorf("with the privilege to list replicas: %s", got)
 	}
-	mustBeUnfit(t, b.registration(t, b.login(t, "clerk")(primary), ""), "REPLICATION SLAVE", `["async-standby"]`)
+	mustBeUnfit(t, b.registration(t, b.login(t, "clerk")(primary), ""), "REPLICATION SLAVE", `"async-standby"`)
 }
 
 func TestServersThatReplicateFromEachOtherKeepWorking(t *testing.T) {

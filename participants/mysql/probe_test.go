@@ -117,7 +117,7 @@ func TestWritableReplicaIsUnsafeUntilItIsPromoted(t *testing.T) {
 	p := b.open(t, "")
 	b.exec(t, start)
 	awaitFindings(t, p, "writable-replica!")
-	mustBeUnfit(t, b.registration(t, server.DSN(b.database), ""), "point the DSN at the source", `["writable-replica"]`)
+	mustBeUnfit(t, b.registration(t, server.DSN(b.database), ""), "point the DSN at the source", `"writable-replica"`)
 	if got := refusalOf(t, b.registration(t, server.DSN(b.database), `, "accept": ["writable-replica"]`)); got != "" {
 		t.Errorf("one of two primaries is refused: %s", got)
 	}

@@ -70,7 +70,7 @@ func TestAsynchronousStandbyStopsPreparesOnlyIfDecreeWouldFollowIt(t *testing.T)
 	standby := databases.ReplicaForTest(t, db.server, databases.Options{})
 	awaitFindings(t, one, "async-standby")
 	awaitFindings(t, many, "async-standby!")
-	mustBeUnfit(t, single, "synchronous_standby_names is empty", `"accept": ["async-standby"]`)
+	mustBeUnfit(t, single, "synchronous_standby_names is empty", `"async-standby"`)
 	if got := refusalOf(t, registrationOf(t, dsn, map[string]any{"accept": []string{"async-standby"}})); got != "" {
 		t.Errorf("an accepted standby is refused: %s", got)
 	}
@@ -95,5 +95,5 @@ func TestSettingsThatChangeAfterRegistrationAreFound(t *testing.T) {
 	awaitFindings(t, p, "")
 	must(t, db.server.Exec(t.Context(), "", "ALTER SYSTEM SET fsync = off; ALTER SYSTEM SET full_page_writes = off; SELECT pg_reload_conf()"))
 	awaitFindings(t, p, "relaxed-durability! partial-page-writes")
-	mustBeUnfit(t, r, `["relaxed-durability"]`, `["partial-page-writes"]`)
+	mustBeUnfit(t, r, `"relaxed-durability"`, `"partial-page-writes"`)
 }

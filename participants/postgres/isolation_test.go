@@ -31,7 +31,7 @@ func TestRegistrationRefusesWritersThatAreNotSerializable(t *testing.T) {
 	check("ALTER ROLE app"+strong, "", "no default level for other clients")
 	check("ALTER DATABASE "+db.database+strong, "", "")
 	check("ALTER ROLE batch"+weak, "", "") // It can only read.
-	check("GRANT UPDATE ON counter TO batch", "", `["weak-isolation:batch"]`)
+	check("GRANT UPDATE ON counter TO batch", "", `"weak-isolation:batch"`)
 	check("ALTER ROLE batch IN DATABASE "+db.database+strong, "", "")
 
 	db.exec("ALTER ROLE app RESET ALL; ALTER DATABASE " + db.database + " RESET ALL; ALTER SYSTEM" + strong + "; SELECT pg_reload_conf()")

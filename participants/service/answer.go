@@ -89,7 +89,7 @@ func (a *answer) firstMatch() verdict {
 	case a.Status >= 200 && a.Status <= 299:
 		// A commit or abort cannot be refused, so it is enough that the service has taken it on.
 		if a.Status == http.StatusAccepted && (e.op == opPrepare || e.op == opLookup) && !e.describesSuccess() {
-			a.note = `it counts as pending; if it means success, set "ok_if": "status == 202"`
+			a.note = `it counts as pending; if it means success, set "ok_if": "status in [200, 201, 202]"`
 			return accepted
 		}
 		if a.expected() {

@@ -34,7 +34,7 @@ func (p *participantState) findings(stops bool, state, lost string) (found []Tro
 		}
 		found = append(found, Trouble{
 			Kind: "finding", Subject: p.GetName(), Problem: problem, Lost: lost,
-			Remedy: fmt.Sprintf(`Make that change, or take the risk by registering %s with "accept": [%q].`, p.GetName(), first.GetName()),
+			Remedy: fmt.Sprintf(`Make that change, or take the risk by adding %q to the "accept" of %s.`, first.GetName(), p.GetName()),
 		})
 	}
 	return found

@@ -12,7 +12,7 @@ func TestFindingThatStopsAParticipantExplainsItsBusyResponses(t *testing.T) {
 	o := withStock(&decreev1.Load{Findings: []*decreev1.ParticipantFinding{{Name: "relaxed-durability", Detail: "fsync is off", Stops: true}}})
 	o.requestsFail("BUSY", `participant "stock" could lose the commit (relaxed-durability)`)
 	d := Diagnose(o)
-	if kinds(d) != "finding" || !slices.Equal(d.Unusable, []string{"stock"}) || !strings.Contains(d.Troubles[0].Remedy, `["relaxed-durability"]`) {
+	if kinds(d) != "finding" || !slices.Equal(d.Unusable, []string{"stock"}) || !strings.Contains(d.Troubles[0].Remedy, `"relaxed-durability"`) {
 		t.Errorf("got %+v", d)
 	}
 	o.checked(&decreev1.CheckResponse{Reachable: true})

@@ -57,7 +57,7 @@ function stalledLink(name, l) {
 
 // findings names what the last fitness check has found. The card's first line gives the details of one.
 const findings = (all = []) => all.length > 0 && h("p", { class: "dim" }, "Findings: ",
-  all.slice(0, MAX_NAMED).map((f, i) => [i > 0 && ", ", h("code", { title: f.detail }, f.name), f.accepted && " (accepted)"]),
+  all.slice(0, MAX_NAMED).map((f, i) => [i > 0 && ", ", h("code", { title: f.detail }, f.name), f.accepted ? " (accepted)" : " (not accepted)"]),
   all.length > MAX_NAMED && ` and ${count(all.length - MAX_NAMED)} more`);
 
 const unbroken = (command) => command.split(" ").map((word, i) => [i > 0 && " ", h("span", {}, word)]); // a line does not end in an option

@@ -391,10 +391,12 @@ func (s clusterState) participantsText(unusable []string) string {
 		return ""
 	}
 	var names []string
-	paused := 0
+	paused, unsafe := 0, 0
 	for _, r := range s.seen.Participants {
 		if r.GetPausedSince() != nil {
 			paused++
+		} else if check := s.seen.Checks[r.GetName()]; slices.ContainsFunc(check.GetFindings(), (*decreev1.ParticipantFinding).GetStops) {
+			names, unsafe = append(names, r.GetName()), unsafe+1
 		} else if !slices.Contains(unusable, r.GetName()) {
 			names = append(names, r.GetName())
 		}
@@ -405,6 +407,9 @@ func (s clusterState) participantsText(unusable []string) string {
 	}
 	if paused > 0 {
 		text += fmt.Sprintf("; %d paused", paused)
+	}
+	if unsafe > 0 {
+		text += fmt.Sprintf("; %d unsafe", unsafe)
 	}
 	return text
 }

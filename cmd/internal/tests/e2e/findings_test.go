@@ -86,7 +86,7 @@ func TestRelaxedDurabilityStopsPaymentsUntilItIsFixedOrAccepted(t *testing.T) {
 			s.mustPay()
 			s.must(s.server.Exec(t.Context(), "", settings[0]))
 			s.awaitRefusal("relaxed-durability")
-			awaitStatus(t, all, exitFailed, "shop is unsafe: ", `"accept": ["relaxed-durability"]`)
+			awaitStatus(t, all, exitFailed, "shop is unsafe: ", `"relaxed-durability"`)
 			if r := s.decree("participant", "check", "shop"); r.exit != exitFailed || !strings.Contains(r.stdout, "relaxed-durability (stops new transactions)") {
 				t.Errorf("the check returned %+v", r)
 			}
@@ -128,7 +128,7 @@ func TestUpgradeWithAReadReplicaStopsNoPayment(t *testing.T) {
 			t.Errorf("while old nodes remain, accepting a finding returned %+v", r)
 		}
 	}
-	if r := s.put(); r.exit == exitOK || !strings.Contains(r.stderr, `"accept": ["async-standby"]`) {
+	if r := s.put(); r.exit == exitOK || !strings.Contains(r.stderr, `"async-standby"`) {
 		t.Errorf("a new registration returned %+v", r)
 	}
 
