@@ -47,7 +47,7 @@ func TestDoctorChecksCertificates(t *testing.T) {
 		{"over", path("node-past.pem"), "fail", "expired at", with("node-past.pem", "node-past.key", ca, id("past")...)},
 		{"good", path("node-n1.pem"), "ok", "trusted, and valid until", with("node-n1.pem", "node-n1.key", ca)},
 		{"certificate identity", "certificate holder", "ok", "node/n1", with("node-n1.pem", "node-n1.key", ca)},
-		{"TLS disabled explicitly", "certificate", "warn", "has full access", node.doctorArgs("--insecure")},
+		{"TLS disabled explicitly", "certificate", "warn", "can run transactions", node.doctorArgs("--insecure")},
 		{"no TLS on loopback", "certificate", "ok", "not needed", node.doctorArgs()},
 	}
 	for _, tt := range tests {

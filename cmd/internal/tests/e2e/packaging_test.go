@@ -93,7 +93,7 @@ func TestChartOffersEverySetting(t *testing.T) {
 	}
 	readYAML(t, &schema, "scripts", "kubernetes", "chart", "values.schema.json")
 	offered := schema.Properties.Settings.Properties
-	ownedByChart := regexp.MustCompile(`^(config|node_id|data_dir|peers|join|auto_admit|insecure|access_file|stop_timeout|drain_delay|(raft|grpc|http|operator|tls|backup)_.*)$`)
+	ownedByChart := regexp.MustCompile(`^(config|node_id|data_dir|peers|join|auto_admit|insecure|anonymous_operators|access_file|stop_timeout|drain_delay|(raft|grpc|http|operator|tls|backup)_.*)$`)
 	for _, flag := range regexp.MustCompile(`(?m)^ {6}--([a-z-]+)`).FindAllStringSubmatch(run(t, "server", "--help").stdout, -1) {
 		name := strings.ReplaceAll(flag[1], "-", "_")
 		if offered[name] == nil && name != "color" && !ownedByChart.MatchString(name) {

@@ -124,7 +124,7 @@ func testSerializable(t *testing.T, w *world, programs []*program) {
 			return nil
 		})
 	}
-	w.registerAs(t, orders, w.orders, map[string]any{"serializable": true})
+	w.registerAs(t, orders, w.orders, map[string]any{"serializable": true, "accept": []any{"weak-isolation"}})
 	for _, p := range programs {
 		t.Run(p.String(), func(t *testing.T) {
 			p.tap.intercept(nil)

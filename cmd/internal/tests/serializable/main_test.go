@@ -72,6 +72,7 @@ func (w *world) addDatabases(schema string, catalogue map[string]any, serializab
 		must(w.t, os.WriteFile(dsn, []byte(server.DSN(inServer)), 0o600))
 		w.register(name, map[string]any{
 			"dsn": "file:" + dsn, "catalogue": catalogue, "isolation": "serializable", "serializable": serializable, "lock_timeout": "250ms",
+			"accept": []any{"weak-isolation"}, // Every writer of this test chooses its level.
 		})
 		pool, err := sql.Open("pgx", server.DSN(inServer))
 		must(w.t, err)
