@@ -172,17 +172,17 @@ mkdir -p "$cache"
 exec 9>"$cache/$name.lock"
 flock 9 # another run may be unpacking it
 at=$cache/$name bin=$at/bin
-# A cached copy of a database may have been unpacked without its dump program, and one of RabbitMQ without escript.
-dump=("$bin"/*dump)
-if [[ ! -d $bin || $servers == *"$name "* && ! -x ${dump[0]} || $name == rabbitmq-* && ! -x $bin/escript ]]; then
+# A cached copy of a database may have been unpacked without the program that streams its log, and one of RabbitMQ without escript.
+log_reader=$(find "$bin" -name '*binlog' -o -name pg_receivewal 2>/dev/null || true)
+if [[ ! -d $bin || $servers == *"$name "* && -z $log_reader || $name == rabbitmq-* && ! -x $bin/escript ]]; then
   root=$at/root work=$at/work
   rm -rf "$at"
   mkdir -p "$work"
   trap 'rm -rf "$work"; [ -d "$bin" ] || rm -rf "$at"' EXIT
   case $name in # the server is the first
-    postgresql-*) programs=(postgres initdb psql pg_basebackup pg_dump) ;;
-    mariadb-*) programs=(mariadbd mariadb mariadb-dump mariadb-install-db my_print_defaults resolveip) ;;
-    mysql-*) programs=(mysqld mysql mysqldump) ;;
+    postgresql-*) programs=(postgres initdb psql pg_basebackup pg_dump pg_receivewal) ;;
+    mariadb-*) programs=(mariadbd mariadb mariadb-binlog mariadb-dump mariadb-install-db my_print_defaults resolveip) ;;
+    mysql-*) programs=(mysqld mysql mysqlbinlog mysqldump) ;;
     nats-*) programs=(nats-server) ;;
     patroni-*) programs=(patroni patronictl etcd) ;;
     seaweedfs) programs=(weed) ;;

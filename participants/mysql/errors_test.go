@@ -1,7 +1,6 @@
 package mysql
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 
@@ -9,28 +8,29 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
-func TestFullTablespaceIsRetryable(t *testing.T) {
+func TestFullTableIsRetryable(t *testing.T) {
 	t.Parallel()
-	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{
-		Settings: map[string]string{"innodb_data_file_path": "ibdata1:12M:autoextend:max:16M"},
-	}))
-	p := b.open(t, rawSQL)
-	b.exec(t, "SET GLOBAL innodb_file_per_table = OFF")
-	b.exec(t, "CREATE TABLE document (body LONGTEXT)")
-	for {
-		branch := branchOf(raw("INSERT INTO document VALUES (REPEAT('x', 3000000))"))
-		vote, err := p.Prepare(callContext(t), branch)
-		switch {
-		case vote.Kind == txn.VoteCommit:
-			mustCommit(t, p, branch)
-		case vote.Retry && strings.Contains(vote.Reason, "1114"):
-			return
-		case strings.Contains(fmt.Sprint(err), "recording the refusal failed: Error 1114"):
-			return // MariaDB keeps its undo log in the same file, so there may be no vote at all.
-		default:
-			t.Fatalf("got %+v, %v; want a retryable vote with error 1114", vote, err)
-		}
+	settings := map[string]string{"innodb_data_file_path": "ibdata1:12M:autoextend:max:16M", "innodb_file_per_table": "OFF"}
+	insert := "INSERT INTO document VALUES (REPEAT('x', 3000000))"
+	if databases.MySQLOrMariaDB() == databases.MariaDB { // Version 11.8 crashes if its system tablespace is full.
+		settings = map[string]string{"tmp_disk_table_size": "1M"}
+		insert = "INSERT INTO document SELECT DISTINCT REPEAT(seq, 100000) FROM seq_1_to_100"
 	}
+	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: settings}))
+	p := b.open(t, rawSQL)
+	b.exec(t, "CREATE TABLE document (body LONGTEXT)")
+	for range 10 {
+		branch := branchOf(raw(insert))
+		vote, err := p.Prepare(callContext(t), branch)
+		if vote.Kind != txn.VoteCommit {
+			if !vote.Retry || !strings.Contains(vote.Reason, "1114") {
+				t.Errorf("got %+v, %v; want a retryable vote with error 1114", vote, err)
+			}
+			return
+		}
+		mustCommit(t, p, branch)
+	}
+	t.Error("the table did not become full")
 }
 
 func TestTransactionBeyondTheBinaryLogCacheIsRetryable(t *testing.T) {

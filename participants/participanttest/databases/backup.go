@@ -119,7 +119,7 @@ func (s *Server) StreamLog(ctx context.Context) (stop func(), err error) {
 	connected := "SELECT COUNT(*) > 0 FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'"
 	switch e := s.engine.(type) {
 	case postgres:
-		name, sibling, args = "pg_receivewal", filepath.Join(e.binDir(), "pg_receivewal"), []string{"--directory=.", "--no-sync", "--dbname=" + s.DSN("")}
+		name, sibling, args = "pg_receivewal", e.psql, []string{"--directory=.", "--no-sync", "--dbname=" + s.DSN("")}
 		connected = "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'pg_receivewal'"
 	case mariadb:
 		name, sibling, args = "mariadb-binlog", e.shell, append(args, "binlog.000001")
@@ -127,9 +127,6 @@ func (s *Server) StreamLog(ctx context.Context) (stop func(), err error) {
 		name, sibling, args = "mysqlbinlog", e.shell, append(args, "binlog.000001")
 	default:
 		return nil, fmt.Errorf("read the log of a server that Patroni manages: %w", errors.ErrUnsupported)
-	}
-	if sibling, err = filepath.EvalSymlinks(sibling); err != nil {
-		return nil, err
 	}
 	path, err := program(name, filepath.Dir(sibling))
 	if err != nil {

@@ -128,6 +128,9 @@ func (m mariadb) dsnAt(address, database string) string {
 func (m mariadb) client(ctx context.Context, dir, database string) *exec.Cmd {
 	args := []string{"--no-defaults", "--user=root", "--socket=" + filepath.Join(dir, mariadbSocket),
 		"--batch", "--skip-column-names"}
+	if filepath.Base(m.shell) == "mariadb" { // Since 11.4 it demands TLS, which a test may have turned off.
+		args = append(args, "--skip-ssl")
+	}
 	if database != "" {
 		args = append(args, "--database="+database)
 	}
