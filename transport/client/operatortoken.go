@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"strings"
@@ -19,12 +20,18 @@ import (
 func attemptAsOperator[A any](ctx context.Context, c *Client, at target, send func(context.Context, *grpc.ClientConn) (A, error)) (A, error) {
 	answering := func(ctx context.Context, conn *grpc.ClientConn) (A, error) {
 		answer, err := send(ctx, conn)
-		if challenge := challengeOf(err); challenge != "" {
-			if ctx, ok := withOperatorToken(ctx, conn, challenge); ok {
-				return send(ctx, conn)
-			}
+		challenge := challengeOf(err)
+		if challenge == "" {
+			return answer, err
 		}
-		return answer, err
+		tokens, failure := operatorTokens(ctx, conn, challenge)
+		if len(tokens) == 0 { // A timeout or a lost connection must not look like a missing token.
+			return answer, cmp.Or(failure, err)
+		}
+		for _, token := range tokens {
+			ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
+		}
+		return send(ctx, conn)
 	}
 	answer, err := attempt(ctx, at.endpoint, at.untilDeposed, answering)
 	for _, e := range c.endpoints.all {
@@ -43,22 +50,18 @@ func challengeOf(err error) string {
 	return fromStatus(err).challenge
 }
 
-// withOperatorToken adds the token in the environment to ctx, and a proof of each token that this account can
-// read. It returns false if there is none.
-func withOperatorToken(ctx context.Context, conn *grpc.ClientConn, challenge string) (context.Context, bool) {
-	var tokens []string
+// operatorTokens returns the token in the environment, and a proof of each token that this account can read.
+func operatorTokens(ctx context.Context, conn *grpc.ClientConn, challenge string) (tokens []string, err error) {
+	// gRPC reveals the address that it is connected to only through a call.
+	var server peer.Peer
+	if _, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{}, grpc.Peer(&server)); err != nil {
+		return nil, err
+	}
 	if token := strings.TrimSpace(os.Getenv(operatortoken.Env)); token != "" {
 		tokens = append(tokens, token)
 	}
-	// gRPC reveals the address that it is connected to only through a call.
-	var server peer.Peer
-	if _, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{}, grpc.Peer(&server)); err == nil {
-		for _, token := range operatortoken.Find() {
-			tokens = append(tokens, operatortoken.Proof(token, challenge, server.Addr.String()))
-		}
+	for _, token := range operatortoken.Find() {
+		tokens = append(tokens, operatortoken.Proof(token, challenge, server.Addr.String()))
 	}
-	for _, token := range tokens {
-		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
-	}
-	return ctx, len(tokens) > 0
+	return tokens, nil
 }
