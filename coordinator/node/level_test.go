@@ -48,6 +48,7 @@ func TestLevelRisesAfterTheLastNodeIsUpgraded(t *testing.T) {
 				return strings.Contains(err.Error(), why)
 			})
 			for _, n := range x.all() {
+				poll.Until(t, n.cfg.Cluster.ID+" to apply the first level", func() bool { return n.Machine.Level() >= previous })
 				if level := n.Machine.Level(); level != previous {
 					t.Errorf("%s is at level %d", n.cfg.Cluster.ID, level)
 				}
