@@ -35,8 +35,10 @@ const (
 	// LevelSafeDefaults allows the settings of a registration that release 0.6.0 rejects, such as "accept". It changes
 	// no encoding, so the proposer checks it.
 	LevelSafeDefaults Level = 29
+	// LevelEvidence records what the databases have shown after a disaster, such as the branches of an adopted commit.
+	LevelEvidence Level = 30
 	// Newest is the highest level that this binary supports.
-	Newest = LevelSafeDefaults
+	Newest = LevelEvidence
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
