@@ -31,6 +31,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/drivers"
 	"github.com/decree-tx/decree/cmd/internal/version"
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -101,6 +102,9 @@ func (c *Cluster) start(ctx context.Context, cfg Config) error {
 
 	options := daemon.Options{Drivers: drivers.All(), Logger: logger, Version: version.Number, Exit: onFailure}
 	options.Drivers[drivers.GRPC] = driver
+	if cfg.Dir == "" {
+		options.Lifetime = participants.Temporary
+	}
 	c.nodes, err = daemon.StartLocal(ctx, daemon.LocalConfig{Dir: dir, Adjust: func(node *config.Server) error {
 		node.OperatorAddr = "" // Its profiles would expose the whole program.
 		return nil

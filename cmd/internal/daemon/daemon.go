@@ -54,6 +54,8 @@ type Options struct {
 	Exit func(error)
 	// Wall is the node's wall clock. If it is nil, the node uses time.Now.
 	Wall func() time.Time
+	// Lifetime says whether a new cluster's data will outlive this process.
+	Lifetime participants.Lifetime
 
 	// onWaiting, if set, is called when Open finds that a leader must first admit the node.
 	onWaiting func()
@@ -248,6 +250,7 @@ func nodeConfig(cfg config.Server, o Options, api string) node.Config {
 		Drivers:     o.Drivers,
 		Logger:      o.Logger,
 		Wall:        o.Wall,
+		Lifetime:    o.Lifetime,
 		Retention:   cfg.Retention,
 		MaxRetained: cfg.MaxRetained,
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/drivers"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
@@ -26,10 +27,22 @@ import (
 
 // devFlags holds the flags of "decree dev".
 type devFlags struct {
-	dir      string
-	port     int
-	logLevel string
-	tls      bool
+	dir       string
+	port      int
+	logLevel  string
+	tls       bool
+	temporary bool
+}
+
+// lifetime treats --port 0 like --temporary, because test fixtures start the cluster that way.
+func (f devFlags) lifetime() participants.Lifetime {
+	switch {
+	case f.dir != "":
+		return participants.Permanent
+	case f.temporary || f.port == 0:
+		return participants.Temporary
+	}
+	return participants.Trial
 }
 
 func devCommand(env *cli.Env) *cobra.Command {
@@ -40,6 +53,9 @@ func devCommand(env *cli.Env) *cobra.Command {
 		Long: `Runs a three-node cluster in this process, with three participants. bank-a and bank-b are
 durable key-value stores, and courier is a simulated service. It prints example commands to
 run in another terminal. One process gives no high availability, so use it for development.
+
+Without --data-dir, the cluster forgets its idempotency keys when it stops. The next run then
+refuses to register a database in which this one has committed, unless either has --temporary.
 
 Press Ctrl-C to stop. Transactions in progress get one second to finish and are then aborted.
 Every reachable participant receives the decisions, so that no locks remain. A second Ctrl-C
@@ -52,6 +68,9 @@ exits immediately.`,
 			if flags.port == 0 && flags.dir != "" {
 				return cli.Usagef("--port 0 cannot be used with --data-dir, because a persistent cluster needs fixed ports")
 			}
+			if flags.temporary && flags.dir != "" {
+				return cli.Usagef("--temporary cannot be used with --data-dir, which keeps the cluster's data")
+			}
 			if hclog.LevelFromString(flags.logLevel) == hclog.NoLevel {
 				return cli.Usagef("--log-level %q: must be trace, debug, info, warn, error or off", flags.logLevel)
 			}
@@ -59,6 +78,7 @@ exits immediately.`,
 		},
 	}
 	cmd.Flags().StringVar(&flags.dir, "data-dir", "", "keep data in this `directory` (default: a temporary one, removed at the end)")
+	cmd.Flags().BoolVar(&flags.temporary, "temporary", false, "let the idempotency keys of earlier runs commit again in your databases; --port 0 implies it")
 	cmd.Flags().IntVar(&flags.port, "port", 7100, "serve gRPC at `port`+1 to +3, HTTP at +101 to +103, Raft at +201 to +203, metrics at +401 to +403; 0 for any free ports")
 	cmd.Flags().BoolVar(&flags.tls, "tls", false, "use mutual TLS between nodes and clients, with generated certificates")
 	cmd.Flags().StringVar(&flags.logLevel, "log-level", "off", "trace, debug, info, warn, error or off")
@@ -83,11 +103,12 @@ func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
 
 	logger, levels := cli.NewLogger(env.Stderr, flags.logLevel, "text")
 	cluster, err := daemon.StartLocal(ctx, daemon.LocalConfig{Dir: dir, BasePort: flags.port, Adjust: security.configure}, daemon.Options{
-		Drivers: drivers.All(),
-		Logger:  logger,
-		Levels:  levels,
-		Version: cli.ReadBuildInfo().String(),
-		Exit:    env.Fatal,
+		Drivers:  drivers.All(),
+		Logger:   logger,
+		Levels:   levels,
+		Version:  cli.ReadBuildInfo().String(),
+		Exit:     env.Fatal,
+		Lifetime: flags.lifetime(),
 	})
 	if err == nil {
 		defer func() { err = errors.Join(err, cluster.Close()) }()
