@@ -82,11 +82,13 @@ func (w *World) unreportedLosses(at *process, name string) (ids []txn.TxID) {
 	return ids
 }
 
-// checkLedgerDamage accepts damage only for a branch whose prepare was lost, or whose row was deleted.
+// checkLedgerDamage accepts damage only for a branch whose prepare was lost, whose row was deleted, or that an
+// operator has forced.
 func (w *World) checkLedgerDamage(node string, d coordinator.Damage) {
+	forced := w.isForced(d.TxID)
 	w.mu.Lock()
 	l := w.bank.ledgers[d.Participant]
-	lost := l.lost[d.TxID] || w.plan.deletesRows() && d.Receipt == txn.HeuristicHazard
+	lost := forced || l.lost[d.TxID] || w.plan.deletesRows() && d.Receipt == txn.HeuristicHazard
 	l.reported[d.TxID] = true
 	w.mu.Unlock()
 	if !lost {

@@ -3,29 +3,59 @@ package sim
 import (
 	"flag"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
 )
 
-var disasterWorlds = flag.Int("sim.disasters", 10, "the least number of worlds that TestCommitsSurviveDisasters runs")
+var (
+	disasterWorlds = flag.Int("sim.disasters", 10, "how many worlds TestCommitsSurviveDisasters runs")
+	without        = flag.String("sim.without", "copy,empty,operator,paused,witness", "leave out the circumstances of disasters that contain one of these comma-separated texts")
+)
 
-var disasterEvents = append([]string{
-	intactWon, haltedByRows, haltedByMember, recovered, restoredAgain, keyAdopted, keyHeld, batchAdopted, rowsDeleted, lateCommit,
-}, disasterKinds...)
+const disastersPerWorld = 2
 
-// The test continues until each event has happened. Each occurs in more than a tenth of the worlds, so chance
-// cannot make it reach the limit.
+// Each event occurs in more than a fiftieth of the worlds, so a run of this many does not miss one by chance.
+const worldsForAllEvents = 1000
+
 func TestCommitsSurviveDisasters(t *testing.T) {
-	const maxWorlds = 300
+	var mu sync.Mutex // guards total
 	var total Tally
-	missing, worlds := slices.Clone(disasterEvents), 0
-	for ; (worlds < *disasterWorlds || len(missing) > 0) && !t.Failed(); worlds++ {
-		if worlds >= maxWorlds && len(missing) > 0 {
-			t.Fatalf("in %d worlds from seed %d, it never happened that %q", worlds, *seed, missing)
+	omitted := strings.FieldsFunc(*without, func(r rune) bool { return r == ',' })
+	t.Cleanup(func() {
+		fmt.Printf("%d worlds with %d disasters each, from seed %d\n", *disasterWorlds, disastersPerWorld, *seed)
+		if *disasterWorlds >= worldsForAllEvents && len(omitted) == 0 && !t.Failed() {
+			checkDisasterEvents(t, total)
 		}
-		tally, _ := runWorld(t, Plan{Seed: *seed + uint64(worlds), Disasters: 2, RestoreIn: t.TempDir()})
-		total.Add(tally)
-		missing = slices.DeleteFunc(missing, func(event string) bool { return total.Disasters[event] > 0 })
+	})
+	for n := range uint64(*disasterWorlds) {
+		t.Run(fmt.Sprint(*seed+n), func(t *testing.T) {
+			t.Parallel()
+			tally, _ := runWorld(t, Plan{Seed: *seed + n, Disasters: disastersPerWorld, RestoreIn: t.TempDir(), Without: omitted})
+			mu.Lock()
+			defer mu.Unlock()
+			total.Add(tally)
+		})
 	}
-	fmt.Printf("%d worlds with disasters from seed %d: %v\n", worlds, *seed, total.Disasters)
+}
+
+func checkDisasterEvents(t *testing.T, total Tally) {
+	events := []string{intactWon, haltedByRows, haltedByMember, recovered, restoredAgain, keyAdopted, keyHeld, batchAdopted, rowsDeleted, lateCommit}
+	for _, loss := range losses {
+		for _, c := range circumstances {
+			if (Plan{Seed: 1, Disasters: 1}).allows(disaster{loss: loss}, c, 0) {
+				events = append(events, combination(loss, c))
+			}
+		}
+	}
+	for _, event := range events {
+		if total.Disasters[event] == 0 {
+			t.Errorf("it never happened that %s", event)
+		}
+	}
+	for _, event := range slices.Sorted(maps.Keys(total.Disasters)) {
+		fmt.Printf("%7d  %s\n", total.Disasters[event], event)
+	}
 }

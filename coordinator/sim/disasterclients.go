@@ -151,10 +151,10 @@ func (c *client) ask(id txn.TxID, call nodeCall) (outcome txn.Decision) {
 // askAbout is ask for a payment. Once that has committed, not even another run of its key may be reported as aborted.
 func (c *client) askAbout(p *payment, call nodeCall) {
 	c.mu.Lock()
-	committed := p.committed || len(c.runsOf(p, p.Branches[0].Participant)) > 0
+	committed := p.committed || len(c.allRunsOf(p)) > 0
 	c.mu.Unlock()
 	switch outcome := c.ask(p.ID, call); {
-	case outcome == txn.Abort && committed:
+	case outcome == txn.Abort && committed && !c.mayBeAborted(p):
 		c.violation("%s has committed, but was reported as aborted", p)
 	case outcome == txn.Commit:
 		c.mu.Lock()
@@ -172,7 +172,7 @@ func (w *World) noteOutcome(id txn.TxID, d txn.Decision) txn.Decision {
 	before := w.outcomes[id]
 	w.outcomes[id] = d
 	w.mu.Unlock()
-	if before != txn.Undecided && before != d {
+	if before != txn.Undecided && before != d && !w.isForced(id) {
 		w.violation("the outcome of %s was reported as %s, and then as %s", id, before, d)
 	}
 	return d
@@ -190,7 +190,27 @@ func (w *World) runsOf(p *payment, ledger string) (ids []txn.TxID) {
 	return ids
 }
 
-// startRetries sends some payments again within a period, and inquires about their keys and txids.
+// allRunsOf is runsOf for all of a payment's ledgers. mu is held.
+func (w *World) allRunsOf(p *payment) (ids []txn.TxID) {
+	for _, b := range p.Branches {
+		ids = append(ids, w.runsOf(p, b.Participant)...)
+	}
+	return ids
+}
+
+// isAbandoned reports whether an operator has accepted that a payment may be forgotten.
+func (w *World) isAbandoned(p *payment) bool {
+	return w.abandoned.Load() && int64(p.n) >= w.settled.Load()
+}
+
+// mayBeAborted reports whether an operator has abandoned a payment, or has forced the abort of its commit.
+func (w *World) mayBeAborted(p *payment) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.isAbandoned(p) || slices.ContainsFunc(w.allRunsOf(p), func(id txn.TxID) bool { return w.forced[id] })
+}
+
+// startRetries sends some payments again within a period, inquires about their keys and txids, and tries to abort some.
 func (w *World) startRetries(payments []*payment, within time.Duration) {
 	for _, p := range payments {
 		w.startClient(between(w.rng, 0, within), p.ID, func(c *client) { c.pay(p) })
@@ -202,7 +222,26 @@ func (w *World) startRetries(payments []*payment, within time.Duration) {
 				return n.Coordinator.Inquire(ctx, p.ID)
 			})
 		})
+		if w.rng.IntN(4) == 0 {
+			w.startClient(between(w.rng, 0, within), p.ID, func(c *client) { c.cancelCommit(p) })
+		}
 	}
+}
+
+// cancelCommit asks for the abort of a payment that has taken effect somewhere.
+func (c *client) cancelCommit(p *payment) {
+	c.mu.Lock()
+	proven := len(c.allRunsOf(p)) > 0
+	c.mu.Unlock()
+	if !proven {
+		return
+	}
+	c.askAbout(p, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
+		if p.Key != "" {
+			return n.Coordinator.AbortKey(ctx, p.Owner, p.Key, "gave up", coordinator.WaitDecision)
+		}
+		return n.Coordinator.Abort(ctx, p.ID, "gave up", coordinator.WaitDecision)
+	})
 }
 
 // inquireAboutRows inquires about every txid that has a marker row. A settled cluster must know each commit.
@@ -222,7 +261,7 @@ func (w *World) inquireAboutRows() {
 			got := c.ask(id, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 				return n.Coordinator.Inquire(ctx, id)
 			})
-			if want && got != txn.Commit {
+			if want && got != txn.Commit && !c.isForced(id) {
 				c.violation("%s has a committed row, but an inquiry returned %s", id, got)
 			}
 		})
@@ -237,8 +276,10 @@ func (w *World) auditPayments() {
 	for _, p := range w.payments {
 		first, last := w.runsOf(p, p.Branches[0].Participant), w.runsOf(p, p.Branches[len(p.Branches)-1].Participant)
 		switch {
-		case len(first) > 1:
-			problems = append(problems, fmt.Sprintf("%s was repeated: %v", p, first))
+		case w.isAbandoned(p):
+		case len(first) > 1 || len(last) > 1 || len(first) == 1 && len(last) == 1 && first[0] != last[0]:
+			problems = append(problems, fmt.Sprintf("%s was repeated: %v", p, w.allRunsOf(p)))
+		case slices.ContainsFunc(w.allRunsOf(p), func(id txn.TxID) bool { return w.forced[id] }):
 		case !slices.Equal(first, last):
 			problems = append(problems, fmt.Sprintf("%s took effect as %v at one ledger, and as %v at the other", p, first, last))
 		case len(first) == 0 && p.committed:

@@ -16,12 +16,8 @@ import (
 
 // This file makes a cluster forget commits, and plays the operator who repairs it (R19).
 
-// The events that Tally.Disasters counts.
+// Besides the losses and their circumstances, Tally.Disasters counts these events.
 const (
-	rolledBackOne  = "one disk was rolled back while another node lagged"
-	rolledBackTwo  = "two disks were rolled back"
-	rolledBackAll  = "all disks were rolled back"
-	lostAll        = "all disks were lost"
 	intactWon      = "the intact node repaired the others"
 	haltedByRows   = "a database halted the cluster"
 	haltedByMember = "a member reported a conflict"
@@ -33,8 +29,6 @@ const (
 	rowsDeleted    = "deleted rows left a scan incomplete"
 	lateCommit     = "a commit of the old cluster arrived during a scan"
 )
-
-var disasterKinds = []string{rolledBackOne, rolledBackTwo, rolledBackAll, lostAll}
 
 // minDowntime is longer than a node trusts its log after it has lost the leader.
 const minDowntime = 6 * time.Second
@@ -50,37 +44,45 @@ func (w *World) logDisasterEvent(event string) {
 	w.countDisasterEvent(event)
 }
 
-// deletesRows reports whether the horizon of a world with disasters overtakes its backups.
-func (p Plan) deletesRows() bool { return p.Disasters > 0 && p.Seed%5 == 0 }
-
 // runDisasters replaces the rounds and the audit of other worlds.
 func (w *World) runDisasters() {
-	kind := int(w.plan.Seed % uint64(len(disasterKinds)))
 	for n := 0; n < w.plan.Disasters && len(w.Violations()) == 0; n++ {
-		if err := w.runDisaster(disasterKinds[kind]); err != nil {
+		d := w.plan.drawDisaster(n)
+		w.log("the next disaster is %+v", d)
+		if err := w.runDisaster(d); err != nil {
 			w.violation("%v", err)
 			for _, proc := range w.running() {
 				w.log("%s has %+v and %+v", proc.member.id, proc.node.Machine.Cluster(), proc.node.Machine.Recovery())
 			}
 		}
-		kind = w.rng.IntN(len(disasterKinds))
+		if w.liveCopy != nil {
+			w.stopSite(w.liveCopy)
+			w.liveCopy = nil
+		}
+		for _, c := range d.with {
+			w.countDisasterEvent(combination(d.loss, c))
+		}
 	}
 	w.stopNodes()
 	w.clients.Wait()
 }
 
-func (w *World) runDisaster(kind string) (err error) {
-	w.runPayments()
-	w.takeBackup()
-	if kind == lostAll {
-		w.runLostPeriod()
-		w.runLastPayments()
-		w.logDisasterEvent(kind)
-		err = w.rebuild(nil)
-	} else {
-		err = w.rollBack(kind)
+func (w *World) runDisaster(d disaster) (err error) {
+	w.settled.Store(int64(len(w.payments)))
+	snapshots := w.takeSnapshots(d)
+	if d.has(earlyCopy) || d.has(lateCopy) {
+		w.runLiveCopy(d, snapshots)
 	}
-	if err != nil {
+	if len(w.Violations()) > 0 {
+		return nil
+	}
+	w.runLostPeriod()
+	if d.loss == lostAll || d.loss == restartedAll {
+		err = w.stopAllNodes(d)
+	} else {
+		err = w.rollBack(d, snapshots)
+	}
+	if err != nil || len(w.Violations()) > 0 {
 		return err
 	}
 	if err := w.settleDisaster(); err != nil {
@@ -91,10 +93,56 @@ func (w *World) runDisaster(kind string) (err error) {
 		return err
 	}
 	w.inquireAboutRows()
-	w.commitPayment(!w.plan.deletesRows(), ledgerNames...)
+	w.commitPayment(!w.plan.deletesRows() && !w.abandoned.Load(), ledgerNames...)
 	w.settleBank()
 	w.auditPayments()
 	return nil
+}
+
+// takeSnapshots takes a backup and copies all disks, usually in the middle of a burst.
+func (w *World) takeSnapshots(d disaster) map[*member]*clustertest.Disk {
+	w.runPayments()
+	if d.has(earlyCopy) { // With unfinished work, it could not be told from the cluster after a restart.
+		w.clients.Wait()
+		w.settleBank()
+		w.sleep(time.Second)
+	}
+	if d.has(pausedEarly) {
+		w.pauseLedger(d.witness)
+		defer w.resumeLedgers()
+	}
+	w.takeBackup()
+	snapshots := map[*member]*clustertest.Disk{}
+	for _, m := range w.all() {
+		snapshots[m] = m.disk.Copy(m.id)
+		w.sleep(w.shortDelay() / 4)
+	}
+	w.sleep(shortWait) // The entries in the snapshots commit; see startLagging.
+	return snapshots
+}
+
+// stopAllNodes ends with a restart or a restore.
+func (w *World) stopAllNodes(d disaster) error {
+	w.runLastPayments()
+	w.strike(d)
+	if d.loss == lostAll {
+		return w.rebuild(d, nil)
+	}
+	w.waitWhileDown()
+	w.disturbStart(d)
+	return nil
+}
+
+// strike stops all nodes but the given ones.
+func (w *World) strike(d disaster, except ...*member) {
+	if d.has(pausedLate) {
+		w.pauseLedger(w.anyLedger())
+	}
+	w.stopNodes(except...)
+	w.logDisasterEvent(d.loss)
+	if d.has(newCluster) {
+		w.runNewCluster(d)
+	}
 }
 
 // runPayments returns in the middle of a burst.
@@ -130,7 +178,7 @@ func (w *World) runLostPeriod() {
 	}
 	if w.plan.deletesRows() {
 		w.stopNodes()
-		time.Sleep(20 * time.Minute)
+		w.skipTime(20 * time.Minute)
 		w.repairAll()
 		w.sleep(3 * time.Second)
 		w.await(finishTimeout, w.arbitrateNext) // An orphan is now older than the horizon, and a batch may lock every account.
@@ -174,47 +222,42 @@ func (w *World) replaceDisk(m *member, disk *clustertest.Disk) {
 	w.members[m.id] = &member{id: m.id, initial: true, disk: disk, former: m.disk}
 }
 
-// rollBack returns some disks to snapshots. One ledger, the witness, stays reachable and has a later commit.
-func (w *World) rollBack(kind string) error {
-	all, snapshots := w.all(), map[*member]*clustertest.Disk{}
+// rollBack returns some disks to their snapshots. One ledger, the witness, has a later commit.
+func (w *World) rollBack(d disaster, snapshots map[*member]*clustertest.Disk) error {
+	all := w.all()
 	w.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
-	for _, m := range all[:1+slices.Index(disasterKinds, kind)] {
-		snapshots[m] = m.disk.Copy(m.id)
-		w.sleep(w.shortDelay() / 4)
-	}
-	w.sleep(shortWait) // The entries in the snapshots commit; see startLagging.
-	w.runLostPeriod()
+	old := all[:1+slices.Index(losses, d.loss)]
 	// The last node has every commit, or lacks that of the witness. A smaller loss might leave no row.
-	lagging, intact, witness := all[1], all[2], w.rng.IntN(len(ledgerNames))
-	if kind == rolledBackTwo && w.rng.IntN(3) == 0 {
+	lagging, intact := all[1], all[2]
+	if d.loss == rolledBackTwo && w.rng.IntN(3) == 0 {
 		lagging = intact
 	}
 	w.startLagging(lagging)
-	w.commitPayment(false, ledgerNames[witness])
+	w.commitPayment(false, d.witness)
 	w.sleep(2 * heartbeat) // A follower protects an entry only once it knows that the entry is committed.
 	if w.rng.IntN(4) > 0 {
 		w.runLastPayments()
 	}
 
-	w.stopNodes(slices.DeleteFunc(slices.Clone(all), func(m *member) bool { return snapshots[m] != nil || w.rng.IntN(2) == 0 })...)
-	w.logDisasterEvent(kind)
-	w.log("the nodes are in the order %s, %s, %s; %s has lagged, and %s is the witness", all[0].id, all[1].id, intact.id, lagging.id, ledgerNames[witness])
+	w.strike(d, slices.DeleteFunc(slices.Clone(all), func(m *member) bool { return slices.Contains(old, m) || w.rng.IntN(2) == 0 })...)
+	w.log("the nodes are in the order %s, %s, %s, and %s has lagged", all[0].id, all[1].id, intact.id, lagging.id)
 	w.waitWhileDown()
 	w.rolledBack.Store(true)
-	for m, disk := range snapshots {
-		w.replaceDisk(m, disk)
+	for _, m := range old {
+		w.replaceDisk(m, snapshots[m])
 	}
 	w.network.Heal()
 	late := w.rng.IntN(2) == 0
 	if late {
 		w.isolateMember(intact)
 	}
-	if late && kind == rolledBackOne && w.rng.IntN(2) == 0 {
+	if late && d.loss == rolledBackOne && w.rng.IntN(2) == 0 {
 		w.startWithoutLedgers()
 	} else {
-		w.disturbStart(ledgerNames[1-witness])
+		w.disturbStart(d)
 	}
 	w.repairAll()
+	w.resumeLedgers()
 	if w.sleep(2 * time.Second); len(w.Violations()) > 0 {
 		return errors.New("the rollback has done harm")
 	}
@@ -224,10 +267,13 @@ func (w *World) rollBack(kind string) error {
 	}
 	for _, proc := range w.running() {
 		if proc.node.Machine.Cluster().Halted {
-			return w.endHalt(proc)
+			return w.endHalt(d, proc)
 		}
 	}
-	if kind == rolledBackAll || lagging == intact {
+	if w.abandoned.Load() {
+		return nil
+	}
+	if d.loss == rolledBackAll || lagging == intact {
 		return errors.New("the cluster has lost commits, but has not halted")
 	}
 	w.logDisasterEvent(intactWon)
@@ -253,14 +299,23 @@ func (w *World) startLagging(m *member) {
 func (w *World) waitWhileDown() {
 	time.Sleep(minDowntime)
 	if len(w.running()) == 0 && w.rng.IntN(2) == 0 {
-		time.Sleep(between(w.rng, 0, 30*time.Minute))
+		w.skipTime(between(w.rng, 0, 30*time.Minute))
 	}
 }
 
-// disturbStart starts the nodes while clients retry. A ledger may be down, and the first leaders may crash.
-func (w *World) disturbStart(ledger string) {
-	if w.rng.IntN(3) == 0 {
-		reconnect := w.cutRoutesTo(ledger)
+// skipTime lets a long time pass while the nodes are down. A live copy is down too, because heartbeats cost CPU time.
+func (w *World) skipTime(d time.Duration) {
+	if w.liveCopy != nil {
+		w.stopSite(w.liveCopy)
+		defer w.startSite(w.liveCopy)
+	}
+	time.Sleep(d)
+}
+
+// disturbStart starts the nodes while clients retry and the operator acts. The first leaders may crash.
+func (w *World) disturbStart(d disaster) {
+	for _, name := range d.unreachable() {
+		reconnect := w.cutRoutesTo(name)
 		defer reconnect()
 	}
 	w.epoch = 0
@@ -280,9 +335,8 @@ func (w *World) disturbStart(ledger string) {
 		w.log("%s crashes", leader.member.id)
 		w.crash(leader)
 	}
-	period := between(w.rng, 0, 3*time.Second)
-	w.startRetries(recent, period)
-	w.sleep(period)
+	w.startRetries(recent, d.outage)
+	w.actDuringOutage(d)
 }
 
 // startWithoutLedgers makes an isolated node the only witness. It returns to the cluster just after the election.
@@ -301,7 +355,7 @@ func (w *World) startWithoutLedgers() {
 }
 
 // endHalt recovers any one of the nodes, or restores a backup.
-func (w *World) endHalt(halted *process) error {
+func (w *World) endHalt(d disaster, halted *process) error {
 	for _, f := range halted.node.Machine.Recovery().Findings {
 		if f.Node != "" {
 			w.logDisasterEvent(haltedByMember)
@@ -310,10 +364,10 @@ func (w *World) endHalt(halted *process) error {
 		}
 	}
 	if w.rng.IntN(4) == 0 {
-		return w.rebuild(nil)
+		return w.rebuild(d, nil)
 	}
 	w.countDisasterEvent(recovered)
-	return w.rebuild(w.all()[w.rng.IntN(w.plan.Nodes)])
+	return w.rebuild(d, w.all()[w.rng.IntN(w.plan.Nodes)])
 }
 
 func (w *World) takeBackup() {
@@ -332,7 +386,7 @@ func (w *World) takeBackup() {
 }
 
 // rebuild starts a new cluster from a survivor, or from any earlier backup if that is nil. The other nodes start empty.
-func (w *World) rebuild(survivor *member) error {
+func (w *World) rebuild(d disaster, survivor *member) error {
 	w.stopNodes()
 	w.waitWhileDown()
 	dir, err := os.MkdirTemp(w.plan.RestoreIn, "")
@@ -358,19 +412,20 @@ func (w *World) rebuild(survivor *member) error {
 	}
 	w.replaceDisk(first, first.disk)
 	w.rolledBack.Store(false)
-	w.disturbStart(w.anyLedger())
+	w.disturbStart(d)
 	if w.rng.IntN(4) > 0 {
 		return nil
 	}
 	w.takeBackup()
 	w.runLastPayments()
 	w.logDisasterEvent(restoredAgain)
-	return w.rebuild(nil)
+	return w.rebuild(d, nil)
 }
 
 // settleDisaster decides what is unresolved, and waits until the scan and all payments have finished.
 func (w *World) settleDisaster() error {
 	w.awaitReplacements()
+	w.resumeLedgers()
 	var pending map[string]string
 	if !w.await(finishTimeout/4, func() bool {
 		w.sleep(shortWait)

@@ -142,7 +142,9 @@ func (c ledgerConnection) transact(ctx context.Context, b participants.Branch, f
 		if raised, err := c.fence.Admit(b); err != nil {
 			return err
 		} else if !b.KeepFence {
+			before := c.fence
 			c.fence = raised
+			c.checkFence(before)
 		}
 		s := &session{marker: markerOf(b), crashes: c.crashes}
 		defer c.release(s)

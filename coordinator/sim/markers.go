@@ -90,11 +90,21 @@ func (c databaseConnection) RaiseFence(context.Context, participants.Branch) err
 	return c.reachable()
 }
 
-// checkNoAlarm ends the world if a node has a halt or a finding although no disk was rolled back.
+// checkNoAlarm ends the world if a node has a halt or a finding although no disk was rolled back, or a pause that no
+// operator has asked for.
 func (w *World) checkNoAlarm(proc *process) {
+	if w.stuck {
+		return
+	}
 	m := proc.node.Machine
-	if found := m.Recovery().Findings; (len(found) > 0 || m.Cluster().Halted) && !w.rolledBack.Load() && !w.stuck {
+	if found := m.Recovery().Findings; (len(found) > 0 || m.Cluster().Halted) && !w.rolledBack.Load() && !w.abandoned.Load() {
 		w.violation("%s has raised a false alarm (halted: %t): %+v", proc.member.id, m.Cluster().Halted, found)
 		w.stuck = true
+	}
+	for _, p := range m.Participants() {
+		if p.IsPaused() && !w.everPaused[p.Name] {
+			w.violation("%s has paused %s without an operator", proc.member.id, p.Name)
+			w.stuck = true
+		}
 	}
 }

@@ -39,6 +39,7 @@ type member struct {
 type process struct {
 	world  *World
 	member *member
+	site   *site // nil in the world's own cluster
 	host   *clustertest.Host
 	ready  chan struct{} // closed when node is set
 	node   *node.Node

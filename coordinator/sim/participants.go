@@ -83,7 +83,11 @@ func (v *checkedParticipant) reachable() error {
 	if v.process.dead.Load() {
 		return participanttest.ErrCut
 	}
-	if !v.process.world.routes.open(v.process.member.id, v.name) {
+	from := v.process.member.id
+	if v.process.site != nil {
+		from = v.process.site.name
+	}
+	if !v.process.world.routes.open(from, v.name) {
 		return errNoRoute
 	}
 	return nil

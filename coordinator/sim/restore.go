@@ -144,7 +144,7 @@ func (m *member) recover(r txn.Restored) (err error) {
 }
 
 // arbitrateNext is an operator who decides one unresolved transaction, batches first. It follows the participants'
-// evidence or a client's answer, and otherwise aborts. It reports whether none is left.
+// evidence or a client's answer, and otherwise aborts, even if a ledger has not answered. It reports whether none is left.
 func (w *World) arbitrateNext() (done bool) {
 	leader := w.leader()
 	if leader == nil {
@@ -152,18 +152,18 @@ func (w *World) arbitrateNext() (done bool) {
 	}
 	ctx, c := context.Background(), leader.node.Coordinator
 	list, unreachable, _, err := c.Unresolved(ctx)
-	if err != nil || slices.ContainsFunc(ledgerNames, func(name string) bool { return unreachable[name] != nil }) {
+	if err != nil {
 		return false
 	}
 	if len(list) == 0 {
-		return true
+		return !slices.ContainsFunc(ledgerNames, func(name string) bool { return unreachable[name] != nil })
 	}
 	id := list[max(0, slices.IndexFunc(list, func(u coordinator.Unresolved) bool { return u.ID.IsBatch() }))].ID
 	if !id.IsBatch() && w.hasPreparedBatch() {
 		return false // A batch hides the marker rows of its members until it has ended.
 	}
 	u, err := c.Evidence(ctx, id)
-	if err != nil || slices.ContainsFunc(u.Evidence, func(e coordinator.Evidence) bool { return e.Err != nil && slices.Contains(ledgerNames, e.Participant) }) {
+	if err != nil {
 		return false
 	}
 	decision := cmp.Or(u.Decided(), w.toldAbout(id), txn.Abort)

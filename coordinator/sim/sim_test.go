@@ -203,6 +203,9 @@ func runWorld(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {
 		if p.Calm || p.RestoreIn != "" {
 			replay = fmt.Sprintf("go test ./coordinator/sim -run %s -sim.seed=%d", t.Name(), p.Seed)
 		}
+		if p.Disasters > 0 {
+			replay = fmt.Sprintf("go test ./coordinator/sim -run TestCommitsSurviveDisasters -sim.seed=%d -sim.disasters=1", p.Seed)
+		}
 		dir := artifactDir(t, p.Seed)
 		if err := w.Save(dir, replay); err != nil {
 			t.Error(err)

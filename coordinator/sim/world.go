@@ -43,6 +43,8 @@ type Plan struct {
 	// Disasters is how often a cluster of three has its disks rolled back or loses them all. It requires RestoreIn,
 	// and replaces the other faults and clients.
 	Disasters int
+	// Without leaves out the circumstances of disasters whose descriptions contain one of these texts.
+	Without []string
 
 	beforeAudit func(*World) // lets a test corrupt the world to check that the audit notices
 }
@@ -89,6 +91,8 @@ type World struct {
 
 	adminCalls  atomic.Int64 // calls of runAdminCall that have not returned
 	rolledBack  atomic.Bool  // from a rollback of disks until its repair
+	abandoned   atomic.Bool  // an operator has dismissed a real loss of the log
+	settled     atomic.Int64 // the number of payments before the present disaster, which no dismissal excuses
 	openReaders atomic.Int64 // read-only transactions at participants
 
 	mu             sync.Mutex
@@ -106,12 +110,15 @@ type World struct {
 	reads          []consistentRead           // guarded by mu
 	xa             map[txn.TxID]xaTransaction // guarded by mu
 	outcomes       map[txn.TxID]txn.Decision  // guarded by mu: what the clients of payments received
+	forced         map[txn.TxID]bool          // guarded by mu: commits whose abort an operator has forced
 	clientCount    int                        // guarded by mu: running clients
 	Tally                                     // guarded by mu
 
 	// Owned by the goroutine that calls Run.
 	payments   []*payment
 	backups    [][]byte
+	liveCopy   *site           // nil until a disaster starts one
+	everPaused map[string]bool // the participants that an operator has paused
 	nextNode   int
 	epoch      uint64   // the newest term in which a leader has coordinated
 	leaderID   string   // the leader of that term
@@ -185,6 +192,7 @@ func newWorld(p Plan) *World {
 		members: map[string]*member{}, contents: map[txn.TxID][]content{}, neverSealed: map[txn.TxID]bool{},
 		waitingClients: map[txn.TxID]int{}, effects: map[effect]string{}, scripted: map[effect]bool{},
 		commits: map[string][]txn.TxID{}, xa: map[txn.TxID]xaTransaction{}, outcomes: map[txn.TxID]txn.Decision{},
+		forced: map[txn.TxID]bool{}, everPaused: map[string]bool{},
 	}
 	w.Tally.init()
 	w.databases = newDatabases()

@@ -1,0 +1,166 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// This file plays an operator who acts during a disaster, without waiting until the cluster has read its databases.
+
+var operator = fsm.Operator{Who: "sim", Why: "a disaster"}
+
+// operate runs a command at the leader, if there is one.
+func (w *World) operate(what string, command func(context.Context, *process) error) error {
+	leader := w.leader()
+	if leader == nil {
+		return coordinator.ErrNotLeader
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), leaderTimeout)
+	defer cancel()
+	err := command(ctx, leader)
+	w.log("an operator %s: %v", what, err)
+	return err
+}
+
+// act runs one of operatorActs.
+func (w *World) act(act string) {
+	switch act {
+	case abortsCommit:
+		w.abortCommit(false)
+	case forcesAbort:
+		w.abortCommit(true)
+	case decides:
+		w.arbitrateNext()
+	case acceptsKeys:
+		w.operate("accepts the keys", func(ctx context.Context, at *process) error { return at.node.AcceptKeys(ctx, operator) })
+	case pauses:
+		if name := w.anyLedger(); w.rng.IntN(2) == 0 {
+			w.pauseLedger(name)
+		} else {
+			w.resumeLedger(name)
+		}
+	case dismisses:
+		w.dismissLostLog()
+	}
+}
+
+func (w *World) pauseLedger(name string) {
+	w.everPaused[name] = true
+	w.operate("pauses "+name, func(ctx context.Context, at *process) error {
+		_, err := at.node.Pause(ctx, operator, name)
+		return err
+	})
+}
+
+func (w *World) resumeLedger(name string) {
+	w.operate("resumes "+name, func(ctx context.Context, at *process) error {
+		_, _, err := at.node.Resume(ctx, operator, name, true)
+		return err
+	})
+}
+
+// resumeLedgers returns once no ledger is paused, or the cluster has halted.
+func (w *World) resumeLedgers() {
+	for _, name := range ledgerNames {
+		if !w.await(finishTimeout, func() bool {
+			leader := w.leader()
+			if leader == nil {
+				w.repairAll()
+				return false
+			}
+			if p, _ := leader.node.Machine.Participant(name); !p.IsPaused() || leader.node.Machine.Cluster().Halted {
+				return true
+			}
+			w.resumeLedger(name)
+			w.sleep(shortWait)
+			return false
+		}) {
+			w.violation("%s cannot be resumed", name)
+		}
+	}
+}
+
+// provenCommits returns the txids that have a committed row, oldest first. If some of them are still prepared at
+// another ledger, it returns only those, because an abort would split them.
+func (w *World) provenCommits() []txn.TxID {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	var all, half []txn.TxID
+	for i, name := range ledgerNames {
+		l := w.bank.ledgers[name]
+		for _, r := range l.commits() {
+			for _, m := range r.markers() {
+				if l.status(m) != participants.StatusCommitted {
+					continue
+				}
+				all = append(all, m.txid)
+				for other := range w.bank.ledgers[ledgerNames[1-i]].prepared {
+					if other.txid == r.txid {
+						half = append(half, m.txid)
+					}
+				}
+			}
+		}
+	}
+	if len(half) > 0 {
+		return half
+	}
+	slices.SortFunc(all, func(a, b txn.TxID) int { return slices.Compare(a[:], b[:]) })
+	return all
+}
+
+// abortCommit tries to abort a recent transaction that has a committed row.
+func (w *World) abortCommit(force bool) {
+	ids := w.provenCommits()
+	if ids = ids[max(0, len(ids)-20):]; len(ids) == 0 {
+		return
+	}
+	id := ids[w.rng.IntN(len(ids))]
+	if force {
+		return // FORCE
+	}
+	w.operate("aborts "+id.String(), func(ctx context.Context, at *process) error {
+		decided, err := at.node.Coordinator.Arbitrate(ctx, []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}})
+		if len(decided) > 0 && decided[0].Decision() == txn.Abort && !w.isForced(id) {
+			w.violation("an operator has aborted %s without force, although it has a committed row", id)
+		}
+		return err
+	})
+}
+
+func (w *World) isForced(id txn.TxID) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.forced[id] || w.abandoned.Load()
+}
+
+// dismissLostLog accepts the loss of the commits since the snapshots. If nothing was lost, it excuses nothing.
+func (w *World) dismissLostLog() {
+	before := w.abandoned.Load()
+	w.abandoned.Store(w.rolledBack.Load() || before)
+	err := w.operate("dismisses the lost log", func(ctx context.Context, at *process) error {
+		return at.node.Dismiss(ctx, operator, txn.DismissFindings)
+	})
+	if err != nil && !errors.Is(err, coordinator.ErrOutcomeUnknown) {
+		w.abandoned.Store(before)
+	}
+}
+
+// actDuringOutage lets time pass while the operator acts.
+func (w *World) actDuringOutage(d disaster) {
+	acts := slices.DeleteFunc(slices.Clone(operatorActs), func(act string) bool {
+		return !d.has(act) || act == dismisses && d.loss != restartedAll && !w.rolledBack.Load()
+	})
+	for end := time.Now().Add(d.outage); time.Now().Before(end); w.sleep(between(w.rng, 0, d.outage/4)) {
+		if len(acts) > 0 {
+			w.act(acts[w.rng.IntN(len(acts))])
+		}
+	}
+}
