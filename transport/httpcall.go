@@ -84,6 +84,10 @@ func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 	if r.Header["Traceparent"] != nil {
 		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(tracePairs(traceFromHeaders(r.Header.Values))...))
 	}
+	if sent := r.Header[keyHeader]; sent != nil && req.rpc == decreev1.Transactions_Commit_FullMethodName {
+		md, _ := metadata.FromIncomingContext(ctx)
+		ctx = metadata.NewIncomingContext(ctx, metadata.Join(md, metadata.MD{keyMetadata: sent}))
+	}
 	if !req.deadline.IsZero() {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, req.deadline)

@@ -11,13 +11,17 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
 // This file reads an idempotency key from an HTTP header or from gRPC metadata.
 
 // keyHeader is an alternative to the field key of Submit and Begin. Some HTTP libraries send it with
-// every POST, so it is ignored in other requests, and in a request that has its own txid.
-const keyHeader = "Idempotency-Key"
+// every POST, so other requests accept it, unless it could be mistaken for the transaction's key.
+const (
+	keyHeader   = "Idempotency-Key"
+	keyMetadata = "idempotency-key"
+)
 
 // quotedKey matches the quoted form in the IETF draft for the header. Most clients send the key
 // unquoted.
@@ -26,9 +30,6 @@ var quotedKey = regexp.MustCompile(`^"((?:[^"\\]|\\["\\])*)"$`)
 // takeKey returns a request's key, from its headers or its body.
 func takeKey(req keyedRequest, sent []string, bad *invalidError) string {
 	taken := req.GetKey()
-	if hasTxID(req) {
-		return taken // the txid already makes a retry safe
-	}
 	for _, key := range sent {
 		if m := quotedKey.FindStringSubmatch(key); m != nil {
 			key = strings.NewReplacer(`\"`, `"`, `\\`, `\`).Replace(m[1])
@@ -44,21 +45,39 @@ func takeKey(req keyedRequest, sent []string, bad *invalidError) string {
 	return taken
 }
 
-func hasTxID(req keyedRequest) bool { return req.GetTxid() != "" && req.GetTxid() != noTxID }
+// sentKeys returns the idempotency keys in a call's metadata.
+func sentKeys(ctx context.Context) []string {
+	return slices.DeleteFunc(metadata.ValueFromIncomingContext(ctx, keyMetadata), func(key string) bool { return key == "" })
+}
 
-// keyOfCall returns the key of a unary gRPC request, from its field or else from the metadata. The caller stores
-// the result in the request, because metadata is not forwarded to the leader.
+// keyOfCall returns the key of a unary gRPC request, from its field or the metadata. The caller stores the result in
+// the request, because metadata is not forwarded to the leader.
 //
-// It rejects nothing, because released versions accept any metadata. Values that are not one valid key are hashed,
-// so that they still identify a retry.
-func keyOfCall(ctx context.Context, req keyedRequest) string {
-	if req.GetKey() != "" || hasTxID(req) {
-		return req.GetKey()
-	}
-	sent := slices.DeleteFunc(metadata.ValueFromIncomingContext(ctx, "idempotency-key"), func(key string) bool { return key == "" })
+// Values that are not one valid key are hashed, so that they still identify a retry.
+func keyOfCall(ctx context.Context, req keyedRequest) (string, error) {
+	sent := sentKeys(ctx)
 	var bad invalidError
-	if key := takeKey(req, sent, &bad); len(bad) == 0 {
-		return key
+	if key := takeKey(req, sent, &bad); len(bad) == 0 || req.GetKey() != "" {
+		return key, bad.err()
 	}
-	return fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(sent, "\n"))))
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(sent, "\n")))), nil
+}
+
+// errKeyOnStream rejects a submission without a key on a stream that has one.
+var errKeyOnStream = invalidError{{reasonInvalidRequest, "key",
+	"is required, because the stream's metadata " + keyMetadata + " cannot apply to its many submissions; give each its own key, or remove the metadata"}}
+
+// checkLateKey rejects a Commit that was sent with a key if its transaction has none. The key would not keep
+// the caller's next attempt from committing too.
+func (s *transactions) checkLateKey(ctx context.Context, req *decreev1.CommitRequest) error {
+	if len(sentKeys(ctx)) == 0 {
+		return nil
+	}
+	found, err := s.Get(ctx, &decreev1.GetRequest{Txid: req.GetTxid()})
+	tx := found.GetTransaction()
+	// Commit reports an unknown transaction itself, unless it is about to begin it.
+	if err != nil && req.GetBegin() == nil || tx.GetKey() != "" || tx.GetDecided() != nil {
+		return nil
+	}
+	return invalidError{{reasonInvalidRequest, keyHeader, "has no effect, because the transaction was begun without a key; send it when you begin the transaction"}}
 }

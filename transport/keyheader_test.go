@@ -2,6 +2,7 @@ package transport_test
 
 import (
 	"context"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -27,13 +28,19 @@ func TestKeyInGRPCMetadata(t *testing.T) {
 		{"order-1", "", "", false},
 		{"order-1", "", "", true},
 		{`"order-1"`, "-", "", true},
-		{"another", "", "order-1", true},
-		{"order-1", newID(t).String(), "", false},
+		{"order-1", "", "order-1", true},
 		{"", "", "", false},
 	} {
 		got, err := api.Submit(withKey(c.metadata), payment(c.txid, c.key))
 		if err != nil || c.replayed != (i > 0 && got.GetResult().GetTxid() == x.runs("order-1")[0]) {
 			t.Errorf("Submit with %+v returned %v, %v", c, got, err)
+		}
+	}
+	for want, req := range map[string]*decreev1.SubmitRequest{
+		"conflicts with the key": payment("", "order-1"), "cannot be combined with a txid": payment(newID(t).String(), ""),
+	} {
+		if _, err := api.Submit(withKey("another"), req); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error with %q", err, want)
 		}
 	}
 	txids := map[string]bool{}
@@ -65,12 +72,36 @@ func TestKeyInGRPCMetadata(t *testing.T) {
 		var frame *decreev1.SubmitManyResponse
 		frame, err = stream.Recv()
 		for _, a := range frame.GetAnswers() {
-			if answers++; a.GetResult() == nil || len(x.runs("stream-1")) > 0 {
-				t.Errorf("got %v, want a result that does not use the stream's key", a)
+			if answers++; (a.GetResult() != nil) != (a.GetSequence() == 1) || len(x.runs("stream-1")) > 0 {
+				t.Errorf("got %v, want a result only for the submission with its own key", a)
 			}
 		}
 	}
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestCommitAcceptsAKeyOnlyIfItsTransactionHasOne(t *testing.T) {
+	x := newTestCluster(t)
+	n := x.follower()
+	for key, want := range map[string]int{"": http.StatusBadRequest, "order-1": http.StatusOK} {
+		begun, err := n.dial(t).Begin(x.ctx(), &decreev1.BeginRequest{Key: key})
+		if err != nil {
+			t.Fatal(err)
+		}
+		url := n.web + "/v1/transactions/" + begun.GetTxid() + ":commit"
+		req, err := http.NewRequestWithContext(x.ctx(), http.MethodPost, url, strings.NewReader(`{"branches": [{"participant": "a"}]}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("Idempotency-Key", "added by a library")
+		res, err := http.DefaultClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if res.Body.Close(); res.StatusCode != want {
+			t.Errorf("the commit of a transaction with the key %q got %s, want %d", key, res.Status, want)
+		}
 	}
 }

@@ -92,22 +92,6 @@ func TestGetListAndWatchIncludeTheSummary(t *testing.T) {
 	}
 }
 
-// TestTxIDOverridesIdempotencyKeyHeader checks that a submission with a txid runs under that txid,
-// whatever header the client's HTTP library adds.
-func TestTxIDOverridesIdempotencyKeyHeader(t *testing.T) {
-	n := (&testNetwork{}).leader(t, "n1")
-	for i, key := range []string{"order-1", "", "not ASCII: ä"} {
-		id := txid(t)
-		res, body := n.submitJSON(t, key, `{"txid":"`+id.String()+`",`+twoBranches[1:])
-		if res.StatusCode != http.StatusOK {
-			t.Fatalf("header %q: %s %s", key, res.Status, body)
-		}
-		if got := n.coordinator.submits[i]; got.ID != id || got.Key != "" {
-			t.Errorf("header %q: submitted txid %s with key %q, want %s and no key", key, got.ID, got.Key, id)
-		}
-	}
-}
-
 // submitJSON posts a transaction with an Idempotency-Key header, and returns the response and its body.
 func (n *testNode) submitJSON(t *testing.T, key, transaction string) (*http.Response, string) {
 	t.Helper()
@@ -128,7 +112,7 @@ func (n *testNode) submitJSON(t *testing.T, key, transaction string) (*http.Resp
 	return res, string(body)
 }
 
-// The header sets the key of Submit and Begin, with or without quotes. Other requests ignore it.
+// The header sets the key of Submit and Begin, with or without quotes. Abort ignores it.
 func TestIdempotencyKey(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	tx, begin, other := "/v1/transactions", "/v1/transactions:begin", "/v1/transactions/"+someTxID+":abort"
@@ -151,7 +135,8 @@ func TestIdempotencyKey(t *testing.T) {
 		{tx, []string{"a"}, `{"key":"a","txid":"` + someTxID + `",` + twoBranches[1:], "cannot be combined with a txid"},
 		{begin, []string{"a", "b"}, `{}`, "conflicts with the key"},
 		{begin, []string{"a"}, `{}`, `"deadline":`},
-		{begin, []string{"a"}, `{"txid":"` + someTxID + `"}`, `"deadline":`},
+		{begin, []string{"a"}, `{"txid":"` + someTxID + `"}`, "cannot be combined with a txid"},
+		{tx, []string{"a"}, `{"txid":"` + someTxID + `",` + twoBranches[1:], "cannot be combined with a txid"},
 		{other, []string{"a", "b"}, `{}`, `"txid":`},
 	} {
 		before := len(n.coordinator.ids())

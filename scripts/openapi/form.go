@@ -5,7 +5,7 @@ package main
 // keyHeader is a parameter of Submit.
 var keyHeader = of(
 	"name", "Idempotency-Key", "in", "header",
-	"description", "The idempotency key. Send either this header or the field `key`. It is ignored if the body has a `txid`, and in other requests.",
+	"description", "The idempotency key. Send either this header or the field `key`. It cannot be combined with a `txid`.",
 	"schema", of("type", "string", "maxLength", 255),
 	"example", "order-4711",
 )

@@ -777,8 +777,8 @@ type SubmitRequest struct {
 	Traceparent string `protobuf:"bytes,5,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	// An idempotency key, used instead of a txid: 1 to 255 printable ASCII characters. Over
 	// HTTP, use the Idempotency-Key header. Over gRPC, the metadata idempotency-key applies to a
-	// Submit or Begin that has neither a key nor a txid. Metadata that is not one valid key is
-	// hashed. SubmitMany ignores it, because a stream carries many requests.
+	// Submit or Begin. Metadata that is not one valid key is hashed. If a SubmitMany stream has that
+	// metadata, it rejects the requests that have no key of their own.
 	//
 	// A request with a key commits at most once, however often it is sent, and every repeat
 	// returns the original outcome and results. A retryable abort (AbortReason.retry) is the
