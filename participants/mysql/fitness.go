@@ -24,7 +24,8 @@ const (
 )
 
 var findingNames = []string{
-	sqldriver.AsyncStandby, keylessTable, nontransactionalFinding, sqldriver.RelaxedDurability, stoppedReplica, writableReplica,
+	sqldriver.AsyncStandby, keylessTable, nontransactionalFinding, participants.OtherCluster,
+	sqldriver.RelaxedDurability, stoppedReplica, writableReplica,
 }
 
 var _ participants.FitnessChecker = (*participant)(nil)

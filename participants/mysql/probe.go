@@ -63,7 +63,7 @@ func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclo
 	}
 	switch tables := i.tables(ctx, r.Identity != ""); {
 	case tables == nil:
-		problems = append(problems, i.runTestBranch(ctx))
+		problems = append(problems, i.checkClusters(ctx, r.Newcomer), i.runTestBranch(ctx))
 	case mysqlerr.Number(tables) != errPrevented || problems[0] == nil:
 		problems = append(problems, tables) // for a read-only server, the settings check has better advice
 	}

@@ -22,7 +22,8 @@ const (
 )
 
 var findingNames = []string{
-	sqldriver.AsyncStandby, hiddenFailover, partialPageWrites, sqldriver.RelaxedDurability, sqldriver.SecondPrimary, unloggedTable, weakIsolation,
+	sqldriver.AsyncStandby, hiddenFailover, participants.OtherCluster, partialPageWrites,
+	sqldriver.RelaxedDurability, sqldriver.SecondPrimary, unloggedTable, weakIsolation,
 }
 
 // poolWait is how long a check waits for the pool, whose sessions may all be waiting for a standby.

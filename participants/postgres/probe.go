@@ -65,6 +65,9 @@ func (d Driver) probe(ctx context.Context, r participants.Registration, cfg Conf
 	if err = errors.Join(i.badStatements, err); err != nil {
 		return "", err
 	}
+	if err := i.checkClusters(ctx, r.Newcomer); err != nil {
+		return "", err
+	}
 	return i.identity, s.tryInstallProcedure(ctx, cfg.Schema, log)
 }
 
