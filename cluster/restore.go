@@ -20,7 +20,7 @@ type SingleNode struct {
 	// Term must be higher than every term that the cluster has seen. The node becomes the leader in the next
 	// term.
 	Term uint64
-	// Index is the last log entry that State includes. It must be positive.
+	// Index is where the log resumes. It must be positive, and at least the last entry that State includes.
 	Index uint64
 	State raft.FSM // only its Snapshot method is called
 }

@@ -111,6 +111,11 @@ func (r *recoveryFlags) restored(state txn.Cluster, seen uint64, now time.Time) 
 	return txn.Restored{Epoch: epoch, Until: max(reached.Add(r.wait()), state.Now)}, nil
 }
 
+// restoredIndex returns the log index at which a state resumes, given the last one that it includes. It is at least the
+// current time in microseconds. No cluster logs a million entries a second, so the lost entries' indexes, which clients
+// have seen as the positions of reads, are not used again. It stays below 2^53, which JSON represents exactly.
+func restoredIndex(last uint64) uint64 { return max(last, uint64(time.Now().UnixMicro())) }
+
 // wait returns how far ahead of the present the old cluster's txids can be. It is never negative, so an exaggerated
 // --down-for matters only to clients whose clocks are ahead.
 func (r *recoveryFlags) wait() time.Duration { return max(0, r.skew-r.downFor) }
@@ -215,7 +220,7 @@ func recoverNode(env *cli.Env, r recoveryFlags) (err error) {
 		if err := m.ForkHistory(historyDir); err != nil {
 			return err
 		}
-		single := cluster.SingleNode{ID: s.ID, RaftAddress: r.advertise, Term: restored.Epoch, Index: s.Last, State: m.Machine}
+		single := cluster.SingleNode{ID: s.ID, RaftAddress: r.advertise, Term: restored.Epoch, Index: restoredIndex(s.Last), State: m.Machine}
 		return errors.Join(write(single), m.CloseHistory())
 	})
 	if err != nil {

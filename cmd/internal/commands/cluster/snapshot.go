@@ -342,7 +342,7 @@ func restore(ctx context.Context, env *cli.Env, file, id string, log cluster.Log
 			return err
 		}
 		defer env.Progress("writing the directory")()
-		return write(cluster.SingleNode{ID: id, RaftAddress: r.advertise, LogStore: log, Term: restored.Epoch, Index: m.AppliedIndex(), State: m})
+		return write(cluster.SingleNode{ID: id, RaftAddress: r.advertise, LogStore: log, Term: restored.Epoch, Index: restoredIndex(m.AppliedIndex()), State: m})
 	}, quietLogger(env))
 	if err != nil {
 		return err
