@@ -89,13 +89,14 @@ func (s *site) awaitLog(text string) {
 }
 
 func TestEmptyNodesNoticeTheirBackups(t *testing.T) {
-	const warn, wait = "--backup-to backups", "--backup-to backups --on-old-backups wait"
+	const warn, wait = "--backup-to backups --on-old-backups warn", "--backup-to backups"
 	s := newSite(t)
 	s.start(wait)
 	file := s.until("snapshot inspect backups", 0, `backups/\S+\.snap`)
 	s.loseData()
 	s.start(wait)
 	s.awaitLog("snapshot restore there with " + file)
+	s.awaitLog("set on_old_backups to warn")
 	s.kill()
 
 	s.start(warn)
@@ -112,8 +113,8 @@ func TestEmptyNodesNoticeTheirBackups(t *testing.T) {
 	s.until("status", 0, "All is well")
 }
 
-func TestABrokenStoreStopsOnlyFoundersThatWereToldToWait(t *testing.T) {
-	const warn, wait = "--backup-to log/backups", "--backup-to log/backups --on-old-backups wait"
+func TestABrokenStoreStopsOnlyFounders(t *testing.T) {
+	const warn, wait = "--backup-to log/backups --on-old-backups warn", "--backup-to log/backups"
 	s := newSite(t)
 	s.start(wait)
 	s.awaitLog("cannot look for backups")

@@ -175,7 +175,7 @@ func Default() Server {
 		DiskReserve:                 cluster.DefaultDiskReserve,
 		BackupInterval:              time.Hour,
 		BackupKeep:                  24,
-		OnOldBackups:                "warn",
+		OnOldBackups:                "wait",
 		OnLostLog:                   "halt",
 		StopTimeout:                 10 * time.Second,
 	}
@@ -230,7 +230,7 @@ func (c *Server) settings() []setting {
 		{"backup-to", location(&c.BackupTo), "save scheduled backups in this `location`, a directory or s3://bucket/prefix; empty disables them"},
 		{"backup-interval", duration(&c.BackupInterval), "`time` between scheduled backups"},
 		{"backup-keep", count(&c.BackupKeep), "number of scheduled backups to keep"},
-		{"on-old-backups", word(&c.OnOldBackups), "what empty nodes do if backup-to has backups of an earlier cluster with the same nodes: warn starts a new cluster, and wait waits for a restore"},
+		{"on-old-backups", word(&c.OnOldBackups), "what empty nodes do if backup-to has backups of an earlier cluster with the same nodes: wait waits for a restore, and warn starts a new cluster, in which every idempotency key can run again"},
 		{"on-lost-log", word(&c.OnLostLog), "what the cluster does if a database or a node proves that its log has lost commits: halt, or warn and risk contradicting them"},
 		{"stop-timeout", duration(&c.StopTimeout), "`time` limit for a graceful shutdown"},
 		{"drain-delay", duration(&c.DrainDelay), "`time` to keep serving at shutdown while health checks fail, so that load balancers can react"},

@@ -54,7 +54,7 @@ backup:
   # s3://BUCKET/PREFIX, or an absolute path at which to mount existingClaim. Empty disables backups.
   # Pass AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL through envFrom,
   # or set up a web identity with serviceAccountAnnotations.
-  # With settings.on_old_backups: wait, pods that have all lost their volumes wait for a restore.
+  # Pods that have all lost their volumes wait for a restore, unless settings.on_old_backups is warn.
   to: ""
   existingClaim: "" # a ReadWriteMany claim
   interval: 1h
