@@ -46,7 +46,7 @@ var importRules = []importRule{
 	{"transport/api/...", ""},
 	{"fsm/internal/history", "fsm/txn fsm/failpoints fsm/filewatch"},
 	{"fsm", "fsm/txn fsm/failpoints fsm/group fsm/fsmpb fsm/internal/history"},
-	{"participants", "fsm/txn participants/input"},
+	{"participants", "fsm/txn fsm/group participants/input"},
 	{"participants/marker", "fsm/txn"},
 	// Every API parses user input with this package.
 	{"participants/input", ""},
