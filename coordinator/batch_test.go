@@ -312,7 +312,7 @@ func TestOperatorDecidesBatchesFirstAfterARestore(t *testing.T) {
 			id   txn.TxID
 			want error
 		}{{ids[0], ErrBatchFirst}, {other, nil}, {batch, nil}, {ids[0], nil}} {
-			if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: step.id, Decision: txn.Abort}}); !errors.Is(err, step.want) {
+			if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: step.id, Decision: txn.Abort}}, false); !errors.Is(err, step.want) {
 				t.Fatalf("decision %d: got %v, want %v", i, err, step.want)
 			}
 		}

@@ -40,7 +40,7 @@ func TestMemberIsNotDecidedBeforeItsBatchIsDelivered(t *testing.T) {
 		r.restore(empty)
 		decide := func(id txn.TxID, d txn.Decision, want error) {
 			t.Helper()
-			if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: id, Decision: d}}); !errors.Is(err, want) {
+			if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: id, Decision: d}}, false); !errors.Is(err, want) {
 				r.t.Fatalf("%s of %s: got %v, want %v", d, id, err, want)
 			}
 		}

@@ -56,7 +56,7 @@ func TestAnotherGroupsTransactionIsRefusedByEveryCall(t *testing.T) {
 			t.Errorf("%d entries were written, %d are driven", r.log.index-before, r.driven())
 		}
 		r.wantCalls("a", foreign)
-		_, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: foreign, Decision: txn.Commit}})
+		_, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: foreign, Decision: txn.Commit}}, false)
 		if !errors.Is(err, txn.ErrOtherGroup) {
 			t.Errorf("arbitrate: %v", err)
 		}

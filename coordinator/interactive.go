@@ -36,11 +36,7 @@ func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 			return Result{}, err
 		}
 	}
-	a, err := t.admitOpening(o, CallerOf(ctx).Owner)
-	began, timeout := time.Now(), cmp.Or(o.Timeout, c.cfg.DefaultTimeout)
-	for mayAwaitScan(err, began, began.Add(timeout)) && async.Sleep(ctx, scanPoll) || awaitResume(ctx, err, began, timeout) {
-		a, err = t.admitOpening(o, CallerOf(ctx).Owner)
-	}
+	a, err := t.awaitAdmission(ctx, o)
 	if a.paused != nil {
 		return Result{}, a.paused
 	}
@@ -83,7 +79,7 @@ func (c *Coordinator) Start(ctx context.Context, o Opening) error {
 	if t == nil {
 		return ErrNotLeader
 	}
-	a, err := t.admitOpening(o, CallerOf(ctx).Owner)
+	a, err := t.awaitAdmission(ctx, o)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
@@ -139,6 +135,15 @@ func (t *term) awaitJoinable(ctx context.Context, id txn.TxID) (err error) {
 	return err
 }
 
+// awaitAdmission repeats admitOpening briefly while a participant is paused or unread.
+func (t *term) awaitAdmission(ctx context.Context, o Opening) (accepted, error) {
+	for began := time.Now(); ; {
+		if a, err := t.admitOpening(o, CallerOf(ctx).Owner); !awaitChange(ctx, err, began, o.Timeout) {
+			return a, err
+		}
+	}
+}
+
 func (t *term) admitOpening(o Opening, by txn.Owner) (accepted, error) {
 	if err := t.checkTimeout(&o.Timeout, t.cfg.MaxInteractiveTimeout); err != nil {
 		return accepted{}, err
@@ -187,7 +192,6 @@ func (c *Coordinator) EnlistPrepared(ctx context.Context, id txn.TxID, b txn.Bra
 	if err != nil {
 		return nil, err
 	}
-	d.awaitFences(ctx, tx, nil)
 	return d.prepareEarly(ctx, tx.Branch(b.Participant))
 }
 
@@ -221,7 +225,7 @@ func (t *term) findBegun(ctx context.Context, id txn.TxID) (*drive, *txn.Transac
 	if !errors.Is(err, txn.ErrUnknown) {
 		return d, finished, err
 	}
-	if err := cmp.Or(t.log.Barrier(ctx), t.logChecks.awaitAborts(ctx)); err != nil {
+	if err := cmp.Or(t.log.Barrier(ctx), t.awaitVerdict(ctx, id)); err != nil {
 		return nil, nil, err
 	}
 	return t.findFor(ctx, id)
@@ -259,7 +263,7 @@ func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, err
 			return nil, err
 		}
 	}
-	if err := d.awaitUnpaused(ctx, b); err != nil {
+	if err := d.awaitUsable(ctx, b); err != nil {
 		return nil, err
 	}
 	payloadErr := d.t.checkPayloads([]txn.Branch{b})
@@ -276,6 +280,28 @@ func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, err
 		return nil, err
 	}
 	return d.t.propose(ctx, txn.Enlist{ID: d.id, Branch: b})
+}
+
+// awaitUsable waits briefly until a block may add some branches. It takes mu.
+func (d *drive) awaitUsable(ctx context.Context, added ...txn.Branch) error {
+	for began := time.Now(); len(added) > 0; {
+		d.t.mu.Lock()
+		isNew := func(b txn.Branch) bool {
+			return !slices.ContainsFunc(d.Branches(), func(own txn.Branch) bool { return own.Participant == b.Participant })
+		}
+		var err error
+		if slices.ContainsFunc(added, isNew) && !d.t.ended {
+			if err = d.t.checkPaused(added...); err == nil {
+				err = d.checkKeyAt(added)
+			}
+		}
+		left := d.scheduled.Deadline.Sub(began)
+		d.t.mu.Unlock()
+		if !awaitChange(ctx, err, began, left) {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkEnlist applies the limits of a one-shot transaction's admission to a new branch, and sets the branch's
@@ -379,6 +405,9 @@ func (t *term) tombstone(ctx context.Context, id txn.TxID, why txn.Reason) (*txn
 	if c := CallerOf(ctx); c != (Caller{}) && !c.All {
 		return t.presume(ctx, id)
 	}
+	if err := t.awaitVerdict(ctx, id); err != nil {
+		return nil, err
+	}
 	return t.propose(ctx, txn.Decide{ID: id, Decision: txn.Abort, Reason: why})
 }
 
@@ -416,6 +445,9 @@ func (c *Coordinator) Inquire(ctx context.Context, id txn.TxID) (Result, error) 
 // presume logs a presumed abort for an unknown txid. If the transaction is staged first, nothing changes, and
 // presume returns its state, provided that the caller may see it.
 func (t *term) presume(ctx context.Context, id txn.TxID) (*txn.Transaction, error) {
+	if err := t.awaitVerdict(ctx, id); err != nil {
+		return nil, err
+	}
 	tx, err := t.propose(ctx, txn.Presume{ID: id})
 	if err == nil && !CallerOf(ctx).Sees(tx) {
 		return nil, ErrNotTheirs

@@ -132,7 +132,7 @@ func TestOperatorAbortIsNotReplayedWhileKeysAreLost(t *testing.T) {
 		time.Sleep(time.Second)
 		r.loseKeys()
 		held, _ := r.log.LastRun(anonymous, "o1")
-		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: held.ID, Decision: txn.Abort}}); err != nil {
+		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: held.ID, Decision: txn.Abort}}, false); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := r.run(background, keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeysLost) {

@@ -1,9 +1,11 @@
 package coordinator
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
+	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -12,31 +14,26 @@ import (
 // resolveKey is txn.Cluster.ResolveKey with what the scan has proved. mu is held.
 func (t *term) resolveKey(s txn.Stage, fingerprint txn.Fingerprint, runs []*txn.Transaction) (*txn.Transaction, error) {
 	cluster := t.view.Cluster()
-	reading := t.markers.checkRead(cluster, s.Branches)
 	// The scan's result is read before the adopted runs, which precede it in the log. An application that
 	// has not named its participants yet is checked when it does.
 	if cluster.KeysLost() && t.recoveryState().Scan.Complete && (len(s.Branches) == 0 || t.scanCovers(s.Branches)) {
-		cluster.Restored.KeysAccepted, reading = true, nil
+		cluster.Restored.KeysAccepted = true
 	}
 	run, err := cluster.ResolveKey(s.Owner, fingerprint, runs)
-	if lost := t.checkForgottenKey(cluster, s.Owner, s.Key, run); lost != nil {
-		return nil, lost
-	}
 	switch {
-	case err == nil: // An operator may have accepted the keys before the scan could find this one.
-		err = reading
-	case errors.Is(err, txn.ErrKeysLost):
-		if busy := t.markers.requestFences(s.Branches); busy != nil && t.recoveryState().Scan.Complete {
-			err = busy // The key is about to be admitted.
-		} else if reading != nil || t.markers.unfinished {
-			err = scanningError{}
-		}
+	case cluster.Halted && (run == nil || !run.State.Decided()):
+		return nil, txn.HaltedError{Keyed: true}
+	case run != nil: // A forgotten commit outranks a run that has not committed.
+		return run, cmp.Or(t.checkForgottenRun(s.Owner, s.Key, run), err)
 	}
-	return run, err
+	unknown := t.checkRun(runOf(s))
+	if errors.Is(err, txn.ErrKeysLost) && !t.recoveryState().Scan.Complete && (MayWait(unknown) || unknown == nil && t.markers.unfinished) {
+		return nil, scanningError{}
+	}
+	return nil, cmp.Or(unknown, err)
 }
 
-// scanningError is [txn.ErrKeysLost] without its advice to accept the keys. That would let those run again that the
-// scan has yet to find.
+// scanningError is [txn.ErrKeysLost] without its advice to accept the keys, because the scan may make that unnecessary.
 type scanningError struct{}
 
 func (scanningError) Error() string {
@@ -46,19 +43,23 @@ func (scanningError) Error() string {
 
 func (scanningError) Unwrap() error { return txn.ErrKeysLost }
 
-// checkForgottenKey returns an error if the log may lack a commit with the key. That outranks the run that would
-// answer the request, which may be nil, unless that run has committed too.
-func (t *term) checkForgottenKey(cluster txn.Cluster, owner txn.Owner, key string, run *txn.Transaction) error {
-	switch {
-	case cluster.Halted && (run == nil || !run.State.Decided()):
-		return txn.HaltedError{Keyed: true}
-	case !cluster.RetainsRestore() || t.cfg.Recovery == nil || run != nil && run.Decision() == txn.Commit:
+// checkForgottenRun returns an error if a run of the key that a restore has forgotten has or may have committed, unless
+// the given run, which may be nil, has committed too. mu is held.
+func (t *term) checkForgottenRun(owner txn.Owner, key string, run *txn.Transaction) error {
+	if run != nil && run.Decision() == txn.Commit {
 		return nil
 	}
-	if tx := t.cfg.Recovery.ForgottenRun(owner, key); tx != nil {
-		return txn.ForgottenRunError{ID: tx.ID, Committed: tx.Decision() == txn.Commit}
+	q := recovery.Question{Owner: owner, Key: key, Limited: true}
+	return forgottenRun(q, t.judge(q))
+}
+
+// checkKeyAt returns an error if a block's key may have committed at one of the branches that it adds. mu is held.
+func (d *drive) checkKeyAt(added []txn.Branch) error {
+	tx := d.Transaction()
+	if tx == nil || tx.Key() == "" || tx.State != txn.Active {
+		return nil
 	}
-	return nil
+	return d.t.checkRun(recovery.Question{Owner: tx.Owner, Key: tx.Key(), Limited: true, At: added})
 }
 
 // scanCovers is txn.Scan.Covers for branches that have not voted, and may not have their traits yet. mu is held.
@@ -74,11 +75,12 @@ func (t *term) scanCovers(branches []txn.Branch) bool {
 // its key may have run before the restore. mu is held.
 func (d *drive) keyUnproven(added []txn.Branch) bool {
 	t, tx, cluster := d.t, d.Transaction(), d.t.view.Cluster()
-	if tx == nil || !cluster.KeysLost() || !t.recoveryState().Scan.Guards(cluster, tx) {
+	if tx == nil || tx.Key() == "" || !cluster.RetainsRestore() {
 		return false
 	}
-	// The scan of a newly registered database may have found the key since the transaction was opened.
-	return !t.scanCovers(slices.Concat(tx.Branches, added)) || t.checkForgottenKey(cluster, tx.Owner, tx.Key(), nil) != nil
+	// The scan may have found the key since the transaction was opened.
+	return t.checkForgottenRun(tx.Owner, tx.Key(), nil) != nil ||
+		t.recoveryState().Scan.Guards(cluster, tx) && !t.scanCovers(slices.Concat(tx.Branches, added))
 }
 
 // hideUnproven replaces an abort for [txn.KeyUnproven] with an error, because the key may have committed earlier.

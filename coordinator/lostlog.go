@@ -1,16 +1,14 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
-	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -38,36 +36,52 @@ func (c *Coordinator) recoveryState() txn.Recovery {
 // logChecks compares the log with the databases during one term.
 type logChecks struct {
 	// Set once by newLogChecks, from the state at the start of the term.
-	t                 *term
-	cluster           txn.Cluster
-	state             txn.Recovery
-	required, trusted []string      // the databases whose check is required, and the others; both sorted
-	abortsAllowed     chan struct{} // closed by allowAborts
-	retriesAllowed    chan struct{} // closed by allowRetries
-	allowRetries      func()
-
-	soughtStrays bool // owned by findStrays
+	t          *term
+	cluster    txn.Cluster
+	state      txn.Recovery
+	registered []string // the databases, sorted
 
 	// guarded by term.mu
-	delaysAborts bool
-	delayed      []func() // each proposes an abort
+	pending   bool // a database of the start of the term may not have passed its required check
+	attempted bool // each of those checks has passed or failed once
+	used      bool // a request has been admitted
+}
+
+// reading is what one term has learned of a database. It is guarded by term.mu, except for the atomic fields.
+type reading struct {
+	checked  atomic.Bool // see checkLog
+	claimed  atomic.Bool // see claim
+	strayed  atomic.Bool // it has been searched for stray rows
+	trusted  bool        // logChecks.witness has no doubts about it
+	failure  string      // the error of its last check
+	listed   bool        // prepared is set
+	prepared []txn.TxID  // see recovery.Witness
 }
 
 func newLogChecks(t *term) *logChecks {
-	c := &logChecks{t: t, cluster: t.view.Cluster(), state: t.recoveryState(), abortsAllowed: make(chan struct{}), retriesAllowed: make(chan struct{})}
-	c.allowRetries = sync.OnceFunc(func() { close(c.retriesAllowed) })
-	for _, name := range t.databaseNames() {
-		if recovery.NewCheck(c.cluster, c.state, name, true).Required() {
-			c.required = append(c.required, name)
-		} else {
-			c.trusted = append(c.trusted, name)
+	c := &logChecks{t: t, cluster: t.view.Cluster(), state: t.recoveryState(), registered: t.databaseNames()}
+	c.pending = slices.ContainsFunc(c.registered, func(name string) bool { return c.checkOf(name).Required() })
+	return c
+}
+
+// witness returns what the checks have shown of a database. mu is held.
+func (c *logChecks) witness(q *participantQueue) recovery.Witness {
+	w, state := recovery.Witness{Name: q.name}, c.t.recoveryState()
+	if c.t.cfg.WarnOfLostLog {
+		return w
+	}
+	if max(state.UnreadDismissed, state.Dismissed) <= state.Restarted {
+		w.Unchecked = !q.reading.checked.Load() && c.checkOf(q.name).Required()
+		if c.pending {
+			w.Unlisted, w.Prepared = !q.reading.listed, q.reading.prepared
 		}
 	}
-	if c.delaysAborts = len(c.required) > 0 && c.state.Checked != t.epoch && !t.halted; !c.delaysAborts {
-		close(c.abortsAllowed)
-		c.allowRetries()
+	for _, f := range state.Findings {
+		if f.Participant == q.name && !f.Dismissed {
+			w.Shared, w.Stray = f.LostSince != 0, f.Newest
+		}
 	}
-	return c
+	return w
 }
 
 // databaseNames returns the participants that have marker rows, sorted by name.
@@ -85,14 +99,10 @@ func (t *term) hasMarkers(participant string) bool {
 	return t.drivers.Traits(r.Driver).Markers
 }
 
-// use is driverHandle.call for a call that writes to the participant or leads to a commit. A database is first
-// compared with the log, so that new rows cannot bury the evidence of a loss. voters are the branches that the call
-// prepares or confirms.
+// use is driverHandle.call for a call that writes to the participant or leads to a commit. voters are the branches that
+// the call prepares or confirms.
 func (q *participantQueue) use(ctx context.Context, call func(participants.Participant) error, voters ...participants.Branch) error {
-	if err := q.checkLog(ctx); err != nil {
-		return err
-	}
-	if err := q.delayRetry(ctx, voters); err != nil {
+	if err := q.claim(ctx); err != nil {
 		return err
 	}
 	if len(voters) > 0 {
@@ -103,45 +113,10 @@ func (q *participantQueue) use(ctx context.Context, call func(participants.Parti
 	return q.driver.call(ctx, call)
 }
 
-// delayRetry makes the possible retry of a lost commit wait until each database has been asked once. That commit
-// may have left no row, so that only the loss of another one can stop its retry.
-func (q *participantQueue) delayRetry(ctx context.Context, voters []participants.Branch) error {
-	t := q.t
-	if len(voters) == 0 || async.IsClosed(t.logChecks.retriesAllowed) || t.cfg.WarnOfLostLog || !q.hasUnknownRun(ctx, voters) {
-		return nil
-	}
-	select {
-	case <-t.logChecks.retriesAllowed:
-	case <-t.ctx.Done():
-	case <-ctx.Done():
-	}
-	return cmp.Or(context.Cause(ctx), t.ctx.Err())
-}
-
-// hasUnknownRun reports whether the participant is a database in which an unknown transaction may be prepared under one
-// of the branches' keys. A batch hides the keys of its members.
-func (q *participantQueue) hasUnknownRun(ctx context.Context, voters []participants.Branch) bool {
-	if !q.t.hasMarkers(q.name) {
-		return false
-	}
-	prepared, err := q.listPrepared(ctx)
-	q.t.mu.Lock()
-	prepared = slices.DeleteFunc(prepared, func(b participants.Branch) bool { return q.t.live[b.TxID] != nil })
-	q.t.mu.Unlock()
-	for _, b := range prepared {
-		if b.TxID.IsBatch() || slices.ContainsFunc(voters, func(v participants.Branch) bool { return v.TxID.KeyHash() == b.TxID.KeyHash() }) {
-			if _, known := q.t.view.Transaction(b.TxID); !known {
-				return true
-			}
-		}
-	}
-	return err != nil
-}
-
 // checkLog runs the participant's check if that is required and has not passed. Concurrent callers each run their
 // own, so that they do not queue up behind a database that is down.
 func (q *participantQueue) checkLog(ctx context.Context) error {
-	if q.logChecked.Load() {
+	if q.reading.checked.Load() {
 		return nil
 	}
 	if check := q.t.logChecks.checkOf(q.name); check.Required() && q.t.hasMarkers(q.name) {
@@ -149,12 +124,13 @@ func (q *participantQueue) checkLog(ctx context.Context) error {
 			return err
 		}
 	}
-	q.logChecked.Store(true)
+	q.reading.checked.Store(true)
 	return nil
 }
 
 func (c *logChecks) checkOf(name string) recovery.Check {
-	return recovery.NewCheck(c.cluster, c.state, name, slices.Contains(c.required, name) || slices.Contains(c.trusted, name))
+	_, registered := slices.BinarySearch(c.registered, name)
+	return recovery.NewCheck(c.cluster, c.state, name, registered)
 }
 
 // run returns nil if the database may be used.
@@ -177,10 +153,28 @@ func (c *logChecks) run(ctx context.Context, q *participantQueue, check recovery
 		return err
 	}
 	if finding, found := check.Judge(t.view, page.Rows); found {
-		err = t.report(ctx, finding)
+		err = c.record(ctx, q, finding)
 	}
 	if t.view.Cluster().Halted {
 		return txn.HaltedError{}
+	}
+	return err
+}
+
+// record logs a finding. Another copy of the cluster halts this one only if it is idle, because stray rows can look the same.
+func (c *logChecks) record(ctx context.Context, q *participantQueue, f txn.Finding) (err error) {
+	halt := f.LostSince != 0
+	if !halt {
+		if f, err = c.attributeStrays(ctx, q, f); err != nil {
+			return err
+		}
+		halt = f.LostSince != 0 && c.idle()
+	}
+	err = c.t.report(ctx, f, halt)
+	c.t.mu.Lock()
+	defer c.t.mu.Unlock()
+	if q.reading.trusted = false; f.LostSince != 0 {
+		q.reading.claimed.Store(false)
 	}
 	return err
 }
@@ -220,6 +214,8 @@ func (q *participantQueue) readMarkers(ctx context.Context, query participants.M
 	return page, nil
 }
 
+var errNoMarkers = fmt.Errorf("the driver cannot list its marker rows: %w", errors.ErrUnsupported)
+
 // withMarkers makes a call to a database. Without a deadline of the caller, it gets that of a delivery.
 func (q *participantQueue) withMarkers(ctx context.Context, call func(context.Context, participants.MarkerReader) error) error {
 	if _, limited := ctx.Deadline(); !limited {
@@ -230,7 +226,7 @@ func (q *participantQueue) withMarkers(ctx context.Context, call func(context.Co
 	return q.driver.call(ctx, func(p participants.Participant) error {
 		reader, ok := p.(participants.MarkerReader)
 		if !ok {
-			return fmt.Errorf("the driver cannot list its marker rows: %w", errors.ErrUnsupported)
+			return errNoMarkers
 		}
 		return call(ctx, reader)
 	})
@@ -249,17 +245,17 @@ func (c *Coordinator) ReportConflict(ctx context.Context, node string, index, te
 	for _, u := range state.Unchecked {
 		since = min(since, u.Since)
 	}
-	return t.report(ctx, txn.Finding{Node: node, Index: index, Term: term, LostSince: max(since, t.view.Cluster().Expired(), 1)})
+	return t.report(ctx, txn.Finding{Node: node, Index: index, Term: term, LostSince: max(since, t.view.Cluster().Expired(), 1)}, true)
 }
 
-func (t *term) report(ctx context.Context, f txn.Finding) error {
+func (t *term) report(ctx context.Context, f txn.Finding, halt bool) error {
 	if f.Node != "" {
 		t.logger.Error("a member has committed entries that this log lacks; see decree status", "member", f.Node, "index", f.Index, "term", f.Term)
 	} else {
 		t.logger.Error("a database has commits that the log lacks; see decree status", "participant", f.Participant, "commits", f.Commits, "newest", f.Newest)
 	}
 	defer t.FollowHalt()
-	return t.cfg.Recovery.Record(ctx, t.epoch, txn.ReportFinding{Finding: f, Halt: f.LostSince != 0 && !t.cfg.WarnOfLostLog})
+	return t.cfg.Recovery.Record(ctx, t.epoch, txn.ReportFinding{Finding: f, Halt: halt && !t.cfg.WarnOfLostLog})
 }
 
 // FollowHalt makes the leader stop or resume its work if the cluster has just halted, or a halt was dismissed.
@@ -270,43 +266,52 @@ func (c *Coordinator) FollowHalt() {
 	}
 }
 
-// runRequired runs the required checks, and reports whether any has yet to pass.
-func (c *logChecks) runRequired() (more bool) {
+// runRequired runs the required checks of all databases, or of one, and reports whether any has yet to pass.
+func (c *logChecks) runRequired(only string) (more bool) {
 	t := c.t
-	defer time.AfterFunc(recovery.AbortDelay, c.allowAborts).Stop()
-	defer time.AfterFunc(recovery.RetryDelay, c.allowRetries).Stop()
-	for again := true; again; again = len(c.unchecked()) > 0 && c.awaitRetry() {
-		forEachParticipant(t.ctx, c.unchecked(), func(name string) {
-			if err := t.queueFor(name).checkLog(t.ctx); err != nil { // The orphan scan warns about it.
-				t.logger.Debug("cannot compare a database with the log", "participant", name, "error", err)
-			}
-		})
-		c.allowRetries()
+	defer t.askAgain()
+	if only != "" {
+		c.read(only)
+		return false
 	}
+	forEachParticipant(t.ctx, c.unchecked(), c.read)
 	if t.ctx.Err() != nil {
 		return false
 	}
-	c.allowAborts()
+	t.mu.Lock()
+	c.attempted = true
+	t.mu.Unlock()
 	c.review()
-	return len(c.unchecked()) > 0
+	return t.cfg.Recovery != nil // A database may be registered later.
 }
 
-// awaitRetry pauses after a failed check, and reports whether aborts are still waiting for it. One broken
-// connection does not show that a database is unreachable.
-func (c *logChecks) awaitRetry() bool {
-	select {
-	case <-time.After(recovery.AbortDelay / 10):
-		return true
-	case <-c.abortsAllowed:
-	case <-c.t.ctx.Done():
+// read runs a database's check. While other checks are pending, it also notes the unknown prepared branches.
+func (c *logChecks) read(name string) {
+	t, q := c.t, c.t.queueFor(name)
+	err := q.checkLog(t.ctx)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if err == nil && c.pending && !q.reading.listed {
+		t.mu.Unlock()
+		var prepared []participants.Branch
+		prepared, err = q.listPrepared(t.ctx)
+		t.mu.Lock()
+		q.reading.listed, q.reading.prepared = err == nil || errors.Is(err, errors.ErrUnsupported), nil
+		for _, b := range prepared {
+			if _, known := t.view.Transaction(b.TxID); !known && t.live[b.TxID] == nil {
+				q.reading.prepared = append(q.reading.prepared, b.TxID)
+			}
+		}
 	}
-	return false
+	if q.reading.failure = ""; err != nil && !t.paused(name) && t.ctx.Err() == nil {
+		q.reading.failure = truncateDetail(err.Error()) // Status shows it, and the orphan scan warns about the database.
+	}
 }
 
 // unchecked returns the databases whose required check has not passed.
 func (c *logChecks) unchecked() []string {
-	return slices.DeleteFunc(slices.Clone(c.required), func(name string) bool {
-		return !c.t.hasMarkers(name) || c.t.queueFor(name).logChecked.Load()
+	return slices.DeleteFunc(c.t.databaseNames(), func(name string) bool {
+		return !c.checkOf(name).Required() || c.t.queueFor(name).reading.checked.Load()
 	})
 }
 
@@ -314,13 +319,21 @@ func (c *logChecks) unchecked() []string {
 func (c *logChecks) review() (again bool) {
 	t := c.t
 	t.FollowHalt()
-	attempted := !t.halted && async.IsClosed(c.abortsAllowed)
-	if state := t.recoveryState(); attempted && state.Restarted != 0 && (state.Checked != t.epoch || len(state.Unchecked) > 0) {
-		if left := c.unchecked(); state.Checked != t.epoch || len(left) < len(state.Unchecked) {
-			_ = t.cfg.Recovery.Record(t.ctx, t.epoch, txn.ConfirmLog{Unreachable: left}) // After an error, the next review tries again.
-		}
+	defer t.askAgain() // An operator may have dismissed a doubt, or deleted a participant.
+	if t.halted || t.cfg.Recovery == nil {
+		return t.cfg.Recovery != nil
 	}
-	return t.cfg.Recovery != nil
+	left, state := c.unchecked(), t.recoveryState()
+	t.mu.Lock()
+	c.pending = c.pending && len(left) > 0
+	// A database that hangs must not make every later leader repeat the other checks.
+	ready := c.attempted || time.Since(t.orphans.began) >= maxWait
+	t.mu.Unlock()
+	same := slices.EqualFunc(left, state.Unchecked, func(name string, u txn.Unchecked) bool { return name == u.Participant })
+	if ready && state.Restarted != 0 && (state.Checked != t.epoch || !same) {
+		_ = t.cfg.Recovery.Record(t.ctx, t.epoch, txn.ConfirmLog{Unreachable: left}) // After an error, the next review tries again.
+	}
+	return true
 }
 
 // findStrays reports unknown commits while the cluster runs. It leaves idle databases on a crowded server alone.
@@ -328,82 +341,25 @@ func (c *logChecks) findStrays() (again bool) {
 	t := c.t
 	if t.recoveryState().Checked == t.epoch {
 		forEachParticipant(t.ctx, t.databaseNames(), func(name string) {
-			t.mu.Lock()
-			q := t.queue(name)
-			own := q.mayFence() // Otherwise the old cluster may have written the rows.
-			t.mu.Unlock()
-			if own && !t.pacingOf(name).paced && q.checkLog(t.ctx) == nil {
-				check := recovery.NewStrayCheck(t.view.Cluster(), t.recoveryState(), name, t.log.Now(), !c.soughtStrays)
-				_ = c.run(t.ctx, q, check) // The orphan scan warns about a database that fails.
+			if q := t.queueFor(name); !t.pacingOf(name).paced && q.checkLog(t.ctx) == nil {
+				_ = c.findStraysAt(t.ctx, q) // The orphan scan warns about a database that fails.
 			}
 		})
-		c.soughtStrays = true
 	}
 	return t.cfg.Recovery != nil
 }
 
-// delays reports whether a command must wait. After a full restart, aborts wait until the databases have had their
-// chance to show that the transactions committed. mu is held.
-func (c *logChecks) delays(command txn.Command) bool {
-	return c.delaysAborts && !c.t.cfg.WarnOfLostLog && aborts(command)
-}
-
-// delaysDrive is delays for a drive's command. A new transaction need not wait for other databases than its own, where
-// a lost first run would have left rows. That run may only hold locks there, so timeouts and conflicts do wait. mu is held.
-func (c *logChecks) delaysDrive(d *drive, command txn.Command) bool {
-	if !c.delays(command) {
-		return false
-	}
-	decide, _ := command.(txn.Decide)
-	refused := decide.Reason.Code == txn.ReasonClient || decide.Reason.Code == txn.ReasonVote && !decide.Reason.Retry
-	if tx := d.Transaction(); !refused || len(d.Branches()) == 0 || tx != nil && tx.Staged.Epoch < c.t.epoch {
-		return true
-	}
-	return slices.ContainsFunc(d.Branches(), func(b txn.Branch) bool {
-		return c.t.hasMarkers(b.Participant) && !c.t.queue(b.Participant).logChecked.Load()
-	})
-}
-
-// later calls propose, with mu held, when that wait ends. mu is held.
-func (c *logChecks) later(propose func()) { c.delayed = append(c.delayed, propose) }
-
-func aborts(command txn.Command) bool {
-	switch c := command.(type) {
-	case txn.Presume:
-		return true
-	case txn.Decide:
-		return c.Decision == txn.Abort
-	case txn.Stage:
-		return c.Abort != txn.Reason{}
-	}
-	return false
-}
-
-func (c *logChecks) allowAborts() {
-	c.t.mu.Lock()
-	defer c.t.mu.Unlock()
-	if !c.delaysAborts || c.t.ctx.Err() != nil {
-		return
-	}
-	c.delaysAborts = false
-	for _, propose := range c.delayed {
-		propose()
-	}
-	c.delayed = nil
-	close(c.abortsAllowed)
-}
-
-// awaitAborts waits until an unknown txid may be reported as such.
-func (c *logChecks) awaitAborts(ctx context.Context) error {
-	if c.t.cfg.WarnOfLostLog {
+func (c *logChecks) findStraysAt(ctx context.Context, q *participantQueue) error {
+	t := c.t
+	t.mu.Lock()
+	w, _ := t.witness(q.name, t.view.Cluster())
+	t.mu.Unlock()
+	if w.Unscanned { // Its unknown commits are for the scan to adopt.
 		return nil
 	}
-	select {
-	case <-c.abortsAllowed:
-		return nil
-	case <-c.t.endedDone:
-		return ErrNotLeader
-	case <-ctx.Done():
-		return errors.Join(ErrOutcomeUnknown, context.Cause(ctx))
+	err := c.run(ctx, q, recovery.NewStrayCheck(t.view.Cluster(), t.recoveryState(), q.name, t.log.Now(), !q.reading.strayed.Load()))
+	if err == nil {
+		q.reading.strayed.Store(true)
 	}
+	return err
 }

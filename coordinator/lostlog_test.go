@@ -143,11 +143,11 @@ func TestOperatorCannotAbortWhileAnAdoptionFails(t *testing.T) {
 		})
 		r.restore(r.save())
 		abort := []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Abort}}
-		if _, err := r.c.Arbitrate(background, abort); !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := r.c.Arbitrate(background, abort, false); !errors.Is(err, ErrOutcomeUnknown) {
 			r.t.Fatalf("got %v, want the adoption's error", err)
 		}
 		r.log.injectFaults(nil)
-		if got, err := r.c.Arbitrate(background, abort); err != nil || got[0].Decision() != txn.Commit {
+		if got, err := r.c.Arbitrate(background, abort, false); err != nil || got[0].Decision() != txn.Commit {
 			r.t.Errorf("got %+v, %v; want the adopted commit", got, err)
 		}
 	})
@@ -226,7 +226,7 @@ func TestRecoveryActsOnlyOnWhatItHasLogged(t *testing.T) {
 		x.failRecords(ErrOutcomeUnknown)
 		r.restore(r.save())
 		time.Sleep(time.Minute + time.Second/2)
-		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Commit}}); !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Commit}}, false); !errors.Is(err, ErrOutcomeUnknown) {
 			r.t.Errorf("a decision: %v", err)
 		}
 		if _, _, _, err := r.c.Unresolved(background); !errors.Is(err, ErrOutcomeUnknown) || r.fakes["b"].Held() != 1 {

@@ -18,10 +18,6 @@ import (
 // command needs it, so that maintenance meets no sessions, logins or checks of decree's.
 
 const (
-	// pauseWait is how long new work waits for the end of a pause. It also leaves a request half of its timeout.
-	pauseWait = 2 * time.Second
-	// maxPauseWaiters keeps the waiting requests from using up the calls that other participants' work needs.
-	maxPauseWaiters = 256
 	// drainPoll is how often Drain looks for unfinished work, and drainListPoll how often it asks a participant again.
 	drainPoll     = 20 * time.Millisecond
 	drainListPoll = 250 * time.Millisecond
@@ -33,18 +29,8 @@ const (
 // ErrNotDrained is wrapped by the error for a pause that has not seen the end of the work in progress.
 var ErrNotDrained = errors.New("new work is paused, but maintenance is not safe yet")
 
-// maintenance is a term's state for paused participants. It is guarded by term.mu.
-type maintenance struct {
-	resumed chan struct{} // closed and replaced whenever a pause ends; nil until it is needed
-	waiters int
-}
-
 // pausedError is the BusyError for new work at a paused participant.
-type pausedError struct {
-	cause   txn.PausedError
-	t       *term
-	resumed <-chan struct{}
-}
+type pausedError struct{ cause txn.PausedError }
 
 func (e pausedError) busy() *BusyError {
 	return &BusyError{What: e.cause.Error(), RetryAfter: time.Second, Participant: string(e.cause)}
@@ -57,10 +43,7 @@ func (e pausedError) Unwrap() []error { return []error{e.busy(), e.cause} }
 func (t *term) checkPaused(branches ...txn.Branch) error {
 	for i := range branches {
 		if name := branches[i].Participant; t.paused(name) {
-			if t.maintenance.resumed == nil {
-				t.maintenance.resumed = make(chan struct{})
-			}
-			return pausedError{txn.PausedError(name), t, t.maintenance.resumed}
+			return t.worthWaiting(pausedError{txn.PausedError(name)})
 		}
 	}
 	return nil
@@ -71,55 +54,6 @@ func (t *term) paused(name string) bool {
 	return r.Paused
 }
 
-// awaitResume waits briefly if err is from checkPaused, and reports whether the request should be tried again.
-func awaitResume(ctx context.Context, err error, began time.Time, timeout time.Duration) bool {
-	paused, ok := errors.AsType[pausedError](err)
-	if !ok {
-		return false
-	}
-	t := paused.t
-	count := func(n int) int {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.maintenance.waiters += n
-		return t.maintenance.waiters
-	}
-	defer count(-1)
-	if count(+1) <= maxPauseWaiters {
-		ctx, cancel := context.WithDeadline(ctx, began.Add(min(pauseWait, cmp.Or(timeout, t.cfg.DefaultTimeout)/2)))
-		defer cancel()
-		select {
-		case <-paused.resumed:
-			return true
-		case <-t.endedDone:
-			return true
-		case <-ctx.Done():
-		}
-	}
-	t.cfg.Meter.Refused(err)
-	return false
-}
-
-// awaitUnpaused waits briefly until a block may add some branches. It takes mu.
-func (d *drive) awaitUnpaused(ctx context.Context, added ...txn.Branch) error {
-	for began := time.Now(); len(added) > 0; {
-		d.t.mu.Lock()
-		isNew := func(b txn.Branch) bool {
-			return !slices.ContainsFunc(d.Branches(), func(own txn.Branch) bool { return own.Participant == b.Participant })
-		}
-		var err error
-		if slices.ContainsFunc(added, isNew) && !d.t.ended {
-			err = d.t.checkPaused(added...)
-		}
-		left := d.scheduled.Deadline.Sub(began)
-		d.t.mu.Unlock()
-		if !awaitResume(ctx, err, began, left) {
-			return err
-		}
-	}
-	return nil
-}
-
 // Resumed wakes the waiting requests after the log has ended a pause.
 func (c *Coordinator) Resumed() {
 	t := c.current()
@@ -128,10 +62,7 @@ func (c *Coordinator) Resumed() {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.maintenance.resumed != nil {
-		close(t.maintenance.resumed)
-		t.maintenance.resumed = nil
-	}
+	t.wakeWaiters()
 }
 
 // connect lets the drivers of some paused participants be opened until release is called. It takes mu.

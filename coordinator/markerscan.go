@@ -22,8 +22,7 @@ type markerScan struct {
 
 	// guarded by term.mu
 	shared         bool // see txn.Scan.Shared
-	firstPassEnded bool // every database that responds has been read, by this leader or an earlier one, or nothing waits for that
-	used           bool // a transaction has begun since the last call of yield
+	firstPassEnded bool // every database that responds has been read, by this leader or an earlier one
 	unfinished     bool // the last attempt began with databases left to read
 	progress       map[scannedTable]*scanProgress
 	withheld       map[string]map[branchKey]bool // by participant; see withhold
@@ -34,8 +33,6 @@ type markerScan struct {
 type scanProgress struct {
 	read, readToEnd bool
 	fenced          bool      // that read followed the fence
-	fenceAttempted  bool      // a pass that was allowed to fence it has ended, even if the database was down
-	unreachable     bool      // at the last attempt
 	obstacle        string    // why it is not finished
 	result          txn.Table // valid if readToEnd is set
 }
@@ -61,7 +58,7 @@ func newMarkerScan(t *term) *markerScan {
 	return &markerScan{
 		t: t, shared: active && scan.Shared, progress: map[scannedTable]*scanProgress{}, withheld: map[string]map[branchKey]bool{},
 		asked: map[string]*sync.Map{}, unfinished: active && !scan.Complete && len(t.databaseNames()) > 0,
-		firstPassEnded: !active || !scan.Blocking || scan.Complete || len(scan.Tables) > 0 || len(t.databaseNames()) == 0,
+		firstPassEnded: !active || scan.Complete || len(scan.Tables) > 0 || len(t.databaseNames()) == 0,
 	}
 }
 
@@ -131,12 +128,25 @@ func (s *markerScan) run() (more bool) {
 		}
 	}
 	t.mu.Lock()
-	defer t.mu.Unlock()
 	s.firstPassEnded = true
-	for _, d := range due {
-		s.at(d.Name, d.Scope).fenceAttempted = !d.Unfenced
-	}
+	t.mu.Unlock()
+	t.askAgain()
 	return active
+}
+
+// awaitFirstPass waits briefly until the databases that respond have been read. It takes mu.
+func (s *markerScan) awaitFirstPass(ctx context.Context) {
+	for began := time.Now(); ; {
+		var err error
+		s.t.mu.Lock()
+		if !s.firstPassEnded && !s.t.ended {
+			err = s.t.worthWaiting(errUnread)
+		}
+		s.t.mu.Unlock()
+		if !awaitChange(ctx, err, began, 0) {
+			return
+		}
+	}
 }
 
 // due returns the unfinished databases, except for those that only wait for their fence.
@@ -211,7 +221,9 @@ func (s *markerScan) listPrepared(databases []*recovery.Database) {
 		r, _ := t.view.Participant(d.Name)
 		d.Batches = t.drivers.Batches(r)
 		q := t.queueFor(d.Name)
-		if d.Err = q.checkLog(t.ctx); d.Err == nil && !d.Unfenced {
+		if d.Unfenced {
+			d.Err = q.checkLog(t.ctx)
+		} else if d.Err = q.claim(t.ctx); d.Err == nil {
 			d.Err = q.withMarkers(t.ctx, func(ctx context.Context, reader participants.MarkerReader) error {
 				return reader.RaiseFence(ctx, participants.Branch{Cluster: t.view.ClusterID(), Epoch: t.epoch})
 			})
@@ -229,7 +241,7 @@ func (s *markerScan) noteListed(databases []*recovery.Database) (unread bool) {
 	defer s.t.mu.Unlock()
 	for _, d := range databases {
 		p := s.at(d.Name, d.Scope)
-		p.obstacle, p.unreachable = obstacleAt(d), d.Err != nil
+		p.obstacle = obstacleAt(d)
 		unread = unread || d.Err == nil && (!p.read || !p.fenced && !d.Unfenced)
 	}
 	return unread
@@ -241,7 +253,7 @@ func (s *markerScan) noteRead(pass *recovery.Pass, databases []*recovery.Databas
 	for _, d := range databases {
 		if p := s.at(d.Name, d.Scope); !d.Skipped {
 			p.read, p.readToEnd, p.fenced = d.Err == nil, d.ReadToEnd(), !d.Unfenced
-			p.obstacle, p.unreachable, p.result = obstacleAt(d), d.Err != nil, pass.Table(d, s.t.recoveryState())
+			p.obstacle, p.result = obstacleAt(d), pass.Table(d, s.t.recoveryState())
 		}
 	}
 }
@@ -257,19 +269,16 @@ func obstacleAt(d *recovery.Database) string {
 
 func (s *markerScan) read(pass *recovery.Pass) error {
 	t := s.t
-	ending, pace := false, new(recovery.Pace)
+	ending := false
 	for queries := pass.Next(); len(queries) > 0 && t.ctx.Err() == nil; queries = pass.Next() {
-		s.yield(pace)
 		forEachParticipant(t.ctx, slices.Collect(maps.Keys(queries)), func(name string) {
 			page, err := t.queueFor(name).readMarkers(t.ctx, queries[name])
 			pass.Add(name, page, err)
 		})
-		for commands := pass.Decide(); len(commands) > 0; {
-			n := min(s.yield(pace), len(commands))
-			if err := s.adopt(commands[:n]); err != nil {
+		for commands := range slices.Chunk(pass.Decide(), recovery.PageRows) {
+			if err := s.adopt(commands); err != nil {
 				return err
 			}
-			commands = commands[n:]
 		}
 		if !ending && pass.JudgedPrepared() { // Their locks need not wait for the older rows.
 			ending = true
@@ -277,17 +286,6 @@ func (s *markerScan) read(pass *recovery.Pass) error {
 		}
 	}
 	return t.ctx.Err()
-}
-
-// yield leaves time for the cluster's transactions, unless the operator has chosen to wait for the scan. It returns
-// how many commands the next step may log, and takes mu.
-func (s *markerScan) yield(pace *recovery.Pace) int {
-	s.t.mu.Lock()
-	pause, commands := pace.Next(time.Now(), s.used && !s.t.recoveryState().Scan.Blocking)
-	s.used = false
-	s.t.mu.Unlock()
-	async.Sleep(s.t.ctx, pause)
-	return commands
 }
 
 // adopt logs some commands, and starts the deliveries of the transactions whose branches are known.

@@ -140,7 +140,9 @@ func (s *orphanScanner) each(names []string, visit func(ctx context.Context, par
 		case s.t.paused(name): // It is scanned when it is resumed.
 		case errors.Is(err, errors.ErrUnsupported): // it cannot list, so it is never prepared before staging (R4)
 		default:
-			s.t.logger.Warn("cannot scan a participant for orphaned branches", "participant", name, "error", err)
+			if !errors.As(err, new(waitingOrphan)) { // Status reports it, and the scan is repeated as after a failure.
+				s.t.logger.Warn("cannot scan a participant for orphaned branches", "participant", name, "error", err)
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			unreachable = append(unreachable, name)
@@ -263,9 +265,14 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 	}()
 	rand.Shuffle(len(orphans), func(i, j int) { orphans[i], orphans[j] = orphans[j], orphans[i] })
 	failures := 0
+	var waiting error
 	for _, b := range orphans {
 		err := s.end(ctx, q, b, left)
 		switch {
+		case errors.As(err, new(waitingOrphan)):
+			waiting = err
+			left.add(b, err.Error())
+			continue
 		case errors.Is(err, txn.ErrOtherGroup): // no leader of this cluster prepares such a branch
 			left.add(b, leftToOtherGroup)
 			logger.Error("a branch prepared under this cluster's id belongs to another group's transaction; commit or roll it back manually at the participant",
@@ -284,7 +291,7 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 		}
 		logger.Warn("cannot finish an orphaned branch", "txid", b.txid, "participant", q.name, "branch", b.number, "error", err)
 	}
-	return nil
+	return waiting
 }
 
 // end sends an orphan its transaction's decision. If the txid is still unknown after the scan's barrier, it
@@ -299,6 +306,9 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 		}
 		if t.view.Cluster().Lost(b.txid) {
 			return txn.ErrLost
+		}
+		if err := q.checkOrphan(b.txid); err != nil {
+			return err
 		}
 		tx, err = t.propose(ctx, txn.Presume{ID: b.txid})
 	} else if tx.Placeholder() {

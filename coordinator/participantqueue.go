@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"github.com/google/btree"
@@ -31,7 +30,7 @@ type participantQueue struct {
 	meter   ParticipantMeter
 	load    *prepare.Participant
 
-	logChecked atomic.Bool // see checkLog
+	reading    reading
 	requested  bool        // a request of this term has named the participant; see mayFence
 	cannotList bool        // see scanKeyed
 	table      markerTable // see scope

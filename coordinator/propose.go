@@ -44,23 +44,13 @@ type commandResult struct {
 
 // write proposes a command that reserve has accepted. mu is held.
 func (s *callerCommands) write(c txn.Command) <-chan commandResult {
-	answers := make(chan commandResult, 1)
-	if s.t.logChecks.delays(c) {
-		s.t.logChecks.later(func() { s.send(c, answers) })
-	} else {
-		s.send(c, answers)
-	}
-	return answers
-}
-
-func (s *callerCommands) send(c txn.Command, answers chan<- commandResult) {
-	t := s.t
+	t, answers := s.t, make(chan commandResult, 1)
 	t.log.Propose(t.epoch, c, func(tx *txn.Transaction, err error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		s.finish(c)
 		if paused, ok := errors.AsType[txn.PausedError](err); ok {
-			err = pausedError{cause: paused, t: t}
+			err = t.worthWaiting(pausedError{paused})
 		}
 		t.noteTombstone(c, tx, err)
 		if tx != nil {
@@ -77,6 +67,7 @@ func (s *callerCommands) send(c txn.Command, answers chan<- commandResult) {
 		}
 		answers <- commandResult{tx, err}
 	})
+	return answers
 }
 
 // await waits for the result of write. mu is not held.
@@ -91,7 +82,8 @@ func (s *callerCommands) await(ctx context.Context, answers <-chan commandResult
 	}
 }
 
-// reserve counts a command against the limits until finish, or rejects it. mu is held.
+// reserve counts a command against the limits until finish. It rejects one that exceeds them, or that would abort a
+// transaction whose outcome is unknown. mu is held.
 func (s *callerCommands) reserve(c txn.Command) error {
 	switch {
 	case s.t.ended:
@@ -100,6 +92,9 @@ func (s *callerCommands) reserve(c txn.Command) error {
 		return &BusyError{What: "too many commands are waiting to be replicated", RetryAfter: time.Second}
 	case enlistedBytes(c) > 0 && s.t.bytes+enlistedBytes(c) > s.t.cfg.MaxUndecidedBytes:
 		return &BusyError{What: "too many payload bytes in undecided transactions", RetryAfter: time.Second}
+	}
+	if err := s.t.checkAbort(c); err != nil {
+		return err
 	}
 	s.inFlight++
 	s.t.bytes += enlistedBytes(c)

@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 
@@ -12,60 +13,105 @@ import (
 
 // This file lets an operator decide transactions during the scan, without contradicting a row that it has yet to read (R19).
 
-// beforeDecisions ends a rehearsal, and adopts the proven commits that the commands would abort.
-func (s *markerScan) beforeDecisions(ctx context.Context, commands []txn.Command) error {
+// beforeDecisions adopts the proven commits that the commands would abort, and ends a rehearsal. Unless force is set, it
+// refuses an abort whose answer is unknown.
+func (s *markerScan) beforeDecisions(ctx context.Context, commands []txn.Command, force bool) error {
 	t := s.t
-	scan := t.recoveryState().Scan
-	if t.halted || !scan.Active(t.view.Cluster()) {
+	if t.halted {
 		return nil
 	}
-	if scan.Shared {
+	failed := map[string]error{}
+	var proven []txn.Adopt
+	for _, command := range commands {
+		c := unwrap[txn.Arbitrate](command)
+		if c.Decision != txn.Abort || !(resolver{t}).needsOperator(c.ID) {
+			continue
+		}
+		k, rows := s.readRows(ctx, c.ID, failed)
+		if err := context.Cause(ctx); err != nil { // The reads prove nothing.
+			return err
+		}
+		if rows.Decided() == txn.Commit {
+			proven = append(proven, txn.Adopt{ID: c.ID})
+		} else if v := k.Judge(recovery.Question{ID: c.ID}); v.Answer == recovery.Unknown && !force {
+			return unreadAbortError{c.ID, v.Witness, failed[v.Witness.Name]}
+		}
+	}
+	if scan := t.recoveryState().Scan; scan.Shared && scan.Active(t.view.Cluster()) {
 		if err := t.cfg.Recovery.Record(ctx, t.epoch, txn.DismissOldCluster); err != nil {
 			return err
 		}
 	}
-	databases := s.databases()
 	t.mu.Lock()
 	s.shared = false
 	t.scans.hurry(recovery.Job{Kind: recovery.Markers})
-	for _, d := range databases {
-		d.Skipped = s.at(d.Name, d.Scope).unreachable
-	}
 	t.mu.Unlock()
-	if !slices.ContainsFunc(databases, func(d *recovery.Database) bool { return !d.Finished && !d.Skipped }) {
-		return nil
-	}
-	var proven []txn.Adopt
-	for _, command := range commands {
-		c := unwrap[txn.Arbitrate](command)
-		if c.Decision == txn.Abort && t.view.Cluster().Lost(c.ID) && s.rowsOf(ctx, c.ID, databases).Decided() == txn.Commit {
-			proven = append(proven, txn.Adopt{ID: c.ID})
-		}
-	}
-	if err := s.adopt(proven); err != nil {
-		return err
-	}
-	return context.Cause(ctx) // If that has ended the reads, they prove nothing.
+	return s.adopt(proven)
 }
 
-// rowsOf reads one transaction's marker rows. It marks the databases that fail as skipped.
-func (s *markerScan) rowsOf(ctx context.Context, id txn.TxID, databases []*recovery.Database) (u Unresolved) {
-	tx, known := s.t.view.Transaction(id)
-	query := participants.MarkerQuery{Cluster: s.t.view.ClusterID(), From: id.Time(), Until: id.Time(), Aborts: true, Limit: recovery.PageRows}
-	var mu sync.Mutex // guards u
-	forEachParticipant(ctx, databases, func(d *recovery.Database) {
-		if d.Skipped || known && tx.State == txn.Preparing && tx.Branch(d.Name) == 0 {
-			return
-		}
-		page, err := s.t.queueFor(d.Name).readMarkers(ctx, query)
-		d.Skipped = err != nil
+// readRows reads one transaction's marker rows unless the scan has finished, and returns the knowledge for its txid.
+// It skips the databases in failed, and adds those that fail.
+func (s *markerScan) readRows(ctx context.Context, id txn.TxID, failed map[string]error) (k recovery.Knowledge, rows Unresolved) {
+	t := s.t
+	t.mu.Lock()
+	k = t.knowledge(recovery.Question{ID: id})
+	t.mu.Unlock()
+	if !t.view.Cluster().Lost(id) || !slices.ContainsFunc(k.Witnesses, func(w recovery.Witness) bool { return w.Unscanned || w.Unfenced }) {
+		return k, rows
+	}
+	names := t.databaseNames()
+	if tx, known := t.view.Transaction(id); known && tx.State == txn.Preparing { // Its branches are all known.
+		names = slices.DeleteFunc(names, func(name string) bool { return tx.Branch(name) == 0 })
+	}
+	var mu sync.Mutex // guards rows and failed
+	forEachParticipant(ctx, slices.DeleteFunc(slices.Clone(names), func(name string) bool { return failed[name] != nil }), func(name string) {
+		found, err := t.queueFor(name).rowsOf(ctx, id)
 		mu.Lock()
 		defer mu.Unlock()
+		rows.Evidence, failed[name] = append(rows.Evidence, found...), err
+	})
+	for i := range k.Witnesses {
+		w := &k.Witnesses[i]
+		unread := failed[w.Name] != nil && slices.Contains(names, w.Name)
+		w.Unscanned, w.Unchecked = unread && (w.Unscanned || w.Unfenced), unread && w.Unchecked
+	}
+	return k, rows
+}
+
+// rowsOf returns the marker rows of one transaction.
+func (q *participantQueue) rowsOf(ctx context.Context, id txn.TxID) (found []Evidence, err error) {
+	query := participants.MarkerQuery{Cluster: q.t.view.ClusterID(), From: id.Time(), Until: id.Time(), Aborts: true, Limit: recovery.PageRows}
+	for more := true; more; more = query.Cursor != "" {
+		page, err := q.readMarkers(ctx, query)
+		if err != nil {
+			return found, err
+		}
 		for _, row := range page.Rows {
 			if row.TxID == id {
-				u.Evidence = append(u.Evidence, Evidence{Participant: d.Name, Branch: row.Number, Status: row.Status})
+				found = append(found, Evidence{Participant: q.name, Branch: row.Number, Status: row.Status})
 			}
 		}
-	})
-	return u
+		query.Cursor = page.Next
+	}
+	return found, nil
 }
+
+// unreadAbortError is [txn.ErrLost] for an operator's abort that a database may contradict.
+type unreadAbortError struct {
+	id      txn.TxID
+	witness recovery.Witness
+	cause   error // of the failed read, or nil
+}
+
+func (e unreadAbortError) Error() string {
+	why := "has commits that the log lacks (see decree status)"
+	if e.cause != nil {
+		why = fmt.Sprintf("cannot be read (%s)", truncateDetail(e.cause.Error()))
+	} else if e.witness.Unchecked {
+		why = "has not been read since the cluster restarted"
+	}
+	return fmt.Sprintf("transaction %s was not aborted, because it may have committed at %q, which %s; "+
+		"run the command again when decree can read that database, or add --force to accept that the transaction may commit only in part", e.id, e.witness.Name, why)
+}
+
+func (unreadAbortError) Unwrap() error { return txn.ErrLost }

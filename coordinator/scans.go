@@ -64,7 +64,7 @@ func (s *scanRunner) perform(job recovery.Job) (more bool) {
 	case recovery.Batches:
 		return t.orphans.scanBatches()
 	case recovery.Checks:
-		return t.logChecks.runRequired()
+		return t.logChecks.runRequired(job.Participant)
 	case recovery.Strays:
 		return t.logChecks.findStrays()
 	case recovery.Markers:

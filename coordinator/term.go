@@ -56,8 +56,9 @@ type term struct {
 	queues map[string]*participantQueue // by participant
 
 	stagings        heldStagings
-	maintenance     maintenance
-	resuming        bool // see resumeTogether
+	waits           waitList
+	delayedAborts   []func() // see delayAbort
+	resuming        bool     // see resumeTogether
 	contention      txn.Contention
 	policy          txn.Policy
 	bytes           int              // the payload bytes of undecided transactions

@@ -76,7 +76,7 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 	if t.halted {
 		return nil, nil, false, t.haltedError()
 	}
-	_ = t.markers.await(ctx, t.markers.checkFirstPass) // An early list is only longer.
+	t.markers.awaitFirstPass(ctx) // An early list is only longer.
 	prepared, unreachable := resolver{t}.preparedAt(ctx, participantNames(t.view))
 	if err := t.log.Barrier(ctx); err != nil {
 		return nil, nil, false, err
@@ -319,8 +319,9 @@ func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Tr
 //
 // It returns the new states in the order of the commands. A transaction that was already decided keeps its
 // decision (R1). If a transaction needs no operator, the call fails with txn.ErrNotLost, and the commands
-// before it remain in effect.
-func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]*txn.Transaction, error) {
+// before it remain in effect. Unless force is set, it decides nothing and returns txn.ErrLost if it is unknown whether
+// a database has committed a transaction that it would abort.
+func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command, force bool) ([]*txn.Transaction, error) {
 	if n := len(commands); n == 0 || n > MaxArbitrated {
 		return nil, fmt.Errorf("%w: got %d transactions, expected 1 to %d", ErrInvalid, n, MaxArbitrated)
 	}
@@ -329,7 +330,7 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]
 		return nil, err
 	}
 	defer done()
-	if err := t.markers.beforeDecisions(ctx, commands); err != nil {
+	if err := t.markers.beforeDecisions(ctx, commands, force); err != nil {
 		return nil, err
 	}
 	if err := (resolver{t}).checkBatchesDecided(ctx, commands); err != nil {

@@ -136,7 +136,7 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 
 		time.Sleep(txn.MaxSkew)
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
-		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: r.id(), Decision: txn.Commit}}); !errors.Is(err, txn.ErrNotLost) {
+		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: r.id(), Decision: txn.Commit}}, false); !errors.Is(err, txn.ErrNotLost) {
 			t.Errorf("arbitrating a transaction that is not lost: %v", err)
 		}
 	})
@@ -210,7 +210,7 @@ func (r *rig) arbitrate(d txn.Decision, ids ...txn.TxID) {
 	for _, id := range ids {
 		commands = append(commands, txn.Arbitrate{ID: id, Decision: d, Detail: "ann: as the bank's books have it"})
 	}
-	decided, err := r.c.Arbitrate(background, commands)
+	decided, err := r.c.Arbitrate(background, commands, false)
 	if err != nil || len(decided) != len(ids) {
 		r.t.Fatalf("%d decided, %v", len(decided), err)
 	}

@@ -3,6 +3,8 @@ package fsm
 import (
 	"errors"
 	"fmt"
+
+	"github.com/decree-tx/decree/fsm/txn"
 )
 
 // Level is the format version of a cluster's log entries and snapshots. It lets nodes of two
@@ -64,9 +66,12 @@ func neededLevel(c Command) Level {
 		return c.Level
 	case Audited:
 		return max(neededOldLevel(c), neededLevel(c.Command))
-	default:
-		return neededOldLevel(c)
+	case txn.Dismissal:
+		if c == txn.DismissUnread {
+			return LevelEvidence
+		}
 	}
+	return neededOldLevel(c)
 }
 
 // entryLevel returns an entry's version, which is the lowest level that allows all its commands. A

@@ -80,8 +80,9 @@ func (s *state) recoveryProto() *fsmpb.Recovery {
 	pb := &fsmpb.Recovery{
 		Halted: s.cluster.Halted, Checked: r.Checked, Stopped: int64(r.Stopped), Restarted: int64(r.Restarted),
 		Dismissed: int64(r.Dismissed), BackupsDismissed: r.BackupsDismissed, LostSince: int64(r.LostSince), LostUntil: int64(r.LostUntil),
-		Adopted: r.Scan.Adopted, Reconciled: r.Scan.Reconciled, ScanRequired: r.Scan.Required, Shared: r.Scan.Shared, Blocking: r.Scan.Blocking,
-		Scan: recordScanToProto(txn.RecordScan{Tables: r.Scan.Tables, Complete: r.Scan.Complete}),
+		Adopted: r.Scan.Adopted, Reconciled: r.Scan.Reconciled, ScanRequired: r.Scan.Required, Shared: r.Scan.Shared,
+		UnreadDismissed: int64(r.UnreadDismissed),
+		Scan:            recordScanToProto(txn.RecordScan{Tables: r.Scan.Tables, Complete: r.Scan.Complete}),
 	}
 	for _, id := range r.Scan.Unfinished {
 		pb.Unfinished = append(pb.Unfinished, id[:])
@@ -103,9 +104,10 @@ func (s *state) restoreRecovery(pb *fsmpb.Recovery) error {
 	r := txn.Recovery{
 		Checked: pb.Checked, Stopped: txn.Time(pb.Stopped), Restarted: txn.Time(pb.Restarted), Dismissed: txn.Time(pb.Dismissed),
 		BackupsDismissed: pb.BackupsDismissed, LostSince: txn.Time(pb.LostSince), LostUntil: txn.Time(pb.LostUntil),
+		UnreadDismissed: txn.Time(pb.UnreadDismissed),
 		Scan: txn.Scan{
 			Required: pb.ScanRequired, Tables: scan.Tables, Complete: scan.Complete, Adopted: pb.Adopted,
-			Reconciled: pb.Reconciled, Shared: pb.Shared, Blocking: pb.Blocking,
+			Reconciled: pb.Reconciled, Shared: pb.Shared,
 		},
 	}
 	for _, raw := range pb.Unfinished {
@@ -186,7 +188,7 @@ func checkSortedNames(names []string) (err error) {
 }
 
 func dismissalFromProto(pb *fsmpb.Dismiss) (txn.Dismissal, error) {
-	if pb.Kind < uint32(txn.DismissFindings) || pb.Kind > uint32(txn.DismissOldCluster) {
+	if pb.Kind < uint32(txn.DismissFindings) || pb.Kind > uint32(txn.DismissUnread) {
 		return 0, fmt.Errorf("kind %d is unknown", pb.Kind)
 	}
 	return txn.Dismissal(pb.Kind), nil

@@ -39,12 +39,11 @@ func (m *Machine) Reopen(r txn.Restored) error {
 	return nil
 }
 
-// DismissOldCluster applies [txn.DismissOldCluster] and sets txn.Scan.Blocking. It follows Reopen, under the same conditions.
+// DismissOldCluster applies [txn.DismissOldCluster]. It follows Reopen, under the same conditions.
 func (m *Machine) DismissOldCluster() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	_, m.state.recovery = txn.DismissOldCluster.Apply(m.state.cluster, m.state.recovery)
-	m.state.recovery.Scan.Blocking = true
 }
 
 // Doubt reverts the decisions that were applied after a log index, and returns their number. The

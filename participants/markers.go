@@ -31,6 +31,7 @@ type MarkerPage struct {
 	Next string // "" on the last page
 	// Retained is read after the rows. Those of earlier txids may have been deleted.
 	Retained txn.Time
+	Epoch    uint64 // of the cluster's fence, or 0 if it has none
 }
 
 // Marker is the record of one branch.

@@ -209,7 +209,7 @@ func (c *fakeCoordinator) Evidence(_ context.Context, id txn.TxID) (coordinator.
 	return coordinator.Unresolved{ID: id}, txn.ErrNotLost
 }
 
-func (c *fakeCoordinator) Arbitrate(context.Context, []txn.Command) ([]*txn.Transaction, error) {
+func (c *fakeCoordinator) Arbitrate(context.Context, []txn.Command, bool) ([]*txn.Transaction, error) {
 	return nil, txn.ErrNotLost
 }
 

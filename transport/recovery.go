@@ -66,7 +66,9 @@ func (s *recovery) recoveredCommits(before txn.TxID, sinceMillis int64) *decreev
 	return answer
 }
 
-var dismissals = map[string]txn.Dismissal{"lost-log": txn.DismissFindings, "old-backups": txn.DismissBackups, "reconcile": txn.DismissServices}
+var dismissals = map[string]txn.Dismissal{
+	"lost-log": txn.DismissFindings, "unread": txn.DismissUnread, "old-backups": txn.DismissBackups, "reconcile": txn.DismissServices,
+}
 
 // Dismiss implements the RPC. It logs nothing unless status reports the trouble, so that it cannot hide a later one.
 func (s *recovery) Dismiss(ctx context.Context, req *decreev1.DismissRequest) (*decreev1.DismissResponse, error) {
@@ -76,7 +78,7 @@ func (s *recovery) Dismiss(ctx context.Context, req *decreev1.DismissRequest) (*
 	var bad invalidError
 	kind, ok := dismissals[req.GetKind()]
 	if !ok {
-		bad.add(reasonInvalidRequest, "kind", "must be lost-log, old-backups or reconcile")
+		bad.add(reasonInvalidRequest, "kind", "must be lost-log, unread, old-backups or reconcile")
 	}
 	if n := len(req.GetReason()); n == 0 || n > fsm.MaxAuditText {
 		bad.add(reasonInvalidRequest, "reason", "has %d bytes; the audit trail requires 1 to %d", n, fsm.MaxAuditText)
@@ -90,7 +92,7 @@ func (s *recovery) Dismiss(ctx context.Context, req *decreev1.DismissRequest) (*
 			if err := s.cfg.Node.Barrier(ctx); err != nil || !s.reports(kind) {
 				return &decreev1.DismissResponse{}, err
 			}
-			return &decreev1.DismissResponse{Dismissed: true}, s.cfg.Dismiss(ctx, operatorOf(ctx, req.GetReason()), kind)
+			return &decreev1.DismissResponse{Dismissed: true}, s.cfg.Dismiss(ctx, operatorOf(ctx, req.GetReason()), kind, req.GetForce())
 		},
 		remote: rpc(decreev1.NewRecoveryClient, decreev1.RecoveryClient.Dismiss, req),
 	})
@@ -99,7 +101,9 @@ func (s *recovery) Dismiss(ctx context.Context, req *decreev1.DismissRequest) (*
 func (s *recovery) reports(kind txn.Dismissal) bool {
 	switch status := s.status(); kind {
 	case txn.DismissFindings:
-		return status.GetLostLog() != nil
+		return status.GetLostLog().GetHalted() || len(status.GetLostLog().GetFindings()) > 0
+	case txn.DismissUnread:
+		return slices.ContainsFunc(status.GetLostLog().GetUnread(), func(d *decreev1.UnreadDatabase) bool { return !d.GetShared() })
 	case txn.DismissBackups:
 		return len(status.GetHealth().GetBackups().GetOldBackups()) > 0
 	default:
@@ -107,7 +111,7 @@ func (s *recovery) reports(kind txn.Dismissal) bool {
 	}
 }
 
-// lostLog returns nil if there is no evidence, or an operator has dismissed it.
+// lostLog returns nil if there is neither evidence nor doubt, or an operator has dismissed them.
 func (s *Server) lostLog(c txn.Cluster) *decreev1.LostLog {
 	var findings []*decreev1.Finding
 	for _, f := range s.cfg.Machine.Recovery().Findings {
@@ -122,10 +126,14 @@ func (s *Server) lostLog(c txn.Cluster) *decreev1.LostLog {
 			})
 		}
 	}
-	if len(findings) == 0 && !c.Halted {
+	var unread []*decreev1.UnreadDatabase
+	for _, d := range s.cfg.UnreadDatabases() {
+		unread = append(unread, &decreev1.UnreadDatabase{Participant: d.Participant, Error: clean(d.Error), Paused: d.Paused, Shared: d.Shared})
+	}
+	if len(findings)+len(unread) == 0 && !c.Halted {
 		return nil
 	}
-	return &decreev1.LostLog{Halted: c.Halted, Findings: findings}
+	return &decreev1.LostLog{Halted: c.Halted, Findings: findings, Unread: unread}
 }
 
 // addScan adds the results of the scan for forgotten commits, and the participants that it cannot cover.
@@ -170,6 +178,11 @@ func redactRecovery(status *decreev1.StatusResponse, sc *scope) {
 		for _, f := range l.Findings {
 			if hidden(f.GetParticipant()) {
 				f.Participant, f.Commits, f.NewestTxid = "", 0, ""
+			}
+		}
+		for _, d := range l.Unread {
+			if hidden(d.GetParticipant()) {
+				d.Participant, d.Error = "", ""
 			}
 		}
 	}

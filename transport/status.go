@@ -164,6 +164,7 @@ var refusals = [...]refusal{
 	{fsm.ErrNoCluster, codes.FailedPrecondition, reasonInvalidRequest},
 	{fsm.ErrTooManyParticipants, codes.FailedPrecondition, reasonInvalidRequest},
 	{fsm.ErrLagged, codes.Aborted, reasonWatchLagged},
+	{coordinator.ErrUnsafeDismissal, codes.FailedPrecondition, reasonParticipantUnfit},
 	{coordinator.ErrUnverified, codes.FailedPrecondition, reasonParticipantUnfit},
 	{coordinator.ErrServerRefused, codes.FailedPrecondition, reasonParticipantUnfit},
 	{participants.ErrUnfit, codes.FailedPrecondition, reasonParticipantUnfit},

@@ -71,7 +71,7 @@ func (s *unresolved) Decide(ctx context.Context, req *decreev1.DecideRequest) (*
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.DecideResponse]{
 		budget: joinBudget,
 		local: func(ctx context.Context) (*decreev1.DecideResponse, error) {
-			decided, err := s.cfg.Coordinator.Arbitrate(ctx, auditedDecisions(operatorOf(ctx, req.GetReason()), ids, decision))
+			decided, err := s.cfg.Coordinator.Arbitrate(ctx, auditedDecisions(operatorOf(ctx, req.GetReason()), ids, decision, req.GetForce()), req.GetForce())
 			if err != nil {
 				return nil, err
 			}
@@ -86,11 +86,15 @@ func (s *unresolved) Decide(ctx context.Context, req *decreev1.DecideRequest) (*
 }
 
 // auditedDecisions builds one audited Arbitrate command for each txid.
-func auditedDecisions(by fsm.Operator, ids []txn.TxID, d txn.Decision) []txn.Command {
+func auditedDecisions(by fsm.Operator, ids []txn.TxID, d txn.Decision, forced bool) []txn.Command {
+	detail := d.String()
+	if forced {
+		detail += ", forced"
+	}
 	commands := make([]txn.Command, len(ids))
 	for i, id := range ids {
 		commands[i] = fsm.Audited{
-			Who: by.Who, Action: "decide", Target: id.String(), Detail: d.String(), Why: by.Why,
+			Who: by.Who, Action: "decide", Target: id.String(), Detail: detail, Why: by.Why,
 			Command: txn.Arbitrate{ID: id, Decision: d, Detail: by.Who + ": " + by.Why},
 		}
 	}

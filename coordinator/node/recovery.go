@@ -21,12 +21,23 @@ func (s recoveryState) Record(ctx context.Context, epoch uint64, c txn.RecoveryC
 }
 
 // dismissed names each kind of dismissal in the audit trail.
-var dismissed = map[txn.Dismissal]string{txn.DismissFindings: "lost-log", txn.DismissBackups: "old-backups", txn.DismissServices: "reconcile"}
+var dismissed = map[txn.Dismissal]string{
+	txn.DismissFindings: "lost-log", txn.DismissUnread: "unread", txn.DismissBackups: "old-backups", txn.DismissServices: "reconcile",
+}
 
-// Dismiss ends a halt or a warning, and records that in the audit trail. It returns the errors of a coordinator.Log.
-func (n *Node) Dismiss(ctx context.Context, by fsm.Operator, kind txn.Dismissal) error {
+// Dismiss ends a halt, a wait or a warning, and records that in the audit trail. It returns the errors of a coordinator.Log,
+// and unless force is set those of [coordinator.Coordinator.CheckDismissal].
+func (n *Node) Dismiss(ctx context.Context, by fsm.Operator, kind txn.Dismissal, force bool) error {
+	audited := fsm.Audited{Who: by.Who, Why: by.Why, Action: "dismiss", Target: dismissed[kind], Command: kind}
+	if force {
+		audited.Detail = "forced"
+	} else if kind == txn.DismissFindings {
+		if err := n.Coordinator.CheckDismissal(ctx); err != nil {
+			return err
+		}
+	}
 	defer n.Coordinator.FollowHalt()
-	_, err := n.propose(ctx, n.withAudit(fsm.Audited{Who: by.Who, Why: by.Why, Action: "dismiss", Target: dismissed[kind], Command: kind}))
+	_, err := n.propose(ctx, n.withAudit(audited))
 	return err
 }
 

@@ -51,7 +51,7 @@ func TestRolledBackClusterHaltsUntilItIsDismissed(t *testing.T) {
 			t.Error("the halt did not preserve the known outcome and the prepared branch")
 		}
 
-		x.must(x.leader(nil).Dismiss(x.ctx(), fsm.Operator{Who: "ann"}, txn.DismissFindings))
+		x.must(x.leader(nil).Dismiss(x.ctx(), fsm.Operator{Who: "ann"}, txn.DismissFindings, false))
 		x.mustCommit("new", "orders")
 		x.stopAll()
 		x.startAll()
@@ -255,7 +255,7 @@ func TestConflictOfAMemberHaltsOnce(t *testing.T) {
 		resume()
 		x.wantHalted(true, 1)
 		x.wantRows("orders", 0)
-		x.must(x.leader(nil).Dismiss(x.ctx(), fsm.Operator{Who: "ann"}, txn.DismissFindings))
+		x.must(x.leader(nil).Dismiss(x.ctx(), fsm.Operator{Who: "ann"}, txn.DismissFindings, false))
 		x.wantHalted(false, 1)
 		x.must(x.leader(nil).Coordinator.ReportConflict(x.ctx(), "n1", 40, 2))
 		x.wantHalted(false, 1)
@@ -283,7 +283,7 @@ func TestRestoreAdoptsCommitsAndBlocksTheirKeys(t *testing.T) {
 			t.Fatalf("unresolved: %+v, %v", list, err)
 		}
 		x.wantKeyLost(dropped, "dropped", "billing")
-		_, err := c.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: kept, Decision: txn.Commit}, txn.Arbitrate{ID: dropped, Decision: txn.Abort}})
+		_, err := c.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: kept, Decision: txn.Commit}, txn.Arbitrate{ID: dropped, Decision: txn.Abort}}, false)
 		x.must(err)
 		x.mustCommit("dropped", "billing")
 

@@ -73,7 +73,7 @@ func TestRehearsalFencesOnlyWhatItUses(t *testing.T) {
 		if list, _, _, err := c.Unresolved(x.ctx()); err != nil || len(list) != 1 || list[0].ID != half {
 			t.Errorf("unresolved: %+v, %v; want the branch at the service", list, err)
 		}
-		_, err := c.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: half, Decision: txn.Commit}})
+		_, err := c.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: half, Decision: txn.Commit}}, false)
 		if err != nil || x.fakes["a"].Held() != 0 {
 			t.Errorf("the decision did not finish the branch: %v", err)
 		}
@@ -263,7 +263,7 @@ func TestOperatorEndsARehearsalWithoutOverrulingARow(t *testing.T) {
 		}
 		restore()
 		x.wantFenced()
-		decided, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}})
+		decided, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}}, false)
 		if err != nil || decided[0].Decision() != txn.Commit || x.leader(nil).Machine.Recovery().Scan.Shared {
 			t.Errorf("got %+v, %v; want a commit and the end of the rehearsal", decided, err)
 		}

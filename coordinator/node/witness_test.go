@@ -189,7 +189,7 @@ func (x *witnessCluster) inquire(id txn.TxID) (r coordinator.Result, err error) 
 func (x *witnessCluster) wantDecided(id txn.TxID, as, want txn.Decision) {
 	x.t.Helper()
 	command := fsm.Audited{Who: "ann", Action: "decide", Command: txn.Arbitrate{ID: id, Decision: as}}
-	if got, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{command}); err != nil || got[0].Decision() != want {
+	if got, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{command}, false); err != nil || got[0].Decision() != want {
 		x.t.Fatalf("got %+v, %v; want %s", got, err, want)
 	}
 }

@@ -167,7 +167,7 @@ func (w *World) arbitrateNext() (done bool) {
 		return false
 	}
 	decision := cmp.Or(u.Decided(), w.toldAbout(id), txn.Abort)
-	_, err = c.Arbitrate(ctx, []txn.Command{txn.Arbitrate{ID: id, Decision: decision}})
+	_, err = c.Arbitrate(ctx, []txn.Command{txn.Arbitrate{ID: id, Decision: decision}}, false)
 	w.log("an operator decides %s: %s (%v)", id, decision, err)
 	if err == nil && id.IsBatch() {
 		w.countBatchEvent(batchArbitrated)

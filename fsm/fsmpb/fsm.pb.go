@@ -4133,9 +4133,10 @@ type Recovery struct {
 	Scan             *RecordScan            `protobuf:"bytes,12,opt,name=scan,proto3" json:"scan,omitempty"`
 	Adopted          uint64                 `protobuf:"varint,13,opt,name=adopted,proto3" json:"adopted,omitempty"`
 	Reconciled       bool                   `protobuf:"varint,14,opt,name=reconciled,proto3" json:"reconciled,omitempty"`
-	Shared           bool                   `protobuf:"varint,15,opt,name=shared,proto3" json:"shared,omitempty"`        // from version 25
-	Blocking         bool                   `protobuf:"varint,16,opt,name=blocking,proto3" json:"blocking,omitempty"`    // from version 26
-	Unfinished       [][]byte               `protobuf:"bytes,17,rep,name=unfinished,proto3" json:"unfinished,omitempty"` // from version 26
+	Shared           bool                   `protobuf:"varint,15,opt,name=shared,proto3" json:"shared,omitempty"`                                          // from version 25
+	Blocking         bool                   `protobuf:"varint,16,opt,name=blocking,proto3" json:"blocking,omitempty"`                                      // from version 26; no longer written or read
+	Unfinished       [][]byte               `protobuf:"bytes,17,rep,name=unfinished,proto3" json:"unfinished,omitempty"`                                   // from version 26
+	UnreadDismissed  int64                  `protobuf:"varint,18,opt,name=unread_dismissed,json=unreadDismissed,proto3" json:"unread_dismissed,omitempty"` // from version 30
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -4287,6 +4288,13 @@ func (x *Recovery) GetUnfinished() [][]byte {
 		return x.Unfinished
 	}
 	return nil
+}
+
+func (x *Recovery) GetUnreadDismissed() int64 {
+	if x != nil {
+		return x.UnreadDismissed
+	}
+	return 0
 }
 
 var File_fsmpb_fsm_proto protoreflect.FileDescriptor
@@ -4611,7 +4619,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\rR\x04kind\"C\n" +
 	"\tUnchecked\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x14\n" +
-	"\x05since\x18\x02 \x01(\x03R\x05since\"\xc2\x04\n" +
+	"\x05since\x18\x02 \x01(\x03R\x05since\"\xed\x04\n" +
 	"\bRecovery\x12\x16\n" +
 	"\x06halted\x18\x01 \x01(\bR\x06halted\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\x04R\achecked\x123\n" +
@@ -4636,7 +4644,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\bblocking\x18\x10 \x01(\bR\bblocking\x12\x1e\n" +
 	"\n" +
 	"unfinished\x18\x11 \x03(\fR\n" +
-	"unfinishedB'Z%github.com/decree-tx/decree/fsm/fsmpbb\x06proto3"
+	"unfinished\x12)\n" +
+	"\x10unread_dismissed\x18\x12 \x01(\x03R\x0funreadDismissedB'Z%github.com/decree-tx/decree/fsm/fsmpbb\x06proto3"
 
 var (
 	file_fsmpb_fsm_proto_rawDescOnce sync.Once

@@ -19,6 +19,7 @@ type Recovery struct {
 	Findings         []Finding // oldest first, and at most one from each participant or node
 	Dismissed        Time      // unknown txids up to this time are not evidence
 	BackupsDismissed bool      // see DismissBackups
+	UnreadDismissed  Time      // when DismissUnread was last applied
 
 	// Commits may have been lost between LostSince and LostUntil. The period covers every restore and halt that
 	// is within the retention.
@@ -61,8 +62,6 @@ type Scan struct {
 	// Shared means that the old cluster may still be using the participants, as it does during a rehearsal. The scan
 	// then fences only the databases that new transactions use. See DismissOldCluster.
 	Shared bool
-	// Blocking makes keys wait for the scan even after an operator has accepted them. It is chosen at the restore.
-	Blocking bool
 	// Unfinished lists the recovered commits that had a prepared branch, oldest first. They may have others at
 	// participants that cannot list them, so each leader asks those.
 	Unfinished []TxID
@@ -249,6 +248,9 @@ const (
 	DismissServices
 	// DismissOldCluster confirms that a restored cluster replaces the old one, which it may now fence everywhere.
 	DismissOldCluster
+	// DismissUnread confirms that the log was not rolled back at the last full restart, so that no outcome waits for
+	// the databases that have not been read since. They are still checked before their first use.
+	DismissUnread
 )
 
 // Apply implements [RecoveryCommand].
@@ -269,6 +271,8 @@ func (d Dismissal) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
 		r.Scan.Reconciled = r.Scan.Required
 	case DismissOldCluster:
 		r.Scan.Shared = false
+	case DismissUnread:
+		r.UnreadDismissed = c.Now
 	}
 	return c, r
 }

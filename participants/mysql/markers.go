@@ -26,9 +26,15 @@ func (p *participant) Markers(ctx context.Context, q participants.MarkerQuery) (
 		if err != nil {
 			return err
 		}
-		if page.Retained, err = retainedSince(ctx, s, p.sql, q.Cluster, restored); err != nil {
+		since, err := restoredAt(restored)
+		if err != nil {
 			return err
 		}
+		fence, err := storedFence(ctx, s, p.sql, q.Cluster)
+		if err != nil {
+			return err
+		}
+		page.Retained, page.Epoch = max(since, fence.Horizon), fence.Epoch
 		return s.checkUnmoved(ctx)
 	})
 	return page, err

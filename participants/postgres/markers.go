@@ -28,7 +28,12 @@ func (p *participant) Markers(ctx context.Context, q participants.MarkerQuery) (
 		}
 		rows := responses[1].rows
 		page = sqldriver.MarkerPage(q, len(rows), func(i int) (string, string) { return rows[i].text(0), rows[i].text(1) })
-		page.Retained, err = retainedSince(responses[2].rows[0])
+		look := responses[2].rows[0]
+		if page.Retained, err = retainedSince(look); err != nil {
+			return err
+		}
+		fence, err := parseFence(look, 3)
+		page.Epoch = fence.Epoch
 		return err
 	})
 	return page, err

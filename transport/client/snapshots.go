@@ -88,9 +88,18 @@ func (c *Client) Evidence(ctx context.Context, txid string) (*decreev1.Unresolve
 
 // Decide permanently decides up to 1000 unresolved transactions. The reason is kept in the
 // audit trail. A transaction that is already decided keeps its decision, which is
-// returned.
+// returned. An abort fails with [ErrLost] while a database that may have committed is unread.
 func (c *Client) Decide(ctx context.Context, outcome Outcome, reason string, txids ...string) ([]*decreev1.Transaction, error) {
-	req := &decreev1.DecideRequest{Outcome: decreev1.Outcome(outcome), Reason: text(reason)}
+	return c.decide(ctx, outcome, reason, txids, false)
+}
+
+// ForceDecide is Decide even if a database that may have committed is unread. If it has, the abort becomes damage.
+func (c *Client) ForceDecide(ctx context.Context, outcome Outcome, reason string, txids ...string) ([]*decreev1.Transaction, error) {
+	return c.decide(ctx, outcome, reason, txids, true)
+}
+
+func (c *Client) decide(ctx context.Context, outcome Outcome, reason string, txids []string, force bool) ([]*decreev1.Transaction, error) {
+	req := &decreev1.DecideRequest{Outcome: decreev1.Outcome(outcome), Reason: text(reason), Force: force}
 	for _, id := range txids {
 		req.Txids = append(req.Txids, text(id))
 	}

@@ -17,6 +17,7 @@ func WithRecovery(best *decreev1.StatusResponse, loads []*decreev1.Load, others 
 	if best.GetLostLog().GetHalted() {
 		return first
 	}
+	first = append(first, unread(best.GetLostLog())...)
 	var fencedAt []string
 	for _, l := range loads {
 		if Down(l) && strings.Contains(l.GetLastError(), staleEpoch) || l.GetRecentFailures() > 0 && strings.Contains(l.GetRecentError(), staleEpoch) {
@@ -68,12 +69,19 @@ func LostLog(l *decreev1.LostLog) []Trouble {
 	}
 	t := Trouble{
 		Kind: "lost-log", Subject: "halted", Problem: "The cluster has halted because its log has lost commits.",
-		Lost:   "No transactions run, and prepared branches keep their locks.",
-		Remedy: "Stop all nodes, and then run decree cluster recover on the last leader, or decree snapshot restore if a backup is newer than their data.",
+		Lost: "No transactions run, and prepared branches keep their locks.",
+		Remedy: "If these nodes are a copy of a cluster that is still running, stop them. Otherwise stop all nodes, and then run decree cluster recover on the last leader, " +
+			"or decree snapshot restore if a backup is newer than their data.",
 	}
 	if !l.GetHalted() {
 		t.Subject, t.Problem = "running", "The cluster's log has lost commits."
 		t.Lost = "Because on_lost_log was warn, the cluster may report them as aborted, roll back their branches and run their keys again."
+	}
+	shared := slices.ContainsFunc(l.GetUnread(), (*decreev1.UnreadDatabase).GetShared)
+	if shared {
+		t.Problem = "Another copy of this cluster appears to be committing in its databases."
+		t.Lost = "This cluster does not write to those databases, and reports unknown txids and keys as unknown."
+		t.Remedy = "Stop the copy that should not be running. If that is the other one, stop these nodes too, and run decree cluster recover on the leader."
 	}
 	if len(facts) > 0 {
 		t.Lost = strings.Join(facts, " ") + " " + t.Lost
@@ -81,8 +89,41 @@ func LostLog(l *decreev1.LostLog) []Trouble {
 	if peer != nil {
 		t.Remedy = "Stop all nodes, and then run decree cluster recover on the data directory of " + peer.GetNode() + ", which has those commits."
 	}
+	if shared {
+		t.Remedy += " Only if there is no other copy, run decree cluster dismiss lost-log --force --reason TEXT"
+		return []Trouble{t}
+	}
 	t.Remedy += " Only if no node was rolled back, or this cluster is a clone with its own databases, run decree cluster dismiss lost-log --reason TEXT"
 	return []Trouble{t}
+}
+
+// unread returns one trouble for the databases that have not been read since the last full restart, or none.
+func unread(l *decreev1.LostLog) []Trouble {
+	var names, causes []string
+	remedy := ""
+	for _, d := range l.GetUnread() {
+		if d.GetShared() {
+			continue
+		}
+		name := cmp.Or(d.GetParticipant(), "a database that you may not see")
+		if names = append(names, name); d.GetPaused() {
+			causes = append(causes, name+" is paused.")
+			remedy = cmp.Or(remedy, "When its maintenance is over, run decree participant resume "+cmp.Or(d.GetParticipant(), "NAME")+".")
+		} else if d.GetError() != "" {
+			causes = append(causes, name+": "+Cause(d.GetError())+".")
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return []Trouble{{
+		Kind: "unread", Subject: strings.Join(names, ", "),
+		Problem: OneOrMore(names, "has", "have") + " not been read since all nodes restarted, so the cluster cannot rule out that its log has lost commits.",
+		Lost: strings.Join(append(causes, "Unknown txids and keys from before the restart stay unknown, and their prepared branches keep their locks. "+
+			"New transactions at other participants run."), " "),
+		Remedy: cmp.Or(remedy, "The wait ends once decree can read it.") +
+			" If you are sure that the nodes' data was not rolled back, end the wait now with decree cluster dismiss unread --reason TEXT",
+	}}
 }
 
 func evidence(f *decreev1.Finding) string {
@@ -107,7 +148,7 @@ func strayRows(l *decreev1.LostLog) (found []Trouble) {
 		if f.GetStray() {
 			found = append(found, Trouble{
 				Kind: "lost-log", Subject: f.GetParticipant(), Problem: evidence(f),
-				Lost:   "A rollback of the log does not explain this, so a branch was probably committed by hand. The cluster keeps working.",
+				Lost:   "A rollback of the log does not explain this, so a branch was probably committed by hand. The cluster keeps working, but aborts no unknown txid up to that one.",
 				Remedy: "Check that transaction's data, and then run decree cluster dismiss lost-log --reason TEXT",
 			})
 		}
@@ -199,7 +240,7 @@ func RecoveryNotes(best *decreev1.StatusResponse) (notes []string) {
 			". Check them with decree cluster recovery-report, and then run decree cluster dismiss reconcile --reason TEXT")
 	}
 	if waits := scanWaits(r); waits != "" && (r.GetScanComplete() || !r.GetKeysLost()) {
-		notes = append(notes, waits)
+		notes = append(notes, waits+" Keys that write there get BUSY until then.")
 	}
 	if last := best.GetHealth().GetBackups().GetLastVerified(); last != nil && last.AsTime().Sub(best.GetHorizon().AsTime()) < horizonMargin {
 		notes = append(notes, "The marker rows from the time of the last backup have expired or soon will, so a restore might not find every later commit. "+

@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -11,11 +12,6 @@ const (
 	// CheckedRows is how many of a database's newest commits a check reads. A rollback loses the newest ones, so
 	// more than one is needed only because txids come from different clocks.
 	CheckedRows = 100
-	// AbortDelay is the longest that aborts wait for the checks after a full restart.
-	AbortDelay = 2 * time.Second
-	// RetryDelay is the longest that the retry of an unknown transaction then waits for the checks of other databases.
-	// It allows for a new connection.
-	RetryDelay = 250 * time.Millisecond
 	// strayAge is how long the log must have continued after an unknown txid for its row to count as a stray one.
 	// It allows for clients with slow clocks.
 	strayAge = time.Minute
@@ -37,7 +33,7 @@ type Check struct {
 func NewCheck(c txn.Cluster, r txn.Recovery, participant string, registered bool) Check {
 	check := Check{Participant: participant, from: max(c.Restored.Until, r.Dismissed) + 1}
 	switch since, doubted := r.Doubted(c, participant); {
-	case r.Restarted == 0 || r.Restarted < c.Expired():
+	case r.Restarted == 0, !registered && r.Restarted < c.Expired():
 	case !registered: // Its registration may have been lost too.
 		check.Since, check.until = since, r.Restarted
 	case doubted:
@@ -58,6 +54,9 @@ func NewCheck(c txn.Cluster, r txn.Recovery, participant string, registered bool
 // after the next restart. Only a term's first one needs to look at old rows.
 func NewStrayCheck(c txn.Cluster, r txn.Recovery, participant string, now txn.Time, first bool) Check {
 	check := Check{Participant: participant, from: max(c.Restored.Until, r.Dismissed) + 1, until: now.Add(txn.MaxSkew)}
+	if r.Scan.Active(c) { // The scan has adopted the rows that were there, so any others come from a cluster that still runs.
+		check.from = max(min(c.Restored.Until, r.Restarted), r.Dismissed) + 1
+	}
 	if !first {
 		check.from = max(check.from, c.Now.Add(-strayAge))
 	}
@@ -75,6 +74,20 @@ func (c Check) Required() bool { return c.Since != 0 }
 // Query selects the rows to read.
 func (c Check) Query(cluster string, state txn.Cluster) participants.MarkerQuery {
 	return participants.MarkerQuery{Cluster: cluster, From: max(c.from, state.Expired()), Until: c.until, Limit: CheckedRows}
+}
+
+// NewestRows selects a database's newest commits since a time.
+func NewestRows(cluster string, from, now txn.Time) participants.MarkerQuery {
+	return participants.MarkerQuery{Cluster: cluster, From: from, Until: now.Add(txn.MaxSkew), Limit: CheckedRows}
+}
+
+// CommittedSince reports whether one of a database's rows is a commit that this cluster has run since a time. It has then
+// locked the copies with earlier epochs out of that database.
+func CommittedSince(log Log, rows []participants.Marker, since txn.Time) bool {
+	return slices.ContainsFunc(rows, func(row participants.Marker) bool {
+		tx, known := log.Transaction(row.TxID)
+		return known && !tx.Recovered && tx.Decision() == txn.Commit && tx.Staged.At >= since
+	})
 }
 
 // Judge returns the evidence in some rows, if there is any. It counts only after a barrier that follows the read,
@@ -105,7 +118,7 @@ func (c Check) Judge(log Log, rows []participants.Marker) (f txn.Finding, found 
 // lostBy reports whether a rollback explains why a transaction with a committed row is not committed in the log.
 // Any other abort that a row contradicts is ordinary damage, which its delivery finds.
 func (c Check) lostBy(id txn.TxID, tx *txn.Transaction) bool {
-	if tx == nil || presumedAborted(tx) && tx.Decided.At > c.Since {
+	if tx == nil || tx.Decision() == txn.Abort && tx.Branch(c.Participant) == 0 && tx.Decided.At > c.Since {
 		return id.Time() >= c.Since.Add(-strayAge)
 	}
 	return !tx.State.Decided()

@@ -1,6 +1,7 @@
 // Package recovery decides what the marker rows in the databases say about the log, and when the leader looks at its
 // participants. It performs no I/O and reads no clock. DESIGN.md has the argument.
 //
+//   - [Knowledge.Judge] says whether a txid or key has committed, has not, or is unknown.
 //   - [Check] finds out whether the log has lost commits.
 //   - [Pass] brings those commits back after a restore.
 //   - [Schedule] orders both, together with the scans for orphaned branches.

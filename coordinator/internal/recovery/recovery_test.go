@@ -226,23 +226,3 @@ func TestScheduleRunsEachJobAtItsOwnPace(t *testing.T) {
 	}
 }
 
-func TestPassSlowsDownOnlyWhileTransactionsRun(t *testing.T) {
-	var p Pace
-	now := time.Now()
-	for i, c := range []struct {
-		took, pause time.Duration
-		used        bool
-		commands    int
-	}{
-		{0, 0, true, PageRows},
-		{time.Millisecond, 4 * time.Millisecond, false, pacedAdoptions},
-		{time.Millisecond, 4 * time.Millisecond, false, pacedAdoptions},
-		{time.Minute, maxPause, true, pacedAdoptions},
-		{time.Minute, 0, false, PageRows},
-	} {
-		pause, commands := p.Next(now.Add(c.took), c.used)
-		if now = now.Add(c.took + pause); pause != c.pause || commands != c.commands {
-			t.Errorf("step %d: got a pause of %s and %d commands", i, pause, commands)
-		}
-	}
-}

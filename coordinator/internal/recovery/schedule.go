@@ -17,7 +17,7 @@ const (
 	// Batches ends orphaned batches during the grace period. No retry can take them over, and they usually lock a hot
 	// row. It is repeated because a prepare of the previous leader may still be on its way.
 	Batches
-	// Checks runs each required [Check] that has not passed.
+	// Checks runs each required [Check] that has not passed, or that of one database for which a request is waiting.
 	Checks
 	// Strays looks for stray marker rows. It begins late enough not to slow down a failover.
 	Strays
@@ -35,13 +35,14 @@ const KeysPause = 50 * time.Millisecond
 
 const (
 	batchesPause = 250 * time.Millisecond
+	checkPause   = 250 * time.Millisecond
 	reviewPause  = time.Second
 )
 
 // Job is work that never runs twice at once. Different jobs do, so a slow participant delays only its own.
 type Job struct {
 	Kind        Kind
-	Participant string // only for Keys
+	Participant string // only for Keys and Checks
 }
 
 // Schedule says when each job of a term runs. It is not safe for concurrent use.
@@ -132,6 +133,10 @@ func (s *Schedule) Done(job Job, now time.Time, more bool) {
 		pause = KeysPause
 	case Batches:
 		pause = batchesPause
+	case Checks:
+		if job.Participant != "" {
+			pause = checkPause
+		}
 	case Markers, Unlisted, Review:
 		pause = reviewPause
 	}

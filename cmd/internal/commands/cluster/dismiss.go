@@ -17,6 +17,10 @@ const dismissHelp = `Ends a problem that "decree status" reports, and records yo
 
   lost-log     Ignore the commits that a database or a node has and the log lacks. This ends
                a halt, and recovers nothing. Use it for a clone, or for stray marker rows.
+               It is refused if another copy of the cluster has used a database since this
+               one started, or if a database would reject this cluster's leader.
+  unread       Confirm that the nodes' data was not rolled back at their last restart, so that
+               no outcome waits for the databases that decree has not read since.
   old-backups  Confirm that this cluster was meant to start empty, although there are backups
                of an earlier cluster with the same nodes.
   reconcile    Confirm that you have reconciled the services and brokers after a restore.
@@ -25,11 +29,11 @@ If there is nothing to dismiss, the command says so and exits with 0.`
 
 func dismissCommand(env *cli.Env) *cobra.Command {
 	var reason string
-	var yes bool
-	kinds := []string{"lost-log", "old-backups", "reconcile"}
+	var yes, force bool
+	kinds := []string{"lost-log", "unread", "old-backups", "reconcile"}
 	cmd := &cobra.Command{
-		Use:       "dismiss lost-log|old-backups|reconcile",
-		Short:     "end a halt, or a warning about lost commits",
+		Use:       "dismiss lost-log|unread|old-backups|reconcile",
+		Short:     "end a halt, or a wait or warning about lost commits",
 		Long:      dismissHelp,
 		Example:   "  decree cluster dismiss reconcile --reason 'captured the 3 open holds'",
 		Args:      cobra.ExactArgs(1),
@@ -38,7 +42,7 @@ func dismissCommand(env *cli.Env) *cobra.Command {
 			kind := args[0]
 			switch {
 			case !slices.Contains(kinds, kind):
-				return cli.Usagef("cannot dismiss %q: expected lost-log, old-backups or reconcile", kind)
+				return cli.Usagef("cannot dismiss %q: expected lost-log, unread, old-backups or reconcile", kind)
 			case reason == "":
 				return cli.Usagef("--reason is required: describe why the problem can be dismissed")
 			case kind == "lost-log" && !yes:
@@ -46,7 +50,11 @@ func dismissCommand(env *cli.Env) *cobra.Command {
 					return err
 				}
 			}
-			dismissed, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) (bool, error) { return c.Dismiss(ctx, kind, reason) })
+			dismiss := c.Dismiss
+			if force {
+				dismiss = c.ForceDismiss
+			}
+			dismissed, err := cli.Request(ctx, env.Conn.RequestTimeout, func(ctx context.Context) (bool, error) { return dismiss(ctx, kind, reason) })
 			if err != nil {
 				return err
 			}
@@ -59,6 +67,7 @@ func dismissCommand(env *cli.Env) *cobra.Command {
 	}
 	cmd.Flags().StringVar(&reason, "reason", "", "reason to record in the audit log (required)")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation before ending a halt")
+	cmd.Flags().BoolVar(&force, "force", false, "dismiss lost-log even if the databases show another copy of the cluster")
 	return cmd
 }
 

@@ -133,6 +133,9 @@ keeps its decision.
 If a restore lost a transaction's branches, a commit sends nothing to its services and brokers.
 The command then names the ones that you must check by hand.
 
+An abort is refused while decree cannot read a database in which the transaction may have
+committed. With --force, it is accepted, and becomes damage if that database shows a commit.
+
 With --as evident, each transaction is decided according to its participants' evidence, and
 is skipped if there is no conclusive evidence.
 
@@ -141,7 +144,7 @@ request. If a request fails, the command prints the decisions that it has made a
 
 func decideCommand(env *cli.Env) *cobra.Command {
 	var as, reason string
-	var all, yes bool
+	var all, yes, force bool
 	cmd := &cobra.Command{
 		Use:   "decide TXID...",
 		Short: "decide unresolved transactions manually",
@@ -168,7 +171,7 @@ func decideCommand(env *cli.Env) *cobra.Command {
 					return err
 				}
 			}
-			return decide(ctx, env, c, as, reason, args)
+			return decide(ctx, env, c, as, reason, args, force)
 		}),
 	}
 	flags := cmd.Flags()
@@ -176,6 +179,7 @@ func decideCommand(env *cli.Env) *cobra.Command {
 	flags.StringVar(&reason, "reason", "", "reason to record with the decision")
 	flags.BoolVar(&all, "all", false, "decide all unresolved transactions")
 	flags.BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	flags.BoolVar(&force, "force", false, "abort even if a database that decree cannot read may have committed")
 	return cmd
 }
 
@@ -229,12 +233,12 @@ type decision struct {
 	branchesUnknown bool
 }
 
-func decide(ctx context.Context, env *cli.Env, c *client.Client, as, reason string, txids []string) error {
+func decide(ctx context.Context, env *cli.Env, c *client.Client, as, reason string, txids []string, force bool) error {
 	defer env.Progress("deciding")()
 	results := []decision{}
 	defer func() { warnOfServices(ctx, env, c, results) }()
 	for _, id := range txids {
-		made, err := decideOne(ctx, env, c, as, reason, id)
+		made, err := decideOne(ctx, env, c, as, reason, id, force)
 		if err != nil {
 			if len(results) > 0 {
 				showDecisions(env, results)
@@ -263,12 +267,15 @@ func warnOfServices(ctx context.Context, env *cli.Env, c *client.Client, results
 	}
 }
 
-func decideOne(ctx context.Context, env *cli.Env, c *client.Client, as, reason, txid string) (results []decision, err error) {
+func decideOne(ctx context.Context, env *cli.Env, c *client.Client, as, reason, txid string, force bool) (results []decision, err error) {
 	outcome, err := outcomeFor(ctx, env, c, as, txid)
 	if err != nil || outcome == client.Undecided {
 		return []decision{{TxID: txid}}, err
 	}
 	made, err := cli.Request(ctx, env.Conn.ExplicitTimeout(), func(ctx context.Context) ([]*decreev1.Transaction, error) {
+		if force {
+			return c.ForceDecide(ctx, outcome, reason, txid)
+		}
 		return c.Decide(ctx, outcome, reason, txid)
 	})
 	for _, t := range made {

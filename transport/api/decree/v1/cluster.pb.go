@@ -625,6 +625,7 @@ type LostLog struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Halted        bool                   `protobuf:"varint,1,opt,name=halted,proto3" json:"halted,omitempty"` // the cluster only reports the outcomes that it knows
 	Findings      []*Finding             `protobuf:"bytes,2,rep,name=findings,proto3" json:"findings,omitempty"`
+	Unread        []*UnreadDatabase      `protobuf:"bytes,3,rep,name=unread,proto3" json:"unread,omitempty"` // set only by the leader
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -673,6 +674,83 @@ func (x *LostLog) GetFindings() []*Finding {
 	return nil
 }
 
+func (x *LostLog) GetUnread() []*UnreadDatabase {
+	if x != nil {
+		return x.Unread
+	}
+	return nil
+}
+
+// UnreadDatabase may have commits that the log lacks, so some outcomes are unknown. The first two
+// fields are empty unless the caller may see the participant.
+type UnreadDatabase struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
+	Error         string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"` // why it has not been read since the last full restart, unless it is paused or shared
+	Paused        bool                   `protobuf:"varint,3,opt,name=paused,proto3" json:"paused,omitempty"`
+	Shared        bool                   `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"` // another copy of this cluster commits there
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnreadDatabase) Reset() {
+	*x = UnreadDatabase{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnreadDatabase) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnreadDatabase) ProtoMessage() {}
+
+func (x *UnreadDatabase) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnreadDatabase.ProtoReflect.Descriptor instead.
+func (*UnreadDatabase) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *UnreadDatabase) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *UnreadDatabase) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *UnreadDatabase) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
+func (x *UnreadDatabase) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
 // Finding is a database or a member that has commits which the log lacks. The first three fields
 // are empty unless the caller may see the participant.
 type Finding struct {
@@ -691,7 +769,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -703,7 +781,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -716,7 +794,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Finding) GetParticipant() string {
@@ -790,7 +868,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -802,7 +880,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -815,7 +893,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Health) GetFailureTolerance() uint32 {
@@ -861,7 +939,7 @@ type Backups struct {
 
 func (x *Backups) Reset() {
 	*x = Backups{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -873,7 +951,7 @@ func (x *Backups) String() string {
 func (*Backups) ProtoMessage() {}
 
 func (x *Backups) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -886,7 +964,7 @@ func (x *Backups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backups.ProtoReflect.Descriptor instead.
 func (*Backups) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Backups) GetLastVerified() *timestamppb.Timestamp {
@@ -934,7 +1012,7 @@ type MemberHealth struct {
 
 func (x *MemberHealth) Reset() {
 	*x = MemberHealth{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -946,7 +1024,7 @@ func (x *MemberHealth) String() string {
 func (*MemberHealth) ProtoMessage() {}
 
 func (x *MemberHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -959,7 +1037,7 @@ func (x *MemberHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberHealth.ProtoReflect.Descriptor instead.
 func (*MemberHealth) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MemberHealth) GetId() string {
@@ -1010,7 +1088,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1022,7 +1100,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1035,7 +1113,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *HealthCheck) GetState() HealthState {
@@ -1070,7 +1148,7 @@ type SettingDifference struct {
 
 func (x *SettingDifference) Reset() {
 	*x = SettingDifference{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[9]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1160,7 @@ func (x *SettingDifference) String() string {
 func (*SettingDifference) ProtoMessage() {}
 
 func (x *SettingDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[9]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1173,7 @@ func (x *SettingDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingDifference.ProtoReflect.Descriptor instead.
 func (*SettingDifference) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SettingDifference) GetName() string {
@@ -1123,7 +1201,7 @@ type SettingValue struct {
 
 func (x *SettingValue) Reset() {
 	*x = SettingValue{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[10]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1213,7 @@ func (x *SettingValue) String() string {
 func (*SettingValue) ProtoMessage() {}
 
 func (x *SettingValue) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[10]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1226,7 @@ func (x *SettingValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingValue.ProtoReflect.Descriptor instead.
 func (*SettingValue) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SettingValue) GetValue() string {
@@ -1183,7 +1261,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[11]
+	mi := &file_decree_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1195,7 +1273,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[11]
+	mi := &file_decree_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1208,7 +1286,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Caller) GetIdentity() string {
@@ -1260,7 +1338,7 @@ type FailingRequests struct {
 
 func (x *FailingRequests) Reset() {
 	*x = FailingRequests{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[12]
+	mi := &file_decree_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1350,7 @@ func (x *FailingRequests) String() string {
 func (*FailingRequests) ProtoMessage() {}
 
 func (x *FailingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[12]
+	mi := &file_decree_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1363,7 @@ func (x *FailingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailingRequests.ProtoReflect.Descriptor instead.
 func (*FailingRequests) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FailingRequests) GetKind() string {
@@ -1324,7 +1402,7 @@ type RequestFailure struct {
 
 func (x *RequestFailure) Reset() {
 	*x = RequestFailure{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[13]
+	mi := &file_decree_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1336,7 +1414,7 @@ func (x *RequestFailure) String() string {
 func (*RequestFailure) ProtoMessage() {}
 
 func (x *RequestFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[13]
+	mi := &file_decree_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1349,7 +1427,7 @@ func (x *RequestFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestFailure.ProtoReflect.Descriptor instead.
 func (*RequestFailure) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RequestFailure) GetReason() string {
@@ -1401,7 +1479,7 @@ type Restoration struct {
 
 func (x *Restoration) Reset() {
 	*x = Restoration{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[14]
+	mi := &file_decree_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1413,7 +1491,7 @@ func (x *Restoration) String() string {
 func (*Restoration) ProtoMessage() {}
 
 func (x *Restoration) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[14]
+	mi := &file_decree_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1426,7 +1504,7 @@ func (x *Restoration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restoration.ProtoReflect.Descriptor instead.
 func (*Restoration) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Restoration) GetTxidsLostUntil() *timestamppb.Timestamp {
@@ -1518,7 +1596,7 @@ type DatabaseScan struct {
 
 func (x *DatabaseScan) Reset() {
 	*x = DatabaseScan{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[15]
+	mi := &file_decree_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1530,7 +1608,7 @@ func (x *DatabaseScan) String() string {
 func (*DatabaseScan) ProtoMessage() {}
 
 func (x *DatabaseScan) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[15]
+	mi := &file_decree_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1543,7 +1621,7 @@ func (x *DatabaseScan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseScan.ProtoReflect.Descriptor instead.
 func (*DatabaseScan) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DatabaseScan) GetParticipant() string {
@@ -1578,7 +1656,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[16]
+	mi := &file_decree_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1590,7 +1668,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[16]
+	mi := &file_decree_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1603,7 +1681,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AddNodeRequest) GetId() string {
@@ -1635,7 +1713,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[17]
+	mi := &file_decree_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1647,7 +1725,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[17]
+	mi := &file_decree_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1660,7 +1738,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 type RemoveNodeRequest struct {
@@ -1673,7 +1751,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[18]
+	mi := &file_decree_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1685,7 +1763,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[18]
+	mi := &file_decree_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1698,7 +1776,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RemoveNodeRequest) GetId() string {
@@ -1723,7 +1801,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[19]
+	mi := &file_decree_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1735,7 +1813,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[19]
+	mi := &file_decree_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1748,7 +1826,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 type TransferLeadershipRequest struct {
@@ -1761,7 +1839,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[20]
+	mi := &file_decree_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +1851,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[20]
+	mi := &file_decree_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +1864,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -1811,7 +1889,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[21]
+	mi := &file_decree_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1823,7 +1901,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[21]
+	mi := &file_decree_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1836,7 +1914,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 var File_decree_v1_cluster_proto protoreflect.FileDescriptor
@@ -1886,10 +1964,16 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x11access_file_stale\x18\x1c \x01(\bR\x0faccessFileStale\x12)\n" +
 	"\x06caller\x18\x1b \x01(\v2\x11.decree.v1.CallerR\x06caller\x12)\n" +
 	"\x06health\x18\x1d \x01(\v2\x11.decree.v1.HealthR\x06health\x12-\n" +
-	"\blost_log\x18\x1e \x01(\v2\x12.decree.v1.LostLogR\alostLog\"Q\n" +
+	"\blost_log\x18\x1e \x01(\v2\x12.decree.v1.LostLogR\alostLog\"\x84\x01\n" +
 	"\aLostLog\x12\x16\n" +
 	"\x06halted\x18\x01 \x01(\bR\x06halted\x12.\n" +
-	"\bfindings\x18\x02 \x03(\v2\x12.decree.v1.FindingR\bfindings\"\xf5\x01\n" +
+	"\bfindings\x18\x02 \x03(\v2\x12.decree.v1.FindingR\bfindings\x121\n" +
+	"\x06unread\x18\x03 \x03(\v2\x19.decree.v1.UnreadDatabaseR\x06unread\"x\n" +
+	"\x0eUnreadDatabase\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x14\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\x12\x16\n" +
+	"\x06paused\x18\x03 \x01(\bR\x06paused\x12\x16\n" +
+	"\x06shared\x18\x04 \x01(\bR\x06shared\"\xf5\x01\n" +
 	"\aFinding\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
 	"\acommits\x18\x02 \x01(\rR\acommits\x12\x1f\n" +
@@ -2028,7 +2112,7 @@ func file_decree_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_decree_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_decree_v1_cluster_proto_goTypes = []any{
 	(HealthState)(0),                   // 0: decree.v1.HealthState
 	(HealthCause)(0),                   // 1: decree.v1.HealthCause
@@ -2037,70 +2121,72 @@ var file_decree_v1_cluster_proto_goTypes = []any{
 	(*StatusRequest)(nil),              // 4: decree.v1.StatusRequest
 	(*StatusResponse)(nil),             // 5: decree.v1.StatusResponse
 	(*LostLog)(nil),                    // 6: decree.v1.LostLog
-	(*Finding)(nil),                    // 7: decree.v1.Finding
-	(*Health)(nil),                     // 8: decree.v1.Health
-	(*Backups)(nil),                    // 9: decree.v1.Backups
-	(*MemberHealth)(nil),               // 10: decree.v1.MemberHealth
-	(*HealthCheck)(nil),                // 11: decree.v1.HealthCheck
-	(*SettingDifference)(nil),          // 12: decree.v1.SettingDifference
-	(*SettingValue)(nil),               // 13: decree.v1.SettingValue
-	(*Caller)(nil),                     // 14: decree.v1.Caller
-	(*FailingRequests)(nil),            // 15: decree.v1.FailingRequests
-	(*RequestFailure)(nil),             // 16: decree.v1.RequestFailure
-	(*Restoration)(nil),                // 17: decree.v1.Restoration
-	(*DatabaseScan)(nil),               // 18: decree.v1.DatabaseScan
-	(*AddNodeRequest)(nil),             // 19: decree.v1.AddNodeRequest
-	(*AddNodeResponse)(nil),            // 20: decree.v1.AddNodeResponse
-	(*RemoveNodeRequest)(nil),          // 21: decree.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 22: decree.v1.RemoveNodeResponse
-	(*TransferLeadershipRequest)(nil),  // 23: decree.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 24: decree.v1.TransferLeadershipResponse
-	(*timestamppb.Timestamp)(nil),      // 25: google.protobuf.Timestamp
-	(*Group)(nil),                      // 26: decree.v1.Group
-	(*durationpb.Duration)(nil),        // 27: google.protobuf.Duration
+	(*UnreadDatabase)(nil),             // 7: decree.v1.UnreadDatabase
+	(*Finding)(nil),                    // 8: decree.v1.Finding
+	(*Health)(nil),                     // 9: decree.v1.Health
+	(*Backups)(nil),                    // 10: decree.v1.Backups
+	(*MemberHealth)(nil),               // 11: decree.v1.MemberHealth
+	(*HealthCheck)(nil),                // 12: decree.v1.HealthCheck
+	(*SettingDifference)(nil),          // 13: decree.v1.SettingDifference
+	(*SettingValue)(nil),               // 14: decree.v1.SettingValue
+	(*Caller)(nil),                     // 15: decree.v1.Caller
+	(*FailingRequests)(nil),            // 16: decree.v1.FailingRequests
+	(*RequestFailure)(nil),             // 17: decree.v1.RequestFailure
+	(*Restoration)(nil),                // 18: decree.v1.Restoration
+	(*DatabaseScan)(nil),               // 19: decree.v1.DatabaseScan
+	(*AddNodeRequest)(nil),             // 20: decree.v1.AddNodeRequest
+	(*AddNodeResponse)(nil),            // 21: decree.v1.AddNodeResponse
+	(*RemoveNodeRequest)(nil),          // 22: decree.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 23: decree.v1.RemoveNodeResponse
+	(*TransferLeadershipRequest)(nil),  // 24: decree.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 25: decree.v1.TransferLeadershipResponse
+	(*timestamppb.Timestamp)(nil),      // 26: google.protobuf.Timestamp
+	(*Group)(nil),                      // 27: decree.v1.Group
+	(*durationpb.Duration)(nil),        // 28: google.protobuf.Duration
 }
 var file_decree_v1_cluster_proto_depIdxs = []int32{
 	3,  // 0: decree.v1.StatusResponse.nodes:type_name -> decree.v1.Node
-	25, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
-	25, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
-	26, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
-	15, // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
-	17, // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
-	14, // 6: decree.v1.StatusResponse.caller:type_name -> decree.v1.Caller
-	8,  // 7: decree.v1.StatusResponse.health:type_name -> decree.v1.Health
+	26, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
+	26, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
+	27, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
+	16, // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
+	18, // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
+	15, // 6: decree.v1.StatusResponse.caller:type_name -> decree.v1.Caller
+	9,  // 7: decree.v1.StatusResponse.health:type_name -> decree.v1.Health
 	6,  // 8: decree.v1.StatusResponse.lost_log:type_name -> decree.v1.LostLog
-	7,  // 9: decree.v1.LostLog.findings:type_name -> decree.v1.Finding
-	25, // 10: decree.v1.Finding.lost_since:type_name -> google.protobuf.Timestamp
-	10, // 11: decree.v1.Health.members:type_name -> decree.v1.MemberHealth
-	12, // 12: decree.v1.Health.different_settings:type_name -> decree.v1.SettingDifference
-	9,  // 13: decree.v1.Health.backups:type_name -> decree.v1.Backups
-	25, // 14: decree.v1.Backups.last_verified:type_name -> google.protobuf.Timestamp
-	11, // 15: decree.v1.MemberHealth.replicating:type_name -> decree.v1.HealthCheck
-	11, // 16: decree.v1.MemberHealth.can_lead:type_name -> decree.v1.HealthCheck
-	11, // 17: decree.v1.MemberHealth.can_restart:type_name -> decree.v1.HealthCheck
-	0,  // 18: decree.v1.HealthCheck.state:type_name -> decree.v1.HealthState
-	1,  // 19: decree.v1.HealthCheck.cause:type_name -> decree.v1.HealthCause
-	13, // 20: decree.v1.SettingDifference.values:type_name -> decree.v1.SettingValue
-	27, // 21: decree.v1.Caller.max_timeout:type_name -> google.protobuf.Duration
-	16, // 22: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
-	25, // 23: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
-	25, // 24: decree.v1.Restoration.lost_since:type_name -> google.protobuf.Timestamp
-	25, // 25: decree.v1.Restoration.lost_until:type_name -> google.protobuf.Timestamp
-	18, // 26: decree.v1.Restoration.scans:type_name -> decree.v1.DatabaseScan
-	2,  // 27: decree.v1.DatabaseScan.state:type_name -> decree.v1.ScanState
-	4,  // 28: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
-	19, // 29: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
-	21, // 30: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
-	23, // 31: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
-	5,  // 32: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
-	20, // 33: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
-	22, // 34: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
-	24, // 35: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
-	32, // [32:36] is the sub-list for method output_type
-	28, // [28:32] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	8,  // 9: decree.v1.LostLog.findings:type_name -> decree.v1.Finding
+	7,  // 10: decree.v1.LostLog.unread:type_name -> decree.v1.UnreadDatabase
+	26, // 11: decree.v1.Finding.lost_since:type_name -> google.protobuf.Timestamp
+	11, // 12: decree.v1.Health.members:type_name -> decree.v1.MemberHealth
+	13, // 13: decree.v1.Health.different_settings:type_name -> decree.v1.SettingDifference
+	10, // 14: decree.v1.Health.backups:type_name -> decree.v1.Backups
+	26, // 15: decree.v1.Backups.last_verified:type_name -> google.protobuf.Timestamp
+	12, // 16: decree.v1.MemberHealth.replicating:type_name -> decree.v1.HealthCheck
+	12, // 17: decree.v1.MemberHealth.can_lead:type_name -> decree.v1.HealthCheck
+	12, // 18: decree.v1.MemberHealth.can_restart:type_name -> decree.v1.HealthCheck
+	0,  // 19: decree.v1.HealthCheck.state:type_name -> decree.v1.HealthState
+	1,  // 20: decree.v1.HealthCheck.cause:type_name -> decree.v1.HealthCause
+	14, // 21: decree.v1.SettingDifference.values:type_name -> decree.v1.SettingValue
+	28, // 22: decree.v1.Caller.max_timeout:type_name -> google.protobuf.Duration
+	17, // 23: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
+	26, // 24: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
+	26, // 25: decree.v1.Restoration.lost_since:type_name -> google.protobuf.Timestamp
+	26, // 26: decree.v1.Restoration.lost_until:type_name -> google.protobuf.Timestamp
+	19, // 27: decree.v1.Restoration.scans:type_name -> decree.v1.DatabaseScan
+	2,  // 28: decree.v1.DatabaseScan.state:type_name -> decree.v1.ScanState
+	4,  // 29: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
+	20, // 30: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
+	22, // 31: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
+	24, // 32: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
+	5,  // 33: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
+	21, // 34: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
+	23, // 35: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
+	25, // 36: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
+	33, // [33:37] is the sub-list for method output_type
+	29, // [29:33] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_cluster_proto_init() }
@@ -2115,7 +2201,7 @@ func file_decree_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_cluster_proto_rawDesc), len(file_decree_v1_cluster_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

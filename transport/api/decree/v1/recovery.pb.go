@@ -268,8 +268,9 @@ func (x *RecoveredCommit) GetBranchesUnknown() bool {
 
 type DismissRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`     // the kind of trouble: lost-log, old-backups or reconcile
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`     // the kind of trouble: lost-log, unread, old-backups or reconcile
 	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"` // for the audit trail; 1 to 512 bytes
+	Force         bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`  // dismiss lost-log although the databases show another copy of this cluster
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -316,6 +317,13 @@ func (x *DismissRequest) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *DismissRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
 }
 
 type DismissResponse struct {
@@ -380,10 +388,11 @@ const file_decree_v1_recovery_proto_rawDesc = "" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"P\n" +
 	"\x0fRecoveredCommit\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12)\n" +
-	"\x10branches_unknown\x18\x02 \x01(\bR\x0fbranchesUnknown\"<\n" +
+	"\x10branches_unknown\x18\x02 \x01(\bR\x0fbranchesUnknown\"R\n" +
 	"\x0eDismissRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"/\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"/\n" +
 	"\x0fDismissResponse\x12\x1c\n" +
 	"\tdismissed\x18\x01 \x01(\bR\tdismissed2\x83\x02\n" +
 	"\bRecovery\x12L\n" +

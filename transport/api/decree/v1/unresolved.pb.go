@@ -402,6 +402,7 @@ type DecideRequest struct {
 	Txids         []string               `protobuf:"bytes,1,rep,name=txids,proto3" json:"txids,omitempty"`                             // at most 1000
 	Outcome       Outcome                `protobuf:"varint,2,opt,name=outcome,proto3,enum=decree.v1.Outcome" json:"outcome,omitempty"` // committed or aborted
 	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`                           // for the audit trail
+	Force         bool                   `protobuf:"varint,4,opt,name=force,proto3" json:"force,omitempty"`                            // abort although a database that decree has not read may have committed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -455,6 +456,13 @@ func (x *DecideRequest) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *DecideRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
 }
 
 type DecideResponse struct {
@@ -527,11 +535,12 @@ const file_decree_v1_unresolved_proto_rawDesc = "" +
 	"\x12GetEvidenceRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\"Y\n" +
 	"\x13GetEvidenceResponse\x12B\n" +
-	"\vtransaction\x18\x01 \x01(\v2 .decree.v1.UnresolvedTransactionR\vtransaction\"k\n" +
+	"\vtransaction\x18\x01 \x01(\v2 .decree.v1.UnresolvedTransactionR\vtransaction\"\x81\x01\n" +
 	"\rDecideRequest\x12\x14\n" +
 	"\x05txids\x18\x01 \x03(\tR\x05txids\x12,\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2\x12.decree.v1.OutcomeR\aoutcome\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"L\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05force\x18\x04 \x01(\bR\x05force\"L\n" +
 	"\x0eDecideResponse\x12:\n" +
 	"\ftransactions\x18\x01 \x03(\v2\x16.decree.v1.TransactionR\ftransactions*\x81\x01\n" +
 	"\fBranchStatus\x12\x1d\n" +

@@ -1,0 +1,258 @@
+package coordinator
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/coordinator/internal/recovery"
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// This file asks recovery.Knowledge.Judge before the leader logs an abort or runs a request (R19). term.mu is held
+// unless a comment says otherwise.
+
+// keyLog implements recovery.KeyLog.
+type keyLog struct{ t *term }
+
+func (l keyLog) Cluster() txn.Cluster { return l.t.view.Cluster() }
+
+func (l keyLog) Transaction(id txn.TxID) (*txn.Transaction, bool) { return l.t.view.Transaction(id) }
+
+func (l keyLog) ForgottenRun(owner txn.Owner, key string) *txn.Transaction {
+	if l.t.cfg.Recovery == nil || !l.Cluster().RetainsRestore() {
+		return nil
+	}
+	return l.t.cfg.Recovery.ForgottenRun(owner, key)
+}
+
+// knowledge returns what is known of the databases that matter to a question.
+func (t *term) knowledge(q recovery.Question) recovery.Knowledge {
+	k, cluster, all := recovery.Knowledge{Log: keyLog{t}}, t.view.Cluster(), !q.Limited
+	for i := range q.At {
+		if w, doubted := t.witness(q.At[i].Participant, cluster); doubted {
+			k.Witnesses = append(k.Witnesses, w)
+			all = all || w.Unlisted || len(w.Prepared) > 0
+		}
+	}
+	if all {
+		k.Witnesses = t.witnesses()
+	}
+	if len(k.Witnesses) > 0 || q.Unused {
+		k.Restarted = t.recoveryState().Restarted
+	}
+	return k
+}
+
+// witnesses returns the databases that may have commits that the log lacks, sorted by name.
+func (t *term) witnesses() (all []recovery.Witness) {
+	for _, name := range t.databaseNames() {
+		if w, doubted := t.witness(name, t.view.Cluster()); doubted {
+			all = append(all, w)
+		}
+	}
+	return all
+}
+
+// witness reports false for a participant that has no commit that the log lacks, or is not a database.
+func (t *term) witness(name string, cluster txn.Cluster) (w recovery.Witness, doubted bool) {
+	q := t.queues[name]
+	if q != nil && q.reading.trusted && !q.awaitsScan(cluster) {
+		return w, false
+	}
+	if _, registered := t.view.Participant(name); !registered {
+		return w, false
+	}
+	if q = t.queue(name); t.hasMarkers(name) {
+		w = t.logChecks.witness(q)
+	}
+	q.reading.trusted = w.Doubts == recovery.Doubts{} && len(w.Prepared) == 0
+	if q.awaitsScan(cluster) {
+		w.Unfenced = t.markers.at(name, q.scope()).readToEnd
+		w.Unscanned = !w.Unfenced
+	}
+	return w, !q.reading.trusted || w.Unfenced || w.Unscanned
+}
+
+// judge answers a question. If the answer is unknown, it starts the read that may change that.
+func (t *term) judge(q recovery.Question) recovery.Verdict {
+	v := t.knowledge(q).Judge(q)
+	if w := v.Witness; w.Unchecked || w.Unlisted {
+		t.scans.request(recovery.Job{Kind: recovery.Checks, Participant: w.Name})
+	} else if w.Unscanned || w.Unfenced {
+		t.scans.hurry(recovery.Job{Kind: recovery.Markers})
+	}
+	return v
+}
+
+// errUnread is the error for an outcome that depends on a database. It does not name that database, which the caller
+// may not be allowed to see.
+var errUnread = fmt.Errorf("%w: a database may have commits that the log lacks; "+
+	"send the request again later, and run decree status for the command that ends the wait", ErrOutcomeUnknown)
+
+// checkUncommitted returns an error if it is unknown whether a txid or key has committed, or if a forgotten run of the
+// key has. A txid that the log has as committed passes, because the state machine keeps its decision.
+func (t *term) checkUncommitted(q recovery.Question) error {
+	v := t.judge(q)
+	if err := forgottenRun(q, v); err != nil || v.Answer != recovery.Unknown {
+		return err
+	}
+	return t.worthWaiting(errUnread)
+}
+
+func forgottenRun(q recovery.Question, v recovery.Verdict) error {
+	if q.Key == "" || v.Run == nil {
+		return nil
+	}
+	return txn.ForgottenRunError{ID: v.Run.ID, Committed: v.Answer == recovery.Committed}
+}
+
+// runOf asks whether the content of a request has committed under its key or txid.
+func runOf(s txn.Stage) recovery.Question {
+	return recovery.Question{ID: s.ID, Owner: s.Owner, Key: s.Key, Limited: true, At: s.Branches}
+}
+
+// checkNewTxID is checkRun for a request without a key. running means that an application has started the branches.
+func (t *term) checkNewTxID(s txn.Stage, running bool) error {
+	q, old := runOf(s), s.ID.Time() <= t.logChecks.state.Restarted
+	switch {
+	case old: // BUSY would tell a block to roll its branches back.
+		q.Limited = len(s.Branches) > 0
+		return t.checkUncommitted(q)
+	case running: // Only a drive can free their locks. It cannot commit before its databases have been checked.
+		return nil
+	}
+	return t.checkRun(q)
+}
+
+// checkRun returns an error unless a request may run its branches. An unknown answer is a BusyError.
+func (t *term) checkRun(q recovery.Question) error {
+	v := t.judge(q)
+	if err := forgottenRun(q, v); err != nil || v.Answer != recovery.Unknown {
+		return err
+	}
+	busy := &BusyError{What: "an earlier attempt is still prepared, and a database that may show its outcome", RetryAfter: time.Second}
+	for _, b := range q.At {
+		if _, registered := t.view.Participant(b.Participant); registered {
+			t.queue(b.Participant).requested = true // The scan may now fence it.
+		}
+		if b.Participant == v.Witness.Name {
+			busy.What, busy.Participant = fmt.Sprintf("%q", b.Participant), b.Participant
+		}
+	}
+	switch w := v.Witness; {
+	case busy.Participant != "" && t.paused(w.Name):
+		return t.checkPaused(q.At...)
+	case w.Shared:
+		busy.What += " is in use by another copy of this cluster"
+	case w.Unchecked || w.Unlisted:
+		busy.What += " has not been read since the cluster restarted"
+	case w.Unscanned || w.Unfenced:
+		busy.What += " has not been read since the cluster was restored"
+	default:
+		busy.What += " has a commit of this request that the log lacks"
+	}
+	busy.What += " (see decree status)"
+	return t.worthWaiting(busy)
+}
+
+// checkAbort is checkUncommitted for a command that may abort a transaction.
+func (t *term) checkAbort(command txn.Command) error {
+	switch c := command.(type) {
+	case txn.Decide:
+		if c.Decision != txn.Abort {
+			return nil
+		}
+	case txn.Presume:
+	default:
+		return nil
+	}
+	return t.checkUncommitted(recovery.Question{ID: command.Transaction()})
+}
+
+// checkOrphan returns an error if an unknown txid that is prepared at a participant must not be presumed aborted. It takes mu.
+func (q *participantQueue) checkOrphan(id txn.TxID) error {
+	q.t.mu.Lock()
+	defer q.t.mu.Unlock()
+	question := recovery.Question{ID: id, Unused: q.t.logChecks.mayBeCopy() && !q.requested}
+	switch v := q.t.judge(question); {
+	case v.Answer != recovery.Unknown:
+		return nil
+	case v.Witness.Name == "":
+		return waitingOrphan("no request has used the participant since the cluster restarted, so another copy of the cluster may have prepared it " +
+			"(if there is none, run decree tx abort " + id.String() + ")")
+	}
+	return waitingOrphan("a database may have commits that the log lacks, so its outcome is unknown")
+}
+
+// waitingOrphan is the reason for which an orphan stays prepared until more is known.
+type waitingOrphan string
+
+func (e waitingOrphan) Error() string { return string(e) }
+
+// delayAbort keeps the abort of a transaction that an earlier leader began until its answer is known, and reports
+// whether it has done so. Admission has asked about the others.
+func (d *drive) delayAbort(c txn.Command) bool {
+	if tx := d.Transaction(); tx == nil || tx.Staged.Epoch == d.t.epoch || d.t.checkAbort(c) == nil {
+		return false
+	}
+	d.t.delayedAborts = append(d.t.delayedAborts, func() { d.write(c) })
+	return true
+}
+
+// askAgain repeats the questions that are waiting, after the leader has learned something. It takes mu.
+func (t *term) askAgain() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ended || t.ctx.Err() != nil {
+		return
+	}
+	t.wakeWaiters()
+	delayed := t.delayedAborts
+	t.delayedAborts = nil
+	for _, propose := range delayed {
+		propose()
+	}
+}
+
+// awaitVerdict waits briefly until an unknown txid may be reported as such. It takes mu.
+func (t *term) awaitVerdict(ctx context.Context, id txn.TxID) error {
+	for began := time.Now(); ; {
+		t.mu.Lock()
+		err := ErrNotLeader
+		if !t.ended {
+			err = t.checkUncommitted(recovery.Question{ID: id})
+		}
+		t.mu.Unlock()
+		if !awaitChange(ctx, err, began, 0) {
+			return err
+		}
+	}
+}
+
+// UnreadDatabase is a database that keeps some outcomes unknown.
+type UnreadDatabase struct {
+	Participant string
+	Paused      bool
+	Shared      bool   // another copy of this cluster commits there
+	Error       string // why its last check has failed
+}
+
+// UnreadDatabases returns the databases that could not be read since the last full restart, and those that another
+// copy of the cluster uses. It is nil on a follower. It takes mu.
+func (c *Coordinator) UnreadDatabases() (all []UnreadDatabase) {
+	t := c.current()
+	if t == nil || t.halted {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, w := range t.witnesses() {
+		if w.Shared || w.Unchecked {
+			all = append(all, UnreadDatabase{Participant: w.Name, Paused: t.paused(w.Name), Shared: w.Shared, Error: t.queue(w.Name).reading.failure})
+		}
+	}
+	// A check that has neither passed nor failed yet is no trouble.
+	return slices.DeleteFunc(all, func(d UnreadDatabase) bool { return d == UnreadDatabase{Participant: d.Participant} })
+}
