@@ -256,3 +256,18 @@ func (c *Coordinator) UnreadDatabases() (all []UnreadDatabase) {
 	// A check that has neither passed nor failed yet is no trouble.
 	return slices.DeleteFunc(all, func(d UnreadDatabase) bool { return d == UnreadDatabase{Participant: d.Participant} })
 }
+
+// checkComplete compares a database with the log, and returns an error that wraps ErrUnverified if that fails or
+// another copy of the cluster commits there. The caller must have connected to a paused one. It takes mu.
+func (t *term) checkComplete(ctx context.Context, name string) error {
+	defer t.askAgain()
+	if err := t.queueFor(name).checkLog(ctx); err != nil {
+		return fmt.Errorf("%w of %s: %s", ErrUnverified, name, err.Error())
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.judge(recovery.Question{Limited: true, At: []txn.Branch{{Participant: name}}}).Witness.Shared {
+		return fmt.Errorf("%w of %s: %s", ErrUnverified, name, errShared.Error())
+	}
+	return nil
+}

@@ -127,7 +127,7 @@ func (w *World) abortCommit(force bool) {
 		return // FORCE
 	}
 	w.operate("aborts "+id.String(), func(ctx context.Context, at *process) error {
-		decided, err := at.node.Coordinator.Arbitrate(ctx, []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}})
+		decided, err := at.node.Coordinator.Arbitrate(ctx, []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}}, false)
 		if len(decided) > 0 && decided[0].Decision() == txn.Abort && !w.isForced(id) {
 			w.violation("an operator has aborted %s without force, although it has a committed row", id)
 		}
@@ -146,7 +146,7 @@ func (w *World) dismissLostLog() {
 	before := w.abandoned.Load()
 	w.abandoned.Store(w.rolledBack.Load() || before)
 	err := w.operate("dismisses the lost log", func(ctx context.Context, at *process) error {
-		return at.node.Dismiss(ctx, operator, txn.DismissFindings)
+		return at.node.Dismiss(ctx, operator, txn.DismissFindings, false)
 	})
 	if err != nil && !errors.Is(err, coordinator.ErrOutcomeUnknown) {
 		w.abandoned.Store(before)

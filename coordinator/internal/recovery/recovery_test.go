@@ -225,4 +225,3 @@ func TestScheduleRunsEachJobAtItsOwnPace(t *testing.T) {
 		}
 	}
 }
-
