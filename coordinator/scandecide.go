@@ -80,6 +80,8 @@ func (s *markerScan) readRows(ctx context.Context, id txn.TxID, failed map[strin
 
 // rowsOf returns the marker rows of one transaction.
 func (q *participantQueue) rowsOf(ctx context.Context, id txn.TxID) (found []Evidence, err error) {
+	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+	defer cancel()
 	query := participants.MarkerQuery{Cluster: q.t.view.ClusterID(), From: id.Time(), Until: id.Time(), Aborts: true, Limit: recovery.PageRows}
 	for more := true; more; more = query.Cursor != "" {
 		page, err := q.readMarkers(ctx, query)

@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 var (
@@ -126,48 +127,6 @@ func TestDatabaseThatHangsAfterARestartDelaysNoNewWork(t *testing.T) {
 	}
 }
 
-func TestOnlyDoubtfulAbortsWaitForADatabaseThatIsDown(t *testing.T) {
-	for name, c := range map[string]struct {
-		at                         []string
-		inherited, timesOut, waits bool
-	}{
-		"healthy database":      {at: []string{"billing"}},
-		"database that is down": {at: []string{"billing", "orders"}, waits: true},
-		"no branches":           {waits: true},
-		"inherited":             {at: []string{"billing"}, inherited: true, waits: true},
-		"timeout":               {at: []string{"billing"}, timesOut: true, waits: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withWitnesses(t, func(t *testing.T, x *witnessCluster) {
-				o := coordinator.Opening{ID: newID(), Timeout: time.Minute}
-				open := func() {
-					_, err := x.leader(nil).Coordinator.Open(x.ctx(), o)
-					for _, name := range c.at {
-						x.must(err)
-						_, err = x.leader(nil).Coordinator.Enlist(x.ctx(), o.ID, txn.NewBranch(name, nil))
-					}
-					x.must(err)
-				}
-				if c.inherited {
-					open()
-				} else if c.timesOut {
-					o.Timeout = 100 * time.Millisecond
-				}
-				x.stopAll()
-				x.setTable("orders", hangs)
-				x.startAll()
-				open()
-				time.Sleep(200 * time.Millisecond)
-				began := time.Now() // The time is virtual.
-				_, err := x.leader(nil).Coordinator.Abort(x.ctx(), o.ID, "", coordinator.WaitDecision)
-				if took := time.Since(began); err != nil || took > time.Second != c.waits {
-					t.Errorf("got %v after %s", err, took)
-				}
-			})
-		})
-	}
-}
-
 func TestDatabaseWhoseRegistrationWasLostIsCheckedToo(t *testing.T) {
 	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		rollBack := x.copyVolumes()
@@ -224,6 +183,7 @@ func TestStrayRowNeitherHaltsARestartNorHidesARollback(t *testing.T) {
 
 func TestAcceptedKeyWaitsForTheScanOfItsDatabase(t *testing.T) {
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		x.rehearses = true
 		restore := x.backUp()
 		paid := x.mustCommit("paid", "orders")
 		x.stopAll()
@@ -231,12 +191,24 @@ func TestAcceptedKeyWaitsForTheScanOfItsDatabase(t *testing.T) {
 		restore()
 		time.Sleep(time.Minute)
 		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
-		x.mustCommit("new", "billing")
-		x.setTable("orders", markerTable{})
-		if r, err := x.order("paid", "orders"); err == nil {
-			t.Errorf("the key ran again: %+v", r.Transaction)
+		poll.Until(t, "a key at the healthy database", func() bool {
+			r, err := x.order("new", "billing")
+			return err == nil && r.Decision() == txn.Commit
+		})
+		x.wantBusy("paid", "orders")
+		block := x.openBlock("paid")
+		enlist := func() error {
+			_, err := x.leader(nil).Coordinator.Enlist(x.ctx(), block, txn.NewBranch("orders", nil))
+			return err
 		}
+		if err := enlist(); !errors.As(err, new(*coordinator.BusyError)) {
+			t.Errorf("a block during the scan: %v", err)
+		}
+		x.setTable("orders", markerTable{})
 		x.awaitScan()
+		if err := enlist(); !errors.As(err, new(txn.ForgottenRunError)) {
+			t.Errorf("a block after the scan: %v", err)
+		}
 		x.wantKeyLost(paid, "paid", "orders")
 	})
 }

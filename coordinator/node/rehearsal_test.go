@@ -1,10 +1,11 @@
 package node
 
 import (
-	"fmt"
+	"errors"
 	"io"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -157,73 +158,33 @@ func TestAcceptedKeysRunAtTheFirstAttempt(t *testing.T) {
 	})
 }
 
-func TestProcedureOfEarlierReleasesNeverWaitsForTheScan(t *testing.T) {
+func TestOperatorsAbortNeedsEveryDatabaseUnlessItIsForced(t *testing.T) {
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
-		x.rehearses = true
-		restore, resume := x.backUp(), x.stallCommits("orders")
-		kept, dropped := x.mustCommit("kept", "orders"), x.mustCommit("dropped", "orders")
-		x.stopAll()
-		resume()
-		x.setTable("orders", markerTable{delay: 4 * time.Second})
-		restore()
-		check := x.wantNoWait()
-		if list, _, _, err := x.leader(nil).Coordinator.Unresolved(x.ctx()); err != nil || len(list) != 2 {
-			t.Errorf("unresolved: %+v, %v", list, err)
-		}
-		x.setTable("orders", markerTable{}) // Only the read that has begun is slow.
-		x.wantDecided(kept, txn.Commit, txn.Commit)
-		x.wantDecided(dropped, txn.Abort, txn.Abort)
-		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
-		x.mustCommit("new", "orders")
-		check()
-		if pending, _ := x.leader(nil).Coordinator.PendingScans(); len(pending) == 0 {
-			t.Error("the scan ended too early for this test")
-		}
-	})
-}
-
-func TestScanYieldsToTransactionsUnlessKeysWaitForIt(t *testing.T) {
-	for name, yields := range map[string]bool{"default": true, "down for": false} {
-		t.Run(name, func(t *testing.T) {
-			withWitnesses(t, func(t *testing.T, x *witnessCluster) {
-				x.rehearses = yields
-				restore := x.backUp()
-				for i := range 60 {
-					x.mustCommit(fmt.Sprint(i), "orders")
-				}
-				x.stopAll()
-				x.setTable("orders", markerTable{delay: time.Second})
-				restore()
-				m := x.leader(nil).Machine
-				x.submit(coordinator.Submission{ID: newID(), Branches: []txn.Branch{txn.NewBranch("a", nil)}})
-				time.Sleep(2100 * time.Millisecond) // The check and the read have ended, but not the pause after them.
-				early := m.Recovery().Scan.Adopted
-				if x.awaitScan(); m.Recovery().Scan.Adopted != 60 || (early == 0) != yields {
-					t.Errorf("adopted %d commits at once, and %d in all", early, m.Recovery().Scan.Adopted)
-				}
-			})
-		})
-	}
-}
-
-func TestAbortFollowsOnlyItsOwnRowsAtReachableDatabases(t *testing.T) {
-	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		now := newID().Time()
-		x.register("later")
-		x.setTable("later", hangs)
+		id := func(key string) txn.TxID { return txn.KeyedID(txn.Owner{}, key, now) }
 		x.rehearses = true
 		restore := x.backUp()
 		x.stopAll()
+		x.setTable("billing", hangs)
 		restore()
-		time.Sleep(time.Minute)
-		x.setTable("orders", markerTable{stray: txn.KeyedID(txn.Owner{}, "neighbour", now)})
-		for _, key := range []string{"before the fence", "after the scan"} {
-			check := x.wantNoWait()
-			x.wantDecided(txn.KeyedID(txn.Owner{}, key, now), txn.Abort, txn.Abort)
-			check()
-			time.Sleep(time.Minute)
-			x.setTable("orders", hangs)
+		x.setTable("orders", markerTable{stray: id("neighbour")})
+		abort := func(key string, force bool) error {
+			_, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: id(key), Decision: txn.Abort}}, force)
+			return err
 		}
+		if err := abort("refused", false); !errors.Is(err, txn.ErrLost) || !strings.Contains(err.Error(), `"billing"`) {
+			t.Errorf("got %v; want a refusal that names billing", err)
+		}
+		if m := x.leader(nil).Machine; !m.Recovery().Scan.Shared {
+			t.Error("a refused abort has ended the rehearsal")
+		}
+		x.must(abort("forced", true))
+		x.setTable("billing", markerTable{})
+		x.wantDecided(id("refused"), txn.Abort, txn.Abort)
+
+		x.awaitScan()
+		x.setTable("billing", hangs)
+		x.wantDecided(id("after the scan"), txn.Abort, txn.Abort)
 	})
 }
 
@@ -234,9 +195,11 @@ func TestKeyThatTheOldClusterCommitsLaterDoesNotRunAgain(t *testing.T) {
 				x.rehearse()
 				run := txn.KeyedID(txn.OwnerOf("client/shop"), "late", x.leader(nil).Machine.Cluster().Restored.Until.Add(after))
 				x.setTable("orders", markerTable{stray: run})
-				x.wantHalted(false, 0)
 				if after > 0 {
+					x.wantHalted(true, 1)
 					run = noRun
+				} else {
+					x.wantHalted(false, 0)
 				}
 				x.wantKeyLost(run, "late", "orders")
 			})

@@ -46,6 +46,7 @@ type markerTable struct {
 	strayStatus participants.Status // committed by default
 	retained    txn.Time
 	fenced      bool
+	epoch       uint64 // of its fence
 }
 
 func newWitnessCluster(t *testing.T) *witnessCluster {
@@ -126,7 +127,7 @@ func (w witness) Markers(ctx context.Context, q participants.MarkerQuery) (parti
 		return m.TxID.Time() < max(q.From, table.retained) || m.TxID.Time() > q.Until
 	})
 	slices.SortFunc(rows, func(a, b participants.Marker) int { return bytes.Compare(b.TxID[:], a.TxID[:]) })
-	return participants.MarkerPage{Rows: rows[:min(len(rows), q.Limit)], Retained: table.retained}, ctx.Err()
+	return participants.MarkerPage{Rows: rows[:min(len(rows), q.Limit)], Retained: table.retained, Epoch: table.epoch}, ctx.Err()
 }
 
 // rows returns a database's commits.
@@ -175,6 +176,20 @@ func (x *witnessCluster) wantKeyLost(run txn.TxID, key string, at ...string) {
 	if named, _ := errors.AsType[txn.ForgottenRunError](err); !errors.Is(err, txn.ErrKeysLost) || named.ID != run {
 		x.t.Fatalf("%s: got %+v, %v; want lost keys and the run %s", key, r.Transaction, err, run)
 	}
+}
+
+func (x *witnessCluster) wantBusy(key string, at ...string) {
+	x.t.Helper()
+	if r, err := x.order(key, at...); !errors.As(err, new(*coordinator.BusyError)) {
+		x.t.Fatalf("%s: got %+v, %v; want BUSY", key, r.Transaction, err)
+	}
+}
+
+func (x *witnessCluster) openBlock(key string) txn.TxID {
+	x.t.Helper()
+	r, err := x.leader(nil).Coordinator.Open(x.ctx(), coordinator.Opening{Key: key, Secret: "0123456789abcdef", Timeout: time.Minute})
+	x.must(err)
+	return r.Transaction.ID
 }
 
 func (x *witnessCluster) inquire(id txn.TxID) (r coordinator.Result, err error) {

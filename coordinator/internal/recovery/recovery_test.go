@@ -64,7 +64,8 @@ func TestCheckTellsLostCommitsFromStrayRows(t *testing.T) {
 		"committed":             {tx: &txn.Transaction{State: txn.Committed, Fingerprint: content}},
 		"undecided":             {at: -time.Hour, tx: &txn.Transaction{State: txn.Active, Fingerprint: content}, want: "lost"},
 		"undecided in failover": {tx: &txn.Transaction{State: txn.Active, Fingerprint: content}, state: txn.Recovery{Checked: 9}},
-		"ordinary damage":       {tx: &txn.Transaction{State: txn.Aborted, Fingerprint: content, Decided: after}},
+		"ordinary damage":       {tx: &txn.Transaction{State: txn.Aborted, Fingerprint: content, Decided: after, Branches: []txn.Branch{{Participant: "db"}}}},
+		"aborted elsewhere":     {tx: &txn.Transaction{State: txn.Aborted, Fingerprint: content, Decided: after, Branches: []txn.Branch{{Participant: "other"}}}, want: "lost"},
 		"presumed before":       {tx: &txn.Transaction{State: txn.Aborted}},
 		"presumed since":        {tx: &txn.Transaction{State: txn.Aborted, Decided: after}, want: "lost"},
 	} {
