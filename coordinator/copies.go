@@ -23,6 +23,9 @@ func (c *logChecks) mayBeCopy() bool {
 	return c.state.Checked != c.t.epoch && c.state.Stopped != 0 && !c.t.cfg.WarnOfLostLog
 }
 
+// unused reports whether the cluster may be a copy that no request has told to use the participant. mu is held.
+func (q *participantQueue) unused() bool { return !q.requested && q.t.logChecks.mayBeCopy() }
+
 // claim returns nil if the leader may write to a participant, which locks earlier leaders out of it. A database is first
 // compared with the log, so that new rows cannot bury the evidence of a loss.
 func (q *participantQueue) claim(ctx context.Context) error {
@@ -43,7 +46,7 @@ func (q *participantQueue) claim(ctx context.Context) error {
 	if w, _ := t.witness(q.name, t.view.Cluster()); w.Shared {
 		return errShared
 	}
-	q.reading.claimed.Store(true)
+	q.reading.claimed.Store(!q.unused()) // Until then, its calls leave the fence alone.
 	return nil
 }
 

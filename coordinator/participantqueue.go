@@ -280,7 +280,9 @@ func (q *participantQueue) branchFor(d *drive, w txn.Work) participants.Branch {
 	b := q.branch(d.id, w.Branch, *stored)
 	b.Journal = q.t.journalOf(d.id, w.Branch, stored.Journaled)
 	b.Traceparent, b.Tracestate = d.traceHeaders(w.Kind, w.Branch)
-	if w.Kind != txn.PrepareBranch {
+	if w.Kind == txn.PrepareBranch {
+		b.KeepFence = false
+	} else {
 		if stored.Mode == txn.Prepared {
 			b.Payload = nil
 		}
@@ -305,6 +307,6 @@ func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) partici
 		Payload: b.Payload,
 		Legacy:  b.Mode != txn.Prepared && !b.Resendable,
 
-		KeepFence: q.t.markers.shared && q.t.view.Cluster().Lost(id),
+		KeepFence: q.t.markers.shared && q.t.view.Cluster().Lost(id) || q.unused(),
 	}
 }

@@ -175,7 +175,7 @@ func (t *term) checkAbort(command txn.Command) error {
 func (q *participantQueue) checkOrphan(id txn.TxID) error {
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
-	question := recovery.Question{ID: id, Unused: q.t.logChecks.mayBeCopy() && !q.requested}
+	question := recovery.Question{ID: id, Unused: q.unused()}
 	switch v := q.t.judge(question); {
 	case v.Answer != recovery.Unknown:
 		return nil

@@ -64,8 +64,8 @@ type Branch struct {
 	// requests or may repeat them, so they must be the same in both releases.
 	Legacy bool
 	// KeepFence asks a [MarkerReader] to check Epoch, but to store neither it nor
-	// Horizon. It is set when a restored cluster finishes a branch of the old
-	// one, which may still be running. It is never set for Prepare.
+	// Horizon. It is set when a cluster finishes a branch although another copy
+	// of it may still be running. It is never set for Prepare.
 	KeepFence bool
 
 	// Traceparent identifies the coordinator's span for the call, in W3C Trace

@@ -179,6 +179,26 @@ func TestIdleCopyLeavesNewBranchesAloneAndHaltsAtTheFirstCommit(t *testing.T) {
 	})
 }
 
+func TestIdleCopyFinishesOldBranchesWithoutLockingOutTheOriginal(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		resume := x.stallCommits("orders")
+		x.mustCommit("owed", "orders")
+		x.stage("billing", newID())
+		x.stopAll()
+		resume()
+		x.startAll()
+		x.wantHeld("billing", 0)
+		x.wantRows("orders", 1)
+		for name, fake := range x.Fakes {
+			for _, call := range fake.Calls() {
+				if call.Branch.Epoch == x.leader(nil).Machine.Cluster().Epoch && !call.Branch.KeepFence {
+					t.Errorf("%s received %s", name, call)
+				}
+			}
+		}
+	})
+}
+
 func TestFirstRequestDoesNotLockOutACopyThatHasJustCommitted(t *testing.T) {
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.restart()

@@ -612,12 +612,17 @@ var mutants = []mutant{
 	{
 		name: "database-used-unchecked", rules: "R19", levels: "1", test: "coordinator/node.TestDatabaseIsNotUsedBeforeItsCheck",
 		breaks: "After a rollback, a retried key commits again before the leader has compared its database with the log.",
-		in:     "coordinator participantQueue.use", from: "q.checkLog(ctx)", to: "ctx.Err()",
+		in:     "coordinator participantQueue.checkLog", from: "check.Required() && q.t.hasMarkers(q.name)", to: "check.Required() && false",
 	},
 	{
 		name: "lost-log-does-not-halt", rules: "R19", levels: "1", test: "coordinator/node.TestRolledBackClusterHaltsUntilItIsDismissed",
 		breaks: "A cluster that has forgotten commits keeps running, and reports them as aborted.",
-		in:     "coordinator term.report", from: "f.LostSince != 0 && !t.cfg.WarnOfLostLog", to: "false",
+		in:     "coordinator term.report", from: "halt && !t.cfg.WarnOfLostLog", to: "false",
+	},
+	{
+		name: "unread-database-proves-an-abort", rules: "R19", levels: "1", test: "coordinator/node.TestLostCommitStaysUnknownWhileItsWitnessIsUnread",
+		breaks: "After a rollback, a commit is reported as aborted because the database that has it is down or paused.",
+		in:     "coordinator/internal/recovery Knowledge.mayHaveRow", from: "(w.Shared || w.Unchecked)", to: "w.Shared",
 	},
 	{
 		name: "deleted-row-proves-a-new-key", rules: "R19", levels: "1", test: "TestScanIsCompleteOnlyIfNoRowCanBeMissing",

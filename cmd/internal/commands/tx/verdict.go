@@ -68,11 +68,18 @@ func prepareWaits(t *decreev1.Transaction) (waits string) {
 	return waits
 }
 
-// diagnose is verdict, except during a halt and for a commit that was recovered.
+// diagnose is verdict, except while the log is in doubt and for a commit that was recovered.
 func diagnose(ctx context.Context, c *client.Client, t *decreev1.Transaction) troubles.Trouble {
 	if t.GetFinished() == nil {
-		if status, err := cli.Request(ctx, cli.NodeTimeout, c.Status); err == nil && status.GetLostLog().GetHalted() {
+		status, _ := cli.Request(ctx, cli.NodeTimeout, c.Status) // The transaction's own state is worth showing without it.
+		if status.GetLostLog().GetHalted() {
 			return troubles.Trouble{Problem: "The cluster has halted.", Lost: "This transaction may have gone further than the log shows.", Remedy: "Run decree status"}
+		}
+		if len(status.GetLostLog().GetUnread()) > 0 && t.GetDecided() == nil {
+			return troubles.Trouble{
+				Problem: "It is undecided, and a database may have commits that the log lacks.",
+				Lost:    "If it began before the nodes restarted, it does not abort until that is ruled out.", Remedy: "Run decree status",
+			}
 		}
 	}
 	if v := verdict(t, time.Now()); v.Problem != "" || !t.GetBranchesUnknown() {
