@@ -106,7 +106,7 @@ command. You need it only for other keys, or if the scan cannot be completed; se
 Otherwise the cluster accepts unknown keys again once the retention period has passed.
 
 The keys of recovered commits and unresolved transactions stay rejected, and a halt does not end.
-A key that the scan has yet to find can run again, unless the restore had --down-for.`,
+A key still waits until the scan has read its databases.`,
 		Args: cobra.NoArgs,
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			if err := c.AcceptKeys(ctx); err != nil {

@@ -32,8 +32,7 @@ const lostHelp = `What is lost, and what comes back:
     old. If all old nodes have been stopped for five minutes, pass --down-for 5m.
   - With --down-for, the node locks the old cluster out of every database when it starts.
     Otherwise it waits for a transaction at that database, or for "decree tx decide".
-  - With --down-for, the scan runs at full speed. Even after "decree cluster accept-keys", a key
-    then waits until its own databases and all reachable ones have been read.
+  - A key waits until the scan has read its databases, even after "decree cluster accept-keys".
   - "decree cluster recovery-report" shows the scan, and what is left for you to do.
 
 Never start the old nodes again. The new cluster has the same ID and a higher epoch, so

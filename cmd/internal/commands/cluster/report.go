@@ -65,7 +65,7 @@ var keysText = map[string]string{
 }
 
 // scanCaveat qualifies accepted keys while a database is pending.
-const scanCaveat = "the scan is unfinished: after --down-for, keys may get BUSY until it ends, and otherwise a key that it has yet to find can run twice"
+const scanCaveat = "the scan is unfinished, so keys get BUSY until it has read their databases"
 
 func (r report) scanning() bool {
 	return slices.ContainsFunc(r.Databases, func(d databaseScan) bool { return d.Scan == "pending" })
@@ -99,7 +99,7 @@ func reportCommand(env *cli.Env) *cobra.Command {
 
 func collectReport(ctx context.Context, env *cli.Env, c *client.Client, all bool) (report, error) {
 	defer env.Progress("collecting the report")()
-	// This call comes first, because it gives the scan a few seconds to finish after --down-for.
+	// This call comes first, because it gives the scan a moment to finish.
 	unresolved, err := cli.Request(ctx, env.Conn.RequestTimeout, c.Unresolved)
 	if err != nil {
 		return report{}, err
