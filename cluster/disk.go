@@ -50,6 +50,13 @@ func InspectDir(dir, id string, log LogStore) (phase string, err error) {
 	return string(me.Phase), err
 }
 
+// DirLineage returns the lineage of a data directory, which changes whenever its cluster is restored or recovered. member
+// is false if the node has not joined a cluster, or if [InspectDir] would return an error.
+func DirLineage(dir, id string, log LogStore) (lineage string, member bool) {
+	me, err := inspect(storage.NewDir(dir, log), id)
+	return me.Lineage, err == nil && me.Phase != "" && me.Phase != phaseEmpty
+}
+
 // inspect checks a node's storage, and returns its identity, which is zero if it was never used.
 func inspect(s Storage, id string) (me identity, err error) {
 	found, unreadable := s.Inspect()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/drivers"
 	"github.com/decree-tx/decree/cmd/internal/registrations"
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/branch"
@@ -33,8 +34,14 @@ type Config struct {
 	Participants string
 	// Dir is where the cluster keeps its decisions, keys and registrations, and the services' votes. A
 	// later Start with the same directory finishes the transactions that this run leaves open. The default
-	// is a temporary directory that Close removes, which is only for data that you can afford to lose.
+	// is a temporary directory that Close removes, which allows only Services and the sim driver.
 	Dir string
+	// Temporary allows every driver without a Dir, for tests and disposable data. The next run commits the same
+	// idempotency keys again, and the branches that this one leaves prepared keep their locks.
+	Temporary bool
+	// LostVotes accepts that some services' files in Dir are permanently lost. Start's error gives the value to add.
+	// Such a service gets a new file, and the commits that it was still owed become damage.
+	LostVotes []string
 	// Logger receives the logs of the nodes and services. By default, only a failure that stops one of
 	// them is logged, with the standard log package.
 	Logger hclog.Logger
@@ -46,6 +53,18 @@ func (c Config) Validate() error {
 	return err
 }
 
+var errNeedsDir = errors.New("without Config.Dir the cluster forgets its idempotency keys and decisions when it stops, " +
+	"so a retry would commit twice: set Config.Dir, or set Config.Temporary if the data is disposable, as in a test")
+
+// allows reports whether a driver may be used for something other than Services.
+func (c Config) allows(driver string) bool { return c.Dir != "" || c.Temporary || driver == "sim" }
+
+// refusedDriver replaces a driver that the Config does not allow, so that PutParticipant cannot register it either.
+type refusedDriver struct{ participants.Driver }
+
+// Check implements [participants.Driver].
+func (refusedDriver) Check([]byte) error { return errNeedsDir }
+
 func (c Config) registrations() (all []*decreev1.Participant, err error) {
 	if strings.TrimSpace(c.Participants) != "" {
 		all, err = registrations.Parse("the text in Config.Participants", []byte(c.Participants))
@@ -54,7 +73,13 @@ func (c Config) registrations() (all []*decreev1.Participant, err error) {
 		err = fmt.Errorf("%w; if that is a path, pass the file's contents instead", err)
 	}
 	problems := []error{err}
+	if c.Temporary && c.Dir != "" {
+		problems = append(problems, errors.New("both Config.Dir and Config.Temporary are set; remove one"))
+	}
 	for _, p := range all {
+		if !c.allows(p.GetDriver()) {
+			problems = append(problems, fmt.Errorf("participant %s: %w", p.GetName(), errNeedsDir))
+		}
 		if _, both := c.Services[p.GetName()]; both {
 			problems = append(problems, fmt.Errorf("%q is in both Config.Services and Config.Participants; rename or remove one", p.GetName()))
 		}

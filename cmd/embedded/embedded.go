@@ -90,18 +90,21 @@ func (c *Cluster) start(ctx context.Context, cfg Config) error {
 	}
 	c.closers = append(c.closers, removeDir)
 
-	driver := serviceDriver{addresses: map[string]string{}}
-	for name, service := range cfg.Services {
-		address, stop, err := serve(dir, name, service, logger, onFailure)
-		if err != nil {
-			return fmt.Errorf("service %s: %w", name, err)
-		}
-		driver.addresses[name] = address
-		c.closers = append(c.closers, stop)
+	// The services stop after the nodes, including those that start later.
+	services := &serviceSet{cfg: cfg, dir: dir, logger: logger, onFailure: onFailure}
+	services.driver.allowsRemote = cfg.allows(drivers.GRPC)
+	c.closers = append(c.closers, services.stop)
+	if err := services.start(false); err != nil {
+		return err
 	}
 
 	options := daemon.Options{Drivers: drivers.All(), Logger: logger, Version: version.Number, Exit: onFailure}
-	options.Drivers[drivers.GRPC] = driver
+	for name, driver := range options.Drivers {
+		if !cfg.allows(name) {
+			options.Drivers[name] = refusedDriver{driver}
+		}
+	}
+	options.Drivers[drivers.GRPC] = &services.driver
 	if cfg.Dir == "" {
 		options.Lifetime = participants.Temporary
 	}
@@ -120,22 +123,41 @@ func (c *Cluster) start(ctx context.Context, cfg Config) error {
 		return err
 	}
 	c.closers = slices.Insert(c.closers, 0, c.Client.Close) // last, so that calls in progress get their outcomes
-	return c.register(ctx, wanted, logger)
+	return c.register(ctx, wanted, services)
 }
 
 // register skips unchanged registrations, so that a program can restart while one of its databases is down.
-func (c *Cluster) register(ctx context.Context, wanted []*decreev1.Participant, logger hclog.Logger) error {
+func (c *Cluster) register(ctx context.Context, wanted []*decreev1.Participant, services *serviceSet) error {
+	all, err := c.Participants(ctx)
+	if err != nil {
+		return err
+	}
+	registered := map[string]*decreev1.Participant{}
+	for _, p := range all {
+		registered[p.GetName()] = p
+	}
+	lost, err := services.findLost(registered)
+	if err != nil {
+		return err
+	}
+	if err := services.start(true); err != nil {
+		return err
+	}
 	for _, p := range wanted {
-		old, err := c.Participant(ctx, p.GetName())
-		if err == nil && old.GetDriver() == p.GetDriver() && proto.Equal(old.GetConfig(), p.GetConfig()) {
+		old, identity := registered[p.GetName()], services.driver.service(p.GetName()).identity
+		if old.GetDriver() == p.GetDriver() && proto.Equal(old.GetConfig(), p.GetConfig()) && (identity == "" || identity == old.GetIdentity()) {
 			continue
 		}
-		stored, err := c.PutParticipant(ctx, p)
+		put, ctx := c.PutParticipant, ctx
+		if lost[p.GetName()] {
+			put, ctx = c.ReplaceParticipant, client.Because(ctx, "Config.LostVotes accepts the loss of the service's file")
+		}
+		stored, err := put(ctx, p)
 		if err != nil {
 			return fmt.Errorf("register %s: %w", p.GetName(), err)
 		}
 		for _, warning := range stored.GetWarnings() {
-			logger.Warn(warning, "participant", p.GetName())
+			services.logger.Warn(warning, "participant", p.GetName())
 		}
 	}
 	return c.nodes.WaitReady(ctx) // Followers answer reads, so they must have the registrations too.

@@ -289,9 +289,9 @@ func TestUnusableDirectoryIsAnError(t *testing.T) {
 	commit(t, c, "order-1", tea)
 	check(t, c.Close())
 
-	check(t, os.RemoveAll(filepath.Join(cfg.Dir, "n2")))
+	check(t, errors.Join(os.RemoveAll(filepath.Join(cfg.Dir, "n2")), os.RemoveAll(filepath.Join(cfg.Dir, "n3"))))
 	_, err := embedded.Start(t.Context(), cfg)
-	wantError(t, err, "n2 has lost its data")
+	wantError(t, err, "has lost its data", "decree cluster recover --data-dir "+filepath.Join(cfg.Dir, "n1"))
 	if errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("Start waited for its time limit: %v", err)
 	}
@@ -322,7 +322,7 @@ func TestNothingIsLeftBehind(t *testing.T) {
 			check(t, c.Close())
 		},
 		"after a rejected registration": func(t *testing.T) {
-			_, err := embedded.Start(t.Context(), embedded.Config{Services: services, Participants: "orders: {driver: postgres, dsn: 'env:NO_SUCH_DSN', raw_sql: true}"})
+			_, err := embedded.Start(t.Context(), embedded.Config{Temporary: true, Services: services, Participants: "orders: {driver: postgres, dsn: 'env:NO_SUCH_DSN', raw_sql: true}"})
 			wantError(t, err, "register orders", "NO_SUCH_DSN")
 		},
 		"after a canceled start": func(t *testing.T) {
