@@ -80,6 +80,7 @@ func writeSingleNode(store Store, node SingleNode) error {
 	me := newIdentity(node.ID)
 	me.Phase, me.Lineage = phaseMember, randomID()
 	d, known := &disk{store: store, me: me}, newRosterState(me)
+	known.Address = node.RaftAddress // See useOriginalAddress.
 	// The first start compares the cluster's ID with its peers' before it loads the state.
 	if named, ok := node.State.(interface{ ClusterID() string }); ok {
 		known.Cluster.ID = named.ClusterID()
