@@ -86,10 +86,17 @@ func (t *term) judge(q recovery.Question) recovery.Verdict {
 	return v
 }
 
-// errUnread is the error for an outcome that depends on a database. It does not name that database, which the caller
-// may not be allowed to see.
-var errUnread = fmt.Errorf("%w: a database may have commits that the log lacks; "+
-	"send the request again later, and run decree status for the command that ends the wait", ErrOutcomeUnknown)
+// unreadError is [ErrOutcomeUnknown] for an outcome that depends on a database. It does not name that database, which the
+// caller may not be allowed to see.
+type unreadError struct{}
+
+func (unreadError) Error() string {
+	return "a database may have commits that the log lacks; send the request again later, and run decree status for the command that ends the wait"
+}
+
+func (unreadError) Unwrap() error { return ErrOutcomeUnknown }
+
+var errUnread error = unreadError{}
 
 // checkUncommitted returns an error if it is unknown whether a txid or key has committed, or if a forgotten run of the
 // key has. A txid that the log has as committed passes, because the state machine keeps its decision.
