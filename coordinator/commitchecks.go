@@ -25,7 +25,9 @@ type commitChecks struct {
 	pace    *time.Ticker
 	priming chan struct{}
 
-	watches map[string]*databaseWatch // guarded by term.mu
+	// guarded by term.mu
+	watches    map[string]*databaseWatch
+	seenLogged time.Time // see seenPace
 }
 
 // newCommitChecks returns nil if Config.Databases is not set.
@@ -47,7 +49,7 @@ func (c *commitChecks) run() {
 			if w := c.watch(db); w != nil {
 				async.Signal(w.wake)
 			}
-			if db.Paused {
+			if db.Quiet() {
 				c.t.ifOpen(db.Name, func(participants.Participant) { c.t.work.Go(func() { c.t.disconnectIfIdle(db.Name) }) })
 			}
 		}
@@ -66,6 +68,7 @@ func (c *commitChecks) watch(db commitcheck.Database) *databaseWatch {
 		return w
 	}
 	w := &databaseWatch{commitChecks: c, name: db.Name, ended: c.t.endedDone, wake: make(chan struct{}, 1), progress: make(chan struct{})}
+	w.inspecting = make(chan struct{}, 1)
 	if c.t.ended {
 		return w // Every wait fails with ErrNotLeader.
 	}
@@ -86,9 +89,10 @@ func (c *commitChecks) watch(db commitcheck.Database) *databaseWatch {
 type databaseWatch struct {
 	// set once by commitChecks.watch
 	*commitChecks
-	name  string
-	ended <-chan struct{}
-	wake  chan struct{} // ends a commitcheck.Idle
+	name       string
+	ended      <-chan struct{}
+	wake       chan struct{} // ends a commitcheck.Idle
+	inspecting chan struct{} // held by inspect, so that its results are recorded in order
 
 	// guarded by term.mu
 	core     commitcheck.Watch
@@ -136,7 +140,12 @@ func (w *databaseWatch) perform(ctx context.Context, step commitcheck.Step) (r c
 	case commitcheck.Remember:
 		r.Err = t.rememberCommits(ctx, w.name, step)
 	case commitcheck.Repair:
-		r.Repaired, r.Err = t.repairCommits(ctx, w.name, step)
+		if len(step.Lost) > 0 {
+			_, r.Err = w.inspect(ctx, commitcheck.Inspection{Missing: true})
+		}
+		if r.Err == nil {
+			r.Repaired, r.Err = t.repairCommits(ctx, w.name, step)
+		}
 	case commitcheck.Withdraw:
 		r.Err = w.withdraw(ctx, step)
 	case commitcheck.Suspect:
@@ -192,6 +201,7 @@ func (w *databaseWatch) withdraw(ctx context.Context, step commitcheck.Withdraw)
 // suspect schedules a full check in the log, so that reads fail until some leader has finished it.
 func (w *databaseWatch) suspect(ctx context.Context) error {
 	w.t.logger.Warn("a database may lack a commit that it acknowledged; checking all of its commits", "participant", w.name)
+	_, _ = w.inspect(ctx, commitcheck.Inspection{Missing: true}) // The full check repeats this before it reports a loss.
 	return w.updateLineage(ctx, w.name, w.state.Database(w.name).Revision, commitcheck.RequireCheck)
 }
 
@@ -199,19 +209,22 @@ func (w *databaseWatch) suspect(ctx context.Context) error {
 func (w *databaseWatch) runConfirmations(ctx context.Context) {
 	var damageCursor txn.TxID
 	var confirmed pacing // before the last round, if that succeeded
+	if db := w.state.Database(w.name); db.Lineage.Tables.Server == 0 && !db.Paused {
+		_, _ = w.inspect(ctx, commitcheck.Inspection{}) // A restore shows only as a change. The first round tries again.
+	}
 	for async.Sleep(ctx, commitcheck.ConfirmInterval) {
 		db := w.state.Database(w.name)
 		if !db.HasServer() {
 			return
 		}
 		w.t.mu.Lock()
-		ready := w.core.CanConfirm(db) && !db.Paused
+		ready := w.core.CanConfirm(db) && !db.Quiet()
 		w.t.mu.Unlock()
 		pace := w.t.pacingOf(w.name)
 		if !ready || pace.paced && pace == confirmed {
 			continue
 		}
-		horizon, err := w.t.ConfirmCommits(ctx, w.name, w.suspect)
+		horizon, err := w.confirmWithTables(ctx)
 		if err == nil {
 			damageCursor, err = w.recheckDamage(ctx, db, damageCursor)
 		}

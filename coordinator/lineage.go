@@ -26,6 +26,8 @@ type DatabaseState interface {
 	// SetIdentity registers db again with another identity, although it may have unfinished transactions. It returns
 	// txn.ErrLineageChanged if db is out of date.
 	SetIdentity(ctx context.Context, db commitcheck.Database, identity string) error
+	// Pause pauses a participant and the other names of its database, and records the reason in the audit trail.
+	Pause(ctx context.Context, name, reason string) error
 }
 
 // updateLineage edits the present lineage of a registration, and retries if that changes at the same time.

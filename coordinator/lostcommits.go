@@ -15,7 +15,7 @@ import (
 // The evidence of a commit that a database does not have, or may not have.
 const (
 	lostCommit         = "the database acknowledged the commit, but no longer has it"
-	possiblyLostCommit = "a dump that was being loaded replaced tables after the commit; check whether its changes are still there"
+	possiblyLostCommit = "the database was being restored at the time of the commit; check whether its changes are still there"
 )
 
 // CheckCommits asks a participant whether it still has the commits that it acknowledged for up to
@@ -152,7 +152,7 @@ func reportLoss(ctx context.Context, t *term, tx *txn.Transaction, branch int) e
 
 func reportPossibleLoss(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
 	damage := Damage{tx.ID, tx.Branches[branch-1].Participant, branch, txn.HeuristicHazard, possiblyLostCommit}
-	return t.logLoss(ctx, damage, "damaged transaction: a dump may have erased a commit")
+	return t.logLoss(ctx, damage, "damaged transaction: a restore may have erased a commit")
 }
 
 func (t *term) logLoss(ctx context.Context, d Damage, message string) error {

@@ -8,26 +8,37 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file carries out an operator's pause of a participant, which the log records. New work there is refused after a
+// This file carries out the pause of a participant, which the log records. New work there is refused after a
 // short wait. The leader connects to the participant only while a transaction is unfinished there or an operator's
-// command needs it, so that maintenance meets no sessions, logins or checks of decree's.
+// command needs it, so that maintenance meets no sessions, logins or checks of decree's. The exception is a pause that
+// the leader began itself; see restores.go.
 
 const (
 	// drainPoll is how often Drain looks for unfinished work, and drainListPoll how often it asks a participant again.
 	drainPoll     = 20 * time.Millisecond
 	drainListPoll = 250 * time.Millisecond
-	// drainSettle separates a database's last commit from its maintenance. MySQL reports only the second in which a
-	// table was created, so a commit of that second would look as if a dump had erased it.
-	drainSettle = time.Second
 )
 
 // ErrNotDrained is wrapped by the error for a pause that has not seen the end of the work in progress.
 var ErrNotDrained = errors.New("new work is paused, but maintenance is not safe yet")
+
+// Resumption says what happens before a pause ends.
+type Resumption int
+
+const (
+	// CheckFirst connects again, and checks a database's commits.
+	CheckFirst Resumption = iota
+	// SkipCheck ends the pause at once.
+	SkipCheck
+	// AcceptContents connects again, and gives up the commits that a database has acknowledged so far.
+	AcceptContents
+)
 
 // pausedError is the BusyError for new work at a paused participant.
 type pausedError struct{ cause txn.PausedError }
@@ -80,7 +91,7 @@ func (t *term) connect(names ...string) (release func()) {
 
 // staysDisconnected reports whether the participant is paused and nothing needs its driver. It takes mu.
 func (t *term) staysDisconnected(name string) bool {
-	if !t.paused(name) {
+	if !t.paused(name) || t.checks.keepsChecking(name) {
 		return false
 	}
 	t.mu.Lock()
@@ -106,7 +117,9 @@ func (c *Coordinator) Drain(ctx context.Context, names []string) error {
 	}
 	defer done()
 	release := t.connect(names...)
-	err = t.awaitDrained(ctx, names)
+	if err = t.awaitDrained(ctx, names); err == nil {
+		err = t.checks.endWatching(ctx, names)
+	}
 	release()
 	if t.ctx.Err() != nil {
 		return ErrNotLeader
@@ -116,9 +129,6 @@ func (c *Coordinator) Drain(ctx context.Context, names []string) error {
 	}
 	for _, name := range names {
 		t.disconnectIfIdle(name)
-	}
-	if slices.ContainsFunc(names, t.hasMarkers) {
-		async.Sleep(ctx, drainSettle)
 	}
 	return nil
 }
@@ -208,7 +218,7 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string) (total *Ver
 	}
 	defer t.connect(names...)()
 	for _, name := range names {
-		if err := t.awaitUsable(ctx, name); err != nil {
+		if err := t.checkUsable(ctx, name); err != nil {
 			return nil, err
 		}
 	}
@@ -218,23 +228,21 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string) (total *Ver
 		}
 		_ = t.orphans.scanPatiently(ctx, name) // A restore may have brought branches back. The regular scan tries again.
 		found, _, err := t.checks.verify(ctx, name)
+		if err == nil {
+			err = t.checks.resolveGivenUp(ctx, name)
+		}
 		if err != nil {
 			return nil, err
 		}
 		total = cmp.Or(total, &Verification{})
 		total.Add(found)
 	}
-	return total, nil
+	return total, t.checks.editLineages(ctx, names, commitcheck.EndRestore)
 }
 
-// awaitUsable checks a participant, and repeats that while a dump is being loaded.
-func (t *term) awaitUsable(ctx context.Context, name string) error {
+// checkUsable runs a participant's check.
+func (t *term) checkUsable(ctx context.Context, name string) error {
 	_, err := t.Check(ctx, name)
-	for errors.Is(err, participants.ErrLoading) && async.Sleep(ctx, drainListPoll) {
-		if _, again := t.Check(ctx, name); again == nil || ctx.Err() == nil {
-			err = again
-		}
-	}
 	switch {
 	case t.ctx.Err() != nil:
 		return ErrNotLeader

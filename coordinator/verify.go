@@ -103,10 +103,7 @@ func (c *commitChecks) verify(ctx context.Context, name string) (found Verificat
 	if w := c.watch(db); w == nil {
 		err = errors.New("decree has not used its database yet; run decree participant check " + name)
 	} else if err == nil {
-		c.t.mu.Lock()
-		err = w.await(ctx, w.core.Request())
-		found, uncheckable = w.core.Result()
-		c.t.mu.Unlock()
+		found, uncheckable, err = w.checkOnRequest(ctx)
 	}
 	if err != nil && !errors.Is(err, ErrNotLeader) {
 		err = fmt.Errorf("%w of %s: %s", ErrUnverified, name, err.Error())

@@ -64,6 +64,11 @@ func neededLevel(c Command) Level {
 	switch c := c.(type) {
 	case RaiseLevel:
 		return c.Level
+	case SetLineage:
+		if describesTables(c.Old) || describesTables(c.New) {
+			return LevelEvidence
+		}
+		return neededOldLevel(c)
 	case Audited:
 		return max(neededOldLevel(c), neededLevel(c.Command))
 	case txn.Dismissal:

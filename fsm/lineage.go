@@ -59,8 +59,19 @@ func lineageToProto(l Lineage) *fsmpb.Lineage {
 	if l == (Lineage{}) {
 		return nil
 	}
-	return &fsmpb.Lineage{Record: []byte(l.Record), Since: l.Since, Unchecked: l.Unchecked, Accept: l.Accept, Scope: l.Scope, Horizon: int64(l.Horizon)}
+	pb := &fsmpb.Lineage{
+		Record: []byte(l.Record), Since: l.Since, Unchecked: l.Unchecked, Accept: l.Accept, Scope: l.Scope, Horizon: int64(l.Horizon), Refreshed: l.Refreshed,
+	}
+	if t := l.Tables; t != (txn.Tables{}) {
+		pb.Tables = &fsmpb.Tables{
+			Server: t.Server, Storage: t.Storage, Loaded: t.Loaded, Seen: t.Seen, Suspected: t.Suspected, Replaced: t.Replaced, Watched: t.Watched,
+		}
+	}
+	return pb
 }
+
+// describesTables reports whether a lineage needs LevelEvidence.
+func describesTables(l Lineage) bool { return l.Tables != txn.Tables{} || l.Refreshed != 0 }
 
 func lineageFromProto(pb *fsmpb.Lineage) (Lineage, error) {
 	if pb == nil {
@@ -69,7 +80,15 @@ func lineageFromProto(pb *fsmpb.Lineage) (Lineage, error) {
 	if len(pb.Record) > txn.MaxLineage {
 		return Lineage{}, fmt.Errorf("a lineage of %d bytes exceeds the limit of %d", len(pb.Record), txn.MaxLineage)
 	}
-	return Lineage{Record: string(pb.Record), Since: pb.Since, Unchecked: pb.Unchecked, Accept: pb.Accept, Scope: pb.Scope, Horizon: txn.Time(pb.Horizon)}, known(pb)
+	l := Lineage{
+		Record: string(pb.Record), Since: pb.Since, Unchecked: pb.Unchecked, Accept: pb.Accept, Scope: pb.Scope, Horizon: txn.Time(pb.Horizon), Refreshed: pb.Refreshed,
+	}
+	t := pb.Tables
+	if t == nil {
+		return l, known(pb)
+	}
+	l.Tables = txn.Tables{Server: t.Server, Storage: t.Storage, Loaded: t.Loaded, Seen: t.Seen, Suspected: t.Suspected, Replaced: t.Replaced, Watched: t.Watched}
+	return l, cmp.Or(known(pb), known(t))
 }
 
 func setLineageFromProto(pb *fsmpb.SetLineage) (SetLineage, error) {

@@ -24,7 +24,17 @@ func (p Participant) SharesPause(other Participant, pausing bool) bool {
 	}
 }
 
-// IsPaused reports whether an operator has paused the participant.
+// PauseOf returns the pause that a new name of the database with an identity joins, or zero.
+func PauseOf(all []Participant, identity string) txn.Stamp {
+	for _, p := range all {
+		if p.IsPaused() && p.Lineage.Scope != 0 && identity != "" && p.Identity == identity {
+			return p.Paused
+		}
+	}
+	return txn.Stamp{}
+}
+
+// IsPaused reports whether the participant is paused.
 func (p Participant) IsPaused() bool { return p.Paused != txn.Stamp{} }
 
 func (s *state) setPause(at txn.At, c SetPause) error {

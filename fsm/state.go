@@ -142,10 +142,13 @@ func (s *state) putParticipant(p Participant, replaces bool) (Participant, error
 		if old.Driver == p.Driver && old.Identity == p.Identity {
 			p.Lineage = old.Lineage
 		} else if old.Driver == p.Driver && old.Lineage.Scope != 0 { // The new database may be a copy of the old one.
-			p.Lineage = Lineage{Since: old.Lineage.Since, Scope: old.Lineage.Scope, Horizon: old.Lineage.Horizon}
+			p.Lineage = Lineage{Since: old.Lineage.Since, Scope: old.Lineage.Scope, Horizon: old.Lineage.Horizon, Refreshed: old.Lineage.Refreshed}
 		}
 	} else if len(s.participants) >= MaxParticipants {
 		return Participant{}, ErrTooManyParticipants
+	}
+	if s.level >= LevelEvidence && !p.IsPaused() && (!ok || s.participants[place].Identity != p.Identity) {
+		p.Paused = PauseOf(s.participants, p.Identity)
 	}
 	s.revision++
 	p.Revision = s.revision

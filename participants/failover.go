@@ -34,8 +34,24 @@ type CommitChecker interface {
 	//   - StatusPrepared: the server has the prepare but not the commit.
 	//   - StatusAborted: the commit is provably not there, and the branch is not prepared.
 	//   - StatusUnknown: the proof may have been deleted, or the branch never had one.
-	//   - StatusPossiblyLost: the proof is there, but the changes may have been erased.
 	CheckCommits(ctx context.Context, branches []Branch) ([]Status, error)
+}
+
+// Tables describes a database's marker tables. A restore in place changes both Storage and Loaded.
+type Tables struct {
+	// Server names the server, if the other values differ between its replicas.
+	Server string
+	// Storage changes when the table of marker rows is replaced, and may change when it is only rebuilt.
+	Storage uint64
+	// Loaded changes when a restore reaches the marker table that no transaction writes to. It is 0 if the database has
+	// no sign of that, and a rebuild changes it to nothing but 0.
+	Loaded uint64
+}
+
+// TableInspector is implemented by a [CommitChecker] whose database can be restored while it is in use.
+type TableInspector interface {
+	// InspectTables writes nothing, and is cheap enough to run every second. It fails if the table of marker rows is missing.
+	InspectTables(ctx context.Context) (Tables, error)
 }
 
 // SharedLineage is the [Lineage] that a cluster provides. Participants whose records name the same

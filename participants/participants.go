@@ -224,7 +224,7 @@ const (
 	StatusPrepared                   // waiting for the decision
 	StatusCommitted                  // durable proof of a commit
 	StatusAborted                    // durable proof of an abort
-	StatusPossiblyLost               // committed, but perhaps erased since; only a [CommitChecker] returns it
+	StatusPossiblyLost               // committed, but perhaps erased since; only the coordinator sets it
 )
 
 var statusNames = [...]string{"unknown", "prepared", "committed", "aborted", "possibly lost"}
@@ -241,9 +241,6 @@ func (s Status) String() string {
 type StatusReporter interface {
 	Status(ctx context.Context, b Branch) (Status, error)
 }
-
-// ErrLoading is wrapped by the error of a check that has found a dump being loaded into the resource.
-var ErrLoading = errors.New("a dump is still being loaded there")
 
 // ErrStaleEpoch is returned for a call whose epoch is lower than one that the
 // participant has already seen. It means that the cluster has a newer leader.

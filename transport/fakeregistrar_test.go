@@ -41,7 +41,7 @@ func (r *fakeRegistrar) Resolve(context.Context, fsm.Operator, txn.Resolve) (*tx
 
 func (*fakeRegistrar) Pause(context.Context, fsm.Operator, string) ([]string, error) { return nil, nil }
 
-func (*fakeRegistrar) Resume(context.Context, fsm.Operator, string, bool) ([]string, *coordinator.Verification, error) {
+func (*fakeRegistrar) Resume(context.Context, fsm.Operator, string, coordinator.Resumption) ([]string, *coordinator.Verification, error) {
 	return nil, nil, nil
 }
 

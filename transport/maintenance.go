@@ -2,8 +2,10 @@ package transport
 
 import (
 	"context"
+	"fmt"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -37,7 +39,11 @@ func (s *maintenance) Resume(ctx context.Context, req *decreev1.ResumeRequest) (
 		local: func(ctx context.Context) (*decreev1.ResumeResponse, error) {
 			ctx, cancel := beforeDeadline(ctx)
 			defer cancel()
-			names, found, err := s.cfg.Registrar.Resume(ctx, operatorOf(ctx, req.GetReason()), req.GetName(), !req.GetSkipCheck())
+			how, err := resumptionOf(req)
+			if err != nil {
+				return nil, err
+			}
+			names, found, err := s.cfg.Registrar.Resume(ctx, operatorOf(ctx, req.GetReason()), req.GetName(), how)
 			response := &decreev1.ResumeResponse{Participants: names}
 			if found != nil {
 				response.Commits = s.verificationMessage(req.GetName(), *found)
@@ -46,6 +52,18 @@ func (s *maintenance) Resume(ctx context.Context, req *decreev1.ResumeRequest) (
 		},
 		remote: rpc(decreev1.NewMaintenanceClient, decreev1.MaintenanceClient.Resume, req),
 	})
+}
+
+func resumptionOf(req *decreev1.ResumeRequest) (coordinator.Resumption, error) {
+	switch {
+	case req.GetSkipCheck() && req.GetAcceptContents():
+		return 0, fmt.Errorf("%w: set either skip_check or accept_contents", coordinator.ErrInvalid)
+	case req.GetSkipCheck():
+		return coordinator.SkipCheck, nil
+	case req.GetAcceptContents():
+		return coordinator.AcceptContents, nil
+	}
+	return coordinator.CheckFirst, nil
 }
 
 // beforeDeadline ends a wait early enough that the client learns what it was for.

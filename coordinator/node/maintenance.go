@@ -1,11 +1,14 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/participants"
 )
 
 // Pause stops new work at a participant and the other names of its database, which it returns, and waits until nothing
@@ -25,29 +28,68 @@ func (n *Node) Pause(ctx context.Context, by fsm.Operator, name string) ([]strin
 	return names, n.Coordinator.Drain(ctx, names)
 }
 
-// Resume ends a participant's pause, and returns the names that it has resumed. With check, it first connects again and
-// checks a database's commits, and the pause continues if that fails with coordinator.ErrUnverified. The other errors
-// are those of Pause.
-func (n *Node) Resume(ctx context.Context, by fsm.Operator, name string, check bool) ([]string, *coordinator.Verification, error) {
+// Resume ends a participant's pause, and returns the names that it has resumed. The pause continues if a check fails with
+// coordinator.ErrUnverified, or if coordinator.ErrInvalid says that how does not apply. The other errors are those of Pause.
+func (n *Node) Resume(ctx context.Context, by fsm.Operator, name string, how coordinator.Resumption) ([]string, *coordinator.Verification, error) {
 	names, changes, err := n.sharedPause(name, false)
-	if err != nil {
-		return nil, nil, err
-	}
 	var found *coordinator.Verification
-	if !changes {
+	switch {
+	case err != nil:
+	case how == coordinator.AcceptContents:
+		err = n.acceptContents(ctx, by, name)
+	case !changes:
 		// An earlier attempt may have resumed it, and its caller still needs to learn of lost commits.
 		if verified, err := n.VerifyCommits(ctx, name); err == nil {
 			found = &verified
 		}
-		return nil, found, nil
+	case how == coordinator.SkipCheck:
+		err = n.Coordinator.ForgetTables(ctx, names)
+	default:
+		found, err = n.Coordinator.Reconnect(ctx, names)
 	}
-	if check {
-		if found, err = n.Coordinator.Reconnect(ctx, names); err != nil {
-			return nil, nil, err
-		}
+	if err != nil || !changes {
+		return nil, found, err
 	}
 	defer n.Coordinator.Resumed()
 	return names, found, n.setPause(ctx, by, "resume participant", fsm.SetPause{Participant: name})
+}
+
+// acceptContents gives up the earlier commits of all names of a database. If the new contents have another identity or no
+// marker tables, it registers the names again.
+func (n *Node) acceptContents(ctx context.Context, by fsm.Operator, name string) error {
+	names, _, err := n.sharedPause(name, true)
+	if err = cmp.Or(err, n.Machine.Level().Require(fsm.LevelEvidence)); err != nil {
+		return n.explainLevel(err)
+	}
+	if err := n.Note(ctx, by, "accept contents", name, "giving up the earlier commits"); err != nil {
+		return err
+	}
+	if err := n.Coordinator.GiveUpCommits(ctx, names); err != nil {
+		return err
+	}
+	if _, err = n.Coordinator.Reconnect(ctx, names); !errors.Is(err, coordinator.ErrUnverified) {
+		return err
+	}
+	for _, name := range names {
+		p, _ := n.Machine.Participant(name)
+		if _, err := n.register(ctx, by, registration(p), nil); err != nil {
+			return err
+		}
+	}
+	_, err = n.Coordinator.Reconnect(ctx, names)
+	return err
+}
+
+// pausedDatabases returns the databases to which the registration of a name must not write. A clone that is in use has
+// the identity of its original, but not its pause.
+func (n *Node) pausedDatabases(name string) (paused []participants.OtherLineage) {
+	own, _ := n.Machine.Participant(name)
+	for _, p := range n.Machine.Participants() {
+		if p.IsPaused() && (own.IsPaused() || own.Identity != p.Identity) {
+			paused = append(paused, participants.OtherLineage{Participant: p.Name, Identity: p.Identity, Record: p.Lineage.Record})
+		}
+	}
+	return paused
 }
 
 // sharedPause returns the participants to which pausing or resuming a name applies, and whether that changes any.

@@ -32,8 +32,8 @@ func (x failoverCluster) pause() {
 	}
 }
 
-func (x failoverCluster) resume(check bool) (*coordinator.Verification, error) {
-	_, found, err := x.leader(nil).Resume(x.ctx(), dba, "db", check)
+func (x failoverCluster) resume(how coordinator.Resumption) (*coordinator.Verification, error) {
+	_, found, err := x.leader(nil).Resume(x.ctx(), dba, "db", how)
 	return found, err
 }
 
@@ -138,7 +138,7 @@ func TestWorkThatWaitsForAPauseCommitsWhenItEnds(t *testing.T) {
 			}()
 		}
 		time.Sleep(time.Second)
-		_, err := x.resume(true)
+		_, err := x.resume(coordinator.CheckFirst)
 		if err = errors.Join(err, <-results, <-results); err != nil {
 			t.Error(err)
 		}
@@ -158,41 +158,23 @@ func TestResumeReportsLostCommitsAndFailsWithoutACheck(t *testing.T) {
 		x.pause()
 		x.lose(lost)
 		x.db.change(func() { x.db.broken = true })
-		if _, err := x.resume(true); !errors.Is(err, coordinator.ErrUnverified) {
+		if _, err := x.resume(coordinator.CheckFirst); !errors.Is(err, coordinator.ErrUnverified) {
 			t.Errorf("with a failing check, resume returned %v", err)
 		}
 		_, err := x.leader(nil).Coordinator.Submit(x.ctx(), payment(""))
 		wantPaused(t, err)
 		x.db.change(func() { x.db.broken = false })
 		for range 2 { // A repeated call must not hide the loss.
-			if found, err := x.resume(true); err != nil || found == nil || found.Lost != 1 || found.Intact != 20 {
+			if found, err := x.resume(coordinator.CheckFirst); err != nil || found == nil || found.Lost != 1 || found.Intact != 20 {
 				t.Errorf("resume returned %+v, %v", found, err)
 			}
 		}
 		x.wantDamaged(lost)
 		x.pause()
 		x.db.change(func() { x.db.broken = true })
-		if found, err := x.resume(false); err != nil || found != nil {
+		if found, err := x.resume(coordinator.SkipCheck); err != nil || found != nil {
 			t.Errorf("without a check, resume returned %+v, %v", found, err)
 		}
 		x.pay("")
-	})
-}
-
-func TestCommitThatADumpMayHaveErasedStaysDamagedWithAnUnknownOutcome(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		x := newFailoverCluster(t)
-		x.pay("")
-		erased := x.pay("")
-		x.db.change(func() { x.db.missing[erased] = participants.StatusPossiblyLost })
-		time.Sleep(3 * confirmInterval)
-		x.db.change(func() { clear(x.db.missing) }) // Its marker row does not prove that it is back.
-		found, err := x.leader(nil).VerifyCommits(x.ctx(), "db")
-		if err != nil || found.Intact != 1 || found.CommitCheck != (coordinator.CommitCheck{PossiblyLost: 1}) {
-			t.Errorf("verify returned %+v, %v", found, err)
-		}
-		if tx, _ := x.leader(nil).Machine.Transaction(erased); tx.Damage() != txn.HeuristicHazard {
-			t.Errorf("the damage is %s", tx.Damage())
-		}
 	})
 }

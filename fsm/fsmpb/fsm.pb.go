@@ -1719,8 +1719,10 @@ type Lineage struct {
 	Since         uint64                 `protobuf:"varint,2,opt,name=since,proto3" json:"since,omitempty"`
 	Unchecked     uint64                 `protobuf:"varint,3,opt,name=unchecked,proto3" json:"unchecked,omitempty"`
 	Accept        bool                   `protobuf:"varint,4,opt,name=accept,proto3" json:"accept,omitempty"`
-	Scope         uint64                 `protobuf:"fixed64,5,opt,name=scope,proto3" json:"scope,omitempty"`    // from version 19
-	Horizon       int64                  `protobuf:"varint,6,opt,name=horizon,proto3" json:"horizon,omitempty"` // from version 19
+	Scope         uint64                 `protobuf:"fixed64,5,opt,name=scope,proto3" json:"scope,omitempty"`        // from version 19
+	Horizon       int64                  `protobuf:"varint,6,opt,name=horizon,proto3" json:"horizon,omitempty"`     // from version 19
+	Tables        *Tables                `protobuf:"bytes,7,opt,name=tables,proto3" json:"tables,omitempty"`        // from version 30
+	Refreshed     uint64                 `protobuf:"varint,8,opt,name=refreshed,proto3" json:"refreshed,omitempty"` // from version 30
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1797,6 +1799,113 @@ func (x *Lineage) GetHorizon() int64 {
 	return 0
 }
 
+func (x *Lineage) GetTables() *Tables {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *Lineage) GetRefreshed() uint64 {
+	if x != nil {
+		return x.Refreshed
+	}
+	return 0
+}
+
+// Tables describes the marker tables of a database; see txn.Tables.
+type Tables struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Server        uint64                 `protobuf:"fixed64,1,opt,name=server,proto3" json:"server,omitempty"`
+	Storage       uint64                 `protobuf:"varint,2,opt,name=storage,proto3" json:"storage,omitempty"`
+	Loaded        uint64                 `protobuf:"varint,3,opt,name=loaded,proto3" json:"loaded,omitempty"`
+	Seen          uint64                 `protobuf:"varint,4,opt,name=seen,proto3" json:"seen,omitempty"`
+	Suspected     uint64                 `protobuf:"varint,5,opt,name=suspected,proto3" json:"suspected,omitempty"`
+	Replaced      bool                   `protobuf:"varint,6,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	Watched       bool                   `protobuf:"varint,7,opt,name=watched,proto3" json:"watched,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Tables) Reset() {
+	*x = Tables{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Tables) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Tables) ProtoMessage() {}
+
+func (x *Tables) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Tables.ProtoReflect.Descriptor instead.
+func (*Tables) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *Tables) GetServer() uint64 {
+	if x != nil {
+		return x.Server
+	}
+	return 0
+}
+
+func (x *Tables) GetStorage() uint64 {
+	if x != nil {
+		return x.Storage
+	}
+	return 0
+}
+
+func (x *Tables) GetLoaded() uint64 {
+	if x != nil {
+		return x.Loaded
+	}
+	return 0
+}
+
+func (x *Tables) GetSeen() uint64 {
+	if x != nil {
+		return x.Seen
+	}
+	return 0
+}
+
+func (x *Tables) GetSuspected() uint64 {
+	if x != nil {
+		return x.Suspected
+	}
+	return 0
+}
+
+func (x *Tables) GetReplaced() bool {
+	if x != nil {
+		return x.Replaced
+	}
+	return false
+}
+
+func (x *Tables) GetWatched() bool {
+	if x != nil {
+		return x.Watched
+	}
+	return false
+}
+
 type SetLineage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
@@ -1809,7 +1918,7 @@ type SetLineage struct {
 
 func (x *SetLineage) Reset() {
 	*x = SetLineage{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[20]
+	mi := &file_fsmpb_fsm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +1930,7 @@ func (x *SetLineage) String() string {
 func (*SetLineage) ProtoMessage() {}
 
 func (x *SetLineage) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[20]
+	mi := &file_fsmpb_fsm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +1943,7 @@ func (x *SetLineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLineage.ProtoReflect.Descriptor instead.
 func (*SetLineage) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SetLineage) GetParticipant() string {
@@ -1878,7 +1987,7 @@ type ReportLoss struct {
 
 func (x *ReportLoss) Reset() {
 	*x = ReportLoss{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[21]
+	mi := &file_fsmpb_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1890,7 +1999,7 @@ func (x *ReportLoss) String() string {
 func (*ReportLoss) ProtoMessage() {}
 
 func (x *ReportLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[21]
+	mi := &file_fsmpb_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1903,7 +2012,7 @@ func (x *ReportLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportLoss.ProtoReflect.Descriptor instead.
 func (*ReportLoss) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReportLoss) GetTxid() []byte {
@@ -1945,7 +2054,7 @@ type SetPause struct {
 
 func (x *SetPause) Reset() {
 	*x = SetPause{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	mi := &file_fsmpb_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1957,7 +2066,7 @@ func (x *SetPause) String() string {
 func (*SetPause) ProtoMessage() {}
 
 func (x *SetPause) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	mi := &file_fsmpb_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1970,7 +2079,7 @@ func (x *SetPause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPause.ProtoReflect.Descriptor instead.
 func (*SetPause) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetPause) GetParticipant() string {
@@ -1996,7 +2105,7 @@ type DeleteParticipant struct {
 
 func (x *DeleteParticipant) Reset() {
 	*x = DeleteParticipant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[23]
+	mi := &file_fsmpb_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2008,7 +2117,7 @@ func (x *DeleteParticipant) String() string {
 func (*DeleteParticipant) ProtoMessage() {}
 
 func (x *DeleteParticipant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[23]
+	mi := &file_fsmpb_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2021,7 +2130,7 @@ func (x *DeleteParticipant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteParticipant.ProtoReflect.Descriptor instead.
 func (*DeleteParticipant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteParticipant) GetName() string {
@@ -2042,7 +2151,7 @@ type Collect struct {
 
 func (x *Collect) Reset() {
 	*x = Collect{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[24]
+	mi := &file_fsmpb_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2054,7 +2163,7 @@ func (x *Collect) String() string {
 func (*Collect) ProtoMessage() {}
 
 func (x *Collect) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[24]
+	mi := &file_fsmpb_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2067,7 +2176,7 @@ func (x *Collect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Collect.ProtoReflect.Descriptor instead.
 func (*Collect) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Collect) GetLimit() uint32 {
@@ -2095,7 +2204,7 @@ type Retention struct {
 
 func (x *Retention) Reset() {
 	*x = Retention{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[25]
+	mi := &file_fsmpb_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2107,7 +2216,7 @@ func (x *Retention) String() string {
 func (*Retention) ProtoMessage() {}
 
 func (x *Retention) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[25]
+	mi := &file_fsmpb_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2120,7 +2229,7 @@ func (x *Retention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retention.ProtoReflect.Descriptor instead.
 func (*Retention) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Retention) GetPeriod() int64 {
@@ -2148,7 +2257,7 @@ type RaiseLevel struct {
 
 func (x *RaiseLevel) Reset() {
 	*x = RaiseLevel{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[26]
+	mi := &file_fsmpb_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2269,7 @@ func (x *RaiseLevel) String() string {
 func (*RaiseLevel) ProtoMessage() {}
 
 func (x *RaiseLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[26]
+	mi := &file_fsmpb_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2282,7 @@ func (x *RaiseLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaiseLevel.ProtoReflect.Descriptor instead.
 func (*RaiseLevel) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RaiseLevel) GetLevel() uint32 {
@@ -2193,7 +2302,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[27]
+	mi := &file_fsmpb_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +2314,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[27]
+	mi := &file_fsmpb_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +2327,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -2238,7 +2347,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[28]
+	mi := &file_fsmpb_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2250,7 +2359,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[28]
+	mi := &file_fsmpb_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2263,7 +2372,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Group) GetNumber() uint32 {
@@ -2290,7 +2399,7 @@ type AcceptKeys struct {
 
 func (x *AcceptKeys) Reset() {
 	*x = AcceptKeys{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[29]
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2302,7 +2411,7 @@ func (x *AcceptKeys) String() string {
 func (*AcceptKeys) ProtoMessage() {}
 
 func (x *AcceptKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[29]
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2315,7 +2424,7 @@ func (x *AcceptKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptKeys.ProtoReflect.Descriptor instead.
 func (*AcceptKeys) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 // Audited is an operator's action on the record; the command is there where the log
@@ -2334,7 +2443,7 @@ type Audited struct {
 
 func (x *Audited) Reset() {
 	*x = Audited{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2346,7 +2455,7 @@ func (x *Audited) String() string {
 func (*Audited) ProtoMessage() {}
 
 func (x *Audited) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2359,7 +2468,7 @@ func (x *Audited) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audited.ProtoReflect.Descriptor instead.
 func (*Audited) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Audited) GetWho() string {
@@ -2428,7 +2537,7 @@ type Branch struct {
 
 func (x *Branch) Reset() {
 	*x = Branch{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2440,7 +2549,7 @@ func (x *Branch) String() string {
 func (*Branch) ProtoMessage() {}
 
 func (x *Branch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2453,7 +2562,7 @@ func (x *Branch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Branch.ProtoReflect.Descriptor instead.
 func (*Branch) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Branch) GetParticipant() string {
@@ -2582,7 +2691,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[32]
+	mi := &file_fsmpb_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2703,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[32]
+	mi := &file_fsmpb_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2716,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Reason) GetCode() uint32 {
@@ -2663,7 +2772,7 @@ type Stamp struct {
 
 func (x *Stamp) Reset() {
 	*x = Stamp{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[33]
+	mi := &file_fsmpb_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2675,7 +2784,7 @@ func (x *Stamp) String() string {
 func (*Stamp) ProtoMessage() {}
 
 func (x *Stamp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[33]
+	mi := &file_fsmpb_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2688,7 +2797,7 @@ func (x *Stamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stamp.ProtoReflect.Descriptor instead.
 func (*Stamp) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Stamp) GetIndex() uint64 {
@@ -2737,7 +2846,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[34]
+	mi := &file_fsmpb_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2749,7 +2858,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[34]
+	mi := &file_fsmpb_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2762,7 +2871,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Transaction) GetTxid() []byte {
@@ -2900,7 +3009,7 @@ type Participant struct {
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[35]
+	mi := &file_fsmpb_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2912,7 +3021,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[35]
+	mi := &file_fsmpb_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2925,7 +3034,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Participant) GetName() string {
@@ -3003,7 +3112,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[36]
+	mi := &file_fsmpb_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3015,7 +3124,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[36]
+	mi := &file_fsmpb_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3028,7 +3137,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Audit) GetNumber() uint64 {
@@ -3121,7 +3230,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[37]
+	mi := &file_fsmpb_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3133,7 +3242,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[37]
+	mi := &file_fsmpb_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3146,7 +3255,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Record) GetKind() isRecord_Kind {
@@ -3281,7 +3390,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[38]
+	mi := &file_fsmpb_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3293,7 +3402,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[38]
+	mi := &file_fsmpb_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3306,7 +3415,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Header) GetVersion() uint32 {
@@ -3439,7 +3548,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[39]
+	mi := &file_fsmpb_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3451,7 +3560,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[39]
+	mi := &file_fsmpb_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3464,7 +3573,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *History) GetFinished() []*Period {
@@ -3492,7 +3601,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[40]
+	mi := &file_fsmpb_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3504,7 +3613,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[40]
+	mi := &file_fsmpb_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3517,7 +3626,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Period) GetFirst() int64 {
@@ -3553,7 +3662,7 @@ type Trailer struct {
 
 func (x *Trailer) Reset() {
 	*x = Trailer{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[41]
+	mi := &file_fsmpb_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3565,7 +3674,7 @@ func (x *Trailer) String() string {
 func (*Trailer) ProtoMessage() {}
 
 func (x *Trailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[41]
+	mi := &file_fsmpb_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3578,7 +3687,7 @@ func (x *Trailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trailer.ProtoReflect.Descriptor instead.
 func (*Trailer) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Trailer) GetParticipants() uint64 {
@@ -3619,7 +3728,7 @@ type Adopt struct {
 
 func (x *Adopt) Reset() {
 	*x = Adopt{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[42]
+	mi := &file_fsmpb_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3631,7 +3740,7 @@ func (x *Adopt) String() string {
 func (*Adopt) ProtoMessage() {}
 
 func (x *Adopt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[42]
+	mi := &file_fsmpb_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3644,7 +3753,7 @@ func (x *Adopt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Adopt.ProtoReflect.Descriptor instead.
 func (*Adopt) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Adopt) GetTxid() []byte {
@@ -3670,7 +3779,7 @@ type ConfirmLog struct {
 
 func (x *ConfirmLog) Reset() {
 	*x = ConfirmLog{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[43]
+	mi := &file_fsmpb_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3682,7 +3791,7 @@ func (x *ConfirmLog) String() string {
 func (*ConfirmLog) ProtoMessage() {}
 
 func (x *ConfirmLog) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[43]
+	mi := &file_fsmpb_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3695,7 +3804,7 @@ func (x *ConfirmLog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmLog.ProtoReflect.Descriptor instead.
 func (*ConfirmLog) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ConfirmLog) GetUnreachable() []string {
@@ -3715,7 +3824,7 @@ type ReportFinding struct {
 
 func (x *ReportFinding) Reset() {
 	*x = ReportFinding{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3727,7 +3836,7 @@ func (x *ReportFinding) String() string {
 func (*ReportFinding) ProtoMessage() {}
 
 func (x *ReportFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3740,7 +3849,7 @@ func (x *ReportFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFinding.ProtoReflect.Descriptor instead.
 func (*ReportFinding) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReportFinding) GetFinding() *Finding {
@@ -3773,7 +3882,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3785,7 +3894,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3798,7 +3907,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Finding) GetParticipant() string {
@@ -3866,7 +3975,7 @@ type RecordUnfinished struct {
 
 func (x *RecordUnfinished) Reset() {
 	*x = RecordUnfinished{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3878,7 +3987,7 @@ func (x *RecordUnfinished) String() string {
 func (*RecordUnfinished) ProtoMessage() {}
 
 func (x *RecordUnfinished) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3891,7 +4000,7 @@ func (x *RecordUnfinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordUnfinished.ProtoReflect.Descriptor instead.
 func (*RecordUnfinished) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RecordUnfinished) GetTxid() []byte {
@@ -3911,7 +4020,7 @@ type RecordScan struct {
 
 func (x *RecordScan) Reset() {
 	*x = RecordScan{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3923,7 +4032,7 @@ func (x *RecordScan) String() string {
 func (*RecordScan) ProtoMessage() {}
 
 func (x *RecordScan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3936,7 +4045,7 @@ func (x *RecordScan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordScan.ProtoReflect.Descriptor instead.
 func (*RecordScan) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RecordScan) GetTables() []*ScannedTable {
@@ -3965,7 +4074,7 @@ type ScannedTable struct {
 
 func (x *ScannedTable) Reset() {
 	*x = ScannedTable{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3977,7 +4086,7 @@ func (x *ScannedTable) String() string {
 func (*ScannedTable) ProtoMessage() {}
 
 func (x *ScannedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3990,7 +4099,7 @@ func (x *ScannedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScannedTable.ProtoReflect.Descriptor instead.
 func (*ScannedTable) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ScannedTable) GetParticipant() string {
@@ -4030,7 +4139,7 @@ type Dismiss struct {
 
 func (x *Dismiss) Reset() {
 	*x = Dismiss{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	mi := &file_fsmpb_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4042,7 +4151,7 @@ func (x *Dismiss) String() string {
 func (*Dismiss) ProtoMessage() {}
 
 func (x *Dismiss) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	mi := &file_fsmpb_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4055,7 +4164,7 @@ func (x *Dismiss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dismiss.ProtoReflect.Descriptor instead.
 func (*Dismiss) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Dismiss) GetKind() uint32 {
@@ -4075,7 +4184,7 @@ type Unchecked struct {
 
 func (x *Unchecked) Reset() {
 	*x = Unchecked{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[50]
+	mi := &file_fsmpb_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4087,7 +4196,7 @@ func (x *Unchecked) String() string {
 func (*Unchecked) ProtoMessage() {}
 
 func (x *Unchecked) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[50]
+	mi := &file_fsmpb_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4100,7 +4209,7 @@ func (x *Unchecked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unchecked.ProtoReflect.Descriptor instead.
 func (*Unchecked) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Unchecked) GetParticipant() string {
@@ -4143,7 +4252,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[51]
+	mi := &file_fsmpb_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4155,7 +4264,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[51]
+	mi := &file_fsmpb_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4168,7 +4277,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Recovery) GetHalted() bool {
@@ -4427,14 +4536,24 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x06config\x18\x03 \x01(\fR\x06config\x12\x1a\n" +
 	"\bidentity\x18\x04 \x01(\tR\bidentity\x12\x1a\n" +
 	"\breplaces\x18\x05 \x01(\bR\breplaces\x12\x12\n" +
-	"\x04mode\x18\x06 \x01(\rR\x04mode\"\x9d\x01\n" +
+	"\x04mode\x18\x06 \x01(\rR\x04mode\"\xe7\x01\n" +
 	"\aLineage\x12\x16\n" +
 	"\x06record\x18\x01 \x01(\fR\x06record\x12\x14\n" +
 	"\x05since\x18\x02 \x01(\x04R\x05since\x12\x1c\n" +
 	"\tunchecked\x18\x03 \x01(\x04R\tunchecked\x12\x16\n" +
 	"\x06accept\x18\x04 \x01(\bR\x06accept\x12\x14\n" +
 	"\x05scope\x18\x05 \x01(\x06R\x05scope\x12\x18\n" +
-	"\ahorizon\x18\x06 \x01(\x03R\ahorizon\"\x98\x01\n" +
+	"\ahorizon\x18\x06 \x01(\x03R\ahorizon\x12*\n" +
+	"\x06tables\x18\a \x01(\v2\x12.decree.fsm.TablesR\x06tables\x12\x1c\n" +
+	"\trefreshed\x18\b \x01(\x04R\trefreshed\"\xba\x01\n" +
+	"\x06Tables\x12\x16\n" +
+	"\x06server\x18\x01 \x01(\x06R\x06server\x12\x18\n" +
+	"\astorage\x18\x02 \x01(\x04R\astorage\x12\x16\n" +
+	"\x06loaded\x18\x03 \x01(\x04R\x06loaded\x12\x12\n" +
+	"\x04seen\x18\x04 \x01(\x04R\x04seen\x12\x1c\n" +
+	"\tsuspected\x18\x05 \x01(\x04R\tsuspected\x12\x1a\n" +
+	"\breplaced\x18\x06 \x01(\bR\breplaced\x12\x18\n" +
+	"\awatched\x18\a \x01(\bR\awatched\"\x98\x01\n" +
 	"\n" +
 	"SetLineage\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x1a\n" +
@@ -4659,7 +4778,7 @@ func file_fsmpb_fsm_proto_rawDescGZIP() []byte {
 	return file_fsmpb_fsm_proto_rawDescData
 }
 
-var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Entry)(nil),             // 0: decree.fsm.Entry
 	(*Command)(nil),           // 1: decree.fsm.Command
@@ -4681,38 +4800,39 @@ var file_fsmpb_fsm_proto_goTypes = []any{
 	(*BranchReceipt)(nil),     // 17: decree.fsm.BranchReceipt
 	(*PutParticipant)(nil),    // 18: decree.fsm.PutParticipant
 	(*Lineage)(nil),           // 19: decree.fsm.Lineage
-	(*SetLineage)(nil),        // 20: decree.fsm.SetLineage
-	(*ReportLoss)(nil),        // 21: decree.fsm.ReportLoss
-	(*SetPause)(nil),          // 22: decree.fsm.SetPause
-	(*DeleteParticipant)(nil), // 23: decree.fsm.DeleteParticipant
-	(*Collect)(nil),           // 24: decree.fsm.Collect
-	(*Retention)(nil),         // 25: decree.fsm.Retention
-	(*RaiseLevel)(nil),        // 26: decree.fsm.RaiseLevel
-	(*SetGroup)(nil),          // 27: decree.fsm.SetGroup
-	(*Group)(nil),             // 28: decree.fsm.Group
-	(*AcceptKeys)(nil),        // 29: decree.fsm.AcceptKeys
-	(*Audited)(nil),           // 30: decree.fsm.Audited
-	(*Branch)(nil),            // 31: decree.fsm.Branch
-	(*Reason)(nil),            // 32: decree.fsm.Reason
-	(*Stamp)(nil),             // 33: decree.fsm.Stamp
-	(*Transaction)(nil),       // 34: decree.fsm.Transaction
-	(*Participant)(nil),       // 35: decree.fsm.Participant
-	(*Audit)(nil),             // 36: decree.fsm.Audit
-	(*Record)(nil),            // 37: decree.fsm.Record
-	(*Header)(nil),            // 38: decree.fsm.Header
-	(*History)(nil),           // 39: decree.fsm.History
-	(*Period)(nil),            // 40: decree.fsm.Period
-	(*Trailer)(nil),           // 41: decree.fsm.Trailer
-	(*Adopt)(nil),             // 42: decree.fsm.Adopt
-	(*ConfirmLog)(nil),        // 43: decree.fsm.ConfirmLog
-	(*ReportFinding)(nil),     // 44: decree.fsm.ReportFinding
-	(*Finding)(nil),           // 45: decree.fsm.Finding
-	(*RecordUnfinished)(nil),  // 46: decree.fsm.RecordUnfinished
-	(*RecordScan)(nil),        // 47: decree.fsm.RecordScan
-	(*ScannedTable)(nil),      // 48: decree.fsm.ScannedTable
-	(*Dismiss)(nil),           // 49: decree.fsm.Dismiss
-	(*Unchecked)(nil),         // 50: decree.fsm.Unchecked
-	(*Recovery)(nil),          // 51: decree.fsm.Recovery
+	(*Tables)(nil),            // 20: decree.fsm.Tables
+	(*SetLineage)(nil),        // 21: decree.fsm.SetLineage
+	(*ReportLoss)(nil),        // 22: decree.fsm.ReportLoss
+	(*SetPause)(nil),          // 23: decree.fsm.SetPause
+	(*DeleteParticipant)(nil), // 24: decree.fsm.DeleteParticipant
+	(*Collect)(nil),           // 25: decree.fsm.Collect
+	(*Retention)(nil),         // 26: decree.fsm.Retention
+	(*RaiseLevel)(nil),        // 27: decree.fsm.RaiseLevel
+	(*SetGroup)(nil),          // 28: decree.fsm.SetGroup
+	(*Group)(nil),             // 29: decree.fsm.Group
+	(*AcceptKeys)(nil),        // 30: decree.fsm.AcceptKeys
+	(*Audited)(nil),           // 31: decree.fsm.Audited
+	(*Branch)(nil),            // 32: decree.fsm.Branch
+	(*Reason)(nil),            // 33: decree.fsm.Reason
+	(*Stamp)(nil),             // 34: decree.fsm.Stamp
+	(*Transaction)(nil),       // 35: decree.fsm.Transaction
+	(*Participant)(nil),       // 36: decree.fsm.Participant
+	(*Audit)(nil),             // 37: decree.fsm.Audit
+	(*Record)(nil),            // 38: decree.fsm.Record
+	(*Header)(nil),            // 39: decree.fsm.Header
+	(*History)(nil),           // 40: decree.fsm.History
+	(*Period)(nil),            // 41: decree.fsm.Period
+	(*Trailer)(nil),           // 42: decree.fsm.Trailer
+	(*Adopt)(nil),             // 43: decree.fsm.Adopt
+	(*ConfirmLog)(nil),        // 44: decree.fsm.ConfirmLog
+	(*ReportFinding)(nil),     // 45: decree.fsm.ReportFinding
+	(*Finding)(nil),           // 46: decree.fsm.Finding
+	(*RecordUnfinished)(nil),  // 47: decree.fsm.RecordUnfinished
+	(*RecordScan)(nil),        // 48: decree.fsm.RecordScan
+	(*ScannedTable)(nil),      // 49: decree.fsm.ScannedTable
+	(*Dismiss)(nil),           // 50: decree.fsm.Dismiss
+	(*Unchecked)(nil),         // 51: decree.fsm.Unchecked
+	(*Recovery)(nil),          // 52: decree.fsm.Recovery
 }
 var file_fsmpb_fsm_proto_depIdxs = []int32{
 	1,  // 0: decree.fsm.Entry.commands:type_name -> decree.fsm.Command
@@ -4724,73 +4844,74 @@ var file_fsmpb_fsm_proto_depIdxs = []int32{
 	13, // 6: decree.fsm.Command.presume:type_name -> decree.fsm.Presume
 	15, // 7: decree.fsm.Command.acknowledge:type_name -> decree.fsm.Acknowledge
 	18, // 8: decree.fsm.Command.put_participant:type_name -> decree.fsm.PutParticipant
-	23, // 9: decree.fsm.Command.delete_participant:type_name -> decree.fsm.DeleteParticipant
-	24, // 10: decree.fsm.Command.collect:type_name -> decree.fsm.Collect
-	26, // 11: decree.fsm.Command.raise_level:type_name -> decree.fsm.RaiseLevel
+	24, // 9: decree.fsm.Command.delete_participant:type_name -> decree.fsm.DeleteParticipant
+	25, // 10: decree.fsm.Command.collect:type_name -> decree.fsm.Collect
+	27, // 11: decree.fsm.Command.raise_level:type_name -> decree.fsm.RaiseLevel
 	14, // 12: decree.fsm.Command.arbitrate:type_name -> decree.fsm.Arbitrate
-	30, // 13: decree.fsm.Command.audited:type_name -> decree.fsm.Audited
+	31, // 13: decree.fsm.Command.audited:type_name -> decree.fsm.Audited
 	16, // 14: decree.fsm.Command.resolve:type_name -> decree.fsm.Resolve
-	27, // 15: decree.fsm.Command.set_group:type_name -> decree.fsm.SetGroup
-	29, // 16: decree.fsm.Command.accept_keys:type_name -> decree.fsm.AcceptKeys
+	28, // 15: decree.fsm.Command.set_group:type_name -> decree.fsm.SetGroup
+	30, // 16: decree.fsm.Command.accept_keys:type_name -> decree.fsm.AcceptKeys
 	8,  // 17: decree.fsm.Command.record_vote:type_name -> decree.fsm.RecordVote
 	9,  // 18: decree.fsm.Command.save_record:type_name -> decree.fsm.SaveRecord
-	20, // 19: decree.fsm.Command.set_lineage:type_name -> decree.fsm.SetLineage
-	21, // 20: decree.fsm.Command.report_loss:type_name -> decree.fsm.ReportLoss
+	21, // 19: decree.fsm.Command.set_lineage:type_name -> decree.fsm.SetLineage
+	22, // 20: decree.fsm.Command.report_loss:type_name -> decree.fsm.ReportLoss
 	9,  // 21: decree.fsm.Command.resend:type_name -> decree.fsm.SaveRecord
-	25, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
+	26, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
 	2,  // 23: decree.fsm.Command.commit_batch:type_name -> decree.fsm.CommitBatch
-	42, // 24: decree.fsm.Command.adopt:type_name -> decree.fsm.Adopt
-	43, // 25: decree.fsm.Command.confirm_log:type_name -> decree.fsm.ConfirmLog
-	44, // 26: decree.fsm.Command.report_finding:type_name -> decree.fsm.ReportFinding
-	47, // 27: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
-	49, // 28: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
-	46, // 29: decree.fsm.Command.record_unfinished:type_name -> decree.fsm.RecordUnfinished
-	22, // 30: decree.fsm.Command.set_pause:type_name -> decree.fsm.SetPause
+	43, // 24: decree.fsm.Command.adopt:type_name -> decree.fsm.Adopt
+	44, // 25: decree.fsm.Command.confirm_log:type_name -> decree.fsm.ConfirmLog
+	45, // 26: decree.fsm.Command.report_finding:type_name -> decree.fsm.ReportFinding
+	48, // 27: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
+	50, // 28: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
+	47, // 29: decree.fsm.Command.record_unfinished:type_name -> decree.fsm.RecordUnfinished
+	23, // 30: decree.fsm.Command.set_pause:type_name -> decree.fsm.SetPause
 	3,  // 31: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
 	12, // 32: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
-	31, // 33: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
-	32, // 34: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
-	31, // 35: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
+	32, // 33: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
+	33, // 34: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
+	32, // 35: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
 	10, // 36: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	31, // 37: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
+	32, // 37: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
 	10, // 38: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	32, // 39: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	31, // 40: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	33, // 39: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	32, // 40: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
 	12, // 41: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
 	17, // 42: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	19, // 43: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	19, // 44: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	28, // 45: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 46: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	31, // 47: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	32, // 48: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	33, // 49: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	33, // 50: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	33, // 51: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	12, // 52: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	19, // 53: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	33, // 54: decree.fsm.Participant.paused:type_name -> decree.fsm.Stamp
-	38, // 55: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	35, // 56: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	34, // 57: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	41, // 58: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	36, // 59: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	39, // 60: decree.fsm.Record.history:type_name -> decree.fsm.History
-	28, // 61: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	25, // 62: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
-	51, // 63: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
-	40, // 64: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	40, // 65: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	45, // 66: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
-	48, // 67: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
-	50, // 68: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
-	45, // 69: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
-	47, // 70: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
-	71, // [71:71] is the sub-list for method output_type
-	71, // [71:71] is the sub-list for method input_type
-	71, // [71:71] is the sub-list for extension type_name
-	71, // [71:71] is the sub-list for extension extendee
-	0,  // [0:71] is the sub-list for field type_name
+	20, // 43: decree.fsm.Lineage.tables:type_name -> decree.fsm.Tables
+	19, // 44: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	19, // 45: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	29, // 46: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 47: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	32, // 48: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	33, // 49: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	34, // 50: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	34, // 51: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	34, // 52: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	12, // 53: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	19, // 54: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	34, // 55: decree.fsm.Participant.paused:type_name -> decree.fsm.Stamp
+	39, // 56: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	36, // 57: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	35, // 58: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	42, // 59: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	37, // 60: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	40, // 61: decree.fsm.Record.history:type_name -> decree.fsm.History
+	29, // 62: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	26, // 63: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
+	52, // 64: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
+	41, // 65: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	41, // 66: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	46, // 67: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
+	49, // 68: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
+	51, // 69: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
+	46, // 70: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
+	48, // 71: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
+	72, // [72:72] is the sub-list for method output_type
+	72, // [72:72] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }
@@ -4830,7 +4951,7 @@ func file_fsmpb_fsm_proto_init() {
 		(*Command_RecordUnfinished)(nil),
 		(*Command_SetPause)(nil),
 	}
-	file_fsmpb_fsm_proto_msgTypes[37].OneofWrappers = []any{
+	file_fsmpb_fsm_proto_msgTypes[38].OneofWrappers = []any{
 		(*Record_Header)(nil),
 		(*Record_Participant)(nil),
 		(*Record_Transaction)(nil),
@@ -4844,7 +4965,7 @@ func file_fsmpb_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsmpb_fsm_proto_rawDesc), len(file_fsmpb_fsm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   52,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

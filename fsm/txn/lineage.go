@@ -19,6 +19,24 @@ type Lineage struct {
 	// Horizon limits the horizon that the database receives, if Scope is set. It advances only while no
 	// commit is waiting to be checked, because a missing marker row before the horizon proves nothing.
 	Horizon Time
+	// Tables describes the marker tables, so that any leader notices a restore in place.
+	Tables Tables
+	// Refreshed is the log index at which an operator last accepted new contents of the database, or 0.
+	Refreshed uint64
+}
+
+// Tables is what the leaders have seen of a database's marker tables. It is zero until one has inspected them.
+type Tables struct {
+	// Server identifies the server and the schema. Storage and Loaded are its values; see participants.Tables.
+	Server, Storage, Loaded uint64
+	// Seen is a log index. The transactions that were decided by then had prepared before any replacement of the tables.
+	Seen uint64
+	// Suspected is what Seen was before the last event that may have been the start of a restore, or 0.
+	Suspected uint64
+	// Replaced is true from the discovery of a restore until an operator resumes the participant.
+	Replaced bool
+	// Watched means that the leader keeps checking the commits during the pause, because no operator has asked for it.
+	Watched bool
 }
 
 // Database is equal for the participants that share a record. It is empty if the record names no instance.

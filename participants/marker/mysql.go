@@ -63,17 +63,9 @@ type MySQL struct {
 	// LookOwner is Look with one more column, which is 1 if the owner's lock is free.
 	LookOwner string
 
-	// Note writes a row that is no branch's, unless its key exists. Look reads it. Arguments: the key, the reason.
-	Note string
-	// ResourceTimes returns when decree_resource was created and when it was last written, which is NULL if the
-	// server does not know. BranchTimes returns when decree_branch was created, and the present time. These and the
-	// following times are Unix seconds.
-	ResourceTimes, BranchTimes string
-	// WrittenBetween returns a query for the gid and time of those of n rows that were written in a period.
-	// Arguments: its start, its exclusive end, the keys.
-	WrittenBetween func(n int) string
-	// AnyWrittenBetween returns 1 if any marker row was written in a period. Arguments: its start, its exclusive end.
-	AnyWrittenBetween string
+	// Times returns when decree_branch was created or rebuilt, and when decree_resource was last written, in Unix seconds. A
+	// time is NULL if the table is missing, and the second also after a rebuild or a restart.
+	Times string
 
 	// KeepResult stores one part of a branch's result for repeated prepares. It runs in the
 	// branch's transaction. Arguments: [Branch.MySQLResultKey], the part.
@@ -134,7 +126,6 @@ func NewMySQL(schema string) (MySQL, error) {
 	if schema != "" {
 		table = strings.Replace(table, "DATABASE()", "'"+schema+"'", 1)
 	}
-	const between = "UNIX_TIMESTAMP(created) >= ? AND UNIX_TIMESTAMP(created) < ?"
 	return MySQL{
 		qualifier: at,
 		database:  database,
@@ -173,42 +164,22 @@ func NewMySQL(schema string) (MySQL, error) {
 		Look:      in(`SELECT state, digest, owner, reason FROM @decree_branch WHERE gid = ?`),
 		LookOwner: in(`SELECT state, digest, owner, reason,` +
 			` IF(INSTR(owner, 'decree:'), IS_FREE_LOCK(SUBSTRING(owner, INSTR(owner, 'decree:'), 64)), 0) FROM @decree_branch WHERE gid = ?`),
-		Note: in(`INSERT IGNORE INTO @decree_branch (gid, state, reason) VALUES (?, 'note', ?)`),
 		// MySQL would otherwise cache the second time for a day.
-		ResourceTimes: "SET @decree_unused = NULL /*!80000 , SESSION information_schema_stats_expiry = 0 */;\n" +
-			"SELECT UNIX_TIMESTAMP(create_time), UNIX_TIMESTAMP(update_time)" + table + "'decree_resource'",
-		BranchTimes: "SELECT UNIX_TIMESTAMP(create_time), UNIX_TIMESTAMP()" + table + "'decree_branch'",
-		WrittenBetween: func(n int) string {
-			return in(`SELECT gid, FLOOR(UNIX_TIMESTAMP(created)) FROM @decree_branch WHERE `+between+` AND gid IN `) + keys(n)
-		},
-		AnyWrittenBetween: in(`SELECT EXISTS (SELECT 1 FROM @decree_branch WHERE state = 'prepared' AND ` + between + `)`),
-		KeepResult:        in(`INSERT INTO @decree_branch (gid, state, reason) VALUES (?, 'result', ?)`),
-		Result:            in(`SELECT reason FROM @decree_branch WHERE gid > ? AND gid < ? ORDER BY gid`),
-		Fence:             in(`SELECT epoch, horizon FROM @decree_fence WHERE cluster = ?`),
-		RaiseFence:        in(`INSERT INTO @decree_fence (cluster, epoch, horizon) VALUES (?, ?, ?) ON DUPLICATE KEY UPDATE epoch = GREATEST(epoch, VALUES(epoch)), horizon = GREATEST(horizon, VALUES(horizon))`),
-		Forgettable:       in(`SELECT gid FROM @decree_branch WHERE gid >= ? AND gid < ?` + ours + ` ORDER BY gid LIMIT ?`),
-		Among:             func(n int) string { return in(`SELECT gid FROM @decree_branch WHERE gid IN `) + keys(n) + ours },
-		States:            func(n int) string { return in(`SELECT gid, state FROM @decree_branch WHERE gid IN `) + keys(n) },
-		Newest:            in(`SELECT gid, state FROM @decree_branch WHERE gid >= ? AND gid < ? AND state IN ('prepared', ?)` + ours + ` ORDER BY gid DESC LIMIT ?`),
-		Mark:              in(`INSERT INTO @decree_branch (gid, state) VALUES (?, 'note')`),
-		Forget:            in(`DELETE FROM @decree_branch WHERE gid = ?`),
-		Identify:          in(`INSERT IGNORE INTO @decree_resource (one, identity, version) VALUES (1, ?, ?)`),
-		Identity:          in(`SELECT identity, version, DATABASE() FROM @decree_resource`),
+		Times: "SET @decree_unused = NULL /*!80000 , SESSION information_schema_stats_expiry = 0 */;\n" +
+			"SELECT (SELECT UNIX_TIMESTAMP(create_time)" + table + "'decree_branch'), (SELECT UNIX_TIMESTAMP(update_time)" + table + "'decree_resource')",
+		KeepResult:  in(`INSERT INTO @decree_branch (gid, state, reason) VALUES (?, 'result', ?)`),
+		Result:      in(`SELECT reason FROM @decree_branch WHERE gid > ? AND gid < ? ORDER BY gid`),
+		Fence:       in(`SELECT epoch, horizon FROM @decree_fence WHERE cluster = ?`),
+		RaiseFence:  in(`INSERT INTO @decree_fence (cluster, epoch, horizon) VALUES (?, ?, ?) ON DUPLICATE KEY UPDATE epoch = GREATEST(epoch, VALUES(epoch)), horizon = GREATEST(horizon, VALUES(horizon))`),
+		Forgettable: in(`SELECT gid FROM @decree_branch WHERE gid >= ? AND gid < ?` + ours + ` ORDER BY gid LIMIT ?`),
+		Among:       func(n int) string { return in(`SELECT gid FROM @decree_branch WHERE gid IN `) + keys(n) + ours },
+		States:      func(n int) string { return in(`SELECT gid, state FROM @decree_branch WHERE gid IN `) + keys(n) },
+		Newest:      in(`SELECT gid, state FROM @decree_branch WHERE gid >= ? AND gid < ? AND state IN ('prepared', ?)` + ours + ` ORDER BY gid DESC LIMIT ?`),
+		Mark:        in(`INSERT INTO @decree_branch (gid, state) VALUES (?, 'note')`),
+		Forget:      in(`DELETE FROM @decree_branch WHERE gid = ?`),
+		Identify:    in(`INSERT IGNORE INTO @decree_resource (one, identity, version) VALUES (1, ?, ?)`),
+		Identity:    in(`SELECT identity, version, DATABASE() FROM @decree_resource`),
 	}, nil
-}
-
-// LoadKey is the key of the note that a load of a dump has begun or ended. A load is identified by the time at which it
-// created decree_resource.
-func LoadKey(created int64, ended bool) string {
-	if ended {
-		return fmt.Sprintf("decree-load-%d-ended", created)
-	}
-	return fmt.Sprintf("decree-load-%d", created)
-}
-
-// IsMySQLTable reports whether a name is that of a marker table.
-func IsMySQLTable(name string) bool {
-	return name == "decree_branch" || name == "decree_fence" || name == "decree_resource"
 }
 
 // Script returns Tables as one script, for an administrator to run.

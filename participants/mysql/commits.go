@@ -22,19 +22,13 @@ func (p *participant) CheckCommits(ctx context.Context, branches []participants.
 			if err := readStatuses(ctx, s, p.sql, branches, names, statuses); err != nil {
 				return err
 			}
-			missing := slices.Contains(statuses, participants.StatusAborted)
-			if missing {
+			if slices.Contains(statuses, participants.StatusAborted) {
 				p.fences.Reset() // the fence may have been lost too
 				// A missing row may still arrive on a server that is read-only or is loading a dump.
 				if err := p.pool.dialer.checkServer(ctx, s); err != nil {
 					s.misdirected = true
 					return err
 				}
-			}
-			if err := p.markErased(ctx, s, names, statuses, showsLoss(branches, statuses)); err != nil {
-				return err
-			}
-			if missing {
 				p.servers.RestoreMark(ctx, marks{s, p.sql})
 			}
 			return s.checkUnmoved(ctx)

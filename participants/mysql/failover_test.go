@@ -159,9 +159,6 @@ func checkSemiSync(t *testing.T, b *testDatabase, p *participant, replica *datab
 func checkSwitchover(t *testing.T, b *testDatabase, p *participant, replica *databases.Server, dsn func(*databases.Server) string) {
 	kept, half, lost := branchOf(add("kept")), branchOf(add("half")), branchOf(add("lost"))
 	pending, stranded := branchOf(add("pending")), branchOf(add("stranded"))
-	// Beside a lost commit, one from the second in which the tables were created could have been erased by a dump.
-	must(t, replica.CatchUp(t.Context(), b.server))
-	b.awaitNextSecond(t)
 	mustPrepare(t, p, kept)
 	mustCommit(t, p, kept)
 	mustPrepare(t, p, half)
@@ -352,7 +349,7 @@ func TestADumpThatIsStillLoadingIsRecognized(t *testing.T) {
 	defer dump.close()
 	_, err = dump.exec(callContext(t), "LOCK TABLES `last?` WRITE")
 	must(t, err)
-	if err := loaded(); !errors.Is(err, errLoading) {
+	if err := loaded(); !errors.Is(err, sqldriver.ErrLoading) {
 		t.Errorf("while the newest table is locked: %v", err)
 	}
 }

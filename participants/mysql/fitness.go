@@ -42,11 +42,6 @@ func (p *participant) CheckFitness(ctx context.Context) (found []participants.Fi
 		if err := p.checkTables(ctx, s); err != nil {
 			return err
 		}
-		if r, err := p.followReload(ctx, s, false); err != nil {
-			return err
-		} else if r.active {
-			return participants.ErrLoading
-		}
 		if err := s.checkReplicas(ctx); err != nil {
 			return err
 		}

@@ -44,8 +44,6 @@ func (m marks) Restricted(ctx context.Context) (bool, error) {
 // IsCopy is false, because the identity is in a table and a copy keeps it.
 func (marks) IsCopy(context.Context) (bool, error) { return false, nil }
 
-var errLoading = participants.ErrLoading
-
 // CheckLoaded recognizes a dump by the way that it is loaded: it creates one table after another, and locks each while
 // it inserts the rows. A database whose marker table is older than a day is not a new copy, and is never delayed.
 func (m marks) CheckLoaded(ctx context.Context) error {
@@ -60,13 +58,13 @@ func (m marks) CheckLoaded(ctx context.Context) error {
 	for _, r := range before {
 		_, err := m.session.query(ctx, "SELECT 1 FROM "+quoteName(fmt.Sprint(r[0]))+" LIMIT 0")
 		if fmt.Sprint(r[1]) != "0" || mysqlerr.Number(err) == mysqlerr.LockWaitTimeout {
-			return errLoading
+			return sqldriver.ErrLoading
 		}
 	}
 	async.Sleep(ctx, loadingPause)
 	after, err := m.session.query(ctx, newest)
 	if err == nil && !maps.Equal(pairs(before), pairs(after)) {
-		return errLoading
+		return sqldriver.ErrLoading
 	}
 	return err
 }

@@ -61,6 +61,12 @@ func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclo
 	if !c.Accept.Has(writableReplica) && slices.ContainsFunc(found, func(f participants.Finding) bool { return f.Name == writableReplica }) {
 		return unfit(errors.Join(problems...))
 	}
+	if identity, err := i.pausedIdentity(ctx, r); err != nil || identity != "" {
+		if err := errors.Join(append(problems, err, i.catalogue(ctx))...); err != nil {
+			return unfit(err)
+		}
+		return identity, nil
+	}
 	switch tables := i.tables(ctx, r.Identity != ""); {
 	case tables == nil:
 		problems = append(problems, i.checkClusters(ctx, r.Newcomer), i.runTestBranch(ctx))

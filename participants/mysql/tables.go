@@ -3,6 +3,8 @@ package mysql
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
@@ -52,4 +54,52 @@ func (p *participant) proofLost(ctx context.Context, b participants.Branch) (los
 		return err
 	})
 	return lost, err
+}
+
+var _ participants.TableInspector = (*participant)(nil)
+
+// InspectTables implements [participants.TableInspector]. Only the first registration writes to decree_resource, so a
+// later write is a restore.
+func (p *participant) InspectTables(ctx context.Context) (found participants.Tables, err error) {
+	if err := p.servers.Paused(); err != nil {
+		return found, err
+	}
+	err = p.withSession(ctx, func(s *session) error {
+		r, err := s.row(ctx, p.sql.Times+", @@global."+s.server.idVariable+", @@global.hostname, @@global.port, @@global.datadir")
+		if err != nil {
+			return err
+		}
+		found.Server = sqldriver.Fingerprint(r[2], r[3], r[4], r[5])
+		if err := r[:2].scan(&found.Storage, &found.Loaded); err != nil || found.Storage != 0 {
+			return err
+		}
+		return cmp.Or(p.checkTables(ctx, s), errors.New("the server does not say when decree_branch was created"))
+	})
+	return found, err
+}
+
+// pausedIdentity returns the identity of a database that is paused, and "" for any other. It fails if the registration
+// would have to write to a paused database, or could not share its pause.
+func (i inspection) pausedIdentity(ctx context.Context, r participants.Registration) (string, error) {
+	if len(r.PausedDatabases) == 0 {
+		return "", nil
+	}
+	identity, unreadable := readIdentity(ctx, i.session, i.sql)
+	if unreadable == nil && sqldriver.IsPaused(r, identity) {
+		return identity, nil
+	}
+	at, err := i.session.row(ctx, "SELECT @@global.hostname, @@global.port, @@global.datadir")
+	if err != nil {
+		return "", err
+	}
+	switch paused := sqldriver.PausedAt(r, sqldriver.Fingerprint(at[0], at[1], at[2]), i.session.database); {
+	case paused == "":
+		return "", nil
+	case paused != r.Name:
+		return "", fmt.Errorf("the database is paused as %s, with other marker tables: register it after decree participant resume %[1]s", paused)
+	case unreadable != nil:
+		return "", fmt.Errorf("the database is paused, so decree will not create its marker tables (%w): finish the restore, "+
+			"or give up the earlier commits with decree participant resume %s --accept-contents", unreadable, paused)
+	}
+	return identity, nil
 }

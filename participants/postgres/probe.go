@@ -60,13 +60,16 @@ func (d Driver) probe(ctx context.Context, r participants.Registration, cfg Conf
 	if err != nil {
 		return "", err
 	}
-	i := &inspection{session: s, cfg: cfg, sql: sql, log: log, previous: r.Identity, severalHosts: several}
+	i := &inspection{session: s, cfg: cfg, sql: sql, log: log, previous: r.Identity, severalHosts: several, probed: r}
 	err = i.run(ctx, "", i.checkFindings)
 	if err = errors.Join(i.badStatements, err); err != nil {
 		return "", err
 	}
 	if err := i.checkClusters(ctx, r.Newcomer); err != nil {
 		return "", err
+	}
+	if i.paused() {
+		return i.identity, nil
 	}
 	return i.identity, s.tryInstallProcedure(ctx, cfg.Schema, log)
 }
@@ -107,14 +110,18 @@ type inspection struct {
 	cfg          Config
 	sql          marker.Postgres
 	log          hclog.Logger
-	previous     string // the identity of the existing registration, if there is one
-	role         string // quoted as an identifier
-	severalHosts bool   // the DSN lists several hosts
+	previous     string                    // the identity of the existing registration, if there is one
+	role         string                    // quoted as an identifier
+	severalHosts bool                      // the DSN lists several hosts
+	probed       participants.Registration // zero unless this is a probe
 
 	identity      string
 	problems      []error
 	badStatements error // catalogue statements that cannot run; other branches are unaffected
 }
+
+// paused reports whether a probe must not write to the database.
+func (i *inspection) paused() bool { return sqldriver.IsPaused(i.probed, i.identity) }
 
 func (i *inspection) problem(format string, args ...any) {
 	i.problems = append(i.problems, fmt.Errorf(format, args...))
@@ -198,6 +205,9 @@ func (i *inspection) checkTables(ctx context.Context) error {
 	missing, err := missingTables(ctx, i.session, i.cfg.Schema)
 	if err != nil {
 		return err
+	}
+	if len(missing) > 0 && i.paused() {
+		return nil // A restore may have dropped them. Otherwise the driver creates them when the participant is resumed.
 	}
 	if len(missing) > 0 {
 		if err := i.makeTables(ctx, i.identity == i.previous && slices.Contains(missing, "decree_branch")); err != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
@@ -39,4 +40,24 @@ func missingTables(ctx context.Context, s *session, schema string) ([]string, er
 		names = append(names, r.text(0))
 	}
 	return names, nil
+}
+
+var _ participants.TableInspector = (*participant)(nil)
+
+// InspectTables implements [participants.TableInspector]. Standbys have the same values as their primary.
+func (p *participant) InspectTables(ctx context.Context) (found participants.Tables, err error) {
+	if err := p.servers.Paused(); err != nil {
+		return found, err
+	}
+	err = p.withSession(ctx, func(s *session) error {
+		a, err := s.query(ctx, p.sql.Identifiers)
+		if err != nil {
+			return err
+		}
+		storage, storageErr := a.rows[0].number(0)
+		loaded, err := a.rows[0].number(1)
+		found.Storage, found.Loaded = uint64(storage), uint64(loaded)
+		return cmp.Or(storageErr, err)
+	})
+	return found, err
 }

@@ -14,6 +14,9 @@ import (
 
 // This file answers the second and third question of a choice: which servers can write, and which have the commits.
 
+// ErrLoading means that a new server is not complete yet, so decree must not move to it.
+var ErrLoading = errors.New("a dump is still being loaded there")
+
 // writableRivals drops the rivals that cannot take an application's write. If any remain, it returns the state of the
 // recorded primary.
 func (c *choice) writableRivals(ctx context.Context) participants.PrimaryState {
@@ -63,7 +66,7 @@ func (c *choice) checkSuccessor(ctx context.Context, r rival, disputed bool) err
 		}
 	}
 	if examiner, ok := r.Marks.(Examiner); ok && !r.Replicating {
-		if err := examiner.CheckLoaded(ctx); errors.Is(err, participants.ErrLoading) {
+		if err := examiner.CheckLoaded(ctx); errors.Is(err, ErrLoading) {
 			return fmt.Errorf("%w: %w; decree moves to it when the load has finished", ErrFormerPrimary, err)
 		} else if err != nil {
 			return refuse(err.Error())

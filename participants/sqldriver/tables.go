@@ -3,6 +3,7 @@ package sqldriver
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -25,4 +26,23 @@ func MissingTables(names []string) error {
 func LostProof() error {
 	return &participants.Heuristic{Receipt: txn.HeuristicHazard,
 		Detail: "the branch is not prepared, and the table decree_branch, which would prove its commit, was dropped and restored since the transaction began"}
+}
+
+// IsPaused reports whether a probe has reached the identity of a paused database, to which it must not write.
+func IsPaused(r participants.Registration, identity string) bool {
+	return slices.ContainsFunc(r.PausedDatabases, func(db participants.OtherLineage) bool { return db.Identity == identity })
+}
+
+// PausedAt returns the participant whose paused database has a name and was last used at a [Server.Location], or "". It
+// recognizes a database that keeps its identity in a table, which a restore may have dropped or replaced.
+func PausedAt(r participants.Registration, location, database string) (participant string) {
+	for _, db := range r.PausedDatabases {
+		known, err := parseLineage(db.Record)
+		if err == nil && known.Location == location && strings.HasSuffix(db.Identity, "/"+database) {
+			if participant = db.Participant; participant == r.Name {
+				break
+			}
+		}
+	}
+	return participant
 }

@@ -21,3 +21,10 @@ func (c *Client) ResumeParticipant(ctx context.Context, participant string, skip
 	return do(ctx, c, &call{}, rpc(decreev1.NewMaintenanceClient, decreev1.MaintenanceClient.Resume,
 		&decreev1.ResumeRequest{Name: text(participant), Reason: because(ctx), SkipCheck: skipCheck}))
 }
+
+// ResumeWithNewContents is like [Client.ResumeParticipant], for a database that was refreshed on purpose, such as a staging
+// database. decree no longer checks the earlier commits there, and resolves their damage.
+func (c *Client) ResumeWithNewContents(ctx context.Context, participant string) (*decreev1.ResumeResponse, error) {
+	return do(ctx, c, &call{}, rpc(decreev1.NewMaintenanceClient, decreev1.MaintenanceClient.Resume,
+		&decreev1.ResumeRequest{Name: text(participant), Reason: because(ctx), AcceptContents: true}))
+}

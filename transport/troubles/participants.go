@@ -86,7 +86,7 @@ func (all participantStates) diagnose() (found []Trouble) {
 	return found
 }
 
-// paused reports an operator's pause, during which a check fails without trying to connect.
+// paused reports a pause, during which a check fails without trying to connect.
 func (p *participantState) paused() []Trouble {
 	if p.GetPausedSince() == nil {
 		return nil
@@ -103,6 +103,11 @@ func (p *participantState) paused() []Trouble {
 	if p.load.GetUnfinished() > 0 {
 		t.Problem = name + " is paused, but transactions are still unfinished there, so maintenance is not safe yet."
 		t.Remedy = "Wait for them with decree participant pause " + name
+	}
+	if p.GetTablesReplaced() {
+		t.Problem = name + " is paused, because a restore has replaced its marker tables."
+		t.Lost += " The restore may have erased commits; repair none until it is complete."
+		t.Remedy = "When the restore is complete, run decree participant resume " + name + " (add --accept-contents if you refreshed it on purpose)"
 	}
 	if Down(p.load) {
 		t.Lost += " Earlier ones cannot finish: " + Cause(p.load.GetLastError()) + "."

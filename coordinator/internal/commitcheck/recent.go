@@ -83,6 +83,14 @@ func (r *Recent) Newest() []BranchID {
 	return append(branchesOf(newest(r.remembered)), newest(r.branches)...)
 }
 
+// Latest returns the last of Newest, or zero.
+func (r *Recent) Latest() BranchID {
+	if all := r.Newest(); len(all) > 0 {
+		return all[len(all)-1]
+	}
+	return BranchID{}
+}
+
 // Begun returns the number of rounds that have begun.
 func (r *Recent) Begun() uint64 { return r.begun }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -55,18 +56,29 @@ stopped, and you can run it again.`,
 }
 
 func participantResumeCommand(env *cli.Env) *cobra.Command {
-	var skipCheck bool
+	var skipCheck, acceptContents bool
 	cmd := &cobra.Command{
 		Use:        "resume NAME",
 		SuggestFor: []string{"unpause", "enable", "continue"},
 		Short:      "check a paused participant, and let new work in again",
 		Long: `Opens new connections, checks a database as decree participant verify does, and ends the pause.
 If commits are lost, it still ends the pause, and exits with code 7. If the participant is
-unreachable, or the check takes longer than two minutes or --request-timeout, the pause continues.`,
-		Example: "  decree participant resume orders",
-		Args:    cobra.ExactArgs(1),
+unreachable, or the check takes longer than two minutes or --request-timeout, the pause continues.
+
+decree pauses a database by itself when a restore replaces its marker tables. Resume it once the
+restore is complete. If you have refreshed it on purpose, as with a staging database, add
+--accept-contents, and decree gives up the earlier commits instead of reporting them as damage.`,
+		Example: `  decree participant resume orders
+  decree participant resume orders --accept-contents --reason "weekly refresh"`,
+		Args: cobra.ExactArgs(1),
 		RunE: withMaintenanceTimeout(env, "checking", func(ctx context.Context, c *client.Client, args []string) error {
-			resumed, err := c.ResumeParticipant(ctx, args[0], skipCheck)
+			var resumed *decreev1.ResumeResponse
+			var err error
+			if acceptContents {
+				resumed, err = c.ResumeWithNewContents(ctx, args[0])
+			} else {
+				resumed, err = c.ResumeParticipant(ctx, args[0], skipCheck)
+			}
 			if errors.Is(err, client.ErrParticipantUnfit) {
 				env.Advice = "it is still paused; finish the maintenance, including any restore, and run the command again"
 			}
@@ -75,6 +87,8 @@ unreachable, or the check takes longer than two minutes or --request-timeout, th
 			}
 			if names := resumed.GetParticipants(); len(names) > 0 {
 				err = env.ReportChange(resumed, "resumed %s", strings.Join(names, ", "))
+			} else if acceptContents {
+				err = env.ReportChange(resumed, "accepted the contents of %s, which is not paused", args[0])
 			} else {
 				err = env.ReportChange(resumed, "%s is not paused", args[0])
 			}
@@ -85,5 +99,7 @@ unreachable, or the check takes longer than two minutes or --request-timeout, th
 		}),
 	}
 	cmd.Flags().BoolVar(&skipCheck, "skip-check", false, "end the pause at once, even if the participant is unreachable")
+	cmd.Flags().BoolVar(&acceptContents, "accept-contents", false, "accept the database as it is now, and report no earlier commit as damage")
+	cmd.MarkFlagsMutuallyExclusive("skip-check", "accept-contents")
 	return cli.WithReason(cmd)
 }

@@ -37,10 +37,13 @@ type Participant struct {
 	Identity string `protobuf:"bytes,6,opt,name=identity,proto3" json:"identity,omitempty"`
 	// Warnings about the resource, one sentence each; output only, and only returned by Put.
 	Warnings []string `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	// Set while an operator has paused the participant; output only.
-	PausedSince   *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=paused_since,json=pausedSince,proto3" json:"paused_since,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Set while the participant is paused; output only.
+	PausedSince *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=paused_since,json=pausedSince,proto3" json:"paused_since,omitempty"`
+	// True from when decree finds that a restore has replaced the database's marker tables
+	// until Resume. The participant is paused meanwhile. Output only.
+	TablesReplaced bool `protobuf:"varint,9,opt,name=tables_replaced,json=tablesReplaced,proto3" json:"tables_replaced,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Participant) Reset() {
@@ -127,6 +130,13 @@ func (x *Participant) GetPausedSince() *timestamppb.Timestamp {
 		return x.PausedSince
 	}
 	return nil
+}
+
+func (x *Participant) GetTablesReplaced() bool {
+	if x != nil {
+		return x.TablesReplaced
+	}
+	return false
 }
 
 type PutRequest struct {
@@ -1062,12 +1072,15 @@ func (x *PauseResponse) GetParticipants() []string {
 }
 
 type ResumeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`                         // for the audit trail; at most 512 bytes
-	SkipCheck     bool                   `protobuf:"varint,3,opt,name=skip_check,json=skipCheck,proto3" json:"skip_check,omitempty"` // end the pause at once, even if the participant is unreachable
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Reason    string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`                         // for the audit trail; at most 512 bytes
+	SkipCheck bool                   `protobuf:"varint,3,opt,name=skip_check,json=skipCheck,proto3" json:"skip_check,omitempty"` // end the pause at once, even if the participant is unreachable
+	// The database was refreshed on purpose. Earlier commits are no longer checked, and their
+	// damage at this database is resolved. It cannot be combined with skip_check.
+	AcceptContents bool `protobuf:"varint,4,opt,name=accept_contents,json=acceptContents,proto3" json:"accept_contents,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ResumeRequest) Reset() {
@@ -1117,6 +1130,13 @@ func (x *ResumeRequest) GetReason() string {
 func (x *ResumeRequest) GetSkipCheck() bool {
 	if x != nil {
 		return x.SkipCheck
+	}
+	return false
+}
+
+func (x *ResumeRequest) GetAcceptContents() bool {
+	if x != nil {
+		return x.AcceptContents
 	}
 	return false
 }
@@ -1177,7 +1197,7 @@ var File_decree_v1_participants_proto protoreflect.FileDescriptor
 
 const file_decree_v1_participants_proto_rawDesc = "" +
 	"\n" +
-	"\x1cdecree/v1/participants.proto\x12\tdecree.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9d\x02\n" +
+	"\x1cdecree/v1/participants.proto\x12\tdecree.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc6\x02\n" +
 	"\vParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06driver\x18\x02 \x01(\tR\x06driver\x12/\n" +
@@ -1188,7 +1208,8 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"unfinished\x12\x1a\n" +
 	"\bidentity\x18\x06 \x01(\tR\bidentity\x12\x1a\n" +
 	"\bwarnings\x18\a \x03(\tR\bwarnings\x12=\n" +
-	"\fpaused_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vpausedSince\"x\n" +
+	"\fpaused_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vpausedSince\x12'\n" +
+	"\x0ftables_replaced\x18\t \x01(\bR\x0etablesReplaced\"x\n" +
 	"\n" +
 	"PutRequest\x128\n" +
 	"\vparticipant\x18\x01 \x01(\v2\x16.decree.v1.ParticipantR\vparticipant\x12\x16\n" +
@@ -1244,12 +1265,13 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"3\n" +
 	"\rPauseResponse\x12\"\n" +
-	"\fparticipants\x18\x01 \x03(\tR\fparticipants\"Z\n" +
+	"\fparticipants\x18\x01 \x03(\tR\fparticipants\"\x83\x01\n" +
 	"\rResumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1d\n" +
 	"\n" +
-	"skip_check\x18\x03 \x01(\bR\tskipCheck\"p\n" +
+	"skip_check\x18\x03 \x01(\bR\tskipCheck\x12'\n" +
+	"\x0faccept_contents\x18\x04 \x01(\bR\x0eacceptContents\"p\n" +
 	"\x0eResumeResponse\x12\"\n" +
 	"\fparticipants\x18\x01 \x03(\tR\fparticipants\x12:\n" +
 	"\acommits\x18\x02 \x01(\v2 .decree.v1.VerifyCommitsResponseR\acommits2\xde\x02\n" +
