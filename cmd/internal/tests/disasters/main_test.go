@@ -3,6 +3,7 @@ package disasters
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -46,9 +47,11 @@ type world struct {
 
 // database is a participant, which decree reaches through a proxy.
 type database struct {
-	name   string
-	server *databases.Server
-	drops  atomic.Pointer[func(request string) bool] // selects the requests that never arrive
+	name         string
+	server       *databases.Server
+	registration *decreev1.Participant
+	down         atomic.Bool                               // new connections are closed
+	drops        atomic.Pointer[func(request string) bool] // selects the requests that never arrive
 }
 
 func newWorld(t *testing.T, flags ...string) *world {
@@ -104,13 +107,19 @@ func (w *world) addDatabase(name string, server *databases.Server, address, pay 
 	}
 	config, err := structpb.NewStruct(map[string]any{"dsn": "file:" + dsn, "catalogue": map[string]any{"pay": statement}})
 	w.must(err)
-	_, err = w.Admin.PutParticipant(w.context(), &decreev1.Participant{Name: name, Driver: driver, Config: config})
+	d.registration = &decreev1.Participant{Name: name, Driver: driver, Config: config}
+	_, err = w.Admin.PutParticipant(w.context(), d.registration)
 	w.must(err)
 	return d
 }
 
 // forward serves one connection of the proxy.
 func (d *database) forward(_ context.Context, node, server net.Conn) {
+	if d.down.Load() {
+		node.Close()
+		server.Close()
+		return
+	}
 	var responses sync.WaitGroup
 	defer responses.Wait()
 	defer server.Close()
@@ -149,12 +158,19 @@ func (w *world) query(d *database, sql string) string {
 // decree runs a command as the operator.
 func (w *world) decree(args ...string) {
 	w.t.Helper()
+	w.must(w.tryDecree(args...))
+}
+
+func (w *world) tryDecree(args ...string) error {
 	w.commands++
 	cmd := exec.CommandContext(w.context(), binary, args...)
 	cmd.Env = append(testcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(w.Endpoints(), ","))
 	if out, err := cmd.CombinedOutput(); err != nil {
-		w.t.Fatalf("decree %s: %v\n%s", strings.Join(args, " "), err, out)
+		err = fmt.Errorf("decree %s: %w\n%s", strings.Join(args, " "), err, out)
+		w.t.Log(err)
+		return err
 	}
+	return nil
 }
 
 func (w *world) leader() *testcluster.Node {

@@ -110,6 +110,12 @@ func (w *world) startTraffic() (stop func()) {
 	}
 }
 
+func (w *world) txidOf(o order) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.txids[o]
+}
+
 func (w *world) commits() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()

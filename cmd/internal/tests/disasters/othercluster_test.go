@@ -1,0 +1,49 @@
+package disasters
+
+import (
+	"errors"
+	"os"
+	"strings"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/transport/client"
+)
+
+// startOther starts a second cluster with the same node IDs, which ends with the test.
+func (w *world) startOther(cfg testcluster.Config) *testcluster.Cluster {
+	s, err := testcluster.New(binary, "")
+	w.must(err)
+	w.t.Cleanup(func() {
+		if w.t.Failed() {
+			w.t.Log("the other cluster:", s.Logs())
+		}
+		w.must(s.Close())
+	})
+	other, err := s.StartCluster(cfg)
+	w.must(err)
+	_, _, err = other.AwaitLeader(w.context(), 0, nil)
+	w.must(err)
+	return other
+}
+
+// startLiveCopy starts a cluster on copies of the snapshots, which still have the real connection strings.
+func (w *world) startLiveCopy() {
+	for _, n := range w.Nodes {
+		w.must(os.CopyFS(w.dataDir(n)+".copy", os.DirFS(w.dataDir(n)+".old")))
+	}
+	w.startOther(testcluster.Config{DataDir: func(id string) string { return w.Path(id) + ".copy" }})
+}
+
+// checkEmptyClusterIsRefused registers the databases with a new cluster, as a deployment does after it has lost its
+// volumes. That cluster would run every key again.
+func (w *world) checkEmptyClusterIsRefused() {
+	w.t.Helper()
+	empty := w.startOther(testcluster.Config{Nodes: 1})
+	for _, d := range w.databases() {
+		_, err := empty.Admin.PutParticipant(w.context(), d.registration)
+		if !errors.Is(err, client.ErrParticipantUnfit) || !strings.Contains(err.Error(), "other-cluster") {
+			w.t.Fatalf("an empty cluster's registration of %s returned %v, want a refusal", d.name, err)
+		}
+	}
+	w.must(empty.Stop())
+}
