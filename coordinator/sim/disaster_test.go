@@ -42,7 +42,7 @@ func TestCommitsSurviveDisasters(t *testing.T) {
 }
 
 func checkDisasterEvents(t *testing.T, total Tally) {
-	events := []string{intactWon, haltedByRows, haltedByMember, recovered, restoredAgain, keyAdopted, keyHeld, batchAdopted, rowsDeleted, lateCommit}
+	events := []string{intactWon, haltedByRows, haltedByMember, recovered, restoredAgain, keyAdopted, keyHeld, batchAdopted, commitAborted, rowsDeleted, lateCommit}
 	for _, loss := range losses {
 		for _, c := range circumstances {
 			if (Plan{Seed: 1, Disasters: 1}).allows(disaster{loss: loss}, c, 0) {

@@ -26,6 +26,7 @@ const (
 	keyAdopted     = "a retry met an adopted commit"
 	keyHeld        = "a retry met a held transaction"
 	batchAdopted   = "a batch was adopted"
+	commitAborted  = "a forced abort met a committed row"
 	rowsDeleted    = "deleted rows left a scan incomplete"
 	lateCommit     = "a commit of the old cluster arrived during a scan"
 )

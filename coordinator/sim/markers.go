@@ -15,7 +15,7 @@ import (
 // markerPage returns the rows that a query selects. As in SQL, a full page has a cursor even if it is the last.
 func markerPage(rows map[marker]participants.Status, fence participants.Fence, q participants.MarkerQuery) participants.MarkerPage {
 	key := func(m marker) string { return fmt.Sprint(m.txid, "_", m.number) }
-	page := participants.MarkerPage{Retained: fence.Horizon}
+	page := participants.MarkerPage{Retained: fence.Horizon, Epoch: fence.Epoch}
 	for m, status := range rows {
 		inRange := m.txid.Time() >= q.From && m.txid.Time() <= q.Until && (q.Cursor == "" || key(m) < q.Cursor)
 		if inRange && !fence.Expired(m.txid) && (q.Aborts || status == participants.StatusCommitted) {

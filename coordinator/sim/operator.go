@@ -123,16 +123,39 @@ func (w *World) abortCommit(force bool) {
 		return
 	}
 	id := ids[w.rng.IntN(len(ids))]
+	what, before := "aborts ", w.isForced(id)
 	if force {
-		return // FORCE
+		what = "forces the abort of "
+		w.setForced(id, true)
 	}
-	w.operate("aborts "+id.String(), func(ctx context.Context, at *process) error {
-		decided, err := at.node.Coordinator.Arbitrate(ctx, []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}}, false)
-		if len(decided) > 0 && decided[0].Decision() == txn.Abort && !w.isForced(id) {
+	w.operate(what+id.String(), func(ctx context.Context, at *process) error {
+		decided, err := at.node.Coordinator.Arbitrate(ctx, []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}}, force)
+		aborted := len(decided) > 0 && decided[0].Decision() == txn.Abort
+		switch {
+		case aborted && !w.isForced(id):
 			w.violation("an operator has aborted %s without force, although it has a committed row", id)
+		case aborted && force:
+			w.countDisasterEvent(commitAborted)
+		case force && !before && (err == nil || errors.Is(err, txn.ErrNotLost)):
+			w.setForced(id, false)
 		}
 		return err
 	})
+}
+
+// setForced marks a transaction, and its members if it is a batch.
+func (w *World) setForced(id txn.TxID, forced bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, l := range w.bank.ledgers {
+		for _, r := range l.wal {
+			for _, m := range r.markers() {
+				if r.txid == id || m.txid == id {
+					w.forced[m.txid] = forced
+				}
+			}
+		}
+	}
 }
 
 func (w *World) isForced(id txn.TxID) bool {
@@ -145,8 +168,12 @@ func (w *World) isForced(id txn.TxID) bool {
 func (w *World) dismissLostLog() {
 	before := w.abandoned.Load()
 	w.abandoned.Store(w.rolledBack.Load() || before)
-	err := w.operate("dismisses the lost log", func(ctx context.Context, at *process) error {
-		return at.node.Dismiss(ctx, operator, txn.DismissFindings, false)
+	kind, what := txn.DismissFindings, "dismisses the lost log"
+	if w.rng.IntN(2) == 0 {
+		kind, what = txn.DismissUnread, "ends the wait for unread databases"
+	}
+	err := w.operate(what, func(ctx context.Context, at *process) error {
+		return at.node.Dismiss(ctx, operator, kind, false)
 	})
 	if err != nil && !errors.Is(err, coordinator.ErrOutcomeUnknown) {
 		w.abandoned.Store(before)

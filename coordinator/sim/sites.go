@@ -1,10 +1,13 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/coordinator"
@@ -140,6 +143,26 @@ func (c ledgerConnection) checkFence(before participants.Fence) {
 	if s, epoch := c.to.process.site, c.fence.Epoch; s != nil && epoch > before.Epoch {
 		c.unlocked(func() { c.w.violation("%s has raised the fence of %s to epoch %d", s.name, c.to.name, epoch) })
 	}
+}
+
+// Probe implements participants.Prober. Like the SQL drivers, it refuses a ledger with another cluster's recent commits.
+func (d ledgerDriver) Probe(ctx context.Context, r participants.Registration, _ hclog.Logger) (identity string, err error) {
+	if err := (&checkedParticipant{process: d.proc, name: r.Name}).reachable(); err != nil {
+		return "", err
+	}
+	found, err := r.Newcomer.Findings(ctx, r.Name, clusterReader{d.proc.world.bank.ledgers[r.Name]})
+	return r.Name, cmp.Or(err, participants.Accepted{}.Refuse(found))
+}
+
+// clusterReader implements participants.ClusterReader. All rows of a ledger are those of the world's cluster.
+type clusterReader struct{ *ledger }
+
+func (r clusterReader) Clusters(context.Context) ([]string, error) { return []string{r.w.cluster}, nil }
+
+func (r clusterReader) Markers(_ context.Context, q participants.MarkerQuery) (participants.MarkerPage, error) {
+	r.w.mu.Lock()
+	defer r.w.mu.Unlock()
+	return markerPage(r.markers, r.fence, q), nil
 }
 
 // runNewCluster starts empty nodes and registers the ledgers there, as a deployment does after it has lost its volumes.

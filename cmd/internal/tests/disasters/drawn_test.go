@@ -130,7 +130,7 @@ func (w *world) survive(d disaster) {
 	w.startUnread(d, append([]*testcluster.Node{first}, w.Others(first)...), func() {
 		if d.has(hasty) { // Either may be refused, and the audit shows whether they have done harm.
 			_ = w.tryDecree("tx", "decide", w.txidOf(half), "--as", "aborted", "--reason", "it holds locks", "--yes", "--patience=3s")
-			_ = w.tryDecree("cluster", "accept-keys", "--reason", "clients are waiting", "--yes")
+			_ = w.tryDecree("cluster", "accept-keys", "--reason", "clients are waiting")
 		}
 	})
 	for _, name := range d.unread {
@@ -198,7 +198,7 @@ func (w *world) startUnread(d disaster, nodes []*testcluster.Node, act func()) {
 	setDown(false)
 	for _, name := range d.unread {
 		if d.has(paused) {
-			_ = w.tryDecree("participant", "resume", name)
+			_ = w.tryDecree("participant", "resume", name, "--patience=3s")
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/transport/client"
@@ -19,6 +20,9 @@ func (w *world) startOther(cfg testcluster.Config) *testcluster.Cluster {
 		}
 		w.must(s.Close())
 	})
+	// With a CA of its own, a copy cannot join the Raft nodes at its stored addresses.
+	cfg.Certs, err = s.NewCertificates(time.Hour)
+	w.must(err)
 	other, err := s.StartCluster(cfg)
 	w.must(err)
 	_, _, err = other.AwaitLeader(w.context(), 0, nil)
