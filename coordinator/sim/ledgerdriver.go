@@ -125,9 +125,11 @@ func (c ledgerConnection) query(ctx context.Context, f func() error) error {
 	c.w.mu.Lock()
 	server := strconv.Itoa(c.server)
 	c.w.mu.Unlock()
-	if last, _ := c.lineage.Load(); last != server {
-		if err := c.lineage.Save(ctx, last, server, last != ""); err != nil {
-			return err
+	if c.lineage != nil { // A halted leader opens the driver without one.
+		if last, _ := c.lineage.Load(); last != server {
+			if err := c.lineage.Save(ctx, last, server, last != ""); err != nil {
+				return err
+			}
 		}
 	}
 	c.w.mu.Lock()

@@ -61,7 +61,7 @@ func (w *World) pauseLedger(name string) {
 
 func (w *World) resumeLedger(name string) {
 	w.operate("resumes "+name, func(ctx context.Context, at *process) error {
-		_, _, err := at.node.Resume(ctx, operator, name, true)
+		_, _, err := at.node.Resume(ctx, operator, name, coordinator.CheckFirst)
 		return err
 	})
 }

@@ -110,7 +110,10 @@ func (w *World) runLiveCopy(d disaster, snapshots map[*member]*clustertest.Disk)
 	w.stallCommits(func() bool { return false })
 	w.commitPayment(false, ledgerNames...)
 
-	// Every ledger can now show the copy that it is one, so it may be sent requests.
+	// Every ledger can now show the copy that it is one, so it may be restarted or sent requests.
+	if at := s.leader(); at != nil && d.has(dismisses) {
+		w.dismissAtCopy(at)
+	}
 	if w.rng.IntN(3) == 0 {
 		w.stopSite(s)
 		w.startSite(s)
@@ -119,6 +122,13 @@ func (w *World) runLiveCopy(d disaster, snapshots map[*member]*clustertest.Disk)
 		w.inquireAtCopy(s)
 	}
 	w.cutSite(s, d, false)
+}
+
+// dismissAtCopy tries to end the halt of a copy. Without force, that must not let it disturb the cluster.
+func (w *World) dismissAtCopy(at *process) {
+	ctx, cancel := context.WithTimeout(context.Background(), leaderTimeout)
+	defer cancel()
+	w.log("an operator dismisses the lost log of the copy: %v", at.node.Dismiss(ctx, operator, txn.DismissFindings, false))
 }
 
 // inquireAtCopy asks the copy about some commits, none of which it may call aborted.

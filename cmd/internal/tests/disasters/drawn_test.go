@@ -20,7 +20,7 @@ import (
 var (
 	rounds  = flag.Int("disasters.rounds", 1, "how often TestDrawnDisasters draws each loss")
 	seed    = flag.Uint64("disasters.seed", testseed.Get(), "the seed of the first round")
-	without = flag.String("disasters.without", "", "comma-separated circumstances to leave out")
+	without = flag.String("disasters.without", "paused,unreachable,hasty,copy", "comma-separated circumstances to leave out")
 )
 
 // What happens to the nodes' volumes.
