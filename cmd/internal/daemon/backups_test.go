@@ -26,6 +26,7 @@ func TestLeadersTakeBackupsAndReportFailures(t *testing.T) {
 		files := f.files("node/" + cfg.NodeID)
 		cfg.TLSCA, cfg.TLSCert, cfg.TLSKey = files.CA, files.Certificate, files.Key
 		cfg.BackupTo.Path, cfg.BackupInterval = dir, time.Second
+		cfg.OnOldBackups = "warn" // Otherwise the nodes would wait for the store.
 	})
 	expect := func(c *client.Client, want string) {
 		t.Helper()
