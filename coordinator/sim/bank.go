@@ -55,7 +55,7 @@ type bankTransfer struct {
 func newBank(w *World) *bank {
 	b := &bank{rng: rand.New(rand.NewPCG(w.plan.Seed, 3)), ledgers: map[string]*ledger{}}
 	for _, name := range ledgerNames {
-		b.ledgers[name] = newLedger(w)
+		b.ledgers[name] = newLedger(w, name)
 	}
 	return b
 }

@@ -159,6 +159,9 @@ func (c *client) askAbout(p *payment, call nodeCall) {
 	case outcome == txn.Commit:
 		c.mu.Lock()
 		defer c.mu.Unlock()
+		if !p.committed {
+			c.logLocked("payment %d is reported as committed", p.n)
+		}
 		p.committed = true
 	}
 }

@@ -72,6 +72,7 @@ type walRecord struct {
 // ledger is one database. It is guarded by World.mu.
 type ledger struct {
 	w       *World
+	name    string
 	fence   participants.Fence
 	server  int // incremented by a failover
 	crashes int
@@ -96,9 +97,9 @@ type ledger struct {
 	reported        map[txn.TxID]bool // passed to OnDamage
 }
 
-func newLedger(w *World) *ledger {
+func newLedger(w *World, name string) *ledger {
 	l := &ledger{
-		w: w, released: make(chan struct{}), waiting: map[*session]bool{}, reported: map[txn.TxID]bool{}, failedChecks: map[uint64]bool{},
+		w: w, name: name, released: make(chan struct{}), waiting: map[*session]bool{}, reported: map[txn.TxID]bool{}, failedChecks: map[uint64]bool{},
 		votedNo: map[txn.TxID]bool{}, failed: map[txn.TxID]bool{}, rolledBack: map[txn.TxID]bool{}, lost: map[txn.TxID]bool{},
 	}
 	l.crash(0)
@@ -130,6 +131,11 @@ func (l *ledger) crash(keep int) {
 // write appends a record to the log and applies it.
 func (l *ledger) write(s *session, status participants.Status) {
 	l.wal = append(l.wal, walRecord{s, status})
+	if l.w.plan.Disasters > 0 {
+		for _, u := range s.updates {
+			l.w.logLocked("payment %d is %s at %s as %s in %s", u.transfer, status, l.name, u.txid, s.txid)
+		}
+	}
 	if status == participants.StatusPrepared {
 		l.prepared[s.marker], l.locks[s.marker] = s, s
 		for _, u := range s.updates {

@@ -136,7 +136,7 @@ func (w *World) abortCommit(force bool) {
 			w.violation("an operator has aborted %s without force, although it has a committed row", id)
 		case aborted && force:
 			w.countDisasterEvent(commitAborted)
-		case force && !before && (err == nil || errors.Is(err, txn.ErrNotLost)):
+		case force && !before && (err == nil || errors.Is(err, txn.ErrNotLost) || errors.Is(err, txn.ErrLost)):
 			w.setForced(id, false)
 		}
 		return err

@@ -393,6 +393,10 @@ func (w *World) round() {
 func (w *World) log(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.logLocked(format, args...)
+}
+
+func (w *World) logLocked(format string, args ...any) {
 	line := fmt.Sprintf("%10.3fs  ", time.Since(w.began).Seconds()) + fmt.Sprintf(format, args...)
 	w.events = append(w.events, line)
 }
