@@ -442,6 +442,9 @@ func (w *World) settleDisaster() error {
 	}) {
 		return fmt.Errorf("some transactions stay unresolved, or the scan does not finish: %v", pending)
 	}
+	// Until a request names a ledger, the cluster may be a copy, and leaves the branches alone that are newer than its start.
+	p := w.newPayment(false, ledgerNames...)
+	w.startClient(0, p.ID, func(c *client) { c.pay(p) })
 	w.settleBank()
 	w.countScanResults()
 	return nil
