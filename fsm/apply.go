@@ -231,6 +231,7 @@ func (s *state) step(at txn.At, c txn.Command) (r Result, moved bool) {
 	if next == prev {
 		return Result{Transaction: prev}, false
 	}
+	s.noteLostDecision(prev, next)
 	s.put(prev, next)
 	return Result{Transaction: next, Due: due}, true
 }
@@ -305,7 +306,7 @@ func (s *state) applyAdmin(c Command) Result {
 		s.raiseLevel(c.Level)
 		return Result{}
 	case txn.RecoveryCommand:
-		s.cluster, s.recovery = c.Apply(s.cluster, s.recovery)
+		s.applyRecovery(c)
 		return Result{}
 	case SetGroup:
 		return Result{Err: s.setGroup(c.Group)}

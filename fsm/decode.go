@@ -128,6 +128,10 @@ func commandFromProto(pb *fsmpb.Command) (Command, error) {
 		return named("accept keys", kind.AcceptKeys, func(*fsmpb.AcceptKeys) (AcceptKeys, error) { return AcceptKeys{}, nil })
 	case *fsmpb.Command_Adopt:
 		return named("adopt", kind.Adopt, adoptFromProto)
+	case *fsmpb.Command_AbortHeld:
+		return named("abort held", kind.AbortHeld, abortHeldFromProto)
+	case *fsmpb.Command_RecordAsked:
+		return named("record asked", kind.RecordAsked, recordAskedFromProto)
 	case *fsmpb.Command_ConfirmLog:
 		return named("confirm log", kind.ConfirmLog, confirmLogFromProto)
 	case *fsmpb.Command_ReportFinding:

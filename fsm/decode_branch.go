@@ -30,7 +30,7 @@ func branchesFromProto(pb []*fsmpb.Branch, decode func(*fsmpb.Branch) (txn.Branc
 }
 
 func newBranchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
-	if pb.Vote != 0 || pb.Receipt != 0 || pb.Resolved != 0 || len(pb.Record) > 0 || pb.Resends != 0 || pb.Unconfirmed {
+	if pb.Vote != 0 || pb.Receipt != 0 || pb.Resolved != 0 || len(pb.Record) > 0 || pb.Resends != 0 || pb.Unconfirmed || pb.Found {
 		return txn.Branch{}, errors.New("a new branch must not have a vote or a receipt")
 	}
 	if pb.Joined && !pb.External {
@@ -51,11 +51,15 @@ func addedBranchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
 }
 
 func branchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
-	err := cmp.Or(known(pb), checkName("participant", pb.Participant), checkVote(pb.Vote), checkReceipt(pb.Receipt, txn.HeuristicHazard), checkResolved(pb.Resolved), checkMode(pb.Mode))
+	err := cmp.Or(known(pb), checkVote(pb.Vote), checkReceipt(pb.Receipt, txn.HeuristicHazard), checkResolved(pb.Resolved), checkMode(pb.Mode))
+	if missing := pb.Found && pb.Participant == ""; !missing {
+		err = cmp.Or(err, checkName("participant", pb.Participant))
+	}
 	if err != nil {
 		return txn.Branch{}, err
 	}
 	b := txn.Branch{
+		Found:       pb.Found,
 		Participant: pb.Participant,
 		External:    pb.External,
 		Joined:      pb.Joined,
@@ -76,6 +80,9 @@ func branchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
 	}
 	if len(pb.Payload) > 0 {
 		b.Payload = pb.Payload
+	}
+	if b.Found && len(pb.Digest) == 0 {
+		return b, nil
 	}
 	if len(pb.Digest) != len(b.Digest) {
 		return txn.Branch{}, fmt.Errorf("the digest has %d bytes, expected %d", len(pb.Digest), len(b.Digest))

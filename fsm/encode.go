@@ -81,7 +81,11 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 	case AcceptKeys:
 		return &fsmpb.Command{Kind: &fsmpb.Command_AcceptKeys{AcceptKeys: &fsmpb.AcceptKeys{}}}, nil
 	case txn.Adopt:
-		return &fsmpb.Command{Kind: &fsmpb.Command_Adopt{Adopt: &fsmpb.Adopt{Txid: c.ID[:], Hold: c.Hold}}}, nil
+		return &fsmpb.Command{Kind: &fsmpb.Command_Adopt{Adopt: adoptToProto(c)}}, nil
+	case txn.AbortHeld:
+		return &fsmpb.Command{Kind: &fsmpb.Command_AbortHeld{AbortHeld: &fsmpb.AbortHeld{Txid: c.ID[:]}}}, nil
+	case txn.RecordAsked:
+		return &fsmpb.Command{Kind: &fsmpb.Command_RecordAsked{RecordAsked: askedToProto(c.Asked)}}, nil
 	case txn.ConfirmLog:
 		return &fsmpb.Command{Kind: &fsmpb.Command_ConfirmLog{ConfirmLog: &fsmpb.ConfirmLog{Unreachable: c.Unreachable}}}, nil
 	case txn.ReportFinding:
@@ -161,10 +165,15 @@ func branchesToProto(branches []txn.Branch) []*fsmpb.Branch {
 }
 
 func branchToProto(b *txn.Branch) *fsmpb.Branch {
+	digest := b.Digest[:]
+	if b.Found {
+		digest = nil
+	}
 	return &fsmpb.Branch{
 		Participant: b.Participant,
 		Payload:     b.Payload,
-		Digest:      b.Digest[:],
+		Digest:      digest,
+		Found:       b.Found,
 		External:    b.External,
 		Joined:      b.Joined,
 		Journaled:   b.Journaled,

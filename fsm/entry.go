@@ -51,7 +51,7 @@ type Entry struct {
 }
 
 // Command is one of txn.Stage, txn.Enlist, txn.Prepare, txn.RecordVote, txn.SaveRecord, txn.Decide, txn.CommitBatch,
-// txn.Presume, txn.Arbitrate, txn.Resolve, txn.Acknowledge, txn.ReportLoss, txn.Adopt, a txn.RecoveryCommand,
+// txn.Presume, txn.Arbitrate, txn.Resolve, txn.Acknowledge, txn.ReportLoss, txn.Adopt, txn.AbortHeld, a txn.RecoveryCommand,
 // [Lead], [PutParticipant], [DeleteParticipant],
 // [SetLineage], [SetPause], [Collect], [SetRetention], [RaiseLevel], [SetGroup], [AcceptKeys] and [Audited], each as a value and not as a pointer.
 type Command any

@@ -69,6 +69,13 @@ func neededLevel(c Command) Level {
 			return LevelEvidence
 		}
 		return neededOldLevel(c)
+	case txn.AbortHeld, txn.RecordAsked:
+		return LevelEvidence
+	case txn.Adopt:
+		if len(c.Found) > 0 {
+			return LevelEvidence
+		}
+		return neededOldLevel(c)
 	case Audited:
 		return max(neededOldLevel(c), neededLevel(c.Command))
 	case txn.Dismissal:

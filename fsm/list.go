@@ -22,7 +22,7 @@ type Query struct {
 	Participant string      // only with a branch on this participant
 	Damaged     bool        // only with a heuristic branch that no operator has resolved
 	Owner       txn.Owner   // only with this owner; the zero Owner selects all
-	Key         string      // only with this idempotency key
+	Key         string      // only with this idempotency key; see txn.Transaction.IsRunOf
 	// Before is an exclusive cursor: only lower ids are returned. Zero starts at the newest.
 	Before txn.TxID
 	Limit  int // the page size; at most 1000, and 100 if it is not positive
@@ -65,11 +65,11 @@ func (q Query) selects(t *txn.Transaction) bool {
 		return false
 	case q.Participant != "" && t.Branch(q.Participant) == 0:
 		return false
-	case q.Owner.Known() && t.Owner != q.Owner:
+	case q.Key == "" && q.Owner.Known() && t.Owner != q.Owner:
 		return false
 	case q.Damaged && !t.Troubled():
 		return false
-	case q.Key != "" && t.Key() != q.Key:
+	case q.Key != "" && !t.IsRunOf(q.Owner, q.Key):
 		return false
 	}
 	return q.Match == nil || q.Match(t)

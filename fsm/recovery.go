@@ -19,16 +19,22 @@ func (m *Machine) Recovery() txn.Recovery {
 // ForgottenRun returns the transaction that keeps an owner's key from running after a restore, or nil. It prefers
 // one that has committed. It reads the disk, and stops the node if that read fails.
 func (m *Machine) ForgottenRun(owner txn.Owner, key string) (found *txn.Transaction) {
-	cluster := m.Cluster()
-	if !cluster.RetainsRestore() {
+	m.mu.RLock()
+	cluster, damaged := m.state.cluster, m.state.damaged.Len()
+	m.mu.RUnlock()
+	// Only a damaged transaction can outlast the retention of the restore, and it stays in memory.
+	if !cluster.RetainsRestore() && (damaged == 0 || cluster.Restored == txn.Restored{}) {
 		return nil
 	}
 	like := txn.KeyedID(owner, key, 0)
-	r, inMemory := m.runsInMemory(like)
-	runs, err := r.withStoredRuns(inMemory, like)
-	m.checkRead(err)
+	r, runs := m.runsInMemory(like)
+	if cluster.RetainsRestore() {
+		var err error
+		runs, err = r.withStoredRuns(runs, like)
+		m.checkRead(err)
+	}
 	for _, run := range runs {
-		if !cluster.Lost(run.id) {
+		if run.live == nil && !cluster.Lost(run.id) {
 			continue
 		}
 		t, err := r.resolve(run)
@@ -72,6 +78,26 @@ func (s *state) noteCommit(c txn.Command, prev, next *txn.Transaction) (allowed 
 	return true
 }
 
+// noteLostDecision remembers that the participants have to be asked about a transaction that was just decided.
+func (s *state) noteLostDecision(prev, next *txn.Transaction) {
+	if s.level >= LevelEvidence && next.MayHaveMoreBranches() && (prev == nil || !prev.State.Decided()) {
+		s.recovery.Scan.LastDecided = next.Decided.Index
+	}
+}
+
+// applyRecovery applies a command, and keeps txn.Scan.Halt up to date.
+func (s *state) applyRecovery(c txn.RecoveryCommand) {
+	wasHalted := s.cluster.Halted
+	s.cluster, s.recovery = c.Apply(s.cluster, s.recovery)
+	switch {
+	case s.cluster.Halted == wasHalted:
+	case wasHalted:
+		s.recovery.Scan.Halt = txn.Stamp{}
+	case s.level >= LevelEvidence:
+		s.recovery.Scan.Halt = txn.Stamp{Index: s.index, Epoch: s.cluster.Epoch, At: s.cluster.Now}
+	}
+}
+
 func (s *state) recoveryProto() *fsmpb.Recovery {
 	if !s.level.hasRecovery() {
 		return nil
@@ -83,6 +109,10 @@ func (s *state) recoveryProto() *fsmpb.Recovery {
 		Adopted: r.Scan.Adopted, Reconciled: r.Scan.Reconciled, ScanRequired: r.Scan.Required, Shared: r.Scan.Shared,
 		UnreadDismissed: int64(r.UnreadDismissed),
 		Scan:            recordScanToProto(txn.RecordScan{Tables: r.Scan.Tables, Complete: r.Scan.Complete}),
+	}
+	pb.LastDecided, pb.Halt = r.Scan.LastDecided, stampToProto(r.Scan.Halt)
+	if len(r.Scan.Asked) > 0 {
+		pb.Asked = askedToProto(r.Scan.Asked)
 	}
 	for _, id := range r.Scan.Unfinished {
 		pb.Unfinished = append(pb.Unfinished, id[:])
@@ -110,6 +140,9 @@ func (s *state) restoreRecovery(pb *fsmpb.Recovery) error {
 			Reconciled: pb.Reconciled, Shared: pb.Shared,
 		},
 	}
+	asked, badAsked := recordAskedFromProto(pb.Asked)
+	halt, badHalt := stampFromProto(pb.Halt)
+	r.Scan.LastDecided, r.Scan.Asked, r.Scan.Halt, err = pb.LastDecided, asked.Asked, halt, cmp.Or(err, badAsked, badHalt, known(pb.Asked))
 	for _, raw := range pb.Unfinished {
 		id, invalid := idFromProto(raw)
 		r.Scan.Unfinished, err = append(r.Scan.Unfinished, id), cmp.Or(err, invalid)
@@ -194,9 +227,45 @@ func dismissalFromProto(pb *fsmpb.Dismiss) (txn.Dismissal, error) {
 	return txn.Dismissal(pb.Kind), nil
 }
 
+func adoptToProto(c txn.Adopt) *fsmpb.Adopt {
+	pb := &fsmpb.Adopt{Txid: c.ID[:], Hold: c.Hold}
+	for _, f := range c.Found {
+		pb.Found = append(pb.Found, &fsmpb.FoundBranch{Participant: f.Participant, Number: number(f.Number), Ended: uint32(f.Ended)})
+	}
+	return pb
+}
+
 func adoptFromProto(pb *fsmpb.Adopt) (txn.Adopt, error) {
 	id, err := idFromProto(pb.Txid)
-	return txn.Adopt{ID: id, Hold: pb.Hold}, err
+	c := txn.Adopt{ID: id, Hold: pb.Hold}
+	for _, f := range pb.Found {
+		n, invalid := branchNumber(f.Number)
+		err = cmp.Or(err, invalid, known(f), checkName("participant", f.Participant), checkResolved(f.Ended))
+		c.Found = append(c.Found, txn.FoundBranch{Participant: f.Participant, Number: n, Ended: txn.Decision(f.Ended)})
+	}
+	return c, err
+}
+
+func abortHeldFromProto(pb *fsmpb.AbortHeld) (txn.AbortHeld, error) {
+	id, err := idFromProto(pb.Txid)
+	return txn.AbortHeld{ID: id}, err
+}
+
+func askedToProto(asked []txn.Asked) *fsmpb.RecordAsked {
+	pb := new(fsmpb.RecordAsked)
+	for _, a := range asked {
+		pb.Asked = append(pb.Asked, &fsmpb.Asked{Participant: a.Participant, Index: a.Index, Revision: a.Revision})
+	}
+	return pb
+}
+
+func recordAskedFromProto(pb *fsmpb.RecordAsked) (c txn.RecordAsked, err error) {
+	var names []string
+	for _, a := range pb.GetAsked() {
+		c.Asked = append(c.Asked, txn.Asked{Participant: a.Participant, Index: a.Index, Revision: a.Revision})
+		names, err = append(names, a.Participant), cmp.Or(err, known(a))
+	}
+	return c, cmp.Or(err, checkSortedNames(names))
 }
 
 func recordUnfinishedFromProto(pb *fsmpb.RecordUnfinished) (txn.RecordUnfinished, error) {

@@ -43,6 +43,7 @@ func TestHaltedStateNeitherDecidesNorExpires(t *testing.T) {
 func TestRecoverySurvivesASnapshot(t *testing.T) {
 	j, _ := reopened(t)
 	j.m.DismissOldCluster()
+	j.must(RaiseLevel{Level: LevelEvidence})
 	shop, other := txn.OwnerOf("client/shop"), txn.OwnerOf("client/other")
 	run := func(key string) txn.TxID { return txn.KeyedID(shop, key, j.now) }
 	j.must(
@@ -51,6 +52,10 @@ func TestRecoverySurvivesASnapshot(t *testing.T) {
 		txn.ConfirmLog{Unreachable: []string{"bank"}}, txn.RecordScan{Tables: []txn.Table{{Participant: "bank", Scope: 7, Complete: true}}, Complete: true},
 		txn.ReportFinding{Finding: txn.Finding{Participant: "bank", Commits: 2, Newest: someID, LostSince: j.now}},
 		txn.DismissFindings, txn.DismissBackups, txn.DismissServices,
+		txn.Adopt{ID: run("adopted"), Found: []txn.FoundBranch{{Participant: "bank", Number: 3}}},
+		txn.Arbitrate{ID: run("damaged"), Decision: txn.Abort},
+		txn.Adopt{ID: run("damaged"), Found: []txn.FoundBranch{{Participant: "bank", Number: 2, Ended: txn.Commit}}},
+		txn.RecordAsked{Asked: []txn.Asked{{Participant: "stock", Index: 9, Revision: 4}}},
 		txn.RecordUnfinished{ID: run("adopted")}, txn.RecordUnfinished{ID: run("decided")},
 	)
 	if err := j.apply(txn.Adopt{ID: idAt(j.now.Add(time.Hour), 1), Hold: true})[0].Err; !errors.Is(err, txn.ErrNotLost) {
@@ -64,7 +69,7 @@ func TestRecoverySurvivesASnapshot(t *testing.T) {
 	if !again.Cluster().Halted || !reflect.DeepEqual(again.Recovery(), j.m.Recovery()) {
 		t.Errorf("got %+v, want %+v and a halt", again.Recovery(), j.m.Recovery())
 	}
-	for key, blocked := range map[string]bool{"adopted": true, "held": true, "decided": true, "aborted": false, "new": false} {
+	for key, blocked := range map[string]bool{"adopted": true, "held": true, "decided": true, "damaged": true, "aborted": false, "new": false} {
 		for owner, want := range map[txn.Owner]bool{shop: blocked, {}: blocked, other: false} {
 			if got := again.ForgottenRun(owner, key); (got != nil) != want {
 				t.Errorf("the key %s of %q: got %+v", key, owner, got)
@@ -92,5 +97,41 @@ func TestUnfinishedCommitsAreLimitedAndSurviveASecondRestore(t *testing.T) {
 	ids := r.Reopen(c, c.Restored).Scan.Unfinished
 	if i := slices.Index(ids, someID); len(ids) != txn.MaxUnfinished || i != len(ids)-1 {
 		t.Errorf("the txid is at %d of %d", i, len(ids))
+	}
+}
+
+func TestDamagedAbortBlocksItsKeyAfterTheRestoreHasExpired(t *testing.T) {
+	j, _ := reopened(t)
+	j.must(RaiseLevel{Level: LevelEvidence})
+	id := txn.KeyedID(txn.Owner{}, "order-1", j.now)
+	j.must(txn.Arbitrate{ID: id, Decision: txn.Abort}, txn.Adopt{ID: id, Found: []txn.FoundBranch{{Participant: "bank", Number: 1, Ended: txn.Commit}}})
+	j.now = j.now.Add(48 * time.Hour)
+	j.expire(time.Hour)
+	if run := j.m.ForgottenRun(txn.Owner{}, "order-1"); j.m.Cluster().RetainsRestore() || run == nil || !run.KeyError().Damaged {
+		t.Errorf("got %+v in %+v", run, j.m.Cluster())
+	}
+}
+
+func TestOnlyACertainHaltOfTheRestoredStateIsKept(t *testing.T) {
+	for _, after := range []string{"", "doubt", "dismissal", "second restore"} {
+		j := newJournal(t)
+		j.must(RaiseLevel{Level: LevelEvidence})
+		before := j.m.AppliedIndex()
+		j.must(txn.ReportFinding{Finding: txn.Finding{Node: "n2", Index: 5, Term: 2}, Halt: true})
+		var err error
+		switch after {
+		case "doubt":
+			j.m.Doubt(before)
+		case "dismissal":
+			j.must(txn.DismissFindings)
+		case "second restore":
+			err = j.m.Reopen(txn.Restored{Epoch: 999, Until: j.now})
+		}
+		if err = errors.Join(err, j.m.Reopen(txn.Restored{Epoch: 1000, Until: j.now})); err != nil {
+			t.Fatal(err)
+		}
+		if halt := j.m.Recovery().Scan.Halt; (halt != txn.Stamp{}) != (after == "") {
+			t.Errorf("%q: the halt is %+v", after, halt)
+		}
 	}
 }

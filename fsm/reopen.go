@@ -34,7 +34,10 @@ func (m *Machine) Reopen(r txn.Restored) error {
 	if !hadRecovery {
 		s.recovery = txn.Recovery{Checked: before.Epoch}
 	}
-	s.recovery = s.recovery.Reopen(before, cluster.Restored)
+	halt := s.recovery.Scan.Halt
+	if s.recovery = s.recovery.Reopen(before, cluster.Restored); before.Halted {
+		s.recovery.Scan.Halt = halt
+	}
 	m.level.Store(uint32(m.state.level))
 	return nil
 }
@@ -60,6 +63,9 @@ func (m *Machine) Doubt(after uint64) (decisions int) {
 	again := *old
 	again.transactions, again.unfinished, again.damaged, again.retention, again.openAt, again.keyed = fresh.transactions, fresh.unfinished, fresh.damaged, fresh.retention, fresh.openAt, fresh.keyed
 	again.damagedBytes = fresh.damagedBytes
+	if again.recovery.Scan.Halt.Index > after { // Another leader may have continued instead.
+		again.recovery.Scan.Halt = txn.Stamp{}
+	}
 	for i := range old.transactions.ascend() {
 		t := i.transaction()
 		if t.Decided.Index > after {

@@ -102,7 +102,7 @@ func (s *state) countDamagedBytes(t *txn.Transaction, sign int) {
 
 func (s *state) countOpen(t *txn.Transaction, by int) {
 	for i := range t.Branches {
-		if t.Branches[i].Resolved != txn.Undecided {
+		if t.Branches[i].Resolved != txn.Undecided || t.Branches[i].Missing() {
 			continue // An operator has resolved the branch, so its participant is not needed.
 		}
 		name := t.Branches[i].Participant

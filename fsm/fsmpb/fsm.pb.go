@@ -130,6 +130,8 @@ type Command struct {
 	//	*Command_Resend
 	//	*Command_SetRetention
 	//	*Command_CommitBatch
+	//	*Command_AbortHeld
+	//	*Command_RecordAsked
 	//	*Command_Adopt
 	//	*Command_ConfirmLog
 	//	*Command_ReportFinding
@@ -386,6 +388,24 @@ func (x *Command) GetCommitBatch() *CommitBatch {
 	return nil
 }
 
+func (x *Command) GetAbortHeld() *AbortHeld {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_AbortHeld); ok {
+			return x.AbortHeld
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRecordAsked() *RecordAsked {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_RecordAsked); ok {
+			return x.RecordAsked
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetAdopt() *Adopt {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_Adopt); ok {
@@ -545,6 +565,14 @@ type Command_CommitBatch struct {
 	CommitBatch *CommitBatch `protobuf:"bytes,24,opt,name=commit_batch,json=commitBatch,proto3,oneof"` // from version 23
 }
 
+type Command_AbortHeld struct {
+	AbortHeld *AbortHeld `protobuf:"bytes,40,opt,name=abort_held,json=abortHeld,proto3,oneof"` // from version 30
+}
+
+type Command_RecordAsked struct {
+	RecordAsked *RecordAsked `protobuf:"bytes,41,opt,name=record_asked,json=recordAsked,proto3,oneof"` // from version 30
+}
+
 type Command_Adopt struct {
 	Adopt *Adopt `protobuf:"bytes,25,opt,name=adopt,proto3,oneof"` // this and the next four from version 24
 }
@@ -618,6 +646,10 @@ func (*Command_Resend) isCommand_Kind() {}
 func (*Command_SetRetention) isCommand_Kind() {}
 
 func (*Command_CommitBatch) isCommand_Kind() {}
+
+func (*Command_AbortHeld) isCommand_Kind() {}
+
+func (*Command_RecordAsked) isCommand_Kind() {}
 
 func (*Command_Adopt) isCommand_Kind() {}
 
@@ -2531,6 +2563,7 @@ type Branch struct {
 	Resendable    bool                   `protobuf:"varint,14,opt,name=resendable,proto3" json:"resendable,omitempty"`   // from version 18
 	Resends       uint32                 `protobuf:"varint,15,opt,name=resends,proto3" json:"resends,omitempty"`         // from version 18
 	Unconfirmed   bool                   `protobuf:"varint,16,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // from version 27
+	Found         bool                   `protobuf:"varint,17,opt,name=found,proto3" json:"found,omitempty"`             // from version 30; it then has no digest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2673,6 +2706,13 @@ func (x *Branch) GetResends() uint32 {
 func (x *Branch) GetUnconfirmed() bool {
 	if x != nil {
 		return x.Unconfirmed
+	}
+	return false
+}
+
+func (x *Branch) GetFound() bool {
+	if x != nil {
+		return x.Found
 	}
 	return false
 }
@@ -3722,6 +3762,7 @@ type Adopt struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
 	Hold          bool                   `protobuf:"varint,2,opt,name=hold,proto3" json:"hold,omitempty"`
+	Found         []*FoundBranch         `protobuf:"bytes,3,rep,name=found,proto3" json:"found,omitempty"` // from version 30
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3770,6 +3811,221 @@ func (x *Adopt) GetHold() bool {
 	return false
 }
 
+func (x *Adopt) GetFound() []*FoundBranch {
+	if x != nil {
+		return x.Found
+	}
+	return nil
+}
+
+type FoundBranch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
+	Number        uint32                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Ended         uint32                 `protobuf:"varint,3,opt,name=ended,proto3" json:"ended,omitempty"` // a decision, or 0 while it is prepared
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FoundBranch) Reset() {
+	*x = FoundBranch{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FoundBranch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FoundBranch) ProtoMessage() {}
+
+func (x *FoundBranch) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FoundBranch.ProtoReflect.Descriptor instead.
+func (*FoundBranch) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *FoundBranch) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *FoundBranch) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *FoundBranch) GetEnded() uint32 {
+	if x != nil {
+		return x.Ended
+	}
+	return 0
+}
+
+type AbortHeld struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AbortHeld) Reset() {
+	*x = AbortHeld{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AbortHeld) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AbortHeld) ProtoMessage() {}
+
+func (x *AbortHeld) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AbortHeld.ProtoReflect.Descriptor instead.
+func (*AbortHeld) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *AbortHeld) GetTxid() []byte {
+	if x != nil {
+		return x.Txid
+	}
+	return nil
+}
+
+type RecordAsked struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Asked         []*Asked               `protobuf:"bytes,1,rep,name=asked,proto3" json:"asked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordAsked) Reset() {
+	*x = RecordAsked{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordAsked) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordAsked) ProtoMessage() {}
+
+func (x *RecordAsked) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordAsked.ProtoReflect.Descriptor instead.
+func (*RecordAsked) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *RecordAsked) GetAsked() []*Asked {
+	if x != nil {
+		return x.Asked
+	}
+	return nil
+}
+
+type Asked struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
+	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Asked) Reset() {
+	*x = Asked{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Asked) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Asked) ProtoMessage() {}
+
+func (x *Asked) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Asked.ProtoReflect.Descriptor instead.
+func (*Asked) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *Asked) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *Asked) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *Asked) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 type ConfirmLog struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Unreachable   []string               `protobuf:"bytes,1,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
@@ -3779,7 +4035,7 @@ type ConfirmLog struct {
 
 func (x *ConfirmLog) Reset() {
 	*x = ConfirmLog{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3791,7 +4047,7 @@ func (x *ConfirmLog) String() string {
 func (*ConfirmLog) ProtoMessage() {}
 
 func (x *ConfirmLog) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3804,7 +4060,7 @@ func (x *ConfirmLog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmLog.ProtoReflect.Descriptor instead.
 func (*ConfirmLog) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ConfirmLog) GetUnreachable() []string {
@@ -3824,7 +4080,7 @@ type ReportFinding struct {
 
 func (x *ReportFinding) Reset() {
 	*x = ReportFinding{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3836,7 +4092,7 @@ func (x *ReportFinding) String() string {
 func (*ReportFinding) ProtoMessage() {}
 
 func (x *ReportFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3849,7 +4105,7 @@ func (x *ReportFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFinding.ProtoReflect.Descriptor instead.
 func (*ReportFinding) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReportFinding) GetFinding() *Finding {
@@ -3882,7 +4138,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	mi := &file_fsmpb_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3894,7 +4150,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	mi := &file_fsmpb_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3907,7 +4163,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Finding) GetParticipant() string {
@@ -3975,7 +4231,7 @@ type RecordUnfinished struct {
 
 func (x *RecordUnfinished) Reset() {
 	*x = RecordUnfinished{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	mi := &file_fsmpb_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3987,7 +4243,7 @@ func (x *RecordUnfinished) String() string {
 func (*RecordUnfinished) ProtoMessage() {}
 
 func (x *RecordUnfinished) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	mi := &file_fsmpb_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4000,7 +4256,7 @@ func (x *RecordUnfinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordUnfinished.ProtoReflect.Descriptor instead.
 func (*RecordUnfinished) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RecordUnfinished) GetTxid() []byte {
@@ -4020,7 +4276,7 @@ type RecordScan struct {
 
 func (x *RecordScan) Reset() {
 	*x = RecordScan{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	mi := &file_fsmpb_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4032,7 +4288,7 @@ func (x *RecordScan) String() string {
 func (*RecordScan) ProtoMessage() {}
 
 func (x *RecordScan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	mi := &file_fsmpb_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4045,7 +4301,7 @@ func (x *RecordScan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordScan.ProtoReflect.Descriptor instead.
 func (*RecordScan) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RecordScan) GetTables() []*ScannedTable {
@@ -4074,7 +4330,7 @@ type ScannedTable struct {
 
 func (x *ScannedTable) Reset() {
 	*x = ScannedTable{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	mi := &file_fsmpb_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +4342,7 @@ func (x *ScannedTable) String() string {
 func (*ScannedTable) ProtoMessage() {}
 
 func (x *ScannedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	mi := &file_fsmpb_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +4355,7 @@ func (x *ScannedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScannedTable.ProtoReflect.Descriptor instead.
 func (*ScannedTable) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ScannedTable) GetParticipant() string {
@@ -4139,7 +4395,7 @@ type Dismiss struct {
 
 func (x *Dismiss) Reset() {
 	*x = Dismiss{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[50]
+	mi := &file_fsmpb_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4151,7 +4407,7 @@ func (x *Dismiss) String() string {
 func (*Dismiss) ProtoMessage() {}
 
 func (x *Dismiss) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[50]
+	mi := &file_fsmpb_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4164,7 +4420,7 @@ func (x *Dismiss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dismiss.ProtoReflect.Descriptor instead.
 func (*Dismiss) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Dismiss) GetKind() uint32 {
@@ -4184,7 +4440,7 @@ type Unchecked struct {
 
 func (x *Unchecked) Reset() {
 	*x = Unchecked{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[51]
+	mi := &file_fsmpb_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4196,7 +4452,7 @@ func (x *Unchecked) String() string {
 func (*Unchecked) ProtoMessage() {}
 
 func (x *Unchecked) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[51]
+	mi := &file_fsmpb_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4209,7 +4465,7 @@ func (x *Unchecked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unchecked.ProtoReflect.Descriptor instead.
 func (*Unchecked) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Unchecked) GetParticipant() string {
@@ -4246,13 +4502,16 @@ type Recovery struct {
 	Blocking         bool                   `protobuf:"varint,16,opt,name=blocking,proto3" json:"blocking,omitempty"`                                      // from version 26; no longer written or read
 	Unfinished       [][]byte               `protobuf:"bytes,17,rep,name=unfinished,proto3" json:"unfinished,omitempty"`                                   // from version 26
 	UnreadDismissed  int64                  `protobuf:"varint,18,opt,name=unread_dismissed,json=unreadDismissed,proto3" json:"unread_dismissed,omitempty"` // from version 30
+	LastDecided      uint64                 `protobuf:"varint,30,opt,name=last_decided,json=lastDecided,proto3" json:"last_decided,omitempty"`             // this and the next two from version 30
+	Asked            *RecordAsked           `protobuf:"bytes,31,opt,name=asked,proto3" json:"asked,omitempty"`
+	Halt             *Stamp                 `protobuf:"bytes,32,opt,name=halt,proto3" json:"halt,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[52]
+	mi := &file_fsmpb_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4264,7 +4523,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[52]
+	mi := &file_fsmpb_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4277,7 +4536,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Recovery) GetHalted() bool {
@@ -4406,6 +4665,27 @@ func (x *Recovery) GetUnreadDismissed() int64 {
 	return 0
 }
 
+func (x *Recovery) GetLastDecided() uint64 {
+	if x != nil {
+		return x.LastDecided
+	}
+	return 0
+}
+
+func (x *Recovery) GetAsked() *RecordAsked {
+	if x != nil {
+		return x.Asked
+	}
+	return nil
+}
+
+func (x *Recovery) GetHalt() *Stamp {
+	if x != nil {
+		return x.Halt
+	}
+	return nil
+}
+
 var File_fsmpb_fsm_proto protoreflect.FileDescriptor
 
 const file_fsmpb_fsm_proto_rawDesc = "" +
@@ -4417,7 +4697,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x03R\x04time\x12\x18\n" +
 	"\ahorizon\x18\x04 \x01(\x03R\ahorizon\x12/\n" +
-	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\x9d\r\n" +
+	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\x93\x0e\n" +
 	"\aCommand\x12&\n" +
 	"\x04lead\x18\x01 \x01(\v2\x10.decree.fsm.LeadH\x00R\x04lead\x12)\n" +
 	"\x05stage\x18\x02 \x01(\v2\x11.decree.fsm.StageH\x00R\x05stage\x12,\n" +
@@ -4448,7 +4728,10 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"reportLoss\x120\n" +
 	"\x06resend\x18\x16 \x01(\v2\x16.decree.fsm.SaveRecordH\x00R\x06resend\x12<\n" +
 	"\rset_retention\x18\x17 \x01(\v2\x15.decree.fsm.RetentionH\x00R\fsetRetention\x12<\n" +
-	"\fcommit_batch\x18\x18 \x01(\v2\x17.decree.fsm.CommitBatchH\x00R\vcommitBatch\x12)\n" +
+	"\fcommit_batch\x18\x18 \x01(\v2\x17.decree.fsm.CommitBatchH\x00R\vcommitBatch\x126\n" +
+	"\n" +
+	"abort_held\x18( \x01(\v2\x15.decree.fsm.AbortHeldH\x00R\tabortHeld\x12<\n" +
+	"\frecord_asked\x18) \x01(\v2\x17.decree.fsm.RecordAskedH\x00R\vrecordAsked\x12)\n" +
 	"\x05adopt\x18\x19 \x01(\v2\x11.decree.fsm.AdoptH\x00R\x05adopt\x129\n" +
 	"\vconfirm_log\x18\x1a \x01(\v2\x16.decree.fsm.ConfirmLogH\x00R\n" +
 	"confirmLog\x12B\n" +
@@ -4593,7 +4876,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x06target\x18\x03 \x01(\tR\x06target\x12\x16\n" +
 	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x10\n" +
 	"\x03why\x18\x05 \x01(\tR\x03why\x12-\n" +
-	"\acommand\x18\x06 \x01(\v2\x13.decree.fsm.CommandR\acommand\"\xaa\x03\n" +
+	"\acommand\x18\x06 \x01(\v2\x13.decree.fsm.CommandR\acommand\"\xc0\x03\n" +
 	"\x06Branch\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
 	"\apayload\x18\x02 \x01(\fR\apayload\x12\x16\n" +
@@ -4613,7 +4896,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"resendable\x18\x0e \x01(\bR\n" +
 	"resendable\x12\x18\n" +
 	"\aresends\x18\x0f \x01(\rR\aresends\x12 \n" +
-	"\vunconfirmed\x18\x10 \x01(\bR\vunconfirmed\"\x90\x01\n" +
+	"\vunconfirmed\x18\x10 \x01(\bR\vunconfirmed\x12\x14\n" +
+	"\x05found\x18\x11 \x01(\bR\x05found\"\x90\x01\n" +
 	"\x06Reason\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x16\n" +
@@ -4703,10 +4987,23 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\fparticipants\x18\x01 \x01(\x04R\fparticipants\x12\"\n" +
 	"\ftransactions\x18\x02 \x01(\x04R\ftransactions\x12\x16\n" +
 	"\x06crc32c\x18\x03 \x01(\rR\x06crc32c\x12\x16\n" +
-	"\x06audits\x18\x04 \x01(\x04R\x06audits\"/\n" +
+	"\x06audits\x18\x04 \x01(\x04R\x06audits\"^\n" +
 	"\x05Adopt\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\x12\n" +
-	"\x04hold\x18\x02 \x01(\bR\x04hold\".\n" +
+	"\x04hold\x18\x02 \x01(\bR\x04hold\x12-\n" +
+	"\x05found\x18\x03 \x03(\v2\x17.decree.fsm.FoundBranchR\x05found\"]\n" +
+	"\vFoundBranch\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\rR\x06number\x12\x14\n" +
+	"\x05ended\x18\x03 \x01(\rR\x05ended\"\x1f\n" +
+	"\tAbortHeld\x12\x12\n" +
+	"\x04txid\x18\x01 \x01(\fR\x04txid\"6\n" +
+	"\vRecordAsked\x12'\n" +
+	"\x05asked\x18\x01 \x03(\v2\x11.decree.fsm.AskedR\x05asked\"[\n" +
+	"\x05Asked\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\".\n" +
 	"\n" +
 	"ConfirmLog\x12 \n" +
 	"\vunreachable\x18\x01 \x03(\tR\vunreachable\"R\n" +
@@ -4738,7 +5035,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\rR\x04kind\"C\n" +
 	"\tUnchecked\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x14\n" +
-	"\x05since\x18\x02 \x01(\x03R\x05since\"\xed\x04\n" +
+	"\x05since\x18\x02 \x01(\x03R\x05since\"\xe6\x05\n" +
 	"\bRecovery\x12\x16\n" +
 	"\x06halted\x18\x01 \x01(\bR\x06halted\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\x04R\achecked\x123\n" +
@@ -4764,7 +5061,10 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\n" +
 	"unfinished\x18\x11 \x03(\fR\n" +
 	"unfinished\x12)\n" +
-	"\x10unread_dismissed\x18\x12 \x01(\x03R\x0funreadDismissedB'Z%github.com/decree-tx/decree/fsm/fsmpbb\x06proto3"
+	"\x10unread_dismissed\x18\x12 \x01(\x03R\x0funreadDismissed\x12!\n" +
+	"\flast_decided\x18\x1e \x01(\x04R\vlastDecided\x12-\n" +
+	"\x05asked\x18\x1f \x01(\v2\x17.decree.fsm.RecordAskedR\x05asked\x12%\n" +
+	"\x04halt\x18  \x01(\v2\x11.decree.fsm.StampR\x04haltB'Z%github.com/decree-tx/decree/fsm/fsmpbb\x06proto3"
 
 var (
 	file_fsmpb_fsm_proto_rawDescOnce sync.Once
@@ -4778,7 +5078,7 @@ func file_fsmpb_fsm_proto_rawDescGZIP() []byte {
 	return file_fsmpb_fsm_proto_rawDescData
 }
 
-var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
+var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Entry)(nil),             // 0: decree.fsm.Entry
 	(*Command)(nil),           // 1: decree.fsm.Command
@@ -4824,15 +5124,19 @@ var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Period)(nil),            // 41: decree.fsm.Period
 	(*Trailer)(nil),           // 42: decree.fsm.Trailer
 	(*Adopt)(nil),             // 43: decree.fsm.Adopt
-	(*ConfirmLog)(nil),        // 44: decree.fsm.ConfirmLog
-	(*ReportFinding)(nil),     // 45: decree.fsm.ReportFinding
-	(*Finding)(nil),           // 46: decree.fsm.Finding
-	(*RecordUnfinished)(nil),  // 47: decree.fsm.RecordUnfinished
-	(*RecordScan)(nil),        // 48: decree.fsm.RecordScan
-	(*ScannedTable)(nil),      // 49: decree.fsm.ScannedTable
-	(*Dismiss)(nil),           // 50: decree.fsm.Dismiss
-	(*Unchecked)(nil),         // 51: decree.fsm.Unchecked
-	(*Recovery)(nil),          // 52: decree.fsm.Recovery
+	(*FoundBranch)(nil),       // 44: decree.fsm.FoundBranch
+	(*AbortHeld)(nil),         // 45: decree.fsm.AbortHeld
+	(*RecordAsked)(nil),       // 46: decree.fsm.RecordAsked
+	(*Asked)(nil),             // 47: decree.fsm.Asked
+	(*ConfirmLog)(nil),        // 48: decree.fsm.ConfirmLog
+	(*ReportFinding)(nil),     // 49: decree.fsm.ReportFinding
+	(*Finding)(nil),           // 50: decree.fsm.Finding
+	(*RecordUnfinished)(nil),  // 51: decree.fsm.RecordUnfinished
+	(*RecordScan)(nil),        // 52: decree.fsm.RecordScan
+	(*ScannedTable)(nil),      // 53: decree.fsm.ScannedTable
+	(*Dismiss)(nil),           // 54: decree.fsm.Dismiss
+	(*Unchecked)(nil),         // 55: decree.fsm.Unchecked
+	(*Recovery)(nil),          // 56: decree.fsm.Recovery
 }
 var file_fsmpb_fsm_proto_depIdxs = []int32{
 	1,  // 0: decree.fsm.Entry.commands:type_name -> decree.fsm.Command
@@ -4859,59 +5163,65 @@ var file_fsmpb_fsm_proto_depIdxs = []int32{
 	9,  // 21: decree.fsm.Command.resend:type_name -> decree.fsm.SaveRecord
 	26, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
 	2,  // 23: decree.fsm.Command.commit_batch:type_name -> decree.fsm.CommitBatch
-	43, // 24: decree.fsm.Command.adopt:type_name -> decree.fsm.Adopt
-	44, // 25: decree.fsm.Command.confirm_log:type_name -> decree.fsm.ConfirmLog
-	45, // 26: decree.fsm.Command.report_finding:type_name -> decree.fsm.ReportFinding
-	48, // 27: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
-	50, // 28: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
-	47, // 29: decree.fsm.Command.record_unfinished:type_name -> decree.fsm.RecordUnfinished
-	23, // 30: decree.fsm.Command.set_pause:type_name -> decree.fsm.SetPause
-	3,  // 31: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
-	12, // 32: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
-	32, // 33: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
-	33, // 34: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
-	32, // 35: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
-	10, // 36: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	32, // 37: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
-	10, // 38: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	33, // 39: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	32, // 40: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
-	12, // 41: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
-	17, // 42: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	20, // 43: decree.fsm.Lineage.tables:type_name -> decree.fsm.Tables
-	19, // 44: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	19, // 45: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	29, // 46: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 47: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	32, // 48: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	33, // 49: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	34, // 50: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	34, // 51: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	34, // 52: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	12, // 53: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	19, // 54: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	34, // 55: decree.fsm.Participant.paused:type_name -> decree.fsm.Stamp
-	39, // 56: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	36, // 57: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	35, // 58: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	42, // 59: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	37, // 60: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	40, // 61: decree.fsm.Record.history:type_name -> decree.fsm.History
-	29, // 62: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	26, // 63: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
-	52, // 64: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
-	41, // 65: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	41, // 66: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	46, // 67: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
-	49, // 68: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
-	51, // 69: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
-	46, // 70: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
-	48, // 71: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
-	72, // [72:72] is the sub-list for method output_type
-	72, // [72:72] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	45, // 24: decree.fsm.Command.abort_held:type_name -> decree.fsm.AbortHeld
+	46, // 25: decree.fsm.Command.record_asked:type_name -> decree.fsm.RecordAsked
+	43, // 26: decree.fsm.Command.adopt:type_name -> decree.fsm.Adopt
+	48, // 27: decree.fsm.Command.confirm_log:type_name -> decree.fsm.ConfirmLog
+	49, // 28: decree.fsm.Command.report_finding:type_name -> decree.fsm.ReportFinding
+	52, // 29: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
+	54, // 30: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
+	51, // 31: decree.fsm.Command.record_unfinished:type_name -> decree.fsm.RecordUnfinished
+	23, // 32: decree.fsm.Command.set_pause:type_name -> decree.fsm.SetPause
+	3,  // 33: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
+	12, // 34: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
+	32, // 35: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
+	33, // 36: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
+	32, // 37: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
+	10, // 38: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
+	32, // 39: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
+	10, // 40: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
+	33, // 41: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	32, // 42: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	12, // 43: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
+	17, // 44: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
+	20, // 45: decree.fsm.Lineage.tables:type_name -> decree.fsm.Tables
+	19, // 46: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	19, // 47: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	29, // 48: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 49: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	32, // 50: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	33, // 51: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	34, // 52: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	34, // 53: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	34, // 54: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	12, // 55: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	19, // 56: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	34, // 57: decree.fsm.Participant.paused:type_name -> decree.fsm.Stamp
+	39, // 58: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	36, // 59: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	35, // 60: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	42, // 61: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	37, // 62: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	40, // 63: decree.fsm.Record.history:type_name -> decree.fsm.History
+	29, // 64: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	26, // 65: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
+	56, // 66: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
+	41, // 67: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	41, // 68: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	44, // 69: decree.fsm.Adopt.found:type_name -> decree.fsm.FoundBranch
+	47, // 70: decree.fsm.RecordAsked.asked:type_name -> decree.fsm.Asked
+	50, // 71: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
+	53, // 72: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
+	55, // 73: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
+	50, // 74: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
+	52, // 75: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
+	46, // 76: decree.fsm.Recovery.asked:type_name -> decree.fsm.RecordAsked
+	34, // 77: decree.fsm.Recovery.halt:type_name -> decree.fsm.Stamp
+	78, // [78:78] is the sub-list for method output_type
+	78, // [78:78] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }
@@ -4943,6 +5253,8 @@ func file_fsmpb_fsm_proto_init() {
 		(*Command_Resend)(nil),
 		(*Command_SetRetention)(nil),
 		(*Command_CommitBatch)(nil),
+		(*Command_AbortHeld)(nil),
+		(*Command_RecordAsked)(nil),
 		(*Command_Adopt)(nil),
 		(*Command_ConfirmLog)(nil),
 		(*Command_ReportFinding)(nil),
@@ -4965,7 +5277,7 @@ func file_fsmpb_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsmpb_fsm_proto_rawDesc), len(file_fsmpb_fsm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   53,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

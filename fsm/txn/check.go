@@ -93,6 +93,9 @@ func (t *Transaction) checkBranches() error {
 		if b.Unconfirmed && (b.Receipt != Done || t.Decision() != Commit) {
 			return fmt.Errorf("branch %d is unconfirmed, but does not count as committed", i+1)
 		}
+		if b.Missing() && b.Vote != VoteReadOnly {
+			return fmt.Errorf("branch %d has no participant", i+1)
+		}
 		if b.Joined && !b.External {
 			return fmt.Errorf("branch %d is joined, but not external", i+1)
 		}

@@ -299,7 +299,7 @@ func (d *Drive) advance(tx *Transaction) Acts {
 // setState records a newly applied state, and opens the ballot if that state seals the transaction.
 func (d *Drive) setState(tx *Transaction) {
 	sealed := d.tx != nil && d.tx.State == Active && tx.State == Preparing
-	d.forgetResentReceipts(tx)
+	d.forgetReopenedReceipts(tx)
 	d.setBranches(tx.Branches)
 	d.tx = tx
 	if sealed {
@@ -479,21 +479,3 @@ func (d *Drive) Run() *Transaction {
 // Decided reports whether the decision has been applied. Only then may it be sent to participants or clients
 // (R2).
 func (d *Drive) Decided() bool { return d.tx != nil && d.tx.State.Decided() }
-
-// precedes reports whether a is an earlier state of the same transaction than b. Branches, votes and receipts
-// only accumulate, and State only moves forward. The exception is a tombstone that adopts branches and goes
-// from Aborted back to Aborting, which is why the number of branches is compared first. A Resend also goes back.
-func precedes(a, b *Transaction) bool {
-	switch {
-	case len(a.Branches) != len(b.Branches):
-		return len(a.Branches) < len(b.Branches)
-	case a.Resends() != b.Resends():
-		return a.Resends() < b.Resends()
-	case a.State != b.State:
-		return a.State < b.State
-	case a.State == Active:
-		return countVotes(a) < countVotes(b)
-	default:
-		return countOwed(a) > countOwed(b) || countResolved(a) < countResolved(b)
-	}
-}

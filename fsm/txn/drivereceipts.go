@@ -52,9 +52,10 @@ func (d *Drive) Owes(branch int) bool {
 	return r == ReceiptNone || r.Heuristic() && d.tx.Branches[branch-1].Owed()
 }
 
-// forgetResentReceipts lets the drive deliver again to the damaged branches that a Resend has reopened in next.
-func (d *Drive) forgetResentReceipts(next *Transaction) {
-	if d.tx == nil || d.tx.Resends() == next.Resends() {
+// forgetReopenedReceipts lets the drive deliver to the branches that are owed again in next: damaged ones after a Resend,
+// and missing ones that have been found.
+func (d *Drive) forgetReopenedReceipts(next *Transaction) {
+	if d.tx == nil || d.tx.Resends() == next.Resends() && !next.Recovered {
 		return
 	}
 	for i, b := range d.tx.Branches {
@@ -104,4 +105,24 @@ func countOwed(t *Transaction) int {
 		}
 	}
 	return n
+}
+
+// precedes reports whether a is an earlier state of the same transaction than b. Branches, votes and receipts
+// only accumulate, and State only moves forward. The exception is a tombstone that gets more branches and is
+// unfinished again, which is why the number of branches is compared first. A Resend also goes back.
+func precedes(a, b *Transaction) bool {
+	switch {
+	case countPresent(a) != countPresent(b):
+		return countPresent(a) < countPresent(b)
+	case a.Resends() != b.Resends():
+		return a.Resends() < b.Resends()
+	case a.State != b.State:
+		return a.State < b.State
+	case a.State == Active:
+		return countVotes(a) < countVotes(b)
+	case countHeuristic(a) != countHeuristic(b):
+		return countHeuristic(a) < countHeuristic(b)
+	default:
+		return countOwed(a) > countOwed(b) || countResolved(a) < countResolved(b)
+	}
 }

@@ -22,7 +22,7 @@ func Claimant(tx *Transaction, participant string, branch int) string {
 	}
 	b := &tx.Branches[branch-1]
 	switch {
-	case b.Participant == participant, b.Mode == Deferred:
+	case b.Participant == participant, b.Mode == Deferred, b.Missing():
 		return ""
 	case Contradicted(tx, b.Participant, branch), tx.Decision() == Commit && !tx.Tombstone() && b.Vote != VoteReadOnly:
 		return b.Participant

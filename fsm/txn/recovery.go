@@ -62,9 +62,21 @@ type Scan struct {
 	// Shared means that the old cluster may still be using the participants, as it does during a rehearsal. The scan
 	// then fences only the databases that new transactions use. See DismissOldCluster.
 	Shared bool
-	// Unfinished lists the recovered commits that had a prepared branch, oldest first. They may have others at
-	// participants that cannot list them, so each leader asks those.
+	// Unfinished is kept only for a leader of release 0.6.0, which asks services about no other commits.
 	Unfinished []TxID
+	// LastDecided is the index of the last entry that has decided a lost transaction without knowing its branches.
+	LastDecided uint64
+	Asked       []Asked // sorted by participant
+	// Halt is the entry that has halted the cluster, from then until the halt is dismissed or the cluster is restored a
+	// second time. The transactions that are undecided and were staged in its epoch have no decision in any copy of this log.
+	Halt Stamp
+}
+
+// Asked says how far a participant without marker rows has been asked for its branches of those transactions.
+type Asked struct {
+	Participant string
+	Index       uint64 // it has answered for the decisions up to this entry
+	Revision    uint64 // the highest of all registrations then, because a new participant adds to the possible branch numbers
 }
 
 // MaxUnfinished limits Scan.Unfinished. The oldest entries are dropped.
@@ -147,7 +159,7 @@ func (r Recovery) Reopen(before Cluster, restored Restored) Recovery {
 	return Recovery{
 		Checked: restored.Epoch, BackupsDismissed: r.BackupsDismissed,
 		LostSince: r.LostSince, LostUntil: r.LostUntil,
-		Scan: Scan{Required: true, Shared: true, Adopted: r.Scan.Adopted, Unfinished: r.Scan.Unfinished},
+		Scan: Scan{Required: true, Shared: true, Adopted: r.Scan.Adopted, Unfinished: r.Scan.Unfinished, LastDecided: r.Scan.LastDecided},
 	}
 }
 
@@ -233,6 +245,15 @@ func (cmd RecordUnfinished) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
 	if ids := r.Scan.Unfinished; !slices.Contains(ids, cmd.ID) {
 		r.Scan.Unfinished = slices.Concat(ids[max(0, len(ids)+1-MaxUnfinished):], []TxID{cmd.ID})
 	}
+	return c, r
+}
+
+// RecordAsked replaces Scan.Asked.
+type RecordAsked struct{ Asked []Asked }
+
+// Apply implements [RecoveryCommand].
+func (cmd RecordAsked) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
+	r.Scan.Asked = cmd.Asked
 	return c, r
 }
 

@@ -54,6 +54,8 @@ func step(at At, t *Transaction, c Command) (*Transaction, error) {
 		return arbitrate(at, t, c)
 	case Adopt:
 		return adopt(at, t, c)
+	case AbortHeld:
+		return abortHeld(at, t)
 	case Acknowledge:
 		return acknowledge(at, t, c)
 	case ReportLoss:
@@ -119,7 +121,7 @@ func checkBranches(branches []Branch) error {
 	}
 	for i, b := range branches {
 		for _, earlier := range branches[:i] {
-			if b.Participant == earlier.Participant {
+			if b.Participant == earlier.Participant && !b.Missing() {
 				return ErrDuplicateBranch
 			}
 		}
@@ -348,38 +350,6 @@ func presume(at At, t *Transaction, c Presume) (*Transaction, error) {
 		return t, nil
 	}
 	return decideAbort(at, nil, Decide{ID: c.ID, Decision: Abort, Reason: Reason{Code: ReasonPresumed}})
-}
-
-// arbitrate applies an operator's decision. Unless the transaction was sealed, its list of branches may be
-// incomplete, so it becomes a tombstone. The decision then applies to every prepared branch that is found later
-// (see [Orphan]).
-func arbitrate(at At, t *Transaction, c Arbitrate) (*Transaction, error) {
-	switch {
-	case t == nil && !at.Lost(c.ID) && c.ID.Time() >= at.Horizon:
-		return nil, ErrNotLost
-	case t == nil:
-		t = &Transaction{ID: c.ID, Staged: at.stamp()}
-	case t.State.Decided():
-		return t, nil // R1: the first decision wins
-	case !at.Held(t):
-		return nil, ErrNotLost
-	}
-	state := Committing
-	if c.Decision == Abort {
-		state = Aborting
-	}
-	next := withDecision(at, t, state)
-	if t.State != Preparing {
-		next.Fingerprint = Fingerprint{}
-	}
-	for i := range next.Branches {
-		next.Branches[i].Vote = VoteNone // a no vote from before the restore must not block the decision
-	}
-	if c.Decision == Abort {
-		skipDeferred(next)
-		next.Reason = Reason{Code: ReasonOperator, Detail: c.Detail}
-	}
-	return finishIfDelivered(at, next), nil
 }
 
 func acknowledge(at At, t *Transaction, c Acknowledge) (*Transaction, error) {

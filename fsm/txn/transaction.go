@@ -192,6 +192,8 @@ type Branch struct {
 	Resolved Decision
 	// Unconfirmed means that the receipt is Done although no instance has acknowledged the commit.
 	Unconfirmed bool
+	// Found marks a branch that [Adopt] has added. It has no payload or digest, and may be [Branch.Missing].
+	Found bool
 }
 
 // Size limits for results and values, which are replicated and kept as long as the transaction.
@@ -274,7 +276,7 @@ type Transaction struct {
 	ID          TxID
 	State       State
 	Interactive bool
-	// Recovered marks a transaction that [Adopt] has added or committed, or that an operator has committed. It is
+	// Recovered marks a transaction that [Adopt] has added, committed or changed, or that an operator has committed. It is
 	// indexed by the key hash in its txid, because its key may be unknown.
 	Recovered bool
 	// Fingerprint is zero in a tombstone, which is a decision about a transaction whose content is unknown: an
