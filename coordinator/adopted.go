@@ -1,154 +1,159 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file commits the prepared branches of adopted transactions, which the log does not list (R19).
+// This file logs the branches that are found after a restore, so that drives deliver them like any others (R19).
 
-// endAdopted commits all that it can find. The orphan scan finds those that it misses, if their participant lists them.
-func (s *markerScan) endAdopted() {
-	t := s.t
-	t.orphans.each(participantNames(t.view), func(_ context.Context, name string) error {
-		return t.orphans.endEarly(t.queueFor(name), func(id txn.TxID) bool {
-			tx, known := t.view.Transaction(id)
-			return known && tx.Recovered && tx.Decision() == txn.Commit
-		})
-	})
+// EvidenceLog is the part of a [RecoveryState] that keeps what the participants have shown.
+type EvidenceLog interface {
+	// AllowsEvidence reports whether every node can read the branches of a txn.Adopt. It must not block.
+	AllowsEvidence() bool
+	// TryToAllowEvidence asks the nodes at once whether they can, instead of waiting for the next regular attempt.
+	TryToAllowEvidence(ctx context.Context)
+	// DecidedWithoutBranches returns a page of the transactions before a txid for which
+	// [txn.Transaction.MayHaveMoreBranches] is true, newest first. next is zero after the last page.
+	DecidedWithoutBranches(before txn.TxID) (page []*txn.Transaction, next txn.TxID)
 }
 
-// recordUnfinished must succeed before an orphan is committed. That orphan may be the last sign that a recovered
-// transaction is also prepared at a participant that cannot list it.
-func (s *markerScan) recordUnfinished(ctx context.Context, tx *txn.Transaction) error {
-	t := s.t
-	scan, branchesUnknown := t.recoveryState().Scan, tx.Decision() == txn.Commit && tx.Tombstone()
-	if !branchesUnknown || !scan.Active(t.view.Cluster()) || slices.Contains(scan.Unfinished, tx.ID) {
-		return nil
-	}
-	return t.cfg.Recovery.Record(ctx, t.epoch, txn.RecordUnfinished{ID: tx.ID})
+func (c *Coordinator) allowsEvidence() bool {
+	return c.cfg.Recovery != nil && c.cfg.Recovery.AllowsEvidence()
 }
 
-// askUnlisted commits or withholds the branches of those transactions at such participants. It asks each until that has
-// succeeded once in the term, and reports whether it must be called again.
-func (s *markerScan) askUnlisted(ctx context.Context) (more bool) {
-	t, scan := s.t, s.t.recoveryState().Scan
-	if !scan.Active(t.view.Cluster()) {
-		return false
-	}
-	names := slices.DeleteFunc(participantNames(t.view), func(name string) bool { return t.hasMarkers(name) || t.isXA(name) })
-	forEachParticipant(ctx, names, func(name string) {
-		t.mu.Lock()
-		if s.asked[name] == nil {
-			s.asked[name] = new(sync.Map)
+// adopt logs some commands, and starts the deliveries that they make due. During an upgrade it leaves out their branches,
+// which the orphan scan then ends by itself.
+func (s *markerScan) adopt(commands []txn.Adopt) (failed error) {
+	t, keepsBranches := s.t, s.t.allowsEvidence()
+	var answers []<-chan commandResult
+	t.mu.Lock()
+	for _, c := range commands {
+		if !keepsBranches {
+			c.Found = nil
 		}
-		q, asked := t.queue(name), s.asked[name]
-		t.mu.Unlock()
-		var err error
-		for _, id := range scan.Unfinished {
-			if q.driver.recovers() {
-				return
-			}
-			if _, done := asked.Load(id); done || id.Time() < t.view.Cluster().Expired() {
-				continue
-			}
-			if err == nil { // Otherwise the participant cannot report a status either.
-				err = resolver{t}.endReported(ctx, q, id)
-			}
-			if err != nil && !errors.Is(err, errors.ErrUnsupported) && !errors.Is(err, errNoEvidence) {
-				t.logger.Debug("cannot finish the branches of a recovered commit; will retry", "txid", id, "participant", name, "error", err)
-				return
-			}
-			asked.Store(id, true)
+		if failed = t.commands.reserve(c); failed != nil {
+			break
 		}
-	})
-	return true
+		answers = append(answers, t.commands.write(c))
+	}
+	t.mu.Unlock()
+	var unfinished []txn.TxID
+	for _, answer := range answers {
+		tx, err := t.commands.await(t.ctx, answer)
+		if failed = cmp.Or(failed, err); t.ctx.Err() != nil {
+			return ErrNotLeader
+		}
+		if err == nil && tx != nil && !tx.State.Finished() {
+			unfinished = append(unfinished, tx.ID)
+		}
+	}
+	if failed != nil { // They may have been logged anyway (R5).
+		for attempt := 0; t.log.Barrier(t.ctx) != nil; attempt++ {
+			if !async.Sleep(t.ctx, t.backoff(attempt)) {
+				return failed
+			}
+		}
+		for _, c := range commands {
+			unfinished = append(unfinished, c.ID)
+		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !keepsBranches && len(commands) > 0 {
+		t.services.lastDecided = t.view.AppliedIndex()
+	}
+	for _, id := range unfinished {
+		if tx, known := t.view.Transaction(id); known && t.view.Cluster().Held(tx) {
+			t.countHeld(tx)
+		} else if known {
+			_, _, _ = t.lookup(id) // It starts a drive, and fails only if the term has ended.
+		}
+	}
+	return failed
 }
 
-// belongsToOldCluster reports whether a commit would fence a participant that this cluster has not been asked to use.
+// addFound logs a branch that a participant has shown, and reports whether the log lacked it and can take it.
+func (s *markerScan) addFound(tx *txn.Transaction, found txn.FoundBranch) (added bool, err error) {
+	if !s.t.allowsEvidence() || !tx.Lacks(found) {
+		return false, nil
+	}
+	return true, s.adopt([]txn.Adopt{{ID: tx.ID, Hold: true, Found: []txn.FoundBranch{found}}})
+}
+
+// errWithheld is the reason why a commit is not sent during a possible rehearsal.
+var errWithheld = errors.New(leftShared)
+
+// belongsToOldCluster reports whether a decision would fence a participant that this cluster has not been asked to use.
 // Databases accept one without that, and applications end XA branches. mu is held.
 func (s *markerScan) belongsToOldCluster(participant string) bool {
 	return s.shared && !s.t.hasMarkers(participant) && !s.t.isXA(participant) && !s.t.queue(participant).requested
 }
 
-// withhold reports whether a prepared branch must wait for its participant's first request or for an operator, and
-// then remembers it. It takes mu.
-func (s *markerScan) withhold(tx *txn.Transaction, participant string, number int) bool {
+// withholds reports whether the commit of a found branch must wait for its participant's first request or for an
+// operator. It takes mu.
+func (s *markerScan) withholds(tx *txn.Transaction, participant string) bool {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
-	if !tx.Recovered || tx.Decision() != txn.Commit || tx.Branch(participant) != 0 || !s.belongsToOldCluster(participant) {
-		return false
-	}
-	if s.withheld[participant] == nil {
-		s.withheld[participant] = map[branchKey]bool{}
-	}
-	s.withheld[participant][branchKey{tx.ID, number}] = true
-	return true
+	return s.belongsToOldCluster(participant) && owesFoundCommit(tx, participant)
 }
 
-// leftAt returns the branches that a participant's last orphan scan has left, or else its withheld ones, which that scan
-// may be unable to list. mu is held.
-func (s *markerScan) leftAt(participant string) leftBranches {
-	left := s.t.orphans.found[participant].left
-	if left.count == 0 && s.shared && !s.t.queue(participant).driver.recovers() {
-		for b := range s.withheld[participant] {
-			left.add(orphan{branchKey: b}, leftShared)
+// owesFoundCommit reports whether a branch that a participant has prepared is part of a commit that the backup lacked.
+func owesFoundCommit(tx *txn.Transaction, participant string) bool {
+	n := tx.Branch(participant)
+	return tx.Recovered && tx.Decision() == txn.Commit && (n == 0 || tx.Branches[n-1].Found && tx.Branches[n-1].Owed())
+}
+
+// checkWithheld returns an error that postpones a delivery if it must wait. It takes mu.
+func (j *workerCall) checkWithheld() error {
+	q := j.c.queue
+	if j.branch.KeepFence {
+		if tx, known := q.t.view.Transaction(j.branch.TxID); known && q.t.markers.withholds(tx, q.name) {
+			return &participants.Postponed{Err: errWithheld, Wait: time.Second}
 		}
+	}
+	return nil
+}
+
+// withheldAt returns the branches in the log whose commits wait at a participant. mu is held.
+func (s *markerScan) withheldAt(q *participantQueue) (branches []participants.Branch) {
+	if !s.belongsToOldCluster(q.name) {
+		return nil
+	}
+	q.unfinished.Ascend(func(id txn.TxID) bool {
+		if d := s.t.decidedDrive(id); d != nil && owesFoundCommit(d.Transaction(), q.name) {
+			branches = append(branches, participants.Branch{TxID: id, Number: d.Transaction().Branch(q.name)})
+		}
+		return true
+	})
+	return branches
+}
+
+// leftAt returns the branches that a participant's last orphan scan has left, and its withheld ones. mu is held.
+func (s *markerScan) leftAt(q *participantQueue) leftBranches {
+	left := s.t.orphans.found[q.name].left
+	for _, b := range s.withheldAt(q) {
+		left.add(orphan{branchKey: branchKey{b.TxID, b.Number}}, leftShared)
 	}
 	return left
 }
 
-// unlistedPatience limits how long a participant that hangs can delay withheldUnlisted.
-const unlistedPatience = time.Second
-
-// withheldUnlisted returns the withheld branches of the participants that cannot list them. It covers the transactions
-// that were just found prepared elsewhere, even if endAdopted has not reached them yet. It takes mu.
-func (s *markerScan) withheldUnlisted(ctx context.Context, prepared []*txn.Transaction) (map[string][]participants.Branch, error) {
-	t, branches := s.t, map[string][]participants.Branch{}
-	if !t.recoveryState().Scan.Shared {
-		return branches, nil
-	}
-	for _, tx := range prepared {
-		if err := s.recordUnfinished(ctx, tx); err != nil {
-			return nil, err
-		}
-	}
-	ctx, cancel := context.WithTimeout(ctx, unlistedPatience)
-	defer cancel()
-	s.askUnlisted(ctx)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for name, withheld := range s.withheld {
-		for b := range withheld {
-			if !t.queue(name).driver.recovers() {
-				branches[name] = append(branches[name], participants.Branch{TxID: b.txid, Number: b.number})
+// addWithheld adds the withheld branches that their participants have not listed. It takes mu.
+func (s *markerScan) addWithheld(prepared map[string][]participants.Branch) {
+	s.t.mu.Lock()
+	defer s.t.mu.Unlock()
+	for name, q := range s.t.queues {
+		for _, b := range s.withheldAt(q) {
+			if !slices.ContainsFunc(prepared[name], func(listed participants.Branch) bool { return listed.TxID == b.TxID }) {
+				prepared[name] = append(prepared[name], b)
 			}
 		}
-	}
-	return branches, nil
-}
-
-// releaseWithheld starts to commit the branches that no longer have to wait. It takes mu.
-func (s *markerScan) releaseWithheld() {
-	t := s.t
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for name, branches := range s.withheld {
-		if s.belongsToOldCluster(name) {
-			continue
-		}
-		delete(s.withheld, name)
-		delete(s.asked, name) // If a commit fails, askUnlisted or the orphan scan repeats it.
-		q, orphans := t.queue(name), []orphan{}
-		for b := range branches {
-			orphans = append(orphans, orphan{branchKey: b})
-		}
-		t.work.Go(func() { _ = t.orphans.endAll(t.ctx, q, orphans, new(leftBranches)) }) // It logs its failures.
 	}
 }

@@ -30,6 +30,10 @@ func (q *participantQueue) addDelivery(d *drive, w txn.Work) {
 	}
 	q.readRegistration()
 	tx, branch := d.Transaction(), &d.Branches()[w.Branch-1]
+	if branch.Found { // It may have replaced a missing branch, or have come after all other receipts.
+		q.unfinished.ReplaceOrInsert(d.id)
+		d.delivered = false
+	}
 	owed := delivery.Delivery{
 		ID: d.id, Work: w, Index: tx.Decided.Index,
 		Deferred: branch.Mode == txn.Deferred, Inherited: tx.Decided.Epoch != q.t.epoch, Preparing: q.load.Preparing(d.id),
@@ -214,8 +218,8 @@ func (q *participantQueue) sendDelivery(attempt delivery.Call, now time.Time) {
 	c := &call{queue: q, d: q.t.live[attempt.ID], work: attempt.Work, sentAt: now, attempt: attempt}
 	c.d.recording.Branch(c.work.Branch).DeliverySent(q.t.clock.At(now))
 	failpoint("before-delivery")
-	// All asynchronous calls must have the same timeout, and they cannot carry a run.
-	if q.readRegistration(); q.timeout > 0 || q.keys != nil || !q.start(c) {
+	// All asynchronous calls must have the same timeout, and they cannot carry a run or be withheld.
+	if q.readRegistration(); q.timeout > 0 || q.keys != nil || c.d.Branches()[c.work.Branch-1].Found || !q.start(c) {
 		q.runOnWorker(c)
 	}
 }
@@ -224,6 +228,9 @@ func (q *participantQueue) sendDelivery(attempt delivery.Call, now time.Time) {
 func (j *workerCall) deliver() {
 	q, acknowledged := j.c.queue, 0
 	err := q.use(j.ctx, func(p participants.Participant) (err error) {
+		if err := j.checkWithheld(); err != nil {
+			return err
+		}
 		committer, pipelines := p.(participants.RunCommitter)
 		switch {
 		case j.c.work.Kind == txn.AbortBranch:

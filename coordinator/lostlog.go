@@ -18,6 +18,7 @@ import (
 // RecoveryState is what the coordinator needs besides [View] and [Log] to detect and repair a loss of its log.
 // Package node implements it.
 type RecoveryState interface {
+	EvidenceLog
 	// Recovery returns the applied state. It must not block.
 	Recovery() txn.Recovery
 	// ForgottenRun returns a transaction for which [txn.Transaction.BlocksKey] is true, or nil.
@@ -180,7 +181,7 @@ func (c *logChecks) record(ctx context.Context, q *participantQueue, f txn.Findi
 }
 
 // readMarkers reads a page, and adds some other branches to it. It asks for the status of those that have none,
-// unless the log has their decision.
+// unless the log has their decision and the row can add nothing to it.
 func (q *participantQueue) readMarkers(ctx context.Context, query participants.MarkerQuery, others ...participants.Marker) (page participants.MarkerPage, err error) {
 	err = q.withMarkers(ctx, func(ctx context.Context, reader participants.MarkerReader) (err error) {
 		page, err = reader.Markers(ctx, query)
@@ -193,7 +194,7 @@ func (q *participantQueue) readMarkers(ctx context.Context, query participants.M
 	var unknown []*participants.Marker
 	for i, row := range page.Rows {
 		if row.Status == participants.StatusUnknown {
-			if tx, known := q.t.view.Transaction(row.TxID); !known || !tx.State.Decided() {
+			if tx, known := q.t.view.Transaction(row.TxID); !known || !tx.State.Decided() || query.Aborts && (tx.Tombstone() || tx.Decision() == txn.Abort) {
 				unknown = append(unknown, &page.Rows[i])
 			}
 		}

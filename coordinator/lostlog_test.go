@@ -28,6 +28,7 @@ type oneRow struct {
 	row       txn.TxID
 	state     txn.Recovery
 	recordErr error
+	upgrading bool // the log cannot take found branches yet
 	delay     time.Duration // of each query
 	// If set, the row is listed without its status, and this is called for each branch that is checked.
 	checked func(participants.Branch)
@@ -50,10 +51,27 @@ func (*oneRow) Traits() participants.Traits { return participants.Traits{Markers
 
 func (*oneRow) ForgottenRun(txn.Owner, string) *txn.Transaction { return nil }
 
+func (x *oneRow) AllowsEvidence() bool { return !x.upgrading }
+
+func (*oneRow) TryToAllowEvidence(context.Context) {}
+
+func (x *oneRow) DecidedWithoutBranches(txn.TxID) (page []*txn.Transaction, next txn.TxID) {
+	if tx, known := x.log.Transaction(x.row); known && tx.MayHaveMoreBranches() {
+		page = append(page, tx)
+	}
+	return page, next
+}
+
 func (x *oneRow) Recovery() txn.Recovery {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.state
+	state := x.state
+	if x.log != nil && !x.upgrading {
+		if tx, known := x.log.Transaction(x.row); known && tx.MayHaveMoreBranches() {
+			state.Scan.LastDecided = max(tx.Decided.Index, 1)
+		}
+	}
+	return state
 }
 
 func (x *oneRow) Record(_ context.Context, _ uint64, c txn.RecoveryCommand) error {
@@ -182,8 +200,10 @@ func TestScanTellsTheDriverThatABranchIsUndecided(t *testing.T) {
 }
 
 func TestAdoptedCommitReachesAParticipantThatCannotList(t *testing.T) {
-	for _, shared := range []bool{false, true} {
+	for _, c := range []struct{ shared, upgrading bool }{{}, {shared: true}, {upgrading: true}} {
 		runWithRow(t, func(r *rig, x *oneRow) {
+			shared := c.shared
+			x.upgrading = c.upgrading
 			x.prepareUnlisted(r, shared)
 			r.restore(r.save())
 			time.Sleep(time.Minute)
@@ -220,7 +240,7 @@ func TestNextLeaderFinishesABranchThatCannotBeListed(t *testing.T) {
 	}
 }
 
-func TestRecoveryActsOnlyOnWhatItHasLogged(t *testing.T) {
+func TestRehearsalEndsOnlyOnceThatIsLogged(t *testing.T) {
 	runWithRow(t, func(r *rig, x *oneRow) {
 		x.prepareUnlisted(r, true)
 		x.failRecords(ErrOutcomeUnknown)
@@ -229,30 +249,11 @@ func TestRecoveryActsOnlyOnWhatItHasLogged(t *testing.T) {
 		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Commit}}, false); !errors.Is(err, ErrOutcomeUnknown) {
 			r.t.Errorf("a decision: %v", err)
 		}
-		if _, _, _, err := r.c.Unresolved(background); !errors.Is(err, ErrOutcomeUnknown) || r.fakes["b"].Held() != 1 {
-			r.t.Errorf("got %v with %d prepared branches", err, r.fakes["b"].Held())
-		}
 		x.failRecords(nil)
 		if list, _, _, err := r.c.Unresolved(background); err != nil || len(list) != 1 || len(list[0].Evidence) != 1 || list[0].Evidence[0].Participant != "c" {
 			r.t.Errorf("unresolved: %+v, %v; want only the branch at c", list, err)
 		}
 		r.arbitrate(txn.Commit, x.row)
-	})
-}
-
-func TestEachLeaderAsksAboutAnUnlistedBranchOnce(t *testing.T) {
-	runWithRow(t, func(r *rig, x *oneRow) {
-		x.prepareUnlisted(r, false)
-		r.restore(r.save())
-		time.Sleep(time.Minute)
-		r.fakes["c"].Stage(r.branch(x.row, 4)) // Only another question can find it.
-		for _, want := range []int{1, 0} {
-			if time.Sleep(time.Minute); r.fakes["c"].Held() != want {
-				r.t.Errorf("%d branches are prepared, want %d", r.fakes["c"].Held(), want)
-			}
-			r.depose()
-			r.lead()
-		}
 	})
 }
 

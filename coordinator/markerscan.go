@@ -1,17 +1,14 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
-	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -25,8 +22,9 @@ type markerScan struct {
 	firstPassEnded bool // every database that responds has been read, by this leader or an earlier one
 	unfinished     bool // the last attempt began with databases left to read
 	progress       map[scannedTable]*scanProgress
-	withheld       map[string]map[branchKey]bool // by participant; see withhold
-	asked          map[string]*sync.Map          // the txids that askUnlisted has finished, by participant
+	reading        bool // a pass is adopting commits
+
+	leftHeld map[txn.TxID]bool // owned by run; see abortInterrupted
 }
 
 // scanProgress is what the passes of one term have achieved at a database.
@@ -56,8 +54,8 @@ func newMarkerScan(t *term) *markerScan {
 	scan := t.recoveryState().Scan
 	active := !t.halted && scan.Active(t.view.Cluster())
 	return &markerScan{
-		t: t, shared: active && scan.Shared, progress: map[scannedTable]*scanProgress{}, withheld: map[string]map[branchKey]bool{},
-		asked: map[string]*sync.Map{}, unfinished: active && !scan.Complete && len(t.databaseNames()) > 0,
+		t: t, shared: active && scan.Shared, progress: map[scannedTable]*scanProgress{}, leftHeld: map[txn.TxID]bool{},
+		unfinished:     active && !scan.Complete && len(t.databaseNames()) > 0,
 		firstPassEnded: !active || scan.Complete || len(scan.Tables) > 0 || len(t.databaseNames()) == 0,
 	}
 }
@@ -126,6 +124,7 @@ func (s *markerScan) run() (more bool) {
 			t.logger.Warn("cannot adopt forgotten commits; will retry", "error", err)
 			return true
 		}
+		defer s.abortInterrupted()
 	}
 	t.mu.Lock()
 	s.firstPassEnded = true
@@ -168,6 +167,10 @@ func (s *markerScan) makePass(due []*recovery.Database, read bool) error {
 	}
 	s.listPrepared(databases)
 	pass := recovery.NewPass(t.view, t.view.ClusterID(), databases)
+	if read && !t.allowsEvidence() { // A restored node can usually raise the level at once.
+		t.cfg.Recovery.TryToAllowEvidence(t.ctx)
+	}
+	pass.DropsBranches = !t.allowsEvidence()
 	if err := s.read(pass); err != nil {
 		return err
 	}
@@ -269,7 +272,8 @@ func obstacleAt(d *recovery.Database) string {
 
 func (s *markerScan) read(pass *recovery.Pass) error {
 	t := s.t
-	ending := false
+	defer s.setReading(false)
+	s.setReading(true)
 	for queries := pass.Next(); len(queries) > 0 && t.ctx.Err() == nil; queries = pass.Next() {
 		forEachParticipant(t.ctx, slices.Collect(maps.Keys(queries)), func(name string) {
 			page, err := t.queueFor(name).readMarkers(t.ctx, queries[name])
@@ -280,37 +284,13 @@ func (s *markerScan) read(pass *recovery.Pass) error {
 				return err
 			}
 		}
-		if !ending && pass.JudgedPrepared() { // Their locks need not wait for the older rows.
-			ending = true
-			t.work.Go(s.endAdopted)
-		}
 	}
 	return t.ctx.Err()
 }
 
-// adopt logs some commands, and starts the deliveries of the transactions whose branches are known.
-func (s *markerScan) adopt(commands []txn.Adopt) (failed error) {
-	t, results := s.t, make(chan error, len(commands))
-	for _, c := range commands {
-		t.log.Propose(t.epoch, c, func(_ *txn.Transaction, err error) { results <- err })
-	}
-	for range commands {
-		select {
-		case err := <-results:
-			failed = cmp.Or(failed, err)
-		case <-t.ctx.Done():
-			return ErrNotLeader
-		}
-	}
-	for attempt := 0; failed != nil && t.log.Barrier(t.ctx) != nil; attempt++ { // They may have been logged anyway (R5).
-		if !async.Sleep(t.ctx, t.backoff(attempt)) {
-			return failed
-		}
-	}
-	for tx := range t.view.Open {
-		if tx.Recovered && tx.State.Decided() {
-			_, _, _ = t.findFor(t.ctx, tx.ID) // It starts a drive, and fails only if the term has ended.
-		}
-	}
-	return failed
+// setReading takes mu.
+func (s *markerScan) setReading(reading bool) {
+	s.t.mu.Lock()
+	defer s.t.mu.Unlock()
+	s.reading = reading
 }

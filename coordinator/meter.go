@@ -226,8 +226,11 @@ func (c *Coordinator) Loads() []Load {
 	defer t.mu.Unlock()
 	loads := make([]Load, 0, len(t.queues))
 	for _, q := range t.queues {
+		if q.name == "" { // See txn.Branch.Missing.
+			continue
+		}
 		scan, s := t.orphans.found[q.name], q.deliveries.Stats()
-		left := t.markers.leftAt(q.name)
+		left := t.markers.leftAt(q)
 		l := Load{
 			Participant: q.name, Unfinished: q.unfinished.Len(),
 			Preparing: q.preparing(), PreparesWaiting: len(q.load.Ready()) + t.prepares.Stats(q.load, time.Now()).Waiting, Pace: time.Duration(q.prepareTime),

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -282,6 +283,9 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 			unresolved = append(unresolved, b)
 			left.add(b, leftUnresolved)
 			continue
+		case errors.Is(err, errWithheld):
+			left.add(b, leftShared)
+			continue
 		case err == nil:
 			failures = 0
 			continue
@@ -317,6 +321,11 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 	if err != nil {
 		return err
 	}
+	if found, ok := recovery.Found(q.name, b.number, participants.StatusPrepared); ok && tx.MayHaveMoreBranches() {
+		if added, err := t.markers.addFound(tx, found); added {
+			return err // A drive delivers the decision.
+		}
+	}
 	logger := t.logger.With("txid", b.txid, "participant", q.name, "branch", b.number, "decision", tx.Decision())
 	call, done := participants.Participant.Abort, "rolled back an orphaned branch"
 	switch txn.Orphan(tx, q.name, b.number, b.disclaimed) {
@@ -336,12 +345,8 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 			logger.Error("a branch is prepared again after an operator repaired its lost commit; commit or roll it back manually")
 			return nil
 		}
-		if err := t.markers.recordUnfinished(ctx, tx); err != nil {
-			return err
-		}
-		if t.markers.withhold(tx, q.name, b.number) {
-			left.add(b, leftShared)
-			return nil
+		if t.markers.withholds(tx, q.name) {
+			return errWithheld
 		}
 		defer q.beginRepair()()
 		defer q.watchCommit(BranchID{ID: b.txid, Branch: b.number})

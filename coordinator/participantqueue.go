@@ -82,8 +82,11 @@ const treeDegree = 8
 
 func newParticipantQueue(t *term, name string) *participantQueue {
 	q := &participantQueue{
-		t: t, name: name, driver: newDriverHandle(t, name), meter: t.cfg.Meter.Participant(name),
+		t: t, name: name, driver: newDriverHandle(t, name),
 		unfinished: btree.NewG(treeDegree, txn.TxID.Before),
+	}
+	if name != "" { // The queue of the missing branches never makes a call; see txn.Branch.Missing.
+		q.meter = t.cfg.Meter.Participant(name)
 	}
 	q.fitness = newFitnessWatch(q.driver)
 	r, _ := t.view.Participant(name)

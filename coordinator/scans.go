@@ -70,8 +70,7 @@ func (s *scanRunner) perform(job recovery.Job) (more bool) {
 	case recovery.Markers:
 		return t.markers.run()
 	case recovery.Unlisted:
-		t.markers.releaseWithheld()
-		return t.markers.askUnlisted(t.ctx)
+		return t.services.run()
 	case recovery.Review:
 		return t.logChecks.review()
 	}

@@ -40,6 +40,7 @@ type term struct {
 	orphans   *orphanScanner
 	logChecks *logChecks
 	markers   *markerScan
+	services  *serviceScan
 	reads     *readRounds
 	pauses    *dumpPauses
 	templates *templateCache
@@ -89,6 +90,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.orphans = newOrphanScanner(t)
 	t.logChecks = newLogChecks(t)
 	t.markers = newMarkerScan(t)
+	t.services = newServiceScan(t)
 	t.reads = newReadRounds(t)
 	t.pauses = &dumpPauses{t: t}
 	t.templates = &templateCache{view: c.view, drivers: c.drivers}

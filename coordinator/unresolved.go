@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -19,9 +21,6 @@ const (
 	// MaxArbitrated limits the transactions in one Arbitrate call. Each takes a log write of a few
 	// milliseconds.
 	MaxArbitrated = 1000
-	// probedBranches is how many branch numbers of an unknown transaction a participant is
-	// asked about. Few transactions have more participants.
-	probedBranches = 16
 )
 
 // Unresolved is a transaction that only an operator may decide. Either its decision may have been lost in a
@@ -77,7 +76,11 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 		return nil, nil, false, t.haltedError()
 	}
 	t.markers.awaitFirstPass(ctx) // An early list is only longer.
+	if t.recoveryState().Scan.Shared {
+		t.services.awaitAnswers(ctx)
+	}
 	prepared, unreachable := resolver{t}.preparedAt(ctx, participantNames(t.view))
+	t.markers.addWithheld(prepared)
 	if err := t.log.Barrier(ctx); err != nil {
 		return nil, nil, false, err
 	}
@@ -87,11 +90,7 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 			found[tx.ID] = &Unresolved{ID: tx.ID, Transaction: withContent(tx)}
 		}
 	}
-	withheld, err := t.markers.withheldUnlisted(ctx, resolver{t}.addUnresolved(found, prepared))
-	if err != nil {
-		return nil, nil, false, err
-	}
-	resolver{t}.addUnresolved(found, withheld)
+	resolver{t}.addUnresolved(found, prepared)
 	for _, u := range found {
 		slices.SortFunc(u.Evidence, compareEvidence)
 		list = append(list, *u)
@@ -103,18 +102,14 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 	return list, unreachable, false, nil
 }
 
-// addUnresolved adds the prepared branches that need an operator to found. It returns the known transactions that it
-// has looked up.
-func (r resolver) addUnresolved(found map[txn.TxID]*Unresolved, prepared map[string][]participants.Branch) (seen []*txn.Transaction) {
+// addUnresolved adds the prepared branches that need an operator to found.
+func (r resolver) addUnresolved(found map[txn.TxID]*Unresolved, prepared map[string][]participants.Branch) {
 	for name, branches := range prepared {
 		for _, b := range branches {
 			u := found[b.TxID]
 			if u == nil {
 				tx, known := r.t.view.Transaction(b.TxID)
-				if known {
-					seen = append(seen, tx)
-				}
-				if known && !tx.Placeholder() && !r.t.markers.withhold(tx, name, b.Number) || !neverPresumed(r.t.view.Cluster(), b.TxID) {
+				if known && !tx.Placeholder() && !r.t.markers.withholds(tx, name) || !neverPresumed(r.t.view.Cluster(), b.TxID) {
 					continue // it needs no operator
 				}
 				u = &Unresolved{ID: b.TxID}
@@ -123,7 +118,6 @@ func (r resolver) addUnresolved(found map[txn.TxID]*Unresolved, prepared map[str
 			u.Evidence = append(u.Evidence, Evidence{Participant: name, Branch: b.Number, Status: participants.StatusPrepared})
 		}
 	}
-	return seen
 }
 
 // withContent returns nil for a transaction of which the log has only the txid.
@@ -254,12 +248,12 @@ func (r resolver) evidenceAt(ctx context.Context, name string, id txn.TxID, tx *
 	return found
 }
 
-// askStatus asks for the status of one branch, or of the first probedBranches if number is 0. found is nil
+// askStatus asks for the status of one branch, or of the first few if number is 0. found is nil
 // only if the participant has not answered.
 func (q *participantQueue) askStatus(ctx context.Context, p participants.StatusReporter, id txn.TxID, number int) (found []Evidence, err error) {
 	first, last := number, number
 	if number == 0 {
-		first, last = 1, probedBranches
+		first, last = 1, recovery.ProbedBranches
 	}
 	for n := first; n <= last; n++ {
 		q.t.mu.Lock()
@@ -314,8 +308,8 @@ func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Tr
 }
 
 // Arbitrate logs an operator's decisions about unresolved transactions, and ends their branches at the
-// reachable participants. Each command is a txn.Arbitrate or wraps one. The orphan scan later ends the other
-// branches, except at participants that cannot list them, where the operator must repeat the command.
+// reachable participants. Each command is a txn.Arbitrate or wraps one. The scans later find the other
+// branches. Unless the decision follows a restore, the operator must repeat it for a participant that cannot list them.
 //
 // It returns the new states in the order of the commands. A transaction that was already decided keeps its
 // decision (R1). If a transaction needs no operator, the call fails with txn.ErrNotLost, and the commands
@@ -354,41 +348,43 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command, for
 		decided = append(decided, tx)
 	}
 	if len(unknown) > 0 {
-		t.orphans.scanNow(ctx)
-		resolver{t}.endUnlisted(ctx, unknown)
+		resolver{t}.endFound(ctx, unknown)
 	}
 	return decided, nil
 }
 
-// endUnlisted ends the transactions' branches at participants that cannot list them, where no scan would find
-// them. If that fails, the operator must repeat the decision.
-func (r resolver) endUnlisted(ctx context.Context, ids []txn.TxID) {
-	forEachParticipant(ctx, participantNames(r.t.view), func(name string) {
-		q := r.t.queueFor(name)
-		if q.driver.recovers() {
-			return
-		}
-		for _, id := range ids {
-			if err := r.endReported(ctx, q, id); err != nil {
-				r.t.logger.Warn("cannot finish the branches of a recovered transaction", "txid", id, "participant", name, "error", err)
-				return
+// endFound looks for the branches of transactions that an operator has decided without knowing them, and waits until those
+// at reachable participants have ended.
+func (r resolver) endFound(ctx context.Context, ids []txn.TxID) {
+	t := r.t
+	t.orphans.scanNow(ctx)
+	forEachParticipant(ctx, participantNames(t.view), func(name string) {
+		if q := t.queueFor(name); !q.driver.recovers() {
+			if _, err := t.services.askAbout(ctx, q, r.statesOf(ids), txn.MaxBranches); err != nil {
+				t.logger.Warn("cannot look for the branches of a recovered transaction", "participant", name, "error", err)
 			}
 		}
 	})
+	for _, tx := range r.statesOf(ids) {
+		t.mu.Lock()
+		for _, w := range txn.Pending(tx) { // It may have been withheld.
+			q := t.queue(tx.Branches[w.Branch-1].Participant)
+			q.deliveries.RetryNow(tx.ID, time.Now())
+			q.dispatchDeliveries()
+		}
+		t.mu.Unlock()
+	}
+	for _, tx := range r.statesOf(ids) {
+		_, _ = t.awaitRun(ctx, tx, WaitDelivery) // The deliveries continue after an error.
+	}
 }
 
-// endReported ends the branches of a transaction that a participant reports as prepared.
-func (r resolver) endReported(ctx context.Context, q *participantQueue, id txn.TxID) error {
-	for _, e := range r.evidenceAt(ctx, q.name, id, nil) {
-		switch {
-		case e.Err != nil:
-			return e.Err
-		case e.Status != participants.StatusPrepared:
-			continue
-		}
-		if err := r.t.orphans.end(ctx, q, orphan{branchKey: branchKey{id, e.Branch}}, new(leftBranches)); err != nil {
-			return err
+// statesOf returns the applied states of those transactions that are decided.
+func (r resolver) statesOf(ids []txn.TxID) (txs []*txn.Transaction) {
+	for _, id := range ids {
+		if tx := r.t.decidedState(id); tx != nil {
+			txs = append(txs, tx)
 		}
 	}
-	return nil
+	return txs
 }

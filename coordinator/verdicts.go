@@ -21,7 +21,7 @@ func (l keyLog) Cluster() txn.Cluster { return l.t.view.Cluster() }
 func (l keyLog) Transaction(id txn.TxID) (*txn.Transaction, bool) { return l.t.view.Transaction(id) }
 
 func (l keyLog) ForgottenRun(owner txn.Owner, key string) *txn.Transaction {
-	if l.t.cfg.Recovery == nil || !l.Cluster().RetainsRestore() {
+	if l.t.cfg.Recovery == nil || l.Cluster().Restored == (txn.Restored{}) {
 		return nil
 	}
 	return l.t.cfg.Recovery.ForgottenRun(owner, key)
@@ -112,7 +112,7 @@ func forgottenRun(q recovery.Question, v recovery.Verdict) error {
 	if q.Key == "" || v.Run == nil {
 		return nil
 	}
-	return txn.ForgottenRunError{ID: v.Run.ID, Committed: v.Answer == recovery.Committed}
+	return v.Run.KeyError()
 }
 
 // runOf asks whether the content of a request has committed under its key or txid.

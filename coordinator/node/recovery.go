@@ -20,6 +20,19 @@ func (s recoveryState) Record(ctx context.Context, epoch uint64, c txn.RecoveryC
 	return err
 }
 
+func (s recoveryState) AllowsEvidence() bool { return s.Level() >= fsm.LevelEvidence }
+
+func (s recoveryState) TryToAllowEvidence(ctx context.Context) {
+	if uint32(s.Level()) < s.n.cfg.Cluster.Level {
+		_ = s.n.tryToRaiseLevel(ctx) // raiseLevel logs why that fails.
+	}
+}
+
+func (s recoveryState) DecidedWithoutBranches(before txn.TxID) ([]*txn.Transaction, txn.TxID) {
+	page, next, _ := s.List(fsm.Query{Before: before, Limit: 1000, Match: (*txn.Transaction).MayHaveMoreBranches})
+	return page, next
+}
+
 // dismissed names each kind of dismissal in the audit trail.
 var dismissed = map[txn.Dismissal]string{
 	txn.DismissFindings: "lost-log", txn.DismissUnread: "unread", txn.DismissBackups: "old-backups", txn.DismissServices: "reconcile",
@@ -38,6 +51,9 @@ func (n *Node) Dismiss(ctx context.Context, by fsm.Operator, kind txn.Dismissal,
 	}
 	defer n.Coordinator.FollowHalt()
 	_, err := n.propose(ctx, n.withAudit(audited))
+	if err == nil && kind == txn.DismissServices {
+		n.Coordinator.DismissUnaskedServices()
+	}
 	return err
 }
 

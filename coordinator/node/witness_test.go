@@ -43,6 +43,7 @@ type markerTable struct {
 	delay       time.Duration
 	failsOnce   bool
 	stray       txn.TxID
+	strayNumber int                 // 1 by default
 	strayStatus participants.Status // committed by default
 	retained    txn.Time
 	fenced      bool
@@ -122,7 +123,7 @@ func (w witness) Markers(ctx context.Context, q participants.MarkerQuery) (parti
 		return participants.MarkerPage{}, io.EOF
 	}
 	async.Sleep(ctx, table.delay)
-	rows := append(w.x.rows(w.name), participants.Marker{TxID: table.stray, Number: 1, Status: cmp.Or(table.strayStatus, participants.StatusCommitted)})
+	rows := append(w.x.rows(w.name), participants.Marker{TxID: table.stray, Number: cmp.Or(table.strayNumber, 1), Status: cmp.Or(table.strayStatus, participants.StatusCommitted)})
 	rows = slices.DeleteFunc(rows, func(m participants.Marker) bool {
 		return m.TxID.Time() < max(q.From, table.retained) || m.TxID.Time() > q.Until
 	})

@@ -23,8 +23,3 @@ func lookup(log Log, id txn.TxID) (_ *txn.Transaction, retained bool) {
 	cluster := log.Cluster() // It is read second, because the transaction may just have expired.
 	return nil, id.Time() >= cluster.Expired() && cluster.CheckGroup(id) == nil
 }
-
-// presumedAborted reports whether decree has aborted a transaction only because the log did not have it.
-func presumedAborted(tx *txn.Transaction) bool {
-	return tx.Tombstone() && tx.Decision() == txn.Abort && len(tx.Branches) == 0 && tx.Reason.Code != txn.ReasonOperator
-}

@@ -28,6 +28,7 @@ type Database struct {
 
 	batch    txn.TxID              // a prepared batch, which hides its members' rows
 	rows     []participants.Marker // read but not yet judged, newest first
+	prepared []participants.Marker // likewise
 	cursor   string
 	ended    bool
 	retained txn.Time
@@ -55,10 +56,12 @@ func Scanned(s txn.Scan, participant string, scope uint64) bool {
 // The caller repeats three steps until Next returns nothing: read the pages that Next asks for, pass them to Add,
 // and log the commands of Decide. Then it logs the Result.
 type Pass struct {
+	// DropsBranches means that the log cannot take the branches of a txn.Adopt yet, because a node has not been upgraded.
+	DropsBranches bool
+
 	log       Log
 	query     participants.MarkerQuery
-	databases []*Database           // sorted by name
-	prepared  []participants.Marker // of all databases, not yet judged, newest first
+	databases []*Database // sorted by name
 }
 
 // NewPass begins a pass over databases that are sorted by name.
@@ -74,13 +77,13 @@ func NewPass(log Log, cluster string, databases []*Database) *Pass {
 			if !retained || !state.Lost(b.TxID) {
 				continue
 			}
-			p.prepared = append(p.prepared, participants.Marker{TxID: b.TxID, Status: participants.StatusPrepared})
+			d.prepared = append(d.prepared, participants.Marker{TxID: b.TxID, Number: b.Number, Status: participants.StatusPrepared})
 			if b.TxID.IsBatch() && (tx == nil || tx.Decision() != txn.Abort) {
 				d.batch = b.TxID
 			}
 		}
+		slices.SortFunc(d.prepared, func(a, b participants.Marker) int { return bytes.Compare(b.TxID[:], a.TxID[:]) })
 	}
-	slices.SortFunc(p.prepared, func(a, b participants.Marker) int { return bytes.Compare(b.TxID[:], a.TxID[:]) })
 	return p
 }
 
@@ -89,8 +92,10 @@ func (p *Pass) MayFinish() bool { return slices.ContainsFunc(p.databases, (*Data
 
 // Next returns the pages to read, by participant.
 func (p *Pass) Next() map[string]participants.MarkerQuery {
-	unjudged := func(d *Database) bool { return !d.Finished && (len(d.rows) > 0 || d.Err == nil && !d.ended) }
-	if p.JudgedPrepared() && !slices.ContainsFunc(p.databases, unjudged) {
+	unjudged := func(d *Database) bool {
+		return len(d.prepared) > 0 || !d.Finished && (len(d.rows) > 0 || d.Err == nil && !d.ended)
+	}
+	if !slices.ContainsFunc(p.databases, unjudged) {
 		return nil
 	}
 	queries := map[string]participants.MarkerQuery{}
@@ -127,6 +132,7 @@ func (p *Pass) database(name string) *Database {
 type evidence struct {
 	committedAt       []*Database
 	aborted, prepared bool
+	branches          []txn.FoundBranch
 }
 
 // Decide returns the commands for the txids whose rows every database has returned, newest first.
@@ -153,13 +159,18 @@ func (p *Pass) Decide() (commands []txn.Adopt) {
 			default:
 				e.prepared = true
 			}
+			if b, ok := Found(from.Name, rows[0].Number, rows[0].Status); ok {
+				e.branches = append(e.branches, b)
+			}
 			found[rows[0].TxID] = e
 		}
 		return rows
 	}
-	p.prepared = take(nil, p.prepared)
 	for _, d := range p.databases {
 		d.rows = take(d, d.rows)
+	}
+	for _, d := range p.databases { // A branch may have ended since it was listed, so its row comes first.
+		d.prepared = take(d, d.prepared)
 	}
 	for id, e := range found {
 		if c, ok := p.judge(id, e); ok {
@@ -171,31 +182,34 @@ func (p *Pass) Decide() (commands []txn.Adopt) {
 }
 
 func (p *Pass) judge(id txn.TxID, e evidence) (_ txn.Adopt, ok bool) {
-	committed := len(e.committedAt) > 0
-	if !committed && !e.prepared {
-		return txn.Adopt{}, false
-	}
 	tx, retained := lookup(p.log, id)
+	committed, cluster := len(e.committedAt) > 0, p.log.Cluster()
 	proven := committed && !e.aborted
-	if tx == nil && p.log.Cluster().Lost(id) {
-		return txn.Adopt{ID: id, Hold: !proven}, retained
-	}
-	if tx == nil || presumedAborted(tx) { // It cannot be adopted, so its key cannot be blocked.
-		for _, d := range e.committedAt {
+	c := txn.Adopt{ID: id, Hold: !proven, Found: e.branches}
+	switch {
+	case tx == nil && cluster.Lost(id):
+		return c, retained && (committed || e.prepared)
+	case tx == nil, p.DropsBranches && tx.Decision() == txn.Abort && tx.Damage() == txn.ReceiptNone:
+		for _, d := range e.committedAt { // The log cannot take this commit, so its key cannot be blocked.
 			if d.aborted.Before(id) {
 				d.aborted = id
 			}
 		}
-		return txn.Adopt{}, false
+		return c, false
+	case proven && cluster.Held(tx) && !p.mayAwaitBatch(tx, e) && p.mayDeliver(tx, e):
+		return c, true
+	case tx.Decision() == txn.Abort && !committed, !tx.State.Decided() && !cluster.Held(tx):
+		return c, false // The orphan scan or the transaction's drive ends its branches.
 	}
-	return txn.Adopt{ID: id}, proven && p.log.Cluster().Held(tx) && !p.mayAwaitBatch(tx, e) && p.mayDeliver(tx, e)
+	c.Hold = true
+	return c, !p.DropsBranches && tx.Lacks(c.Found...)
 }
 
 // mayDeliver reports whether a commit can be delivered without disturbing an old cluster that still runs. Only databases
-// can receive one without a new fence, a second request or a second message.
+// can receive one without a new fence, a second request or a second message. The leader withholds it from a found branch.
 func (p *Pass) mayDeliver(tx *txn.Transaction, e evidence) bool {
 	return slices.ContainsFunc(e.committedAt, func(d *Database) bool { return !d.Unfenced }) ||
-		!slices.ContainsFunc(tx.Branches, func(b txn.Branch) bool { return p.database(b.Participant) == nil })
+		!slices.ContainsFunc(tx.Branches, func(b txn.Branch) bool { return !b.Found && p.database(b.Participant) == nil })
 }
 
 // mayAwaitBatch reports whether one of a transaction's branches may be in a batch that is still prepared. A commit
@@ -206,9 +220,6 @@ func (p *Pass) mayAwaitBatch(tx *txn.Transaction, e evidence) bool {
 		return d != nil && d.Batches && !d.finishes() && !slices.Contains(e.committedAt, d)
 	})
 }
-
-// JudgedPrepared reports whether the pass has judged every prepared branch, so that the adopted ones can be committed.
-func (p *Pass) JudgedPrepared() bool { return len(p.prepared) == 0 }
 
 // Table returns the result for a database that was read to the end.
 func (p *Pass) Table(d *Database, r txn.Recovery) txn.Table {

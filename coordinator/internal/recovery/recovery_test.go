@@ -3,6 +3,7 @@ package recovery
 import (
 	"io"
 	"maps"
+	"reflect"
 	"slices"
 	"strconv"
 	"testing"
@@ -118,23 +119,38 @@ func TestPassJudgesEachTxidOnAllOfItsRows(t *testing.T) {
 	}), 0, 3)
 	rapid.Check(t, func(t *rapid.T) {
 		databases, tables := []*Database{{Name: "a"}, {Name: "b"}, {Name: "c"}}, map[string]participants.MarkerPage{}
-		var want []txn.Adopt
+		type adoption struct {
+			id    txn.TxID
+			hold  bool
+			found map[txn.FoundBranch]bool
+		}
+		var got, want []adoption
 		for i := range rapid.IntRange(0, 20).Draw(t, "transactions") {
-			id, seen := idAt(-time.Duration(i)*time.Second), map[participants.Status]bool{}
+			id, seen, found := idAt(-time.Duration(i)*time.Second), map[participants.Status]bool{}, map[txn.FoundBranch]bool{}
 			for _, d := range databases {
 				for _, status := range statuses.Draw(t, d.Name) {
+					if b, ok := Found(d.Name, 1, status); ok {
+						found[b] = true
+					}
 					if seen[status] = true; status == participants.StatusPrepared {
-						d.Prepared = append(d.Prepared, participants.Branch{TxID: id})
+						d.Prepared = append(d.Prepared, participants.Branch{TxID: id, Number: 1})
 					} else {
-						tables[d.Name] = participants.MarkerPage{Rows: append(tables[d.Name].Rows, participants.Marker{TxID: id, Status: status})}
+						tables[d.Name] = participants.MarkerPage{Rows: append(tables[d.Name].Rows, participants.Marker{TxID: id, Number: 1, Status: status})}
 					}
 				}
 			}
 			if aborted := seen[participants.StatusAborted]; len(seen) > 1 || len(seen) == 1 && !aborted {
-				want = append(want, txn.Adopt{ID: id, Hold: aborted || !seen[participants.StatusCommitted]})
+				want = append(want, adoption{id, aborted || !seen[participants.StatusCommitted], found})
 			}
 		}
-		if got, result := scan(newLog(), databases, tables, rapid.IntRange(1, 5).Draw(t, "page")); !slices.Equal(got, want) || !result.Complete {
+		commands, result := scan(newLog(), databases, tables, rapid.IntRange(1, 5).Draw(t, "page"))
+		for i, c := range commands {
+			got = append(got, adoption{c.ID, c.Hold, map[txn.FoundBranch]bool{}})
+			for _, b := range c.Found {
+				got[i].found[b] = true
+			}
+		}
+		if !reflect.DeepEqual(got, want) || !result.Complete {
 			t.Fatalf("got %v and %+v, want %v", got, result, want)
 		}
 	})
@@ -149,7 +165,7 @@ func TestScanIsCompleteOnlyIfNoRowCanBeMissing(t *testing.T) {
 	}{
 		"retained":         {table: participants.MarkerPage{Retained: stopped.Add(-txn.MaxSkew)}, finished: true, complete: true},
 		"deleted":          {table: participants.MarkerPage{Retained: stopped.Add(-txn.MaxSkew) + 1}, finished: true},
-		"presumed aborted": {table: participants.MarkerPage{Rows: committed(presumed)}, finished: true},
+		"presumed aborted": {table: participants.MarkerPage{Rows: committed(presumed)}, finished: true, complete: true},
 		"down":             {database: Database{Err: io.EOF}},
 		"prepared batch":   {database: Database{Prepared: []participants.Branch{{TxID: txn.BatchID(stopped, 1)}}}},
 		"aborted batch":    {database: Database{Prepared: []participants.Branch{{TxID: abortedBatch}}}, finished: true, complete: true},
@@ -182,7 +198,7 @@ func TestKnownMemberIsAdoptedAfterItsBatch(t *testing.T) {
 	for _, prepared := range [][]participants.Branch{{{TxID: txn.BatchID(stopped, 1)}}, nil} {
 		databases := []*Database{{Name: "a", Batches: true}, {Name: "b", Batches: true, Prepared: prepared}}
 		got, _ := scan(newLog(member), databases, map[string]participants.MarkerPage{"a": {Rows: committed(member.ID)}}, 5)
-		if slices.Contains(got, txn.Adopt{ID: member.ID}) != (prepared == nil) {
+		if slices.ContainsFunc(got, func(c txn.Adopt) bool { return c.ID == member.ID && !c.Hold }) != (prepared == nil) {
 			t.Errorf("with %d prepared batches: %v", len(prepared), got)
 		}
 	}

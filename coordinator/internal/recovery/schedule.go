@@ -23,7 +23,7 @@ const (
 	Strays
 	// Markers runs a [Pass] if a restore requires one.
 	Markers
-	// Unlisted finishes recovered commits at the participants that cannot list their prepared branches.
+	// Unlisted asks the participants without marker rows for their branches of recovered transactions.
 	Unlisted
 	// Review logs the result of the checks, and notices when a halt begins or ends.
 	Review
