@@ -107,7 +107,7 @@ func (s *recovery) reports(kind txn.Dismissal) bool {
 	case txn.DismissBackups:
 		return len(status.GetHealth().GetBackups().GetOldBackups()) > 0
 	default:
-		return troubles.Unreconciled(status.GetRestoration())
+		return troubles.Unreconciled(status.GetRestoration()) || len(troubles.Unasked(status.GetRestoration())) > 0
 	}
 }
 
@@ -139,12 +139,15 @@ func (s *Server) lostLog(c txn.Cluster) *decreev1.LostLog {
 // addScan adds the results of the scan for forgotten commits, and the participants that it cannot cover.
 func (s *Server) addScan(r *decreev1.Restoration) {
 	pending, unfenced := s.cfg.PendingScans()
-	state := s.cfg.Machine.Recovery()
+	state, unasked := s.cfg.Machine.Recovery(), s.cfg.UnaskedServices()
 	r.LostSince, r.LostUntil = timeMessage(state.LostSince), timeMessage(state.LostUntil)
 	r.ScanActive, r.ScanComplete, r.Adopted, r.Reconciled = state.Scan.Required, state.Scan.Complete, state.Scan.Adopted, state.Scan.Reconciled
 	for _, p := range s.cfg.Machine.Participants() {
 		if p.Mode != txn.Prepared {
 			r.Services = append(r.Services, p.Name)
+		}
+		if reason, waits := unasked[p.Name]; waits {
+			r.Unasked = append(r.Unasked, &decreev1.UnaskedService{Participant: p.Name, Reason: clean(reason)})
 		}
 		if !state.Scan.Required || !s.cfg.Drivers.Traits(p.Driver).Markers {
 			continue
@@ -188,6 +191,7 @@ func redactRecovery(status *decreev1.StatusResponse, sc *scope) {
 	}
 	if r := status.GetRestoration(); r != nil {
 		r.Services = slices.DeleteFunc(r.Services, hidden)
+		r.Unasked = slices.DeleteFunc(r.Unasked, func(u *decreev1.UnaskedService) bool { return hidden(u.GetParticipant()) })
 		for _, scan := range r.Scans {
 			if hidden(scan.GetParticipant()) {
 				scan.Participant, scan.Reason = "", ""

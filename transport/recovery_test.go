@@ -68,6 +68,15 @@ func TestRecoveredCommitsAreListedAndPlaceholdersStayLost(t *testing.T) {
 	if _, err := api.Get(t.Context(), &decreev1.GetRequest{Txid: held.String()}); reasonOf(err) != reasonLost {
 		t.Errorf("Get of a placeholder returned %v", err)
 	}
+	if runs, err := api.List(t.Context(), &decreev1.ListRequest{Key: "7"}); err != nil || len(runs.GetTransactions()) != 1 || runs.GetTransactions()[0].GetKey() != "7" {
+		t.Errorf("the runs of an adopted key are %v, %v", runs, err)
+	}
+	heldRun := txn.KeyedID(txn.Owner{}, "held", now)
+	n.log.apply(txn.Adopt{ID: heldRun, Hold: true})
+	_, err := api.List(t.Context(), &decreev1.ListRequest{Key: "held"})
+	if info, _ := infoOf(status.Convert(err)); info.GetReason() != reasonKeysLost || info.GetMetadata()[metadataFirstTxID] != heldRun.String() {
+		t.Errorf("the list of a held key returned %v", err)
+	}
 	if open, err := api.List(t.Context(), &decreev1.ListRequest{States: []decreev1.State{decreev1.State_STATE_ACTIVE}}); err != nil || len(open.GetTransactions()) > 0 {
 		t.Errorf("the open transactions are %v, %v", open, err)
 	}

@@ -72,7 +72,9 @@ func (sc *scope) mayAbort(t *decreev1.Transaction) bool {
 
 func participantsIn(t *decreev1.Transaction) (names []string) {
 	for _, b := range t.GetBranches() {
-		names = append(names, b.GetParticipant())
+		if b.GetParticipant() != "" { // See txn.Branch.Missing.
+			names = append(names, b.GetParticipant())
+		}
 	}
 	return names
 }

@@ -7,10 +7,12 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/decree-tx/decree/participants/loopback/ports"
@@ -137,7 +139,7 @@ func TestDecidingAForgottenCommitNamesItsServices(t *testing.T) {
 	s.start("")
 	s.until("tx decide "+txid+" --as committed --reason test --yes", 0, "no forgotten requests or messages to cards")
 	s.until("tx decide "+txid+" --as aborted --reason test --yes", 0, "already has the opposite decision")
-	s.until("tx show "+txid, 0, "its branches are unknown")
+	s.until("tx show "+txid, 0, "may have more branches")
 	s.until("cluster recovery-report", 0, "(?s)to reconcile +cards.*"+txid)
 	s.until("cluster recovery-report -o json", 0, `"services":\["cards"\],"reconciled":false.*`+txid+`","branches_unknown":true`)
 	s.until("status", 1, "cards must be reconciled")
@@ -147,4 +149,44 @@ func TestDecidingAForgottenCommitNamesItsServices(t *testing.T) {
 	s.until("cluster dismiss cards --reason captured", 2, "expected lost-log")
 	s.until("cluster dismiss reconcile --reason captured", 0, "is dismissed")
 	s.until("cluster recovery-report", 0, "to reconcile +nothing")
+}
+
+func TestStatusFailsUntilAServiceHasAnsweredForARecoveredCommit(t *testing.T) {
+	var answers, committed atomic.Bool
+	stock := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		switch call := path.Base(r.URL.Path); {
+		case call == "prepare":
+			fmt.Fprint(w, `{"vote":"commit"}`)
+		case call == "recover", call == "status" && strings.HasPrefix(r.URL.Path, "/mute"):
+			w.WriteHeader(http.StatusNotFound)
+		case !answers.Load():
+			w.WriteHeader(http.StatusInternalServerError)
+		case call == "commit":
+			committed.Store(true)
+			fmt.Fprint(w, `{"status":"committed"}`)
+		default:
+			fmt.Fprint(w, `{"status":"prepared"}`)
+		}
+	}))
+	defer stock.Close()
+	s := newSite(t)
+	s.start("")
+	s.until("participant put stock --url "+stock.URL, 0, "registered")
+	s.until("participant put mute --url "+stock.URL+"/mute", 0, "registered")
+	s.until("snapshot save backup", 0, "as of entry")
+	txid := s.until("tx submit --branch stock={} --key order-1 --wait decision", 0, `[0-9a-f-]{36}`)
+	s.restore("backup")
+	s.start("")
+	s.until("tx decide "+txid+" --as committed --reason test --yes", 0, "committed")
+	s.until("cluster accept-keys", 0, "accepted")
+	s.until("status", 1, "(?s)cannot ask mute .*neither list.*cannot ask stock")
+	s.until("cluster recovery-report", 0, "to reconcile +mute, stock")
+	answers.Store(true)
+	s.until("tx show --key order-1", 0, "(?s)"+txid+".*1 +stock +commit +done")
+	if !committed.Load() {
+		t.Error("the service has not received the commit")
+	}
+	s.until("cluster dismiss reconcile --reason checked", 0, "is dismissed")
+	s.until("status", 0, "All is well")
 }

@@ -38,6 +38,7 @@ func WithRecovery(best *decreev1.StatusResponse, loads []*decreev1.Load, others 
 			Remedy:  "Compare the records there with decree cluster recovery-report, and then run decree cluster dismiss reconcile --reason TEXT",
 		})
 	}
+	last = append(last, Unasked(best.GetRestoration())...)
 	others = slices.DeleteFunc(slices.Clone(others), func(t Trouble) bool {
 		exited := func(f *decreev1.Finding) bool { return slices.Contains(strings.Fields(t.Subject), f.GetNode()) }
 		return t.Kind == "participant" && slices.Contains(fencedAt, t.Subject) ||
@@ -49,6 +50,22 @@ func WithRecovery(best *decreev1.StatusResponse, loads []*decreev1.Load, others 
 // Unreconciled reports whether an operator has yet to reconcile the services and brokers. r may be nil.
 func Unreconciled(r *decreev1.Restoration) bool {
 	return r.GetScanActive() && !r.GetReconciled() && len(r.GetServices()) > 0
+}
+
+// Unasked returns a trouble for each participant that decree cannot ask for its branches after a restore. r may be nil.
+func Unasked(r *decreev1.Restoration) (found []Trouble) {
+	for _, u := range r.GetUnasked() {
+		if u.GetReason() != "" {
+			found = append(found, Trouble{
+				Kind: "reconcile", Subject: u.GetParticipant(),
+				Problem: "The cluster was restored, and cannot ask " + u.GetParticipant() + " for its branches of the recovered transactions: " + Cause(u.GetReason()) + ".",
+				Lost:    "A branch of a committed transaction may still be prepared there.",
+				Remedy: "Repair the service. If it cannot answer, commit its prepared branches of the txids in decree cluster recovery-report by hand, " +
+					"and then run decree cluster dismiss reconcile --reason TEXT",
+			})
+		}
+	}
+	return found
 }
 
 // LostLog returns one trouble with all evidence that the log has lost commits, or none. Its subject is "halted" or
@@ -241,6 +258,11 @@ func RecoveryNotes(best *decreev1.StatusResponse) (notes []string) {
 	}
 	if waits := scanWaits(r); waits != "" && (r.GetScanComplete() || !r.GetKeysLost()) {
 		notes = append(notes, waits+" Keys that write there get BUSY until then.")
+	}
+	for _, u := range r.GetUnasked() {
+		if u.GetReason() == "" {
+			notes = append(notes, "decree is asking "+u.GetParticipant()+" for its branches of the transactions that it has recovered.")
+		}
 	}
 	if last := best.GetHealth().GetBackups().GetLastVerified(); last != nil && last.AsTime().Sub(best.GetHorizon().AsTime()) < horizonMargin {
 		notes = append(notes, "The marker rows from the time of the last backup have expired or soon will, so a restore might not find every later commit. "+

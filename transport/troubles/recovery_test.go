@@ -28,6 +28,8 @@ func TestRecoveryAdvice(t *testing.T) {
 		{`status {restoration {keys_lost: true scans {participant: "orders" state: SCAN_STATE_PENDING reason: "down"}}}`, `waiting for orders \(down\)`, "accept-keys"},
 		{`status {restoration {keys_lost: true scans {participant: "orders" state: SCAN_STATE_INCOMPLETE}}}`, "incomplete at orders.*accept-keys", "waiting"},
 		{`status {restoration {keys_lost: true scan_complete: true}}`, "only if they write to a database", "restore keys|accept-keys"},
+		{`status {restoration {reconciled: true unasked {participant: "stock" reason: "down"}}}`, "reconcile stock .*cannot ask stock.*dismiss reconcile", "is asking"},
+		{`status {restoration {unasked {participant: "stock"}}}`, "is asking stock", "reconcile"},
 		{`status {restoration {services: "cards"}}`, "Start n1", "reconcile"},
 		{`status {horizon {seconds: 1000} health {backups {last_verified {seconds: 1400}}}}`, "Shorten backup_interval", "lost-log"},
 		{`status {horizon {seconds: 1000} health {backups {last_verified {seconds: 2000}}}}`, "Start n1", "backup_interval"},

@@ -163,6 +163,7 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 		Dismiss:         d.node.Dismiss,
 		UnreadDatabases: d.node.Coordinator.UnreadDatabases,
 		PendingScans:    d.node.Coordinator.PendingScans,
+		UnaskedServices: d.node.Coordinator.UnaskedServices,
 		Page:            web.Handler(),
 		LeaderTimeout:   max(transport.DefaultLeaderTimeout, 2*(cfg.HeartbeatTimeout+cfg.ElectionTimeout)),
 		DefaultTimeout:  cfg.DefaultTimeout,

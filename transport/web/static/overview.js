@@ -65,7 +65,7 @@ export function overview(main, signal) {
       update(latest, fresh ? firstSteps("No transactions yet")
         : rows.length === 0 ? h("p", { class: "empty" }, "None of the cluster's latest transactions is yours. ", h("a", { href: "#/tx" }, "Search older ones"))
         : h("section", { class: "card" }, h("h2", {}, "Latest transactions"), h("ul", { class: "latest" }, rows.map((x) => h("li", { data: { key: x.txid } }, h("a", { href: `#/tx/${x.txid}` },
-          state(x), identity(x), h("span", { class: "names" }, x.branches.map((b) => b.participant).join(", ")),
+          state(x), identity(x), h("span", { class: "names" }, x.branches.map((b) => b.participant || "?").join(", ")),
           why(x) && h("span", { class: "why" }, why(x)), h("span", { class: "took dim" }, took(x))))))));
     } catch (e) {
       if (e.name !== "AbortError" && e.status) update(latest, h("p", { class: "empty" }, e.message));

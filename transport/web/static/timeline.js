@@ -37,7 +37,7 @@ export function plot(answer, now) {
   const seen = (name) => recordings.map((r) => r[name]).find((t) => t !== undefined);
   p.stagedAt = seen("staged") ?? p.staged?.at;
   p.decidedAt = seen("decided") ?? p.decided?.at;
-  p.branches = (tx.branches ?? []).map((b) => branch(b, recordings, p));
+  p.branches = (tx.branches ?? []).filter((b) => b.participant).map((b) => branch(b, recordings, p));
   const known = [p.staged?.at, p.stagedAt, p.decidedAt, p.decided?.at, ...recordings.flatMap((r) => [r.begun, r.staging, r.deciding, r.decided, r.delivered]),
     ...p.branches.flatMap((b) => b.moments)].filter((t) => t !== undefined);
   p.start = Math.min(...known);

@@ -171,6 +171,6 @@ function branches(p, tx, refresh, asked) {
     return h("tr", {}, fields.map(([label, content]) => h("td", { data: { label } }, h("div", {}, content))));
   });
   const columns = ["Branch", "Prepare sent", "Vote", "Delivery", "Acknowledged", ...(results ? ["Result"] : []), ...(failing ? ["Last error", "Next attempt"] : [])];
-  return [h("h2", {}, "Branches"), p.branches.length === 0 ? h("p", { class: "empty" }, p.decided ? "There are no branches, because the transaction was aborted before any were added." : "No branches have been added yet.")
+  return [h("h2", {}, "Branches"), p.branches.length === 0 ? h("p", { class: "empty" }, tx.branches_unknown ? "No branches have been found since the restore." : p.decided ? "There are no branches, because the transaction was aborted before any were added." : "No branches have been added yet.")
     : h("div", { class: "scroll" }, h("table", { class: "cards" }, h("thead", {}, h("tr", {}, columns.map((x) => h("th", { scope: "col" }, x)))), h("tbody", {}, rows)))];
 }

@@ -238,7 +238,7 @@ export function transactions(main, signal) {
   function row(i) {
     const x = rows[i];
     const began = time(x.staged?.time ?? x.decided?.time);
-    const names = x.branches.map((b) => b.participant).join(", ");
+    const names = x.branches.map((b) => b.participant || "?").join(", ");
     return h("a", { class: `trow${i === chosen ? " chosen" : ""}`, href: `#/tx/${x.txid}`, tabindex: -1, data: { row: i, txid: x.txid } },
       state(x), identity(x),
       h("span", { class: "names", title: names }, names), h("span", { class: "owner", title: x.owner }, x.owner),

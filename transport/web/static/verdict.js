@@ -57,7 +57,7 @@ const stranded = (held, dropped) => ({
 const halted = { problem: "The cluster has halted.", lost: "This transaction may have gone further than the log shows.", remedy: "It waits until an operator recovers the cluster." };
 
 const recovered = {
-  problem: "This commit was recovered after its record was lost, so its branches are unknown.",
+  problem: "This commit was recovered after its record was lost, so it may have more branches than decree has found.",
   lost: "decree commits its prepared branches, but sends no forgotten requests or messages.", remedy: "See decree cluster recovery-report",
 };
 

@@ -42,6 +42,7 @@ type report struct {
 	MoreUnresolved bool              `json:"more_unresolved"`
 	Unreachable    map[string]string `json:"unreachable,omitempty"`
 	Services       []string          `json:"services"`
+	Unasked        map[string]string `json:"unasked,omitempty"` // the reason is empty while the service is answering
 	Reconciled     bool              `json:"reconciled"`
 	Adopted        uint64            `json:"adopted"`
 	Commits        []recoveredCommit `json:"commits"`
@@ -69,6 +70,19 @@ const scanCaveat = "the scan is unfinished, so keys get BUSY until it has read t
 
 func (r report) scanning() bool {
 	return slices.ContainsFunc(r.Databases, func(d databaseScan) bool { return d.Scan == "pending" })
+}
+
+// toReconcile returns the participants that an operator must still check by hand, sorted by name.
+func (r report) toReconcile() (names []string) {
+	if !r.Reconciled {
+		names = slices.Clone(r.Services)
+	}
+	for name, reason := range r.Unasked {
+		if reason != "" {
+			names = append(names, name)
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(names)))
 }
 
 func reportCommand(env *cli.Env) *cobra.Command {
@@ -132,7 +146,7 @@ func newReport(state *decreev1.Restoration, unresolved *decreev1.ListUnresolvedR
 		Restored: state != nil, LostSince: cli.AsTime(state.GetLostSince()), LostUntil: cli.AsTime(state.GetLostUntil()),
 		Keys: "none", MoreUnresolved: unresolved.GetMore(), Unreachable: unresolved.GetAway(), Adopted: state.GetAdopted(),
 		Services: append([]string{}, state.GetServices()...), Reconciled: state.GetReconciled(),
-		Databases: []databaseScan{}, Unresolved: []string{}, Commits: []recoveredCommit{},
+		Databases: []databaseScan{}, Unresolved: []string{}, Commits: []recoveredCommit{}, Unasked: map[string]string{},
 	}
 	if !state.GetKeysLost() {
 		r.Keys = "all"
@@ -148,6 +162,9 @@ func newReport(state *decreev1.Restoration, unresolved *decreev1.ListUnresolvedR
 		}
 		r.Databases = append(r.Databases, d)
 	}
+	for _, u := range state.GetUnasked() {
+		r.Unasked[u.GetParticipant()] = u.GetReason()
+	}
 	for _, u := range unresolved.GetTransactions() {
 		r.Unresolved = append(r.Unresolved, u.GetTxid())
 	}
@@ -162,6 +179,9 @@ func (r report) show(env *cli.Env, all bool) {
 	for _, d := range r.Databases {
 		fields = append(fields, "scan", strings.TrimSuffix(d.Participant+" is "+d.Scan+": "+d.Reason, ": "))
 	}
+	for _, name := range slices.Sorted(maps.Keys(r.Unasked)) {
+		fields = append(fields, "scan", name+" is pending: "+cmp.Or(troubles.Cause(r.Unasked[name]), "decree is asking it about each recovered commit"))
+	}
 	unresolved := fmt.Sprint(len(r.Unresolved))
 	if r.MoreUnresolved || len(r.Unreachable) > 0 {
 		unresolved += " so far"
@@ -174,10 +194,8 @@ func (r report) show(env *cli.Env, all bool) {
 	for _, name := range slices.Sorted(maps.Keys(r.Unreachable)) {
 		fields = append(fields, "not queried", name+": "+troubles.Cause(r.Unreachable[name]))
 	}
-	if len(r.Services) == 0 || r.Reconciled {
-		env.Out.Fields(append(fields, "to reconcile", "nothing")...)
-	} else {
-		env.Out.Fields(append(fields, "to reconcile", strings.Join(r.Services, ", "))...)
+	env.Out.Fields(append(fields, "to reconcile", cmp.Or(strings.Join(r.toReconcile(), ", "), "nothing"))...)
+	if len(r.Services) > 0 && !r.Reconciled {
 		env.Out.Linef("\nForgotten captures, cancellations and messages are never sent. Check the records of %s for the lost period,\n"+
 			"send what is missing, and then run decree cluster dismiss reconcile --reason TEXT", troubles.And(r.Services))
 	}

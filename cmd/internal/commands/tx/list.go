@@ -219,7 +219,7 @@ func transactionTable(found []*decreev1.Transaction) (header []string, rows [][]
 func transactionRow(t *decreev1.Transaction) []string {
 	var names []string
 	for _, b := range t.GetBranches() {
-		names = append(names, b.GetParticipant())
+		names = append(names, cmp.Or(b.GetParticipant(), "?"))
 	}
 	took := ""
 	if staged, finished := t.GetStaged().GetTime(), t.GetFinished().GetTime(); staged != nil && finished != nil {

@@ -164,6 +164,9 @@ func showTransaction(env *cli.Env, response *decreev1.GetTimelineResponse, v tro
 	}
 	var rows [][]string
 	for _, b := range t.GetBranches() {
+		if b.GetParticipant() == "" {
+			continue // The branch with this number has not been found since a restore.
+		}
 		next := nextText(b.GetNextAttempt())
 		if b.GetWaitsForDatabase() {
 			next = "after the database"

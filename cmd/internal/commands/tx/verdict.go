@@ -86,7 +86,7 @@ func diagnose(ctx context.Context, c *client.Client, t *decreev1.Transaction) tr
 		return v
 	}
 	return troubles.Trouble{
-		Problem: "This commit was recovered after its record was lost, so its branches are unknown.",
+		Problem: "This commit was recovered after its record was lost, so it may have more branches than decree has found.",
 		Lost:    "decree commits its prepared branches, but sends no forgotten requests or messages.", Remedy: "See decree cluster recovery-report",
 	}
 }

@@ -1472,7 +1472,10 @@ type Restoration struct {
 	Services   []string `protobuf:"bytes,9,rep,name=services,proto3" json:"services,omitempty"`
 	Reconciled bool     `protobuf:"varint,10,opt,name=reconciled,proto3" json:"reconciled,omitempty"` // an operator has confirmed that the services were reconciled
 	// False if a release without the scan made the restore.
-	ScanActive    bool `protobuf:"varint,11,opt,name=scan_active,json=scanActive,proto3" json:"scan_active,omitempty"`
+	ScanActive bool `protobuf:"varint,11,opt,name=scan_active,json=scanActive,proto3" json:"scan_active,omitempty"`
+	// The participants without marker rows that have yet to say whether they have a prepared branch
+	// of a recovered transaction. Only the leader knows them.
+	Unasked       []*UnaskedService `protobuf:"bytes,20,rep,name=unasked,proto3" json:"unasked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1584,6 +1587,66 @@ func (x *Restoration) GetScanActive() bool {
 	return false
 }
 
+func (x *Restoration) GetUnasked() []*UnaskedService {
+	if x != nil {
+		return x.Unasked
+	}
+	return nil
+}
+
+// UnaskedService is a participant that may still have a prepared branch after a restore.
+type UnaskedService struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"` // why decree cannot ask it; empty while it is answering
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnaskedService) Reset() {
+	*x = UnaskedService{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnaskedService) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnaskedService) ProtoMessage() {}
+
+func (x *UnaskedService) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnaskedService.ProtoReflect.Descriptor instead.
+func (*UnaskedService) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *UnaskedService) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *UnaskedService) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // DatabaseScan is the state of the search for forgotten commits in one database.
 type DatabaseScan struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1596,7 +1659,7 @@ type DatabaseScan struct {
 
 func (x *DatabaseScan) Reset() {
 	*x = DatabaseScan{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[16]
+	mi := &file_decree_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +1671,7 @@ func (x *DatabaseScan) String() string {
 func (*DatabaseScan) ProtoMessage() {}
 
 func (x *DatabaseScan) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[16]
+	mi := &file_decree_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +1684,7 @@ func (x *DatabaseScan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseScan.ProtoReflect.Descriptor instead.
 func (*DatabaseScan) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DatabaseScan) GetParticipant() string {
@@ -1656,7 +1719,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[17]
+	mi := &file_decree_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1668,7 +1731,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[17]
+	mi := &file_decree_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1681,7 +1744,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AddNodeRequest) GetId() string {
@@ -1713,7 +1776,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[18]
+	mi := &file_decree_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1725,7 +1788,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[18]
+	mi := &file_decree_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1738,7 +1801,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 type RemoveNodeRequest struct {
@@ -1751,7 +1814,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[19]
+	mi := &file_decree_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1763,7 +1826,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[19]
+	mi := &file_decree_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1776,7 +1839,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RemoveNodeRequest) GetId() string {
@@ -1801,7 +1864,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[20]
+	mi := &file_decree_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1813,7 +1876,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[20]
+	mi := &file_decree_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1826,7 +1889,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 type TransferLeadershipRequest struct {
@@ -1839,7 +1902,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[21]
+	mi := &file_decree_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1851,7 +1914,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[21]
+	mi := &file_decree_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1864,7 +1927,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -1889,7 +1952,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[22]
+	mi := &file_decree_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1901,7 +1964,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[22]
+	mi := &file_decree_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1914,7 +1977,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 var File_decree_v1_cluster_proto protoreflect.FileDescriptor
@@ -2027,7 +2090,7 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x0eRequestFailure\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"\xcf\x03\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"\x84\x04\n" +
 	"\vRestoration\x12D\n" +
 	"\x10txids_lost_until\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x0etxidsLostUntil\x12\x1b\n" +
 	"\tkeys_lost\x18\x02 \x01(\bR\bkeysLost\x12\x1c\n" +
@@ -2045,7 +2108,11 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	" \x01(\bR\n" +
 	"reconciled\x12\x1f\n" +
 	"\vscan_active\x18\v \x01(\bR\n" +
-	"scanActive\"t\n" +
+	"scanActive\x123\n" +
+	"\aunasked\x18\x14 \x03(\v2\x19.decree.v1.UnaskedServiceR\aunasked\"J\n" +
+	"\x0eUnaskedService\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"t\n" +
 	"\fDatabaseScan\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12*\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x14.decree.v1.ScanStateR\x05state\x12\x16\n" +
@@ -2112,7 +2179,7 @@ func file_decree_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_decree_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_decree_v1_cluster_proto_goTypes = []any{
 	(HealthState)(0),                   // 0: decree.v1.HealthState
 	(HealthCause)(0),                   // 1: decree.v1.HealthCause
@@ -2133,22 +2200,23 @@ var file_decree_v1_cluster_proto_goTypes = []any{
 	(*FailingRequests)(nil),            // 16: decree.v1.FailingRequests
 	(*RequestFailure)(nil),             // 17: decree.v1.RequestFailure
 	(*Restoration)(nil),                // 18: decree.v1.Restoration
-	(*DatabaseScan)(nil),               // 19: decree.v1.DatabaseScan
-	(*AddNodeRequest)(nil),             // 20: decree.v1.AddNodeRequest
-	(*AddNodeResponse)(nil),            // 21: decree.v1.AddNodeResponse
-	(*RemoveNodeRequest)(nil),          // 22: decree.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 23: decree.v1.RemoveNodeResponse
-	(*TransferLeadershipRequest)(nil),  // 24: decree.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 25: decree.v1.TransferLeadershipResponse
-	(*timestamppb.Timestamp)(nil),      // 26: google.protobuf.Timestamp
-	(*Group)(nil),                      // 27: decree.v1.Group
-	(*durationpb.Duration)(nil),        // 28: google.protobuf.Duration
+	(*UnaskedService)(nil),             // 19: decree.v1.UnaskedService
+	(*DatabaseScan)(nil),               // 20: decree.v1.DatabaseScan
+	(*AddNodeRequest)(nil),             // 21: decree.v1.AddNodeRequest
+	(*AddNodeResponse)(nil),            // 22: decree.v1.AddNodeResponse
+	(*RemoveNodeRequest)(nil),          // 23: decree.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 24: decree.v1.RemoveNodeResponse
+	(*TransferLeadershipRequest)(nil),  // 25: decree.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 26: decree.v1.TransferLeadershipResponse
+	(*timestamppb.Timestamp)(nil),      // 27: google.protobuf.Timestamp
+	(*Group)(nil),                      // 28: decree.v1.Group
+	(*durationpb.Duration)(nil),        // 29: google.protobuf.Duration
 }
 var file_decree_v1_cluster_proto_depIdxs = []int32{
 	3,  // 0: decree.v1.StatusResponse.nodes:type_name -> decree.v1.Node
-	26, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
-	26, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
-	27, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
+	27, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
+	27, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
+	28, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
 	16, // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
 	18, // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
 	15, // 6: decree.v1.StatusResponse.caller:type_name -> decree.v1.Caller
@@ -2156,37 +2224,38 @@ var file_decree_v1_cluster_proto_depIdxs = []int32{
 	6,  // 8: decree.v1.StatusResponse.lost_log:type_name -> decree.v1.LostLog
 	8,  // 9: decree.v1.LostLog.findings:type_name -> decree.v1.Finding
 	7,  // 10: decree.v1.LostLog.unread:type_name -> decree.v1.UnreadDatabase
-	26, // 11: decree.v1.Finding.lost_since:type_name -> google.protobuf.Timestamp
+	27, // 11: decree.v1.Finding.lost_since:type_name -> google.protobuf.Timestamp
 	11, // 12: decree.v1.Health.members:type_name -> decree.v1.MemberHealth
 	13, // 13: decree.v1.Health.different_settings:type_name -> decree.v1.SettingDifference
 	10, // 14: decree.v1.Health.backups:type_name -> decree.v1.Backups
-	26, // 15: decree.v1.Backups.last_verified:type_name -> google.protobuf.Timestamp
+	27, // 15: decree.v1.Backups.last_verified:type_name -> google.protobuf.Timestamp
 	12, // 16: decree.v1.MemberHealth.replicating:type_name -> decree.v1.HealthCheck
 	12, // 17: decree.v1.MemberHealth.can_lead:type_name -> decree.v1.HealthCheck
 	12, // 18: decree.v1.MemberHealth.can_restart:type_name -> decree.v1.HealthCheck
 	0,  // 19: decree.v1.HealthCheck.state:type_name -> decree.v1.HealthState
 	1,  // 20: decree.v1.HealthCheck.cause:type_name -> decree.v1.HealthCause
 	14, // 21: decree.v1.SettingDifference.values:type_name -> decree.v1.SettingValue
-	28, // 22: decree.v1.Caller.max_timeout:type_name -> google.protobuf.Duration
+	29, // 22: decree.v1.Caller.max_timeout:type_name -> google.protobuf.Duration
 	17, // 23: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
-	26, // 24: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
-	26, // 25: decree.v1.Restoration.lost_since:type_name -> google.protobuf.Timestamp
-	26, // 26: decree.v1.Restoration.lost_until:type_name -> google.protobuf.Timestamp
-	19, // 27: decree.v1.Restoration.scans:type_name -> decree.v1.DatabaseScan
-	2,  // 28: decree.v1.DatabaseScan.state:type_name -> decree.v1.ScanState
-	4,  // 29: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
-	20, // 30: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
-	22, // 31: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
-	24, // 32: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
-	5,  // 33: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
-	21, // 34: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
-	23, // 35: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
-	25, // 36: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
-	33, // [33:37] is the sub-list for method output_type
-	29, // [29:33] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	27, // 24: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
+	27, // 25: decree.v1.Restoration.lost_since:type_name -> google.protobuf.Timestamp
+	27, // 26: decree.v1.Restoration.lost_until:type_name -> google.protobuf.Timestamp
+	20, // 27: decree.v1.Restoration.scans:type_name -> decree.v1.DatabaseScan
+	19, // 28: decree.v1.Restoration.unasked:type_name -> decree.v1.UnaskedService
+	2,  // 29: decree.v1.DatabaseScan.state:type_name -> decree.v1.ScanState
+	4,  // 30: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
+	21, // 31: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
+	23, // 32: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
+	25, // 33: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
+	5,  // 34: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
+	22, // 35: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
+	24, // 36: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
+	26, // 37: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
+	34, // [34:38] is the sub-list for method output_type
+	30, // [30:34] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_cluster_proto_init() }
@@ -2201,7 +2270,7 @@ func file_decree_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_cluster_proto_rawDesc), len(file_decree_v1_cluster_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

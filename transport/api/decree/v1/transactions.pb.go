@@ -2469,13 +2469,14 @@ func (x *GetResponse) GetTransaction() *Transaction {
 }
 
 type Branch struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Number      uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Participant string                 `protobuf:"bytes,2,opt,name=participant,proto3" json:"participant,omitempty"`
-	External    bool                   `protobuf:"varint,3,opt,name=external,proto3" json:"external,omitempty"`
-	Vote        Vote                   `protobuf:"varint,4,opt,name=vote,proto3,enum=decree.v1.Vote" json:"vote,omitempty"`
-	Receipt     Receipt                `protobuf:"varint,5,opt,name=receipt,proto3,enum=decree.v1.Receipt" json:"receipt,omitempty"`
-	Digest      []byte                 `protobuf:"bytes,6,opt,name=digest,proto3" json:"digest,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Number uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	// Empty if a restore has lost the transaction's record, and decree has not found this branch.
+	Participant string  `protobuf:"bytes,2,opt,name=participant,proto3" json:"participant,omitempty"`
+	External    bool    `protobuf:"varint,3,opt,name=external,proto3" json:"external,omitempty"`
+	Vote        Vote    `protobuf:"varint,4,opt,name=vote,proto3,enum=decree.v1.Vote" json:"vote,omitempty"`
+	Receipt     Receipt `protobuf:"varint,5,opt,name=receipt,proto3,enum=decree.v1.Receipt" json:"receipt,omitempty"`
+	Digest      []byte  `protobuf:"bytes,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	// The number of attempts in the current delivery. Only the leader reports this field,
 	// last_error and next_attempt.
 	Attempts    uint32                 `protobuf:"varint,7,opt,name=attempts,proto3" json:"attempts,omitempty"`
@@ -2856,7 +2857,9 @@ type ListRequest struct {
 	Damaged     bool                   `protobuf:"varint,3,opt,name=damaged,proto3" json:"damaged,omitempty"`                           // only transactions with a heuristic outcome
 	PageSize    uint32                 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`         // default 100, at most 1000
 	PageToken   string                 `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	Key         string                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"` // only transactions submitted with this idempotency key
+	// Only transactions submitted with this idempotency key, including those that were recovered
+	// after a restore. The error is KEYS_LOST if the only one waits for an operator's decision.
+	Key string `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`
 	// Only transactions that this identity began, such as "client/shop".
 	Owner string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
 	// If key is the only filter, the first page also has the submissions that are not in the log
