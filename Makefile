@@ -101,6 +101,10 @@ nats-versions: ## test the NATS driver on every tested server version, with loss
 dba: databases ## run 40 random DBA operations on each database under load (SEED=2 DBA='-dba.only clone')
 	$(DBA_RUN) -run RandomDBA
 	bin=$$(scripts/database-programs.sh mysql-8.4) && PATH="$$bin:$$PATH" DECREE_TEST_ENGINE=mysql $(DBA_RUN) -run RandomDBA/MySQL
+	for server in mariadb-11.8 mysql-8.4; do \
+	  bin=$$(scripts/database-programs.sh $$server) && \
+	  PATH="$$bin:$$PATH" DECREE_TEST_ENGINE=$${server%-*} $(TEST) -count=1 ./cmd/internal/tests/e2e -run 'InPlace/(MariaDB|MySQL)' || exit; \
+	done
 
 patroni: databases ## move money through switchovers, failovers and stray promotions under Patroni
 	bin=$$(scripts/database-programs.sh patroni-4.1) && \

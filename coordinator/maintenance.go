@@ -226,6 +226,10 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string) (total *Ver
 		if _, err := c.CommitStatuses(ctx, name, nil); errors.Is(err, errors.ErrUnsupported) || t.checks == nil {
 			continue
 		}
+		// This ends the wait for a database that was paused during a full restart. Only a halt keeps it paused.
+		if err := t.checkComplete(ctx, name); err != nil && t.view.Cluster().Halted {
+			return nil, err
+		}
 		_ = t.orphans.scanPatiently(ctx, name) // A restore may have brought branches back. The regular scan tries again.
 		found, _, err := t.checks.verify(ctx, name)
 		if err == nil {

@@ -59,6 +59,9 @@ func (c *Coordinator) VerifyCommits(ctx context.Context, name string) (Verificat
 	}
 	c.FollowDSN(ctx, name) // If that pauses the database, the check fails.
 	total, _, err := checks.verify(ctx, name)
+	if err == nil {
+		err = checks.t.checkComplete(ctx, name)
+	}
 	for _, other := range checks.otherNames(name) {
 		if err == nil {
 			var found Verification

@@ -180,8 +180,8 @@ if [[ ! -d $bin || $servers == *"$name "* && -z $log_reader || $name == rabbitmq
   mkdir -p "$work"
   trap 'rm -rf "$work"; [ -d "$bin" ] || rm -rf "$at"' EXIT
   case $name in # the server is the first
-    postgresql-*) programs=(postgres initdb psql pg_basebackup pg_dump pg_receivewal) ;;
-    mariadb-*) programs=(mariadbd mariadb mariadb-binlog mariadb-dump mariadb-install-db my_print_defaults resolveip) ;;
+    postgresql-*) programs=(postgres initdb psql pg_basebackup pg_dump pg_receivewal pg_restore) ;;
+    mariadb-*) programs=(mariadbd mariadb mariadb-binlog mariadb-dump mariadb-import mariadb-install-db my_print_defaults resolveip) ;;
     mysql-*) programs=(mysqld mysql mysqlbinlog mysqldump) ;;
     nats-*) programs=(nats-server) ;;
     patroni-*) programs=(patroni patronictl etcd) ;;
@@ -221,4 +221,11 @@ if [[ ! -d $bin || $servers == *"$name "* && -z $log_reader || $name == rabbitmq
   [[ $name != *-[0-9]* || " $said" == *[\ v]"${name##*-}."* ]] || fail "$from does not provide the version of $name: $said"
   mv "$work/bin" "$bin"
 fi
+# A cached copy may have been linked without the programs that restore a dump.
+for path in "$at"/root/{bin,usr/bin,usr/lib/postgresql/*/bin}/{mariadb-import,pg_restore}; do
+  [[ -x $path && ! -e $bin/${path##*/} && $servers == *"$name "* ]] || continue
+  root=$at/root programs=("${path##*/}")
+  [ "$from" = conda-forge ] || use_own_libraries
+  ln -s "$path" "$bin/"
+done
 echo "$bin"

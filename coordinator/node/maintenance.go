@@ -72,7 +72,7 @@ func (n *Node) acceptContents(ctx context.Context, by fsm.Operator, name string)
 	}
 	for _, name := range names {
 		p, _ := n.Machine.Participant(name)
-		if _, err := n.register(ctx, by, registration(p), nil); err != nil {
+		if _, err := n.register(ctx, by, registration(p)); err != nil { // The operator has accepted what guarded would refuse.
 			return err
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
+	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // Probe implements [participants.Prober]. It creates the marker
@@ -62,6 +63,9 @@ func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclo
 		return unfit(errors.Join(problems...))
 	}
 	if identity, err := i.pausedIdentity(ctx, r); err != nil || identity != "" {
+		if err == nil && !sqldriver.IsPaused(r, identity) { // A restore has brought another database's contents.
+			err = i.checkClusters(ctx, r.Newcomer)
+		}
 		if err := errors.Join(append(problems, err, i.catalogue(ctx))...); err != nil {
 			return unfit(err)
 		}

@@ -65,11 +65,11 @@ func (d Driver) probe(ctx context.Context, r participants.Registration, cfg Conf
 	if err = errors.Join(i.badStatements, err); err != nil {
 		return "", err
 	}
-	if err := i.checkClusters(ctx, r.Newcomer); err != nil {
-		return "", err
-	}
 	if i.paused() {
 		return i.identity, nil
+	}
+	if err := i.checkClusters(ctx, r.Newcomer); err != nil {
+		return "", err
 	}
 	return i.identity, s.tryInstallProcedure(ctx, cfg.Schema, log)
 }

@@ -78,6 +78,28 @@ func copyData(from, to string, a account, withUUID bool) error {
 	return errors.Join(copyFile(filepath.Join(from, serverUUIDFile), target), a.chown(target))
 }
 
+// Tool runs one of the server's client programs as the superuser, such as pg_restore or mariadb-import, and returns
+// its output.
+func (s *Server) Tool(ctx context.Context, name, database string, args ...string) (string, error) {
+	connect := []string{"--no-defaults", "--user=root", "--socket=" + filepath.Join(s.dir, mariadbSocket)}
+	if s.kind == Postgres {
+		connect = []string{"--dbname=" + s.DSN(database)}
+	} else if database != "" {
+		args = append(args, database)
+	}
+	path, err := program(name, filepath.Dir(s.engine.client(ctx, s.dir, database).Path))
+	if err != nil {
+		return "", err
+	}
+	cmd := exec.CommandContext(ctx, path, append(connect, args...)...)
+	cmd.Env = environment()
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w: %s", name, err, out)
+	}
+	return string(out), nil
+}
+
 // Dump returns a consistent dump of a database from pg_dump, mariadb-dump or mysqldump. Pass it to
 // [Server.Exec] to load it, which replaces the tables that already exist. The flags go to the program.
 func (s *Server) Dump(ctx context.Context, database string, flags ...string) (string, error) {

@@ -101,13 +101,14 @@ func (d *dba) restoreWithMarkerSchema() {
 	d.underLoad(func() {
 		d.wasMissing[d.openAccount(store, "kept")] = true // The restore empties the tables for a moment.
 		d.awaitNextSecond()
+		d.verify(name)
 		dump, lost := d.dump(name, "--databases", markers), map[string]bool{}
 		for n := range commitsPerStep {
 			lost[d.openAccount(store, fmt.Sprint("lost-", n))] = true
 		}
 		maps.Copy(d.wasMissing, lost)
 		d.exec(d.primary, dump)
-		d.maybeChangeLeader()
+		d.resumeAfterRestore(name)
 		poll.NoError(d.t, "the restore to be reported", func() error { return d.compareList(name, lost) })
 		for txid := range lost {
 			_, err := d.Cluster.Admin.ResolveBranch(ctx, txid, 1, client.Committed, "the DBA drops this database")

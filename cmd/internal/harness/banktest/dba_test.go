@@ -412,6 +412,27 @@ func (d *dba) accept(name string) {
 func (d *dba) awaitRestored(backupEra int) {
 	d.t.Helper()
 	d.awaitUsable(ledgerA, backupEra < d.era-1)
+	// A copy of MariaDB's files at the same address looks like a restore in place.
+	_, err := d.Cluster.Admin.ResumeParticipant(d.t.Context(), ledgerA, false)
+	d.must(err)
+}
+
+// resumeAfterRestore waits until decree has paused a database that was restored in place, and resumes it.
+func (d *dba) resumeAfterRestore(name string) {
+	d.t.Helper()
+	poll.Until(d.t, "the restore to pause "+name, func() bool {
+		p, err := d.Cluster.Admin.Participant(d.t.Context(), name)
+		return err == nil && p.GetTablesReplaced() && p.GetPausedSince() != nil
+	})
+	d.maybeChangeLeader()
+	_, err := d.Cluster.Admin.ResumeParticipant(d.t.Context(), name, false)
+	d.must(err)
+}
+
+// verify makes the leader inspect the marker tables, so that the commits so far are no hazards of a later restore.
+func (d *dba) verify(name string) {
+	_, err := d.Cluster.Admin.VerifyParticipant(d.t.Context(), name)
+	d.must(err)
 }
 
 func (d *dba) awaitUsable(name string, mayAccept bool) {

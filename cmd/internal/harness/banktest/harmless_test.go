@@ -19,7 +19,7 @@ func (d *dba) withoutAccepting(run func(*dba)) {
 	d.registerAccepting(nil)
 	run(d)
 	if d.countStops() > stops {
-		d.t.Fatal("a finding has stopped the transfers")
+		d.t.Fatal("a finding or a pause has stopped the transfers")
 	}
 	d.registerAccepting(accepted)
 }
@@ -39,7 +39,7 @@ func (d *dba) countStops() (n int) {
 	for _, node := range d.Cluster.Nodes {
 		log, err := node.Log()
 		d.must(err)
-		n += strings.Count(log, "stops_transactions=true")
+		n += strings.Count(log, "stops_transactions=true") + strings.Count(log, "pausing the participant")
 	}
 	return n
 }

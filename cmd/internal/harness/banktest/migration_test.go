@@ -79,8 +79,8 @@ func (d *dba) replaceTrigger() {
 
 func (d *dba) rebuildTable() {
 	d.migrate(
-		[]string{"VACUUM FULL account", "REINDEX TABLE account"},
-		[]string{"OPTIMIZE TABLE account", "ALTER TABLE account FORCE", "ALTER TABLE account FORCE, ALGORITHM = COPY"})
+		[]string{"VACUUM FULL account", "REINDEX TABLE account", "VACUUM FULL decree_branch"},
+		[]string{"OPTIMIZE TABLE account", "ALTER TABLE account FORCE", "ALTER TABLE account FORCE, ALGORITHM = COPY", "OPTIMIZE TABLE decree_branch, decree_resource"})
 }
 
 // swapTable replaces the table with a copy. On MariaDB and MySQL, a trigger keeps the copy current until then.

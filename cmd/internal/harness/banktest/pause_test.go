@@ -64,8 +64,8 @@ func (d *dba) maintainWhilePaused() {
 	})
 }
 
-// reloadDumpDuringCommits loads a dump in place without a pause, and commits between its marker tables and the table
-// that the commits change. It uses a database of its own, because the bank's table comes before the marker tables.
+// reloadDumpDuringCommits loads a dump in place without a pause, and commits before it or after its marker rows. It uses
+// a database of its own, because the bank's table comes before the marker tables.
 func (d *dba) reloadDumpDuringCommits() {
 	name := d.newCopyName()
 	drop := d.addDatabase(name, bank.AccountTable+"; RENAME TABLE account TO wallet; CREATE VIEW account AS SELECT * FROM wallet")
@@ -75,23 +75,25 @@ func (d *dba) reloadDumpDuringCommits() {
 	d.underLoad(func() {
 		d.wasMissing[d.openAccount(store, "kept")] = true // The restore empties the tables for a moment.
 		d.awaitNextSecond()
+		d.verify(name)
 		dump, erased := d.dump(name, "--compact", "--add-drop-table", "--ignore-table="+name+".account"), map[string]bool{}
-		open := func(prefix string) {
+		at := strings.Index(dump, "DROP TABLE IF EXISTS `decree_fence`")
+		open := func() {
 			for n := range commitsPerStep {
-				txid := d.openAccount(store, fmt.Sprint(prefix, n))
+				txid := d.openAccount(store, fmt.Sprint("erased-", n))
 				erased[txid], d.wasMissing[txid] = true, true
 			}
 		}
-		if d.maybe("with commits after the dump") {
-			open("before-")
+		steps := []func(){open, func() { d.must(d.primary.Exec(d.t.Context(), name, dump[:at])) }}
+		if d.maybe("the dump has every commit, so that decree notices it only later") {
+			steps = []func(){steps[1], open, func() { d.verify(name) }}
 		}
-		at := strings.Index(dump, "DROP TABLE IF EXISTS `wallet`")
-		d.must(d.primary.Exec(d.t.Context(), name, dump[:at]))
-		d.awaitNextSecond()
-		open("during-")
+		for _, step := range steps {
+			step()
+		}
 		d.maybeChangeLeader()
 		d.must(d.primary.Exec(d.t.Context(), name, dump[at:]))
-		d.awaitNextSecond()
+		d.resumeAfterRestore(name)
 		d.openAccount(store, "after")
 		poll.NoError(d.t, "the erased commits to be reported", func() error { return d.compareList(name, erased) })
 		for txid := range erased {
@@ -103,8 +105,11 @@ func (d *dba) reloadDumpDuringCommits() {
 	drop()
 }
 
-// awaitNextSecond separates a commit from the load of a dump, because MySQL reports in whole seconds when it created a table.
+// awaitNextSecond separates the load of a dump from the creation of its tables, because MySQL reports in whole seconds when it created a table.
 func (d *dba) awaitNextSecond() {
+	if d.engine == databases.Postgres {
+		return
+	}
 	now := d.exec(d.primary, "SELECT UNIX_TIMESTAMP()")
 	poll.Until(d.t, "the next second", func() bool { return d.exec(d.primary, "SELECT UNIX_TIMESTAMP()") != now })
 }

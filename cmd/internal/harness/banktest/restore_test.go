@@ -97,11 +97,13 @@ func (d *dba) restoreDumpOnNewServer() {
 }
 
 // reloadDump loads a dump over the tables of the running primary while the application is stopped.
-// decree's connections stay open, so nothing but the data shows the loss.
+// decree's connections stay open, so nothing but the tables show the loss.
 func (d *dba) reloadDump() {
 	var dump backup[string]
 	d.underLoad(func() { dump = d.pickDump() })
 	d.awaitSettled() // A prepared branch would block the DROP.
+	d.awaitNextSecond()
+	d.verify(ledgerA)
 	if d.engine == databases.Postgres {
 		poll.NoError(d.t, "the dump to load without a deadlock", func() error {
 			return d.primary.Exec(d.t.Context(), bank.SQLDatabase, "BEGIN;\n"+dump.data+"COMMIT")
@@ -114,6 +116,7 @@ func (d *dba) reloadDump() {
 	}
 	d.era++
 	d.maybeChangeLeader()
+	d.resumeAfterRestore(ledgerA)
 	d.awaitRestored(dump.era)
 	if d.maybe("resume the transfers before the audit") {
 		d.underLoad(func() {})
