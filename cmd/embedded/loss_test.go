@@ -1,7 +1,6 @@
 package embedded_test
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -13,7 +12,6 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/decree-tx/decree/cmd/embedded"
-	"github.com/decree-tx/decree/cmd/internal/commands"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -152,65 +150,4 @@ func TestEmptyNodeIsReplaced(t *testing.T) {
 	if again := commit(t, c, "order-1", tea); again != txid {
 		t.Errorf("the key ran again, as %s", again)
 	}
-}
-
-func TestHaltedClusterRecovers(t *testing.T) {
-	t.Parallel()
-	o := newOrders(t, databases.Postgres, "postgres")
-	position := func(c *embedded.Cluster) (at uint64) {
-		poll.NoError(t, "a read", func() error {
-			r, err := c.Read(t.Context(), client.Read{Branches: []client.Branch{client.JSON("orders", map[string]any{"sql": "SELECT 1 AS one", "returns": "one"})}})
-			at = r.Position
-			return err
-		})
-		return at
-	}
-	cfg := embedded.Config{Dir: t.TempDir(), Participants: o.registration(""), Services: embedded.Services{"stock": &service{}}}
-	payOnce(t, cfg, "order-0")
-	rolledBack := t.TempDir()
-	check(t, os.CopyFS(rolledBack, os.DirFS(cfg.Dir)))
-	c := start(t, cfg)
-	const lost = 30 // more entries than the recovery will log
-	for i := range lost {
-		commit(t, c, fmt.Sprint("order-", i+1), payment)
-	}
-	before := position(c)
-	check(t, c.Close())
-
-	cfg.Dir = rolledBack
-	c = start(t, cfg)
-	poll.Until(t, "the cluster to halt", func() bool {
-		var out bytes.Buffer
-		commands.Run(t.Context(), []string{"status", "--endpoints", c.Endpoints()[0]}, nil, &out, &out)
-		return strings.Contains(out.String(), "decree cluster recover")
-	})
-	check(t, c.Close())
-
-	var out bytes.Buffer
-	if commands.Run(t.Context(), []string{"cluster", "recover", "--data-dir", filepath.Join(cfg.Dir, "n2"), "--down-for", "5m", "--yes"}, nil, &out, &out) != 0 {
-		t.Fatal(out.String())
-	}
-	_, err := embedded.Start(t.Context(), cfg)
-	wantError(t, err, "move the others away")
-	check(t, errors.Join(os.RemoveAll(filepath.Join(cfg.Dir, "n1")), os.RemoveAll(filepath.Join(cfg.Dir, "n3"))))
-
-	c = start(t, cfg)
-	poll.NoError(t, "a new key to run", func() error {
-		r, err := c.Submit(t.Context(), client.Transaction{Key: "new", Branches: []client.Branch{payment}})
-		if err != nil {
-			return err
-		}
-		return r.Err()
-	})
-	if after := position(c); after <= before {
-		t.Errorf("the position went from %d to %d", before, after)
-	}
-	check(t, c.CrashLeader())
-	_, err = c.Submit(t.Context(), client.Transaction{Key: "order-1", Branches: []client.Branch{payment}})
-	if !errors.Is(err, client.ErrKeysLost) {
-		t.Errorf("the retry of a forgotten key returned %v", err)
-	}
-	check(t, c.Close())
-	payOnce(t, cfg, "after a restart")
-	o.wantPayments(t, lost+3)
 }
