@@ -29,7 +29,8 @@ func (t *Transaction) Lacks(found ...FoundBranch) bool { return withFound(At{}, 
 // withFound returns t with the found branches, or t itself if they add nothing. Those of an undecided transaction are
 // all owed, so that the delivery of its decision finds any damage.
 func withFound(at At, t *Transaction, found []FoundBranch) *Transaction {
-	if len(found) == 0 {
+	mayAdd := func(f FoundBranch) bool { return t.Branch(f.Participant) != f.Number || t.contradicts(f) }
+	if !slices.ContainsFunc(found, mayAdd) { // A repeated scan asks this about every row.
 		return t
 	}
 	next, changed := t.clone(), false
