@@ -138,7 +138,10 @@ func (s *markerScan) withheldAt(q *participantQueue) (branches []participants.Br
 
 // leftAt returns the branches that a participant's last orphan scan has left, and its withheld ones. mu is held.
 func (s *markerScan) leftAt(q *participantQueue) leftBranches {
-	left := s.t.orphans.found[q.name].left
+	restored := s.t.view.Cluster().RetainsRestore()
+	left := slices.DeleteFunc(slices.Clone(s.t.orphans.found[q.name].left), func(b leftBranch) bool {
+		return restored && b.why == leftUnresolved && s.t.decidedState(b.txid) != nil // It has been adopted since that scan.
+	})
 	for _, b := range s.withheldAt(q) {
 		left.add(orphan{branchKey: branchKey{b.TxID, b.Number}}, leftShared)
 	}

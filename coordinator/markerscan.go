@@ -224,7 +224,7 @@ func (s *markerScan) listPrepared(databases []*recovery.Database) {
 		r, _ := t.view.Participant(d.Name)
 		d.Batches = t.drivers.Batches(r)
 		q := t.queueFor(d.Name)
-		if d.Unfenced {
+		if d.Unfenced || d.Finished { // An idle copy of a restored cluster must not fence that cluster out again.
 			d.Err = q.checkLog(t.ctx)
 		} else if d.Err = q.claim(t.ctx); d.Err == nil {
 			d.Err = q.withMarkers(t.ctx, func(ctx context.Context, reader participants.MarkerReader) error {

@@ -237,7 +237,7 @@ func (c *Coordinator) Loads() []Load {
 			Delivering: s.Calls, DeliveriesWaiting: s.Waiting, SetAside: s.SetAside, SetAsideError: s.SetAsideError,
 			Stalled:  q.deliveries.CountStalled(time.Now()),
 			Failures: s.Failures, LastError: s.LastError, FailingSince: t.clock.ClusterTime(s.FailingSince),
-			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: left.count, LeftExample: left.example,
+			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: len(left), LeftExample: left.example(),
 		}
 		r, _ := t.view.Participant(q.name)
 		l.Findings = q.fitness.result(r).findings

@@ -39,11 +39,12 @@ type scanResult struct {
 	left    leftBranches // from the last scan that got as far as ending them
 }
 
-// leftBranches counts the orphans that only an operator can end, and describes the oldest.
-type leftBranches struct {
-	count   int
-	oldest  txn.TxID
-	example string
+// leftBranches lists the orphans that only an operator can end.
+type leftBranches []leftBranch
+
+type leftBranch struct {
+	branchKey
+	why string
 }
 
 // The reasons for which a branch is left to an operator.
@@ -55,14 +56,19 @@ const (
 	leftRepaired     = "an operator has already repaired its lost commit; roll it back if this database has that repair"
 )
 
-func (l *leftBranches) add(b orphan, why string) {
-	if l.count++; l.count == 1 || b.txid.Before(l.oldest) {
-		name := "the branch" // An XID has no branch number.
-		if b.number > 0 {
-			name = fmt.Sprint("branch ", b.number)
-		}
-		l.oldest, l.example = b.txid, truncateDetail(fmt.Sprintf("%s of transaction %s, because %s", name, b.txid, why))
+func (l *leftBranches) add(b orphan, why string) { *l = append(*l, leftBranch{b.branchKey, why}) }
+
+// example describes the oldest, if there is one.
+func (l leftBranches) example() string {
+	if len(l) == 0 {
+		return ""
 	}
+	b := slices.MinFunc(l, func(a, b leftBranch) int { return slices.Compare(a.txid[:], b.txid[:]) })
+	name := "the branch" // An XID has no branch number.
+	if b.number > 0 {
+		name = fmt.Sprint("branch ", b.number)
+	}
+	return truncateDetail(fmt.Sprintf("%s of transaction %s, because %s", name, b.txid, b.why))
 }
 
 // openDrivers opens all drivers, so that the first prepare need not, and so that the term soon knows which
@@ -271,8 +277,9 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 		err := s.end(ctx, q, b, left)
 		switch {
 		case errors.As(err, new(waitingOrphan)):
-			waiting = err
-			left.add(b, err.Error())
+			if waiting = err; !errors.Is(err, errOrphanUnread) { // Status reports that database, and nobody must end this branch.
+				left.add(b, err.Error())
+			}
 			continue
 		case errors.Is(err, txn.ErrOtherGroup): // no leader of this cluster prepares such a branch
 			left.add(b, leftToOtherGroup)

@@ -190,8 +190,10 @@ func (q *participantQueue) checkOrphan(id txn.TxID) error {
 		return waitingOrphan("no request has used the participant since the cluster restarted, so another copy of the cluster may have prepared it " +
 			"(if there is none, run decree tx abort " + id.String() + ")")
 	}
-	return waitingOrphan("a database may have commits that the log lacks, so its outcome is unknown")
+	return errOrphanUnread
 }
+
+const errOrphanUnread waitingOrphan = "a database may have commits that the log lacks, so its outcome is unknown"
 
 // waitingOrphan is the reason for which an orphan stays prepared until more is known.
 type waitingOrphan string

@@ -112,7 +112,7 @@ func (q *participantQueue) assignXA(scan XAScan) (work XAWork, unknown []txn.TxI
 				result.left.add(orphan{branchKey: branchKey{txid: id}}, why)
 			}
 		}
-		result.orphans = result.left.count + len(unknown)
+		result.orphans = len(result.left) + len(unknown)
 		t.orphans.found[q.name] = result
 	}
 	q.dispatchDeliveries()

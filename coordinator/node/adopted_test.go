@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"testing"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 var alwaysFails = participanttest.Answer{Err: io.EOF, Fate: participanttest.Dropped, Stay: true}
@@ -99,7 +101,7 @@ func TestRowThatIsReadAfterAForcedAbortIsDamageAndBlocksItsKey(t *testing.T) {
 		half := x.mustCommit("half", "orders", "billing")
 		x.stopAll()
 		resume()
-		x.setTable("orders", markerTable{delay: time.Hour})
+		x.setTable("orders", hangs)
 		restore()
 		x.wantBranches(half, "Active :none billing:none")
 		_, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: half, Decision: txn.Abort}}, true)
@@ -113,6 +115,25 @@ func TestRowThatIsReadAfterAForcedAbortIsDamageAndBlocksItsKey(t *testing.T) {
 			t.Errorf("the inquiry returned %v", err)
 		}
 		x.mustCommit("other", "orders")
+	})
+}
+
+func TestBranchIsNoLongerLeftToAnOperatorOnceItsCommitIsAdopted(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		restore, resume := x.backUp(), x.stallCommits("billing")
+		x.mustCommit("half", "orders", "billing")
+		x.stopAll()
+		resume()
+		x.setTable("orders", hangs)
+		restore()
+		isLeft := func() bool {
+			return slices.ContainsFunc(x.leader(nil).Coordinator.Loads(), func(l coordinator.Load) bool { return l.LeftPrepared > 0 })
+		}
+		poll.Until(t, "the orphan scan", isLeft)
+		x.setTable("orders", markerTable{})
+		if x.awaitScan(); isLeft() {
+			t.Error("status would still ask an operator to end the branch")
+		}
 	})
 }
 
