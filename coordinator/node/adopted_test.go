@@ -6,10 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -143,11 +148,11 @@ func TestDecisionAboutConflictingRowsIsDamage(t *testing.T) {
 		txn.Commit: "Committed orders:done billing:heuristic-abort",
 	} {
 		runWithWitnesses(t, decision.String(), func(x *witnessCluster) {
-			cluster, restore, resume := x.leader(nil).Machine.ClusterID(), x.backUp(), x.stallCommits("billing")
+			clusterID, restore, resume := x.leader(nil).Machine.ClusterID(), x.backUp(), x.stallCommits("billing")
 			split := x.mustCommit("split", "orders", "billing")
 			x.stopAll()
 			resume()
-			x.Fakes["billing"].Lose(participants.Branch{Cluster: cluster, TxID: split, Number: 2})
+			x.Fakes["billing"].Lose(participants.Branch{Cluster: clusterID, TxID: split, Number: 2})
 			x.setTable("billing", markerTable{stray: split, strayNumber: 2, strayStatus: participants.StatusAborted})
 			restore()
 			x.wantBranches(split, "Active orders:none billing:none")
@@ -156,6 +161,25 @@ func TestDecisionAboutConflictingRowsIsDamage(t *testing.T) {
 			x.wantKeyLost(split, "split", "orders", "billing")
 		})
 	}
+}
+
+// recoverFrom does what decree cluster recover does with a stopped node, and starts it.
+func (x *witnessCluster) recoverFrom(id string) {
+	dir, now := filepath.Join(x.dir, id), time.Now()
+	s, _, err := cluster.OpenSurvivor(dir, hclog.NewNullLogger())
+	x.must(err)
+	m, r := &Proven{Machine: fsm.New(fsm.Options{})}, txn.Restored{Epoch: uint64(now.UnixMilli()), Until: txn.Time(now.UnixNano())}
+	x.must(m.OpenHistory(fsm.HistoryOptions{Dir: filepath.Join(dir, cluster.HistoryDir), Frozen: true}))
+	x.must(s.Replay(m, nil))
+	m.Doubt(m.Index())
+	x.must(m.Reopen(r))
+	m.DismissOldCluster()
+	_, err = s.Recover(func(historyDir string, write func(cluster.SingleNode) error) error {
+		single := cluster.SingleNode{ID: id, RaftAddress: clustertest.Address(id), Term: r.Epoch, Index: s.Last, State: m.Machine}
+		return errors.Join(m.ForkHistory(historyDir), write(single), m.CloseHistory())
+	})
+	x.must(errors.Join(err, s.Close()))
+	x.start(id)
 }
 
 func TestRequestsThatAHaltInterruptsNeedNoOperator(t *testing.T) {
@@ -173,11 +197,11 @@ func TestRequestsThatAHaltInterruptsNeedNoOperator(t *testing.T) {
 		}
 		time.Sleep(500 * time.Millisecond)
 		x.must(x.leader(nil).Coordinator.ReportConflict(x.ctx(), "n9", 5, 2))
-		restore := x.backUp()
+		last := x.leader(nil).cfg.Cluster.ID
 		x.stopAll()
 		x.fakes["a"].Unscript(participanttest.Prepare, participanttest.AnyTx)
 		x.Fakes["orders"].Unscript(participanttest.Prepare, participanttest.AnyTx)
-		restore()
+		x.recoverFrom(last)
 		x.wantBranches(plain("at a database"), "Aborted orders:done")
 		x.wantBranches(plain("at a service"), "Preparing a:none") // A lost run with this txid may have committed there.
 		x.mustCommit("keyed", "billing", "a")

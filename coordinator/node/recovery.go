@@ -17,6 +17,13 @@ type recoveryState struct {
 
 func (s recoveryState) Record(ctx context.Context, epoch uint64, c txn.RecoveryCommand) error {
 	_, err := s.n.proposeIn(ctx, epoch, c)
+	if report, ok := c.(txn.ReportFinding); ok && report.Halt && err == nil {
+		// A halt would be the last entry, so a recovery could trust neither it nor the entry before it (see Proven).
+		// The repeats change nothing else, and must outlast the term that the halt ends.
+		for range maxInFlight {
+			_, _ = s.n.proposeIn(context.WithoutCancel(ctx), epoch, c)
+		}
+	}
 	return err
 }
 
