@@ -13,7 +13,7 @@ type Lifetime int
 const (
 	// Permanent clusters keep their data.
 	Permanent Lifetime = iota
-	// Trial clusters lose their data when they stop, but nobody has said that the databases are disposable too.
+	// Trial clusters lose their data when they stop, but their user has not declared the databases disposable.
 	Trial
 	// Temporary clusters lose their data when they stop, and their user has declared that their keys may run again.
 	Temporary

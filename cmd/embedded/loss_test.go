@@ -81,7 +81,7 @@ func TestNewClusterRefusesADatabaseWithAnotherClustersCommits(t *testing.T) {
 			second.Participants = o.registration(", accept: ['" + regexp.MustCompile(`other-cluster:[\w-]+`).FindString(err.Error()) + "']")
 			payOnce(t, second, "order-2")
 
-			// The first cluster goes on, with a changed registration and a second name.
+			// The first cluster continues, with a changed registration and a second name.
 			first.Participants = o.registration(", max_connections: 5") + "alias: {" + o.settings + "}"
 			payOnce(t, first, "order-3")
 			o.wantPayments(t, 5)
