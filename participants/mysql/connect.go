@@ -175,7 +175,7 @@ func (d *dialer) setUp(ctx context.Context, s *session, cfg *mysql.Config, varia
 	if d.identity == "" {
 		return nil
 	}
-	if err := d.checkServer(ctx, s); err != nil {
+	if err := d.checkServer(ctx, s); err != nil && !d.admitsUnidentified(ctx, s, err) {
 		return d.logUnusable(d.servers.WrongServer(err))
 	}
 	info := sqldriver.ServerInfo{MaxConnections: int(serverLimit), LoginConnections: int(max(0, loginLimit)), Attached: !s.server.detaches}
@@ -245,7 +245,7 @@ func (d *dialer) checkServer(ctx context.Context, s *session) error {
 func (d *dialer) identityAt(ctx context.Context, s *session) (string, error) {
 	identity, err := readIdentity(ctx, s, d.sql)
 	if errors.Is(err, errNoRow) {
-		return "", fmt.Errorf("%w: the identity was deleted, so %w", errOtherDatabase, sqldriver.MissingTables([]string{"decree_resource"}))
+		return "", fmt.Errorf("%w: %w, so %w", errOtherDatabase, errNoIdentity, sqldriver.MissingTables([]string{"decree_resource"}))
 	}
 	if isMissingTable(err) {
 		missing, failed := missingTables(ctx, s, d.sql)

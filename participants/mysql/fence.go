@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -76,6 +77,17 @@ func (p *participant) raiseFence(ctx context.Context, cluster string, received p
 	received.Horizon = max(received.Horizon, stored.Horizon)
 	if err != nil || stored.Epoch > received.Epoch || stored == received {
 		return stored, err
+	}
+	if stored == (participants.Fence{}) { // A new row could collide with one that a restore is about to load.
+		err := p.withSession(ctx, func(s *session) error {
+			_, err := p.pool.dialer.identityAt(ctx, s)
+			return err
+		})
+		if errors.Is(err, errNoIdentity) && allowsUnidentified(ctx) {
+			return stored, nil
+		} else if err != nil {
+			return stored, err
+		}
 	}
 	for {
 		err := p.withSession(ctx, func(s *session) error {

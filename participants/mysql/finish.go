@@ -24,6 +24,7 @@ const maxTries = 8
 
 // Commit implements participants.Participant.
 func (p *participant) Commit(ctx context.Context, b participants.Branch) error {
+	ctx = allowUnidentified(ctx, true)
 	d, err := p.newDelivery(ctx, b)
 	if errors.Is(err, errInvalidName) {
 		return &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: err.Error()}
@@ -45,6 +46,7 @@ func (p *participant) Abort(ctx context.Context, b participants.Branch) error {
 	if name, err := sqldriver.NameOf(b); err == nil {
 		p.branches.interrupt(name.GID())
 	}
+	ctx = allowUnidentified(ctx, true)
 	d, err := p.newDelivery(ctx, b)
 	if errors.Is(err, errInvalidName) {
 		return nil // its prepare is refused for the same reason
@@ -118,7 +120,7 @@ func (d *delivery) tryCommit(ctx context.Context) (settled bool, err error) {
 	if seen.visible || next.Status == participants.StatusUnknown {
 		return true, err
 	}
-	if err := d.checkAbsence(ctx); err != nil {
+	if err := d.checkAbsence(allowUnidentified(ctx, false)); err != nil {
 		return true, err
 	}
 	// There is no marker row, so the branch did not commit. Write a tombstone before reporting

@@ -270,6 +270,9 @@ func (p *pool) hasSpare() bool {
 // put returns a session to the pool. The session must be dead or have no open transaction.
 func (p *pool) put(s *session) {
 	defer s.turn.Leave()
+	if s.unidentified {
+		s.retire()
+	}
 	if s.misdirected {
 		// A switchover leaves connections open, and only a new one can find the new primary.
 		s.dead = true

@@ -46,6 +46,7 @@ type session struct {
 	calledProcedure bool           // a procedure may have changed the current database
 	idle            time.Time      // when it was returned to the pool
 	misdirected     bool           // its server is read-only or has changed, so a new connection may lead elsewhere
+	unidentified    bool           // see admitsUnidentified
 	dead            bool
 }
 

@@ -58,24 +58,49 @@ func (p *participant) proofLost(ctx context.Context, b participants.Branch) (los
 
 var _ participants.TableInspector = (*participant)(nil)
 
-// InspectTables implements [participants.TableInspector]. Only the first registration writes to decree_resource, so a
-// later write is a restore.
+// InspectTables implements [participants.TableInspector]. Only a registration that finds no identity writes to
+// decree_resource, so any other write is a restore.
 func (p *participant) InspectTables(ctx context.Context) (found participants.Tables, err error) {
 	if err := p.servers.Paused(); err != nil {
 		return found, err
 	}
-	err = p.withSession(ctx, func(s *session) error {
+	err = p.withSession(allowUnidentified(ctx, true), func(s *session) error {
 		r, err := s.row(ctx, p.sql.Times+", @@global."+s.server.idVariable+", @@global.hostname, @@global.port, @@global.datadir")
 		if err != nil {
 			return err
 		}
 		found.Server = sqldriver.Fingerprint(r[2], r[3], r[4], r[5])
-		if err := r[:2].scan(&found.Storage, &found.Loaded); err != nil || found.Storage != 0 {
-			return err
+		if err = r[:2].scan(&found.Storage, &found.Loaded); err == nil && found.Storage == 0 {
+			return errors.New("the server does not say when decree_branch was created")
 		}
-		return cmp.Or(p.checkTables(ctx, s), errors.New("the server does not say when decree_branch was created"))
+		if s.unidentified {
+			found.Loaded = 1 // The row has yet to be loaded. No time has this value.
+		}
+		return err
 	})
 	return found, err
+}
+
+var errNoIdentity = errors.New("the identity was deleted")
+
+type unidentifiedKey struct{}
+
+// allowUnidentified says whether a call may use a new session although decree_resource is empty.
+func allowUnidentified(ctx context.Context, allowed bool) context.Context {
+	return context.WithValue(ctx, unidentifiedKey{}, allowed)
+}
+
+func allowsUnidentified(ctx context.Context) bool { return ctx.Value(unidentifiedKey{}) == true }
+
+// admitsUnidentified reports whether a new session may serve one call despite an error of checkServer. Some tools create
+// all tables before they load any. They then wait for the locks of prepared branches, so ending those must not wait for
+// the identity. The recorded server process and the database's name identify the database instead.
+func (d *dialer) admitsUnidentified(ctx context.Context, s *session, refusal error) bool {
+	if allowsUnidentified(ctx) && errors.Is(refusal, errNoIdentity) {
+		seen, err := d.describe(ctx, s)
+		s.unidentified = err == nil && !seen.ReadOnly && d.servers.Recorded(seen)
+	}
+	return s.unidentified
 }
 
 // pausedIdentity returns the identity of a database that is paused, and "" for any other. It fails if the registration

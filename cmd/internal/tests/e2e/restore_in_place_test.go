@@ -75,8 +75,14 @@ func (s *restoredShop) dump(flags ...string) string {
 }
 
 func (s *restoredShop) tool(name, database string, args ...string) {
-	_, err := s.server.Tool(s.t.Context(), name, database, args...)
-	s.must(err)
+	s.must(s.tryTool(name, database, args...))
+}
+
+func (s *restoredShop) tryTool(name, database string, args ...string) error {
+	ctx, cancel := context.WithTimeout(s.t.Context(), hangTimeout)
+	defer cancel()
+	_, err := s.server.Tool(ctx, name, database, args...)
+	return err
 }
 
 // awaitNextSecond is needed because MySQL and MariaDB report in whole seconds when a table was created.
@@ -187,25 +193,26 @@ func (s *restoredShop) wantUndisturbed(damaged int) {
 }
 
 // restoreTools returns a function for each of a server's tools. It takes a backup, and returns the function that restores it.
-func restoreTools(t *testing.T, server *databases.Server) map[string]func(*restoredShop) func() {
-	tools := map[string]func(*restoredShop) func(){"script": func(s *restoredShop) func() {
+func restoreTools(t *testing.T, server *databases.Server) map[string]func(*restoredShop) func() error {
+	tools := map[string]func(*restoredShop) func() error{"script": func(s *restoredShop) func() error {
 		dump := s.dump()
-		return func() { s.exec(dump) }
+		return func() error { return server.Exec(s.t.Context(), s.name, dump) }
 	}}
-	archive := func(flags ...string) func(*restoredShop) func() {
-		return func(s *restoredShop) func() {
+	archive := func(flags ...string) func(*restoredShop) func() error {
+		return func(s *restoredShop) func() error {
 			file := filepath.Join(s.t.TempDir(), "dump")
 			s.tool("pg_dump", s.name, "--format=custom", "--file="+file)
-			return func() { s.tool("pg_restore", s.name, append(flags, "--clean", file)...) }
+			return func() error { return s.tryTool("pg_restore", s.name, append(flags, "--clean", file)...) }
 		}
 	}
-	directory := func(flags ...string) func(*restoredShop) func() {
-		return func(s *restoredShop) func() {
+	directory := func(flags ...string) func(*restoredShop) func() error {
+		return func(s *restoredShop) func() error {
 			dir := filepath.Join(server.Dir(), s.name+"-dump") // The server writes the files.
 			s.must(os.MkdirAll(filepath.Join(dir, s.name), 0o777))
 			s.must(os.Chmod(filepath.Join(dir, s.name), 0o777))
 			s.tool("mariadb-dump", s.name, "--single-transaction", "--dir="+dir)
-			return func() { s.tool("mariadb-import", "", append(flags, "--dir="+dir)...) }
+			// Without --replace, MariaDB 11.8 can hang if any session reads a table during its bulk load.
+			return func() error { return s.tryTool("mariadb-import", "", append(flags, "--replace", "--dir="+dir)...) }
 		}
 	}
 	switch server.Engine() {
@@ -231,8 +238,16 @@ func TestRestoreInPlaceUnderLoadPausesAndReportsEveryErasedCommit(t *testing.T) 
 				s.underLoad(func() {
 					restore := backUp(s)
 					s.mustPay()
-					restore()
+					err := restore()
+					if err != nil && !strings.Contains(err.Error(), "decree_fence") {
+						t.Fatal(err)
+					}
 					s.awaitPaused()
+					if err != nil { // decree has stored its fence in the empty table before the tool could.
+						t.Log(err)
+						s.await("the payments to finish", func(ctx context.Context) bool { return s.Unsettled(ctx) == "" })
+						s.must(restore())
+					}
 				})
 				s.await("status to name the command", func(context.Context) bool {
 					got := s.decree("status")
