@@ -92,26 +92,6 @@ func TestGetListAndWatchIncludeTheSummary(t *testing.T) {
 	}
 }
 
-// submitJSON posts a transaction with an Idempotency-Key header, and returns the response and its body.
-func (n *testNode) submitJSON(t *testing.T, key, transaction string) (*http.Response, string) {
-	t.Helper()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, n.web+"/v1/transactions", strings.NewReader(transaction))
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.Header.Set(keyHeader, key)
-	res, err := http.DefaultClient.Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer res.Body.Close()
-	body, err := io.ReadAll(res.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return res, string(body)
-}
-
 // The header sets the key of Submit and Begin, with or without quotes. Abort ignores it.
 func TestIdempotencyKey(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
