@@ -30,7 +30,7 @@ func (c *Coordinator) allowsEvidence() bool {
 }
 
 // adopt logs some commands, and starts the deliveries that they make due. During an upgrade it leaves out their branches,
-// which the orphan scan then ends by itself.
+// and the orphan scan ends those directly.
 func (s *markerScan) adopt(commands []txn.Adopt) (failed error) {
 	t, keepsBranches := s.t, s.t.allowsEvidence()
 	var answers []<-chan commandResult

@@ -28,7 +28,7 @@ type oneRow struct {
 	row       txn.TxID
 	state     txn.Recovery
 	recordErr error
-	upgrading bool // the log cannot take found branches yet
+	upgrading bool          // the log cannot take found branches yet
 	delay     time.Duration // of each query
 	// If set, the row is listed without its status, and this is called for each branch that is checked.
 	checked func(participants.Branch)

@@ -277,7 +277,7 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 		err := s.end(ctx, q, b, left)
 		switch {
 		case errors.As(err, new(waitingOrphan)):
-			if waiting = err; !errors.Is(err, errOrphanUnread) { // Status reports that database, and nobody must end this branch.
+			if waiting = err; !errors.Is(err, errOrphanUnread) { // Status reports that database, and this branch must stay prepared.
 				left.add(b, err.Error())
 			}
 			continue

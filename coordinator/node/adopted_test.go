@@ -8,6 +8,7 @@ import (
 	"io"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -98,6 +99,32 @@ func TestServiceThatCannotBeAskedIsReportedUntilItAnswersOrIsDismissed(t *testin
 			x.wantUnasked(0)
 		})
 	}
+}
+
+func TestServiceIsAskedAboutCommitsBeyondTheFirstPage(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		restore := x.backUp()
+		x.stopAll()
+		x.fakes["a"].Mute(true)
+		restore()
+		n := x.leader(nil)
+		idOf := func(i int) txn.TxID {
+			return txn.KeyedID(shop, "old", n.Machine.Cluster().Restored.Until.Add(-time.Duration(i)*time.Millisecond))
+		}
+		const commits = 2500
+		x.fakes["a"].Stage(participants.Branch{Cluster: n.Machine.ClusterID(), TxID: idOf(commits - 1), Number: 2})
+		var adoptions sync.WaitGroup
+		for i := range commits {
+			adoptions.Go(func() {
+				if _, err := n.propose(x.ctx(), txn.Adopt{ID: idOf(i)}); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		adoptions.Wait()
+		x.wantBranches(idOf(commits-1), "Committed :none a:done")
+		x.wantUnasked(0)
+	})
 }
 
 func TestRowThatIsReadAfterAForcedAbortIsDamageAndBlocksItsKey(t *testing.T) {

@@ -81,7 +81,7 @@ func (t *Transaction) addFound(f FoundBranch) bool {
 var endedAs = [...]Receipt{Undecided: ReceiptNone, Commit: HeuristicCommit, Abort: HeuristicAbort}
 
 // addContradiction records a commit under an abort whose number does not fit the log, because the txid was used with
-// other content. A wrong number is better than damage that nobody sees.
+// other content. A wrong number is better than unreported damage.
 func (t *Transaction) addContradiction(f FoundBranch) bool {
 	if !t.contradicts(f) || slices.ContainsFunc(t.Branches, Branch.committed) {
 		return false
