@@ -42,6 +42,8 @@ type logChecks struct {
 	state      txn.Recovery
 	registered []string // the databases, sorted
 
+	unread atomic.Value // the result of UnreadDatabases
+
 	// guarded by term.mu
 	pending   bool // a database of the start of the term may not have passed its required check
 	attempted bool // each of those checks has passed or failed once
@@ -172,6 +174,7 @@ func (c *logChecks) record(ctx context.Context, q *participantQueue, f txn.Findi
 		halt = f.LostSince != 0 && c.idle()
 	}
 	err = c.t.report(ctx, f, halt)
+	defer c.t.askAgain()
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 	if q.reading.trusted = false; f.LostSince != 0 {
@@ -183,6 +186,9 @@ func (c *logChecks) record(ctx context.Context, q *participantQueue, f txn.Findi
 // readMarkers reads a page, and adds some other branches to it. It asks for the status of those that have none,
 // unless the log has their decision and the row can add nothing to it.
 func (q *participantQueue) readMarkers(ctx context.Context, query participants.MarkerQuery, others ...participants.Marker) (page participants.MarkerPage, err error) {
+	if q.isBeingRestored() {
+		return page, txn.PausedError(q.name)
+	}
 	err = q.withMarkers(ctx, func(ctx context.Context, reader participants.MarkerReader) (err error) {
 		page, err = reader.Markers(ctx, query)
 		return err
@@ -213,6 +219,17 @@ func (q *participantQueue) readMarkers(ctx context.Context, query participants.M
 		}
 	}
 	return page, nil
+}
+
+// isBeingRestored reports whether the marker tables have been replaced, and so may be half loaded, and no operator has
+// asked for them to be read. It takes mu.
+func (q *participantQueue) isBeingRestored() bool {
+	if !q.t.paused(q.name) || !q.t.checks.keepsChecking(q.name) {
+		return false
+	}
+	q.t.mu.Lock()
+	defer q.t.mu.Unlock()
+	return q.operators <= 0
 }
 
 var errNoMarkers = fmt.Errorf("the driver cannot list its marker rows: %w", errors.ErrUnsupported)
@@ -259,11 +276,13 @@ func (t *term) report(ctx context.Context, f txn.Finding, halt bool) error {
 	return t.cfg.Recovery.Record(ctx, t.epoch, txn.ReportFinding{Finding: f, Halt: halt && !t.cfg.WarnOfLostLog})
 }
 
-// FollowHalt makes the leader stop or resume its work if the cluster has just halted, or a halt was dismissed.
-// Otherwise it notices that within a second.
+// FollowHalt makes the leader stop or resume its work if the cluster has just halted, or an operator has dismissed a halt
+// or a wait. Otherwise it notices that within a second.
 func (c *Coordinator) FollowHalt() {
 	if t := c.current(); t != nil && t.halted != c.view.Cluster().Halted {
 		t.restart()
+	} else if t != nil {
+		t.askAgain()
 	}
 }
 
@@ -319,8 +338,7 @@ func (c *logChecks) unchecked() []string {
 // review logs which checks have passed, so that the next leader need not repeat them.
 func (c *logChecks) review() (again bool) {
 	t := c.t
-	t.FollowHalt()
-	defer t.askAgain() // An operator may have dismissed a doubt, or deleted a participant.
+	defer t.FollowHalt()
 	if t.halted || t.cfg.Recovery == nil {
 		return t.cfg.Recovery != nil
 	}

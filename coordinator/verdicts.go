@@ -210,13 +210,14 @@ func (d *drive) delayAbort(c txn.Command) bool {
 	return true
 }
 
-// askAgain repeats the questions that are waiting, after the leader has learned something. It takes mu.
+// askAgain repeats the questions that are waiting, and updates the status, after the leader has learned something. It takes mu.
 func (t *term) askAgain() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended || t.ctx.Err() != nil {
 		return
 	}
+	t.logChecks.unread.Store(t.unreadDatabases())
 	t.wakeWaiters()
 	delayed := t.delayedAborts
 	t.delayedAborts = nil
@@ -249,14 +250,16 @@ type UnreadDatabase struct {
 }
 
 // UnreadDatabases returns the databases that could not be read since the last full restart, and those that another
-// copy of the cluster uses. It is nil on a follower. It takes mu.
-func (c *Coordinator) UnreadDatabases() (all []UnreadDatabase) {
-	t := c.current()
-	if t == nil || t.halted {
-		return nil
+// copy of the cluster uses. It is nil on a follower, can be a second old, and does not block.
+func (c *Coordinator) UnreadDatabases() []UnreadDatabase {
+	if t := c.current(); t != nil && !t.halted {
+		all, _ := t.logChecks.unread.Load().([]UnreadDatabase)
+		return all
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	return nil
+}
+
+func (t *term) unreadDatabases() (all []UnreadDatabase) {
 	for _, w := range t.witnesses() {
 		if w.Shared || w.Unchecked {
 			all = append(all, UnreadDatabase{Participant: w.Name, Paused: t.paused(w.Name), Shared: w.Shared, Error: t.queue(w.Name).reading.failure})
