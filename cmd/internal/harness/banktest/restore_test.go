@@ -132,6 +132,9 @@ func (d *dba) registerSecondName() {
 	second := *d.Bank
 	second.Stores = []bank.AccountStore{d.store(secondName, d.primary), d.Stores[1]}
 	d.underLoad(func() { d.must(d.Cluster.Register(ctx, second.Stores[0].Registration())) })
+	if len(d.names) == 1 && d.engine == databases.Postgres {
+		d.dumps = nil // On a new server, decree cannot check a name that has no commit in the dump, and only warns.
+	}
 	d.names = append(d.names[:1], &testBank{Bank: &second, t: d.t})
 	d.names[1].answers.Store(new(commitCount))
 	d.underLoad(d.maybeChangeLeader)
