@@ -45,7 +45,7 @@ func checkDisasterEvents(t *testing.T, total Tally) {
 	events := []string{intactWon, haltedByRows, haltedByMember, recovered, restoredAgain, keyAdopted, keyHeld, batchAdopted, commitAborted, rowsDeleted, lateCommit}
 	for _, loss := range losses {
 		for _, c := range circumstances {
-			if (Plan{Seed: 1, Disasters: 1}).allows(disaster{loss: loss}, c, 0) {
+			if (Plan{Seed: 1, Disasters: 1}).allows(disaster{loss: loss, with: []string{lateCopy}}, c, 0) {
 				events = append(events, combination(loss, c))
 			}
 		}

@@ -23,13 +23,15 @@ var losses = []string{rolledBackOne, rolledBackTwo, rolledBackAll, lostAll, rest
 
 // The circumstances, each of which can accompany any loss.
 const (
-	pausedEarly = "the witness was paused in the snapshots"
-	pausedLate  = "a ledger was paused just before the loss"
-	witnessDown = "the witness was unreachable"
-	otherDown   = "another database was unreachable"
-	earlyCopy   = "an idle copy started before the next commit"
-	lateCopy    = "a copy started after later commits"
-	newCluster  = "an empty cluster was given the ledgers"
+	pausedEarly  = "the witness was paused in the snapshots"
+	pausedLate   = "a ledger was paused just before the loss"
+	witnessDown  = "the witness was unreachable"
+	otherDown    = "another database was unreachable"
+	earlyCopy    = "an idle copy started before the next commit"
+	lateCopy     = "a copy started after later commits"
+	rehearsal    = "the copy was a rehearsal of a restore"
+	copyFailover = "the copy had a failover"
+	newCluster   = "an empty cluster was given the ledgers"
 
 	abortsCommit = "an operator tried to abort a commit"
 	decides      = "an operator decided what was unresolved"
@@ -41,7 +43,7 @@ const (
 
 var (
 	operatorActs  = []string{abortsCommit, decides, acceptsKeys, pauses, forcesAbort, dismisses}
-	circumstances = append([]string{pausedEarly, pausedLate, witnessDown, otherDown, earlyCopy, lateCopy, newCluster}, operatorActs...)
+	circumstances = slices.Concat([]string{pausedEarly, pausedLate, witnessDown, otherDown, earlyCopy, lateCopy, newCluster}, operatorActs, []string{rehearsal, copyFailover})
 )
 
 // disaster is one loss with its circumstances. Only the seed determines it.
@@ -92,6 +94,8 @@ func (p Plan) allows(d disaster, circumstance string, n int) bool {
 	switch circumstance {
 	case lateCopy:
 		return !d.has(earlyCopy)
+	case rehearsal, copyFailover:
+		return d.has(earlyCopy) || d.has(lateCopy)
 	case acceptsKeys: // The operator would accept that the keys of the deleted rows run again.
 		return !p.deletesRows()
 	case dismisses: // It leaves data that no later audit could judge, and cannot reconcile two members' logs.

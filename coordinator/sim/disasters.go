@@ -390,22 +390,14 @@ func (w *World) takeBackup() {
 func (w *World) rebuild(d disaster, survivor *member) error {
 	w.stopNodes()
 	w.waitWhileDown()
-	dir, err := os.MkdirTemp(w.plan.RestoreIn, "")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	first := &member{id: cmp.Or(survivor, w.all()[0]).id, dir: dir, disk: w.newDisk("rebuilt")}
-	restored := txn.Restored{Epoch: uint64(time.Now().UnixMilli()), Until: txn.Time(time.Now().UnixNano()).Add(between(w.rng, 0, time.Second))}
+	backup := w.rng.IntN(len(w.backups))
 	if survivor != nil {
 		w.log("%s is recovered", survivor.id)
-		err = cmp.Or(survivor.disk.Export(dir), first.recover(restored))
 	} else {
-		n := w.rng.IntN(len(w.backups))
-		w.log("backup %d is restored", n)
-		err = first.restore(bytes.NewReader(w.backups[n]), restored)
+		w.log("backup %d is restored", backup)
 	}
-	if err := cmp.Or(err, first.disk.Import(dir)); err != nil {
+	first, err := w.restoreMember(survivor, w.backups[backup], w.rng.IntN(2) == 0)
+	if err != nil {
 		return err
 	}
 	for _, m := range w.all() {
@@ -421,6 +413,23 @@ func (w *World) rebuild(d disaster, survivor *member) error {
 	w.runLastPayments()
 	w.logDisasterEvent(restoredAgain)
 	return w.rebuild(d, nil)
+}
+
+// restoreMember returns a member with a new disk, from a survivor or else from a backup.
+func (w *World) restoreMember(survivor *member, backup []byte, downFor bool) (*member, error) {
+	dir, err := os.MkdirTemp(w.plan.RestoreIn, "")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	m := &member{id: cmp.Or(survivor, w.all()[0]).id, dir: dir, disk: w.newDisk("rebuilt")}
+	restored := txn.Restored{Epoch: uint64(time.Now().UnixMilli()), Until: txn.Time(time.Now().UnixNano()).Add(between(w.rng, 0, time.Second))}
+	if survivor != nil {
+		err = cmp.Or(survivor.disk.Export(dir), m.recover(restored, downFor))
+	} else {
+		err = m.restore(bytes.NewReader(backup), restored, downFor)
+	}
+	return m, cmp.Or(err, m.disk.Import(dir))
 }
 
 // settleDisaster decides what is unresolved, and waits until the scan and all payments have finished.

@@ -180,7 +180,7 @@ func (w *World) dismissLostLog() {
 	}
 }
 
-// actDuringOutage lets time pass while the operator acts.
+// actDuringOutage lets time pass while the operator acts and leaders fail.
 func (w *World) actDuringOutage(d disaster) {
 	acts := slices.DeleteFunc(slices.Clone(operatorActs), func(act string) bool {
 		return !d.has(act) || act == dismisses && d.loss != restartedAll && !w.rolledBack.Load()
@@ -188,6 +188,11 @@ func (w *World) actDuringOutage(d disaster) {
 	for end := time.Now().Add(d.outage); time.Now().Before(end); w.sleep(between(w.rng, 0, d.outage/4)) {
 		if len(acts) > 0 {
 			w.act(acts[w.rng.IntN(len(acts))])
+		}
+		if leader := w.leader(); leader != nil && w.rng.IntN(12) == 0 { // Its successor must inherit its doubts.
+			w.log("%s crashes", leader.member.id)
+			w.crash(leader)
+			w.restartIfDown(leader.member)
 		}
 	}
 }

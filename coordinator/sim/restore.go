@@ -64,7 +64,7 @@ func (w *World) restoreBank() error {
 	}
 	last := leader.node.Machine.Cluster()
 	restored := txn.Restored{Epoch: last.Epoch + 100, Until: last.Now.Add(time.Hour)}
-	if err := m.restore(&backup, restored); err != nil {
+	if err := m.restore(&backup, restored, restored.Epoch%2 == 0); err != nil {
 		return err
 	}
 	// The node's clock may not have reached restored.Until when clients with faster clocks submit again.
@@ -95,31 +95,31 @@ func (w *World) hasPreparedBatch() bool {
 	return false
 }
 
-func (m *member) restore(backup io.Reader, r txn.Restored) error {
+func (m *member) restore(backup io.Reader, r txn.Restored, downFor bool) error {
 	return cluster.Restore(m.dir, func(historyDir string, write func(cluster.SingleNode) error) (err error) {
 		state := fsm.New(fsm.Options{})
 		if err := state.OpenHistory(fsm.HistoryOptions{Dir: historyDir}); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, state.CloseHistory()) }()
-		if err := cmp.Or(state.Restore(io.NopCloser(backup)), reopen(state, r)); err != nil {
+		if err := cmp.Or(state.Restore(io.NopCloser(backup)), reopen(state, r, downFor)); err != nil {
 			return err
 		}
 		return write(cluster.SingleNode{ID: m.id, RaftAddress: clustertest.Address(m.id), Term: r.Epoch, Index: state.AppliedIndex(), State: state})
 	}, hclog.NewNullLogger())
 }
 
-// reopen acts as if the operator had passed --down-for in half of the restores.
-func reopen(state *fsm.Machine, r txn.Restored) error {
+// reopen does what a restore does, with or without --down-for.
+func reopen(state *fsm.Machine, r txn.Restored, downFor bool) error {
 	err := state.Reopen(r)
-	if r.Epoch%2 == 0 {
+	if downFor {
 		state.DismissOldCluster()
 	}
 	return err
 }
 
 // recover does what decree cluster recover does.
-func (m *member) recover(r txn.Restored) (err error) {
+func (m *member) recover(r txn.Restored, downFor bool) (err error) {
 	s, _, err := cluster.OpenSurvivor(m.dir, hclog.NewNullLogger())
 	if err != nil {
 		return err
@@ -133,7 +133,7 @@ func (m *member) recover(r txn.Restored) (err error) {
 		return err
 	}
 	state.Doubt(state.Index())
-	if err := reopen(state.Machine, r); err != nil {
+	if err := reopen(state.Machine, r, downFor); err != nil {
 		return err
 	}
 	_, err = s.Recover(func(historyDir string, write func(cluster.SingleNode) error) error {

@@ -85,19 +85,43 @@ func (w *World) cutSite(s *site, d disaster, cut bool) {
 	}
 }
 
-// runLiveCopy starts a cluster on copies of the snapshots. It keeps running until the disaster is over.
-func (w *World) runLiveCopy(d disaster, snapshots map[*member]*clustertest.Disk) {
+// newCopy returns a site on copies of the snapshots, or a rehearsal that has restored the last backup.
+func (w *World) newCopy(d disaster, snapshots map[*member]*clustertest.Disk) *site {
 	s := &site{name: "the copy", disks: map[string]*clustertest.Disk{}}
 	for m, disk := range snapshots {
 		s.disks[m.id] = disk.Copy("copy of " + m.id)
 	}
-	w.liveCopy = s
+	if !d.has(rehearsal) || len(w.backups) == 0 {
+		return s
+	}
+	first, err := w.restoreMember(nil, w.backups[len(w.backups)-1], false)
+	if err != nil {
+		w.violation("restore for a rehearsal: %v", err)
+		return s
+	}
+	s.name = "the rehearsal"
+	for id := range s.disks {
+		s.disks[id] = w.newDisk("empty " + id)
+	}
+	s.disks[first.id] = first.disk
+	return s
+}
+
+// runLiveCopy starts a copy of the cluster, which keeps running until the disaster is over.
+func (w *World) runLiveCopy(d disaster, snapshots map[*member]*clustertest.Disk) {
 	if d.has(lateCopy) {
 		w.commitPayment(false, ledgerNames...)
 	}
+	s := w.newCopy(d, snapshots)
+	w.liveCopy = s
 	w.cutSite(s, d, true)
 	w.startSite(s)
-	w.sleep(time.Second) // The txids that follow are newer than its start, although clients' clocks differ.
+	w.sleep(1500 * time.Millisecond) // The txids that follow are newer than its start, although clients' clocks differ.
+	if at := s.leader(); at != nil && d.has(copyFailover) {
+		w.log("%s changes its leader", s.name)
+		w.transfer(at)
+		w.sleep(electionWait)
+	}
 
 	// The copy finds prepared branches that its log lacks, with or without a commit from after its start.
 	if w.rng.IntN(2) == 0 {
@@ -119,6 +143,9 @@ func (w *World) runLiveCopy(d disaster, snapshots map[*member]*clustertest.Disk)
 		w.startSite(s)
 	}
 	if d.has(lateCopy) {
+		if d.has(rehearsal) { // It has adopted the earlier commits, so only its search for stray rows shows it the later ones.
+			w.sleep(6 * time.Second)
+		}
 		w.inquireAtCopy(s)
 	}
 	w.cutSite(s, d, false)
