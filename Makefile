@@ -41,7 +41,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable differential serializable-bench check-bench overload-bench batch-bench release-bench release-data failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable differential serializable-bench check-bench overload-bench batch-bench release-bench release-data failovers sim sim-disasters model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -123,6 +123,9 @@ failovers: ## simulate 1,000,000 failovers (FAILOVERS) of the pure protocol
 sim: ## simulate 50,000 failovers (FAILOVERS) of whole clusters and check every history
 	cd coordinator/sim && $(GO) test -vet=off -run TestFailovers -timeout 2h -sim.failovers=$(or $(FAILOVERS),50000) $(if $(SEED),-sim.seed=$(SEED))
 
+sim-disasters: ## simulate 1,000 clusters (WORLDS) that each go through two drawn disasters, and audit their databases
+	cd coordinator/sim && $(GO) test -vet=off -run TestCommitsSurviveDisasters -timeout 2h -sim.disasters=$(or $(WORLDS),1000) $(if $(SEED),-sim.seed=$(SEED))
+
 fuzz: ## fuzz every target for FUZZTIME (30s) each, and print a table
 	scripts/fuzz.sh
 
@@ -183,8 +186,8 @@ bank-batches: databases ## batch transfers on a hot account through 50 failovers
 chaos: disasters ## after make disasters, inject faults at every protocol step for 500 failovers, and audit the result
 	scripts/chaos.sh --failovers 500 $(CHAOS)
 
-disasters: databases ## roll back one, two and all data directories under load, and restore an old backup
-	$(TEST) -count=1 -parallel 3 -timeout $(TIMEOUT) $(DISASTERS)
+disasters: databases ## roll back or lose data directories under load, with drawn pauses, outages, copies and operators (ROUNDS=5 SEED=2)
+	$(TEST) -count=1 -parallel 3 -timeout $(TIMEOUT) $(DISASTERS) -disasters.rounds=$(or $(ROUNDS),1) $(if $(SEED),-disasters.seed=$(SEED))
 
 drill: databases ## lose all disks 100,000 commits after a backup and time the restore, then repeat it at ten times that size
 	$(GO) test -vet=off -count=1 -v -timeout 60m -run Drill $(DISASTERS) -drill.commits=100000 -drill.bulk=900000 $(DRILL)

@@ -14,7 +14,7 @@ export CI=true DECREE_TEST_FULL=1
 export DECREE_TEST_SEED=${DECREE_TEST_SEED:-$((RANDOM * 32768 + RANDOM + 2))}
 export RAPID_SEED=$DECREE_TEST_SEED
 # A record stands for a whole step, so the Makefile's variables that select a part of one do not apply.
-unset MAKEFLAGS DBA DRILL FAILOVERS KUBERNETES LOADS ORM PAGE RELEASE SEED SERVER
+unset MAKEFLAGS DBA DRILL FAILOVERS KUBERNETES LOADS ORM PAGE RELEASE ROUNDS SEED SERVER WORLDS
 
 step check-generated 'the generated code matches the .proto files'
 step packages 'go install, and the Debian package under systemd'
@@ -28,6 +28,8 @@ step orm-oldest 'the same libraries with the oldest languages and ORMs that they
 step messages '20,000 ordered messages to each broker, while it and the leader are killed, and three Kafka brokers'
 step failovers '250,000 failovers of the pure protocol' make failovers FAILOVERS=250000
 step sim '50,000 failovers of simulated clusters'
+step sim-disasters '2,000 drawn disasters of simulated clusters'
+step disasters '20 drawn disasters of real nodes and databases' make disasters ROUNDS=5
 step model 'every state of the Spin model'
 step mutants 'the tests catch every mutant' make mutants MUTANTS='-j 2'
 step chaos 'rolled-back and lost disks, and every fault at every protocol step, with both log stores, until 500 leaders have failed' make chaos CHAOS="--seed $DECREE_TEST_SEED"

@@ -20,12 +20,19 @@
 // Replaying the committed transfers one by one must give the balances, the clients' results and
 // the order of the messages. TestBatchesMeetEveryFeature also restores such worlds from backups.
 //
-// The databases keep marker rows, and none of those worlds may halt or report a lost log (R19).
+// The databases keep marker rows. None of those worlds may halt, report a lost log or pause a participant, even when
+// all nodes restart while a database is down (R19).
 //
-// TestCommitsSurviveDisasters runs -sim.disasters worlds that roll back one, two or all disks, or lose them all. An
-// operator recovers a node or restores any earlier backup, while leaders crash, a database is down and clients
-// retry. No commit may be reported as aborted, undone or repeated. New keys must then commit, except in every
-// fifth world, whose databases have deleted rows that the scan needs.
+// TestCommitsSurviveDisasters runs -sim.disasters worlds with two disasters each. A disaster rolls back one, two or all
+// disks, loses them all, or only restarts all nodes. Its circumstances are drawn independently: paused and unreachable
+// databases, a live copy or a rehearsal, a new empty cluster, and an operator who decides, accepts keys or dismisses
+// the loss without waiting. -sim.without leaves some of them out, which shows the ones that a failure needs. An
+// operator then recovers a node or restores any earlier backup, while leaders crash and clients retry.
+//
+// That audit reads the ledgers, whether or not the cluster can. No commit may be reported as aborted, undone or
+// repeated. A forced abort excuses the abort of that commit, but not a second run, and a dismissal excuses the payments
+// of its own disaster. A copy must never raise a fence. New keys must then commit, except after a dismissal and in
+// every fifth world, whose databases have deleted rows that the scan needs.
 //
 // Clients also run consistent reads at any node that believes that it is the leader. A successful read must
 // have seen exactly the commits up to its position, which must cover every commit that a client had learned of

@@ -204,7 +204,7 @@ func runWorld(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {
 			replay = fmt.Sprintf("go test ./coordinator/sim -run %s -sim.seed=%d", t.Name(), p.Seed)
 		}
 		if p.Disasters > 0 {
-			replay = fmt.Sprintf("go test ./coordinator/sim -run TestCommitsSurviveDisasters -sim.seed=%d -sim.disasters=1", p.Seed)
+			replay = fmt.Sprintf("go test ./coordinator/sim -run TestCommitsSurviveDisasters -sim.seed=%d -sim.disasters=1 -sim.without=%q", p.Seed, strings.Join(p.Without, ","))
 		}
 		dir := artifactDir(t, p.Seed)
 		if err := w.Save(dir, replay); err != nil {

@@ -20,7 +20,7 @@ import (
 var (
 	rounds  = flag.Int("disasters.rounds", 1, "how often TestDrawnDisasters draws each loss")
 	seed    = flag.Uint64("disasters.seed", testseed.Get(), "the seed of the first round")
-	without = flag.String("disasters.without", "paused,unreachable,hasty,copy", "comma-separated circumstances to leave out")
+	without = flag.String("disasters.without", "", "comma-separated circumstances to leave out")
 )
 
 // What happens to the nodes' volumes.
@@ -134,7 +134,7 @@ func (w *world) survive(d disaster) {
 		}
 	})
 	for _, name := range d.unread {
-		if d.has(paused) {
+		if d.has(paused) { // This time it must succeed.
 			poll.NoError(w.t, name+" to be resumed", func() error { return w.tryDecree("participant", "resume", name) })
 		}
 	}
