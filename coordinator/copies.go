@@ -18,10 +18,9 @@ import (
 // errShared is the error for a write to a database at which another copy of the cluster commits.
 var errShared = errors.New("another copy of this cluster commits in this database; see decree status")
 
-// mayBeCopy reports whether the term began with a full restart of a cluster that has run before.
-func (c *logChecks) mayBeCopy() bool {
-	return c.state.Checked != c.t.epoch && c.state.Stopped != 0 && !c.t.cfg.WarnOfLostLog
-}
+// mayBeCopy reports whether a cluster that has run before had begun no transaction between its last full restart and
+// this term.
+func (c *logChecks) mayBeCopy() bool { return c.dormant && !c.t.cfg.WarnOfLostLog }
 
 // unused reports whether the cluster may be a copy that no request has told to use the participant. mu is held.
 func (q *participantQueue) unused() bool { return !q.requested && q.t.logChecks.mayBeCopy() }

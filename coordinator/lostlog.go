@@ -23,6 +23,8 @@ type RecoveryState interface {
 	Recovery() txn.Recovery
 	// ForgottenRun returns a transaction for which [txn.Transaction.BlocksKey] is true, or nil.
 	ForgottenRun(owner txn.Owner, key string) *txn.Transaction
+	// BeganSince reports whether a request has begun a transaction after a time. It may read the history.
+	BeganSince(txn.Time) bool
 	// Record logs a command in an epoch, and returns once it is applied. Its errors are those of a Log.
 	Record(ctx context.Context, epoch uint64, c txn.RecoveryCommand) error
 }
@@ -41,6 +43,7 @@ type logChecks struct {
 	cluster    txn.Cluster
 	state      txn.Recovery
 	registered []string // the databases, sorted
+	dormant    bool     // see mayBeCopy
 
 	unread atomic.Value // the result of UnreadDatabases
 
@@ -63,6 +66,7 @@ type reading struct {
 
 func newLogChecks(t *term) *logChecks {
 	c := &logChecks{t: t, cluster: t.view.Cluster(), state: t.recoveryState(), registered: t.databaseNames()}
+	c.dormant = c.state.Stopped != 0 && (c.state.Checked != t.epoch || !t.cfg.Recovery.BeganSince(c.state.Restarted))
 	c.pending = slices.ContainsFunc(c.registered, func(name string) bool { return c.checkOf(name).Required() })
 	return c
 }

@@ -51,6 +51,8 @@ func (*oneRow) Traits() participants.Traits { return participants.Traits{Markers
 
 func (*oneRow) ForgottenRun(txn.Owner, string) *txn.Transaction { return nil }
 
+func (*oneRow) BeganSince(txn.Time) bool { return true }
+
 func (x *oneRow) AllowsEvidence() bool { return !x.upgrading }
 
 func (*oneRow) TryToAllowEvidence(context.Context) {}

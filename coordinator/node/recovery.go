@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -38,6 +39,12 @@ func (s recoveryState) TryToAllowEvidence(ctx context.Context) {
 func (s recoveryState) DecidedWithoutBranches(before txn.TxID) ([]*txn.Transaction, txn.TxID) {
 	page, next, _ := s.List(fsm.Query{Before: before, Limit: 1000, Match: (*txn.Transaction).MayHaveMoreBranches})
 	return page, next
+}
+
+// BeganSince looks only at the newest txids. If it misses a transaction, the leader is cautious until the next request.
+func (s recoveryState) BeganSince(at txn.Time) bool {
+	newest, _, _ := s.List(fsm.Query{Limit: 16})
+	return slices.ContainsFunc(newest, func(tx *txn.Transaction) bool { return tx.Staged.At > at && !tx.Tombstone() && !tx.Recovered })
 }
 
 // dismissed names each kind of dismissal in the audit trail.

@@ -167,6 +167,8 @@ func TestIdleCopyLeavesNewBranchesAloneAndHaltsAtTheFirstCommit(t *testing.T) {
 		x.restart()
 		x.stage("billing", newID())
 		x.wantHeld("billing", 1)
+		x.lead(x.follower())
+		x.wantHeld("billing", 1)
 		x.setTable("orders", markerTable{stray: newID()})
 		x.wantHalted(true, 1)
 		if err := x.leader(nil).Dismiss(x.ctx(), fsm.Operator{}, txn.DismissFindings, false); !errors.Is(err, coordinator.ErrUnsafeDismissal) {
