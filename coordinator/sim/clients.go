@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
@@ -281,7 +282,9 @@ func (c *client) callLeader(ctx context.Context, call nodeCall) (coordinator.Res
 		var r coordinator.Result
 		if n != nil {
 			led := n.Coordinator.Leads()
-			r, err = call(ctx, n)
+			if r, err = call(ctx, n); awaitsDatabase(err) {
+				err = fmt.Errorf("%w: %v", coordinator.ErrNotLeader, err) // Either means that nothing was written.
+			}
 			if led && errors.Is(err, coordinator.ErrNotLeader) && c.rng.IntN(2) == 0 {
 				return r, where, err
 			}
@@ -291,6 +294,12 @@ func (c *client) callLeader(ctx context.Context, call nodeCall) (coordinator.Res
 		}
 		c.pause(ctx)
 	}
+}
+
+// awaitsDatabase reports whether a request was refused because a database has been unread since a full restart.
+func awaitsDatabase(err error) bool {
+	busy, ok := errors.AsType[*coordinator.BusyError](err)
+	return ok && strings.Contains(busy.What, "has not been read since the cluster restarted")
 }
 
 func (c *client) pick() (*node.Node, string) {

@@ -12,7 +12,7 @@ import (
 
 var (
 	disasterWorlds = flag.Int("sim.disasters", 4, "how many worlds TestCommitsSurviveDisasters runs")
-	without        = flag.String("sim.without", "failover", "leave out the circumstances of disasters that contain one of these comma-separated texts")
+	without        = flag.String("sim.without", "", "leave out the circumstances of disasters that contain one of these comma-separated texts")
 )
 
 const disastersPerWorld = 2
@@ -44,12 +44,13 @@ func TestCommitsSurviveDisasters(t *testing.T) {
 // Each of these worlds has once shown a fault. The omitted circumstances would have shown another one first.
 func TestDisasterRegressions(t *testing.T) {
 	for name, p := range map[string]Plan{
-		"a commit is aborted while its witness is down": {Seed: 11, Without: []string{"copy", "empty"}},
-		"an operator aborts a commit":                   {Seed: 57, Without: []string{"copy", "empty"}},
-		"a key runs again after a forced abort":         {Seed: 22, Without: []string{"copy", "empty", "tried"}},
-		"an empty cluster gets the ledgers":             {Seed: 3, Without: []string{"copy"}},
-		"an idle copy fences the cluster":               {Seed: 14, Without: []string{"failover"}},
-		"a copy reports a commit as aborted":            {Seed: 15, Without: []string{"failover"}},
+		"a commit is aborted while its witness is down":    {Seed: 11, Without: []string{"copy", "empty"}},
+		"an operator aborts a commit":                      {Seed: 57, Without: []string{"copy", "empty"}},
+		"a key runs again after a forced abort":            {Seed: 22, Without: []string{"copy", "empty", "tried"}},
+		"an empty cluster gets the ledgers":                {Seed: 3, Without: []string{"copy"}},
+		"an idle copy fences the cluster":                  {Seed: 14},
+		"a copy reports a commit as aborted":               {Seed: 15},
+		"an idle copy fences the cluster after a failover": {Seed: 33, Without: []string{"rehearsal", "empty"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
