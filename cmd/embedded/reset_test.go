@@ -31,7 +31,12 @@ func TestTemporaryClusterContinuesAfterASuiteResetsItsSchema(t *testing.T) {
 				"TRUNCATE paid; TRUNCATE decree_branch; TRUNCATE decree_fence; TRUNCATE " + db.table,
 			} {
 				check(t, o.server.Exec(t.Context(), o.database, reset))
-				_, err := c.PutParticipant(t.Context(), registered)
+				// decree participant apply repeats only a registration whose check fails. PostgreSQL's tables work when they are empty.
+				checked, err := c.CheckParticipant(t.Context(), "orders")
+				if check(t, err); checked.GetReachable() && driver == "mysql" {
+					t.Errorf("the check passes after %s", reset)
+				}
+				_, err = c.PutParticipant(t.Context(), registered)
 				check(t, err)
 				_, err = c.VerifyParticipant(t.Context(), "orders") // This would pause another cluster.
 				check(t, err)

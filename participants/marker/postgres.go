@@ -100,7 +100,7 @@ type Postgres struct {
 	// NULL if the server no longer knows. It returns no row without a note. Argument:
 	// [Branch.PostgresNoteKey].
 	NotedStatus string
-	// Restored writes the row of [RestoredKey]. Its digest is the OID of decree_schema, by which Identifiers tells
+	// Restored writes the row of [RestoredKey]. Its digest is the OID of decree_schema, by which Identifiers distinguishes
 	// the tables that decree has created from those of a dump. Argument: the time.
 	Restored string
 	// Identifiers returns the file number of decree_branch, which a rewrite changes too, and the OID of decree_schema. That is

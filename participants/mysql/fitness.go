@@ -42,6 +42,10 @@ func (p *participant) CheckFitness(ctx context.Context) (found []participants.Fi
 		if err := p.checkTables(ctx, s); err != nil {
 			return err
 		}
+		// An open session outlives a TRUNCATE of the identity, and apply restores it only if this check fails.
+		if _, err := p.pool.dialer.identityAt(ctx, s); err != nil {
+			return err
+		}
 		if err := s.checkReplicas(ctx); err != nil {
 			return err
 		}

@@ -65,7 +65,7 @@ func participantResumeCommand(env *cli.Env) *cobra.Command {
 If commits are lost, it still ends the pause, and exits with code 7. If the participant is
 unreachable, or the check takes longer than two minutes or --request-timeout, the pause continues.
 
-decree pauses a database by itself when a restore replaces its marker tables. Resume it once the
+decree pauses a database automatically when a restore replaces its marker tables. Resume it once the
 restore is complete. If you have refreshed it on purpose, as with a staging database, add
 --accept-contents, and decree gives up the earlier commits instead of reporting them as damage.`,
 		Example: `  decree participant resume orders
