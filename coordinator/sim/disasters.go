@@ -103,7 +103,7 @@ func (w *World) runDisaster(d disaster) (err error) {
 // takeSnapshots takes a backup and copies all disks, usually in the middle of a burst.
 func (w *World) takeSnapshots(d disaster) map[*member]*clustertest.Disk {
 	w.runPayments()
-	if d.has(earlyCopy) { // With unfinished work, it could not be told from the cluster after a restart.
+	if d.has(earlyCopy) { // With unfinished work, it would look like the cluster after a restart.
 		w.clients.Wait()
 		w.settleBank()
 		w.sleep(time.Second)

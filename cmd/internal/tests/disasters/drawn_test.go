@@ -147,7 +147,7 @@ func (w *world) survive(d disaster) {
 func (w *world) takeSnapshots(d disaster, backup string) (stopTraffic func()) {
 	stop := w.startTraffic()
 	w.awaitCommits(someCommits)
-	if d.has(liveCopy) { // With unfinished work, it could not be told from the cluster after a restart.
+	if d.has(liveCopy) { // With unfinished work, it would look like the cluster after a restart.
 		stop()
 		w.settle()
 	}
