@@ -49,18 +49,27 @@ func (s *markerScan) beforeDecisions(ctx context.Context, commands []txn.Command
 	return s.adopt(proven)
 }
 
-// readRows reads one transaction's marker rows unless the scan has finished, and returns the knowledge for its txid.
-// It skips the databases in failed, and adds those that fail.
+// readRows reads one transaction's marker rows wherever the scan may have missed one, and returns the knowledge for its
+// txid. It skips the databases in failed, and adds those that fail.
 func (s *markerScan) readRows(ctx context.Context, id txn.TxID, failed map[string]error) (k recovery.Knowledge, rows Unresolved) {
 	t := s.t
 	t.mu.Lock()
 	k = t.knowledge(recovery.Question{ID: id})
 	t.mu.Unlock()
+	tx, known := t.view.Transaction(id)
+	if cluster := t.view.Cluster(); known && cluster.Held(tx) && t.recoveryState().Scan.Active(cluster) {
+		// A commit that the old cluster sent before the fence can take effect after the scan has seen its branch as prepared.
+		for _, b := range tx.Branches {
+			if t.hasMarkers(b.Participant) {
+				k.Witnesses = append(k.Witnesses, recovery.Witness{Name: b.Participant, Doubts: recovery.Doubts{Unscanned: true}})
+			}
+		}
+	}
 	if !t.view.Cluster().Lost(id) || !slices.ContainsFunc(k.Witnesses, func(w recovery.Witness) bool { return w.Unscanned || w.Unfenced }) {
 		return k, rows
 	}
 	names := t.databaseNames()
-	if tx, known := t.view.Transaction(id); known && tx.State == txn.Preparing { // Its branches are all known.
+	if known && tx.State == txn.Preparing { // Its branches are all known.
 		names = slices.DeleteFunc(names, func(name string) bool { return tx.Branch(name) == 0 })
 	}
 	var mu sync.Mutex // guards rows and failed

@@ -150,6 +150,25 @@ func TestRowThatIsReadAfterAForcedAbortIsDamageAndBlocksItsKey(t *testing.T) {
 	})
 }
 
+func TestAbortAfterTheScanDoesNotOverruleALateCommit(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		restore, resumeOrders, resumeBilling := x.backUp(), x.stallCommits("orders"), x.stallCommits("billing")
+		late := x.mustCommit("late", "orders", "billing")
+		x.stopAll()
+		resumeOrders()
+		resumeBilling()
+		restore()
+		x.awaitScan()
+		x.setTable("orders", hangs)
+		_, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: late, Decision: txn.Abort}}, false)
+		if !errors.Is(err, txn.ErrLost) {
+			t.Errorf("got %v; want a refusal while orders cannot be read", err)
+		}
+		x.setTable("orders", markerTable{stray: late})
+		x.wantDecided(late, txn.Abort, txn.Commit)
+	})
+}
+
 func TestBranchIsNoLongerLeftToAnOperatorOnceItsCommitIsAdopted(t *testing.T) {
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		restore, resume := x.backUp(), x.stallCommits("billing")
