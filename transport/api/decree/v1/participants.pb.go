@@ -41,7 +41,7 @@ type Participant struct {
 	PausedSince *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=paused_since,json=pausedSince,proto3" json:"paused_since,omitempty"`
 	// True from when decree finds that a restore has replaced the database's marker tables
 	// until Resume. The participant is paused meanwhile. Output only.
-	TablesReplaced bool `protobuf:"varint,9,opt,name=tables_replaced,json=tablesReplaced,proto3" json:"tables_replaced,omitempty"`
+	TablesReplaced *bool `protobuf:"varint,9,opt,name=tables_replaced,json=tablesReplaced,proto3,oneof" json:"tables_replaced,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -133,8 +133,8 @@ func (x *Participant) GetPausedSince() *timestamppb.Timestamp {
 }
 
 func (x *Participant) GetTablesReplaced() bool {
-	if x != nil {
-		return x.TablesReplaced
+	if x != nil && x.TablesReplaced != nil {
+		return *x.TablesReplaced
 	}
 	return false
 }
@@ -1197,7 +1197,7 @@ var File_decree_v1_participants_proto protoreflect.FileDescriptor
 
 const file_decree_v1_participants_proto_rawDesc = "" +
 	"\n" +
-	"\x1cdecree/v1/participants.proto\x12\tdecree.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc6\x02\n" +
+	"\x1cdecree/v1/participants.proto\x12\tdecree.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdf\x02\n" +
 	"\vParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06driver\x18\x02 \x01(\tR\x06driver\x12/\n" +
@@ -1208,8 +1208,9 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"unfinished\x12\x1a\n" +
 	"\bidentity\x18\x06 \x01(\tR\bidentity\x12\x1a\n" +
 	"\bwarnings\x18\a \x03(\tR\bwarnings\x12=\n" +
-	"\fpaused_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vpausedSince\x12'\n" +
-	"\x0ftables_replaced\x18\t \x01(\bR\x0etablesReplaced\"x\n" +
+	"\fpaused_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vpausedSince\x12,\n" +
+	"\x0ftables_replaced\x18\t \x01(\bH\x00R\x0etablesReplaced\x88\x01\x01B\x12\n" +
+	"\x10_tables_replaced\"x\n" +
 	"\n" +
 	"PutRequest\x128\n" +
 	"\vparticipant\x18\x01 \x01(\v2\x16.decree.v1.ParticipantR\vparticipant\x12\x16\n" +
@@ -1367,6 +1368,7 @@ func file_decree_v1_participants_proto_init() {
 	if File_decree_v1_participants_proto != nil {
 		return
 	}
+	file_decree_v1_participants_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
