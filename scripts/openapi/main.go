@@ -17,12 +17,14 @@ import (
 	"go.yaml.in/yaml/v3"
 	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/pluginpb"
 )
 
 func main() {
 	var flags flag.FlagSet
 	routes := flags.String("routes", "gateway.yaml", "the file with the HTTP routes")
 	protogen.Options{ParamFunc: flags.Set}.Run(func(plugin *protogen.Plugin) error {
+		plugin.SupportedFeatures = uint64(pluginpb.CodeGeneratorResponse_FEATURE_PROTO3_OPTIONAL)
 		d := &document{
 			methods: map[protoreflect.FullName]*protogen.Method{},
 			schemas: schemas{made: map[string]object{"Error": errorSchema}, enums: map[protoreflect.Name]*protogen.Enum{}},
