@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -123,10 +124,9 @@ func (w *World) abortCommit(force bool) {
 		return
 	}
 	id := ids[w.rng.IntN(len(ids))]
-	what, before := "aborts ", w.isForced(id)
+	what, undo := "aborts ", func() {}
 	if force {
-		what = "forces the abort of "
-		w.setForced(id, true)
+		what, undo = "forces the abort of ", w.markForced(id)
 	}
 	w.operate(what+id.String(), func(ctx context.Context, at *process) error {
 		decided, err := at.node.Coordinator.Arbitrate(ctx, []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}}, force)
@@ -136,25 +136,31 @@ func (w *World) abortCommit(force bool) {
 			w.violation("an operator has aborted %s without force, although it has a committed row", id)
 		case aborted && force:
 			w.countDisasterEvent(commitAborted)
-		case force && !before && (err == nil || errors.Is(err, txn.ErrNotLost) || errors.Is(err, txn.ErrLost)):
-			w.setForced(id, false)
+		case err == nil, errors.Is(err, txn.ErrNotLost), errors.Is(err, txn.ErrLost):
+			undo()
 		}
 		return err
 	})
 }
 
-// setForced marks a transaction, and its members if it is a batch.
-func (w *World) setForced(id txn.TxID, forced bool) {
+// markForced marks a transaction, and its members if it is a batch.
+func (w *World) markForced(id txn.TxID) (undo func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	before := maps.Clone(w.forced)
 	for _, l := range w.bank.ledgers {
 		for _, r := range l.wal {
 			for _, m := range r.markers() {
 				if r.txid == id || m.txid == id {
-					w.forced[m.txid] = forced
+					w.forced[m.txid] = true
 				}
 			}
 		}
+	}
+	return func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.forced = before
 	}
 }
 
