@@ -206,8 +206,9 @@ func (t *term) checkNonePrepared(ctx context.Context, name string) error {
 }
 
 // Reconnect opens new connections to some paused participants, and checks the commits of those that are databases. The
-// result is nil if none is. Errors are ErrNotLeader and ErrUnverified.
-func (c *Coordinator) Reconnect(ctx context.Context, names []string) (total *Verification, err error) {
+// result is nil if none is. With a newcomer, it refuses a database that a registration would refuse for another cluster's
+// commits. Errors are ErrNotLeader and ErrUnverified.
+func (c *Coordinator) Reconnect(ctx context.Context, names []string, newcomer *participants.Newcomer) (total *Verification, err error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return nil, err
@@ -218,7 +219,7 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string) (total *Ver
 	}
 	defer t.connect(names...)()
 	for _, name := range names {
-		if err := t.checkUsable(ctx, name); err != nil {
+		if err := t.checkUsable(ctx, name, newcomer); err != nil {
 			return nil, err
 		}
 	}
@@ -244,9 +245,17 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string) (total *Ver
 	return total, t.checks.editLineages(ctx, names, commitcheck.EndRestore)
 }
 
-// checkUsable runs a participant's check.
-func (t *term) checkUsable(ctx context.Context, name string) error {
+// checkUsable runs a participant's check, and looks for other clusters' commits unless newcomer is nil.
+func (t *term) checkUsable(ctx context.Context, name string, newcomer *participants.Newcomer) error {
 	_, err := t.Check(ctx, name)
+	if err == nil && newcomer != nil {
+		err = t.queueFor(name).driver.call(ctx, func(p participants.Participant) error {
+			if checker, ok := p.(participants.ClusterChecker); ok {
+				return checker.CheckClusters(ctx, newcomer)
+			}
+			return nil
+		})
+	}
 	switch {
 	case t.ctx.Err() != nil:
 		return ErrNotLeader

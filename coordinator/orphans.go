@@ -50,7 +50,7 @@ type leftBranch struct {
 // The reasons for which a branch is left to an operator.
 const (
 	leftToOtherGroup = "it belongs to another group"
-	leftUnresolved   = "its outcome has expired or was lost (see decree tx unresolved)"
+	leftUnresolved   = "its outcome has expired or was lost (see decree tx unresolved, and then run decree tx decide)"
 	leftContradicted = "an operator resolved it against the decision"
 	leftShared       = "this restored cluster has not used the participant yet (unless this is a rehearsal, run decree tx decide --all --as evident)"
 	leftRepaired     = "an operator has already repaired its lost commit; roll it back if this database has that repair"

@@ -11,7 +11,7 @@ import (
 )
 
 // OtherCluster is the name of the finding that a database has another cluster's recent commits. It is followed by that
-// cluster's ID. Only Probe reports it, because a cluster that appears later must not stop this one.
+// cluster's ID. Only Probe and [ClusterChecker] report it, because a cluster that appears later must not stop this one.
 const OtherCluster = "other-cluster"
 
 // sampledCommits is how many of another cluster's newest commits are examined. Keys are spread evenly over the slots of
@@ -28,6 +28,12 @@ type Newcomer struct {
 	// A commit is recent, which means that its key may still be retried, for Retention after its txid's time.
 	Now       txn.Time
 	Retention time.Duration
+}
+
+// ClusterChecker is implemented by the participants whose Probe uses a [Newcomer].
+type ClusterChecker interface {
+	// CheckClusters repeats that part of Probe, after a restore may have brought another cluster's marker rows. It writes nothing.
+	CheckClusters(ctx context.Context, n *Newcomer) error
 }
 
 // ClusterReader reads the marker tables of a database that is not registered yet.

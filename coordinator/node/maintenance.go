@@ -45,7 +45,7 @@ func (n *Node) Resume(ctx context.Context, by fsm.Operator, name string, how coo
 	case how == coordinator.SkipCheck:
 		err = n.Coordinator.ForgetTables(ctx, names)
 	default:
-		found, err = n.Coordinator.Reconnect(ctx, names)
+		found, err = n.Coordinator.Reconnect(ctx, names, n.newcomer(""))
 	}
 	if err != nil || !changes {
 		return nil, found, err
@@ -67,7 +67,7 @@ func (n *Node) acceptContents(ctx context.Context, by fsm.Operator, name string)
 	if err := n.Coordinator.GiveUpCommits(ctx, names); err != nil {
 		return err
 	}
-	if _, err = n.Coordinator.Reconnect(ctx, names); !errors.Is(err, coordinator.ErrUnverified) {
+	if _, err = n.Coordinator.Reconnect(ctx, names, nil); !errors.Is(err, coordinator.ErrUnverified) {
 		return err
 	}
 	for _, name := range names {
@@ -76,7 +76,7 @@ func (n *Node) acceptContents(ctx context.Context, by fsm.Operator, name string)
 			return err
 		}
 	}
-	_, err = n.Coordinator.Reconnect(ctx, names)
+	_, err = n.Coordinator.Reconnect(ctx, names, nil)
 	return err
 }
 

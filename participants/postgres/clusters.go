@@ -7,6 +7,13 @@ import (
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
+// CheckClusters implements [participants.ClusterChecker].
+func (p *participant) CheckClusters(ctx context.Context, n *participants.Newcomer) error {
+	return p.withSession(ctx, func(s *session) error {
+		return (&inspection{session: s, cfg: p.cfg, sql: p.sql, identity: p.registration.Identity}).checkClusters(ctx, n)
+	})
+}
+
 // checkClusters refuses a database in which other clusters' keys could commit again. The marker tables must exist.
 func (i *inspection) checkClusters(ctx context.Context, n *participants.Newcomer) error {
 	found, err := n.Findings(ctx, i.identity, i)

@@ -88,10 +88,14 @@ func leftPrepared(l *decreev1.Load) Trouble {
 	if n := l.GetLeftPrepared(); n > 1 {
 		what = fmt.Sprintf("%d prepared branches that decree will not end. The oldest is ", n)
 	}
+	remedy := "Look up the outcome with decree tx show TXID, and commit or roll back the branch at the participant."
+	if strings.Contains(l.GetLeftPreparedExample(), "decree tx ") { // That command checks the other databases first.
+		remedy = "Run that command instead of ending the branch at the participant."
+	}
 	return Trouble{
 		Kind: "prepared", Subject: l.GetParticipant(), Problem: l.GetParticipant() + " has " + what + l.GetLeftPreparedExample() + ".",
 		Lost:   "Its rows stay locked.",
-		Remedy: "Look up the outcome with decree tx show TXID, and commit or roll back the branch at the participant. The next scan clears this message.",
+		Remedy: remedy + " The next scan clears this message.",
 	}
 }
 

@@ -70,3 +70,12 @@ func TestUnreachableDatabaseIsNotReportedAsHavingItsCommits(t *testing.T) {
 		}
 	}
 }
+
+func TestUnresolvedBranchIsNotLeftToBeEndedByHand(t *testing.T) {
+	for example, byHand := range map[string]bool{"it belongs to another group": true, "it was lost (run decree tx decide)": false} {
+		found := leftPrepared(&decreev1.Load{LeftPrepared: 1, LeftPreparedExample: example})
+		if strings.Contains(found.Remedy, "commit or roll back") != byHand {
+			t.Errorf("%s: %s", example, found.Remedy)
+		}
+	}
+}

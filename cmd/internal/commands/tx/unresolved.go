@@ -106,6 +106,9 @@ func showEvidence(env *cli.Env, u *decreev1.UnresolvedTransaction) {
 		branch := strconv.Itoa(int(e.GetBranch()))
 		if e.GetStatus() == decreev1.BranchStatus_BRANCH_STATUS_UNSPECIFIED {
 			status = "no record"
+			if e.GetError() != "" {
+				status = "unknown"
+			}
 		}
 		if e.GetBranch() == 0 {
 			branch = ""
