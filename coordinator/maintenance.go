@@ -251,7 +251,9 @@ func (t *term) checkUsable(ctx context.Context, name string, newcomer *participa
 	if err == nil && newcomer != nil {
 		err = t.queueFor(name).driver.call(ctx, func(p participants.Participant) error {
 			if checker, ok := p.(participants.ClusterChecker); ok {
-				return checker.CheckClusters(ctx, newcomer)
+				if err := checker.CheckClusters(ctx, newcomer); err != nil {
+					return fmt.Errorf("%w; if the database is a copy whose keys will not be retried, resume it with --accept-contents", err)
+				}
 			}
 			return nil
 		})

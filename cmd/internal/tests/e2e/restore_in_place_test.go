@@ -371,6 +371,21 @@ func TestRefreshInPlaceCanBeAccepted(t *testing.T) {
 	})
 }
 
+func TestResumeRefusesAnotherClustersCommitsThatWereLoadedInPlace(t *testing.T) {
+	withEachDatabase(t, func(t *testing.T, _ *databases.Server, newShop func(*testing.T) *restoredShop) {
+		s := newShop(t)
+		s.want(exitOK, "", "participant", "pause", s.name)
+		id, err := s.ID(t.Context())
+		s.must(err)
+		other := "11111111" + id[8:]
+		s.exec(fmt.Sprintf("UPDATE decree_branch SET gid = REPLACE(gid, '%[1]s', '%[2]s'); UPDATE decree_fence SET cluster = '%[2]s'", id, other))
+		s.want(exitFailed, "other-cluster:"+other, "participant", "resume", s.name)
+		if !s.paused(s.name) {
+			t.Error("the participant was resumed")
+		}
+	})
+}
+
 func TestNameRegisteredInPlaceOfAPausedOneJoinsThePauseAndWritesNothing(t *testing.T) {
 	withEachDatabase(t, func(t *testing.T, _ *databases.Server, newShop func(*testing.T) *restoredShop) {
 		s := newShop(t)
