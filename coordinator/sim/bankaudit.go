@@ -39,11 +39,12 @@ func (c *client) checkTransferAnswer(t *bankTransfer, r coordinator.Result) {
 	}
 }
 
-// checkBatchEnded checks that a member's own commit is not sent before that of its batch has arrived.
+// checkBatchEnded checks that a member's own commit is not sent before that of its batch has arrived. An operator can
+// make the leader adopt a member first, whose commit then waits for the batch's lock on its marker row.
 func (l *ledger) checkBatchEnded(b participants.Branch) {
 	l.w.mu.Lock()
 	holder := l.locks[markerOf(b)]
-	early := holder != nil && holder.txid != b.TxID && !l.rolledBack[holder.txid]
+	early := holder != nil && holder.txid != b.TxID && !l.rolledBack[holder.txid] && !l.w.hurried[b.TxID]
 	l.w.mu.Unlock()
 	if early {
 		l.w.violation("the commit of %s was sent while its batch %s was prepared", b.TxID, holder.txid)

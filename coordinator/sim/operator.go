@@ -124,6 +124,9 @@ func (w *World) abortCommit(force bool) {
 		return
 	}
 	id := ids[w.rng.IntN(len(ids))]
+	w.mu.Lock()
+	w.hurried[id] = true
+	w.mu.Unlock()
 	what, undo := "aborts ", func() {}
 	if force {
 		what, undo = "forces the abort of ", w.markForced(id)

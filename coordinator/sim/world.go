@@ -111,6 +111,7 @@ type World struct {
 	xa             map[txn.TxID]xaTransaction // guarded by mu
 	outcomes       map[txn.TxID]txn.Decision  // guarded by mu: what the clients of payments received
 	forced         map[txn.TxID]bool          // guarded by mu: commits whose abort an operator has forced
+	hurried        map[txn.TxID]bool          // guarded by mu: commits that an operator has tried to abort
 	clientCount    int                        // guarded by mu: running clients
 	Tally                                     // guarded by mu
 
@@ -192,7 +193,7 @@ func newWorld(p Plan) *World {
 		members: map[string]*member{}, contents: map[txn.TxID][]content{}, neverSealed: map[txn.TxID]bool{},
 		waitingClients: map[txn.TxID]int{}, effects: map[effect]string{}, scripted: map[effect]bool{},
 		commits: map[string][]txn.TxID{}, xa: map[txn.TxID]xaTransaction{}, outcomes: map[txn.TxID]txn.Decision{},
-		forced: map[txn.TxID]bool{}, everPaused: map[string]bool{},
+		forced: map[txn.TxID]bool{}, hurried: map[txn.TxID]bool{}, everPaused: map[string]bool{},
 	}
 	w.Tally.init()
 	w.databases = newDatabases()
