@@ -1,6 +1,7 @@
 package disasters
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -59,16 +60,16 @@ func TestRehearsalDoesNotStopProduction(t *testing.T) {
 	rehearsal, err := w.Start("rehearsal", "server", "--node-id=r1", "--data-dir", dir, "--raft-addr", raft, "--grpc-addr", ports.ForTest(t),
 		"--peers=r1="+raft, "--http-addr=", "--disk-headroom=4MiB", "--disk-reserve=4MiB")
 	w.must(err)
-	awaitLog := func(message string) {
-		poll.Until(t, "the copy to log "+message, func() bool {
+	awaitLog := func(messages ...string) {
+		poll.Until(t, "the copy to log "+strings.Join(messages, " or "), func() bool {
 			log, err := rehearsal.Log()
 			w.must(err)
-			return strings.Contains(log, message)
+			return slices.ContainsFunc(messages, func(m string) bool { return strings.Contains(log, m) })
 		})
 	}
 	awaitLog("started coordinating transactions")
 	w.awaitCommits(someCommits)
-	stop() // Production's batches could keep the scan from finishing.
-	awaitLog(scanMessage)
+	stop()                                          // Production's batches could keep the scan from finishing.
+	awaitLog(scanMessage, "the cluster has halted") // It halts when it sees a commit that is newer than its start.
 	w.audit()
 }
