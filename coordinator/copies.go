@@ -100,7 +100,7 @@ func (c *Coordinator) CheckDismissal(ctx context.Context) error {
 			return !known
 		}); i >= 0 {
 			alive = fmt.Errorf("%w: another copy of this cluster has used %q since this one started, most recently in transaction %s, and this one would lock it out; "+
-				"point this cluster at its own databases, or add --force if that copy has stopped for good", ErrUnsafeDismissal, name, page.Rows[i].TxID)
+				"point this cluster at its own databases, or add --force if that copy has stopped permanently", ErrUnsafeDismissal, name, page.Rows[i].TxID)
 		} else if page.Epoch > t.epoch {
 			fenced = fmt.Errorf("%w: %q has seen epoch %d and this cluster is at %d, so nothing could commit there; "+
 				"make sure that no other copy of this cluster uses that database, stop all nodes, and run decree cluster recover on the last leader", ErrUnsafeDismissal, name, page.Epoch, t.epoch)

@@ -124,7 +124,7 @@ func runOf(s txn.Stage) recovery.Question {
 func (t *term) checkNewTxID(s txn.Stage, running bool) error {
 	q, old := runOf(s), s.ID.Time() <= t.logChecks.state.Restarted
 	switch {
-	case old: // BUSY would tell a block to roll its branches back.
+	case old: // BUSY would make a block roll its branches back.
 		q.Limited = len(s.Branches) > 0
 		return t.checkUncommitted(q)
 	case running: // Only a drive can free their locks. It cannot commit before its databases have been checked.
@@ -282,4 +282,27 @@ func (t *term) checkComplete(ctx context.Context, name string) error {
 		return fmt.Errorf("%w of %s: %s", ErrUnverified, name, errShared.Error())
 	}
 	return nil
+}
+
+// CheckRead returns an error that wraps ErrUnverified if a participant is a database that has not been read since the last
+// full restart and cannot be read now. Dropping its registration would end the wait for it without evidence. It takes mu.
+func (c *Coordinator) CheckRead(ctx context.Context, name string) error {
+	t, ctx, done, err := c.enterTerm(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	t.mu.Lock()
+	w, _ := t.witness(name, t.view.Cluster())
+	t.mu.Unlock()
+	if t.halted || !w.Unchecked {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxWait)
+	defer cancel()
+	if t.queueFor(name).checkLog(ctx) == nil {
+		return nil
+	}
+	return fmt.Errorf("%w of %s: its database has not been read since all nodes restarted, and may have commits that the log lacks; "+
+		"bring it back, or accept that they may be aborted or repeated with decree cluster dismiss unread", ErrUnverified, name)
 }

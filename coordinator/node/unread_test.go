@@ -101,10 +101,6 @@ func TestWaitForAnUnreadDatabaseEnds(t *testing.T) {
 		"it is dismissed": func(x *witnessCluster) {
 			x.must(x.leader(nil).Dismiss(x.ctx(), fsm.Operator{Who: "ann"}, txn.DismissUnread, false))
 		},
-		"it is deleted": func(x *witnessCluster) {
-			_, err := x.leader(nil).propose(x.ctx(), fsm.DeleteParticipant{Name: "orders"})
-			x.must(err)
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withWitnesses(t, func(t *testing.T, x *witnessCluster) {
@@ -124,12 +120,16 @@ func TestWaitForAnUnreadDatabaseEnds(t *testing.T) {
 				if _, err := x.leader(nil).Coordinator.Abort(x.ctx(), x.openBlock("new"), "", coordinator.WaitDecision); err != nil {
 					t.Errorf("the abort of a new block: %v", err)
 				}
+				if err := x.leader(nil).DeleteParticipant(x.ctx(), fsm.Operator{}, "orders"); !errors.Is(err, coordinator.ErrUnverified) {
+					t.Errorf("deleting the unread database: %v", err)
+				}
 				end(x)
 				x.wantHeld("billing", 0)
 				x.wantUnread()
 				if r, err := x.inquire(orphan); err != nil || r.Decision() != txn.Abort || decision() != txn.Abort {
 					t.Errorf("got %+v, %v and %s; want two aborts", r.Transaction, err, decision())
 				}
+				x.must(x.leader(nil).DeleteParticipant(x.ctx(), fsm.Operator{}, "orders"))
 			})
 		})
 	}

@@ -64,7 +64,7 @@ type MySQL struct {
 	LookOwner string
 
 	// Times returns when decree_branch was created or rebuilt, and when decree_resource was last written, in Unix seconds. The
-	// second is NULL after a rebuild or a restart, and if decree has created the tables again and run Restored.
+	// second is NULL after a rebuild or a restart.
 	Times string
 
 	// KeepResult stores one part of a branch's result for repeated prepares. It runs in the
@@ -166,8 +166,7 @@ func NewMySQL(schema string) (MySQL, error) {
 			` IF(INSTR(owner, 'decree:'), IS_FREE_LOCK(SUBSTRING(owner, INSTR(owner, 'decree:'), 64)), 0) FROM @decree_branch WHERE gid = ?`),
 		// MySQL would otherwise cache the second time for a day.
 		Times: "SET @decree_unused = NULL /*!80000 , SESSION information_schema_stats_expiry = 0 */;\n" +
-			"SELECT (SELECT UNIX_TIMESTAMP(create_time)" + table + "'decree_branch'), (SELECT UNIX_TIMESTAMP(update_time)" + table + "'decree_resource'" +
-			in(` AND UNIX_TIMESTAMP(create_time) > IFNULL((SELECT UNIX_TIMESTAMP(created) FROM @decree_branch WHERE gid = '`+RestoredKey+`'), 0))`),
+			"SELECT (SELECT UNIX_TIMESTAMP(create_time)" + table + "'decree_branch'), (SELECT UNIX_TIMESTAMP(update_time)" + table + "'decree_resource')",
 		KeepResult:  in(`INSERT INTO @decree_branch (gid, state, reason) VALUES (?, 'result', ?)`),
 		Result:      in(`SELECT reason FROM @decree_branch WHERE gid > ? AND gid < ? ORDER BY gid`),
 		Fence:       in(`SELECT epoch, horizon FROM @decree_fence WHERE cluster = ?`),

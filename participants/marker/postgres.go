@@ -100,11 +100,10 @@ type Postgres struct {
 	// NULL if the server no longer knows. It returns no row without a note. Argument:
 	// [Branch.PostgresNoteKey].
 	NotedStatus string
-	// Restored writes the row of [RestoredKey]. Its digest is the OID of decree_schema, by which Identifiers distinguishes
-	// the tables that decree has created from those of a dump. Argument: the time.
+	// Restored writes the row of [RestoredKey]. Argument: the time.
 	Restored string
-	// Identifiers returns the file number of decree_branch, which a rewrite changes too, and the OID of decree_schema. That is
-	// NULL if the table is missing, or if Restored was run in it.
+	// Identifiers returns the file number of decree_branch, which a rewrite changes too, and the OID of decree_schema.
+	// The latter is NULL if that table is missing.
 	Identifiers string
 	// RestoredAt reads that time, and returns no row if the table was never restored.
 	RestoredAt string
@@ -227,11 +226,9 @@ func NewPostgres(schema string) (Postgres, error) {
 			` FROM pg_prepared_xacts, pg_control_system() WHERE gid = $2 ON CONFLICT (gid) DO NOTHING`),
 		NotedStatus: in(`SELECT CASE WHEN split_part(reason, ' ', 1) = system_identifier::text` +
 			` THEN txid_status(split_part(reason, ' ', 2)::bigint) END FROM @decree_branch, pg_control_system() WHERE gid = $1`),
-		Restored: in(`INSERT INTO @decree_branch (gid, state, reason, digest) VALUES ('` + RestoredKey + `', 'note', $1,` +
-			` oidsend(to_regclass('@decree_schema'))) ON CONFLICT (gid) DO NOTHING`),
-		Identifiers: in(`SELECT pg_relation_filenode(to_regclass('@decree_branch')), (SELECT id::oid FROM to_regclass('@decree_schema') id` +
-			` WHERE NOT EXISTS (SELECT FROM @decree_branch WHERE gid = '` + RestoredKey + `' AND digest = oidsend(id)))`),
-		RestoredAt: in(`SELECT reason FROM @decree_branch WHERE gid = '` + RestoredKey + `'`),
+		Restored:    in(`INSERT INTO @decree_branch (gid, state, reason) VALUES ('` + RestoredKey + `', 'note', $1) ON CONFLICT (gid) DO NOTHING`),
+		Identifiers: in(`SELECT pg_relation_filenode('@decree_branch'), to_regclass('@decree_schema')::oid`),
+		RestoredAt:  in(`SELECT reason FROM @decree_branch WHERE gid = '` + RestoredKey + `'`),
 
 		States: in(`SELECT gid, state FROM @decree_branch WHERE gid = ANY ($1::text[])`),
 		Newest: in(`SELECT gid, state FROM @decree_branch WHERE gid >= $1 AND gid < $2 AND state IN ('prepared', 'note', $3) ORDER BY gid DESC LIMIT $4`),

@@ -59,7 +59,7 @@ func (p *participant) proofLost(ctx context.Context, b participants.Branch) (los
 var _ participants.TableInspector = (*participant)(nil)
 
 // InspectTables implements [participants.TableInspector]. Only a registration that finds no identity writes to
-// decree_resource, so any other write is a restore.
+// decree_resource, so a write means that the tables were replaced.
 func (p *participant) InspectTables(ctx context.Context) (found participants.Tables, err error) {
 	if err := p.servers.Paused(); err != nil {
 		return found, err

@@ -18,7 +18,8 @@ func MissingTables(names []string) error {
 	if len(names) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w (%s): run decree participant apply to restore them", errMissingTables, strings.Join(names, ", "))
+	return fmt.Errorf("%w (%s): run decree participant apply to restore them, unless a dump is about to; "+
+		"if the participant is paused, use decree participant resume --accept-contents", errMissingTables, strings.Join(names, ", "))
 }
 
 // LostProof returns the damage for a commit whose marker row may have been dropped

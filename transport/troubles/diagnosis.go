@@ -89,6 +89,12 @@ func Diagnose(o Observation) Diagnosis {
 	} else {
 		found = append(clients, found...)
 	}
+	restoring := slices.ContainsFunc(o.Participants, (*decreev1.Participant).GetTablesReplaced)
+	for i := range found {
+		if restoring && found[i].Kind == "damage" {
+			found[i].Remedy = "Repair nothing at a database that is being restored until you have resumed it. " + found[i].Remedy
+		}
+	}
 	if d.Troubles = WithRecovery(o.Best, leader.GetLoads(), found); len(d.Troubles) > 0 {
 		d.Severity = severity(o.Best, found)
 	}

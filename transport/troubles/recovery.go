@@ -17,7 +17,7 @@ func WithRecovery(best *decreev1.StatusResponse, loads []*decreev1.Load, others 
 	if best.GetLostLog().GetHalted() {
 		return first
 	}
-	first = append(first, unread(best.GetLostLog())...)
+	first = append(first, unread(best.GetLostLog(), best.GetRestoration().GetScanActive())...)
 	var fencedAt []string
 	for _, l := range loads {
 		if Down(l) && strings.Contains(l.GetLastError(), staleEpoch) || l.GetRecentFailures() > 0 && strings.Contains(l.GetRecentError(), staleEpoch) {
@@ -115,7 +115,7 @@ func LostLog(l *decreev1.LostLog) []Trouble {
 }
 
 // unread returns one trouble for the databases that have not been read since the last full restart, or none.
-func unread(l *decreev1.LostLog) []Trouble {
+func unread(l *decreev1.LostLog, restored bool) []Trouble {
 	var names, causes []string
 	remedy := ""
 	for _, d := range l.GetUnread() {
@@ -133,13 +133,16 @@ func unread(l *decreev1.LostLog) []Trouble {
 	if len(names) == 0 {
 		return nil
 	}
+	otherwise := " If you are sure that the nodes' data was not rolled back, end the wait now with decree cluster dismiss unread --reason TEXT"
+	if restored { // The scan would still wait for it.
+		otherwise = " If it is permanently lost, run decree cluster dismiss unread --reason TEXT, and then delete or replace the participant."
+	}
 	return []Trouble{{
 		Kind: "unread", Subject: strings.Join(names, ", "),
 		Problem: OneOrMore(names, "has", "have") + " not been read since all nodes restarted, so the cluster cannot rule out that its log has lost commits.",
 		Lost: strings.Join(append(causes, "Unknown txids and keys from before the restart stay unknown, and their prepared branches keep their locks. "+
 			"New transactions at other participants run."), " "),
-		Remedy: cmp.Or(remedy, "The wait ends once decree can read it.") +
-			" If you are sure that the nodes' data was not rolled back, end the wait now with decree cluster dismiss unread --reason TEXT",
+		Remedy: cmp.Or(remedy, "The wait ends once decree can read it.") + otherwise,
 	}}
 }
 
@@ -165,8 +168,9 @@ func strayRows(l *decreev1.LostLog) (found []Trouble) {
 		if f.GetStray() {
 			found = append(found, Trouble{
 				Kind: "lost-log", Subject: f.GetParticipant(), Problem: evidence(f),
-				Lost:   "A rollback of the log does not explain this, so a branch was probably committed by hand. The cluster keeps working, but aborts no unknown txid up to that one.",
-				Remedy: "Check that transaction's data, and then run decree cluster dismiss lost-log --reason TEXT",
+				Lost: "A rollback of the log does not explain this, so a branch was committed by hand, or by a copy of this cluster. " +
+					"The cluster keeps working, but aborts no unknown txid up to that one.",
+				Remedy: "Stop any copy, and check that transaction's data. Once its key may run again, run decree cluster dismiss lost-log --reason TEXT",
 			})
 		}
 	}

@@ -182,7 +182,7 @@ func Participant(p *decreev1.Participant, failure string, since, now time.Time) 
 	}
 	if tables := MissingTables(failure); tables != "" {
 		t.Problem = "The database of " + name + " is missing decree's marker tables (" + tables + ")."
-		t.Remedy = "If its schema was reset, restore them with decree participant apply -f FILE, or repeat decree participant put " + name + ". Otherwise, check its DSN."
+		t.Remedy = "If you are restoring a dump, finish that first. If its schema was reset, restore them with decree participant apply -f FILE, or repeat decree participant put " + name + ". Otherwise, check its DSN."
 	}
 	return explainServer(t, failure)
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -44,6 +45,10 @@ func TestDroppedMarkerTablesAreReportedAndRestored(t *testing.T) {
 			submit := []string{"tx", "submit", "--branch", `orders={"sql":"INSERT INTO item VALUES (1)"}`}
 			decree(cli.ExitOK, "add", "participant", "apply", "-f", file)
 			decree(cli.ExitOK, "committed", submit...)
+			poll.Until(t, "the newest format level", func() bool {
+				return strings.Contains(run(t, nil, "", "cluster", "status", "-o", "json", "--endpoints", node.grpc).stdout, fmt.Sprintf(`"level":%d`, fsm.Newest))
+			})
+			decree(cli.ExitOK, "", "participant", "verify", "orders")
 			// A driver that has just opened inspects its database in the background, and would create the tables again.
 			poll.Until(t, "the first inspection to end", func() bool {
 				checked := run(t, nil, "", "participant", "check", "orders", "--endpoints", node.grpc).stdout
@@ -60,6 +65,14 @@ func TestDroppedMarkerTablesAreReportedAndRestored(t *testing.T) {
 			decree(cli.ExitOK, "restore orders", "participant", "apply", "-f", file, "--dry-run")
 			decree(cli.ExitOK, "restore orders", "participant", "apply", "-f", file)
 
+			// The commit may have been erased with its row. MySQL's identity was in those tables, so that is a new database.
+			if c.engine == databases.Postgres {
+				poll.Until(t, "the pause and the hazard", func() bool {
+					status := run(t, nil, "", "status", "--endpoints", node.grpc)
+					return status.exit == cli.ExitDamaged && strings.Contains(status.stdout, "a restore has replaced its marker tables")
+				})
+				decree(cli.ExitOK, "resumed", "participant", "resume", "orders", "--accept-contents")
+			}
 			decree(cli.ExitOK, "", "participant", "check", "orders")
 			poll.Until(t, "all to be well", func() bool {
 				return run(t, nil, "", append(submit, "--endpoints", node.grpc)...).exit == cli.ExitOK &&

@@ -123,10 +123,13 @@ func (w *Watch) SeenLogged(now time.Time) { w.logged, w.loggedAt = w.latest, now
 // Quiet reports whether a pause keeps the leader from checking the database unasked.
 func (d Database) Quiet() bool { return d.Paused && !d.Lineage.Tables.Watched }
 
-// markHazards changes the status of the commits whose marker rows may have been written during a restore.
+// markHazards changes the status of the commits whose marker rows may have been written during a restore, or were
+// dropped with their table.
 func (d Database) markHazards(txs []*txn.Transaction, statuses []participants.Status) {
+	t := d.Lineage.Tables
 	for i, tx := range txs {
-		if t := d.Lineage.Tables; t.Replaced && tx.Decided.Index > t.Seen && statuses[i] == participants.StatusCommitted && d.branch(tx).Receipt == txn.Done {
+		unproven := statuses[i] == participants.StatusUnknown || statuses[i] == participants.StatusCommitted && tx.Decided.Index > t.Seen
+		if t.Replaced && unproven && d.branch(tx).Receipt == txn.Done {
 			statuses[i] = participants.StatusPossiblyLost
 		}
 	}

@@ -72,7 +72,7 @@ type Verdict struct {
 // Judge answers a question. Only new knowledge changes an answer; the passing of time does not.
 //
 // NotCommitted means that neither the log nor a database has a commit. If the txid is [txn.Cluster.Lost], a client may
-// still have been told of one, so the state machine leaves its decision to an operator.
+// still have received one, so the state machine leaves its decision to an operator.
 func (k Knowledge) Judge(q Question) Verdict {
 	var tx *txn.Transaction
 	if q.Key != "" {

@@ -60,24 +60,22 @@ func migrate(ctx context.Context, db *sql.DB) error {
 		return err
 	}
 	// Run DDL only if necessary, because the user may lack the privilege to create tables.
-	version, err := versionOf(ctx, db)
+	const versionQuery = "SELECT version FROM decree_tcc_schema"
+	var version int
+	err := db.QueryRowContext(ctx, versionQuery).Scan(&version)
 	if is(err, noSuchTable) || errors.Is(err, sql.ErrNoRows) {
 		for _, statement := range tccTables {
 			if _, err := db.ExecContext(ctx, statement); err != nil {
 				return err
 			}
 		}
-		version, err = versionOf(ctx, db)
+		// Another process may have inserted the row, and a snapshot can be older than that commit.
+		err = db.QueryRowContext(ctx, versionQuery+" LOCK IN SHARE MODE").Scan(&version)
 	}
 	if err != nil {
 		return err
 	}
 	return sqlbranch.CheckVersion(version)
-}
-
-func versionOf(ctx context.Context, db *sql.DB) (version int, err error) {
-	err = db.QueryRowContext(ctx, "SELECT version FROM decree_tcc_schema").Scan(&version)
-	return version, err
 }
 
 // checkSettings reports every server setting that would break the barrier's guarantees.

@@ -67,7 +67,7 @@ func dismissCommand(env *cli.Env) *cobra.Command {
 	}
 	cmd.Flags().StringVar(&reason, "reason", "", "reason to record in the audit log (required)")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation before ending a halt")
-	cmd.Flags().BoolVar(&force, "force", false, "dismiss lost-log even if the databases show another copy of the cluster")
+	cmd.Flags().BoolVar(&force, "force", false, "dismiss lost-log even if a database shows another copy of the cluster, or would reject its leader")
 	return cmd
 }
 
