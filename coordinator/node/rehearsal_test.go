@@ -2,6 +2,7 @@ package node
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -185,6 +187,25 @@ func TestOperatorsAbortNeedsEveryDatabaseUnlessItIsForced(t *testing.T) {
 		x.awaitScan()
 		x.setTable("billing", hangs)
 		x.wantDecided(id("after the scan"), txn.Abort, txn.Abort)
+	})
+}
+
+func TestOperatorsAbortReadsEveryRowOfItsMillisecond(t *testing.T) {
+	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
+		var rows []participants.Marker
+		for n, now := 0, newID().Time(); n < 2*recovery.PageRows; n++ {
+			rows = append(rows, participants.Marker{TxID: txn.KeyedID(txn.Owner{}, fmt.Sprint(n), now), Number: 1, Status: participants.StatusAborted})
+		}
+		slices.SortFunc(rows, func(a, b participants.Marker) int { return slices.Compare(a.TxID[:], b.TxID[:]) })
+		rows[0].Status = participants.StatusCommitted // It is read last.
+		restore := x.backUp()
+		x.stopAll()
+		x.setTable("orders", hangs)
+		restore()
+		x.leader(nil)
+		time.Sleep(time.Second)
+		x.setTable("orders", markerTable{others: rows}) // The scan's read still hangs.
+		x.wantDecided(rows[0].TxID, txn.Abort, txn.Commit)
 	})
 }
 

@@ -45,6 +45,7 @@ type markerTable struct {
 	stray       txn.TxID
 	strayNumber int                 // 1 by default
 	strayStatus participants.Status // committed by default
+	others      []participants.Marker
 	retained    txn.Time
 	fenced      bool
 	epoch       uint64 // of its fence
@@ -124,11 +125,15 @@ func (w witness) Markers(ctx context.Context, q participants.MarkerQuery) (parti
 	}
 	async.Sleep(ctx, table.delay)
 	rows := append(w.x.rows(w.name), participants.Marker{TxID: table.stray, Number: cmp.Or(table.strayNumber, 1), Status: cmp.Or(table.strayStatus, participants.StatusCommitted)})
-	rows = slices.DeleteFunc(rows, func(m participants.Marker) bool {
-		return m.TxID.Time() < max(q.From, table.retained) || m.TxID.Time() > q.Until
+	rows = slices.DeleteFunc(append(rows, table.others...), func(m participants.Marker) bool {
+		return m.TxID.Time() < max(q.From, table.retained) || m.TxID.Time() > q.Until || q.Cursor != "" && m.TxID.String() >= q.Cursor
 	})
 	slices.SortFunc(rows, func(a, b participants.Marker) int { return bytes.Compare(b.TxID[:], a.TxID[:]) })
-	return participants.MarkerPage{Rows: rows[:min(len(rows), q.Limit)], Retained: table.retained, Epoch: table.epoch}, ctx.Err()
+	page := participants.MarkerPage{Rows: rows[:min(len(rows), q.Limit)], Retained: table.retained, Epoch: table.epoch}
+	if len(rows) > q.Limit {
+		page.Next = rows[q.Limit-1].TxID.String()
+	}
+	return page, ctx.Err()
 }
 
 // rows returns a database's commits.
