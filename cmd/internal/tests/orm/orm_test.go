@@ -50,7 +50,7 @@ func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
 	for _, part := range []struct {
 		name string
 		test func(*testing.T, *world, *program)
-	}{{"RoundTrips", testRoundTrips}, {"Rules", testRules}, {"Faults", testFaults}} {
+	}{{"RoundTrips", testRoundTrips}, {"Rules", testRules}, {"Escapes", testEscapes}, {"Faults", testFaults}} {
 		ok = t.Run(part.name, func(t *testing.T) {
 			forEach(t, programs, func(t *testing.T, p *program) { part.test(t, w, p) })
 		}) && ok

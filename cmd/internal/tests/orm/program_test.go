@@ -52,6 +52,8 @@ type step struct {
 	SQL         string `json:"sql,omitempty"`
 	Catch       bool   `json:"catch,omitempty"`
 	Run         int    `json:"run,omitempty"`
+	Route       string `json:"route,omitempty"`   // of an escape; see escapes_test.go
+	Outside     bool   `json:"outside,omitempty"` // take the route inside the library's explicit escape
 }
 
 // caught makes the user's code ignore the step's error.
@@ -135,8 +137,9 @@ func order(id int64, more ...step) request {
 
 // A response is one line of a scenario program's output. A null note is decoded as "".
 type response struct {
-	Ready  bool   // the program has started
-	Paused string // the Decree-Transaction header of a paused transaction
+	Ready  bool     // the program has started
+	Routes []string // with Ready; see escapes_test.go
+	Paused string   // the Decree-Transaction header of a paused transaction
 
 	// Outcome is committed, aborted, unknown, damaged, rejected, refused, user_error,
 	// database_error, interrupted, joined or read.
@@ -178,6 +181,7 @@ type program struct {
 
 	// These belong to the current process, and are replaced by start.
 	cmd       *exec.Cmd
+	routes    []string
 	stdin     io.Writer
 	stderr    *testcluster.Transcript
 	responses chan string // closed when the process has exited
@@ -221,6 +225,7 @@ func (p *program) start() error {
 	if err == nil && !r.Ready {
 		err = fmt.Errorf("%s wrote %+v before it was ready", p, r)
 	}
+	p.routes = r.Routes
 	return err
 }
 
