@@ -99,7 +99,12 @@ func NewTxID() (string, error) {
 // If t has neither Key nor TxID and is aborted to break a deadlock, Submit runs it again
 // with a new txid, up to five times within t.Timeout. The Result or error has the latest
 // txid; all earlier ones are aborted in every branch. Set TxID to get exactly one run.
+//
+// Inside a block, Submit returns [ErrNested].
 func (c *Client) Submit(ctx context.Context, t Transaction) (Result, error) {
+	if err := refuseNested(ctx, ""); err != nil {
+		return Result{}, err
+	}
 	if t.Key != "" || t.TxID != "" {
 		return c.submitOnce(ctx, t)
 	}

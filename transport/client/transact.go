@@ -25,7 +25,7 @@ type Cluster interface {
 // error. f must not call Commit or Abort, but can call [Tx.AbortOnReturn]. By returning nil it
 // states that it has prepared every branch in [Tx.External]. The packages decreesql, decreepg and
 // decreegorm do that for you.
-// A Transact inside another block is a separate transaction, and commits independently.
+// While f runs, another transaction with its context is an [ErrNested].
 //
 // With a key, f's value is stored with the commit as JSON of at most 4 KiB. If the key has
 // already committed, f does not run, the stored value is returned and [Result.Replayed] is
@@ -247,7 +247,7 @@ func (t *Tx) runOn(ctx context.Context, s Sessions, f func(context.Context) erro
 	defer t.added.close() // in case f panics
 	var workErr error
 	err := s.Run(ctx, t, func(ctx context.Context) error {
-		workErr = f(ctx)
+		workErr = t.enclose(ctx, f)
 		t.added.close()
 		workErr = cmp.Or(workErr, t.added.requestedAbort(), t.added.missing(), t.early.failure(), context.Cause(ctx))
 		t.external.mayBePrepared.Store(workErr == nil)
@@ -269,7 +269,7 @@ func (t *Tx) Do(ctx context.Context, f func(context.Context) error) (err error) 
 			err = t.fail(ctx, err)
 		}
 	}()
-	if err := f(ctx); err != nil {
+	if err := t.enclose(ctx, f); err != nil {
 		return err
 	}
 	return cmp.Or(t.added.missing(), context.Cause(ctx))

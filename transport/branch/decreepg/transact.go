@@ -35,19 +35,14 @@ type JoinOptions struct {
 	LockTimeout time.Duration
 }
 
-// ErrNested means that a transaction block was opened inside another one. The inner block would
-// commit even if the outer one aborted.
-var ErrNested = sqlblock.ErrNested
+// ErrNested is [client.ErrNested].
+var ErrNested = client.ErrNested
 
 // Transact calls f with an open transaction on each database, and commits all of them or none.
 // The transaction aborts if f returns an error or panics, or if it ignores an error from the
 // server outside a nested transaction. See [client.Transact] for the value and the errors.
 // If ctx belongs to a block that is still open, Transact returns [ErrNested].
 func Transact[T any](ctx context.Context, c client.Cluster, dbs Databases, o Options, f func(context.Context, *Tx) (T, error)) (T, client.Result, error) {
-	if sqlblock.Inside(ctx) {
-		var none T
-		return none, client.Result{}, ErrNested
-	}
 	begin := client.BeginOptions{
 		Key: o.Key, Timeout: o.Timeout, External: slices.Sorted(maps.Keys(dbs)),
 		Attempts: o.Attempts, Isolation: string(o.Isolation), LockTimeout: o.LockTimeout,

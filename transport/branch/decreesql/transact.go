@@ -50,9 +50,8 @@ func isolationName(level sql.IsolationLevel) string {
 	return strings.ToLower(level.String())
 }
 
-// ErrNested means that a transaction block was opened inside another transaction. The inner
-// block would commit even if the outer transaction rolled back.
-var ErrNested = sqlblock.ErrNested
+// ErrNested is [client.ErrNested].
+var ErrNested = client.ErrNested
 
 // Transact calls f with an open transaction on each database, and commits all of them or
 // none. When it returns nil, the changes are visible to the application's other
@@ -63,10 +62,6 @@ var ErrNested = sqlblock.ErrNested
 // [client.Transact] for the value and the errors. If ctx belongs to a block that is still
 // open, Transact returns [ErrNested].
 func Transact[T any](ctx context.Context, c client.Cluster, dbs Databases, o Options, f func(context.Context, *Tx) (T, error)) (T, client.Result, error) {
-	if sqlblock.Inside(ctx) {
-		var none T
-		return none, client.Result{}, ErrNested
-	}
 	begin := client.BeginOptions{
 		Key: o.Key, Timeout: o.Timeout, External: dbs.names(),
 		Attempts: o.Attempts, Isolation: isolationName(o.Isolation), LockTimeout: o.LockTimeout,

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/branch/internal/sqlbranch"
@@ -28,9 +27,6 @@ type Conn interface {
 	// RollBack runs statements and a ROLLBACK, and releases the connection.
 	RollBack(ctx context.Context, statements []string)
 }
-
-// ErrNested means that a transaction block was opened inside another transaction.
-var ErrNested = errors.New("decree: cannot open a transaction block inside another transaction; pass the open transaction to the inner code instead")
 
 // ErrEndStatement is the error for a statement that [EndsTransaction].
 var ErrEndStatement = errors.New("do not run COMMIT or ROLLBACK in a branch's transaction; decree ends it")
@@ -52,15 +48,6 @@ type branch[C Conn] struct {
 	mayBePrepared, released bool
 }
 
-// openKey is the context key of an *atomic.Bool that is true while the enclosing block is open.
-type openKey struct{}
-
-// Inside reports whether ctx belongs to a block that is still open.
-func Inside(ctx context.Context) bool {
-	open, ok := ctx.Value(openKey{}).(*atomic.Bool)
-	return ok && open.Load()
-}
-
 // Conns holds the connections of one attempt.
 type Conns[C Conn] struct{ branches []*branch[C] }
 
@@ -80,9 +67,6 @@ func (c Conns[C]) Of(participant string) C {
 // Run returns the connections to their pools before the commit, because a prepared branch no
 // longer needs its session.
 func (k *Block[C]) Run(ctx context.Context, tx *client.Tx, work func(context.Context) error) error {
-	var open atomic.Bool
-	open.Store(true)
-	defer open.Store(false)
 	k.branches = nil
 	release := sync.OnceFunc(func() { k.release(ctx) })
 	defer release()
@@ -104,7 +88,7 @@ func (k *Block[C]) Run(ctx context.Context, tx *client.Tx, work func(context.Con
 	// Release the locks when ctx is done, even if work hangs. The deferred call waits for this one.
 	stop := context.AfterFunc(ctx, release)
 	defer stop()
-	if err := work(context.WithValue(ctx, openKey{}, &open)); err != nil {
+	if err := work(ctx); err != nil {
 		return err
 	}
 	if !stop() {

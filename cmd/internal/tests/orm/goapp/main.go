@@ -54,6 +54,8 @@ type step struct {
 	SQL         string
 	Catch       bool
 	Run         int
+	Route       string
+	Outside     bool
 }
 
 type response struct {
@@ -76,8 +78,9 @@ var errUser = errors.New("the application raised its own error")
 
 // An app handles one request at a time.
 type app struct {
-	stack stack
-	in    *bufio.Scanner
+	decree *client.Client
+	stack  stack
+	in     *bufio.Scanner
 
 	mu     sync.Mutex
 	out    *json.Encoder      // guarded by mu
@@ -132,11 +135,12 @@ func serve(ctx context.Context) error {
 		return err
 	}
 	defer decree.Close()
+	a.decree = decree
 	a.stack, err = openStack(os.Args[1], decree, map[string]string{"orders": os.Getenv("ORDERS_URL"), "billing": os.Getenv("BILLING_URL")})
 	if err != nil {
 		return err
 	}
-	if err := a.write(map[string]bool{"ready": true}); err != nil {
+	if err := a.write(map[string]any{"ready": true, "routes": routes(a.stack)}); err != nil {
 		return err
 	}
 	for a.in.Scan() {
@@ -239,6 +243,8 @@ type run struct {
 	req    request
 	offset int64  // added to every id
 	hooks  []step // to run after a commit
+
+	outliving func() error // to run after the block, with its context
 }
 
 func (r *run) block(ctx context.Context) error {
@@ -268,6 +274,9 @@ func (r *run) block(ctx context.Context) error {
 
 // after runs the hooks and the steps that follow the block.
 func (r *run) after(ctx context.Context) error {
+	if r.outliving != nil {
+		return r.outliving()
+	}
 	if r.Outcome != "committed" {
 		r.hooks = nil
 	}
@@ -326,6 +335,8 @@ func (r *run) step(ctx context.Context, tx transaction, tables tables, s step) e
 		r.Reads = append(r.Reads, value)
 	case "swallow":
 		_ = tables(s.DB).insert(ctx, s.ID, "duplicate")
+	case "escape":
+		return r.escape(ctx, tables, s)
 	case "raise":
 		return errUser
 	case "abort":
