@@ -25,9 +25,9 @@ var loads = []load{
 	{name: "64Clients", batch: 384, clients: 64},
 }
 
-// warmUpOrders is the number of orders of each kind before the first round. V8 optimizes a function
+// warmUpOrders is the number of orders of each kind before the first round. V8 and the JVM optimize a function
 // only after many calls, while the others need just their connections and caches.
-var warmUpOrders = map[string]int{"node": 1000, "python": 128, "go": 128}
+var warmUpOrders = map[string]int{"node": 1000, "java": 1000, "python": 128, "go": 128}
 
 // BenchmarkOrder compares an order that decree commits with the same ORM code and two plain
 // commits. An order inserts one row into each of two PostgreSQL servers. Each iteration is one round
@@ -55,13 +55,7 @@ func BenchmarkOrder(b *testing.B) {
 func (l load) measure(b *testing.B, w *world, s stack, links *network) {
 	p := w.startPrograms(b, []stack{s}, false)[0]
 	millisecondsPerOrder := func(plain bool, count int) float64 {
-		last := w.lastID.Add(int64(count))
-		first := last - int64(count) + 1
-		r := order(first)
-		r.Plain, r.Repeat, r.Clients = plain, count, l.clients
-		got := p.run(b, r, "committed")
-		equal(b, "the number of new rows", len(w.billing.notes(b, first, last)), count)
-		return got.Seconds * 1000 / float64(count)
+		return w.placeOrders(b, p, request{Plain: plain, Repeat: count, Clients: l.clients})
 	}
 	links.delay.Store(0)
 	millisecondsPerOrder(true, warmUpOrders[s.language])
@@ -83,6 +77,17 @@ func (l load) measure(b *testing.B, w *world, s stack, links *network) {
 	if l.delay > 0 {
 		b.ReportMetric(links.measure(b), "link-ms")
 	}
+}
+
+// placeOrders repeats an order with the settings in r, and returns the milliseconds that each took.
+func (w *world) placeOrders(b *testing.B, p *program, r request) float64 {
+	last := w.lastID.Add(int64(r.Repeat))
+	first := last - int64(r.Repeat) + 1
+	batch := order(first)
+	batch.Plain, batch.Repeat, batch.Clients = r.Plain, r.Repeat, r.Clients
+	got := p.run(b, batch, "committed")
+	equal(b, "the number of new rows", len(w.billing.notes(b, first, last)), r.Repeat)
+	return got.Seconds * 1000 / float64(r.Repeat)
 }
 
 func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }

@@ -134,7 +134,7 @@ func (in *installation) installMySQL() (string, error) {
 
 func (in *installation) buildGo() (launcher, error) {
 	binary := filepath.Join(in.dir, "goapp")
-	_, err := run("goapp", []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags=-s", "-o", binary, ".")
+	_, err := run(filepath.Join(in.checkout, "cmd/internal/tests/orm/goapp"), []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags=-s", "-o", binary, ".")
 	return launcher{args: []string{binary}}, err
 }
 

@@ -44,6 +44,29 @@ func BenchmarkRelease(b *testing.B) {
 	}
 }
 
+// BenchmarkLibraries compares the blocks of each stack with those of the last release's library, on the same servers.
+func BenchmarkLibraries(b *testing.B) {
+	checkout := b.TempDir()
+	const clone = `git clone --quiet --shared --no-checkout . "$1" && git -C "$1" checkout --quiet "$2"`
+	_, err := run(installed.checkout, nil, "sh", "-c", clone, "sh", checkout, releases.Commit(b, installed.checkout, lastRelease(b)))
+	check(b, err)
+	released := newInstallation(checkout, b.TempDir())
+	installers := map[string]func() (launcher, error){"python": released.python, "node": released.node, "java": released.java, "go": released.goapp}
+	w := newWorld(b, databases.Postgres)
+	for _, s := range stacksOn(databases.Postgres) {
+		b.Run(s.String(), func(b *testing.B) {
+			// These start one after the other, because both Java libraries install into one repository.
+			current := w.startPrograms(b, []stack{s}, false)[0]
+			s.install = installers[s.language]
+			old := w.startPrograms(b, []stack{s}, false)[0]
+			for _, p := range []*program{current, old} {
+				w.placeOrders(b, p, request{Repeat: warmUpOrders[s.language]})
+			}
+			compareRates(b, current, old, func(p *program) float64 { return 1000 / w.placeOrders(b, p, request{Repeat: 100}) })
+		})
+	}
+}
+
 // A rateMeter runs one round of a load, and returns its commits a second.
 type rateMeter func(b *testing.B, clients int) float64
 
