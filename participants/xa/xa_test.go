@@ -12,6 +12,11 @@ func TestConfiguration(t *testing.T) {
 	if c := []byte(`{"markers": "create"}`); (Driver{}).Check(c) != nil || !traits.CreatesMarkers(c) || traits.CreatesMarkers(nil) {
 		t.Error(`only "markers: create" must ask for the table`)
 	}
+	for config, want := range map[string]bool{``: true, `{"markers": "create"}`: true, `{"missing": "damage"}`: false, `{"missing": "committed"}`: false} {
+		if traits.RequiresMarkers([]byte(config)) != want {
+			t.Errorf("%s must require marker rows: %t", config, want)
+		}
+	}
 	for _, config := range []string{`{"markers": "yes"}`, `{"missing": "commit"}`, `{"missing": true}`, `{"dsn": "env:X"}`, `[]`} {
 		if (Driver{}).Check([]byte(config)) == nil {
 			t.Errorf("%s was accepted", config)
