@@ -21,7 +21,9 @@ import javax.transaction.xa.XAResource;
 import org.messaginghub.pooled.jms.JmsPoolConnection;
 import org.messaginghub.pooled.jms.JmsPoolXAConnectionFactory;
 import org.springframework.aop.support.AopUtils;
+import org.springframework.beans.BeanWrapperImpl;
 import org.springframework.jms.support.JmsUtils;
+import org.springframework.util.Assert;
 
 /** Pools the connections and XA sessions of a broker with pooled-jms, which enlists each session that is created in a transaction. */
 class XaJmsPool implements ConnectionFactory, JmsSessions.Enlisting, AutoCloseable {
@@ -32,6 +34,7 @@ class XaJmsPool implements ConnectionFactory, JmsSessions.Enlisting, AutoCloseab
     private final ListenerPause pause;
 
     XaJmsPool(Decree decree, String name, XaProperties.Resource settings, XAConnectionFactory provider) {
+        checkNoFailover(name, provider);
         this.provider = provider;
         pause = new ListenerPause(() -> decree, true);
         manager = decree.transactionManager();
@@ -50,6 +53,15 @@ class XaJmsPool implements ConnectionFactory, JmsSessions.Enlisting, AutoCloseab
         if (settings.poolSize() != null) {
             pool.setMaxConnections(settings.poolSize());
         }
+    }
+
+    /** ActiveMQ Classic replays an open transaction after it has reconnected, although its message may have gone to another consumer. */
+    private static void checkNoFailover(String name, XAConnectionFactory provider) {
+        var factory = new BeanWrapperImpl(provider);
+        Assert.state(!(factory.isReadableProperty("brokerURL") && factory.getPropertyValue("brokerURL") instanceof String url
+                && url.startsWith("failover:") && !url.matches(".*[?&]maxReconnectAttempts=0(&.*)?")),
+                "The XA broker \"" + name + "\" has a failover: URL, with which a message can be handled twice after a reconnection. Use a tcp: URL, "
+                + "or add maxReconnectAttempts=0 to the options of failover:. Spring then opens a new connection after a failure.");
     }
 
     private Object guardResult(XaProxy.Call call) throws Throwable {
