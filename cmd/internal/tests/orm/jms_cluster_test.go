@@ -3,8 +3,12 @@
 package orm
 
 import (
+	"context"
+	"io"
 	"math/rand/v2"
+	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,7 +32,7 @@ type ledgerWorld struct {
 
 func startLedgerWorld(t *testing.T, project string) *ledgerWorld {
 	base := startWorld(t, databases.MariaDB, testcluster.Config{Nodes: 1})
-	base.putXAResource(t, "ledger", map[string]any{"markers": "create"})
+	base.putXAResource(t, "ledger", nil)
 	p := base.newProgram(t, stack{}, true)
 	return &ledgerWorld{startJMSWorldOn(t, base, base.billing, 2, project, p.env...), p.tap}
 }
@@ -89,6 +93,55 @@ func testJMSCluster(t *testing.T, w *ledgerWorld) {
 	}
 }
 
+// testJMSBalancer reaches a cluster through a load balancer, where its nodes do not give their IDs.
+func testJMSBalancer(t *testing.T, w *jmsWorld) {
+	nodes := []string{w.broker, w.second}
+	var target atomic.Int32 // the index of the node that gets new connections
+	w.options = "&useTopologyForLoadBalancing=false"
+	w.broker = relay(t, w.broker, func(_ context.Context, client, server net.Conn) {
+		if n := target.Load(); n > 0 {
+			var err error
+			if server, err = net.Dial("tcp", nodes[n]); err != nil {
+				return
+			}
+			defer server.Close()
+		}
+		go func() {
+			defer client.Close()
+			_, _ = io.Copy(client, server) // Both ends see the connection close.
+		}()
+		_, _ = io.Copy(server, client)
+	})
+	// replace leaves a committed branch prepared at the first node, and starts a worker that reaches the given one.
+	worker := w.startWorker(t, "decree", 1)
+	replace := func(node int32) {
+		w.sendAndDropCommit(t)
+		worker.kill()
+		w.command(t, "drop-commits?none")
+		target.Store(node)
+		worker = w.startWorker(t, "decree", 1)
+	}
+	isOwed := func(b *decreev1.Branch) bool { return strings.Contains(b.GetLastError(), "has not reached") }
+
+	replace(1)
+	poll.Until(t, "the branch to stay owed", func() bool { return w.countBranches(t, isOwed) == 1 })
+	equal(t, "the branches at the broker", w.command(t, "state").Prepared, 1)
+	target.Store(0)
+	w.awaitBroker(t, "recovery at the other node", func(s brokerState) bool { return s.Prepared == 0 && s.Replies == 1 })
+
+	// A cluster's only node needs no ID, even under another address.
+	worker.kill()
+	w.command(t, "stop?1")
+	worker = w.startWorker(t, "decree", 1)
+	replace(0)
+	poll.Until(t, "recovery at the only node", func() bool {
+		return w.countBranches(t, func(b *decreev1.Branch) bool {
+			return b.GetParticipant() == "broker" && b.GetReceipt() == decreev1.Receipt_RECEIPT_DONE
+		}) == 1
+	})
+	equal(t, "the replies", w.command(t, "state").Replies, 2)
+}
+
 // killBusyWorkers returns the last worker, which is still running.
 func (w *ledgerWorld) killBusyWorkers(t *testing.T, worker *jvm) *jvm {
 	const kills, batch = 20, 400
@@ -128,7 +181,7 @@ func (w *ledgerWorld) audit(t *testing.T) {
 	equal(t, "the reports of damage", strings.Count(log, "damaged transaction"), 0)
 }
 
-func (w *ledgerWorld) countBranches(t *testing.T, match func(*decreev1.Branch) bool) (n int) {
+func (w *jmsWorld) countBranches(t *testing.T, match func(*decreev1.Branch) bool) (n int) {
 	for tx, err := range w.cluster.Client.List(t.Context(), client.Filter{}) {
 		check(t, err)
 		if tx.GetFinished() == nil { // A list has no errors of deliveries.

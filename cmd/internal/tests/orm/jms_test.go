@@ -32,6 +32,11 @@ func TestJMS(t *testing.T) {
 		t.Parallel()
 		testJMSCluster(t, startLedgerWorld(t, project))
 	})
+	t.Run("Balancer", func(t *testing.T) {
+		t.Parallel()
+		base := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
+		testJMSBalancer(t, startJMSWorldOn(t, base, base.orders, 2, project))
+	})
 	if !*quick {
 		t.Run("AdministratorRollbackIsDamage", func(t *testing.T) {
 			t.Parallel()
@@ -47,6 +52,7 @@ func testJMSStarter(t *testing.T, project string, goals ...string) {
 	check(t, ledger.server.Exec(t.Context(), "", "CREATE USER recovery IDENTIFIED BY 'other'; GRANT SELECT ON ledger.* TO recovery"))
 	w.putXAResource(t, "ledger", nil)
 	w.putXAResource(t, "stock", nil)
+	w.putXAResource(t, "classic", nil)
 	env := slices.Concat(must(t, installed.java).env, w.newProgram(t, stack{}, false).env,
 		[]string{"LEDGER_URL=jdbc:mariadb://" + ledger.address + "/ledger?user=app&password=secret"})
 	check(t, maven(project, env, append(goals, "-P", "decree")...))

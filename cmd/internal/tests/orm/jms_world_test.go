@@ -27,7 +27,9 @@ type jmsWorld struct {
 	*world
 	project         string    // the directory of the compiled test application
 	broker, control string    // the addresses of the first node, and for the commands of Broker.java
+	second          string    // the address of the second node, or ""
 	rows            *database // has the workers' tables
+	options         string    // further parameters of the workers' URL
 	env             []string
 	sent            int64
 }
@@ -68,7 +70,8 @@ func startJMSWorldOn(t testing.TB, base *world, rows *database, nodes int, proje
 	w.putXAResource(t, "broker", map[string]any{"missing": "committed"})
 	args := []string{fmt.Sprint(port(t, w.control)), w.jdbcURL(t, rows), "tcp://" + w.broker}
 	if nodes > 1 {
-		args = append(args, "tcp://"+ports.ForTest(t))
+		w.second = ports.ForTest(t)
+		args = append(args, "tcp://"+w.second)
 	}
 	w.startJVM(t, "Broker", args...)
 	return w
@@ -113,7 +116,7 @@ func (w *jmsWorld) startWorker(t testing.TB, manager string, listeners int, args
 		"--spring.profiles.active=" + manager,
 		"--spring.datasource.url=" + w.jdbcURL(t, w.rows),
 		"--spring.artemis.mode=native",
-		"--spring.artemis.broker-url=tcp://" + w.reach(t, w.broker) + "?consumerWindowSize=0",
+		"--spring.artemis.broker-url=tcp://" + w.reach(t, w.broker) + "?consumerWindowSize=0" + w.options,
 		fmt.Sprint("--spring.jms.listener.min-concurrency=", listeners),
 		fmt.Sprint("--spring.jms.listener.max-concurrency=", listeners),
 	}, args...)...)

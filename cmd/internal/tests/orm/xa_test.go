@@ -33,6 +33,7 @@ func TestJavaXAResources(t *testing.T) {
 func testXAResources(t *testing.T, decree string, flags []string, project string, args ...string) {
 	java := must(t, installed.java)
 	w := startWorldOf(t, decree, databases.MariaDB, testcluster.Config{Nodes: 1, Args: flags})
+	check(t, w.orders.server.Exec(t.Context(), orders, "CREATE ROLE tenant; GRANT tenant TO app"))
 	const login, parallel = "?user=app&password=secret", "-Djunit.jupiter.execution.parallel."
 	env := slices.Concat(java.env, []string{
 		"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP,

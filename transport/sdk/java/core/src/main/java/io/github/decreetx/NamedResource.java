@@ -1,5 +1,7 @@
 package io.github.decreetx;
 
+import java.lang.reflect.Field;
+import java.sql.Connection;
 import java.util.concurrent.TimeUnit;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
@@ -11,6 +13,8 @@ class NamedResource implements XAResource {
     private static final long TIMEOUT_REFRESH_NANOS = TimeUnit.SECONDS.toNanos(5);
 
     final XaParticipant participant;
+    /** The driver's own connection if the database is PostgreSQL, and otherwise null. */
+    volatile Connection postgres;
     private final XAResource target;
     /** The timeout that the resource has accepted. Setting it again would cost a round trip in each transaction. */
     private volatile int timeout = -1;
@@ -19,6 +23,13 @@ class NamedResource implements XAResource {
     NamedResource(XaParticipant participant, XAResource target) {
         this.participant = participant;
         this.target = target;
+        if (target.getClass().getSimpleName().equals("PGXAConnection")) {
+            XaErrors.quietly(() -> { // Asking for the connection would close the application's handle.
+                Field connection = target.getClass().getDeclaredField("conn");
+                connection.setAccessible(true);
+                postgres = (Connection) connection.get(target);
+            });
+        }
     }
 
     static XAResource unwrap(XAResource resource) {
@@ -37,12 +48,30 @@ class NamedResource implements XAResource {
 
     @Override
     public int prepare(Xid xid) throws XAException {
+        checkNotFailed();
         return target.prepare(xid);
     }
 
     @Override
     public void commit(Xid xid, boolean onePhase) throws XAException {
+        if (onePhase) {
+            checkNotFailed();
+        }
         target.commit(xid, onePhase);
+    }
+
+    /**
+     * After an error, PostgreSQL turns a prepare or a commit into a rollback, and its driver reports success. The driver has the
+     * transaction's state from the server's last response, whichever object got the error. If a wrapper hides it, a query has to find out.
+     */
+    private void checkNotFailed() throws XAException {
+        Object state = XaErrors.get(postgres, "getTransactionState");
+        if (state != null ? state.toString().equals("FAILED") : postgres != null && !XaErrors.quietly(() -> XaMarkers.ask(postgres, "SELECT true"))) {
+            var failure = new XAException("PostgreSQL has discarded the transaction's work after an SQL error that the application caught; "
+                    + "let the error propagate, or roll back to a savepoint");
+            failure.errorCode = XAException.XA_RBROLLBACK;
+            throw failure;
+        }
     }
 
     @Override

@@ -1,6 +1,5 @@
 package io.github.decreetx;
 
-import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.concurrent.Executor;
@@ -17,12 +16,14 @@ final class XaBranch {
 
     final XaParticipant participant;
     final XAResource resource;
+    /** Set if the database has shown that the branch cannot have changed anything. */
+    boolean readOnly;
+    volatile BranchId xid;
 
     private final Supplier<BranchId> ids;
     private final AtomicBoolean expired = new AtomicBoolean();
     /** Keeps a timeout's calls apart from the transaction's own. A timeout leaves a branch alone once it is PREPARED or ENDED. */
     private final ReentrantLock lock = new ReentrantLock();
-    private volatile BranchId xid;
     private volatile State state = State.ACTIVE;
 
     XaBranch(XaParticipant participant, XAResource resource, Supplier<BranchId> ids) {
@@ -88,15 +89,20 @@ final class XaBranch {
         return state == State.ACTIVE || state == State.SUSPENDED && flag != XAResource.TMSUSPEND;
     }
 
-    /** Returns the connection on which the branch can write its marker row, or null. */
-    Connection forMarker() throws SQLException {
-        return state == State.ACTIVE && xid.connection != null ? xid.connection.forMarker() : null;
+    /** Returns whether the branch can write its marker row on its open handle. If its pool has delisted it, it continues. */
+    boolean continueForMarker() {
+        return xid.connection != null && xid.connection.isOpen() && XaErrors.quietly(this::restart);
     }
 
     void prepare() {
         step("prepare", () -> {
             if (expired.get()) {
                 throw new XAException(XAException.XA_RBTIMEOUT);
+            }
+            if (readOnly) { // It has no marker row, so recovery could not tell how a prepared branch has ended.
+                resource.commit(xid, true);
+                state = State.ENDED;
+                return;
             }
             state = State.PREPARED;
             try {

@@ -1,7 +1,6 @@
 package io.github.decreetx;
 
 import java.lang.System.Logger.Level;
-import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -70,33 +69,15 @@ final class XaBranches {
     /** It must precede {@link #endWork} if the branches will prepare. */
     void writeMarkers() {
         participants.forEach((participant, namespace) -> {
-            String table = namespace.cluster() == null ? null : participant.recovery.markers.table();
             List<XaBranch> own = branches.stream().filter(branch -> branch.participant == participant).toList();
             try {
-                List<Connection> parts = table == null ? List.of() : writers(own);
-                for (int i = 0; i < parts.size(); i++) {
-                    participant.recovery.markers.write(parts.get(i), table, namespace.cluster(), protocol.txid(), i + 1, parts.size());
+                if (namespace.cluster() != null && participant.recovery.markers.write(own, namespace.cluster(), protocol.txid())) {
                     locationsOf(participant).add(XaMarkers.LOCATION);
                 }
             } catch (SQLException e) {
                 throw own.get(0).failure("write the marker row of", e);
             }
         });
-    }
-
-    /** Returns no connections unless all of them can write a row, because the rows must prove the whole branch. */
-    private static List<Connection> writers(List<XaBranch> own) throws SQLException {
-        List<Connection> writers = new ArrayList<>();
-        for (XaBranch branch : own) {
-            Connection connection = branch.forMarker();
-            if (connection == null) {
-                return List.of();
-            }
-            if (!connection.isReadOnly()) {
-                writers.add(connection);
-            }
-        }
-        return writers;
     }
 
     private Set<String> locationsOf(XaParticipant participant) {

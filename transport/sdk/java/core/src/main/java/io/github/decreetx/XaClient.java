@@ -41,7 +41,7 @@ final class XaClient {
     private volatile boolean closed;
 
     /** The settings in decree's latest response to a report. The cluster is null before the first one. */
-    record Recovery(String cluster, boolean createMarkers, long horizonMillis) {}
+    record Recovery(String cluster, boolean requiresMarkers, long horizonMillis) {}
 
     XaClient(Cluster cluster, Executor executor, String name, boolean messages) {
         this.cluster = cluster;
@@ -81,26 +81,21 @@ final class XaClient {
                     "prepared", prepared.stream().limit(MAX_LIST).toList(), "running", running.list(MAX_LIST),
                     "error", error == null ? null : shorten(error)));
         } catch (RejectedException e) {
-            RejectedException explained = explain(e);
+            RejectedException explained = !RejectedException.matches(e, "UNKNOWN_PARTICIPANT") ? e
+                    : new RejectedException(e.reason(), "the XA resource \"" + name + "\" is not registered with decree; add \"" + name
+                            + ": {driver: xa}\" to a file, and run \"decree participant apply -f FILE\"", null);
             rejection = explained;
             throw explained;
         }
         rejection = null;
         String actual = Json.text(response, "cluster");
         String horizon = Json.text(response, "horizon");
-        recovery = new Recovery(actual, Json.flag(response, "create_markers"), horizon == null ? 0 : Instant.parse(horizon).toEpochMilli());
+        boolean markers = !messages && (Json.flag(response, "require_markers") || Json.flag(response, "create_markers"));
+        recovery = new Recovery(actual, markers, horizon == null ? 0 : Instant.parse(horizon).toEpochMilli());
         if (actual != null && !actual.equals(namespace.cluster())) {
             namespace = new BranchId.Namespace(actual, name);
         }
         return response;
-    }
-
-    private RejectedException explain(RejectedException error) {
-        if (RejectedException.matches(error, "UNKNOWN_PARTICIPANT")) {
-            return new RejectedException(error.reason(), "the XA resource \"" + name + "\" is not registered with decree; add \"" + name
-                    + ": {driver: xa}\" to a file, and run \"decree participant apply -f FILE\"", null);
-        }
-        return error;
     }
 
     /** Acknowledges in the background, until decree has responded. */
@@ -165,15 +160,7 @@ final class XaClient {
     }
 
     private Map<String, Object> acknowledge(List<XaEnding> batch, boolean brief) {
-        return send("acknowledge", brief, Json.members("cluster", batch.get(0).cluster, "branches", batch.stream().map(this::toJson).toList()));
-    }
-
-    private Map<String, Object> toJson(XaEnding ending) {
-        Map<String, Object> json = ending.toJson();
-        if (!ending.searched.isEmpty()) {
-            json.put("searched", List.copyOf(ending.searched));
-        }
-        return json;
+        return send("acknowledge", brief, Json.members("cluster", batch.get(0).cluster, "branches", batch.stream().map(XaEnding::toJson).toList()));
     }
 
     private Map<String, Object> send(String verb, boolean brief, Map<String, Object> request) {

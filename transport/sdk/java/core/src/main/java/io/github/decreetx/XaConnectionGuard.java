@@ -1,9 +1,7 @@
 package io.github.decreetx;
 
 import java.lang.reflect.InvocationHandler;
-import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
-import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLNonTransientConnectionException;
@@ -30,20 +28,20 @@ final class XaConnectionGuard {
     /** Other threads may make these calls while a statement runs. */
     private static final Set<String> CONCURRENT = Set.of("cancel", "abort", "isClosed", "close");
 
+    final NamedResource resource;
+    /** The application's handle, on which a branch writes its marker row. Opening a new one would roll some drivers' work back. */
+    volatile Connection guardedHandle;
+
     private final XAConnection target;
-    private final XAResource resource;
     /** Held during each call, so that no statement can pass the check and then run after a rollback. */
     private final ReentrantLock inUse = new ReentrantLock();
-    private final boolean marks;
     private volatile Connection handle;
-    private volatile Connection guardedHandle;
     private volatile Statement running;
     /** Why the library has taken the connection, or null. */
     private volatile String revoked;
 
-    private XaConnectionGuard(XaParticipant participant, XAConnection target, boolean marks) throws SQLException {
+    private XaConnectionGuard(XaParticipant participant, XAConnection target) throws SQLException {
         this.target = target;
-        this.marks = marks;
         resource = new NamedResource(participant, target.getXAResource()) {
             @Override
             public void start(Xid xid, int flags) throws XAException {
@@ -58,11 +56,10 @@ final class XaConnectionGuard {
         };
     }
 
-    static XADataSource dataSource(XaParticipant participant, XADataSource source, boolean marks) {
+    static XADataSource dataSource(XaParticipant participant, XADataSource source) {
         return proxy(XADataSource.class, source, (self, method, arguments) -> {
-            Object result = invoke(source, method, arguments);
-            return result instanceof XAConnection opened
-                    ? new XaConnectionGuard(participant, opened, marks && arguments == null).guard(XAConnection.class, opened, null) : result;
+            Object result = ConnectionGuard.forward(source, method, arguments);
+            return result instanceof XAConnection opened ? new XaConnectionGuard(participant, opened).guard(XAConnection.class, opened, null) : result;
         });
     }
 
@@ -77,6 +74,9 @@ final class XaConnectionGuard {
                     return parent;
                 }
                 handle = (Connection) result;
+                if (resource.postgres == null && handle.getMetaData().getDatabaseProductName().equals("PostgreSQL")) {
+                    resource.postgres = handle.unwrap(Connection.class); // A proxy has hidden the driver's resource.
+                }
                 guardedHandle = (Connection) guard(Connection.class, result, self);
                 return guardedHandle;
             }
@@ -86,12 +86,12 @@ final class XaConnectionGuard {
 
     private Object call(Object object, Method method, Object[] arguments) throws Throwable {
         if (CONCURRENT.contains(method.getName())) {
-            return revoked == null ? invoke(object, method, arguments) : respondAsClosed(method);
+            return revoked == null ? ConnectionGuard.forward(object, method, arguments) : respondAsClosed(method);
         }
         inUse.lock();
         try {
             running = object instanceof Statement statement ? statement : null;
-            return revoked == null ? invoke(object, method, arguments) : respondAsClosed(method);
+            return revoked == null ? ConnectionGuard.forward(object, method, arguments) : respondAsClosed(method);
         } finally {
             running = null;
             inUse.unlock();
@@ -107,9 +107,12 @@ final class XaConnectionGuard {
         };
     }
 
-    /** Returns the connection on which the branch can write its marker row, or null. Opening a new handle would roll some drivers' work back. */
-    Connection forMarker() throws SQLException {
-        return marks && guardedHandle != null && !guardedHandle.isClosed() ? guardedHandle : null;
+    boolean isOpen() {
+        try {
+            return guardedHandle != null && !guardedHandle.isClosed();
+        } catch (SQLException e) {
+            return false;
+        }
     }
 
     /** Refuses later calls, and ends the session if the driver can do that without ending a prepared branch. It waits for a running call. */
@@ -132,19 +135,11 @@ final class XaConnectionGuard {
     }
 
     private static <T> T proxy(Class<T> type, Object object, InvocationHandler handler) {
-        return type.cast(Proxy.newProxyInstance(XaConnectionGuard.class.getClassLoader(), new Class<?>[] {type}, (self, method, arguments) -> {
+        return type.cast(ConnectionGuard.proxy(type, (self, method, arguments) -> {
             if (method.getDeclaringClass() != Object.class) {
                 return handler.invoke(self, method, arguments);
             }
-            return method.getName().equals("equals") ? self == arguments[0] : invoke(object, method, arguments);
+            return method.getName().equals("equals") ? self == arguments[0] : ConnectionGuard.forward(object, method, arguments);
         }));
-    }
-
-    private static Object invoke(Object object, Method method, Object[] arguments) throws Throwable {
-        try {
-            return method.invoke(object, arguments);
-        } catch (InvocationTargetException e) {
-            throw e.getCause();
-        }
     }
 }

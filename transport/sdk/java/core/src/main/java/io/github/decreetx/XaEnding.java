@@ -1,6 +1,9 @@
 package io.github.decreetx;
 
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.util.ArrayList;
+import java.util.Base64;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
@@ -21,6 +24,8 @@ final class XaEnding {
     interface Scan {
         List<Xid> run() throws Exception;
     }
+
+    private static final String INSUFFICIENT_PRIVILEGE = "42501";
 
     final String cluster;
     final String txid;
@@ -44,20 +49,41 @@ final class XaEnding {
     /** Commits or rolls back a prepared branch, and returns whether the resource did so without an error. */
     boolean finish(XAResource resource, Xid xid, Scan scan) {
         try {
-            if (decided == Outcome.COMMITTED) {
-                resource.commit(xid, false);
-            } else {
-                resource.rollback(xid);
-            }
+            finishAsOwner(resource, xid, decided == Outcome.COMMITTED ? () -> resource.commit(xid, false) : () -> resource.rollback(xid));
             add(decided);
             return true;
-        } catch (XAException | RuntimeException e) {
+        } catch (Exception e) {
             error = e;
             if (XaErrors.isHeuristic(e)) {
                 forgets.add(() -> resource.forget(xid));
             }
             add(interpret(resource, xid, scan));
             return false;
+        }
+    }
+
+    /** PostgreSQL lets only the role that has prepared a branch finish it, and the session no longer has the role of a SET LOCAL ROLE. */
+    private static void finishAsOwner(XAResource resource, Xid xid, XaErrors.Call finish) throws Exception {
+        try {
+            finish.run();
+        } catch (XAException e) {
+            Connection postgres = (resource instanceof NamedResource named ? named : new NamedResource(null, resource)).postgres;
+            if (postgres == null || !(e.getCause() instanceof SQLException cause) || !INSUFFICIENT_PRIVILEGE.equals(cause.getSQLState())) {
+                throw e;
+            }
+            boolean autoCommit = postgres.getAutoCommit();
+            postgres.setAutoCommit(true);
+            Base64.Encoder base64 = Base64.getEncoder();
+            String gid = xid.getFormatId() + "_" + base64.encodeToString(xid.getGlobalTransactionId()) + "_"
+                    + base64.encodeToString(xid.getBranchQualifier());
+            XaMarkers.ask(postgres, "SELECT set_config('decree.role', current_setting('role'), false);"
+                    + " SELECT set_config('role', owner, false) FROM pg_prepared_xacts WHERE gid = '" + gid + "'");
+            try {
+                finish.run();
+            } finally {
+                XaMarkers.ask(postgres, "SELECT set_config('role', current_setting('decree.role'), false)");
+                postgres.setAutoCommit(autoCommit);
+            }
         }
     }
 
@@ -153,6 +179,7 @@ final class XaEnding {
     Map<String, Object> toJson() {
         return Json.members("txid", txid, "ending", outcome().name().toLowerCase(Locale.ROOT),
                 "detail", error == null ? null : XaClient.shorten(XaErrors.describe(error)),
-                "first_attempt", outcome() == Outcome.MISSING && !recovering ? true : null);
+                "first_attempt", outcome() == Outcome.MISSING && !recovering ? true : null,
+                "searched", searched.isEmpty() ? null : List.copyOf(searched));
     }
 }

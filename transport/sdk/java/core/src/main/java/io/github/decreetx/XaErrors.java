@@ -53,6 +53,19 @@ final class XaErrors {
         return detail == null ? name : name + ": " + detail;
     }
 
+    /** Follows a chain of getters of a driver that this library does not depend on. It returns null if one is missing or fails. */
+    static Object get(Object start, String... getters) {
+        Object value = start;
+        try {
+            for (String getter : getters) {
+                value = value == null ? null : value.getClass().getMethod(getter).invoke(value);
+            }
+            return value;
+        } catch (ReflectiveOperationException e) {
+            return null;
+        }
+    }
+
     /** Makes a call whose failure cannot change an outcome, and returns whether it succeeded. */
     static boolean quietly(Call call) {
         try {

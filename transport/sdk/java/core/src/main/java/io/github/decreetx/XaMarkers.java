@@ -7,8 +7,11 @@ import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.util.ArrayDeque;
 import java.util.HexFormat;
+import java.util.List;
 import java.util.Locale;
+import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
@@ -16,10 +19,12 @@ import javax.sql.XAConnection;
 import javax.sql.XADataSource;
 
 /**
- * The marker rows of one XA database. XA keeps no proof of a commit, so each branch inserts a row just before it prepares, if the database
- * has the table. The row is visible exactly if the branch has committed (R9). It is safe for concurrent use.
+ * The marker rows of one XA database. XA keeps no proof of a commit, so each branch inserts a row just before it prepares. The row is
+ * visible exactly if the branch has committed (R9). A registration with the setting "missing" can do without the table, and with any
+ * other, the library creates it or refuses. It is safe for concurrent use.
  *
  * <p>Everything but that insert runs on a short connection of its own, because a failed statement would end a PostgreSQL transaction.
+ * The table is never created in the background, because a migration tool that is still starting may need an empty schema, or create it itself.
  */
 final class XaMarkers {
     /** Tells decree that a branch has written marker rows, or that recovery has read them. */
@@ -31,95 +36,135 @@ final class XaMarkers {
             + " part INTEGER NOT NULL, parts INTEGER NOT NULL, PRIMARY KEY (owner_id, began, txid, part))";
     private static final String COLUMNS = "owner_id, began, txid, part, parts";
     private static final String BRANCH = " WHERE owner_id = ? AND began = ? AND txid = ?";
+    private static final String INSERT = "INSERT INTO %s (" + COLUMNS + ") VALUES (?, ?, ?, ?, ?)";
+    /**
+     * In one round trip, this inserts with the session's default role, and then restores the application's role for its deferred triggers.
+     * The savepoint keeps a read-only transaction alive.
+     */
+    private static final String POSTGRES_INSERT = "SAVEPOINT decree_marker; "
+            + "SELECT set_config('decree.role', current_setting('role'), true), set_config('role', NULL, true); "
+            + INSERT + " RETURNING set_config('role', current_setting('decree.role'), true)";
+    private static final String READ_ONLY_TRANSACTION = "25006";
+    private static final String FAILED_TRANSACTION = "25P02";
     private static final int STATEMENT_SECONDS = 10;
     private static final int DELETE_BATCH = 500;
     private static final long CLEANUP_NANOS = TimeUnit.SECONDS.toNanos(30);
-    /** A migration can create the table just after the start, so a missing one is looked for often at first, and then rarely. */
-    private static final long MIN_PAUSE_NANOS = TimeUnit.SECONDS.toNanos(1);
-    private static final long MAX_PAUSE_NANOS = TimeUnit.MINUTES.toNanos(10);
 
     private final String name;
     private final XaClient client;
     private final Executor executor;
-    private final long patienceMs;
-    /** Completes when the first search for the table has ended or has taken too long. */
-    private final CompletableFuture<Void> searched = new CompletableFuture<>();
     private volatile XADataSource source;
     /** The qualified name of the table, or null unless the latest check could use it. */
     private volatile String table;
-    private volatile long due = System.nanoTime();
-    /** Guarded by the monitor. Only one check runs at a time, and it owns the fields below. */
-    private CompletableFuture<Void> check = CompletableFuture.completedFuture(null);
-    private long pause = MIN_PAUSE_NANOS;
-    private boolean creates;
-    private String warning;
+    /** Whether the next branch must look for the table itself, because none has yet, or an insert has failed since. */
+    private volatile boolean stale = true;
+    /** Guarded by the monitor. Only one cleanup runs at a time, and it owns the field below. */
+    private CompletableFuture<Void> cleanup = CompletableFuture.completedFuture(null);
+    private long due = System.nanoTime();
 
     private interface Work<T> {
         T run(Connection connection) throws SQLException;
     }
 
-    XaMarkers(String name, XaClient client, Executor executor, long patienceMs) {
-        this.patienceMs = patienceMs;
+    XaMarkers(String name, XaClient client, Executor executor) {
         this.name = name;
         this.client = client;
         this.executor = executor;
     }
 
-    /** Returns whether the connections of a source write marker rows. Only the first source does, because others may lack the privileges. */
-    synchronized boolean use(XADataSource candidate) {
-        if (source == null) {
-            source = candidate;
-        }
-        return source == candidate;
+    /** The first source gives the connections on which the table is found, read and cleaned. */
+    synchronized void use(XADataSource candidate) {
+        source = source == null ? candidate : source;
     }
 
-    /** Looks for the table and deletes old rows in the background, if that is due. It returns false if there can be no marker rows yet. */
-    synchronized boolean maintain() {
+    /** Looks for the table and deletes old rows in the background, if that is due. */
+    synchronized void maintain() {
         XaClient.Recovery recovery = client.recovery();
-        if (source == null || recovery.cluster() == null) {
-            return false;
+        if (source != null && recovery.cluster() != null && cleanup.isDone() && System.nanoTime() - due >= 0) {
+            cleanup = CompletableFuture.runAsync(() -> clean(recovery), executor);
         }
-        if (check.isDone() && (System.nanoTime() - due >= 0 || creates != recovery.createMarkers())) {
-            searched.completeOnTimeout(null, patienceMs, TimeUnit.MILLISECONDS);
-            check = CompletableFuture.runAsync(() -> check(recovery), executor);
-        }
-        return true;
     }
 
-    void checkSoon() {
-        due = System.nanoTime();
-    }
-
-    /** Returns the table for {@link #write}, or null if branches cannot write marker rows. */
-    String table() {
-        if (!searched.isDone() && maintain()) {
-            searched.join();
-        }
-        return table;
-    }
-
-    /** Inserts the row of one part. It must run inside the branch. */
-    void write(Connection connection, String table, String cluster, String txid, int part, int parts) throws SQLException {
-        try (PreparedStatement insert = connection.prepareStatement("INSERT INTO " + table + " (" + COLUMNS + ") VALUES (?, ?, ?, ?, ?)")) {
-            bind(insert, cluster, txid);
-            insert.setInt(4, part);
-            insert.setInt(5, parts);
-            insert.executeUpdate();
+    /** Creates a required table. It throws RefusedException if it has reached the database and cannot use that table. */
+    void check() {
+        boolean required = client.recovery().requiresMarkers();
+        try {
+            if (source != null && (stale || required && table == null)) {
+                connected(connection -> find(connection, required));
+                stale = false;
+            }
         } catch (SQLException e) {
-            checkSoon();
-            throw e;
+            XaErrors.LOG.log(Level.DEBUG, "The next branch will look for the table of marker rows again", e);
+        }
+    }
+
+    /** Inserts a row for each part of a branch, and returns whether there are any. It must run before the parts end their work. */
+    boolean write(List<XaBranch> parts, String cluster, String txid) throws SQLException {
+        check();
+        String known = table;
+        if (known == null || !parts.stream().allMatch(XaBranch::continueForMarker)) { // The rows must prove the whole branch.
+            if (!client.recovery().requiresMarkers()) {
+                return false;
+            } else if (known == null && source != null) {
+                throw new SQLException("cannot open a connection to look for the table " + TABLE, "08001");
+            }
+            throw refusal("Get its connections from XaParticipant.guard, and keep them open until the commit.", null);
+        }
+        int rows = 0;
+        for (Queue<XaBranch> writers = new ArrayDeque<>(parts); rows < parts.size() && !writers.isEmpty();) {
+            XaBranch writer = writers.remove();
+            if (insert(writer, known, cluster, txid, rows + 1, parts.size())) {
+                rows++;
+                writers.add(writer); // It may also have to write the row of a read-only part.
+            }
+        }
+        return rows > 0;
+    }
+
+    /** Returns false if the part cannot write because it is read-only, or will fail to prepare. */
+    private boolean insert(XaBranch part, String known, String cluster, String txid, int number, int parts) throws SQLException {
+        Connection connection = part.xid.connection.guardedHandle;
+        boolean postgres = part.xid.connection.resource.postgres != null;
+        try (PreparedStatement insert = connection.prepareStatement((postgres ? POSTGRES_INSERT : INSERT).replace("%s", known))) {
+            if (!postgres || !connection.isReadOnly()) { // PostgreSQL would log the error.
+                bind(insert, cluster, txid).setInt(4, number);
+                insert.setInt(5, parts);
+                insert.execute();
+                return true;
+            }
+        } catch (SQLException e) {
+            if (!READ_ONLY_TRANSACTION.equals(e.getSQLState())) {
+                if (FAILED_TRANSACTION.equals(e.getSQLState()) || connection.isReadOnly()) {
+                    return false;
+                }
+                stale = true;
+                throw e;
+            }
+            if (postgres) { // With the driver's setting autosave, the savepoint is already gone.
+                XaErrors.quietly(() -> ask(connection, "ROLLBACK TO decree_marker"));
+            }
+        }
+        // Only on PostgreSQL can a transaction become read-only after it has written.
+        part.readOnly = !postgres || ask(connection, "SELECT txid_current_if_assigned() IS NULL");
+        return false;
+    }
+
+    /** Runs a statement, and returns whether its result is true. */
+    static boolean ask(Connection connection, String sql) throws SQLException {
+        try (Statement statement = connection.createStatement()) {
+            ResultSet result = statement.execute(sql) ? statement.getResultSet() : null;
+            return result != null && result.next() && Boolean.TRUE.equals(result.getObject(1));
         }
     }
 
     /** Returns what the rows prove about a branch of which no part is prepared, or null if they cannot be read. */
     XaEnding.Outcome read(String cluster, String txid) {
-        String known = table();
-        if (known == null) {
-            checkSoon(); // Another instance may have found the table.
-            return null;
-        }
         try {
-            return connected(connection -> {
+            return source == null ? null : connected(connection -> {
+                String known = table != null ? table : find(connection, false); // Another instance may have created it.
+                if (known == null) {
+                    return null;
+                }
                 try (PreparedStatement query = prepare(connection, "SELECT COUNT(*), MAX(parts) FROM " + known + BRANCH)) {
                     ResultSet rows = bind(query, cluster, txid).executeQuery();
                     rows.next();
@@ -133,45 +178,45 @@ final class XaMarkers {
         }
     }
 
-    private void check(XaClient.Recovery recovery) {
-        creates = recovery.createMarkers();
+    private void clean(XaClient.Recovery recovery) {
         try {
-            connected(connection -> {
-                table = find(connection);
-                searched.complete(null);
-                return table == null || recovery.horizonMillis() == 0 ? null : deleteOldRows(connection, recovery);
-            });
+            connected(connection -> find(connection, false) == null || recovery.horizonMillis() == 0 ? null : deleteOldRows(connection, recovery));
         } catch (SQLException | RuntimeException e) {
-            warn("Cannot maintain the marker rows of the XA database \"" + name + "\": " + e);
+            XaErrors.LOG.log(client.isClosed() ? Level.DEBUG : Level.WARNING, "Cannot delete old marker rows at \"" + name + "\": " + e);
         }
-        searched.complete(null);
-        due = System.nanoTime() + (table == null ? pause : CLEANUP_NANOS);
-        pause = table == null ? Math.min(2 * pause, MAX_PAUSE_NANOS) : MIN_PAUSE_NANOS;
+        due = System.nanoTime() + CLEANUP_NANOS;
     }
 
-    /** Returns the table's qualified name if the application's user can use it. The application may change a connection's schema. */
-    private String find(Connection connection) throws SQLException {
+    /** Sets and returns the table's qualified name, or null unless its user can use it. The application may change a connection's schema. */
+    private String find(Connection connection, boolean required) throws SQLException {
         String schema = connection.getSchema() != null ? connection.getSchema() : connection.getCatalog();
         String quote = connection.getMetaData().getIdentifierQuoteString().strip();
         String qualified = schema == null ? TABLE : quote + schema.replace(quote, quote + quote) + quote + "." + TABLE;
-        String problem = "has no table " + TABLE;
+        String usable = null;
         try (Statement statement = connection.createStatement()) {
             statement.setQueryTimeout(STATEMENT_SECONDS);
             boolean exists = exists(connection, schema);
-            if (!exists && creates) {
+            if (!exists && required) {
                 create(statement, qualified, schema);
             }
-            if (exists || creates) {
+            if (exists || required) {
                 statement.execute("INSERT INTO " + qualified + " (" + COLUMNS + ") SELECT " + COLUMNS + " FROM " + qualified + " WHERE 1 = 0");
-                return qualified;
+                usable = qualified;
             }
         } catch (SQLException e) {
-            problem = "cannot use the table " + TABLE + " (" + e.getMessage() + ")";
+            if (required) {
+                throw refusal("Run \"CREATE TABLE " + qualified + DEFINITION + "\", and grant SELECT, INSERT and DELETE on it.", e);
+            }
+        } finally {
+            table = usable;
         }
-        warn("The XA database \"" + name + "\" " + problem + ", so its commits have no proof if an instance is killed. "
-                + (creates ? "Create the table" : "Register it with \"markers: create\", or create the table")
-                + " and grant SELECT, INSERT and DELETE on it: CREATE TABLE " + TABLE + DEFINITION);
-        return null;
+        return usable;
+    }
+
+    private RefusedException refusal(String fix, SQLException cause) {
+        return new RefusedException("the XA database \"" + name + "\" cannot write marker rows" + (cause == null ? "" : " (" + cause.getMessage() + ")")
+                + ", so its commits would be reported as damage if an instance is killed. " + fix
+                + " To accept that risk instead, register it as \"" + name + ": {driver: xa, missing: damage}\".");
     }
 
     private static void create(Statement statement, String qualified, String schema) throws SQLException {
@@ -257,13 +302,5 @@ final class XaMarkers {
     /** Several clusters and participants can share the table, and each has its own horizon. */
     private String owner(String cluster) {
         return HexFormat.of().toHexDigits(BranchSql.hash(cluster + " " + name));
-    }
-
-    private void warn(String text) {
-        String kind = text.replaceAll("\\d", ""); // Errors can have the number of their connection.
-        if (!kind.equals(warning) && !client.isClosed()) {
-            XaErrors.LOG.log(Level.WARNING, text);
-        }
-        warning = kind;
     }
 }

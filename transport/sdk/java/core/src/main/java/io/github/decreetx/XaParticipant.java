@@ -58,7 +58,7 @@ public final class XaParticipant {
         this.name = name;
         this.kind = kind;
         client = new XaClient(cluster, executor, name, kind == Kind.MESSAGES);
-        recovery = new XaRecovery(name, connector, client, executor, cluster.briefTimeout.toMillis());
+        recovery = new XaRecovery(name, connector, client, executor);
         shutdownHook = new Thread(client::close, "decree");
     }
 
@@ -88,10 +88,11 @@ public final class XaParticipant {
     /**
      * Returns the XADataSource to give to a pool. Its resources are already {@link #wrap wrapped}. If a transaction times out or leaves
      * its branch to recovery, the connection reports itself as closed, so that no later call writes outside the branch or ends it.
-     * The branches of the first guarded source write marker rows if the database has their table.
+     * Only guarded connections can write marker rows, whose table is in the default schema of the first guarded source.
      */
     public XADataSource guard(XADataSource source) {
-        return XaConnectionGuard.dataSource(this, source, recovery.markers.use(Objects.requireNonNull(source)));
+        recovery.markers.use(Objects.requireNonNull(source));
+        return XaConnectionGuard.dataSource(this, source);
     }
 
     /**
@@ -100,6 +101,12 @@ public final class XaParticipant {
      */
     public static java.sql.Connection guardHandle(DecreeTransactionManager manager, java.sql.Connection connection) {
         return manager.current() == null ? ConnectionGuard.outside(manager, connection) : new XaHandleGuard(manager, connection).handle;
+    }
+
+    /** Checks the registration, and the table of marker rows if the database is reachable. */
+    void check() {
+        client.identify();
+        recovery.markers.check();
     }
 
     BranchId.Namespace namespace() {

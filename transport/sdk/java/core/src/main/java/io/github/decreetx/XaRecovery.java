@@ -51,13 +51,13 @@ final class XaRecovery {
     /** The recovery connection, which may still be opening, or null. It changes under the monitor. */
     private volatile CompletableFuture<XaParticipant.Connection> connection;
 
-    XaRecovery(String name, XaParticipant.Connector connector, XaClient client, Executor executor, long patienceMs) {
+    XaRecovery(String name, XaParticipant.Connector connector, XaClient client, Executor executor) {
         this.name = name;
         this.connector = connector;
         this.client = client;
         this.executor = executor;
         managers = new XaResourceManagers(connector, executor);
-        markers = new XaMarkers(name, client, executor, patienceMs);
+        markers = new XaMarkers(name, client, executor);
     }
 
     /** Starts passes until it is closed. It never calls the resource itself. */
@@ -90,6 +90,9 @@ final class XaRecovery {
                 XaErrors.LOG.log(Level.INFO, "Recovery of the XA resource \"" + name + "\" works again");
             }
             failing = false;
+            if (managers.isUnnamed(own.join().resource())) {
+                disconnect(own).join(); // A load balancer may send the next pass to another node.
+            }
         } catch (DecreeException e) {
             logFailure(e.getMessage());
         } catch (Exception e) {
@@ -181,7 +184,7 @@ final class XaRecovery {
                 return test.test(own.resource());
             } finally {
                 if (own != null) {
-                    closeQuietly(own);
+                    XaErrors.quietly(own.closer()::close);
                 }
                 probes.release();
             }
@@ -217,11 +220,7 @@ final class XaRecovery {
             return CompletableFuture.completedFuture(null);
         }
         connection = null;
-        return own.thenAcceptAsync(XaRecovery::closeQuietly, executor).exceptionally(neverOpened -> null);
-    }
-
-    private static void closeQuietly(XaParticipant.Connection own) {
-        XaErrors.quietly(own.closer()::close);
+        return own.thenAcceptAsync(opened -> XaErrors.quietly(opened.closer()::close), executor).exceptionally(neverOpened -> null);
     }
 
     /** The report also renews this process's claim to its running transactions. */

@@ -1,9 +1,9 @@
 package io.github.decreetx;
 
 import java.lang.System.Logger.Level;
-import java.lang.reflect.Method;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -23,6 +23,9 @@ import javax.transaction.xa.Xid;
  * Lists the prepared branches of a participant that can have several resource managers. Each node of an Artemis cluster knows only its own
  * branches, and the client sends new connections to the nodes in turn, even if its URL names only one. Recovery therefore keeps
  * a connection to each node besides that of its own. It is safe for concurrent use.
+ *
+ * <p>XA has no name for a resource manager that outlasts a connection, so this class asks Artemis for its node's ID. A clustered node gives
+ * none if it is reached under another address than its own, as behind a load balancer. Such a node can be any member of the cluster.
  */
 final class XaResourceManagers {
     /** A node that was down can come back with the branches of an instance that has died. */
@@ -30,19 +33,13 @@ final class XaResourceManagers {
     /** The server's limit for the locations of a branch. */
     private static final int MAX_MANAGERS = 32;
 
-    /** XA has no name for a resource manager that outlasts a connection, so this is the method with which Artemis names its node. */
-    private static final ClassValue<Optional<Method>> NODE_ID = new ClassValue<>() {
+    private static final ClassValue<Boolean> IS_ARTEMIS = new ClassValue<>() {
         @Override
-        protected Optional<Method> computeValue(Class<?> type) {
+        protected Boolean computeValue(Class<?> type) {
             try {
-                Class<?> session = Class.forName("org.apache.activemq.artemis.api.core.client.ClientSession", false, type.getClassLoader());
-                return session.isAssignableFrom(type) ? Optional.of(type.getMethod("getNodeId")) : Optional.empty();
+                return Class.forName("org.apache.activemq.artemis.api.core.client.ClientSession", false, type.getClassLoader()).isAssignableFrom(type);
             } catch (ClassNotFoundException e) {
-                return Optional.empty();
-            } catch (NoSuchMethodException e) {
-                XaErrors.LOG.log(Level.WARNING, "This version of Artemis has no method getNodeId, so XA recovery can miss branches in a cluster. "
-                        + "Upgrade decree's library, or add useTopologyForLoadBalancing=false to a URL that names one node.");
-                return Optional.empty();
+                return false;
             }
         }
     };
@@ -50,6 +47,8 @@ final class XaResourceManagers {
     private final XaParticipant.Connector connector;
     private final Executor executor;
     private final Map<String, XaParticipant.Connection> others = new ConcurrentHashMap<>();
+    /** The members of a cluster with unnamed nodes. None is removed, because a node that the others cannot reach may still have clients. */
+    private final Set<String> members = ConcurrentHashMap.newKeySet();
     private final AtomicBoolean searching = new AtomicBoolean();
     /** The resource manager of recovery's own connection, or null. */
     private volatile String ownId;
@@ -66,26 +65,31 @@ final class XaResourceManagers {
         this.executor = executor;
     }
 
-    /** Returns the ID of a resource's manager, or null. Artemis has none for a node that is reached under another address than its own. */
-    static String idOf(XAResource resource) {
-        XAResource target = NamedResource.unwrap(resource);
-        Method method = NODE_ID.get(target.getClass()).orElse(null);
-        try {
-            return method != null && method.invoke(target) instanceof String id && id.matches("[!-~]{1,64}") ? id : null;
-        } catch (ReflectiveOperationException e) {
+    /** Returns the ID of a resource's manager, or null. */
+    private String idOf(XAResource resource) {
+        XAResource session = NamedResource.unwrap(resource);
+        if (!IS_ARTEMIS.get(session.getClass())) {
             return null;
         }
+        if (XaErrors.get(session, "getNodeId") instanceof String id) {
+            return id;
+        }
+        if (XaErrors.get(session, "getSessionFactory", "getServerLocator", "getTopology", "getMembers") instanceof Collection<?> nodes) {
+            nodes.forEach(node -> members.add(String.valueOf(XaErrors.get(node, "getNodeId"))));
+        }
+        return members.size() == 1 ? members.iterator().next() : null;
     }
 
-    private static boolean canBeSeveral(XAResource resource) {
-        return NODE_ID.get(NamedResource.unwrap(resource).getClass()).isPresent();
+    /** Returns whether a resource is at a node that cannot be told from the others. */
+    boolean isUnnamed(XAResource resource) {
+        return IS_ARTEMIS.get(NamedResource.unwrap(resource).getClass()) && idOf(resource) == null;
     }
 
-    /** Returns the IDs of the resource managers at which a resource may have prepared. */
+    /** Returns the IDs of the resource managers at which a resource may have prepared. Recovery can never reach "unknown". */
     Set<String> locationsOf(XAResource resource) {
         String id = idOf(resource);
         if (id == null) {
-            return canBeSeveral(resource) ? reached() : Set.of();
+            return !isUnnamed(resource) ? Set.of() : members.isEmpty() || members.size() > MAX_MANAGERS ? Set.of("unknown") : members;
         }
         if (!id.equals(ownId) && !others.containsKey(id)) {
             searchSoon();
@@ -109,19 +113,17 @@ final class XaResourceManagers {
                 drop(id, other);
             }
         });
-        if (canBeSeveral(own)) {
-            String id = idOf(own);
-            boolean moved = !Objects.equals(id, ownId);
-            ownId = id;
-            if ((moved || System.nanoTime() - due >= 0) && !searching.getAndSet(true)) {
-                due = System.nanoTime() + SEARCH_NANOS;
-                executor.execute(this::search);
-            }
+        String current = idOf(own);
+        boolean moved = !Objects.equals(current, ownId);
+        ownId = current;
+        if (current != null && (moved || System.nanoTime() - due >= 0) && !searching.getAndSet(true)) {
+            due = System.nanoTime() + SEARCH_NANOS;
+            executor.execute(this::search);
         }
         return new Listing(List.copyOf(found.values()), searched);
     }
 
-    private static void scanInto(Map<String, Prepared> found, Set<String> searched, XAResource resource) throws XAException {
+    private void scanInto(Map<String, Prepared> found, Set<String> searched, XAResource resource) throws XAException {
         String id = idOf(resource);
         scan(resource).forEach(xid -> found.putIfAbsent(key(xid), new Prepared(resource, xid)));
         if (id != null && id.equals(idOf(resource))) { // A session can fail over to another node.

@@ -17,16 +17,21 @@ import java.util.concurrent.ConcurrentHashMap;
 import javax.sql.DataSource;
 import javax.sql.XADataSource;
 import javax.transaction.xa.XAException;
+import org.apache.activemq.ActiveMQXAConnectionFactory;
 import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
 import org.h2.jdbcx.JdbcDataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.mariadb.jdbc.MariaDbDataSource;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.jdbc.XADataSourceWrapper;
+import org.springframework.boot.jms.XAConnectionFactoryWrapper;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.annotation.Bean;
+import org.springframework.core.env.Environment;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -53,8 +58,16 @@ class XaDataSourceTest {
         }
 
         @Bean
-        DataSource mariadb(XADataSourceWrapper wrapper) throws Exception {
-            return wrapper.wrapDataSource(intercept(XADataSource.class, new MariaDbDataSource(System.getenv("LEDGER_URL"))));
+        DataSource mariadb(XADataSourceWrapper wrapper, Environment settings) throws Exception {
+            String url = settings.getProperty("ledger-address", System.getenv("LEDGER_URL"));
+            return wrapper.wrapDataSource(intercept(XADataSource.class, new MariaDbDataSource(url)));
+        }
+    }
+
+    static class ClassicBroker {
+        @Bean
+        ConnectionFactory classic(XAConnectionFactoryWrapper wrapper, Environment settings) throws Exception {
+            return wrapper.wrapConnectionFactory(new ActiveMQXAConnectionFactory(settings.getProperty("url")));
         }
     }
 
@@ -105,6 +118,26 @@ class XaDataSourceTest {
         application.run(beans -> assertThat(beans).hasNotFailed());
         application.withPropertyValues("decree.xa.connection-factory.broker.bean=secret").run(beans -> assertThat(beans).getFailure()
                 .hasMessageContaining("unknown properties [decree.xa.connection-factory.broker.bean]").hasMessageNotContaining("secret"));
+    }
+
+    @ParameterizedTest
+    @CsvSource({"failover:(vm://absent), false", "failover:(vm://absent)?maxReconnectAttempts=5, false", "vm://absent?create=false, true",
+        "failover:(vm://absent?create=false)?maxReconnectAttempts=0&randomize=false, true"})
+    void brokerMustNotReplayTransactions(String url, boolean starts) {
+        application.withUserConfiguration(ClassicBroker.class).withPropertyValues("decree.xa.connection-factories.classic.bean=classic", "url=" + url)
+                .run(beans -> {
+                    if (starts) {
+                        assertThat(beans).hasNotFailed();
+                    } else {
+                        assertThat(beans).getFailure().hasMessageContaining("maxReconnectAttempts=0");
+                    }
+                });
+    }
+
+    @Test
+    void databaseThatCannotHaveMarkerRowsStopsTheApplication() {
+        application.withPropertyValues("ledger-address=" + System.getenv("LEDGER_URL").replace("/ledger", "/information_schema"))
+                .run(beans -> assertThat(beans).getFailure().hasMessageContainingAll("CREATE TABLE", "ledger: {driver: xa, missing: damage}"));
     }
 
     @Test

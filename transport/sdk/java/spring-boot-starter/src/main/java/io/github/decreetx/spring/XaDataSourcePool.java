@@ -26,16 +26,9 @@ class XaDataSourcePool extends DelegatingDataSource implements AutoCloseable {
 
     XaDataSourcePool(Decree decree, String name, XaProperties.Resource settings, XADataSource source) {
         manager = decree.transactionManager();
-        participant = decree.xaParticipant(name, XaParticipant.Kind.DATABASE, () -> {
-            XAConnection connection = settings.recoveryUser() == null
-                    ? source.getXAConnection() : source.getXAConnection(settings.recoveryUser(), settings.recoveryPassword());
-            try {
-                return new XaParticipant.Connection(connection.getXAResource(), connection::close);
-            } catch (SQLException | RuntimeException e) {
-                connection.close();
-                throw e;
-            }
-        });
+        XADataSource forRecovery = settings.recoveryUser() == null ? source
+                : XaProxy.of(XADataSource.class, source, call -> source.getXAConnection(settings.recoveryUser(), settings.recoveryPassword()));
+        participant = decree.xaParticipant(name, XaParticipant.Kind.DATABASE, XaParticipant.Connector.of(forRecovery));
         XADataSource guarded = participant.guard(source);
         pool.setPoolName(name);
         pool.setDataSource(XaProxy.of(DataSource.class, source, call -> switch (call.name()) {

@@ -42,6 +42,16 @@ final class Cluster {
         return name;
     }
 
+    /** Registers a database that can do without marker rows. */
+    static String registerUnmarked(String prefix) {
+        return register(prefix, Map.of("missing", "damage"));
+    }
+
+    /** The server of 0.6.0 does not tell the library that a registration without settings needs marker rows. */
+    static boolean requiresMarkersByDefault() {
+        return send("POST", "/v1/xa/" + register("probe", Map.of()) + ":recover", "{}").body().contains("require_markers");
+    }
+
     static String txid(Xid xid) {
         return new String(xid.getGlobalTransactionId(), 0, 36, StandardCharsets.US_ASCII);
     }

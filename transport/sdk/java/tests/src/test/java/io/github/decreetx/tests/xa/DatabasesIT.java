@@ -29,7 +29,7 @@ class DatabasesIT {
     private static final AtomicLong LAST_ID = new AtomicLong();
 
     private final long id = LAST_ID.addAndGet(100);
-    private final String name = Cluster.register("database", Map.of());
+    private String name = Cluster.register("database", Map.of());
     private Decree decree;
     private DecreeTransactionManager manager;
     private DataSource orders;
@@ -133,6 +133,7 @@ class DatabasesIT {
     /** Only H2 is registered with "missing: committed", so an unacknowledged commit at MariaDB is damage. */
     @Test
     void anotherInstanceRecoversFromACrashAtEachStep() throws Exception {
+        name = Cluster.registerUnmarked("database");
         Engine embedded = Engine.open("H2");
         String h2 = Cluster.register("h2", Map.of("missing", "committed"));
         var command = new ProcessBuilder(Path.of(System.getProperty("java.home"), "bin", "java").toString(),

@@ -18,16 +18,17 @@ import javax.transaction.xa.XAResource;
 import org.h2.jdbcx.JdbcDataSource;
 import org.mariadb.jdbc.MariaDbDataSource;
 import org.postgresql.ds.PGSimpleDataSource;
+import org.postgresql.xa.PGXADataSource;
 
 /** A real database with the table "item". */
 record Engine(String url) {
     static final Engine MARIADB = new Engine(System.getenv("MARIADB_URL"));
     static final Engine POSTGRES = new Engine(System.getenv("POSTGRES_URL"));
 
-    /** Returns MariaDB, or a new embedded H2 database, which only one process can have open at a time. */
+    /** Returns MariaDB, PostgreSQL, or a new embedded H2 database, which only one process can have open at a time. */
     static Engine open(String product) throws SQLException {
-        if (product.equals("MariaDB")) {
-            return MARIADB;
+        if (!product.equals("H2")) {
+            return product.equals("MariaDB") ? MARIADB : POSTGRES;
         }
         var h2 = new Engine("jdbc:h2:" + System.getenv("H2_DIR") + "/" + UUID.randomUUID() + ";LOCK_TIMEOUT=60000");
         try (Connection connection = h2.connect()) {
@@ -37,8 +38,13 @@ record Engine(String url) {
     }
 
     XADataSource source() throws SQLException {
-        if (this == MARIADB) {
+        if (url.startsWith("jdbc:mariadb:")) {
             return new MariaDbDataSource(url());
+        }
+        if (url.startsWith("jdbc:postgresql:")) {
+            var source = new PGXADataSource();
+            source.setUrl(url());
+            return source;
         }
         var source = new JdbcDataSource();
         source.setUrl(url());

@@ -38,7 +38,7 @@ import org.mariadb.jdbc.MariaDbXid;
 class FaultsIT {
     private final FaultyResource rows = new FaultyResource();
     private final FaultyResource broker = new FaultyResource();
-    private final String rowsName = Cluster.register("rows", Map.of());
+    private final String rowsName = Cluster.registerUnmarked("rows");
     private final String brokerName = Cluster.register("b".repeat(54), Map.of()); // This name does not fit into an XID.
     private Decree decree;
     private DecreeTransactionManager manager;
@@ -204,7 +204,7 @@ class FaultsIT {
     void rollbackOfEveryBranchIsAHeuristicRollback() throws Exception {
         Transaction transaction = begin(rows);
         var other = new FaultyResource();
-        transaction.enlistResource(other.declare(decree, Cluster.register("other", Map.of()), Kind.DATABASE).wrap(other));
+        transaction.enlistResource(other.declare(decree, Cluster.registerUnmarked("other"), Kind.DATABASE).wrap(other));
         rows.failOnce("commit", "XA_HEURRB");
         other.failOnce("commit", "XA_HEURRB");
         assertThatThrownBy(manager::commit).isInstanceOf(HeuristicRollbackException.class);
@@ -246,7 +246,7 @@ class FaultsIT {
         Transaction transaction = begin(rows);
         var first = new FaultyResource();
         var second = new FaultyResource();
-        var participant = first.declare(decree, Cluster.register("two", Map.of()), Kind.DATABASE);
+        var participant = first.declare(decree, Cluster.registerUnmarked("two"), Kind.DATABASE);
         transaction.enlistResource(participant.wrap(first));
         transaction.enlistResource(participant.wrap(second));
         first.failOnce("commit", "XA_HEURRB");
@@ -309,7 +309,7 @@ class FaultsIT {
         start(Cluster.client());
         var connecting = new CompletableFuture<Void>();
         var released = new CompletableFuture<XaParticipant.Connection>();
-        decree.xaParticipant(Cluster.register("hung", Map.of()), Kind.DATABASE, () -> {
+        decree.xaParticipant(Cluster.registerUnmarked("hung"), Kind.DATABASE, () -> {
             connecting.complete(null);
             return released.join();
         });
@@ -321,7 +321,7 @@ class FaultsIT {
             }
         };
         var disconnected = new CompletableFuture<Void>();
-        decree.xaParticipant(Cluster.register("other", Map.of()), Kind.DATABASE,
+        decree.xaParticipant(Cluster.registerUnmarked("other"), Kind.DATABASE,
                 () -> new XaParticipant.Connection(other, () -> disconnected.complete(null)));
         disconnected.join();
         assertThat(commit(rows, other)).isEqualTo("committed");
@@ -336,7 +336,7 @@ class FaultsIT {
     void refusalExplainsWhyRecoveryCannotConnect() throws Exception {
         start(Cluster.client());
         var other = new FaultyResource();
-        decree.xaParticipant(Cluster.register("other", Map.of()), Kind.DATABASE, () -> {
+        decree.xaParticipant(Cluster.registerUnmarked("other"), Kind.DATABASE, () -> {
             throw new SQLException("wrong password");
         });
         assertThatThrownBy(() -> begin(other)).isInstanceOf(SystemException.class).hasMessageContaining("with java.sql.SQLException: wrong password");

@@ -60,7 +60,7 @@ class ListenerIT {
             link.losesRequests = ".*";
             decree = link.client().patience(Duration.ofSeconds(15)).build();
             broker.declare(decree, Cluster.register("broker", Map.of()), Kind.MESSAGES);
-            rows.declare(decree, Cluster.register("rows", Map.of()), Kind.DATABASE);
+            rows.declare(decree, Cluster.registerUnmarked("rows"), Kind.DATABASE);
             assertThat(listen("orders", false, rows)).isEqualTo("rolled back");
             assertThat(listen("orders", false, rows)).isEqualTo("paused");
             assertThat(listen("relay", true)).isEqualTo("rolled back");
