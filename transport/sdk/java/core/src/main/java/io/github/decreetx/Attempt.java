@@ -108,6 +108,10 @@ final class Attempt implements DecreeTransaction {
         return branches.connections();
     }
 
+    String separateCommits() {
+        return branches.separateCommits();
+    }
+
     /** Changes the read-only mode of a connection that has run no statement, and decides again whether it is a reader. */
     void setReadOnly(Branch branch, boolean readOnly) throws SQLException {
         lock.lock();

@@ -33,6 +33,11 @@ public final class Block {
     /** Lets a framework set up its own state around the function of each block. */
     public interface Scope {
         <T, E extends Exception> T run(Work<T, E> work, DecreeTransaction tx) throws E;
+
+        /** Sets the thread's state aside before the function runs. The result restores it after the block's transaction has ended. */
+        default Runnable suspend() {
+            return () -> { };
+        }
     }
 
     Block(Decree decree) {
@@ -115,7 +120,7 @@ public final class Block {
                     throw withheld;
                 }
                 if (run >= attempts || transaction.attempt.abortRequested() || !SqlErrors.isRetryable(e)
-                        || !Cluster.pause(transaction.attempt.pauseMs(run))) {
+                        || transaction.attempt.separateCommits() != null || !Cluster.pause(transaction.attempt.pauseMs(run))) {
                     throw e;
                 }
             }
@@ -124,8 +129,8 @@ public final class Block {
 
     private JtaTransaction begin(Consumer<Protocol> setUp) {
         if (manager.current() != null) {
-            throw new RefusedException("a block starts its own transaction, but this thread already has one; "
-                    + "start the block outside the transactional method, and call that method from it");
+            throw manager.refuse("a block starts its own transaction, which would commit even if the thread's transaction rolls back; "
+                    + "start the block outside the transactional method, and call that method from it" + RefusedException.ESCAPE);
         }
         Duration limit = lockTimeout != null ? lockTimeout : manager.defaults().lockTimeout();
         JtaTransaction transaction = manager.begin(new Settings(timeout, limit, isolation), setUp);
@@ -154,6 +159,7 @@ public final class Block {
         }
         T value;
         try {
+            transaction.afterCallbacks = decree.scope.suspend();
             value = decree.scope.run(work, attempt);
         } catch (Exception | Error e) {
             RuntimeException outcome = transaction.finishRollback(new AbortedException(null, "client", "its function failed", false, e));

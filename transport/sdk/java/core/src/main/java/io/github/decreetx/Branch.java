@@ -44,6 +44,8 @@ final class Branch {
     final boolean postgres;
     /** Set if the application has run CLOSE ALL, so that decree's cursor can no longer be closed by name. */
     volatile boolean closedAllCursors;
+    /** Null unless writes have committed before the decision, and false if that commit failed without proof of a rollback. */
+    volatile Boolean committedSeparately;
 
     private final Database database;
     private final boolean autoCommit;
@@ -120,12 +122,12 @@ final class Branch {
         hasStatements = true;
     }
 
-    /** Runs a statement of the application, and records whether a reader has written. The text is empty if it is unknown. */
+    /** Runs a statement of the application, and records whether a reader has written. */
     Object runStatement(String text, Action<Object> call) throws SQLException {
         if (state != State.PLAIN || postgres) {
             return isOptional() && !SqlText.controlsTransaction(text) ? runInSavepoint(call) : call.run();
         }
-        boolean writes = mayHaveWritten || !SqlText.onlyReads(text);
+        boolean writes = mayHaveWritten || !SqlText.onlyReads(text) || SqlText.locksRows(text);
         mayHaveWritten |= writes && !isOptional(); // A failed batch can leave rows behind.
         Object result = call.run();
         mayHaveWritten = writes;
@@ -158,18 +160,13 @@ final class Branch {
         return state == State.PLAIN && source.state.optional;
     }
 
-    /** Returns whether the transaction can commit even if this connection fails. */
-    boolean isDispensable() {
-        return isOptional() && !mayHaveWritten;
-    }
-
     boolean hasStatements() {
         return hasStatements;
     }
 
     /** Returns whether an error has ended a transaction whose commit would still succeed, with only the later statements. */
     boolean isLostAfter(SQLException error) {
-        return state == State.PLAIN && !postgres && !isDispensable() && SqlErrors.endsTransaction(error);
+        return state == State.PLAIN && !postgres && (mayHaveWritten || !isOptional()) && SqlErrors.endsTransaction(error);
     }
 
     /** Returns whether a reader has changed or locked rows. Only PostgreSQL can be asked; elsewhere its statements decide. */
@@ -186,9 +183,22 @@ final class Branch {
     }
 
     void endReader() throws SQLException {
-        connection.commit();
+        commitReader();
         state = State.ENDED;
         release();
+    }
+
+    void commitReader() throws SQLException {
+        boolean separate = isOptional() && mayHaveWritten;
+        try {
+            connection.commit();
+            committedSeparately = separate ? Boolean.TRUE : committedSeparately;
+        } catch (SQLException e) {
+            if (separate && committedSeparately == null && !SqlErrors.provesRollback(e)) {
+                committedSeparately = false;
+            }
+            throw e;
+        }
     }
 
     /** Ends a transaction that is still empty, so that it can start again in another mode. */
@@ -209,7 +219,8 @@ final class Branch {
             connection.setTransactionIsolation(level);
         } else if (hasStatements) {
             if (level > highestIsolation) {
-                source.warnOnce("MySQL cannot raise the isolation level of a running transaction. Set it before the first statement.");
+                throw ConnectionGuard.refuse(source.manager, "MySQL cannot raise the isolation level of the running transaction in \""
+                        + source.name + "\"; set it before the first statement");
             }
             connection.setTransactionIsolation(level);
         } else {

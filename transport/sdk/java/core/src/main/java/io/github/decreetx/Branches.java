@@ -162,19 +162,14 @@ final class Branches {
     boolean prepare(boolean hasAddedBranches) throws SQLException {
         List<Branch> writers = new ArrayList<>();
         for (Branch reader : readers) {
-            runOrDrop(reader, () -> {
-                if (reader.hasWritten()) {
-                    writers.add(reader);
-                }
-            });
+            if (reader.hasWritten()) {
+                writers.add(reader);
+            }
         }
         boolean alone = !hasAddedBranches && !protocol.begun() && branches.size() + writers.size() + xa.size() == 1;
-        for (Branch writer : writers) {
+        for (Branch writer : writers) { // One that stays a reader commits separately, which the application has accepted.
             if (alone || !writer.isOptional() || writer.canPrepare() && isRegistered(writer.source.name) && !isNameTaken(writer)) {
                 promote(writer);
-            } else {
-                writer.source.warnOnce("This pool is not a known participant, so its writes commit just before the rest of a transaction, "
-                        + "which is not atomic. Register a participant with this name, or list the bean in decree.excluded-data-sources.");
             }
         }
         boolean local = !hasAddedBranches && (protocol.testMode() || canCommitLocally());
@@ -188,23 +183,16 @@ final class Branches {
             xa.prepare();
         }
         for (Branch reader : readers) {
-            runOrDrop(reader, reader::endReader);
+            reader.endReader();
         }
         return local;
     }
 
-    private void runOrDrop(Branch reader, Branch.Step step) throws SQLException {
-        try {
-            step.run();
-        } catch (SQLException e) {
-            if (!reader.isDispensable()) {
-                throw e;
-            }
-            reader.source.warnOnce("A connection failed after it had run only queries, so its transaction continues without it.");
-            reader.rollback();
-            reader.release();
-            readers.remove(reader);
-        }
+    /** Says which unregistered pools have committed writes before the decision, or returns null. It needs no lock. */
+    String separateCommits() {
+        List<String> pools = connections().stream().filter(branch -> branch.committedSeparately != null)
+                .map(branch -> "its writes to \"" + branch.source.name + (branch.committedSeparately ? "\" have" : "\" may have")).toList();
+        return pools.isEmpty() ? null : String.join(" and ", pools) + " already committed separately, so do not repeat the transaction";
     }
 
     /** Commits the only resource. In test mode there can be several, which commit in turn. */

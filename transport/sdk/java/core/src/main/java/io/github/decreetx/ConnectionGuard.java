@@ -14,33 +14,34 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.BooleanSupplier;
-import java.util.function.Consumer;
 
 /** Stands between the application and a connection, and refuses every statement that would run in the wrong transaction or end it. */
 final class ConnectionGuard implements InvocationHandler {
     static final Set<String> WRITES = Set.of("addBatch", "insertRow", "updateRow", "deleteRow");
     private static final Set<String> LOCAL_CONTROL = Set.of("getAutoCommit", "setAutoCommit", "commit");
+    /** Stands for SQL that the guard does not know, which therefore counts as a write. */
+    private static final String UNKNOWN = "?";
 
     private final DecreeTransactionManager manager;
-    /** These two are null for a connection that was taken outside a transaction. */
+    /** These two are null for a connection that was taken outside a transaction, or that a router has supplied from elsewhere. */
     private final JtaTransaction owner;
     private final Branch branch;
     private final Connection target;
     private final Connection handle;
-    /** Receives the SQL of each statement. It may be null. */
-    private final Consumer<String> onStatement;
-    /** The open statements, each with the SQL that it was prepared with, or with an empty string. */
+    /** Runs before each write is sent, and throws to refuse it. It may be null. */
+    private final Branch.Step beforeWrite;
+    /** The open statements, each with the SQL that it was prepared with, or with UNKNOWN. */
     private final Map<Statement, String> statements = new ConcurrentHashMap<>();
     private volatile boolean closed;
     /** Where the application's own transaction on a private pool began, or null. */
     private volatile Savepoint localStart;
 
-    private ConnectionGuard(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Connection target, Consumer<String> onStatement) {
+    private ConnectionGuard(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Connection target, Branch.Step beforeWrite) {
         this.manager = manager;
         this.owner = owner;
         this.branch = branch;
         this.target = target;
-        this.onStatement = onStatement;
+        this.beforeWrite = beforeWrite;
         handle = (Connection) proxy(Connection.class, this);
     }
 
@@ -48,8 +49,13 @@ final class ConnectionGuard implements InvocationHandler {
         return new ConnectionGuard(manager, null, null, connection, null).handle;
     }
 
-    static Connection inside(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Consumer<String> onStatement) {
-        return new ConnectionGuard(manager, owner, branch, branch.connection, onStatement).handle;
+    /** Returns a connection that checks only its writes, because it either has a guard of its own or is excluded from transactions. */
+    static Connection checkingWrites(Connection connection, Branch.Step beforeWrite) {
+        return new ConnectionGuard(null, null, null, connection, beforeWrite).handle;
+    }
+
+    static Connection inside(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Branch.Step beforeWrite) {
+        return new ConnectionGuard(manager, owner, branch, branch.connection, beforeWrite).handle;
     }
 
     /** Returns a connection that takes the real one only when it is needed, as a lazy proxy in front of a router would. */
@@ -92,7 +98,7 @@ final class ConnectionGuard implements InvocationHandler {
         }
         if (Statement.class.isAssignableFrom(method.getReturnType())) {
             Statement statement = (Statement) guarded(target, method, args);
-            statements.put(statement, args != null && args[0] instanceof String sql ? sql : "");
+            statements.put(statement, args != null && args[0] instanceof String sql ? sql : UNKNOWN);
             return wrap(method.getReturnType(), statement, null);
         }
         if (owner == null) {
@@ -133,7 +139,7 @@ final class ConnectionGuard implements InvocationHandler {
                     return null;
                 }
                 if (name.equals("commit") || name.equals("setAutoCommit") || name.equals("abort") || name.equals("rollback") && args == null) {
-                    throw refuse("do not call Connection." + name + " in a JTA transaction; the transaction manager ends it");
+                    throw refuseEnding("call Connection." + name);
                 }
                 Branch.Step check = () -> check(() -> name.matches("(get|is|create)[A-Z].*"));
                 return wrap(method.getReturnType(), branch.use(check, null, () -> forward(target, method, args)), null);
@@ -147,7 +153,7 @@ final class ConnectionGuard implements InvocationHandler {
         } else if (args != null && !(Boolean) args[0]) {
             localStart = localStart != null ? localStart : target.setSavepoint();
         } else if (call.equals("commit") || localStart != null) {
-            target.commit();
+            branch.commitReader();
             localStart = call.equals("commit") ? target.setSavepoint() : null;
         }
         return null;
@@ -178,21 +184,23 @@ final class ConnectionGuard implements InvocationHandler {
 
     /** Forwards a call that creates or runs a statement. Its first argument, if that is text, is SQL. */
     private Object guarded(Object receiver, Method method, Object[] args) throws SQLException {
+        String sql = args != null && args[0] instanceof String text ? text : null;
+        String text = WRITES.contains(method.getName()) ? UNKNOWN : sql != null ? sql : statements.getOrDefault(receiver, UNKNOWN);
+        if (beforeWrite != null && receiver != target && !SqlText.onlyReads(text)) {
+            beforeWrite.run();
+        }
         if (owner == null) {
-            check();
+            if (beforeWrite == null) {
+                check();
+            }
             return forward(receiver, method, args);
         }
-        String sql = args != null && args[0] instanceof String text ? text : null;
         if (sql != null && SqlText.endsTransaction(branch.postgres, sql)) {
-            throw refuse("do not send COMMIT or ROLLBACK in a JTA transaction; the transaction manager ends it");
+            throw refuseEnding("send COMMIT or ROLLBACK");
         }
         if (branch.postgres && sql != null && SqlText.closesAllCursors(sql)) {
             branch.closedAllCursors = true;
         }
-        if (onStatement != null && sql != null) {
-            onStatement.accept(sql);
-        }
-        String text = WRITES.contains(method.getName()) ? "" : sql != null ? sql : statements.getOrDefault(receiver, "");
         BooleanSupplier onlyReads = () -> method.getName().equals("createStatement") || SqlText.onlyReads(text);
         Branch.Action<Object> call = () -> forward(receiver, method, args);
         return branch.use(() -> check(onlyReads), receiver instanceof Statement statement ? statement : null, () -> {
@@ -229,22 +237,23 @@ final class ConnectionGuard implements InvocationHandler {
     static void checkOwner(DecreeTransactionManager manager, JtaTransaction owner, BooleanSupplier onlyReads) throws SQLException {
         JtaTransaction current = manager.current();
         if (current != owner && (owner != null && owner.suspended ? !onlyReads.getAsBoolean() : current != null)) {
-            var refused = new RefusedException("this connection was not taken in the thread's current transaction, so its statements "
-                    + "would not be part of it; get the connection from the DataSource after the transaction has begun");
-            if (current != null) {
-                current.attempt.fail(refused);
-            }
-            throw new SQLException(refused.getMessage(), "25000", refused);
+            throw refuse(manager, "this connection was not taken in the thread's current transaction, so its statements would not be part of it; "
+                    + "get the connection from the DataSource after the transaction has begun" + RefusedException.ESCAPE);
         }
     }
 
+    /** Returns {@link DecreeTransactionManager#refuse} in the form that JDBC allows. */
+    static SQLException refuse(DecreeTransactionManager manager, String message) {
+        return new SQLException(message, "25000", manager.refuse(message));
+    }
+
     /** The transaction aborts even if the application catches the error. */
-    private SQLException refuse(String message) {
-        var refused = new RefusedException(message);
+    private SQLException refuseEnding(String action) {
+        var refused = new RefusedException("do not " + action + " in a JTA transaction; the transaction manager ends it" + RefusedException.ESCAPE);
         if (owner.isOpen()) {
             owner.attempt.fail(refused);
         }
-        return new SQLException(message, "2D000", refused);
+        return new SQLException(refused.getMessage(), "2D000", refused);
     }
 
     static boolean isAboutProxy(Object proxy, Method method, Object[] args) {

@@ -48,10 +48,6 @@ public final class Decree implements AutoCloseable {
         manager = new DecreeTransactionManager(cluster, templates, workers, new Settings(options.timeout, options.lockTimeout, null));
         timer = Executors.newSingleThreadScheduledExecutor(threads);
         timer.scheduleWithFixedDelay(manager::expireTransactions, TIMEOUT_CHECK_MS, TIMEOUT_CHECK_MS, TimeUnit.MILLISECONDS);
-        if (options.testMode) {
-            System.getLogger(Decree.class.getName()).log(System.Logger.Level.WARNING,
-                    "decree is in test mode: the resources of a transaction commit one after another, which is not atomic");
-        }
     }
 
     /** Returns a builder whose defaults come from the DECREE_ environment variables. */
@@ -145,10 +141,14 @@ public final class Decree implements AutoCloseable {
     }
 
     /**
-     * Runs a one-shot transaction, given a payload for each participant. It is not part of the thread's transaction. It makes three
+     * Runs a one-shot transaction, given a payload for each participant. It is refused if the thread has a transaction. It makes three
      * attempts if it aborts for a temporary reason, and throws unless it commits without damage.
      */
     public Result<Object> submit(String key, Map<String, ?> payloads, Duration timeout) {
+        if (manager.current() != null) {
+            throw manager.refuse("submit would commit even if the thread's transaction rolls back; add its branches with decree.current().add"
+                    + RefusedException.ESCAPE);
+        }
         Cluster.Call call = oneShot(Cluster.TRANSACTIONS, checkKey(key), payloads, timeout);
         call.conclusive = Cluster.CONCLUSIVE;
         for (int attempt = 1; ; attempt++) {

@@ -4,6 +4,9 @@ package io.github.decreetx;
 public abstract class DecreeException extends RuntimeException {
     private static final long serialVersionUID = 1;
 
+    /** What has committed despite this error, or null. */
+    volatile String separateCommits;
+
     private final String txid;
 
     DecreeException(String message, String txid, Throwable cause) {
@@ -18,5 +21,10 @@ public abstract class DecreeException extends RuntimeException {
 
     static String describe(String txid) {
         return txid == null ? "the transaction" : "transaction " + txid;
+    }
+
+    @Override
+    public String getMessage() {
+        return separateCommits == null ? super.getMessage() : super.getMessage() + "; " + separateCommits;
     }
 }

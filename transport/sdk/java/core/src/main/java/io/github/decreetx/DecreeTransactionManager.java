@@ -161,6 +161,21 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
         return status == Status.STATUS_MARKED_ROLLBACK || status == Status.STATUS_ROLLING_BACK || status == Status.STATUS_ROLLEDBACK;
     }
 
+    /** Returns whether the thread runs a block that has joined another service's transaction. */
+    public boolean isJoined() {
+        JtaTransaction transaction = current.get();
+        return transaction != null && transaction.attempt.joined();
+    }
+
+    /** Returns an exception to throw. The thread's transaction, if there is one, aborts even if the application catches it. */
+    public RefusedException refuse(String message) {
+        var refused = new RefusedException(message);
+        if (current.get() != null) {
+            current.get().attempt.fail(refused);
+        }
+        return refused;
+    }
+
     Settings defaults() {
         return defaults;
     }

@@ -24,8 +24,9 @@ final class JtaTransaction implements Transaction {
 
     final Attempt attempt;
     final Map<Object, Object> resources = Collections.synchronizedMap(new HashMap<>());
-    final SeparateCommits separateCommits = new SeparateCommits();
     volatile boolean suspended;
+    /** Restores what a block's scope has set aside. */
+    volatile Runnable afterCallbacks = () -> { };
 
     private final DecreeTransactionManager manager;
     private final List<Synchronization> ordinary = new ArrayList<>(); // guarded by this
@@ -111,16 +112,16 @@ final class JtaTransaction implements Transaction {
         checkNotInBlock();
         claimCompletion();
         try {
-            complete(null);
+            finishCommit(null);
         } catch (UnknownOutcomeException e) {
-            throw withCause(new SystemException(separateCommits.describe(e)), e);
+            throw withCause(new SystemException(e.getMessage()), e);
         } catch (DamagedException e) {
             if (e.committed() && e.damage().equals("heuristic-abort") && attempt.allBranchesRolledBack()) {
-                throw withCause(new HeuristicRollbackException(separateCommits.describe(e)), e);
+                throw withCause(new HeuristicRollbackException(e.getMessage()), e);
             }
-            throw withCause(new HeuristicMixedException(separateCommits.describe(e)), e);
+            throw withCause(new HeuristicMixedException(e.getMessage()), e);
         } catch (RuntimeException e) {
-            throw withCause(new RollbackException(separateCommits.describe(e)), e);
+            throw withCause(new RollbackException(e.getMessage()), e);
         }
     }
 
@@ -162,7 +163,13 @@ final class JtaTransaction implements Transaction {
         try {
             return complete(value);
         } catch (RuntimeException e) {
-            throw separateCommits.explain(e);
+            // A caller would otherwise take a rollback to mean that it can retry.
+            if (e instanceof DecreeException own) {
+                own.separateCommits = attempt.separateCommits();
+            } else if (attempt.separateCommits() != null) {
+                e.addSuppressed(new IllegalStateException(attempt.separateCommits()));
+            }
+            throw e;
         }
     }
 
@@ -246,6 +253,7 @@ final class JtaTransaction implements Transaction {
                 LOG.log(Level.WARNING, "An afterCompletion callback failed, which does not change the transaction's outcome", e);
             }
         }
+        afterCallbacks.run();
     }
 
     private void checkCanCommit() throws RollbackException {

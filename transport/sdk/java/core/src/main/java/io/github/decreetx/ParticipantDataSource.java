@@ -6,9 +6,6 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
 import java.util.Objects;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
-import java.util.function.Consumer;
 import java.util.logging.Logger;
 import javax.sql.DataSource;
 
@@ -28,18 +25,22 @@ public final class ParticipantDataSource implements DataSource {
     final PoolState state;
 
     private volatile Routing routing;
+    /** Why writes in a transaction are refused, or null. */
+    private volatile String refusal;
+    private volatile boolean mayChangeDatabase;
 
     /** All sources that a router creates for one pool share this. */
     static final class PoolState {
         final boolean routed;
         /** Whether the pool may commit separately from other resources if its participant is not registered. */
         final boolean optional;
-        private final Set<String> warnings = ConcurrentHashMap.newKeySet();
         private volatile Database database;
         /** The URL of the first connection without its parameters, or empty if it is unknown. This and mysqlName are set before database. */
         volatile String address;
         /** The name of the database if it is MySQL, and otherwise null. */
         volatile String mysqlName;
+        /** Whether a transaction has written to this pool of a router. */
+        volatile boolean written;
 
         PoolState(boolean routed, boolean optional) {
             this.routed = routed;
@@ -72,10 +73,12 @@ public final class ParticipantDataSource implements DataSource {
 
     /**
      * Wraps a pool that need not be a participant. It commits and rolls back with the thread's transaction, but a commit together
-     * with another resource is atomic only if the name is registered.
+     * with another resource is atomic only if the name is registered. Unless the refusal is null, each write in a transaction fails with it.
      */
-    public static ParticipantDataSource undeclared(Decree decree, String name, DataSource pool) {
-        return new ParticipantDataSource(name, pool, decree.transactionManager(), false, new PoolState(false, true));
+    public static ParticipantDataSource undeclared(Decree decree, String name, DataSource pool, String refusal) {
+        var source = new ParticipantDataSource(name, pool, decree.transactionManager(), false, new PoolState(false, true));
+        source.refusal = refusal;
+        return source;
     }
 
     /** Returns false if {@link #undeclared} has created this source. */
@@ -86,6 +89,11 @@ public final class ParticipantDataSource implements DataSource {
     /** Says that the pool routes between other pools. Call it before the first transaction. */
     public void setRouter(Router router) {
         routing = new Routing(this, router);
+    }
+
+    /** Accepts that the pool chooses between databases in a way that the library cannot see. A transaction then stays in its first one. */
+    public void acceptHiddenRouting() {
+        mayChangeDatabase = true;
     }
 
     /** Notifies a router that an ORM has queued a write, which belongs in the pool that the thread has chosen now. */
@@ -114,8 +122,8 @@ public final class ParticipantDataSource implements DataSource {
                 if (routing != null) {
                     return routing.connect(transaction);
                 }
-                Consumer<String> onStatement = KeptConnections.claim(transaction, this);
-                return guard(transaction, transaction.attempt.branchFor(this), onStatement);
+                Branch branch = transaction.attempt.branchFor(this);
+                return ConnectionGuard.inside(manager, transaction, branch, refusal == null ? null : this::checkMayWrite);
             } catch (AlreadyEnlisted e) {
                 return e.connection;
             }
@@ -131,13 +139,9 @@ public final class ParticipantDataSource implements DataSource {
         return ConnectionGuard.outside(manager, pool.getConnection(user, password));
     }
 
-    Connection guard(JtaTransaction transaction, Branch branch, Consumer<String> onStatement) {
-        return ConnectionGuard.inside(manager, transaction, branch, onStatement);
-    }
-
-    void warnOnce(String message) {
-        if (state.warnings.add(message)) {
-            System.getLogger(Decree.class.getName()).log(System.Logger.Level.WARNING, "DataSource \"" + name + "\": " + message);
+    void checkMayWrite() throws SQLException {
+        if (refusal != null) {
+            throw ConnectionGuard.refuse(manager, refusal);
         }
     }
 
@@ -159,7 +163,7 @@ public final class ParticipantDataSource implements DataSource {
                     connection.getMetaData(); // A lazy proxy must connect while the router still makes the same choice.
                 }
                 if (declared || !connection.isWrapperFor(ParticipantDataSource.class) && !connection.isWrapperFor(XaParticipant.class)) {
-                    return state.optional && manager.current() != null ? SeparateCommits.watch(connection, manager.current()) : connection;
+                    return connection;
                 }
             } catch (SQLException | RuntimeException e) {
                 connection.close();
@@ -171,31 +175,35 @@ public final class ParticipantDataSource implements DataSource {
         }
     }
 
-    Database database(Connection watched) throws SQLException {
-        Connection connection = SeparateCommits.unwatched(watched);
+    Database database(Connection connection) throws SQLException {
         if (state.database == null) {
             Database database = new Database(connection);
             state.address = address(connection);
             state.mysqlName = database.mysql ? String.valueOf(connection.getCatalog()) : null;
             state.database = database;
-        } else if (!state.routed && hasMoved(connection)) {
-            warnOnce("Its connections lead to different databases, and decree cannot see how it chooses, so every statement goes to the "
-                    + "transaction's first database. If it is a router, make each of its pools a participant instead.");
+        } else if (!state.routed && !mayChangeDatabase && refusal == null && hasMoved(connection)) {
+            refusal = "the connections of \"" + name + "\" lead to different databases, and decree cannot see how they are chosen, so every "
+                    + "statement would go to the transaction's first database; make each of its pools a participant instead. If every "
+                    + "transaction stays in one database, add the bean to decree.included-data-sources, or call acceptHiddenRouting";
         }
         return state.database;
     }
 
-    /** A dynamic proxy is not asked, because it may be lazy, and would then connect before the application has set it up. */
+    /**
+     * Another host does not count, because a failover changes it. A dynamic proxy is not asked, because it may be lazy, and would then
+     * connect before the application has set it up.
+     */
     private boolean hasMoved(Connection connection) {
         String address = Proxy.isProxyClass(connection.getClass()) ? "" : address(connection);
-        return !address.isEmpty() && !state.address.isEmpty() && !address.equals(state.address);
+        return !address.isEmpty() && !state.address.isEmpty() && !address.equals(state.address)
+                && !address.replaceFirst("//[^/]*", "").equals(state.address.replaceFirst("//[^/]*", ""));
     }
 
     private static String address(Connection connection) {
         try {
             return Objects.toString(connection.getMetaData().getURL(), "").split("\\?", 2)[0];
         } catch (SQLException | RuntimeException e) {
-            return ""; // Only warnings need it.
+            return "";
         }
     }
 

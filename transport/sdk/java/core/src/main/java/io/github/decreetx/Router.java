@@ -8,19 +8,20 @@ public interface Router {
     /**
      * One choice of a router.
      *
-     * @param pool identifies the database; it is null if the library must leave the connection alone
+     * @param pool identifies the database
      * @param source supplies the connection, and is either the pool or a DataSource in front of it
      * @param key the lookup key, which is also the name of the pool's participant, or null
      * @param fallback whether the thread has chosen no pool, so that this is the default one
+     * @param leftAlone whether the pool is excluded or already takes part, so that the library must not enlist its connection
      */
-    record Route(DataSource pool, DataSource source, String key, boolean fallback) {}
+    record Route(DataSource pool, DataSource source, String key, boolean fallback, boolean leftAlone) {}
 
     /** Returns the choice for the calling thread, or null if the thread has made none and there is no default. */
     Route route() throws SQLException;
 
-    /** Returns the pool that the thread has chosen, even one that the library leaves alone, or null. It is used only for warnings. */
-    default DataSource chosenPool() throws SQLException {
-        return null;
+    /** Returns whether the framework keeps one connection for all users of the router on this thread, whatever their lookup key is. */
+    default boolean sharesConnection() {
+        return false;
     }
 
     /** Returns whether a write to this pool may commit separately from other resources if its participant is not registered. */

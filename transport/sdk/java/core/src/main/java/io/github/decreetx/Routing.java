@@ -5,6 +5,7 @@ import jakarta.transaction.Synchronization;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.Collections;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.WeakHashMap;
@@ -19,7 +20,6 @@ import javax.sql.DataSource;
 final class Routing {
     private final ParticipantDataSource front;
     private final Router router;
-    private final NamedRouterCheck namedCheck;
     /** The keys are weak, because tenants come and go. */
     private final Map<DataSource, ParticipantDataSource.PoolState> pools = Collections.synchronizedMap(new WeakHashMap<>());
     /** For each pool, whether other pools have the same data. */
@@ -28,8 +28,10 @@ final class Routing {
     Routing(ParticipantDataSource front, Router router) {
         this.front = front;
         this.router = router;
-        namedCheck = new NamedRouterCheck(front);
     }
+
+    /** Marks a pool from which a transaction has taken a connection. */
+    private record Used(Routing routing, DataSource pool) {}
 
     /** The first choice of a router in one transaction. */
     private final class FirstUse implements Synchronization {
@@ -51,8 +53,8 @@ final class Routing {
             flushing = true;
             atCommit = peek();
             if (onlyDatabase && queued != null && !queued.fallback() && queued.pool() != route.pool() && !queued.equals(atCommit)) {
-                front.warnOnce("An entity was saved under a lookup key that changed again before the commit, so it goes to the "
-                        + "transaction's first database. Flush before you change the key.");
+                throw front.manager.refuse("an entity was saved under a lookup key of \"" + front.name + "\" that changed again before the commit, "
+                        + "so it would go to the transaction's first database; flush before you change the key");
             }
         }
 
@@ -70,32 +72,49 @@ final class Routing {
 
     Connection connect(JtaTransaction transaction) throws SQLException {
         Router.Route route = router.route();
-        if (route != null && route.pool() == null && !keepsFirst(transaction, route)) {
+        if (route != null) {
+            transaction.resources.put(new Used(this, route.pool()), true);
+        }
+        if (route != null && route.leftAlone() && !keepsFirst(transaction, route)) {
             if (transaction.resources.get(this) instanceof FirstUse first) {
                 first.onlyDatabase = false;
             }
-            return KeptConnections.of(transaction, front, router).connect(route.source());
+            return ConnectionGuard.checkingWrites(route.source().getConnection(), () -> checkKey(transaction, route, null));
         }
         Branch branch = branchFor(transaction, route);
-        if (front.declared) {
-            namedCheck.recordUse(branch);
-        } else {
-            KeptConnections.of(transaction, front, router).recordOtherPool();
-        }
-        return front.guard(transaction, branch, sql -> {
-            warnIfKeyIsIgnored((FirstUse) transaction.resources.get(this), route, sql);
-            if (front.declared) {
-                namedCheck.recordStatement(branch, sql);
-            }
+        return ConnectionGuard.inside(front.manager, transaction, branch, () -> {
+            front.checkMayWrite();
+            checkKey(transaction, route, branch);
+            branch.source.state.written = true;
         });
     }
 
-    /** This cannot be an error, because an application may keep a connection on purpose while it changes the key. */
-    private void warnIfKeyIsIgnored(FirstUse first, Router.Route taken, String sql) {
-        Router.Route now = first != null && first.onlyDatabase && taken != null && !SqlText.onlyReads(sql) ? peek() : null;
-        if (now != null && !now.fallback() && now.pool() != taken.pool() && now.pool() != first.route.pool()) {
-            front.warnOnce(KeptConnections.WARNING);
+    /**
+     * Refuses a write on a connection whose router has since chosen another database. Code that holds a connection to each of the two
+     * has kept this one on purpose. The branch is null if the connection's pool is left alone.
+     */
+    private void checkKey(JtaTransaction transaction, Router.Route taken, Branch branch) throws SQLException {
+        Router.Route now = front.manager.current() == transaction ? router.route() : null;
+        if (now == null || taken != null && now.pool() == taken.pool() || branch != null && (keepsFirst(transaction, now) || leadsTo(now, branch))) {
+            return;
         }
+        if (router.sharesConnection() || !transaction.resources.containsKey(new Used(this, now.pool()))) {
+            throw ConnectionGuard.refuse(front.manager, "the lookup key of \"" + front.name + "\" has changed, but this write would go to the "
+                    + "previous key's database, because JdbcTemplate or other code has kept its connection; "
+                    + "to use two shards, give each a template on its own new DelegatingDataSource(router)" + RefusedException.ESCAPE);
+        }
+    }
+
+    /** Returns whether a route leads to a branch's pool, or to a replica of it behind a declared router. */
+    private boolean leadsTo(Router.Route route, Branch branch) throws SQLException {
+        ParticipantDataSource target = target(route, false);
+        return target.sharesPoolWith(branch.source) || front.declared && mirrors(target, branch) && !mayMirrorAnotherShard(target.state);
+    }
+
+    /** MySQL does not say whose replica a pool is. If several shards have the same database name, a query therefore goes to the replica. */
+    private boolean mayMirrorAnotherShard(ParticipantDataSource.PoolState replica) {
+        return replica.mysqlName != null && !replica.written && List.copyOf(pools.values()).stream()
+                .filter(pool -> pool.written && replica.mysqlName.equals(pool.mysqlName)).map(pool -> pool.address).distinct().count() > 1;
     }
 
     void recordQueuedWrite(JtaTransaction transaction) {
@@ -133,17 +152,10 @@ final class Routing {
             }
             return first.branch;
         }
-        if (keepsFirst(transaction, route)) {
+        if (keepsFirst(transaction, route) || leadsTo(required(route), first.branch)) {
             return first.branch;
         }
-        ParticipantDataSource target = target(required(route), false);
-        if (target.sharesPoolWith(first.branch.source)) {
-            return first.branch;
-        }
-        if (front.declared && mirrors(target, first.branch)) {
-            namedCheck.recordReplica(target.state, first.branch);
-            return first.branch;
-        }
+        ParticipantDataSource target = target(route, false);
         first.onlyDatabase = false;
         if (first.branch.source.declared) {
             try {

@@ -1,6 +1,7 @@
 package io.github.decreetx;
 
 import java.util.Locale;
+import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -12,8 +13,15 @@ final class SqlText {
     private static final Pattern CLOSE_ALL = Pattern.compile("close all ");
     private static final Pattern CONTROL = Pattern.compile("(?:savepoint|release|rollback|set transaction) ");
     private static final Pattern FUNCTION = Pattern.compile("create (or replace )?(function|procedure) ");
-    private static final Pattern QUERY = Pattern.compile("(?:select|with|values|show|\\() ");
-    private static final Pattern CHANGE = Pattern.compile("\\b(?:insert|update|delete|merge|into)\\b|;\\s*\\S");
+    /** A statement that starts with any other word is a write. */
+    private static final Set<String> READS = Set.of("select", "with", "values", "table", "show", "describe", "desc", "explain", "declare", "fetch",
+            "close", "set", "reset", "use", "pragma", "begin", "start", "savepoint", "release", "rollback", "commit", "deallocate", "discard",
+            "listen", "(", ";");
+    /** One of these makes a read a write, unless it follows a word of NOT_A_CHANGE, as in FOR UPDATE. */
+    private static final Set<String> CHANGES = Set.of("into", "update", "delete", "create");
+    private static final Set<String> NOT_A_CHANGE = Set.of(".", "as", "for", "key", "show");
+    private static final Pattern PLAIN_QUERY = Pattern.compile("(?is)select\\b(?!.*?(?:\\b(?:into|update|delete)\\b|;))");
+    private static final Pattern LOCK = Pattern.compile("(?i)\\bfor\\s+update\\b");
     private static final String NAME_START = "A-Za-z_\\x{80}-\\x{10ffff}";
     /** A token is a line comment, the start of a block comment or of an escape string, a dollar quote, a word, or one other character. */
     private static final Pattern TOKEN = Pattern.compile(
@@ -24,6 +32,8 @@ final class SqlText {
     /** MySQL executes the text of a comment that starts with an exclamation mark. */
     private static final Pattern MYSQL_COMMENT =
             Pattern.compile("(?:#|--(?!\\S))[^\\n]*|/\\*M?!\\d*|/\\*.*?(?:\\*/|$)|\\*/", Pattern.DOTALL);
+    private static final Pattern MYSQL_QUOTED_OR_COMMENT =
+            Pattern.compile("'(?:[^'\\\\]++|\\\\.)*+'|\"(?:[^\"\\\\]++|\\\\.)*+\"|`[^`]*+`|" + MYSQL_COMMENT, Pattern.DOTALL);
     /** ENDING needs no more than the first few words of a statement. */
     private static final int HEAD_LENGTH = 40;
 
@@ -48,9 +58,25 @@ final class SqlText {
         return false;
     }
 
-    /** Returns whether the text is one query. Databases quote differently, so a word such as UPDATE counts even inside quotes. */
+    /** Returns whether every statement in the text is a read, with both PostgreSQL's and MySQL's quotes. It cannot see into functions. */
     static boolean onlyReads(String sql) {
-        return new SqlText(sql).scan(false, QUERY) && !CHANGE.matcher(sql.toLowerCase(Locale.ROOT)).find();
+        return PLAIN_QUERY.matcher(sql).lookingAt()
+                || new SqlText(sql).onlyReads() && new SqlText(MYSQL_QUOTED_OR_COMMENT.matcher(sql).replaceAll(" ")).onlyReads();
+    }
+
+    private boolean onlyReads() {
+        String previous = ";";
+        for (String token = nextToken(); token != null; token = nextToken()) {
+            if (previous.equals(";") ? !READS.contains(token) : CHANGES.contains(token) && !NOT_A_CHANGE.contains(previous)) {
+                return false;
+            }
+            previous = token;
+        }
+        return true;
+    }
+
+    static boolean locksRows(String sql) {
+        return LOCK.matcher(sql).find();
     }
 
     /** Returns whether a savepoint around the text would change its meaning. */

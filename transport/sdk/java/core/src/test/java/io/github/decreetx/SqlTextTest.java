@@ -1,6 +1,7 @@
 package io.github.decreetx;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
@@ -27,9 +28,24 @@ class SqlTextTest {
         }
     }
 
+    @ParameterizedTest
+    @ValueSource(strings = {"reads", "writes"})
+    void tellsReadsFromWrites(String group) throws IOException {
+        for (String sql : Json.texts(Json.object(Json.parse(Files.readString(Path.of("../../testdata/writes.json")))).get(group))) {
+            assertEquals(group.equals("reads"), SqlText.onlyReads(sql), sql);
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"SELECT 'a\\'b'; DELETE FROM t -- '", "SELECT 'a\\'; DELETE FROM t -- '", "SELECT 1 /*! INTO OUTFILE 'f' */"})
+    void findsAWriteThatOnlyOneDialectRuns(String sql) {
+        assertFalse(SqlText.onlyReads(sql));
+    }
+
     @Test
     void readsLongStatements() {
         String values = "('a''b', E'\\n', $1, ?), ".repeat(200_000);
         assertTrue(SqlText.endsTransaction(true, "INSERT INTO t VALUES " + values + "(" + "x".repeat(1_000_000) + "); COMMIT"));
+        assertTrue(SqlText.onlyReads("VALUES " + values + "('" + "x\\n".repeat(1_000_000) + "')"));
     }
 }

@@ -1,6 +1,8 @@
 package io.github.decreetx.jmstests;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
@@ -9,7 +11,9 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.zaxxer.hikari.HikariDataSource;
+import io.github.decreetx.Block;
 import io.github.decreetx.Decree;
+import io.github.decreetx.RefusedException;
 import io.github.decreetx.XaParticipant;
 import io.github.decreetx.spring.DecreeAutoConfiguration;
 import io.github.decreetx.spring.DecreeXaAutoConfiguration;
@@ -38,18 +42,20 @@ import org.apache.activemq.artemis.jms.client.ActiveMQSession;
 import org.apache.activemq.broker.BrokerService;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.aop.target.SingletonTargetSource;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
-import org.springframework.boot.test.system.CapturedOutput;
-import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.context.ApplicationContext;
 import org.springframework.jms.UncategorizedJmsException;
+import org.springframework.jms.annotation.JmsListenerAnnotationBeanPostProcessor;
+import org.springframework.jms.annotation.JmsListenerConfigurer;
 import org.springframework.jms.config.DefaultJmsListenerContainerFactory;
+import org.springframework.jms.config.JmsListenerConfigUtils;
 import org.springframework.jms.config.JmsListenerEndpointRegistry;
 import org.springframework.jms.config.SimpleJmsListenerEndpoint;
 import org.springframework.jms.connection.CachingConnectionFactory;
@@ -58,13 +64,14 @@ import org.springframework.jms.connection.SingleConnectionFactory;
 import org.springframework.jms.connection.SynchedLocalTransactionFailedException;
 import org.springframework.jms.core.JmsTemplate;
 import org.springframework.jms.listener.DefaultMessageListenerContainer;
+import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.util.Assert;
+import org.springframework.util.ClassUtils;
 
 @SpringBootTest(classes = JmsRules.Application.class, properties = {
     "decree.participants.orders=dataSource", "decree.excluded-connection-factories=excluded"})
-@ExtendWith(OutputCaptureExtension.class)
 class LocalJmsTest extends JmsRules {
     private static final String CLASSIC_URL = "vm://localhost?create=false";
 
@@ -272,7 +279,7 @@ class LocalJmsTest extends JmsRules {
     }
 
     @Test
-    void providerWithoutTransactionsUsesOrdinarySessions(CapturedOutput output) {
+    void providerWithoutTransactionsUsesOrdinarySessions() {
         ConnectionFactory refusing = initialize("refusing", new SingleConnectionFactory(provider()) {
             @Override
             protected Session getSession(Connection connection, Integer mode) throws JMSException {
@@ -286,7 +293,6 @@ class LocalJmsTest extends JmsRules {
         listen(refusing, "ordinary", message -> template.convertAndSend("ordinaryReply", "yes"));
         transaction.executeWithoutResult(status -> template.convertAndSend("ordinary", "tea"));
         assertEquals("yes", jms.receiveAndConvert("ordinaryReply"));
-        assertThat(output).containsOnlyOnce("\"refusing\": Its provider refuses transacted sessions");
     }
 
     @Test
@@ -297,9 +303,9 @@ class LocalJmsTest extends JmsRules {
         assertFalse(listen(target, "idle", message -> { }).isSessionTransacted());
     }
 
-    /** Starts a second application on the same broker. */
+    /** Starts a second application on the same broker. It is not in test mode, which would include every bean. */
     private static ApplicationContextRunner application(String... properties) {
-        return new ApplicationContextRunner().withPropertyValues("decree.test-mode=true").withPropertyValues(properties)
+        return new ApplicationContextRunner().withPropertyValues("decree.request-timeout=2m").withPropertyValues(properties)
                 .withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class, DecreeXaAutoConfiguration.class));
     }
 
@@ -312,17 +318,25 @@ class LocalJmsTest extends JmsRules {
         });
     }
 
-    @ParameterizedTest
-    @CsvSource({"true, neither", "true, included", "true, excluded", "false, neither", "false, included", "false, excluded"})
-    void factoryIsAnnouncedUntilAListHasIt(boolean isBean, String list, CapturedOutput output) {
+    private ConnectionFactory newFactory() {
         var own = new DelegatingConnectionFactory();
         own.setTargetConnectionFactory(provider());
+        return own;
+    }
+
+    @ParameterizedTest
+    @CsvSource({"true, neither", "true, included", "true, excluded", "false, neither", "false, included", "false, excluded"})
+    void factoryStopsTheStartUntilAListHasIt(boolean isBean, String list) {
+        ConnectionFactory own = newFactory();
         var setup = application("decree." + list + "-connection-factories=mail");
         setup = isBean ? setup.withBean("mail", ConnectionFactory.class, () -> own) : setup;
         setup.withBean(isBean ? "template" : "mail", JmsTemplate.class, () -> new JmsTemplate(own)).run(context -> {
-            assertEquals(list.equals("neither"), output.getAll().contains("add mail to decree.included-connection-factories"));
-            assertThat(output).doesNotContain("the bean \"template\"");
-            inTransaction(context, false, () -> context.getBean(JmsTemplate.class).convertAndSend("mail", "tea"));
+            if (list.equals("neither")) {
+                assertThat(context).getFailure().hasMessageContainingAll("decree.xa.connection-factories.NAME.bean=mail\n",
+                        "decree.included-connection-factories=mail\n", "decree.excluded-connection-factories=nonXaJmsConnectionFactory,mail");
+            } else {
+                inTransaction(context, false, () -> context.getBean(JmsTemplate.class).convertAndSend("mail", "tea"));
+            }
         });
         if (list.equals("excluded")) {
             assertEquals("tea", jms.receiveAndConvert("mail"));
@@ -330,9 +344,53 @@ class LocalJmsTest extends JmsRules {
         assertEmpty("mail");
     }
 
+    @Test
+    void unlistedFactoryThatAppearsLaterRefusesOnlyMessagesInTransactions() {
+        application().run(context -> {
+            var template = new JmsTemplate((ConnectionFactory) context.getAutowireCapableBeanFactory().initializeBean(newFactory(), "late"));
+            assertThatThrownBy(() -> inTransaction(context, true,
+                    () -> assertThrows(RefusedException.class, () -> template.convertAndSend("late", "no"))))
+                    .hasStackTraceContaining("decree.included-connection-factories=late");
+            inTransaction(context, true, () -> template.browse("late", (session, browser) -> null));
+            template.convertAndSend("late", "yes");
+        });
+        assertEquals("yes", jms.receiveAndConvert("late"));
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"included", "excluded", "suspended"})
+    void joinedBlockSendsOnlyOutsideItsTransaction(String mode) {
+        String list = mode.equals("excluded") ? mode : "included";
+        application("decree." + list + "-connection-factories=mail").withBean("mail", ConnectionFactory.class, this::newFactory).run(context -> {
+            Decree client = context.getBean(Decree.class);
+            var template = new JmsTemplate(context.getBean(ConnectionFactory.class));
+            var suspending = new TransactionTemplate(context.getBean(JtaTransactionManager.class));
+            suspending.setPropagationBehavior(TransactionDefinition.PROPAGATION_NOT_SUPPORTED);
+            Runnable send = () -> template.convertAndSend("joined", "tea");
+            Block.Work<?, RuntimeException> work = tx -> {
+                if (mode.equals("suspended")) {
+                    suspending.executeWithoutResult(status -> send.run());
+                } else {
+                    send.run();
+                }
+                return null;
+            };
+            inTransaction(context, false, () -> {
+                String header = client.current().header();
+                Throwable error = catchThrowable(() -> suspending.execute(status -> client.block().join(header, work)));
+                assertThat(String.valueOf(error)).contains(mode.equals("included") ? "the calling service can still abort" : "null");
+            });
+        });
+        if (!mode.equals("included")) {
+            assertEquals("tea", jms.receiveAndConvert("joined"));
+        }
+        assertEmpty("joined");
+    }
+
+    /** The listener is registered in another bean's startup callback, as those of annotated methods are. */
     @ParameterizedTest
     @ValueSource(strings = {"neither", "included", "excluded"})
-    void listenerWithItsOwnFactoryIsAnnouncedUntilAListHasIt(String list, CapturedOutput output) {
+    void listenerWithItsOwnFactoryStopsTheStartUntilAListHasIt(String list) {
         var listeners = new DefaultJmsListenerContainerFactory();
         listeners.setConnectionFactory(provider());
         listeners.setTransactionManager(transaction.getTransactionManager());
@@ -340,23 +398,42 @@ class LocalJmsTest extends JmsRules {
         endpoint.setId("idle");
         endpoint.setDestination("idle");
         endpoint.setMessageListener(message -> { });
+        var annotations = new JmsListenerAnnotationBeanPostProcessor();
+        annotations.setContainerFactoryBeanName("inbox");
         application("decree." + list + "-connection-factories=inbox").withBean("inbox", DefaultJmsListenerContainerFactory.class, () -> listeners)
-                .withBean("registry", JmsListenerEndpointRegistry.class).run(context -> {
-                    var registry = context.getBean(JmsListenerEndpointRegistry.class);
-                    registry.registerListenerContainer(endpoint, context.getBean(DefaultJmsListenerContainerFactory.class));
-                    var container = (DefaultMessageListenerContainer) registry.getListenerContainer("idle");
-                    assertEquals(!list.equals("excluded"), container.isSessionTransacted());
+                .withBean(JmsListenerConfigUtils.JMS_LISTENER_ENDPOINT_REGISTRY_BEAN_NAME, JmsListenerEndpointRegistry.class)
+                .withBean(JmsListenerAnnotationBeanPostProcessor.class, () -> annotations)
+                .withBean(JmsListenerConfigurer.class, () -> registrar -> registrar.registerEndpoint(endpoint)).run(context -> {
+                    if (list.equals("neither")) {
+                        assertThat(context).getFailure().hasMessageContaining("decree.included-connection-factories=inbox\n");
+                        return;
+                    }
+                    var container = context.getBean(JmsListenerEndpointRegistry.class).getListenerContainer("idle");
+                    assertEquals(list.equals("included"), ((DefaultMessageListenerContainer) container).isSessionTransacted());
                 });
-        assertEquals(list.equals("neither"), output.getAll().contains("decree changes the bean \"inbox\""));
-        assertThat(output).doesNotContain("the bean \"registry\"", "The session of the listener");
     }
 
-    @Test
-    void warningSaysToKeepTheDefaultExclusion(CapturedOutput output) {
-        application().withBean("nonXaJmsConnectionFactory", ConnectionFactory.class, () -> new SingleConnectionFactory(provider()))
-                .withBean("mail", ConnectionFactory.class, () -> new SingleConnectionFactory(provider())).run(context -> { });
-        assertThat(output).contains("decree.excluded-connection-factories, together with the default nonXaJmsConnectionFactory.")
-                .doesNotContain("the bean \"nonXaJmsConnectionFactory\"");
+    @ParameterizedTest
+    @ValueSource(strings = {"neither", "included"})
+    void xaListenerThatKeepsItsSessionStopsTheStartUntilItIsIncluded(String list) {
+        application("decree." + list + "-connection-factories=broker").withBean("broker", DefaultMessageListenerContainer.class, () -> {
+            var container = new DefaultMessageListenerContainer();
+            container.setConnectionFactory(xaFactory());
+            container.setTransactionManager(transaction.getTransactionManager());
+            container.setDestinationName("news");
+            container.setPubSubDomain(true);
+            container.setCacheLevel(DefaultMessageListenerContainer.CACHE_CONSUMER);
+            container.setAutoStartup(false);
+            return container;
+        }).run(context -> assertThat(String.valueOf(context.getStartupFailure()))
+                .contains(list.equals("included") ? "null" : "listener on \"news\" whose session commits separately"));
+    }
+
+    /** Returns a factory with the mark of an XA participant. */
+    private ConnectionFactory xaFactory() {
+        var proxy = new ProxyFactory(ConnectionFactory.class, new SingletonTargetSource(provider()));
+        proxy.addInterface(ClassUtils.resolveClassName("io.github.decreetx.spring.JmsSessions$Enlisting", null));
+        return (ConnectionFactory) proxy.getProxy();
     }
 
     @Test
@@ -375,31 +452,6 @@ class LocalJmsTest extends JmsRules {
             }
         });
         assertThat(error).hasMessageContainingAll("The transaction has committed", "do not repeat it", "\"jmsConnectionFactory\"");
-    }
-
-    @Test
-    void rollbackAfterAnEarlySendIsReported(CapturedOutput output) {
-        var template = new JmsTemplate(initialize("hasty", new SingleConnectionFactory(provider())));
-        template.setReceiveTimeout(JmsTemplate.RECEIVE_TIMEOUT_NO_WAIT);
-        for (boolean commits : List.of(true, false)) {
-            inTransaction(beans, commits, () -> {
-                template.convertAndSend("hasty", "tea");
-                template.receive("nothing");
-            });
-            assertEquals(!commits, output.getAll().contains("\"hasty\": A transaction has rolled back"));
-        }
-    }
-
-    @Test
-    void listenerThatKeepsItsSessionIsReported(CapturedOutput output) {
-        var container = new DefaultMessageListenerContainer();
-        container.setConnectionFactory(factory);
-        container.setTransactionManager(transaction.getTransactionManager());
-        container.setDestinationName("news");
-        container.setPubSubDomain(true);
-        container.setCacheLevel(DefaultMessageListenerContainer.CACHE_CONSUMER);
-        containers.add(initialize("subscriber", container));
-        assertThat(output).contains("\"jmsConnectionFactory\": The session of the listener on \"news\" commits separately");
     }
 
     @Test

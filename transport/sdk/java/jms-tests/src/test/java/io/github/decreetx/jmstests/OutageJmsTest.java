@@ -43,6 +43,7 @@ class OutageJmsTest {
         broker.start();
         try {
             new ApplicationContextRunner().withPropertyValues("decree.endpoints=127.0.0.1:" + down.getAddress().getPort(), "decree.patience=1s")
+                    .withPropertyValues("decree.included-connection-factories=*")
                     .withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class, DecreeXaAutoConfiguration.class))
                     .withBean(ConnectionFactory.class, () -> new ActiveMQConnectionFactory("vm://outage?create=false")).run(this::listen);
         } finally {

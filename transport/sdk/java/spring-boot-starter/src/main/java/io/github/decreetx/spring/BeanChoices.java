@@ -1,47 +1,55 @@
 package io.github.decreetx.spring;
 
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.LinkedHashMap;
 import java.util.List;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
+import java.util.Map;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
-import org.apache.commons.logging.LogFactory;
-import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.core.env.Environment;
 import org.springframework.util.Assert;
 import org.springframework.util.PatternMatchUtils;
 
 /**
- * The settings decree.included-KIND and decree.excluded-KIND. The starter makes some beans follow transactions without being asked,
- * which is right for one application and wrong for another. It therefore warns of each such bean until one of the two lists has it.
- * It is safe for concurrent use.
+ * The settings decree.included-KIND and decree.excluded-KIND. Following transactions is right for one bean and wrong for another, so the
+ * application has to choose. This collects the beans without a choice until SetupCheck reports them. It is safe for concurrent use.
  */
 final class BeanChoices {
+    /** The template is the text of an error, with the lines for the atomic choice, the inclusion and the exclusion as its arguments. */
+    record Kind(String name, String atomicSetting, String template) {}
+
+    private final Kind kind;
     private final String includedSetting;
     private final String excludedSetting;
     /** These can be patterns, because an application may generate the names of the beans that it creates later. */
     private final List<String> included;
     private final List<String> excluded;
-    /** The exclusions that apply because the setting is absent. A value would replace them. */
-    private final List<String> defaults;
-    private final ConfigurableListableBeanFactory beans;
-    private final Set<String> announced = ConcurrentHashMap.newKeySet();
+    private final boolean testMode;
+    private final Map<String, String> undecided = new LinkedHashMap<>(); // guarded by this
+    private final Map<String, String> rejected = new LinkedHashMap<>(); // guarded by this
+    private volatile boolean started;
 
-    BeanChoices(String kind, List<String> defaultExclusions, Environment environment, ConfigurableListableBeanFactory beans) {
-        this.beans = beans;
-        includedSetting = "decree.included-" + kind;
-        excludedSetting = "decree.excluded-" + kind;
+    BeanChoices(Kind kind, List<String> defaultExclusions, Environment environment) {
+        this.kind = kind;
+        includedSetting = "decree.included-" + kind.name;
+        excludedSetting = "decree.excluded-" + kind.name;
+        testMode = Binder.get(environment).bind("decree.test-mode", Boolean.class).orElse(false);
         included = Binder.get(environment).bind(includedSetting, String[].class).map(List::of).orElse(List.of());
-        var exclusions = Binder.get(environment).bind(excludedSetting, String[].class).map(List::of);
-        excluded = exclusions.orElse(List.of());
-        defaults = exclusions.isBound() ? List.of() : defaultExclusions.stream().filter(bean -> !included.contains(bean)).toList();
+        excluded = Binder.get(environment).bind(excludedSetting, String[].class).map(List::of)
+                .orElse(defaultExclusions.stream().filter(bean -> !included.contains(bean)).toList());
         excluded.forEach(bean -> Assert.state(!included.contains(bean),
                 "The bean \"" + bean + "\" is in both " + includedSetting + " and " + excludedSetting + ". Remove it from one of them."));
     }
 
     boolean isExcluded(String bean) {
-        return excluded.contains(bean) || defaults.contains(bean);
+        return excluded.contains(bean);
+    }
+
+    /** Test mode includes every bean, because nothing is atomic there. */
+    boolean isIncluded(String bean) {
+        return testMode || included.stream().anyMatch(pattern -> PatternMatchUtils.simpleMatch(pattern, bean));
     }
 
     /** A pattern does not count, because it may be meant only for the beans that are not excluded. */
@@ -49,28 +57,61 @@ final class BeanChoices {
         return included.contains(bean);
     }
 
-    /** Warns once that the starter changes a bean, unless the application has accepted that. The change consists of whole sentences. */
-    void announce(String bean, String change) {
-        if (included.stream().noneMatch(pattern -> PatternMatchUtils.simpleMatch(pattern, bean)) && announced.add(bean)) {
-            String others = defaults.stream().filter(this::exists).map(name -> ", together with the default " + name).collect(Collectors.joining());
-            LogFactory.getLog(BeanChoices.class).warn("decree changes the bean \"" + bean + "\". " + change + " To accept the change, add "
-                    + bean + " to " + includedSetting + ". To leave the bean unchanged, add it to " + excludedSetting + others + "."
-                    + unknownNames());
+    /** Returns the error for a write of this bean, or null if it is included. The description follows the bean's name in a sentence. */
+    String refusal(String bean, String description) {
+        return isIncluded(bean) ? null : explain(Map.of(bean, description));
+    }
+
+    /** Stops the start unless the bean is included. After the start, the caller has to use {@link #refusal}. */
+    synchronized void require(String bean, String description) {
+        if (!started && !isIncluded(bean)) {
+            undecided.putIfAbsent(bean, description);
         }
     }
 
-    /**
-     * Returns a sentence for each listed name that is not a bean's. It belongs in a message about a bean that neither list has, since
-     * such a name is otherwise harmless: its bean may be created later, or only in another profile.
-     */
-    String unknownNames() {
-        return Stream.concat(included.stream().filter(name -> !name.contains("*")), excluded.stream()).filter(name -> !exists(name))
-                .map(name -> " " + (excluded.contains(name) ? excludedSetting : includedSetting) + " lists \"" + name
-                        + "\", but no bean has that name.").collect(Collectors.joining());
+    /** Stops the start because the bean cannot follow transactions, or throws if the application has started. */
+    synchronized void reject(String bean, String problem) {
+        String message = "The bean \"" + bean + "\" " + problem;
+        Assert.state(!started, message);
+        rejected.putIfAbsent(bean, message);
     }
 
-    /** An alias does not count, because the lists are compared with the names under which beans are created. */
-    private boolean exists(String bean) {
-        return beans.containsBeanDefinition(bean) || beans.containsSingleton(bean);
+    void rejectUnlessIncluded(String bean, String problem) {
+        if (!isIncluded(bean)) {
+            reject(bean, problem + " To accept this risk instead, set " + line(includedSetting, included, List.of(bean)) + ".");
+        }
+    }
+
+    void rejectUnlessExcluded(String bean, String problem) {
+        if (!isExcluded(bean)) {
+            reject(bean, problem + " If it is meant to stay outside transactions, set " + line(excludedSetting, excluded, List.of(bean)) + ".");
+        }
+    }
+
+    boolean hasStarted() {
+        return started;
+    }
+
+    /** Returns the problems that stop the start. */
+    synchronized List<String> start() {
+        started = true;
+        List<String> problems = new ArrayList<>(rejected.values());
+        if (!undecided.isEmpty()) {
+            problems.add(explain(undecided));
+        }
+        return problems;
+    }
+
+    private String explain(Map<String, String> descriptions) {
+        Collection<String> names = descriptions.keySet();
+        return names.stream().map(bean -> "The bean \"" + bean + "\" " + descriptions.get(bean)).collect(Collectors.joining(" "))
+                + " Choose what each does in a transaction, and leave its name in one of these lines:\n" + kind.template.formatted(
+                        names.stream().map(bean -> kind.atomicSetting + "=" + bean).collect(Collectors.joining("\n")),
+                        line(includedSetting, included, names), line(excludedSetting, excluded, names)).indent(4).stripTrailing();
+    }
+
+    /** The line repeats the present value, so that it can replace it, and so that a misspelled name shows. */
+    private static String line(String setting, List<String> present, Collection<String> added) {
+        return setting + "=" + Stream.concat(present.stream(), added.stream()).collect(Collectors.joining(","));
     }
 }

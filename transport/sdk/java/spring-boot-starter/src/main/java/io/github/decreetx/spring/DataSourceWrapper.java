@@ -13,9 +13,9 @@ import java.util.Set;
 import java.util.WeakHashMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Predicate;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.aopalliance.intercept.MethodInterceptor;
-import org.apache.commons.logging.LogFactory;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.aop.support.AopUtils;
@@ -25,6 +25,7 @@ import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.util.Assert;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
@@ -33,18 +34,24 @@ import org.springframework.util.ReflectionUtils;
  * get more pools, and beans that are created later. Each keeps its class, because code may inject it by that.
  */
 final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSingleton {
-    static final String POOL_CHANGE = "commit with the transaction instead of at once, and a rollback undoes them. Unless a participant "
-            + "has the bean's name, they commit separately, just before the rest, so the transaction is not atomic.";
+    static final BeanChoices.Kind KIND = new BeanChoices.Kind("data-sources", "decree.participants.NAME", """
+            # Its writes commit atomically with the rest, in the database that is registered as NAME.
+            %s
+            # A rollback undoes its writes, but they commit just before the rest, which is not atomic. They do commit
+            # atomically if a participant has the bean's name, or for a router the lookup key.
+            %s
+            # Its writes commit at once and survive a rollback, as an audit record should.
+            %s""");
 
     private static final Set<String> WRAPPED_METHODS = Set.of("getConnection", "unwrap", "isWrapperFor");
-    private static final String ROUTER_CHANGE =
-            "Writes to the pools of this router commit with the transaction instead of at once, and a rollback undoes them.";
+
+    final BeanChoices choices;
+    /** The beans in decree.participants whose pools have been wrapped. */
+    final Set<String> declared = ConcurrentHashMap.newKeySet();
 
     private final ObjectProvider<Decree> decree;
     private final ObjectProvider<DecreeProperties> properties;
     private final ConfigurableListableBeanFactory beans;
-    private final BeanChoices choices;
-    private final Set<String> warnings = ConcurrentHashMap.newKeySet();
     private final Set<Object> excluded = Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
     private volatile boolean started;
 
@@ -59,7 +66,7 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
     @Override
     public void afterSingletonsInstantiated() {
         // Another post-processor may have replaced the object that this one has seen.
-        properties.getObject().excludedDataSources().stream().filter(beans::containsSingleton).map(beans::getBean).forEach(excluded::add);
+        Stream.of(beans.getBeanNamesForType(DataSource.class)).filter(choices::isExcluded).map(beans::getBean).forEach(excluded::add);
         started = true;
     }
 
@@ -68,64 +75,65 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
         if (!(bean instanceof DataSource pool) || SpringRouter.find(pool) == null && isXa(pool)) {
             return bean;
         }
-        List<String> participants = properties.getObject().participants().entrySet().stream()
-                .filter(entry -> entry.getValue().equals(name)).map(Map.Entry::getKey).toList();
-        if (isExcludedName(name)) {
+        if (choices.isExcluded(name)) {
             excluded.add(bean);
         }
-        if (participants.isEmpty()) {
+        if (participantsOf(name).isEmpty()) {
             boolean unchecked = SpringRouter.find(pool) instanceof AbstractRoutingDataSource || started || properties.getObject().testMode()
                     || beans.containsBeanDefinition(name) && beans.isPrototype(name);
-            return unchecked && !isCovered(pool) ? wrapUndeclared(name, pool) : bean;
+            if (!unchecked || isCovered(pool)) {
+                return bean;
+            }
+            if (!canReplace(pool, name)) {
+                choices.rejectUnlessExcluded(name, "has a final class, so decree cannot see its writes. Declare the bean's type as DataSource.");
+                return bean;
+            }
         }
-        if (participants.size() > 1) {
-            throw new IllegalStateException("decree.participants gives the bean \"" + name + "\" several names: " + participants);
-        }
-        ParticipantDataSource wrapper = decree.getObject().dataSource(participants.get(0), pool);
-        if (SpringRouter.find(pool) != null) {
-            wrapper.setRouter(new SpringRouter(pool, target -> false, target -> false));
-        }
-        warnOfHiddenRouter(name, pool);
-        return keepClass(name, pool, wrapper);
+        return keepClass(name, pool, wrap(name, pool, SpringRouter.find(pool) != null ? "is a router with pools that are not participants."
+                : "is a DataSource that is not a participant."));
     }
 
-    private Object wrapUndeclared(String name, DataSource pool) {
+    /** Returns a source that follows transactions for a bean's pool. It refuses writes unless the bean is a participant or included. */
+    DataSource wrap(String name, DataSource pool, String description) {
+        List<String> participants = participantsOf(name);
+        Assert.state(participants.size() <= 1, () -> "decree.participants gives the bean \"" + name + "\" several names: " + participants);
         boolean routes = SpringRouter.find(pool) != null;
-        if (!canReplace(pool, name)) {
-            warnOnce(name, "Its class is final, so " + (routes ? "those of its pools that are not participants commit" : "it commits")
-                    + " outside transactions. Declare the bean's type as DataSource, or list it in decree.excluded-data-sources.");
-            return pool;
+        ParticipantDataSource wrapper;
+        if (participants.isEmpty()) {
+            boolean chosen = isTargetOfParticipant(name);
+            wrapper = ParticipantDataSource.undeclared(decree.getObject(), name, pool, chosen ? null : choices.refusal(name, description));
+            // A write to one of these commits atomically or not at all. Any other pool may commit separately.
+            List<DataSource> shards = initialShards(pool);
+            if (!chosen && (shards.isEmpty() || !shards.stream().allMatch(this::isLeftAlone))) {
+                choices.require(name, description);
+            }
+            if (routes) {
+                wrapper.setRouter(new SpringRouter(pool, this::isLeftAlone, target -> !shards.contains(target)));
+            }
+        } else {
+            wrapper = decree.getObject().dataSource(participants.get(0), pool);
+            declared.add(name);
+            if (routes) {
+                wrapper.setRouter(new SpringRouter(pool, target -> false, target -> false));
+            }
         }
-        List<DataSource> shards = initialShards(pool);
-        if (routes && (shards.isEmpty() || !shards.stream().allMatch(this::isLeftAlone))) {
-            choices.announce(name, ROUTER_CHANGE);
-        } else if (!routes && !properties.getObject().testMode() && !isTargetOfParticipant(name)) {
-            choices.announce(name, "Its writes " + POOL_CHANGE);
+        if (choices.isIncluded(name)) {
+            wrapper.acceptHiddenRouting();
+        } else if (!routes && !participants.isEmpty() && PoolFields.hasSeveral(pool)) {
+            choices.rejectUnlessIncluded(name, "holds several pools, and decree cannot see which one it chooses, so every statement would go to "
+                    + "the transaction's first database. Extend AbstractRoutingDataSource, or make each pool a participant and exclude this bean.");
         }
-        return keepClass(name, pool, undeclared(name, pool, shards));
+        return wrapper;
+    }
+
+    List<String> participantsOf(String bean) {
+        return properties.getObject().participants().entrySet().stream().filter(entry -> entry.getValue().equals(bean))
+                .map(Map.Entry::getKey).toList();
     }
 
     /** A participant with a scope of its own is a proxy for a second bean. */
     private boolean isTargetOfParticipant(String name) {
         return properties.getObject().participants().values().stream().map(ScopedProxyUtils::getTargetBeanName).anyMatch(name::equals);
-    }
-
-    /** This cannot be an error, because it gives right results if each transaction stays in one database. */
-    private void warnOfHiddenRouter(String name, DataSource pool) {
-        if (SpringRouter.find(pool) == null && PoolFields.hasSeveral(pool)) {
-            warnOnce(name, "It holds several pools, and decree cannot see which one it chooses, so every statement goes to the transaction's "
-                    + "first database. Extend AbstractRoutingDataSource, or make each pool a participant and exclude this bean.");
-        }
-    }
-
-    void warnOnce(String bean, String problem) {
-        if (warnings.add(bean + problem)) {
-            LogFactory.getLog(DataSourceWrapper.class).warn("Bean \"" + bean + "\": " + problem);
-        }
-    }
-
-    BeanChoices choices() {
-        return choices;
     }
 
     private List<DataSource> initialShards(DataSource source) {
@@ -137,25 +145,8 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
         }
     }
 
-    /** A write to one of the shards commits atomically or not at all. Any other pool may commit separately. */
-    DataSource undeclared(String name, DataSource pool, List<DataSource> shards) {
-        ParticipantDataSource wrapper = ParticipantDataSource.undeclared(decree.getObject(), name, pool);
-        if (SpringRouter.find(pool) != null) {
-            wrapper.setRouter(new SpringRouter(pool, this::isLeftAlone, target -> {
-                choices.announce(name, ROUTER_CHANGE); // A router that began with only participants has got another pool.
-                return !shards.contains(target);
-            }));
-        }
-        warnOfHiddenRouter(name, pool);
-        return wrapper;
-    }
-
     private boolean isLeftAlone(DataSource pool) {
         return isExcluded(pool) || takesPart(pool, ParticipantDataSource::isDeclared);
-    }
-
-    boolean isExcludedName(String bean) {
-        return choices.isExcluded(bean);
     }
 
     /** Returns whether a source takes part in transactions, or is meant not to. */
@@ -163,7 +154,7 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
         return isExcluded(source) || takesPart(source, wrapper -> true);
     }
 
-    private boolean isExcluded(DataSource source) {
+    boolean isExcluded(DataSource source) {
         return excluded.contains(source) || isPlainDelegate(source) && isExcluded(((DelegatingDataSource) source).getTargetDataSource());
     }
 
@@ -222,7 +213,7 @@ final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSin
             return wrapper;
         }
         if (Modifier.isFinal(ClassUtils.getMethod(ClassUtils.getUserClass(pool), "getConnection", new Class<?>[0]).getModifiers())) {
-            warnOnce(name, "Its getConnection method is final, so its statements commit outside transactions. Remove that modifier.");
+            choices.reject(name, "has a final getConnection method, so its statements would commit outside transactions. Remove that modifier.");
         }
         Object result = proxy(pool, wrapper).getProxy();
         if (pool instanceof AbstractRoutingDataSource && pool.getClass().isInstance(result)) {

@@ -8,10 +8,11 @@ import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.Optional;
 import org.apache.commons.logging.LogFactory;
-import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.beans.factory.support.BeanDefinitionRegistryPostProcessor;
+import org.springframework.beans.factory.support.RootBeanDefinition;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
@@ -94,11 +95,11 @@ public final class DecreeAutoConfiguration {
     @Bean
     static DataSourceWrapper decreeDataSourceWrapper(ObjectProvider<Decree> decree, ObjectProvider<DecreeProperties> properties,
             ConfigurableListableBeanFactory beans, Environment environment) {
-        return new DataSourceWrapper(decree, properties, beans, new BeanChoices("data-sources", List.of(), environment, beans));
+        return new DataSourceWrapper(decree, properties, beans, new BeanChoices(DataSourceWrapper.KIND, List.of(), environment));
     }
 
     @Bean
-    static HiddenPools decreeHiddenPools(ObjectProvider<DataSourceWrapper> wrapper, ConfigurableListableBeanFactory beans) {
+    static HiddenPools decreeHiddenPools(DataSourceWrapper wrapper, ConfigurableListableBeanFactory beans) {
         return new HiddenPools(wrapper, beans);
     }
 
@@ -107,9 +108,10 @@ public final class DecreeAutoConfiguration {
         return new OpenEntityManagers();
     }
 
+    /** The check must be the last bean, because the callbacks of the others still create listeners and find pools. */
     @Bean
-    SetupCheck decreeSetupCheck(Decree decree, DecreeProperties properties, ListableBeanFactory beans, DataSourceWrapper wrapper) {
-        return new SetupCheck(decree, properties, beans, wrapper.choices());
+    static BeanDefinitionRegistryPostProcessor decreeSetupCheckRegistrar() {
+        return registry -> registry.registerBeanDefinition("decreeSetupCheck", new RootBeanDefinition(SetupCheck.class));
     }
 
     /** Spring Boot 4 has these in a module that the starter cannot depend on. Without them, Spring would ignore Transactional. */

@@ -7,20 +7,18 @@ import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.Set;
 import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.bind.DefaultValue;
 import org.springframework.boot.convert.DurationUnit;
 import org.springframework.util.StringUtils;
 
 /**
- * The properties that start with "decree". Those that are not described here are the settings of {@link Decree.Builder}.
+ * The properties that start with "decree". Most are the settings of {@link Decree.Builder}, and {@link BeanChoices} reads its own.
  *
  * @param participants the name of a DataSource bean for each participant
- * @param excludedDataSources the DataSource beans, or beans with a JdbcTemplate, whose statements are not meant to be part of JTA transactions
  */
 @ConfigurationProperties("decree")
-record DecreeProperties(@DefaultValue Map<String, String> participants, @DefaultValue Set<String> excludedDataSources,
+record DecreeProperties(@DefaultValue Map<String, String> participants,
         List<String> endpoints, String token, String tokenFile, String ca, String cert, String key,
         @DurationUnit(ChronoUnit.SECONDS) Duration patience, @DurationUnit(ChronoUnit.SECONDS) Duration requestTimeout,
         @DurationUnit(ChronoUnit.SECONDS) Duration lockTimeout, boolean testMode) {

@@ -3,27 +3,38 @@ package io.github.decreetx.spring;
 import jakarta.jms.ConnectionFactory;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
-import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
-import org.apache.commons.logging.LogFactory;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.jms.connection.DelegatingConnectionFactory;
 import org.springframework.jms.connection.SingleConnectionFactory;
+import org.springframework.jms.listener.DefaultMessageListenerContainer;
 import org.springframework.transaction.support.TransactionSynchronizationUtils;
+import org.springframework.util.Assert;
 
 /**
- * Knows which connection factories follow transactions, and the name of each in settings and warnings. A factory that is not a bean has
+ * Knows which connection factories follow transactions, and the name of each in settings and errors. A factory that is not a bean has
  * the name of the first template or listener bean that uses it. It is safe for concurrent use.
  */
 final class JmsFactories {
+    static final BeanChoices.Kind KIND = new BeanChoices.Kind("connection-factories", "decree.xa.connection-factories.NAME.bean", """
+            # Its messages commit atomically with the rest, in the broker that is registered as NAME with the driver xa.
+            %s
+            # Its messages commit just after the rest, which is not atomic: if the broker refuses one or the process dies, the rows
+            # stay without it. A rollback discards them, unless a receive has followed or the provider has no transactions.
+            %s
+            # Its messages are sent and acknowledged at once, and a rollback does not undo that.
+            %s""");
+
+    private static final String DESCRIPTION = "uses JMS without XA.";
+
     private final BeanChoices choices;
     private final ConfigurableListableBeanFactory beans;
     private final Map<ConnectionFactory, String> names = new ConcurrentHashMap<>();
     private final List<ConnectionFactory> excluded = new CopyOnWriteArrayList<>();
     private final CopyOnWriteArrayList<ConnectionFactory> included = new CopyOnWriteArrayList<>();
-    private final Set<String> warnings = ConcurrentHashMap.newKeySet();
 
     JmsFactories(BeanChoices choices, ConfigurableListableBeanFactory beans) {
         this.choices = choices;
@@ -41,7 +52,9 @@ final class JmsFactories {
             excluded.add(factory);
         } else if (!excluded.contains(factory)) {
             included.addIfAbsent(factory);
-            announce(factory);
+            if (!isXa(factory)) {
+                choices.require(describe(factory), DESCRIPTION);
+            }
         }
     }
 
@@ -64,24 +77,29 @@ final class JmsFactories {
                 && (name(factory).filter(choices::isExcluded).isPresent() || excluded.stream().anyMatch(bean -> caches(bean, factory)));
     }
 
-    void announce(ConnectionFactory factory) {
+    /**
+     * Stops the start, or throws after it, unless a transactional listener is atomic or its factory is included. A listener is separate if
+     * its own settings keep its session out of the transaction, whatever its factory can do.
+     */
+    void checkListener(DefaultMessageListenerContainer container, boolean separate, String remedy) {
+        ConnectionFactory factory = container.getConnectionFactory();
         if (factory != null && !isXa(factory)) {
-            name(original(factory)).ifPresent(name -> choices.announce(name, "In a transaction, its JMS messages are sent and acknowledged "
-                    + "just after the commit instead of at once, and not at all after a rollback. If the broker refuses a message or the "
-                    + "process dies at that point, the rows stay, sent messages are lost, and received ones arrive again. "
-                    + "For an atomic commit, set decree.xa.connection-factories.NAME.bean."));
+            choices.require(describe(factory), DESCRIPTION);
+            Assert.state(!choices.hasStarted() || refusal(factory) == null, () -> refusal(factory));
+        } else if (factory != null && separate) {
+            choices.rejectUnlessIncluded(describe(factory), "has a listener on \""
+                    + Objects.toString(container.getDestination(), container.getDestinationName())
+                    + "\" whose session commits separately from its JTA transaction, so a failure can repeat or lose a message. " + remedy);
         }
+    }
+
+    /** Returns the error for a transaction that uses this factory without XA, or null if the application has chosen that. */
+    String refusal(ConnectionFactory factory) {
+        return choices.refusal(describe(factory), DESCRIPTION);
     }
 
     String describe(ConnectionFactory factory) {
         return Optional.ofNullable(factory).map(this::original).flatMap(this::name).orElse("unknown");
-    }
-
-    void warnOnce(ConnectionFactory factory, String problem) {
-        String message = "JMS bean \"" + describe(factory) + "\": " + problem;
-        if (warnings.add(message)) {
-            LogFactory.getLog(JmsSessions.class).warn(message);
-        }
     }
 
     static boolean isXa(ConnectionFactory factory) {

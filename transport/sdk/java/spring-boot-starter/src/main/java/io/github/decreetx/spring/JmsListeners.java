@@ -4,7 +4,6 @@ import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.Session;
 import java.lang.reflect.Modifier;
-import java.util.Objects;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.support.AopUtils;
@@ -67,24 +66,15 @@ record JmsListeners(JmsSessions sessions) implements BeanPostProcessor {
             if (cachesSession(container) && (!container.isPubSubDomain() || container.isSubscriptionDurable())) {
                 container.setCacheLevel(DefaultMessageListenerContainer.CACHE_CONNECTION);
             }
-            report(container, cachesSession(container), "Set its cache level to CACHE_CONNECTION, and make its subscription durable.");
+            sessions.factories().checkListener(container, cachesSession(container),
+                    "Set its cache level to CACHE_CONNECTION, and make its subscription durable.");
         } else if (manager == null && isTransactional(endpoint)) {
             if (container.getSessionAcknowledgeMode() == Session.AUTO_ACKNOWLEDGE) {
                 makeTransacted(container);
             }
-            report(container, JmsFactories.isXa(container.getConnectionFactory()), "Give its container the JtaTransactionManager.");
+            sessions.factories().checkListener(container, true, "Give its container the JtaTransactionManager.");
         }
         return candidate;
-    }
-
-    /** A listener is separate if its own settings keep its session out of the transaction, whatever its factory can do. */
-    private void report(DefaultMessageListenerContainer container, boolean separate, String remedy) {
-        sessions.factories().announce(container.getConnectionFactory());
-        if (separate) {
-            sessions.factories().warnOnce(container.getConnectionFactory(), "The session of the listener on \""
-                    + Objects.toString(container.getDestination(), container.getDestinationName())
-                    + "\" commits separately from its JTA transaction, so a failure can repeat or lose a message. " + remedy);
-        }
     }
 
     private void makeTransacted(DefaultMessageListenerContainer container) {
@@ -93,7 +83,7 @@ record JmsListeners(JmsSessions sessions) implements BeanPostProcessor {
             // Spring binds the session of an InfrastructureProxy to the original factory, where templates look for it.
             container.setConnectionFactory(XaProxy.like(ConnectionFactory.class, factory, call -> switch (call.name()) {
                 case "getWrappedObject" -> TransactionSynchronizationUtils.unwrapResourceIfNecessary(factory);
-                case "createConnection" -> sessions.transacted(factory, (Connection) call.proceed(), true, () -> false);
+                case "createConnection" -> sessions.transacted((Connection) call.proceed(), true, () -> false);
                 default -> call.proceed();
             }, InfrastructureProxy.class));
         }

@@ -15,7 +15,6 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.BooleanSupplier;
-import java.util.function.Consumer;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.BeanWrapperImpl;
 import org.springframework.jms.support.JmsUtils;
@@ -30,7 +29,6 @@ final class JmsLocalSession implements XaProxy {
     private final BooleanSupplier bound;
     /** Is null unless this is the session of a listener container. */
     private final ListenerPause pause;
-    private final Consumer<String> warnings;
     /** Becomes the sender or the receiver, whichever is needed first. */
     private final Session first;
     private Session sender;
@@ -42,32 +40,26 @@ final class JmsLocalSession implements XaProxy {
      * destination that was emptied does not count, because the code may have been discarding old replies.
      */
     private List<Object> input;
-    /** Whether a receive has committed the sender since the session's last commit or rollback. */
-    private boolean sentEarly;
 
-    private JmsLocalSession(Connection connection, BooleanSupplier bound, ListenerPause pause, Consumer<String> warnings) throws JMSException {
+    private JmsLocalSession(Connection connection, BooleanSupplier bound, ListenerPause pause) throws JMSException {
         this.pause = pause;
         this.connection = connection;
         this.bound = bound;
-        this.warnings = warnings;
         first = openTransacted();
     }
 
-    /** If the provider has no transactions, this gives a warning and returns an ordinary session with the given mode. */
-    static Session open(Connection connection, int acknowledgeMode, BooleanSupplier bound, ListenerPause pause, Consumer<String> warnings)
-            throws JMSException {
+    /** If the provider has no transactions, this returns an ordinary session with the given mode. */
+    static Session open(Connection connection, int acknowledgeMode, BooleanSupplier bound, ListenerPause pause) throws JMSException {
         try {
-            return new JmsLocalSession(connection, bound, pause, warnings).proxy();
+            return new JmsLocalSession(connection, bound, pause).proxy();
         } catch (JMSException | JMSRuntimeException | UnsupportedOperationException e) {
             Session ordinary = connection.createSession(false, acknowledgeMode);
             try {
                 // The first error may have been a lost connection.
-                Session transacted = new JmsLocalSession(connection, bound, pause, warnings).proxy();
+                Session transacted = new JmsLocalSession(connection, bound, pause).proxy();
                 JmsUtils.closeSession(ordinary);
                 return transacted;
             } catch (JMSException | JMSRuntimeException | UnsupportedOperationException refusal) {
-                warnings.accept("Its provider refuses transacted sessions, so a rollback does not undo its sends and receives. "
-                        + "To turn this warning off, list the bean in decree.excluded-connection-factories.");
                 return XaProxy.subclass(Session.class, ordinary, call -> call.name().equals("commit") ? null : call.proceed());
             }
         }
@@ -98,13 +90,6 @@ final class JmsLocalSession implements XaProxy {
             temporary = null;
             if (bound.getAsBoolean()) {
                 return null; // A QueueRequestor closes its session, which still has to commit.
-            }
-        }
-        if (sentEarly && List.of("commit", "rollback", "close").contains(call.name())) {
-            sentEarly = false;
-            if (!call.name().equals("commit")) {
-                warnings.accept("A transaction has rolled back, but the messages that it sent before a receive had already committed, so a "
-                        + "retry sends them again. Unless it waits for a reply to them, receive first, or set sessionTransacted on the template.");
             }
         }
         if (sender == null || receiver == null) {
@@ -174,7 +159,6 @@ final class JmsLocalSession implements XaProxy {
         if (sender != null && !source.equals(input)) {
             try {
                 sender.commit();
-                sentEarly = true;
             } catch (TransactionInProgressException e) {
                 // The application's own pool has enlisted the session.
             }

@@ -1,9 +1,12 @@
 package io.github.decreetx.spring;
 
 import io.github.decreetx.Decree;
+import io.github.decreetx.DecreeTransactionManager;
 import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSException;
+import jakarta.jms.MessageConsumer;
+import jakarta.jms.MessageProducer;
 import jakarta.jms.Session;
 import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
@@ -33,7 +36,7 @@ import org.springframework.util.function.SingletonSupplier;
  * the transaction. A JmsTemplate finds the session by its factory, so the template need not be a bean, and works as usual outside
  * transactions.
  */
-final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, TransactionExecutionListener, SpringScope.Listener {
+final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, TransactionExecutionListener {
     /** Marks the connection factories and connections of XA participants. */
     public interface Enlisting {}
 
@@ -49,7 +52,9 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
     @Override
     public void setApplicationContext(ApplicationContext context) {
         var beans = ((ConfigurableApplicationContext) context).getBeanFactory();
-        factories = new JmsFactories(new BeanChoices("connection-factories", excludedNames, context.getEnvironment(), beans), beans);
+        var choices = new BeanChoices(JmsFactories.KIND, excludedNames, context.getEnvironment());
+        beans.registerSingleton("decreeJmsChoices", choices); // SetupCheck must also load without JMS.
+        factories = new JmsFactories(choices, beans);
         pause = new ListenerPause(SingletonSupplier.of(() -> beans.getBean(Decree.class)), false);
     }
 
@@ -83,7 +88,7 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
      * @param forListener whether a request for a transacted session comes from {@link JmsListeners} and not from the application
      * @param bound whether the sessions now belong to a transaction that will close them
      */
-    Connection transacted(ConnectionFactory factory, Connection connection, boolean forListener, BooleanSupplier bound) {
+    Connection transacted(Connection connection, boolean forListener, BooleanSupplier bound) {
         return XaProxy.like(Connection.class, connection, call -> {
             if (!call.name().equals("createSession") || call.args().length != 2) {
                 return call.proceed();
@@ -92,8 +97,27 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
                 return connection.createSession(true, Session.SESSION_TRANSACTED);
             }
             boolean requested = !forListener && (boolean) call.args()[0];
-            return requested ? call.proceed() : JmsLocalSession.open(connection, (int) call.args()[1], bound, forListener ? pause : null,
-                    problem -> factories.warnOnce(factory, problem));
+            return requested ? call.proceed() : JmsLocalSession.open(connection, (int) call.args()[1], bound, forListener ? pause : null);
+        });
+    }
+
+    /** Returns a connection whose sessions can only browse, unless they use XA or the thread's transaction may use the factory without it. */
+    private Connection checked(ConnectionFactory factory, Connection connection) {
+        if (connection instanceof Enlisting || !(registry instanceof DecreeTransactionManager manager)) {
+            return connection;
+        }
+        String refusal = !manager.isJoined() ? factories.refusal(factory) : "a joined block ends before the decision, so \""
+                + factories.describe(factory) + "\" would send or acknowledge its messages although the calling service can still abort; give it XA "
+                + "with decree.xa.connection-factories.NAME.bean. To use it at once instead, do so with the propagation NOT_SUPPORTED";
+        return refusal == null ? connection : XaProxy.like(Connection.class, connection, open -> {
+            Object result = open.proceed();
+            return !(result instanceof Session session) ? result : XaProxy.like(Session.class, session, call -> {
+                Class<?> type = call.method().getReturnType();
+                if (MessageProducer.class.isAssignableFrom(type) || MessageConsumer.class.isAssignableFrom(type)) {
+                    throw manager.refuse(refusal);
+                }
+                return call.proceed();
+            });
         });
     }
 
@@ -101,7 +125,7 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
     public void afterBegin(TransactionExecution transaction, Throwable failure) {
         if (failure == null) {
             factories.included().stream().filter(factory -> !listenerTransaction(factory).equals(transaction.getTransactionName()))
-                    .forEach(factory -> bind(factory, false));
+                    .forEach(factory -> bind(factory, !transaction.isNewTransaction()));
         }
     }
 
@@ -110,11 +134,6 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
     public void beforeCommit(TransactionExecution transaction) {
         factories.included().stream().filter(factory -> listenerTransaction(factory).equals(transaction.getTransactionName()))
                 .forEach(factory -> bind(factory, false));
-    }
-
-    @Override
-    public void afterBlockBegin() {
-        factories.included().forEach(factory -> bind(factory, true));
     }
 
     private void bind(ConnectionFactory factory, boolean block) {
@@ -177,7 +196,7 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
         public Connection getConnection() {
             try {
                 if (super.getConnection() == null) {
-                    addConnection(transacted(factory, factory.createConnection(), false, () -> !completing));
+                    addConnection(checked(factory, transacted(factory.createConnection(), false, () -> !completing)));
                 }
                 return super.getConnection();
             } catch (JMSException e) {
@@ -258,7 +277,7 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
         public void afterCompletion(int status) {
             unbind();
             try {
-                // A joined block never learns its outcome, so it would otherwise lose every message that it sends.
+                // A block whose outcome is unknown may have committed, and would then lose its messages.
                 if (!committed && (status == STATUS_COMMITTED || block && status == STATUS_UNKNOWN)) {
                     commitSession(status == STATUS_COMMITTED ? "has committed" : "may have committed");
                 }

@@ -16,7 +16,7 @@ import org.springframework.util.ConcurrentReferenceHashMap;
  * Makes the EntityManager of open-in-view join each transaction at its start, as JpaTransactionManager does. Under JTA, Spring
  * joins it only when it is used, so a change to an entity that was loaded earlier would be neither committed nor rolled back.
  */
-final class OpenEntityManagers implements BeanPostProcessor, TransactionExecutionListener, SpringScope.Listener {
+final class OpenEntityManagers implements BeanPostProcessor, TransactionExecutionListener {
     @Override
     public Object postProcessAfterInitialization(Object bean, String name) {
         if (bean instanceof JtaTransactionManager manager && !manager.getTransactionExecutionListeners().contains(this)) {
@@ -27,14 +27,7 @@ final class OpenEntityManagers implements BeanPostProcessor, TransactionExecutio
 
     @Override
     public void afterBegin(TransactionExecution transaction, Throwable failure) {
-        if (failure == null) {
-            afterBlockBegin();
-        }
-    }
-
-    @Override
-    public void afterBlockBegin() {
-        if (SetupCheck.HAS_JPA && !TransactionSynchronizationManager.getResourceMap().isEmpty()) {
+        if (failure == null && SetupCheck.HAS_JPA && !TransactionSynchronizationManager.getResourceMap().isEmpty()) {
             List.copyOf(TransactionSynchronizationManager.getResourceMap().keySet()).forEach(Jpa::join);
         }
     }

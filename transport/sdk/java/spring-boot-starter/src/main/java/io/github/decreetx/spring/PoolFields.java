@@ -1,6 +1,5 @@
 package io.github.decreetx.spring;
 
-import java.lang.reflect.Field;
 import java.lang.reflect.Modifier;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -10,7 +9,7 @@ import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.function.Consumer;
+import java.util.function.Predicate;
 import java.util.regex.Pattern;
 import javax.sql.DataSource;
 import org.apache.commons.logging.LogFactory;
@@ -18,7 +17,7 @@ import org.springframework.aop.support.AopUtils;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.util.ReflectionUtils;
 
-/** Finds the pools in an object's fields. It serves only warnings, so it skips whatever it cannot read. */
+/** Finds the pools in an object's fields. It skips whatever it cannot read. */
 final class PoolFields {
     private static final Pattern HOLDER = Pattern.compile("DataSource(>|\\[])?$");
     private static final Pattern COLLECTION = Pattern.compile("(Map|List|Set|Collection|Cache)<.*DataSource>$");
@@ -29,13 +28,11 @@ final class PoolFields {
     static Set<DataSource> of(Object candidate) {
         Object holder = SpringRouter.withoutProxy(candidate);
         Set<DataSource> pools = newSet();
-        forEachField(holder, field -> {
-            Object value = HOLDER.matcher(field.getGenericType().getTypeName()).find() && field.trySetAccessible()
-                    ? ReflectionUtils.getField(field, holder) : null;
+        for (Object value : values(holder, HOLDER.asPredicate())) {
             Collection<?> values = value instanceof Map<?, ?> map ? map.values() : value instanceof Collection<?> many ? many
                     : value instanceof Object[] array ? Arrays.asList(array) : Collections.singleton(value);
             values.stream().filter(DataSource.class::isInstance).map(DataSource.class::cast).forEach(pools::add);
-        });
+        }
         // A lazy or scoped proxy stands for a bean, which must not be created early.
         pools.removeIf(pool -> pool == holder || AopUtils.isAopProxy(pool) && SpringRouter.withoutProxy(pool) == pool);
         return pools;
@@ -60,25 +57,22 @@ final class PoolFields {
         // The second pool of Spring's lazy proxy is a replica, which a connection chooses when it is made read-only.
         return behind(List.of(front)).stream().filter(source -> !(source instanceof LazyConnectionDataSourceProxy)).anyMatch(source -> {
             Set<DataSource> pools = of(source);
-            return hasCollection(source) || pools.size() > 1 && pools.stream().noneMatch(pool -> behind(List.of(pool)).containsAll(pools));
+            // A collection counts even if it is empty, because tenants arrive later.
+            return !values(SpringRouter.withoutProxy(source), COLLECTION.asPredicate()).isEmpty()
+                    || pools.size() > 1 && pools.stream().noneMatch(pool -> behind(List.of(pool)).containsAll(pools));
         });
     }
 
-    /** The collection may still be empty, because tenants arrive later. */
-    private static boolean hasCollection(DataSource source) {
-        List<String> types = new ArrayList<>();
-        forEachField(SpringRouter.withoutProxy(source), field -> types.add(field.getGenericType().getTypeName()));
-        return types.stream().anyMatch(COLLECTION.asPredicate());
-    }
-
-    private static void forEachField(Object holder, Consumer<Field> action) {
-        if (holder != null) {
-            try {
-                ReflectionUtils.doWithFields(holder.getClass(), action::accept, field -> !Modifier.isStatic(field.getModifiers()));
-            } catch (RuntimeException | LinkageError e) {
-                LogFactory.getLog(PoolFields.class).trace("A field cannot be read", e);
-            }
+    /** Returns the values of the fields whose generic types have matching names. They can be null. */
+    static List<Object> values(Object holder, Predicate<String> type) {
+        List<Object> values = new ArrayList<>();
+        try {
+            ReflectionUtils.doWithFields(holder == null ? Object.class : holder.getClass(), field -> values.add(field.get(holder)),
+                    field -> !Modifier.isStatic(field.getModifiers()) && type.test(field.getGenericType().getTypeName()) && field.trySetAccessible());
+        } catch (RuntimeException | LinkageError e) {
+            LogFactory.getLog(PoolFields.class).trace("A field cannot be read", e);
         }
+        return values;
     }
 
     private static Set<DataSource> newSet() {

@@ -19,6 +19,7 @@ import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
@@ -112,32 +113,23 @@ record SpringRouter(DataSource front, Predicate<DataSource> leftAlone, Predicate
                 source = pool;
             }
             if (leftAlone.test(pool)) {
-                return new Route(null, source, null, fallback);
+                return new Route(pool, source, null, fallback, true);
             }
         }
-        return new Route(pool, source, keys.isEmpty() ? null : String.join("-", keys), fallback);
+        return new Route(pool, source, keys.isEmpty() ? null : String.join("-", keys), fallback, false);
     }
 
+    /** A plain DelegatingDataSource is how an application gives one shard a connection of its own. */
     @Override
-    public DataSource chosenPool() {
-        DataSource pool = front;
-        for (DataSource router = find(pool); router != null; router = find(pool)) {
-            Route step = choose(router);
-            if (step == null || step.fallback()) {
-                return null;
-            }
-            pool = step.pool();
-            if (leftAlone.test(pool)) {
-                break;
-            }
-        }
-        return pool;
+    public boolean sharesConnection() {
+        return TransactionSynchronizationManager.getResourceMap().keySet().stream()
+                .anyMatch(key -> key instanceof DataSource source && key.getClass() != DelegatingDataSource.class && find(source) == find(front));
     }
 
     private static Route choose(DataSource router) {
         Method choice = CHOICE.get(ClassUtils.getUserClass(router)).orElseThrow();
         if (!(router instanceof AbstractRoutingDataSource spring)) {
-            return call(choice, router) instanceof DataSource pool ? new Route(pool, pool, null, false) : null;
+            return call(choice, router) instanceof DataSource pool ? new Route(pool, pool, null, false, false) : null;
         }
         Object key = null;
         try {
@@ -150,7 +142,7 @@ record SpringRouter(DataSource front, Predicate<DataSource> leftAlone, Predicate
         try {
             DataSource pool = listed != null ? listed : (DataSource) call(choice, router);
             boolean fallback = listed == null && (standard || key == null) && pool == spring.getResolvedDefaultDataSource();
-            return pool == null ? null : new Route(pool, pool, fallback ? keyOfDefault(spring) : Objects.toString(key, null), fallback);
+            return pool == null ? null : new Route(pool, pool, fallback ? keyOfDefault(spring) : Objects.toString(key, null), fallback, false);
         } catch (RuntimeException e) {
             if (key == null) {
                 return null;

@@ -3,6 +3,7 @@ package io.github.decreetx.tests;
 import io.github.decreetx.Decree;
 import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
+import jakarta.transaction.Transaction;
 import jakarta.transaction.UserTransaction;
 import java.sql.Connection;
 import java.sql.PreparedStatement;
@@ -47,6 +48,16 @@ final class JdbcStack implements Stack {
             throw e;
         }
         transaction.commit();
+    }
+
+    @Override
+    public void suspended(Callable<?> work) throws Exception {
+        Transaction outer = decree.transactionManager().suspend();
+        try {
+            work.call();
+        } finally {
+            decree.transactionManager().resume(outer);
+        }
     }
 
     @Override

@@ -57,6 +57,11 @@ record JpaStack(ConfigurableApplicationContext beans) implements Stack {
         transaction(TransactionDefinition.PROPAGATION_REQUIRED, timeoutSeconds, work);
     }
 
+    @Override
+    public void suspended(Callable<?> work) {
+        transaction(TransactionDefinition.PROPAGATION_NOT_SUPPORTED, 0, work);
+    }
+
     void transaction(int propagation, int timeoutSeconds, Callable<?> work) {
         var template = new TransactionTemplate(beans.getBean(PlatformTransactionManager.class));
         template.setPropagationBehavior(propagation);

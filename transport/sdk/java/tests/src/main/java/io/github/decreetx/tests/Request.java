@@ -30,6 +30,7 @@ final class Request {
             RejectedException.class, "rejected", UnavailableException.class, "rejected", RefusedException.class, "refused");
 
     private final Stack stack;
+    private final Escapes escapes;
     private final JsonNode request;
     private final List<JsonNode> steps;
     private final List<String> databases;
@@ -47,6 +48,7 @@ final class Request {
     Request(Stack stack, JsonNode request) {
         this.stack = stack;
         this.request = request;
+        escapes = new Escapes(stack);
         steps = request.path("steps").valueStream().toList();
         databases = request.path("databases").valueStream().map(JsonNode::asString).toList();
     }
@@ -59,6 +61,7 @@ final class Request {
             report(e);
         }
         try {
+            escapes.finish();
             for (JsonNode step : request.path("after")) {
                 stack.transaction(0, () -> runStep(step));
             }
@@ -163,6 +166,7 @@ final class Request {
             case "prepare" -> prepared.add(stack.decree().current().prepare(text(step, "participant"), plain(step.get("json"))));
             case "hook" -> stack.afterCommit(() -> hooks.add(readElsewhere(db, id)));
             case "late_write" -> lateWrite = stack.source(db).getConnection().prepareStatement("INSERT INTO item VALUES (" + id + ", 'late')");
+            case "escape" -> escapes.take(text(step, "route"), id, step.has("outside"));
             case "pause" -> {
                 DecreeTransaction tx = stack.decree().current();
                 Scenario.print(Map.of("paused", tx.header(), "txid", tx.txid()));

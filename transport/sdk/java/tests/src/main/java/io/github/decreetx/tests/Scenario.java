@@ -35,7 +35,7 @@ final class Scenario {
             print(Map.of("interrupted", true));
         });
         var requests = Executors.newSingleThreadExecutor();
-        print(Map.of("ready", true));
+        print(Map.of("ready", true, "routes", Escapes.routes(stack)));
         new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8)).lines().forEach(line -> {
             if (line.isEmpty()) {
                 RESUME.release();

@@ -13,6 +13,9 @@ interface Stack {
     /** Runs work in a transaction as an application would that knows only JTA or Spring. A timeout of 0 is the default. */
     void transaction(int timeoutSeconds, Callable<?> work) throws Exception;
 
+    /** Runs work while the thread's transaction is suspended. */
+    void suspended(Callable<?> work) throws Exception;
+
     void insert(String database, long id, String note) throws Exception;
 
     /** Returns the row's note, or null. */

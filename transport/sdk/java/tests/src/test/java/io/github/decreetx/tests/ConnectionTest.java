@@ -105,11 +105,20 @@ class ConnectionTest {
         assertThat(count(billing)).isEqualTo("0");
         insert(Rows.BILLING, id);
         assertThat(count(billing)).isEqualTo("1");
-        connection.setTransactionIsolation(Connection.TRANSACTION_SERIALIZABLE); // This is too late, and only logs a warning.
         connection.setTransactionIsolation(Connection.TRANSACTION_REPEATABLE_READ);
         insert(source("orders"), id);
         manager.commit();
         assertThat(Rows.where(id)).isEqualTo("orders billing");
+    }
+
+    @Test
+    void mysqlRefusesAHigherIsolationLevelAfterAStatement() throws Exception {
+        DataSource billing = source("billing");
+        manager.begin();
+        insert(billing, id);
+        assertThatThrownBy(() -> billing.getConnection().setTransactionIsolation(Connection.TRANSACTION_SERIALIZABLE))
+                .hasMessageContaining("set it before the first statement");
+        assertThatThrownBy(manager::commit).isInstanceOf(RollbackException.class);
     }
 
     @ParameterizedTest

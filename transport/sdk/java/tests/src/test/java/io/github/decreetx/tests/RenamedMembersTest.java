@@ -11,7 +11,6 @@ import java.util.concurrent.atomic.AtomicReference;
 import javax.sql.DataSource;
 import org.hibernate.engine.jdbc.connections.spi.ConnectionProvider;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
@@ -24,9 +23,6 @@ import org.springframework.test.util.ReflectionTestUtils;
 
 /** Checks that the starter notices a framework that has renamed what the starter knows only by name. */
 class RenamedMembersTest {
-    @RegisterExtension
-    final Warnings warnings = new Warnings();
-
     record OpaqueProvider(DataSource source) implements ConnectionProvider {
         @Override
         public Connection getConnection() throws SQLException {
@@ -81,16 +77,17 @@ class RenamedMembersTest {
 
     /** The integrator cannot find the router here, which has the same effect as a Hibernate that no longer calls it. */
     @Test
-    void routerWithoutReportsFromHibernateIsReported() {
+    void routerWithoutReportsFromHibernateIsRefused() {
         var beans = new AtomicReference<ApplicationContext>();
         new ApplicationContextRunner().withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class))
                 .withPropertyValues(Clients.REQUEST_TIMEOUT, "decree.included-data-sources=router").withInitializer(beans::set)
-                .withBean("router", DataSource.class, () -> new WarningsTest.Router(Rows.ORDERS))
+                .withBean("router", DataSource.class, () -> new BeanChoicesTest.Router(Rows.ORDERS))
                 .withBean("entities", LocalContainerEntityManagerFactoryBean.class, () -> {
                     DataSource router = beans.get().getBean(DataSource.class);
                     var factory = JpaSetup.entities("orders", router);
                     factory.getJpaPropertyMap().put("hibernate.connection.provider_class", new OpaqueProvider(router));
                     return factory;
-                }).run(context -> assertThat(warnings.text()).contains("\"entities\" uses a router, but its JPA provider does not report"));
+                }).run(context -> assertThat(context).getFailure()
+                        .hasMessageContaining("\"entities\" uses a router, but its JPA provider does not report"));
     }
 }

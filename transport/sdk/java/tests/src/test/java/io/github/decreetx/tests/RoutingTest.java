@@ -2,11 +2,13 @@ package io.github.decreetx.tests;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 import static org.assertj.core.api.Assertions.catchThrowableOfType;
 
 import com.zaxxer.hikari.HikariDataSource;
 import io.github.decreetx.AbortedException;
 import io.github.decreetx.Decree;
+import io.github.decreetx.RefusedException;
 import io.github.decreetx.spring.DecreeAutoConfiguration;
 import jakarta.persistence.EntityManagerFactory;
 import java.sql.Connection;
@@ -15,16 +17,14 @@ import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
-import org.springframework.boot.test.system.CapturedOutput;
-import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.support.GenericApplicationContext;
 import org.springframework.dao.DuplicateKeyException;
@@ -74,7 +74,13 @@ class RoutingTest {
         DataSource front = form.contains("lazy") ? new LazyConnectionDataSourceProxy(shards)
                 : form.contains("delegating") ? new DelegatingDataSource(shards) : shards;
         ApplicationContextRunner setup = runner.withBean("router", DataSource.class, () -> front);
-        return form.contains("declared") ? setup.withPropertyValues("decree.participants.orders=router") : setup;
+        return form.contains("declared") ? setup.withPropertyValues("decree.participants.orders=router")
+                : setup.withPropertyValues("decree.included-data-sources=router");
+    }
+
+    @AfterEach
+    void nothingWasOnlyLogged() {
+        assertThat(warnings.text()).isEmpty();
     }
 
     private DataSource at(String shard) {
@@ -103,6 +109,13 @@ class RoutingTest {
         })).isInstanceOf(ArithmeticException.class);
     }
 
+    /** The work's error is caught, and the transaction must fail all the same. */
+    private void assertRefused(String words, Callable<?> work) {
+        assertThatThrownBy(() -> commit(() -> catchThrowable(work::call)))
+                .rootCause().isInstanceOf(RefusedException.class).hasMessageContaining(words);
+        assertThat(Rows.where(id)).isEmpty();
+    }
+
     private void assertAtomic(String databases, Callable<?> work) {
         rollBack(work);
         assertThat(Rows.where(id)).isEmpty();
@@ -115,7 +128,6 @@ class RoutingTest {
     void eachShardGetsItsRow(String form) {
         withRouter(form, Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING))
                 .run(context -> assertAtomic("orders billing", () -> insert(at("orders")) + insert(at("billing"))));
-        assertThat(warnings.text().contains("both PostgreSQL and MySQL")).isEqualTo(form.contains("declared"));
     }
 
     @Test
@@ -171,7 +183,6 @@ class RoutingTest {
                 return assertThat(JdbcStack.query(at("replica"), "SELECT note FROM item WHERE id = " + id)).isEqualTo("tea");
             }));
         }
-        assertThat(warnings.text()).isEmpty();
     }
 
     @ParameterizedTest
@@ -206,7 +217,6 @@ class RoutingTest {
                         return at("billing");
                     });
                 });
-        assertThat(warnings.text()).doesNotContain("JPA provider");
     }
 
     @Test
@@ -217,14 +227,53 @@ class RoutingTest {
                         + insert(context.getBean("second", DataSource.class))));
     }
 
+    @ParameterizedTest
+    @ValueSource(strings = {"plain", "lazy", "declared", "declared delegating"})
+    void templateThatIgnoresANewKeyIsRefused(String form) {
+        shards.setDefaultTargetDataSource(Rows.BILLING);
+        withRouter(form, Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING)).run(context -> {
+            JdbcTemplate sql = new JdbcTemplate(at("orders"));
+            for (String second : new String[] {"billing", null}) {
+                assertRefused("lookup key",
+                        () -> new JdbcTemplate(at("orders")).update(insertion()) + new JdbcTemplate(at(second)).update(insertion()));
+            }
+            // The second database is already in the transaction, and the template would still write to the first.
+            assertRefused("lookup key", () -> new JdbcTemplate(at("orders")).queryForList("SELECT 1").size() + insert(at("billing"))
+                    + sql.update(insertion()));
+            assertAtomic("orders", () -> new JdbcTemplate(at("orders")).update(insertion())
+                    + new JdbcTemplate(at("billing")).queryForList("SELECT 1").size()
+                    + new JdbcTemplate(at("orders")).update("DELETE FROM item WHERE id < 0"));
+        });
+    }
+
     @Test
-    void templateThatIgnoresANewKeyIsReported() {
-        withRouter("declared", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING)).run(context -> rollBack(() -> {
-            new JdbcTemplate(at("orders")).update("DELETE FROM item WHERE id = " + id);
-            assertThat(warnings.text()).doesNotContain("The lookup key has changed");
-            return new JdbcTemplate(at("billing")).update(insertion());
+    void templateDoesNotWriteUnderAnUnknownKey() {
+        withRouter("plain", Map.of("orders", Rows.ORDERS)).run(context -> assertThatThrownBy(() -> commit(
+                () -> new JdbcTemplate(at("orders")).queryForList("SELECT 1").size() + new JdbcTemplate(at("acme")).update(insertion())))
+                .hasMessageContaining("lookup key [acme]"));
+    }
+
+    @Test
+    void connectionsToTwoShardsCanBeKeptOnPurpose() {
+        withRouter("plain", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING)).run(context -> assertAtomic("orders billing", () -> {
+            try (Connection first = at("orders").getConnection(); Connection second = at("billing").getConnection()) {
+                return first.createStatement().executeUpdate(insertion()) + second.createStatement().executeUpdate(insertion());
+            }
         }));
-        assertThat(warnings.text()).containsOnlyOnce("The lookup key has changed");
+    }
+
+    @Test
+    void entitySavedUnderAKeyThatChangesAgainIsRefused() {
+        withRouter("plain", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING))
+                .withBean(LocalContainerEntityManagerFactoryBean.class, () -> JpaSetup.entities("orders", at("orders"))).run(context -> {
+                    var entities = SharedEntityManagerCreator.createSharedEntityManager(context.getBean(EntityManagerFactory.class));
+                    assertRefused("flush before you change the key", () -> {
+                        entities.find(Item.class, id);
+                        key = "billing";
+                        entities.persist(new Item(id, "tea"));
+                        return at("orders");
+                    });
+                });
     }
 
     private ApplicationContextRunner withRouterOfParticipants(boolean lazy) {
@@ -239,51 +288,46 @@ class RoutingTest {
 
     @ParameterizedTest
     @ValueSource(booleans = {false, true})
-    void templateThatIgnoresANewKeyOfAParticipantIsReported(boolean lazy) {
+    void templateThatIgnoresANewKeyOfAParticipantIsRefused(boolean lazy) {
         withRouterOfParticipants(lazy).run(context -> {
+            assertRefused("lookup key", () -> new JdbcTemplate(at("a")).update(insertion()) + new JdbcTemplate(at("b")).update(insertion()));
+            rollBack(() -> new JdbcTemplate(at("a")).update(insertion())
+                    + new JdbcTemplate(context.getBean("second", DataSource.class)).update(insertion()));
             assertAtomic("orders billing", () -> new JdbcTemplate(new DelegatingDataSource(at("a"))).update(insertion())
                     + new JdbcTemplate(new DelegatingDataSource(at("b"))).update(insertion()));
-            String deletion = "DELETE FROM item WHERE id = " + id;
-            rollBack(() -> new JdbcTemplate(at("a")).update(deletion)
-                    + new JdbcTemplate(context.getBean("second", DataSource.class)).update(deletion));
-            assertThat(warnings.text()).isEmpty();
-            rollBack(() -> new JdbcTemplate(at("a")).update(deletion) + new JdbcTemplate(at("b")).update(deletion));
         });
-        assertThat(warnings.text()).containsOnlyOnce("\"router\": The lookup key has changed");
     }
 
     @Test
-    void routerOfParticipantsIsAnnouncedWhenItGetsAnotherPool() {
+    void unlistedRouterOfParticipantsRefusesWritesToAnotherPool() {
         withRouterOfParticipants(false).run(context -> {
-            assertThat(warnings.text()).isEmpty();
             shards.pools.put("acme", Rows.ORDERS);
             shards.initialize();
-            assertAtomic("orders", () -> insert(at("acme")));
+            assertRefused("decree.included-data-sources=router", () -> insert(at("acme")));
+            assertAtomic("orders", () -> JdbcStack.query(at("acme"), "SELECT 1") + insert(at("a")));
         });
-        assertThat(warnings.text()).containsOnlyOnce("decree changes the bean \"router\"");
     }
 
     /** The pools have different addresses of one server, which decree takes for different servers. */
     @Test
-    void declaredRouterWithReplicasOfSeveralMysqlShardsIsReported() {
+    void declaredRouterWithSeveralMysqlShardsReadsFromTheReplica() {
         try (HikariDataSource shard = Pools.open("billing"); HikariDataSource replica = Pools.open("billing")) {
             shard.setJdbcUrl(shard.getJdbcUrl().replaceFirst(":(\\d+)/", ":0$1/"));
             replica.setJdbcUrl(replica.getJdbcUrl().replaceFirst(":(\\d+)/", ":00$1/"));
             replica.setReadOnly(true);
             withRouter("plain", Map.of("east", Rows.BILLING, "west", shard, "replica", replica))
                     .withPropertyValues("decree.participants.billing=router").run(context -> {
-                        rollBack(() -> insert(at("east")) + JdbcStack.query(at("replica"), "SELECT 1"));
-                        assertThat(warnings.text()).isEmpty();
-                        rollBack(() -> insert(at("west")));
+                        Callable<String> read = () -> JdbcStack.query(at("replica"), "SELECT note FROM item WHERE id = " + id);
+                        rollBack(() -> insert(at("east")) + assertThat(read.call()).isEqualTo("tea").actual());
+                        rollBack(() -> insert(at("west")) + assertThat(read.call()).isIn((Object) null).actual());
                     });
         }
-        assertThat(warnings.text()).containsOnlyOnce("\"billing\": This router has replicas and several MySQL shards");
     }
 
     /** The template's pool leads to the database that is not the participant's. */
     private ApplicationContextRunner withPrivatePoolBeside(String participant) {
         return runner.withBean("main", DataSource.class, () -> Pools.open(participant))
-                .withPropertyValues("decree.participants." + participant + "=main")
+                .withPropertyValues("decree.participants." + participant + "=main", "decree.included-data-sources=audit")
                 .withBean("audit", JdbcTemplate.class, () -> new JdbcTemplate(participant.equals("orders") ? Rows.BILLING : Rows.ORDERS));
     }
 
@@ -298,12 +342,11 @@ class RoutingTest {
             assertThatThrownBy(() -> audit.update(insertion())).isInstanceOf(DuplicateKeyException.class);
             return insert(context.getBean(DataSource.class));
         }));
-        assertThat(warnings.text()).containsOnlyOnce("which is not atomic").doesNotContain("a transaction of its own");
     }
 
     @ParameterizedTest
     @CsvSource({"orders, KILL CONNECTION_ID()", "billing, SELECT pg_terminate_backend(pg_backend_pid())"})
-    void lostPrivateConnectionAbortsOnlyAfterAWrite(String participant, String disconnect) {
+    void lostPrivateConnectionAbortsEvenIfItsErrorIsCaught(String participant, String disconnect) {
         withPrivatePoolBeside(participant).run(context -> {
             JdbcTemplate audit = context.getBean(JdbcTemplate.class);
             Callable<Integer> work = () -> {
@@ -312,7 +355,7 @@ class RoutingTest {
                 return insert(context.getBean(DataSource.class));
             };
             assertThatThrownBy(() -> commit(() -> audit.update(insertion()) + work.call())).hasStackTraceContaining("AbortedException");
-            assertAtomic(participant, work);
+            assertThat(Rows.where(id)).isEmpty();
         });
     }
 
@@ -331,7 +374,6 @@ class RoutingTest {
             return insert(context.getBean(DataSource.class));
         }));
         assertThat(Rows.where(id)).isEqualTo("orders billing");
-        assertThat(warnings.text()).containsOnlyOnce("\"audit\": The application has committed a transaction of its own");
     }
 
     /** PostgreSQL reports the caught error again at the participant's commit, which follows that of the private pool. */
@@ -370,13 +412,14 @@ class RoutingTest {
     void poolsBehindTemplatesTakePart() {
         runner.withBean("orders", JdbcTemplate.class, () -> new JdbcTemplate(Rows.ORDERS))
                 .withBean("billing", Reports.class, () -> new Reports(JdbcClient.create(Rows.BILLING)))
+                .withPropertyValues("decree.included-data-sources=orders,billing")
                 .run(context -> assertAtomic("orders billing", () -> context.getBean(JdbcTemplate.class).update(insertion())
                         + context.getBean(Reports.class).sql().sql(insertion()).update()));
     }
 
     @Test
     void templateStaysInItsPoolsLocalTransaction() {
-        runner.withBean(JdbcTemplate.class, () -> new JdbcTemplate(Rows.ORDERS))
+        runner.withBean(JdbcTemplate.class, () -> new JdbcTemplate(Rows.ORDERS)).withPropertyValues("decree.included-data-sources=*")
                 .run(context -> new TransactionTemplate(new JdbcTransactionManager(Rows.ORDERS)).executeWithoutResult(status -> {
                     context.getBean(JdbcTemplate.class).update(insertion());
                     status.setRollbackOnly();
@@ -393,7 +436,7 @@ class RoutingTest {
             }
         };
         runner.withBean("pool", DataSource.class, () -> Pools.open("orders")).withPropertyValues("decree.participants.orders=pool")
-                .withBean(JdbcTemplate.class, () -> new JdbcTemplate(opaque))
+                .withBean(JdbcTemplate.class, () -> new JdbcTemplate(opaque)).withPropertyValues("decree.included-data-sources=jdbcTemplate")
                 .run(context -> assertAtomic("orders", () -> context.getBean(JdbcTemplate.class).update(insertion())));
     }
 
@@ -406,16 +449,9 @@ class RoutingTest {
 
     @Test
     void beanAddedLaterTakesPart() {
-        runner.run(context -> {
+        runner.withPropertyValues("decree.included-data-sources=late").run(context -> {
             ((GenericApplicationContext) beans).registerBean("late", HikariDataSource.class, () -> Pools.open("orders"));
             assertAtomic("orders", () -> insert(context.getBean("late", HikariDataSource.class)));
         });
-    }
-
-    @Test
-    @ExtendWith(OutputCaptureExtension.class)
-    void poolOutOfReachIsReported(CapturedOutput output) {
-        runner.run(context -> rollBack(() -> new JdbcTemplate(Rows.ORDERS).update(insertion())));
-        assertThat(output).contains("a rollback does not undo its writes");
     }
 }

@@ -1,18 +1,23 @@
 package io.github.decreetx.tests;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
 import com.alibaba.druid.pool.DruidDataSource;
 import com.zaxxer.hikari.HikariDataSource;
 import io.github.decreetx.Decree;
+import io.github.decreetx.RefusedException;
 import io.github.decreetx.spring.DecreeAutoConfiguration;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.UUID;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -31,8 +36,8 @@ import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Checks that the starter names the beans that it changes or cannot protect, and no others. */
-class WarningsTest {
+/** Checks that the starter refuses the beans for which the application has not chosen, or that it cannot protect, and no others. */
+class BeanChoicesTest {
     @RegisterExtension
     final Warnings warnings = new Warnings();
     private final ApplicationContextRunner runner = new ApplicationContextRunner()
@@ -111,21 +116,43 @@ class WarningsTest {
         return beans.getBean(name, DataSource.class);
     }
 
+    private int insert(JdbcClient sql) {
+        return sql.sql("INSERT INTO item VALUES (" + id + ", 'tea')").update();
+    }
+
     private void rollBack(JdbcClient sql) {
         new TransactionTemplate(beans.getBean(JtaTransactionManager.class)).executeWithoutResult(status -> {
-            sql.sql("INSERT INTO item VALUES (" + id + ", 'tea')").update();
+            insert(sql);
             status.setRollbackOnly();
         });
     }
 
-    private void assertOnlyWarning(String... words) {
-        assertThat(warnings.text()).hasLineCount(1).contains(words);
+    private static void assertRefused(ApplicationContextRunner setup, String... words) {
+        setup.run(context -> assertThat(context).getFailure().hasMessageContainingAll(words));
+    }
+
+    private static void assertStarts(ApplicationContextRunner setup) {
+        setup.run(context -> assertThat(context).hasNotFailed());
+    }
+
+    @AfterEach
+    void nothingWasOnlyLogged() {
+        assertThat(warnings.text()).isEmpty();
+    }
+
+    @Test
+    void oneErrorListsEveryBeanWithItsChoices() {
+        assertRefused(runner.withBean("audit", Reports.class, () -> new Reports(JdbcClient.create(Rows.ORDERS)))
+                .withBean("router", Router.class, () -> new Router(Rows.BILLING))
+                .withBean("importer", Importer.class, () -> new Importer(new SingleConnectionDataSource()))
+                .withPropertyValues("decree.excluded-data-sources=audti"), "\"importer\" holds a DataSource",
+                "\n    decree.participants.NAME=audit\n", "\n    decree.included-data-sources=router,audit\n",
+                "\n    decree.excluded-data-sources=audti,router,audit", "which is not atomic", "survive a rollback");
     }
 
     @ParameterizedTest
-    @CsvSource({"client, neither", "client, included", "client, excluded", "router, neither", "router, included", "router, excluded",
-        "late, neither", "late, included", "late, excluded"})
-    void beanIsAnnouncedUntilAListHasIt(String kind, String list) {
+    @CsvSource({"client, included", "client, excluded", "router, included", "router, excluded", "late, included", "late, excluded"})
+    void listedBeanFollowsItsList(String kind, String list) {
         ApplicationContextRunner setup = switch (kind) {
             case "client" -> runner.withBean("audit", Reports.class, () -> new Reports(JdbcClient.create(Rows.ORDERS)));
             case "router" -> runner.withBean("audit", Router.class, () -> new Router(Rows.ORDERS));
@@ -135,17 +162,39 @@ class WarningsTest {
             if (kind.equals("late")) {
                 beans.registerBean("audit", HikariDataSource.class, () -> Pools.open("orders"));
             }
-            JdbcClient sql = beans.getBean("audit") instanceof Reports reports ? reports.sql() : JdbcClient.create(source("audit"));
-            String beforeUse = warnings.text();
-            rollBack(sql);
-            assertThat(warnings.text()).isEqualTo(beforeUse);
+            rollBack(beans.getBean("audit") instanceof Reports reports ? reports.sql() : JdbcClient.create(source("audit")));
         });
         assertThat(Rows.where(id)).isEqualTo(list.equals("excluded") ? "orders" : "");
-        if (list.equals("neither")) {
-            assertOnlyWarning("\"audit\"", "a rollback undoes", "decree.included-data-sources", "decree.excluded-data-sources");
-        } else {
-            assertThat(warnings.text()).isEmpty();
-        }
+    }
+
+    @Test
+    void privatePoolCanBeAParticipant() {
+        withOrders(() -> Pools.open("orders")).withBean("ledger", JdbcTemplate.class, () -> new JdbcTemplate(Rows.BILLING))
+                .withPropertyValues("decree.participants.billing=ledger").run(context -> {
+                    // A key needs every database to be a participant.
+                    context.getBean(Decree.class).block().databases("orders", "billing").runOnce("ledger-" + UUID.randomUUID(),
+                            tx -> insert(JdbcClient.create(source("orders"))) + insert(JdbcClient.create(context.getBean(JdbcTemplate.class))));
+                });
+        assertThat(Rows.where(id)).isEqualTo("orders billing");
+    }
+
+    @ParameterizedTest
+    @CsvSource({"pool, orders", "pool, billing", "client, orders"})
+    void unlistedBeanThatAppearsLaterRefusesOnlyWritesInTransactions(String kind, String database) {
+        runner.run(context -> {
+            beans.registerBean("late", Object.class, () -> kind.equals("pool") ? Pools.open(database) : new Reports(JdbcClient.create(Rows.ORDERS)));
+            JdbcClient sql = beans.getBean("late") instanceof Reports reports ? reports.sql() : JdbcClient.create(source("late"));
+            var stack = new JpaStack(beans);
+            stack.transaction(0, () -> sql.sql("SELECT count(*) FROM item").query(long.class).single());
+            assertThatThrownBy(() -> stack.transaction(0, () -> assertThatThrownBy(() -> insert(sql))
+                    .hasStackTraceContaining("decree.excluded-data-sources=late"))).hasRootCauseInstanceOf(RefusedException.class);
+            assertThat(Rows.where(id)).isEmpty();
+            stack.transaction(0, () -> {
+                stack.suspended(() -> insert(sql));
+                return null;
+            });
+        });
+        assertThat(Rows.where(id)).isEqualTo(database);
     }
 
     @Test
@@ -154,14 +203,7 @@ class WarningsTest {
             beans.registerBean("tenant17", HikariDataSource.class, () -> Pools.open("orders"));
             rollBack(JdbcClient.create(source("tenant17")));
         });
-        assertThat(Rows.where(id) + warnings.text()).isEmpty();
-    }
-
-    @ParameterizedTest
-    @ValueSource(strings = {"decree.included-data-sources", "decree.excluded-data-sources"})
-    void misspelledNameIsReported(String setting) {
-        runner.withBean("audit", JdbcTemplate.class, () -> new JdbcTemplate(Rows.ORDERS)).withPropertyValues(setting + "=audti")
-                .run(context -> assertOnlyWarning("\"audit\"", setting + " lists \"audti\", but no bean has that name"));
+        assertThat(Rows.where(id)).isEmpty();
     }
 
     @Test
@@ -171,66 +213,76 @@ class WarningsTest {
     }
 
     @Test
-    void includedBeanThatSharesAnExcludedPoolIsReported() {
-        runner.withBean("shop", JdbcTemplate.class, () -> new JdbcTemplate(Rows.ORDERS))
+    void includedBeanThatSharesAnExcludedPoolIsRefused() {
+        assertRefused(runner.withBean("shop", JdbcTemplate.class, () -> new JdbcTemplate(Rows.ORDERS))
                 .withBean("audit", JdbcTemplate.class, () -> new JdbcTemplate(Rows.ORDERS))
-                .withPropertyValues("decree.included-data-sources=shop", "decree.excluded-data-sources=audit")
-                .run(context -> assertOnlyWarning("\"shop\"", "It shares a pool"));
+                .withPropertyValues("decree.included-data-sources=shop", "decree.excluded-data-sources=audit"), "\"shop\"", "shares a pool");
     }
 
     @ParameterizedTest
     @ValueSource(strings = {"inherited", "pair", "delegating"})
-    void routerOfAnotherKindIsReported(String kind) {
-        withOrders(() -> switch (kind) {
+    void routerOfAnotherKindIsRefusedUntilItIsIncluded(String kind) {
+        ApplicationContextRunner setup = withOrders(() -> switch (kind) {
             case "inherited" -> new InheritingRouter();
             case "pair" -> new PairRouter();
             default -> new DelegatingDataSource(new MapRouter());
-        }).run(context -> assertOnlyWarning("\"orders\"", "It holds several pools"));
+        });
+        assertRefused(setup, "\"orders\" holds several pools", "decree.included-data-sources=orders");
+        assertStarts(setup.withPropertyValues("decree.included-data-sources=orders"));
     }
 
-    @Test
-    void routerThatHidesItsPoolsIsReportedWhenItChangesDatabase() {
+    @ParameterizedTest
+    @ValueSource(strings = {"included", "neither"})
+    void routerThatHidesItsPoolsRefusesWritesOnceItChangesDatabase(String list) {
         var router = new OtherRouter();
-        try (HikariDataSource other = Pools.open("orders")) {
-            other.setJdbcUrl(other.getJdbcUrl().replaceFirst(":(\\d+)/", ":0$1/")); // This is another address of the same server.
-            withOrders(() -> router).run(context -> {
+        try (HikariDataSource standby = Pools.open("orders"); HikariDataSource tenant = Pools.open("orders")) {
+            standby.setJdbcUrl(standby.getJdbcUrl().replaceFirst(":(\\d+)/", ":0$1/")); // This is another address of the same server.
+            tenant.setJdbcUrl(tenant.getJdbcUrl().replaceFirst("/orders", "/%6Frders")); // This is another spelling of its database.
+            withOrders(() -> router).withPropertyValues("decree." + list + "-data-sources=orders").run(context -> {
                 rollBack(JdbcClient.create(source("orders")));
+                router.choice.set(standby);
                 rollBack(JdbcClient.create(source("orders")));
-                assertThat(warnings.text()).isEmpty();
-                router.choice.set(other);
-                rollBack(JdbcClient.create(source("orders")));
+                router.choice.set(tenant);
+                Throwable error = catchThrowable(() -> rollBack(JdbcClient.create(source("orders"))));
+                assertThat(String.valueOf(error)).contains(list.equals("included") ? "null" : "lead to different databases");
             });
         }
-        assertOnlyWarning("\"orders\"", "lead to different databases");
     }
 
     @Test
-    void finalRouterIsReported() {
-        withOrders(() -> Pools.open("orders")).withBean("router", FinalRouter.class, () -> new FinalRouter(source("orders")))
-                .run(context -> assertOnlyWarning("\"router\"", "Its class is final"));
+    void finalRouterIsRefused() {
+        assertRefused(withOrders(() -> Pools.open("orders")).withBean("router", FinalRouter.class, () -> new FinalRouter(source("orders"))),
+                "\"router\" has a final class");
     }
 
     @Test
-    void finalGetConnectionIsReported() {
-        withOrders(FinalMethod::new).run(context -> assertOnlyWarning("\"orders\"", "Its getConnection method is final"));
+    void finalGetConnectionIsRefused() {
+        assertRefused(withOrders(FinalMethod::new), "\"orders\" has a final getConnection method");
+    }
+
+    @Test
+    void neo4jWithoutItsTransactionManagerIsRefusedUntilItIsExcluded() {
+        ApplicationContextRunner setup = runner.withBean("neo4jTemplate", Object.class, Object::new);
+        assertRefused(setup, "Neo4jTransactionManager");
+        assertStarts(setup.withPropertyValues("decree.excluded-data-sources=neo4jTemplate"));
     }
 
     @ParameterizedTest
     @ValueSource(strings = {"field", "map", "single connection"})
-    void poolThatCannotBeWrappedIsReportedUntilItIsExcluded(String kind) {
+    void poolThatCannotBeWrappedIsRefusedUntilItIsExcluded(String kind) {
         Object holder = switch (kind) {
             case "field" -> new Importer(Rows.ORDERS);
             case "map" -> new Tenants(Map.of("acme", Rows.ORDERS));
             default -> new JdbcTemplate(new SingleConnectionDataSource());
         };
         ApplicationContextRunner setup = runner.withBean("importer", Object.class, () -> holder);
-        setup.withPropertyValues("decree.excluded-data-sources=importer").run(context -> assertThat(warnings.text()).isEmpty());
-        setup.run(context -> assertOnlyWarning("\"importer\"", "a rollback does not undo"));
+        assertStarts(setup.withPropertyValues("decree.excluded-data-sources=importer"));
+        assertRefused(setup, "a rollback would not undo", "decree.excluded-data-sources=importer");
     }
 
     @ParameterizedTest
     @ValueSource(strings = {"hikari", "druid", "lazy with replica"})
-    void ordinarySetupHasNoWarning(String kind) {
+    void ordinarySetupNeedsNoChoice(String kind) {
         DataSource pool = switch (kind) {
             case "hikari" -> Pools.open("orders");
             case "druid" -> {
@@ -256,6 +308,5 @@ class WarningsTest {
                     rollBack(beans.getBean(Reports.class).sql());
                     rollBack(JdbcClient.create(source("router")));
                 });
-        assertThat(warnings.text()).isEmpty();
     }
 }
