@@ -7,6 +7,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -112,34 +113,40 @@ func testJMSBalancer(t *testing.T, w *jmsWorld) {
 		}()
 		_, _ = io.Copy(server, client)
 	})
-	// replace leaves a committed branch prepared at the first node, and starts a worker that reaches the given one.
-	worker := w.startWorker(t, "decree", 1)
-	replace := func(node int32) {
-		w.sendAndDropCommit(t)
-		worker.kill()
-		w.command(t, "drop-commits?none")
-		target.Store(node)
-		worker = w.startWorker(t, "decree", 1)
+	awaitReplies := func(want int) {
+		t.Helper()
+		w.settle(t)
+		equal(t, "the replies", w.command(t, "state").Replies, want)
 	}
-	isOwed := func(b *decreev1.Branch) bool { return strings.Contains(b.GetLastError(), "has not reached") }
 
-	replace(1)
-	poll.Until(t, "the branch to stay owed", func() bool { return w.countBranches(t, isOwed) == 1 })
-	equal(t, "the branches at the broker", w.command(t, "state").Prepared, 1)
+	// The next worker reaches only the second node at first, while a committed branch is prepared at the first.
+	worker := w.startWorker(t, "decree", 1)
+	w.sendAndDropCommit(t)
+	worker.kill()
+	w.command(t, "drop-commits?none")
+	target.Store(1)
+	worker = w.startWorker(t, "decree", 1)
+	poll.Until(t, "the branch to stay owed", func() bool {
+		return w.countBranches(t, func(b *decreev1.Branch) bool { return strings.Contains(b.GetLastError(), "has not reached") }) == 1
+	})
 	target.Store(0)
-	w.awaitBroker(t, "recovery at the other node", func(s brokerState) bool { return s.Prepared == 0 && s.Replies == 1 })
+	awaitReplies(1)
 
-	// A cluster's only node needs no ID, even under another address.
+	// At a cluster's only node, a branch whose acknowledgement was lost needs no operator.
 	worker.kill()
 	w.command(t, "stop?1")
+	deaf := w.newProgram(t, stack{}, true)
+	deaf.tap.intercept(func(e exchange) action { return action{loseRequest: strings.Contains(e.statements[0], "acknowledge")} })
+	env := w.env
+	w.env = slices.Concat(env, deaf.env)
 	worker = w.startWorker(t, "decree", 1)
-	replace(0)
-	poll.Until(t, "recovery at the only node", func() bool {
-		return w.countBranches(t, func(b *decreev1.Branch) bool {
-			return b.GetParticipant() == "broker" && b.GetReceipt() == decreev1.Receipt_RECEIPT_DONE
-		}) == 1
-	})
-	equal(t, "the replies", w.command(t, "state").Replies, 2)
+	w.env = env
+	w.send(t, 1)
+	w.awaitBroker(t, "a reply", func(s brokerState) bool { return s.Replies == 2 })
+	worker.kill()
+	w.startWorker(t, "decree", 1)
+	awaitReplies(2)
+	equal(t, "the unconfirmed branches", w.countBranches(t, (*decreev1.Branch).GetUnconfirmed), 1)
 }
 
 // killBusyWorkers returns the last worker, which is still running.

@@ -50,11 +50,11 @@ func testJMSStarter(t *testing.T, project string, goals ...string) {
 	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
 	ledger := startDatabase(t, databases.MariaDB, "ledger")
 	check(t, ledger.server.Exec(t.Context(), "", "CREATE USER recovery IDENTIFIED BY 'other'; GRANT SELECT ON ledger.* TO recovery"))
-	w.putXAResource(t, "ledger", nil)
-	w.putXAResource(t, "stock", nil)
-	w.putXAResource(t, "classic", nil)
+	for _, name := range []string{"ledger", "stock", "sales", "classic"} {
+		w.putXAResource(t, name, nil)
+	}
 	env := slices.Concat(must(t, installed.java).env, w.newProgram(t, stack{}, false).env,
-		[]string{"LEDGER_URL=jdbc:mariadb://" + ledger.address + "/ledger?user=app&password=secret"})
+		[]string{"LEDGER_URL=jdbc:mariadb://" + ledger.address + "/ledger?user=app&password=secret", "SALES_URL=" + w.jdbcURL(t, w.orders)})
 	check(t, maven(project, env, append(goals, "-P", "decree")...))
 }
 

@@ -90,8 +90,9 @@ final class XaBranch {
     }
 
     /** Returns whether the branch can write its marker row on its open handle. If its pool has delisted it, it continues. */
-    boolean continueForMarker() {
-        return xid.connection != null && xid.connection.isOpen() && XaErrors.quietly(this::restart);
+    boolean continueForMarker() throws SQLException {
+        var handle = xid.connection == null ? null : xid.connection.guardedHandle;
+        return handle != null && !handle.isClosed() && XaErrors.quietly(this::restart);
     }
 
     void prepare() {

@@ -14,6 +14,7 @@ import java.util.TreeSet;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.Collectors;
 import javax.transaction.xa.XAResource;
 
 /**
@@ -86,10 +87,8 @@ final class XaBranches {
 
     /** Returns the locations for the votes, by participant. */
     Map<String, List<String>> locations() {
-        Map<String, List<String>> known = new HashMap<>();
-        participants.keySet().stream().filter(participant -> !locationsOf(participant).isEmpty())
-                .forEach(participant -> known.put(participant.name(), List.copyOf(locationsOf(participant))));
-        return known;
+        return locations.entrySet().stream().filter(entry -> !entry.getValue().isEmpty())
+                .collect(Collectors.toMap(Map.Entry::getKey, entry -> List.copyOf(entry.getValue())));
     }
 
     void endWork() {
@@ -134,7 +133,9 @@ final class XaBranches {
         for (XaBranch branch : branches) {
             branch.prepare();
             if (branch.isPrepared()) {
-                locationsOf(branch.participant).addAll(branch.participant.recovery.managers.locationsOf(branch.resource));
+                // With a second location, decree knows that finishing one part does not finish the branch.
+                Set<String> known = locationsOf(branch.participant);
+                known.addAll(branch.participant.recovery.managers.locationsOf(branch.resource, known.isEmpty() ? "unknown" : "unknown-2"));
             }
         }
     }

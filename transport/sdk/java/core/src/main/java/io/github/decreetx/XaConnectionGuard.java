@@ -107,14 +107,6 @@ final class XaConnectionGuard {
         };
     }
 
-    boolean isOpen() {
-        try {
-            return guardedHandle != null && !guardedHandle.isClosed();
-        } catch (SQLException e) {
-            return false;
-        }
-    }
-
     /** Refuses later calls, and ends the session if the driver can do that without ending a prepared branch. It waits for a running call. */
     void revoke(String reason) {
         revoked = reason;

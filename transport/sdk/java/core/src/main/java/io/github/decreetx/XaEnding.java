@@ -73,9 +73,8 @@ final class XaEnding {
             }
             boolean autoCommit = postgres.getAutoCommit();
             postgres.setAutoCommit(true);
-            Base64.Encoder base64 = Base64.getEncoder();
-            String gid = xid.getFormatId() + "_" + base64.encodeToString(xid.getGlobalTransactionId()) + "_"
-                    + base64.encodeToString(xid.getBranchQualifier());
+            String gid = xid.getFormatId() + "_" + Base64.getEncoder().encodeToString(xid.getGlobalTransactionId()) + "_"
+                    + Base64.getEncoder().encodeToString(xid.getBranchQualifier());
             XaMarkers.ask(postgres, "SELECT set_config('decree.role', current_setting('role'), false);"
                     + " SELECT set_config('role', owner, false) FROM pg_prepared_xacts WHERE gid = '" + gid + "'");
             try {

@@ -54,8 +54,7 @@ final class XaErrors {
     }
 
     /** Follows a chain of getters of a driver that this library does not depend on. It returns null if one is missing or fails. */
-    static Object get(Object start, String... getters) {
-        Object value = start;
+    static Object get(Object value, String... getters) {
         try {
             for (String getter : getters) {
                 value = value == null ? null : value.getClass().getMethod(getter).invoke(value);

@@ -19,7 +19,7 @@ final class XaHandleGuard {
         this.manager = manager;
         this.connection = connection;
         owner = manager.current();
-        handle = (Connection) wrap(Connection.class, connection, "");
+        handle = (Connection) wrap(Connection.class, connection, "?"); // Unknown SQL counts as a write.
     }
 
     private Object wrap(Class<?> type, Object target, String preparedSql) {
@@ -36,6 +36,10 @@ final class XaHandleGuard {
         boolean updates = ConnectionGuard.WRITES.contains(method.getName());
         if (updates || method.getName().startsWith("execute")) {
             ConnectionGuard.checkOwner(manager, owner, () -> !updates && SqlText.onlyReads(sql));
+        }
+        if (args != null && args[0] == sql && SqlText.endsTransaction(true, sql) && method.getName().matches("execute.*|prepare.*|addBatch")
+                && connection.getMetaData().getDatabaseProductName().equals("PostgreSQL")) { // Its driver would let that end the branch.
+            throw ConnectionGuard.refuse(manager, "do not send COMMIT or ROLLBACK in a JTA transaction; the transaction manager ends it");
         }
         Object result = ConnectionGuard.forward(target, method, args);
         boolean wraps = Statement.class.isAssignableFrom(type) || type == ResultSet.class || type == DatabaseMetaData.class;

@@ -102,13 +102,15 @@ final class XaMarkers {
     boolean write(List<XaBranch> parts, String cluster, String txid) throws SQLException {
         check();
         String known = table;
-        if (known == null || !parts.stream().allMatch(XaBranch::continueForMarker)) { // The rows must prove the whole branch.
-            if (!client.recovery().requiresMarkers()) {
-                return false;
-            } else if (known == null && source != null) {
-                throw new SQLException("cannot open a connection to look for the table " + TABLE, "08001");
+        for (XaBranch part : parts) {
+            if (known == null || !part.continueForMarker()) { // The rows must prove the whole branch.
+                if (!client.recovery().requiresMarkers()) {
+                    return false;
+                } else if (known == null && source != null) {
+                    throw new SQLException("cannot open a connection to look for the table " + TABLE, "08001");
+                }
+                throw refusal("Get its connections from XaParticipant.guard, and keep them open until the commit.", null);
             }
-            throw refusal("Get its connections from XaParticipant.guard, and keep them open until the commit.", null);
         }
         int rows = 0;
         for (Queue<XaBranch> writers = new ArrayDeque<>(parts); rows < parts.size() && !writers.isEmpty();) {
@@ -205,7 +207,7 @@ final class XaMarkers {
             }
         } catch (SQLException e) {
             if (required) {
-                throw refusal("Run \"CREATE TABLE " + qualified + DEFINITION + "\", and grant SELECT, INSERT and DELETE on it.", e);
+                throw refusal("Grant SELECT, INSERT and DELETE on this table: CREATE TABLE " + qualified + DEFINITION + ".", e);
             }
         } finally {
             table = usable;

@@ -33,17 +33,6 @@ final class XaResourceManagers {
     /** The server's limit for the locations of a branch. */
     private static final int MAX_MANAGERS = 32;
 
-    private static final ClassValue<Boolean> IS_ARTEMIS = new ClassValue<>() {
-        @Override
-        protected Boolean computeValue(Class<?> type) {
-            try {
-                return Class.forName("org.apache.activemq.artemis.api.core.client.ClientSession", false, type.getClassLoader()).isAssignableFrom(type);
-            } catch (ClassNotFoundException e) {
-                return false;
-            }
-        }
-    };
-
     private final XaParticipant.Connector connector;
     private final Executor executor;
     private final Map<String, XaParticipant.Connection> others = new ConcurrentHashMap<>();
@@ -65,10 +54,15 @@ final class XaResourceManagers {
         this.executor = executor;
     }
 
+    private static boolean isArtemis(XAResource session) {
+        return Arrays.stream(session.getClass().getInterfaces())
+                .anyMatch(type -> type.getName().contains(".artemis.") && type.getSimpleName().startsWith("ClientSession"));
+    }
+
     /** Returns the ID of a resource's manager, or null. */
     private String idOf(XAResource resource) {
         XAResource session = NamedResource.unwrap(resource);
-        if (!IS_ARTEMIS.get(session.getClass())) {
+        if (!isArtemis(session)) {
             return null;
         }
         if (XaErrors.get(session, "getNodeId") instanceof String id) {
@@ -82,14 +76,14 @@ final class XaResourceManagers {
 
     /** Returns whether a resource is at a node that cannot be told from the others. */
     boolean isUnnamed(XAResource resource) {
-        return IS_ARTEMIS.get(NamedResource.unwrap(resource).getClass()) && idOf(resource) == null;
+        return isArtemis(NamedResource.unwrap(resource)) && idOf(resource) == null;
     }
 
-    /** Returns the IDs of the resource managers at which a resource may have prepared. Recovery can never reach "unknown". */
-    Set<String> locationsOf(XAResource resource) {
+    /** Returns the IDs of the resource managers at which a resource may have prepared. If recovery cannot name them all, it returns unknown. */
+    Set<String> locationsOf(XAResource resource, String unknown) {
         String id = idOf(resource);
         if (id == null) {
-            return !isUnnamed(resource) ? Set.of() : members.isEmpty() || members.size() > MAX_MANAGERS ? Set.of("unknown") : members;
+            return !isUnnamed(resource) ? Set.of() : !members.isEmpty() && reached().containsAll(members) ? members : Set.of(unknown);
         }
         if (!id.equals(ownId) && !others.containsKey(id)) {
             searchSoon();

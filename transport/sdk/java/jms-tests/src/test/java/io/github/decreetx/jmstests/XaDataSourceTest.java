@@ -3,6 +3,7 @@ package io.github.decreetx.jmstests;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.awaitility.Awaitility.await;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.zaxxer.hikari.HikariDataSource;
 import io.github.decreetx.spring.DecreeAutoConfiguration;
@@ -25,6 +26,7 @@ import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.mariadb.jdbc.MariaDbDataSource;
+import org.postgresql.xa.PGXADataSource;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.jdbc.XADataSourceWrapper;
@@ -32,11 +34,13 @@ import org.springframework.boot.jms.XAConnectionFactoryWrapper;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.env.Environment;
+import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Uses H2, MariaDB and a cluster, in an application that calls the wrapper itself. */
+/** Uses real databases and a cluster, in an application that calls the wrapper itself. */
 class XaDataSourceTest {
     @TempDir static Path dir;
     private static final Set<String> RECOVERY_USERS = ConcurrentHashMap.newKeySet();
@@ -61,6 +65,15 @@ class XaDataSourceTest {
         DataSource mariadb(XADataSourceWrapper wrapper, Environment settings) throws Exception {
             String url = settings.getProperty("ledger-address", System.getenv("LEDGER_URL"));
             return wrapper.wrapDataSource(intercept(XADataSource.class, new MariaDbDataSource(url)));
+        }
+    }
+
+    static class Postgres {
+        @Bean
+        DataSource postgres(XADataSourceWrapper wrapper) throws Exception {
+            var source = new PGXADataSource();
+            source.setUrl(System.getenv("SALES_URL"));
+            return wrapper.wrapDataSource(source);
         }
     }
 
@@ -104,6 +117,21 @@ class XaDataSourceTest {
             await().atMost(Duration.ofMinutes(1)).untilAsserted(() -> databases.forEach(
                     sql -> assertEquals(List.of(1, 3, 4), sql.queryForList("SELECT id FROM entry ORDER BY id", Integer.class))));
             assertEquals(Set.of("recovery"), RECOVERY_USERS);
+        });
+    }
+
+    @Test
+    void sqlCannotEndATransactionOnPostgreSql() {
+        application.withUserConfiguration(Postgres.class).withPropertyValues("decree.xa.data-sources.sales.bean=postgres").run(beans -> {
+            var transaction = new TransactionTemplate(beans.getBean(JtaTransactionManager.class));
+            var sql = new JdbcTemplate(beans.getBean("postgres", DataSource.class));
+            sql.execute("CREATE TABLE sale (note text)");
+            assertThrows(UnexpectedRollbackException.class, () -> transaction.executeWithoutResult(status -> {
+                sql.update("INSERT INTO sale VALUES ('first')");
+                assertThrows(DataAccessException.class, () -> sql.execute("SELECT 1; COMMIT"));
+            }));
+            transaction.executeWithoutResult(status -> sql.execute("INSERT INTO sale VALUES ('; COMMIT '); SAVEPOINT a; ROLLBACK TO a"));
+            assertEquals(List.of("; COMMIT "), sql.queryForList("SELECT note FROM sale", String.class));
         });
     }
 
