@@ -123,7 +123,7 @@ public final class Decree implements AutoCloseable {
         if (cluster.testMode) {
             return;
         }
-        manager.xaParticipants.values().forEach(participant -> participant.client.identify());
+        manager.xaParticipants.values().forEach(XaParticipant::check);
         if (sources.isEmpty()) {
             templates.fetch(List.of());
         }

@@ -116,6 +116,7 @@ public final class Broker {
             case "/drop-commits" -> dropCommits = argument;
             case "/refuse-connections" -> nodes.get(Integer.parseInt(argument)).getRemotingService().getAcceptor("tcp").stop();
             case "/accept-connections" -> nodes.get(Integer.parseInt(argument)).getRemotingService().getAcceptor("tcp").start();
+            case "/stop" -> nodes.remove(Integer.parseInt(argument)).stop();
             case "/record-replies" -> {
                 auditor = factory.createContext();
                 auditor.createConsumer(auditor.createQueue("replies")).setMessageListener(this::record);

@@ -3,6 +3,7 @@ package io.github.decreetx.spring;
 import io.github.decreetx.Decree;
 import io.github.decreetx.DecreeException;
 import io.github.decreetx.DecreeTransactionManager;
+import io.github.decreetx.RefusedException;
 import io.github.decreetx.UnavailableException;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
@@ -55,7 +56,7 @@ final class SetupCheck implements SmartInitializingSingleton {
         } catch (UnavailableException e) {
             LogFactory.getLog(SetupCheck.class).warn("Until decree is reachable, only transactions in one database work: " + e.getMessage());
         } catch (DecreeException e) {
-            problems.add("The cluster does not accept this application's settings: " + e.getMessage());
+            problems.add((e instanceof RefusedException ? "" : "The cluster does not accept this application's settings: ") + e.getMessage());
         }
         problems.addAll(choices.start());
         beans.getBeansOfType(BeanChoices.class).values().forEach(jms -> problems.addAll(jms.start()));
