@@ -81,14 +81,14 @@ func testNodeAdapters(t *testing.T, w *world) {
 			check(t, err)
 		}
 	}
-	runFiles(env, "adapters.mjs", "orms.mjs")
+	runFiles(env, "adapters.mjs", "orms.mjs", "escapes.mjs")
 	if w.billing.isPostgres() {
-		runFiles(env, "ambient.mjs", "nestjs.mjs", "replicas.mjs", "private-names.mjs", "warnings.mjs")
+		runFiles(env, "ambient.mjs", "nestjs.mjs", "replicas.mjs", "private-names.mjs")
 		// A block inside a method of typeorm-transactional needs a second connection.
 		pooler := w.startPgBouncer(t, 2)
 		runFiles(append(env, "ORDERS_URL="+w.orders.url(pooler), "BILLING_URL="+w.billing.url(pooler)), "parity.mjs")
 	} else if !*quick {
-		runFiles(env, "ambient.mjs", "parity.mjs", "replicas.mjs", "private-names.mjs", "warnings.mjs")
+		runFiles(env, "ambient.mjs", "parity.mjs", "replicas.mjs", "private-names.mjs")
 	}
 }
 

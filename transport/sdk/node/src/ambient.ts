@@ -1,9 +1,10 @@
-// An ambient block follows its function through AsyncLocalStorage. An adapter intercepts the few methods through which its ORM
-// reaches the pool, and each session supplies their replacements. Outside an ambient block, the original methods run.
+// A block follows its function through AsyncLocalStorage. An adapter intercepts the few methods through which its ORM reaches the
+// pool, and each session supplies their replacements. A statement that reaches any other connection must pass `Block.admit`.
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { BlockContext } from "./database.js";
 import { RefusedError } from "./errors.js";
-import { requirePrivateNames } from "./private-names.js";
+import { type Method, replaceMethod } from "./private-names.js";
+import { isWrite } from "./sql.js";
 import type { Transaction } from "./transaction.js";
 
 /** Runs a function in the asynchronous context of some other code. */
@@ -22,23 +23,28 @@ export interface Redirection {
 interface Level {
   parent?: Level;
   /** Settles when the last savepoint that was requested directly inside this level has ended. */
-  queue?: Promise<unknown>;
+  queue: Promise<unknown>;
   /** How many of those savepoints are open or waiting. */
   pending: number;
   ended?: boolean;
 }
 
 interface Scope {
-  tx: Transaction;
-  outside: Context;
-  redirections: Map<unknown, Redirection>;
-  level: Level;
+  block?: Block;
+  level?: Level;
+  /** The block that the calling code has left with outsideTransaction. */
+  left?: Block;
+  /** Set while the library begins a branch, to find out which connection the branch has. */
+  hold?: Hold;
   /** The savepoints whose functions have started the calling code. */
   startedBy?: Savepoint[];
 }
 
+/** A branch's claim to its connection. */
+export type Hold = { released: boolean };
+
 /** What has happened during a savepoint that replaces one of the application's transactions. */
-interface Savepoint {
+interface Savepoint extends Level {
   block: BlockContext;
   /** How many statements concurrent code has run. */
   foreign: number;
@@ -49,57 +55,159 @@ interface Savepoint {
   failed?: boolean;
 }
 
-type Method = (...args: unknown[]) => unknown;
-
 /** Wraps a transaction's function. Once it has thrown, the statements of code that it left running are refused. */
 type Track = <A extends unknown[], R>(work: (...args: A) => R | PromiseLike<R>) => (...args: A) => Promise<R>;
 
 const SAVEPOINT = /^(rollback to )?savepoint (\w+)/i;
 
-const storage = new AsyncLocalStorage<Scope | undefined>();
-const intercepted = new WeakMap<object, Map<string, Method>>();
-/** The open savepoints of each branch. */
-const savepoints = new WeakMap<BlockContext, Map<Level, Savepoint>>();
+const SEPARATELY = "or wrap it in outsideTransaction() to commit it separately";
+const WRITE = "this write would commit without the block; name its database in the block and use the handle, "
+  + `set ambient: true if the function uses both a handle and that database's pool or ORM object, ${SEPARATELY}`;
+const NESTED = `a block or a submission inside a block would commit without it; use tx.add, join with tx.header, ${SEPARATELY}`;
+const LATE = "the block that started this task has not committed, so the task cannot write; start it with outsideTransaction()";
 
-/** Returns the `tx` of the ambient block that the calling code runs in. Throws RefusedError if there is none. */
-export function currentTransaction(): Transaction {
-  const scope = storage.getStore();
-  if (!scope) throw new RefusedError("currentTransaction() needs a block with the option ambient: true");
-  return scope.tx;
+const storage = new AsyncLocalStorage<Scope | undefined>();
+const holds = new WeakMap<object, Hold>();
+/** The open savepoints of each branch. */
+const savepoints = new WeakMap<BlockContext, Set<Savepoint>>();
+
+/** One attempt at a block, as the code that its function has started sees it. */
+export class Block {
+  tx!: Transaction;
+  outside!: Context;
+  /** The block that this one has joined in the same process. */
+  outer?: Block;
+  #redirections = new Map<unknown, Redirection>();
+  #running = false;
+  /** Whether calls on the ORM's own objects stay on the pool. */
+  #usesHandles = true;
+  /** A redirected call is unsent until its first statement shows whether it writes. */
+  #redirected: "nothing" | "unsent" | "write" = "nothing";
+  #endedAt = 0;
+  #committed?: boolean;
+  #onOutcome?: () => void;
+  readonly #outcome = new Promise<void>((resolve) => (this.#onOutcome = resolve));
+
+  constructor(private readonly settings: { ambient?: boolean; timeoutMs: number }, private readonly fail: (error: Error) => never) {}
+
+  get redirecting(): boolean {
+    return this.#running && !this.#usesHandles;
+  }
+
+  /** After an abort, a task may be the rest of a failed Promise.all. It may also be a worker, which must not be refused forever. */
+  get over(): boolean {
+    if (this.#running) return false;
+    return this.#usesHandles || (this.#committed !== undefined && (this.#committed || performance.now() > this.#endedAt + this.settings.timeoutMs));
+  }
+
+  /** Runs the function. `around` adds the hooks that the ORMs run before and after it. */
+  async run(tx: Transaction, list: Redirection[], around: (work: () => Promise<void>) => Promise<void>, work: () => Promise<void>): Promise<void> {
+    const own = new Map(list.map((each) => [each.root, each]));
+    if (own.size === list.length) this.#redirections = own;
+    else if (this.settings.ambient) throw new RefusedError("each participant of an ambient block needs its own pool", tx.txid);
+    this.tx = tx;
+    this.outer = activeBlock();
+    this.outside = this.outer?.outside ?? withoutRedirection(captureContext);
+    this.#usesHandles = !this.settings.ambient;
+    const level: Level = { parent: openLevels()[0], queue: Promise.resolve(), pending: 0 };
+    try {
+      this.#running = true;
+      await storage.run({ block: this, level }, around, () => {
+        this.#usesHandles = this.settings.ambient === false;
+        return work();
+      });
+    } finally {
+      this.#running = false;
+      this.#endedAt = performance.now();
+      level.ended = true;
+    }
+    if (level.pending > 0) throw stillOpen(tx.txid);
+  }
+
+  /** Returns the replacement for a method of the ORM's own object, if the call must take part in this block or the one that it has joined. */
+  replacement(root: unknown, name: string): Redirection["methods"][string] | undefined {
+    const redirection = this.#redirections.get(root);
+    if (!redirection) return this.outer?.replacement(root, name);
+    if (!this.redirecting || redirection.suspended?.()) return undefined;
+    if (this.#redirected === "nothing") this.#redirected = "unsent";
+    return redirection.methods[name];
+  }
+
+  /** A function that takes a handle may mean its writes on the pool to survive an abort, so they must not silently take part. */
+  onHandleTaken(): void {
+    if (this.settings.ambient || !this.#running) return;
+    if (this.#redirected !== "nothing") this.#refuse("the function takes a handle after a write or an unfinished query without one; set ambient: true to include that query, " + SEPARATELY);
+    this.#usesHandles = true;
+  }
+
+  /** Checks a statement on one of the block's own connections. */
+  onStatement(dialect: string, sql: string): void {
+    if (storage.getStore()?.left === this && isWrite(dialect, sql)) this.#refuse("outsideTransaction() cannot write with the block's handle; use the pool there");
+    if (this.redirecting && this.#redirected !== "write") this.#redirected = isWrite(dialect, sql) ? "write" : "nothing";
+  }
+
+  onOutcome(committed: boolean): void {
+    this.#committed ??= committed;
+    this.#onOutcome!();
+  }
+
+  /**
+   * Decides on work that is not part of the block. It can start at once if this returns nothing. Otherwise it must wait for the
+   * promise, which rejects if it is refused. After the function's end, reads wait too, so that statements keep their order.
+   */
+  admit(writes: boolean, problem = WRITE): Promise<void> | undefined {
+    if (this.redirecting && [...this.#redirections.values()].some((each) => each.suspended?.())) return undefined;
+    if (this.#running) return writes ? new Promise(() => this.#refuse(problem)) : undefined;
+    return this.#outcome.then(() => (writes && !this.over ? this.#refuse(LATE) : undefined));
+  }
+
+  #refuse(problem: string): never {
+    this.fail(new RefusedError(problem, this.tx.txid));
+  }
 }
 
-/** Runs work outside the ambient block, if there is one. Its queries commit on their own, and it may outlive the block. */
+/** Returns the innermost block that still affects the calling code. */
+export function activeBlock(): Block | undefined {
+  let block = startingBlock();
+  while (block?.over) block = block.outer;
+  return block;
+}
+
+/** Returns the block whose function has started the calling code, even if that block has ended. */
+export function startingBlock(): Block | undefined {
+  return storage.getStore()?.block;
+}
+
+/** Returns the `tx` of the block that the calling code runs in. Throws RefusedError if there is none. */
+export function currentTransaction(): Transaction {
+  const block = startingBlock();
+  if (!block) throw new RefusedError("currentTransaction() must be called inside a block");
+  return block.tx;
+}
+
+/** Runs work as if no block were open. Its writes, blocks and submissions commit on their own, and it may outlive the block. */
 export async function outsideTransaction<T>(work: () => T | PromiseLike<T>): Promise<T> {
   if (typeof work !== "function") throw new TypeError("outsideTransaction() needs a function, not a promise or a query");
-  return await (storage.getStore()?.outside(work) ?? work());
+  const left = startingBlock();
+  return await (left?.outside(() => storage.run({ left }, async () => await work())) ?? work());
 }
 
-/** Whether the calling code runs in an ambient block whose function has not ended. */
-export function inAmbientBlock(): boolean {
-  return openLevels().length > 0;
+/** Admits a transaction of its own. A block that joins the caller's transaction passes its txid. */
+export function admitTransaction(txid?: string): Promise<void> | undefined {
+  const block = activeBlock();
+  return block?.tx.txid === txid ? undefined : block?.admit(true, NESTED);
 }
 
-/** Returns the txid of the ambient block whose queries the calling code expects to be redirected, if there is one. */
-export function redirectingTxid(): string | undefined {
+/** Admits a statement on a driver's connection, which a branch may hold. */
+export function admitStatement(connection: object, dialect: string, sql = "unknown"): Promise<void> | undefined {
   const scope = storage.getStore();
-  return scope && ![...scope.redirections.values()].some((each) => each.suspended?.()) ? scope.tx.txid : undefined;
+  if (scope?.hold) holds.set(connection, scope.hold);
+  return !scope?.block || holds.get(connection)?.released === false ? undefined : activeBlock()?.admit(isWrite(dialect, sql));
 }
 
-/** Runs the function of an ambient block. Code that outlives it stays in its scope, where the sessions refuse its statements. */
-export async function runAmbient(tx: Transaction, list: Redirection[], work: () => Promise<void>): Promise<void> {
-  const own = new Map<unknown, Redirection>(list.map((each) => [each.root, each]));
-  if (own.size < list.length) throw new RefusedError("each participant of an ambient block needs its own pool", tx.txid);
-  const outer = storage.getStore();
-  // A block that joins in the same process adds its databases to those of the caller.
-  const [parent] = openLevels();
-  const redirections = parent ? new Map([...outer!.redirections, ...own]) : own;
-  const level: Level = { parent, pending: 0 };
-  try {
-    await storage.run({ tx, outside: outer?.outside ?? captureContext(), redirections, level }, work);
-  } finally {
-    level.ended = true;
-  }
-  if (level.pending > 0) throw stillOpen(tx.txid);
+/** Runs a branch's first statement. The driver's connection that sends it belongs to the branch until the hold is released. */
+export function holding<T>(hold: Hold, begin: () => T): T {
+  return storage.run({ hold }, begin);
 }
 
 /** Runs the library's own calls to an ORM, which must reach the real pool. */
@@ -107,21 +215,20 @@ export function withoutRedirection<T>(work: () => T): T {
   return storage.getStore() ? storage.run(undefined, work) : work();
 }
 
-/** Makes methods of an object or a prototype follow the ambient block, and returns the originals. Repeating the call has no effect. */
-export function intercept<T extends object>(orm: string, target: T, names: string[], rootOf: (self: T) => unknown = () => target): Map<string, Method> {
-  const originals = intercepted.get(target) ?? new Map<string, Method>();
-  intercepted.set(target, originals);
-  for (const name of names.filter((each) => !originals.has(each))) {
-    requirePrivateNames(orm, target, { [name]: "function" });
-    const original = Reflect.get(target, name) as Method;
-    originals.set(name, original);
-    Reflect.set(target, name, function (this: T, ...args: unknown[]): unknown {
-      const redirection = storage.getStore()?.redirections.get(rootOf(this));
-      const replacement = redirection?.suspended?.() ? undefined : redirection?.methods[name];
-      return Reflect.apply(replacement ?? original, this, args) as unknown;
-    });
-  }
-  return originals;
+/** Keeps a callback in the calling code's block, or out of all blocks. A driver calls it in the context of a socket or another caller. */
+export function keepScope<T>(callback: T): T {
+  if (typeof callback !== "function") return callback;
+  const scope = storage.getStore();
+  return function (this: unknown, ...args: unknown[]) {
+    return storage.run(scope, () => Reflect.apply(callback, this, args) as unknown);
+  } as T;
+}
+
+/** Makes methods of an object or a prototype follow the block, and returns the originals. Repeating the call has no effect. */
+export function intercept<T extends object>(orm: string, target: T, names: string[], rootOf: (self: T) => unknown = () => target): Method[] {
+  return names.map((name) => replaceMethod(orm, target, name, (original) => function (...args: unknown[]) {
+    return Reflect.apply(activeBlock()?.replacement(rootOf(this), name) ?? original, this, args) as unknown;
+  }));
 }
 
 /**
@@ -134,20 +241,22 @@ export async function nest<T>(block: BlockContext, isolation: string | undefined
   requireIncludedIsolation(block, isolation);
   const [parent] = openLevels();
   if (!parent) return await savepoint((work) => async (...args) => await work(...args));
-  const level: Level = { parent, pending: 0 };
-  const open = savepoints.get(block) ?? new Map<Level, Savepoint>();
-  const state: Savepoint = { block, foreign: 0, foreignAt: new Map() };
+  const level: Savepoint = { parent, queue: Promise.resolve(), pending: 0, block, foreign: 0, foreignAt: new Map() };
+  const open = savepoints.get(block) ?? new Set();
   savepoints.set(block, open);
   parent.pending++;
   const result = storage.run({ ...storage.getStore()!, level }, async () => {
     try {
-      await waitForTurn(block, parent.queue);
-      open.set(level, state);
-      const value = await savepoint((work) => (...args) => runTracked(state, () => work(...args)));
-      if (state.undidForeign) refuseSharedRollback(block);
+      // The earlier transaction may itself be waiting for this one, which would otherwise keep the block from ever returning.
+      const hasTurn = await succeedsWithin(parent.queue, block.limitMs);
+      block.check();
+      if (!hasTurn) block.fail(stillOpen(block.txid));
+      open.add(level);
+      const value = await savepoint((work) => (...args) => runTracked(level, () => work(...args)));
+      if (level.undidForeign) refuseSharedRollback(block);
       return value;
     } catch (error) {
-      if (state.foreign > 0) refuseSharedRollback(block, error);
+      if (level.foreign > 0) refuseSharedRollback(block, error);
       throw error;
     } finally {
       open.delete(level);
@@ -160,14 +269,11 @@ export async function nest<T>(block: BlockContext, isolation: string | undefined
   return result;
 }
 
-/** The earlier transaction may itself be waiting for this one, which would otherwise keep the block from ever returning. */
-async function waitForTurn(block: BlockContext, turn: Promise<unknown> = Promise.resolve()): Promise<void> {
-  const expired = await new Promise((resolve) => {
-    const timer = setTimeout(resolve, block.limitMs, true);
-    void turn.then(() => resolve(false)).finally(() => clearTimeout(timer));
+export function succeedsWithin(promise: Promise<unknown>, ms: number): Promise<boolean> {
+  return new Promise((resolve) => {
+    const timer = setTimeout(resolve, ms, false);
+    void promise.then(() => resolve(true), () => resolve(false)).finally(() => clearTimeout(timer));
   });
-  block.check();
-  if (expired) block.fail(stillOpen(block.txid));
 }
 
 function runTracked<T>(savepoint: Savepoint, work: () => T | PromiseLike<T>): Promise<T> {
@@ -194,8 +300,8 @@ export function noteStatement(block: BlockContext, sql: string): void {
   if (!open) return;
   refuseAfterFailure(block);
   const [, rollback, name] = SAVEPOINT.exec(sql) ?? [];
-  for (const [level, savepoint] of open) {
-    if (!openLevels().includes(level)) savepoint.foreign++;
+  for (const savepoint of open) {
+    if (!openLevels().includes(savepoint)) savepoint.foreign++;
     else if (name && rollback) savepoint.undidForeign ||= savepoint.foreign > (savepoint.foreignAt.get(name) ?? 0);
     else if (name) savepoint.foreignAt.set(name, savepoint.foreign);
   }
@@ -215,11 +321,6 @@ export function stillOpen(txid: string): Error {
 /** The nested transaction's own error is kept if there is one, so that a conflict is still retried. */
 export function refuseSharedRollback(block: BlockContext, error?: unknown): never {
   block.fail(error ?? new RefusedError("this rollback would also undo statements that other code ran during the nested transaction", block.txid));
-}
-
-export function refuseConnection(block: BlockContext): never {
-  const advice = "use the block's handle, or call outsideTransaction() to commit separately";
-  block.fail(new RefusedError(`another connection or an earlier transaction cannot be part of an ambient block; ${advice}`, block.txid));
 }
 
 /** A savepoint has the isolation level of its block, which must not be weaker than the one that the application asks for. */

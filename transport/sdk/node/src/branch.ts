@@ -1,4 +1,4 @@
-import { withoutRedirection } from "./ambient.js";
+import { type Hold, holding, succeedsWithin, withoutRedirection } from "./ambient.js";
 import type { BlockContext, Database, Session } from "./database.js";
 import { type BranchSQL, filler } from "./templates.js";
 
@@ -16,6 +16,7 @@ export class Branch {
   closedCursors = false;
 
   readonly #fill: (statement: string) => string;
+  readonly #hold: Hold = { released: false };
   #session?: Session;
   /** The session in which the function ran. It stays here after it is closed, for its hooks. */
   #used?: Session;
@@ -68,7 +69,7 @@ export class Branch {
 
   begin(): Promise<void> {
     this.block.check();
-    return (this.#begun = this.#begin());
+    return (this.#begun = holding(this.#hold, () => this.#begin()));
   }
 
   async #begin(): Promise<void> {
@@ -125,6 +126,7 @@ export class Branch {
     if (this.#inTransaction || (discard && !this.database.managed)) {
       if (!(await quietly(() => session.execute(failure ? "ROLLBACK" : "COMMIT")))) dirty = true;
     }
+    this.#hold.released = true;
     await quietly(() => session.close(failure, dirty));
   }
 
@@ -145,11 +147,4 @@ async function quietly(step: () => unknown): Promise<boolean> {
   } catch {
     return false;
   }
-}
-
-function succeedsWithin(promise: Promise<unknown>, ms: number): Promise<boolean> {
-  return new Promise((resolve) => {
-    const timer = setTimeout(resolve, ms, false);
-    void quietly(() => promise).then(resolve).finally(() => clearTimeout(timer));
-  });
 }

@@ -1,6 +1,6 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
-import { inAmbientBlock } from "./ambient.js";
+import { admitTransaction } from "./ambient.js";
 import { busyCause } from "./busy.js";
 import { backoffMs, type ClientOptions, Connection } from "./connection.js";
 import type { Database } from "./database.js";
@@ -63,6 +63,7 @@ export class Client {
   async submit(payloads: Record<string, unknown>, options: SubmitOptions = {}): Promise<Result> {
     const { key = randomUUID(), timeoutMs = 15_000, attempts = 3 } = options;
     const request = { key: checkKey(key), branches: branchesOf(payloads), timeout: duration(timeoutMs) };
+    await admitTransaction();
     for (let attempt = 1; ; attempt++) {
       const decision = await this.#connection.post<Decision>("", request, { commits: true, extraMs: timeoutMs });
       const again = decision.reason?.retry && !decision.damage && attempt < attempts;
@@ -126,9 +127,7 @@ export class Client {
 
   async #run<O extends TransactionOptions, T>(options: O, work: Work<O, T>): Promise<Ending<T>> {
     const settings = settingsOf(options, false);
-    if (settings.ambient && inAmbientBlock()) {
-      throw new RefusedError("an ambient block inside another would commit separately; remove the inner block, or start it with outsideTransaction()");
-    }
+    await admitTransaction();
     for (let count = 1; ; count++) {
       const ending = await this.#runOnce(settings, work).catch((error: unknown): Ending<T> => ({ error }));
       if (ending.result) {
@@ -180,6 +179,7 @@ export class Client {
     const settings = settingsOf(options, true);
     const [, txid, secret] = HEADER_VALUE.exec(String(header)) ?? [];
     if (!txid || !secret) throw new RejectedError("INVALID_REQUEST", "the Decree-Transaction header is missing or malformed");
+    await admitTransaction(txid);
 
     const protocol = new Protocol(this.#connection, this.#templates, settings);
     protocol.join(txid, secret);

@@ -180,11 +180,20 @@ export function backoffMs(attempt: number): number {
   return Math.min(LONGEST_PAUSE_MS, FIRST_PAUSE_MS * 2 ** attempt) * (0.5 + Math.random() / 2);
 }
 
+/** Parses a response, and turns the integers that a number would round into strings. */
+function parse(text: string): unknown {
+  const body = JSON.parse(text) as { value?: unknown };
+  if (!/(?<![\w".-])-?\d{16}/.test(text)) return body;
+  const quote = (token: string) => (/^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${token}"` : token);
+  // A replayed value is what the block's function returned, so its numbers stay numbers.
+  return { ...(JSON.parse(text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[-\d][-+.\deE]*/g, quote)) as object), value: body.value };
+}
+
 function interpret(response: http.IncomingMessage, text: string): { response: object } | Failure {
   const status = response.statusCode ?? 0;
   let body: { reason?: string; message?: string; txid?: string; values?: Values; retry_after?: string; participant?: string } | undefined;
   try {
-    body = JSON.parse(text) as typeof body;
+    body = parse(text) as typeof body;
   } catch {
     // The response comes from a proxy, and only its status is meaningful.
   }

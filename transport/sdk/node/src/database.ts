@@ -15,8 +15,10 @@ export interface BlockContext {
   readonly isolation?: Isolation;
   /** Whether the block joined another service's transaction. It then ends before the decision, so the adapter must refuse after-commit hooks. */
   readonly joined: boolean;
-  /** Whether the function's queries on the ORM's own objects must run in the branch too. */
+  /** Whether the block has `ambient: true`, so that the function's queries on the ORM's own objects must run in the branch too. */
   readonly ambient?: boolean;
+  /** Whether such queries belong in the branch at this moment. Without the option, they do until the function takes a handle. */
+  redirecting(): boolean;
   /**
    * Throws if a statement of the application must not run. The adapter must call it for every statement, and then give the
    * statement to the driver without awaiting anything. Nothing else keeps a late statement from committing alone.
@@ -70,7 +72,7 @@ export class Database<H = object> {
    * The library may call it more than once for a block.
    * @param options.managed Whether the ORM sends BEGIN in `open`, and COMMIT or ROLLBACK in `close`, according to `failure`.
    * By default the library sends them, and the ORM must not. A managed session is closed before the decision.
-   * @param options.ambient Whether the adapter supports ambient blocks.
+   * @param options.ambient Whether a block may have `ambient: true`. The adapter must then redirect or refuse each write on the ORM's own objects.
    */
   constructor(
     readonly dialect: Dialect,

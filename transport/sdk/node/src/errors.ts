@@ -71,9 +71,10 @@ export function withValues<T extends object>(target: T, values?: Values): T {
   return values ? Object.defineProperty(target, "values", { value: values, configurable: true }) : target;
 }
 
-/** TypeORM, Sequelize and Drizzle wrap whatever the connection throws. This undoes that for the library's own errors. */
-export function unwrap(error: unknown): unknown {
+/** TypeORM, Sequelize and Drizzle wrap whatever the connection throws, and mysql2 copies it. This undoes that for the library's own errors. */
+export function unwrap(error: unknown, failure?: Error): unknown {
   const { driverError, original, params, cause } = (error ?? {}) as Record<string, unknown>;
-  const wrapped = driverError ?? original ?? (params && cause);
+  const wrapped = (driverError ?? original ?? (params && cause) ?? error) as Error | undefined;
+  if (failure instanceof RefusedError && wrapped?.message === failure.message) return failure;
   return wrapped instanceof DecreeError ? wrapped : error;
 }

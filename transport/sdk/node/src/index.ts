@@ -1,3 +1,4 @@
+export { watchDriver } from "./adapters/driver.js";
 export { drizzle } from "./adapters/drizzle.js";
 export { knex } from "./adapters/knex.js";
 export { kysely } from "./adapters/kysely.js";

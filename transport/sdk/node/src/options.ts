@@ -6,7 +6,10 @@ export type Isolation = (typeof ISOLATION_LEVELS)[number];
 
 /** A property that holds an adapter names a participant, even if an option has the same name. */
 interface BranchOptions {
-  /** Whether the function's queries on the ORM's own objects, such as injected repositories, are part of the transaction. */
+  /**
+   * Whether the function's queries on the ORM's own objects, such as injected repositories, are part of the transaction. If they
+   * are not, their writes are refused. By default they are, unless the function takes a database's handle.
+   */
   ambient?: boolean | Database;
   /** The isolation level in each database. The default is the connection's level. */
   isolation?: Isolation | Database;
@@ -37,7 +40,7 @@ export interface BlockSettings {
   key?: string;
   timeoutMs: number;
   attempts: number;
-  ambient: boolean;
+  ambient?: boolean;
   /** The fields that :begin and :enlist have in common. */
   branchOptions: { isolation?: Isolation; lock_timeout?: string };
   /** Sorted by name, which is the order in which they are connected. */
@@ -68,8 +71,8 @@ export function settingsOf(options: TransactionOptions, joined: boolean): BlockS
   if (isolation !== undefined && !ISOLATION_LEVELS.includes(isolation)) {
     throw new TypeError(`isolation must be one of "${ISOLATION_LEVELS.join('", "')}", not "${isolation}"`);
   }
-  const ambient = unlessDatabase(options.ambient) ?? false;
-  if (typeof ambient !== "boolean") throw new TypeError("ambient must be true or false");
+  const ambient = unlessDatabase(options.ambient) ?? undefined;
+  if (ambient !== undefined && typeof ambient !== "boolean") throw new TypeError("ambient must be true or false");
   for (const [name, database] of databases) {
     if (ambient && !database.ambient) throw new RefusedError(`the adapter of "${name}" does not support ambient blocks; remove the option, and pass the handle to your queries`);
   }

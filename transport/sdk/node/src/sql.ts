@@ -6,10 +6,21 @@ const NAME_START = String.raw`a-z_\u0080-\uffff`;
 const TOKEN = new RegExp(String.raw`--[^\r\n]*|/\*|e'|\$(?:[${NAME_START}][${NAME_START}\d]*)?\$|[${NAME_START}][${NAME_START}\d$]*|\S`, "gi");
 // An escape string continues after an escaped character, a doubled quote, or two quotes with only space and comments between them.
 const ESCAPE_MARK = /\\.|'(?:\s|--[^\r\n]*[\r\n])*'|'/gs;
-// MySQL executes the text between /*! and */.
-const MYSQL_COMMENT = /(?:#|--(?!\S))[^\n]*|\/\*M?!\d*|\/\*.*?(?:\*\/|$)|\*\//gs;
+// MySQL's quoted text and comments, each of which can contain the start of the other. It executes the text between /*! and */.
+const MYSQL_OPAQUE = /('[^'\\]*(?:\\.[^'\\]*)*'|"[^"\\]*(?:\\.[^"\\]*)*"|`[^`]*`)|(?:#|--(?!\S))[^\n]*|\/\*M?!\d*|\/\*.*?(?:\*\/|$)|\*\//gs;
 // ENDING needs no more than the first few words of a statement.
 const HEAD_LENGTH = 40;
+// These match the tokens of one statement, with a space between them.
+const READ = new RegExp("^[( ]*($|copy .* to stdout|(select|with|values|table|show|desc|describe|explain|declare|fetch|move|close|set|reset|use|pragma"
+  + "|begin|start|savepoint|release|rollback|commit|end|deallocate|discard|listen|unlisten|kill)( |$))");
+const WRITE_IN_READ = /(?<! \.| as) into (?!@)|^[( ]*(with|explain|copy)\b.*(?<! \.| ,| as| for| key| select) (insert|update|delete|create|execute) (?![(,)=])/;
+
+/** Reports whether SQL may change data, which is assumed unless each statement is a known read. A function that writes is not noticed. */
+export function isWrite(dialect: string, sql: string): boolean {
+  if (/^\s*(insert|update|delete)\b/i.test(sql)) return true;
+  if (/^\s*select\b/i.test(sql) && !/\binto\b|;\s*\S/i.test(sql)) return false;
+  return [...tokens(dialect, sql)].join(" ").split(";").some((statement) => !READ.test(statement) || WRITE_IN_READ.test(statement));
+}
 
 /**
  * Reports whether SQL has a statement that would end the transaction. PostgreSQL commits whatever follows one, even
@@ -17,7 +28,7 @@ const HEAD_LENGTH = 40;
  * differently, so only the first statement is read there.
  */
 export function endsTransaction(dialect: string, sql: string): boolean {
-  return KEYWORD.test(sql) && hasStatement(dialect, dialect === "postgres" ? sql : sql.replace(MYSQL_COMMENT, " "), ENDING);
+  return KEYWORD.test(sql) && hasStatement(dialect, sql, ENDING);
 }
 
 /** Reports whether SQL has PostgreSQL's CLOSE ALL, which also closes the cursor that sql.begin opens. */
@@ -29,7 +40,7 @@ function hasStatement(dialect: string, sql: string, start: RegExp): boolean {
   let head = "";
   let previous = "";
   let inFunctionBody = false;
-  for (const token of tokens(sql)) {
+  for (const token of tokens(dialect, sql)) {
     if (token === ";") {
       if (start.test(head) || dialect !== "postgres") break;
       if (!inFunctionBody) head = "";
@@ -44,8 +55,9 @@ function hasStatement(dialect: string, sql: string, start: RegExp): boolean {
   return start.test(head);
 }
 
-/** Yields PostgreSQL's tokens in lower case, without comments. Of quoted text, it yields only the opening quote. */
-function* tokens(sql: string): Generator<string> {
+/** Yields the tokens in lower case, without comments. Of quoted text, it yields only the opening quote. */
+function* tokens(dialect: string, text: string): Generator<string> {
+  const sql = dialect === "postgres" ? text : text.replace(MYSQL_OPAQUE, (_, quoted) => (quoted ? " '' " : " "));
   let at = 0;
   const next = (pattern: RegExp) => {
     pattern.lastIndex = at;

@@ -1,4 +1,4 @@
-import { noteStatement, runAmbient } from "./ambient.js";
+import { Block, noteStatement } from "./ambient.js";
 import { Branch } from "./branch.js";
 import { busyCause } from "./busy.js";
 import { CONCLUSIVE } from "./connection.js";
@@ -39,6 +39,7 @@ export class Attempt {
   /** Set by tx.abort(). The attempt fails with this error once the function has returned the value. */
   requestedAbort?: { error: AbortedError; value?: unknown };
 
+  readonly #block: Block;
   readonly #branches: Branch[] = [];
   readonly #participants = new Set<string>();
   readonly #calls: Promise<unknown>[] = [];
@@ -47,6 +48,10 @@ export class Attempt {
   #phase: "opening" | "running" | "ended" | "preparing" | "committing" = "opening";
   /** The first error that rules out a commit, whatever the function does. */
   #failure?: Error;
+  readonly #failAndThrow = (error: unknown): never => {
+    this.#failure ??= asError(error);
+    throw error;
+  };
   #timer?: NodeJS.Timeout;
   /** Whether the function has prepared a branch early, or has read the header with which another service can. */
   #mayHavePrepared = false;
@@ -55,6 +60,7 @@ export class Attempt {
     private readonly protocol: Protocol,
     private readonly settings: BlockSettings,
   ) {
+    this.#block = new Block(settings, this.#failAndThrow);
     this.#failure = protocol.beginError;
     protocol.onBeginError = (error) => this.#cancel(error);
   }
@@ -126,7 +132,10 @@ export class Attempt {
       },
     };
     const handles: Record<string, unknown> = { tx };
-    for (const { name, session } of this.#branches) handles[name] = session.unwrapped ? session.handle : guard(session.handle, checkRunning);
+    for (const { name, session } of this.#branches) {
+      const handle = session.unwrapped ? session.handle : guard(session.handle, checkRunning);
+      Object.defineProperty(handles, name, { enumerable: true, get: () => (this.#block.onHandleTaken(), handle) });
+    }
     let value!: T;
     const stopIfAborted = async () => {
       if (!this.requestedAbort) return;
@@ -140,13 +149,13 @@ export class Attempt {
       await new Promise((resolve) => process.nextTick(resolve));
       await stopIfAborted();
     };
-    const runInORMs = this.#branches.reduceRight((inner, branch) => () => branch.around(inner), runWork);
+    const around = (innermost: () => Promise<void>) => this.#branches.reduceRight((inner, branch) => () => branch.around(inner), innermost)();
     try {
       this.#phase = "running";
-      await (this.settings.ambient ? runAmbient(tx, this.#branches.flatMap(({ session }) => session.redirection ?? []), runInORMs) : runInORMs());
+      await this.#block.run(tx, this.#branches.flatMap(({ session }) => session.redirection ?? []), around, runWork);
     } catch (error) {
       // After a refusal, the function may have failed only because its connections were taken away.
-      throw busyCause(this.#failure) && !this.requestedAbort ? this.#failure : unwrap(error);
+      throw busyCause(this.#failure) && !this.requestedAbort ? this.#failure : unwrap(error, this.#failure);
     } finally {
       this.#phase = "ended";
     }
@@ -179,6 +188,7 @@ export class Attempt {
     this.protocol.end();
     closeManaged();
     const failure = errorOf(decision);
+    this.#block.onOutcome(!failure);
     await Promise.all(this.#branches.filter(({ database }) => !database.managed).map((branch) => branch.close(failure)));
     return decision;
   }
@@ -223,6 +233,7 @@ export class Attempt {
 
   /** Ends the ORM's transactions. With discard, it also rolls back the branches that are prepared. */
   async close(failure?: Error, discard = false): Promise<void> {
+    this.#block.onOutcome(!failure);
     clearTimeout(this.#timer);
     await Promise.all(this.#branches.map((branch) => branch.close(failure, discard)));
     this.protocol.end();
@@ -270,22 +281,19 @@ export class Attempt {
   }
 
   #context(index: number, dialect: string, limitMs: number): BlockContext {
-    const fail = (error: unknown) => {
-      this.#failure ??= asError(error);
-      throw error;
-    };
     const check = (sql?: string) => {
       if (this.#failure) throw this.#failure;
       if (this.#phase !== "opening" && this.#phase !== "running") throw this.#tooLate();
       if (sql && endsTransaction(dialect, sql)) {
-        fail(new RefusedError("do not send COMMIT or ROLLBACK in this transaction; return to commit it, or throw to abort it", this.protocol.txid));
+        this.#failAndThrow(new RefusedError("do not send COMMIT or ROLLBACK in this transaction; return to commit it, or throw to abort it", this.protocol.txid));
       }
       if (sql && closesAllCursors(dialect, sql)) this.#branches[index]!.closedCursors = true;
+      if (sql) this.#block.onStatement(dialect, sql);
       if (sql !== undefined) noteStatement(block, sql);
     };
     const { txid, joined } = this.protocol;
     const { ambient, branchOptions: { isolation } } = this.settings;
-    const block = { txid, limitMs, isolation, joined, ambient, check, fail };
+    const block = { txid, limitMs, isolation, joined, ambient, redirecting: () => this.#block.redirecting, check, fail: this.#failAndThrow };
     return block;
   }
 
@@ -296,8 +304,8 @@ export class Attempt {
   }
 
   #tooLate(): Error {
-    const advice = this.settings.ambient ? ", or start background work with outsideTransaction()" : "";
-    return new RefusedError(`the transaction's function has ended; await every call that it makes${advice}`, this.protocol.txid);
+    const advice = "await every call that it makes, or start background work with outsideTransaction()";
+    return new RefusedError(`the transaction's function has ended; ${advice}`, this.protocol.txid);
   }
 
   /** Adds the reason for an abort, which a TRANSACTION_ABORTED error does not include. */

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+import { outsideTransaction } from "@decree-tx/client";
 import { decree, newID, onMySQL, open, url } from "./setup.mjs";
 import { stacks } from "./stacks.mjs";
 
@@ -61,11 +62,11 @@ for (const name of [...NESTING, ...(onMySQL ? ["mysql2"] : ["pg", "prisma", "pri
       assert.ok(await exists(id));
     });
 
-    test("a block inside another block commits independently", async () => {
+    test("a block in outsideTransaction commits independently", async () => {
       const [outer, inner] = [newID(), newID()];
       await assert.rejects(run(async ({ billing }) => {
         await db.insert(billing, outer, "tea");
-        await run((handles) => db.insert(handles.billing, inner, "tea"));
+        await outsideTransaction(() => run((handles) => db.insert(handles.billing, inner, "tea")));
         throw new Error("out of stock");
       }), /out of stock/);
       assert.deepEqual([await exists(outer), await exists(inner)], [false, true]);

@@ -2,22 +2,17 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { currentTransaction, outsideTransaction } from "@decree-tx/client";
-import { decree, newID, onMySQL, open, openFor, outOfStock, refused } from "./setup.mjs";
+import { currentTransaction, Database, outsideTransaction } from "@decree-tx/client";
+import { decree, gate, newID, onMySQL, open, openFor, outOfStock, refused } from "./setup.mjs";
 
-function gate() {
-  let open;
-  return Object.assign(new Promise((resolve) => (open = resolve)), { open });
-}
-
-for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["pg", "prisma", "prisma7", "drizzle-postgres-js"])]) {
+for (const name of ["typeorm", "knex", "drizzle", "sequelize", ...(onMySQL ? ["mysql2"] : ["pg", "prisma", "prisma7", "drizzle-postgres-js"])]) {
   describe(`ambient ${name}`, () => {
     let db;
     before(async () => (db = await open(name)));
     after(() => db.close());
-    const run = (work, settings) => db.run(work, { ambient: true, ...settings });
+    const run = (work, settings) => db.run(work, settings);
     const write = (id, handle = db.root) => db.insert(handle, id, "tea");
-    const aborting = (work) => assert.rejects(run(async (handles) => outOfStock(await work(handles))), /out of stock/);
+    const aborting = (work) => assert.rejects(run(async () => outOfStock(await work())), /out of stock/);
     /** Gives the program a new ID for each of the wanted results, which say whether its row must exist afterwards. */
     const check = (title, want, program) => test(title, async () => {
       const ids = want.map(newID);
@@ -33,28 +28,26 @@ for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["p
         if (i % 3 === 0) tx.abort();
       })))));
 
-    check("work that outlives the block is refused, unless it leaves the block", [false, false, true], async (late, nested, detached) => {
-      const ended = gate();
-      const jobs = await run(() => [
-        assert.rejects(ended.then(() => write(late)), (error) => /outsideTransaction/.test((error.cause ?? error).message)),
-        assert.rejects(ended.then(() => db.plain((handle) => write(nested, handle))), refused()),
-        outsideTransaction(() => ended.then(() => write(detached))),
-      ]);
-      ended.open();
-      await Promise.all(jobs);
-    });
-
-    check("outsideTransaction and a block with handles commit separately", [true, true, false], (outside, inner, outer) => aborting(async () => {
+    check("outsideTransaction commits separately, also with a block", [true, true, false], (outside, inner, outer) => aborting(async () => {
       await outsideTransaction(() => write(outside));
       await assert.rejects(outsideTransaction(Promise.resolve()), /needs a function/);
-      await db.run(({ billing }) => write(inner, billing).then(() => write(outer)));
-      await assert.rejects(run(assert.fail), refused(/inside another/));
+      await outsideTransaction(() => run(() => write(inner)));
+      await write(outer);
     }));
+
+    check("with the option, a function can use both its handle and the pool", [false, false], (a, b) =>
+      assert.rejects(run((handles) => write(a).then(() => write(b, handles.billing)).then(outOfStock), { ambient: true }), /out of stock/));
+
+    check("without the option, taking a handle after a write aborts, and after a read it does not", [false, true], async (undone, kept) => {
+      await assert.rejects(run((handles) => write(undone).then(() => handles.billing).catch(() => {})), refused(/ambient: true.*outsideTransaction/));
+      await assert.rejects(run((handles) => Promise.all([write(undone).catch(() => {}), handles.billing])), refused(/ambient: true/));
+      await run((handles) => db.exists(kept).then(() => write(kept, handles.billing)));
+    });
 
     check("a joined block can be ambient", [true, false], async (...ids) => {
       for (const id of ids) {
         await decree.transaction({}, async ({ tx }) => {
-          await decree.join(tx.header, { billing: db.adapter(db.root), ambient: true }, () => write(id));
+          await decree.join(tx.header, { billing: db.adapter(db.root) }, () => write(id));
           if (id === ids[1]) tx.abort();
         });
       }
@@ -64,7 +57,7 @@ for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["p
       check("a query's callback stays in the block", [false], (id) => aborting(() => new Promise((done) => db.root.query("SELECT 1", () => done(write(id))))));
     }
     if (name === "pg" || name === "mysql2") {
-      check("taking another connection aborts", [false], (id) => assert.rejects(run(() => db.plain((handle) => write(id, handle)).catch(() => {})), refused(/another connection/)));
+      check("a write on another connection aborts", [false], (id) => assert.rejects(run(() => db.plain((handle) => write(id, handle)).catch(() => {})), refused(/without the block/)));
       return;
     }
 
@@ -117,7 +110,7 @@ for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["p
     test("a nested transaction cannot silently get a weaker isolation level", async () => {
       const work = async () => {};
       const serializable = () => db.root.$transaction?.(work, { isolationLevel: "Serializable" })
-        ?? (name === "typeorm" ? db.root.transaction("SERIALIZABLE", work) : db.root.transaction(work, { isolationLevel: "serializable" }));
+        ?? db.root.transaction(...{ typeorm: ["SERIALIZABLE", work], sequelize: [{ isolationLevel: "SERIALIZABLE" }, work] }[name] ?? [work, { isolationLevel: "serializable" }]);
       await assert.rejects(run(serializable), refused(/isolation option/));
       await run(serializable, { isolation: "serializable" });
     });
@@ -154,11 +147,6 @@ for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["p
         await aborting(() => write(undone, extended));
         await run(() => write(kept, extended));
       });
-    }
-
-    if (name.startsWith("prisma") || name === "typeorm") {
-      check("a transaction that began before the block is refused inside it", [false], (id) =>
-        db.plain((earlier) => assert.rejects(run(() => write(id, earlier)), refused(/earlier transaction/))));
     }
 
     if (name === "typeorm") {
@@ -198,10 +186,12 @@ for (const name of ["typeorm", "knex", "drizzle", ...(onMySQL ? ["mysql2"] : ["p
   });
 }
 
-test("other adapters refuse the option, and other blocks have no current transaction", async (t) => {
-  for (const name of ["sequelize", "kysely"]) {
-    const db = await openFor(t, name);
-    await assert.rejects(db.run(assert.fail, { ambient: true }), refused(/"billing" does not support ambient/));
-    await assert.rejects(db.run(currentTransaction), refused(/ambient: true/));
+test("an adapter that cannot redirect refuses the writes, or else the option", async (t) => {
+  const [db, id] = [await openFor(t, "kysely"), newID()];
+  for (const ambient of [undefined, true]) {
+    await assert.rejects(db.run(() => db.insert(db.root, id, "tea"), { ambient }), refused(/use the handle/));
+    assert.equal(await db.run(() => db.exists(id), { ambient }), false);
   }
+  const billing = new Database("postgres", assert.fail);
+  await assert.rejects(decree.transaction({ billing, ambient: true }, assert.fail), refused(/"billing" does not support ambient/));
 });

@@ -141,3 +141,15 @@ test("an abort by key succeeds only on a confirmed abort", async (t) => {
     await assert.rejects(clientOf([await startNode(t, [reply])], { patienceMs }).abortKey("order-1"), { name });
   }
 });
+
+test("an integer that a number would round arrives as a string", async (t) => {
+  const json = '{"id":1234567890123456789,"all":[-9007199254740993,9007199254740992,9007199254740991,0.12345678901234567,1e30],"note":"\\" 1234567890123456789"}';
+  const want = { id: "1234567890123456789", all: ["-9007199254740993", "9007199254740992", 2 ** 53 - 1, Number("0.12345678901234567"), 1e30], note: '" 1234567890123456789' };
+  const answering = async (body) => clientOf([await startNode(t, [(response) => response.end(body)])]);
+  const client = await answering(`{"outcome":"committed","results":{"orders":${json}},"value":100000000000000000000}`);
+  assert.deepEqual((await client.submit(payloads)).results.orders, want);
+  assert.deepEqual((await client.read(payloads)).results.orders, want);
+  assert.equal((await client.inquireKey("order-1")).result.value, 1e20);
+  const { reason } = await (await answering(`{"outcome":"aborted","reason":{"code":"vote","values":${json}}}`)).submit(payloads).catch((error) => error);
+  assert.deepEqual(reason.values, want);
+});

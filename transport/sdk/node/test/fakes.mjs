@@ -39,14 +39,23 @@ export async function startNode(t, replies, log = []) {
 
 // Returns a pool in the shape of pg's that logs each statement and fails the given one.
 export function fakePool(log, failing) {
-  const connect = async () => ({
-    on() {},
-    off() {},
-    release: (destroy) => log.push(destroy ? "destroy" : "release"),
+  class Client {
+    on() {}
+    off() {}
+    release(destroy) {
+      log.push(destroy ? "destroy" : "release");
+    }
     async query(sql) {
       log.push(sql);
       if (sql === failing) throw new Error(`${sql} failed`);
-    },
-  });
-  return { totalCount: 0, connect };
+    }
+  }
+  return new class Pool {
+    totalCount = 0;
+    Client = Client;
+    query() {}
+    async connect() {
+      return new Client();
+    }
+  }();
 }

@@ -37,7 +37,7 @@ export class Atomic implements NestInterceptor {
   ) {}
 
   async intercept(_: ExecutionContext, next: CallHandler) {
-    const options = { orders: typeorm(this.orders), billing: typeorm(this.billing), ambient: true };
+    const options = { orders: typeorm(this.orders), billing: typeorm(this.billing) };
     try {
       return of(await decree.transaction(options, () => lastValueFrom(next.handle())));
     } catch (error) {

@@ -35,12 +35,12 @@ test("@nestjs-cls/transactional runs inside an ambient block, and is refused aro
   const host = app.get(TransactionHost);
   const ids = [newID(), newID(), newID()];
   const write = (i) => db.insert(host.tx, ids[i], "tea");
-  const run = (work) => db.run(work, { ambient: true });
+  const run = (work) => db.run(work);
   const service = () => write(0).then(() => host.withTransaction(async () => {
     await write(1);
     await assert.rejects(host.withTransaction(Propagation.Nested, () => write(2).then(outOfStock)), /out of stock/);
   }));
-  await host.withTransaction(() => assert.rejects(run(service), refused(/earlier transaction/)));
+  await host.withTransaction(() => assert.rejects(run(service), refused(/would commit without the block/)));
   await assert.rejects(run(() => service().then(outOfStock)), /out of stock/);
   assert.deepEqual(await Promise.all(ids.map(db.exists)), [false, false, false]);
   await run(service);

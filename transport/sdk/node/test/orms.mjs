@@ -268,7 +268,7 @@ describe("Sequelize", () => {
     await assert.rejects(db.plain(() => db.run(assert.fail)), refused(/already open/));
   });
 
-  test("with CLS and two databases, each query must name its transaction", async (t) => {
+  test("with CLS and two databases, a write cannot reach the wrong one", async (t) => {
     const db = await openFor(t, "sequelize");
     const other = await stacks.sequelize(process.env.ORDERS_URL, { max: 1 });
     t.after(other.close);
@@ -298,11 +298,11 @@ describe("Kysely", () => {
     assert.deepEqual([kinds, await db.exists(id), await db.exists(late)], [["SelectQueryNode"], false, false]);
   });
 
-  test("savepoints that overlap or are not awaited abort, and those that nest do not", async (t) => {
+  test("savepoints take turns and nest, and one that is not awaited aborts", async (t) => {
     const db = await openFor(t, "kysely");
     const [kept, undone] = [newID(), newID()];
     const nest = (handle) => db.nest(handle, (nested) => db.insert(nested, undone, "tea").then(outOfStock));
-    await assert.rejects(db.run(({ billing }) => Promise.allSettled([nest(billing), nest(billing)])), refused(/overlap/));
+    await db.run(({ billing }) => Promise.allSettled([nest(billing), nest(billing)]));
     await assert.rejects(db.run(({ billing }) => void db.nest(billing, () => new Promise(() => {})).catch(() => {})), refused(/still open/));
     await db.run(({ billing }) => db.nest(billing, (nested) => db.insert(nested, kept, "tea").then(() => assert.rejects(nest(nested), /out of stock/))));
     assert.deepEqual([await db.exists(kept), await db.exists(undone)], [true, false]);

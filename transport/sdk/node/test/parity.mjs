@@ -76,7 +76,7 @@ for (const [name, install] of Object.entries(observers)) {
     for (const [title, program] of Object.entries(programs)) {
       const work = (ids) => (handle) => (begin?.(handle), program(db, handle, ids));
       const want = await observe(db, events, (ids) => db.plain(work(ids)));
-      for (const ambient of new Set([false, billing.ambient])) {
+      for (const ambient of new Set([undefined, billing.ambient])) {
         const got = await observe(db, events, (ids) => decree.transaction({ billing, ambient }, (handles) => work(ids)(handles.billing)));
         assert.deepEqual({ title, ambient, ...got }, { title, ambient, ...want });
       }
@@ -105,7 +105,7 @@ test("the failure of a plugin that wraps Sequelize's commit is a warning", async
 });
 
 describe("TypeORM's subscribers", () => {
-  for (const ambient of [false, true]) test(`a worker can use the manager of a committed${ambient ? " ambient" : ""} block, but blocks cannot`, async (t) => {
+  for (const ambient of [undefined, true]) test(`a worker can use the manager of a committed${ambient ? " ambient" : ""} block, but blocks cannot`, async (t) => {
     const db = await openFor(t, "typeorm", { max: 2 });
     const [a, b, c] = [newID(), newID(), newID()];
     const queue = new EventEmitter();
@@ -198,21 +198,24 @@ for (const storageDriver of ["ASYNC_LOCAL_STORAGE", "CLS_HOOKED"]) for (const am
     t.after(() => plugin.deleteDataSourceByName("default"));
     const injected = db.root.getRepository("item");
     const events = [];
-    const run = (work) => db.run(work, { ambient });
+    const run = (work) => db.run((handles) => work(ambient ? handles : { ...handles }));
     const method = (id, propagation, repository = injected) => plugin.runInTransaction(async () => {
       for (const hook of ["Commit", "Rollback", "Complete"]) plugin[`runOnTransaction${hook}`]((error) => events.push(`${hook} ${error?.message}`));
       await repository.save({ id, note: "tea" });
     }, { propagation });
 
     const rows = async (program) => (await observe(db, events, program)).rows;
-    const fromHandle = ([a]) => run(({ billing }) => method(a, "REQUIRES_NEW", billing.getRepository("item").extend({})).then(outOfStock));
-    assert.deepEqual(await rows(fromHandle), [false, false], "a repository of the handle");
     if (!ambient) {
-      assert.deepEqual(await rows(([a, b]) => run(() => method(a).then(() => injected.save({ id: b, note: "audit" })).then(outOfStock))), [true, true]);
-      const inMethod = ([a, b]) => run(({ billing }) => method(a, "REQUIRED", billing.withRepository(injected)).then(() => method(b))).then(outOfStock);
-      assert.deepEqual(await rows((ids) => plugin.runInTransaction(() => inMethod(ids))), [true, false]);
-      return db.join(() => method(newID()));
+      const id = newID();
+      for (const write of [() => method(id), () => method(id, "REQUIRES_NEW"), () => injected.save({ id, note: "audit" })]) {
+        await assert.rejects(run(write), refused(/ambient: true/));
+      }
+      assert.deepEqual(await rows(([a, b]) => run(({ billing }) => method(a, "REQUIRED", billing.withRepository(injected))
+        .then(() => outsideTransaction(() => method(b))).then(outOfStock))), [false, true]);
+      return assert.equal(await db.exists(id), false);
     }
+    const fromHandle = ([a]) => db.run(({ billing }) => method(a, "REQUIRES_NEW", billing.getRepository("item").extend({})).then(outOfStock), { ambient });
+    assert.deepEqual(await rows(fromHandle), [false, false], "a repository of the handle");
 
     for (const propagation of Object.values(plugin.Propagation)) for (const end of [() => {}, outOfStock]) {
       const work = ([a, b]) => () => method(a).then(() => method(b, propagation)).then(nextTurn).then(() => end(events.push("end")));
@@ -221,7 +224,16 @@ for (const storageDriver of ["ASYNC_LOCAL_STORAGE", "CLS_HOOKED"]) for (const am
     }
 
     const concurrent = ([a, b]) => Promise.allSettled([run(() => method(a)), run(() => method(b).then(outOfStock))]);
-    assert.deepEqual(await rows((ids) => plugin.runInTransaction(() => concurrent(ids).then(outOfStock))), [true, false], "blocks inside a method");
+    await assert.rejects(plugin.runInTransaction(() => run(assert.fail)), refused(/NOT_SUPPORTED/));
+    const suspending = (ids) => plugin.runInTransaction(() => concurrent(ids), { propagation: "NOT_SUPPORTED" });
+    assert.deepEqual(await rows((ids) => plugin.runInTransaction(() => suspending(ids).then(outOfStock))), [true, false], "blocks inside a method");
+    const outliving = async ([a, b]) => {
+      let resume;
+      const [task] = await run(() => [new Promise((resolve) => (resume = resolve)).then(() => method(a)).then(() => injected.save({ id: b, note: "tea" }))]);
+      resume();
+      await task;
+    };
+    assert.deepEqual(await rows(outliving), [true, true], "a task that outlives its block");
     const besideSeparate = ([a, b]) => run(async () => {
       let separate;
       const finish = await new Promise((opened) => {

@@ -1,7 +1,8 @@
-import { Database, RefusedError } from "@decree-tx/client";
+import { Database, RefusedError, watchDriver } from "@decree-tx/client";
 
 export function pgPromise(db) {
   if (!db.$pool) throw new RefusedError("pgPromise() needs the database, not a task or a transaction");
+  watchDriver("postgres", db.$config.pgp.pg); // Blocks now refuse writes on other connections.
   return new Database("postgres", async (block) => {
     const connection = await db.connect();
     const { client } = connection;

@@ -35,10 +35,6 @@ const renames = {
   knex: {
     _transaction: (t, root) => hide(t, root.context, "_transaction"),
     pool: (t, root) => hide(t, root.client, "pool"),
-    "config.connection"(t, root) {
-      const { transactionProvider } = root;
-      t.mock.method(root, "transactionProvider", () => transactionProvider.call(root, {}));
-    },
   },
   drizzle: {
     session: (t, root) => hide(t, root, "session"),
@@ -50,14 +46,10 @@ const renames = {
     ...inRunners(["queryRunner"], (runner) => runner.manager),
     ...inRunners(["broadcast", "broadcastAfterTransactionCommitEvent"], (runner) => runner.broadcaster),
   },
-  sequelize: {
-    ...hiding(["destroyConnection"], (root) => root.connectionManager),
-    _cls: (t, root) => t.mock.method(root.constructor, "_clsRun", (work) => work()),
-  },
+  sequelize: hiding(["destroyConnection"], (root) => root.connectionManager),
   kysely: hiding(["provideConnection"], (root) => root.getExecutor()),
   ...(onMySQL ? {
     mysql2: {
-      releaseConnection: (t, root) => hide(t, root.pool, "releaseConnection"),
       connection: (t, root) => alter(t, root, "getConnection", (pooled) => {
         const { connection } = pooled;
         Object.assign(pooled, { connection: undefined, release: () => connection.release() });

@@ -45,14 +45,13 @@ for (const [name, module] of Object.entries(prismas)) {
   replicated[`${name} and an application's own router`] = (t) => extended(t, name, ownRouter);
 }
 
-const run = (db, work, ambient) => decree.transaction({ billing: db.adapter(db.root), ambient }, ({ billing }) => work(ambient ? db.root : billing));
+const run = (db, work, ambient) => decree.transaction({ billing: db.adapter(db.root), ambient }, (handles) => work(ambient ? db.root : handles.billing));
 
 for (const [name, open] of Object.entries(replicated)) {
   test(`with the replicas of ${name}, a block reads its own writes`, async (t) => {
     const db = await open(t);
     const transactions = { own: db.plain, handle: (work) => run(db, work) };
-    if (name === "drizzle") await assert.rejects(run(db, assert.fail, true), refused(/withReplicas/));
-    else if (db.adapter(db.root).ambient) transactions.ambient = (work) => run(db, work, true);
+    if (name !== "drizzle" && name !== "kysely") transactions.ambient = (work) => run(db, work, true);
     for (const [kind, transaction] of Object.entries(transactions)) for (const commits of [true, false]) {
       const id = newID();
       let note;

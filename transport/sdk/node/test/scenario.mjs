@@ -5,6 +5,7 @@ import { AsyncResource } from "node:async_hooks";
 import { subscribe } from "node:diagnostics_channel";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { pathToFileURL } from "node:url";
 
 // The pools are small so that sessions are reused. A hook needs the second connection.
@@ -67,7 +68,29 @@ async function readNote(name, id, handle = databases[name].root) {
   return (await databases[name].read(handle, id))?.note ?? null;
 }
 
-async function runStep(step, handles, { response, offset, pending, afterBlock }) {
+// These are the ways to write that cmd/internal/tests/orm/escapes_test.go describes.
+const onRoot = (name, id) => databases[name].insert(databases[name].root, id, "escape");
+const inTransaction = (name, id) => databases[name].plain((handle) => databases[name].insert(handle, id, "escape"));
+const routes = {
+  named: (id) => onRoot("orders", id),
+  second: (id) => inTransaction("orders", id),
+  unnamed: (id) => onRoot("billing", id),
+  "unnamed/transaction": (id) => inTransaction("billing", id),
+  nested(id) {
+    const { adapter, root, insert } = databases.billing;
+    return client.transaction({ billing: adapter(root) }, ({ billing }) => insert(billing, id, "escape"));
+  },
+  submit: (id) => client.submit({ orders: { name: "insert", args: [id] } }),
+  "child/timer": (id) => nextTurn().then(() => onRoot("orders", id)),
+  read: (id) => Promise.all([readNote("billing", id), readNote("orders", id), databases.orders.plain((handle) => readNote("orders", id, handle))]),
+  bystander: (id, _, { beforeBlock }) => beforeBlock(() => onRoot("orders", id)),
+  outlive: (id, _, { pending, blockEnded }) => void pending.push(blockEnded.then(() => onRoot("orders", id))),
+  ...(databases.orders?.hook && { hook: (id, handles) => databases.orders.hook(handles.orders, () => onRoot("orders", id)) }),
+  ...Object.fromEntries(Object.keys(databases.orders?.routes ?? {}).map((name) => [name, (id) => databases.orders.routes[name](id)])),
+};
+
+async function runStep(step, handles, state) {
+  const { response, offset, pending, afterBlock } = state;
   const { op, participant, json } = step;
   const id = (step.id ?? 0) + offset;
   const database = databases[step.db];
@@ -101,10 +124,14 @@ async function runStep(step, handles, { response, offset, pending, afterBlock })
       return database.afterCommit ? pending.push(database.afterCommit(handle, hook)) : afterBlock.push(hook);
     }
     case "late_write":
-      onCommit = AsyncResource.bind(() => pending.push(database.insert(handle, id, "late").then(() => "accepted", () => "rejected").then((late) => {
+      onCommit = AsyncResource.bind(() => pending.push(database.insert(handles[step.db], id, "late").then(() => "accepted", () => "rejected").then((late) => {
         response.late = late;
       })));
       return;
+    case "escape": {
+      const take = () => routes[step.route](id, handles, state);
+      return step.outside ? decree.outsideTransaction(take) : take();
+    }
     case "pause":
       print({ paused: tx.header, txid: tx.txid });
       return new Promise((resolve) => (resume = resolve));
@@ -166,7 +193,12 @@ async function runBlock(request, steps, state) {
 
 async function runOnce(request, offset) {
   const response = { ran: false, runs: 0, replayed: false, reads: [], hooks: [], prepared: [] };
+  let endBlock;
   const state = { response, offset, pending: [], afterBlock: [] };
+  if (request.steps?.some(({ op }) => op === "escape")) {
+    state.beforeBlock = AsyncResource.bind((work) => work());
+    state.blockEnded = new Promise((resolve) => (endBlock = resolve));
+  }
   try {
     Object.assign(response, await runBlock(request, request.steps ?? [], state));
   } catch (error) {
@@ -174,6 +206,7 @@ async function runOnce(request, offset) {
     Object.assign(response, { outcome, error: error.message, values: error.reason?.values, txid: error.txid ?? response.txid });
   }
   onCommit = interrupt = undefined;
+  endBlock?.();
   await Promise.allSettled(state.pending);
   for (const step of request.after ?? []) {
     const run = (handle) => runStep(step, { [step.db]: handle }, state);
@@ -204,7 +237,7 @@ async function repeat(request) {
 
 // An empty line resumes a paused function. The program also ends if its input closes during a pause.
 let responded = Promise.resolve();
-print({ ready: true });
+print({ ready: true, routes: Object.keys(routes) });
 for await (const line of createInterface({ input: process.stdin })) {
   const request = line && JSON.parse(line);
   if (request) responded = responded.then(() => (request.repeat ? repeat(request) : runOnce(request, 0))).then(print);

@@ -10,6 +10,12 @@ export const newID = () => randomInt(2 ** 40, 2 ** 47);
 export const refused = (message = /./) => ({ name: "RefusedError", message });
 export const outOfStock = () => Promise.reject(new Error("out of stock"));
 
+/** Returns a promise that its method open resolves. */
+export function gate() {
+  let open;
+  return Object.assign(new Promise((resolve) => (open = resolve)), { open });
+}
+
 /** Like open, but closes the stack after the test. */
 export async function openFor(t, name, options) {
   const db = await open(name, options);

@@ -5,6 +5,7 @@ const onMySQL = (url) => url.startsWith("mysql:");
 // Each stack opens a database with a pool of max connections. It returns its root object, its adapter,
 // its plain transaction, and the operations, which accept either the root object or a transaction.
 // nest runs work in the ORM's nested transaction, and only the library's own tests use it.
+// hook makes the ORM call work from one of its hooks, and routes has the stack's further ways to write without a handle.
 export const stacks = {
   async pg(url, { max }) {
     const root = await newPool(url, max);
@@ -15,6 +16,11 @@ export const stacks = {
       read: async (db, id) => (await db.query("SELECT note FROM item WHERE id = $1", [id])).rows[0],
       raw: async (db, sql) => db.query(sql),
       rows: async (db, sql) => (await db.query(sql)).rows,
+      routes: {
+        "named/callback": (id) => new Promise((resolve, reject) => root.query("SELECT 1", () => {
+          root.query("INSERT INTO item VALUES ($1, 'escape')", [id], (error) => (error ? reject(error) : resolve()));
+        })),
+      },
       close: () => root.end(),
       async plain(work) {
         const client = (await root.connect()).on("error", console.error);
@@ -45,6 +51,7 @@ export const stacks = {
       raw: async (db, sql) => db.raw(sql),
       rows: (db, sql) => db.raw(sql).then((result) => result.rows ?? result[0]),
       afterCommit: (trx, hook) => trx.executionPromise.then(hook, () => {}),
+      hook: (trx, work) => new Promise((resolve, reject) => trx.raw("SELECT 1").on("query-response", () => resolve(work())).catch(reject)),
       nest: (trx, work) => trx.transaction(work),
       close: () => root.destroy(),
       plain: (work) => root.transaction(work),
@@ -116,6 +123,7 @@ export const stacks = {
       read: async (db, id) => db.query.item.findFirst({ where: eq(item.id, id) }),
       raw: async (db, text) => db.execute(sql.raw(text)),
       rows: async (db, text) => db.execute(sql.raw(text)).then((result) => result.rows ?? result[0]),
+      hook: drizzleHook,
       nest: (tx, work) => tx.transaction(work),
       close: () => (pool.promise?.() ?? pool).end(),
       plain: (work) => root.transaction(work),
@@ -140,7 +148,9 @@ export const stacks = {
       read: async (db, id) => db.query.item.findFirst({ where: eq(item.id, id) }),
       raw: async (db, text) => db.execute(sql.raw(text)),
       rows: async (db, text) => db.execute(sql.raw(text)),
+      hook: drizzleHook,
       nest: (tx, work) => tx.transaction(work),
+      routes: { "named/tagged": async (id) => pool`${pool`INSERT INTO item`} VALUES (${id}, 'escape')` },
       close: () => pool.end({ timeout: 0 }),
       plain: (work) => root.transaction(work),
     };
@@ -165,6 +175,11 @@ export const stacks = {
         const subscriber = { afterTransactionCommit: () => remove() && hook(), afterTransactionRollback: remove };
         root.subscribers.push(subscriber);
       },
+      hook(_, work) {
+        const subscriber = { beforeTransactionCommit: () => remove() && work(), afterTransactionRollback: () => void remove() };
+        const remove = () => (root.subscribers = root.subscribers.filter((each) => each !== subscriber));
+        root.subscribers.push(subscriber);
+      },
       nest: (manager, work) => manager.transaction(work),
       close: () => root.destroy(),
       plain: (work) => root.transaction(work),
@@ -175,7 +190,7 @@ export const stacks = {
     const { Sequelize, DataTypes } = await import("sequelize");
     const root = new Sequelize(url, { pool: { max }, logging: false, ...options });
     const item = root.define("item", { id: { type: DataTypes.BIGINT, primaryKey: true }, note: DataTypes.STRING }, { tableName: "item", timestamps: false });
-    const on = (db) => ({ transaction: db === root ? null : db });
+    const on = (db) => ({ transaction: db === root ? undefined : db });
     return {
       root,
       item,
@@ -185,6 +200,11 @@ export const stacks = {
       raw: (db, sql) => root.query(sql, on(db)),
       rows: (db, sql) => root.query(sql, { ...on(db), type: "SELECT" }),
       afterCommit: (transaction, hook) => transaction.afterCommit(hook),
+      hook(transaction, work) {
+        item.afterFind("once", () => item.removeHook("afterFind", "once") && work());
+        return item.findByPk(0, { transaction });
+      },
+      routes: { "second/null": (id) => item.create({ id, note: "escape" }, { transaction: null }) },
       nest: (transaction, work) => root.transaction({ transaction }, work),
       close: () => root.close(),
       plain: (work) => root.transaction(work),
@@ -202,6 +222,7 @@ export const stacks = {
       read: async (db, id) => db.selectFrom("item").select("note").where("id", "=", id).executeTakeFirst(),
       raw: async (db, text) => sql.raw(text).execute(db),
       rows: async (db, text) => (await sql.raw(text).execute(db)).rows,
+      hook: (trx, work) => sql`SELECT 1`.execute(trx.withPlugin({ transformQuery: ({ node }) => node, transformResult: ({ result }) => work().then(() => result) })),
       nest: (trx, work) => trx.transaction().execute(work),
       close: () => root.destroy(),
       plain: (work) => root.transaction().execute(work),
@@ -218,6 +239,15 @@ async function newPool(url, max, options) {
   return new Pool({ connectionString: url, max }).on("error", console.error);
 }
 
+/** Drizzle's only hook is its logger. */
+function drizzleHook(tx, work) {
+  return new Promise((resolve, reject) => {
+    const { logger } = tx.session;
+    tx.session.logger = { logQuery: () => (tx.session.logger = logger) && resolve(work()) };
+    tx.execute("SELECT 1").catch(reject);
+  });
+}
+
 function prismaStack(root) {
   return {
     root,
@@ -226,6 +256,7 @@ function prismaStack(root) {
     read: (db, id) => db.item.findUnique({ where: { id } }),
     raw: async (db, sql) => db.$executeRawUnsafe(sql),
     rows: async (db, sql) => db.$queryRawUnsafe(sql),
+    hook: (_, work) => root.$extends({ query: { item: { count: ({ args, query }) => work().then(() => query(args)) } } }).item.count({ where: { id: 0 } }),
     close: () => root.$disconnect(),
     plain: (work) => root.$transaction(work, { maxWait: 60_000, timeout: 600_000 }),
   };

@@ -1,9 +1,11 @@
 // Most ORMs send their statements through a pg client or a mysql2 connection. Their adapters give the ORM a view of that
 // connection which checks each statement, including those of savepoints and of builders that were created earlier.
 import { randomUUID } from "node:crypto";
+import type { EventEmitter } from "node:events";
+import { admitStatement, keepScope, withoutRedirection } from "../ambient.js";
 import type { BlockContext, Dialect } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { watchConnections } from "./separate-writes.js";
+import { type Method, wrapMethod } from "../private-names.js";
 
 /** The part of a connection that pg and the callback API of mysql2 have in common. */
 export interface DriverConnection {
@@ -12,7 +14,6 @@ export interface DriverConnection {
   off(event: "error", listener: () => void): unknown;
 }
 
-export type Method = (...args: unknown[]) => unknown;
 type MysqlConnection = DriverConnection & Record<"execute" | "prepare" | "promise", Method>;
 
 /** A connection that a block has taken from its pool. */
@@ -27,16 +28,55 @@ export interface Lease<C> {
 
 const MYSQL_DEADLOCK = 1213;
 
+/**
+ * Makes blocks refuse the writes on all connections of pg or mysql2 but their own. An adapter calls it before its first statement,
+ * with the module that its ORM has loaded.
+ */
+export function watchDriver(dialect: Dialect, module: unknown): void {
+  const { Client, Connection, Pool } = (module ?? {}) as Record<string, { prototype: object } | undefined>;
+  const [driver, acquire] = dialect === "postgres" ? ["pg", "connect"] : ["mysql2", "getConnection"];
+  // A pool calls a waiting caller back in the context of the one that releases, and a new socket keeps the context that opened it.
+  wrapMethod(driver, Pool?.prototype ?? {}, acquire, (original) => function (...args: unknown[]) {
+    const kept = args.map(keepScope);
+    return withoutRedirection(() => original.apply(this, kept));
+  });
+  if (dialect === "postgres") wrapMethod(driver, Client?.prototype ?? {}, "query", admitPgQuery);
+  else wrapMethod(driver, Connection?.prototype ?? {}, "addCommand", admitMysqlCommand);
+}
+
+function admitPgQuery(query: Method) {
+  return function (this: { connection?: object }, ...args: unknown[]): unknown {
+    const config = args[0] as { submit?: unknown; handleError: Method } | undefined;
+    const admitted = admitStatement(this, "postgres", sqlOf(config));
+    const send = () => query.apply(this, args.map(keepScope));
+    if (!admitted) return send();
+    const result = admitted.then(send, (error: Error) => failQuery(args, error));
+    if (!config?.submit) return result;
+    result.catch((error: unknown) => config.handleError(error, this.connection));
+    return config;
+  };
+}
+
+function admitMysqlCommand(add: Method) {
+  return function (this: object, command: EventEmitter & { sql?: string; statement?: { query: string }; onResult?: Method }): unknown {
+    const sql = command.sql ?? command.statement?.query;
+    if (sql === undefined) return add.call(this, command);
+    command.onResult = keepScope(command.onResult);
+    const admitted = admitStatement(this, "mysql", sql)?.then(() => void add.call(this, command), (error: unknown) => {
+      if (command.onResult) command.onResult(error);
+      else command.emit("error", error);
+      command.emit("end");
+    });
+    return admitted ? command : add.call(this, command);
+  };
+}
+
 export function lease<C extends DriverConnection>(connection: C, dialect: Dialect, block: BlockContext): Lease<C> {
   // Without this listener, a connection that breaks between queries would crash the process. The next query reports the failure.
   const ignoreError = () => {};
   connection.on("error", ignoreError);
   const query = connection.query.bind(connection) as Method;
-  const unwatch = watchConnections(connection, block, sqlOf);
-  const end = (dirty?: boolean) => {
-    unwatch();
-    if (!dirty) connection.off("error", ignoreError);
-  };
+  const end = (dirty?: boolean) => void (dirty || connection.off("error", ignoreError));
   if (dialect === "postgres") return { checked: checkPg(connection, query, block), execute: async (sql) => await query(sql), end };
   const execute = (sql: string) => new Promise<void>((resolve, reject) => query(sql, (error?: Error) => (error ? reject(error) : resolve())));
   return { checked: checkMysql(connection as C & MysqlConnection, query, block), execute, end };

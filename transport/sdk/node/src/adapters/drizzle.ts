@@ -29,12 +29,12 @@ const ENTITY_KIND = Symbol.for("drizzle:entityKind");
 export function drizzle<T extends object>(db: Drizzle<T> & { selectDistinct: unknown }): Database<T> {
   requireMethod("drizzle", "a Drizzle database", db, "selectDistinct");
   if ("nestedIndex" in db) throw new RefusedError("drizzle() needs the database, not a transaction that is already open");
-  // The result of withReplicas has the primary's session.
   const { session } = db as unknown as { session: DrizzleSession<T> };
   requirePrivateNames("Drizzle", db, { session: "object" });
   const driver = driverOf(session);
+  // withReplicas has the primary's session. Its reads go to other pools, and would miss the writes that a block had redirected.
+  const replicated = "$primary" in db;
   return new Database(driver.dialect, async (block) => {
-    if (block.ambient && "$primary" in db) throw new RefusedError("an ambient block cannot redirect the reads of withReplicas; pass the handle to your queries", block.txid);
     const handle = await transactionOf(Object.create(session) as DrizzleSession<T>);
     requirePrivateNames("Drizzle", handle, { session: "object", nestedIndex: "number" });
     const rollback = (handle as { rollback(): never }).rollback.bind(handle);
@@ -48,7 +48,7 @@ export function drizzle<T extends object>(db: Drizzle<T> & { selectDistinct: unk
     });
     const opened = await driver.open(block);
     (handle as { session: DrizzleSession<T> }).session.client = opened.handle;
-    return { ...opened, handle, redirection: block.ambient ? redirect(session, handle, opened.redirection!, block) : undefined };
+    return { ...opened, handle, redirection: replicated ? undefined : redirect(session, handle, opened.redirection!, block) };
   }, { managed: driver.managed, ambient: true });
 }
 

@@ -1,8 +1,8 @@
-import { intercept, nest, type Redirection, refuseConnection } from "../ambient.js";
+import { intercept, nest, type Redirection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { missingPrivateName, requirePrivateNames } from "../private-names.js";
-import { bindMethods, disconnect, type DriverConnection, lease, type Method, override, refuseEnd, sqlOf } from "./driver.js";
+import { type Method, missingPrivateName, requirePrivateNames } from "../private-names.js";
+import { bindMethods, disconnect, type DriverConnection, lease, override, refuseEnd, sqlOf, watchDriver } from "./driver.js";
 
 interface KnexTransaction {
   commit(): PromiseLike<unknown>;
@@ -21,7 +21,7 @@ interface Knex<T> {
 }
 
 interface Internals {
-  client: { pool: object; runner: Method; transaction(work: unknown, config: object): PromiseLike<unknown> };
+  client: { pool: object; driver: unknown; runner: Method; transaction(work: unknown, config: object): PromiseLike<unknown> };
   context: object;
 }
 
@@ -34,7 +34,7 @@ export function knex<T extends KnexTransaction>(db: Knex<T>): Database<T> {
 }
 
 async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, block: BlockContext): Promise<Session<T>> {
-  if (block.ambient) interceptCalls(db as unknown as Internals);
+  interceptCalls(db as unknown as Internals, dialect);
   const connection = await db.client.acquireConnection();
   const leased = lease(connection, dialect, block);
   const release = (dirty?: boolean) => {
@@ -50,9 +50,7 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
 
   // The library begins and ends the real transaction, so knex's own BEGIN, COMMIT and ROLLBACK succeed without being sent.
   let running = false;
-  let used = false;
   const query = (...args: unknown[]) => {
-    used = true;
     const sql = sqlOf(args[0]);
     if (!running && /^(BEGIN|COMMIT|ROLLBACK);?$/.test(sql ?? "")) return (args.at(-1) as (error: null, result: object) => void)(null, {});
     return leased.checked.query(...(args as [string]));
@@ -61,9 +59,8 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
     release();
     throw error;
   });
-  const missing = !used ? "config.connection" : block.joined && !("executionPromise" in trx) && "executionPromise";
-  if (missing) {
-    const error = missingPrivateName("knex", missing);
+  if (block.joined && !("executionPromise" in trx)) {
+    const error = missingPrivateName("knex", "executionPromise");
     await Promise.allSettled([trx.rollback(error)]);
     release();
     throw error;
@@ -91,7 +88,7 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
   return {
     handle: bindMethods(trx),
     unwrapped: true,
-    redirection: block.ambient ? redirect(db as unknown as Internals, trx as unknown as Internals, block) : undefined,
+    redirection: redirect(db as unknown as Internals, trx as unknown as Internals, block),
     execute: leased.execute,
     async close(failure, dirty) {
       running = false;
@@ -103,16 +100,16 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
 }
 
 /** The copies that withUserParams makes have their own clients, with the same prototype and pool. */
-function interceptCalls({ client, context }: Internals): void {
+function interceptCalls({ client, context }: Internals, dialect: Dialect): void {
   requirePrivateNames("knex", client, { pool: "object" });
-  intercept("knex", Object.getPrototypeOf(client) as Internals["client"], ["runner", "acquireConnection"], ({ pool }) => pool);
+  watchDriver(dialect, client.driver);
+  intercept("knex", Object.getPrototypeOf(client) as Internals["client"], ["runner"], ({ pool }) => pool);
   intercept("knex", context, ["_transaction"], () => client.pool);
 }
 
 function redirect({ client }: Internals, trx: Internals, block: BlockContext): Redirection {
   const methods = {
     runner: trx.client.runner.bind(trx.client),
-    acquireConnection: () => refuseConnection(block),
     _transaction(work: unknown, config: { isolationLevel?: string }) {
       if (!work) block.fail(new RefusedError("in an ambient block, knex.transaction() needs a callback", block.txid));
       return nest(block, config.isolationLevel, () => trx.client.transaction(work, config));

@@ -23,13 +23,9 @@ export async function requireOneTransaction(adapter: object, connection: Connect
   try {
     await savepoint((sql) => connection.executeQuery(sql.startsWith("RELEASE") ? asRead(sql) : raw(sql)), () => Promise.resolve());
   } catch (error) {
-    throw isOutsideTransaction(error) ? new RefusedError(unsupported, undefined, { cause: error }) : error;
+    // These are PostgreSQL's no_active_sql_transaction and MySQL's error for a savepoint that does not exist.
+    const { code, errno } = (error ?? {}) as { code?: string; errno?: number };
+    throw code === "25P01" || errno === 1305 ? new RefusedError(unsupported, undefined, { cause: error }) : error;
   }
   verified.add(adapter);
-}
-
-/** These are PostgreSQL's no_active_sql_transaction and MySQL's error for a savepoint that does not exist. */
-function isOutsideTransaction(error: unknown): boolean {
-  const { code, errno } = (error ?? {}) as { code?: string; errno?: number };
-  return code === "25P01" || errno === 1305;
 }

@@ -1,12 +1,12 @@
 // Kysely keeps its pool and the driver's connection private, so this adapter works with Kysely's own DatabaseConnection.
 import type { EventEmitter } from "node:events";
-import { stillOpen } from "../ambient.js";
+import { activeBlock, nest, withoutRedirection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { requirePrivateNames } from "../private-names.js";
+import { type Method, requirePrivateNames, wrapMethod } from "../private-names.js";
+import { isWrite } from "../sql.js";
 import { failOnDeadlock, override, requireMethod, savepoint } from "./driver.js";
 import { pinToPrimary, requireOneTransaction } from "./kysely-replication.js";
-import { onHiddenConnection } from "./separate-writes.js";
 
 interface Kysely<T> {
   readonly isTransaction: boolean;
@@ -45,11 +45,30 @@ export function kysely<T extends object>(db: Kysely<T>): Database<T> {
   const { supportsReturning, supportsTransactionalDdl } = internals.getExecutor().adapter;
   if (supportsReturning !== supportsTransactionalDdl) throw new RefusedError(UNSUPPORTED);
   const dialect = supportsReturning ? "postgres" : "mysql";
-  return new Database(dialect, (block) => open(internals, dialect, block) as Promise<Session<T>>);
+  wrapMethod("Kysely", internals.getExecutor(), "provideConnection", admitQueries);
+  return new Database(dialect, (block) => open(internals, dialect, block) as Promise<Session<T>>, { ambient: true });
+}
+
+/** An executor does not show whether it has the pool or a transaction, so a block can only refuse its writes, and not redirect them. */
+function admitQueries(provide: Method) {
+  return function (this: ReturnType<Internals["getExecutor"]>, consumer: (connection: Connection) => unknown, ...rest: unknown[]): unknown {
+    if (!activeBlock()) return provide.call(this, consumer, ...rest);
+    const admitted = ({ sql }: { sql: string }) => activeBlock()?.admit(isWrite(this.adapter.supportsReturning ? "postgres" : "mysql", sql));
+    return provide.call(this, (connection: Connection) => consumer("inBranch" in connection ? connection : override(connection, {
+      async executeQuery(query, ...options) {
+        await admitted(query);
+        return connection.executeQuery(query, ...options);
+      },
+      async *streamQuery(query, ...options) {
+        await admitted(query);
+        yield* connection.streamQuery(query, ...options);
+      },
+    } satisfies Connection)), ...rest);
+  };
 }
 
 async function open(db: Internals, dialect: Dialect, block: BlockContext): Promise<Session> {
-  const view = {} as Connection;
+  const view = { inBranch: true } as unknown as Connection;
   const { handle, replicated } = await transactionOn(db, view);
   let release: (value?: unknown) => void;
   const connection = await new Promise<Connection>((resolve, reject) => {
@@ -65,7 +84,7 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
   Object.setPrototypeOf(view, override(connection, {})); // Kysely 0.29 has more methods, which cancel a query.
   view.executeQuery = async (query, ...options) => {
     block.check(query.sql);
-    return onHiddenConnection(() => connection.executeQuery(query, ...options)).catch((error: unknown) => {
+    return withoutRedirection(() => connection.executeQuery(query, ...options)).catch((error: unknown) => {
       failOnDeadlock(block, error);
       throw error;
     });
@@ -74,9 +93,10 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
     block.check(query.sql);
     yield* connection.streamQuery(query, ...options);
   };
-  const outermost: Level = {};
-  Object.assign(handle, { transaction: savepoints(handle, outermost, block, (sql) => view.executeQuery(raw(sql))) });
-  const execute = (sql: string) => onHiddenConnection(() => connection.executeQuery(raw(sql)));
+  // Kysely's own method only throws.
+  const nested = (work: Method) => nest(block, undefined, (track) => savepoint((sql) => view.executeQuery(raw(sql)), track(() => work(handle))));
+  Object.assign(handle, { transaction: () => ({ execute: nested, setIsolationLevel: refuseSetting, setAccessMode: refuseSetting }) });
+  const execute = (sql: string) => connection.executeQuery(raw(sql));
   return {
     handle,
     execute,
@@ -85,7 +105,6 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
       await work();
       // Kysely queues the statements of a transaction. This waits for those that the function did not await.
       await handle.getExecutor().provideConnection(() => Promise.resolve());
-      if (outermost.nesting) block.fail(stillOpen(block.txid));
     },
     async close(_, dirty) {
       // Only the server can close the connection. The second statement fails once the driver has noticed, and the pool then drops it.
@@ -116,28 +135,8 @@ function transactionOn(db: Internals, view: Connection): Promise<{ handle: Inter
   });
 }
 
-/** The transaction or one of its savepoints. */
-interface Level {
-  /** Whether it has an open savepoint. */
-  nesting?: boolean;
-}
-
-/** Returns a replacement for the handle's transaction method, which in Kysely only throws. */
-function savepoints(handle: object, level: Level, block: BlockContext, run: (sql: string) => Promise<unknown>): () => object {
-  const refuse = () => {
-    throw new RefusedError("a nested transaction is a savepoint, which cannot have its own isolation level or access mode");
-  };
-  const execute = async (work: (trx: object) => Promise<unknown>) => {
-    // Rolling back to one savepoint would also undo the work of the other.
-    if (level.nesting) block.fail(new RefusedError("nested transactions cannot overlap; await each one, and nest further on the handle that it passes", block.txid));
-    level.nesting = true;
-    try {
-      return await savepoint(run, () => work(override(handle, { transaction: savepoints(handle, {}, block, run) })));
-    } finally {
-      level.nesting = false;
-    }
-  };
-  return () => ({ execute, setIsolationLevel: refuse, setAccessMode: refuse });
+function refuseSetting(): never {
+  throw new RefusedError("a nested transaction is a savepoint, which cannot have its own isolation level or access mode");
 }
 
 const surviving = new WeakSet<Connection | EventEmitter>();

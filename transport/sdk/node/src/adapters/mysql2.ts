@@ -1,8 +1,8 @@
-import { intercept, refuseConnection, withoutRedirection } from "../ambient.js";
+import { intercept } from "../ambient.js";
 import { Database } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { missingPrivateName } from "../private-names.js";
-import { type DriverConnection, lease, type Method } from "./driver.js";
+import { type Method, missingPrivateName } from "../private-names.js";
+import { type DriverConnection, lease, watchDriver } from "./driver.js";
 
 interface PromiseConnection {
   release(): void;
@@ -21,29 +21,20 @@ export function mysql2<C extends PromiseConnection>(pool: PromisePool<C>): Datab
     throw new RefusedError("a pool from mysql2/promise is needed, not a single connection or a cluster; for a callback pool, pass pool.promise()");
   }
   return new Database<C>("mysql", async (block) => {
-    if (block.ambient) {
-      // Each call of promise() creates another wrapper of the same pool.
-      intercept("mysql2", Object.getPrototypeOf(pool) as PromisePool, ["query", "execute"], (wrapper) => wrapper.pool);
-      intercept("mysql2", pool.pool, ["getConnection", "releaseConnection"]);
-    }
+    // Each call of promise() creates another wrapper of the same pool.
+    intercept("mysql2", Object.getPrototypeOf(pool) as PromisePool, ["query", "execute"], (wrapper) => wrapper.pool);
     const pooled = await pool.getConnection();
     const { connection } = pooled as unknown as { connection: DriverConnection & { promise(): C } };
-    if (!connection) {
+    if (!connection || !("addCommand" in connection)) {
       pooled.release();
-      throw missingPrivateName("mysql2", "connection");
+      throw missingPrivateName("mysql2", connection ? "addCommand" : "connection");
     }
+    watchDriver("mysql", { Pool: pool.pool.constructor, Connection: connection.constructor });
     const leased = lease(connection, "mysql", block);
     const handle = leased.checked.promise() as C & Record<"query" | "execute", Method>;
-    const methods = {
-      query: handle.query.bind(handle),
-      execute: handle.execute.bind(handle),
-      getConnection: () => refuseConnection(block),
-      // If the connection was closed, the pool calls getConnection for the next caller in its queue.
-      releaseConnection: (released: object) => withoutRedirection(() => (pool.pool as { releaseConnection: Method }).releaseConnection(released)),
-    };
     return {
       handle,
-      redirection: { root: pool.pool, methods },
+      redirection: { root: pool.pool, methods: { query: handle.query.bind(handle), execute: handle.execute.bind(handle) } },
       execute: leased.execute,
       close(_, dirty) {
         leased.end(dirty);

@@ -1,8 +1,7 @@
-import { AsyncResource } from "node:async_hooks";
-import { intercept, refuseConnection } from "../ambient.js";
+import { intercept } from "../ambient.js";
 import { Database } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { type DriverConnection, lease, type Method } from "./driver.js";
+import { type DriverConnection, lease, watchDriver } from "./driver.js";
 
 interface PgClient extends DriverConnection {
   query(sql: string): Promise<unknown>;
@@ -22,13 +21,12 @@ export function pg<C extends PgClient>(pool: PgPool<C>): Database<C> {
     throw new RefusedError("a pg Pool is needed, because a single client may already be in a transaction");
   }
   return new Database("postgres", async (block) => {
-    if (block.ambient) intercept("pg", pool, ["query", "connect"]);
+    watchDriver("postgres", { Pool: pool.constructor, Client: Reflect.get(pool, "Client") as unknown });
+    intercept("pg", pool, ["query"]);
     const client = await pool.connect();
     const leased = lease(client, "postgres", block);
-    // A callback would otherwise run in the context of the socket, outside the block.
-    const query: Method = (...args) => (leased.checked.query as Method)(...args.map((arg) => (typeof arg === "function" ? AsyncResource.bind(arg as Method) : arg)));
     return {
-      redirection: { root: pool, methods: { query, connect: () => refuseConnection(block) } },
+      redirection: { root: pool, methods: { query: leased.checked.query.bind(leased.checked) } },
       handle: leased.checked,
       execute: leased.execute,
       close(_, dirty = false) {

@@ -1,14 +1,17 @@
 // This is the part of a postgres.js transaction that Drizzle uses.
-import { intercept, refuseConnection } from "../ambient.js";
+import { activeBlock, intercept } from "../ambient.js";
 import { type BlockContext, Database, type Session } from "../database.js";
-import { missingPrivateName, requirePrivateNames } from "../private-names.js";
+import { type Method, missingPrivateName, requirePrivateNames, wrapMethod } from "../private-names.js";
+import { isWrite } from "../sql.js";
 import { requireMethod, savepoint } from "./driver.js";
-import { watchTaggedQueries } from "./separate-writes.js";
 
 /** A query passes itself to its handler when it is first awaited. */
 interface Query extends Promise<unknown> {
   handler: (query: Query) => void;
   reject(error: Error): void;
+  executed: boolean;
+  strings: string[];
+  args: unknown[];
 }
 
 interface Client {
@@ -79,11 +82,11 @@ async function open(pool: Sql, managed: boolean, block: BlockContext): Promise<S
   // A query is not sent until it is awaited.
   const sample = pool.unsafe("");
   requirePrivateNames("postgres.js", sample, { handler: "function", reject: "function" });
-  if (block.ambient) intercept("postgres.js", pool, ["unsafe", "begin", "reserve"]);
+  wrapMethod("postgres.js", sample, "handle", admitQuery);
+  intercept("postgres.js", pool, ["unsafe"]);
   const running = new Set<Query>();
   const connection = await (managed ? begin(pool, running) : reserve(pool));
   const { client } = connection;
-  const unwatch = block.ambient ? watchTaggedQueries(sample, block) : undefined;
   let lastError: Error | undefined;
   const onError = (error: DriverError) => {
     if (error.code !== IN_FAILED_TRANSACTION) lastError = error;
@@ -102,7 +105,7 @@ async function open(pool: Sql, managed: boolean, block: BlockContext): Promise<S
       }
       running.add(query);
       handler(query);
-    }, handler);
+    }, handler, { inBranch: true });
     return query;
   };
   // Like postgres.js, this reports the error that the application has swallowed.
@@ -111,14 +114,24 @@ async function open(pool: Sql, managed: boolean, block: BlockContext): Promise<S
   };
   const unsafe = (sql: string, ...args: unknown[]) => checking(client.unsafe(sql, ...args), () => block.check(sql));
   const handle: object = { unsafe, savepoint: (work: (client: object) => Promise<unknown>) => savepoint((sql) => unsafe(sql).catch(explain), () => work(handle)) };
-  const refuse = () => refuseConnection(block);
   return {
     handle,
-    redirection: { root: pool, methods: { unsafe, begin: refuse, reserve: refuse } },
+    redirection: { root: pool, methods: { unsafe } },
     execute: (sql) => checking(client.unsafe(sql, [], connection.options)).then(connection.checkOptions, explain),
-    close(failure) {
-      unwatch?.();
-      return connection.close(failure);
-    },
+    close: connection.close,
   };
+}
+
+function admitQuery(start: Method) {
+  return function (this: Query): unknown {
+    const admitted = this.executed || "inBranch" in this.handler ? undefined : activeBlock()?.admit(isWrite("postgres", textOf(this)));
+    if (!admitted) return start.call(this);
+    this.executed = true;
+    return admitted.then(() => this.handler(this), (error: Error) => this.reject(error));
+  };
+}
+
+/** Includes the fragments of a tagged query. The text of a file is not known yet. */
+function textOf({ strings, args, constructor }: Query): string {
+  return String.raw({ raw: strings.length > 0 ? strings : ["unknown"] }, ...args.slice(0, strings.length).map((arg) => (arg instanceof constructor ? textOf(arg as Query) : "?")));
 }

@@ -1,13 +1,12 @@
 // Prisma gives no access to its connection. Its public hook, a query extension, is bypassed by $parent and changes what
 // $parent means to other extensions. This adapter therefore wraps internal methods, which Prisma 6 and 7 share.
-import { intercept, nest, type Redirection, refuseConnection } from "../ambient.js";
+import { activeBlock, intercept, nest, type Redirection, withoutRedirection } from "../ambient.js";
 import { type BlockContext, Database, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { LONGEST_TIMER_MS } from "../options.js";
-import { missingPrivateName, requirePrivateNames } from "../private-names.js";
+import { type Method, missingPrivateName, requirePrivateNames, wrapMethod } from "../private-names.js";
 import { savepoint } from "./driver.js";
-import { type ExtendedRequest, noteArrival, rawSql, throughExtensions } from "./prisma-extensions.js";
-import { onHiddenConnection } from "./separate-writes.js";
+import { type ExtendedRequest, noteArrival, rawSql, throughExtensions, writes } from "./prisma-extensions.js";
 
 interface TransactionInfo {
   kind: "itx" | "batch";
@@ -35,7 +34,6 @@ interface Internals extends PrismaClient {
   _createPrismaPromise(run: (transaction?: TransactionInfo) => unknown): PrismaPromise;
   _createItxClient(transaction: TransactionInfo, scope?: string, state?: { stack: string[] }): Internals;
   _executeRequest: (this: Internals, request: Request) => Promise<unknown>;
-  _transactionWithArray: (this: Internals, batch: { promises: PrismaPromise[] }) => Promise<unknown>;
 }
 
 type PrismaTransaction<P> = P extends { $transaction(run: (tx: infer T extends object) => never): unknown } ? T : never;
@@ -48,9 +46,8 @@ interface OpenBranch {
   running: Set<Promise<unknown>>;
 }
 
-/** The open branches of one client, by the ID of Prisma's transaction. */
-type Branches = Map<unknown, OpenBranch>;
-const intercepted = new WeakMap<Internals, Branches>();
+/** The open branches, by the ID of Prisma's transaction. */
+const branches = new Map<unknown, OpenBranch>();
 
 /**
  * Runs a branch in an interactive Prisma transaction. The client must use the driver adapter for
@@ -63,7 +60,8 @@ const intercepted = new WeakMap<Internals, Branches>();
  * ambient block.
  */
 export function prisma<P extends Record<keyof PrismaClient, unknown>>(db: P): Database<PrismaTransaction<P>> {
-  if (isPrisma8(db)) {
+  // Prisma 8 replaces PrismaClient with the result of postgres() from @prisma/orm-postgres.
+  if (!("$transaction" in (db as object)) && "contract" in db && "sql" in db) {
     const advice = "install prisma@7 and @prisma/client@7, and pass the PrismaClient";
     throw new RefusedError(`prisma() supports Prisma 6 and 7, but this is a client of Prisma 8 or later, which has a different API; ${advice}`);
   }
@@ -73,18 +71,13 @@ export function prisma<P extends Record<keyof PrismaClient, unknown>>(db: P): Da
   const client = db as unknown as Internals;
   requirePrivateNames("Prisma", client, { _originalClient: "object" });
   const root = client._originalClient!;
-  requirePrivateNames("Prisma", root, { _executeRequest: "function", _transactionWithArray: "function", _createPrismaPromise: "function" });
-  const branches = intercepted.get(root) ?? checkOperations(root);
-  return new Database("postgres", (block) => open(client, branches, block) as Promise<Session<PrismaTransaction<P>>>, { managed: true, ambient: true });
+  requirePrivateNames("Prisma", root, { _createPrismaPromise: "function", _request: "function", _transactionWithCallback: "function", _createItxClient: "function" });
+  wrapMethod("Prisma", root, "_executeRequest", checkOperation);
+  wrapMethod("Prisma", root, "_transactionWithArray", keepBatchInBranch);
+  return new Database("postgres", (block) => open(client, block) as Promise<Session<PrismaTransaction<P>>>, { managed: true, ambient: true });
 }
 
-/** Prisma 8 replaces PrismaClient with the result of postgres() from `@prisma/orm-postgres`. */
-function isPrisma8(db: object): boolean {
-  return !("$transaction" in db) && "contract" in db && "sql" in db;
-}
-
-function open(client: Internals, branches: Branches, block: BlockContext): Promise<Session> {
-  if (block.ambient) requirePrivateNames("Prisma", client._originalClient, { _request: "function", _transactionWithCallback: "function", _createItxClient: "function" });
+function open(client: Internals, block: BlockContext): Promise<Session> {
   return new Promise((opened, failed) => {
     // Prisma has only the callback form, so the callback stays pending until the session is closed.
     const callback = (tx: Internals) => new Promise<void>((commit, rollback) => {
@@ -94,7 +87,7 @@ function open(client: Internals, branches: Branches, block: BlockContext): Promi
       branches.set(library.id, { block, library, running });
       opened({
         handle: tx,
-        redirection: block.ambient ? redirect(client._originalClient!, tx, branches, block) : undefined,
+        redirection: redirect(client._originalClient!, tx, block),
         async execute(sql) {
           await Promise.allSettled(running);
           return executeRaw(tx, library, sql);
@@ -120,10 +113,8 @@ function executeRaw(tx: Internals, transaction: TransactionInfo, query: string):
 }
 
 /** Gives the block's transaction to the operations of the client and of all its extended clients. */
-function redirect(root: Internals, tx: Internals, branches: Branches, block: BlockContext): Redirection {
-  // The handle of a separate block inside this one keeps its own transaction.
-  const isOther = (client: Internals) => branches.get(transactionOf(client)?.id)?.block.ambient === false;
-  const originals = intercept("Prisma", root, ["_request", "_executeRequest", "_transactionWithCallback", "_transactionWithArray"], (client) => !isOther(client) && root);
+function redirect(root: Internals, tx: Internals, block: BlockContext): Redirection {
+  const [sendRequest, executeRequest] = intercept("Prisma", root, ["_request", "_executeRequest", "_transactionWithCallback", "_transactionWithArray"]);
   const transaction = transactionOf(tx)!;
   const { running } = branches.get(transaction.id)!;
   const execute = (sql: string) => Promise.allSettled(running).then(() => executeRaw(tx, transaction, sql));
@@ -132,17 +123,12 @@ function redirect(root: Internals, tx: Internals, branches: Branches, block: Blo
     nest(block, options?.isolationLevel, (track) => savepoint(execute, track(work)));
   const methods = {
     _request(this: Internals, request: Request) {
-      if (!("transaction" in request)) block.fail(missingPrivateName("Prisma", "request.transaction"));
-      const send = (each: ExtendedRequest) => originals.get("_request")!.call(this, each) as Promise<unknown>;
+      const send = (each: ExtendedRequest) => sendRequest!.call(this, each) as Promise<unknown>;
       return request.transaction ? send(request) : throughExtensions(this, request, transaction, send);
     },
     _executeRequest(this: Internals, request: Request) {
-      const used = request.transaction ?? transaction;
-      if (!branches.has(used.id)) {
-        block.check();
-        refuseConnection(block);
-      }
-      return originals.get("_executeRequest")!.call(this, { ...request, transaction: used });
+      noteArrival(request);
+      return executeRequest!.call(this, { ...request, transaction: request.transaction ?? transaction });
     },
     _transactionWithCallback(this: Internals, call: Nested & { callback(tx: Internals): Promise<unknown> }) {
       // The new handle has the extensions of the client that was called.
@@ -153,36 +139,34 @@ function redirect(root: Internals, tx: Internals, branches: Branches, block: Blo
   return { root, methods };
 }
 
-/** Checks the operations of blocks on this client. All others pass through unchanged. */
-function checkOperations(root: Internals): Branches {
-  const branches: Branches = new Map();
-  intercepted.set(root, branches);
-  const { _executeRequest: execute, _transactionWithArray: runBatch } = root;
-
-  root._executeRequest = async function (request) {
+/** Prisma's engine mixes the contexts of its callers, so an operation is checked here, and then leaves its block's context. */
+function checkOperation(execute: Method) {
+  return async function (this: Internals, request: Request): Promise<unknown> {
     const { transaction, action } = request;
-    noteArrival(request);
     if (transaction?.kind === "batch") {
       const problem = "the client's $transaction([...]) would run this query outside the transaction; await the query instead";
       branches.get(transactionOf(this)?.id)?.block.fail(new RefusedError(problem));
     }
     const branch = branches.get(transaction?.id);
-    if (!branch) return execute.call(this, request);
-    const send = () => onHiddenConnection(() => execute.call(this, request));
+    const send = () => withoutRedirection(() => execute.call(this, request) as Promise<unknown>);
+    if (!branch) return activeBlock()?.admit(writes(request))?.then(send) ?? send();
     if (transaction === branch.library) return send();
-    branch.block.check(action.endsWith("Raw") ? rawSql(request) : "");
+    // Prisma generates the other statements later, so a keyword stands for them.
+    branch.block.check(action.endsWith("Raw") ? rawSql(request) : writes(request) ? "UPDATE" : "SELECT");
     const operation = send();
     branch.running.add(operation);
     return operation.finally(() => branch.running.delete(operation));
   };
+}
 
-  // Prisma 7 offers the batch form on a transaction's handle, but would run it on another connection.
-  root._transactionWithArray = function (batch) {
+/** Prisma 7 offers the batch form on a transaction's handle, but would run it on another connection. */
+function keepBatchInBranch(runBatch: Method) {
+  return function (this: Internals, batch: { promises: PrismaPromise[] }): unknown {
     const transaction = transactionOf(this);
     const branch = branches.get(transaction?.id);
-    return branch ? runInOrder(batch.promises, transaction).catch((error) => branch.block.fail(error)) : runBatch.call(this, batch);
+    if (branch) return runInOrder(batch.promises, transaction).catch((error) => branch.block.fail(error));
+    return runBatch.call(this, batch);
   };
-  return branches;
 }
 
 async function runInOrder(operations: PrismaPromise[], transaction?: TransactionInfo): Promise<unknown[]> {

@@ -1,8 +1,9 @@
+import { intercept, nest, type Redirection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { missingPrivateName, requirePrivateNames } from "../private-names.js";
-import { dialectOf, type DriverConnection, lease, type Method, override, refuseEnd, requireIsolation, requireMethod, sqlOf } from "./driver.js";
-import { watchTransaction } from "./sequelize-warnings.js";
+import { type Method, requirePrivateNames, wrapMethod } from "../private-names.js";
+import { isWrite } from "../sql.js";
+import { dialectOf, type DriverConnection, lease, override, refuseEnd, requireIsolation, requireMethod, sqlOf, watchDriver } from "./driver.js";
 
 interface Sequelize<T> {
   getDialect(): string;
@@ -26,23 +27,29 @@ interface Transaction {
 
 /** The namespace of Sequelize.useCLS, which supplies the transaction of every query that names none. */
 interface Namespace {
-  run(work: () => void): unknown;
-  get(name: "transaction"): object | null | undefined;
+  run(work: (context: { transaction?: object | null }) => void): unknown;
+  get(name: "transaction"): Transaction | null | undefined;
   set(name: "transaction", transaction: object): unknown;
 }
 
+type Server = Partial<Record<"host" | "port" | "database", string>>;
+type Options = { transaction?: Transaction | null; isolationLevel?: string } | undefined;
+
 interface Internals {
-  constructor: { Transaction: new (db: Internals) => Transaction; _cls?: Namespace; _clsRun(work: () => void): unknown };
+  constructor: { Transaction: new (db: Internals) => Transaction; _cls?: Namespace };
   options: { isolationLevel?: string | null };
+  config: Server & { replication?: { write?: Server } | false };
+  getDialect(): string;
   connectionManager: {
+    lib: unknown;
     getConnection(options: { uuid: string }): Promise<Connection>;
     releaseConnection(connection: Connection): unknown;
     destroyConnection(connection: Connection): unknown;
   };
 }
 
-/** The txid of each transaction that a block has put in the namespace. */
-const ambientTxids = new WeakMap<object, string>();
+/** The block and the instance of each transaction and savepoint. */
+const owners = new WeakMap<object, { block: BlockContext; db: Internals }>();
 
 /**
  * Runs a branch in a Sequelize 6 transaction, on PostgreSQL or MySQL. The handle is a Transaction, for the `transaction` option
@@ -56,16 +63,17 @@ const ambientTxids = new WeakMap<object, string>();
 export function sequelize<T extends object>(db: Sequelize<T>): Database<T> {
   requireMethod("sequelize", "a Sequelize instance, not a model or a transaction", db, "getDialect");
   const dialect = dialectOf("sequelize", db.getDialect());
-  return new Database(dialect, (block) => open(db as unknown as Internals, dialect, block) as Promise<Session<T>>);
+  return new Database(dialect, (block) => open(db as unknown as Internals, dialect, block) as Promise<Session<T>>, { ambient: true });
 }
 
 async function open(db: Internals, dialect: Dialect, block: BlockContext): Promise<Session> {
   requireIsolation(block, db.options.isolationLevel);
-  requireNamespaceName(db.constructor);
   requirePrivateNames("Sequelize", db.connectionManager, { getConnection: "function", releaseConnection: "function", destroyConnection: "function" });
   const transaction = new db.constructor.Transaction(db);
   requirePrivateNames("Sequelize", transaction, { savepoints: "object" });
-  const unwatch = watchTransaction(db, transaction);
+  watchDriver(dialect, db.connectionManager.lib);
+  wrapMethod("Sequelize", db, "query", keepInOwnDatabase);
+  const redirection = db.constructor._cls ? undefined : redirect(db, transaction, block);
   const connection = await db.connectionManager.getConnection({ uuid: transaction.id });
   connection.uuid = transaction.id;
   const leased = lease(connection, dialect, override(block, { check: (sql?: string) => check(block, sql) }));
@@ -97,6 +105,7 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
       block.check();
       hooks.push(() => isUndone() || hook.call(each, each));
     };
+    owners.set(each, { block, db });
     const { savepoints } = each;
     each.savepoints = override(savepoints, { push: (savepoint: Transaction) => savepoints.push(adopt(savepoint, isUndone)) });
     return each;
@@ -104,11 +113,11 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
   return {
     handle: adopt(transaction),
     unwrapped: true,
+    redirection,
     execute: leased.execute,
     around: (work) => withAmbient(db.constructor._cls, transaction, block, work),
     close(_, dirty) {
       closed = true;
-      unwatch();
       leased.end(dirty);
       connection.uuid = undefined;
       return Promise.resolve(dirty ? db.connectionManager.destroyConnection(connection) : db.connectionManager.releaseConnection(connection));
@@ -121,20 +130,36 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
   };
 }
 
-/** `_cls` exists only after useCLS, so this sets it for a moment to see whether Sequelize still reads it. */
-function requireNamespaceName(type: Internals["constructor"]): void {
-  if (type._cls) return;
-  requirePrivateNames("Sequelize", type, { _clsRun: "function" });
-  // Sequelize reads it from its own class, which the application's may extend.
-  while (!Object.hasOwn(type, "_clsRun")) type = Object.getPrototypeOf(type) as typeof type;
-  let read = false;
-  type._cls = { run: () => (read = true), get: () => undefined, set() {} };
-  try {
-    type._clsRun(() => {});
-  } finally {
-    type._cls = undefined;
-  }
-  if (!read) throw missingPrivateName("Sequelize", "_cls");
+/** Gives the block's transaction to the calls that name none. With CLS, Sequelize does that itself. */
+function redirect(db: Internals, transaction: Transaction, block: BlockContext): Redirection {
+  const [query, begin] = intercept("Sequelize", db, ["query", "transaction"]);
+  const inBlock = (options: Options) => (options?.transaction === undefined ? { ...options, transaction } : options);
+  const methods = {
+    query: (sql: unknown, options: Options) => query!.call(db, sql, inBlock(options)),
+    transaction(...args: unknown[]) {
+      const [options, work] = (typeof args[0] === "function" ? [undefined, ...args] : args) as [Options, Method?];
+      if (!work || options?.transaction === null) return begin!.apply(db, args);
+      return nest(block, options?.isolationLevel, (track) => begin!.call(db, { ...inBlock(options), isolationLevel: null }, track(work)) as Promise<unknown>);
+    },
+  };
+  return { root: db, methods };
+}
+
+/** Sequelize runs a query on the connection of its transaction, whichever database that belongs to. */
+function keepInOwnDatabase(query: Method) {
+  return function (this: Internals, sql: string | { query: string }, options: Options): unknown {
+    const used = options?.transaction === undefined ? this.constructor._cls?.get("transaction") : options.transaction;
+    const owner = used && owners.get(used);
+    if (!owner || owner.db === this || addressOf(owner.db) === addressOf(this)) return query.call(this, sql, options);
+    if (!isWrite(this.getDialect(), typeof sql === "string" ? sql : sql.query)) return query.call(this, sql, { ...options, transaction: null });
+    const problem = `a write for the database ${addressOf(this)} has the transaction of ${addressOf(owner.db)}, from its options or from CLS`;
+    return new Promise(() => owner.block.fail(new RefusedError(`${problem}; pass the handle of its own database, or use outsideTransaction()`, owner.block.txid)));
+  };
+}
+
+function addressOf({ config }: Internals): string {
+  const { host, port, database } = { ...config, ...(config.replication && config.replication.write) };
+  return `${host}:${port}/${database}`;
 }
 
 /** Refuses commit and rollback, and returns a function that calls one of them, for the plugins that wrap them. It sends nothing. */
@@ -167,19 +192,16 @@ function check(block: BlockContext, sql?: string): void {
   block.fail(new RefusedError("findOrCreate uses a temporary function, which PostgreSQL cannot prepare; use findCreateFind", block.txid));
 }
 
-/** All Sequelize instances share one namespace, so with two in a block, a query that names no transaction could reach the wrong database. */
+/** All Sequelize instances share one namespace. With several in a block, the one whose name sorts last gets it. */
 function withAmbient(namespace: Namespace | undefined, transaction: Transaction, block: BlockContext, work: () => Promise<void>): Promise<void> {
   if (!namespace) return work();
-  const refuse = () => block.fail(new RefusedError("CLS cannot choose between several Sequelize databases; pass the transaction option to each query", block.txid));
   const outer = namespace.get("transaction");
-  if (outer && !ambientTxids.has(outer) && !(outer as Transaction).finished) {
+  if (outer && !owners.has(outer) && !outer.finished) {
     throw new RefusedError("a Sequelize transaction is already open in this CLS context, and would not include the block", block.txid);
   }
-  const shared = outer && ambientTxids.get(outer) === block.txid;
-  const ambient = shared ? (Object.create(transaction, { connection: { get: refuse }, afterCommit: { value: refuse } }) as object) : transaction;
-  ambientTxids.set(ambient, block.txid);
-  return new Promise((resolve) => namespace.run(() => {
-    namespace.set("transaction", ambient);
-    resolve(work());
+  return new Promise((resolve) => namespace.run((context) => {
+    namespace.set("transaction", transaction);
+    // A task that outlives the function uses the pool. After a failure it keeps the transaction, which refuses its statements.
+    resolve(work().then(() => void (context.transaction = null)));
   }));
 }

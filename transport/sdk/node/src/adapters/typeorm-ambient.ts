@@ -1,9 +1,9 @@
 // Repositories, query builders and the DataSource itself all ask createQueryRunner for a connection.
-import { intercept, nest, type Redirection, refuseConnection, refuseSharedRollback, requireIncludedIsolation } from "../ambient.js";
+import { intercept, nest, type Redirection, refuseSharedRollback, requireIncludedIsolation } from "../ambient.js";
 import type { BlockContext } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { missingPrivateName } from "../private-names.js";
-import { type Method, override, refuseEnd } from "./driver.js";
+import { type Method, missingPrivateName } from "../private-names.js";
+import { override, refuseEnd } from "./driver.js";
 import { pinRepositories } from "./typeorm-transactional.js";
 import type { QueryRunner, Source } from "./typeorm.js";
 
@@ -16,18 +16,10 @@ interface Shared {
 
 const SAVEPOINT = /^(RELEASE |ROLLBACK TO )?SAVEPOINT typeorm_\d+$/;
 
-/** Makes the DataSource and its runners follow ambient blocks. */
-export function interceptCalls(source: Source, runner: QueryRunner): void {
-  const sourceOf = (other: { dataSource?: object; connection?: object }) => other.dataSource ?? other.connection;
-  if (!sourceOf(runner as object)) throw missingPrivateName("TypeORM", "dataSource");
-  intercept("TypeORM", source, ["createQueryRunner", "transaction"]);
-  if (!source.manager.queryRunner) intercept("TypeORM", source.manager, ["transaction"], () => source);
-  // A runner connects before each statement. Those of blocks have their own method, so this finds all others.
-  intercept("TypeORM", Object.getPrototypeOf(runner) as object, ["connect"], sourceOf);
-}
-
 /** Sends the DataSource's work to the block's runner. */
 export function redirect(source: Source, runner: QueryRunner, block: BlockContext): Redirection {
+  intercept("TypeORM", source, ["createQueryRunner", "transaction"]);
+  if (!source.manager.queryRunner) intercept("TypeORM", source.manager, ["transaction"], () => source);
   const { manager } = runner;
   const [query, savepoint] = [runner.query.bind(runner), manager.transaction.bind(manager)];
   const shared: Shared = { statements: 0, savepoints: 0 };
@@ -48,7 +40,7 @@ export function redirect(source: Source, runner: QueryRunner, block: BlockContex
     (track) => savepoint(...args.map((arg) => (typeof arg === "function" ? track(arg as Method) : arg))));
   manager.transaction = transaction;
   const createQueryRunner = () => viewOf(source, runner, block, shared);
-  return { root: source, methods: { transaction, createQueryRunner, connect: () => refuseConnection(block) } };
+  return { root: source, methods: { transaction, createQueryRunner } };
 }
 
 /** Returns a runner on the block's connection that the application can release, and whose transactions are savepoints. */

@@ -1,13 +1,13 @@
 // The query runner goes through its own startTransaction, and then commitTransaction or rollbackTransaction. The library sends
 // the real statements, so the runner's are dropped, and its COMMIT stays pending until decree has decided.
 import { AsyncLocalStorage } from "node:async_hooks";
-import { captureContext, type Context, stillOpen, withoutRedirection } from "../ambient.js";
+import { captureContext, type Context, startingBlock, stillOpen, withoutRedirection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { requirePrivateNames } from "../private-names.js";
-import { bindMethods, dialectOf, disconnect, type DriverConnection, lease, type Method, refuseEnd, refuseRelease, requireIsolation, requireMethod } from "./driver.js";
-import { interceptCalls, redirect } from "./typeorm-ambient.js";
-import { findPlugin, pinRepositories, requireSourceName, type TransactionalContext, warnInsideMethod, watchMethods } from "./typeorm-transactional.js";
+import { type Method, requirePrivateNames } from "../private-names.js";
+import { bindMethods, dialectOf, disconnect, type DriverConnection, lease, refuseEnd, refuseRelease, requireIsolation, requireMethod, watchDriver } from "./driver.js";
+import { redirect } from "./typeorm-ambient.js";
+import { findPlugin, pinRepositories, refuseInsideMethod, type TransactionalContext } from "./typeorm-transactional.js";
 
 export interface Manager {
   queryRunner?: QueryRunner;
@@ -36,13 +36,14 @@ interface DataSource<M> {
 }
 
 export interface Source extends DataSource<Manager> {
+  readonly driver: { postgres?: unknown; mysql?: unknown };
   createQueryRunner(mode: "master"): QueryRunner;
   transaction(...args: unknown[]): Promise<unknown>;
   createEntityManager(runner: QueryRunner): Manager;
 }
 
 export interface TypeormOptions {
-  /** What typeorm-transactional's initializeTransactionalContext returned. Only ambient blocks need it, in a bundled application. */
+  /** What typeorm-transactional's initializeTransactionalContext returned. A bundled application needs it for ambient blocks. */
   transactional?: TransactionalContext;
 }
 
@@ -50,8 +51,6 @@ const START = /^(BEGIN$|START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/;
 
 /** The runner whose outcome the calling subscriber is handling. Only that code may use the runner after the block. */
 const announcing = new AsyncLocalStorage<QueryRunner>();
-/** Marks the code that a block's function has started, if its DataSource has a subscriber for commits. */
-const startedByBlock = new AsyncLocalStorage<boolean>();
 
 /**
  * Runs a branch in a TypeORM transaction, on PostgreSQL or MySQL. The handle is an EntityManager.
@@ -68,15 +67,9 @@ const startedByBlock = new AsyncLocalStorage<boolean>();
  *
  * With typeorm-transactional, `REQUIRES_NEW`, `NESTED` and `NOT_SUPPORTED` leave an ambient block, as they leave the plugin's own
  * transactions.
- * A block inside a `@Transactional()` method stays committed if the method fails later.
  */
 export function typeorm<M extends object>(source: DataSource<M>, options: TypeormOptions = {}): Database<M> {
   requireMethod("typeorm", "a DataSource, not an EntityManager or a QueryRunner", source, "createQueryRunner");
-  // Ignoring another value would silently change the events that the application's subscribers get.
-  if ("subscriberEvents" in options && (options.subscriberEvents ?? "typeorm") !== "typeorm") {
-    throw new TypeError("remove the option subscriberEvents, and make your subscribers expect TypeORM's own events: "
-      + "afterTransactionCommit also runs for each savepoint, and after a rollback other code must use dataSource.manager instead of event.manager");
-  }
   const dialect = dialectOf("typeorm", source.options.type);
   return new Database(dialect, (block) => open(source as unknown as Source, dialect, block, options) as Promise<Session<M>>, { ambient: true });
 }
@@ -87,28 +80,26 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
   if (block.joined && observed) {
     throw new RefusedError("a joined transaction ends before the decision, so its DataSource cannot have a subscriber with afterTransactionCommit", block.txid);
   }
-  await requireSourceName(source);
-  warnInsideMethod(source, block);
-  const plugin = block.ambient ? await findPlugin(source, block, options.transactional) : undefined;
+  refuseInsideMethod(source, block);
+  const plugin = await findPlugin(source, block, options.transactional);
   // A second runner holds the branch's connection, which must return to the pool before the subscribers run.
   const [holder, runner] = [source.createQueryRunner("master"), source.createQueryRunner("master")];
   requireInternals(runner);
-  if (block.ambient) interceptCalls(source, runner);
+  watchDriver(dialect, source.driver.postgres ?? source.driver.mysql);
   const connection = await holder.connect();
   const leased = lease(connection, dialect, block);
   const transaction = new RunnerTransaction(source, runner, leased.checked, block);
   pinRepositories(source, runner.manager);
-  const redirection = block.ambient ? { ...redirect(source, runner, block), suspended: () => plugin?.suspended() ?? false } : undefined;
+  const redirection = plugin === null ? undefined : { ...redirect(source, runner, block), suspended: () => plugin?.suspended() ?? false };
   // After the decision there is no branch to hold a savepoint, so a subscriber gets a transaction of its own.
   const nested = runner.manager.transaction.bind(runner.manager);
   runner.manager.transaction = (...args) => (announcing.getStore() === runner ? withoutRedirection(() => source.transaction(...args)) : nested(...args));
-  const run = (work: () => Promise<void>) => (observed ? startedByBlock.run(true, () => transaction.run(work)) : transaction.run(work));
   return {
     handle: bindMethods(runner.manager),
     unwrapped: true,
     redirection,
     execute: leased.execute,
-    around: (work) => (plugin ? plugin.run(runner.manager, () => run(work)) : watchMethods(source, block, () => run(work))),
+    around: (work) => (plugin ? plugin.run(runner.manager, () => transaction.run(work)) : transaction.run(work)),
     close(failure, dirty) {
       if (block.joined && !failure) transaction.finished = true;
       leased.end(dirty);
@@ -141,7 +132,7 @@ function requireInternals(runner: QueryRunner): void {
  */
 function keepManagerUsable(source: Source, runner: QueryRunner): void {
   const { manager } = runner;
-  const onPool = () => !startedByBlock.getStore() && announcing.getStore() !== runner;
+  const onPool = () => !startingBlock() && announcing.getStore() !== runner;
   Object.defineProperty(manager, "queryRunner", { get: () => (onPool() ? undefined : runner) });
   for (const name of ["transaction", "createQueryBuilder"] as const) {
     const original: Method = manager[name].bind(manager);
@@ -222,7 +213,7 @@ class RunnerTransaction {
     this.#starting = true;
     await runner.startTransaction();
     await work();
-    if (block.ambient && runner.transactionDepth > 1) block.fail(stillOpen(block.txid));
+    if (block.redirecting() && runner.transactionDepth > 1) block.fail(stillOpen(block.txid));
     block.check();
     runner.transactionDepth = 1;
     await new Promise<void>((reached, failed) => {
