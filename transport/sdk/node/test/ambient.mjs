@@ -156,6 +156,18 @@ for (const name of ["typeorm", "knex", "drizzle", "sequelize", ...(onMySQL ? ["m
         return aborting(() => Promise.all([repository.save({ id: a, note: "tea" }), builder.execute(), repository.manager.transaction((handle) => write(c, handle))]));
       });
 
+      check("a save that outlasts the function follows the outcome", [true, false], async (kept, undone) => {
+        for (const id of [kept, undone]) {
+          const [saving] = await run(async ({ tx }) => {
+            const saved = db.root.getRepository("item").save({ id, note: "tea" }).then(() => "saved", (error) => error.message);
+            await nextTurn(); // save starts with a SELECT.
+            if (id === undone) tx.abort();
+            return [saved];
+          });
+          assert.match(await saving, id === kept ? /saved/ : /has not committed/);
+        }
+      });
+
       test("transactions that wait for each other fail at the timeout", () => assert.rejects(run(() => {
         const both = [db.plain(() => both[1]), db.plain(async () => {})];
         return Promise.all(both);

@@ -14,6 +14,7 @@ interface Shared {
   savepoints: number;
 }
 
+export const START = /^(BEGIN$|START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/;
 const SAVEPOINT = /^(RELEASE |ROLLBACK TO )?SAVEPOINT typeorm_\d+$/;
 
 /** Sends the DataSource's work to the block's runner. */
@@ -50,22 +51,21 @@ function viewOf(source: Source, runner: QueryRunner, block: BlockContext, shared
   /** For each open savepoint, how many statements other code had run before it. */
   const open: number[] = [];
   let started = false;
-  let released = false;
   const members = {
     manager: runner.manager,
     // Applications read this to decide whether they still have to roll back.
     get isTransactionActive() {
       return !started || open.length > 0;
     },
-    get isReleased() {
-      return released || runner.isReleased;
-    },
+    isReleased: false,
     release() {
-      released = true;
+      members.isReleased = true;
       return Promise.resolve();
     },
     async query(sql: string, ...args: unknown[]) {
-      if (released) throw new RefusedError("this query runner was already released", block.txid);
+      if (members.isReleased) throw new RefusedError("this query runner was already released", block.txid);
+      // An operation with several statements can outlast the function. The rest of it then follows the outcome, like any late query.
+      if (!block.redirecting() && open.length === 0) return pooledQuery(source)(sql, ...args);
       own++;
       return runner.query(sql, ...args);
     },
@@ -96,4 +96,26 @@ function viewOf(source: Source, runner: QueryRunner, block: BlockContext, shared
   runner.manager = manager; // The new manager has assigned itself to the runner.
   pinRepositories(source, members.manager);
   return view;
+}
+
+/** Returns a query method that holds a connection only during its statements and transactions, so that it cannot deadlock with a block. */
+export function pooledQuery(source: Source): QueryRunner["query"] {
+  let current: QueryRunner | undefined;
+  let running = 0;
+  let inTransaction = false;
+  return async (sql, ...args) => {
+    const runner = (current ??= source.createQueryRunner("master"));
+    running++;
+    if (sql === "COMMIT" || sql === "ROLLBACK") inTransaction = false;
+    try {
+      const result = await runner.query(sql, ...args);
+      inTransaction ||= START.test(sql);
+      return result;
+    } finally {
+      if (--running === 0 && !inTransaction) {
+        current = undefined;
+        await runner.release();
+      }
+    }
+  };
 }

@@ -6,7 +6,7 @@ import { type BlockContext, Database, type Dialect, type Session } from "../data
 import { RefusedError } from "../errors.js";
 import { type Method, requirePrivateNames } from "../private-names.js";
 import { bindMethods, dialectOf, disconnect, type DriverConnection, lease, refuseEnd, refuseRelease, requireIsolation, requireMethod, watchDriver } from "./driver.js";
-import { redirect } from "./typeorm-ambient.js";
+import { pooledQuery, redirect, START } from "./typeorm-ambient.js";
 import { findPlugin, pinRepositories, refuseInsideMethod, type TransactionalContext } from "./typeorm-transactional.js";
 
 export interface Manager {
@@ -46,8 +46,6 @@ export interface TypeormOptions {
   /** What typeorm-transactional's initializeTransactionalContext returned. A bundled application needs it for ambient blocks. */
   transactional?: TransactionalContext;
 }
-
-const START = /^(BEGIN$|START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/;
 
 /** The runner whose outcome the calling subscriber is handling. Only that code may use the runner after the block. */
 const announcing = new AsyncLocalStorage<QueryRunner>();
@@ -140,28 +138,6 @@ function keepManagerUsable(source: Source, runner: QueryRunner): void {
     const value: Method = (...args) => (onPool() ? source.manager[name](...args.filter((arg) => arg !== runner)) : original(...args));
     Object.defineProperty(manager, name, { value, configurable: true, writable: true });
   }
-}
-
-/** Returns a query method that holds a connection only during its statements and transactions, so that it cannot deadlock with a block. */
-function pooledQuery(source: Source): QueryRunner["query"] {
-  let current: QueryRunner | undefined;
-  let running = 0;
-  let inTransaction = false;
-  return async (sql, ...args) => {
-    const runner = (current ??= source.createQueryRunner("master"));
-    running++;
-    if (sql === "COMMIT" || sql === "ROLLBACK") inTransaction = false;
-    try {
-      const result = await runner.query(sql, ...args);
-      inTransaction ||= START.test(sql);
-      return result;
-    } finally {
-      if (--running === 0 && !inTransaction) {
-        current = undefined;
-        await runner.release();
-      }
-    }
-  };
 }
 
 class RunnerTransaction {
