@@ -38,11 +38,12 @@ var withoutHooks = []string{"psycopg", "psycopg-async", "asyncpg", "peewee", "pg
 // unseen has the routes that a library cannot see, with the words in which the manual lists them. A key
 // is a language or a stack, a space, and a route.
 var unseen = map[string]string{
-	"java child/thread":   "a thread that does not inherit",
-	"go named":            "In Go, a write on a pool",
-	"go second":           "In Go, a write on a pool",
-	"go unnamed":          "In Go, a write on a pool",
-	"go child/background": "a context that does not come from the block",
+	"python child/without-context": "a thread that does not inherit",
+	"java child/thread":            "a thread that does not inherit",
+	"go named":                     "In Go, a write on a pool",
+	"go second":                    "In Go, a write on a pool",
+	"go unnamed":                   "In Go, a write on a pool",
+	"go child/background":          "a context that does not come from the block",
 }
 
 // escapeNames has the words with which a refusal names each language's explicit escape.

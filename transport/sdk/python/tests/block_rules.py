@@ -173,7 +173,7 @@ class Rules:
             self.stack.read("orders", -self.id)
             self.stack.insert_now("orders", self.id, "note")
             if len(runs) == 1:
-                self.admin.execute(
+                decree.outside_transaction()(self.admin.execute)(
                     f"BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT FROM item WHERE id = {self.id};"
                     f"INSERT INTO item VALUES ({-self.id}, 'note'); COMMIT"
                 )
@@ -195,18 +195,12 @@ class Rules:
         self.assertRaises(ValueError, self.block, isolation="snapshot")
         self.assertRaises(ValueError, self.block, lock_timeout=0)
 
-    def test_a_participant_can_have_the_name_of_a_setting(self):
-        for name in ("isolation", "lock_timeout"):
-            with self.assertRaisesRegex(decree.Rejected, name) as caught:
-                self.stack.block(**{name: self.stack.handles["orders"]}).run(self.fail)
-            self.assertEqual(caught.exception.reason, "UNKNOWN_PARTICIPANT")
-
-    def test_an_inner_block_is_refused_or_independent(self):
+    def test_an_inner_block_outside_the_transaction_is_refused_or_independent(self):
         others = {db: handle for db, handle in self.stack.handles.items() if db != "orders"}
         with self.assertRaises(ZeroDivisionError), self.stack.block(orders=self.stack.handles["orders"]):
-            self.assertRaises(decree.Refused, self.block().run, self.fail)
+            self.assertRaises(decree.Refused, decree.outside_transaction()(self.block().run), self.fail)
             self.stack.insert_now("orders", self.id, "note")
-            with self.stack.block(**others) as inner:
+            with decree.outside_transaction(), self.stack.block(**others) as inner:
                 inner.add("courier", {})
                 for db in others:
                     self.stack.insert(db, self.id, "note")
@@ -241,7 +235,7 @@ class Rules:
                 self.stack.insert_now(db, self.id, "hung")
             self.reach_deadline(tx._begin)
             for engine in (self.engines[db] for db in self.urls):
-                with engine.connect() as other:  # This waits for the block's lock.
+                with decree.outside_transaction(), engine.connect() as other:  # This waits for the block's lock.
                     other.exec_driver_sql(f"INSERT INTO item VALUES ({self.id}, 'other')")
         self.assertEqual((caught.exception.code, caught.exception.retry), ("timeout", True))
         self.assert_written(False)

@@ -239,6 +239,21 @@ class EveryStack(Rules):
                 self.stack.hook(tx, "orders", self.fail)
         self.assert_written(False)
 
+    def test_a_block_can_join_only_its_own_transaction(self):
+        with self.stack.block() as first, decree.outside_transaction():
+            with self.assertRaisesRegex(decree.Refused, "nested block"), self.stack.block():
+                self.assertRaises(decree.Refused, self.stack.join(first.header).__enter__)
+            self.assertRaises(decree.Refused, decree.current)
+            first.add("courier", {})
+
+    def test_a_caught_write_outside_the_transaction_on_the_blocks_connection_aborts(self):
+        with self.assertRaisesRegex(decree.Refused, "block's own connection"), self.block():
+            self.write()
+            with decree.outside_transaction():
+                self.assertEqual(self.stack.read("orders", self.id), "note")
+                self.assertRaises(decree.Refused, self.stack.insert_now, "orders", next(ids), "note")
+        self.assert_written(False)
+
     def test_join_rejects_a_bad_header(self):
         with self.stack.block() as caller:
             caller.add("courier", {})
@@ -323,7 +338,7 @@ class EveryAsyncStack(EveryStack):
 
         def work(_):
             self.stack.insert_now("orders", self.id, "note")
-            with requests() as sent:
+            with requests() as sent, decree.outside_transaction():
                 tasks.append(asyncio.ensure_future(bridge.spawn(collide, key)))
                 while not (sent if key else self.admin.execute(waiting).fetchall()):
                     bridge.wait(asyncio.sleep(0.001))

@@ -1,7 +1,7 @@
 import peewee
 
 import decree
-from decree.adapter import Adapter, Stack, driver_for
+from decree.adapter import Adapter, Stack, check_write, driver_for
 
 screens = {}  # for each connection that is in a block
 
@@ -10,6 +10,7 @@ class Database(peewee.PostgresqlDatabase):
     def execute_sql(self, sql, params=None):
         if screen := screens.get(self.connection()):
             screen(sql)
+        check_write(self.connection(), sql)  # An open block refuses a write on another connection.
         return super().execute_sql(sql, params)
 
 

@@ -17,7 +17,8 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
+from contextvars import Context, copy_context
 
 import bridge
 from stacks import STACKS
@@ -32,6 +33,20 @@ OUTCOMES = {
     decree.Unavailable: "rejected",
     decree.Refused: "refused",
 }
+
+# The routes of the step "escape" that every stack has.
+ROUTES = (
+    "named",
+    "second",
+    "unnamed",
+    "nested",
+    "submit",
+    "child",
+    "child/without-context",
+    "read",
+    "bystander",
+    "outlive",
+)
 
 
 class UserError(Exception):
@@ -108,6 +123,7 @@ class Run:
     def __init__(self, stack, client, request, offset):
         self.stack, self.client, self.request, self.offset = stack, client, request, offset
         self.response = {"ran": False, "runs": 0, "replayed": False, "reads": [], "hooks": [], "prepared": []}
+        self.after_block = []
 
     def step(self, tx, step):
         stack, response = self.stack, self.response
@@ -145,8 +161,42 @@ class Run:
                 readline()
             case "nested":
                 pass
+            case "escape":
+                with decree.outside_transaction() if step.get("outside") else nullcontext():
+                    self.escape(step["route"], id)
             case _:
                 sys.exit(f"unknown step {step}")
+
+    def escape(self, route, id):
+        stack = self.stack
+
+        def second():
+            stack.insert_elsewhere("orders", id)
+
+        match route:
+            case "named":
+                stack.insert("orders", id, "note")
+            case "second":
+                second()
+            case "unnamed":
+                stack.insert_elsewhere("billing", id)
+            case "nested":
+                with stack.block(client=self.client, billing=stack.handles["billing"]):
+                    stack.insert("billing", id, "note")
+            case "submit":
+                self.client.submit({"orders": {"name": "insert", "args": [id]}})
+            case "child":
+                stack.start(second)()
+            case "child/without-context" | "bystander":
+                stack.start(second, Context())()
+            case "read":
+                for db in stack.handles:
+                    stack.read_elsewhere(db, id)
+            case "outlive":
+                context = copy_context()
+                self.after_block.append(lambda: stack.start(second, context)())
+            case _:
+                getattr(stack, route.replace("/", "_").replace("-", "_"))(id)
 
     def write_late(self, write):
         try:
@@ -223,6 +273,8 @@ class Run:
             self.response.update(outcome="database_error", error=str(error))
         self.client.before_commit = None
         self.stack.end_request()
+        for task in self.after_block:
+            task()
         for step in self.request.get("after") or []:
             self.stack.reconnect()
             try:
@@ -277,7 +329,8 @@ def serve(kind):
         Interrupted.install_in_loop()
     else:
         Interrupted.install()
-    emit({"ready": True})
+    routes = [*ROUTES, *(name.replace("_", "/", 1).replace("_", "-") for name in stack.routes)]
+    emit({"ready": True, "routes": routes if hasattr(stack, "insert_elsewhere") else []})
     while line := readline():
         if line.isspace():  # This was meant to resume a pause that was interrupted.
             continue

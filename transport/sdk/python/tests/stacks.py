@@ -3,7 +3,10 @@
 Each class takes a database URL for each participant and keeps its connections until close is called.
 """
 
-from contextlib import nullcontext, suppress
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, nullcontext, suppress
+from contextvars import copy_context
 from urllib.parse import unquote, urlsplit
 
 import bridge
@@ -19,6 +22,15 @@ class Stack:
     """The defaults for a stack that has no hooks or pool of its own."""
 
     asynchronous, Client = False, decree.Client
+    # The ways to write that the stack offers, besides those in scenario.ROUTES. Each is a method that takes an ID.
+    routes = ()
+
+    def start(self, function, context=None):
+        """Calls function in a thread that has the context, or a copy of this one. Returns a function that waits."""
+        with_thread = ThreadPoolExecutor(1)
+        future = with_thread.submit((copy_context() if context is None else context).run, function)
+        with_thread.shutdown(wait=False)
+        return future.result
 
     def reconnect(self):
         pass
@@ -38,12 +50,32 @@ class AsyncStack(Stack):
 
     asynchronous, Client = True, bridge.Client
 
+    def start(self, function, context=None):
+        task = (copy_context() if context is None else context).run(asyncio.ensure_future, bridge.spawn(function))
+        return lambda: wait(task)
+
     def use(self, transaction, join):
         self.block = lambda **options: bridge.Block(transaction(**bridge.unwrap(options)))
         self.join = lambda header, **options: bridge.Block(join(header, **bridge.unwrap(options)))
 
 
 class Psycopg(Stack):
+    routes = "second_executemany", "second_copy"
+
+    def insert_elsewhere(self, db, id):
+        with closing(self.connect(db, autocommit=True)) as connection:
+            connection.execute(INSERT, (id, "note"))
+
+    def second_executemany(self, id):
+        with closing(self.connect("orders", autocommit=True)) as connection:
+            bridge.Sync(connection.cursor()).executemany(INSERT, [(id, "note")])
+
+    def second_copy(self, id):
+        with closing(self.connect("orders", autocommit=True)) as connection:
+            copying = connection.cursor().copy("COPY item (id, note) FROM STDIN")
+            with bridge.entered(copying) if self.asynchronous else copying as copy:
+                bridge.Sync(copy).write_row((id, "note"))
+
     def __init__(self, urls):
         import psycopg
 
@@ -113,6 +145,17 @@ class AsyncPsycopg(AsyncStack, Psycopg):
 
 
 class Asyncpg(AsyncStack):
+    routes = "second_executemany", "second_copy"
+
+    def insert_elsewhere(self, db, id):
+        wait(self.pools[db].execute(INSERT % ("$1", "$2"), id, "note"))
+
+    def second_executemany(self, id):
+        wait(self.pools["orders"].executemany(INSERT % ("$1", "$2"), [(id, "note")]))
+
+    def second_copy(self, id):
+        wait(self.pools["orders"].copy_records_to_table("item", records=[(id, "note")], columns=["id", "note"]))
+
     def __init__(self, urls):
         import asyncpg
 
@@ -155,6 +198,27 @@ class Asyncpg(AsyncStack):
 
 class SQLAlchemy(Stack):
     postgres, mysql = "psycopg", "mysqldb"
+    routes = "second_connection", "hook_same_session", "hook_other_session"
+
+    def insert_elsewhere(self, db, id):
+        from sqlalchemy.orm import Session
+
+        with Session(self.engines[db]) as session, session.begin():
+            session.add(self.models[db](id=id, note="note"))
+
+    def second_connection(self, id):
+        with self.engines["orders"].begin() as connection:
+            connection.exec_driver_sql(INSERT % (int(id), "'note'"))
+
+    def before_commit(self, function):
+        self.listeners.append((self.sessions["orders"], "before_commit", lambda _: function()))
+        self.event.listen(*self.listeners[-1])
+
+    def hook_same_session(self, id):
+        self.before_commit(lambda: self.insert_now("orders", id, "note"))
+
+    def hook_other_session(self, id):
+        self.before_commit(lambda: self.insert_elsewhere("billing", id))
 
     def __init__(self, urls, driver=None):
         import sqlalchemy
@@ -303,6 +367,10 @@ class AsyncSQLAlchemyPsycopg(AsyncSQLAlchemy):
 class Peewee(Stack):
     """Uses the adapter that docs/build/adapters.md builds."""
 
+    def insert_elsewhere(self, db, id):
+        with self.others[db].connection_context():
+            self.others[db].execute_sql(INSERT, (id, "note"))
+
     def __init__(self, urls):
         import peewee
         import peewee_adapter
@@ -345,6 +413,39 @@ class Peewee(Stack):
 
 class Django(Stack):
     """Django's settings are global, so a process can create only one instance."""
+
+    routes = "unnamed_executemany", "hook_same_alias", "hook_other_alias", "child_async_view"
+
+    def insert_elsewhere(self, db, id):
+        try:
+            self.insert(db if db == "billing" else f"{db}-other", id, "note")
+        finally:
+            self.connections[f"{db}-other"].close()
+
+    def unnamed_executemany(self, id):
+        with self.connections["billing"].cursor() as cursor:
+            cursor.executemany(INSERT, [(id, "note")])
+
+    def on_signal(self, db, id):
+        from django.db.models.signals import post_init
+
+        def receiver(**_):
+            post_init.disconnect(receiver, self.Item)
+            self.insert(db, id, "note")
+
+        post_init.connect(receiver, self.Item)
+        self.Item()
+
+    def hook_same_alias(self, id):
+        self.on_signal("orders", id)
+
+    def hook_other_alias(self, id):
+        self.on_signal("billing", id)
+
+    def child_async_view(self, id):
+        from asgiref.sync import async_to_sync, sync_to_async
+
+        async_to_sync(sync_to_async(self.insert_elsewhere, thread_sensitive=False))("orders", id)
 
     def __init__(self, urls):
         import django

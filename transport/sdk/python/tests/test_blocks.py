@@ -6,7 +6,9 @@ The scenario suite covers what all languages share.
 import asyncio
 import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from unittest import mock
 
 import anyio
@@ -43,10 +45,17 @@ class Psycopg(EveryStack, unittest.TestCase):
         cursor = connection.cursor()
         with self.assertRaises(decree.Refused), decree.psycopg.transaction(orders=connection):
             self.assertRaises(psycopg.ProgrammingError, connection.commit)
-            cursor.execute("ROLLBACK")
+            self.assertRaises(decree.Refused, cursor.execute, "ROLLBACK")
             self.assertRaises(decree.Refused, cursor.execute, stacks.INSERT, (self.id, "note"))
         self.assert_written(False)
         self.assertEqual((connection.autocommit, connection.cursor_factory), (True, psycopg.Cursor))
+
+    def test_nothing_commits_after_a_rollback_below_the_cursors(self):
+        connection = self.enterContext(psycopg.connect(URLS["orders"], autocommit=True))
+        with self.assertRaises(decree.Refused), decree.psycopg.transaction(orders=connection):
+            connection.pgconn.exec_(b"ROLLBACK")
+            self.assertRaises(decree.Refused, connection.execute, stacks.INSERT, (self.id, "note"))
+        self.assert_written(False)
 
     def test_keeps_the_isolation_level_of_the_connection_and_allows_savepoints(self):
         connection = self.enterContext(psycopg.connect(URLS["orders"]))
@@ -202,6 +211,23 @@ class Django(EveryStack, unittest.TestCase):
             return HttpResponse(status=503)
 
         self.assertEqual(view().status_code, 503)
+        self.assert_written(False)
+
+    def test_an_alias_can_be_outside_every_block(self):
+        self.enterContext(
+            mock.patch.dict(self.stack.connections["orders-other"].settings_dict, DECREE_OUTSIDE_TRANSACTION=True)
+        )
+        with self.assertRaises(ZeroDivisionError), self.block():
+            self.stack.insert("orders-other", self.id, "note")
+            raise ZeroDivisionError
+        self.assertEqual(self.stack.read("orders", self.id), "note")
+
+    def test_refuses_a_write_on_a_connection_that_another_thread_already_had(self):
+        thread = self.enterContext(ThreadPoolExecutor(1))
+        self.addCleanup(thread.submit, self.stack.close)
+        thread.submit(self.stack.read, "orders", self.id).result()
+        with self.assertRaisesRegex(decree.Refused, "block's thread"), self.block():
+            thread.submit(copy_context().run, self.write).exception()
         self.assert_written(False)
 
     def test_a_hook_can_write_to_any_database(self):

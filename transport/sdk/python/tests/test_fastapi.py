@@ -20,13 +20,12 @@ import stacks
 from anyio import to_thread
 from databases import PREPARED, URLS, ids
 from fastapi import BackgroundTasks, Depends, HTTPException
-from fastapi.responses import JSONResponse
+from fastapi.responses import JSONResponse, StreamingResponse
 from servers import pgbouncer
 from sqlalchemy.ext.asyncio import AsyncEngine
 from sqlmodel.ext.asyncio.session import AsyncSession
 
 import decree
-from decree._sqlalchemy_handover import _warn_of_other_session
 
 setUpModule = databases.set_up_module
 ENDS_LATE = tuple(map(int, fastapi.__version__.split(".")[:2])) >= (0, 118)
@@ -67,7 +66,10 @@ BOTH, NEITHER = ["note", "note"], [None, None]
 
 
 class Sync(bridge.InLoop, unittest.TestCase):
-    kind, transaction = stacks.SQLAlchemy, staticmethod(decree.fastapi.transaction)
+    kind, dependency, mode = stacks.SQLAlchemy, staticmethod(decree.fastapi.transaction), False
+
+    def transaction(self, **options):
+        return self.dependency(**{"committed_only": self.mode} | options)
 
     def setUp(self):
         self.connect(URLS)
@@ -313,18 +315,25 @@ class Sync(bridge.InLoop, unittest.TestCase):
         self.assertRegex(str(self.post(500, NEITHER).error), "the endpoint is a generator")
         self.assertRaisesRegex(TypeError, r"\.run\(", self.transaction, **self.sessions, attempts=3)
 
-    def test_warns_once_if_a_second_session_commits_a_write(self):
+    def test_refuses_the_write_of_a_second_session_but_not_that_of_a_background_task(self):
         def work(r, write):
-            with sqlmodel.Session(self.engines["orders"]) as other, other.begin():
-                other.add(Item(id=next(ids), note="note")) if write else other.get(Item, self.user)
+            with suppress(decree.Refused), sqlmodel.Session(self.engines["orders"]) as other:
+                create(other, next(ids)) if write else other.get(Item, self.user)
             r.tasks.add_task(self.handler(lambda: (create(r.orders, next(ids)), r.orders.close())))
             return place_order(r)
 
-        _warn_of_other_session.cache_clear()
-        for write, logs in ((False, self.assertNoLogs), (True, self.assertLogs), (True, self.assertNoLogs)):
-            self.serve(lambda r, write=write: work(r, write))
-            with logs("decree"):
-                self.post(201, BOTH)
+        self.serve(lambda r: work(r, write=False))
+        self.assertIsNone(self.post(201, BOTH).error)
+        self.serve(lambda r: work(r, write=True))
+        self.assertRegex(str(self.post(500, NEITHER).error), "another connection")
+
+    def test_a_block_in_an_own_dependency_refuses_the_write_of_a_second_session(self):
+        def work(r):
+            with sqlmodel.Session(self.engines["orders"]) as other:
+                return create(other, r.id)
+
+        self.serve(work, dependency=self.own_dependency(), first=True)
+        self.assertRegex(str(self.post(500, NEITHER).error), "another connection")
 
     def test_a_block_in_an_own_dependency_ends_before_the_response(self):
         def with_a_failing_hook(r):
@@ -350,19 +359,21 @@ class Sync(bridge.InLoop, unittest.TestCase):
         self.assertEqual(notes(self.post(400, NEITHER).id), NEITHER)
 
     @unittest.skipUnless(ENDS_LATE, "this FastAPI ends dependencies before the background tasks")
-    def test_a_block_in_an_own_dependency_stays_open_for_background_tasks(self):
-        def work(r):
-            r.tasks.add_task(self.handler(lambda: r.billing.add(Item(id=r.id, note="note"))))
-            return create(r.orders, r.id)
-
-        self.serve(work, dependency=self.own_dependency(), first=True)
-        with self.assertLogs("decree") as logs:
-            self.assertEqual(notes(self.post(201, NEITHER).id), BOTH)
-        self.assertIn("use decree.fastapi.transaction", logs.output[0])
+    def test_a_block_in_an_own_dependency_is_refused_before_a_background_task_or_a_stream(self):
+        ran = []
+        for later in (lambda r: r.tasks.add_task(ran.append, 1), lambda _: StreamingResponse(map(ran.append, [1]))):
+            self.serve(
+                lambda r, later=later: place_order(r) and (later(r) or Item(id=r.id, note="note")),
+                dependency=self.own_dependency(),
+                first=True,
+            )
+            response = self.post(500, NEITHER)
+            self.assertRegex(str(response.error), 'scope="function"')
+            self.assertEqual((ran, notes(response.id)), ([], NEITHER))
 
 
 class Async(Sync):
-    kind, transaction = stacks.AsyncSQLAlchemy, staticmethod(decree.fastapi.async_transaction)
+    kind, dependency = stacks.AsyncSQLAlchemy, staticmethod(decree.fastapi.async_transaction)
 
     def get_session(self, engine):
         async def get_session():

@@ -1,8 +1,9 @@
-"""Tests of decree.fastapi with committed_only=True, which must leave the rows that the code leaves without it."""
+"""Tests of decree.fastapi by default and with committed_only=True, which save only what the code has committed."""
 
 import os
 import random
 import warnings
+from contextlib import contextmanager, suppress
 from typing import Annotated, Any
 
 import bridge
@@ -15,7 +16,6 @@ from fastapi.responses import JSONResponse
 from test_fastapi import BOTH, NEITHER, Item, create, notes, place_declined_order, place_order
 
 import decree
-from decree._sqlalchemy_committed import _warn_of_late_commit
 
 setUpModule = databases.set_up_module
 # A program's rows have these offsets from its first ID.
@@ -88,8 +88,7 @@ def interpret(program, sessions, first):
 
 
 class Sync(base.Sync):
-    def transaction(self, **options):
-        return super().transaction(committed_only=True, **options)
+    mode = True
 
     def test_generated_programs_have_the_same_effects_as_without_the_dependency(self):
         seed = int(os.environ.get("SEED") or random.randrange(2**32))
@@ -146,17 +145,91 @@ class Sync(base.Sync):
                 self.serve(lambda r, work=work: work(r) or JSONResponse("", 402))
                 self.assertEqual(notes(self.post(402, written).id), written)
 
-    def test_the_default_saves_every_change_and_a_participant_can_have_the_name_of_the_setting(self):
+    def test_false_saves_every_change_and_a_participant_can_have_the_name_of_the_setting(self):
         def work(r):
             add(r.orders, r.id, "note")
             return JSONResponse("", 402)
 
-        transaction = super().transaction
-        self.serve(work, dependency=transaction(**self.sessions, committed_only=False))
+        self.serve(work, committed_only=False)
         self.post(402, ["note", None])
-        self.serve(work, dependency=transaction(committed_only=self.Orders))
+        self.serve(lambda r: create(r.orders, r.id), dependency=self.dependency(committed_only=self.Orders))
         with decree.sqlalchemy.simulate():
-            self.post(402, ["note", None])
+            self.post(201, ["note", None])
+
+    def serve_default(self, work, status):
+        self.serve(lambda r: (work(r), JSONResponse("", status))[1], dependency=self.dependency(**self.sessions))
+
+    def test_the_default_discards_uncommitted_changes_only_behind_an_error_response(self):
+        def flushed(r):
+            add(r.orders, r.id, "note")
+            r.orders.flush()
+
+        databases.admin.execute("CREATE OR REPLACE FUNCTION wipe() RETURNS void LANGUAGE sql AS 'DELETE FROM item'")
+        for name, work in {
+            "function": lambda r: r.orders.scalar(sa.text("SELECT wipe()")),
+            "flushed": flushed,
+            "pending": lambda r: add(r.billing, r.id, "note"),
+            "changed": lambda r: change(r.orders, self.user, "!"),
+            "deleted": lambda r: r.orders.delete(r.user),
+            "statement": lambda r: update(r.orders, self.user, "!"),
+            "released savepoint": lambda r: add_in_savepoint(r.orders, r.id, "note"),
+            "before a rolled back savepoint": lambda r: flushed(r) or r.orders.begin_nested().rollback(),
+        }.items():
+            with self.subTest(name):
+                for status in (201, 303):
+                    self.serve_default(work, status)
+                    self.assertRegex(str(self.post(500, NEITHER).error), "success.*committed_only=False")
+                self.serve_default(work, 402)
+                self.assertIsNone(self.post(402, NEITHER).error)
+                self.assertEqual(notes(self.user)[0], "ada")
+        self.serve_default(lambda r: flushed(r) or r.tx.add("courier", {}), 402)
+        self.assertRegex(str(self.post(500, NEITHER).error), "other branches")
+        self.serve_default(lambda r: flushed(r) or r.tx.add("courier", {}) or r.tx.abort(), 200)
+        self.post(200, NEITHER)
+
+    def test_the_default_accepts_a_success_that_loses_nothing(self):
+        def duplicate_in_savepoint(r):
+            with suppress(sa.exc.IntegrityError), r.orders.begin_nested():
+                r.orders.expunge_all()
+                add(r.orders, self.user, "duplicate")
+
+        for name, work in {
+            "nothing": lambda _: None,
+            "row lock": lambda r: r.orders.refresh(r.user, with_for_update=True),
+            "function": lambda r: r.orders.scalar(sa.text("SELECT version()")),
+            "same value": lambda r: setattr(r.user, "note", r.user.note),
+            "rollback": lambda r: update(r.orders, self.user, "!") or r.orders.rollback(),
+            "failed savepoint": duplicate_in_savepoint,
+        }.items():
+            with self.subTest(name):
+                self.serve_default(lambda r, work=work: place_order(r) and work(r), 200)
+                self.post(200, BOTH)
+
+    def test_the_default_saves_what_a_dependency_would_commit_after_its_yield(self):
+        @contextmanager
+        def committing(session):
+            yield session
+            session.commit()
+
+        def direct(orders: self.Orders):
+            yield orders
+            orders.commit()
+
+        def in_helper(orders: self.Orders):
+            with committing(orders):
+                yield orders
+
+        def in_begin(orders: self.Orders):
+            with orders.begin():
+                yield orders
+
+        for dependency in () if self.stack.asynchronous else (direct, in_helper, in_begin):
+            with self.subTest(dependency.__name__):
+                atomic = self.dependency(orders=Depends(dependency), billing=self.Billing)
+                self.serve(
+                    lambda r: add(r.orders, r.id, "note") or create(r.billing, r.id), dependency=atomic, first=True
+                )
+                self.assertIsNone(self.post(201, BOTH).error)
 
     def test_a_failure_undoes_the_commits_of_helpers(self):
         def reject(_):
@@ -223,10 +296,7 @@ class Sync(base.Sync):
 
         response = serve(lambda session, id: add(session, id, "note") or session.flush())
         self.assertRegex(str(response.error), "has discarded the writes")
-        _warn_of_late_commit.cache_clear()
-        with self.assertLogs("decree") as logs:
-            self.assertEqual(notes(serve(lambda session, id: add(session, id, "note")).id)[0], "note")
-        self.assertIn("not atomic", logs.output[0])
+        self.assertEqual(notes(serve(lambda session, id: add(session, id, "note")).id)[0], "note")
         with self.assertNoLogs("decree"):
             self.assertIsNone(serve(create).error)
 
@@ -262,7 +332,7 @@ class Sync(base.Sync):
 
         self.serve(place_order, first=True)
         self.app.dependency_overrides[self.Orders.__metadata__[0].dependency] = in_begin
-        self.assertRegex(str(self.post(500, NEITHER).error), "leave out committed_only")
+        self.assertRegex(str(self.post(500, NEITHER).error), "committed_only=False")
 
     def test_refuses_another_block_on_the_session(self):
         def work(r):
@@ -270,7 +340,7 @@ class Sync(base.Sync):
             decree.sqlalchemy.transaction(orders=r.orders).run(self.fail)
 
         self.serve(work)
-        self.assertRegex(str(self.post(500, NEITHER).error), "already in a transaction")
+        self.assertRegex(str(self.post(500, NEITHER).error), "nested block")
 
     def test_the_isolation_level_covers_the_user(self):
         def work(r):
@@ -288,7 +358,8 @@ class Sync(base.Sync):
     test_overrides_apply_to_the_sessions_and_to_the_dependency = None
     test_a_block_in_an_own_dependency_ends_before_the_response = None
     test_a_block_in_an_own_dependency_keeps_an_error_response = None
-    test_a_block_in_an_own_dependency_stays_open_for_background_tasks = None
+    test_a_block_in_an_own_dependency_is_refused_before_a_background_task_or_a_stream = None
+    test_a_block_in_an_own_dependency_refuses_the_write_of_a_second_session = None
 
 
 class Async(Sync, base.Async):

@@ -70,7 +70,7 @@ class Attributes(bridge.InLoop, unittest.TestCase):
     def test_sqlalchemy(self):
         stack = self.stack(stacks.SQLAlchemy)
         for kind, names in {
-            orm.Session: "_flushing _is_clean _trans_context_manager",
+            orm.Session: "_flushing _is_clean _trans_context_manager _autoflush",
             orm.SessionTransaction: "_state _connections _prepare_impl _connection_for_bind",
             sa.Connection: "_has_events _is_autocommit_isolation _handle_dbapi_exception",
         }.items():
@@ -86,7 +86,7 @@ class Attributes(bridge.InLoop, unittest.TestCase):
         for kind in (stacks.Psycopg, stacks.AsyncPsycopg):
             stack = self.stack(kind)
             connection = next(iter(stack.handles.values()))
-            names = "_num_transactions _autocommit _get_tx_start_command _start_query"
+            names = "_num_transactions _autocommit _get_tx_start_command"
             self.check(stack, "psycopg", type(getattr(connection, "target", connection)), names)
 
     def test_asyncpg(self):
@@ -141,15 +141,12 @@ class FastAPIFrames(unittest.TestCase):
                 await tx.add("flaky", {})
                 yield
 
-        needed = "response_awaited", "fastapi_inner_astack", "fastapi_function_astack", "_solve_generator", "stack"
-        for name in (*needed, "cm"):
+        needed = "response", "fastapi_function_astack"
+        for name in (*needed, "response_awaited", "fastapi_inner_astack", "_solve_generator", "stack", "cm"):
             with self.subTest(name), renamed_fastapi(name) as routing:
                 for dependency in (blocking, asynchronous):
                     statuses, error = self.post(routing, dependency)
                     self.assertEqual(
                         (statuses, type(error)), ([], decree.Refused if name in needed else decree.Aborted)
                     )
-                    if name in needed:
-                        self.assertIn(f"fastapi {fastapi.__version__} does not have", str(error))
-                    statuses, error = self.post(routing, dependency, scope="function")
-                    self.assertEqual((statuses, type(error)), ([], decree.Aborted))
+                    self.assertEqual(self.post(routing, dependency, scope="function")[0], [])

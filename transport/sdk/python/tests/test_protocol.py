@@ -8,7 +8,7 @@ from pathlib import Path
 
 from decree._http import Node
 from decree._io import IO, run
-from decree._protocol import MAX_TEMPLATES, Statements, Templates, ends_transaction, may_write
+from decree._protocol import MAX_TEMPLATES, Statements, Templates, ends_transaction, is_write
 
 
 class Protocol(unittest.TestCase):
@@ -36,19 +36,15 @@ class Protocol(unittest.TestCase):
                         want = "CLOSE ALL" if group == "closes_all_cursors" else "CLOSE guard"
                         self.assertEqual(sql["prepare"], [want])
 
-    def test_tells_reads_from_statements_that_may_write(self):
-        for sql in ("(SELECT 1) UNION SELECT 2;", "/* x */ with a AS (SELECT t.update FROM t) SELECT 'delete'"):
-            self.assertFalse(may_write(sql), sql)
-        for sql in (
-            "CALL p()",
-            "WITH a AS (DELETE FROM t RETURNING 1) SELECT 1",
-            "SELECT 1; TRUNCATE t",
-            "SELECT 1 INTO t",
-            "/* /* */ SELECT */ TRUNCATE t",
-            r"SELECT 'it\'s' FROM t FOR UPDATE",
-            "SELECT 1 FROM t FOR UPDATE",
+    def test_tells_reads_from_writes(self):
+        vectors = json.loads((Path(__file__).parents[2] / "testdata" / "writes.json").read_bytes())
+        for postgres, reads, writes in (
+            (True, ["COPY t TO STDOUT", "SELECT $$delete$$; UNLISTEN *"], ["/* /* */ SELECT */ TRUNCATE t"]),
+            (False, [r"SELECT `update`, 'it\'s; a' # delete", "SELECT 1 INTO @a"], ["/*! TRUNCATE t */"]),
         ):
-            self.assertTrue(may_write(sql), sql)
+            for sql in (*vectors["reads"], *reads, *vectors["writes"], *writes):
+                with self.subTest(postgres=postgres, sql=sql):
+                    self.assertEqual(is_write(sql, postgres), sql in vectors["writes"] + writes)
 
 
 class Responses(unittest.TestCase):

@@ -19,7 +19,6 @@ from sqlalchemy import event, orm
 from sqlalchemy.ext import asyncio as aio
 
 import decree
-from decree._sqlalchemy_warnings import warn_of_other_session, warn_of_replica
 from decree.adapter import Adapter, Stack, driver_for
 
 SESSION_EVENTS = [
@@ -250,49 +249,18 @@ class Psycopg(unittest.TestCase):
                 with self.subTest(policy=policy.__name__, program=program.__name__), self.assertNoLogs("decree"):
                     self.assertEqual(observe(policy, program, True), observe(policy, program, False))
 
-    def test_warns_once_of_a_read_from_the_replica_after_a_commit_that_was_put_off(self):
+    def test_a_session_reads_from_the_primary_after_a_commit_that_was_put_off(self):
         primary, replica = self.engines()["orders"], self.engines()["orders"]
-        warn_of_replica.cache_clear()
-        for policy, commits, logs in (
-            (use_the_recipe, False, self.assertNoLogs),
-            (lambda *_: False, True, self.assertNoLogs),  # The other engine is not a replica, but another database.
-            (use_the_recipe, True, self.assertLogs),
-            (use_the_recipe, True, self.assertNoLogs),
-        ):
-            with self.session(primary) as (handle, session), logs("decree"):
+        query = sa.select(Article.title)
+        # With the second policy, the other engine is not a replica, but another database.
+        for policy, after_commit in ((use_the_recipe, primary), (lambda *_: False, replica)):
+            with self.session(primary) as (handle, session):
                 route(session, policy, primary, replica)
                 with self.block(orders=decree.sqlalchemy.flush_on_commit((handle, primary))):
-                    if commits:
-                        session.commit()
-                    session.scalar(sa.select(Article.title))
-
-    def test_warns_once_of_a_write_on_another_connection_of_a_participant(self):
-        engine = self.engines()["orders"]
-
-        def write():
-            with engine.begin() as connection:
-                connection.exec_driver_sql(f"INSERT INTO item VALUES ({next(databases.ids)}, 'note')")
-
-        def in_other_session(in_block):
-            with self.session(engine) as (handle, session), self.block(orders=handle) if in_block else session.begin():
-                insert(session, next(databases.ids))
-
-        def ordinary(tx):
-            with engine.connect() as connection:
-                connection.exec_driver_sql("SELECT 1")
-            in_other_session(True)
-            tx.on_commit(write)
-
-        with self.session(engine) as (handle, _):
-            block = self.block(orders=handle)
-            for work in (lambda _: write(), lambda _: in_other_session(False)):
-                warn_of_other_session.cache_clear()
-                with self.assertNoLogs("decree"):
-                    block.run(ordinary)
-                with self.assertLogs("decree") as logs:
-                    block.run(work)
-                    block.run(work)
-                self.assertEqual(["'orders': a second session" in line for line in logs.output], [True])
+                    self.assertIs(session.execute(query).raw.connection.engine, replica)
+                    session.commit()
+                    self.assertIs(session.execute(query).raw.connection.engine, after_commit)
+                self.assertIs(session.execute(query).raw.connection.engine, replica)
 
     def test_isolation_applies_although_listeners_run_queries(self):
         engines = self.engines()

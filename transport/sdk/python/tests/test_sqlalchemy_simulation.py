@@ -92,7 +92,7 @@ class InFiles(unittest.TestCase):
             (decree.Aborted, "", lambda tx: tx.add("bank", {})),
             (decree.Aborted, "", lambda tx: tx.abort()),
             (decree.Refused, "flush_on_commit", lambda _: self.sessions[0].commit()),
-            (decree.Refused, "already in a transaction", lambda _: block.run(self.fail)),
+            (decree.Refused, "nested block", lambda _: block.run(self.fail)),
             (decree.Refused, r"sqlalchemy\.simulate\(courier=", lambda tx: tx.prepare("courier", {})),
         ):
             with self.subTest(message or error):

@@ -14,6 +14,7 @@ from ._block import HEADER, AsyncBlock, Block
 from ._client import AsyncClient, Client
 from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown, outcome_of
 from ._messages import KeyOutcome, ReadResult, Result
+from ._scope import outside_transaction
 from ._transaction import AsyncTransaction, Transaction, current
 
 # protoc writes the gRPC stubs to decree/v1 and decree/participant/v1, without __init__.py files. Python prefers a
@@ -40,6 +41,7 @@ __all__ = [
     "Unknown",
     "current",
     "outcome_of",
+    "outside_transaction",
 ]
 
 if TYPE_CHECKING:

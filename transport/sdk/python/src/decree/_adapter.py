@@ -7,11 +7,16 @@ from typing import Any, Generic, NoReturn, TypeVar
 
 from ._drivers import ACTIVE, IDLE, UNKNOWN, Driver
 from ._errors import Refused
-from ._protocol import Statements, ends_transaction, is_database_error
+from ._protocol import Statements, ends_transaction, is_database_error, is_write
+from ._scope import check_write, innermost, refuse_late_task
 from ._simulation import Simulation
-from ._transaction import refuse_late_task
+from ._transaction import BaseTransaction
 
 ENDED = "a COMMIT or ROLLBACK inside the block aborts the transaction; use a savepoint to undo part of the work"
+NOT_OUTSIDE = (
+    "this write would be undone with the block, although it is in decree.outside_transaction(), because it uses the "
+    "block's own connection or session; use another one, such as a second Django alias for the same database"
+)
 
 T = TypeVar("T")
 #: The result of a method that an asynchronous adapter may define with `async def`.
@@ -32,6 +37,7 @@ class Adapter(ABC, Generic[T]):
     driver: Driver | None = None
 
     _sql: Statements
+    _tx: BaseTransaction
     _opened = False
     # Whether the application's work has ended, so that any further statement is late.
     _sealed = False
@@ -51,11 +57,6 @@ class Adapter(ABC, Generic[T]):
     def for_attempt(cls, databases: Mapping[str, T]) -> Mapping[str, "Adapter[T]"]:
         """Returns new adapters by participant. Override it if they share state."""
         return {name: cls(database) for name, database in databases.items()}
-
-    @classmethod
-    def is_database(cls, value: object) -> bool:
-        """Reports whether the value of the keyword isolation or lock_timeout is a participant of that name."""
-        return not isinstance(value, str | int | float)
 
     @classmethod
     def _simulation(cls, databases: Mapping[str, T]) -> "tuple[type[Adapter[T]], Simulation] | None":
@@ -115,7 +116,7 @@ class Adapter(ABC, Generic[T]):
         raise self._failure
 
     def screen(self, sql: object) -> None:
-        """Refuses a statement that would end the database's transaction, or run after its end."""
+        """Refuses a statement that would end the database's transaction or run after its end, or belongs outside it."""
         refuse_late_task()  # It could belong to an earlier attempt.
         if isinstance(sql, bytes):
             sql = sql.decode(errors="replace")
@@ -127,6 +128,21 @@ class Adapter(ABC, Generic[T]):
             if ends_transaction(sql, self._sql.postgres):
                 self.refuse()
             self._sql.allow_close_all(sql)
+            if self._is_suspended() and is_write(sql, self._sql.postgres):
+                self._refuse_outside()
+
+    def _is_suspended(self) -> bool:
+        """Reports whether the running code is in outside_transaction, or in another block."""
+        return (scope := innermost()) is not None and scope.txid != self._tx.txid
+
+    def _refuse_outside(self) -> NoReturn:
+        self._tx._failure = self._tx._failure or Refused(NOT_OUTSIDE, self._tx.txid)
+        (innermost() or self._tx)._refuse(NOT_OUTSIDE)
+
+    def _holds(self, connection: object) -> bool:
+        """One statement can pass the hooks of an ORM and of its driver, which know different objects."""
+        raw = self.driver and self.driver.connection
+        return connection in (getattr(self, "connection", None), raw) or connection is getattr(raw, "_protocol", None)
 
     async def _call(self, method: Callable[..., Any], *args: object) -> Any:
         """Calls one of the methods that may wait."""
@@ -185,6 +201,27 @@ class Adapter(ABC, Generic[T]):
         finally:
             if not clean:
                 await self._close()
+
+
+def screening(describe: Callable[..., str], connection_of: Callable[[Any], Any], method: Any) -> Callable[..., Any]:
+    """Wraps a method with which psycopg or asyncpg sends statements. describe gets its arguments and returns the SQL.
+
+    A block sets _decree_screen on its connection. After a failure it leaves refuse_late_task there, which keeps
+    its remaining tasks off the connection until other code uses it.
+    """
+
+    def send(sender: Any, *args: Any, **options: Any) -> Any:
+        connection = connection_of(sender)
+        if (screen := getattr(connection, "_decree_screen", None)) is refuse_late_task:
+            refuse_late_task()
+            screen = connection._decree_screen = None
+        if screen:
+            screen(describe(sender, *args, **options))
+        elif innermost():
+            check_write(connection, describe(sender, *args, **options))
+        return method(sender, *args, **options)
+
+    return send
 
 
 async def execute(adapters: Sequence[Adapter[Any]], step: str) -> None:

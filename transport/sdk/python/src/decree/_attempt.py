@@ -19,7 +19,8 @@ from ._drivers import IDLE
 from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown, record_outcome
 from ._io import GRACE
 from ._protocol import JSON, Statements, is_conflict, is_database_error, is_permanent, rejected_with
-from ._transaction import BaseTransaction, abort_reason, latest, log
+from ._scope import latest
+from ._transaction import BaseTransaction, abort_reason, log
 
 X = TypeVar("X", bound=BaseTransaction)
 
@@ -68,7 +69,7 @@ class Attempt(Generic[X]):
         for (name, branch), sql in zip(self.named.items(), statements, strict=True):
             if not sql.get("dialect"):
                 raise Refused(f"participant {name!r} is not a SQL database; use tx.add for it", tx.txid)
-            branch._sql = Statements(sql, tx.txid)
+            branch._sql, branch._tx = Statements(sql, tx.txid), tx
         tx._enlisted.update(self.named)
         await self._begin_in_order()
         if tx._begin:

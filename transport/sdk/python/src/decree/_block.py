@@ -20,6 +20,7 @@ from ._fastapi_exit import end_before_response
 from ._io import run
 from ._messages import Result, identify, result_of
 from ._protocol import JSON, rejected_with
+from ._scope import refuse_separate
 from ._simulation import SimulatedAsyncClient, SimulatedClient
 from ._transaction import AsyncTransaction, BaseTransaction, Transaction
 
@@ -67,8 +68,9 @@ class BaseBlock(Generic[T, X]):
         self._shape = (*databases, *settings.items())
         self._entered: Attempt[X] | None = None
 
-    async def _resources(self) -> tuple[Mapping[str, Adapter[T]], Cluster]:
-        """Returns the adapters and the client for one attempt."""
+    async def _resources(self, txid: str = "") -> tuple[Mapping[str, Adapter[T]], Cluster]:
+        """Returns the adapters and the client for one attempt. txid is the transaction that it joins."""
+        refuse_separate("a nested block", "name its databases in the outer block, or use join(tx.header, ...)", txid)
         kind = self._client_class
         if simulated := self._adapter._simulation(self._databases):
             adapter, simulation = simulated
@@ -148,7 +150,7 @@ class BaseBlock(Generic[T, X]):
         # The header comes from the network, and the txid becomes part of a URL.
         if not (match := re.fullmatch(r"([0-9a-fA-F-]{36})\.([A-Za-z0-9_-]{16,64})", header)):
             raise Refused(f"the {HEADER} header is missing or does not have the form TXID.SECRET")
-        adapters, client = await self._resources()
+        adapters, client = await self._resources(match[1])
         attempt = Attempt(self._transaction_class(client, match[1], header, match[2]), adapters, [])
         await attempt.start(None, **self._settings)
         return attempt

@@ -8,10 +8,12 @@ from ._errors import Aborted, Rejected, Unavailable, Unknown, record_outcome
 from ._io import AsyncIO, run
 from ._messages import KeyOutcome, ReadResult, Result, identify, result_of
 from ._protocol import JSON
+from ._scope import refuse_separate
 
 
 class _Requests(Cluster):
     async def _submit(self, branches: Mapping[str, Any], key: str | None, timeout: float, attempts: int) -> Result:
+        refuse_separate("a submitted transaction", "add its branches with tx.add")
         body = _request(branches, timeout)
         attempt = 1
         while True:

@@ -110,6 +110,13 @@ def _require_psycopg(connection: Any) -> None:
     require("psycopg", connection, "_num_transactions", "_get_tx_start_command", "lock", "wait")
 
 
+def psycopg_text(cursor: Any, query: Any = None, *_: object) -> str:
+    """Returns the text of a statement, which psycopg also accepts as bytes, a Composable or a template string."""
+    if isinstance(query, str | bytes):
+        return query if isinstance(query, str) else query.decode(errors="replace")
+    return str(query.as_string(cursor)) if hasattr(query, "as_string") else "?".join(getattr(query, "strings", ()))
+
+
 def _send_query(connection: Any, statements: Sequence[str], begin: bool) -> None:
     text = "; ".join(statements)
     sql = text.encode("ascii" if text.isascii() else connection.info.encoding)
@@ -234,9 +241,8 @@ class Asyncpg(AsyncDriver):
             statements = [self.begin_statement(), *statements]
         elif statements[0] in ("COMMIT", "ROLLBACK"):
             self.track(None)
-        # This passes by the guard in decree.asyncpg.
-        protocol = getattr(connection._protocol, "unguarded", connection._protocol)
-        await protocol.query("; ".join(statements), None)
+        query = type(connection._protocol).query  # decree.asyncpg wraps it to screen the application's statements.
+        await getattr(query, "__wrapped__", query)(connection._protocol, "; ".join(statements), None)
 
     async def rollback(self) -> None:
         if self.idle_status() == IDLE:

@@ -2,30 +2,29 @@
 
 Since 0.118, FastAPI resumes such a dependency after the response, so the client would see a success
 for a transaction that then aborts. A block is not given the request, and FastAPI has no way to ask for
-it, so this module looks for it in FastAPI's frames. If it cannot help, it warns. It rejects a block only if
-FastAPI lacks a name that it looks for, because it could then neither help nor know whether to warn.
+it, so this module looks for it in FastAPI's frames. If it cannot help, it raises Refused before the response.
 """
 
 import asyncio
-import re
+import gc
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextvars import Context
 from importlib import import_module
 from itertools import pairwise
 from types import FrameType
 from typing import Any
 
-from ._private import names_by_function, require, unsupported
-from ._transaction import BaseTransaction, log
+from ._private import require
+from ._scope import latest
+from ._transaction import BaseTransaction
 
 ENTER, ENTER_ON_STACK = ("contextlib", "__enter__"), ("contextlib", "enter_async_context")
 TOO_LATE = (
-    "transaction %s is in a FastAPI dependency that ends after the response is sent, so the client can see a success "
+    "the block is in a FastAPI dependency that ends after the response is sent, so the client could see a success "
     'although it aborts; use decree.fastapi.transaction, or Depends(..., scope="function") on FastAPI 0.121 or later'
 )
-# The function of FastAPI that sends a response has these variables and constants.
-SENDER_NAMES = "response_awaited", "response", "scope", "fastapi_inner_astack"
 
 
 def end_before_response(tx: BaseTransaction) -> None:
@@ -34,44 +33,34 @@ def end_before_response(tx: BaseTransaction) -> None:
         return
     frames = list(_callers(sys._getframe(1)))
     for callee, frame in pairwise(frames):
-        module, called = _module(frame), (_module(callee), callee.f_code.co_name)
-        if module == "decree.fastapi":
+        if _module(frame) == "decree.fastapi":
             return
-        if called == ENTER and module.startswith("anyio.") and "trio" not in module:
+        if _name(callee) == ENTER and _module(frame).startswith("anyio.") and "trio" not in _module(frame):
             # A worker thread is running a synchronous dependency, and the request's frames belong to a task.
             import_module("anyio.from_thread").run_sync(_find_request, tx, callee.f_locals["self"])
             return
-        if called == ENTER_ON_STACK and module.startswith("fastapi."):
-            _require_names([frame])
-    _arrange(tx, reversed(frames))
+        if _starts_dependency(frame, callee):
+            _arrange(tx, callee.f_locals["self"], frames)
+            return
+
+
+def current_response() -> Any:
+    """Returns the response that FastAPI is about to send, to a dependency that is ending. It may be None."""
+    frames = (frame for frame in _callers(sys._getframe(1)) if _module(frame) == "fastapi.routing")
+    return next(filter(None, (frame.f_locals.get("response") for frame in frames)), None)
+
+
+def release() -> tuple[int, ...]:
+    """Returns FastAPI's major and minor version."""
+    return tuple(map(int, sys.modules["fastapi"].__version__.split(".")[:2]))
 
 
 def _module(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__"))
 
 
-def _require_names(starters: Iterable[FrameType]) -> None:
-    """Takes the frames that are starting the dependency. One with scope="function" needs no help."""
-    if (name := _missing_name()) and not any(
-        getattr(value, "scope", None) == "function" for frame in starters for value in frame.f_locals.values()
-    ):
-        alternative = 'use decree.fastapi.transaction or Depends(..., scope="function"), '
-        raise unsupported("fastapi", name, alternative)
-
-
-def _missing_name() -> str | None:
-    version = tuple(map(int, re.findall(r"\d+", sys.modules["fastapi"].__version__)[:2]))
-    if version < (0, 118):
-        return None
-    sender_names = SENDER_NAMES + ("fastapi_function_astack",) * (version >= (0, 121))
-    for module, suffix, names in (
-        ("fastapi.routing", "", sender_names),
-        ("fastapi.dependencies.utils", "solve_generator", ("stack",)),
-    ):
-        functions = names_by_function(sys.modules[module]) if module in sys.modules else []
-        if not any(function.endswith(suffix) and found.issuperset(names) for function, found in functions):
-            return f"{suffix or 'a function'} in {module} with the names {', '.join(names)}"
-    return None
+def _name(frame: FrameType) -> tuple[str, str]:
+    return _module(frame), frame.f_code.co_name
 
 
 def _callers(frame: FrameType | None) -> Iterator[FrameType]:
@@ -86,8 +75,8 @@ def _awaited(coroutine: Any) -> Iterator[FrameType]:
         coroutine = coroutine.cr_await
 
 
-def _starts_dependency(frame: FrameType) -> bool:
-    return frame.f_code.co_name.endswith("solve_generator") and _module(frame) == "fastapi.dependencies.utils"
+def _starts_dependency(frame: FrameType, callee: FrameType) -> bool:
+    return _name(callee) == ENTER_ON_STACK and _module(frame).startswith("fastapi.dependencies")
 
 
 def _enters(frame: FrameType, manager: object) -> bool:
@@ -104,45 +93,40 @@ def _enters(frame: FrameType, manager: object) -> bool:
 
 def _find_request(tx: BaseTransaction, manager: object) -> None:
     """Looks for the task that is entering the dependency's context manager."""
-    if _missing_name():
-        frames = (frame for task in asyncio.all_tasks() for frame in _awaited(task.get_coro()))
-        _require_names(f for f in frames if _module(f).startswith("fastapi.") and _enters(f, manager))
-        return
     for task in asyncio.all_tasks():
-        for frame in filter(_starts_dependency, _awaited(task.get_coro())):
-            if _enters(frame, manager):
-                _arrange(tx, _awaited(task.get_coro()))
+        frames = list(_awaited(task.get_coro()))
+        for frame, callee in pairwise(frames):
+            if _starts_dependency(frame, callee) and _enters(callee, manager):
+                # The thread has only a copy of the task's context. Task.get_context needs Python 3.12.
+                next(value for value in gc.get_referents(task) if isinstance(value, Context)).run(latest.set, tx)
+                _arrange(tx, callee.f_locals["self"], frames[::-1])
                 return
-    log.warning(TOO_LATE, tx.txid)
+    tx._refuse(TOO_LATE)
 
 
-def _arrange(tx: BaseTransaction, frames: Iterable[FrameType]) -> None:
-    sender = stack = None
-    for frame in frames:
-        if _module(frame) == "fastapi.routing" and "response_awaited" in frame.f_code.co_varnames:
-            sender = frame
-        elif _starts_dependency(frame):
-            stack = frame.f_locals.get("stack")
-    if not sender or not stack or stack is not (scope := sender.f_locals.get("scope", {})).get("fastapi_inner_astack"):
+def _arrange(tx: BaseTransaction, stack: Any, frames: Sequence[FrameType]) -> None:
+    """Takes the AsyncExitStack that will end the dependency, and the request's frames from the innermost one."""
+    requests = (frame.f_locals.get("request") for frame in frames if _module(frame).startswith("fastapi."))
+    scope = getattr(next(filter(None, requests), None), "scope", {})
+    before_response: Any = scope.get("fastapi_function_astack")
+    if release() < (0, 118) or scope.get("type") == "websocket" or stack is before_response:
         return
-    if not (before_response := scope.get("fastapi_function_astack")):  # FastAPI 0.118 to 0.120
-        log.warning(TOO_LATE, tx.txid)
-        return
+    if not before_response:  # FastAPI 0.118 to 0.120
+        tx._refuse(TOO_LATE)
     require("contextlib", stack, "_exit_callbacks")
     earlier = len(stack._exit_callbacks)
 
     async def end(_kind: object, error: BaseException | None, _trace: object) -> None:
         if error is not None or not tx._open:  # After an exception, FastAPI ends every dependency first.
             return
-        response = sender.f_locals.get("response")
+        response = current_response()
         if getattr(response, "status_code", 0) >= 400:  # It claims no success, so an abort must not replace it.
             return
         background = getattr(response, "background", None)
         # A stream or a background task may still use the block, or a later dependency.
         if not hasattr(response, "body") or getattr(background, "tasks", background):
-            log.warning(TOO_LATE, tx.txid)
-        else:
-            await _unwind(tx, stack, earlier)
+            tx._refuse(TOO_LATE)
+        await _unwind(tx, stack, earlier)
 
     before_response.push_async_exit(end)
     before_response._exit_callbacks.rotate(1)  # Dependencies with scope="function" still end first.

@@ -4,9 +4,10 @@ Python lets code assign to an attribute that no longer has a meaning, so a renam
 does without any error. Each adapter therefore lists the names that it uses, and checks them when a block begins.
 """
 
-from functools import cache
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import wraps
 from importlib import metadata
-from types import CodeType, ModuleType
 from typing import Any
 
 from ._errors import Refused
@@ -20,29 +21,34 @@ def require(package: str, owner: object, *names: str) -> None:
             raise unsupported(package, f"{kind.__name__}.{name}")
 
 
-def unsupported(package: str, name: str, alternative: str = "") -> Refused:
+def wrap_methods(package: str, kind: type, wrap: Callable[[Any], Any], *names: str) -> None:
+    """Replaces each of these methods of the package's class with wrap(method), for all instances and threads."""
+    require(package, kind, *names)
+    for name in names:
+        method = getattr(kind, name)
+        setattr(kind, name, wraps(method)(wrap(method)))
+
+
+@contextmanager
+def overridden(instance: object, **attributes: object) -> Iterator[None]:
+    """Sets attributes of one instance, such as methods, and then restores what the instance itself had."""
+    own = vars(instance)
+    saved = {name: own[name] for name in attributes if name in own}
+    try:
+        own.update(attributes)
+        yield
+    finally:
+        for name in attributes:
+            own.pop(name, None)
+        own.update(saved)
+
+
+def unsupported(package: str, name: str) -> Refused:
     try:
         version = metadata.version(package)
     except metadata.PackageNotFoundError:
         version = "(unknown version)"
     return Refused(
-        f"{package} {version} does not have {name}, which decree relies on; {alternative}upgrade the decree "
+        f"{package} {version} does not have {name}, which decree relies on; upgrade the decree "
         f"package, or install a version of {package} that decree's manual lists"
     )
-
-
-@cache
-def names_by_function(module: ModuleType) -> list[tuple[str, set[object]]]:
-    """Returns the name of each function in the module, with its local variables and constants.
-
-    It reads the module's own code, because a tracing library may have replaced the functions with wrappers.
-    """
-    loader: Any = module.__spec__ and module.__spec__.loader
-    code = loader.get_code(module.__name__) if hasattr(loader, "get_code") else None
-    pending = [code] if code else [getattr(value, "__code__", None) for value in vars(module).values()]
-    found: list[tuple[str, set[object]]] = []
-    while pending:
-        if isinstance(code := pending.pop(), CodeType):
-            found.append((code.co_name, {*code.co_varnames, *code.co_cellvars, *code.co_freevars, *code.co_consts}))
-            pending += code.co_consts
-    return found

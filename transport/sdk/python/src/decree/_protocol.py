@@ -188,20 +188,33 @@ def ends_transaction(sql: str, postgres: bool) -> bool:
     return any(_ENDS.findall(";" + sql))
 
 
-_READ = re.compile(r"[\s(]*(?:select|with|values|table|show|explain|set|savepoint|release|rollback)\b", re.IGNORECASE)
-_CHANGES_ROWS = re.compile(r"\s*(?:/\*.*?\*/\s*)?(?:insert|update|delete|replace)\b", re.IGNORECASE | re.DOTALL)
-_WRITE = re.compile(r"(?<!\.)\b(?:into|delete|update)\b|;\s*\S", re.IGNORECASE)
+_MYSQL_QUOTED = re.compile(rf"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|`[^`]*`|{_MYSQL_COMMENT.pattern}""", re.DOTALL)
+_READ = re.compile(
+    r"[\s(]*(?:$|(?:select|with|values|table|show|describe|desc|explain|declare|fetch|move|close|copy\b.*\bto\s+stdout"
+    r"|set|reset|use|pragma|begin|start|savepoint|release|rollback|commit|end|deallocate|discard|(?:un)?listen)\b)",
+    re.DOTALL,
+)
+# A statement that starts like a read can contain a write. The group is empty for a row lock.
+_INNER_WRITE = re.compile(r"\bfor\s+(?:no\s+key\s+)?update\b|(?<!\.)\b(into(?!\s*@)|delete|update)\b")
 
 
-def changes_rows(sql: object) -> bool:
-    """Reports whether a statement is plainly a write. Unlike may_write, it is false when in doubt."""
-    return isinstance(sql, str) and bool(_CHANGES_ROWS.match(sql))
-
-
-def may_write(sql: str) -> bool:
-    """Reports whether a statement's text could change or lock rows. It cannot see what a function does."""
+def is_write(sql: str, postgres: bool) -> bool:
+    """Reports whether the text has anything but known reads. It cannot see what a function does."""
     lower = sql.lower()
-    if _READ.match(sql) and not any(word in lower for word in ("into", "delete", "update", ";")):  # the usual query
+    if _READ.match(lower) and not any(word in lower for word in ("into", "delete", "update", ";")):  # the usual query
         return False
-    sql = " ".join(_without_quoted(sql))  # MySQL may see the end of a quote or comment where PostgreSQL does not.
-    return not _READ.match(sql) or bool(_WRITE.search(sql))
+    code = (" ".join(_without_quoted(sql)) if postgres else _MYSQL_QUOTED.sub(" ", sql)).lower()
+    return not all(map(_READ.match, code.split(";"))) or any(_INNER_WRITE.findall(code))
+
+
+_BEFORE_PARENTHESIS = re.compile(r"""(\w+)["`]?\s*\(""")
+# These are keywords, types and common functions. Any other function could write, lock or change a setting.
+_HARMLESS = re.compile(
+    "all|and|any|as|by|cast|char|coalesce|count|else|exists|from|in|join|lateral|lower|max|min|not|now|numeric|on|or"
+    "|over|select|sum|then|trim|union|upper|using|varchar|when|where",
+    re.IGNORECASE,
+)
+
+
+def calls_function(sql: str) -> bool:
+    return not all(map(_HARMLESS.fullmatch, _BEFORE_PARENTHESIS.findall(sql)))

@@ -31,11 +31,11 @@ class Simulation:
         self._ended: dict[str, JSON] = {}
 
     def __enter__(self) -> "Simulation":
-        self._previous, Simulation.active = Simulation.active, self
+        self._previous, type(self).active = type(self).active, self
         return self
 
     def __exit__(self, *_: object) -> None:
-        Simulation.active = self._previous
+        type(self).active = self._previous
 
 
 class SQLAlchemySimulation(Simulation):
@@ -43,13 +43,6 @@ class SQLAlchemySimulation(Simulation):
 
     active: ClassVar[Simulation | None] = None
     _module = "decree.sqlalchemy"
-
-    def __enter__(self) -> Simulation:
-        self._previous, SQLAlchemySimulation.active = SQLAlchemySimulation.active, self
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        SQLAlchemySimulation.active = self._previous
 
 
 class IdleDriver(Driver):

@@ -1,7 +1,7 @@
 """Finds the Session and the engine that the application means for each participant."""
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
@@ -10,7 +10,7 @@ from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction
 
 from ._errors import Refused
-from ._private import require
+from ._private import overridden, require
 from ._simulation import SQLAlchemySimulation
 
 Bind = Engine | Connection
@@ -58,7 +58,7 @@ def _session(given: Any, asynchronous: bool) -> Session:
             f"expected {'an AsyncSession' if asynchronous else 'a Session'}, not {type(scoped).__name__}; "
             "transaction and join take a Session, and async_transaction and async_join an AsyncSession"
         )
-    require("SQLAlchemy", session, "_flushing", "_is_clean", "_trans_context_manager")
+    require("SQLAlchemy", session, "_flushing", "_is_clean", "_trans_context_manager", "_autoflush")
     require("SQLAlchemy", SessionTransaction, "_state", "_prepare_impl", "_connection_for_bind")
     require("SQLAlchemy", SessionTransaction, "_raise_for_prerequisite_state")
     require("SQLAlchemy", Connection, "_is_autocommit_isolation", "_handle_dbapi_exception")
@@ -72,31 +72,20 @@ def connections_of(transaction: Any) -> dict[Bind, tuple[Connection, Any, bool, 
     return connections
 
 
-@contextmanager
-def joining_with_savepoint(session: Session) -> Iterator[None]:
+def joining_with_savepoint(session: Session) -> AbstractContextManager[None]:
     """Makes the session begin with a savepoint on a connection that is in a transaction."""
     require("SQLAlchemy", session, "join_transaction_mode")
     # SQLAlchemy 2.1 would apply the session's execution options again, and an isolation level cannot be set now.
-    changes = {"join_transaction_mode": "create_savepoint", "execution_options": {}}
-    saved = {name: getattr(session, name) for name in changes if hasattr(session, name)}
-    vars(session).update({name: changes[name] for name in saved})
-    try:
-        yield
-    finally:
-        vars(session).update(saved)
+    return overridden(session, join_transaction_mode="create_savepoint", execution_options={})
 
 
 def _primary(name: str, session: Session) -> Bind:
     try:
-        return primary(session)
+        with routing_as_a_write(session):  # The branch's first statement verifies the database.
+            return session.get_bind(clause=_A_WRITE)
     except (UnboundExecutionError, AttributeError) as error:  # A custom get_bind may need a mapper.
         raise Refused(f"the session has no default engine; write {name}=(session, engine)") from error
 
 
-def primary(session: Session) -> Bind:
-    """Returns the engine to which the session sends writes. The branch's first statement verifies the database."""
-    flushing, session._flushing = session._flushing, True  # SQLAlchemy's recipe for routing looks at this.
-    try:
-        return session.get_bind(clause=_A_WRITE)
-    finally:
-        session._flushing = flushing
+def routing_as_a_write(session: Session) -> AbstractContextManager[None]:
+    return overridden(session, _flushing=True)  # SQLAlchemy's recipe for routing looks at this.

@@ -7,22 +7,28 @@ meaning. When the block ends, it discards the session's last transaction, as clo
 
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from functools import cache, partial
+from functools import partial
 from typing import Any, NoReturn
 
 from sqlalchemy import Connection, Transaction
-from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.exc import DBAPIError, InvalidRequestError
 from sqlalchemy.orm import InstanceState, Session, make_transient
 
 from ._errors import Refused
-from ._protocol import may_write
+from ._protocol import calls_function, is_write
 from ._sqlalchemy_binds import Bind, joining_with_savepoint
 from ._sqlalchemy_events import collection_of
 from ._sqlalchemy_work import SessionWork
 from ._transaction import log
 
-COMMIT_EARLIER = "commit in the endpoint, or leave out committed_only so that the block commits the session"
+COMMIT_EARLIER = "commit in the endpoint, or pass committed_only=False so that the block commits the session"
 IN_BEGIN = f"a dependency's `with session.begin()` would commit after the block has ended; {COMMIT_EARLIER}"
+UNCOMMITTED = (
+    "the request has changes that it did not commit, and {}; call session.commit(), or give decree's dependency "
+    "committed_only=False to save such changes, or committed_only=True to discard them"
+)
+# On PostgreSQL, an open savepoint has a transaction ID of its own once it has changed or locked a row.
+SAVEPOINT_HAS_WRITTEN = "SELECT count(*) > 1 FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'"
 
 
 class _HeldBack:
@@ -44,6 +50,8 @@ class _HeldBack:
 class CommittedWork(SessionWork):
     # Whether the session's current transaction may have written. After the block, that is the discarded one.
     written = False
+    # The response's status, if the application has not chosen whether uncommitted changes are saved.
+    status: int | None = None
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
@@ -53,14 +61,16 @@ class CommittedWork(SessionWork):
         self.taken = ExitStack()
         # The objects that the session has inserted, which an abort makes transient again.
         self.inserted: list[InstanceState[Any]] = []
+        # The connections on which the session's current transaction has called a function that may write.
+        self.called: set[Connection] = set()
 
     def open(self) -> None:
         if self.opened:
             return
         self.opened, session = True, self.session
         vars(session)["_decree_block"] = True
-        self.listen(session, "after_transaction_create", self.after_transaction_create)
-        self.listen(session, "after_begin", self.after_begin)
+        self.watch_session()
+        self.listen(session, "after_rollback", self.after_rollback)
         self.listen(session, "pending_to_persistent", lambda _, state: self.inserted.append(state))
         dispatch: Any = session.dispatch
         dispatch.after_commit = _HeldBack(collection_of(session, "after_commit"), self.note_commit)
@@ -86,10 +96,14 @@ class CommittedWork(SessionWork):
         return connection
 
     def after_transaction_create(self, _session: Session, transaction: Any) -> None:
+        transaction._decree_written_before = self.written
         if self.opened and not transaction.parent:
             if not self.flushed:
-                self.written = False
+                self.written, self.called = False, set()
             transaction._connection_for_bind = partial(self.connection_for_bind, transaction._connection_for_bind)
+
+    def after_rollback(self, session: Session) -> None:
+        self.written = getattr(session.get_nested_transaction(), "_decree_written_before", False)
 
     def connection_for_bind(self, original: Callable[..., Connection], bind: Bind, options: Any) -> Connection:
         if not self.opened or not self.holds(bind):
@@ -97,12 +111,11 @@ class CommittedWork(SessionWork):
         with joining_with_savepoint(self.session):
             return original(self.connections[bind], options)
 
-    def note_statement(self, _connection: Connection, _cursor: Any, sql: str, parameters: Any, *_: Any) -> Any:
-        self.written = self.written or (not self.flushed and may_write(sql))
+    def note_statement(self, connection: Connection, _cursor: Any, sql: str, parameters: Any, *_: Any) -> Any:
+        self.written = self.written or (not self.flushed and is_write(sql, connection.dialect.name != "mysql"))
+        if connection.dialect.name == "postgresql" and not self.written and calls_function(sql):
+            self.called.add(connection)
         return sql, parameters
-
-    def note_commit(self) -> None:
-        self.has_committed = True
 
     def stop_listening(self) -> None:
         super().stop_listening()
@@ -116,8 +129,22 @@ class CommittedWork(SessionWork):
             self.adapters[0].refuse(IN_BEGIN)
         if not self.flushed:
             self.flushed, self.written = True, self.written and self.session.in_transaction()
+            if self.status is not None:
+                self.check_uncommitted(self.status)
         self.discard()
         return False
+
+    def check_uncommitted(self, status: int) -> None:
+        """Lets the block discard changes only if nothing else suggests that they were saved."""
+        session, tx = self.session, self.adapters[0]._tx
+        self.written |= bool(session.new or session.deleted or any(map(session.is_modified, session.dirty)))
+        for connection in list(self.called) if session.in_transaction() and not self.simulated else ():
+            with suppress(DBAPIError):  # After an error, the transaction has nothing to commit.
+                self.written = self.written or bool(connection.exec_driver_sql(SAVEPOINT_HAS_WRITTEN).scalar())
+        if self.written and status < 400:
+            tx._refuse(UNCOMMITTED.format("its response reports a success"))
+        if self.written and (tx._may_have_prepared or tx._enlisted - tx._branches.keys()):
+            tx._refuse(UNCOMMITTED.format("its other branches would commit without them unless you call tx.abort()"))
 
     def discard(self) -> None:
         """Rolls back to the last commit. Unlike Session.rollback, it leaves the objects readable."""
@@ -160,21 +187,9 @@ class CommittedWork(SessionWork):
             log.warning("transaction %s: ignoring an error in the final, empty COMMIT: %r", txid, error)
         if self.has_committed:
             session.dispatch.after_commit(session)
-        if self.written or not session._is_clean():
-            # The application believes that its transaction is still open, and may yet commit it.
-            last = session.get_transaction() or session.begin()
-            vars(last)["commit"] = _refuse_late_commit if self.written else partial(_commit_alone, last.commit)
+        if self.written:  # The application believes that its transaction is still open, and may yet commit it.
+            vars(session.get_transaction() or session.begin())["commit"] = _refuse_late_commit
 
 
 def _refuse_late_commit(**_: object) -> NoReturn:
     raise Refused(f"the block has ended and has discarded the writes that this would commit; {COMMIT_EARLIER}")
-
-
-def _commit_alone(commit: Callable[..., None], **options: object) -> None:
-    _warn_of_late_commit()
-    commit(**options)
-
-
-@cache
-def _warn_of_late_commit() -> None:
-    log.warning("a request's changes are committed after its block, so they are not atomic; %s", COMMIT_EARLIER)

@@ -3,46 +3,30 @@
 The session took its connection out of order, so it should give it back. That is harmless only if the
 transaction has done nothing but read. A database cannot report that: PostgreSQL does not list a custom
 setting such as a tenant, and MySQL shows writes only to privileged users. So the statements are recorded.
-
-The same listener notices a session of the request that was not handed over, and so commits alone.
 """
 
 import re
 import warnings
 import weakref
 from collections.abc import Mapping
-from contextvars import ContextVar
-from functools import partial
 from typing import Any
 
 from sqlalchemy import Connection, event, inspect
 from sqlalchemy.orm import Session
 
 from ._errors import Refused
-from ._protocol import may_write
+from ._protocol import calls_function, is_write
 from ._simulation import SQLAlchemySimulation
 from ._sqlalchemy_binds import Bind, connections_of
 from ._sqlalchemy_committed import IN_BEGIN
 from ._sqlalchemy_events import listeners_of
-from ._sqlalchemy_warnings import warn_of_other_session as _warn_of_other_session
-from ._transaction import BaseTransaction
 
 # A transaction with more distinct statements is assumed to have done more than read.
 MAX_RECORDED = 100
 BEGIN_FIRST = "list decree's dependency before the ones that use the session"
 
 _SELECT = re.compile(r"\s*(?:select|with)\b", re.IGNORECASE)
-_LOCKS_OR_ASSIGNS = re.compile(r"\b(?:for|key|in)\s+share\b|:=", re.IGNORECASE)
-_BEFORE_PARENTHESIS = re.compile(r"""(\w+)["`]?\s*\(""")
-# These are keywords, types and common functions. Any other function could write, lock or change a setting.
-_HARMLESS = re.compile(
-    "all|and|any|as|by|cast|char|coalesce|count|else|exists|from|in|join|lateral|lower|max|min|not|now|numeric|on|or"
-    "|over|select|sum|then|trim|union|upper|using|varchar|when|where",
-    re.IGNORECASE,
-)
-
-# The request's transaction, and the names of its participants by engine.
-_request: ContextVar[tuple[BaseTransaction, dict[Bind, str]]] = ContextVar("decree_request")
+_LOCKS_OR_ASSIGNS = re.compile(r"\b(?:for|key|in)\s+(?:share|update)\b|\binto\b|:=|;\s*\S", re.IGNORECASE)
 
 
 def record_statements() -> None:
@@ -67,25 +51,12 @@ def _after_begin(_session: Session, transaction: Any, connection: Connection) ->
         return sql, parameters
 
     listeners_of(connection, "before_cursor_execute").append(record)
-    listeners_of(connection, "commit").append(partial(_before_other_commit, statements))
-
-
-def watch_other_sessions(tx: BaseTransaction, participants: Mapping[str, tuple[Session, Bind]]) -> None:
-    _request.set((tx, {bind: name for name, (_, bind) in participants.items()}))
-
-
-def _before_other_commit(statements: set[str], connection: Connection) -> None:
-    if not (request := _request.get(None)):
-        return
-    tx, names = request
-    if tx._open and connection.engine in names and any(map(may_write, statements)):
-        _warn_of_other_session(names[connection.engine])
 
 
 def _is_plain_read(sql: str) -> bool:
-    if not _SELECT.match(sql) or may_write(sql) or _LOCKS_OR_ASSIGNS.search(sql):
-        return False
-    return all(map(_HARMLESS.fullmatch, _BEFORE_PARENTHESIS.findall(sql)))
+    return bool(_SELECT.match(sql)) and not (
+        is_write(sql, True) or _LOCKS_OR_ASSIGNS.search(sql) or calls_function(sql)
+    )
 
 
 def _has_only_read(transaction: Any, connection: Connection) -> bool:
@@ -99,10 +70,12 @@ def _detects_conflicts(connection: Connection) -> bool:
     return connection.dialect.name == "postgresql" and "COMMITTED" not in str(level).upper()
 
 
-def hand_over(participants: Mapping[str, tuple[Session, Bind]], isolated: bool, committed_only: bool) -> set[Session]:
+def hand_over(
+    participants: Mapping[str, tuple[Session, Bind]], isolated: bool, committed_only: set[Session]
+) -> set[Session]:
     """Ends the transactions that have only read. It returns the sessions that have work for the block to continue.
 
-    isolated is true if the block sets an isolation level.
+    isolated is true if the block sets an isolation level. committed_only has the sessions with that setting.
     """
     continued = set()
     for session, name in {session: name for name, (session, _) in participants.items()}.items():
@@ -112,7 +85,7 @@ def hand_over(participants: Mapping[str, tuple[Session, Bind]], isolated: bool, 
         in_block = hasattr(transaction, "_decree_block") or hasattr(session, "_decree_block")
         if in_block or session.in_nested_transaction() or not transaction.is_active:
             raise Refused(f"participant {name!r}: the session is in another block, a savepoint or a failed transaction")
-        if committed_only and session._trans_context_manager:
+        if session in committed_only and session._trans_context_manager:
             raise Refused(f"participant {name!r}: {IN_BEGIN}")
         keep = False
         for connection, *_ in set(connections_of(transaction).values()):
@@ -128,11 +101,11 @@ def hand_over(participants: Mapping[str, tuple[Session, Bind]], isolated: bool, 
                     f"participant {name!r}: the session may have written to {connection.engine.url!r}, which a block "
                     f"can continue only in a participant on PostgreSQL, and without isolation; {BEGIN_FIRST}"
                 )
-        if keep and committed_only:
+        if keep and session in committed_only:
             if not SQLAlchemySimulation.active:  # No savepoint precedes that work, so it could not be discarded.
                 raise Refused(
-                    f"participant {name!r}: with committed_only, a block cannot continue the session's transaction; "
-                    f"{BEGIN_FIRST}, and change settings in an after_begin listener"
+                    f"participant {name!r}: the block could not discard the work of the session's open transaction; "
+                    f"{BEGIN_FIRST}, or pass committed_only=False so that the block saves all work"
                 )
             # The test shares the session. An earlier block may have replaced this method of the transaction.
             type(transaction).commit(transaction)

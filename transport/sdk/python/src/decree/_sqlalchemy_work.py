@@ -1,6 +1,8 @@
 """Runs a block in a session's own transaction."""
 
 from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from sqlalchemy import Connection
@@ -10,10 +12,11 @@ from sqlalchemy.orm.session import SessionTransactionOrigin, SessionTransactionS
 
 from ._attempt import MAX_FLUSHES
 from ._errors import Refused
-from ._protocol import may_write
-from ._sqlalchemy_binds import Bind, connections_of, joining_with_savepoint
+from ._private import overridden
+from ._protocol import is_write
+from ._scope import entered
+from ._sqlalchemy_binds import Bind, connections_of, joining_with_savepoint, routing_as_a_write
 from ._sqlalchemy_events import listeners_of
-from ._sqlalchemy_warnings import reads_from_replica, warn_of_replica
 from ._transaction import log
 
 if TYPE_CHECKING:
@@ -39,8 +42,8 @@ class SessionWork:
         self.session = session
         self.adapters: list[_Adapter[Any]] = []
         self.listeners: list[tuple[Any, Callable[..., Any]]] = []
-        # The session's own attribute "commit", if the application has set one.
-        self.own_commit = vars(session).get("commit")
+        # It restores the session's methods.
+        self.replaced = ExitStack()
 
     def check(self, bind: Bind) -> None:
         session, transaction = self.session, self.session.get_transaction()
@@ -61,12 +64,42 @@ class SessionWork:
         self.block = (self.continues and session.get_transaction()) or session.begin()
         self.block._decree_block = True
         self.listen(session, "before_commit", self.refuse_session_commit)
-        self.listen(session, "after_transaction_create", self.after_transaction_create)
-        self.listen(session, "after_begin", self.after_begin)
+        self.watch_session()
         for connection, *_ in set(connections_of(self.block).values()):
             self.after_begin(session, self.block, connection)
         if self.flushes_on_commit:
-            vars(session)["commit"] = self.flush_instead_of_commit
+            self.replace("commit", self.flush_instead_of_commit)
+
+    def watch_session(self) -> None:
+        self.listen(self.session, "after_transaction_create", self.after_transaction_create)
+        self.listen(self.session, "after_begin", self.after_begin)
+        self.listen(self.session, "before_attach", self.before_attach)
+        self.replace("_autoflush", partial(self.autoflush, self.session._autoflush))
+
+    def before_attach(self, *_: Any) -> None:
+        if self.adapters[0]._tx._branches and self.adapters[0]._is_suspended():
+            self.adapters[0]._refuse_outside()
+
+    def autoflush(self, original: Callable[[], None]) -> None:
+        """A read in outside_transaction can flush the block's earlier changes, which still belong to the block."""
+        if not self.adapters[0]._is_suspended():
+            return original()
+        with entered(self.adapters[0]._tx):
+            return original()
+
+    def note_commit(self) -> None:
+        if not self.has_committed:
+            self.has_committed = True
+            self.replace("get_bind", partial(self.get_bind_after_commit, self.session.get_bind))
+
+    def get_bind_after_commit(self, original: Callable[..., Bind], *args: Any, **options: Any) -> Bind:
+        """Reads where the session writes, because no replica can have the committed rows before the block ends."""
+        with routing_as_a_write(self.session):
+            bind = original(*args, **options)
+        return bind if any(bind is adapter.bind for adapter in self.adapters) else original(*args, **options)
+
+    def replace(self, name: str, method: Callable[..., Any]) -> None:
+        self.replaced.enter_context(overridden(self.session, **{name: method}))
 
     def holds(self, bind: Bind) -> bool:
         return bind in connections_of(self.block)
@@ -87,10 +120,7 @@ class SessionWork:
             if listener in listeners:
                 listeners.remove(listener)
         self.listeners.clear()
-        if vars(self.session).get("commit") == self.flush_instead_of_commit:
-            del vars(self.session)["commit"]
-            if self.own_commit:
-                vars(self.session)["commit"] = self.own_commit
+        self.replaced.close()
 
     def flush_instead_of_commit(self) -> None:
         """Leaves the session's objects as Session.commit would, and the transaction open."""
@@ -108,7 +138,7 @@ class SessionWork:
                 break
         else:
             self.adapters[0].refuse(f"the session still has changes after {MAX_FLUSHES} flushes; check its listeners")
-        self.has_committed = True
+        self.note_commit()
         if session.expire_on_commit:
             session.expire_all()
 
@@ -138,13 +168,12 @@ class SessionWork:
             self.listen(connection, "before_cursor_execute", self.refuse_write)
 
     def refuse_write(self, connection: Connection, _cursor: Any, sql: str, parameters: Any, *_: Any) -> Any:
-        if may_write(sql):
+        if is_write(sql, connection.dialect.name != "mysql"):
             self.adapters[0].refuse(
-                f"the session sent a write or a row lock to {connection.engine.url!r}, which is not part of the "
-                "transaction; route it to a participant's engine, or add that engine as participant=(session, engine)"
+                f"the session sent a write to {connection.engine.url!r}, which is not part of the transaction; "
+                "route it to a participant's engine, add that engine as participant=(session, engine), or use "
+                "another session in `with decree.outside_transaction():`"
             )
-        if self.has_committed and reads_from_replica(self.session, [adapter.bind for adapter in self.adapters]):
-            warn_of_replica()
         return sql, parameters
 
     def flush(self) -> bool:

@@ -2,9 +2,8 @@
 
 import logging
 import os
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from contextvars import ContextVar
 from copy import copy
 from typing import Any, NoReturn
 
@@ -14,6 +13,7 @@ from ._errors import Aborted, Damaged, Refused, Rejected, Unavailable, Unknown
 from ._io import GRACE, run
 from ._messages import Encoded, Result, encode, result_of
 from ._protocol import JSON, rejected_with
+from ._scope import Scope, innermost
 
 log = logging.getLogger("decree")
 
@@ -21,7 +21,7 @@ log = logging.getLogger("decree")
 MAX_REASON = 512
 
 
-class BaseTransaction:
+class BaseTransaction(Scope):
     """What Transaction and AsyncTransaction have in common."""
 
     def __init__(self, client: Cluster, txid: str, header: str, secret: str | None = None) -> None:
@@ -37,21 +37,15 @@ class BaseTransaction:
         self._commit_request: JSON = {}
         self._hooks: list[Callable[[], object]] = []
         self._enlisted: set[str] = set()
-        self._failure: BaseException | None = None
         self._requested_abort: Aborted | None = None
         self._refused_call: Rejected | None = None
-        self._open = True
         # Whether the block has prepared a branch early, or has read the header with which another service can.
         self._may_have_prepared = False
         # decree's report of the abort, once there is one.
         self._confirmed: Aborted | None = None
         # How many calls of add and prepare have not been awaited to their end.
         self._unfinished = 0
-        # Whether an asynchronous block has failed. The tasks that it started may still be running.
-        self._abandoned = False
-        self._outer = _innermost()
-        # The block's adapters by participant, while it is open.
-        self._branches: Mapping[str, object] = {}
+        self._outer = innermost()
 
     @property
     def header(self) -> str:
@@ -264,37 +258,9 @@ class AsyncTransaction(BaseTransaction):
             self._unfinished -= 1
 
 
-# This is never reset, because a framework may enter and leave a block in different contexts. A task
-# inherits it from the block that started the task.
-latest: ContextVar[BaseTransaction | None] = ContextVar("decree_transaction", default=None)
-
-
-def _innermost() -> BaseTransaction | None:
-    tx = latest.get()
-    while tx and not tx._open:
-        tx = tx._outer
-    return tx
-
-
-def open_branches() -> list[tuple[str, object]]:
-    """Returns the participant and the adapter of each branch, in all blocks that enclose the running code."""
-    branches: list[tuple[str, object]] = []
-    tx = _innermost()
-    while tx:
-        branches += tx._branches.items()
-        tx = tx._outer
-    return branches
-
-
-def refuse_late_task() -> None:
-    """Stops a task that has outlived its failed block, as the others in asyncio.gather do when one fails."""
-    if (tx := latest.get()) and tx._abandoned:
-        raise Refused(f"this task was started in the block of transaction {tx.txid}, which has failed", tx.txid)
-
-
 def current() -> Transaction:
     """Returns the transaction of the innermost block, for code that is not given it, such as a decorated function."""
-    if not isinstance(tx := _innermost(), Transaction):
+    if not isinstance(tx := innermost(), Transaction):
         raise Refused("there is no current transaction; call this inside a synchronous block")
     return tx
 

@@ -3,14 +3,15 @@
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, Generic, TypeVar
 
-from . import _protocol
 from ._adapter import Adapter
 from ._block import AsyncBlock, Block
 from ._client import AsyncClient, Client
 from ._drivers import driver_for
+from ._protocol import settings
+from ._scope import check_write
 from ._transaction import AsyncTransaction, Transaction
 
-__all__ = ["Adapter", "AsyncStack", "Stack", "driver_for"]
+__all__ = ["Adapter", "AsyncStack", "Stack", "check_write", "driver_for"]
 
 T = TypeVar("T")
 
@@ -18,16 +19,6 @@ T = TypeVar("T")
 class _Stack(Generic[T]):
     def __init__(self, adapter: type[Adapter[T]]) -> None:
         self._adapter = adapter
-
-    def _settings(self, databases: dict[str, T], **values: Any) -> dict[str, str]:
-        """Returns the fields for isolation and lock_timeout.
-
-        These are also valid names for participants, so it adds a value that is a database to databases instead.
-        """
-        for name, value in values.items():
-            if value is not None and self._adapter.is_database(value):
-                databases[name], values[name] = value, None
-        return _protocol.settings(**values)
 
 
 class Stack(_Stack[T]):
@@ -41,16 +32,15 @@ class Stack(_Stack[T]):
         *,
         client: Client | None = None,
         timeout: float = 30,
-        isolation: str | T | None = None,
-        lock_timeout: float | T | None = None,
+        isolation: str | None = None,
+        lock_timeout: float | None = None,
         **databases: T,
     ) -> Block[T]:
         """Returns a block that commits in all databases or in none. The other keywords name the participants.
 
         The timeouts are in seconds. isolation is "read committed", "repeatable read" or "serializable".
         """
-        settings = self._settings(databases, isolation=isolation, lock_timeout=lock_timeout)
-        return self._block(self._adapter, databases, client, settings, timeout)
+        return self._block(self._adapter, databases, client, settings(isolation, lock_timeout), timeout)
 
     def join(
         self,
@@ -58,13 +48,12 @@ class Stack(_Stack[T]):
         /,
         *,
         client: Client | None = None,
-        isolation: str | T | None = None,
-        lock_timeout: float | T | None = None,
+        isolation: str | None = None,
+        lock_timeout: float | None = None,
         **databases: T,
     ) -> AbstractContextManager[Transaction]:
         """Returns a block that prepares its work as part of the calling service's transaction."""
-        settings = self._settings(databases, isolation=isolation, lock_timeout=lock_timeout)
-        return self._block(self._adapter, databases, client, settings, header=header or "")
+        return self._block(self._adapter, databases, client, settings(isolation, lock_timeout), header=header or "")
 
 
 class AsyncStack(_Stack[T]):
@@ -76,13 +65,12 @@ class AsyncStack(_Stack[T]):
         *,
         client: AsyncClient | None = None,
         timeout: float = 30,
-        isolation: str | T | None = None,
-        lock_timeout: float | T | None = None,
+        isolation: str | None = None,
+        lock_timeout: float | None = None,
         **databases: T,
     ) -> AsyncBlock[T]:
         """Returns a block for `async with` that commits in all databases or in none. See Stack.transaction."""
-        settings = self._settings(databases, isolation=isolation, lock_timeout=lock_timeout)
-        return AsyncBlock(self._adapter, databases, client, settings, timeout)
+        return AsyncBlock(self._adapter, databases, client, settings(isolation, lock_timeout), timeout)
 
     def join(
         self,
@@ -90,10 +78,9 @@ class AsyncStack(_Stack[T]):
         /,
         *,
         client: AsyncClient | None = None,
-        isolation: str | T | None = None,
-        lock_timeout: float | T | None = None,
+        isolation: str | None = None,
+        lock_timeout: float | None = None,
         **databases: T,
     ) -> AbstractAsyncContextManager[AsyncTransaction]:
         """Returns a block for `async with` that prepares its work as part of the calling service's transaction."""
-        settings = self._settings(databases, isolation=isolation, lock_timeout=lock_timeout)
-        return AsyncBlock(self._adapter, databases, client, settings, header=header or "")
+        return AsyncBlock(self._adapter, databases, client, settings(isolation, lock_timeout), header=header or "")

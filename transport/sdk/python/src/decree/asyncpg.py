@@ -1,39 +1,26 @@
 """Transaction blocks for asyncpg."""
 
-from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from asyncpg import Connection
+from asyncpg.protocol import Protocol
 
+from ._adapter import screening
 from ._drivers import unwrap_asyncpg
 from ._errors import Refused
-from ._private import require
-from ._transaction import refuse_late_task
+from ._private import require, wrap_methods
+from ._scope import refuse_late_task
 from .adapter import Adapter, AsyncStack, driver_for
 
-# Every statement passes through one of these methods of asyncpg's protocol, as its first argument.
-_SENDERS = frozenset(("query", "bind", "bind_execute", "bind_execute_many", "copy_in", "copy_out"))
+
+def _text(_protocol: Protocol, state: Any, *_: object, **_options: object) -> str:
+    return state if isinstance(state, str) else str(state.query)
 
 
-class _Guard:
-    """Stands in for a connection's protocol, so that older prepared statements and cursors are screened too."""
-
-    def __init__(self, protocol: Any, screen: Callable[[object], None]) -> None:
-        self.unguarded, self.screen = protocol, screen
-
-    def __getattr__(self, name: str) -> Any:
-        member = getattr(self.unguarded, name)
-        if name not in _SENDERS:
-            return member
-
-        def send(*args: Any, **options: Any) -> Any:
-            statement = args[0] if args else options.get("state")
-            if not isinstance(statement, str | bytes):
-                require("asyncpg", statement, "query")
-            self.screen(getattr(statement, "query", statement))
-            return member(*args, **options)
-
-        return send
+# Every statement passes through one of these methods, as its first argument.
+_SENDERS = "query", "bind", "bind_execute", "bind_execute_many", "copy_in", "copy_out"
+wrap_methods("asyncpg", Protocol, partial(screening, _text, lambda protocol: protocol), *_SENDERS)
 
 
 class _Adapter(Adapter[Any]):
@@ -51,7 +38,6 @@ class _Adapter(Adapter[Any]):
         if connection.is_closed():
             return
         require("asyncpg", connection, "_top_xact", "_protocol")
-        require("asyncpg", connection._protocol, *_SENDERS)
         if connection.is_in_transaction() or connection._top_xact:
             raise Refused("the connection is already in a transaction; end that one first, or use another connection")
 
@@ -63,24 +49,15 @@ class _Adapter(Adapter[Any]):
         return not self.connection.is_closed()
 
     def guard(self) -> None:
-        self.set_screen(self.screen)
-
-    def set_screen(self, screen: Callable[[object], None] | None) -> None:
-        protocol = getattr(self.connection._protocol, "unguarded", self.connection._protocol)
-        self.connection._protocol = _Guard(protocol, screen) if screen and protocol else protocol
+        self.connection._protocol._decree_screen = self.screen
 
     def release(self, committed: bool) -> None:
         self.connection._top_xact = None
-        self.set_screen(None if committed or self.connection.is_closed() else self.screen_after_failure)
-
-    def screen_after_failure(self, _sql: object) -> None:
-        """Keeps the block's remaining tasks off the connection until other code uses it."""
-        refuse_late_task()
-        self.set_screen(None)
+        if protocol := self.connection._protocol:
+            protocol._decree_screen = None if committed else refuse_late_task
 
     def close(self) -> None:
-        self.connection._top_xact = None
-        self.set_screen(None)
+        self.release(False)
         self.connection.terminate()
 
 

@@ -13,23 +13,23 @@ A block differs from transaction.atomic in these ways, besides those in docs/bui
 """
 
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from copy import copy
-from functools import cache, partial
+from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 from django.db import Error, connections, transaction
-from django.db.backends.signals import connection_created
+from django.db.backends.utils import CursorWrapper
 from django.http.response import HttpResponseBase
 
 from ._block import Block
-from ._drivers import IN_ERROR, UNKNOWN
+from ._drivers import IN_ERROR, UNKNOWN, psycopg_text
 from ._errors import Aborted, Refused
-from ._private import require
-from ._protocol import changes_rows
+from ._private import overridden, require, wrap_methods
+from ._scope import check_write, innermost, outside_transaction
 from ._simulation import IdleDriver, Simulation
-from ._transaction import Transaction, log, open_branches
+from ._transaction import Transaction
 from .adapter import Adapter, Stack, driver_for
 
 __all__ = ["Simulation", "atomic", "join", "simulate"]
@@ -41,11 +41,15 @@ IN_TRANSACTION = (
     "database {!r} is already in a transaction; call decree outside of atomic(). With ATOMIC_REQUESTS, "
     "make the block the view's outermost decorator, or mark the view with non_atomic_requests"
 )
+NOT_NAMED = (
+    "name the alias in the block and write in the block's thread, or defer the write with transaction.on_commit, or "
+    'set "DECREE_OUTSIDE_TRANSACTION": True in its DATABASES entry if it holds a cache, sessions or logs'
+)
 USE_ABORT = "to roll back without an exception, call decree.current().abort() inside the block"
 # The adapter uses these undocumented attributes of a connection.
 _PRIVATE = (
     *("in_atomic_block", "atomic_blocks", "savepoint_ids", "needs_rollback", "closed_in_transaction", "autocommit"),
-    *("run_on_commit", "run_and_clear_commit_hooks", "execute_wrappers", "_commit", "set_autocommit"),
+    *("run_on_commit", "run_and_clear_commit_hooks", "_commit", "set_autocommit"),
     *("ensure_connection", "validate_no_broken_transaction", "wrap_database_errors"),
 )
 
@@ -64,10 +68,6 @@ class _Adapter(Adapter[str]):
         require("Django", self.connection, *_PRIVATE)
 
     @classmethod
-    def is_database(cls, value: object) -> bool:
-        return isinstance(value, str) and value in connections
-
-    @classmethod
     def _simulation(cls, databases: Mapping[str, str]) -> tuple[type[Adapter[str]], Simulation] | None:
         simulation = Simulation.active or _simulation_of_test_case(databases.values())
         return (_SimulatedAdapter, simulation) if simulation else None
@@ -77,7 +77,7 @@ class _Adapter(Adapter[str]):
             try:
                 self.connection.ensure_connection()
             except BaseException:
-                self.disconnect()  # Django would keep a connection whose set-up was interrupted.
+                self.close()  # Django would keep a connection whose set-up was interrupted.
                 raise
         if self.connection.in_atomic_block or not self.connection.autocommit:
             raise Refused(IN_TRANSACTION.format(self.alias))
@@ -89,14 +89,7 @@ class _Adapter(Adapter[str]):
         self.driver = driver_for(self.connection.connection)
 
     def guard(self) -> None:
-        self.connection.execute_wrappers.insert(0, self.wrap)
-        for connection in connections.all(initialized_only=True):
-            if connection is not self.connection:
-                _watch(connection)
-
-    def wrap(self, execute: Callable[..., Any], sql: object, *args: Any) -> Any:
-        self.screen(sql)
-        return execute(sql, *args)
+        self.connection._decree_screen = self.screen
 
     def translate(self, error: Exception) -> None:
         with self.connection.wrap_database_errors:
@@ -134,7 +127,7 @@ class _Adapter(Adapter[str]):
         connection = self.connection
         # A savepoint belongs to an inner atomic() that was never left.
         if not self.driver or connection.closed_in_transaction or connection.savepoint_ids:
-            self.disconnect()
+            self.close()
         connection.run_on_commit, connection.needs_rollback = [], False
         failures: list[BaseException] = []
 
@@ -144,7 +137,7 @@ class _Adapter(Adapter[str]):
                     method(*args)
             except BaseException as error:
                 failures.append(error)
-                self.disconnect()
+                self.close()
 
         def set_autocommit(method: Callable[..., None], *args: object) -> None:
             intercepted.close()
@@ -153,27 +146,25 @@ class _Adapter(Adapter[str]):
                 self.run(self.earlier_hooks)
 
         with ExitStack() as intercepted:
-            intercepted.enter_context(_intercept(connection, "_commit", if_connected))
-            intercepted.enter_context(_intercept(connection, "set_autocommit", set_autocommit))
+            commit, restore = (
+                partial(if_connected, connection._commit),
+                partial(set_autocommit, connection.set_autocommit),
+            )
+            intercepted.enter_context(overridden(connection, _commit=commit, set_autocommit=restore))
             self.leave()
         if failures:
             raise failures[0]
 
     def leave(self) -> None:
         """Passes an exception only after a certain abort, so that caches drop every row that may have changed."""
-        if self.wrap in self.connection.execute_wrappers:
-            self.connection.execute_wrappers.remove(self.wrap)
         block, error = self.block, self._aborted_by
-        self.block = self.driver = None
+        self.block = self.driver = self.connection._decree_screen = None
         if error is None:
             block.__exit__(None, None, None)
         else:
             block.__exit__(type(error), error, error.__traceback__)
 
     def close(self) -> None:
-        self.disconnect()
-
-    def disconnect(self) -> None:
         """Makes Django connect again for the next statement, which resets the rest of its state."""
         connection = self.connection
         connection.in_atomic_block = connection.needs_rollback = False
@@ -191,48 +182,25 @@ class _Adapter(Adapter[str]):
             self.connection.run_and_clear_commit_hooks()
 
 
-def _watch(connection: Any) -> None:
-    """Makes the connection report a write that it commits alone during a block."""
-    if _check_write not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _check_write)  # Django's execute_wrapper removes the last one.
+def _screened(method: Callable[..., Any]) -> Callable[..., Any]:
+    def execute(cursor: Any, *args: Any, **options: Any) -> Any:
+        connection = cursor.db
+        if (screen := getattr(connection, "_decree_screen", None)) or innermost():
+            sql = psycopg_text(cursor.cursor, args[0]) if args else "CALL"
+            if screen:
+                screen(sql)
+            elif connection.settings_dict.get("DECREE_OUTSIDE_TRANSACTION"):
+                with outside_transaction():  # decree.psycopg may see the statement too.
+                    return method(cursor, *args, **options)
+            else:
+                check_write(connection, sql, connection.vendor != "mysql", connection.alias, NOT_NAMED)
+        return method(cursor, *args, **options)
+
+    return execute
 
 
-def _watch_new_connection(connection: Any, **_: object) -> None:
-    if open_branches():
-        _watch(connection)
-
-
-connection_created.connect(_watch_new_connection)
-
-
-def _check_write(execute: Callable[..., Any], sql: object, params: Any, many: bool, context: Any) -> Any:
-    held = [branch.connection for _, branch in open_branches() if isinstance(branch, _Adapter)]
-    if held and context["connection"] not in held and changes_rows(sql):
-        _warn_of_other_alias(context["connection"].alias)
-    return execute(sql, params, many, context)
-
-
-@cache  # The write may be deliberate, as for an audit log, so one warning is enough.
-def _warn_of_other_alias(alias: str) -> None:
-    log.warning(
-        "a block has written to database %r, which it does not name, so an abort will not undo that; "
-        "add the alias to the block, or check your DATABASE_ROUTERS",
-        alias,
-        stack_info=True,
-    )
-
-
-@contextmanager
-def _intercept(connection: Any, name: str, wrapper: Callable[..., None]) -> Iterator[None]:
-    """Turns the calls of one connection's method into wrapper(method, *args)."""
-    patched = vars(connection).get(name)
-    try:
-        setattr(connection, name, partial(wrapper, getattr(connection, name)))
-        yield
-    finally:
-        vars(connection).pop(name, None)
-        if patched:
-            setattr(connection, name, patched)
+# An execute wrapper could not be added to the connections that other threads already have.
+wrap_methods("Django", CursorWrapper, _screened, "_execute", "_executemany", "callproc")
 
 
 class _SimulatedAdapter(_Adapter):
@@ -245,7 +213,7 @@ class _SimulatedAdapter(_Adapter):
     def open(self) -> None:
         block = transaction.atomic(self.alias, durable=True)
         block.__enter__()
-        self.block, self.driver = block, IdleDriver(None)
+        self.block, self.driver = block, IdleDriver(self.connection.connection)
         self.earlier_hooks = list(self.connection.run_on_commit)
 
     def flush(self) -> bool:

@@ -6,24 +6,21 @@ or of a failed commit goes to your exception handlers, even if the endpoint has 
 0.121, the code after another dependency's `yield` runs after the block, unless that dependency comes later and has
 scope="function".
 
-With committed_only=True, each transaction of a session is a savepoint, so the block saves only what the code has
-committed. Locks and SET LOCAL last until the block ends, where deferred constraints are checked and `after_commit`
-listeners run once. Such a block raises Refused where it would otherwise continue an earlier transaction.
+Unless committed_only is False, each transaction of a session is a savepoint. Locks and SET LOCAL last until the block
+ends, where deferred constraints are checked and `after_commit` listeners run once.
 
 FastAPI runs the route's `dependencies` first, and then the parameters from left to right. If an earlier dependency
 has used a session, that session is already in a transaction:
 
 - If it has only read, its connection returns to the pool. The objects stay loaded, and their unflushed changes
   become part of the block. With `isolation`, their columns are read again.
-- If it has written, locked a row, changed a setting or called an uncommon SQL function, the block continues that
-  transaction on PostgreSQL. On MySQL, or with `isolation`, it raises Refused.
+- If it has written, locked a row, changed a setting or called an uncommon SQL function, or is above read committed on
+  PostgreSQL, the block raises Refused. With committed_only=False, on PostgreSQL and without `isolation`, it continues
+  that transaction instead. If its connection is out of order, you get a `RuntimeWarning`, because requests can wait
+  for each other on full pools.
 
 The dependency judges this from the SQL text. If a view or a policy calls a function that writes, list the
 dependency first, or that write is rolled back.
-
-The block also continues a PostgreSQL transaction whose engine has a level above read committed. A continued
-transaction keeps its connection. If that is out of order, you get a `RuntimeWarning`, because requests can wait for
-each other on full pools. List the dependency first to avoid that.
 
 Also list it first if synchronous endpoints get more concurrent requests than you have threads and connections
 together. The block waits for connections outside FastAPI's thread pool. Your own dependency waits inside it, and
@@ -47,13 +44,16 @@ from fastapi.requests import HTTPConnection
 from sqlalchemy.util import ThreadLocalRegistry, greenlet_spawn
 
 from . import sqlalchemy
+from ._block import Block
 from ._client import AsyncClient, Client
 from ._errors import Refused, record_outcome
+from ._fastapi_exit import current_response, release
 from ._io import AsyncIO
 from ._protocol import settings
+from ._scope import latest
 from ._sqlalchemy_binds import FlushOnCommit, resolve
-from ._sqlalchemy_handover import hand_over, holds_connection, read_again, record_statements, watch_other_sessions
-from ._transaction import AsyncTransaction, Transaction, latest
+from ._sqlalchemy_handover import hand_over, holds_connection, read_again, record_statements
+from ._transaction import AsyncTransaction, Transaction
 
 __all__ = ["async_transaction", "transaction"]
 
@@ -77,13 +77,12 @@ def transaction(
     Annotated type that has it. Give a pair of that and an engine if the session has several engines.
     An exception aborts the block.
 
-    With the keyword committed_only=True, the block saves what session.commit() would have saved, and nothing else.
-    Without it, the block saves every change, session.commit() only flushes, and session.rollback() aborts it.
+    The block saves what session.commit() would have saved. Other changes raise Refused if the status is below 400,
+    and are discarded in any case with committed_only=True. With committed_only=False, or if the session's dependency
+    commits after its yield, the block saves every change, commit() only flushes, and rollback() aborts the block.
     """
     options = {"client": client, "timeout": timeout, "isolation": isolation, "lock_timeout": lock_timeout}
-    waiting: RunVar[CapacityLimiter] = RunVar("decree_waiting_threads")
-    committed_only = _take_committed_only(sessions)
-    return _dependency(lambda values: _request(values, options, committed_only, waiting), sessions, options)
+    return _dependency(sessions, options, asynchronous=False)
 
 
 def async_transaction(
@@ -96,52 +95,74 @@ def async_transaction(
 ) -> Callable[..., Awaitable[AsyncTransaction]]:
     """Returns a dependency for AsyncSessions. See transaction."""
     options = {"client": client, "timeout": timeout, "isolation": isolation, "lock_timeout": lock_timeout}
-    committed_only = _take_committed_only(sessions)
-    return _dependency(lambda values: _async_request(values, options, committed_only), sessions, options)
+    return _dependency(sessions, options, asynchronous=True)
 
 
-def _take_committed_only(sessions: dict[str, object]) -> bool:
-    """The keyword is also a valid name for a participant, so only True and False are the setting."""
-    if not isinstance(sessions.get("committed_only"), bool) or not sessions.pop("committed_only"):
-        return False
-    for name, value in sessions.items():
-        if _commits_after_yield(_declaration(name, value[0] if isinstance(value, tuple) else value).dependency):
-            raise Refused(
-                f"participant {name!r}: its dependency commits after its yield, when the block has already discarded "
-                "the changes; leave out committed_only, so that the block commits the session"
-            )
-    return True
-
-
-def _commits_after_yield(dependency: Callable[..., Any]) -> bool:
+def _commits_after_yield(dependency: Any, helpers: bool) -> bool:
     """Reads the dependency's own code, because at run time that commit comes after the client has seen a success."""
-    code, yielded = getattr(inspect.unwrap(dependency), "__code__", None), False
-    for previous, step in pairwise(dis.get_instructions(code) if code else ()):
+    if not inspect.isfunction(function := inspect.unwrap(dependency)):
+        return False
+    yielded = False
+    for previous, step in pairwise(dis.get_instructions(function)):
         yielded = yielded or (step.opname == "YIELD_VALUE" and previous.opname != "SEND")  # An await has a SEND.
         if yielded and step.opname in ("LOAD_ATTR", "LOAD_METHOD") and step.argval == "commit":
             return True
-    return False
+    # The dependency may yield inside a context manager that commits.
+    used = inspect.getclosurevars(function)[:2] if helpers else ()
+    return any(_commits_after_yield(f, False) for names in used for f in names.values() if inspect.isfunction(f))
 
 
 def _dependency(
-    block: Callable[[dict[str, Any]], Any], sessions: Mapping[str, Any], options: Mapping[str, Any]
+    sessions: dict[str, Any], options: Mapping[str, Any], asynchronous: bool
 ) -> Callable[..., Awaitable[Any]]:
     settings(options["isolation"], options["lock_timeout"])  # A mistake should stop the application's start.
+    # The keyword is also a valid name for a participant, so only True and False are the setting.
+    chosen = sessions.pop("committed_only") if isinstance(sessions.get("committed_only"), bool) else None
     pairs = {name: value if isinstance(value, tuple) else (value, None) for name, value in sessions.items()}
+    declared = {name: _declaration(name, pair[0]) for name, pair in pairs.items()}
+    commit_late = [name for name in pairs if _commits_after_yield(declared[name].dependency, helpers=not chosen)]
+    if chosen and commit_late:
+        raise Refused(
+            f"participant {commit_late[0]!r}: its dependency commits after its yield, when the block has already "
+            "discarded the changes; leave out committed_only, so that the block commits the session"
+        )
+    call: Any = greenlet_spawn if asynchronous else _in_thread
+    waiting: RunVar[CapacityLimiter] = RunVar("decree_waiting_threads")
 
     async def around_endpoint(request: HTTPConnection, **given: Any) -> AsyncIterator[Any]:
         endpoint = request.scope.get("endpoint") or getattr(request.scope.get("route"), "endpoint", None)
         if inspect.isgeneratorfunction(endpoint) or inspect.isasyncgenfunction(endpoint):
             raise Refused("the endpoint is a generator, so its work would run after the commit; open a block inside it")
         values = {name: (given[f"session{i}"], engine) for i, (name, (_, engine)) in enumerate(pairs.items())}
-        async with block(values) as tx:
+        for name, (session, _) in values.items():
+            if isinstance(getattr(session, "registry", None), ThreadLocalRegistry):
+                raise Refused(f"participant {name!r}: a request changes threads; yield a Session, not a scoped_session")
+        participants, continued = resolve(values, asynchronous), set()
+        committed_only = {  # `with session.begin()` in a dependency also commits after the yield.
+            session
+            for name, (session, _) in participants.items()
+            if chosen or (chosen is None and name not in commit_late and not session._trans_context_manager)
+        }
+        if any(session.in_transaction() for session, _ in participants.values()):
+            continued = await call(partial(hand_over, participants, bool(options["isolation"]), committed_only))
+        databases: Any = {
+            name: FlushOnCommit(values[name] if asynchronous else pair, pair[0] in continued, pair[0] in committed_only)
+            for name, pair in participants.items()
+        }
+        block: Any = (sqlalchemy.async_transaction if asynchronous else sqlalchemy.transaction)(**options, **databases)
+        holds = any(holds_connection(*pair) for pair in participants.values())
+        async with block if asynchronous else _in_threads(block, None if holds else waiting) as tx:
+            if options["isolation"]:
+                await call(partial(read_again, participants))
             yield tx
+            for branch in tx._branches.values() if chosen is None else ():
+                branch.work.status = getattr(current_response(), "status_code", 200)
 
     vars(around_endpoint)["__signature__"] = inspect.Signature(
         [inspect.Parameter("request", inspect.Parameter.KEYWORD_ONLY, annotation=HTTPConnection)]
         + [
-            inspect.Parameter(f"session{i}", inspect.Parameter.KEYWORD_ONLY, default=_declaration(name, declared))
-            for i, (name, (declared, _)) in enumerate(pairs.items())
+            inspect.Parameter(f"session{i}", inspect.Parameter.KEYWORD_ONLY, default=declaration)
+            for i, declaration in enumerate(declared.values())
         ]
     )
 
@@ -170,54 +191,23 @@ def _declaration(name: str, declared: Any) -> Any:
 def _before_response(dependency: Callable[..., Any]) -> Any:
     if "scope" in inspect.signature(fastapi.Depends).parameters:
         return fastapi.Depends(dependency, scope="function")
-    if (0, 106) <= tuple(map(int, fastapi.__version__.split(".")[:2])) < (0, 118):
+    if (0, 106) <= release() < (0, 118):
         return fastapi.Depends(dependency)
     raise Refused(f"FastAPI {fastapi.__version__} ends every dependency after the response; upgrade to 0.121 or later")
 
 
 @asynccontextmanager
-async def _async_request(
-    values: Mapping[str, Any], options: Mapping[str, Any], committed_only: bool
-) -> AsyncIterator[AsyncTransaction]:
-    participants = resolve(values, asynchronous=True)
-    continued = await greenlet_spawn(hand_over, participants, bool(options["isolation"]), committed_only)
-    databases: Any = {
-        name: FlushOnCommit(values[name], pair[0] in continued, committed_only) for name, pair in participants.items()
-    }
-    async with sqlalchemy.async_transaction(**options, **databases) as tx:
-        watch_other_sessions(tx, participants)
-        if options["isolation"]:
-            await greenlet_spawn(read_again, participants)
-        yield tx
-
-
-@asynccontextmanager
-async def _request(
-    values: Mapping[str, Any], options: Mapping[str, Any], committed_only: bool, waiting: RunVar[CapacityLimiter]
-) -> AsyncIterator[Transaction]:
+async def _in_threads(block: Block[Any], waiting: RunVar[CapacityLimiter] | None) -> AsyncIterator[Transaction]:
     """Runs a synchronous block in threads that do not count against FastAPI's pool.
 
     Otherwise, the requests that wait for a connection could take every thread from those that have one.
+    waiting limits these threads. It is None if the request already has a connection.
     """
-    for name, (session, _) in values.items():
-        if isinstance(getattr(session, "registry", None), ThreadLocalRegistry):
-            raise Refused(f"participant {name!r}: a request changes threads, so yield a Session, not a scoped_session")
-    participants, continued = resolve(values, asynchronous=False), set()
-    if any(session.in_transaction() for session, _ in participants.values()):
-        continued = await _in_thread(lambda: hand_over(participants, bool(options["isolation"]), committed_only))
-    databases: Any = {
-        name: FlushOnCommit(pair, pair[0] in continued, committed_only) for name, pair in participants.items()
-    }
-    block = sqlalchemy.transaction(**options, **databases)
-    if not waiting.get(None):
+    if waiting and not waiting.get(None):
         waiting.set(CapacityLimiter(MAX_WAITING_THREADS))
-    holds = any(holds_connection(*pair) for pair in participants.values())
     try:
-        tx = await _in_thread(block.__enter__, None if holds else waiting.get())
+        tx = await _in_thread(block.__enter__, waiting.get() if waiting else None)
         latest.set(tx)  # The thread had a copy of the context, and the endpoint will get another.
-        watch_other_sessions(tx, participants)
-        if options["isolation"]:
-            await _in_thread(lambda: read_again(participants))
         yield tx
     except BaseException as error:
         if block._entered:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from itertools import combinations
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
-from sqlalchemy import Connection, Engine, __version__
+from sqlalchemy import Connection, Engine, __version__, event
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import await_only, greenlet_spawn
 
@@ -27,11 +27,11 @@ from ._drivers import AsyncDriver, Asyncpg, Driver
 from ._errors import Refused
 from ._io import run
 from ._private import require
-from ._protocol import changes_rows
+from ._protocol import is_write
+from ._scope import check_write
 from ._simulation import IdleDriver, Simulation, SQLAlchemySimulation
 from ._sqlalchemy_binds import Bind, FlushOnCommit, connections_of, resolve
 from ._sqlalchemy_committed import CommittedWork
-from ._sqlalchemy_warnings import watch_other_connections
 from ._sqlalchemy_work import SessionWork
 from .adapter import Adapter, AsyncStack, Stack, driver_for
 
@@ -43,6 +43,21 @@ _Session: TypeAlias = "Session | scoped_session[Any]"
 _AsyncSession: TypeAlias = "AsyncSession | async_scoped_session[Any]"
 _Value: TypeAlias = "_Session | tuple[_Session, Engine]"
 _AsyncValue: TypeAlias = "_AsyncSession | tuple[_AsyncSession, AsyncEngine]"
+
+OTHER_SESSION = (
+    "use the block's session (a scoped session is another one in another thread or task, and so is a FastAPI "
+    "dependency with another scope), or name this one in the block"
+)
+
+
+def _screen_any_engine(_cursor: Any, sql: str, *args: Any) -> None:
+    connection = args[-1].root_connection
+    check_write(connection, sql, connection.dialect.name != "mysql", connection.engine.url, OTHER_SESSION)
+
+
+# The dialect's events cost less than the engine's, where one listener turns on the dispatch of them all.
+for _name in ("do_execute", "do_executemany", "do_execute_no_params"):
+    event.listen(Engine, _name, _screen_any_engine)
 
 
 class _WatchedEngine:
@@ -112,7 +127,7 @@ class _Adapter(Adapter[T]):
 
         These come before the branch's own statements, so that they can still use SET TRANSACTION.
         """
-        if self.watching and (self._sql.postgres or changes_rows(sql)):
+        if self.watching and (self._sql.postgres or is_write(sql, postgres=False)):
             self.watching = False
             self.attach(connection)
             # PostgreSQL cannot change the level after a query. MySQL's list would commit an earlier write.
@@ -137,7 +152,6 @@ class _Adapter(Adapter[T]):
         return driver_for(raw)
 
     def guard(self) -> None:
-        watch_other_connections(self.bind.engine)
         self.work.listen(self.connection, "commit", self.refuse_commit)
         self.work.listen(self.connection, "before_cursor_execute", self.before_execute)
 
@@ -279,7 +293,7 @@ class _SimulatedAdapter(_Adapter[T]):
             raw.cursor().execute("BEGIN")
 
     def driver_for(self, raw: Any) -> Driver:
-        return IdleDriver(None)
+        return IdleDriver(getattr(raw, "driver_connection", raw))
 
     def flush(self) -> bool:
         if super().flush():

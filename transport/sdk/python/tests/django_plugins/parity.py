@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from unittest import mock
 
+import compatibility  # noqa: F401
 from django.core.handlers.base import BaseHandler
 from django.db import Error, OperationalError, connections, transaction
 from django.http import HttpResponse
@@ -256,24 +257,6 @@ class Parity(unittest.TestCase):
                 self.assertEqual((seen[1], notes), (count, [] if fails else ["new"]))
                 self.assertEqual(observe(block(), fails), native)
 
-    def test_warns_once_of_a_write_to_an_alias_that_the_block_does_not_name(self):
-        def write(_=None):
-            models.Cacheops.objects.using("billing").create(id=next(ids))
-
-        def in_new_thread():
-            orders.run(write)
-            connections.close_all()
-
-        orders, billing = decree.django.atomic(orders="default"), decree.django.atomic(billing="billing")
-        for run in (lambda: orders.run(write), lambda: thread.submit(in_new_thread).result()):
-            decree.django._warn_of_other_alias.cache_clear()
-            with self.assertNoLogs("decree"):
-                orders.run(lambda tx: (sql("SELECT 1", "billing"), tx.on_commit(write), billing.run(write)))
-            with self.assertLogs("decree") as logs, ThreadPoolExecutor(1) as thread:
-                run()
-                run()
-            self.assertEqual(["database 'billing'" in line for line in logs.output], [True])
-
     def test_views_respond_as_they_do_with_atomic_requests(self):
         from rest_framework.decorators import api_view
         from rest_framework.exceptions import NotFound
@@ -311,6 +294,7 @@ class Parity(unittest.TestCase):
         rows = Rows()
         # With one database, the library itself sends an empty COMMIT.
         one = decree.django.atomic(orders="default", client=self.after_commit(lambda _: cut("default")))
+        self.enterContext(mock.patch.dict(connections["billing"].settings_dict, DECREE_OUTSIDE_TRANSACTION=True))
         with self.assertLogs("decree"), one:
             rows.write()
             rows.hook("hook")

@@ -96,6 +96,7 @@ class InTestCase(TestCase):
             (decree.Refused, lambda _: shop.sql("orders", "COMMIT")),
             (decree.Refused, lambda tx: [tx.add("events", {}) for _ in range(2)]),
             (decree.Refused, lambda _: shop.block().run(self.fail)),
+            (decree.Refused, lambda _: decree.outside_transaction()(shop.write)(2)),
             (TypeError, lambda tx: tx.add("events", object())),
             (DatabaseError, swallow),
         ):
@@ -103,6 +104,7 @@ class InTestCase(TestCase):
             self.assertEqual(shop.rows(), [[], []])
         with transaction.atomic():
             self.assertRaises(decree.Refused, shop.block().run, self.fail)
+        self.assertRaisesRegex(decree.Refused, "'orders'", decree.django.atomic(billing="default")(shop.write), 1)
 
     def test_prepare_needs_a_simulated_participant(self):
         def pay(tx):
