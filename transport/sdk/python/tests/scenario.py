@@ -181,8 +181,7 @@ class Run:
             case "unnamed":
                 stack.insert_elsewhere("billing", id)
             case "nested":
-                with stack.block(client=self.client, billing=stack.handles["billing"]):
-                    stack.insert("billing", id, "note")
+                stack.insert_in_own_block(self.client, id)
             case "submit":
                 self.client.submit({"orders": {"name": "insert", "args": [id]}})
             case "child":

@@ -32,6 +32,10 @@ class Stack:
         with_thread.shutdown(wait=False)
         return future.result
 
+    def insert_in_own_block(self, client, id):
+        with self.block(client=client, billing=self.handles["billing"]):
+            self.insert("billing", id, "note")
+
     def reconnect(self):
         pass
 
@@ -60,7 +64,7 @@ class AsyncStack(Stack):
 
 
 class Psycopg(Stack):
-    routes = "second_executemany", "second_copy"
+    routes = ("second_executemany",)
 
     def insert_elsewhere(self, db, id):
         with closing(self.connect(db, autocommit=True)) as connection:
@@ -70,7 +74,7 @@ class Psycopg(Stack):
         with closing(self.connect("orders", autocommit=True)) as connection:
             bridge.Sync(connection.cursor()).executemany(INSERT, [(id, "note")])
 
-    def second_copy(self, id):
+    def copy_elsewhere(self, id):
         with closing(self.connect("orders", autocommit=True)) as connection:
             copying = connection.cursor().copy("COPY item (id, note) FROM STDIN")
             with bridge.entered(copying) if self.asynchronous else copying as copy:
@@ -145,7 +149,7 @@ class AsyncPsycopg(AsyncStack, Psycopg):
 
 
 class Asyncpg(AsyncStack):
-    routes = "second_executemany", "second_copy"
+    routes = ("second_executemany",)
 
     def insert_elsewhere(self, db, id):
         wait(self.pools[db].execute(INSERT % ("$1", "$2"), id, "note"))
@@ -153,7 +157,7 @@ class Asyncpg(AsyncStack):
     def second_executemany(self, id):
         wait(self.pools["orders"].executemany(INSERT % ("$1", "$2"), [(id, "note")]))
 
-    def second_copy(self, id):
+    def copy_elsewhere(self, id):
         wait(self.pools["orders"].copy_records_to_table("item", records=[(id, "note")], columns=["id", "note"]))
 
     def __init__(self, urls):
@@ -227,10 +231,10 @@ class SQLAlchemy(Stack):
         def engine(url):
             scheme, rest = url.split("://")
             if scheme == "mysql":
-                return self.create_engine(f"mysql+{self.mysql}://{rest}", pool_size=1)
+                return self.create_engine(f"mysql+{self.mysql}://{rest}", pool_size=2)
             name = driver or self.postgres
             options = {"prepare_threshold": None} if name == "psycopg" else {}
-            return self.create_engine(f"postgresql+{name}://{rest}", pool_size=1, connect_args=options)
+            return self.create_engine(f"postgresql+{name}://{rest}", pool_size=2, connect_args=options)
 
         self.error, self.event = sqlalchemy.exc.SQLAlchemyError, sqlalchemy.event
         self.listeners, self.text = [], sqlalchemy.text
@@ -308,6 +312,11 @@ class SQLAlchemyBinds(SQLAlchemy):
         scoped = orm.scoped_session(orm.sessionmaker(binds={self.models[db]: e for db, e in self.engines.items()}))
         self.handles = {db: (scoped, engine) for db, engine in self.engines.items()}
         self.sessions = dict.fromkeys(self.engines, scoped())
+
+    def insert_in_own_block(self, client, id):
+        scoped, engine = self.handles["billing"]
+        with scoped.session_factory() as session, self.block(client=client, billing=(session, engine)):
+            session.add(self.models["billing"](id=id, note="note"))
 
     def plain(self, db):
         return nullcontext() if self.sessions[db].in_transaction() else super().plain(db)

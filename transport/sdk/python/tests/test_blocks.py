@@ -31,7 +31,14 @@ SLEEPERS = "SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity WHERE 
 setUpModule = databases.set_up_module
 
 
-class Psycopg(EveryStack, unittest.TestCase):
+class EveryDriver(EveryStack):
+    def test_refuses_a_copy_into_another_connection(self):  # The proxy of the scenario suite does not support COPY.
+        with self.assertRaisesRegex(decree.Refused, "another connection"), self.block():
+            self.stack.copy_elsewhere(self.id)
+        self.assert_written(False)
+
+
+class Psycopg(EveryDriver, unittest.TestCase):
     urls = {"orders": URLS["orders"]}  # noqa: RUF012
 
     def test_an_abort_from_elsewhere_is_raised_with_its_reason(self):
@@ -95,7 +102,7 @@ class Psycopg(EveryStack, unittest.TestCase):
         self.assert_written(True)
 
 
-class AsyncDriver(EveryAsyncStack):
+class AsyncDriver(EveryAsyncStack, EveryDriver):
     def test_a_task_that_outlives_a_failed_block_cannot_write(self):
         resume = asyncio.Event()
 

@@ -65,6 +65,12 @@ OPERATIONS = {
 }
 
 
+@contextmanager
+def committing(session):
+    yield session
+    session.commit()
+
+
 def generate(rng):
     names = [*OPERATIONS, "add", "add", "change", "flush", "commit", "commit", "commit"]
     steps = range(rng.randrange(4, 20))
@@ -206,11 +212,6 @@ class Sync(base.Sync):
                 self.post(200, BOTH)
 
     def test_the_default_saves_what_a_dependency_would_commit_after_its_yield(self):
-        @contextmanager
-        def committing(session):
-            yield session
-            session.commit()
-
         def direct(orders: self.Orders):
             yield orders
             orders.commit()

@@ -100,7 +100,7 @@ def async_transaction(
 
 def _commits_after_yield(dependency: Any, helpers: bool) -> bool:
     """Reads the dependency's own code, because at run time that commit comes after the client has seen a success."""
-    if not inspect.isfunction(function := inspect.unwrap(dependency)):
+    if not hasattr(function := inspect.unwrap(dependency), "__code__"):
         return False
     yielded = False
     for previous, step in pairwise(dis.get_instructions(function)):
@@ -108,8 +108,8 @@ def _commits_after_yield(dependency: Any, helpers: bool) -> bool:
         if yielded and step.opname in ("LOAD_ATTR", "LOAD_METHOD") and step.argval == "commit":
             return True
     # The dependency may yield inside a context manager that commits.
-    used = inspect.getclosurevars(function)[:2] if helpers else ()
-    return any(_commits_after_yield(f, False) for names in used for f in names.values() if inspect.isfunction(f))
+    used = map(function.__globals__.get, function.__code__.co_names if helpers else ())
+    return any(_commits_after_yield(helper, helpers=False) for helper in used if inspect.isfunction(helper))
 
 
 def _dependency(
