@@ -1,7 +1,6 @@
 package io.github.decreetx.spring;
 
 import io.github.decreetx.Decree;
-import java.util.List;
 import org.springframework.beans.factory.InitializingBean;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
@@ -82,9 +81,8 @@ public final class DecreeXaAutoConfiguration {
     @ConditionalOnClass(name = {"jakarta.jms.ConnectionFactory", "org.springframework.jms.core.JmsTemplate"})
     static class Jms {
         @Bean
-        static JmsSessions decreeJmsSessions(Environment environment) {
-            return new JmsSessions(List.of(Binder.get(environment).bind("decree.excluded-connection-factories", String[].class)
-                    .orElse(new String[] {"nonXaJmsConnectionFactory"})));
+        static JmsSessions decreeJmsSessions() {
+            return new JmsSessions();
         }
 
         @Bean

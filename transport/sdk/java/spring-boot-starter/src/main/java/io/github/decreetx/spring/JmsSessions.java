@@ -40,19 +40,14 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
     /** Marks the connection factories and connections of XA participants. */
     public interface Enlisting {}
 
-    private final List<String> excludedNames;
     private volatile JmsFactories factories; // set once, before the first bean is processed
     private volatile ListenerPause pause;
     private volatile TransactionSynchronizationRegistry registry;
 
-    JmsSessions(List<String> excludedNames) {
-        this.excludedNames = excludedNames;
-    }
-
     @Override
     public void setApplicationContext(ApplicationContext context) {
         var beans = ((ConfigurableApplicationContext) context).getBeanFactory();
-        var choices = new BeanChoices(JmsFactories.KIND, excludedNames, context.getEnvironment());
+        var choices = new BeanChoices(JmsFactories.KIND, List.of("nonXaJmsConnectionFactory"), context.getEnvironment());
         beans.registerSingleton("decreeJmsChoices", choices); // SetupCheck must also load without JMS.
         factories = new JmsFactories(choices, beans);
         pause = new ListenerPause(SingletonSupplier.of(() -> beans.getBean(Decree.class)), false);
