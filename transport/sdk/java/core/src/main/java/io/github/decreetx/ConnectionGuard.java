@@ -28,20 +28,26 @@ final class ConnectionGuard implements InvocationHandler {
     private final Branch branch;
     private final Connection target;
     private final Connection handle;
-    /** Runs before each write is sent, and throws to refuse it. It may be null. */
-    private final Branch.Step beforeWrite;
+    /** This may be null. */
+    private final StatementCheck beforeStatement;
     /** The open statements, each with the SQL that it was prepared with, or with UNKNOWN. */
     private final Map<Statement, String> statements = new ConcurrentHashMap<>();
     private volatile boolean closed;
     /** Where the application's own transaction on a private pool began, or null. */
     private volatile Savepoint localStart;
 
-    private ConnectionGuard(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Connection target, Branch.Step beforeWrite) {
+    /** Runs before a statement is sent, and throws to refuse it. */
+    interface StatementCheck {
+        void run(String sql) throws SQLException;
+    }
+
+    private ConnectionGuard(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Connection target,
+            StatementCheck beforeStatement) {
         this.manager = manager;
         this.owner = owner;
         this.branch = branch;
         this.target = target;
-        this.beforeWrite = beforeWrite;
+        this.beforeStatement = beforeStatement;
         handle = (Connection) proxy(Connection.class, this);
     }
 
@@ -49,13 +55,13 @@ final class ConnectionGuard implements InvocationHandler {
         return new ConnectionGuard(manager, null, null, connection, null).handle;
     }
 
-    /** Returns a connection that checks only its writes, because it either has a guard of its own or is excluded from transactions. */
-    static Connection checkingWrites(Connection connection, Branch.Step beforeWrite) {
-        return new ConnectionGuard(null, null, null, connection, beforeWrite).handle;
+    /** Returns a connection that runs only this check, because it either has a guard of its own or is excluded from transactions. */
+    static Connection checking(Connection connection, StatementCheck beforeStatement) {
+        return new ConnectionGuard(null, null, null, connection, beforeStatement).handle;
     }
 
-    static Connection inside(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Branch.Step beforeWrite) {
-        return new ConnectionGuard(manager, owner, branch, branch.connection, beforeWrite).handle;
+    static Connection inside(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, StatementCheck beforeStatement) {
+        return new ConnectionGuard(manager, owner, branch, branch.connection, beforeStatement).handle;
     }
 
     /** Returns a connection that takes the real one only when it is needed, as a lazy proxy in front of a router would. */
@@ -186,11 +192,11 @@ final class ConnectionGuard implements InvocationHandler {
     private Object guarded(Object receiver, Method method, Object[] args) throws SQLException {
         String sql = args != null && args[0] instanceof String text ? text : null;
         String text = WRITES.contains(method.getName()) ? UNKNOWN : sql != null ? sql : statements.getOrDefault(receiver, UNKNOWN);
-        if (beforeWrite != null && receiver != target && !SqlText.onlyReads(text)) {
-            beforeWrite.run();
+        if (beforeStatement != null && receiver != target) {
+            beforeStatement.run(text);
         }
         if (owner == null) {
-            if (beforeWrite == null) {
+            if (beforeStatement == null) {
                 check();
             }
             return forward(receiver, method, args);

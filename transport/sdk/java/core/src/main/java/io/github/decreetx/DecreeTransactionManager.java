@@ -21,7 +21,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
-import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import javax.transaction.xa.XAResource;
 
@@ -193,12 +192,16 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
         return transaction;
     }
 
-    /** Runs callbacks in the context of a transaction, which need not be the thread's own. */
-    boolean within(JtaTransaction transaction, BooleanSupplier callbacks) {
+    interface Work<E extends Exception> {
+        boolean run() throws E;
+    }
+
+    /** Runs callbacks in the context of a transaction, which need not be the thread's own, and can be null. */
+    <E extends Exception> boolean within(JtaTransaction transaction, Work<E> callbacks) throws E {
         JtaTransaction own = current.get();
         current.set(transaction);
         try {
-            return callbacks.getAsBoolean();
+            return callbacks.run();
         } finally {
             current.set(own);
         }

@@ -6,6 +6,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
 import java.util.Objects;
+import java.util.function.BooleanSupplier;
 import java.util.logging.Logger;
 import javax.sql.DataSource;
 
@@ -96,10 +97,13 @@ public final class ParticipantDataSource implements DataSource {
         mayChangeDatabase = true;
     }
 
-    /** Notifies a router that an ORM has queued a write, which belongs in the pool that the thread has chosen now. */
-    public void recordQueuedWrite() {
+    /**
+     * Notifies a router that an ORM is about to queue a write, which belongs in the pool that the thread has chosen now. The function says
+     * whether the ORM has writes in its queue. Throws RefusedException if earlier ones belong in another pool.
+     */
+    public void recordQueuedWrite(BooleanSupplier pending) {
         if (routing != null && manager.current() != null) {
-            routing.recordQueuedWrite(manager.current());
+            routing.recordQueuedWrite(manager.current(), pending);
         }
     }
 
@@ -123,7 +127,7 @@ public final class ParticipantDataSource implements DataSource {
                     return routing.connect(transaction);
                 }
                 Branch branch = transaction.attempt.branchFor(this);
-                return ConnectionGuard.inside(manager, transaction, branch, refusal == null ? null : this::checkMayWrite);
+                return ConnectionGuard.inside(manager, transaction, branch, refusal == null ? null : this::checkStatement);
             } catch (AlreadyEnlisted e) {
                 return e.connection;
             }
@@ -139,8 +143,8 @@ public final class ParticipantDataSource implements DataSource {
         return ConnectionGuard.outside(manager, pool.getConnection(user, password));
     }
 
-    void checkMayWrite() throws SQLException {
-        if (refusal != null) {
+    void checkStatement(String sql) throws SQLException {
+        if (refusal != null && !SqlText.onlyReads(sql)) {
             throw ConnectionGuard.refuse(manager, refusal);
         }
     }

@@ -9,6 +9,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.WeakHashMap;
+import java.util.function.BooleanSupplier;
 import javax.sql.DataSource;
 
 /**
@@ -20,6 +21,8 @@ import javax.sql.DataSource;
 final class Routing {
     private final ParticipantDataSource front;
     private final Router router;
+    /** The key of a transaction's Queued. */
+    private final Object queuedKey = new Object();
     /** The keys are weak, because tenants come and go. */
     private final Map<DataSource, ParticipantDataSource.PoolState> pools = Collections.synchronizedMap(new WeakHashMap<>());
     /** For each pool, whether other pools have the same data. */
@@ -33,14 +36,16 @@ final class Routing {
     /** Marks a pool from which a transaction has taken a connection. */
     private record Used(Routing routing, DataSource pool) {}
 
+    /** The router's choice when an ORM last queued a write. The function says whether that write may still be in the queue. */
+    private record Queued(Router.Route route, BooleanSupplier pending) {}
+
     /** The first choice of a router in one transaction. */
     private final class FirstUse implements Synchronization {
         final Router.Route route;
         final Branch branch;
         volatile boolean onlyDatabase = true;
         volatile boolean flushing;
-        /** The router's choices when an ORM last queued a write and when the commit began. Both can be null. */
-        volatile Router.Route queued;
+        /** The router's choice when the commit began, or null. */
         volatile Router.Route atCommit;
 
         FirstUse(Router.Route route, Branch branch) {
@@ -52,10 +57,6 @@ final class Routing {
         public void beforeCompletion() {
             flushing = true;
             atCommit = peek();
-            if (onlyDatabase && queued != null && !queued.fallback() && queued.pool() != route.pool() && !queued.equals(atCommit)) {
-                throw front.manager.refuse("an entity was saved under a lookup key of \"" + front.name + "\" that changed again before the commit, "
-                        + "so it would go to the transaction's first database; flush before you change the key");
-            }
         }
 
         @Override
@@ -79,30 +80,57 @@ final class Routing {
             if (transaction.resources.get(this) instanceof FirstUse first) {
                 first.onlyDatabase = false;
             }
-            return ConnectionGuard.checkingWrites(route.source().getConnection(), () -> checkKey(transaction, route, null));
+            Connection connection = route.source().getConnection();
+            return ConnectionGuard.checking(connection, sql -> check(transaction, route, null, connection, sql));
         }
         Branch branch = branchFor(transaction, route);
-        return ConnectionGuard.inside(front.manager, transaction, branch, () -> {
-            front.checkMayWrite();
-            checkKey(transaction, route, branch);
-            branch.source.state.written = true;
+        return ConnectionGuard.inside(front.manager, transaction, branch, sql -> {
+            front.checkStatement(sql);
+            check(transaction, route, branch, branch.connection, sql);
+            branch.source.state.written |= branch.source.state.mysqlName != null && !SqlText.onlyReads(sql);
         });
     }
 
-    /**
-     * Refuses a write on a connection whose router has since chosen another database. Code that holds a connection to each of the two
-     * has kept this one on purpose. The branch is null if the connection's pool is left alone.
-     */
-    private void checkKey(JtaTransaction transaction, Router.Route taken, Branch branch) throws SQLException {
+    /** Refuses a statement that is meant for another database. The branch is null if the connection's pool is left alone. */
+    private void check(JtaTransaction transaction, Router.Route taken, Branch branch, Connection connection, String sql) throws SQLException {
+        if (transaction.resources.get(queuedKey) instanceof Queued queued
+                && !(branch != null ? leadsTo(queued.route, branch) : queued.route.pool() == taken.pool())) {
+            if (!queued.pending.getAsBoolean()) {
+                transaction.resources.put(queuedKey, new Queued(queued.route, () -> false)); // A later flush has other writes.
+            } else if (!SqlText.onlyReads(sql)) {
+                throw ConnectionGuard.refuse(front.manager, unflushed());
+            }
+        }
         Router.Route now = front.manager.current() == transaction ? router.route() : null;
         if (now == null || taken != null && now.pool() == taken.pool() || branch != null && (keepsFirst(transaction, now) || leadsTo(now, branch))) {
             return;
         }
-        if (router.sharesConnection() || !transaction.resources.containsKey(new Used(this, now.pool()))) {
-            throw ConnectionGuard.refuse(front.manager, "the lookup key of \"" + front.name + "\" has changed, but this write would go to the "
-                    + "previous key's database, because JdbcTemplate or other code has kept its connection; "
-                    + "to use two shards, give each a template on its own new DelegatingDataSource(router)" + RefusedException.ESCAPE);
+        // Code that holds a connection to each of the two databases has kept this one on purpose.
+        boolean onPurpose = !router.sharesConnection() && transaction.resources.containsKey(new Used(this, now.pool()));
+        if (!onPurpose && !(taken != null && SqlText.onlyReads(sql) && haveSameData(taken, connection, now))) {
+            throw ConnectionGuard.refuse(front.manager, "the lookup key of \"" + front.name + "\" has changed, but this statement would go to the "
+                    + "previous key's database, because JdbcTemplate or other code has kept its connection; to use two shards, give each a "
+                    + "template on its own new DelegatingDataSource(router), and make a replica's pool read-only" + RefusedException.ESCAPE);
         }
+    }
+
+    private String unflushed() {
+        return "an entity was saved under another lookup key of \"" + front.name + "\", and would go to the wrong database; "
+                + "flush before you change the key";
+    }
+
+    /** Returns whether either of two pools is a replica of the other. The probe must not enlist a participant, so it has no transaction. */
+    private boolean haveSameData(Router.Route taken, Connection connection, Router.Route other) throws SQLException {
+        Map<Object, Boolean> known = mirrors.computeIfAbsent(taken.pool(), pool -> Collections.synchronizedMap(new WeakHashMap<>()));
+        ParticipantDataSource target = target(other, false);
+        if (!known.containsKey(other.pool())) {
+            known.put(other.pool(), front.manager.within(null, () -> {
+                try (Connection probe = other.source().getConnection()) {
+                    return target.database(probe).mirrors(probe, connection) || new Database(connection).mirrors(connection, probe);
+                }
+            }));
+        }
+        return known.get(other.pool()) && !mayMirrorAnotherShard(target.state);
     }
 
     /** Returns whether a route leads to a branch's pool, or to a replica of it behind a declared router. */
@@ -117,9 +145,14 @@ final class Routing {
                 .filter(pool -> pool.written && replica.mysqlName.equals(pool.mysqlName)).map(pool -> pool.address).distinct().count() > 1;
     }
 
-    void recordQueuedWrite(JtaTransaction transaction) {
-        if (transaction.resources.get(this) instanceof FirstUse first && !first.flushing) {
-            first.queued = peek();
+    void recordQueuedWrite(JtaTransaction transaction, BooleanSupplier pending) {
+        Router.Route route = peek();
+        if (route == null || transaction.resources.get(this) instanceof FirstUse first && (first.flushing || route.fallback())) {
+            return;
+        }
+        if (transaction.resources.put(queuedKey, new Queued(route, pending)) instanceof Queued earlier
+                && earlier.route.pool() != route.pool() && earlier.pending.getAsBoolean()) {
+            throw front.manager.refuse(unflushed());
         }
     }
 
@@ -134,8 +167,9 @@ final class Routing {
 
     /** A method often clears or restores its tenant before JPA flushes. A key under which nothing was queued does not move the flush. */
     private boolean keepsFirst(JtaTransaction transaction, Router.Route route) {
+        Router.Route queued = transaction.resources.get(queuedKey) instanceof Queued last ? last.route : null;
         return transaction.resources.get(this) instanceof FirstUse first && first.onlyDatabase
-                && (route == null || first.flushing && (route.fallback() || route.equals(first.atCommit) && !route.equals(first.queued)));
+                && (route == null || first.flushing && (route.fallback() || route.equals(first.atCommit) && !route.equals(queued)));
     }
 
     private Branch branchFor(JtaTransaction transaction, Router.Route route) throws SQLException {

@@ -10,13 +10,16 @@ import org.hibernate.event.spi.DeleteContext;
 import org.hibernate.event.spi.DeleteEvent;
 import org.hibernate.event.spi.DeleteEventListener;
 import org.hibernate.event.spi.EventType;
+import org.hibernate.event.spi.MergeContext;
+import org.hibernate.event.spi.MergeEvent;
+import org.hibernate.event.spi.MergeEventListener;
 import org.hibernate.event.spi.PersistContext;
 import org.hibernate.event.spi.PersistEvent;
 import org.hibernate.event.spi.PersistEventListener;
 import org.hibernate.integrator.spi.Integrator;
 import org.hibernate.service.spi.SessionFactoryServiceRegistry;
 
-/** Notifies a router about persist and remove, which run no statement until the flush. Hibernate loads this as a service. */
+/** Notifies a router about persist, merge and remove, which run no statement until the flush. Hibernate loads this as a service. */
 public final class QueuedWrites implements Integrator {
     @Override
     public void integrate(Metadata metadata, BootstrapContext context, SessionFactoryImplementor factory) {
@@ -26,8 +29,9 @@ public final class QueuedWrites implements Integrator {
         if (source != null) {
             SpringRouter.REPORTING_QUEUED_WRITES.add(source);
             var registry = factory.getEventEngine().getListenerRegistry();
-            registry.getEventListenerGroup(EventType.PERSIST).appendListener(new Listener(source));
-            registry.getEventListenerGroup(EventType.DELETE).appendListener(new Listener(source));
+            registry.getEventListenerGroup(EventType.PERSIST).prependListener(new Listener(source));
+            registry.getEventListenerGroup(EventType.MERGE).prependListener(new Listener(source));
+            registry.getEventListenerGroup(EventType.DELETE).prependListener(new Listener(source));
         }
     }
 
@@ -35,18 +39,26 @@ public final class QueuedWrites implements Integrator {
     public void disintegrate(SessionFactoryImplementor factory, SessionFactoryServiceRegistry services) {}
 
     /** The methods with a context are called for cascades, which go where their parent does. */
-    private record Listener(ParticipantDataSource source) implements PersistEventListener, DeleteEventListener {
+    private record Listener(ParticipantDataSource source) implements PersistEventListener, MergeEventListener, DeleteEventListener {
         @Override
         public void onPersist(PersistEvent event) {
-            source.recordQueuedWrite();
+            source.recordQueuedWrite(event.getSession().getActionQueue()::hasAnyQueuedActions);
         }
 
         @Override
         public void onPersist(PersistEvent event, PersistContext context) {}
 
         @Override
+        public void onMerge(MergeEvent event) {
+            source.recordQueuedWrite(event.getSession().getActionQueue()::hasAnyQueuedActions);
+        }
+
+        @Override
+        public void onMerge(MergeEvent event, MergeContext context) {}
+
+        @Override
         public void onDelete(DeleteEvent event) {
-            source.recordQueuedWrite();
+            source.recordQueuedWrite(event.getSession().getActionQueue()::hasAnyQueuedActions);
         }
 
         @Override

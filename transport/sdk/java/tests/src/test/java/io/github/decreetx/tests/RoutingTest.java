@@ -14,6 +14,7 @@ import jakarta.persistence.EntityManagerFactory;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import javax.sql.DataSource;
@@ -240,9 +241,8 @@ class RoutingTest {
             // The second database is already in the transaction, and the template would still write to the first.
             assertRefused("lookup key", () -> new JdbcTemplate(at("orders")).queryForList("SELECT 1").size() + insert(at("billing"))
                     + sql.update(insertion()));
-            assertAtomic("orders", () -> new JdbcTemplate(at("orders")).update(insertion())
-                    + new JdbcTemplate(at("billing")).queryForList("SELECT 1").size()
-                    + new JdbcTemplate(at("orders")).update("DELETE FROM item WHERE id < 0"));
+            assertRefused("lookup key", () -> new JdbcTemplate(at("orders")).update(insertion())
+                    + new JdbcTemplate(at("billing")).queryForList("SELECT 1").size());
         });
     }
 
@@ -251,6 +251,25 @@ class RoutingTest {
         withRouter("plain", Map.of("orders", Rows.ORDERS)).run(context -> assertThatThrownBy(() -> commit(
                 () -> new JdbcTemplate(at("orders")).queryForList("SELECT 1").size() + new JdbcTemplate(at("acme")).update(insertion())))
                 .hasMessageContaining("lookup key [acme]"));
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void templateCanQueryUnderTheKeyOfAReplica(boolean poolsAreBeans) {
+        try (HikariDataSource replica = Pools.open("orders")) {
+            replica.setJdbcUrl(replica.getJdbcUrl() + "&ApplicationName=replica");
+            replica.setReadOnly(true);
+            ApplicationContextRunner setup = !poolsAreBeans ? withRouter("plain", Map.of("a", Rows.ORDERS, "b", replica))
+                    : withRouterOfParticipants(false).withBean("replica", DataSource.class, () -> replica)
+                            .withPropertyValues("decree.excluded-data-sources=replica");
+            setup.run(context -> {
+                shards.pools.put("b", replica);
+                shards.initialize();
+                commit(() -> new JdbcTemplate(at("b")).queryForList("SELECT 1").size() + new JdbcTemplate(at("a")).queryForList("SELECT 1").size());
+                assertAtomic("orders", () -> new JdbcTemplate(at("a")).update(insertion())
+                        + new JdbcTemplate(at("b")).queryForList("SELECT 1").size());
+            });
+        }
     }
 
     @Test
@@ -263,7 +282,7 @@ class RoutingTest {
     }
 
     @Test
-    void entitySavedUnderAKeyThatChangesAgainIsRefused() {
+    void entityMustBeFlushedBeforeTheKeyChanges() {
         withRouter("plain", Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING))
                 .withBean(LocalContainerEntityManagerFactoryBean.class, () -> JpaSetup.entities("orders", at("orders"))).run(context -> {
                     var entities = SharedEntityManagerCreator.createSharedEntityManager(context.getBean(EntityManagerFactory.class));
@@ -272,6 +291,22 @@ class RoutingTest {
                         key = "billing";
                         entities.persist(new Item(id, "tea"));
                         return at("orders");
+                    });
+                    Callable<?> persist = () -> entities.merge(new Item(Rows.newId(), "tea"));
+                    assertRefused("flush before you change the key", () -> List.of(at("orders"), persist.call(), at("billing"), persist.call()));
+                    assertRefused("flush before you change the key", () -> {
+                        key = "orders";
+                        entities.persist(new Item(id, "tea"));
+                        return at("billing");
+                    });
+                    assertAtomic("orders billing", () -> {
+                        for (String shard : List.of("orders", "billing")) {
+                            key = shard;
+                            entities.persist(new Item(id, "tea"));
+                            entities.flush();
+                            entities.clear();
+                        }
+                        return null;
                     });
                 });
     }
@@ -291,6 +326,8 @@ class RoutingTest {
     void templateThatIgnoresANewKeyOfAParticipantIsRefused(boolean lazy) {
         withRouterOfParticipants(lazy).run(context -> {
             assertRefused("lookup key", () -> new JdbcTemplate(at("a")).update(insertion()) + new JdbcTemplate(at("b")).update(insertion()));
+            assertRefused("lookup key", () -> new JdbcTemplate(at("a")).update(insertion())
+                    + new JdbcTemplate(at("b")).queryForList("SELECT 1").size());
             rollBack(() -> new JdbcTemplate(at("a")).update(insertion())
                     + new JdbcTemplate(context.getBean("second", DataSource.class)).update(insertion()));
             assertAtomic("orders billing", () -> new JdbcTemplate(new DelegatingDataSource(at("a"))).update(insertion())
