@@ -100,7 +100,7 @@ final class XaBranch {
             if (expired.get()) {
                 throw new XAException(XAException.XA_RBTIMEOUT);
             }
-            if (readOnly) { // It has no marker row, so recovery could not tell how a prepared branch has ended.
+            if (readOnly) { // It has no marker row, so recovery could not find out how a prepared branch has ended.
                 resource.commit(xid, true);
                 state = State.ENDED;
                 return;

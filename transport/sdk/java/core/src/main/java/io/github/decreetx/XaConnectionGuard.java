@@ -59,7 +59,7 @@ final class XaConnectionGuard {
     static XADataSource dataSource(XaParticipant participant, XADataSource source) {
         return proxy(XADataSource.class, source, (self, method, arguments) -> {
             Object result = ConnectionGuard.forward(source, method, arguments);
-            return result instanceof XAConnection opened ? new XaConnectionGuard(participant, opened).guard(XAConnection.class, opened, null) : result;
+            return result instanceof XAConnection own ? new XaConnectionGuard(participant, own).guard(XAConnection.class, own, null) : result;
         });
     }
 

@@ -109,7 +109,7 @@ final class XaMarkers {
                 } else if (known == null && source != null) {
                     throw new SQLException("cannot open a connection to look for the table " + TABLE, "08001");
                 }
-                throw refusal("Get its connections from XaParticipant.guard, and keep them open until the commit.", null);
+                throw refusal("", "Get its connections from XaParticipant.guard, and keep them open until the commit.");
             }
         }
         int rows = 0;
@@ -207,7 +207,8 @@ final class XaMarkers {
             }
         } catch (SQLException e) {
             if (required) {
-                throw refusal("Grant SELECT, INSERT and DELETE on this table: CREATE TABLE " + qualified + DEFINITION + ".", e);
+                throw refusal(" (" + e.getMessage() + ")",
+                        "Run \"CREATE TABLE " + qualified + DEFINITION + "\" unless it exists, and grant SELECT, INSERT and DELETE on it.");
             }
         } finally {
             table = usable;
@@ -215,8 +216,8 @@ final class XaMarkers {
         return usable;
     }
 
-    private RefusedException refusal(String fix, SQLException cause) {
-        return new RefusedException("the XA database \"" + name + "\" cannot write marker rows" + (cause == null ? "" : " (" + cause.getMessage() + ")")
+    private RefusedException refusal(String cause, String fix) {
+        return new RefusedException("the XA database \"" + name + "\" cannot write marker rows" + cause
                 + ", so its commits would be reported as damage if an instance is killed. " + fix
                 + " To accept that risk instead, register it as \"" + name + ": {driver: xa, missing: damage}\".");
     }
@@ -248,11 +249,10 @@ final class XaMarkers {
 
     /** A DELETE of a range could wait for the row of a prepared branch that follows it, so this one names each row. */
     private Void deleteOldRows(Connection connection, XaClient.Recovery recovery) throws SQLException {
-        String cluster = recovery.cluster();
         connection.setAutoCommit(false);
         try (PreparedStatement query = prepare(connection, "SELECT txid FROM " + table + " WHERE owner_id = ? AND began < ? ORDER BY began");
                 PreparedStatement delete = prepare(connection, "DELETE FROM " + table + BRANCH)) {
-            query.setString(1, owner(cluster));
+            query.setString(1, owner(recovery.cluster()));
             query.setLong(2, recovery.horizonMillis());
             query.setMaxRows(DELETE_BATCH);
             int found = DELETE_BATCH;
@@ -260,7 +260,7 @@ final class XaMarkers {
                 found = 0;
                 try (ResultSet rows = query.executeQuery()) {
                     for (; rows.next(); found++) {
-                        bind(delete, cluster, rows.getString(1)).addBatch();
+                        bind(delete, recovery.cluster(), rows.getString(1)).addBatch();
                     }
                 }
                 if (found > 0) {

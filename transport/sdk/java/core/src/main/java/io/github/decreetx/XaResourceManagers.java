@@ -74,7 +74,7 @@ final class XaResourceManagers {
         return members.size() == 1 ? members.iterator().next() : null;
     }
 
-    /** Returns whether a resource is at a node that cannot be told from the others. */
+    /** Returns whether a resource is at a node that cannot be distinguished from the others. */
     boolean isUnnamed(XAResource resource) {
         return isArtemis(NamedResource.unwrap(resource)) && idOf(resource) == null;
     }

@@ -47,7 +47,7 @@ final class Cluster {
         return register(prefix, Map.of("missing", "damage"));
     }
 
-    /** The server of 0.6.0 does not tell the library that a registration without settings needs marker rows. */
+    /** The server of 0.6.0 does not report that a registration without settings needs marker rows. */
     static boolean requiresMarkersByDefault() {
         return send("POST", "/v1/xa/" + register("probe", Map.of()) + ":recover", "{}").body().contains("require_markers");
     }
