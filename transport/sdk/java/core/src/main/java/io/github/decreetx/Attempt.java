@@ -437,6 +437,10 @@ final class Attempt implements DecreeTransaction {
             return new AbortedException(protocol.txid(),
                     Json.members("code", "refused", "participant", busy.participant(), "detail", error.getMessage(), "retry", true), error);
         }
+        if (RejectedException.matches(error, "UNKNOWN_PARTICIPANT") && connections().stream().anyMatch(branch -> branch.source.state.routed)) {
+            return new RejectedException("UNKNOWN_PARTICIPANT", error.getMessage() + "; a router's database commits together with another "
+                    + "only if it is registered as a participant with the name of its lookup key", protocol.txid());
+        }
         if (RejectedException.matches(error, "TEMPLATE_STALE")) {
             protocol.dropTemplate();
             return new AbortedException(protocol.txid(), "refused", error.getMessage(), true, null);

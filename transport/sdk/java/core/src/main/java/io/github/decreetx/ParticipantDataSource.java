@@ -115,11 +115,12 @@ public final class ParticipantDataSource implements DataSource {
     @Override
     public Connection getConnection() throws SQLException {
         JtaTransaction transaction = manager.current();
-        if (!declared && (transaction == null || CONNECTING.get() != null)) {
-            return pool.getConnection();
-        }
         if (transaction == null) {
-            return ConnectionGuard.outside(manager, pool.getConnection());
+            Connection connection = routing == null ? pool.getConnection() : routing.checkKept(pool.getConnection());
+            return declared ? ConnectionGuard.outside(manager, connection) : connection;
+        }
+        if (!declared && CONNECTING.get() != null) {
+            return pool.getConnection();
         }
         Branch.Action<Connection> enlist = () -> {
             try {

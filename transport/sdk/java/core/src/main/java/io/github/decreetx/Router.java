@@ -19,6 +19,11 @@ public interface Router {
     /** Returns the choice for the calling thread, or null if the thread has made none and there is no default. */
     Route route() throws SQLException;
 
+    /** Returns whether the framework would keep a connection that it takes now, although the thread has no transaction. */
+    default boolean keepsConnections() {
+        return false;
+    }
+
     /** Returns whether the framework keeps one connection for all users of the router on this thread, whatever their lookup key is. */
     default boolean sharesConnection() {
         return false;

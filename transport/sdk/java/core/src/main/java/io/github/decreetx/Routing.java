@@ -9,6 +9,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.WeakHashMap;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.BooleanSupplier;
 import javax.sql.DataSource;
 
@@ -108,10 +109,30 @@ final class Routing {
         // Code that holds a connection to each of the two databases has kept this one on purpose.
         boolean onPurpose = !router.sharesConnection() && transaction.resources.containsKey(new Used(this, now.pool()));
         if (!onPurpose && !(taken != null && SqlText.onlyReads(sql) && haveSameData(taken, connection, now))) {
-            throw ConnectionGuard.refuse(front.manager, "the lookup key of \"" + front.name + "\" has changed, but this statement would go to the "
-                    + "previous key's database, because JdbcTemplate or other code has kept its connection; to use two shards, give each a "
-                    + "template on its own new DelegatingDataSource(router), and make a replica's pool read-only" + RefusedException.ESCAPE);
+            throw keyChanged();
         }
+    }
+
+    /** Spring also keeps a connection without a transaction, in a method with NOT_SUPPORTED or in an after-commit callback. */
+    Connection checkKept(Connection connection) {
+        if (!router.keepsConnections()) {
+            return connection;
+        }
+        var first = new AtomicReference<>(router.isLazy() ? null : peek());
+        return ConnectionGuard.checking(connection, sql -> {
+            Router.Route now = router.route();
+            Router.Route taken = first.updateAndGet(known -> known != null ? known : now);
+            if (now != null && now.pool() != taken.pool() && router.sharesConnection()
+                    && !((front.declared || SqlText.onlyReads(sql)) && haveSameData(taken, connection, now))) {
+                throw keyChanged();
+            }
+        });
+    }
+
+    private SQLException keyChanged() {
+        return ConnectionGuard.refuse(front.manager, "the lookup key of \"" + front.name + "\" has changed, but this statement would go to the "
+                + "previous key's database, because JdbcTemplate or other code has kept its connection; to use two shards, give each a "
+                + "template on its own new DelegatingDataSource(router), and make a replica's pool read-only");
     }
 
     private String unflushed() {

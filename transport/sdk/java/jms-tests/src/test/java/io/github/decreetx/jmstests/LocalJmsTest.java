@@ -3,6 +3,7 @@ package io.github.decreetx.jmstests;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
@@ -42,6 +43,7 @@ import org.apache.activemq.artemis.jms.client.ActiveMQSession;
 import org.apache.activemq.broker.BrokerService;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -333,7 +335,7 @@ class LocalJmsTest extends JmsRules {
         setup.withBean(isBean ? "template" : "mail", JmsTemplate.class, () -> new JmsTemplate(own)).run(context -> {
             if (list.equals("neither")) {
                 assertThat(context).getFailure().hasMessageContainingAll("decree.xa.connection-factories.NAME.bean=mail\n",
-                        "decree.included-connection-factories=mail\n", "decree.excluded-connection-factories=nonXaJmsConnectionFactory,mail");
+                        "decree.included-connection-factories=mail\n", "decree.excluded-connection-factories=mail");
             } else {
                 inTransaction(context, false, () -> context.getBean(JmsTemplate.class).convertAndSend("mail", "tea"));
             }
@@ -342,6 +344,35 @@ class LocalJmsTest extends JmsRules {
             assertEquals("tea", jms.receiveAndConvert("mail"));
         }
         assertEmpty("mail");
+    }
+
+    record Notifier(JmsTemplate template) {}
+
+    @Test
+    void templateInABeansFieldStopsTheStart() {
+        application().withBean("notifier", Notifier.class, () -> new Notifier(new JmsTemplate(newFactory())))
+                .run(context -> assertThat(context).getFailure().hasMessageContaining("decree.included-connection-factories=notifier\n"));
+    }
+
+    @ParameterizedTest
+    @CsvSource({"true, true", "true, false", "false, true", "false, false"})
+    void ownSessionOnAnIncludedFactorySendsOnlyOutsideTransactions(boolean caching, boolean simplifiedApi) {
+        var own = caching ? factory : (ConnectionFactory) beans.getAutowireCapableBeanFactory().initializeBean(provider(), "direct");
+        Executable send = () -> {
+            if (simplifiedApi) {
+                try (var context = own.createContext()) {
+                    context.createProducer().send(context.createQueue("direct"), "tea");
+                }
+            } else {
+                try (Connection connection = own.createConnection(); Session session = connection.createSession(false, Session.AUTO_ACKNOWLEDGE)) {
+                    session.createProducer(session.createQueue("direct")).send(session.createTextMessage("tea"));
+                }
+            }
+        };
+        inTransaction(beans, false, () -> assertThrows(RefusedException.class, send));
+        assertDoesNotThrow(send);
+        assertEquals("tea", jms.receiveAndConvert("direct"));
+        assertEmpty("direct");
     }
 
     @Test

@@ -78,13 +78,13 @@ final class BeanChoices {
 
     void rejectUnlessIncluded(String bean, String problem) {
         if (!isIncluded(bean)) {
-            reject(bean, problem + " To accept this risk instead, set " + line(includedSetting, included, List.of(bean)) + ".");
+            reject(bean, problem + " To accept this risk instead, add its name to " + includedSetting + ".");
         }
     }
 
     void rejectUnlessExcluded(String bean, String problem) {
         if (!isExcluded(bean)) {
-            reject(bean, problem + " If it is meant to stay outside transactions, set " + line(excludedSetting, excluded, List.of(bean)) + ".");
+            reject(bean, problem + " If it is meant to stay outside transactions, add its name to " + excludedSetting + ".");
         }
     }
 
@@ -104,8 +104,8 @@ final class BeanChoices {
 
     private String explain(Map<String, String> descriptions) {
         Collection<String> names = descriptions.keySet();
-        return names.stream().map(bean -> "The bean \"" + bean + "\" " + descriptions.get(bean)).collect(Collectors.joining(" "))
-                + " Choose what each does in a transaction, and leave its name in one of these lines:\n" + kind.template.formatted(
+        return names.stream().map(bean -> "The bean \"" + bean + "\" " + descriptions.get(bean)).collect(Collectors.joining("\n  "))
+                + "\n  Choose what each does in a transaction, and leave its name in one of these lines:\n" + kind.template.formatted(
                         names.stream().map(bean -> kind.atomicSetting + "=" + bean).collect(Collectors.joining("\n")),
                         line(includedSetting, included, names), line(excludedSetting, excluded, names)).indent(4).stripTrailing();
     }

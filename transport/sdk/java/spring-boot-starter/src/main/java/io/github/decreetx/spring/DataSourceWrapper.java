@@ -35,12 +35,12 @@ import org.springframework.util.ReflectionUtils;
  */
 final class DataSourceWrapper implements BeanPostProcessor, SmartInitializingSingleton {
     static final BeanChoices.Kind KIND = new BeanChoices.Kind("data-sources", "decree.participants.NAME", """
-            # Its writes commit atomically with the rest, in the database that is registered as NAME.
+            # Its writes commit atomically with the rest, in the one database that is registered as NAME. This is not for a router of tenants.
             %s
-            # A rollback undoes its writes, but they commit just before the rest, which is not atomic. They do commit
-            # atomically if a participant has the bean's name, or for a router the lookup key.
+            # A rollback undoes its writes, but they commit just before the rest, which is not atomic, unless a participant has the bean's name.
+            # A router's pool commits together with another database only if a participant has the name of its lookup key.
             %s
-            # Its writes commit at once and survive a rollback, as an audit record should.
+            # decree neither changes nor checks it. Its writes commit at once and survive a rollback, as an audit record should.
             %s""");
 
     private static final Set<String> WRAPPED_METHODS = Set.of("getConnection", "unwrap", "isWrapperFor");

@@ -118,10 +118,14 @@ final class HiddenPools implements BeanPostProcessor, SmartInitializingSingleton
                         + "undo its writes there. Give it a pool of its own.");
             } else if (pool instanceof SmartDataSource && !isCovered(pool)) {
                 choices.rejectUnlessExcluded(name, UNMANAGED);
-            } else if (pool != null && !isCovered(pool)) {
+            } else if (pool != null && !isCovered(pool) && (started || !isBean(pool))) { // SetupCheck reports a bean under its own name.
                 template.setDataSource(wrap(name, pool));
             }
         }
+    }
+
+    private boolean isBean(DataSource pool) {
+        return Stream.of(beans.getSingletonNames()).anyMatch(name -> beans.getSingleton(name) == pool);
     }
 
     private boolean isCovered(DataSource pool) {

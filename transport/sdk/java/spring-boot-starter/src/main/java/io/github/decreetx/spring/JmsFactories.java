@@ -20,10 +20,11 @@ import org.springframework.util.Assert;
  */
 final class JmsFactories {
     static final BeanChoices.Kind KIND = new BeanChoices.Kind("connection-factories", "decree.xa.connection-factories.NAME.bean", """
-            # Its messages commit atomically with the rest, in the broker that is registered as NAME with the driver xa.
+            # Its messages commit atomically with the rest, in the broker that is registered as NAME with the driver xa. This needs the
+            # dependency org.messaginghub:pooled-jms, and a @Bean method of your own must call Spring Boot's XAConnectionFactoryWrapper.
             %s
-            # Its messages commit just after the rest, which is not atomic: if the broker refuses one or the process dies, the rows
-            # stay without it. A rollback discards them, unless a receive has followed or the provider has no transactions.
+            # The messages of its templates and listeners commit just after the rest, which is not atomic: if the broker refuses one or the
+            # process dies, the rows stay without it. A rollback discards them, unless a receive has followed or the provider has no transactions.
             %s
             # Its messages are sent and acknowledged at once, and a rollback does not undo that.
             %s""");
@@ -60,7 +61,7 @@ final class JmsFactories {
 
     void addTemplate(ConnectionFactory factory, String template) {
         if (factory != null) {
-            addBean(factory, ownName(factory).orElse(template));
+            addBean(original(factory), ownName(original(factory)).orElse(template));
         }
     }
 

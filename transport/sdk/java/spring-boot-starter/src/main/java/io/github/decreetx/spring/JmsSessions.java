@@ -11,9 +11,9 @@ import jakarta.jms.Session;
 import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
 import jakarta.transaction.TransactionSynchronizationRegistry;
-import java.util.List;
 import java.util.Objects;
 import java.util.function.BooleanSupplier;
+import java.util.stream.Stream;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.context.ApplicationContext;
@@ -41,13 +41,15 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
     public interface Enlisting {}
 
     private volatile JmsFactories factories; // set once, before the first bean is processed
+    private volatile BeanChoices choices;
     private volatile ListenerPause pause;
     private volatile TransactionSynchronizationRegistry registry;
 
     @Override
     public void setApplicationContext(ApplicationContext context) {
         var beans = ((ConfigurableApplicationContext) context).getBeanFactory();
-        var choices = new BeanChoices(JmsFactories.KIND, List.of("nonXaJmsConnectionFactory"), context.getEnvironment());
+        choices = new BeanChoices(JmsFactories.KIND, Stream.of("nonXaJmsConnectionFactory").filter(beans::containsBean).toList(),
+                context.getEnvironment());
         beans.registerSingleton("decreeJmsChoices", choices); // SetupCheck must also load without JMS.
         factories = new JmsFactories(choices, beans);
         pause = new ListenerPause(SingletonSupplier.of(() -> beans.getBean(Decree.class)), false);
@@ -71,8 +73,14 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
             registry = manager.getTransactionSynchronizationRegistry();
         } else if (bean instanceof ConnectionFactory factory) {
             factories.addBean(factory, name);
+            if (factories.included().contains(factory) && !JmsFactories.isXa(factory) && XaProxy.EXTENSIBLE.get(factory.getClass())) {
+                return new JmsDirectUse(() -> pause.decree().get().transactionManager(), name).guard(factory);
+            }
         } else if (bean instanceof JmsTemplate template) {
             factories.addTemplate(template.getConnectionFactory(), name);
+        } else if (!choices.hasStarted()) {
+            PoolFields.values(SpringRouter.withoutProxy(bean), type -> type.startsWith("org.springframework.jms.core.")).stream()
+                    .filter(JmsTemplate.class::isInstance).forEach(held -> factories.addTemplate(((JmsTemplate) held).getConnectionFactory(), name));
         }
         return bean;
     }

@@ -119,6 +119,11 @@ record SpringRouter(DataSource front, Predicate<DataSource> leftAlone, Predicate
         return new Route(pool, source, keys.isEmpty() ? null : String.join("-", keys), fallback, false);
     }
 
+    @Override
+    public boolean keepsConnections() {
+        return TransactionSynchronizationManager.isSynchronizationActive();
+    }
+
     /** A plain DelegatingDataSource is how an application gives one shard a connection of its own. */
     @Override
     public boolean sharesConnection() {

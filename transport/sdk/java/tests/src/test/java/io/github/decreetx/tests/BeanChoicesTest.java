@@ -168,6 +168,34 @@ class BeanChoicesTest {
     }
 
     @Test
+    void templateOnAnUnlistedPoolBeanIsNotReportedItself() {
+        runner.withBean("pool", DataSource.class, () -> Pools.open("orders")).withBean(JdbcTemplate.class, () -> new JdbcTemplate(source("pool")))
+                .run(context -> assertThat(context).getFailure().hasMessageContaining("\"pool\"").hasMessageNotContaining("jdbcTemplate"));
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void includedRouterRefusesAChangedKeyInASuspendedTransactionToo(boolean lazy) {
+        var key = new AtomicReference<>("orders");
+        var router = new Router(Rows.ORDERS) {
+            @Override
+            protected Object determineCurrentLookupKey() {
+                return key.get();
+            }
+        };
+        router.setTargetDataSources(Map.of("orders", Rows.ORDERS, "billing", Rows.BILLING));
+        router.initialize();
+        runner.withBean("router", DataSource.class, () -> lazy ? new LazyConnectionDataSourceProxy(router) : router)
+                .withPropertyValues("decree.included-data-sources=router").run(context -> new JpaStack(beans).suspended(() -> {
+                    insert(JdbcClient.create(source("router")));
+                    key.set("billing");
+                    assertThatThrownBy(() -> insert(JdbcClient.create(source("router")))).hasRootCauseInstanceOf(RefusedException.class);
+                    return insert(JdbcClient.create(new DelegatingDataSource(source("router"))));
+                }));
+        assertThat(Rows.where(id)).isEqualTo("orders billing");
+    }
+
+    @Test
     void privatePoolCanBeAParticipant() {
         withOrders(() -> Pools.open("orders")).withBean("ledger", JdbcTemplate.class, () -> new JdbcTemplate(Rows.BILLING))
                 .withPropertyValues("decree.participants.billing=ledger").run(context -> {
@@ -227,7 +255,7 @@ class BeanChoicesTest {
             case "pair" -> new PairRouter();
             default -> new DelegatingDataSource(new MapRouter());
         });
-        assertRefused(setup, "\"orders\" holds several pools", "decree.included-data-sources=orders");
+        assertRefused(setup, "\"orders\" holds several pools", "add its name to decree.included-data-sources");
         assertStarts(setup.withPropertyValues("decree.included-data-sources=orders"));
     }
 
@@ -277,7 +305,7 @@ class BeanChoicesTest {
         };
         ApplicationContextRunner setup = runner.withBean("importer", Object.class, () -> holder);
         assertStarts(setup.withPropertyValues("decree.excluded-data-sources=importer"));
-        assertRefused(setup, "a rollback would not undo", "decree.excluded-data-sources=importer");
+        assertRefused(setup, "a rollback would not undo", "add its name to decree.excluded-data-sources");
     }
 
     @ParameterizedTest

@@ -169,7 +169,8 @@ class RoutingTest {
     @CsvSource({"orders, acme, orders", "acme, billing, billing"})
     void unregisteredShardCanBeReadButNotWrittenBesideAnother(String postgres, String mysql, String registered) {
         withRouter("plain", Map.of(postgres, Rows.ORDERS, mysql, Rows.BILLING)).run(context -> {
-            assertThatThrownBy(() -> commit(() -> insert(at("acme")) + insert(at(registered)))).hasStackTraceContaining("acme");
+            assertThatThrownBy(() -> commit(() -> insert(at("acme")) + insert(at(registered)))).hasStackTraceContaining("acme")
+                    .hasStackTraceContaining(registered.equals("billing") ? "the name of its lookup key" : "register a participant");
             assertAtomic(registered, () -> JdbcStack.query(at("acme"), "SELECT count(*) FROM item") + insert(at(registered)));
         });
     }
