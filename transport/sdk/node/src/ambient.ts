@@ -61,8 +61,8 @@ type Track = <A extends unknown[], R>(work: (...args: A) => R | PromiseLike<R>) 
 const SAVEPOINT = /^(rollback to )?savepoint (\w+)/i;
 
 const SEPARATELY = "or wrap it in outsideTransaction() to commit it separately";
-const WRITE = "this write would commit without the block; name its database in the block and use the handle, "
-  + `set ambient: true if the function uses both a handle and that database's pool or ORM object, ${SEPARATELY}`;
+const BESIDE_HANDLES = "the function takes handles, so use the handle of its database, set ambient: true if it runs on a pool that the block names";
+const NOT_REDIRECTED = "its connection or ORM object cannot take part, so name its database in the block and use that handle";
 const NESTED = `a block or a submission inside a block would commit without it; use tx.add, join with tx.header, ${SEPARATELY}`;
 const LATE = "the block that started this task has not committed, so the task cannot write; start it with outsideTransaction()";
 
@@ -78,7 +78,10 @@ export class Block {
   /** The block that this one has joined in the same process. */
   outer?: Block;
   #redirections = new Map<unknown, Redirection>();
+  /** The operations with several statements that have begun to take part. A commit would cut them in two. */
+  readonly unfinished = new Set<object>();
   #running = false;
+  #tookHandle = false;
   /** Whether calls on the ORM's own objects stay on the pool. */
   #usesHandles = true;
   /** A redirected call is unsent until its first statement shows whether it writes. */
@@ -100,8 +103,8 @@ export class Block {
     return this.#usesHandles || (this.#committed !== undefined && (this.#committed || performance.now() > this.#endedAt + this.settings.timeoutMs));
   }
 
-  /** Runs the function. `around` adds the hooks that the ORMs run before and after it. */
-  async run(tx: Transaction, list: Redirection[], around: (work: () => Promise<void>) => Promise<void>, work: () => Promise<void>): Promise<void> {
+  /** Runs the function together with the hooks that the ORMs run around it. */
+  async run(tx: Transaction, list: Redirection[], work: () => Promise<void>): Promise<void> {
     const own = new Map(list.map((each) => [each.root, each]));
     if (own.size === list.length) this.#redirections = own;
     else if (this.settings.ambient) throw new RefusedError("each participant of an ambient block needs its own pool", tx.txid);
@@ -112,16 +115,13 @@ export class Block {
     const level: Level = { parent: openLevels()[0], queue: Promise.resolve(), pending: 0 };
     try {
       this.#running = true;
-      await storage.run({ block: this, level }, around, () => {
-        this.#usesHandles = this.settings.ambient === false;
-        return work();
-      });
+      await storage.run({ block: this, level }, work);
     } finally {
       this.#running = false;
       this.#endedAt = performance.now();
       level.ended = true;
     }
-    if (level.pending > 0) throw stillOpen(tx.txid);
+    if (level.pending > 0 || this.unfinished.size > 0) throw stillOpen(tx.txid);
   }
 
   /** Returns the replacement for a method of the ORM's own object, if the call must take part in this block or the one that it has joined. */
@@ -133,11 +133,16 @@ export class Block {
     return redirection.methods[name];
   }
 
+  /** Called when the function starts without a parameter, or reads only tx from it. Until then, it may be about to take a handle. */
+  onAmbientUse(): void {
+    if (this.settings.ambient !== false && this.#running && !this.#tookHandle) this.#usesHandles = false;
+  }
+
   /** A function that takes a handle may mean its writes on the pool to survive an abort, so they must not silently take part. */
   onHandleTaken(): void {
     if (this.settings.ambient || !this.#running) return;
     if (this.#redirected !== "nothing") this.#refuse("the function takes a handle after a write or an unfinished query without one; set ambient: true to include that query, " + SEPARATELY);
-    this.#usesHandles = true;
+    this.#usesHandles = this.#tookHandle = true;
   }
 
   /** Checks a statement on one of the block's own connections. */
@@ -152,13 +157,18 @@ export class Block {
   }
 
   /**
-   * Decides on work that is not part of the block. It can start at once if this returns nothing. Otherwise it must wait for the
-   * promise, which rejects if it is refused. After the function's end, reads wait too, so that statements keep their order.
+   * Decides on a statement that is not part of the block. It can start at once if this returns nothing. Otherwise it must wait for
+   * the promise, which rejects if it is refused. After the function's end, reads wait too, so that statements keep their order.
    */
-  admit(writes: boolean, problem = WRITE): Promise<void> | undefined {
+  admit(dialect: string, sql: string): Promise<void> | undefined {
+    if (!isWrite(dialect, sql)) return this.#running ? undefined : this.#outcome.then(() => {});
+    const start = /^[\w.`"]*( [\w.`"]+){0,2}/.exec(sql.trimStart())![0]; // The rest can contain data.
+    return this.admitWrite(`the write ${start} ... would commit without the block; ${this.#usesHandles ? BESIDE_HANDLES : NOT_REDIRECTED}, ${SEPARATELY}`);
+  }
+
+  admitWrite(problem: string): Promise<void> | undefined {
     if (this.redirecting && [...this.#redirections.values()].some((each) => each.suspended?.())) return undefined;
-    if (this.#running) return writes ? new Promise(() => this.#refuse(problem)) : undefined;
-    return this.#outcome.then(() => (writes && !this.over ? this.#refuse(LATE) : undefined));
+    return this.#running ? new Promise(() => this.#refuse(problem)) : this.#outcome.then(() => (this.over ? undefined : this.#refuse(LATE)));
   }
 
   #refuse(problem: string): never {
@@ -195,14 +205,14 @@ export async function outsideTransaction<T>(work: () => T | PromiseLike<T>): Pro
 /** Admits a transaction of its own. A block that joins the caller's transaction passes its txid. */
 export function admitTransaction(txid?: string): Promise<void> | undefined {
   const block = activeBlock();
-  return block?.tx.txid === txid ? undefined : block?.admit(true, NESTED);
+  return block?.tx.txid === txid ? undefined : block?.admitWrite(NESTED);
 }
 
 /** Admits a statement on a driver's connection, which a branch may hold. */
 export function admitStatement(connection: object, dialect: string, sql = "unknown"): Promise<void> | undefined {
   const scope = storage.getStore();
   if (scope?.hold) holds.set(connection, scope.hold);
-  return !scope?.block || holds.get(connection)?.released === false ? undefined : activeBlock()?.admit(isWrite(dialect, sql));
+  return !scope?.block || holds.get(connection)?.released === false ? undefined : activeBlock()?.admit(dialect, sql);
 }
 
 /** Runs a branch's first statement. The driver's connection that sends it belongs to the branch until the hold is released. */
@@ -315,7 +325,7 @@ function openLevels(): Level[] {
 }
 
 export function stillOpen(txid: string): Error {
-  return new RefusedError("a nested transaction is still open; await it", txid);
+  return new RefusedError("a nested transaction, a save or a query runner is still open; await it, or start it with outsideTransaction()", txid);
 }
 
 /** The nested transaction's own error is kept if there is one, so that a conflict is still retried. */

@@ -1,5 +1,6 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
+import { watchLoadedDrivers } from "./adapters/driver.js";
 import { admitTransaction } from "./ambient.js";
 import { busyCause } from "./busy.js";
 import { backoffMs, type ClientOptions, Connection } from "./connection.js";
@@ -128,6 +129,7 @@ export class Client {
   async #run<O extends TransactionOptions, T>(options: O, work: Work<O, T>): Promise<Ending<T>> {
     const settings = settingsOf(options, false);
     await admitTransaction();
+    watchLoadedDrivers();
     for (let count = 1; ; count++) {
       const ending = await this.#runOnce(settings, work).catch((error: unknown): Ending<T> => ({ error }));
       if (ending.result) {
@@ -180,6 +182,7 @@ export class Client {
     const [, txid, secret] = HEADER_VALUE.exec(String(header)) ?? [];
     if (!txid || !secret) throw new RejectedError("INVALID_REQUEST", "the Decree-Transaction header is missing or malformed");
     await admitTransaction(txid);
+    watchLoadedDrivers();
 
     const protocol = new Protocol(this.#connection, this.#templates, settings);
     protocol.join(txid, secret);

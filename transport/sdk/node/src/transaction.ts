@@ -131,7 +131,7 @@ export class Attempt {
         this.requestedAbort ??= { error: new AbortedError(tx.txid, { code: "client", detail, retry: false }) };
       },
     };
-    const handles: Record<string, unknown> = { tx };
+    const handles = Object.defineProperty({}, "tx", { enumerable: true, get: () => (this.#block.onAmbientUse(), tx) });
     for (const { name, session } of this.#branches) {
       const handle = session.unwrapped ? session.handle : guard(session.handle, checkRunning);
       Object.defineProperty(handles, name, { enumerable: true, get: () => (this.#block.onHandleTaken(), handle) });
@@ -144,15 +144,16 @@ export class Attempt {
       throw this.requestedAbort.error;
     };
     const runWork = async () => {
+      if (work.length === 0) this.#block.onAmbientUse();
       value = await work(handles as H);
       // A query that was started but not awaited takes a few microtasks to pass through its ORM.
       await new Promise((resolve) => process.nextTick(resolve));
       await stopIfAborted();
     };
-    const around = (innermost: () => Promise<void>) => this.#branches.reduceRight((inner, branch) => () => branch.around(inner), innermost)();
+    const runInORMs = this.#branches.reduceRight((inner, branch) => () => branch.around(inner), runWork);
     try {
       this.#phase = "running";
-      await this.#block.run(tx, this.#branches.flatMap(({ session }) => session.redirection ?? []), around, runWork);
+      await this.#block.run(tx, this.#branches.flatMap(({ session }) => session.redirection ?? []), runInORMs);
     } catch (error) {
       // After a refusal, the function may have failed only because its connections were taken away.
       throw busyCause(this.#failure) && !this.requestedAbort ? this.#failure : unwrap(error, this.#failure);
@@ -233,7 +234,7 @@ export class Attempt {
 
   /** Ends the ORM's transactions. With discard, it also rolls back the branches that are prepared. */
   async close(failure?: Error, discard = false): Promise<void> {
-    this.#block.onOutcome(!failure);
+    this.#block.onOutcome(false); // A joined block never learns of a commit.
     clearTimeout(this.#timer);
     await Promise.all(this.#branches.map((branch) => branch.close(failure, discard)));
     this.protocol.end();

@@ -39,10 +39,13 @@ for (const name of ["typeorm", "knex", "drizzle", "sequelize", ...(onMySQL ? ["m
       assert.rejects(run((handles) => write(a).then(() => write(b, handles.billing)).then(outOfStock), { ambient: true }), /out of stock/));
 
     check("without the option, taking a handle after a write aborts, and after a read it does not", [false, true], async (undone, kept) => {
-      await assert.rejects(run((handles) => write(undone).then(() => handles.billing).catch(() => {})), refused(/ambient: true.*outsideTransaction/));
-      await assert.rejects(run((handles) => Promise.all([write(undone).catch(() => {}), handles.billing])), refused(/ambient: true/));
-      await run((handles) => db.exists(kept).then(() => write(kept, handles.billing)));
+      await assert.rejects(run((handles) => handles.tx && write(undone).then(() => handles.billing).catch(() => {})), refused(/ambient: true.*outsideTransaction/));
+      await assert.rejects(run((handles) => handles.tx && Promise.all([write(undone).catch(() => {}), handles.billing])), refused(/ambient: true/));
+      await run((handles) => handles.tx && db.exists(kept).then(() => write(kept, handles.billing)));
     });
+
+    check("a function that has not read its parameter yet cannot write on the pool", [false], (audit) =>
+      assert.rejects(run((handles) => write(audit).then(outOfStock).then(() => handles.billing)), refused(/ambient: true/)));
 
     check("a joined block can be ambient", [true, false], async (...ids) => {
       for (const id of ids) {
@@ -156,16 +159,21 @@ for (const name of ["typeorm", "knex", "drizzle", "sequelize", ...(onMySQL ? ["m
         return aborting(() => Promise.all([repository.save({ id: a, note: "tea" }), builder.execute(), repository.manager.transaction((handle) => write(c, handle))]));
       });
 
-      check("a save that outlasts the function follows the outcome", [true, false], async (kept, undone) => {
-        for (const id of [kept, undone]) {
-          const [saving] = await run(async ({ tx }) => {
-            const saved = db.root.getRepository("item").save({ id, note: "tea" }).then(() => "saved", (error) => error.message);
-            await nextTurn(); // save starts with a SELECT.
-            if (id === undone) tx.abort();
-            return [saved];
-          });
-          assert.match(await saving, id === kept ? /saved/ : /has not committed/);
-        }
+      check("an operation that is not awaited commits as a whole, or aborts the block", [true, true, false, false], async (a, history, b, c) => {
+        const start = (id) => void db.root.getRepository("item").save({ id, note: "tea" }).catch(() => {});
+        const resumed = gate();
+        const hooks = { [a]: (manager) => write(history, manager), [b]: (manager) => resumed.then(() => write(c, manager)) };
+        db.root.subscribers.push({ afterInsert: ({ entity, manager }) => hooks[entity.id]?.(manager) });
+        await run(() => start(a));
+        await assert.rejects(run(() => start(b)), refused(/still open; await it/));
+        resumed.open();
+        db.root.subscribers.pop();
+        const runner = await run(async () => {
+          const own = db.root.createQueryRunner();
+          await own.connect();
+          return own;
+        });
+        await runner.query("SELECT 1").finally(() => runner.release());
       });
 
       test("transactions that wait for each other fail at the timeout", () => assert.rejects(run(() => {
@@ -201,7 +209,7 @@ for (const name of ["typeorm", "knex", "drizzle", "sequelize", ...(onMySQL ? ["m
 test("an adapter that cannot redirect refuses the writes, or else the option", async (t) => {
   const [db, id] = [await openFor(t, "kysely"), newID()];
   for (const ambient of [undefined, true]) {
-    await assert.rejects(db.run(() => db.insert(db.root, id, "tea"), { ambient }), refused(/use the handle/));
+    await assert.rejects(db.run(() => db.insert(db.root, id, "tea"), { ambient }), refused(/use that handle/));
     assert.equal(await db.run(() => db.exists(id), { ambient }), false);
   }
   const billing = new Database("postgres", assert.fail);

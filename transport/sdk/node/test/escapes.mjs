@@ -8,7 +8,8 @@ import { currentTransaction, outsideTransaction } from "@decree-tx/client";
 import { decree, gate, newID, onMySQL, open, openFor, outOfStock, refused, url } from "./setup.mjs";
 import { stacks } from "./stacks.mjs";
 
-const escaping = refused(/without the block.*ambient: true.*outsideTransaction/);
+const escaping = refused(/the write \w+ .* without the block; its connection.*outsideTransaction/);
+const besideHandles = refused(/without the block.*ambient: true.*outsideTransaction/);
 const late = (error) => /has not committed.*outsideTransaction/.test(`${error.message} ${error.cause?.message}`);
 
 /** Returns a promise that resolves when the library next sends :commit. */
@@ -19,6 +20,12 @@ function nextCommit(t) {
   t.after(() => unsubscribe("http.client.request.start", listener));
   return sent;
 }
+
+// This test comes first, so that no adapter has been given a driver yet.
+test("a driver that no block has used is watched", async (t) => {
+  const db = await openFor(t, "mysql2");
+  await assert.rejects(decree.transaction({}, () => db.insert(db.root, newID(), "tea")), escaping);
+});
 
 for (const name of ["knex", "drizzle", "typeorm", "sequelize", "kysely", ...(onMySQL ? ["mysql2"] : ["pg", "prisma", "prisma7", "drizzle-postgres-js", "pg-promise"])]) {
   describe(name, () => {
@@ -35,9 +42,9 @@ for (const name of ["knex", "drizzle", "typeorm", "sequelize", "kysely", ...(onM
 
     check("beside a handle, a write on the pool aborts even if its error is caught", [false, false], async (_, own, audit) => {
       const work = ({ billing }) => write(own, billing).then(() => write(audit));
-      await assert.rejects(db.run(work), escaping);
-      await assert.rejects(db.run((handles) => work(handles).catch(() => {})), escaping);
-      await assert.rejects(db.run(() => write(audit), { ambient: false }), escaping);
+      await assert.rejects(db.run(work), besideHandles);
+      await assert.rejects(db.run((handles) => work(handles).catch(() => {})), besideHandles);
+      await assert.rejects(db.run(() => write(audit), { ambient: false }), besideHandles);
     });
 
     check("beside a handle, a read stays on the pool", [true], (_, id) => db.run(async ({ billing, tx }) => {
@@ -78,6 +85,13 @@ for (const name of ["knex", "drizzle", "typeorm", "sequelize", "kysely", ...(onM
       let tasks;
       await db.run(({ tx }) => (tx.abort(), tasks = [ended.then(() => db.exists(0)), assert.rejects(ended.then(() => write(ambient)), late)]));
       await db.run(({ tx, billing }) => (tx.abort(), billing && tasks.push(ended.then(() => write(withHandles)))));
+      ended.open();
+      await Promise.all(tasks);
+    });
+
+    check("a task of a joined block cannot write, because the caller may abort", [false], async (_, id) => {
+      const ended = gate();
+      const tasks = await db.join(() => [assert.rejects(ended.then(() => write(id)), late)]);
       ended.open();
       await Promise.all(tasks);
     });
@@ -133,11 +147,14 @@ if (onMySQL) test("the callback API and prepared statements of mysql2 are refuse
   await assert.rejects(db.run(() => other.plain(async (connection) => (await connection.prepare(sql)).execute([]))), escaping);
 });
 
-if (!onMySQL) test("a cursor of pg is refused if it writes", async (t) => {
+if (!onMySQL) test("a cursor or a COPY stream of pg is refused if it writes", async (t) => {
   const [db, { default: Cursor }] = [await openFor(t, "pg"), await import("pg-cursor")];
   const run = (sql) => db.run(() => db.plain((client) => client.query(new Cursor(sql)).read(2)));
   await run("SELECT 1");
   await assert.rejects(run("DELETE FROM item WHERE false RETURNING id"), escaping);
+  // Like a stream of pg-copy-streams, this has a callback that does nothing.
+  const copy = (handleError) => ({ text: "COPY item FROM STDIN", submit: assert.fail, callback() {}, handleError });
+  await assert.rejects(db.run(() => db.plain((client) => new Promise((_, failed) => client.query(copy(failed))))), escaping);
 });
 
 if (!onMySQL) test("a write that a Prisma extension sends to another client is refused", async (t) => {

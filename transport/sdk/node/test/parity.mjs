@@ -4,7 +4,7 @@ import { EventEmitter, once } from "node:events";
 import { describe, test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { outsideTransaction, typeorm } from "@decree-tx/client";
-import { decree, newID, onMySQL, openFor, outOfStock, refused } from "./setup.mjs";
+import { decree, gate, newID, onMySQL, openFor, outOfStock, refused } from "./setup.mjs";
 
 const programs = {
   commit: (db, handle, [a]) => db.insert(handle, a, "tea"),
@@ -198,7 +198,7 @@ for (const storageDriver of ["ASYNC_LOCAL_STORAGE", "CLS_HOOKED"]) for (const am
     t.after(() => plugin.deleteDataSourceByName("default"));
     const injected = db.root.getRepository("item");
     const events = [];
-    const run = (work) => db.run((handles) => work(ambient ? handles : { ...handles }));
+    const run = (work) => db.run(ambient ? () => work() : (handles) => work({ ...handles }));
     const method = (id, propagation, repository = injected) => plugin.runInTransaction(async () => {
       for (const hook of ["Commit", "Rollback", "Complete"]) plugin[`runOnTransaction${hook}`]((error) => events.push(`${hook} ${error?.message}`));
       await repository.save({ id, note: "tea" });
@@ -234,6 +234,17 @@ for (const storageDriver of ["ASYNC_LOCAL_STORAGE", "CLS_HOOKED"]) for (const am
       await task;
     };
     assert.deepEqual(await rows(outliving), [true, true], "a task that outlives its block");
+    const unawaited = (propagation) => async ([a, b]) => {
+      const [written, resumed] = [gate(), gate()];
+      let task;
+      const transfer = () => method(b, "REQUIRES_NEW").then(() => method(a)).then(written.open).then(() => resumed);
+      const error = await run(() => ((task = plugin.runInTransaction(transfer, { propagation })), written)).catch(({ message }) => message);
+      resumed.open();
+      await task;
+      assert.match(error ?? "none", propagation === "REQUIRED" ? /still open; await it/ : /none/);
+    };
+    assert.deepEqual(await rows(unawaited("REQUIRED")), [false, true], "a method that takes part and is not awaited");
+    assert.deepEqual(await rows(unawaited("REQUIRES_NEW")), [true, true], "a separate method that is not awaited");
     const besideSeparate = ([a, b]) => run(async () => {
       let separate;
       const finish = await new Promise((opened) => {

@@ -2,6 +2,7 @@
 // connection which checks each statement, including those of savepoints and of builders that were created earlier.
 import { randomUUID } from "node:crypto";
 import type { EventEmitter } from "node:events";
+import Module from "node:module";
 import { admitStatement, keepScope, withoutRedirection } from "../ambient.js";
 import type { BlockContext, Dialect } from "../database.js";
 import { RefusedError } from "../errors.js";
@@ -27,6 +28,10 @@ export interface Lease<C> {
 }
 
 const MYSQL_DEADLOCK = 1213;
+const DRIVER_FILE = /node_modules.(?:(pg).lib|mysql2).index\.js$/;
+// A search of thousands of loaded modules takes about a millisecond.
+const SEARCH_INTERVAL_MS = 1000;
+let searchedAt = -Infinity;
 
 /**
  * Makes blocks refuse the writes on all connections of pg or mysql2 but their own. An adapter calls it before its first statement,
@@ -42,6 +47,17 @@ export function watchDriver(dialect: Dialect, module: unknown): void {
   });
   if (dialect === "postgres") wrapMethod(driver, Client?.prototype ?? {}, "query", admitPgQuery);
   else wrapMethod(driver, Connection?.prototype ?? {}, "addCommand", admitMysqlCommand);
+}
+
+/** Watches the copies of pg and mysql2 that the process has loaded, even if no adapter has been given them. */
+export function watchLoadedDrivers(): void {
+  if (performance.now() < searchedAt + SEARCH_INTERVAL_MS) return;
+  searchedAt = performance.now();
+  const modules = (Reflect.get(Module, "_cache") ?? {}) as Record<string, { exports: { Pool?: unknown } }>;
+  for (const path in modules) {
+    const match = DRIVER_FILE.exec(path);
+    if (match && modules[path]!.exports.Pool) watchDriver(match[1] ? "postgres" : "mysql", modules[path]!.exports);
+  }
 }
 
 function admitPgQuery(query: Method) {
@@ -99,7 +115,7 @@ function checkPg<C extends object>(client: C, query: Method, block: BlockContext
 /** Reports an error in the style of the call, which has a callback, a query object such as a cursor, or a promise. */
 function failQuery(args: unknown[], error: Error): unknown {
   const config = args[0] as { callback?: unknown; submit?: unknown } | undefined;
-  const callback = config?.callback ?? args.at(-1);
+  const callback = (!config?.submit && config?.callback) || args.at(-1); // A COPY stream has a callback that does nothing.
   if (typeof callback === "function") return process.nextTick(callback, error);
   if (config?.submit) throw error;
   return Promise.reject(error);

@@ -1,7 +1,7 @@
 import { intercept, nest, type Redirection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { type Method, missingPrivateName, requirePrivateNames } from "../private-names.js";
+import { type Method, requirePrivateNames } from "../private-names.js";
 import { bindMethods, disconnect, type DriverConnection, lease, override, refuseEnd, sqlOf, watchDriver } from "./driver.js";
 
 interface KnexTransaction {
@@ -59,12 +59,6 @@ async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, bl
     release();
     throw error;
   });
-  if (block.joined && !("executionPromise" in trx)) {
-    const error = missingPrivateName("knex", "executionPromise");
-    await Promise.allSettled([trx.rollback(error)]);
-    release();
-    throw error;
-  }
   running = true;
   // knex would report a late query only as "already complete".
   const { client } = trx as unknown as Knex<T>;
@@ -111,7 +105,7 @@ function redirect({ client }: Internals, trx: Internals, block: BlockContext): R
   const methods = {
     runner: trx.client.runner.bind(trx.client),
     _transaction(work: unknown, config: { isolationLevel?: string }) {
-      if (!work) block.fail(new RefusedError("in an ambient block, knex.transaction() needs a callback", block.txid));
+      if (!work) block.fail(new RefusedError("in an ambient block, knex.transaction() needs a callback, or outsideTransaction()", block.txid));
       return nest(block, config.isolationLevel, () => trx.client.transaction(work, config));
     },
   };

@@ -4,7 +4,6 @@ import { activeBlock, nest, withoutRedirection } from "../ambient.js";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { type Method, requirePrivateNames, wrapMethod } from "../private-names.js";
-import { isWrite } from "../sql.js";
 import { failOnDeadlock, override, requireMethod, savepoint } from "./driver.js";
 import { pinToPrimary, requireOneTransaction } from "./kysely-replication.js";
 
@@ -53,7 +52,7 @@ export function kysely<T extends object>(db: Kysely<T>): Database<T> {
 function admitQueries(provide: Method) {
   return function (this: ReturnType<Internals["getExecutor"]>, consumer: (connection: Connection) => unknown, ...rest: unknown[]): unknown {
     if (!activeBlock()) return provide.call(this, consumer, ...rest);
-    const admitted = ({ sql }: { sql: string }) => activeBlock()?.admit(isWrite(this.adapter.supportsReturning ? "postgres" : "mysql", sql));
+    const admitted = ({ sql }: { sql: string }) => activeBlock()?.admit(this.adapter.supportsReturning ? "postgres" : "mysql", sql);
     return provide.call(this, (connection: Connection) => consumer("inBranch" in connection ? connection : override(connection, {
       async executeQuery(query, ...options) {
         await admitted(query);

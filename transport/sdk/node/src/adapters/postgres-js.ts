@@ -2,7 +2,6 @@
 import { activeBlock, intercept } from "../ambient.js";
 import { type BlockContext, Database, type Session } from "../database.js";
 import { type Method, missingPrivateName, requirePrivateNames, wrapMethod } from "../private-names.js";
-import { isWrite } from "../sql.js";
 import { requireMethod, savepoint } from "./driver.js";
 
 /** A query passes itself to its handler when it is first awaited. */
@@ -45,12 +44,6 @@ export function postgresJs(pool: Sql): Database {
   return new Database("postgres", (block) => open(pool, managed, block), { managed, ambient: true });
 }
 
-/** The pool closes a connection that is released in a transaction. */
-async function reserve(pool: Sql): Promise<Connection> {
-  const client = await pool.reserve();
-  return { client, close: () => client.release() };
-}
-
 function begin(pool: Sql, running: Set<Query>): Promise<Connection> {
   return new Promise((opened, failed) => {
     let connection: Connection | undefined;
@@ -85,7 +78,8 @@ async function open(pool: Sql, managed: boolean, block: BlockContext): Promise<S
   wrapMethod("postgres.js", sample, "handle", admitQuery);
   intercept("postgres.js", pool, ["unsafe"]);
   const running = new Set<Query>();
-  const connection = await (managed ? begin(pool, running) : reserve(pool));
+  // The pool closes a reserved connection that is released in a transaction.
+  const connection: Connection = await (managed ? begin(pool, running) : pool.reserve().then((client) => ({ client, close: () => client.release() })));
   const { client } = connection;
   let lastError: Error | undefined;
   const onError = (error: DriverError) => {
@@ -124,7 +118,7 @@ async function open(pool: Sql, managed: boolean, block: BlockContext): Promise<S
 
 function admitQuery(start: Method) {
   return function (this: Query): unknown {
-    const admitted = this.executed || "inBranch" in this.handler ? undefined : activeBlock()?.admit(isWrite("postgres", textOf(this)));
+    const admitted = this.executed || "inBranch" in this.handler ? undefined : activeBlock()?.admit("postgres", textOf(this));
     if (!admitted) return start.call(this);
     this.executed = true;
     return admitted.then(() => this.handler(this), (error: Error) => this.reject(error));

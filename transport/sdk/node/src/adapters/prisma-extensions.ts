@@ -27,7 +27,7 @@ const current = new AsyncLocalStorage<Operation>();
 
 /** Runs an operation of an ambient block that has no transaction yet. `send` passes it to the client's extensions. */
 export async function throughExtensions(client: object, request: ExtendedRequest, transaction: object, send: (request: ExtendedRequest) => Promise<unknown>): Promise<unknown> {
-  if (writes(request) || request.action === "executeRaw") return send(request);
+  if (isWrite("postgres", statementOf(request)) || request.action === "executeRaw") return send(request);
   const inTransaction = () => send({ ...request, transaction });
   // Prisma's own extension for replicas is known to redirect every read of a model.
   if (READ.test(request.action) && "$replica" in client) return inTransaction();
@@ -44,13 +44,10 @@ export async function throughExtensions(client: object, request: ExtendedRequest
   return operation.arrived ? result : inTransaction();
 }
 
-export function writes(request: ExtendedRequest): boolean {
-  return !READ.test(request.action) && (!request.action.endsWith("Raw") || isWrite("postgres", rawSql(request)));
-}
-
-/** Returns the SQL of a raw operation. */
-export function rawSql({ args }: ExtendedRequest): string {
-  return sqlOf(Array.isArray(args) ? args[0] : args) ?? "";
+/** Returns the SQL of a raw operation. Prisma generates that of the others later, so a description stands for it. */
+export function statementOf({ action, model, args }: ExtendedRequest): string {
+  if (action.endsWith("Raw")) return sqlOf(Array.isArray(args) ? args[0] : args) ?? action;
+  return READ.test(action) ? "SELECT" : `${action} ${model}`;
 }
 
 /** Records that a request has passed all extensions and reached the block's client. */

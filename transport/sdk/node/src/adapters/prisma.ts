@@ -6,7 +6,7 @@ import { RefusedError } from "../errors.js";
 import { LONGEST_TIMER_MS } from "../options.js";
 import { type Method, missingPrivateName, requirePrivateNames, wrapMethod } from "../private-names.js";
 import { savepoint } from "./driver.js";
-import { type ExtendedRequest, noteArrival, rawSql, throughExtensions, writes } from "./prisma-extensions.js";
+import { type ExtendedRequest, noteArrival, statementOf, throughExtensions } from "./prisma-extensions.js";
 
 interface TransactionInfo {
   kind: "itx" | "batch";
@@ -142,17 +142,16 @@ function redirect(root: Internals, tx: Internals, block: BlockContext): Redirect
 /** Prisma's engine mixes the contexts of its callers, so an operation is checked here, and then leaves its block's context. */
 function checkOperation(execute: Method) {
   return async function (this: Internals, request: Request): Promise<unknown> {
-    const { transaction, action } = request;
+    const { transaction } = request;
     if (transaction?.kind === "batch") {
       const problem = "the client's $transaction([...]) would run this query outside the transaction; await the query instead";
       branches.get(transactionOf(this)?.id)?.block.fail(new RefusedError(problem));
     }
     const branch = branches.get(transaction?.id);
     const send = () => withoutRedirection(() => execute.call(this, request) as Promise<unknown>);
-    if (!branch) return activeBlock()?.admit(writes(request))?.then(send) ?? send();
+    if (!branch) return activeBlock()?.admit("postgres", statementOf(request))?.then(send) ?? send();
     if (transaction === branch.library) return send();
-    // Prisma generates the other statements later, so a keyword stands for them.
-    branch.block.check(action.endsWith("Raw") ? rawSql(request) : writes(request) ? "UPDATE" : "SELECT");
+    branch.block.check(statementOf(request));
     const operation = send();
     branch.running.add(operation);
     return operation.finally(() => branch.running.delete(operation));

@@ -1,5 +1,6 @@
 // Repositories, query builders and the DataSource itself all ask createQueryRunner for a connection.
-import { intercept, nest, type Redirection, refuseSharedRollback, requireIncludedIsolation } from "../ambient.js";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { activeBlock, intercept, nest, type Redirection, refuseSharedRollback, requireIncludedIsolation } from "../ambient.js";
 import type { BlockContext } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { type Method, missingPrivateName } from "../private-names.js";
@@ -12,13 +13,14 @@ interface Shared {
   statements: number;
   /** How many of them were recognized as TypeORM's statements for savepoints. */
   savepoints: number;
+  last?: Promise<unknown>;
 }
 
 export const START = /^(BEGIN$|START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/;
 const SAVEPOINT = /^(RELEASE |ROLLBACK TO )?SAVEPOINT typeorm_\d+$/;
 
-/** Sends the DataSource's work to the block's runner. */
-export function redirect(source: Source, runner: QueryRunner, block: BlockContext): Redirection {
+/** Sends the DataSource's work to the block's runner. `finish` lets the operations that were not awaited run until they stop querying. */
+export function redirect(source: Source, runner: QueryRunner, block: BlockContext): Redirection & { finish: () => Promise<void> } {
   intercept("TypeORM", source, ["createQueryRunner", "transaction"]);
   if (!source.manager.queryRunner) intercept("TypeORM", source.manager, ["transaction"], () => source);
   const { manager } = runner;
@@ -28,7 +30,7 @@ export function redirect(source: Source, runner: QueryRunner, block: BlockContex
   runner.query = (sql, ...args) => {
     shared.statements++;
     const match = SAVEPOINT.exec(sql);
-    if (!match) return query(sql, ...args);
+    if (!match) return (shared.last = query(sql, ...args));
     shared.savepoints++;
     // TypeORM counts a savepoint only after the response, so it gives concurrent ones the wrong numbers.
     const ends = Boolean(match[1]);
@@ -41,7 +43,10 @@ export function redirect(source: Source, runner: QueryRunner, block: BlockContex
     (track) => savepoint(...args.map((arg) => (typeof arg === "function" ? track(arg as Method) : arg))));
   manager.transaction = transaction;
   const createQueryRunner = () => viewOf(source, runner, block, shared);
-  return { root: source, methods: { transaction, createQueryRunner } };
+  const finish = async () => {
+    for (let seen; activeBlock()?.unfinished.size && seen !== shared.last; await nextTurn()) await Promise.allSettled([(seen = shared.last)]);
+  };
+  return { root: source, methods: { transaction, createQueryRunner }, finish };
 }
 
 /** Returns a runner on the block's connection that the application can release, and whose transactions are savepoints. */
@@ -51,6 +56,7 @@ function viewOf(source: Source, runner: QueryRunner, block: BlockContext, shared
   /** For each open savepoint, how many statements other code had run before it. */
   const open: number[] = [];
   let started = false;
+  const { unfinished } = activeBlock()!;
   const members = {
     manager: runner.manager,
     // Applications read this to decide whether they still have to roll back.
@@ -60,11 +66,15 @@ function viewOf(source: Source, runner: QueryRunner, block: BlockContext, shared
     isReleased: false,
     release() {
       members.isReleased = true;
+      unfinished.delete(members);
       return Promise.resolve();
+    },
+    connect() {
+      unfinished.delete(members); // Only the application calls this, and it may keep its own runner for longer.
+      return runner.connect();
     },
     async query(sql: string, ...args: unknown[]) {
       if (members.isReleased) throw new RefusedError("this query runner was already released", block.txid);
-      // An operation with several statements can outlast the function. The rest of it then follows the outcome, like any late query.
       if (!block.redirecting() && open.length === 0) return pooledQuery(source)(sql, ...args);
       own++;
       return runner.query(sql, ...args);
@@ -90,6 +100,7 @@ function viewOf(source: Source, runner: QueryRunner, block: BlockContext, shared
       if (foreign() !== before) refuseSharedRollback(block);
     },
   };
+  unfinished.add(members);
   const view: QueryRunner = override(runner, members);
   const { manager } = runner;
   members.manager = source.createEntityManager(view);

@@ -2,9 +2,10 @@
 // A block sets both, as a method with Propagation.REQUIRES_NEW does.
 import { AsyncLocalStorage } from "node:async_hooks";
 import { EventEmitter } from "node:events";
+import { activeBlock } from "../ambient.js";
 import type { BlockContext } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { missingPrivateName, requirePrivateNames, wrapMethod } from "../private-names.js";
+import { type Method, missingPrivateName, replaceMethod, requirePrivateNames, wrapMethod } from "../private-names.js";
 
 /** The storage driver of typeorm-transactional. */
 export interface TransactionalContext {
@@ -28,8 +29,10 @@ const HOOKS = "@transactional/hook";
 let loaded: Promise<Module | undefined> | undefined;
 /** The block to which an emitter or a manager belongs. */
 const owners = new WeakMap<object, BlockContext>();
-/** The drivers that fork has changed, and the stores that it has created. */
+/** The stores that fork has created. */
 const forked = new WeakSet<object>();
+/** The call of the driver's run method that is on the stack. */
+let starting: object | undefined;
 
 function load(): Promise<Module | undefined> {
   return (loaded ??= (import(/* webpackIgnore: true */ /* @vite-ignore */ MODULE) as Promise<Module>).catch(() => undefined));
@@ -77,6 +80,7 @@ class Plugin {
       const value = get.call(this, name) as object;
       return name !== HOOKS && owners.get(value)?.redirecting() === false ? undefined : value;
     });
+    replaceMethod(PLUGIN, context, "run", trackMethods);
     this.#hooks.on("newListener", (event) => {
       if (!block.joined || event === "rollback") return;
       block.fail(new RefusedError("runOnTransactionCommit and runOnTransactionComplete are not available in a joined transaction, which ends before the decision"));
@@ -107,6 +111,23 @@ class Plugin {
   }
 }
 
+/** A method that takes part must end before the block. One that leaves the block does so at once, in a nested call that sets new hooks. */
+function trackMethods(run: Method) {
+  return function (this: TransactionalContext & { context?: { getStore?(): object } }, method: () => Promise<void>): Promise<void> {
+    const [hooks, caller, call] = [this.get(HOOKS) as object, starting, {}];
+    const unfinished = owners.get(hooks)?.redirecting() ? activeBlock()?.unfinished.add(call) : undefined;
+    const tracked = () => {
+      starting = call;
+      const result = new Promise<void>((resolve) => resolve(method()));
+      starting = caller;
+      if (this.get(HOOKS) !== hooks) for (const each of [call, caller!]) unfinished?.delete(each);
+      return result.finally(() => unfinished?.delete(call));
+    };
+    const work = unfinished ? tracked : method;
+    return forked.has(this.context?.getStore?.() as object) ? fork(this, work) : run.call(this, work) as Promise<void>;
+  };
+}
+
 /**
  * The driver for AsyncLocalStorage shares one store among all calls inside a method, so a separate transaction would capture
  * the block's concurrent writes. Each block, and each method inside one, therefore gets a copy.
@@ -115,16 +136,12 @@ function fork(driver: TransactionalContext, work: () => Promise<void>): Promise<
   requirePrivateNames(PLUGIN, driver, { context: "object" });
   const { store, context } = driver as unknown as { store: { storage?: Map<string, unknown> }; context: unknown };
   if (!(context instanceof AsyncLocalStorage)) return driver.run(work);
-  if (!forked.has(driver)) {
-    requirePrivateNames(PLUGIN, driver, { store: "object" });
-    requirePrivateNames(PLUGIN, store, { layers: "object" });
-    const sample = Object.assign(Object.create(store) as object, { storage: new Map([[PLUGIN, true]]) });
-    if (!context.run(sample, () => driver.get(PLUGIN))) throw missingPrivateName(PLUGIN, "storage");
-    const run = driver.run.bind(driver);
-    driver.run = (method) => (forked.has(context.getStore() as object) ? fork(driver, method) : run(method));
-  }
+  requirePrivateNames(PLUGIN, driver, { store: "object" });
+  requirePrivateNames(PLUGIN, store, { layers: "object" });
+  const sample = Object.assign(Object.create(store) as object, { storage: new Map([[PLUGIN, true]]) });
+  if (!context.run(sample, () => driver.get(PLUGIN))) throw missingPrivateName(PLUGIN, "storage");
   const copy = Object.assign(Object.create(store) as object, { layers: [], storage: new Map(store.storage) });
-  forked.add(driver).add(copy);
+  forked.add(copy);
   return context.run(copy, work);
 }
 

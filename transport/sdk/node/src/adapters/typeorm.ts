@@ -92,12 +92,13 @@ async function open(source: Source, dialect: Dialect, block: BlockContext, optio
   // After the decision there is no branch to hold a savepoint, so a subscriber gets a transaction of its own.
   const nested = runner.manager.transaction.bind(runner.manager);
   runner.manager.transaction = (...args) => (announcing.getStore() === runner ? withoutRedirection(() => source.transaction(...args)) : nested(...args));
+  const run = (work: () => Promise<void>) => transaction.run(() => work().then(redirection?.finish));
   return {
     handle: bindMethods(runner.manager),
     unwrapped: true,
     redirection,
     execute: leased.execute,
-    around: (work) => (plugin ? plugin.run(runner.manager, () => transaction.run(work)) : transaction.run(work)),
+    around: (work) => (plugin ? plugin.run(runner.manager, () => run(work)) : run(work)),
     close(failure, dirty) {
       if (block.joined && !failure) transaction.finished = true;
       leased.end(dirty);
