@@ -202,7 +202,7 @@ class Asyncpg(AsyncStack):
 
 class SQLAlchemy(Stack):
     postgres, mysql = "psycopg", "mysqldb"
-    routes = "second_connection", "hook_same_session", "hook_other_session"
+    routes = "second_connection", "second_driver", "hook_same_session", "hook_other_session"
 
     def insert_elsewhere(self, db, id):
         from sqlalchemy.orm import Session
@@ -213,6 +213,11 @@ class SQLAlchemy(Stack):
     def second_connection(self, id):
         with self.engines["orders"].begin() as connection:
             connection.exec_driver_sql(INSERT % (int(id), "'note'"))
+
+    def second_driver(self, id):
+        with closing(self.engines["orders"].raw_connection()) as connection:
+            connection.cursor().execute(INSERT % (int(id), "'note'"))
+            connection.commit()
 
     def before_commit(self, function):
         self.listeners.append((self.sessions["orders"], "before_commit", lambda _: function()))

@@ -170,9 +170,14 @@ class Sync(base.Sync):
             add(r.orders, r.id, "note")
             r.orders.flush()
 
+        def below_the_orm(session, id):
+            session.connection().connection.cursor().execute(f"INSERT INTO item VALUES ({id}, 'note')")
+
         databases.admin.execute("CREATE OR REPLACE FUNCTION wipe() RETURNS void LANGUAGE sql AS 'DELETE FROM item'")
         for name, work in {
             "function": lambda r: r.orders.scalar(sa.text("SELECT wipe()")),
+            "driver on PostgreSQL": lambda r: below_the_orm(r.orders, r.id),
+            "driver in the other database": lambda r: below_the_orm(r.billing, r.id),
             "flushed": flushed,
             "pending": lambda r: add(r.billing, r.id, "note"),
             "changed": lambda r: change(r.orders, self.user, "!"),
@@ -203,6 +208,7 @@ class Sync(base.Sync):
             "nothing": lambda _: None,
             "row lock": lambda r: r.orders.refresh(r.user, with_for_update=True),
             "function": lambda r: r.orders.scalar(sa.text("SELECT version()")),
+            "connection": lambda r: [s.connection().exec_driver_sql("SELECT 1") for s in (r.orders, r.billing)],
             "same value": lambda r: setattr(r.user, "note", r.user.note),
             "rollback": lambda r: update(r.orders, self.user, "!") or r.orders.rollback(),
             "failed savepoint": duplicate_in_savepoint,
@@ -217,8 +223,8 @@ class Sync(base.Sync):
             orders.commit()
 
         def in_helper(orders: self.Orders):
-            with committing(orders):
-                yield orders
+            with committing(orders) as session:
+                yield session
 
         def in_begin(orders: self.Orders):
             with orders.begin():
@@ -231,6 +237,34 @@ class Sync(base.Sync):
                     lambda r: add(r.orders, r.id, "note") or create(r.billing, r.id), dependency=atomic, first=True
                 )
                 self.assertIsNone(self.post(201, BOTH).error)
+
+    def test_the_default_does_not_take_a_possible_commit_after_a_yield_for_a_certain_one(self):
+        def conditional(orders: self.Orders):
+            yield orders
+            if orders.info.get("accepted"):
+                orders.commit()
+
+        def of_another_session(orders: self.Orders, billing: self.Billing):
+            yield orders
+            billing.commit()
+
+        def dry_run(orders: self.Orders):
+            with orders.begin():
+                yield orders
+                if not orders.info.get("accepted"):
+                    orders.rollback()
+
+        for dependency in () if self.stack.asynchronous else (conditional, of_another_session, dry_run):
+            with self.subTest(dependency.__name__):
+                atomic = self.dependency(orders=Depends(dependency))
+                self.serve(
+                    lambda r: add(r.orders, r.id, "note") or JSONResponse("", 402), dependency=atomic, first=True
+                )
+                self.assertEqual(notes(bridge.wait(self.request(next(ids))).id), NEITHER)
+                self.serve(
+                    lambda r: add(r.orders, r.id, "note") or JSONResponse("", 200), dependency=atomic, first=True
+                )
+                self.assertRegex(str(self.post(500, NEITHER).error), "committed_only=False")
 
     def test_a_failure_undoes_the_commits_of_helpers(self):
         def reject(_):

@@ -39,7 +39,11 @@ class Protocol(unittest.TestCase):
     def test_tells_reads_from_writes(self):
         vectors = json.loads((Path(__file__).parents[2] / "testdata" / "writes.json").read_bytes())
         for postgres, reads, writes in (
-            (True, ["COPY t TO STDOUT", "SELECT $$delete$$; UNLISTEN *"], ["/* /* */ SELECT */ TRUNCATE t"]),
+            (
+                True,
+                ["COPY t TO STDOUT", "SELECT 1 AS update", "SELECT $$delete$$; UNLISTEN *"],
+                ["/* /* */ SELECT */ TRUNCATE t"],
+            ),
             (False, [r"SELECT `update`, 'it\'s; a' # delete", "SELECT 1 INTO @a"], ["/*! TRUNCATE t */"]),
         ):
             for sql in (*vectors["reads"], *reads, *vectors["writes"], *writes):

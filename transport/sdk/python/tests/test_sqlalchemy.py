@@ -58,6 +58,13 @@ class EverySession(EveryStack):
             session.commit()
             self.assertEqual(databases.admin.execute(stacks.SELECT % id).fetchall(), [("failed",)])
 
+    def test_refuses_a_new_object_that_another_session_could_commit_after_an_abort(self):
+        other = self.stack.sessions["billing"]
+        with other.begin(), self.stack.block(orders=self.stack.handles["orders"]) as tx:
+            self.assertRaises(decree.Refused, self.stack.insert, "billing", self.id, "note")
+            tx.abort()
+        self.assert_written(False)
+
     def test_savepoints_work(self):
         with self.block():
             for db, session in self.stack.sessions.items():
@@ -248,6 +255,13 @@ class AsyncWithPsycopg(bridge.InLoop, EveryAsyncStack, EverySession, unittest.Te
 
 
 class SQLAlchemy(EverySession, unittest.TestCase):
+    def test_a_refusal_does_not_show_the_parameters_of_a_url(self):
+        url = self.stack.engines["orders"].url.update_query_dict({"sslpassword": "secret"})
+        other = self.enterContext(sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool).connect())
+        with self.assertRaises(decree.Refused) as caught, self.block():
+            other.exec_driver_sql("DELETE FROM item")
+        self.assertNotIn("secret", str(caught.exception))
+
     def test_works_with_psycopg2(self):
         self.stack = stacks.SQLAlchemy(self.urls, "psycopg2")
         self.addCleanup(self.stack.close)

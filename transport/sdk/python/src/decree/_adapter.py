@@ -15,7 +15,7 @@ from ._transaction import BaseTransaction
 ENDED = "a COMMIT or ROLLBACK inside the block aborts the transaction; use a savepoint to undo part of the work"
 NOT_OUTSIDE = (
     "this write would be undone with the block, although it is in decree.outside_transaction(), because it uses the "
-    "block's own connection or session; use another one, such as a second Django alias for the same database"
+    "block's own connection or session; use a second connection, session or alias for that database"
 )
 
 T = TypeVar("T")
@@ -128,16 +128,16 @@ class Adapter(ABC, Generic[T]):
             if ends_transaction(sql, self._sql.postgres):
                 self.refuse()
             self._sql.allow_close_all(sql)
-            if self._is_suspended() and is_write(sql, self._sql.postgres):
-                self._refuse_outside()
+            self._check_not_suspended(sql)
 
     def _is_suspended(self) -> bool:
         """Reports whether the running code is in outside_transaction, or in another block."""
         return (scope := innermost()) is not None and scope.txid != self._tx.txid
 
-    def _refuse_outside(self) -> NoReturn:
-        self._tx._failure = self._tx._failure or Refused(NOT_OUTSIDE, self._tx.txid)
-        (innermost() or self._tx)._refuse(NOT_OUTSIDE)
+    def _check_not_suspended(self, sql: str) -> None:
+        if self._tx._open and self._is_suspended() and is_write(sql, self._sql.postgres):
+            self._tx._failure = self._tx._failure or Refused(NOT_OUTSIDE, self._tx.txid)
+            (innermost() or self._tx)._refuse(NOT_OUTSIDE)
 
     def _holds(self, connection: object) -> bool:
         """One statement can pass the hooks of an ORM and of its driver, which know different objects."""

@@ -19,7 +19,7 @@ from ._drivers import IDLE
 from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown, record_outcome
 from ._io import GRACE
 from ._protocol import JSON, Statements, is_conflict, is_database_error, is_permanent, rejected_with
-from ._scope import latest
+from ._scope import latest, watch_drivers
 from ._transaction import BaseTransaction, abort_reason, log
 
 X = TypeVar("X", bound=BaseTransaction)
@@ -71,6 +71,7 @@ class Attempt(Generic[X]):
                 raise Refused(f"participant {name!r} is not a SQL database; use tx.add for it", tx.txid)
             branch._sql, branch._tx = Statements(sql, tx.txid), tx
         tx._enlisted.update(self.named)
+        watch_drivers()
         await self._begin_in_order()
         if tx._begin:
             tx._begin.poll()

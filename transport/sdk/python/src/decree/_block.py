@@ -28,6 +28,10 @@ from ._transaction import AsyncTransaction, BaseTransaction, Transaction
 HEADER = "Decree-Transaction"
 # A cancelled block waits this many seconds for the response to :begin, so that it can abort and free its key.
 BEGIN_GRACE = 1.0
+INSTEAD_OF_NESTING = (
+    "name its databases in the outer block and replace it with a savepoint, such as transaction.atomic() or "
+    "session.begin_nested(), or use join(tx.header, ...) for databases that the outer block does not name"
+)
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -70,7 +74,7 @@ class BaseBlock(Generic[T, X]):
 
     async def _resources(self, txid: str = "") -> tuple[Mapping[str, Adapter[T]], Cluster]:
         """Returns the adapters and the client for one attempt. txid is the transaction that it joins."""
-        refuse_separate("a nested block", "name its databases in the outer block, or use join(tx.header, ...)", txid)
+        refuse_separate("a nested block", INSTEAD_OF_NESTING, txid)
         kind = self._client_class
         if simulated := self._adapter._simulation(self._databases):
             adapter, simulation = simulated

@@ -21,8 +21,8 @@ def require(package: str, owner: object, *names: str) -> None:
             raise unsupported(package, f"{kind.__name__}.{name}")
 
 
-def wrap_methods(package: str, kind: type, wrap: Callable[[Any], Any], *names: str) -> None:
-    """Replaces each of these methods of the package's class with wrap(method), for all instances and threads."""
+def wrap_methods(package: str, kind: object, wrap: Callable[[Any], Any], *names: str) -> None:
+    """Replaces each of these functions of the package's class or module with wrap(function), for all threads."""
     require(package, kind, *names)
     for name in names:
         method = getattr(kind, name)

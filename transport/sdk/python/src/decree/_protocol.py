@@ -106,14 +106,10 @@ def is_permanent(error: BaseException | None) -> bool:
     return error.status == 501 or (error.status < 499 and error.status not in (408, 429))
 
 
-def has_class(error: BaseException, *names: str) -> bool:
-    """Drivers and ORMs share the names of the exceptions in PEP 249, but not the classes."""
-    return any(kind.__name__ in names for kind in type(error).__mro__)
-
-
 def is_database_error(error: BaseException) -> bool:
+    """Drivers and ORMs share the names of the exceptions in PEP 249, but not the classes."""
     # SQLAlchemy 2.0 gives most of asyncpg's errors a class that is only called Error.
-    return has_class(error, *DATABASE_ERRORS) or hasattr(error, "sqlstate")
+    return any(kind.__name__ in DATABASE_ERRORS for kind in type(error).__mro__) or hasattr(error, "sqlstate")
 
 
 def is_conflict(error: BaseException | None) -> bool:
@@ -195,7 +191,7 @@ _READ = re.compile(
     re.DOTALL,
 )
 # A statement that starts like a read can contain a write. The group is empty for a row lock.
-_INNER_WRITE = re.compile(r"\bfor\s+(?:no\s+key\s+)?update\b|(?<!\.)\b(into(?!\s*@)|delete|update)\b")
+_INNER_WRITE = re.compile(r"\bfor\s+(?:no\s+key\s+)?update\b|(?<!\.)(?<!\bas )\b(into(?!\s*@)|delete|update)\b")
 
 
 def is_write(sql: str, postgres: bool) -> bool:

@@ -1,8 +1,10 @@
 """Knows which block the running code is in, and refuses the writes that would not share its outcome."""
 
+import sys
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from contextvars import ContextVar
+from importlib import import_module
 from typing import Any, NoReturn
 
 from ._errors import Refused
@@ -14,13 +16,15 @@ class Scope:
 
     txid = ""
     _open = True
-    _outer: "Scope | None" = None
     # Why the transaction cannot commit, even if the application has caught this error.
     _failure: BaseException | None = None
     # Whether an asynchronous block has failed. The tasks that it started may still be running.
     _abandoned = False
     # The block's adapters by participant, while it is open.
     _branches: Mapping[str, Any] = {}
+
+    def __init__(self) -> None:
+        self._outer: Scope | None = innermost()
 
     def _refuse(self, message: str) -> NoReturn:
         error = Refused(message, self.txid)
@@ -50,21 +54,23 @@ def entered(scope: Scope) -> Iterator[None]:
         latest.set(previous)
 
 
-def outside_transaction() -> AbstractContextManager[None]:
+@contextmanager
+def outside_transaction() -> Iterator[None]:
     """Returns a context manager in which other connections, blocks and submissions work as if no block were open.
 
     Their writes stay if the block aborts. A write on one of the block's own connections raises Refused.
     Use a plain `with` statement in asynchronous code too. Tasks that start inside it stay outside the block.
     """
-    return entered(Scope())
+    with entered(Scope()):
+        yield
 
 
 def refuse_separate(what: str, fix: str, txid: str = "") -> None:
     """Refuses work that commits separately from the open block, if there is one and it does not have this txid."""
     if (scope := innermost()) and scope.txid not in ("", txid):
         scope._refuse(
-            f"{what} would stay committed if the open block aborts; {fix}, "
-            "or put it in `with decree.outside_transaction():` if that is what you want"
+            f"{what} would stay committed if the open block aborts; {fix}. "
+            "To commit it separately on purpose, put it in `with decree.outside_transaction():`"
         )
 
 
@@ -73,15 +79,23 @@ def check_write(
 ) -> None:
     """Refuses a write on a connection that the open block does not hold. database and fix are for the message."""
     scope = innermost()
-    if not scope or not scope.txid:
+    if not scope:
         return
-    while scope:  # A joined block can be inside its caller's.
+    while scope:  # A joined block can be inside its caller's, and any block inside outside_transaction.
         for branch in scope._branches.values():
             if branch._holds(connection):
+                branch._check_not_suspended(sql)
                 return
         scope = scope._outer
     if is_write(sql, postgres):
         refuse_separate("a write on another connection" + (f", to {database!r}," if database else ""), fix)
+
+
+def watch_drivers() -> None:
+    """Makes check_write see the drivers that the application has loaded, also where it bypasses its ORM."""
+    for name in ("psycopg", "asyncpg"):
+        if name in sys.modules and f"decree.{name}" not in sys.modules:
+            import_module(f"decree.{name}")
 
 
 def refuse_late_task() -> None:

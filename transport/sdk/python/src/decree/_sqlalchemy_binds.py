@@ -80,12 +80,9 @@ def joining_with_savepoint(session: Session) -> AbstractContextManager[None]:
 
 
 def _primary(name: str, session: Session) -> Bind:
+    """Returns the engine to which the session sends writes. The branch's first statement verifies the database."""
     try:
-        with routing_as_a_write(session):  # The branch's first statement verifies the database.
+        with overridden(session, _flushing=True):  # SQLAlchemy's recipe for routing looks at this.
             return session.get_bind(clause=_A_WRITE)
     except (UnboundExecutionError, AttributeError) as error:  # A custom get_bind may need a mapper.
         raise Refused(f"the session has no default engine; write {name}=(session, engine)") from error
-
-
-def routing_as_a_write(session: Session) -> AbstractContextManager[None]:
-    return overridden(session, _flushing=True)  # SQLAlchemy's recipe for routing looks at this.

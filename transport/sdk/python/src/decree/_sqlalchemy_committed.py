@@ -18,17 +18,21 @@ from ._errors import Refused
 from ._protocol import calls_function, is_write
 from ._sqlalchemy_binds import Bind, joining_with_savepoint
 from ._sqlalchemy_events import collection_of
-from ._sqlalchemy_work import SessionWork
+from ._sqlalchemy_work import EMPTY_COMMIT_FAILED, SessionWork
 from ._transaction import log
 
 COMMIT_EARLIER = "commit in the endpoint, or pass committed_only=False so that the block commits the session"
 IN_BEGIN = f"a dependency's `with session.begin()` would commit after the block has ended; {COMMIT_EARLIER}"
 UNCOMMITTED = (
-    "the request has changes that it did not commit, and {}; call session.commit(), or give decree's dependency "
+    "participant {!r} has changes that the request did not commit, and {}; commit them, or give decree's dependency "
     "committed_only=False to save such changes, or committed_only=True to discard them"
 )
-# On PostgreSQL, an open savepoint has a transaction ID of its own once it has changed or locked a row.
-SAVEPOINT_HAS_WRITTEN = "SELECT count(*) > 1 FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'"
+# These results change with a write that no statement's text has shown. On PostgreSQL, an open savepoint gets a
+# transaction ID of its own when it changes or locks a row.
+WRITES = {
+    "postgresql": "SELECT count(*) > 1 FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'",
+    "mysql": "SHOW SESSION STATUS WHERE Variable_name RLIKE '^Com_(insert|update|delete|replace|load)'",
+}
 
 
 class _HeldBack:
@@ -61,17 +65,17 @@ class CommittedWork(SessionWork):
         self.taken = ExitStack()
         # The objects that the session has inserted, which an abort makes transient again.
         self.inserted: list[InstanceState[Any]] = []
-        # The connections on which the session's current transaction has called a function that may write.
-        self.called: set[Connection] = set()
+        # The connections that may have had such a write in the current transaction, with the earlier result of WRITES.
+        self.unseen: dict[Connection, object] = {}
 
     def open(self) -> None:
         if self.opened:
             return
         self.opened, session = True, self.session
-        vars(session)["_decree_block"] = True
         self.watch_session()
         self.listen(session, "after_rollback", self.after_rollback)
         self.listen(session, "pending_to_persistent", lambda _, state: self.inserted.append(state))
+        self.replace("connection", partial(self.hand_out, session.connection))
         dispatch: Any = session.dispatch
         dispatch.after_commit = _HeldBack(collection_of(session, "after_commit"), self.note_commit)
         if not session._is_clean():  # Without a transaction, rollback() would keep these changes.
@@ -99,7 +103,7 @@ class CommittedWork(SessionWork):
         transaction._decree_written_before = self.written
         if self.opened and not transaction.parent:
             if not self.flushed:
-                self.written, self.called = False, set()
+                self.written, self.unseen = False, {}
             transaction._connection_for_bind = partial(self.connection_for_bind, transaction._connection_for_bind)
 
     def after_rollback(self, session: Session) -> None:
@@ -111,10 +115,18 @@ class CommittedWork(SessionWork):
         with joining_with_savepoint(self.session):
             return original(self.connections[bind], options)
 
+    def hand_out(self, original: Callable[..., Connection], *args: Any, **options: Any) -> Connection:
+        """The application can use the driver's connection below this one, for COPY for example."""
+        connection = original(*args, **options)
+        if not (self.written or self.simulated or connection in self.unseen) and self.holds(connection):
+            mysql = connection.dialect.name == "mysql"
+            self.unseen[connection] = connection.exec_driver_sql(WRITES["mysql"]).all() if mysql else [(False,)]
+        return connection
+
     def note_statement(self, connection: Connection, _cursor: Any, sql: str, parameters: Any, *_: Any) -> Any:
         self.written = self.written or (not self.flushed and is_write(sql, connection.dialect.name != "mysql"))
         if connection.dialect.name == "postgresql" and not self.written and calls_function(sql):
-            self.called.add(connection)
+            self.unseen[connection] = [(False,)]
         return sql, parameters
 
     def stop_listening(self) -> None:
@@ -122,7 +134,6 @@ class CommittedWork(SessionWork):
         dispatch: Any = self.session.dispatch
         if isinstance(dispatch.after_commit, _HeldBack):
             dispatch.after_commit = dispatch.after_commit.original
-            del vars(self.session)["_decree_block"]
 
     def flush(self) -> bool:
         if self.session._trans_context_manager:
@@ -138,13 +149,14 @@ class CommittedWork(SessionWork):
         """Lets the block discard changes only if nothing else suggests that they were saved."""
         session, tx = self.session, self.adapters[0]._tx
         self.written |= bool(session.new or session.deleted or any(map(session.is_modified, session.dirty)))
-        for connection in list(self.called) if session.in_transaction() and not self.simulated else ():
+        for connection, earlier in list(self.unseen.items()) if session.in_transaction() and not self.simulated else ():
             with suppress(DBAPIError):  # After an error, the transaction has nothing to commit.
-                self.written = self.written or bool(connection.exec_driver_sql(SAVEPOINT_HAS_WRITTEN).scalar())
+                self.written |= connection.exec_driver_sql(WRITES[connection.dialect.name]).all() != earlier
+        name = next(name for name, branch in tx._branches.items() if branch.work is self)
         if self.written and status < 400:
-            tx._refuse(UNCOMMITTED.format("its response reports a success"))
+            tx._refuse(UNCOMMITTED.format(name, "the response reports a success"))
         if self.written and (tx._may_have_prepared or tx._enlisted - tx._branches.keys()):
-            tx._refuse(UNCOMMITTED.format("its other branches would commit without them unless you call tx.abort()"))
+            tx._refuse(UNCOMMITTED.format(name, "the other branches would commit unless you call tx.abort()"))
 
     def discard(self) -> None:
         """Rolls back to the last commit. Unlike Session.rollback, it leaves the objects readable."""
@@ -183,8 +195,7 @@ class CommittedWork(SessionWork):
             self.close()
             if self.simulated or not isinstance(error, Exception):
                 raise
-            txid = self.adapters[0]._sql.txid
-            log.warning("transaction %s: ignoring an error in the final, empty COMMIT: %r", txid, error)
+            log.warning(EMPTY_COMMIT_FAILED, self.adapters[0]._tx.txid, error)
         if self.has_committed:
             session.dispatch.after_commit(session)
         if self.written:  # The application believes that its transaction is still open, and may yet commit it.

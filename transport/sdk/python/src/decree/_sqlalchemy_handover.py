@@ -82,8 +82,7 @@ def hand_over(
         transaction: Any = session.get_transaction()
         if not transaction:
             continue
-        in_block = hasattr(transaction, "_decree_block") or hasattr(session, "_decree_block")
-        if in_block or session.in_nested_transaction() or not transaction.is_active:
+        if hasattr(session, "_decree_work") or session.in_nested_transaction() or not transaction.is_active:
             raise Refused(f"participant {name!r}: the session is in another block, a savepoint or a failed transaction")
         if session in committed_only and session._trans_context_manager:
             raise Refused(f"participant {name!r}: {IN_BEGIN}")
@@ -98,8 +97,8 @@ def hand_over(
                 keep = True
             else:
                 raise Refused(
-                    f"participant {name!r}: the session may have written to {connection.engine.url!r}, which a block "
-                    f"can continue only in a participant on PostgreSQL, and without isolation; {BEGIN_FIRST}"
+                    f"participant {name!r}: the session may have written to {connection.engine.url.database!r}, which "
+                    f"a block can continue only in a PostgreSQL participant without isolation; {BEGIN_FIRST}"
                 )
         if keep and session in committed_only:
             if not SQLAlchemySimulation.active:  # No savepoint precedes that work, so it could not be discarded.

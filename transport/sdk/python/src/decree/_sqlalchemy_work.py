@@ -1,7 +1,7 @@
 """Runs a block in a session's own transaction."""
 
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -15,13 +15,14 @@ from ._errors import Refused
 from ._private import overridden
 from ._protocol import is_write
 from ._scope import entered
-from ._sqlalchemy_binds import Bind, connections_of, joining_with_savepoint, routing_as_a_write
+from ._sqlalchemy_binds import Bind, connections_of, joining_with_savepoint
 from ._sqlalchemy_events import listeners_of
 from ._transaction import log
 
 if TYPE_CHECKING:
     from .sqlalchemy import _Adapter
 
+EMPTY_COMMIT_FAILED = "transaction %s: ignoring an error in the final, empty COMMIT: %r"
 READ_ONLY = {"postgresql": "SET TRANSACTION READ ONLY", "mysql": "START TRANSACTION READ ONLY"}
 
 
@@ -48,8 +49,8 @@ class SessionWork:
     def check(self, bind: Bind) -> None:
         session, transaction = self.session, self.session.get_transaction()
         if self.simulated and transaction and transaction.origin is SessionTransactionOrigin.AUTOBEGIN:
-            self.continues |= not hasattr(transaction, "_decree_block")  # A test may have used the session first.
-        in_use = hasattr(session, "_decree_block") or (transaction and not self.continues)
+            self.continues = True  # A test may have used the session first.
+        in_use = hasattr(session, "_decree_work") or (transaction and not self.continues)
         if (in_use and not self.opened) or (
             isinstance(bind, Connection) and bind.in_transaction() and not self.simulated
         ):
@@ -73,19 +74,13 @@ class SessionWork:
     def watch_session(self) -> None:
         self.listen(self.session, "after_transaction_create", self.after_transaction_create)
         self.listen(self.session, "after_begin", self.after_begin)
-        self.listen(self.session, "before_attach", self.before_attach)
+        self.replace("_decree_work", self)
         self.replace("_autoflush", partial(self.autoflush, self.session._autoflush))
-
-    def before_attach(self, *_: Any) -> None:
-        if self.adapters[0]._tx._branches and self.adapters[0]._is_suspended():
-            self.adapters[0]._refuse_outside()
 
     def autoflush(self, original: Callable[[], None]) -> None:
         """A read in outside_transaction can flush the block's earlier changes, which still belong to the block."""
-        if not self.adapters[0]._is_suspended():
-            return original()
-        with entered(self.adapters[0]._tx):
-            return original()
+        with entered(self.adapters[0]._tx) if self.adapters[0]._is_suspended() else nullcontext():
+            original()
 
     def note_commit(self) -> None:
         if not self.has_committed:
@@ -94,12 +89,12 @@ class SessionWork:
 
     def get_bind_after_commit(self, original: Callable[..., Bind], *args: Any, **options: Any) -> Bind:
         """Reads where the session writes, because no replica can have the committed rows before the block ends."""
-        with routing_as_a_write(self.session):
+        with overridden(self.session, _flushing=True):
             bind = original(*args, **options)
         return bind if any(bind is adapter.bind for adapter in self.adapters) else original(*args, **options)
 
-    def replace(self, name: str, method: Callable[..., Any]) -> None:
-        self.replaced.enter_context(overridden(self.session, **{name: method}))
+    def replace(self, name: str, value: object) -> None:
+        self.replaced.enter_context(overridden(self.session, **{name: value}))
 
     def holds(self, bind: Bind) -> bool:
         return bind in connections_of(self.block)
@@ -155,7 +150,7 @@ class SessionWork:
             block._connection_for_bind = self.refuse_after_rollback
 
     def refuse_after_rollback(self, *_: Any, **_options: Any) -> NoReturn:
-        self.adapters[0].refuse("the session was rolled back inside the block, so this work is not in the branch")
+        self.adapters[0].refuse("the session was rolled back inside the block; use begin_nested() to undo part of it")
 
     def after_begin(self, _session: Session, block: Any, connection: Connection) -> None:
         if block.nested or not self.opened:
@@ -170,9 +165,9 @@ class SessionWork:
     def refuse_write(self, connection: Connection, _cursor: Any, sql: str, parameters: Any, *_: Any) -> Any:
         if is_write(sql, connection.dialect.name != "mysql"):
             self.adapters[0].refuse(
-                f"the session sent a write to {connection.engine.url!r}, which is not part of the transaction; "
-                "route it to a participant's engine, add that engine as participant=(session, engine), or use "
-                "another session in `with decree.outside_transaction():`"
+                f"the session sent a write to {connection.engine.url.database!r}, which is not part of the "
+                "transaction; route it to a participant's engine, add that one as participant=(session, engine), "
+                "or use another session in `with decree.outside_transaction():`"
             )
         return sql, parameters
 
@@ -252,5 +247,4 @@ class SessionWork:
                 session.close()
             if (hooks and not commit_failed) or not isinstance(error, Exception):
                 raise
-            txid = self.adapters[0]._sql.txid
-            log.warning("transaction %s: ignoring an error in the final, empty COMMIT: %r", txid, error)
+            log.warning(EMPTY_COMMIT_FAILED, self.adapters[0]._tx.txid, error)

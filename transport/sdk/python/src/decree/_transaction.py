@@ -25,6 +25,7 @@ class BaseTransaction(Scope):
     """What Transaction and AsyncTransaction have in common."""
 
     def __init__(self, client: Cluster, txid: str, header: str, secret: str | None = None) -> None:
+        super().__init__()
         self.txid = txid
         self._header = header
         #: The result, once the transaction has committed. It stays None in a joined transaction.
@@ -45,7 +46,6 @@ class BaseTransaction(Scope):
         self._confirmed: Aborted | None = None
         # How many calls of add and prepare have not been awaited to their end.
         self._unfinished = 0
-        self._outer = innermost()
 
     @property
     def header(self) -> str:
@@ -261,7 +261,7 @@ class AsyncTransaction(BaseTransaction):
 def current() -> Transaction:
     """Returns the transaction of the innermost block, for code that is not given it, such as a decorated function."""
     if not isinstance(tx := innermost(), Transaction):
-        raise Refused("there is no current transaction; call this inside a synchronous block")
+        raise Refused("there is no current transaction; call this in a synchronous block, not in outside_transaction")
     return tx
 
 

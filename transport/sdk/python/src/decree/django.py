@@ -19,6 +19,7 @@ from copy import copy
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
+from django.core.handlers import exception
 from django.db import Error, connections, transaction
 from django.db.backends.utils import CursorWrapper
 from django.http.response import HttpResponseBase
@@ -29,7 +30,7 @@ from ._errors import Aborted, Refused
 from ._private import overridden, require, wrap_methods
 from ._scope import check_write, innermost, outside_transaction
 from ._simulation import IdleDriver, Simulation
-from ._transaction import Transaction
+from ._transaction import Transaction, abort_reason
 from .adapter import Adapter, Stack, driver_for
 
 __all__ = ["Simulation", "atomic", "join", "simulate"]
@@ -42,8 +43,8 @@ IN_TRANSACTION = (
     "make the block the view's outermost decorator, or mark the view with non_atomic_requests"
 )
 NOT_NAMED = (
-    "name the alias in the block and write in the block's thread, or defer the write with transaction.on_commit, or "
-    'set "DECREE_OUTSIDE_TRANSACTION": True in its DATABASES entry if it holds a cache, sessions or logs'
+    "name the alias in the block and use it in the block's thread. If it holds only a cache, sessions or logs, "
+    'set "DECREE_OUTSIDE_TRANSACTION": True in its DATABASES entry'
 )
 USE_ABORT = "to roll back without an exception, call decree.current().abort() inside the block"
 # The adapter uses these undocumented attributes of a connection.
@@ -199,6 +200,16 @@ def _screened(method: Callable[..., Any]) -> Callable[..., Any]:
     return execute
 
 
+def _aborting(respond: Callable[..., Any]) -> Callable[..., Any]:
+    def response_for_exception(request: object, error: Exception) -> Any:
+        if isinstance(tx := innermost(), Transaction):  # A block in a middleware gets only the response.
+            tx.abort(abort_reason(error))
+        return respond(request, error)
+
+    return response_for_exception
+
+
+wrap_methods("Django", exception, _aborting, "response_for_exception")
 # An execute wrapper could not be added to the connections that other threads already have.
 wrap_methods("Django", CursorWrapper, _screened, "_execute", "_executemany", "callproc")
 

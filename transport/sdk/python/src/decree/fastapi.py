@@ -27,14 +27,15 @@ together. The block waits for connections outside FastAPI's thread pool. Your ow
 can leave no thread for the requests that have a connection.
 """
 
-import dis
+import ast
 import inspect
 import math
+import re
 from asyncio import CancelledError
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
-from itertools import pairwise
+from textwrap import dedent
 from typing import Annotated, Any, TypeVar, get_args
 
 import fastapi
@@ -98,18 +99,33 @@ def async_transaction(
     return _dependency(sessions, options, asynchronous=True)
 
 
-def _commits_after_yield(dependency: Any, helpers: bool) -> bool:
-    """Reads the dependency's own code, because at run time that commit comes after the client has seen a success."""
-    if not hasattr(function := inspect.unwrap(dependency), "__code__"):
+def _commits_after_yield(dependency: Any, helpers: bool) -> bool | None:
+    """Reports whether a dependency always commits the session that it yields. None means that its code branches.
+
+    It reads the source, because at run time that commit comes after the client has seen a success.
+    """
+    try:
+        code = "\n".join(_main_path(ast.parse(dedent(inspect.getsource(dependency))).body))
+        names = inspect.getclosurevars(inspect.unwrap(dependency))
+    except (OSError, TypeError, SyntaxError, ValueError):
         return False
-    yielded = False
-    for previous, step in pairwise(dis.get_instructions(function)):
-        yielded = yielded or (step.opname == "YIELD_VALUE" and previous.opname != "SEND")  # An await has a SEND.
-        if yielded and step.opname in ("LOAD_ATTR", "LOAD_METHOD") and step.argval == "commit":
-            return True
-    # The dependency may yield inside a context manager that commits.
-    used = map(function.__globals__.get, function.__code__.co_names if helpers else ())
-    return any(_commits_after_yield(helper, helpers=False) for helper in used if inspect.isfunction(helper))
+    if not (found := re.search(r"^yield (\w+)$", code, re.MULTILINE)):
+        return False
+    step = rf"^(?:(?:await )?{found[1]}\.(commit)\(\)$|(?:if|match|for|while|return|raise)\b|.*\.rollback\()"
+    if after := re.search(step, code[found.end() :], re.MULTILINE):
+        return True if after[1] else None
+    source = re.search(rf"with (\w+)\(.*\) as {found[1]}:", code)  # This context manager may commit.
+    helper = source and helpers and {**names.globals, **names.nonlocals}.get(source[1])
+    return _commits_after_yield(helper, helpers=False) if helper else False
+
+
+def _main_path(statements: list[ast.stmt]) -> Iterator[str]:
+    """Yields the first line of each statement, without those in branches, loops and exception handlers."""
+    for statement in statements:
+        yield ast.unparse(statement).partition("\n")[0]
+        if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.With | ast.AsyncWith | ast.Try):
+            for part in ("body", "orelse", "finalbody"):
+                yield from _main_path(getattr(statement, part, []))
 
 
 def _dependency(
@@ -120,12 +136,9 @@ def _dependency(
     chosen = sessions.pop("committed_only") if isinstance(sessions.get("committed_only"), bool) else None
     pairs = {name: value if isinstance(value, tuple) else (value, None) for name, value in sessions.items()}
     declared = {name: _declaration(name, pair[0]) for name, pair in pairs.items()}
-    commit_late = [name for name in pairs if _commits_after_yield(declared[name].dependency, helpers=not chosen)]
-    if chosen and commit_late:
-        raise Refused(
-            f"participant {commit_late[0]!r}: its dependency commits after its yield, when the block has already "
-            "discarded the changes; leave out committed_only, so that the block commits the session"
-        )
+    commits = {name: _commits_after_yield(declared[name].dependency, helpers=not chosen) for name in pairs}
+    for name in filter(commits.get, pairs if chosen else ()):
+        raise Refused(f"participant {name!r}: its dependency commits after its yield; leave out committed_only")
     call: Any = greenlet_spawn if asynchronous else _in_thread
     waiting: RunVar[CapacityLimiter] = RunVar("decree_waiting_threads")
 
@@ -141,7 +154,8 @@ def _dependency(
         committed_only = {  # `with session.begin()` in a dependency also commits after the yield.
             session
             for name, (session, _) in participants.items()
-            if chosen or (chosen is None and name not in commit_late and not session._trans_context_manager)
+            if chosen
+            or (chosen is None and (commits[name] is None or not (commits[name] or session._trans_context_manager)))
         }
         if any(session.in_transaction() for session, _ in participants.values()):
             continued = await call(partial(hand_over, participants, bool(options["isolation"]), committed_only))
@@ -167,9 +181,11 @@ def _dependency(
     )
 
     # The scope belongs to a use of a dependency. This second one keeps the application from forgetting it.
-    before_response = _before_response(around_endpoint)
+    scope: Any = {"scope": "function"} if release() >= (0, 121) else {}
+    if not scope and not (0, 106) <= release() < (0, 118):
+        raise Refused(f"FastAPI {fastapi.__version__} ends every dependency after the response; upgrade to 0.121")
 
-    async def decree_transaction(tx: Annotated[Any, before_response]) -> Any:
+    async def decree_transaction(tx: Annotated[Any, fastapi.Depends(around_endpoint, **scope)]) -> Any:
         return tx
 
     record_statements()
@@ -186,14 +202,6 @@ def _declaration(name: str, declared: Any) -> Any:
     if name in ("attempts", "key"):
         raise TypeError(f"a dependency cannot repeat or skip its endpoint; call .run(function, {name}=...) in it")
     raise TypeError(f"expected {name}=Depends(get_session), or an Annotated type that has it, not {declared!r}")
-
-
-def _before_response(dependency: Callable[..., Any]) -> Any:
-    if "scope" in inspect.signature(fastapi.Depends).parameters:
-        return fastapi.Depends(dependency, scope="function")
-    if (0, 106) <= release() < (0, 118):
-        return fastapi.Depends(dependency)
-    raise Refused(f"FastAPI {fastapi.__version__} ends every dependency after the response; upgrade to 0.121 or later")
 
 
 @asynccontextmanager

@@ -52,7 +52,15 @@ OTHER_SESSION = (
 
 def _screen_any_engine(_cursor: Any, sql: str, *args: Any) -> None:
     connection = args[-1].root_connection
-    check_write(connection, sql, connection.dialect.name != "mysql", connection.engine.url, OTHER_SESSION)
+    check_write(connection, sql, connection.dialect.name != "mysql", connection.engine.url.database, OTHER_SESSION)
+
+
+@event.listens_for(Session, "before_attach", raw=True)
+def _screen_any_session(session: Session, state: Any) -> None:
+    if work := vars(session).get("_decree_work"):
+        work.adapters[0]._check_not_suspended("INSERT")
+    elif state.key is None:  # The session could insert this object after the block has aborted.
+        check_write(session.bind or session, "INSERT", fix=OTHER_SESSION)  # A plugin may bind it to our connection.
 
 
 # The dialect's events cost less than the engine's, where one listener turns on the dispatch of them all.

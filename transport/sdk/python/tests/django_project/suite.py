@@ -5,8 +5,9 @@ from unittest import mock
 
 import pytest
 import shop
-from django.db import DatabaseError, connection, transaction
-from django.http import HttpResponse
+from django.core.handlers.exception import convert_exception_to_response
+from django.db import DatabaseError, connection, connections, transaction
+from django.http import Http404, HttpResponse
 from django.test import RequestFactory, TestCase, TransactionTestCase
 from rest_framework.decorators import api_view
 from rest_framework.exceptions import ValidationError
@@ -105,6 +106,26 @@ class InTestCase(TestCase):
         with transaction.atomic():
             self.assertRaises(decree.Refused, shop.block().run, self.fail)
         self.assertRaisesRegex(decree.Refused, "'orders'", decree.django.atomic(billing="default")(shop.write), 1)
+
+    def test_a_block_in_a_middleware_aborts_if_the_view_raises(self):
+        def view(error):
+            shop.write(1)
+            raise error
+
+        for error, status in ((ZeroDivisionError, 500), (Http404, 404)):
+            with shop.block():
+                response = convert_exception_to_response(lambda _, error=error: view(error))(RequestFactory().get("/"))
+            self.assertEqual((response.status_code, shop.rows()), (status, [[], []]))
+
+    def test_copy_is_refused_unless_the_block_names_its_alias(self):
+        def copy(_):
+            with connections["orders"].cursor() as cursor, cursor.copy("COPY item FROM STDIN") as rows:
+                rows.write_row([1])
+
+        self.assertRaises(decree.Refused, decree.django.atomic(billing="default").run, copy)
+        self.assertRaises(decree.Refused, shop.block().run, decree.outside_transaction()(copy))
+        shop.block().run(copy)
+        self.assertEqual(shop.rows(), [[], [1]])
 
     def test_prepare_needs_a_simulated_participant(self):
         def pay(tx):
