@@ -23,8 +23,9 @@ function nextCommit(t) {
 
 // This test comes first, so that no adapter has been given a driver yet.
 test("a driver that no block has used is watched", async (t) => {
-  const db = await openFor(t, "mysql2");
-  await assert.rejects(decree.transaction({}, () => db.insert(db.root, newID(), "tea")), escaping);
+  const pool = onMySQL ? (await import("mysql2/promise")).createPool(url) : new (await import("pg")).default.Pool({ connectionString: url });
+  t.after(() => pool.end());
+  await assert.rejects(decree.transaction({}, () => pool.query("DELETE FROM item WHERE false")), escaping);
 });
 
 for (const name of ["knex", "drizzle", "typeorm", "sequelize", "kysely", ...(onMySQL ? ["mysql2"] : ["pg", "prisma", "prisma7", "drizzle-postgres-js", "pg-promise"])]) {

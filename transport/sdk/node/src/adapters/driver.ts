@@ -28,7 +28,6 @@ export interface Lease<C> {
 }
 
 const MYSQL_DEADLOCK = 1213;
-const DRIVER_FILE = /node_modules.(?:(pg).lib|mysql2).index\.js$/;
 // A search of thousands of loaded modules takes about a millisecond.
 const SEARCH_INTERVAL_MS = 1000;
 let searchedAt = -Infinity;
@@ -54,9 +53,11 @@ export function watchLoadedDrivers(): void {
   if (performance.now() < searchedAt + SEARCH_INTERVAL_MS) return;
   searchedAt = performance.now();
   const modules = (Reflect.get(Module, "_cache") ?? {}) as Record<string, { exports: { Pool?: unknown } }>;
-  for (const path in modules) {
-    const match = DRIVER_FILE.exec(path);
-    if (match && modules[path]!.exports.Pool) watchDriver(match[1] ? "postgres" : "mysql", modules[path]!.exports);
+  for (const [path, { exports }] of Object.entries(modules)) {
+    if (/node_modules.pg.lib.index\.js$/.test(path) && exports.Pool) watchDriver("postgres", exports);
+    // mysql2/promise does not load the package's index.
+    const Connection = /node_modules.mysql2.lib.pool\.js$/.test(path) && modules[path.replace(/pool\.js$/, "connection.js")]?.exports;
+    if (Connection) watchDriver("mysql", { Pool: exports, Connection });
   }
 }
 
