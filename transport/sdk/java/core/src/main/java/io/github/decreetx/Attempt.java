@@ -5,6 +5,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.ReentrantLock;
@@ -71,20 +72,18 @@ final class Attempt implements DecreeTransaction {
      * already committed, it returns that decision instead. If it fails, it has aborted the transaction.
      */
     Decision open(String key, List<ParticipantDataSource> sources) {
-        lock.lock();
-        try {
-            return branches.open(key, sources);
-        } catch (SQLException | RuntimeException e) {
-            throw abortAfter(e, "opening a branch");
-        } finally {
-            lock.unlock();
-        }
+        return locked(() -> {
+            try {
+                return branches.open(key, sources);
+            } catch (SQLException | RuntimeException e) {
+                throw abortAfter(e, "opening a branch");
+            }
+        });
     }
 
     /** Returns the branch for a DataSource, and starts it on first use. */
     Branch branchFor(ParticipantDataSource source) throws SQLException {
-        lock.lock();
-        try {
+        return locked(() -> {
             checkUsable();
             for (Branch branch : connections()) {
                 if (branch.source.sharesPoolWith(source)) {
@@ -92,16 +91,8 @@ final class Attempt implements DecreeTransaction {
                 }
             }
             Branch branch = new Branch(source);
-            try {
-                branches.place(branch);
-            } catch (SQLException | RuntimeException e) {
-                fail(explain(e));
-            }
-            checkUsable();
-            return branch;
-        } finally {
-            lock.unlock();
-        }
+            return runOrFail(branch, () -> branches.place(branch));
+        });
     }
 
     List<Branch> connections() {
@@ -114,32 +105,29 @@ final class Attempt implements DecreeTransaction {
 
     /** Changes the read-only mode of a connection that has run no statement, and decides again whether it is a reader. */
     void setReadOnly(Branch branch, boolean readOnly) throws SQLException {
-        lock.lock();
-        try {
+        locked(() -> {
             checkUsable();
-            if (!branches.canRestart(branch)) {
-                branch.connection.setReadOnly(readOnly);
-                return;
+            if (branches.canRestart(branch)) {
+                return runOrFail(branch, () -> branches.restart(branch, readOnly));
             }
-            try {
-                branches.restart(branch, readOnly);
-            } catch (SQLException | RuntimeException e) {
-                fail(explain(e));
-            }
-            checkUsable();
-        } finally {
-            lock.unlock();
-        }
+            branch.connection.setReadOnly(readOnly);
+            return branch;
+        });
+    }
+
+    /** Returns the branch if the step has started it. A failure rules out the commit. */
+    private Branch runOrFail(Branch branch, Branch.Step step) throws SQLException {
+        Optional.ofNullable(step.errorOrNull()).map(this::explain).ifPresent(this::fail);
+        checkUsable();
+        return branch;
     }
 
     /** Renames a router's first connection if it and the second one are both participants, unless decree already knows its name. */
     void rename(Branch branch, ParticipantDataSource renamed, String second) {
-        lock.lock();
-        try {
+        locked(() -> {
             branches.rename(branch, renamed, second);
-        } finally {
-            lock.unlock();
-        }
+            return null;
+        });
     }
 
     /** Starts or continues a resource's branch. A failure rules out the commit. */
@@ -152,24 +140,29 @@ final class Attempt implements DecreeTransaction {
 
     /** Makes this the transaction of a message listener, and returns whether its resources can prepare. */
     boolean runFor(Listener receiver) {
-        lock.lock();
-        try {
+        return locked(() -> {
             listener = receiver;
             return xa.canPrepare();
-        } finally {
-            lock.unlock();
-        }
+        });
     }
 
     /** Returns false if the resource is not enlisted. A failure rules out the commit. */
     boolean delist(XAResource resource, int flag) {
+        return locked(() -> {
+            XaBranch branch = xa.find(resource);
+            try {
+                return branch != null && branch.end(flag);
+            } catch (AbortedException e) {
+                fail(e);
+                throw e;
+            }
+        });
+    }
+
+    private <T, E extends Exception> T locked(DecreeTransactionManager.Work<T, E> work) throws E {
         lock.lock();
         try {
-            XaBranch branch = xa.find(resource);
-            return branch != null && branch.end(flag);
-        } catch (AbortedException e) {
-            fail(e);
-            throw e;
+            return work.run();
         } finally {
             lock.unlock();
         }
@@ -255,8 +248,7 @@ final class Attempt implements DecreeTransaction {
     }
 
     private <T> T call(Supplier<T> action, boolean needsDecree) {
-        lock.lock();
-        try {
+        return locked(() -> {
             if (failed()) {
                 throw failure();
             }
@@ -272,9 +264,7 @@ final class Attempt implements DecreeTransaction {
                 fail(explain(e));
                 throw failure();
             }
-        } finally {
-            lock.unlock();
-        }
+        });
     }
 
     private Map<String, Object> newBranch(String participant, Object payload) {
@@ -358,12 +348,7 @@ final class Attempt implements DecreeTransaction {
 
     /** Aborts a transaction that this process cannot have committed, and returns the error that reports it. */
     RuntimeException abortWith(RuntimeException cause) {
-        lock.lock();
-        try {
-            return abortAfter(cause, null);
-        } finally {
-            lock.unlock();
-        }
+        return locked(() -> abortAfter(cause, null));
     }
 
     /** The step names what the library was doing with a database, or is null. */
@@ -462,14 +447,11 @@ final class Attempt implements DecreeTransaction {
 
     /** Returns an error to report instead of a retryable one if the work must not run again, and otherwise null. */
     AbortedException withholdRerun(Throwable error) {
-        lock.lock();
-        try {
+        return locked(() -> {
             Map<String, Object> reason = aborted != null ? aborted.reason()
                     : Map.of("code", "client", "detail", "decree did not confirm the abort", "no_rerun", mayHavePreparedEarly);
             return Json.flag(reason, "no_rerun") && SqlErrors.isRetryable(error) ? new AbortedException(protocol.txid(), reason, error) : null;
-        } finally {
-            lock.unlock();
-        }
+        });
     }
 
     /** Frees the locks of a transaction that has timed out, without waiting for the application. It does not block. */

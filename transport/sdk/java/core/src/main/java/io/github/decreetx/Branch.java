@@ -1,5 +1,7 @@
 package io.github.decreetx;
 
+import static io.github.decreetx.XaErrors.quietly;
+
 import java.sql.BatchUpdateException;
 import java.sql.Connection;
 import java.sql.PreparedStatement;
@@ -22,9 +24,7 @@ final class Branch {
     /** PLAIN is an ordinary JDBC transaction, which only PostgreSQL can still prepare. */
     private enum State { NEW, PLAIN, LOCAL, BEGUN, PREPARING, PREPARED, ENDED }
 
-    interface Action<T> {
-        T run() throws SQLException;
-    }
+    interface Action<T> extends DecreeTransactionManager.Work<T, SQLException> {}
 
     interface Step {
         void run() throws SQLException;
@@ -211,20 +211,16 @@ final class Branch {
 
     /** MySQL accepts a new level at any time, but applies it only to the next transaction. An empty one therefore starts again. */
     void setIsolation(int level) throws SQLException {
-        State before = state;
         if (database.mysql) {
             highestIsolation = Math.max(highestIsolation, connection.getTransactionIsolation());
-        }
-        if (!database.mysql || before == State.PLAIN && !hasStatements) {
-            connection.setTransactionIsolation(level);
-        } else if (hasStatements) {
-            if (level > highestIsolation) {
+            if (hasStatements && level > highestIsolation) {
                 throw ConnectionGuard.refuse(source.manager, "MySQL cannot raise the isolation level of the running transaction in \""
                         + source.name + "\"; set it before the first statement");
             }
-            connection.setTransactionIsolation(level);
-        } else {
-            connection.setTransactionIsolation(level);
+        }
+        connection.setTransactionIsolation(level);
+        State before = state;
+        if (database.mysql && !hasStatements && before != State.PLAIN) {
             rollback();
             state = before;
             execute(before == State.LOCAL ? List.of("XA START " + xid) : sql.begin());
@@ -441,10 +437,5 @@ final class Branch {
 
     private boolean attempt(String statement) {
         return quietly(() -> execute(List.of(statement)));
-    }
-
-    /** Runs a step whose error cannot change the outcome, and returns whether it succeeded. */
-    private static boolean quietly(Step step) {
-        return step.errorOrNull() == null;
     }
 }

@@ -54,10 +54,9 @@ final class BranchId implements Xid {
         this.qualifier = qualifier;
     }
 
-    /** Compares XIDs of any class. */
-    static boolean same(Xid a, Xid b) {
-        return a.getFormatId() == b.getFormatId() && Arrays.equals(a.getGlobalTransactionId(), b.getGlobalTransactionId())
-                && Arrays.equals(a.getBranchQualifier(), b.getBranchQualifier());
+    /** Returns a text with which XIDs of any class can be compared. */
+    static String key(Xid xid) {
+        return xid.getFormatId() + Arrays.toString(xid.getGlobalTransactionId()) + Arrays.toString(xid.getBranchQualifier());
     }
 
     private static String hash(String text) {
@@ -85,7 +84,7 @@ final class BranchId implements Xid {
 
     @Override
     public boolean equals(Object other) {
-        return other instanceof Xid xid && same(this, xid);
+        return other instanceof Xid xid && key(this).equals(key(xid));
     }
 
     @Override

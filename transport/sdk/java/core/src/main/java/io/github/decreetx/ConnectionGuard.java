@@ -1,9 +1,9 @@
 package io.github.decreetx;
 
+import static io.github.decreetx.Proxies.forward;
+
 import java.lang.reflect.InvocationHandler;
-import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
-import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.DatabaseMetaData;
 import java.sql.ResultSet;
@@ -17,14 +17,15 @@ import java.util.function.BooleanSupplier;
 
 /** Stands between the application and a connection, and refuses every statement that would run in the wrong transaction or end it. */
 final class ConnectionGuard implements InvocationHandler {
-    static final Set<String> WRITES = Set.of("addBatch", "insertRow", "updateRow", "deleteRow");
+    private static final Set<String> WRITES = Set.of("addBatch", "insertRow", "updateRow", "deleteRow");
     private static final Set<String> LOCAL_CONTROL = Set.of("getAutoCommit", "setAutoCommit", "commit");
     /** Stands for SQL that the guard does not know, which therefore counts as a write. */
     private static final String UNKNOWN = "?";
 
     private final DecreeTransactionManager manager;
-    /** These two are null for a connection that was taken outside a transaction, or that a router has supplied from elsewhere. */
+    /** This is null for a connection that was taken outside a transaction, or that a router has supplied from elsewhere. */
     private final JtaTransaction owner;
+    /** This is null then too, and for a connection that its own pool has enlisted as an XA resource. */
     private final Branch branch;
     private final Connection target;
     private final Connection handle;
@@ -48,11 +49,12 @@ final class ConnectionGuard implements InvocationHandler {
         this.branch = branch;
         this.target = target;
         this.beforeStatement = beforeStatement;
-        handle = (Connection) proxy(Connection.class, this);
+        handle = Proxies.of(Connection.class, target, this);
     }
 
-    static Connection outside(DecreeTransactionManager manager, Connection connection) {
-        return new ConnectionGuard(manager, null, null, connection, null).handle;
+    /** Returns a connection for the thread's current transaction, in which its pool has enlisted it, or for use outside transactions. */
+    static Connection ofPool(DecreeTransactionManager manager, Connection connection) {
+        return new ConnectionGuard(manager, manager.current(), null, connection, null).handle;
     }
 
     /** Returns a connection that runs only this check, because it either has a guard of its own or is excluded from transactions. */
@@ -66,15 +68,12 @@ final class ConnectionGuard implements InvocationHandler {
 
     /** Returns a connection that takes the real one only when it is needed, as a lazy proxy in front of a router would. */
     static Connection deferred(Branch.Action<Connection> source) {
-        return (Connection) proxy(Connection.class, new InvocationHandler() {
+        return Proxies.of(Connection.class, "a lazy connection", new InvocationHandler() {
             private Connection real;
             private boolean closed;
 
             @Override
             public Object invoke(Object proxy, Method method, Object[] args) throws SQLException {
-                if (isAboutProxy(proxy, method, args)) {
-                    return answerForProxy(proxy, method, args, real);
-                }
                 if (real == null) {
                     closed |= method.getName().equals("close");
                     switch (method.getName()) {
@@ -99,16 +98,13 @@ final class ConnectionGuard implements InvocationHandler {
     @Override
     public Object invoke(Object proxy, Method method, Object[] args) throws SQLException {
         String name = method.getName();
-        if (isAboutProxy(proxy, method, args)) {
-            return answerForProxy(proxy, method, args, target);
-        }
         if (Statement.class.isAssignableFrom(method.getReturnType())) {
             Statement statement = (Statement) guarded(target, method, args);
             statements.put(statement, args != null && args[0] instanceof String sql ? sql : UNKNOWN);
             return wrap(method.getReturnType(), statement, null);
         }
-        if (owner == null) {
-            return forward(target, method, args);
+        if (branch == null) {
+            return wrap(method.getReturnType(), forward(target, method, args), null);
         }
         if (branch.isOptional() && !branch.source.state.routed
                 && (LOCAL_CONTROL.contains(name) || name.equals("rollback") && args == null && localStart != null)) {
@@ -175,11 +171,8 @@ final class ConnectionGuard implements InvocationHandler {
             return parent;
         }
         boolean wraps = statement || owner != null && (type == ResultSet.class || type == DatabaseMetaData.class);
-        return value == null || !wraps ? value : proxy(type, (proxy, method, args) -> {
+        return value == null || !wraps ? value : Proxies.of(type, value, (proxy, method, args) -> {
             String name = method.getName();
-            if (isAboutProxy(proxy, method, args)) {
-                return answerForProxy(proxy, method, args, target);
-            }
             if (statement && name.equals("close")) {
                 statements.remove(value);
             }
@@ -191,23 +184,23 @@ final class ConnectionGuard implements InvocationHandler {
     /** Forwards a call that creates or runs a statement. Its first argument, if that is text, is SQL. */
     private Object guarded(Object receiver, Method method, Object[] args) throws SQLException {
         String sql = args != null && args[0] instanceof String text ? text : null;
-        String text = WRITES.contains(method.getName()) ? UNKNOWN : sql != null ? sql : statements.getOrDefault(receiver, UNKNOWN);
+        String text = sql != null ? sql : statements.getOrDefault(receiver, UNKNOWN);
         if (beforeStatement != null && receiver != target) {
             beforeStatement.run(text);
         }
-        if (owner == null) {
-            if (beforeStatement == null) {
-                check();
-            }
-            return forward(receiver, method, args);
-        }
-        if (sql != null && SqlText.endsTransaction(branch.postgres, sql)) {
+        // Other XA databases have their own syntax, in which END closes a block of statements.
+        if (owner != null && sql != null && SqlText.endsTransaction(branch == null || branch.postgres, sql)
+                && (branch != null || Database.isPostgres(target))) {
             throw refuseEnding("send COMMIT or ROLLBACK");
+        }
+        BooleanSupplier onlyReads = () -> method.getName().equals("createStatement") || SqlText.onlyReads(text);
+        if (branch == null) {
+            checkOwner(onlyReads);
+            return forward(receiver, method, args);
         }
         if (branch.postgres && sql != null && SqlText.closesAllCursors(sql)) {
             branch.closedAllCursors = true;
         }
-        BooleanSupplier onlyReads = () -> method.getName().equals("createStatement") || SqlText.onlyReads(text);
         Branch.Action<Object> call = () -> forward(receiver, method, args);
         return branch.use(() -> check(onlyReads), receiver instanceof Statement statement ? statement : null, () -> {
             branch.recordStatement();
@@ -227,10 +220,8 @@ final class ConnectionGuard implements InvocationHandler {
     }
 
     private void check(BooleanSupplier onlyReads) throws SQLException {
-        checkOwner(manager, owner, onlyReads);
-        if (owner != null) {
-            owner.attempt.checkUsable();
-        }
+        checkOwner(onlyReads);
+        owner.attempt.checkUsable();
         if (closed) {
             throw new SQLException("the connection is closed", "08003");
         }
@@ -240,8 +231,8 @@ final class ConnectionGuard implements InvocationHandler {
      * A thread without a transaction may work for one that is not suspended. A suspended transaction may still read, because its
      * entities load their lazy associations on its connection.
      */
-    static void checkOwner(DecreeTransactionManager manager, JtaTransaction owner, BooleanSupplier onlyReads) throws SQLException {
-        JtaTransaction current = manager.current();
+    private void checkOwner(BooleanSupplier onlyReads) throws SQLException {
+        JtaTransaction current = manager == null ? null : manager.current();
         if (current != owner && (owner != null && owner.suspended ? !onlyReads.getAsBoolean() : current != null)) {
             throw refuse(manager, "this connection was not taken in the thread's current transaction, so its statements would not be part of it; "
                     + "get the connection from the DataSource after the transaction has begun" + RefusedException.ESCAPE);
@@ -260,37 +251,5 @@ final class ConnectionGuard implements InvocationHandler {
             owner.attempt.fail(refused);
         }
         return new SQLException(refused.getMessage(), "2D000", refused);
-    }
-
-    static boolean isAboutProxy(Object proxy, Method method, Object[] args) {
-        return method.getDeclaringClass() == Object.class || method.getName().equals("unwrap") && ((Class<?>) args[0]).isInstance(proxy);
-    }
-
-    static Object answerForProxy(Object proxy, Method method, Object[] args, Connection target) {
-        return switch (method.getName()) {
-            case "equals" -> proxy == args[0];
-            case "hashCode" -> System.identityHashCode(proxy);
-            case "toString" -> "decree wrapper on " + target;
-            default -> proxy;
-        };
-    }
-
-    static Object proxy(Class<?> type, InvocationHandler handler) {
-        return Proxy.newProxyInstance(ConnectionGuard.class.getClassLoader(), new Class<?>[] {type}, handler);
-    }
-
-    static Object forward(Object receiver, Method method, Object[] args) throws SQLException {
-        try {
-            return method.invoke(receiver, args);
-        } catch (InvocationTargetException e) {
-            if (e.getCause() instanceof SQLException checked) {
-                throw checked;
-            } else if (e.getCause() instanceof Error error) {
-                throw error;
-            }
-            throw (RuntimeException) e.getCause();
-        } catch (IllegalAccessException e) {
-            throw new IllegalStateException("the methods of JDBC are public", e);
-        }
     }
 }

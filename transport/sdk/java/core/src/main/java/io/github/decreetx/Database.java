@@ -27,12 +27,16 @@ final class Database {
 
     Database(Connection connection) throws SQLException {
         product = connection.getMetaData().getDatabaseProductName();
-        postgres = product.equals("PostgreSQL");
+        postgres = isPostgres(connection);
         mysql = product.matches("MySQL|MariaDB");
         rawObject = find(connection, DRUID_CONNECTION, "getRawObject");
         // Asking a lazy proxy would make it choose between its pools before the application has called setReadOnly.
         boolean lazy = Proxy.isProxyClass(connection.getClass()) && Proxy.getInvocationHandler(connection).getClass().getName().contains("Lazy");
         parameterStatus = postgres && !lazy ? find(unfiltered(connection), POSTGRES_CONNECTION, "getParameterStatus", String.class) : null;
+    }
+
+    static boolean isPostgres(Connection connection) throws SQLException {
+        return connection.getMetaData().getDatabaseProductName().equals("PostgreSQL");
     }
 
     /** Returns whether the connection, its session or its server is read-only. It starts no transaction. */
@@ -91,7 +95,7 @@ final class Database {
 
     private static Object call(Method method, Connection connection, Object... args) throws SQLException {
         Class<?> type = method.getDeclaringClass();
-        return connection.isWrapperFor(type) ? ConnectionGuard.forward(connection.unwrap(type), method, args) : null;
+        return connection.isWrapperFor(type) ? Proxies.forward(connection.unwrap(type), method, args) : null;
     }
 
     /** Returns the one value of a query. On PostgreSQL, other statements can follow it. */

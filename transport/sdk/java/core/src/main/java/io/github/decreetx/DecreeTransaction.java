@@ -24,7 +24,5 @@ public interface DecreeTransaction {
      * Marks the transaction for rollback, like JTA's setRollbackOnly, with a reason that decree records. A block is not run again,
      * and throws AbortedException when its function returns.
      */
-    default void abort(String reason) {
-        throw new UnsupportedOperationException("abort"); // Applications may have their own implementations for tests.
-    }
+    void abort(String reason);
 }

@@ -192,12 +192,12 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
         return transaction;
     }
 
-    interface Work<E extends Exception> {
-        boolean run() throws E;
+    interface Work<T, E extends Exception> {
+        T run() throws E;
     }
 
     /** Runs callbacks in the context of a transaction, which need not be the thread's own, and can be null. */
-    <E extends Exception> boolean within(JtaTransaction transaction, Work<E> callbacks) throws E {
+    <E extends Exception> boolean within(JtaTransaction transaction, Work<Boolean, E> callbacks) throws E {
         JtaTransaction own = current.get();
         current.set(transaction);
         try {

@@ -107,17 +107,12 @@ public final class ParticipantDataSource implements DataSource {
         }
     }
 
-    /** Returns the name under which the database is registered with decree. */
-    public String participant() {
-        return name;
-    }
-
     @Override
     public Connection getConnection() throws SQLException {
         JtaTransaction transaction = manager.current();
         if (transaction == null) {
             Connection connection = routing == null ? pool.getConnection() : routing.checkKept(pool.getConnection());
-            return declared ? ConnectionGuard.outside(manager, connection) : connection;
+            return declared ? ConnectionGuard.ofPool(manager, connection) : connection;
         }
         if (!declared && CONNECTING.get() != null) {
             return pool.getConnection();
@@ -141,7 +136,7 @@ public final class ParticipantDataSource implements DataSource {
         if (manager.current() != null) {
             throw new SQLFeatureNotSupportedException("a transaction has one connection to \"" + name + "\", so it cannot choose a user");
         }
-        return ConnectionGuard.outside(manager, pool.getConnection(user, password));
+        return ConnectionGuard.ofPool(manager, pool.getConnection(user, password));
     }
 
     void checkStatement(String sql) throws SQLException {

@@ -20,22 +20,14 @@ public interface Router {
     Route route() throws SQLException;
 
     /** Returns whether the framework would keep a connection that it takes now, although the thread has no transaction. */
-    default boolean keepsConnections() {
-        return false;
-    }
+    boolean keepsConnections();
 
     /** Returns whether the framework keeps one connection for all users of the router on this thread, whatever their lookup key is. */
-    default boolean sharesConnection() {
-        return false;
-    }
+    boolean sharesConnection();
 
     /** Returns whether a write to this pool may commit separately from other resources if its participant is not registered. */
-    default boolean isOptional(DataSource pool) {
-        return false;
-    }
+    boolean isOptional(DataSource pool);
 
     /** Returns whether the choice is made at a connection's first statement instead of in getConnection. */
-    default boolean isLazy() {
-        return false;
-    }
+    boolean isLazy();
 }

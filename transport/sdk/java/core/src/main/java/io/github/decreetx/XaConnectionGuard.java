@@ -1,6 +1,5 @@
 package io.github.decreetx;
 
-import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Method;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -57,14 +56,14 @@ final class XaConnectionGuard {
     }
 
     static XADataSource dataSource(XaParticipant participant, XADataSource source) {
-        return proxy(XADataSource.class, source, (self, method, arguments) -> {
-            Object result = ConnectionGuard.forward(source, method, arguments);
+        return Proxies.of(XADataSource.class, source, (self, method, arguments) -> {
+            Object result = Proxies.forward(source, method, arguments);
             return result instanceof XAConnection own ? new XaConnectionGuard(participant, own).guard(XAConnection.class, own, null) : result;
         });
     }
 
     private Object guard(Class<?> type, Object object, Object parent) {
-        return proxy(type, object, (self, method, arguments) -> {
+        return Proxies.of(type, object, (self, method, arguments) -> {
             if (method.getReturnType() == XAResource.class) {
                 return resource;
             }
@@ -74,7 +73,7 @@ final class XaConnectionGuard {
                     return parent;
                 }
                 handle = (Connection) result;
-                if (resource.postgres == null && handle.getMetaData().getDatabaseProductName().equals("PostgreSQL")) {
+                if (resource.postgres == null && Database.isPostgres(handle)) {
                     resource.postgres = handle.unwrap(Connection.class); // A proxy has hidden the driver's resource.
                 }
                 guardedHandle = (Connection) guard(Connection.class, result, self);
@@ -86,12 +85,12 @@ final class XaConnectionGuard {
 
     private Object call(Object object, Method method, Object[] arguments) throws Throwable {
         if (CONCURRENT.contains(method.getName())) {
-            return revoked == null ? ConnectionGuard.forward(object, method, arguments) : respondAsClosed(method);
+            return revoked == null ? Proxies.forward(object, method, arguments) : respondAsClosed(method);
         }
         inUse.lock();
         try {
             running = object instanceof Statement statement ? statement : null;
-            return revoked == null ? ConnectionGuard.forward(object, method, arguments) : respondAsClosed(method);
+            return revoked == null ? Proxies.forward(object, method, arguments) : respondAsClosed(method);
         } finally {
             running = null;
             inUse.unlock();
@@ -124,14 +123,5 @@ final class XaConnectionGuard {
     /** Closes a revoked connection whose branch is not prepared. */
     void destroy() {
         XaErrors.quietly(target::close);
-    }
-
-    private static <T> T proxy(Class<T> type, Object object, InvocationHandler handler) {
-        return type.cast(ConnectionGuard.proxy(type, (self, method, arguments) -> {
-            if (method.getDeclaringClass() != Object.class) {
-                return handler.invoke(self, method, arguments);
-            }
-            return method.getName().equals("equals") ? self == arguments[0] : ConnectionGuard.forward(object, method, arguments);
-        }));
     }
 }

@@ -114,7 +114,7 @@ final class XaEnding {
 
     private static boolean isGone(Xid xid, Scan scan) {
         try {
-            return scan.run().stream().noneMatch(listed -> BranchId.same(listed, xid));
+            return scan.run().stream().map(BranchId::key).noneMatch(BranchId.key(xid)::equals);
         } catch (Exception e) {
             return false;
         }

@@ -39,10 +39,15 @@ public final class XaParticipant {
     }
 
     /** A connection for recovery. The library calls the closer after an error, and when the client is closed. */
-    public record Connection(XAResource resource, AutoCloseable closer) {
+    public record Connection(XAResource resource, AutoCloseable closer) implements AutoCloseable {
         public Connection {
             Objects.requireNonNull(resource);
             Objects.requireNonNull(closer);
+        }
+
+        @Override
+        public void close() {
+            XaErrors.quietly(closer::close);
         }
     }
 
@@ -100,7 +105,7 @@ public final class XaParticipant {
      * thread's current one, in which the pool must have enlisted the connection. A suspended transaction may still read.
      */
     public static java.sql.Connection guardHandle(DecreeTransactionManager manager, java.sql.Connection connection) {
-        return manager.current() == null ? ConnectionGuard.outside(manager, connection) : new XaHandleGuard(manager, connection).handle;
+        return ConnectionGuard.ofPool(manager, connection);
     }
 
     /** Checks the registration, and the table of marker rows if the database is reachable. */

@@ -178,14 +178,9 @@ final class XaRecovery {
             if (!probes.tryAcquire(millis, TimeUnit.MILLISECONDS)) {
                 throw new TimeoutException();
             }
-            XaParticipant.Connection own = null;
-            try {
-                own = connector.connect();
+            try (XaParticipant.Connection own = connector.connect()) {
                 return test.test(own.resource());
             } finally {
-                if (own != null) {
-                    XaErrors.quietly(own.closer()::close);
-                }
                 probes.release();
             }
         } catch (Exception e) {
@@ -220,7 +215,7 @@ final class XaRecovery {
             return CompletableFuture.completedFuture(null);
         }
         connection = null;
-        return own.thenAcceptAsync(opened -> XaErrors.quietly(opened.closer()::close), executor).exceptionally(neverOpened -> null);
+        return own.thenAcceptAsync(XaParticipant.Connection::close, executor).exceptionally(neverOpened -> null);
     }
 
     /** The report also renews this process's claim to its running transactions. */

@@ -119,7 +119,7 @@ final class XaResourceManagers {
 
     private void scanInto(Map<String, Prepared> found, Set<String> searched, XAResource resource) throws XAException {
         String id = idOf(resource);
-        scan(resource).forEach(xid -> found.putIfAbsent(key(xid), new Prepared(resource, xid)));
+        scan(resource).forEach(xid -> found.putIfAbsent(BranchId.key(xid), new Prepared(resource, xid)));
         if (id != null && id.equals(idOf(resource))) { // A session can fail over to another node.
             searched.add(id);
         }
@@ -139,26 +139,19 @@ final class XaResourceManagers {
     private static boolean addNew(Map<String, Xid> found, Xid[] part) {
         int before = found.size();
         for (Xid xid : part == null ? new Xid[0] : part) {
-            found.put(key(xid), xid);
+            found.put(BranchId.key(xid), xid);
         }
         return found.size() > before;
-    }
-
-    private static String key(Xid xid) {
-        return xid.getFormatId() + Arrays.toString(xid.getGlobalTransactionId()) + Arrays.toString(xid.getBranchQualifier());
     }
 
     /** Lists the branches of a resource's manager on a new connection, because a pass may be using the usual one. */
     List<Xid> scanSeparately(XAResource resource) throws Exception {
         String id = idOf(resource);
         for (int left = reached().size() + 2; left > 0; left--) {
-            XaParticipant.Connection own = connector.connect();
-            try {
+            try (XaParticipant.Connection own = connector.connect()) {
                 if (id == null || id.equals(idOf(own.resource()))) {
                     return scan(own.resource());
                 }
-            } finally {
-                XaErrors.quietly(own.closer()::close);
             }
         }
         throw new XAException(XAException.XAER_RMFAIL);
@@ -188,7 +181,7 @@ final class XaResourceManagers {
             if (id != null && !id.equals(ownId) && others.putIfAbsent(id, next) == null) {
                 return true;
             }
-            next.closer().close();
+            next.close();
         } catch (Exception e) {
             XaErrors.LOG.log(Level.DEBUG, "A search for more resource managers failed", e);
         }
@@ -197,7 +190,7 @@ final class XaResourceManagers {
 
     private void drop(String id, XaParticipant.Connection other) {
         if (others.remove(id, other)) {
-            executor.execute(() -> XaErrors.quietly(other.closer()::close));
+            executor.execute(other::close);
             searchSoon();
         }
     }

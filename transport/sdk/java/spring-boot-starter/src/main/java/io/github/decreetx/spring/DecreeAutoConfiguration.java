@@ -7,7 +7,6 @@ import java.lang.reflect.Method;
 import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.Optional;
-import org.apache.commons.logging.LogFactory;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
@@ -35,6 +34,7 @@ import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.transaction.support.TransactionOperations;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.util.Assert;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 import org.springframework.util.StringUtils;
@@ -84,11 +84,9 @@ public final class DecreeAutoConfiguration {
                 beans.getBeanProvider(type).ifAvailable(all -> ReflectionUtils.invokeMethod(customize, all, manager));
             }
         }
-        if (beans.containsBean("platformTransactionManagerCustomizers")
-                && CUSTOMIZERS.stream().noneMatch(name -> ClassUtils.isPresent(name, beans.getClassLoader()))) {
-            LogFactory.getLog(DecreeAutoConfiguration.class).warn(
-                    FrameworkNames.unsupported("the class TransactionManagerCustomizers", "apply the properties under spring.transaction"));
-        }
+        Assert.state(!beans.containsBean("platformTransactionManagerCustomizers")
+                || CUSTOMIZERS.stream().anyMatch(name -> ClassUtils.isPresent(name, beans.getClassLoader())),
+                FrameworkNames.unsupported("the class TransactionManagerCustomizers", "apply the properties under spring.transaction"));
         return manager;
     }
 

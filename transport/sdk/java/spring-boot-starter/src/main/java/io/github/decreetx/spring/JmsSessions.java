@@ -110,8 +110,8 @@ final class JmsSessions implements ApplicationContextAware, BeanPostProcessor, T
             return connection;
         }
         String refusal = !manager.isJoined() ? factories.refusal(factory) : "a joined block ends before the decision, so \""
-                + factories.describe(factory) + "\" would send or acknowledge its messages although the calling service can still abort; give it XA "
-                + "with decree.xa.connection-factories.NAME.bean. To use it at once instead, do so with the propagation NOT_SUPPORTED";
+                + factories.describe(factory) + "\" would send or acknowledge its messages although the calling service can still abort; publish "
+                + "with decree.current().add, or in the calling service. To use it at once instead, do so with the propagation NOT_SUPPORTED";
         return refusal == null ? connection : XaProxy.like(Connection.class, connection, open -> {
             Object result = open.proceed();
             return !(result instanceof Session session) ? result : XaProxy.like(Session.class, session, call -> {
