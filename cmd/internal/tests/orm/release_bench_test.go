@@ -24,7 +24,7 @@ func BenchmarkRelease(b *testing.B) {
 		start   func(*testing.B, *world) rateMeter
 	}{
 		{"Submissions", []int{1, 2, 8}, measureSubmissions},
-		{"Shop", []int{1, 64}, measureSpring},
+		{"Shop", []int{1, 64}, installed.measureSpring},
 		{"Listeners", []int{10}, measureJMS},
 	} {
 		b.Run(l.name, func(b *testing.B) {
@@ -51,11 +51,14 @@ func BenchmarkLibraries(b *testing.B) {
 	_, err := run(installed.checkout, nil, "sh", "-c", clone, "sh", checkout, releases.Commit(b, installed.checkout, lastRelease(b)))
 	check(b, err)
 	released := newInstallation(checkout, b.TempDir())
-	installers := map[string]func() (launcher, error){"python": released.python, "node": released.node, "java": released.java, "go": released.goapp}
+	released.vectors = installed.vectors // No unit test runs here, and a release may have none.
+	installers := map[string]func() (launcher, error){"python": released.python, "node": released.node, "go": released.goapp}
 	w := newWorld(b, databases.Postgres)
 	for _, s := range stacksOn(databases.Postgres) {
+		if s.language == "java" {
+			continue // Its scenario program cannot repeat an order, so the example shop takes its place.
+		}
 		b.Run(s.String(), func(b *testing.B) {
-			// These start one after the other, because both Java libraries install into one repository.
 			current := w.startPrograms(b, []stack{s}, false)[0]
 			s.install = installers[s.language]
 			old := w.startPrograms(b, []stack{s}, false)[0]
@@ -65,6 +68,11 @@ func BenchmarkLibraries(b *testing.B) {
 			compareRates(b, current, old, func(p *program) float64 { return 1000 / w.placeOrders(b, p, request{Repeat: 100}) })
 		})
 	}
+	b.Run("spring", func(b *testing.B) {
+		// The current shop is built first, because both libraries install into one Maven repository.
+		current, old := installed.measureSpring(b, w), released.measureSpring(b, w)
+		compareRates(b, current, old, func(rate rateMeter) float64 { return rate(b, 1) })
+	})
 }
 
 // A rateMeter runs one round of a load, and returns its commits a second.
@@ -81,8 +89,8 @@ func measureSubmissions(_ *testing.B, w *world) rateMeter {
 	}
 }
 
-func measureSpring(b *testing.B, w *world) rateMeter {
-	s := startSpringShop(b, w, buildSpringShop(b, "decree"), []string{"JDK_JAVA_OPTIONS=", "POOL_SIZE=64"})
+func (in *installation) measureSpring(b *testing.B, w *world) rateMeter {
+	s := startSpringShop(b, w, in.buildSpringShop(b, "decree"), []string{"JDK_JAVA_OPTIONS=", "POOL_SIZE=64"})
 	s.rate(b, "/orders", 16, func(done int64) bool { return done < *springWarmUp })
 	return func(b *testing.B, clients int) float64 { return s.rate(b, "/orders", clients, forASecond()) }
 }

@@ -22,7 +22,7 @@ var springWarmUp = flag.Int64("warm-up", 20_000, "the number of requests that wa
 // or, for one database, with Spring's JpaTransactionManager. Each iteration times both for a second,
 // so a change in the machine's load affects both. The figures are medians of the iterations.
 func BenchmarkSpring(b *testing.B) {
-	jars := map[string]string{"decree": buildSpringShop(b, "decree"), "narayana": buildSpringShop(b, "narayana")}
+	jars := map[string]string{"decree": installed.buildSpringShop(b, "decree"), "narayana": installed.buildSpringShop(b, "narayana")}
 	for _, delays := range [][]time.Duration{{0}, {time.Millisecond, 5 * time.Millisecond}} {
 		b.Run(map[bool]string{true: "Local", false: "Delayed"}[delays[0] == 0], func(b *testing.B) {
 			links := &network{t: b}

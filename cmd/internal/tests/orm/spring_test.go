@@ -33,7 +33,7 @@ func TestSpringExample(t *testing.T) {
 			continue
 		}
 		t.Run(manager, func(t *testing.T) {
-			jar := buildSpringShop(t, manager)
+			jar := installed.buildSpringShop(t, manager)
 			links := &commitDropper{t: t}
 			w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1, Proxy: links.proxy})
 			shop := startSpringShop(t, w, jar, nil)
@@ -102,9 +102,9 @@ func (d *database) count(t testing.TB, table string) (n int64) {
 }
 
 // buildSpringShop builds the example outside the checkout with one of its Maven profiles, and returns the jar.
-func buildSpringShop(t testing.TB, manager string) string {
-	java, dir := must(t, installed.java), t.TempDir()
-	check(t, installed.copy(javaLibrary+"/example", dir))
+func (in *installation) buildSpringShop(t testing.TB, manager string) string {
+	java, dir := must(t, in.java), t.TempDir()
+	check(t, in.copy(javaLibrary+"/example", dir))
 	check(t, maven(dir, java.env, "package", "-P", manager))
 	return filepath.Join(dir, "target", manager, "shop.jar")
 }
