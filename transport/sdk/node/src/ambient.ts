@@ -62,7 +62,7 @@ const SAVEPOINT = /^(rollback to )?savepoint (\w+)/i;
 
 const SEPARATELY = "or wrap it in outsideTransaction() to commit it separately";
 const BESIDE_HANDLES = "the function takes handles, so use the handle of its database, set ambient: true if it runs on a pool that the block names";
-const NOT_REDIRECTED = "its connection or ORM object cannot take part, so name its database in the block and use that handle";
+const NOT_REDIRECTED = "its connection or ORM object cannot take part, so name its database in the block, and use that pool or its handle instead of a connection of your own";
 const NESTED = `a block or a submission inside a block would commit without it; use tx.add, join with tx.header, ${SEPARATELY}`;
 const LATE = "the block that started this task has not committed, so the task cannot write; start it with outsideTransaction()";
 
