@@ -6,9 +6,10 @@ import json
 import threading
 import unittest
 import warnings
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from types import SimpleNamespace
 from typing import Annotated, Any
+from unittest import mock
 
 import bridge
 import compatibility  # noqa: F401
@@ -300,6 +301,27 @@ class Sync(bridge.InLoop, unittest.TestCase):
         self.serve(lambda r: place_order(r) and "not an item")
         self.app.dependency_overrides[self.atomic] = lambda: None
         self.post(500, BOTH)
+
+    def test_a_dependency_with_begin_commits_what_follows_the_block(self):
+        async def in_begin(session: Annotated[Any, Depends(self.get_session(self.stack.others["orders"]))]):
+            async with AsyncExitStack() as stack:
+                begin = session.begin()
+                await stack.enter_async_context(begin) if self.stack.asynchronous else stack.enter_context(begin)
+                yield session
+
+        def work(r):
+            r.tasks.add_task(self.handler(lambda: r.orders.add(Item(id=late, note="late"))))
+            return place_order(r)
+
+        late = next(ids)
+        self.serve(work, dependency=self.dependency(**self.sessions))
+        self.app.dependency_overrides[self.Orders.__metadata__[0].dependency] = in_begin
+        self.assertIsNone(self.post(201, BOTH).error)
+        self.assertEqual(notes(late), ["late", None])
+
+    def test_rejects_a_fastapi_that_cannot_end_a_dependency_before_the_response(self):
+        with mock.patch("fastapi.__version__", "0.119.1"):
+            self.assertRaisesRegex(decree.Refused, "upgrade to 0.121", self.transaction, **self.sessions)
 
     def test_rejects_a_declaration_that_could_name_another_session(self):
         get_session = self.get_session(None)

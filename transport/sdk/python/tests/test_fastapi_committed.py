@@ -230,8 +230,18 @@ class Sync(base.Sync):
             with orders.begin():
                 yield orders
 
-        for dependency in () if self.stack.asynchronous else (direct, in_helper, in_begin):
-            with self.subTest(dependency.__name__):
+        class Instance:
+            helper = staticmethod(committing)
+
+            def __call__(this, orders: self.Orders):
+                yield from direct(orders)
+
+        def in_method(orders: self.Orders):
+            with Instance.helper(orders) as session:
+                yield session
+
+        for dependency in () if self.stack.asynchronous else (direct, in_helper, in_begin, Instance(), in_method):
+            with self.subTest(dependency):
                 atomic = self.dependency(orders=Depends(dependency), billing=self.Billing)
                 self.serve(
                     lambda r: add(r.orders, r.id, "note") or create(r.billing, r.id), dependency=atomic, first=True

@@ -25,7 +25,7 @@ COMMIT_EARLIER = "commit in the endpoint, or pass committed_only=False so that t
 IN_BEGIN = f"a dependency's `with session.begin()` would commit after the block has ended; {COMMIT_EARLIER}"
 UNCOMMITTED = (
     "participant {!r} has changes that the request did not commit, and {}; commit them, or give decree's dependency "
-    "committed_only=False to save such changes, or committed_only=True to discard them"
+    "committed_only=False to save such changes. Only if no dependency commits later, committed_only=True discards them"
 )
 # These results change with a write that no statement's text has shown. On PostgreSQL, an open savepoint gets a
 # transaction ID of its own when it changes or locks a row.

@@ -15,6 +15,7 @@ from sqlalchemy import Connection, event, inspect
 from sqlalchemy.orm import Session
 
 from ._errors import Refused
+from ._private import require
 from ._protocol import calls_function, is_write
 from ._simulation import SQLAlchemySimulation
 from ._sqlalchemy_binds import Bind, connections_of
@@ -124,6 +125,14 @@ def hand_over(
             stacklevel=1,
         )
     return continued
+
+
+def commit_at_exit(transaction: Any) -> None:
+    """Lets a `with session.begin()`, whose transaction the block has ended, commit the work that follows the block."""
+    require("SQLAlchemy", transaction, "_transaction_is_active", "_rollback_can_be_called")
+    session = transaction.session
+    vars(transaction).update(_transaction_is_active=session.in_transaction, commit=session.commit)
+    vars(transaction).update(_rollback_can_be_called=session.in_transaction, rollback=session.rollback)
 
 
 def holds_connection(session: Session, bind: Bind) -> bool:

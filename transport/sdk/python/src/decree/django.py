@@ -19,7 +19,7 @@ from copy import copy
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
-from django.core.handlers import exception
+from django.core.handlers import base, exception
 from django.db import Error, connections, transaction
 from django.db.backends.utils import CursorWrapper
 from django.http.response import HttpResponseBase
@@ -200,16 +200,22 @@ def _screened(method: Callable[..., Any]) -> Callable[..., Any]:
     return execute
 
 
-def _aborting(respond: Callable[..., Any]) -> Callable[..., Any]:
-    def response_for_exception(request: object, error: Exception) -> Any:
-        if isinstance(tx := innermost(), Transaction):  # A block in a middleware gets only the response.
-            tx.abort(abort_reason(error))
-        return respond(request, error)
+def _aborting(method: Callable[..., Any]) -> Callable[..., Any]:
+    """A block in a middleware gets only a response. The method's second argument is the view's error or response."""
 
-    return response_for_exception
+    def handle(*args: Any, **options: Any) -> Any:
+        if len(args) > 1 and isinstance(tx := innermost(), Transaction):
+            if isinstance(args[1], Exception):
+                tx.abort(abort_reason(args[1]))
+            elif getattr(args[1], "exception", None) is True:  # Django REST framework has caught the error.
+                tx.abort(f"the view responded with status {args[1].status_code}")
+        return method(*args, **options)
+
+    return handle
 
 
 wrap_methods("Django", exception, _aborting, "response_for_exception")
+wrap_methods("Django", base.BaseHandler, _aborting, "process_exception_by_middleware", "check_response")
 # An execute wrapper could not be added to the connections that other threads already have.
 wrap_methods("Django", CursorWrapper, _screened, "_execute", "_executemany", "callproc")
 

@@ -34,7 +34,7 @@ import re
 from asyncio import CancelledError
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
-from functools import partial
+from functools import partial, reduce
 from textwrap import dedent
 from typing import Annotated, Any, TypeVar, get_args
 
@@ -53,7 +53,7 @@ from ._io import AsyncIO
 from ._protocol import settings
 from ._scope import latest
 from ._sqlalchemy_binds import FlushOnCommit, resolve
-from ._sqlalchemy_handover import hand_over, holds_connection, read_again, record_statements
+from ._sqlalchemy_handover import commit_at_exit, hand_over, holds_connection, read_again, record_statements
 from ._transaction import AsyncTransaction, Transaction
 
 __all__ = ["async_transaction", "transaction"]
@@ -99,24 +99,28 @@ def async_transaction(
     return _dependency(sessions, options, asynchronous=True)
 
 
-def _commits_after_yield(dependency: Any, helpers: bool) -> bool | None:
+def _commits_after_yield(dependency: Any, depth: int) -> bool | None:
     """Reports whether a dependency always commits the session that it yields. None means that its code branches.
 
-    It reads the source, because at run time that commit comes after the client has seen a success.
+    It reads the source, because at run time that commit comes after the client has seen a success. depth
+    limits how far it follows the helpers that supply the session.
     """
+    function = dependency if inspect.isroutine(dependency) else type(dependency).__call__
     try:
-        code = "\n".join(_main_path(ast.parse(dedent(inspect.getsource(dependency))).body))
-        names = inspect.getclosurevars(inspect.unwrap(dependency))
+        code = "\n".join(_main_path(ast.parse(dedent(inspect.getsource(function))).body))
+        names = inspect.getclosurevars(inspect.unwrap(function))
     except (OSError, TypeError, SyntaxError, ValueError):
         return False
-    if not (found := re.search(r"^yield (\w+)$", code, re.MULTILINE)):
+    if not (found := re.search(r"^yield (?:(\w+)$|from ([\w.]+)\()", code, re.MULTILINE)):
         return False
     step = rf"^(?:(?:await )?{found[1]}\.(commit)\(\)$|(?:if|match|for|while|return|raise)\b|.*\.rollback\()"
     if after := re.search(step, code[found.end() :], re.MULTILINE):
         return True if after[1] else None
-    source = re.search(rf"with (\w+)\(.*\) as {found[1]}:", code)  # This context manager may commit.
-    helper = source and helpers and {**names.globals, **names.nonlocals}.get(source[1])
-    return _commits_after_yield(helper, helpers=False) if helper else False
+    source = re.search(rf"with ([\w.]+)\(.*\) as {found[1]}:", code)  # This context manager may commit.
+    first, *attributes = (source[1] if source else found[2] or "").split(".")
+    known = {**names.globals, **names.nonlocals, "self": getattr(dependency, "__self__", dependency)}
+    helper = reduce(lambda owner, name: inspect.getattr_static(owner, name, None), attributes, known.get(first))
+    return _commits_after_yield(helper, depth - 1) if helper is not None and depth else False
 
 
 def _main_path(statements: list[ast.stmt]) -> Iterator[str]:
@@ -136,7 +140,7 @@ def _dependency(
     chosen = sessions.pop("committed_only") if isinstance(sessions.get("committed_only"), bool) else None
     pairs = {name: value if isinstance(value, tuple) else (value, None) for name, value in sessions.items()}
     declared = {name: _declaration(name, pair[0]) for name, pair in pairs.items()}
-    commits = {name: _commits_after_yield(declared[name].dependency, helpers=not chosen) for name in pairs}
+    commits = {name: _commits_after_yield(declared[name].dependency, 0 if chosen else 3) for name in pairs}
     for name in filter(commits.get, pairs if chosen else ()):
         raise Refused(f"participant {name!r}: its dependency commits after its yield; leave out committed_only")
     call: Any = greenlet_spawn if asynchronous else _in_thread
@@ -157,6 +161,7 @@ def _dependency(
             if chosen
             or (chosen is None and (commits[name] is None or not (commits[name] or session._trans_context_manager)))
         }
+        begun = [session._trans_context_manager for session, _ in participants.values()]
         if any(session.in_transaction() for session, _ in participants.values()):
             continued = await call(partial(hand_over, participants, bool(options["isolation"]), committed_only))
         databases: Any = {
@@ -171,6 +176,8 @@ def _dependency(
             yield tx
             for branch in tx._branches.values() if chosen is None else ():
                 branch.work.status = getattr(current_response(), "status_code", 200)
+        for transaction in filter(None, begun):
+            commit_at_exit(transaction)
 
     vars(around_endpoint)["__signature__"] = inspect.Signature(
         [inspect.Parameter("request", inspect.Parameter.KEYWORD_ONLY, annotation=HTTPConnection)]

@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 import shop
+from django.core.handlers.base import BaseHandler
 from django.core.handlers.exception import convert_exception_to_response
 from django.db import DatabaseError, connection, connections, transaction
 from django.http import Http404, HttpResponse
@@ -112,10 +113,21 @@ class InTestCase(TestCase):
             shop.write(1)
             raise error
 
-        for error, status in ((ZeroDivisionError, 500), (Http404, 404)):
-            with shop.block():
-                response = convert_exception_to_response(lambda _, error=error: view(error))(RequestFactory().get("/"))
+        handler, framework = BaseHandler(), api_view(["GET"])(lambda _: view(ValidationError))
+        handler.load_middleware()
+        for function, catch, status in (
+            (lambda _: view(ZeroDivisionError), [], 500),
+            (lambda _: view(Http404), [], 404),
+            (lambda _: view(ZeroDivisionError), [lambda *_: HttpResponse(status=503)], 503),
+            (framework, [], 400),
+        ):
+            handler._exception_middleware = catch
+            with mock.patch.object(handler, "resolve_request", return_value=(function, (), {})), shop.block():
+                response = handler.get_response(RequestFactory().get("/"))
             self.assertEqual((response.status_code, shop.rows()), (status, [[], []]))
+        with shop.block():  # An inner middleware raises this error.
+            convert_exception_to_response(lambda _: view(Http404))(RequestFactory().get("/"))
+        self.assertEqual(shop.rows(), [[], []])
 
     def test_copy_is_refused_unless_the_block_names_its_alias(self):
         def copy(_):
