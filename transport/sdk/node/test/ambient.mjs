@@ -209,7 +209,7 @@ for (const name of ["typeorm", "knex", "drizzle", "sequelize", ...(onMySQL ? ["m
 test("an adapter that cannot redirect refuses the writes, or else the option", async (t) => {
   const [db, id] = [await openFor(t, "kysely"), newID()];
   for (const ambient of [undefined, true]) {
-    await assert.rejects(db.run(() => db.insert(db.root, id, "tea"), { ambient }), refused(/use that handle/));
+    await assert.rejects(db.run(() => db.insert(db.root, id, "tea"), { ambient }), refused(/use that pool or its handle/));
     assert.equal(await db.run(() => db.exists(id), { ambient }), false);
   }
   const billing = new Database("postgres", assert.fail);

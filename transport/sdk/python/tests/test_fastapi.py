@@ -308,13 +308,10 @@ class Sync(bridge.InLoop, unittest.TestCase):
                 begin = session.begin()
                 await stack.enter_async_context(begin) if self.stack.asynchronous else stack.enter_context(begin)
                 yield session
-
-        def work(r):
-            r.tasks.add_task(self.handler(lambda: r.orders.add(Item(id=late, note="late"))))
-            return place_order(r)
+                session.add(Item(id=late, note="late"))
 
         late = next(ids)
-        self.serve(work, dependency=self.dependency(**self.sessions))
+        self.serve(place_order, dependency=self.dependency(**self.sessions))
         self.app.dependency_overrides[self.Orders.__metadata__[0].dependency] = in_begin
         self.assertIsNone(self.post(201, BOTH).error)
         self.assertEqual(notes(late), ["late", None])
