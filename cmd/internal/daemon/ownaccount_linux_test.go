@@ -30,9 +30,11 @@ func TestRaftPortConnectsOnlyTheNodesAccount(t *testing.T) {
 	}
 	other := own
 	other.uid++
+	config := net.ListenConfig{Control: asOrdinaryUser}
+	config.SetMultipathTCP(false) // The kernel reports the owner of a subflow, which a later chown does not change.
 	for _, address := range []string{"127.0.0.1:0", "127.0.0.2:0", "[::1]:0"} {
 		t.Run(address, func(t *testing.T) {
-			peer, err := (&net.ListenConfig{Control: asOrdinaryUser}).Listen(t.Context(), "tcp", address)
+			peer, err := config.Listen(t.Context(), "tcp", address)
 			if err != nil {
 				t.Skip(err)
 			}
