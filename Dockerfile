@@ -8,7 +8,7 @@
 # The image has no shell or curl, so the health check runs `decree health`. The build context
 # includes .git, from which the binary gets the commit that it shows beside its version.
 
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN --mount=type=cache,target=/go/pkg/mod go mod download

@@ -33,7 +33,7 @@ jobs:
     # The scripts take most programs from Debian. The disk fault tests mount file systems on loop
     # devices, which requires a privileged container. --init reaps the processes that tests kill.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
       volumes:
         - /dev:/dev

@@ -2,9 +2,8 @@ package input
 
 import (
 	"bytes"
+	"encoding/json/jsontext"
 	"slices"
-
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // maxSortedDepth limits how often the sorter copies a value: once for each object around it.

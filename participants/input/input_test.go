@@ -127,8 +127,8 @@ func TestJSONErrorsIncludeThePosition(t *testing.T) {
 func TestMarshal(t *testing.T) {
 	type named struct{ Name any }
 	for _, v := range []any{"M\xE4rz", []string{"a", "\xFF"}, map[string]int{"\xFF": 1}, named{"\xC3"}} {
-		if text, err := Marshal(v); err == nil {
-			t.Errorf("%q becomes %s", v, text)
+		if text, err := Marshal(v); err == nil || !strings.Contains(err.Error(), "UTF-8") {
+			t.Errorf("%q becomes %s, %v", v, text, err)
 		}
 	}
 	for _, v := range []any{"März \uFFFD", named{json.RawMessage(`"\ufffd"`)}, 1 << 60, map[string]any{"b": 1.5, "a": []byte("x")}} {

@@ -2,7 +2,9 @@ package input
 
 import (
 	"bytes"
-	stdjson "encoding/json"
+	jsonv1 "encoding/json"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
@@ -12,10 +14,6 @@ import (
 	"strings"
 	"sync"
 	"unicode/utf8"
-
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
-	jsonv1 "github.com/go-json-experiment/json/v1"
 )
 
 // MaxDepth is how deep objects and arrays may be nested.
@@ -140,10 +138,10 @@ func EachField(object []byte, fn func(name string, value []byte) error) error {
 }
 
 // Elements splits a JSON array from EachField without copying it. It returns nil for null.
-func Elements(value []byte) ([]stdjson.RawMessage, error) {
+func Elements(value []byte) ([]jsonv1.RawMessage, error) {
 	if !bytes.HasPrefix(value, []byte("[")) {
-		var none []stdjson.RawMessage
-		return nil, stdjson.Unmarshal(value, &none)
+		var none []jsonv1.RawMessage
+		return nil, jsonv1.Unmarshal(value, &none)
 	}
 	d := decoders.Get().(*jsontext.Decoder)
 	d.Reset(bytes.NewBuffer(value), fieldRules)
@@ -151,7 +149,7 @@ func Elements(value []byte) ([]stdjson.RawMessage, error) {
 		d.Reset(noText)
 		decoders.Put(d)
 	}()
-	elements := make([]stdjson.RawMessage, 0, 4)
+	elements := make([]jsonv1.RawMessage, 0, 4)
 	_, err := d.ReadToken()
 	for err == nil && d.PeekKind() != ']' {
 		var element jsontext.Value
@@ -211,15 +209,7 @@ func Value(value []byte, into any) error {
 // Marshal is json.Marshal that refuses strings that are not UTF-8, where json.Marshal would
 // replace characters.
 func Marshal(v any) ([]byte, error) {
-	text, err := stdjson.Marshal(v)
-	if err != nil || !bytes.Contains(text, []byte(`\ufffd`)) {
-		return text, err
-	}
-	// Either Marshal replaced invalid UTF-8, or raw JSON in v already contained this escape.
-	if _, err := json.Marshal(v, strictOptions, jsontext.AllowDuplicateNames(true)); err != nil {
-		return nil, fmt.Errorf("the string is not valid UTF-8: %w", err)
-	}
-	return text, nil
+	return json.Marshal(v, jsonv1.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false))
 }
 
 // Canonical returns the canonical form of a JSON value, with sorted keys and no whitespace. The
@@ -238,7 +228,7 @@ func canonicalByDecoding(saved []byte) ([]byte, error) {
 		return nil, err
 	}
 	var b bytes.Buffer
-	encoder := stdjson.NewEncoder(&b)
+	encoder := jsonv1.NewEncoder(&b)
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(v); err != nil {
 		return nil, err
@@ -257,7 +247,7 @@ var exactNumbers = json.UnmarshalFromFunc(func(d *jsontext.Decoder, v *any) erro
 	if FitsFloat(string(number)) {
 		*v, err = strconv.ParseFloat(string(number), 64)
 	} else {
-		*v = stdjson.Number(number)
+		*v = jsonv1.Number(number)
 	}
 	return err
 })

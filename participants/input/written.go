@@ -2,8 +2,7 @@ package input
 
 import (
 	"bytes"
-
-	"github.com/go-json-experiment/json/jsontext"
+	"encoding/json/jsontext"
 )
 
 // maxPadded is the default limit on a payload. A longer text may still fit that limit without its

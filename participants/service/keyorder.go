@@ -3,11 +3,10 @@ package service
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"io"
 	"strconv"
-
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // lookupInOrder is lookup, except that an object or a list from the payload is returned as JSON with the

@@ -2,10 +2,9 @@ package statements
 
 import (
 	"encoding/json"
+	"encoding/json/jsontext"
 	"strings"
 	"testing"
-
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/decree-tx/decree/fsm/txn"
 )

@@ -1,6 +1,6 @@
 module github.com/decree-tx/decree/scripts/lint
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	github.com/rhysd/actionlint/cmd/actionlint

@@ -30,7 +30,7 @@ const keptTest = "package kept\n\nimport \"testing\"\n\nfunc TestLeast(*testing.
 func writeModule(t *testing.T, test string) string {
 	root := filepath.Join(t.TempDir(), "decree [copy]") // The path is not a pattern.
 	for name, text := range map[string]string{
-		"go.mod": "module example.com/kept\n\ngo 1.26.0\n", "kept/other.go": "package kept\n\nconst lowest = 0\n",
+		"go.mod": "module example.com/kept\n\ngo 1.27.0\n", "kept/other.go": "package kept\n\nconst lowest = 0\n",
 		"kept/kept.go": kept, "kept/kept_test.go": test,
 	} {
 		path := filepath.Join(root, name)

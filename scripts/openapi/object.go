@@ -1,8 +1,8 @@
 package main
 
 import (
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 )
 
 // object is a JSON object whose fields keep their order.

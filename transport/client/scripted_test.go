@@ -302,7 +302,7 @@ func startInMemory(t *testing.T, n int, calls bool) ([]*node, *client.Client) {
 }
 
 // listenInMemory avoids bufconn, whose connections start with timers that are already due. In
-// virtual time, two such timers firing together can crash Go 1.26's race detector.
+// virtual time, two such timers firing together can crash the race detector.
 func listenInMemory(t *testing.T, n int) (listeners []net.Listener, dial func(context.Context, string) (net.Conn, error)) {
 	t.Helper()
 	network := clustertest.NewNetwork()

@@ -2,4 +2,4 @@
 // npm packages ship Go sources.
 module github.com/decree-tx/decree/transport/sdk/node
 
-go 1.26.0
+go 1.27.0

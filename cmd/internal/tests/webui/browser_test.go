@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/chromedp/cdproto/cdp"
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/cdproto/log"
 	cdppage "github.com/chromedp/cdproto/page"
@@ -45,14 +46,14 @@ func newBrowser(t testing.TB) context.Context {
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.ExecPath(path), chromedp.NoSandbox, // It loads only the test's pages.
-		chromedp.Flag("disable-dev-shm-usage", true), chromedp.WSURLReadTimeout(poll.Timeout),
+		chromedp.Flag("disable-dev-shm-usage", true),
 		chromedp.Flag("force-color-profile", "srgb"), chromedp.Flag("ignore-certificate-errors", true), chromedp.Flag("hide-scrollbars", false))
 	ctx, cancel := chromedp.NewExecAllocator(context.Background(), options...)
 	t.Cleanup(cancel)
 	quiet := func(string, ...any) {} // chromedp logs an error for each event type that it does not know.
 	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithErrorf(quiet))
 	t.Cleanup(cancel)
-	if err := chromedp.Run(ctx); err != nil {
+	if err := chromedp.Do(ctx); err != nil {
 		t.Fatalf("start %s: %v", path, err)
 	}
 	return ctx
@@ -62,6 +63,20 @@ type look struct {
 	width, height int
 	dark, phone   bool
 	refused       bool // requests may fail
+}
+
+func (l look) viewport() step {
+	return command(emulation.SetDeviceMetricsOverride,
+		emulation.SetDeviceMetricsOverrideParams{Width: int64(l.width), Height: int64(l.height), DeviceScaleFactor: 1, Mobile: l.phone})
+}
+
+func (l look) colors() step {
+	scheme := "light"
+	if l.dark {
+		scheme = "dark"
+	}
+	return command(emulation.SetEmulatedMedia,
+		emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
 }
 
 var (
@@ -89,11 +104,7 @@ func open(t testing.TB, browser context.Context, url string, l look) *tab {
 	ctx, cancel = context.WithTimeout(ctx, 10*time.Minute)
 	t.Cleanup(cancel)
 	p := &tab{t: t, ctx: ctx, offline: l.refused}
-	chromedp.ListenTarget(ctx, p.hear)
-	scheme := "light"
-	if l.dark {
-		scheme = "dark"
-	}
+	must(t, chromedp.Listen(ctx, p.hear))
 	var signIn string
 	token, chosen := browser.Value(tokenKey{}).(string)
 	if !chosen {
@@ -103,19 +114,14 @@ func open(t testing.TB, browser context.Context, url string, l look) *tab {
 		signIn = fmt.Sprintf(`if (location.host) sessionStorage.setItem("token", %q);`, token)
 	}
 	p.run(
-		runtime.Enable(), log.Enable(),
-		emulation.SetDeviceMetricsOverride(int64(l.width), int64(l.height), 1, l.phone),
-		emulation.SetTouchEmulationEnabled(l.phone),
-		emulation.SetFocusEmulationEnabled(true), // The tab gets key presses even if others are open.
-		emulation.SetEmulatedMedia().WithFeatures([]*emulation.MediaFeature{
-			{Name: "prefers-color-scheme", Value: scheme},
-		}),
-		chromedp.ActionFunc(func(ctx context.Context) error {
-			_, err := cdppage.AddScriptToEvaluateOnNewDocument(signIn + `
-				window.violations = [];
-				addEventListener("securitypolicyviolation", (e) => window.violations.push(e.violatedDirective + " " + e.blockedURI + " " + e.sample));`).Do(ctx)
-			return err
-		}),
+		command(runtime.Enable, cdp.Empty{}), command(log.Enable, cdp.Empty{}),
+		l.viewport(), l.colors(),
+		command(emulation.SetTouchEmulationEnabled, emulation.SetTouchEmulationEnabledParams{Enabled: l.phone}),
+		// The tab gets key presses even if others are open.
+		command(emulation.SetFocusEmulationEnabled, emulation.SetFocusEmulationEnabledParams{Enabled: true}),
+		command(cdppage.AddScriptToEvaluateOnNewDocument, cdppage.AddScriptToEvaluateOnNewDocumentParams{Source: signIn + `
+			window.violations = [];
+			addEventListener("securitypolicyviolation", (e) => window.violations.push(e.violatedDirective + " " + e.blockedURI + " " + e.sample));`}),
 		chromedp.Navigate(url))
 	t.Cleanup(p.wantNoErrors)
 	return p
@@ -126,13 +132,13 @@ func (p *tab) hear(event any) {
 	defer p.mu.Unlock()
 	switch e := event.(type) {
 	case *runtime.EventExceptionThrown:
-		p.complaints = append(p.complaints, "exception: "+e.ExceptionDetails.Error())
+		p.complaints = append(p.complaints, "exception: "+(&chromedp.ExceptionError{ExceptionDetails: e.ExceptionDetails}).Error())
 	case *runtime.EventConsoleAPICalled:
-		if e.Type == runtime.APITypeError || e.Type == runtime.APITypeWarning || e.Type == runtime.APITypeAssert {
+		if e.Type == runtime.ConsoleAPICalledTypeError || e.Type == runtime.ConsoleAPICalledTypeWarning || e.Type == runtime.ConsoleAPICalledTypeAssert {
 			p.complaints = append(p.complaints, fmt.Sprintf("console.%s: %s", e.Type, e.Args[0].Value))
 		}
 	case *log.EventEntryAdded:
-		if e.Entry.Level == log.LevelError && !(p.offline && e.Entry.Source == log.SourceNetwork) {
+		if e.Entry.Level == log.EntryLevelError && !(p.offline && e.Entry.Source == log.EntrySourceNetwork) {
 			p.complaints = append(p.complaints, fmt.Sprintf("%s: %s %s", e.Entry.Source, e.Entry.Text, e.Entry.URL))
 		}
 	}
@@ -140,8 +146,8 @@ func (p *tab) hear(event any) {
 
 // wantNoErrors checks that there was no exception, logged error or Content Security Policy violation.
 func (p *tab) wantNoErrors() {
-	var violations []string
-	if err := chromedp.Run(p.ctx, chromedp.Evaluate("window.violations", &violations)); err != nil {
+	violations, err := chromedp.Run(p.ctx, chromedp.Evaluate[[]string]("window.violations"))
+	if err != nil {
 		p.t.Errorf("the tab does not answer at its end: %v", err)
 	}
 	p.mu.Lock()
@@ -157,26 +163,41 @@ func (p *tab) mayLose(requests bool) {
 	p.offline = requests
 }
 
-func (p *tab) run(actions ...chromedp.Action) {
+// A step is an action without a result.
+type step = chromedp.Action[chromedp.Void]
+
+// command returns a step that sends a command of the DevTools protocol.
+func command[P, R any](c cdp.Command[P, R], params P) step {
+	return chromedp.Func(func(ctx context.Context, target *chromedp.Target) error {
+		_, err := cdp.Call(ctx, target, c, params)
+		return err
+	})
+}
+
+func (p *tab) run(steps ...step) {
 	p.t.Helper()
-	if err := chromedp.Run(p.ctx, actions...); err != nil {
+	p.get(chromedp.Steps(steps...))
+}
+
+// get returns the result of an action, or fails the test.
+func (p *tab) get[T any](action chromedp.Action[T]) T {
+	p.t.Helper()
+	result, err := chromedp.Run(p.ctx, action)
+	if err != nil {
 		p.t.Fatal(err)
 	}
+	return result
 }
 
 // text returns an element's visible text on one line.
 func (p *tab) text(selector string) string {
 	p.t.Helper()
-	var s string
-	p.run(chromedp.Evaluate(fmt.Sprintf(`[...document.querySelectorAll(%q)].map((e) => e.innerText ?? e.textContent).join(" ").replace(/\s+/g, " ")`, selector), &s))
-	return s
+	return p.get(chromedp.Evaluate[string](fmt.Sprintf(`[...document.querySelectorAll(%q)].map((e) => e.innerText ?? e.textContent).join(" ").replace(/\s+/g, " ")`, selector)))
 }
 
 func (p *tab) eval(script string) any {
 	p.t.Helper()
-	var v any
-	p.run(chromedp.Evaluate(script, &v))
-	return v
+	return p.get(chromedp.Evaluate[any](script))
 }
 
 // wants waits until a JavaScript expression is true.
@@ -223,9 +244,7 @@ func (p *tab) goTo(hash string) {
 // shot takes a screenshot of the window.
 func (p *tab) shot() []byte {
 	p.t.Helper()
-	var png []byte
-	p.run(chromedp.CaptureScreenshot(&png))
-	return png
+	return p.get(chromedp.CaptureScreenshot())
 }
 
 const (
@@ -245,6 +264,3 @@ func newTxID(t testing.TB) string {
 
 // ctx is a browser.
 type ctx = context.Context
-
-// awaited waits for a promise's value.
-func awaited(p *runtime.EvaluateParams) *runtime.EvaluateParams { return p.WithAwaitPromise(true) }

@@ -22,22 +22,22 @@ func TestDeliveriesAreResolvedInBulk(t *testing.T) {
 	}
 	p := open(t, newBrowser(t), x.url(x.Nodes[0])+"/#/deliveries/billing", desk)
 	p.wants("three failing deliveries", `[...document.querySelectorAll("td.answer")].filter((e) => e.textContent.includes("503")).length === 3`)
-	p.run(chromedp.Click("#redirect"))
+	p.run(chromedp.Click(chromedp.CSS("#redirect")))
 	p.reads("dialog h2", "Redirect 3")
-	p.run(chromedp.SendKeys("dialog input[name=from]", "old"), chromedp.SendKeys("dialog input[name=to]", "new"), chromedp.Click("dialog button[type=submit]"))
+	p.run(chromedp.SendKeys(chromedp.CSS("dialog input[name=from]"), "old"), chromedp.SendKeys(chromedp.CSS("dialog input[name=to]"), "new"), chromedp.Click(chromedp.CSS("dialog button[type=submit]")))
 	p.reads(".deliveries [role=status]", "only messages can be redirected")
 	resolve := func(n string) {
-		p.run(chromedp.Click("#resolve"))
+		p.run(chromedp.Click(chromedp.CSS("#resolve")))
 		p.reads("dialog h2", "Resolve "+n)
 		p.eval(strings.ReplaceAll(`(() => {
 			const { as, reason, typed } = document.querySelector("dialog form").elements;
 			[as.value, reason.value, typed.value] = ["DELIVERY_ACTION_RESOLVE_AS_DECIDED", "done by hand", "resolve N"];
 			return true;
 		})()`, "resolve N", "resolve "+n))
-		p.run(chromedp.Click("dialog button[type=submit]"))
+		p.run(chromedp.Click(chromedp.CSS("dialog button[type=submit]")))
 		p.reads(".deliveries [role=status]", "Resolved "+n)
 	}
-	p.run(chromedp.Click("tbody tr:first-child input"))
+	p.run(chromedp.Click(chromedp.CSS("tbody tr:first-child input")))
 	p.reads("#resolve", "Resolve 1 delivery")
 	resolve("1")
 	p.reads("#resolve", "Resolve all matching")

@@ -6,8 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/chromedp/cdproto/emulation"
-
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/transport/access"
@@ -33,7 +31,7 @@ func TestLongTextFitsEveryScreen(t *testing.T) {
 	g := newGallery(t, signedIn(newBrowser(t), team), x.url(x.Nodes[0]))
 	fits := func(screen string) {
 		for _, width := range []int{320, 730, 1030} {
-			g.run(emulation.SetDeviceMetricsOverride(int64(width), 800, 1, false))
+			g.run(look{width: width, height: 800}.viewport())
 			g.wantNothingCutOff(fmt.Sprintf("%s at %d px", screen, width), width)
 		}
 		g.see("long-" + screen)

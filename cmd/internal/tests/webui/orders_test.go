@@ -55,9 +55,9 @@ func TestOrdersDuringAnOutage(t *testing.T) {
 	})
 	at("a new transaction shows the whole outage", "#/tx", func(p *tab) {
 		// Make the outage an hour old in the leader's view, which the web UI reads at each update.
-		p.run(chromedp.Evaluate(`import("/ui/live.js").then(({ live }) => live.subscribe(() => {
+		p.run(chromedp.Evaluate[chromedp.Void](`import("/ui/live.js").then(({ live }) => live.subscribe(() => {
 			for (const l of live.leader?.loads ?? []) if (l.failures) l.failing_since = new Date(Date.now() - 3630e3).toISOString();
-		}, new AbortController().signal))`, nil, awaited))
+		}, new AbortController().signal))`, chromedp.EvalAwaitPromise))
 		p.reads(row(x.submitWithKey("order-4712", "decision", stuckBranches...))+".why", "notifications has been failing for 60 minutes")
 	})
 	at("commands keep their quotes", "#/", func(p *tab) {
@@ -68,8 +68,7 @@ func TestOrdersDuringAnOutage(t *testing.T) {
 			`create it with --subjects "a\"b"`:                                       `create it with --subjects "a\"b"`,
 			`desc = "Error while dialing: dial tcp: connect: refused" (Unavailable)`: "refused",
 		} {
-			var got string
-			p.run(chromedp.Evaluate(fmt.Sprintf(`import("/ui/verdict.js").then((m) => m.cause(%q))`, failure), &got, awaited))
+			got := p.get(chromedp.Evaluate[string](fmt.Sprintf(`import("/ui/verdict.js").then((m) => m.cause(%q))`, failure), chromedp.EvalAwaitPromise))
 			if got != want {
 				p.t.Errorf("the cause of %s is %s, want %s", failure, got, want)
 			}

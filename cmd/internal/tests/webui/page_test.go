@@ -36,7 +36,7 @@ func TestPage(t *testing.T) {
 		p.wants("the latest", `document.querySelectorAll(".latest li").length === 5`)
 		p.wants("four charts", `document.querySelectorAll(".uplot canvas").length === 4`)
 		p.reads("#tools button", "Sign out")
-		p.run(chromedp.Click("#banner a", chromedp.ByQuery))
+		p.run(chromedp.Click(chromedp.CSS("#banner a")))
 		p.reads("h1", "damaged")
 	})
 	t.Run("timelines", func(t *testing.T) { timelines(t, x, browser, home, s) })
@@ -51,7 +51,7 @@ func TestPage(t *testing.T) {
 		p.goTo("#/participants")
 		p.wants("five participants", `document.querySelectorAll("article").length === 5`)
 		p.reads("article", "Down")
-		p.run(chromedp.Click("#check-ledger", chromedp.ByQuery))
+		p.run(chromedp.Click(chromedp.CSS("#check-ledger")))
 		p.reads(".told", "Connection OK.")
 	})
 	t.Run("actions", func(t *testing.T) { actions(t, x, browser, home, s) })
@@ -167,34 +167,34 @@ func keyboard(t *testing.T, browser ctx, home string, s stories) {
 
 func actions(t *testing.T, x *testCluster, browser ctx, home string, s stories) {
 	p := open(t, browser, home+"#/participants", desk)
-	p.run(chromedp.Click("#remove-archive", chromedp.ByQuery))
+	p.run(chromedp.Click(chromedp.CSS("#remove-archive")))
 	p.reads("dialog", "Type archive to confirm")
-	p.run(chromedp.SendKeys("dialog input[name=reason]", evil[:30], chromedp.ByQuery),
-		chromedp.SendKeys("dialog input[name=typed]", "ledger", chromedp.ByQuery), chromedp.Click("dialog button.danger", chromedp.ByQuery))
+	p.run(chromedp.SendKeys(chromedp.CSS("dialog input[name=reason]"), evil[:30]),
+		chromedp.SendKeys(chromedp.CSS("dialog input[name=typed]"), "ledger"), chromedp.Click(chromedp.CSS("dialog button.danger")))
 	p.reads("dialog .wrong", "The text does not match archive.")
-	p.run(chromedp.SetValue("dialog input[name=typed]", "archive", chromedp.ByQuery), chromedp.Click("dialog button.danger", chromedp.ByQuery))
+	p.run(chromedp.SetValue(chromedp.CSS("dialog input[name=typed]"), "archive"), chromedp.Click(chromedp.CSS("dialog button.danger")))
 	p.wants("four participants", `!document.querySelector("dialog") && document.querySelectorAll("article").length === 4`)
 
 	open := strings.TrimSpace(x.decree("tx", "begin", "--timeout", "10m", "-q"))
 	x.awaitEverywhere(open)
 	p.goTo("#/tx/" + open)
 	p.reads("h1", "Open for new branches")
-	p.run(chromedp.Click(".danger-quiet", chromedp.ByQuery),
-		chromedp.SendKeys("dialog input[name=reason]", "a test", chromedp.ByQuery),
-		chromedp.SendKeys("dialog input[name=typed]", open[len(open)-6:], chromedp.ByQuery), chromedp.Click("dialog button.danger", chromedp.ByQuery))
+	p.run(chromedp.Click(chromedp.CSS(".danger-quiet")),
+		chromedp.SendKeys(chromedp.CSS("dialog input[name=reason]"), "a test"),
+		chromedp.SendKeys(chromedp.CSS("dialog input[name=typed]"), open[len(open)-6:]), chromedp.Click(chromedp.CSS("dialog button.danger")))
 	p.reads("h1", "Aborted")
 	p.reads(".verdict", "a test")
 
 	p.goTo("#/tx/" + s.damage)
-	p.run(chromedp.Click("[aria-label='Check status of branch 2 at shipping']", chromedp.ByQuery))
+	p.run(chromedp.Click(chromedp.CSS("[aria-label='Check status of branch 2 at shipping']")))
 	p.reads("table .told", "shipping")
-	p.run(chromedp.Click("table .danger-quiet", chromedp.ByQuery))
+	p.run(chromedp.Click(chromedp.CSS("table .danger-quiet")))
 	p.reads("dialog", "The decision is to commit.")
 	p.reads("dialog", "Use this only as a last resort.")
 	p.reads("dialog", "It changes neither the decision")
-	p.run(chromedp.SetValue("dialog select[name=as]", "OUTCOME_ABORTED", chromedp.ByQuery),
-		chromedp.SendKeys("dialog input[name=reason]", "a test", chromedp.ByQuery),
-		chromedp.SendKeys("dialog input[name=typed]", s.damage[len(s.damage)-6:], chromedp.ByQuery), chromedp.Click("dialog button.danger", chromedp.ByQuery))
+	p.run(chromedp.SetValue(chromedp.CSS("dialog select[name=as]"), "OUTCOME_ABORTED"),
+		chromedp.SendKeys(chromedp.CSS("dialog input[name=reason]"), "a test"),
+		chromedp.SendKeys(chromedp.CSS("dialog input[name=typed]"), s.damage[len(s.damage)-6:]), chromedp.Click(chromedp.CSS("dialog button.danger")))
 	p.reads("table", "resolved by an operator: aborted")
 
 	before := x.leader()
@@ -202,7 +202,7 @@ func actions(t *testing.T, x *testCluster, browser ctx, home string, s stories) 
 	next := x.follower()
 	p.wants("a button", fmt.Sprintf(`document.getElementById("lead-%s")`, next.Name()))
 	p.reads("table", evil[:30])
-	p.run(chromedp.Click("#lead-"+next.Name(), chromedp.ByQuery), chromedp.SendKeys("dialog input[name=reason]", "a test", chromedp.ByQuery), chromedp.SendKeys("dialog input[name=typed]", next.Name(), chromedp.ByQuery), chromedp.Click("dialog button.danger", chromedp.ByQuery))
+	p.run(chromedp.Click(chromedp.CSS("#lead-"+next.Name())), chromedp.SendKeys(chromedp.CSS("dialog input[name=reason]"), "a test"), chromedp.SendKeys(chromedp.CSS("dialog input[name=typed]"), next.Name()), chromedp.Click(chromedp.CSS("dialog button.danger")))
 	poll.Until(t, "the next leader", func() bool { return x.leader() == next })
 	p.reads("article.leads", next.Name())
 	if before == next {
@@ -352,8 +352,7 @@ func TestListScrollsThroughHundredThousandTransactions(t *testing.T) {
 		times.sort((a, b) => a - b);
 		return { rows, median: times[60], most: times[119] };
 	})()`
-	var told struct{ Rows, Median, Most float64 }
-	p.run(chromedp.Evaluate(script, &told, chromedp.EvalAsValue, awaited))
+	told := p.get(chromedp.Evaluate[struct{ Rows, Median, Most float64 }](script, chromedp.EvalAwaitPromise))
 	t.Logf("%v rows in the document; a jump to elsewhere takes %.1f ms, %.1f at most", told.Rows, told.Median, told.Most)
 	if told.Rows > 120 {
 		t.Errorf("%v rows are in the document", told.Rows)

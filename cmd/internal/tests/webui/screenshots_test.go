@@ -70,7 +70,7 @@ func TestScreenshots(t *testing.T) {
 		branch("payments", behaviour{PrepareMS: 16, CommitMS: 11, Result: json.RawMessage(`{"charge":"ch_93f2"}`)}),
 		branch("shipping", behaviour{PrepareMS: 5, CommitMS: 5}))
 	p := open(t, signedOut(newBrowser(t)), x.url(x.leader())+"/#/tx/"+id, look{width: 1280, height: 890})
-	p.run(chromedp.WaitReady("svg.timeline .receipt", chromedp.ByQuery))
+	p.run(chromedp.WaitReady(chromedp.CSS("svg.timeline .receipt")))
 	p.reads(".open", "Not secured")
 	p.keep(cmp.Or(*screenshots, t.TempDir()), "commit-light")
 }

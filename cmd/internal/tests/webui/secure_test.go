@@ -100,9 +100,9 @@ func newSecuredNode(t *testing.T) securedNode {
 func (p *tab) signIn(token string) {
 	p.t.Helper()
 	p.reads("#tools button", "Sign in")
-	p.run(chromedp.Evaluate(`[...document.querySelectorAll("#tools button")].find((b) => b.textContent === "Sign in").click()`, nil),
-		chromedp.WaitVisible("dialog input", chromedp.ByQuery), chromedp.SetValue("dialog input", token, chromedp.ByQuery),
-		chromedp.Click("dialog button.primary", chromedp.ByQuery))
+	p.run(chromedp.Evaluate[chromedp.Void](`[...document.querySelectorAll("#tools button")].find((b) => b.textContent === "Sign in").click()`),
+		chromedp.WaitVisible(chromedp.CSS("dialog input")), chromedp.SetValue(chromedp.CSS("dialog input"), token),
+		chromedp.Click(chromedp.CSS("dialog button.primary")))
 }
 
 func TestSignIn(t *testing.T) {
@@ -117,7 +117,7 @@ func TestSignIn(t *testing.T) {
 	g.mayLose(true)
 	g.reads("main h1", "Sign in")
 	g.see("signed-out")
-	g.run(chromedp.Click("main button", chromedp.ByQuery))
+	g.run(chromedp.Click(chromedp.CSS("main button")))
 	g.reads("dialog", "Token")
 	g.see("sign-in")
 
@@ -129,8 +129,8 @@ func TestSignIn(t *testing.T) {
 
 	remove := func() {
 		p.reads("article", "ledger")
-		p.run(chromedp.Click("#remove-ledger", chromedp.ByQuery), chromedp.SendKeys("dialog input[name=reason]", "a test", chromedp.ByQuery),
-			chromedp.SendKeys("dialog input[name=typed]", "ledger", chromedp.ByQuery), chromedp.Click("dialog button.danger", chromedp.ByQuery))
+		p.run(chromedp.Click(chromedp.CSS("#remove-ledger")), chromedp.SendKeys(chromedp.CSS("dialog input[name=reason]"), "a test"),
+			chromedp.SendKeys(chromedp.CSS("dialog input[name=typed]"), "ledger"), chromedp.Click(chromedp.CSS("dialog button.danger")))
 	}
 	signIn(c.reader)
 	p.reads("article", "ledger")
@@ -138,7 +138,7 @@ func TestSignIn(t *testing.T) {
 	p.wants("no dialog and no button", `!document.querySelector("dialog, main button")`)
 	p.wants("the token in this tab only", `document.cookie === "" && !JSON.stringify(localStorage).includes("token") && sessionStorage.getItem("token").length > 20`)
 
-	p.run(chromedp.Evaluate(`[...document.querySelectorAll("#tools button")].find((b) => b.textContent === "Sign out").click()`, nil))
+	p.run(chromedp.Evaluate[chromedp.Void](`[...document.querySelectorAll("#tools button")].find((b) => b.textContent === "Sign out").click()`))
 	p.reads("#banner", "Sign in to see this cluster.")
 	p.wants("no token", `sessionStorage.getItem("token") === null`)
 	signIn(c.operator)
@@ -164,8 +164,8 @@ func TestOperatorTokenWithoutTLS(t *testing.T) {
 		p.wants("no token in the address", `!location.href.includes("token")`)
 		p.goTo("#/participants")
 		p.reads("article", "ledger")
-		p.run(chromedp.Click("#remove-ledger", chromedp.ByQuery), chromedp.SendKeys("dialog input[name=reason]", "a test", chromedp.ByQuery),
-			chromedp.SendKeys("dialog input[name=typed]", "ledger", chromedp.ByQuery), chromedp.Click("dialog button.danger", chromedp.ByQuery))
+		p.run(chromedp.Click(chromedp.CSS("#remove-ledger")), chromedp.SendKeys(chromedp.CSS("dialog input[name=reason]"), "a test"),
+			chromedp.SendKeys(chromedp.CSS("dialog input[name=typed]"), "ledger"), chromedp.Click(chromedp.CSS("dialog button.danger")))
 		return p
 	}
 
@@ -173,7 +173,7 @@ func TestOperatorTokenWithoutTLS(t *testing.T) {
 	p.reads("dialog + dialog", "decree token show")
 	enter := func(token string) {
 		p.eval(`document.querySelector("input[name=token]").value = "` + token + `"`)
-		p.run(chromedp.Click("dialog + dialog button.primary", chromedp.ByQuery))
+		p.run(chromedp.Click(chromedp.CSS("dialog + dialog button.primary")))
 	}
 	enter("wrong")
 	p.reads("dialog + dialog .wrong", "not the operator token")

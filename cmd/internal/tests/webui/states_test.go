@@ -13,7 +13,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/chromedp/cdproto/emulation"
 	cdppage "github.com/chromedp/cdproto/page"
 	"github.com/chromedp/chromedp"
 
@@ -39,7 +38,7 @@ func newGallery(t testing.TB, browser ctx, url string) *gallery {
 		t.Fatal(err)
 	}
 	g := &gallery{open(t, browser, "about:blank", desk), string(axe)}
-	g.run(cdppage.SetBypassCSP(true), chromedp.Navigate(url)) // axe injects styles.
+	g.run(command(cdppage.SetBypassCSP, cdppage.SetBypassCSPParams{Enabled: true}), chromedp.Navigate(url)) // axe injects styles.
 	return g
 }
 
@@ -67,15 +66,13 @@ func (g *gallery) see(name string) {
 			kind = "phone"
 		}
 		title := fmt.Sprintf("%s-%s-%s", name, kind, scheme)
-		g.run(emulation.SetDeviceMetricsOverride(int64(l.width), int64(l.height), 1, l.phone),
-			emulation.SetEmulatedMedia().WithFeatures([]*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}))
-		g.run(chromedp.Evaluate(`new Promise((r) => requestAnimationFrame(() => requestAnimationFrame(r)))`, nil, awaited))
+		g.run(l.viewport(), l.colors())
+		g.run(chromedp.Evaluate[chromedp.Void](`new Promise((r) => requestAnimationFrame(() => requestAnimationFrame(r)))`, chromedp.EvalAwaitPromise))
 		// On a phone, innerWidth grows with overflowing content, so it cannot be the limit.
 		g.wants(title+": nothing wider than the window", fmt.Sprintf(`document.documentElement.scrollWidth <= %d`, l.width))
 		g.wantNothingCutOff(title, l.width)
 		if *pictures != "" {
-			var png []byte
-			g.run(chromedp.FullScreenshot(&png, 100))
+			png := g.get(chromedp.FullScreenshot(100))
 			if err := os.WriteFile(filepath.Join(*pictures, title+".png"), png, 0o644); err != nil {
 				g.t.Fatal(err)
 			}
@@ -105,7 +102,7 @@ func (p *tab) wantNothingCutOff(title string, width int) {
 func (g *gallery) check(title string) {
 	g.t.Helper()
 	if g.eval(`typeof axe`) == "undefined" {
-		g.run(chromedp.Evaluate(g.axe+"\n;undefined", nil))
+		g.run(chromedp.Evaluate[chromedp.Void](g.axe + "\n;undefined"))
 	}
 	var found []struct {
 		ID, Help string
@@ -114,8 +111,7 @@ func (g *gallery) check(title string) {
 			Summary string `json:"failureSummary"`
 		}
 	}
-	var text string
-	g.run(chromedp.Evaluate(`axe.run(document, { resultTypes: ["violations"] }).then((r) => JSON.stringify(r.violations))`, &text, awaited))
+	text := g.get(chromedp.Evaluate[string](`axe.run(document, { resultTypes: ["violations"] }).then((r) => JSON.stringify(r.violations))`, chromedp.EvalAwaitPromise))
 	if err := json.Unmarshal([]byte(text), &found); err != nil {
 		g.t.Fatal(err)
 	}

@@ -52,18 +52,20 @@ func TestLiveUpdatesKeepClicksFocusAndSelection(t *testing.T) {
 	const resolve = "[aria-label='Resolve branch 2']"
 	press := func() (release func()) {
 		t.Helper()
-		var at struct{ X, Y float64 }
-		mouse := func(kind input.MouseType, held int64) chromedp.Action {
-			return input.DispatchMouseEvent(kind, at.X, at.Y).WithButton(input.Left).WithButtons(held).WithClickCount(1)
+		type point struct{ X, Y float64 }
+		var at point
+		mouse := func(kind input.DispatchMouseEventType, held int64) step {
+			return command(input.DispatchMouseEvent,
+				input.DispatchMouseEventParams{Type: kind, X: at.X, Y: at.Y, Button: input.MouseButtonLeft, Buttons: held, ClickCount: 1})
 		}
 		for p.eval(fmt.Sprintf(`document.querySelector(%q).matches(":active")`, resolve)) != true { // an update may move it first
-			p.run(chromedp.Evaluate(fmt.Sprintf(`(() => { const b = document.querySelector(%q).getBoundingClientRect(); return { x: b.x + b.width / 2, y: b.y + b.height / 2 }; })()`, resolve), &at))
-			p.run(mouse(input.MousePressed, 1))
+			at = p.get(chromedp.Evaluate[point](fmt.Sprintf(`(() => { const b = document.querySelector(%q).getBoundingClientRect(); return { x: b.x + b.width / 2, y: b.y + b.height / 2 }; })()`, resolve)))
+			p.run(mouse(input.DispatchMouseEventTypeMousePressed, 1))
 		}
-		return func() { t.Helper(); p.run(mouse(input.MouseReleased, 0)) }
+		return func() { t.Helper(); p.run(mouse(input.DispatchMouseEventTypeMouseReleased, 0)) }
 	}
 	// During a press the web UI fetches at most once, possibly before this check, but the stream continues.
-	p.run(chromedp.Evaluate(`import("/ui/live.js").then((m) => { window.live = m.live; })`, nil, awaited))
+	p.run(chromedp.Evaluate[chromedp.Void](`import("/ui/live.js").then((m) => { window.live = m.live; })`, chromedp.EvalAwaitPromise))
 	for range presses {
 		release := press()
 		p.eval(`window.pressed = performance.now()`)

@@ -79,7 +79,7 @@ func (p *tab) lists(txids ...string) {
 // firstMinute checks that a new user needs no command line that is configured for the cluster.
 func firstMinute(p *tab) {
 	p.reads(".first button", "Run a test transaction")
-	p.run(chromedp.Click(".first button", chromedp.ByQuery), chromedp.Click("dialog button.primary", chromedp.ByQuery))
+	p.run(chromedp.Click(chromedp.CSS(".first button")), chromedp.Click(chromedp.CSS("dialog button.primary")))
 	p.reads("h1", "Committed")
 	p.reads("table", "hello")
 }
@@ -109,11 +109,11 @@ func searchByWhatLooksLikeATxID(p *tab, x *testCluster, stuck string) {
 func leavingASearch(p *tab) {
 	p.reads("option", "billing")
 	// Timers fire in order, so this one fires after the search's.
-	p.run(chromedp.Evaluate(`new Promise((done) => {
+	p.run(chromedp.Evaluate[chromedp.Void](`new Promise((done) => {
 		document.getElementById("find").dispatchEvent(new Event("input"));
 		location.hash = "#/cluster";
 		setTimeout(done, 500);
-	})`, nil, awaited))
+	})`, chromedp.EvalAwaitPromise))
 	if at := p.eval("location.hash"); at != "#/cluster" {
 		p.t.Errorf("the cluster's screen has the address %v", at)
 	}

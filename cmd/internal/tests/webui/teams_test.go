@@ -142,7 +142,7 @@ func TestTransactionsAreFilteredByOwnerOnTheServer(t *testing.T) {
 		p := open(t, browser, home+"#/tx", l)
 		p.lists(invoice, committed, aborted)
 		p.wants("the owners", `[...document.querySelectorAll(".list .owner")].filter((e) => e.checkVisibility()).length === 3`)
-		p.run(chromedp.SendKeys("#owner", "client/billing", chromedp.ByQuery))
+		p.run(chromedp.SendKeys(chromedp.CSS("#owner"), "client/billing"))
 		p.lists(invoice)
 		p.reads(".list .owner", "client/billing")
 		p.goTo("#/tx/" + committed)
@@ -154,7 +154,7 @@ func TestTransactionsAreFilteredByOwnerOnTheServer(t *testing.T) {
 	}
 
 	mistyped := open(t, browser, home+"#/tx", look{width: 1280, height: 860, refused: true})
-	mistyped.run(chromedp.SendKeys("#owner", "shop"+enter, chromedp.ByQuery))
+	mistyped.run(chromedp.SendKeys(chromedp.CSS("#owner"), "shop"+enter))
 	mistyped.reads(".list", "use a role and a name")
 
 	p := open(t, browser, home+"#/tx?state=aborted&at=orders&owner=client/shop", desk)

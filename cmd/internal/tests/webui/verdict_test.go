@@ -87,7 +87,7 @@ func TestBannerExplainsEachKindOfFailure(t *testing.T) {
 	p.goTo("#/")
 	p.reads("#banner", "shipping rolled back or lost a branch that should have committed. That participant is missing the change. Repair the participant's data, then run decree tx resolve "+s.damage)
 	p.reads(".concerns", "Start "+long)
-	p.run(chromedp.Click(".concerns a", chromedp.ByQuery))
+	p.run(chromedp.Click(chromedp.CSS(".concerns a")))
 	p.reads("article.chosen", long)
 	p.goTo("#/tx/" + s.damage)
 	p.reads(".verdict", "shipping rolled back or lost a branch that should have committed (rolled back by hand on Tuesday). That participant is missing the change. Repair the data at shipping")

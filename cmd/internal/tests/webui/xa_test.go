@@ -18,7 +18,7 @@ func TestUnacknowledgedXABranchIsShown(t *testing.T) {
 		{":begin", `{"txid": "` + id + `", "external": ["broker"]}`},
 		{"/" + id + ":commit", `{"votes": [{"branch": 1, "vote": "commit"}]}`},
 	} {
-		p.run(chromedp.Evaluate(fmt.Sprintf(`fetch("/v1/transactions%s", {method: "POST", body: %q})`, call[0], call[1]), nil, awaited))
+		p.run(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(`fetch("/v1/transactions%s", {method: "POST", body: %q})`, call[0], call[1]), chromedp.EvalAwaitPromise))
 	}
 	p.reads("#banner, .concerns", "no instance of the application is reporting")
 	p.goTo("#/tx/" + id)
@@ -31,7 +31,7 @@ func TestUnacknowledgedXABranchIsShown(t *testing.T) {
 		t.Fatal(err)
 	}
 	missing := `{"cluster": "` + cluster + `", "branches": [{"txid": "` + id + `", "ending": "missing"}]}`
-	p.run(chromedp.Evaluate(fmt.Sprintf(`fetch("/v1/xa/broker:acknowledge", {method: "POST", body: %q})`, missing), nil, awaited))
+	p.run(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(`fetch("/v1/xa/broker:acknowledge", {method: "POST", body: %q})`, missing), chromedp.EvalAwaitPromise))
 	p.goTo("#/tx/" + id)
 	p.reads(".verdict", "The commit at broker is unconfirmed")
 }
