@@ -13,7 +13,6 @@ from unittest import mock
 
 import anyio
 import bridge
-import compatibility  # noqa: F401
 import databases
 import psycopg
 import stacks

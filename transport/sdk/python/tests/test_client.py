@@ -22,7 +22,6 @@ from pathlib import Path
 from unittest import mock
 
 import bridge
-import compatibility  # noqa: F401
 from decree_fixture import DECREE
 
 import decree

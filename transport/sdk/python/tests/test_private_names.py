@@ -12,7 +12,6 @@ from typing import Annotated, Any
 from unittest import mock
 
 import bridge
-import compatibility  # noqa: F401
 import databases
 import fastapi
 import sqlalchemy as sa

@@ -8,7 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 
 import bridge
-import compatibility  # noqa: F401
 import databases
 import sqlalchemy
 import sqlalchemy.orm

@@ -9,7 +9,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from unittest import mock
 
 import bridge
-import compatibility  # noqa: F401
 import databases
 import psycopg
 import sqlalchemy as sa

@@ -9,7 +9,6 @@ from typing import Annotated, Any
 from unittest import mock
 
 import bridge
-import compatibility  # noqa: F401
 import fastapi
 import flask
 import flask_sqlalchemy

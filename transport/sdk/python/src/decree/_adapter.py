@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from types import CoroutineType
-from typing import Any, Generic, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from ._drivers import ACTIVE, IDLE, UNKNOWN, Driver
 from ._errors import Refused
@@ -18,12 +18,11 @@ NOT_OUTSIDE = (
     "block's own connection or session; use a second connection, session or alias for that database"
 )
 
-T = TypeVar("T")
 #: The result of a method that an asynchronous adapter may define with `async def`.
 Step = Coroutine[Any, Any, None] | None
 
 
-class Adapter(ABC, Generic[T]):
+class Adapter[T](ABC):
     """One attempt's use of one database connection. Each stack has a subclass.
 
     The block calls check, open and guard, runs the application's code, calls flush and seal, prepares
@@ -54,12 +53,12 @@ class Adapter(ABC, Generic[T]):
         self.database = database
 
     @classmethod
-    def for_attempt(cls, databases: Mapping[str, T]) -> Mapping[str, "Adapter[T]"]:
+    def for_attempt(cls, databases: Mapping[str, T]) -> Mapping[str, Adapter[T]]:
         """Returns new adapters by participant. Override it if they share state."""
         return {name: cls(database) for name, database in databases.items()}
 
     @classmethod
-    def _simulation(cls, databases: Mapping[str, T]) -> "tuple[type[Adapter[T]], Simulation] | None":
+    def _simulation(cls, databases: Mapping[str, T]) -> tuple[type[Adapter[T]], Simulation] | None:
         """Returns the adapter and the simulation to use instead of a cluster, if an application's test has one."""
         return None
 
@@ -91,7 +90,7 @@ class Adapter(ABC, Generic[T]):
         """Sends the changes that the ORM has kept in memory. Returns whether any listener may have run."""
         return False
 
-    def seal(self) -> None:
+    def seal(self) -> None:  # noqa: B027
         """Is called once no adapter has changes left, just before the branches are prepared."""
 
     def has_hooks(self) -> bool:

@@ -12,7 +12,7 @@ import inspect
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import IntEnum
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ._adapter import Adapter, execute
 from ._drivers import IDLE
@@ -22,15 +22,13 @@ from ._protocol import JSON, Statements, is_conflict, is_database_error, is_perm
 from ._scope import latest, watch_drivers
 from ._transaction import BaseTransaction, abort_reason, log
 
-X = TypeVar("X", bound=BaseTransaction)
-
 # Listeners that keep writing to each other's sessions would never stop. SQLAlchemy has the same limit.
 MAX_FLUSHES = 100
 
 Phase = IntEnum("Phase", ["CONNECTING", "BEGINNING", "WORKING", "FLUSHING", "PREPARING", "COMMITTING"])
 
 
-class Attempt(Generic[X]):
+class Attempt[X: BaseTransaction]:
     def __init__(self, tx: X, branches: Mapping[str, Adapter[Any]], interruptions: list[BaseException]) -> None:
         self.tx, self.named, self.io = tx, branches, tx._client._io
         self.branches = list(branches.values())
@@ -344,8 +342,8 @@ class Attempt(Generic[X]):
                 retryable = confirmed.retry
                 if self.phase != Phase.WORKING:
                     error = confirmed
-                else:  # Python 3.10 has no add_note.
-                    vars(error).setdefault("__notes__", []).append(str(confirmed))
+                else:
+                    error.add_note(str(confirmed))
             elif self.phase == Phase.BEGINNING:
                 restartable = tx._begin is not None
         if isinstance(error, Aborted):

@@ -8,7 +8,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from types import TracebackType
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any
 
 from ._adapter import Adapter
 from ._attempt import Attempt
@@ -33,16 +33,12 @@ INSTEAD_OF_NESTING = (
     "session.begin_nested(), or use join(tx.header, ...) for databases that the outer block does not name"
 )
 
-T = TypeVar("T")
-R = TypeVar("R")
-P = ParamSpec("P")
-X = TypeVar("X", bound=BaseTransaction)
 
 # The default clients, by class and DECREE_ENDPOINTS. A test suite may start several clusters, one after the other.
 _clients: dict[tuple[type[Cluster], str | None], Cluster] = {}
 
 
-class BaseBlock(Generic[T, X]):
+class BaseBlock[T, X: BaseTransaction]:
     """The protocol of a block. Its subclasses add the synchronous and the asynchronous API."""
 
     _client_class: type[Cluster]
@@ -212,7 +208,7 @@ class BaseBlock(Generic[T, X]):
             raise
 
 
-async def checked(adapter: type[Adapter[T]], databases: Mapping[str, T]) -> Mapping[str, Adapter[T]]:
+async def checked[T](adapter: type[Adapter[T]], databases: Mapping[str, T]) -> Mapping[str, Adapter[T]]:
     adapters = adapter.for_attempt(databases)
     for name in sorted(adapters):  # Django takes its connections here.
         try:
@@ -222,7 +218,7 @@ async def checked(adapter: type[Adapter[T]], databases: Mapping[str, T]) -> Mapp
     return adapters
 
 
-async def _call(attempt: Attempt[X], function: Callable[[X], Any], store: bool) -> Any:
+async def _call[X: BaseTransaction](attempt: Attempt[X], function: Callable[[X], Any], store: bool) -> Any:
     """Calls the application's function, ends the attempt, and returns the function's value."""
     tx = attempt.tx
     try:
@@ -242,7 +238,7 @@ async def _call(attempt: Attempt[X], function: Callable[[X], Any], store: bool) 
     return value
 
 
-class Block(BaseBlock[T, Transaction]):
+class Block[T](BaseBlock[T, Transaction]):
     """A transaction that has not begun. Use it in a `with` statement or as a decorator, or call `run`."""
 
     _client_class, _transaction_class, _begin_class = Client, Transaction, ThreadBegin
@@ -255,7 +251,7 @@ class Block(BaseBlock[T, Transaction]):
     ) -> None:
         run(self._exit(error))
 
-    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+    def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Runs each call of the function in a transaction of its own, which decree.current returns."""
         lazy = inspect.iscoroutinefunction, inspect.isasyncgenfunction, inspect.isgeneratorfunction
         if any(test(function) for test in lazy):
@@ -271,7 +267,7 @@ class Block(BaseBlock[T, Transaction]):
 
         return decorated
 
-    def _check_value(self, tx: Transaction, value: R) -> R:
+    def _check_value[R](self, tx: Transaction, value: R) -> R:
         """Aborts the transaction if the value that a decorated function has returned stands for a failure."""
         return value
 
@@ -286,7 +282,7 @@ class Block(BaseBlock[T, Transaction]):
         return run(self._run(function, key, attempts))
 
 
-class AsyncBlock(BaseBlock[T, AsyncTransaction]):
+class AsyncBlock[T](BaseBlock[T, AsyncTransaction]):
     """A transaction that has not begun. Use it in an `async with` statement, or await `run`."""
 
     _client_class, _transaction_class, _begin_class = AsyncClient, AsyncTransaction, TaskBegin

@@ -63,7 +63,7 @@ class Client(_Requests):
     seconds, and moves to the next node if one is silent for `request_timeout` seconds.
     """
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -117,7 +117,7 @@ class AsyncClient(_Requests):
 
     _io = AsyncIO()
 
-    async def __aenter__(self) -> "AsyncClient":
+    async def __aenter__(self) -> AsyncClient:
         return self
 
     async def __aexit__(self, *_: object) -> None:

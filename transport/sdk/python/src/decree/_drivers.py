@@ -76,7 +76,7 @@ class Driver:
 class Psycopg(Driver):
     """A psycopg 3 connection. Its cursors would send BEGIN separately, and wait for each result.
 
-    In Python 3.14, a signal handler's exception can interrupt a with statement after it has acquired
+    A signal handler's exception can interrupt a with statement after it has acquired
     the connection's lock, which is then never released. Such a connection counts as busy, and is closed.
     """
 
@@ -144,7 +144,7 @@ class AsyncDriver(Driver):
     """
 
     overlaps = True
-    task: "asyncio.Task[None] | None" = None
+    task: asyncio.Task[None] | None = None
 
     async def run(self, statements: Sequence[str], begin: bool) -> None:
         async with self.connection.cursor() as cursor:

@@ -2,7 +2,6 @@
 
 from asyncio import CancelledError
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
@@ -77,8 +76,7 @@ class Refused(Error):
 def record_outcome(error: BaseException, txid: str, outcome: str) -> None:
     vars(error).update(decree_outcome=outcome, decree_txid=txid)
     if not isinstance(error, Exception):
-        with suppress(AttributeError):  # Python 3.10 has no notes.
-            error.add_note(f"the outcome of decree transaction {txid or '(not begun)'} is: {outcome}")
+        error.add_note(f"the outcome of decree transaction {txid or '(not begun)'} is: {outcome}")
 
 
 def outcome_of(error: BaseException | None) -> Literal["committed", "aborted", "unknown", "damaged"] | None:

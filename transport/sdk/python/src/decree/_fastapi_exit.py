@@ -6,11 +6,9 @@ it, so this module looks for it in FastAPI's frames. If it cannot help, it raise
 """
 
 import asyncio
-import gc
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from contextvars import Context
 from importlib import import_module
 from itertools import pairwise
 from types import FrameType
@@ -97,8 +95,7 @@ def _find_request(tx: BaseTransaction, manager: object) -> None:
         frames = list(_awaited(task.get_coro()))
         for frame, callee in pairwise(frames):
             if _starts_dependency(frame, callee) and _enters(callee, manager):
-                # The thread has only a copy of the task's context. Task.get_context needs Python 3.12.
-                next(value for value in gc.get_referents(task) if isinstance(value, Context)).run(latest.set, tx)
+                task.get_context().run(latest.set, tx)  # The thread has only a copy of the task's context.
                 _arrange(tx, callee.f_locals["self"], frames[::-1])
                 return
     tx._refuse(TOO_LATE)

@@ -44,7 +44,7 @@ class Response(NamedTuple):
 class Connection:
     """An HTTP/1.1 connection, used by one thread or task at a time. It must be closed after any exception."""
 
-    def __init__(self, node: "Node", sock: socket.socket) -> None:
+    def __init__(self, node: Node, sock: socket.socket) -> None:
         self.node, self.socket, self.pid, self.reusable = node, sock, os.getpid(), True
         self.buffer = bytearray()
         #: How many seconds each wait for the node may take.
@@ -80,7 +80,7 @@ class Connection:
         try:
             while rest:
                 rest = rest[await self.node.io.transfer(self.socket, timeout, partial(self.socket.send, rest), True) :]
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             if self.handshaking:
                 await self._recv()  # This raises the alert, if the node sent one before it closed the connection.
             raise

@@ -13,15 +13,13 @@ import sys
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 # After an interruption, each call to decree gets this many seconds. The caller has already run out of time.
 GRACE = 5.0
 
 
-def run(coroutine: Coroutine[Any, Any, T]) -> T:
+def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine that never suspends."""
     try:
         coroutine.send(None)
@@ -45,20 +43,20 @@ class IO:
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
 
-    async def offload(self, function: Callable[[], T]) -> T:
+    async def offload[T](self, function: Callable[[], T]) -> T:
         """Calls a function that reads files."""
         return function()
 
     async def connect(self, address: tuple[str, int], timeout: float) -> socket.socket:
         return socket.create_connection(address, timeout)
 
-    async def transfer(self, sock: socket.socket, timeout: float, call: Callable[[], T], writes: bool = False) -> T:
+    async def transfer[T](self, sock: socket.socket, timeout: float, call: Callable[[], T], writes: bool = False) -> T:
         """Calls a method of the socket. It raises TimeoutError if the peer is silent for `timeout` seconds."""
         if sock.gettimeout() != timeout:
             sock.settimeout(timeout)
         return call()
 
-    async def protect(
+    async def protect[T](
         self, work: Coroutine[Any, Any, T], interruptions: list[BaseException], limit: float = GRACE
     ) -> T:
         """Runs work that a cancellation should not cut short.
@@ -77,7 +75,7 @@ class AsyncIO(IO):
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def offload(self, function: Callable[[], T]) -> T:
+    async def offload[T](self, function: Callable[[], T]) -> T:
         return await asyncio.to_thread(function)
 
     async def connect(self, address: tuple[str, int], timeout: float) -> socket.socket:
@@ -90,7 +88,7 @@ class AsyncIO(IO):
                 failure = error
         raise failure
 
-    async def transfer(self, sock: socket.socket, timeout: float, call: Callable[[], T], writes: bool = False) -> T:
+    async def transfer[T](self, sock: socket.socket, timeout: float, call: Callable[[], T], writes: bool = False) -> T:
         while True:
             try:
                 return call()
@@ -100,7 +98,7 @@ class AsyncIO(IO):
                 wants_write = isinstance(error, ssl.SSLWantWriteError)
             await _ready(sock, wants_write, timeout)
 
-    async def protect(
+    async def protect[T](
         self, work: Coroutine[Any, Any, T], interruptions: list[BaseException], limit: float = GRACE
     ) -> T:
         # The work needs a task of its own, because AnyIO repeats a cancellation at every await.
@@ -151,7 +149,7 @@ async def _connect(sock: socket.socket, target: Any, timeout: float) -> socket.s
 
 
 async def _ready(sock: socket.socket, write: bool, timeout: float) -> None:
-    """Waits for a socket. Before Python 3.12, asyncio.wait_for can lose a cancellation."""
+    """Waits for a socket, or raises the error of a blocking socket that times out."""
     loop, descriptor = asyncio.get_running_loop(), sock.fileno()
     ready: asyncio.Future[bool] = loop.create_future()
 

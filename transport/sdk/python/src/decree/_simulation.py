@@ -18,7 +18,7 @@ class Simulation:
     """Records what the blocks would have sent to decree."""
 
     # This is not local to a thread, so that it also applies to a live server and to sync_to_async.
-    active: ClassVar["Simulation | None"] = None
+    active: ClassVar[Simulation | None] = None
     _module = "decree.django"
 
     def __init__(self, participants: Mapping[str, Callable[[Any], Any]] | None = None) -> None:
@@ -30,7 +30,7 @@ class Simulation:
         self._open: dict[str, list[JSON]] = {}
         self._ended: dict[str, JSON] = {}
 
-    def __enter__(self) -> "Simulation":
+    def __enter__(self) -> Simulation:
         self._previous, type(self).active = type(self).active, self
         return self
 

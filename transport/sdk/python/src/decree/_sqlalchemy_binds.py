@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from sqlalchemy import Connection, Engine, table, update
 from sqlalchemy.exc import UnboundExecutionError
@@ -14,14 +14,13 @@ from ._private import overridden, require
 from ._simulation import SQLAlchemySimulation
 
 Bind = Engine | Connection
-S = TypeVar("S", covariant=True)
 
 # A session that routes its statements sends this one to its primary.
 _A_WRITE = update(table("decree_branch"))
 
 
 @dataclass(frozen=True)
-class FlushOnCommit(Generic[S]):
+class FlushOnCommit[S]:
     """A participant's value, for a session whose commit method only flushes while the block is open."""
 
     value: S

@@ -1,7 +1,7 @@
 """The interface for adding a stack. docs/build/adapters.md builds an adapter with it."""
 
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ._adapter import Adapter
 from ._block import AsyncBlock, Block
@@ -13,15 +13,13 @@ from ._transaction import AsyncTransaction, Transaction
 
 __all__ = ["Adapter", "AsyncStack", "Stack", "check_write", "driver_for"]
 
-T = TypeVar("T")
 
-
-class _Stack(Generic[T]):
+class _Stack[T]:
     def __init__(self, adapter: type[Adapter[T]]) -> None:
         self._adapter = adapter
 
 
-class Stack(_Stack[T]):
+class Stack[T](_Stack[T]):
     """The functions that applications call, for an adapter whose methods block."""
 
     _block: type[Block[Any]] = Block
@@ -56,7 +54,7 @@ class Stack(_Stack[T]):
         return self._block(self._adapter, databases, client, settings(isolation, lock_timeout), header=header or "")
 
 
-class AsyncStack(_Stack[T]):
+class AsyncStack[T](_Stack[T]):
     """The functions that applications call, for an adapter of an asyncio driver."""
 
     def transaction(

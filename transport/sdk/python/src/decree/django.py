@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from copy import copy
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from django.core.handlers import base, exception
 from django.db import Error, connections, transaction
@@ -35,8 +35,6 @@ from .adapter import Adapter, Stack, driver_for
 
 __all__ = ["Simulation", "atomic", "join", "simulate"]
 
-R = TypeVar("R")
-P = ParamSpec("P")
 
 IN_TRANSACTION = (
     "database {!r} is already in a transaction; call decree outside of atomic(). With ATOMIC_REQUESTS, "
@@ -279,7 +277,7 @@ def _has_failed(connection: Any) -> bool:
 
 
 class _Block(Block[str]):
-    def _check_value(self, tx: Transaction, value: R) -> R:
+    def _check_value[R](self, tx: Transaction, value: R) -> R:
         if not isinstance(value, HttpResponseBase) or tx._requested_abort:
             return value
         if value.status_code >= 400:
@@ -295,7 +293,7 @@ class _Block(Block[str]):
             raise error.with_traceback(tx._failure.__traceback__)
         return value
 
-    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+    def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         decorated = super().__call__(function)
         # A view is exempt from ATOMIC_REQUESTS in the databases of its block.
         exempt = getattr(function, "_non_atomic_requests", ())

@@ -36,7 +36,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mappin
 from contextlib import asynccontextmanager
 from functools import partial, reduce
 from textwrap import dedent
-from typing import Annotated, Any, TypeVar, get_args
+from typing import Annotated, Any, get_args
 
 import fastapi
 from anyio import CapacityLimiter, to_thread
@@ -58,7 +58,6 @@ from ._transaction import AsyncTransaction, Transaction
 
 __all__ = ["async_transaction", "transaction"]
 
-T = TypeVar("T")
 
 # This many requests for each dependency can wait for connections in threads. AnyIO's own pool has the same size.
 MAX_WAITING_THREADS = 40
@@ -109,7 +108,7 @@ def _commits_after_yield(dependency: Any, depth: int) -> bool | None:
     try:
         code = "\n".join(_main_path(ast.parse(dedent(inspect.getsource(function))).body))
         names = inspect.getclosurevars(inspect.unwrap(function))
-    except (OSError, TypeError, SyntaxError, ValueError):
+    except OSError, TypeError, SyntaxError, ValueError:
         return False
     if not (found := re.search(r"^yield (?:(\w+)$|from ([\w.]+)\()", code, re.MULTILINE)):
         return False
@@ -235,7 +234,7 @@ async def _in_threads(block: Block[Any], waiting: RunVar[CapacityLimiter] | None
         raise
 
 
-async def _in_thread(function: Callable[[], T], limiter: CapacityLimiter | None = None) -> T:
+async def _in_thread[T](function: Callable[[], T], limiter: CapacityLimiter | None = None) -> T:
     """Holds back a cancellation until the function has ended, because FastAPI closes the sessions next."""
     cancellations: list[BaseException] = []
     try:

@@ -1,7 +1,7 @@
 """Transaction blocks for psycopg 3, with synchronous or asynchronous connections."""
 
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from psycopg import AsyncConnection, Connection
 from psycopg.cursor import BaseCursor  # type: ignore[attr-defined]
@@ -13,14 +13,12 @@ from ._private import require, wrap_methods
 from ._scope import refuse_late_task
 from .adapter import Adapter, AsyncStack, Stack, driver_for
 
-T = TypeVar("T")
-
 # Every cursor calls one of these with each statement, once it has the connection's lock.
 _screened = partial(screening, psycopg_text, lambda cursor: cursor.connection)
 wrap_methods("psycopg", BaseCursor, _screened, "_start_query", "_start_copy_gen")
 
 
-class _Adapter(Adapter[T]):
+class _Adapter[T](Adapter[T]):
     """It does the bookkeeping of Connection.transaction itself, which would send BEGIN separately."""
 
     kind: type[Any] = Connection

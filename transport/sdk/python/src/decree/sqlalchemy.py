@@ -16,7 +16,7 @@ An `after_commit` listener that runs SQL needs a session that is not part of the
 
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from itertools import combinations
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, __version__, event
 from sqlalchemy.orm import Session, scoped_session
@@ -38,11 +38,10 @@ from .adapter import Adapter, AsyncStack, Stack, driver_for
 if TYPE_CHECKING:  # Importing these needs greenlet.
     from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_scoped_session
 
-T = TypeVar("T")
-_Session: TypeAlias = "Session | scoped_session[Any]"
-_AsyncSession: TypeAlias = "AsyncSession | async_scoped_session[Any]"
-_Value: TypeAlias = "_Session | tuple[_Session, Engine]"
-_AsyncValue: TypeAlias = "_AsyncSession | tuple[_AsyncSession, AsyncEngine]"
+type _Session = Session | scoped_session[Any]
+type _AsyncSession = AsyncSession | async_scoped_session[Any]
+type _Value = _Session | tuple[_Session, Engine]
+type _AsyncValue = _AsyncSession | tuple[_AsyncSession, AsyncEngine]
 
 OTHER_SESSION = (
     "use the block's session (a scoped session is another one in another thread or task, and so is a FastAPI "
@@ -75,7 +74,7 @@ class _WatchedEngine:
         self.connect = lambda: watch(engine.connect())
 
 
-class _Adapter(Adapter[T]):
+class _Adapter[T](Adapter[T]):
     """One connection of a session."""
 
     asynchronous = False
@@ -215,7 +214,7 @@ class _Adapter(Adapter[T]):
         self.work.commit()
 
 
-class _AsyncAdapter(_Adapter[T]):
+class _AsyncAdapter[T](_Adapter[T]):
     """An AsyncSession wraps a Session, whose calls suspend if they are made in a greenlet."""
 
     asynchronous = True
@@ -265,7 +264,7 @@ class _Asyncpg(Asyncpg):
             self.wrapper._handle_exception(error)
 
 
-class _SimulatedAdapter(_Adapter[T]):
+class _SimulatedAdapter[T](_Adapter[T]):
     """Uses the session's ordinary transaction, or a savepoint if a test has opened one on the session's connection."""
 
     def __init__(self, work: SessionWork, bind: Bind) -> None:
@@ -320,7 +319,7 @@ class _SimulatedAdapter(_Adapter[T]):
         self.driver = None
 
 
-class _SimulatedAsyncAdapter(_SimulatedAdapter[T], _AsyncAdapter[T]):
+class _SimulatedAsyncAdapter[T](_SimulatedAdapter[T], _AsyncAdapter[T]):
     pass
 
 
@@ -333,7 +332,7 @@ def simulate(**participants: Callable[[Any], Any]) -> Simulation:
     return SQLAlchemySimulation(participants)
 
 
-def flush_on_commit(value: T) -> FlushOnCommit[T]:
+def flush_on_commit[T](value: T) -> FlushOnCommit[T]:
     """Wraps a participant's session, or its pair of session and engine, for code that calls session.commit().
 
     While the block is open, that call flushes and expires the objects. The work commits with the block.
@@ -341,8 +340,8 @@ def flush_on_commit(value: T) -> FlushOnCommit[T]:
     return FlushOnCommit(value)
 
 
-_stack: "Stack[_Value | FlushOnCommit[_Value]]" = Stack(_Adapter)
-_async_stack: "AsyncStack[_AsyncValue | FlushOnCommit[_AsyncValue]]" = AsyncStack(_AsyncAdapter)
+_stack: Stack[_Value | FlushOnCommit[_Value]] = Stack(_Adapter)
+_async_stack: AsyncStack[_AsyncValue | FlushOnCommit[_AsyncValue]] = AsyncStack(_AsyncAdapter)
 
 #: The value of each participant's keyword is a session, or (session, engine) if the session has several engines.
 transaction, join = _stack.transaction, _stack.join

@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from unittest import mock
 
-import compatibility  # noqa: F401
 from django.core.handlers.base import BaseHandler
 from django.db import Error, OperationalError, connections, transaction
 from django.http import HttpResponse
