@@ -28,11 +28,7 @@ var nodeStacks = []support{
 // installNode packs the library, and installs the archive and the ORMs beside a copy of the
 // scenario program.
 func (in *installation) installNode() (launcher, error) {
-	program := "node"
-	if *oldest {
-		program = "node-oldest"
-	}
-	bin, err := in.script("orm-programs.sh", program)
+	bin, err := in.script("orm-programs.sh", "node")
 	if err != nil {
 		return launcher{}, err
 	}

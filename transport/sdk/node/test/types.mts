@@ -26,8 +26,8 @@ export function placeOrder(decree: Client, db: PrismaClient, k: Knex, pool: Pool
     orders satisfies Prisma.TransactionClient;
     // @ts-expect-error Options are not handles.
     void handles.key;
-    // @ts-expect-error The model has no such column.
-    await orders.item.create({ data: { id: 1, note: "tea", price: 2 } });
+    // @ts-expect-error The column is not a number.
+    await orders.item.create({ data: { id: 1, note: 2 } });
     const payment = await tx.prepare<{ id: string }>("payments", { cents: 1999 });
     return (await orders.item.create({ data: { id: 1, note: payment.id } })).id;
   });
