@@ -4,7 +4,7 @@
   <parent>
     <groupId>org.springframework.boot</groupId>
     <artifactId>spring-boot-starter-parent</artifactId>
-    <version>4.2.0</version>
+    <version>4.2.1</version>
     <relativePath/>
   </parent>
 
@@ -12,6 +12,10 @@
   <artifactId>shop</artifactId>
   <version>1</version>
   <description>A shop with two databases. "mvn package" builds it with decree, and "mvn package -P narayana" with Narayana.</description>
+
+  <properties>
+    <java.version>25</java.version>
+  </properties>
 
   <dependencies>
     <dependency>

@@ -4,7 +4,7 @@
   <parent>
     <groupId>org.springframework.boot</groupId>
     <artifactId>spring-boot-starter-parent</artifactId>
-    <version>4.2.0</version>
+    <version>4.2.1</version>
     <relativePath/>
   </parent>
 
@@ -12,6 +12,10 @@
   <artifactId>decree-jms-tests</artifactId>
   <version>1</version>
   <description>Tests of the starter with Artemis. cmd/internal/tests/orm runs them with the profile "decree" or "narayana".</description>
+
+  <properties>
+    <java.version>25</java.version>
+  </properties>
 
   <dependencies>
     <dependency>

@@ -27,7 +27,7 @@ import javax.net.ssl.TrustManagerFactory;
  * Builds a TLS context from settings that are each PEM text, the path of a PEM file, or null.
  *
  * <p>The JDK parses the certificates and keys. This class only finds a key's PEM block and wraps the RSA and EC forms in PKCS #8,
- * for which JDK 17 has no API. Bouncy Castle would do that, but its three jars have 9.5 MB, forty times as much as this library.
+ * for which the JDK has no API. Bouncy Castle would do that, but its three jars have 9.5 MB, forty times as much as this library.
  */
 record Pem(String ca, String cert, String key) {
     private static final Pattern KEY = Pattern.compile("-----BEGIN (RSA |EC )?PRIVATE KEY-----([A-Za-z0-9+/=\\s]+)-----END");
