@@ -24,7 +24,7 @@ step test-race-slow 'the simulations and storage tests, with the race detector'
 step whole 'the full enumerations, such as every crash point and every corrupted byte'
 step page-test 'all tests of the web UI, in Chromium'
 step orm-test 'the libraries with real ORMs, and 2,000 orders through 20 failovers' make orm-test TIMEOUT=2h
-step orm-oldest 'the same libraries with the oldest languages and ORMs that they support' env -u DECREE_TEST_FULL make orm-test ORM=-oldest TIMEOUT=1h
+step orm-oldest 'the same libraries with the oldest ORMs that they support' env -u DECREE_TEST_FULL make orm-test ORM=-oldest TIMEOUT=1h
 step messages '20,000 ordered messages to each broker, while it and the leader are killed, and three Kafka brokers'
 step failovers '250,000 failovers of the pure protocol' make failovers FAILOVERS=250000
 step sim '50,000 failovers of simulated clusters'

@@ -28,7 +28,7 @@ var (
 	onlyStacks     = flag.String("stacks", "", "run only these stacks, separated by commas")
 	decreeBinary   = flag.String("decree", "", "the absolute path of a decree binary to use instead of building one")
 	programCommand = flag.String("program", "", "the command of a scenario program to use instead of installing one, with absolute paths")
-	oldest         = flag.Bool("oldest", false, "use the oldest versions of the languages and ORMs that the manual claims, instead of the newest")
+	oldest         = flag.Bool("oldest", false, "use the oldest versions of the ORMs that the manual claims, instead of the newest")
 	quick          = flag.Bool("quick", false, "run the part of the suite that CI runs")
 	hangTimeout    = flag.Duration("hang", poll.Timeout, "how long to wait before reporting a hang")
 )
