@@ -140,13 +140,13 @@ func TestStoreConformsOverTLSWithAToken(t *testing.T) {
 		dir := t.TempDir()
 		token := put(t, filepath.Join(dir, "token"), []byte("hunter2\n"))
 		return &bank{
-				options: httpparticipant.Options{Tokens: []participants.Reference{token}},
-				secure:  func(l net.Listener) net.Listener { return tls.NewListener(l, security) },
-			}, httpparticipant.Config{
-				URL:   "https://",
-				Token: token,
-				CA:    put(t, filepath.Join(dir, "ca.pem"), ca.pem),
-			}
+			options: httpparticipant.Options{Tokens: []participants.Reference{token}},
+			secure:  func(l net.Listener) net.Listener { return tls.NewListener(l, security) },
+		}, httpparticipant.Config{
+			URL:   "https://",
+			Token: token,
+			CA:    put(t, filepath.Join(dir, "ca.pem"), ca.pem),
+		}
 	})
 }
 
