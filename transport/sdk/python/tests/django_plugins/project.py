@@ -42,9 +42,8 @@ def start(resources):
     databases = {alias: database(pooled[name]) for name, alias in ALIASES.items()}
     # The replica is the primary on other connections, so it has every committed row and no others.
     databases["replica"] = database(urls["orders"]) | {"ATOMIC_REQUESTS": False}
-    if django.VERSION >= (5, 1):
-        databases["default"]["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 10}}
-        resources.callback(lambda: connections["default"].close_pool())
+    databases["default"]["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 10}}
+    resources.callback(lambda: connections["default"].close_pool())
     settings.configure(
         DATABASES=databases,
         INSTALLED_APPS=APPS,
