@@ -100,7 +100,7 @@ func (w *databaseWatch) confirmWithTables(ctx context.Context) (horizon txn.Time
 }
 
 // checkOnRequest runs a full check. It inspects the tables before and after that, because the marker rows prove nothing
-// if a restore has begun meanwhile.
+// if a restore has begun meanwhile. The second result is logged, so that the next leader does not take the checked commits for hazards.
 func (w *databaseWatch) checkOnRequest(ctx context.Context) (found Verification, uncheckable int, err error) {
 	for {
 		before, err := w.inspect(ctx, commitcheck.Inspection{})
@@ -115,7 +115,7 @@ func (w *databaseWatch) checkOnRequest(ctx context.Context) (found Verification,
 		if err != nil {
 			return found, uncheckable, err
 		}
-		after, err := w.inspect(ctx, commitcheck.Inspection{Complete: before.Storage})
+		after, err := w.inspect(ctx, commitcheck.Inspection{Complete: before.Storage, LogSeen: true})
 		if err != nil || after == before && w.state.Database(w.name).Lineage.Tables.Replaced == db.Lineage.Tables.Replaced {
 			return found, uncheckable, err
 		}

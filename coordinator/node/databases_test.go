@@ -110,6 +110,32 @@ func TestVerifyCountsCommitsAndWithdrawsThoseThatAreBack(t *testing.T) {
 	})
 }
 
+func TestVerifiedCommitIsNoHazardForTheNextLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFailoverCluster(t)
+		verify := func() coordinator.Verification {
+			t.Helper()
+			found, err := x.leader(nil).VerifyCommits(x.ctx(), "db")
+			if err != nil {
+				t.Fatal(err)
+			}
+			return found
+		}
+		x.db.change(func() { x.db.tables = participants.Tables{Storage: 1, Loaded: 1} })
+		verify()
+		x.pay("")
+		verify()
+		x.pay("") // This commit may have used the restored table.
+		id := x.leader(nil).cfg.Cluster.ID
+		x.stop(id)
+		x.db.change(func() { x.db.tables = participants.Tables{Storage: 2, Loaded: 2} })
+		x.start(id)
+		if found := verify(); found.Intact != 1 || found.PossiblyLost != 1 {
+			t.Errorf("got %+v, want one intact commit and one that is possibly lost", found)
+		}
+	})
+}
+
 func TestAnotherDatabaseIsCheckedOnlyIfItIsACopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newFailoverCluster(t)

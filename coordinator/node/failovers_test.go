@@ -30,6 +30,7 @@ type replicatedDriver struct {
 	missingAt map[string]txn.TxID              // one more for each identity
 	broken    bool                             // CheckCommits fails
 	asked     int
+	tables    participants.Tables // not tracked if zero
 }
 
 func (d *replicatedDriver) change(f func()) {
@@ -78,6 +79,11 @@ func (p replicatedDB) Commit(ctx context.Context, b participants.Branch) error {
 		}
 	})
 	return p.Participant.Commit(ctx, b)
+}
+
+func (p replicatedDB) InspectTables(context.Context) (tables participants.Tables, _ error) {
+	p.d.change(func() { tables = p.d.tables })
+	return tables, nil
 }
 
 func (p replicatedDB) CheckCommits(ctx context.Context, branches []participants.Branch) (statuses []participants.Status, _ error) {

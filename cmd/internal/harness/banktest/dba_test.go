@@ -429,7 +429,7 @@ func (d *dba) resumeAfterRestore(name string) {
 	d.must(err)
 }
 
-// verify makes the leader inspect the marker tables, so that it counts the commits so far as no hazards of a later restore.
+// verify makes the leader inspect the marker tables, so that the commits so far are no hazards of a later restore.
 func (d *dba) verify(name string) {
 	_, err := d.Cluster.Admin.VerifyParticipant(d.t.Context(), name)
 	d.must(err)

@@ -75,11 +75,7 @@ func (d *dba) reloadDumpDuringCommits() {
 	d.underLoad(func() {
 		d.wasMissing[d.openAccount(store, "kept")] = true // The restore empties the tables for a moment.
 		d.awaitNextSecond()
-		// Unlike verify, a pause logs that the tables are intact, so the commit above is no hazard for a later leader either.
-		_, err := d.Cluster.Admin.PauseParticipant(d.t.Context(), name)
-		d.must(err)
-		_, err = d.Cluster.Admin.ResumeParticipant(d.t.Context(), name, false)
-		d.must(err)
+		d.verify(name)
 		dump, erased := d.dump(name, "--compact", "--add-drop-table", "--ignore-table="+name+".account"), map[string]bool{}
 		at := strings.Index(dump, "DROP TABLE IF EXISTS `decree_fence`")
 		open := func() {
