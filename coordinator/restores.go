@@ -144,12 +144,22 @@ func (c *commitChecks) endWatching(ctx context.Context, names []string) error {
 		}
 		if w := c.watch(c.state.Database(name)); w != nil {
 			// Without the tables, the maintenance may have begun. The last commits then count as hazards.
-			if _, err := w.inspect(ctx, commitcheck.Inspection{LogSeen: true}); err != nil {
+			if err := w.logSeen(ctx); err != nil {
 				c.t.logger.Warn("cannot inspect the marker tables of a paused database", "participant", name, "error", err)
 			}
 		}
 	}
 	return c.editLineages(ctx, names, func(_ commitcheck.Cluster, l *txn.Lineage) { l.Tables.Watched = false })
+}
+
+// logSeen records that the commits of a drained database came before any restore. An inspection alone does not show
+// that just after a failover or a rebuild, so a full check then follows.
+func (w *databaseWatch) logSeen(ctx context.Context) error {
+	_, err := w.inspect(ctx, commitcheck.Inspection{LogSeen: true})
+	if newest, _ := w.state.Commits(w.name, false, txn.TxID{}); err == nil && w.state.Database(w.name).HasUnseen(newest) {
+		_, _, err = w.checkOnRequest(ctx)
+	}
+	return err
 }
 
 // keepsChecking reports whether the leader keeps checking a paused database. c may be nil.

@@ -136,6 +136,50 @@ func TestVerifiedCommitIsNoHazardForTheNextLeader(t *testing.T) {
 	})
 }
 
+func TestRestoreDuringAPauseMakesNoHazards(t *testing.T) {
+	for name, justBefore := range map[string]func(failoverCluster){
+		"nothing":   func(failoverCluster) {},
+		"a rebuild": func(x failoverCluster) { x.db.change(func() { x.db.tables.Storage++ }) },
+		"a failover": func(x failoverCluster) {
+			x.db.change(func() { x.db.server, x.db.broken = "2", true })
+			if _, err := x.leader(nil).VerifyCommits(x.ctx(), "db"); err == nil {
+				x.t.Fatal("the check succeeded, so none is due")
+			}
+			x.db.change(func() { x.db.broken = false })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				x := newFailoverCluster(t)
+				pause := func() {
+					t.Helper()
+					if _, err := x.leader(nil).Pause(x.ctx(), fsm.Operator{}, "db"); err != nil {
+						t.Fatal(err)
+					}
+				}
+				x.db.change(func() { x.db.tables = participants.Tables{Storage: 1, Loaded: 1} })
+				if _, err := x.leader(nil).VerifyCommits(x.ctx(), "db"); err != nil {
+					t.Fatal(err)
+				}
+				id := x.pay("")
+				justBefore(x)
+				pause()
+
+				// A second pause must not report the commit that the restore has yet to load.
+				x.db.change(func() { x.db.tables.Storage, x.db.missing[id] = 10, participants.StatusAborted })
+				pause()
+				x.wantDamaged()
+
+				x.db.change(func() { x.db.tables.Loaded = 10; clear(x.db.missing) })
+				_, found, err := x.leader(nil).Resume(x.ctx(), fsm.Operator{}, "db", coordinator.CheckFirst)
+				if err != nil || found.Intact != 1 || found.CommitCheck != (coordinator.CommitCheck{}) {
+					t.Errorf("got %+v and %v, want one intact commit", found, err)
+				}
+			})
+		})
+	}
+}
+
 func TestAnotherDatabaseIsCheckedOnlyIfItIsACopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newFailoverCluster(t)

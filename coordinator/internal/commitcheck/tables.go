@@ -1,6 +1,7 @@
 package commitcheck
 
 import (
+	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -122,6 +123,12 @@ func (w *Watch) SeenLogged(now time.Time) { w.logged, w.loggedAt = w.latest, now
 
 // Quiet reports whether a pause keeps the leader from checking the database unasked.
 func (d Database) Quiet() bool { return d.Paused && !d.Lineage.Tables.Watched }
+
+// HasUnseen reports whether a restore that began now would make one of some commits a hazard.
+func (d Database) HasUnseen(commits []*txn.Transaction) bool {
+	t := d.Lineage.Tables
+	return t.Server != 0 && !t.Replaced && slices.ContainsFunc(commits, func(tx *txn.Transaction) bool { return tx.Decided.Index > t.Seen })
+}
 
 // markHazards changes the status of the commits whose marker rows may have been written during a restore, or were
 // dropped with their table.
