@@ -325,6 +325,7 @@ func TestMaintenanceInPlaceDoesNotPause(t *testing.T) {
 		s.mustPay()
 
 		s.want(exitOK, "", "participant", "pause", s.name)
+		s.awaitNextSecond() // Otherwise the swap and the dump look like two parts of one restore.
 		s.exec(s.dump())
 		s.want(exitOK, "", "participant", "resume", s.name)
 		s.wantUndisturbed(0)
