@@ -59,3 +59,22 @@ func TestRestoreThatContinuesAfterAResumeIsFoundAgain(t *testing.T) {
 		t.Errorf("the tables are %+v, want hazards after the resume", l.Tables)
 	}
 }
+
+func TestPauseChecksOnlyCommitsThatARestoreCouldStillMakeHazards(t *testing.T) {
+	commit := &txn.Transaction{}
+	commit.Decided.Index = 20
+	for name, c := range map[string]struct {
+		tables txn.Tables
+		want   bool
+	}{
+		"the commit is unseen":       {txn.Tables{Server: 1, Seen: 19}, true},
+		"the commit is seen":         {txn.Tables{Server: 1, Seen: 20}, false},
+		"the tables are not tracked": {txn.Tables{}, false},
+		"a restore has begun":        {txn.Tables{Server: 1, Seen: 19, Replaced: true}, false},
+	} {
+		db := Database{Lineage: txn.Lineage{Tables: c.tables}}
+		if got := db.HasUnseen([]*txn.Transaction{commit}); got != c.want {
+			t.Errorf("%s: HasUnseen is %t, want %t", name, got, c.want)
+		}
+	}
+}
