@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // With Config.AutoAdmit, a node that has no vote keeps asking the leader to take the steps of AddNode. The leader

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // conflictTimeout limits how long a node tries to report a conflict before it exits. With the default timeouts,

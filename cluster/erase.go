@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/decree-tx/decree/cluster/internal/storage"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // eraser is a [Storage] that can be emptied while it is closed.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // lineageTimeout is how long a restored node waits for peers that do not respond at all. After a disaster that is

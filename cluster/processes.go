@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // processes makes sure that a node is connected to only one process of each member.

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // scanRunner runs a term's scans of the participants when their schedule says so.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )

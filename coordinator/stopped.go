@@ -1,6 +1,6 @@
 package coordinator
 
-import "github.com/decree-tx/decree/fsm/async"
+import "github.com/decree-tx/decree/fsm/support/async"
 
 // stoppedDrives holds the drives whose last proposal has an unknown outcome, and replaces them after a
 // barrier (R5). All fields are guarded by term.mu.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/decree-tx/decree/fsm/failpoints"
 	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/internal/history"
+	"github.com/decree-tx/decree/fsm/support/failpoints"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 

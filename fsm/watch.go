@@ -5,7 +5,7 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 

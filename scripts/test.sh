@@ -20,7 +20,7 @@ with_servers=(./cmd/internal/{commands,backup} ./participants/service/providerte
 # These share the most state between goroutines, so the long part runs them whole, with the race detector.
 only_with_race=(./participants/message ./cluster ./transport ./cmd/internal/daemon ./participants/grpc)
 concurrent=(
-  "${only_with_race[@]}" ./coordinator/node ./coordinator ./cmd/embedded ./fsm/async
+  "${only_with_race[@]}" ./coordinator/node ./coordinator ./cmd/embedded ./fsm/support/async
   ./participants/{remote,sqldriver} ./transport/{api/...,client,internal/...}
 )
 # Each simulation in this package has one goroutine, and the race detector would make it ten times slower.

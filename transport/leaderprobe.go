@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/cluster"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // The probe's timing is a share of Config.LeaderTimeout. One interval and two timeouts fit into

@@ -33,19 +33,19 @@ var importRules = []importRule{
 	// Servers and clients share the mapping from a txid to its group.
 	{"fsm/group", ""},
 	{"fsm/txn", "fsm/group"},
-	{"fsm/async", ""},
+	{"fsm/support/async", ""},
 	{"fsm/fsmpb", ""},
-	{"fsm/failpoints", ""},
-	{"fsm/filewatch", ""},
+	{"fsm/support/failpoints", ""},
+	{"fsm/support/filewatch", ""},
 	{"cluster/internal/raftwal", ""},
-	{"cluster/internal/storage/...", "cluster/internal/raftwal fsm/filewatch"},
+	{"cluster/internal/storage/...", "cluster/internal/raftwal fsm/support/filewatch"},
 	{"cluster", "cluster/internal/storage"},
 	// Every participant server shares the server side of the CallMany stream.
 	{"transport/api/decree/participant/callmany", "transport/api/decree/participant/v1 transport/api/decree/window"},
 	{"transport/api/decree/submitmany", "transport/api/decree/v1 transport/internal/grpcerr"},
 	{"transport/api/...", ""},
-	{"fsm/internal/history", "fsm/txn fsm/failpoints fsm/filewatch"},
-	{"fsm", "fsm/txn fsm/failpoints fsm/group fsm/fsmpb fsm/internal/history"},
+	{"fsm/internal/history", "fsm/txn fsm/support/failpoints fsm/support/filewatch"},
+	{"fsm", "fsm/txn fsm/support/failpoints fsm/group fsm/fsmpb fsm/internal/history"},
 	{"participants", "fsm/txn fsm/group participants/input"},
 	{"participants/marker", "fsm/txn"},
 	// Every API parses user input with this package.
@@ -76,7 +76,7 @@ var importRules = []importRule{
 	// The service driver uses the HTTP driver's client.
 	{"participants/service", "participants participants/internal/oauth participants/input participants/http participants/remote fsm/txn"},
 	{"participants/*", "participants participants/input fsm/txn"},
-	{"coordinator", "fsm/txn fsm/failpoints participants coordinator/internal/..."},
+	{"coordinator", "fsm/txn fsm/support/failpoints participants coordinator/internal/..."},
 	{"coordinator/internal/commitcheck", "fsm/txn participants"},
 	{"coordinator/internal/recovery", "fsm/txn participants"},
 	{"coordinator/internal/prepare", "fsm/txn participants coordinator/internal/prepare/* coordinator/internal/readhold"},
@@ -333,7 +333,7 @@ func checkFile(name string, imports []string) []string {
 	for _, imported := range imports {
 		ours, isOurs := strings.CutPrefix(imported, module+"/")
 		switch {
-		case ours == "fsm/async" && dir != standardOnly: // any package but the protocol may wait
+		case ours == "fsm/support/async" && dir != standardOnly: // any package but the protocol may wait
 		case ours == "participants/participanttest/poll" && isTestMachinery(dir):
 		case isOurs && (!matchesAny(allowed, ours) || !mayBeImportedBy(ours, dir)):
 			complaints = append(complaints, fmt.Sprintf("%s: %s may not import %s", name, dir, ours))

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/decree-tx/decree/fsm"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants"
 )
 

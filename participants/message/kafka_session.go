@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/loopback"
 )
 

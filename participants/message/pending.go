@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // keepAcknowledged is how long an acknowledgement is kept if no retry collects it, which happens

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/marker"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/grpc/connectivity"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 

@@ -23,7 +23,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	"github.com/decree-tx/decree/transport/api/decree/window"
 	"github.com/decree-tx/decree/transport/internal/grpcerr"

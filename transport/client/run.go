@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // A Policy controls how [Client.Run] retries an aborted transaction. The zero Policy makes

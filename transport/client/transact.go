@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // This file implements docs/reference/blocks.md and the protocol in transport/sdk/DESIGN.md,

@@ -12,7 +12,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 
-	"github.com/decree-tx/decree/fsm/filewatch"
+	"github.com/decree-tx/decree/fsm/support/filewatch"
 )
 
 // raft-boltdb's buckets: one for the entries, keyed by index, and one for the term and vote.

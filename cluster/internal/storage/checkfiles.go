@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/decree-tx/decree/fsm/filewatch"
+	"github.com/decree-tx/decree/fsm/support/filewatch"
 )
 
 // CheckFiles returns an error if the log, the identity or the newest snapshot is no longer in the directory as

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft-wal/types"
 
-	"github.com/decree-tx/decree/fsm/filewatch"
+	"github.com/decree-tx/decree/fsm/support/filewatch"
 )
 
 // fileSystem holds the operations that modify a data directory, so that tests can inject crashes.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cmd/internal/config"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // This file does for a local cluster what an operator does with "decree cluster add", after a node's directory was lost

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // stop shuts the node down with as little disruption as possible. It first directs new clients

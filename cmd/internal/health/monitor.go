@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/troubles"
 )

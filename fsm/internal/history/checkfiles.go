@@ -13,7 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/decree-tx/decree/fsm/filewatch"
+	"github.com/decree-tx/decree/fsm/support/filewatch"
 )
 
 // CheckFiles returns an error if a table or a manifest of the open store was deleted, replaced or truncated.

@@ -14,8 +14,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/sstable"
 
-	"github.com/decree-tx/decree/fsm/async"
-	"github.com/decree-tx/decree/fsm/failpoints"
+	"github.com/decree-tx/decree/fsm/support/async"
+	"github.com/decree-tx/decree/fsm/support/failpoints"
 )
 
 // These sizes bound the store's memory, whatever the size of the history. Pebble counts memtables

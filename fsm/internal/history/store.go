@@ -31,8 +31,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/decree-tx/decree/fsm/async"
-	"github.com/decree-tx/decree/fsm/failpoints"
+	"github.com/decree-tx/decree/fsm/support/async"
+	"github.com/decree-tx/decree/fsm/support/failpoints"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 

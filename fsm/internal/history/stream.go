@@ -9,7 +9,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/decree-tx/decree/fsm/failpoints"
+	"github.com/decree-tx/decree/fsm/support/failpoints"
 )
 
 // A stream carries records to another node or into a backup. It is a sequence of frames, each a

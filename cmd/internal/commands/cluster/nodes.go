@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/transport"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"

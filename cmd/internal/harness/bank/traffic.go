@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/linearizability"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/transport/client"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // epochPause is the interval for polling a node's epoch. Epochs are about a second apart, so

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/transport/client"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // Burst is the result of a run in which contention starts and then stops. Times are in seconds,

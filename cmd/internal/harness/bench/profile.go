@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // profile takes a CPU profile of every process for d, and writes it to dir as NAME.pprof. This

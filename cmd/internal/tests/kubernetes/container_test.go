@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // container and volume have the fields that the chart and the tests' values use.

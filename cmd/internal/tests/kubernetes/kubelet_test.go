@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
 )

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // leaderKills are the steps of a transaction at which the leader is killed. Every program is held

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 )
 
 // service is a participant over HTTP that does what a branch's payload says.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
+	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/transport/branch"
 )
 
