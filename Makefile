@@ -22,7 +22,8 @@ PROCESS := ./cmd/internal/tests/e2e ./cmd/internal/tests/manual ./cmd/internal/c
 # The race detector would add several minutes for these simulations and enumerations, so make
 # test-race runs them without it, and make test-race-slow with it.
 SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm ./fsm/internal/history \
-	./coordinator/internal/delivery ./coordinator/internal/prepare ./fsm/txn ./participants/service/providertest
+	./coordinator/internal/delivery ./coordinator/internal/drive ./coordinator/internal/prepare ./fsm/txn \
+	./participants/service/providertest
 # This package starts three clusters and three brokers, so it runs alone.
 MESSAGES := ./cmd/internal/tests/messages
 # Each of these tests keeps a cluster and two database servers busy, so they run alone too.
@@ -117,7 +118,7 @@ differential: databases ## compare 15,000 generated races, and values of every t
 	DECREE_TEST_FULL=1 $(if $(SEED),DECREE_TEST_SEED=$(SEED)) $(TEST) -count=1 -v -timeout 60m ./participants/internal/differential
 
 failovers: ## simulate 1,000,000 failovers (FAILOVERS) of the pure protocol
-	$(TEST) -count=1 ./fsm/txn -v -run '^TestFailovers$$' -timeout 60m -failovers=$(or $(FAILOVERS),1000000) $(if $(SEED),-failovers.seed=$(SEED))
+	$(TEST) -count=1 ./coordinator/internal/drive -v -run '^TestFailovers$$' -timeout 60m -failovers=$(or $(FAILOVERS),1000000) $(if $(SEED),-failovers.seed=$(SEED))
 
 # Run in the directory, go test prints what the simulation came to.
 sim: ## simulate 50,000 failovers (FAILOVERS) of whole clusters and check every history

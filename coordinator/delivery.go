@@ -24,7 +24,7 @@ const orderedSlots = 16
 
 // addDelivery gives the scheduler a commit or an abort. Every delivery that the scheduler may send has a
 // drive in term.live, because a drive suspends or removes its deliveries before it leaves.
-func (q *participantQueue) addDelivery(d *drive, w txn.Work) {
+func (q *participantQueue) addDelivery(d *txDrive, w txn.Work) {
 	if q.t.live[d.id] != d {
 		return
 	}
@@ -104,8 +104,8 @@ func (q *participantQueue) dispatchDeliveries() {
 	}
 }
 
-// databasesOf returns the state of the commits that a branch must follow (see txn.Drive.AwaitedBy).
-func (d *drive) databasesOf(branch int) delivery.Databases {
+// databasesOf returns the state of the commits that a branch must follow (see drive.Drive.AwaitedBy).
+func (d *txDrive) databasesOf(branch int) delivery.Databases {
 	state := delivery.Committed
 	for _, n := range d.AwaitedBy(branch) {
 		if !d.Owes(n) || d.t.queue(d.Branches()[n-1].Participant).deliveryStatus(d.id).Stalled {
@@ -118,7 +118,7 @@ func (d *drive) databasesOf(branch int) delivery.Databases {
 
 // updateDeferred passes databasesOf to the schedulers of the deferred branches, after an event that may have
 // changed it.
-func (d *drive) updateDeferred() {
+func (d *txDrive) updateDeferred() {
 	branches := d.Branches()
 	for i := range branches {
 		if branches[i].Mode != txn.Deferred {
@@ -155,7 +155,7 @@ func (q *participantQueue) deliveryStatus(id txn.TxID) delivery.Status {
 }
 
 // expectCommit is called when a drive proposes a commit. See sequenceCommits.
-func (d *drive) expectCommit(branches []txn.Branch) {
+func (d *txDrive) expectCommit(branches []txn.Branch) {
 	for _, b := range branches {
 		if b.Mode != txn.Deferred {
 			continue
@@ -168,9 +168,9 @@ func (d *drive) expectCommit(branches []txn.Branch) {
 }
 
 // withdrawCommit undoes expectCommit after a proposal that has left the transaction undecided.
-func (d *drive) withdrawCommit() {
+func (d *txDrive) withdrawCommit() {
 	for _, q := range d.t.queues {
-		q.deciding = slices.DeleteFunc(q.deciding, func(other *drive) bool { return other == d })
+		q.deciding = slices.DeleteFunc(q.deciding, func(other *txDrive) bool { return other == d })
 	}
 }
 
@@ -178,7 +178,7 @@ func (d *drive) withdrawCommit() {
 // applied before its drive learns of it, because the log reports the commands of an entry one at a time
 // and a stopped drive ignores them. Later commits must not overtake such a decision.
 func (q *participantQueue) sequenceCommits() {
-	reported := func(d *drive) bool { return d.Decided() || q.t.live[d.id] != d }
+	reported := func(d *txDrive) bool { return d.Decided() || q.t.live[d.id] != d }
 	for len(q.deciding) > 0 && reported(q.deciding[0]) {
 		q.deciding[0], q.deciding = nil, q.deciding[1:]
 	}
@@ -286,7 +286,7 @@ func (q *participantQueue) deliveryEnded(c *call, followers int, err error) {
 
 // decidedDrive returns a decided transaction's current drive, or nil. The drive may have been replaced or
 // have ended while a call was in flight.
-func (t *term) decidedDrive(id txn.TxID) *drive {
+func (t *term) decidedDrive(id txn.TxID) *txDrive {
 	if d := t.live[id]; d != nil && d.Decided() {
 		return d
 	}

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/coordinator/internal/prepare"
 	"github.com/decree-tx/decree/coordinator/internal/prepare/admission"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -61,7 +62,7 @@ func newDispatcher(t *term) *dispatcher {
 	return p
 }
 
-func driveOf(tx *prepare.Transaction) *drive { return tx.Owner.(*drive) }
+func driveOf(tx *prepare.Transaction) *txDrive { return tx.Owner.(*txDrive) }
 
 func (p *dispatcher) dispatch() {
 	if p.t.ended || p.t.ctx.Err() != nil {
@@ -106,7 +107,7 @@ func (p *dispatcher) carryOut(a prepare.Act, now time.Time) {
 }
 
 // submit asks for the admission of a new drive, and returns a BusyError if it could not finish in time.
-func (p *dispatcher) submit(d *drive, s txn.Stage, payloads payloadCheck) error {
+func (p *dispatcher) submit(d *txDrive, s txn.Stage, payloads payloadCheck) error {
 	if s.Interactive {
 		return nil
 	}
@@ -123,7 +124,7 @@ func (p *dispatcher) submit(d *drive, s txn.Stage, payloads payloadCheck) error 
 
 // checkRoom returns a BusyError if a branch that is being enlisted would be refused when its turn to prepare came
 // now. The application then learns of it before it prepares its own branches.
-func (p *dispatcher) checkRoom(d *drive, b *txn.Branch) error {
+func (p *dispatcher) checkRoom(d *txDrive, b *txn.Branch) error {
 	if b.External || b.Mode == txn.Deferred {
 		return nil
 	}
@@ -139,7 +140,9 @@ func (p *dispatcher) displace(owner txn.Owner, at *admission.Participant) {
 	p.carryOut(p.Displace(owner, at, time.Now()), time.Now())
 }
 
-func (p *dispatcher) timedOut(d *drive) { p.carryOut(p.TimedOut(&d.scheduled, time.Now()), time.Now()) }
+func (p *dispatcher) timedOut(d *txDrive) {
+	p.carryOut(p.TimedOut(&d.scheduled, time.Now()), time.Now())
+}
 
 // busy returns the error for a refusal, and warns the operator.
 func (p *dispatcher) busy(r *admission.Refusal) *BusyError {
@@ -150,7 +153,7 @@ func (p *dispatcher) busy(r *admission.Refusal) *BusyError {
 	return &BusyError{What: r.String(), RetryAfter: r.RetryAfter, Participant: r.Participant}
 }
 
-func (p *dispatcher) refuse(d *drive, busy *BusyError) {
+func (p *dispatcher) refuse(d *txDrive, busy *BusyError) {
 	if d.unstarted() {
 		p.t.cfg.Meter.Refused(busy)
 		d.discard(busy)
@@ -161,11 +164,11 @@ func (p *dispatcher) refuse(d *drive, busy *BusyError) {
 }
 
 // unstarted reports whether the drive waits for admission, and has proposed and sent nothing.
-func (d *drive) unstarted() bool { return d.scheduled.Queued() && d.heldStaging != nil }
+func (d *txDrive) unstarted() bool { return d.scheduled.Queued() && d.heldStaging != nil }
 
 // discard removes an unstarted drive, and gives its clients an error.
-func (d *drive) discard(err error) {
-	d.OnOwnProposal(d.takeHeldStaging(), txn.Unwritten, nil, err) // stops the txn.Drive
+func (d *txDrive) discard(err error) {
+	d.OnOwnProposal(d.takeHeldStaging(), drive.Unwritten, nil, err) // stops the drive.Drive
 	d.fail(err)
 	d.finish()
 }

@@ -138,7 +138,7 @@ func (p *dumpPause) finish(err error) bool {
 // activity describes the work in progress at a participant. mu is held.
 func (p *dumpPause) activity(participant string) readhold.Activity {
 	q := p.t.queue(participant)
-	acknowledged := func(d *drive) bool {
+	acknowledged := func(d *txDrive) bool {
 		i := slices.IndexFunc(d.Branches(), func(b txn.Branch) bool { return b.Participant == participant })
 		return i < 0 || !d.Owes(i+1)
 	}

@@ -110,7 +110,7 @@ const (
 )
 
 // awaitOpening waits for up to openingDelay until a txid is known, and returns its drive if it has one.
-func (t *term) awaitOpening(ctx context.Context, id txn.TxID) *drive {
+func (t *term) awaitOpening(ctx context.Context, id txn.TxID) *txDrive {
 	ctx, cancel := context.WithTimeout(ctx, openingDelay)
 	defer cancel()
 	for {
@@ -196,7 +196,7 @@ func (c *Coordinator) EnlistPrepared(ctx context.Context, id txn.TxID, b txn.Bra
 }
 
 // findToEnlist returns the staged drive or the finished transaction that a new branch is for.
-func (c *Coordinator) findToEnlist(ctx context.Context, id txn.TxID, b txn.Branch) (*drive, *txn.Transaction, error) {
+func (c *Coordinator) findToEnlist(ctx context.Context, id txn.TxID, b txn.Branch) (*txDrive, *txn.Transaction, error) {
 	t := c.current()
 	if t == nil {
 		return nil, nil, ErrNotLeader
@@ -220,7 +220,7 @@ func (c *Coordinator) findToEnlist(ctx context.Context, id txn.TxID, b txn.Branc
 
 // findBegun is findFor for a transaction that the caller has begun. It reports one as unknown only
 // after a barrier: a deposed leader does not know what began, or even committed, at its successor.
-func (t *term) findBegun(ctx context.Context, id txn.TxID) (*drive, *txn.Transaction, error) {
+func (t *term) findBegun(ctx context.Context, id txn.TxID) (*txDrive, *txn.Transaction, error) {
 	d, finished, err := t.findFor(ctx, id)
 	if !errors.Is(err, txn.ErrUnknown) {
 		return d, finished, err
@@ -236,7 +236,7 @@ func sealedError(tx *txn.Transaction) error {
 }
 
 // prepareEarly prepares a branch, and waits until its vote or the decision is replicated.
-func (d *drive) prepareEarly(ctx context.Context, branch int) (*txn.Transaction, error) {
+func (d *txDrive) prepareEarly(ctx context.Context, branch int) (*txn.Transaction, error) {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
 	if d.t.ended || d.Stopped() { // a stopped drive may not know the branch
@@ -257,7 +257,7 @@ func (d *drive) prepareEarly(ctx context.Context, branch int) (*txn.Transaction,
 	return d.Transaction(), nil
 }
 
-func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, error) {
+func (d *txDrive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, error) {
 	if b.External {
 		if err := d.t.pauses.await(ctx, func(p *dumpPause) bool { return p.Delays(d.scheduled.ForPause(), b.Participant) }); err != nil {
 			return nil, err
@@ -283,7 +283,7 @@ func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, err
 }
 
 // awaitUsable waits briefly until a block may add some branches. It takes mu.
-func (d *drive) awaitUsable(ctx context.Context, added ...txn.Branch) error {
+func (d *txDrive) awaitUsable(ctx context.Context, added ...txn.Branch) error {
 	for began := time.Now(); len(added) > 0; {
 		d.t.mu.Lock()
 		isNew := func(b txn.Branch) bool {
@@ -306,7 +306,7 @@ func (d *drive) awaitUsable(ctx context.Context, added ...txn.Branch) error {
 
 // checkEnlist applies the limits of a one-shot transaction's admission to a new branch, and sets the branch's
 // mode. It returns payloadErr if nothing else is wrong with a new branch. mu is held.
-func (d *drive) checkEnlist(b *txn.Branch, payloadErr error) error {
+func (d *txDrive) checkEnlist(b *txn.Branch, payloadErr error) error {
 	if d.t.ended {
 		return ErrNotLeader
 	}
@@ -381,14 +381,14 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 }
 
 // abort requests an abort, which can be proposed only after the staging is applied. mu is held.
-func (d *drive) abort(why txn.Reason) {
+func (d *txDrive) abort(why txn.Reason) {
 	d.writeHeldStaging()
 	d.carryOut(d.RequestAbort(why), nil)
 }
 
 // mayAbortJoined takes the result of a lookup, and returns an error if a service that has joined may not
 // abort. Such a service never writes a tombstone, and does not learn of a commit. mu is held.
-func mayAbortJoined(d *drive, tx *txn.Transaction, err error) error {
+func mayAbortJoined(d *txDrive, tx *txn.Transaction, err error) error {
 	if d != nil {
 		tx = d.Transaction()
 	}
@@ -471,7 +471,7 @@ func abortedError(tx *txn.Transaction) error {
 }
 
 // awaitStaged writes a held staging, waits until it is applied, and returns the transaction's current state.
-func (d *drive) awaitStaged(ctx context.Context) (*txn.Transaction, error) {
+func (d *txDrive) awaitStaged(ctx context.Context) (*txn.Transaction, error) {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
 	if !d.t.ended {

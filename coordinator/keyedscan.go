@@ -18,7 +18,7 @@ import (
 // this, because most keys have no orphans.
 
 // runStarted schedules a scan for orphans of a new run's key at each of its participants. mu is held.
-func (s *orphanScanner) runStarted(d *drive) {
+func (s *orphanScanner) runStarted(d *txDrive) {
 	if !s.t.scans.schedule.WantsKeys() {
 		return
 	}

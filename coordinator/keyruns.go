@@ -11,11 +11,11 @@ import (
 // require term.mu.
 type keyRuns struct {
 	t    *term
-	live map[txn.KeyHash][]*drive // each owner's latest live run of a key
+	live map[txn.KeyHash][]*txDrive // each owner's latest live run of a key
 }
 
 // drives returns each owner's latest run of a key that has a drive.
-func (k *keyRuns) drives(key txn.KeyHash) []*drive { return k.live[key] }
+func (k *keyRuns) drives(key txn.KeyHash) []*txDrive { return k.live[key] }
 
 // latest returns the applied runs plus those that have a drive, which may not be staged yet.
 func (k *keyRuns) latest(owner txn.Owner, key string) []*txn.Transaction {
@@ -56,10 +56,10 @@ func (k *keyRuns) applied(owner txn.Owner, key string) (runs []*txn.Transaction)
 }
 
 // add records a drive as its owner's latest run of its key, unless there is a later one.
-func (k *keyRuns) add(d *drive) {
+func (k *keyRuns) add(d *txDrive) {
 	key := d.id.KeyHash()
 	runs := k.live[key]
-	switch i := slices.IndexFunc(runs, func(other *drive) bool { return other.Owner() == d.Owner() }); {
+	switch i := slices.IndexFunc(runs, func(other *txDrive) bool { return other.Owner() == d.Owner() }); {
 	case i < 0:
 		k.live[key] = append(runs, d)
 	case runs[i].id.Time() <= d.id.Time():
@@ -68,7 +68,7 @@ func (k *keyRuns) add(d *drive) {
 }
 
 // remove undoes add.
-func (k *keyRuns) remove(d *drive) {
+func (k *keyRuns) remove(d *txDrive) {
 	key := d.id.KeyHash()
 	runs := k.live[key]
 	switch i := slices.Index(runs, d); {

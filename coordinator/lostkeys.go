@@ -54,7 +54,7 @@ func (t *term) checkForgottenRun(owner txn.Owner, key string, run *txn.Transacti
 }
 
 // checkKeyAt returns an error if a block's key may have committed at one of the branches that it adds. mu is held.
-func (d *drive) checkKeyAt(added []txn.Branch) error {
+func (d *txDrive) checkKeyAt(added []txn.Branch) error {
 	tx := d.Transaction()
 	if tx == nil || tx.Key() == "" || tx.State != txn.Active {
 		return nil
@@ -73,7 +73,7 @@ func (t *term) scanCovers(branches []txn.Branch) bool {
 
 // keyUnproven reports whether an interactive transaction must not prepare its branches and the added ones, because
 // its key may have run before the restore. mu is held.
-func (d *drive) keyUnproven(added []txn.Branch) bool {
+func (d *txDrive) keyUnproven(added []txn.Branch) bool {
 	t, tx, cluster := d.t, d.Transaction(), d.t.view.Cluster()
 	if tx == nil || tx.Key() == "" || !cluster.RetainsRestore() {
 		return false

@@ -107,7 +107,7 @@ func (nopMeter) Participant(string) ParticipantMeter            { return nopMete
 func (nopMeter) Called(txn.WorkKind, CallResult, time.Duration) {}
 
 // noteProposal records when a drive's command was proposed. mu is held.
-func (d *drive) noteProposal(c txn.Command) {
+func (d *txDrive) noteProposal(c txn.Command) {
 	switch c := c.(type) {
 	case txn.Stage:
 		d.recording.StagingProposed(d.t.clock.Now())
@@ -126,7 +126,7 @@ func (d *drive) noteProposal(c txn.Command) {
 }
 
 // noteHeldBack records which sequential prepares are waiting for an earlier branch. mu is held.
-func (d *drive) noteHeldBack() {
+func (d *txDrive) noteHeldBack() {
 	for branch := 1; branch <= len(d.Branches()); branch++ {
 		if d.HeldBack(branch) {
 			d.recording.Branch(branch).HeldBack(d.t.clock.Now())
@@ -135,7 +135,7 @@ func (d *drive) noteHeldBack() {
 }
 
 // noteDecision counts a decision once, unless an earlier leader or drive has done so. mu is held.
-func (d *drive) noteDecision(tx *txn.Transaction) {
+func (d *txDrive) noteDecision(tx *txn.Transaction) {
 	if tx.Decided.Epoch != d.t.epoch || tx.Resends() > 0 || !d.recording.Decided(d.t.clock.Now()) || d.id.IsBatch() {
 		return
 	}
@@ -150,7 +150,7 @@ func (d *drive) noteDecision(tx *txn.Transaction) {
 }
 
 // noteDelivery counts the end of a transaction once, and logs the transaction if it was slow. mu is held.
-func (d *drive) noteDelivery() {
+func (d *txDrive) noteDelivery() {
 	if !d.recording.Delivered(d.t.clock.Now()) || d.id.IsBatch() {
 		return
 	}
@@ -277,7 +277,7 @@ func (l *logLimiter) allow(now time.Time, interval time.Duration) (suppressed in
 }
 
 // logPrepareFailed logs a prepare that returned an error. mu is held.
-func (d *drive) logPrepareFailed(branch int, err error) {
+func (d *txDrive) logPrepareFailed(branch int, err error) {
 	participant := d.Branches()[branch-1].Participant
 	if suppressed, ok := d.t.queue(participant).failureLog.allow(time.Now(), failureLogInterval); ok {
 		d.t.logger.Warn("prepare failed", "txid", d.id, "participant", participant, "branch", branch,

@@ -57,7 +57,7 @@ type participantQueue struct {
 	deliveries        delivery.Scheduler
 	startedDeliveries startedCalls // the asynchronous deliveries in flight
 	deliveryTimer     *time.Timer  // for delivery.Acts.WakeAt
-	deciding          []*drive     // have proposed a commit with keys, in log order; see sequenceCommits
+	deciding          []*txDrive   // have proposed a commit with keys, in log order; see sequenceCommits
 	commits           recentCommits
 	recovery          xarecovery.Tracker // used only with xa
 
@@ -67,7 +67,7 @@ type participantQueue struct {
 // call is one prepare, commit or abort that is sent to a participant.
 type call struct {
 	queue     *participantQueue
-	d         *drive
+	d         *txDrive
 	work      txn.Work
 	sentAt    time.Time
 	answered  bool          // set when a prepare has returned
@@ -278,7 +278,7 @@ func (c *call) branch() participants.Branch {
 }
 
 // branchFor builds the argument of a drive's call to the participant.
-func (q *participantQueue) branchFor(d *drive, w txn.Work) participants.Branch {
+func (q *participantQueue) branchFor(d *txDrive, w txn.Work) participants.Branch {
 	stored := &d.Branches()[w.Branch-1]
 	b := q.branch(d.id, w.Branch, *stored)
 	b.Journal = q.t.journalOf(d.id, w.Branch, stored.Journaled)

@@ -16,7 +16,7 @@ import (
 const partialAfter = time.Second
 
 // acknowledged handles a branch's receipt.
-func (d *drive) acknowledged(number int, r txn.Receipt) {
+func (d *txDrive) acknowledged(number int, r txn.Receipt) {
 	if !d.OnReceipt(number, r) {
 		return
 	}
@@ -37,13 +37,13 @@ func (d *drive) acknowledged(number int, r txn.Receipt) {
 // receiptBatcher decides when receipts are logged. All fields are guarded by term.mu.
 type receiptBatcher struct {
 	t        *term
-	since    map[*drive]time.Time // for each drive with unlogged receipts, when the oldest arrived
-	complete []*drive             // those among them that have all their receipts
-	timer    *time.Timer          // calls flush; nil if no flush is scheduled
+	since    map[*txDrive]time.Time // for each drive with unlogged receipts, when the oldest arrived
+	complete []*txDrive             // those among them that have all their receipts
+	timer    *time.Timer            // calls flush; nil if no flush is scheduled
 }
 
 // add records that a drive has a new receipt.
-func (b *receiptBatcher) add(d *drive) {
+func (b *receiptBatcher) add(d *txDrive) {
 	if _, waits := b.since[d]; !waits {
 		b.since[d] = time.Now()
 	}
@@ -54,7 +54,7 @@ func (b *receiptBatcher) add(d *drive) {
 }
 
 // remove forgets a drive that must not propose anything more.
-func (b *receiptBatcher) remove(d *drive) { delete(b.since, d) }
+func (b *receiptBatcher) remove(d *txDrive) { delete(b.since, d) }
 
 func (b *receiptBatcher) scheduleFlush() {
 	if b.timer != nil || b.t.ended {
@@ -91,7 +91,7 @@ func (b *receiptBatcher) flush() {
 
 // hasOrdinaryReceipts reports whether every branch has committed, and would only confirm that again to the next
 // leader. A message might be sent twice instead, and an application waits until its XA acknowledgement is logged (R9).
-func (d *drive) hasOrdinaryReceipts() bool {
+func (d *txDrive) hasOrdinaryReceipts() bool {
 	if !d.HasAllReceipts() || d.Transaction().Decision() != txn.Commit {
 		return false
 	}
@@ -114,7 +114,7 @@ func (b *receiptBatcher) piggyback() {
 	}
 }
 
-func (b *receiptBatcher) write(d *drive) {
+func (b *receiptBatcher) write(d *txDrive) {
 	delete(b.since, d)
 	d.write(d.Receipts())
 }

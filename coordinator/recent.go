@@ -96,7 +96,7 @@ func (r *recentResults) mostlyRefused(n int) bool {
 
 // noteResults records a decided transaction's result at each participant. It records nothing for a
 // participant whose prepare was not sent, or was canceled because another one failed. mu is held.
-func (d *drive) noteResults(tx *txn.Transaction, branches []timeline.PrepareSummary) {
+func (d *txDrive) noteResults(tx *txn.Transaction, branches []timeline.PrepareSummary) {
 	why := tx.Reason
 	silent := func(b timeline.PrepareSummary) bool {
 		return b.Sent && b.Vote != txn.VoteCommit && b.Vote != txn.VoteReadOnly

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -119,8 +120,8 @@ func (t *term) resendEnded(c txn.Resend, tx *txn.Transaction, err error) {
 
 // resumeResent starts a drive for a finished transaction that a Resend has reopened. If the command's outcome is
 // unknown, it waits for a barrier first (R5). mu is held.
-func (t *term) resumeResent(id txn.TxID, fate txn.Fate) {
-	if fate != txn.Unclear {
+func (t *term) resumeResent(id txn.TxID, fate drive.Fate) {
+	if fate != drive.Unclear {
 		_, _, _ = t.lookup(id) // it starts a drive for an unfinished transaction, and there is nothing else to do
 		return
 	}
@@ -132,6 +133,6 @@ func (t *term) resumeResent(id txn.TxID, fate txn.Fate) {
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.resumeResent(id, txn.Applied)
+		t.resumeResent(id, drive.Applied)
 	})
 }

@@ -200,7 +200,7 @@ func (r replacement) abortUndecided() (found bool) {
 }
 
 // drives returns the drives with an unfinished branch at the participant.
-func (r replacement) drives() (found []*drive) {
+func (r replacement) drives() (found []*txDrive) {
 	r.t.mu.Lock()
 	defer r.t.mu.Unlock()
 	r.queue.unfinished.Ascend(func(id txn.TxID) bool {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -28,17 +29,17 @@ const (
 
 // heldStagings is the term's view of the stagings that its drives hold back.
 type heldStagings struct {
-	blocks     map[*drive]time.Time // when each was opened
-	next       []*drive             // to be written with the next decision, unless that has happened already
+	blocks     map[*txDrive]time.Time // when each was opened
+	next       []*txDrive             // to be written with the next decision, unless that has happened already
 	shortUntil time.Time
 }
 
-func (s *heldStagings) withNextDecision(d *drive) { s.next = append(s.next, d) }
+func (s *heldStagings) withNextDecision(d *txDrive) { s.next = append(s.next, d) }
 
 func (s *heldStagings) shortenHolds() { s.shortUntil = time.Now().Add(shortHoldsFor) }
 
 // heldLong reports whether a block's staging has been held for longer than a submission's would be.
-func (s *heldStagings) heldLong(d *drive) bool {
+func (s *heldStagings) heldLong(d *txDrive) bool {
 	opened, held := s.blocks[d]
 	return held && time.Since(opened) > stagingHold
 }
@@ -58,7 +59,7 @@ func (t *term) piggyback() {
 
 // holdStaging takes the staging out of a drive's first actions. It is written before the drive's next command, after a
 // no vote, or at the limit.
-func (d *drive) holdStaging(a *txn.Acts, limit time.Duration) {
+func (d *txDrive) holdStaging(a *drive.Acts, limit time.Duration) {
 	d.heldStaging, a.Propose = a.Propose, nil
 	d.holdTimer = time.AfterFunc(limit, func() {
 		d.t.mu.Lock()
@@ -70,7 +71,7 @@ func (d *drive) holdStaging(a *txn.Acts, limit time.Duration) {
 }
 
 // holdEnded gives a block the rest of its hold, or writes the staging and all that waits for an entry.
-func (d *drive) holdEnded(now time.Time) {
+func (d *txDrive) holdEnded(now time.Time) {
 	s := &d.t.stagings
 	if opened, block := s.blocks[d]; block && !now.Before(s.shortUntil) {
 		left := blockStagingHold - now.Sub(opened)
@@ -102,14 +103,14 @@ func (t *term) expectFastVotes(branches []txn.Branch) bool {
 }
 
 // writeHeldStaging writes the staging that holdStaging has delayed, if there is one.
-func (d *drive) writeHeldStaging() {
+func (d *txDrive) writeHeldStaging() {
 	if d.heldStaging != nil {
 		d.write(d.takeHeldStaging())
 	}
 }
 
 // takeHeldStaging ends the delay of a held staging without writing it.
-func (d *drive) takeHeldStaging() txn.Command {
+func (d *txDrive) takeHeldStaging() txn.Command {
 	c := d.heldStaging
 	d.holdTimer.Stop()
 	d.heldStaging, d.holdTimer = nil, nil
@@ -141,7 +142,7 @@ func (c *Coordinator) LogHeld(ctx context.Context, id txn.TxID) {
 		return
 	}
 	held := slices.AppendSeq(slices.Clone(t.receipts.complete), maps.Keys(t.stagings.blocks))
-	if held = slices.DeleteFunc(held, func(d *drive) bool { return id != txn.TxID{} && d.id != id }); len(held) == 0 {
+	if held = slices.DeleteFunc(held, func(d *txDrive) bool { return id != txn.TxID{} && d.id != id }); len(held) == 0 {
 		return
 	}
 	for _, d := range held {

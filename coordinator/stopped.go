@@ -6,13 +6,13 @@ import "github.com/decree-tx/decree/fsm/support/async"
 // barrier (R5). All fields are guarded by term.mu.
 type stoppedDrives struct {
 	t        *term
-	waiting  []*drive // for the next barrier
-	settling bool     // settle is running
+	waiting  []*txDrive // for the next barrier
+	settling bool       // settle is running
 }
 
 // suspendUntilBarrier stops a drive because its last proposal may or may not have been logged. The drive
 // proposes and sends nothing more, and is replaced after a barrier (R5). mu is held.
-func (d *drive) suspendUntilBarrier() {
+func (d *txDrive) suspendUntilBarrier() {
 	d.fail(ErrOutcomeUnknown)
 	for _, b := range d.counted {
 		d.t.queue(b.Participant).deliveries.Suspend(d.id)
@@ -23,7 +23,7 @@ func (d *drive) suspendUntilBarrier() {
 }
 
 // add queues a drive for the next barrier. mu is held.
-func (s *stoppedDrives) add(d *drive) {
+func (s *stoppedDrives) add(d *txDrive) {
 	s.waiting = append(s.waiting, d)
 	if !s.settling {
 		s.settling = true
@@ -62,7 +62,7 @@ func (s *stoppedDrives) settle() {
 }
 
 // replace exchanges stopped drives for new ones that are built from the applied state. mu is held.
-func (s *stoppedDrives) replace(batch []*drive) {
+func (s *stoppedDrives) replace(batch []*txDrive) {
 	t := s.t
 	for _, old := range batch {
 		if t.ended || t.live[old.id] != old {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -317,7 +318,7 @@ func (c *Coordinator) eachBranch(ctx context.Context, ids []BranchID, act func(c
 		work.Wait()
 	}
 	for _, err := range skipped {
-		if fate := fateOf(err); fate == txn.Unclear || fate == txn.Unwritten {
+		if fate := fateOf(err); fate == drive.Unclear || fate == drive.Unwritten {
 			return nil, err
 		}
 	}

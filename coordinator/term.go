@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -53,15 +54,15 @@ type term struct {
 
 	mu     termLock // guards the fields below
 	ended  bool
-	live   map[txn.TxID]*drive          // every unfinished transaction, and those being staged
+	live   map[txn.TxID]*txDrive        // every unfinished transaction, and those being staged
 	queues map[string]*participantQueue // by participant
 
 	stagings        heldStagings
 	waits           waitList
 	delayedAborts   []func() // see delayAbort
 	resuming        bool     // see resumeTogether
-	contention      txn.Contention
-	policy          txn.Policy
+	contention      drive.Contention
+	policy          drive.Policy
 	bytes           int              // the payload bytes of undecided transactions
 	deliveryTimeout *async.Deadlines // shared contexts for blocking deliveries
 	slowLog         logLimiter
@@ -77,12 +78,12 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 		restart:         restart,
 		halted:          c.view.Cluster().Halted,
 		logger:          c.logger.With("epoch", epoch),
-		live:            make(map[txn.TxID]*drive),
+		live:            make(map[txn.TxID]*txDrive),
 		queues:          make(map[string]*participantQueue),
 		deliveryTimeout: async.NewDeadlines(ctx, c.timeoutErrorFor(txn.CommitBranch)),
 		endedDone:       make(chan struct{}),
 	}
-	t.stagings.blocks = make(map[*drive]time.Time)
+	t.stagings.blocks = make(map[*txDrive]time.Time)
 	t.workers.MaxIdle = maxIdleWorkers
 	t.prepares = newDispatcher(t)
 	t.mu.prepares = t.prepares
@@ -94,14 +95,14 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.reads = newReadRounds(t)
 	t.pauses = &dumpPauses{t: t}
 	t.templates = &templateCache{view: c.view, drivers: c.drivers}
-	t.receipts = &receiptBatcher{t: t, since: make(map[*drive]time.Time)}
+	t.receipts = &receiptBatcher{t: t, since: make(map[*txDrive]time.Time)}
 	t.stopped = &stoppedDrives{t: t}
 	t.commands = &callerCommands{t: t}
-	t.keys = &keyRuns{t: t, live: make(map[txn.KeyHash][]*drive)}
+	t.keys = &keyRuns{t: t, live: make(map[txn.KeyHash][]*txDrive)}
 	t.checks = newCommitChecks(t)
 	t.hooks = hooksFor(t.checks, c.cfg)
 	t.contention.Drives = t.drivesAt
-	t.policy = txn.Policy{Contention: &t.contention, Serializable: t.serializable}
+	t.policy = drive.Policy{Contention: &t.contention, Serializable: t.serializable}
 	return t
 }
 
@@ -170,7 +171,7 @@ func (t *term) end() {
 // lookup returns a transaction's drive, or its state if it is finished. It checks term.live first. A drive is
 // removed only after its final state is applied, so no transaction is missed between the two checks. mu is
 // held.
-func (t *term) lookup(id txn.TxID) (*drive, *txn.Transaction, error) {
+func (t *term) lookup(id txn.TxID) (*txDrive, *txn.Transaction, error) {
 	if t.ended {
 		return nil, nil, ErrNotLeader
 	}
@@ -226,14 +227,14 @@ func (t *term) unknownTxError(id txn.TxID) error {
 }
 
 // findFor is lookup restricted to the transactions that the context's caller may see. It takes mu.
-func (t *term) findFor(ctx context.Context, id txn.TxID) (*drive, *txn.Transaction, error) {
+func (t *term) findFor(ctx context.Context, id txn.TxID) (*txDrive, *txn.Transaction, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.lookupFor(CallerOf(ctx), id)
 }
 
 // lookupFor is findFor with mu held.
-func (t *term) lookupFor(c Caller, id txn.TxID) (*drive, *txn.Transaction, error) {
+func (t *term) lookupFor(c Caller, id txn.TxID) (*txDrive, *txn.Transaction, error) {
 	d, finished, err := t.lookup(id)
 	switch {
 	case err != nil,
@@ -250,7 +251,7 @@ func (t *term) lookupFor(c Caller, id txn.TxID) (*drive, *txn.Transaction, error
 var ErrNotTheirs = errors.New(txn.ErrUnknown.Error())
 
 // register adds a drive to term.live and to all counts. mu is held.
-func (d *drive) register() {
+func (d *txDrive) register() {
 	d.t.live[d.id] = d
 	if tx := d.Transaction(); tx != nil && tx.Key() != "" {
 		d.t.keys.add(d)
@@ -260,7 +261,7 @@ func (d *drive) register() {
 
 // countBranches counts a drive's branches at their participants, and their payloads in the term. It is called
 // again when the branches change, as they do after an Enlist. mu is held.
-func (d *drive) countBranches() {
+func (d *txDrive) countBranches() {
 	branches := d.Branches()
 	both := min(len(d.counted), len(branches))
 	for _, b := range d.counted[both:] {
@@ -276,7 +277,7 @@ func (d *drive) countBranches() {
 }
 
 // finish ends a drive that has nothing left to do. mu is held.
-func (d *drive) finish() {
+func (d *txDrive) finish() {
 	d.archiveRecording()
 	if d.t.live[d.id] != d {
 		return
@@ -289,7 +290,7 @@ func (d *drive) finish() {
 
 // unregister removes a drive from term.live and from all counts. Its deliveries stay with their
 // schedulers, where a replacement drive can resume them. mu is held.
-func (d *drive) unregister() {
+func (d *txDrive) unregister() {
 	d.stopPreparing()
 	d.t.prepares.Remove(&d.scheduled, time.Now())
 	d.endBatch()
@@ -314,7 +315,7 @@ func (q *participantQueue) branchEnded(id txn.TxID) {
 
 // countOwed charges the payloads that are kept after the decision to their participants, so that the backlog
 // of one that is down does not use up the others' quota. mu is held.
-func (d *drive) countOwed(branches []txn.Branch) {
+func (d *txDrive) countOwed(branches []txn.Branch) {
 	for _, b := range d.owed {
 		d.t.queue(b.Participant).owedBytes -= len(b.Payload)
 	}
@@ -329,7 +330,7 @@ func (d *drive) countOwed(branches []txn.Branch) {
 }
 
 // uncountPayloads removes the drive's payloads from term.bytes, normally at the decision. It is idempotent.
-func (d *drive) uncountPayloads() {
+func (d *txDrive) uncountPayloads() {
 	d.t.bytes -= d.bytes
 	d.bytes = 0
 }

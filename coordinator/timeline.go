@@ -35,7 +35,7 @@ func (c *Coordinator) Timelines(id txn.TxID) []Timeline {
 }
 
 // timeline returns a drive's events so far. mu is held.
-func (d *drive) timeline() Timeline {
+func (d *txDrive) timeline() Timeline {
 	clock := d.t.clock
 	tl := d.recording.Timeline(clock)
 	tl.AsOf = clock.ClusterTime(time.Now())
@@ -47,7 +47,7 @@ func (d *drive) timeline() Timeline {
 }
 
 // nextAttempt returns when the failed delivery to a branch is retried, or the zero time. mu is held.
-func (d *drive) nextAttempt(index int) time.Time {
+func (d *txDrive) nextAttempt(index int) time.Time {
 	if q := d.t.queues[d.counted[index].Participant]; q != nil {
 		return q.deliveryStatus(d.id).Next
 	}
@@ -82,7 +82,7 @@ func (c *Coordinator) Deliveries(id txn.TxID) []Delivery {
 }
 
 // archiveRecording ends a drive's trace, and keeps its recording if the transaction is in the log. mu is held.
-func (d *drive) archiveRecording() {
+func (d *txDrive) archiveRecording() {
 	d.endTrace()
 	if d.Transaction() != nil {
 		d.t.recordings.Add(d.id, d.t.clock, &d.recording)

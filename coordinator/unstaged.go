@@ -11,7 +11,7 @@ func (c *Coordinator) Unstaged(id txn.TxID, key string) (found []*txn.Transactio
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	drives := []*drive{t.live[id]}
+	drives := []*txDrive{t.live[id]}
 	if key != "" {
 		drives = t.keys.drives(txn.KeyedID(txn.Owner{}, key, 0).KeyHash())
 	}

@@ -8,17 +8,17 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file validates the reads of serializable branches (R17). txn.Drive decides when.
+// This file validates the reads of serializable branches (R17). drive.Drive decides when.
 
-// serializable implements [txn.Policy.Serializable]. mu is held.
+// serializable implements [drive.Policy.Serializable]. mu is held.
 func (t *term) serializable(participant string) bool {
 	q := t.queue(participant)
 	q.readRegistration()
 	return q.validate
 }
 
-// startValidation validates branches in the background, and passes the result to the txn.Drive. mu is held.
-func (d *drive) startValidation(numbers []int) {
+// startValidation validates branches in the background, and passes the result to the drive.Drive. mu is held.
+func (d *txDrive) startValidation(numbers []int) {
 	t, branches := d.t, d.Branches()
 	t.work.Go(func() {
 		why, err := t.checkPrepared(t.ctx, d.id, branches, numbers, validate)
@@ -36,7 +36,7 @@ func (d *drive) startValidation(numbers []int) {
 
 // validateForSeal validates a transaction whose votes are confirmed, if that lets p commit it. This saves a block
 // a second log entry. It returns the branches that it has validated, and the reason to abort if there is one.
-func (d *drive) validateForSeal(ctx context.Context, p txn.Prepare) (numbers []int, why txn.Reason, err error) {
+func (d *txDrive) validateForSeal(ctx context.Context, p txn.Prepare) (numbers []int, why txn.Reason, err error) {
 	p.Branches = slices.Clone(p.Branches)
 	for i, b := range p.Branches { // whether p can commit depends on these modes, which writeSeal sets later
 		r, _ := d.t.view.Participant(b.Participant)

@@ -202,7 +202,7 @@ func (e waitingOrphan) Error() string { return string(e) }
 
 // delayAbort keeps the abort of a transaction that an earlier leader began until its answer is known, and reports
 // whether it has done so. Admission has asked about the others.
-func (d *drive) delayAbort(c txn.Command) bool {
+func (d *txDrive) delayAbort(c txn.Command) bool {
 	if tx := d.Transaction(); tx == nil || tx.Staged.Epoch == d.t.epoch || d.t.checkAbort(c) == nil {
 		return false
 	}

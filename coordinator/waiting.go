@@ -14,7 +14,7 @@ import (
 // of clients may wait for one unresponsive participant. Pass a zero Waiter to SubmitAsync. It may be reused
 // once its listener has been called.
 type Waiter struct {
-	drive atomic.Pointer[drive]        // set by addWaiter after until, replayed and to
+	drive atomic.Pointer[txDrive]      // set by addWaiter after until, replayed and to
 	keyed atomic.Pointer[keyedRequest] // set for a submission with a key, which has its own Waiter
 
 	until    Wait
@@ -36,7 +36,7 @@ type Listener interface {
 }
 
 // await blocks until the transaction reaches the point that until selects, or ctx or the term ends.
-func (d *drive) await(ctx context.Context, until Wait, replayed bool) (Result, error) {
+func (d *txDrive) await(ctx context.Context, until Wait, replayed bool) (Result, error) {
 	w, results := &Waiter{}, make(resultChan, 1)
 	d.addWaiter(w, until, replayed, results)
 	select {
@@ -63,7 +63,7 @@ type waitResult struct {
 func (c resultChan) Answered(r Result, err error) { c <- waitResult{r, err} }
 
 // addWaiter registers a listener for the drive's result, and may call it immediately.
-func (d *drive) addWaiter(w *Waiter, until Wait, replayed bool, to Listener) {
+func (d *txDrive) addWaiter(w *Waiter, until Wait, replayed bool, to Listener) {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
 	w.until, w.replayed, w.to, w.graceEnds = until, replayed, to, time.Time{}
@@ -106,7 +106,7 @@ func (w *Waiter) stop(cause error) {
 }
 
 // tryAnswer calls the listener if its wait is over, and reports whether it did. mu is held.
-func (w *Waiter) tryAnswer(d *drive) bool {
+func (w *Waiter) tryAnswer(d *txDrive) bool {
 	abandoned := d.failure != nil || d.t.ended
 	switch {
 	case d.decided && (w.until == WaitDecision || d.delivered || abandoned || d.onlyStalledDeliveries() && w.graceOver(d)):
@@ -134,7 +134,7 @@ func (w *Waiter) finish(r Result, err error) {
 // set-aside deliveries, or participants that are throttled for longer than that. A request that arrives during
 // this period waits only for the rest of it, so a client whose requests time out sooner gets its response to a
 // retry. mu is held.
-func (w *Waiter) graceOver(d *drive) bool {
+func (w *Waiter) graceOver(d *txDrive) bool {
 	now, grace := time.Now(), d.t.cfg.BackoffCap+d.t.cfg.DeliveryTimeout
 	if d.Transaction().Decision() == txn.Abort || !d.expectsAnswerBy(now.Add(grace)) {
 		return true
@@ -156,7 +156,7 @@ func (w *Waiter) graceOver(d *drive) bool {
 }
 
 // owesAny reports whether a branch of a mode has yet to acknowledge the decision. mu is held.
-func (d *drive) owesAny(mode txn.Mode) bool {
+func (d *txDrive) owesAny(mode txn.Mode) bool {
 	for i, b := range d.Branches() {
 		if b.Mode == mode && d.Owes(i+1) {
 			return true
@@ -167,7 +167,7 @@ func (d *drive) owesAny(mode txn.Mode) bool {
 
 // expectsAnswerBy reports whether a branch that a client may read could still acknowledge the
 // decision by a given time. mu is held.
-func (d *drive) expectsAnswerBy(by time.Time) bool {
+func (d *txDrive) expectsAnswerBy(by time.Time) bool {
 	for i, b := range d.Branches() {
 		q := d.t.queue(b.Participant)
 		if b.Mode != txn.Deferred && d.Owes(i+1) && !q.xa && !q.deliveryStatus(d.id).SetAside && q.deliveries.Stats().ThrottledUntil.Before(by) {
@@ -179,7 +179,7 @@ func (d *drive) expectsAnswerBy(by time.Time) bool {
 
 // onlyStalledDeliveries reports whether every remaining delivery of a decided transaction is stalled (see
 // delivery.Status) or waits for the application. mu is held.
-func (d *drive) onlyStalledDeliveries() bool {
+func (d *txDrive) onlyStalledDeliveries() bool {
 	for i, b := range d.Branches() {
 		if d.Owes(i+1) && !d.t.queue(b.Participant).deliveryStatus(d.id).Stalled && !d.waitsForApplication(i+1) {
 			return false
@@ -189,7 +189,7 @@ func (d *drive) onlyStalledDeliveries() bool {
 }
 
 // result returns the drive's current result for a client. The staging must be applied. mu is held.
-func (d *drive) result() Result {
+func (d *txDrive) result() Result {
 	r := Result{Transaction: d.Transaction(), Delivered: d.delivered}
 	if d.decided && !r.Delivered {
 		r.Owed = participantsOf(r.Transaction, d.Owes)
@@ -221,7 +221,7 @@ func (l *waiterList) remove(w *Waiter) {
 }
 
 // notifyWaiters answers the waiters that need not wait any longer. mu is held.
-func (d *drive) notifyWaiters() {
+func (d *txDrive) notifyWaiters() {
 	for w := d.waiters.first; w != nil; {
 		next := w.next
 		d.waiters.remove(w)
@@ -233,7 +233,7 @@ func (d *drive) notifyWaiters() {
 }
 
 // notifyDelivered updates d.delivered, and answers the waiters whose wait is over. mu is held.
-func (d *drive) notifyDelivered() {
+func (d *txDrive) notifyDelivered() {
 	if d.Delivered() && !d.delivered {
 		d.noteDelivery()
 		d.delivered = true
@@ -242,7 +242,7 @@ func (d *drive) notifyDelivered() {
 }
 
 // fail ends the wait of every client. Those without a decision get err. mu is held.
-func (d *drive) fail(err error) {
+func (d *txDrive) fail(err error) {
 	if d.failure != nil {
 		return
 	}
@@ -252,7 +252,7 @@ func (d *drive) fail(err error) {
 }
 
 // undecidedError returns the error for a wait that ended before the decision. mu is held.
-func (d *drive) undecidedError(ctx context.Context) error {
+func (d *txDrive) undecidedError(ctx context.Context) error {
 	switch {
 	case d.failure != nil:
 		return d.failure
@@ -265,7 +265,7 @@ func (d *drive) undecidedError(ctx context.Context) error {
 
 // waitStaged waits until a drive's staging is applied. It returns false if the drive fails, or ctx or the
 // term ends first.
-func (d *drive) waitStaged(ctx context.Context) bool {
+func (d *txDrive) waitStaged(ctx context.Context) bool {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
 	return d.waitUntil(ctx, func() bool { return d.staged })
@@ -273,7 +273,7 @@ func (d *drive) waitStaged(ctx context.Context) bool {
 
 // waitUntil waits for a condition on the applied state, and reports whether it holds. mu is held,
 // and is released while it waits.
-func (d *drive) waitUntil(ctx context.Context, holds func() bool) bool {
+func (d *txDrive) waitUntil(ctx context.Context, holds func() bool) bool {
 	for !holds() {
 		if d.failure != nil || d.t.ended || ctx.Err() != nil {
 			return false
@@ -294,7 +294,7 @@ func (d *drive) waitUntil(ctx context.Context, holds func() bool) bool {
 }
 
 // signalChange wakes the goroutines in waitUntil. mu is held.
-func (d *drive) signalChange() {
+func (d *txDrive) signalChange() {
 	if d.changed != nil {
 		close(d.changed)
 		d.changed = nil

@@ -160,7 +160,7 @@ func (q *participantQueue) nextXAStep(id txn.TxID) (kind txn.WorkKind, presume b
 
 // awaitedDatabase returns a participant that must commit before this one, so that a message does not arrive before
 // its row. mu is held.
-func (q *participantQueue) awaitedDatabase(d *drive) string {
+func (q *participantQueue) awaitedDatabase(d *txDrive) string {
 	if q.recovery.Messages && d.Transaction().Decision() == txn.Commit {
 		for _, n := range d.Uncommitted() {
 			if other := q.t.queue(d.Branches()[n-1].Participant); !other.xa || !other.recovery.Messages {
@@ -173,7 +173,7 @@ func (q *participantQueue) awaitedDatabase(d *drive) string {
 
 // waitsForApplication reports whether an owed branch cannot end before the application has acknowledged one. The
 // application first needs the decision, so it must not wait for such a branch. mu is held.
-func (d *drive) waitsForApplication(branch int) bool {
+func (d *txDrive) waitsForApplication(branch int) bool {
 	for _, n := range append(d.AwaitedBy(branch), branch) {
 		if d.t.queue(d.Branches()[n-1].Participant).xa && d.Branches()[n-1].Owed() {
 			return true

@@ -33,6 +33,7 @@ var importRules = []importRule{
 	// Servers and clients share the mapping from a txid to its group.
 	{"fsm/group", ""},
 	{"fsm/txn", "fsm/group"},
+	{"fsm/txn/txntest", "fsm/txn"},
 	{"fsm/support/async", ""},
 	{"fsm/fsmpb", ""},
 	{"fsm/support/failpoints", ""},
@@ -79,8 +80,9 @@ var importRules = []importRule{
 	{"coordinator", "fsm/txn fsm/support/failpoints participants coordinator/internal/..."},
 	{"coordinator/internal/commitcheck", "fsm/txn participants"},
 	{"coordinator/internal/recovery", "fsm/txn participants"},
-	{"coordinator/internal/prepare", "fsm/txn participants coordinator/internal/prepare/* coordinator/internal/readhold"},
-	{"coordinator/internal/prepare/batching", "fsm/txn participants coordinator/internal/prepare/admission"},
+	{"coordinator/internal/drive", "fsm/txn"},
+	{"coordinator/internal/prepare", "fsm/txn participants coordinator/internal/drive coordinator/internal/prepare/* coordinator/internal/readhold"},
+	{"coordinator/internal/prepare/batching", "fsm/txn participants coordinator/internal/drive coordinator/internal/prepare/admission"},
 	{"coordinator/internal/delivery", "fsm/txn coordinator/internal/prepare/admission"},
 	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator coordinator/internal/commitcheck cluster fsm fsm/txn fsm/group participants"},
@@ -154,8 +156,8 @@ var importerRules = []struct {
 	{"cmd/internal/cli", "cmd/decree cmd/internal/commands/... cmd/internal/participantserver"},
 }
 
-// standardOnly is the package that may not import third-party modules.
-const standardOnly = "fsm/txn"
+// standardOnly lists the packages of the pure protocol, which may not import third-party modules.
+var standardOnly = []string{"fsm/txn", "coordinator/internal/drive"}
 
 // The top directory must contain topDirs. It may also contain topFiles, the build outputs in
 // topOutputs, and any name that starts with a dot.
@@ -205,6 +207,7 @@ func TestLayoutCheckerDetectsViolations(t *testing.T) {
 		{"cli imports a test package", "cmd/internal/cli/a.go", file(module + "/participants/participanttest/databases"), "cmd/internal/cli may not import participants/participanttest/databases"},
 		{"a package without a rule", "coordinator/extra/a.go", file("fmt"), "coordinator/extra has no rule"},
 		{"the core leaves the standard library", "fsm/txn/a.go", file("github.com/google/uuid"), "fsm/txn may import the standard library only"},
+		{"the drive leaves the standard library", "coordinator/internal/drive/a.go", file("github.com/google/uuid"), "coordinator/internal/drive may import the standard library only"},
 		{"a module of its own", "scripts/tool/a.go", file(module + "/fsm"), ""},
 		{"a file at the top", "notes.txt", "", "notes.txt does not belong"},
 		{"a directory at the top", "pkg/a.txt", "", "pkg does not belong"},
@@ -333,11 +336,11 @@ func checkFile(name string, imports []string) []string {
 	for _, imported := range imports {
 		ours, isOurs := strings.CutPrefix(imported, module+"/")
 		switch {
-		case ours == "fsm/support/async" && dir != standardOnly: // any package but the protocol may wait
+		case ours == "fsm/support/async" && !slices.Contains(standardOnly, dir): // any package but the protocol may wait
 		case ours == "participants/participanttest/poll" && isTestMachinery(dir):
 		case isOurs && (!matchesAny(allowed, ours) || !mayBeImportedBy(ours, dir)):
 			complaints = append(complaints, fmt.Sprintf("%s: %s may not import %s", name, dir, ours))
-		case dir == standardOnly && !isOurs && strings.Contains(strings.Split(imported, "/")[0], "."):
+		case slices.Contains(standardOnly, dir) && !isOurs && strings.Contains(strings.Split(imported, "/")[0], "."):
 			complaints = append(complaints, fmt.Sprintf("%s: %s may import the standard library only, not %s", name, dir, imported))
 		}
 	}

@@ -370,7 +370,7 @@ inline raise_fence(e, b) {
 	fi
 }
 
-/* ---- a drive: coordinator/drive.go, fsm/txn/ballot.go ---- */
+/* ---- a drive: coordinator/drive.go, coordinator/internal/drive/ballot.go ---- */
 
 inline close_ballot(e) {
 	t[e].withdrawn = 0; t[e].yes = 0; t[e].looked = 0

@@ -50,5 +50,6 @@
 // A seed reproduces the plan of faults, transactions and responses for each round, but not the interleaving.
 // The Go scheduler orders goroutines that are ready at the same virtual time, which changes who gets each value
 // from a shared random source, and Raft has its own source for election timeouts. Leaders therefore differ
-// between runs, and a violation recurs often but not always. Only the simulator in fsm/txn replays exactly.
+// between runs, and a violation recurs often but not always. Only the simulator in coordinator/internal/drive
+// replays exactly.
 package sim

@@ -56,7 +56,8 @@ func (t *Transaction) Batch() (id TxID, batched bool) {
 	return id, id != TxID{}
 }
 
-func batchBranches(participants []string) []Branch {
+// BatchBranches returns the branches of a batch at these participants. They have no payloads.
+func BatchBranches(participants []string) []Branch {
 	branches := make([]Branch, len(participants))
 	for i, name := range participants {
 		branches[i] = NewBranch(name, nil)
@@ -71,7 +72,7 @@ func StepBatch(at At, t *Transaction, members []*Transaction, c CommitBatch) (ba
 	if t != nil {
 		return t, nil, nil
 	}
-	if batch, err = stage(at, nil, Stage{ID: c.ID, Branches: batchBranches(c.Participants)}); err != nil {
+	if batch, err = stage(at, nil, Stage{ID: c.ID, Branches: BatchBranches(c.Participants)}); err != nil {
 		return nil, nil, err
 	}
 	committed = make([]*Transaction, len(members))

@@ -60,7 +60,7 @@ func (t *Transaction) checkResults() error {
 		}
 		last = r.Branch
 	}
-	if n := sizeOf(t.Results()); n > MaxResults {
+	if n := ResultsSize(t.Results()); n > MaxResults {
 		return fmt.Errorf("the results total %d bytes; the limit is %d", n, MaxResults)
 	}
 	return nil

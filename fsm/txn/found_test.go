@@ -45,7 +45,7 @@ func TestFoundBranchesAreOwedOrDamaged(t *testing.T) {
 			if again, _, _ := Step(at, next, c); !reflect.DeepEqual(again, next) {
 				t.Fatalf("a repeat changed %+v to %+v", next, again)
 			}
-			if tx != nil && (tx.State.Decided() && next.Decision() != tx.Decision() || !tx.State.Finished() && precedes(next, tx)) {
+			if tx != nil && (tx.State.Decided() && next.Decision() != tx.Decision() || !tx.State.Finished() && Precedes(next, tx)) {
 				t.Fatalf("%+v went back to %+v", tx, next)
 			}
 			if adopt, ok := c.(Adopt); ok {
@@ -69,17 +69,5 @@ func checkFound(t *rapid.T, prev, next *Transaction, found []FoundBranch) {
 		if b := next.Branches[f.Number-1]; b.Participant != f.Participant || b.Owed() != owed || b.troubled() != damaged {
 			t.Fatalf("%+v became %+v", f, b)
 		}
-	}
-}
-
-func TestDriveDeliversToABranchThatWasMissing(t *testing.T) {
-	at := At{Cluster: Cluster{Epoch: 2, Now: 1, Restored: Restored{Epoch: 2, Until: 1}}, Index: 1}
-	id := KeyedID(Owner{}, "order-1", 0)
-	first, _, _ := Step(at, nil, Adopt{ID: id, Found: []FoundBranch{{Participant: "b", Number: 2}}})
-	second, _, _ := Step(at, first, Adopt{ID: id, Found: []FoundBranch{{Participant: "a", Number: 1}}})
-	d, resumed := Policy{}.Resume(first, at.Now)
-	calls := slices.Concat(resumed.Calls, d.OnOtherCommand(Applied, second).Calls, d.OnOtherCommand(Applied, first).Calls)
-	if !slices.Equal(calls, []Work{{CommitBranch, 2}, {CommitBranch, 1}}) || !d.Owes(1) {
-		t.Errorf("the calls are %v", calls)
 	}
 }

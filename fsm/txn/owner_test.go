@@ -33,11 +33,6 @@ func TestAnotherOwnerCannotResubmitATxid(t *testing.T) {
 		if joined := err == nil && again == tx; joined != tt.joins || !joined && !errors.Is(err, txn.ErrContentMismatch) {
 			t.Errorf("%q after %q: %v", tt.second, tt.first, err)
 		}
-		d, _ := txn.Policy{}.Open(stage(tt.first), true)
-		resumed, _ := txn.Policy{}.Resume(tx, at.Now)
-		if d.Owner() != tt.first || resumed.Owner() != tt.first {
-			t.Errorf("a drive is %q's and %q's, not %q's", d.Owner(), resumed.Owner(), tt.first)
-		}
 	}
 	tombstone, _, err := txn.Step(at, nil, txn.Presume{ID: id})
 	if err != nil || tombstone.Owner.Known() {

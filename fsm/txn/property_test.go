@@ -1,16 +1,14 @@
 package txn_test
 
 import (
-	"errors"
-	"fmt"
 	"reflect"
-	"slices"
 	"testing"
 	"time"
 
 	"pgregory.net/rapid"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/fsm/txn/txntest"
 )
 
 // TestAnyCommandsKeepTheRules applies random valid and invalid commands to one transaction. After each it
@@ -25,8 +23,8 @@ import (
 //   - Only an operator decides a transaction whose decision a restore may have lost (R15).
 func TestAnyCommandsKeepTheRules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		id := newID(beginning, 1)
-		at := txn.At{Cluster: txn.Cluster{Epoch: 1, Now: beginning}}
+		id := txntest.NewID(txntest.Beginning, 1)
+		at := txn.At{Cluster: txn.Cluster{Epoch: 1, Now: txntest.Beginning}}
 		var state *txn.Transaction
 		for range rapid.IntRange(1, 30).Draw(t, "steps") {
 			at = nextEntry(t, at)
@@ -34,7 +32,7 @@ func TestAnyCommandsKeepTheRules(t *testing.T) {
 			before := deepCopy(state)
 
 			next, due, err := txn.Step(at, state, c)
-			checkStep(t, state, next, due, err)
+			txntest.CheckStep(t, state, next, due, err)
 			if !reflect.DeepEqual(state, before) {
 				t.Fatalf("%T changed the state that it was given", c)
 			}
@@ -206,94 +204,4 @@ func deepCopy(t *txn.Transaction) *txn.Transaction {
 		}
 	}
 	return &c
-}
-
-// A ballot commits only if every branch has voted and none voted no. It aborts as soon as it has a reason, but
-// not before staging (R4). Votes may arrive in any order and repeatedly.
-func TestBallotNeedsEveryVote(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		branches := make([]txn.Branch, rapid.IntRange(1, 4).Draw(t, "branches"))
-		for i := range branches {
-			branches[i] = txn.NewBranch(fmt.Sprint("p", i), nil)
-		}
-		ballot := txn.NewBallot(branches)
-		first := make([]txn.Vote, len(branches))
-		staged, no := false, false
-		for range rapid.IntRange(0, 12).Draw(t, "events") {
-			switch event := rapid.IntRange(0, 9).Draw(t, "event"); event {
-			case 0:
-				ballot.Stage()
-				staged = true
-			case 1:
-				ballot.RequestAbort(txn.Reason{Code: txn.ReasonTimeout})
-				no = true
-			default:
-				n := rapid.IntRange(1, len(branches)).Draw(t, "branch")
-				v := txn.Vote(rapid.SampledFrom([]int{1, 1, 1, 2, 3}).Draw(t, "vote"))
-				ballot.Cast(n, v, txn.Reason{Code: txn.ReasonVote, Branch: n})
-				if first[n-1] == txn.VoteNone {
-					first[n-1] = v
-					no = no || v == txn.VoteAbort
-				}
-			}
-			checkVerdict(t, &ballot, first, staged, no)
-		}
-	})
-}
-
-func checkVerdict(t *rapid.T, ballot *txn.Ballot, votes []txn.Vote, staged, no bool) {
-	verdict, ok := ballot.Verdict()
-	var readOnly []int
-	missing := false
-	for i, v := range votes {
-		missing = missing || v == txn.VoteNone
-		if v == txn.VoteReadOnly {
-			readOnly = append(readOnly, i+1)
-		}
-	}
-	switch {
-	case missing && !no, no && !staged:
-		if ok {
-			t.Fatalf("verdict %+v, staged %t, votes %v", verdict, staged, votes)
-		}
-	case no:
-		if !ok || verdict.Decision != txn.Abort || verdict.Reason.Code == txn.ReasonNone {
-			t.Fatalf("verdict %+v %t after a reason to abort", verdict, ok)
-		}
-	case !ok || verdict.Decision != txn.Commit || !reflect.DeepEqual(verdict.ReadOnly, readOnly):
-		t.Fatalf("verdict %+v %t of votes %v", verdict, ok, votes)
-	}
-}
-
-// checkStep checks the invariants of every step: an error changes nothing, the returned work is exactly what
-// has become pending, a decision never changes (R1), and the state passes Check.
-func checkStep(t interface {
-	Helper()
-	Fatalf(string, ...any)
-}, prev, next *txn.Transaction, due []txn.Work, err error) {
-	t.Helper()
-	if err != nil {
-		if next != prev || due != nil {
-			t.Fatalf("the error %q came with a new state or effects", err)
-		}
-		if errors.Is(err, txn.ErrStaleEpoch) {
-			t.Fatalf("Step checked the epoch, which is Admit's job")
-		}
-		return
-	}
-	if err := next.Check(); err != nil {
-		t.Fatalf("invalid state: %s: %+v", err, next)
-	}
-	if prev != nil && prev.State.Decided() && next.Decision() != prev.Decision() {
-		t.Fatalf("R1: %s became %s", prev.Decision(), next.Decision())
-	}
-	var want []txn.Work
-	for _, w := range txn.Pending(next) {
-		if prev == nil || !slices.Contains(txn.Pending(prev), w) {
-			want = append(want, w)
-		}
-	}
-	if !slices.Equal(due, want) {
-		t.Fatalf("effects %v, want %v", due, want)
-	}
 }

@@ -199,6 +199,27 @@ func prepare(at At, t *Transaction, c Prepare) (*Transaction, error) {
 	return next, nil
 }
 
+// BranchesToCommit returns the value of CommitBranches with which c would commit the Active transaction t. It
+// returns 0 if c would be rejected, or if a branch would not have voted yes after it.
+func (c Prepare) BranchesToCommit(t *Transaction) int {
+	sealed, err := prepare(At{}, t, c)
+	if err != nil || !allVotedYes(sealed.Branches) {
+		return 0
+	}
+	return len(sealed.Branches)
+}
+
+// allVotedYes reports whether the replicated votes of a sealed transaction are enough to commit it. A deferred
+// branch is not prepared, and so needs no vote.
+func allVotedYes(branches []Branch) bool {
+	for i := range branches {
+		if b := &branches[i]; b.Mode != Deferred && (b.Vote == VoteNone || b.Vote == VoteAbort) {
+			return false
+		}
+	}
+	return true
+}
+
 func recordVote(at At, t *Transaction, c RecordVote) (*Transaction, error) {
 	switch {
 	case t == nil:

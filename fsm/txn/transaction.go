@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -122,6 +123,15 @@ type Reason struct {
 	// automatically. Only the state machine sets it.
 	Final bool
 }
+
+// TimeIsUp is the abort reason for a transaction that was not decided before its deadline.
+var TimeIsUp = Reason{Code: ReasonTimeout, Detail: "the transaction timed out"}
+
+// DeadlockDetail is the prefix of Reason.Detail for a deadlock's victim.
+const DeadlockDetail = "deadlock: "
+
+// Deadlock reports whether the leader aborted a transaction to end a deadlock.
+func (r Reason) Deadlock() bool { return r.MayRetry() && strings.HasPrefix(r.Detail, DeadlockDetail) }
 
 func (r Reason) String() string {
 	s := r.Code.String()
@@ -249,6 +259,12 @@ func (b Branch) keepsPayload() bool {
 	return b.Mode != Prepared && (b.Owed() || b.Resendable && b.troubled())
 }
 
+// HasCommitted reports whether a branch whose decision is commit is known to have committed. unlogged is a
+// receipt that is not replicated yet, or ReceiptNone.
+func (b Branch) HasCommitted(unlogged Receipt) bool {
+	return b.damage(Commit) == ReceiptNone && (!b.Owed() || normalizeReceipt(Commit, unlogged) == Done)
+}
+
 // damage returns how the branch deviated from decision d, or ReceiptNone if it did not. An operator's
 // resolution overrides the participant's receipt, because it is more recent.
 func (b Branch) damage(d Decision) Receipt {
@@ -358,7 +374,8 @@ func (t *Transaction) Result(branch int) []byte {
 // dropResults removes the results, the value and the batch from t, which must be an unshared copy.
 func (t *Transaction) dropResults() { t.setExtra(Extra{Key: t.Key(), Secret: t.Secret()}) }
 
-func sizeOf(results []BranchResult) (n int) {
+// ResultsSize returns the total size of results in bytes, which [MaxResults] limits.
+func ResultsSize(results []BranchResult) (n int) {
 	for i := range results {
 		n += len(results[i].Result)
 	}

@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/fsm/txn/txntest"
 )
 
 // Ids from a UUID library are parsed unchanged and carry their creation time.
@@ -40,7 +41,7 @@ func TestTxIDRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ms := rapid.Int64Range(0, math.MaxInt64/int64(time.Millisecond)).Draw(t, "ms")
 		at := txn.Time(ms) * txn.Time(time.Millisecond)
-		id := newID(at, rapid.Byte().Draw(t, "n"))
+		id := txntest.NewID(at, rapid.Byte().Draw(t, "n"))
 		back, err := txn.ParseTxID(id.String())
 		if err != nil || back != id || back.Time() != at {
 			t.Fatalf("%s: %s, made %d of %d, %v", id, back, back.Time(), at, err)
@@ -94,7 +95,7 @@ func TestFarFutureIDIsRefused(t *testing.T) {
 // MaxBranches branches are accepted. One more is rejected, whether it is staged, enlisted or adopted by an
 // abort.
 func TestBranchLimitIsEnforced(t *testing.T) {
-	id, at := newID(beginning, 1), txn.At{Cluster: txn.Cluster{Epoch: 1, Now: beginning}, Index: 1}
+	id, at := txntest.NewID(txntest.Beginning, 1), txn.At{Cluster: txn.Cluster{Epoch: 1, Now: txntest.Beginning}, Index: 1}
 	branches := make([]txn.Branch, txn.MaxBranches+1)
 	for i := range branches {
 		branches[i] = txn.NewBranch(fmt.Sprint("p", i), nil)
@@ -130,8 +131,8 @@ func (unknownCommand) Transaction() txn.TxID { return txn.TxID{} }
 // A command that the decoder cannot produce stops the node (R12). In particular, an invalid decision must not
 // be treated as a commit.
 func TestBrokenInvariantsPanic(t *testing.T) {
-	at := txn.At{Cluster: txn.Cluster{Epoch: 1, Now: beginning}, Index: 1}
-	staged, _, err := txn.Step(at, nil, txn.Stage{ID: newID(beginning, 1), Branches: []txn.Branch{txn.NewBranch("bank", nil)}})
+	at := txn.At{Cluster: txn.Cluster{Epoch: 1, Now: txntest.Beginning}, Index: 1}
+	staged, _, err := txn.Step(at, nil, txn.Stage{ID: txntest.NewID(txntest.Beginning, 1), Branches: []txn.Branch{txn.NewBranch("bank", nil)}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -152,30 +153,11 @@ func TestBrokenInvariantsPanic(t *testing.T) {
 	}
 }
 
-// An Active transaction can only be aborted (R4), and the replicated votes of a sealed one count (R13).
-func TestBallotWaitsForTheSeal(t *testing.T) {
-	open := txn.NewBallot(nil)
-	open.Stage()
-	if v, ok := open.Verdict(); ok {
-		t.Errorf("an open transaction got the verdict %+v", v)
-	}
-	open.RequestAbort(txn.Reason{Code: txn.ReasonClient})
-	if v, ok := open.Verdict(); !ok || v.Decision != txn.Abort {
-		t.Errorf("verdict %+v %t after the client requested an abort", v, ok)
-	}
-	external := txn.Branch{Participant: "warehouse", External: true, Vote: txn.VoteReadOnly}
-	sealed := txn.NewBallot([]txn.Branch{external})
-	sealed.Stage()
-	if v, ok := sealed.Verdict(); !ok || v.Decision != txn.Commit || len(v.ReadOnly) != 1 {
-		t.Errorf("verdict %+v %t of a replicated read-only vote", v, ok)
-	}
-}
-
 // Restoring a snapshot relies on Check to detect these corruptions.
 func TestCheckRejectsImpossibleStates(t *testing.T) {
-	stamp := txn.Stamp{Index: 1, Epoch: 1, At: beginning}
+	stamp := txn.Stamp{Index: 1, Epoch: 1, At: txntest.Beginning}
 	good := func(s txn.State) txn.Transaction {
-		t := txn.Transaction{ID: newID(beginning, 1), State: s, Fingerprint: txn.Fingerprint{1}, Staged: stamp}
+		t := txn.Transaction{ID: txntest.NewID(txntest.Beginning, 1), State: s, Fingerprint: txn.Fingerprint{1}, Staged: stamp}
 		t.Branches = []txn.Branch{{Participant: "bank"}, {Participant: "shop"}}
 		t.Interactive = s == txn.Active
 		if s.Decided() {
@@ -242,7 +224,7 @@ func TestStringMethodsReturnReadableNames(t *testing.T) {
 		{txn.Work{Kind: txn.CommitBranch, Branch: 2}, "commit branch=2"},
 		{txn.Work{Kind: txn.DecideOutcome}, "decide"},
 		{txn.Reason{Code: txn.ReasonVote, Branch: 1, Detail: "sold out"}, `vote branch=1 "sold out"`},
-		{beginning.Std(), "2023-11-14 22:13:20 +0000 UTC"},
+		{txntest.Beginning.Std(), "2023-11-14 22:13:20 +0000 UTC"},
 	} {
 		if c.got.String() != c.want {
 			t.Errorf("%q, want %q", c.got, c.want)

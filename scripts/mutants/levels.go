@@ -26,7 +26,7 @@ type command struct {
 func commandOf(level rune, m mutant) command {
 	switch level {
 	case '2':
-		return command{level, "-timeout 10m ./fsm/txn -run ^TestFailovers$ -failovers 20000"}
+		return command{level, "-timeout 10m ./coordinator/internal/drive -run ^TestFailovers$ -failovers 20000"}
 	case '3': // The run ends at the first violation. Some mutants can survive 500 failovers.
 		return command{level, "-timeout 10m ./coordinator/sim -run ^TestFailovers$ -sim.failovers 3000"}
 	default:

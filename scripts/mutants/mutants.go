@@ -43,11 +43,11 @@ var mutants = []mutant{
 	{
 		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestNoCommitBeforeItsEntryIsApplied",
 		breaks: "Commit calls are sent when the decision is proposed, before it is applied.",
-		in:     "fsm/txn Drive.OnVote", from: "return Acts{Propose: d.consider(), Calls: d.nextPrepares(), Validate: d.nextValidations()}", to: `
+		in:     "coordinator/internal/drive Drive.OnVote", from: "return Acts{Propose: d.consider(), Calls: d.nextPrepares(), Validate: d.nextValidations()}", to: `
 			a := Acts{Propose: d.consider(), Calls: d.nextPrepares(), Validate: d.nextValidations()}
-			if c, ok := a.Propose.(Decide); ok && c.Decision == Commit && d.tx != nil {
+			if c, ok := a.Propose.(txn.Decide); ok && c.Decision == txn.Commit && d.tx != nil {
 				for i := range d.branches {
-					a.Calls = d.request(a.Calls, Work{CommitBranch, i + 1})
+					a.Calls = d.request(a.Calls, txn.Work{Kind: txn.CommitBranch, Branch: i + 1})
 				}
 			}
 			return a`,
@@ -55,40 +55,40 @@ var mutants = []mutant{
 	{
 		name: "block-commits-without-a-vote", rules: "R4", levels: "13", test: "TestPrepareCommitsOnlyWithEveryVote",
 		breaks: "A block commits although a branch that it added has not been prepared.",
-		in:     "fsm/txn allVotedYes", from: "verdict.Decision == Commit", to: "verdict.Decision == Commit || !votedNo(branches)",
+		in:     "fsm/txn allVotedYes", from: "b.Vote == VoteNone ||", to: "",
 	},
 	{
-		name: "entry-of-another-epoch", rules: "R3", levels: "12", test: "TestTranscripts",
+		name: "entry-of-another-epoch", rules: "R3", levels: "12", test: "coordinator/internal/drive.TestTranscripts",
 		breaks: "The state machine accepts entries from any epoch.",
 		in:     "fsm/txn Cluster.Admit", from: "h.Epoch != c.Epoch", to: "h.Epoch == 0",
 	},
 	{
 		name: "commit-without-a-vote", rules: "R4", levels: "123", test: "TestBallotNeedsEveryVote",
 		breaks: "The ballot proposes commit while a vote is missing.",
-		in:     "fsm/txn Ballot.Verdict", from: "case VoteNone: return Decide{}, false", to: "case VoteNone: if i == 0 { return Decide{}, false }",
+		in:     "coordinator/internal/drive Ballot.Verdict", from: "case txn.VoteNone: return txn.Decide{}, false", to: "case txn.VoteNone: if i == 0 { return txn.Decide{}, false }",
 	},
 	{
 		name: "abort-before-staging", rules: "R4", levels: "1", test: "TestPreparesAreSentBeforeOrAfterStaging",
 		breaks: "An abort is proposed before staging is applied, and does not name the branches.",
-		in:     "fsm/txn Ballot.Verdict", from: "!b.staged", to: "false",
+		in:     "coordinator/internal/drive Ballot.Verdict", from: "!b.staged", to: "false",
 	},
 	{
-		name: "tombstone-takes-no-branches", rules: "R4", levels: "1", test: "TestTombstoneAdoptsPreparedBranches",
+		name: "tombstone-takes-no-branches", rules: "R4", levels: "1", test: "coordinator/internal/drive.TestTombstoneAdoptsPreparedBranches",
 		breaks: "A tombstone does not record the branches that an abort lists.",
 		in:     "fsm/txn decideAbort", from: "t.Tombstone() && t.Decision() == Abort", to: "false",
 	},
 	{
 		name: "unknown-decision-is-proposed-again", rules: "R5", levels: "1", test: "TestFailedProposalIsNotRepeated",
 		breaks: "The drive keeps proposing after an unknown outcome.",
-		in:     "fsm/txn Drive.onCommandResult", from: "return d.stop()", to: "d.proposing = false; return Acts{Propose: d.consider()}",
+		in:     "coordinator/internal/drive Drive.onCommandResult", from: "return d.stop()", to: "d.proposing = false; return Acts{Propose: d.consider()}",
 	},
 	{
 		name: "state-goes-back", rules: "R1 R5", levels: "1", test: "TestOlderStatesAreDropped",
 		breaks: "A drive prefers an older response to the newer state that it read after a barrier.",
-		in:     "fsm/txn Drive.advance", from: "precedes(tx, d.tx)", to: "tx == d.tx",
+		in:     "coordinator/internal/drive Drive.advance", from: "txn.Precedes(tx, d.tx)", to: "tx == d.tx",
 	},
 	{
-		name: "orphan-of-a-reader-is-committed", rules: "R8", levels: "1", test: "TestOrphanFollowsTheLoggedDecision",
+		name: "orphan-of-a-reader-is-committed", rules: "R8", levels: "1", test: "coordinator/internal/drive.TestOrphanFollowsTheLoggedDecision",
 		breaks: "A transaction that is prepared under the name of a read-only branch is committed.",
 		in:     "fsm/txn Orphan", from: "&& tx.Branches[branch-1].Vote != VoteReadOnly", to: "",
 	},
@@ -98,22 +98,22 @@ var mutants = []mutant{
 		in:     "fsm/txn Orphan", from: "!disclaimed &&", to: "false &&",
 	},
 	{
-		name: "finished-on-first-receipt", rules: "R10", levels: "123", test: "TestTranscripts",
+		name: "finished-on-first-receipt", rules: "R10", levels: "123", test: "coordinator/internal/drive.TestTranscripts",
 		breaks: "The receipt of one branch finishes the transaction.",
 		in:     "fsm/txn finishIfDelivered", from: "if b.Owed() { return next }", to: "if !b.Owed() { break }; return next",
 	},
 	{
-		name: "retry-runs-again", rules: "R11", levels: "12", test: "TestTombstoneAdoptsPreparedBranches",
+		name: "retry-runs-again", rules: "R11", levels: "12", test: "coordinator/internal/drive.TestTombstoneAdoptsPreparedBranches",
 		breaks: "Staging a finished transaction runs it again.",
 		in:     "fsm/txn stage", from: "t != nil", to: "t != nil && !t.State.Finished()",
 	},
 	{
-		name: "expired-id-runs", rules: "R11", levels: "1", test: "TestTranscripts",
+		name: "expired-id-runs", rules: "R11", levels: "1", test: "coordinator/internal/drive.TestTranscripts",
 		breaks: "A txid older than the horizon is run as if it were new.",
 		in:     "fsm/txn Cluster.CheckID", from: "id.Time() < c.Horizon", to: "id.Time() < 0",
 	},
 	{
-		name: "key-commits-twice", rules: "R11", levels: "123", test: "TestTranscripts",
+		name: "key-commits-twice", rules: "R11", levels: "123", test: "coordinator/internal/drive.TestTranscripts",
 		breaks: "A key whose last run has committed is run again.",
 		in:     "fsm/txn Transaction.NextRun", from: "!t.freesKey()", to: "t.Decision() != Commit && !t.freesKey()",
 	},
@@ -125,7 +125,7 @@ var mutants = []mutant{
 	{
 		name: "message-before-its-row", rules: "R9", levels: "1", test: "coordinator.TestMessageFollowsTheCommitsOfAllDatabases",
 		breaks: "A message is published before its transaction's databases have committed.",
-		in:     "fsm/txn Drive.Uncommitted", from: "!committed", to: "!committed && false",
+		in:     "coordinator/internal/drive Drive.Uncommitted", from: "!committed", to: "!committed && false",
 	},
 	{
 		name: "vote-not-confirmed", rules: "R13", levels: "1", test: "coordinator.TestYesVoteThatIsNotConfirmedAborts",
@@ -148,42 +148,42 @@ var mutants = []mutant{
 		in:     "fsm/txn Cluster.ResolveKey", from: "t.Owner.Foreign(owner)", to: "t.Owner != owner",
 	},
 	{
-		name: "clock-in-apply", rules: "R12", levels: "12", test: "TestSimulationIsDeterministic",
+		name: "clock-in-apply", rules: "R12", levels: "12", test: "coordinator/internal/drive.TestSimulationIsDeterministic",
 		breaks: "Cluster time is read from the clock of the node that applies an entry.",
 		in:     "fsm/txn Cluster.advanceTime", from: "max(c.Now, h.Time)", to: "max(c.Now, h.Time, Time(time.Now().UnixNano()))",
 	},
 	{
 		name: "deadline-that-passed-is-forgotten", rules: "R13", levels: "1", test: "TestResumeAfterTheDeadline",
 		breaks: "A new leader does not abort a transaction that timed out while there was no leader.",
-		in:     "fsm/txn Policy.Resume", from: "now >= tx.Deadline()", to: "now < 0",
+		in:     "coordinator/internal/drive Policy.Resume", from: "now >= tx.Deadline()", to: "now < 0",
 	},
 	{
 		name: "slow-holder-is-a-deadlock", rules: "R14", levels: "1", test: "coordinator.TestWaitsBehindASlowTransactionAreNotADeadlock",
 		breaks: "Transactions that queue behind a slow one are aborted as if they were deadlocked.",
-		in:     "fsm/txn Contention.oldestRunning", from: "c.Drives == nil", to: "c != nil",
+		in:     "coordinator/internal/drive Contention.oldestRunning", from: "c.Drives == nil", to: "c != nil",
 	},
 	{
 		name: "one-sided-wait-is-a-deadlock", rules: "R14", levels: "1", test: "TestWaitsWithoutACycleAbortNothing",
 		breaks: "A branch that has not voted counts as holding locks, so a queue is taken for a deadlock.",
-		in:     "fsm/txn Drive.isPrepared", from: "== VoteCommit", to: "!= VoteAbort",
+		in:     "coordinator/internal/drive Drive.isPrepared", from: "== txn.VoteCommit", to: "!= txn.VoteAbort",
 	},
 	{
 		name: "deadlock-aborts-the-ordered", rules: "R14", levels: "1", test: "TestDeadlockBetweenTwoParticipants",
 		breaks: "A deadlock aborts the transactions that follow the order instead of those that go against it.",
-		in:     "fsm/txn LockWait.laterParticipant", from: "b.Participant > w.participant()", to: "b.Participant < w.participant()",
+		in:     "coordinator/internal/drive LockWait.laterParticipant", from: "b.Participant > w.participant()", to: "b.Participant < w.participant()",
 	},
 	{
 		name: "no-releases-the-next-prepare", rules: "R14", levels: "1", test: "TestAbortSendsNoHeldBackPrepare",
 		breaks: "A deferred prepare is sent although its transaction can only abort.",
-		in:     "fsm/txn Drive.nextPrepares", from: "!d.HoldsBack() || !d.collectingVotes()", to: "!d.HoldsBack()",
+		in:     "coordinator/internal/drive Drive.nextPrepares", from: "!d.HoldsBack() || !d.collectingVotes()", to: "!d.HoldsBack()",
 	},
 	{
 		name: "order-never-ends", rules: "R14", levels: "1", test: "TestPreparesReturnToParallel",
 		breaks: "An occasional lock wait keeps participants in order forever.",
-		in:     "fsm/txn Contention.StillContended", from: "set.until.Add(waitExtension)", to: "now.Add(sequentialFor)",
+		in:     "coordinator/internal/drive Contention.StillContended", from: "set.until.Add(waitExtension)", to: "now.Add(sequentialFor)",
 	},
 	{
-		name: "held-is-driven", rules: "R13 R15", levels: "12", test: "TestTranscripts",
+		name: "held-is-driven", rules: "R13 R15", levels: "12", test: "coordinator/internal/drive.TestTranscripts",
 		breaks: "A transaction that was undecided in a backup resumes after the restore, as it would after a failover.",
 		in:     "fsm/txn Cluster.Held", from: "t.Staged.Epoch < c.Restored.Epoch", to: "false",
 	},
@@ -364,7 +364,7 @@ var mutants = []mutant{
 	{
 		name: "told-when-proposed", rules: "R2", levels: "13", test: "TestNoCommitBeforeItsEntryIsApplied",
 		breaks: "The client receives the outcome when the decision is proposed.",
-		in:     "coordinator drive.write", from: "d.noteProposal(c)", to: `
+		in:     "coordinator txDrive.write", from: "d.noteProposal(c)", to: `
 			if c, ok := c.(txn.Decide); ok && c.Decision == txn.Commit && d.staged {
 				told := *d.Transaction()
 				told.State = txn.Committing
@@ -497,17 +497,17 @@ var mutants = []mutant{
 	{
 		name: "witness-ends-too-early", rules: "R17", levels: "1", test: "coordinator.TestValidationWaitsForTheSerializableBranchesOnly",
 		breaks: "Witnesses run and end while a serializable branch has yet to prepare.",
-		in:     "fsm/txn Drive.nextValidations", from: "!d.ballot.hasVoted(branch)", to: "branch == 1 && !d.ballot.hasVoted(branch)",
+		in:     "coordinator/internal/drive Drive.nextValidations", from: "!d.ballot.hasVoted(branch)", to: "branch == 1 && !d.ballot.hasVoted(branch)",
 	},
 	{
 		name: "commit-without-a-witness", rules: "R17", levels: "1", test: "coordinator.TestNewLeaderValidatesAgain",
 		breaks: "A new leader commits a sealed transaction without validating it.",
-		in:     "fsm/txn Policy.Resume", from: "d.policy.Contention = nil", to: "d.policy.Contention, d.unvalidated = nil, nil",
+		in:     "coordinator/internal/drive Policy.Resume", from: "d.policy.Contention = nil", to: "d.policy.Contention, d.unvalidated = nil, nil",
 	},
 	{
 		name: "block-commits-without-a-witness", rules: "R17", levels: "1", test: "coordinator.TestBranchThatIsPreparedDuringValidationRepeatsIt",
 		breaks: "A block commits although a branch was prepared after its validation.",
-		in:     "fsm/txn Drive.WithCommit", from: "slices.Equal(validated, d.unvalidated)", to: "len(validated) <= len(d.unvalidated)",
+		in:     "coordinator/internal/drive Drive.WithCommit", from: "slices.Equal(validated, d.unvalidated)", to: "len(validated) <= len(d.unvalidated)",
 	},
 	{
 		name: "witness-ignores-isolation", rules: "R17", levels: "1", test: "TestValidationRejectsABranchWhoseConflictsAreNotTracked",

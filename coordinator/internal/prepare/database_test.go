@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/coordinator/internal/prepare"
-	"github.com/decree-tx/decree/fsm/txn"
 )
 
 // This file models PostgreSQL and its driver in virtual time. replay_test.go compares that with the real ones.
@@ -132,7 +132,7 @@ func (s *session) execute(r *request, timeout time.Duration, done, blocked func(
 		})
 		if !s.hasRow {
 			w.watchLocks(s.database)
-			s.after(txn.SlowPollInterval, func() {
+			s.after(drive.SlowPollInterval, func() {
 				if s.run != nil && !s.hasRow {
 					s.run.WaitsForLock()
 				}
@@ -148,7 +148,7 @@ func (s *session) reportWaitWhile(waits func() bool) {
 	if s.run == nil || !s.w.rowHints {
 		return
 	}
-	s.after(txn.SlowPollInterval, func() {
+	s.after(drive.SlowPollInterval, func() {
 		if waits() {
 			prepare.WithRowWaiters([]prepare.Call{s.call})
 			s.reportWaitWhile(waits)

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -188,7 +189,7 @@ func WithRowWaiters(reported []Call) []Call {
 	return all
 }
 
-// LockWait describes a call's wait for a lock to txn.Contention.
-func (c Call) LockWait() txn.LockWait {
-	return txn.LockWait{Drive: c.Tx.Drive, Branch: c.Branch, Ordered: c.Tx.inOneOrder}
+// LockWait describes a call's wait for a lock to drive.Contention.
+func (c Call) LockWait() drive.LockWait {
+	return drive.LockWait{Drive: c.Tx.Drive, Branch: c.Branch, Ordered: c.Tx.inOneOrder}
 }

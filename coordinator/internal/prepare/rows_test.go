@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/coordinator/internal/prepare"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -20,8 +21,8 @@ func (s *stepper) update(timeout time.Duration, keys ...string) *prepare.Transac
 		tx.Rows = append(tx.Rows, participants.Row{Key: key, MaxWait: maxRowWait})
 	}
 	s.Submit(tx, stage, nil, epoch)
-	var acts txn.Acts
-	tx.Drive, acts = txn.Policy{Contention: s.Contention}.Open(stage, true)
+	var acts drive.Acts
+	tx.Drive, acts = drive.Policy{Contention: s.Contention}.Open(stage, true)
 	s.Request(tx, acts.Calls, epoch)
 	return tx
 }
@@ -211,7 +212,7 @@ func TestQueueOfARowReturnsAfterAPause(t *testing.T) {
 
 func TestHeldBackPrepareKeepsItsPlaceOnlyAgainstParallelOnes(t *testing.T) {
 	s := newStepper(t, 256)
-	s.Contention = new(txn.Contention)
+	s.Contention = new(drive.Contention)
 	conflicting := s.update(time.Minute, "", "")
 	s.wantSent(0, conflicting, conflicting)
 	conflicting.Drive.OnVote(1, txn.VoteCommit, nil, txn.Reason{})
@@ -248,8 +249,8 @@ func TestResumedTransactionJoinsNoRow(t *testing.T) {
 	s := newStepper(t, 256)
 	head, stage := s.update(time.Minute, "x"), s.stage("a")
 	resumed := &prepare.Transaction{ID: stage.ID, Resumed: true, Rows: head.Rows}
-	var acts txn.Acts
-	resumed.Drive, acts = txn.Policy{}.Open(stage, true)
+	var acts drive.Acts
+	resumed.Drive, acts = drive.Policy{}.Open(stage, true)
 	s.Request(resumed, acts.Calls, epoch)
 	s.wantSent(0, resumed, head)
 }

@@ -5,7 +5,7 @@
 //
 //  1. Admission, which reserves room at all participants of its transaction, or refuses that.
 //  2. The batch queue, if the transaction may join a batch. It continues only if it has to run alone.
-//  3. The votes of the branches that its txn.Drive prepares first. The drive then requests the prepare.
+//  3. The votes of the branches that its drive.Drive prepares first. The drive then requests the prepare.
 //  4. The participant's fixed limit on calls, which also bounds the work that admission cannot hold back (R14).
 //  5. A pause for a dump, and an earlier drive's prepare of the same journaled branch.
 //  6. The queue of the row that it locks first, if that is known. Admission already counts it as a call.
@@ -17,17 +17,17 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/coordinator/internal/prepare/admission"
 	"github.com/decree-tx/decree/coordinator/internal/prepare/batching"
 	"github.com/decree-tx/decree/coordinator/internal/readhold"
-	"github.com/decree-tx/decree/fsm/txn"
 )
 
 // Scheduler schedules the prepares of one leader. It is not safe for concurrent use.
 type Scheduler struct {
 	// Participant returns the state from NewParticipant, after passing the current capacity to SetCapacity.
 	Participant func(name string) *Participant
-	Contention  *txn.Contention // which the drives follow
+	Contention  *drive.Contention // which the drives follow
 
 	admission admission.Controller
 	batches   batching.Queues

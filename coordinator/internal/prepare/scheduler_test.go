@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/coordinator/internal/prepare"
 	"github.com/decree-tx/decree/coordinator/internal/prepare/batching"
 	"github.com/decree-tx/decree/coordinator/internal/readhold"
@@ -42,11 +43,11 @@ func (s *stepper) stage(names ...string) txn.Stage {
 // submit requests the prepares even of a queued submission, as its staging would.
 func (s *stepper) submit(stage txn.Stage, resumed bool, batchAt ...string) *prepare.Transaction {
 	tx := &prepare.Transaction{ID: stage.ID, Resumed: resumed}
-	var acts txn.Acts
+	var acts drive.Acts
 	if s.Submit(tx, stage, batchAt, epoch); !tx.Queued() && s.Join(tx, epoch) {
-		tx.Drive, acts = txn.Policy{}.OpenMember(stage)
+		tx.Drive, acts = drive.Policy{}.OpenMember(stage)
 	} else {
-		tx.Drive, acts = txn.Policy{}.Open(stage, true)
+		tx.Drive, acts = drive.Policy{}.Open(stage, true)
 	}
 	s.Request(tx, acts.Calls, epoch)
 	return tx
@@ -197,13 +198,13 @@ func TestBatchTakesOverTheAdmissionOfItsMembers(t *testing.T) {
 		alone := s.want(prepare.Send, prepare.Send)
 		s.wantWaits(last, "next batch", "next batch")
 		s.wantUsed(1, 4)
-		if s.Contention = new(txn.Contention); first == "a" {
+		if s.Contention = new(drive.Contention); first == "a" {
 			alone[0].Tx.Drive.OnVote(1, txn.VoteCommit, nil, txn.Reason{})
 			s.Contention.OnConflict(0, alone[0].Tx.Drive, 2, time.Second)
 		}
 		s.commit(alone...)
 		b := s.want(prepare.StartBatch)[0].Batch
-		batch := &prepare.Transaction{Drive: txn.Policy{}.OpenBatch(txn.TxID{}, b.Databases)}
+		batch := &prepare.Transaction{Drive: drive.Policy{}.OpenBatch(txn.TxID{}, b.Databases)}
 		s.AddBatch(batch, b, epoch)
 		s.wantWaits(last, "", "")
 		if s.wantUsed(1, 2); !batch.Deadline.Equal(last.Deadline) || b.AfterPass([]participants.Pass{{}, {Failed: []int{2}}}, epoch) != batching.Repeat {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/coordinator/internal/prepare/admission"
 	"github.com/decree-tx/decree/coordinator/internal/prepare/batching"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -16,7 +17,7 @@ import (
 type Transaction struct {
 	Owner    any // for the caller
 	ID       txn.TxID
-	Drive    *txn.Drive // which the scheduler only reads; it may be nil until Submit has returned
+	Drive    *drive.Drive // which the scheduler only reads; it may be nil until Submit has returned
 	Deadline time.Time
 	Resumed  bool               // it may hold locks already, so it does not wait for admission
 	Rows     []participants.Row // for each branch of a submission, or nil

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/coordinator/internal/prepare"
 	"github.com/decree-tx/decree/coordinator/internal/prepare/batching"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -28,7 +29,7 @@ type world struct {
 	load
 	mechanisms
 	s           prepare.Scheduler
-	contention  txn.Contention
+	contention  drive.Contention
 	databases   map[string]*database
 	noise       *rand.Rand
 	events      events
@@ -36,7 +37,7 @@ type world struct {
 	serial      int
 	wakeAt      time.Time
 	outcomes    outcomes
-	live        map[*txn.Drive]*run
+	live        map[*drive.Drive]*run
 	batched     int
 	suspensions int
 	watched     []int // the load ends early when one of these tenants has a failure
@@ -55,7 +56,7 @@ type run struct {
 func newWorld(l load, m mechanisms) *world {
 	w := &world{
 		load: l, mechanisms: m, databases: map[string]*database{}, noise: rand.New(rand.NewPCG(l.seed, 1)),
-		outcomes: make(outcomes, len(l.tenants)), live: map[*txn.Drive]*run{},
+		outcomes: make(outcomes, len(l.tenants)), live: map[*drive.Drive]*run{},
 	}
 	w.s.Contention, w.s.Participant = &w.contention, func(name string) *prepare.Participant { return w.databases[name].Participant }
 	for _, name := range databaseNames {
@@ -190,8 +191,8 @@ func (w *world) submit(r *request, answer func(served bool)) {
 func (w *world) open(x *run) {
 	w.contention.Advance(w.clusterTime())
 	delete(w.live, x.Drive)
-	var acts txn.Acts
-	if policy := (txn.Policy{Contention: &w.contention}); !x.Queued() && w.s.Join(&x.Transaction, w.now()) {
+	var acts drive.Acts
+	if policy := (drive.Policy{Contention: &w.contention}); !x.Queued() && w.s.Join(&x.Transaction, w.now()) {
 		x.Drive, acts = policy.OpenMember(x.stage)
 	} else {
 		x.Drive, acts = policy.Open(x.stage, !x.Queued())
@@ -221,7 +222,7 @@ func (w *world) carryOut(a prepare.Act) {
 		w.suspensions++
 	case prepare.StartBatch:
 		x := w.newRun()
-		x.Drive = txn.Policy{}.OpenBatch(x.ID, a.Batch.Databases)
+		x.Drive = drive.Policy{}.OpenBatch(x.ID, a.Batch.Databases)
 		w.s.AddBatch(&x.Transaction, a.Batch, w.now())
 		w.pass(x, a.Batch)
 	}
@@ -303,14 +304,14 @@ func (w *world) watchLocks(d *database) {
 		return
 	}
 	d.polling = true
-	w.after(3*txn.PollInterval, func() {
+	w.after(3*drive.PollInterval, func() {
 		var reported []prepare.Call
 		for _, s := range d.row.sessions {
 			if s.run != nil && !s.hasRow {
 				reported = append(reported, s.call)
 			}
 		}
-		var waits []txn.LockWait
+		var waits []drive.LockWait
 		for _, c := range prepare.WithRowWaiters(reported) {
 			waits = append(waits, c.LockWait())
 		}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -231,7 +232,7 @@ func TestSuspensionGrowsOnlyWhileItIsFaster(t *testing.T) {
 			if q.now = running[0].aloneAt.Add(15 * ms); hotRow {
 				q.now = b.queue.cost.committedAt.Add(time.Duration(ran+1) * 25 * ms)
 			}
-			running[0].WaitedForLock = q.now.Sub(running[0].aloneAt) >= txn.SlowPollInterval
+			running[0].WaitedForLock = q.now.Sub(running[0].aloneAt) >= drive.SlowPollInterval
 			running[0].End(true, q.now)
 			q.next()
 			ran, most = ran+1, max(most, len(running))

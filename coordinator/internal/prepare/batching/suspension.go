@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drive"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -210,7 +211,7 @@ func (s *suspension) waitedOutside(commit time.Duration, now time.Time) bool {
 // warmingUp reports whether a member was probably slow only because it was among the first. If it had waited that long
 // for a lock, its database would have reported that. Quick statements are excluded, because batches suit them anyway.
 func (q *queue) warmingUp(m *Member, took time.Duration) bool {
-	return m.aloneAt.Sub(q.suspension.busySince) < warmUp && took >= txn.SlowPollInterval && !m.WaitedForLock && !q.cost.quick()
+	return m.aloneAt.Sub(q.suspension.busySince) < warmUp && took >= drive.SlowPollInterval && !m.WaitedForLock && !q.cost.quick()
 }
 
 // nextPause grows slowly if slow statements have not waited for a lock. The lead may then have been lost on opening
