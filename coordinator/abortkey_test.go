@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -19,7 +20,7 @@ var lockedRow = participanttest.Answer{Vote: participants.Conflict("a row is loc
 // abortKey aborts a key without an owner, which must succeed.
 func (r *rig) abortKey(key string) Result {
 	r.t.Helper()
-	res, err := r.c.AbortKey(background, txn.Owner{}, key, "gave up", WaitDelivery)
+	res, err := r.c.AbortKey(context.Background(), txn.Owner{}, key, "gave up", WaitDelivery)
 	r.mustDecide(res, err, txn.Abort)
 	return res
 }
@@ -27,7 +28,7 @@ func (r *rig) abortKey(key string) Result {
 // inquireKey checks the outcome of a key without an owner.
 func (r *rig) inquireKey(key string, want txn.Decision) Result {
 	r.t.Helper()
-	res, err := r.c.InquireKey(background, txn.Owner{}, key)
+	res, err := r.c.InquireKey(context.Background(), txn.Owner{}, key)
 	r.mustDecide(res, err, want)
 	return res
 }
@@ -35,17 +36,14 @@ func (r *rig) inquireKey(key string, want txn.Decision) Result {
 // submitBlocked submits a keyed request, and returns it with the txid of its first run once a lock conflict
 // at b has aborted that run. The request is then waiting to start its next run, which would commit.
 func (r *rig) submitBlocked(key string) (*submission, txn.TxID) {
-	r.fakes["b"].Script(prepareOp, participanttest.AnyTx, lockedRow)
-	w := r.submit(background, keyedTransfer(key, "a", "b"))
+	r.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, lockedRow)
+	w := r.submit(context.Background(), keyedTransfer(key, "a", "b"))
 	for paused := false; !paused; {
 		time.Sleep(100 * time.Microsecond)
 		synctest.Wait()
-		k := r.c.requests.find(txn.Owner{}, key)[0]
-		k.mu.Lock()
-		paused = k.pause != nil
-		k.mu.Unlock()
+		paused = r.c.BetweenRuns(txn.Owner{}, key)
 	}
-	r.fakes["b"].Unscript(prepareOp, participanttest.AnyTx)
+	r.fakes["b"].Unscript(participanttest.Prepare, participanttest.AnyTx)
 	run, _ := r.log.LastRun(txn.Owner{}, key)
 	return w, run.ID
 }
@@ -54,7 +52,7 @@ func (r *rig) wantNoCommit() {
 	r.t.Helper()
 	time.Sleep(time.Minute)
 	for name, f := range r.fakes {
-		if n := f.Count(commitOp, participanttest.AnyTx); n != 0 {
+		if n := f.Count(participanttest.Commit, participanttest.AnyTx); n != 0 {
 			r.t.Errorf("%s received %d commits", name, n)
 		}
 	}
@@ -72,7 +70,7 @@ func TestAbortedKeyRejectsEveryLaterRequest(t *testing.T) {
 					t.Errorf("%s: got %+v, want a replayed permanent abort", key, res)
 				}
 			}
-			if _, err := r.c.Open(background, Opening{Key: key, Secret: "0123456789abcdef"}); !errors.Is(err, ErrAborted) {
+			if _, err := r.c.Open(context.Background(), Opening{Key: key, Secret: "0123456789abcdef"}); !errors.Is(err, ErrAborted) {
 				t.Errorf("%s: Open returned %v", key, err)
 			}
 		}
@@ -86,7 +84,7 @@ func TestAbortedKeyRejectsEveryLaterRequest(t *testing.T) {
 func TestCommittedKeyCannotBeAborted(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		committed := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
-		if _, err := r.c.AbortKey(background, txn.Owner{}, "o1", "", WaitDelivery); !errors.Is(err, ErrCommitted) {
+		if _, err := r.c.AbortKey(context.Background(), txn.Owner{}, "o1", "", WaitDelivery); !errors.Is(err, ErrCommitted) {
 			t.Errorf("AbortKey returned %v", err)
 		}
 		if res := r.inquireKey("o1", txn.Commit); res.Transaction.ID != committed.Transaction.ID || !res.Delivered {
@@ -101,8 +99,8 @@ func TestInquiryLeavesARequestInProgressAlone(t *testing.T) {
 		r.inquireKey("o1", txn.Undecided)
 		r.mustEnd(w, txn.Commit)
 
-		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: yesWith("1"), Delay: time.Second})
-		w = r.submit(background, keyedTransfer("o2", "a", "b"))
+		r.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: yesWith("1"), Delay: time.Second})
+		w = r.submit(context.Background(), keyedTransfer("o2", "a", "b"))
 		r.inquireKey("o2", txn.Undecided)
 		r.mustEnd(w, txn.Commit)
 	})
@@ -120,7 +118,7 @@ func TestAbortByKeyStopsReruns(t *testing.T) {
 func TestAbortOfAFailedRunStopsReruns(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		w, failed := r.submitBlocked("o1")
-		res, err := r.c.Abort(background, failed, "gave up", WaitDelivery)
+		res, err := r.c.Abort(context.Background(), failed, "gave up", WaitDelivery)
 		r.mustDecide(res, err, txn.Abort)
 		r.mustEnd(w, txn.Abort)
 		r.depose() // A follower would send the request to the next leader.
@@ -132,10 +130,10 @@ func TestAbortOfAFailedRunStopsReruns(t *testing.T) {
 
 func TestAbortOfAFailedRunLeavesAnIdleKeyAvailable(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, lockedRow)
+		r.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, lockedRow)
 		failed := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)
-		r.fakes["b"].Unscript(prepareOp, participanttest.AnyTx)
-		res, err := r.c.Abort(background, failed.Transaction.ID, "", WaitDelivery)
+		r.fakes["b"].Unscript(participanttest.Prepare, participanttest.AnyTx)
+		res, err := r.c.Abort(context.Background(), failed.Transaction.ID, "", WaitDelivery)
 		r.mustDecide(res, err, txn.Abort)
 		r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
 	})
@@ -144,17 +142,17 @@ func TestAbortOfAFailedRunLeavesAnIdleKeyAvailable(t *testing.T) {
 func TestAbortByKeyEndsAnInteractiveAttempt(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		opening := Opening{Key: "o1", Secret: "0123456789abcdef"}
-		opened, err := r.c.Open(background, opening)
+		opened, err := r.c.Open(context.Background(), opening)
 		r.mustDecide(opened, err, txn.Undecided)
-		if _, err := r.c.Enlist(background, opened.Transaction.ID, txn.NewBranch("a", nil)); err != nil {
+		if _, err := r.c.Enlist(context.Background(), opened.Transaction.ID, txn.NewBranch("a", nil)); err != nil {
 			t.Fatal(err)
 		}
 		r.inquireKey("o1", txn.Undecided)
 		r.abortKey("o1")
-		if _, err := r.c.Commit(background, opened.Transaction.ID, nil, WaitDelivery); !errors.Is(err, ErrAborted) {
+		if _, err := r.c.Commit(context.Background(), opened.Transaction.ID, nil, WaitDelivery); !errors.Is(err, ErrAborted) {
 			t.Errorf("Commit returned %v", err)
 		}
-		if _, err := r.c.Open(background, opening); !errors.Is(err, ErrAborted) {
+		if _, err := r.c.Open(context.Background(), opening); !errors.Is(err, ErrAborted) {
 			t.Errorf("Open returned %v", err)
 		}
 		r.wantNoCommit()
@@ -168,9 +166,9 @@ func TestAbortByKeyAgreesWithTheParticipants(t *testing.T) {
 		for i := range 30 {
 			key := fmt.Sprint("o", i)
 			submitted := make(chan *submission, 1)
-			time.AfterFunc(2*time.Millisecond, func() { submitted <- r.submit(background, keyedTransfer(key, "a", "b")) })
+			time.AfterFunc(2*time.Millisecond, func() { submitted <- r.submit(context.Background(), keyedTransfer(key, "a", "b")) })
 			time.Sleep(time.Duration(i) * 250 * time.Microsecond)
-			res, err := r.c.AbortKey(background, txn.Owner{}, key, "", WaitDelivery)
+			res, err := r.c.AbortKey(context.Background(), txn.Owner{}, key, "", WaitDelivery)
 			if errors.Is(err, ErrCommitted) {
 				commits++
 				r.mustEnd(<-submitted, txn.Commit)
@@ -181,7 +179,7 @@ func TestAbortByKeyAgreesWithTheParticipants(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Minute)
-		if n := r.fakes["a"].Count(commitOp, participanttest.AnyTx); n != commits || commits == 0 || aborts == 0 {
+		if n := r.fakes["a"].Count(participanttest.Commit, participanttest.AnyTx); n != commits || commits == 0 || aborts == 0 {
 			t.Errorf("the participant received %d commits; clients received %d commits and %d aborts", n, commits, aborts)
 		}
 	})
@@ -189,7 +187,7 @@ func TestAbortByKeyAgreesWithTheParticipants(t *testing.T) {
 
 func TestAbortedKeyReportsWhatEarlierRunsOwe(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
+		r.fakes["a"].Script(participanttest.Abort, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
 		w, _ := r.submitBlocked("o1")
 		results := []Result{r.abortKey("o1"), r.inquireKey("o1", txn.Abort), r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)}
 		r.mustEnd(w, txn.Abort)
@@ -199,7 +197,7 @@ func TestAbortedKeyReportsWhatEarlierRunsOwe(t *testing.T) {
 				t.Errorf("got %+v, want the rollback at a to be owed", res)
 			}
 		}
-		r.fakes["a"].Unscript(abortOp, participanttest.AnyTx)
+		r.fakes["a"].Unscript(participanttest.Abort, participanttest.AnyTx)
 		time.Sleep(10 * time.Minute)
 		if res := r.inquireKey("o1", txn.Abort); !res.Delivered {
 			t.Errorf("got %+v after the participant recovered", res)
@@ -209,8 +207,8 @@ func TestAbortedKeyReportsWhatEarlierRunsOwe(t *testing.T) {
 
 func TestAbortedKeyReportsDamageOfAnEarlierRun(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicCommit}})
-		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, lockedRow)
+		r.fakes["a"].Script(participanttest.Abort, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicCommit}})
+		r.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, lockedRow)
 		damaged := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort).Transaction
 		for _, res := range []Result{r.abortKey("o1"), r.inquireKey("o1", txn.Abort), r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)} {
 			if res.Transaction.ID != damaged.ID || res.Transaction.Damage() != txn.HeuristicCommit {
@@ -223,7 +221,7 @@ func TestAbortedKeyReportsDamageOfAnEarlierRun(t *testing.T) {
 func TestAbortByKeyAffectsOneOwner(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		ann, bob := txn.OwnerOf("client/ann"), txn.OwnerOf("client/bob")
-		asAnn := As(background, Caller{Owner: ann})
+		asAnn := As(context.Background(), Caller{Owner: ann})
 		res, err := r.c.AbortKey(asAnn, ann, "o1", "", WaitDelivery)
 		r.mustDecide(res, err, txn.Abort)
 		s := keyedTransfer("o1", "a")
@@ -260,8 +258,8 @@ func TestKeyIsNotReportedAbortedWithoutEvidence(t *testing.T) {
 				r.log.mu.Lock()
 				tt.change(r.log)
 				r.log.mu.Unlock()
-				_, abortErr := r.c.AbortKey(background, txn.Owner{}, "o1", "", WaitDelivery)
-				_, inquireErr := r.c.InquireKey(background, txn.Owner{}, "o1")
+				_, abortErr := r.c.AbortKey(context.Background(), txn.Owner{}, "o1", "", WaitDelivery)
+				_, inquireErr := r.c.InquireKey(context.Background(), txn.Owner{}, "o1")
 				if !errors.Is(abortErr, tt.want) || !errors.Is(inquireErr, tt.want) {
 					t.Errorf("got %v and %v, want %v", abortErr, inquireErr, tt.want)
 				}

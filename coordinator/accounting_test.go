@@ -20,18 +20,15 @@ func (r *rig) wantNoLeaks() {
 	r.t.Helper()
 	synctest.Wait()
 	r.wantNothingAdmitted()
-	t := r.c.current()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(t.live) != 0 || t.bytes != 0 || t.commands.inFlight != 0 || len(t.receipts.since) != 0 || len(t.stopped.waiting) != 0 {
-		r.t.Errorf("the term still counts %d transactions, %d bytes, %d commands, %d receipts, %d stopped",
-			len(t.live), t.bytes, t.commands.inFlight, len(t.receipts.since), len(t.stopped.waiting))
+	for _, leak := range r.c.Leaks() {
+		r.t.Error(leak)
 	}
-	for name, q := range t.queues {
-		if q.unfinished.Len() != 0 || q.preparing() != 0 || q.deliveries.Stats().Calls+q.deliveries.Stats().Waiting != 0 {
-			r.t.Errorf("the queue of %s holds %d transactions, %d prepares, deliveries %+v", name, q.unfinished.Len(), q.preparing(), q.deliveries.Stats())
-		}
-	}
+}
+
+// driven counts the transactions that the term drives.
+func driven(r *rig) int {
+	synctest.Wait()
+	return r.c.Driven()
 }
 
 // The abort of an unknown txid is applied before its staging, and no prepare has been sent. The submission
@@ -44,12 +41,12 @@ func TestTombstoneBeforeStagingEndsTheSubmission(t *testing.T) {
 		aborted := make(chan struct{})
 		go func() {
 			defer close(aborted)
-			if _, err := r.c.Abort(background, id, "", WaitDelivery); err != nil {
+			if _, err := r.c.Abort(context.Background(), id, "", WaitDelivery); err != nil {
 				t.Errorf("abort: %v", err)
 			}
 		}()
 		synctest.Wait()
-		w := r.submit(background, transfer(id, "a", "b"))
+		w := r.submit(context.Background(), transfer(id, "a", "b"))
 		time.Sleep(time.Minute)
 		if !w.answered() {
 			t.Fatal("the submission is not answered")
@@ -75,7 +72,7 @@ func TestRejectedBeginProposesNoDecision(t *testing.T) {
 			}
 			return fault{lost: true, err: txn.ErrExpired}
 		})
-		if _, err := r.c.Begin(background, r.id(), time.Minute); !errors.Is(err, txn.ErrExpired) {
+		if _, err := r.c.Begin(context.Background(), r.id(), time.Minute); !errors.Is(err, txn.ErrExpired) {
 			t.Fatalf("got %v", err)
 		}
 		time.Sleep(time.Minute)
@@ -98,11 +95,11 @@ func TestBeginCanBeRetriedAfterAnUnknownOutcome(t *testing.T) {
 			}
 			return fault{}
 		})
-		if _, err := r.c.Begin(background, id, time.Minute); !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := r.c.Begin(context.Background(), id, time.Minute); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
 		}
 		time.Sleep(time.Second)
-		if tx, err := r.c.Begin(background, id, time.Minute); err != nil || tx.State != txn.Active {
+		if tx, err := r.c.Begin(context.Background(), id, time.Minute); err != nil || tx.State != txn.Active {
 			t.Errorf("second Begin: %v, %v", tx, err)
 		}
 	})
@@ -118,7 +115,7 @@ func TestRejectedDecisionIsRetriedWithBackoff(t *testing.T) {
 			}
 			return fault{}
 		})
-		if _, err := r.run(background, transfer(r.id(), "a", "b")); !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := r.run(context.Background(), transfer(r.id(), "a", "b")); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
 		}
 		time.Sleep(10 * time.Minute)
@@ -138,7 +135,7 @@ func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		release := make(chan struct{})
-		r.fakes["b"].Script(commitOp, id, participanttest.Answer{Hold: release})
+		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Hold: release})
 		acknowledgements := 0
 		r.log.injectFaults(func(c txn.Command) fault {
 			if _, ok := c.(txn.Acknowledge); !ok {
@@ -158,7 +155,8 @@ func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 		// The receipt from a is proposed alone after ReceiptDelay. The one from b arrives during its
 		// replication.
 		poll.Until(t, "the first receipt to leave the queue", func() bool {
-			return !r.inspectTerm(func(t *term) bool { return len(t.receipts.since) > 0 })
+			synctest.Wait()
+			return r.c.QueuedReceipts() == 0
 		})
 		close(release)
 		time.Sleep(time.Minute)
@@ -178,21 +176,12 @@ func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 	})
 }
 
-// inspectTerm calls check with the term locked.
-func (r *rig) inspectTerm(check func(*term) bool) bool {
-	synctest.Wait()
-	t := r.c.current()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return check(t)
-}
-
 // The payload of an enlisted branch counts against the limit as soon as it is proposed (R14).
 func TestEnlistedPayloadsAreBounded(t *testing.T) {
 	run(t, Config{MaxUndecidedBytes: 1000}, func(r *rig) {
 		one, two := r.id(), r.id()
 		for _, id := range []txn.TxID{one, two} {
-			if _, err := r.c.Begin(background, id, time.Minute); err != nil {
+			if _, err := r.c.Begin(context.Background(), id, time.Minute); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -200,24 +189,24 @@ func TestEnlistedPayloadsAreBounded(t *testing.T) {
 		r.log.latency = time.Second
 		done := make(chan error, 1)
 		go func() {
-			_, err := r.c.Enlist(background, one, txn.NewBranch("a", big))
+			_, err := r.c.Enlist(context.Background(), one, txn.NewBranch("a", big))
 			done <- err
 		}()
 		synctest.Wait()
 		var busy *BusyError
-		if _, err := r.c.Enlist(background, two, txn.NewBranch("a", big)); !errors.As(err, &busy) {
+		if _, err := r.c.Enlist(context.Background(), two, txn.NewBranch("a", big)); !errors.As(err, &busy) {
 			t.Errorf("while the other is being replicated: %v", err)
 		}
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.c.Enlist(background, two, txn.NewBranch("a", big)); !errors.As(err, &busy) {
+		if _, err := r.c.Enlist(context.Background(), two, txn.NewBranch("a", big)); !errors.As(err, &busy) {
 			t.Errorf("while the other is undecided: %v", err)
 		}
-		if _, err := r.c.Abort(background, one, "", WaitDelivery); err != nil {
+		if _, err := r.c.Abort(context.Background(), one, "", WaitDelivery); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.c.Enlist(background, two, txn.NewBranch("a", big)); err != nil {
+		if _, err := r.c.Enlist(context.Background(), two, txn.NewBranch("a", big)); err != nil {
 			t.Errorf("after the other has ended: %v", err)
 		}
 		time.Sleep(2 * time.Minute) // two times out
@@ -234,13 +223,13 @@ func TestRefusedStagingIsAbortedWithoutPayloads(t *testing.T) {
 			case txn.Stage:
 				return fault{lost: true, err: ErrTooLarge}
 			case txn.Decide:
-				if payloadBytes(c.Branches) > 0 {
+				if PayloadBytes(c.Branches) > 0 {
 					t.Error("the abort carries payloads")
 				}
 			}
 			return fault{}
 		})
-		if _, err := r.run(background, transfer(id, "a", "b")); !errors.Is(err, ErrTooLarge) {
+		if _, err := r.run(context.Background(), transfer(id, "a", "b")); !errors.Is(err, ErrTooLarge) {
 			t.Fatalf("got %v", err)
 		}
 		time.Sleep(time.Minute)
@@ -255,21 +244,21 @@ func TestRefusedStagingIsAbortedWithoutPayloads(t *testing.T) {
 func TestEnlistFailsAfterTheTermEnds(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		if _, err := r.c.Begin(background, id, time.Minute); err != nil {
+		if _, err := r.c.Begin(context.Background(), id, time.Minute); err != nil {
 			t.Fatal(err)
 		}
-		old := r.c.current()
-		d, _, err := old.findFor(t.Context(), id)
+		old := r.c.Term()
+		enlist, err := old.EnlistIn(t.Context(), id)
 		if err != nil {
 			t.Fatal(err)
 		}
 		r.depose()
-		queues := len(old.queues)
+		queues := old.Queues()
 		r.register("d", 1)
-		if _, err := d.enlist(background, txn.NewBranch("d", nil)); !errors.Is(err, ErrNotLeader) {
+		if _, err := enlist(context.Background(), txn.NewBranch("d", nil)); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("enlist: %v", err)
 		}
-		if len(old.queues) != queues {
+		if old.Queues() != queues {
 			t.Error("the ended term has another queue")
 		}
 		r.log.mu.Lock()
@@ -293,10 +282,10 @@ func TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover(t *testing.T) {
 
 		r.log.latency = time.Second
 		id, release := r.id(), make(chan struct{})
-		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Hold: release})
-		submitted := r.submit(background, transfer(id, "a", "b"))
+		r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Hold: release})
+		submitted := r.submit(context.Background(), transfer(id, "a", "b"))
 		synctest.Wait()
-		r.wantCalls("a", id, prepareOp)
+		r.wantCalls("a", id, participanttest.Prepare)
 		r.fakes["b"].Mute(true) // it can no longer list its prepared branches
 		close(release)
 		synctest.Wait()
@@ -312,20 +301,36 @@ func TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover(t *testing.T) {
 func TestCommandsOfCanceledCallersAreBounded(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Hour
-		canceled, cancel := context.WithCancel(background)
+		canceled, cancel := context.WithCancel(context.Background())
 		cancel()
-		term := r.c.current()
+		term := r.c.Term()
 		id := r.id()
-		for i := range maxCallerCommands {
-			if _, err := term.propose(canceled, txn.Presume{ID: id}); !errors.Is(err, ErrOutcomeUnknown) {
+		for i := range MaxCallerCommands {
+			if _, err := term.ProposeCommand(canceled, txn.Presume{ID: id}); !errors.Is(err, ErrOutcomeUnknown) {
 				t.Fatalf("command %d: %v", i+1, err)
 			}
 		}
 		var busy *BusyError
-		if _, err := term.propose(canceled, txn.Presume{ID: id}); !errors.As(err, &busy) {
+		if _, err := term.ProposeCommand(canceled, txn.Presume{ID: id}); !errors.As(err, &busy) {
 			t.Errorf("past the bound: %v", err)
 		}
 		time.Sleep(3 * time.Hour)
 		r.wantNoLeaks()
+	})
+}
+
+// A call that starts after its term has ended would keep a resource open forever (R3).
+func TestNoCallEntersATermThatHasEnded(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		time.Sleep(time.Second) // the first scan has opened the drivers
+		old := r.c.Term()
+		r.depose()
+		if err := old.Enter(context.Background()); !errors.Is(err, ErrNotLeader) {
+			t.Errorf("a call after the term: %v", err)
+		}
+		if err := old.CallDriver(context.Background(), "a"); !errors.Is(err, ErrHandleClosed) {
+			t.Errorf("a call through the handle of an ended term: %v", err)
+		}
+		r.lead()
 	})
 }

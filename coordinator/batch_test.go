@@ -75,7 +75,7 @@ func (r *rig) submitTogether(payloads ...string) (ids []txn.TxID, calls []*submi
 	for _, payload := range append([]string{"first"}, payloads...) {
 		s := transfer(r.id(), "b", "a")
 		s.Branches[0] = txn.NewBranch("b", []byte(payload))
-		ids, calls = append(ids, s.ID), append(calls, r.submit(background, s))
+		ids, calls = append(ids, s.ID), append(calls, r.submit(context.Background(), s))
 		synctest.Wait()
 	}
 	return ids[1:], calls[1:]
@@ -84,7 +84,7 @@ func (r *rig) submitTogether(payloads ...string) (ids []txn.TxID, calls []*submi
 // preparedBatch waits until the batch of submitTogether is prepared but has not voted, and returns its txid.
 func (r *rig) preparedBatch() txn.TxID {
 	time.Sleep(batchStep * 3 / 2)
-	prepared, _ := r.fakes["a"].Recover(background, r.log.ClusterID())
+	prepared, _ := r.fakes["a"].Recover(context.Background(), r.log.ClusterID())
 	if len(prepared) != 1 || !prepared[0].TxID.IsBatch() {
 		r.t.Fatalf("got prepared branches %v, want one batch", prepared)
 	}
@@ -107,7 +107,7 @@ func (r *rig) wantBatched(calls []*submission, want ...bool) {
 func (r *rig) wantNothingLeft() {
 	r.t.Helper()
 	time.Sleep(time.Second)
-	if driven, held := r.driven(), r.fakes["a"].Held()+r.fakes["b"].Held(); driven+held > 0 {
+	if driven, held := driven(r), r.fakes["a"].Held()+r.fakes["b"].Held(); driven+held > 0 {
 		r.t.Errorf("%d drives and %d prepared branches are left", driven, held)
 	}
 	r.wantNothingAdmitted()
@@ -134,7 +134,7 @@ func TestBatchNeedsOnePlaceForAllMembers(t *testing.T) {
 func TestSubmissionWithAMessageJoinsABatch(t *testing.T) {
 	runWithBatches(t, Config{}, func(r *rig) {
 		_, calls := r.submitTogether("ok")
-		withMessage := r.submit(background, transfer(r.id(), "b", "a", "mail"))
+		withMessage := r.submit(context.Background(), transfer(r.id(), "b", "a", "mail"))
 		r.mustEnd(withMessage, txn.Commit)
 		r.wantBatched(calls, true) // A batch needs two members.
 	})
@@ -172,7 +172,7 @@ func TestPassesVisitDatabasesInOrderAfterALockTimeout(t *testing.T) {
 		for range 2 {
 			s := transfer(r.id(), "b", "a")
 			s.Branches = []txn.Branch{txn.NewBranch("b", []byte("ok")), txn.NewBranch("a", []byte("locked"))}
-			calls = append(calls, r.submit(background, s))
+			calls = append(calls, r.submit(context.Background(), s))
 		}
 		began := time.Now()
 		// The steps are a parallel pass, a pass at a alone, a pass at each, and the prepare.
@@ -215,7 +215,7 @@ func TestLargeOrImpatientSubmissionJoinsNoBatch(t *testing.T) {
 		_, calls := r.submitTogether("ok", "ok", strings.Repeat("x", 129<<10))
 		impatient := transfer(r.id(), "b", "a")
 		impatient.Timeout = 399 * time.Millisecond
-		r.wantBatched(append(calls, r.submit(background, impatient)), true, true, false, false)
+		r.wantBatched(append(calls, r.submit(context.Background(), impatient)), true, true, false, false)
 	})
 }
 
@@ -225,7 +225,7 @@ func TestBatchCommitsOnlyIfItsPrepareSucceeds(t *testing.T) {
 			_, calls := r.submitTogether("ok", "ok")
 			time.Sleep(batchStep / 2)
 			slow := make(chan struct{})
-			r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: slow, Err: failure})
+			r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: slow, Err: failure})
 			time.Sleep(time.Second) // The deadline for passes does not apply to the prepare.
 			close(slow)
 			r.wantBatched(calls, failure == nil, failure == nil)
@@ -237,7 +237,7 @@ func TestAbortOfAMemberAbortsOnlyItsPreparedBatch(t *testing.T) {
 	runWithBatches(t, Config{}, func(r *rig) {
 		ids, calls := r.submitTogether("ok", "ok", "ok")
 		batch := r.preparedBatch()
-		result, err := r.c.Abort(background, ids[0], "cancelled", WaitDecision)
+		result, err := r.c.Abort(context.Background(), ids[0], "cancelled", WaitDecision)
 		r.mustDecide(result, err, txn.Abort)
 		if r.wantBatched(calls[1:], false, false); r.stored(batch).State != txn.Aborted {
 			t.Errorf("the batch is %s", r.stored(batch).State)
@@ -284,12 +284,12 @@ func TestMemberIsResolvedOnlyAfterItsBatch(t *testing.T) {
 		if r.mustEnd(calls[0], txn.Commit); !slices.Equal(calls[0].result.Owed, []string{"a"}) {
 			t.Fatalf("the member is owed at %v, want a", calls[0].result.Owed)
 		}
-		if _, err := r.c.Resolve(background, txn.Resolve{ID: ids[0], Branch: 2, As: txn.Commit}); !errors.Is(err, ErrBatchFirst) || !strings.Contains(err.Error(), batch.String()) {
+		if _, err := r.c.Resolve(context.Background(), txn.Resolve{ID: ids[0], Branch: 2, As: txn.Commit}); !errors.Is(err, ErrBatchFirst) || !strings.Contains(err.Error(), batch.String()) {
 			t.Fatalf("got %v, want a refusal that names the batch", err)
 		}
-		skipped, err := r.c.ResolveDeliveries(background, []BranchID{{ID: ids[0], Branch: 2}, {ID: ids[1], Branch: 2}, {ID: batch, Branch: 1}}, txn.Commit)
-		if err = errors.Join(append(skipped, err)...); err != nil || r.driven() > 0 {
-			t.Fatalf("resolving all together: %v, and %d drives are left", err, r.driven())
+		skipped, err := r.c.ResolveDeliveries(context.Background(), []BranchID{{ID: ids[0], Branch: 2}, {ID: ids[1], Branch: 2}, {ID: batch, Branch: 1}}, txn.Commit)
+		if err = errors.Join(append(skipped, err)...); err != nil || unfinished(r) > 0 {
+			t.Fatalf("resolving all together: %v, and %d branches are left", err, unfinished(r))
 		}
 	})
 }
@@ -305,14 +305,14 @@ func TestOperatorDecidesBatchesFirstAfterARestore(t *testing.T) {
 		r.log.cluster.Restored = txn.Restored{Epoch: 2, Until: r.log.Now()}
 		r.log.mu.Unlock()
 		r.lead()
-		if list, _, _, err := r.c.Unresolved(background); err != nil || len(list) != 2 || list[0].ID != batch {
+		if list, _, _, err := r.c.Unresolved(context.Background()); err != nil || len(list) != 2 || list[0].ID != batch {
 			t.Fatalf("got %v and %v, want the batch first", list, err)
 		}
 		for i, step := range []struct {
 			id   txn.TxID
 			want error
 		}{{ids[0], ErrBatchFirst}, {other, nil}, {batch, nil}, {ids[0], nil}} {
-			if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: step.id, Decision: txn.Abort}}, false); !errors.Is(err, step.want) {
+			if _, err := r.c.Arbitrate(context.Background(), []txn.Command{txn.Arbitrate{ID: step.id, Decision: txn.Abort}}, false); !errors.Is(err, step.want) {
 				t.Fatalf("decision %d: got %v, want %v", i, err, step.want)
 			}
 		}
@@ -323,10 +323,7 @@ func TestOperatorDecidesBatchesFirstAfterARestore(t *testing.T) {
 func TestFinishedBatchStopsItsTimer(t *testing.T) {
 	runWithBatches(t, Config{}, func(r *rig) {
 		_, calls := r.submitTogether("ok", "ok")
-		id, term := r.preparedBatch(), r.c.current()
-		term.mu.Lock()
-		timer := term.live[id].batch.lateTimer
-		term.mu.Unlock()
+		timer := r.c.LateTimer(r.preparedBatch())
 		if r.mustEnd(calls[0], txn.Commit); timer.Stop() {
 			t.Error("the timer was still running")
 		}

@@ -24,7 +24,7 @@ func TestBatchCommitsRightAfterARestore(t *testing.T) {
 		var calls []*submission
 		for _, name := range []string{"first", "second", "third"} {
 			id := txn.KeyedID(txn.Owner{}, name, r.log.Now().Add(2*time.Minute))
-			calls = append(calls, r.submit(background, transfer(id, "b", "a")))
+			calls = append(calls, r.submit(context.Background(), transfer(id, "b", "a")))
 			synctest.Wait()
 		}
 		r.wantBatched(calls, false, true, true)
@@ -40,17 +40,17 @@ func TestMemberIsNotDecidedBeforeItsBatchIsDelivered(t *testing.T) {
 		r.restore(empty)
 		decide := func(id txn.TxID, d txn.Decision, want error) {
 			t.Helper()
-			if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: id, Decision: d}}, false); !errors.Is(err, want) {
+			if _, err := r.c.Arbitrate(context.Background(), []txn.Command{txn.Arbitrate{ID: id, Decision: d}}, false); !errors.Is(err, want) {
 				r.t.Fatalf("%s of %s: got %v, want %v", d, id, err, want)
 			}
 		}
 		for _, f := range r.fakes {
-			f.Script(commitOp, batch, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
+			f.Script(participanttest.Commit, batch, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
 		}
 		decide(batch, txn.Commit, nil)
 		decide(ids[0], txn.Abort, ErrBatchFirst)
 		for _, f := range r.fakes {
-			f.Unscript(commitOp, batch)
+			f.Unscript(participanttest.Commit, batch)
 		}
 		decide(batch, txn.Commit, nil)
 		decide(ids[0], txn.Commit, nil)
@@ -142,7 +142,7 @@ func TestMissingMembersAreRepairedThroughTheirBatch(t *testing.T) {
 	} {
 		withCommittedBatch(t, c.receipt, c.resolved, func(r *rig, members []*txn.Transaction) {
 			db := c.db
-			lost, err := r.c.current().queueFor("a").completeBatches(context.WithValue(background, failedOverKey{}, &db), members)
+			lost, err := r.c.Term().CompleteBatches(context.WithValue(context.Background(), failedOverKey{}, &db), "a", members)
 			if len(lost) != c.lost || db.commits != c.commits || (err != nil) != c.fails {
 				r.t.Errorf("%s: got %d lost members, %d commits and the error %v", name, len(lost), db.commits, err)
 			}
@@ -156,14 +156,14 @@ func TestMissingCommitOutsideABatchNeedsNoFurtherCheck(t *testing.T) {
 		expired := *alone
 		expired.Extra = &txn.Extra{Batch: txn.BatchID(r.log.Now(), 1)}
 		var db failedOver
-		lost, err := r.c.current().queueFor("a").completeBatches(context.WithValue(background, failedOverKey{}, &db), []*txn.Transaction{alone, &expired})
+		lost, err := r.c.Term().CompleteBatches(context.WithValue(context.Background(), failedOverKey{}, &db), "a", []*txn.Transaction{alone, &expired})
 		if len(lost) != 2 || err != nil || db.checks > 0 {
 			r.t.Errorf("got %d lost commits, %d checks and the error %v", len(lost), db.checks, err)
 		}
-		if r.c.current().batchOf(members[0], "broker") != nil {
+		if r.c.Term().BatchOf(members[0], "broker") != nil {
 			r.t.Error("a member's message belongs to its batch")
 		}
-		if err := errors.Join(r.c.current().checkBatchResolved(alone, 1), r.c.current().checkBatchResolved(members[0], 2)); err != nil {
+		if err := errors.Join(r.c.Term().CheckBatchResolved(alone, 1), r.c.Term().CheckBatchResolved(members[0], 2)); err != nil {
 			r.t.Errorf("a branch without an unsettled batch cannot be resolved: %v", err)
 		}
 	})
@@ -171,7 +171,7 @@ func TestMissingCommitOutsideABatchNeedsNoFurtherCheck(t *testing.T) {
 
 func TestBatchScanSkipsParticipantsWithoutBatches(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		if r.c.current().orphans.scanBatches() {
+		if r.c.Term().ScanBatches() {
 			r.t.Error("the scan expects batches")
 		}
 	})
@@ -181,10 +181,10 @@ func TestBatchScanLogsOnlyFailures(t *testing.T) {
 	var log strings.Builder
 	runWithBatches(t, Config{}, func(r *rig) {
 		r.depose()
-		r.c.logger = hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Debug})
+		r.setLogger(hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Debug}))
+		r.fakes["a"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Err: errors.New("down"), Stay: true})
 		r.lead()
-		r.fakes["a"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Err: errors.New("down")})
-		r.c.current().orphans.scanBatches()
+		time.Sleep(r.config.OrphanGrace / 2)
 	})
 	const failure = "cannot scan for orphaned batches"
 	for line := range strings.Lines(log.String()) {
@@ -203,7 +203,7 @@ func TestOnlyAnUnresolvedBatchDelaysADecision(t *testing.T) {
 		lost, other, batch := r.id(), r.id(), txn.BatchID(r.log.Now(), 1)
 		r.restore(r.save())
 		check := func(id txn.TxID) error {
-			return resolver{r.c.current()}.checkBatchesDecided(background, []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}})
+			return r.c.Term().CheckBatchesDecided(context.Background(), []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}})
 		}
 		want := func(what string, id txn.TxID, want error) {
 			if err := check(id); !errors.Is(err, want) {
@@ -212,7 +212,7 @@ func TestOnlyAnUnresolvedBatchDelaysADecision(t *testing.T) {
 		}
 		time.Sleep(2 * txn.MaxSkew)
 		synctest.Wait()
-		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
+		r.fakes["a"].Script(participanttest.Abort, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
 		r.fakes["a"].Stage(r.branch(other, 1))
 		r.fakes["a"].Stage(r.branch(txn.BatchID(r.log.Now(), 2), 1))
 		want("beside a lost transaction and a new batch", lost, nil)

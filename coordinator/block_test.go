@@ -35,11 +35,11 @@ func (r *rig) preparedBlock() Opening {
 
 // commitBlock is a Commit request that carries its Begin.
 func (r *rig) commitBlock(o Opening, added ...txn.Branch) (Result, error) {
-	if err := r.c.Start(background, o); err != nil {
+	if err := r.c.Start(context.Background(), o); err != nil {
 		return Result{}, err
 	}
 	votes := []txn.BranchVote{{Branch: 1, Vote: txn.VoteCommit}, {Branch: 2, Vote: txn.VoteCommit}}
-	return r.c.Seal(background, txn.Prepare{ID: o.ID, Votes: votes, Branches: added}, WaitDelivery)
+	return r.c.Seal(context.Background(), txn.Prepare{ID: o.ID, Votes: votes, Branches: added}, WaitDelivery)
 }
 
 func (r *rig) wantBlock(o Opening, want participants.Status) {
@@ -70,7 +70,7 @@ func TestBlockTakesOneLogEntry(t *testing.T) {
 		r.log.batches = true
 		for n := range uint64(50) {
 			o := r.preparedBlock()
-			begun := inBackground(func() (Result, error) { return r.c.Open(background, o) })
+			begun := inBackground(func() (Result, error) { return r.c.Open(context.Background(), o) })
 			time.Sleep(2 * time.Millisecond)
 			res, err := r.commitBlock(o, receiptMail)
 			r.mustDecide(res, err, txn.Commit)
@@ -88,7 +88,7 @@ func TestBlockTakesOneLogEntry(t *testing.T) {
 func TestVotesAndDecisionShareACommand(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		id := r.beginInteractive()
-		res, err := r.c.Commit(background, id, []txn.BranchVote{r.enlistExternal(background, id, "a", true)}, WaitDelivery)
+		res, err := r.c.Commit(context.Background(), id, []txn.BranchVote{r.enlistExternal(context.Background(), id, "a", true)}, WaitDelivery)
 		r.mustDecide(res, err, txn.Commit)
 		if n := r.written("txn.Decide"); n != 0 {
 			t.Errorf("%d separate decisions", n)
@@ -99,7 +99,7 @@ func TestVotesAndDecisionShareACommand(t *testing.T) {
 func TestAddedBranchMustVote(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		o := r.preparedBlock()
-		r.fakes["c"].Script(prepareOp, o.ID, participanttest.Answer{Vote: participants.No("sold out")})
+		r.fakes["c"].Script(participanttest.Prepare, o.ID, participanttest.Answer{Vote: participants.No("sold out")})
 		res, err := r.commitBlock(o, txn.NewBranch("c", nil), receiptMail)
 		r.mustDecide(res, err, txn.Abort)
 		r.wantBlock(o, participants.StatusAborted)
@@ -109,11 +109,13 @@ func TestAddedBranchMustVote(t *testing.T) {
 func TestBranchThatIsEnlistedDuringTheCommitMustVote(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		o := r.preparedBlock()
-		if _, err := r.c.Open(background, o); err != nil {
+		if _, err := r.c.Open(context.Background(), o); err != nil {
 			t.Fatal(err)
 		}
-		r.fakes["c"].Script(prepareOp, o.ID, participanttest.Answer{Vote: participants.No("sold out")})
-		enlisted := inBackground(func() (*txn.Transaction, error) { return r.c.Enlist(background, o.ID, txn.NewBranch("c", nil)) })
+		r.fakes["c"].Script(participanttest.Prepare, o.ID, participanttest.Answer{Vote: participants.No("sold out")})
+		enlisted := inBackground(func() (*txn.Transaction, error) {
+			return r.c.Enlist(context.Background(), o.ID, txn.NewBranch("c", nil))
+		})
 		res, err := r.commitBlock(o)
 		r.mustDecide(res, errors.Join(err, enlisted()), txn.Abort)
 	})
@@ -161,7 +163,7 @@ func TestRepeatedCommitOfABlockCommitsOnce(t *testing.T) {
 func TestTimeoutRollsBackABlockThatDidNotWait(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		o := r.preparedBlock()
-		gone, cancel := context.WithCancel(background)
+		gone, cancel := context.WithCancel(context.Background())
 		cancel()
 		if _, err := r.c.Open(gone, o); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("Open returned %v", err)
@@ -174,7 +176,7 @@ func TestTimeoutRollsBackABlockThatDidNotWait(t *testing.T) {
 func TestAbortThatOvertakesTheOpeningReachesTheBranches(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		o := r.preparedBlock()
-		res, err := r.c.Inquire(background, o.ID)
+		res, err := r.c.Inquire(context.Background(), o.ID)
 		r.mustDecide(res, err, txn.Abort)
 		res, err = r.commitBlock(o)
 		r.mustDecide(res, err, txn.Abort)
@@ -184,18 +186,18 @@ func TestAbortThatOvertakesTheOpeningReachesTheBranches(t *testing.T) {
 
 func TestScanAndJoinWaitForALateOpening(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
-		time.Sleep(r.c.cfg.OrphanGrace - time.Millisecond)
+		time.Sleep(r.config.OrphanGrace - time.Millisecond)
 		o, abandoned := r.preparedBlock(), r.preparedBlock()
 		joined := inBackground(func() (*txn.Transaction, error) {
-			return r.c.Enlist(As(background, Caller{Secret: o.Secret}), o.ID, receiptMail)
+			return r.c.Enlist(As(context.Background(), Caller{Secret: o.Secret}), o.ID, receiptMail)
 		})
-		time.Sleep(openingDelay / 2)
-		if err := errors.Join(r.c.Start(background, o), joined()); err != nil {
+		time.Sleep(OpeningDelay / 2)
+		if err := errors.Join(r.c.Start(context.Background(), o), joined()); err != nil {
 			t.Fatal(err)
 		}
 		res, err := r.commitBlock(o)
 		r.mustDecide(res, err, txn.Commit)
-		time.Sleep(openingDelay)
+		time.Sleep(OpeningDelay)
 		r.wantBlock(abandoned, participants.StatusAborted)
 	})
 }
@@ -240,16 +242,16 @@ func TestTemplateIsStaleOnceAParticipantIsSerializable(t *testing.T) {
 func TestRepointFollowsTheHeldStagings(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		held, late := r.preparedBlock(), r.preparedBlock()
-		err := errors.Join(r.c.Start(background, held), r.c.Repoint(background, "a", func(context.Context) error {
+		err := errors.Join(r.c.Start(context.Background(), held), r.c.Repoint(context.Background(), "a", func(context.Context) error {
 			if r.stored(held.ID) == nil {
 				t.Error("the registration can change before the log has the block")
 			}
-			if _, busy := errors.AsType[*BusyError](r.c.Start(background, late)); !busy {
+			if _, busy := errors.AsType[*BusyError](r.c.Start(context.Background(), late)); !busy {
 				t.Error("a block was admitted during the change")
 			}
 			return nil
 		}))
-		if err = errors.Join(err, r.c.Start(background, late)); err != nil {
+		if err = errors.Join(err, r.c.Start(context.Background(), late)); err != nil {
 			t.Error(err)
 		}
 	})
@@ -280,7 +282,7 @@ func TestAddedMessagesKeepTheOrderOfTheirDecisions(t *testing.T) {
 		ids := []txn.TxID{r.beginInteractive(), r.beginInteractive(), r.beginInteractive()}
 		for i, id := range slices.Backward(ids) { // Decisions in one entry are ordered by txid.
 			p := txn.Prepare{ID: id, Branches: []txn.Branch{txn.NewBranch("events", fmt.Append(nil, "k:", i))}}
-			commits = append(commits, inBackground(func() (Result, error) { return r.c.Seal(background, p, WaitDelivery) }))
+			commits = append(commits, inBackground(func() (Result, error) { return r.c.Seal(context.Background(), p, WaitDelivery) }))
 		}
 		for _, wait := range commits {
 			if err := wait(); err != nil {
@@ -297,7 +299,7 @@ func TestAddedMessagesKeepTheOrderOfTheirDecisions(t *testing.T) {
 func (r *rig) openBlock(runs time.Duration) (o Opening, logged bool) {
 	r.t.Helper()
 	o = r.preparedBlock()
-	if err := r.c.Start(background, o); err != nil {
+	if err := r.c.Start(context.Background(), o); err != nil {
 		r.t.Fatal(err)
 	}
 	time.Sleep(runs)
@@ -312,14 +314,14 @@ func (r *rig) mustCommitBlock(o Opening, added ...txn.Branch) {
 
 func TestOpenBlockIsLoggedWhenSomebodyLooksForIt(t *testing.T) {
 	for name, look := range map[string]func(*rig, txn.TxID){
-		"inquiry":  func(r *rig, id txn.TxID) { _, _ = r.c.Inquire(background, id) },
-		"get":      func(r *rig, id txn.TxID) { r.c.LogHeld(background, id) },
-		"list":     func(r *rig, _ txn.TxID) { r.c.LogHeld(background, txn.TxID{}) },
+		"inquiry":  func(r *rig, id txn.TxID) { _, _ = r.c.Inquire(context.Background(), id) },
+		"get":      func(r *rig, id txn.TxID) { r.c.LogHeld(context.Background(), id) },
+		"list":     func(r *rig, _ txn.TxID) { r.c.LogHeld(context.Background(), txn.TxID{}) },
 		"decision": func(r *rig, _ txn.TxID) { r.mustRun(transfer(r.id(), "c"), txn.Commit) },
 	} {
 		runWithDatabases(t, func(r *rig) {
 			o, logged := r.openBlock(50 * time.Millisecond)
-			if r.c.LogHeld(background, r.id()); logged || r.stored(o.ID) != nil {
+			if r.c.LogHeld(context.Background(), r.id()); logged || r.stored(o.ID) != nil {
 				t.Errorf("%s: the staging was not held", name)
 			}
 			if look(r, o.ID); r.stored(o.ID) == nil {
@@ -335,7 +337,7 @@ func TestQueryOfADeposedLeaderLogsNothing(t *testing.T) {
 		o, _ := r.openBlock(50 * time.Millisecond)
 		r.depose()
 		r.c.AwaitProposals()
-		if r.c.LogHeld(background, o.ID); r.stored(o.ID) != nil {
+		if r.c.LogHeld(context.Background(), o.ID); r.stored(o.ID) != nil {
 			t.Error("the block is in the log")
 		}
 	})
@@ -344,7 +346,7 @@ func TestQueryOfADeposedLeaderLogsNothing(t *testing.T) {
 func TestAbortFindsABlockThatIsNotLogged(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		o, _ := r.openBlock(50 * time.Millisecond)
-		res, err := r.c.Abort(background, o.ID, "changed my mind", WaitDelivery)
+		res, err := r.c.Abort(context.Background(), o.ID, "changed my mind", WaitDelivery)
 		r.mustDecide(res, err, txn.Abort)
 		r.wantBlock(o, participants.StatusAborted)
 	})
@@ -354,7 +356,7 @@ func TestHeldStagingDoesNotDelayABlocksTimeout(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		o := r.preparedBlock()
 		o.Timeout = 50 * time.Millisecond
-		if err := r.c.Start(background, o); err != nil {
+		if err := r.c.Start(context.Background(), o); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(o.Timeout + 10*time.Millisecond)
@@ -367,14 +369,14 @@ func TestBlocksAreLoggedEarlyWhileClientsNeedThat(t *testing.T) {
 	for name, need := range map[string]func(*rig){
 		"enlist": func(r *rig) {
 			o, _ := r.openBlock(50 * time.Millisecond)
-			if _, err := r.c.Enlist(background, o.ID, receiptMail); err != nil {
+			if _, err := r.c.Enlist(context.Background(), o.ID, receiptMail); err != nil {
 				t.Fatal(err)
 			}
 			r.mustCommitBlock(o)
 		},
 		"wait for the opening": func(r *rig) {
 			o := r.preparedBlock()
-			if _, err := r.c.Open(background, o); err != nil {
+			if _, err := r.c.Open(context.Background(), o); err != nil {
 				t.Fatal(err)
 			}
 			r.mustCommitBlock(o)
@@ -387,7 +389,7 @@ func TestBlocksAreLoggedEarlyWhileClientsNeedThat(t *testing.T) {
 				if r.mustCommitBlock(o); logged != want {
 					t.Errorf("%s: logged early is %t, want %t", name, logged, want)
 				}
-				time.Sleep(shortHoldsFor)
+				time.Sleep(ShortHoldsFor)
 			}
 		})
 	}
@@ -407,7 +409,7 @@ func TestOnlyOrdinaryReceiptsWaitForAnOpenBlock(t *testing.T) {
 		if finished(ordinary) {
 			t.Error("ordinary receipts got an entry of their own")
 		}
-		if r.c.LogHeld(background, ordinary.ID); !finished(ordinary) {
+		if r.c.LogHeld(context.Background(), ordinary.ID); !finished(ordinary) {
 			t.Error("a query did not log the receipts")
 		}
 		r.mustCommitBlock(last)
@@ -425,7 +427,7 @@ func TestBlockThatStartedDuringAPauseIsRolledBack(t *testing.T) {
 		b.Paused = true
 		r.log.participants["b"] = b
 		r.log.mu.Unlock()
-		_, err := r.c.Open(background, refused)
+		_, err := r.c.Open(context.Background(), refused)
 		if busy, ok := errors.AsType[*BusyError](err); !ok || busy.Participant != "b" {
 			t.Errorf("the opening returned %v", err)
 		}

@@ -6,9 +6,13 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -22,7 +26,7 @@ func TestDeadParticipantIsBounded(t *testing.T) {
 	cfg := Config{MaxUnfinishedPerParticipant: waiting, DefaultTimeout: time.Hour, PreparesInFlight: 32, DeliveriesInFlight: 16}
 	run(t, cfg, func(r *rig) {
 		down := participanttest.Answer{Hold: make(chan struct{}), Stay: true}
-		r.fakes["b"].Script(commitOp, participanttest.AnyTx, down)
+		r.fakes["b"].Script(participanttest.Commit, participanttest.AnyTx, down)
 		before := runtime.NumGoroutine()
 		for i := range waiting {
 			s := transfer(idAt(time.Now(), 0), "b")
@@ -42,7 +46,7 @@ func TestDeadParticipantIsBounded(t *testing.T) {
 			t.Errorf("a transaction elsewhere took %s", took)
 		}
 
-		r.fakes["b"].Unscript(commitOp, participanttest.AnyTx)
+		r.fakes["b"].Unscript(participanttest.Commit, participanttest.AnyTx)
 		time.Sleep(time.Minute)
 		if held := r.fakes["b"].Held(); held != 0 {
 			t.Errorf("%d branches still prepared a minute after b came back", held)
@@ -54,7 +58,7 @@ func TestDeadParticipantIsBounded(t *testing.T) {
 func TestPoisonedBranchDoesNotDelayOthers(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		poisoned := r.id()
-		r.fakes["a"].Script(commitOp, poisoned, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("disk sector"), Stay: true})
+		r.fakes["a"].Script(participanttest.Commit, poisoned, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("disk sector"), Stay: true})
 		s := transfer(poisoned, "a")
 		s.Wait = WaitDecision
 		r.mustRun(s, txn.Commit)
@@ -62,7 +66,7 @@ func TestPoisonedBranchDoesNotDelayOthers(t *testing.T) {
 		for range 50 {
 			start := time.Now()
 			res := r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
-			if took := time.Since(start); !res.Delivered || took > r.c.cfg.BackoffCap {
+			if took := time.Since(start); !res.Delivered || took > r.config.BackoffCap {
 				t.Fatalf("another transaction took %s, delivered %t", took, res.Delivered)
 			}
 		}
@@ -91,7 +95,7 @@ func TestInvalidSubmissionsLeaveNothingBehind(t *testing.T) {
 			"negative timeout":    {Submission{ID: r.id(), Branches: ok().Branches, Timeout: -1}, ErrInvalid},
 			"absurd timeout":      {Submission{ID: r.id(), Branches: ok().Branches, Timeout: 1000 * time.Hour}, ErrInvalid},
 		} {
-			if _, err := r.run(background, c.s); !errors.Is(err, c.want) {
+			if _, err := r.run(context.Background(), c.s); !errors.Is(err, c.want) {
 				t.Errorf("%s: got %v, want %v", name, err, c.want)
 			}
 			if _, known := r.log.Transaction(c.s.ID); known {
@@ -99,7 +103,7 @@ func TestInvalidSubmissionsLeaveNothingBehind(t *testing.T) {
 			}
 			r.wantCalls("a", c.s.ID)
 		}
-		if got := r.driven(); got != 0 {
+		if got := driven(r); got != 0 {
 			t.Errorf("%d transactions left behind", got)
 		}
 	})
@@ -125,38 +129,39 @@ func TestTransactionWritesThreeCommands(t *testing.T) {
 // deleted registration is closed.
 func TestDriverFollowsRegistrationChanges(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
+		r.depose()
+		opened := &revisionRecorder{Driver: r.drivers["fake"]}
+		r.drivers["fake"] = opened
+		r.lead()
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 		r.register("a", 2)
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
-		if got := r.revision("a"); got != 2 {
+		if got := opened.latest.Load(); got != 2 {
 			t.Errorf("a is open at revision %d", got)
 		}
 		// The change waits for a call in flight, and both transactions commit.
 		slow := r.id()
 		r.fakes["a"].Script(participanttest.Prepare, slow, participanttest.Answer{Delay: time.Second})
-		inFlight := r.submit(background, transfer(slow, "a", "b"))
+		inFlight := r.submit(context.Background(), transfer(slow, "a", "b"))
 		time.Sleep(time.Second / 2)
 		r.register("a", 3)
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 		r.mustEnd(inFlight, txn.Commit)
-		if got := r.revision("a"); got != 3 {
+		if got := opened.latest.Load(); got != 3 {
 			t.Errorf("a is open at revision %d", got)
 		}
 		r.log.mu.Lock()
 		delete(r.log.participants, "c")
 		r.log.mu.Unlock()
-		time.Sleep(2 * r.c.cfg.ScanInterval)
-		r.c.current().mu.Lock()
-		_, kept := r.c.current().queues["c"]
-		r.c.current().mu.Unlock()
-		if kept {
+		time.Sleep(2 * r.config.ScanInterval)
+		if slices.ContainsFunc(r.c.Loads(), func(l Load) bool { return l.Participant == "c" }) {
 			t.Error("a deleted participant keeps its queue")
 		}
-		if _, err := r.c.Check(background, "c"); !errors.Is(err, ErrUnknownParticipant) {
+		if _, err := r.c.Check(context.Background(), "c"); !errors.Is(err, ErrUnknownParticipant) {
 			t.Errorf("check of a deleted participant: %v", err)
 		}
 		r.fakes["b"].Stage(participants.Branch{Cluster: r.log.ClusterID(), TxID: r.id(), Number: 1, Epoch: r.epoch})
-		if got, err := r.c.Check(background, "b"); err != nil || got.Prepared != 1 || !got.Recovers {
+		if got, err := r.c.Check(context.Background(), "b"); err != nil || got.Prepared != 1 || !got.Recovers {
 			t.Errorf("check: %+v, %v", got, err)
 		}
 	})
@@ -169,7 +174,7 @@ func TestHorizonNeverPassesAnUndeliveredBranch(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		stuck := r.id()
 		lost := participanttest.Answer{Err: errors.New("answer lost"), Stay: true} // the commit takes effect every time
-		r.fakes["b"].Script(commitOp, stuck, lost)
+		r.fakes["b"].Script(participanttest.Commit, stuck, lost)
 		s := transfer(stuck, "a", "b")
 		s.Wait = WaitDecision
 		r.mustRun(s, txn.Commit)
@@ -192,7 +197,7 @@ func TestHorizonNeverPassesAnUndeliveredBranch(t *testing.T) {
 		if sent != horizon {
 			t.Errorf("a received the horizon %s, want %s", sent.Std(), horizon.Std())
 		}
-		r.fakes["b"].Unscript(commitOp, stuck)
+		r.fakes["b"].Unscript(participanttest.Commit, stuck)
 		time.Sleep(time.Minute)
 		if tx := r.stored(stuck); tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone {
 			t.Errorf("ended %s, damage %s", tx.State, tx.Damage())
@@ -205,9 +210,9 @@ func TestHorizonNeverPassesAnUndeliveredBranch(t *testing.T) {
 func TestNotDeliveredBeforeEveryBranchAcknowledged(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.fakes["b"].Script(commitOp, id, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("down"), Stay: true})
+		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("down"), Stay: true})
 		for range 3 {
-			ctx, cancel := context.WithTimeout(background, 5*time.Second)
+			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			res, err := r.run(ctx, transfer(id, "a", "b"))
 			cancel()
 			r.mustDecide(res, err, txn.Commit)
@@ -223,11 +228,11 @@ func TestNotDeliveredBeforeEveryBranchAcknowledged(t *testing.T) {
 		if d[1].Attempts < 100 || d[1].LastError == "" {
 			t.Errorf("an hour of retries is reported as %+v", d[1])
 		}
-		tries := r.fakes["b"].Count(commitOp, id)
+		tries := r.fakes["b"].Count(participanttest.Commit, id)
 		if limit := 3600*2/10 + 200; tries > limit { // full jitter: half the cap on average
 			t.Errorf("%d tries in an hour: no backoff", tries)
 		}
-		r.fakes["b"].Unscript(commitOp, id)
+		r.fakes["b"].Unscript(participanttest.Commit, id)
 		res := r.mustRun(transfer(id, "a", "b"), txn.Commit)
 		if !res.Delivered {
 			t.Error("not delivered after b came back")
@@ -245,8 +250,21 @@ func TestRetryIsAnsweredAfterItsParticipantIsDeleted(t *testing.T) {
 		delete(r.log.participants, "b")
 		r.log.mu.Unlock()
 		r.mustRun(transfer(id, "a", "b"), txn.Commit)
-		if _, err := r.run(background, transfer(r.id(), "a", "b")); !errors.Is(err, ErrUnknownParticipant) {
+		if _, err := r.run(context.Background(), transfer(r.id(), "a", "b")); !errors.Is(err, ErrUnknownParticipant) {
 			t.Errorf("a new transaction: %v", err)
 		}
 	})
+}
+
+// revisionRecorder records the revision with which the participant a was last opened.
+type revisionRecorder struct {
+	participants.Driver
+	latest atomic.Uint64
+}
+
+func (d *revisionRecorder) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+	if r.Name == "a" {
+		d.latest.Store(r.Revision)
+	}
+	return d.Driver.Open(ctx, r, log)
 }

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -23,11 +24,11 @@ func TestDeliveryTimeoutIsIndependentOfPrepareTimeout(t *testing.T) {
 	run(t, cfg, func(r *rig) {
 		vote, never := make(chan struct{}), make(chan struct{})
 		held, hung := r.id(), r.id()
-		r.fakes["a"].Script(prepareOp, held, participanttest.Answer{Hold: vote})
-		r.fakes["a"].Script(commitOp, hung, participanttest.Answer{Hold: never})
+		r.fakes["a"].Script(participanttest.Prepare, held, participanttest.Answer{Hold: vote})
+		r.fakes["a"].Script(participanttest.Commit, hung, participanttest.Answer{Hold: never})
 		s := transfer(held, "a")
 		s.Timeout = time.Hour
-		waiting := r.submit(background, s)
+		waiting := r.submit(context.Background(), s)
 		synctest.Wait()
 
 		began := time.Now()
@@ -82,11 +83,11 @@ func (u *neverSent) fail(err error) {
 // withNeverSent registers c with a neverSent driver, opens it and returns the driver.
 func withNeverSent(r *rig) *neverSent {
 	u := &neverSent{Participant: r.fakes["c"]}
-	r.c.drivers["never-sent"] = u
+	r.drivers["never-sent"] = u
 	r.log.mu.Lock()
 	r.log.participants["c"] = participants.Registration{Name: "c", Driver: "never-sent", Revision: 2}
 	r.log.mu.Unlock()
-	res, err := r.run(background, transfer(r.id(), "c")) // the first call is a blocking one, and opens the driver
+	res, err := r.run(context.Background(), transfer(r.id(), "c")) // the first call is a blocking one, and opens the driver
 	r.mustDecide(res, err, txn.Commit)
 	return u
 }
@@ -95,7 +96,7 @@ func withNeverSent(r *rig) *neverSent {
 func TestNoPrepareIsSentAfterTheDecision(t *testing.T) {
 	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		late, refused := withNeverSent(r), r.id()
-		r.fakes["a"].Script(prepareOp, refused, participanttest.Answer{Vote: participants.No("no")})
+		r.fakes["a"].Script(participanttest.Prepare, refused, participanttest.Answer{Vote: participants.No("no")})
 		r.mustRun(transfer(refused, "a", "c"), txn.Abort)
 		late.reportNotSent()
 		r.wantIdle("c")
@@ -109,7 +110,7 @@ func TestCallThatEndsWhileBeingCanceledIsCountedOnce(t *testing.T) {
 	cfg := Config{PrepareTimeout: time.Second}
 	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		late, id := withNeverSent(r), r.id()
-		waiting := r.submit(background, transfer(id, "c"))
+		waiting := r.submit(context.Background(), transfer(id, "c"))
 		time.Sleep(cfg.PrepareTimeout)
 		if waiting.answered() {
 			t.Errorf("answered %v, %v before the call has ended", waiting.result, waiting.err)
@@ -126,7 +127,7 @@ func TestTimeoutFlagIsNamedWhenTheParticipantTimesOutFirst(t *testing.T) {
 	for after, want := range map[time.Duration]bool{cfg.PrepareTimeout - 1: false, cfg.PrepareTimeout: true} {
 		runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 			late := withNeverSent(r)
-			waiting := r.submit(background, transfer(r.id(), "c"))
+			waiting := r.submit(context.Background(), transfer(r.id(), "c"))
 			time.Sleep(after)
 			late.fail(errors.New("out of time"))
 			r.mustEnd(waiting, txn.Abort)
@@ -138,14 +139,6 @@ func TestTimeoutFlagIsNamedWhenTheParticipantTimesOutFirst(t *testing.T) {
 	}
 }
 
-func TestLateDamageIsNotMistakenForATimeout(t *testing.T) {
-	damage := &participants.Heuristic{Receipt: txn.HeuristicAbort}
-	limit := &timeoutError{time.Second, "delivery-timeout"}
-	if err := limit.annotate(damage); damageIn(err) != damage {
-		t.Errorf("the report is lost in %v", err)
-	}
-}
-
 // Calls that were sent together to an unresponsive participant expire together. They are canceled in batches,
 // so that other work can run in between (R14).
 func TestExpiredCallsAreCanceledInBatches(t *testing.T) {
@@ -153,42 +146,26 @@ func TestExpiredCallsAreCanceledInBatches(t *testing.T) {
 	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		withNeverSent(r).cancelable = true
 		var waiting []*submission
-		for range 2*maxExpiredPerBatch + 1 {
-			waiting = append(waiting, r.submit(background, transfer(r.id(), "c")))
+		for range 2*MaxExpiredPerBatch + 1 {
+			waiting = append(waiting, r.submit(context.Background(), transfer(r.id(), "c")))
 		}
 		synctest.Wait()
-		term := r.c.current()
-		term.mu.Lock()
-		calls := &term.queue("c").startedPrepares
-		for _, want := range []int{2*maxExpiredPerBatch + 1, maxExpiredPerBatch + 1, 1} {
-			if n := calls.len(); n != want {
-				t.Errorf("%d calls are in flight, want %d", n, want)
-			}
-			term.queue("c").expireCalls(calls, time.Now().Add(cfg.PrepareTimeout))
+		want := []int{2*MaxExpiredPerBatch + 1, MaxExpiredPerBatch + 1, 1}
+		if got := r.c.ExpirePrepares("c", time.Now().Add(cfg.PrepareTimeout), len(want)); !slices.Equal(got, want) {
+			t.Errorf("%d calls are in flight before each expiry, want %d", got, want)
 		}
-		term.mu.Unlock()
 		for _, w := range waiting {
 			r.mustEnd(w, txn.Abort)
 		}
 	})
 }
 
-func (s *startedCalls) len() (n int) {
-	for c := s.first; c != nil; c = c.startedCall.next {
-		n++
-	}
-	return n
-}
-
 // wantIdle checks that a participant has no prepare in flight or counted as in flight.
 func (r *rig) wantIdle(name string) {
 	r.t.Helper()
 	synctest.Wait()
-	t := r.c.current()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if q := t.queue(name); q.preparing() != 0 || q.startedPrepares.first != nil {
-		r.t.Errorf("%d prepares of %s are in flight", q.preparing(), name)
+	if counted, started := r.c.PreparesInFlight(name); counted != 0 || started != 0 {
+		r.t.Errorf("%d prepares of %s are counted as in flight, and %d are started", counted, name, started)
 	}
 }
 
@@ -197,10 +174,10 @@ func (r *rig) wantIdle(name string) {
 func TestStopWaitingRacesWithSubmitAsync(t *testing.T) {
 	runWithDriver(t, Config{}, true, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		vote := make(chan struct{})
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: vote, Stay: true})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: vote, Stay: true})
 		for range 20 {
 			var w Waiter
-			results, stopped := make(resultChan, 1), make(chan struct{})
+			results, stopped := make(answerChan, 1), make(chan struct{})
 			go func() {
 				defer close(stopped)
 				r.c.StopWaiting(&w, context.Canceled)

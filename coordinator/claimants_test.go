@@ -23,7 +23,7 @@ func (r *rig) finishedCommit() participants.Branch {
 
 func (r *rig) wantAfterScans(name string, b participants.Branch, want participants.Status) {
 	r.t.Helper()
-	time.Sleep(2 * r.c.cfg.ScanInterval)
+	time.Sleep(2 * r.config.ScanInterval)
 	if got := r.fakes[name].State(b); got != want {
 		r.t.Errorf("the branch at %s is %s, want %s", name, got, want)
 	}
@@ -38,9 +38,9 @@ func TestSecondNameNeverRollsBackACommit(t *testing.T) {
 		// A standby is promoted that has only the prepare. The scan under the second name
 		// gets there first.
 		r.fakes["a"].Stage(b)
-		r.fakes["a"].Script(commitOp, b.TxID, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
+		r.fakes["a"].Script(participanttest.Commit, b.TxID, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
 		r.wantAfterScans("a", b, participants.StatusPrepared)
-		r.fakes["a"].Unscript(commitOp, b.TxID)
+		r.fakes["a"].Unscript(participanttest.Commit, b.TxID)
 		r.wantAfterScans("a", b, participants.StatusCommitted)
 		delete(r.fakes, "b")
 	})
@@ -74,7 +74,7 @@ func TestScanLogsItsRollbacks(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		var log strings.Builder
 		r.depose()
-		r.c.logger = hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: &log})
+		r.setLogger(hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: &log}))
 		r.lead()
 		leftover := r.finishedCommit()
 		r.fakes["b"].Stage(leftover) // from a submission with the same txid and other content

@@ -17,14 +17,6 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-const (
-	prepareOp = participanttest.Prepare
-	commitOp  = participanttest.Commit
-	abortOp   = participanttest.Abort
-)
-
-var background = context.Background()
-
 func TestUnanimousYesVotesCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -32,15 +24,15 @@ func TestUnanimousYesVotesCommit(t *testing.T) {
 		if !res.Delivered {
 			t.Error("the answer came before delivery")
 		}
-		r.wantCalls("a", id, prepareOp, commitOp)
-		r.wantCalls("b", id, prepareOp, commitOp)
+		r.wantCalls("a", id, participanttest.Prepare, participanttest.Commit)
+		r.wantCalls("b", id, participanttest.Prepare, participanttest.Commit)
 		r.wantCalls("c", id)
 
 		time.Sleep(time.Second) // the receipts are logged after ReceiptDelay
 		if tx := r.stored(id); tx.State != txn.Committed {
 			t.Errorf("the log says %s", tx.State)
 		}
-		if got := r.driven(); got != 0 {
+		if got := driven(r); got != 0 {
 			t.Errorf("%d transactions still driven", got)
 		}
 	})
@@ -58,13 +50,13 @@ func TestNoCommitBeforeItsEntryIsApplied(t *testing.T) {
 		r.fakes["a"].OnCommit(func(b participants.Branch) { wantApplied(b.TxID, "a") })
 		for _, lastVote := range []time.Duration{0, 2 * time.Second} { // before and after the staging is applied
 			id := r.id()
-			r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Delay: lastVote})
+			r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: lastVote})
 			s := transfer(id, "a", "b")
 			s.Wait = WaitDecision
 			r.mustRun(s, txn.Commit)
 			wantApplied(id, "the client")
 			time.Sleep(time.Minute)
-			r.wantCalls("a", id, prepareOp, commitOp)
+			r.wantCalls("a", id, participanttest.Prepare, participanttest.Commit)
 		}
 	})
 }
@@ -77,7 +69,7 @@ func TestReadOnlyIsAnsweredOnceItIsApplied(t *testing.T) {
 		r.log.latency = time.Second
 		for _, name := range []string{"a", "b"} {
 			// The votes arrive while the staging is being replicated, so the decision gets its own entry.
-			r.fakes[name].Script(prepareOp, id, participanttest.Answer{Vote: participants.ReadOnly(), Delay: r.log.latency / 2})
+			r.fakes[name].Script(participanttest.Prepare, id, participanttest.Answer{Vote: participants.ReadOnly(), Delay: r.log.latency / 2})
 		}
 		began := time.Now()
 		s := transfer(id, "a", "b")
@@ -93,14 +85,14 @@ func TestReadOnlyIsAnsweredOnceItIsApplied(t *testing.T) {
 func TestOneNoVoteAbortsAllBranches(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Vote: participants.No("balance too low")})
+		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Vote: participants.No("balance too low")})
 		res := r.mustRun(transfer(id, "a", "b"), txn.Abort)
 		want := txn.Reason{Code: txn.ReasonVote, Branch: 2, Detail: "balance too low"}
 		if res.Transaction.Reason != want {
 			t.Errorf("reason %s, want %s", res.Transaction.Reason, want)
 		}
-		r.wantCalls("a", id, prepareOp, abortOp)
-		r.wantCalls("b", id, prepareOp, abortOp)
+		r.wantCalls("a", id, participanttest.Prepare, participanttest.Abort)
+		r.wantCalls("b", id, participanttest.Prepare, participanttest.Abort)
 	})
 }
 
@@ -108,7 +100,7 @@ func TestOneNoVoteAbortsAllBranches(t *testing.T) {
 func TestAmbiguousPrepareAborts(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Err: errors.New("connection reset")}) // it takes effect, but the response is lost
+		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Err: errors.New("connection reset")}) // it takes effect, but the response is lost
 		res := r.mustRun(transfer(id, "a", "b"), txn.Abort)
 		if res.Transaction.Reason.Code != txn.ReasonUnavailable {
 			t.Errorf("reason %s", res.Transaction.Reason)
@@ -129,8 +121,8 @@ func TestTimeoutRacesLastVote(t *testing.T) {
 		t.Run(c.want.String(), func(t *testing.T) {
 			run(t, Config{PrepareTimeout: time.Minute}, func(r *rig) {
 				id := r.id()
-				r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Delay: c.after})
-				res, err := r.run(background, transfer(id, "a", "b"))
+				r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: c.after})
+				res, err := r.run(context.Background(), transfer(id, "a", "b"))
 				r.mustDecide(res, err, c.want)
 			})
 		})
@@ -143,9 +135,9 @@ func TestStagingPrecedesPreparesIfAParticipantCannotRecover(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Second
 		early := r.id()
-		w := r.submit(background, transfer(early, "a", "b"))
+		w := r.submit(context.Background(), transfer(early, "a", "b"))
 		synctest.Wait()
-		r.wantCalls("a", early, prepareOp)
+		r.wantCalls("a", early, participanttest.Prepare)
 		if _, staged := r.log.Transaction(early); staged {
 			t.Error("staged already: this test proves nothing")
 		}
@@ -153,7 +145,7 @@ func TestStagingPrecedesPreparesIfAParticipantCannotRecover(t *testing.T) {
 
 		r.fakes["b"].Mute(true)
 		late := r.id()
-		w = r.submit(background, transfer(late, "a", "b"))
+		w = r.submit(context.Background(), transfer(late, "a", "b"))
 		synctest.Wait()
 		r.wantCalls("a", late)
 		r.wantCalls("b", late)
@@ -187,13 +179,13 @@ func TestRefusedStagingIsAbortedEverywhere(t *testing.T) {
 			_, stage := c.(txn.Stage)
 			return fault{lost: stage, err: map[bool]error{true: refusal}[stage]}
 		})
-		_, err := r.run(background, transfer(id, "a", "b"))
+		_, err := r.run(context.Background(), transfer(id, "a", "b"))
 		if !errors.Is(err, refusal) {
 			t.Fatalf("got %v", err)
 		}
 		time.Sleep(time.Second)
-		r.wantCalls("a", id, prepareOp, abortOp)
-		r.wantCalls("b", id, prepareOp, abortOp)
+		r.wantCalls("a", id, participanttest.Prepare, participanttest.Abort)
+		r.wantCalls("b", id, participanttest.Prepare, participanttest.Abort)
 		if tx := r.stored(id); tx == nil || tx.State != txn.Aborted || tx.Reason.Code != txn.ReasonRefused {
 			t.Errorf("the log has %+v", tx)
 		}
@@ -206,11 +198,11 @@ func TestRepeatedTxidRunsOnce(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		release := make(chan struct{})
-		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Hold: release})
-		first := r.submit(background, transfer(id, "a", "b"))
-		second := r.submit(background, transfer(id, "a", "b"))
+		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Hold: release})
+		first := r.submit(context.Background(), transfer(id, "a", "b"))
+		second := r.submit(context.Background(), transfer(id, "a", "b"))
 		synctest.Wait()
-		if _, err := r.run(background, transfer(id, "a", "c")); !errors.Is(err, txn.ErrContentMismatch) {
+		if _, err := r.run(context.Background(), transfer(id, "a", "c")); !errors.Is(err, txn.ErrContentMismatch) {
 			t.Errorf("other content, live: %v", err)
 		}
 		close(release)
@@ -221,11 +213,11 @@ func TestRepeatedTxidRunsOnce(t *testing.T) {
 
 		time.Sleep(time.Second)
 		r.mustRun(transfer(id, "a", "b"), txn.Commit)
-		if _, err := r.run(background, transfer(id, "a", "c")); !errors.Is(err, txn.ErrContentMismatch) {
+		if _, err := r.run(context.Background(), transfer(id, "a", "c")); !errors.Is(err, txn.ErrContentMismatch) {
 			t.Errorf("other content, finished: %v", err)
 		}
-		r.wantCalls("a", id, prepareOp, commitOp)
-		r.wantCalls("b", id, prepareOp, commitOp)
+		r.wantCalls("a", id, participanttest.Prepare, participanttest.Commit)
+		r.wantCalls("b", id, participanttest.Prepare, participanttest.Commit)
 	})
 }
 
@@ -247,16 +239,16 @@ func TestScanAbortsOnlyOrphans(t *testing.T) {
 
 		live := r.id()
 		release := make(chan struct{})
-		r.fakes["b"].Script(prepareOp, live, participanttest.Answer{Hold: release})
+		r.fakes["b"].Script(participanttest.Prepare, live, participanttest.Answer{Hold: release})
 		s := transfer(live, "a", "b")
 		s.Timeout = time.Hour
-		w := r.submit(background, s)
+		w := r.submit(context.Background(), s)
 		time.Sleep(s.Timeout / 2)
 		close(release)
 		r.mustEnd(w, txn.Commit)
 
-		time.Sleep(2 * r.c.cfg.ScanInterval)
-		r.wantCalls("a", orphan, abortOp)
+		time.Sleep(2 * r.config.ScanInterval)
+		r.wantCalls("a", orphan, participanttest.Abort)
 		r.wantCalls("a", foreign)
 		r.wantCalls("a", expired)
 		if tx, ok := r.log.Transaction(orphan); !ok || tx.State != txn.Aborted || tx.Reason.Code != txn.ReasonPresumed {
@@ -270,14 +262,14 @@ func TestScanAbortsOnlyOrphans(t *testing.T) {
 func TestLatePrepareIsFoundByTheScan(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Vote: participants.No("no")})
+		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Vote: participants.No("no")})
 		r.mustRun(transfer(id, "a", "b"), txn.Abort)
 		time.Sleep(time.Second)
 		r.fakes["a"].Lose(r.branch(id, 1)) // a forgets the abort, and then receives a duplicate prepare
 		late := r.branch(id, 1)
 		late.Epoch = r.epoch
 		r.fakes["a"].Stage(late)
-		time.Sleep(2 * r.c.cfg.ScanInterval)
+		time.Sleep(2 * r.config.ScanInterval)
 		if s := r.fakes["a"].State(r.branch(id, 1)); s != participants.StatusAborted {
 			t.Errorf("the late branch is %s", s)
 		}
@@ -290,7 +282,7 @@ func TestHeuristicIsRecorded(t *testing.T) {
 	run(t, Config{OnDamage: func(d Damage) { reported = append(reported, d) }}, func(r *rig) {
 		reported = nil
 		id := r.id()
-		r.fakes["b"].Script(commitOp, id, participanttest.Answer{
+		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{
 			Fate: participanttest.Dropped,
 			Err:  &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: "rolled back by hand"},
 		})
@@ -305,17 +297,17 @@ func TestHeuristicIsRecorded(t *testing.T) {
 		if want := (Damage{id, "b", 2, txn.HeuristicAbort, "rolled back by hand"}); !slices.Equal(reported, []Damage{want}) {
 			t.Errorf("OnDamage received %+v, want %+v once", reported, want)
 		}
-		r.wantCalls("b", id, prepareOp, commitOp)
+		r.wantCalls("b", id, participanttest.Prepare, participanttest.Commit)
 	})
 }
 
 func TestReadOnlyBranchSkipsPhaseTwo(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Vote: participants.ReadOnly()})
+		r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Vote: participants.ReadOnly()})
 		r.mustRun(transfer(id, "a", "b"), txn.Commit)
-		r.wantCalls("a", id, prepareOp)
-		r.wantCalls("b", id, prepareOp, commitOp)
+		r.wantCalls("a", id, participanttest.Prepare)
+		r.wantCalls("b", id, participanttest.Prepare, participanttest.Commit)
 	})
 }
 

@@ -114,17 +114,17 @@ func TestDeferredBranchWaitsForTheCommit(t *testing.T) {
 func TestInvalidPayloadIsRejected(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		empty := Submission{ID: r.id(), Branches: []txn.Branch{txn.NewBranch("a", nil), txn.NewBranch("mail", nil)}}
-		if _, err := r.run(background, empty); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), `"mail": an empty message`) {
+		if _, err := r.run(context.Background(), empty); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), `"mail": an empty message`) {
 			t.Errorf("got %v", err)
 		}
 		if n := r.fakes["a"].Count(participanttest.Prepare, participanttest.AnyTx); n != 0 {
 			t.Errorf("%d prepares", n)
 		}
 		id := r.id()
-		if _, err := r.c.Begin(background, id, time.Minute); err != nil {
+		if _, err := r.c.Begin(context.Background(), id, time.Minute); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.c.Enlist(background, id, empty.Branches[1]); !errors.Is(err, ErrInvalid) {
+		if _, err := r.c.Enlist(context.Background(), id, empty.Branches[1]); !errors.Is(err, ErrInvalid) {
 			t.Errorf("enlisted: %v", err)
 		}
 	})
@@ -133,12 +133,12 @@ func TestInvalidPayloadIsRejected(t *testing.T) {
 // Once too many bytes are waiting for one participant, new transactions with it are rejected. Other
 // participants are not affected.
 func TestUndeliveredBytesAreBounded(t *testing.T) {
-	run(t, Config{MaxPayload: maxOwedBytes, MaxTransactionBytes: maxOwedBytes, MaxUndecidedBytes: 2 * maxOwedBytes}, func(r *rig) {
+	run(t, Config{MaxPayload: MaxOwedBytes, MaxTransactionBytes: MaxOwedBytes, MaxUndecidedBytes: 2 * MaxOwedBytes}, func(r *rig) {
 		r.mail.setDown(true)
 		large := Submission{ID: r.id(), Wait: WaitDecision, Branches: []txn.Branch{quotaBranch("mail")}}
 		r.mustRun(large, txn.Commit)
 		var busy *BusyError
-		if _, err := r.run(background, transfer(r.id(), "mail")); !errors.As(err, &busy) {
+		if _, err := r.run(context.Background(), transfer(r.id(), "mail")); !errors.As(err, &busy) {
 			t.Errorf("got %v", err)
 		}
 		r.mustRun(transfer(r.id(), "a"), txn.Commit)
@@ -192,7 +192,7 @@ func (r *rig) wantMessages(want int) {
 // wantWaiting checks why the message in branch 1 is listed for operators.
 func (r *rig) wantWaiting(id txn.TxID, why string) {
 	r.t.Helper()
-	found, err := r.c.DescribeDelivery(background, BranchID{ID: id, Branch: 1})
+	found, err := r.c.DescribeDelivery(context.Background(), BranchID{ID: id, Branch: 1})
 	if err != nil || !found.Stuck || found.Reason != string(delivery.Database) || !strings.Contains(found.LastError, why) {
 		r.t.Errorf("got %+v and %v, want a message that %s", found, err, why)
 	}
@@ -200,8 +200,8 @@ func (r *rig) wantWaiting(id txn.TxID, why string) {
 
 func TestMessageFollowsTheCommitsOfAllDatabases(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["b"].Script(commitOp, participanttest.AnyTx, participanttest.Answer{Delay: time.Second})
-		w := r.submit(background, transfer(r.id(), "mail", "a", "b"))
+		r.fakes["b"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Delay: time.Second})
+		w := r.submit(context.Background(), transfer(r.id(), "mail", "a", "b"))
 		time.Sleep(900 * time.Millisecond)
 		r.wantMessages(0)
 		r.mustEnd(w, txn.Commit)
@@ -212,7 +212,7 @@ func TestMessageFollowsTheCommitsOfAllDatabases(t *testing.T) {
 func TestMessageWaitsWhileItsDatabaseIsDown(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		s := transfer(r.id(), "mail", "a")
-		r.fakes["a"].Script(commitOp, s.ID, participanttest.Answer{Err: errors.New("down"), Stay: true})
+		r.fakes["a"].Script(participanttest.Commit, s.ID, participanttest.Answer{Err: errors.New("down"), Stay: true})
 		if res := r.mustRun(s, txn.Commit); len(res.Owed) != 2 {
 			t.Errorf("%q are owed", res.Owed)
 		}
@@ -221,7 +221,7 @@ func TestMessageWaitsWhileItsDatabaseIsDown(t *testing.T) {
 		r.mustRun(transfer(r.id(), "mail", "b"), txn.Commit)
 		r.wantMessages(1)
 		r.wantWaiting(s.ID, "waits for a to acknowledge")
-		r.fakes["a"].Unscript(commitOp, s.ID)
+		r.fakes["a"].Unscript(participanttest.Commit, s.ID)
 		time.Sleep(10 * time.Minute)
 		r.wantMessages(2)
 	})
@@ -231,13 +231,13 @@ func TestMessageWaitsForAnOperatorIfItsDatabaseLostTheCommit(t *testing.T) {
 	for _, as := range []txn.Decision{txn.Commit, txn.Abort} {
 		run(t, Config{}, func(r *rig) {
 			s := transfer(r.id(), "mail", "a")
-			r.fakes["a"].Script(commitOp, s.ID, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicAbort}})
+			r.fakes["a"].Script(participanttest.Commit, s.ID, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicAbort}})
 			r.mustRun(s, txn.Commit)
 			r.depose()
 			r.lead()
 			time.Sleep(time.Hour)
 			r.wantWaiting(s.ID, "may have lost the commit")
-			if _, err := r.c.ResolveDeliveries(background, []BranchID{{ID: s.ID, Branch: 2}}, as); err != nil {
+			if _, err := r.c.ResolveDeliveries(context.Background(), []BranchID{{ID: s.ID, Branch: 2}}, as); err != nil {
 				t.Fatal(err)
 			}
 			if as == txn.Abort {
@@ -254,11 +254,11 @@ func TestMessageWaitsForAnOperatorIfItsDatabaseLostTheCommit(t *testing.T) {
 
 func TestFinishDoesNotWaitForTheMessageOfALostCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["a"].Script(commitOp, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicAbort}})
+		r.fakes["a"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicAbort}})
 		r.mustRun(transfer(r.id(), "mail", "a"), txn.Commit)
-		ctx, cancel := context.WithTimeout(background, time.Minute)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		if err := r.c.Finish(ctx); !errors.Is(err, errMessagesHeld) {
+		if err := r.c.Finish(ctx); !errors.Is(err, ErrMessagesHeld) {
 			t.Errorf("got %v", err)
 		}
 	})

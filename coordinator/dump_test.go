@@ -77,7 +77,7 @@ func (r *rig) startDump(ctx context.Context, names ...string) (pauseID chan stri
 
 func (r *rig) mustEndPause(id string) {
 	r.t.Helper()
-	if err := r.c.EndPause(background, id); err != nil {
+	if err := r.c.EndPause(context.Background(), id); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -86,16 +86,16 @@ func TestAPauseFinishesOldTransactionsAndDelaysNewOnes(t *testing.T) {
 	runWithDumps(t, func(r *rig, _ *dumpDriver) {
 		older, newer := r.id(), r.id()
 		r.fakes["b"].Script(participanttest.Prepare, older, participanttest.Answer{Delay: 300 * time.Millisecond})
-		r.submit(background, transfer(older, "a", "b"))
+		r.submit(context.Background(), transfer(older, "a", "b"))
 		synctest.Wait()
-		ready, _ := r.startDump(background, "a")
-		writer := r.submit(background, transfer(newer, "a", "b"))
+		ready, _ := r.startDump(context.Background(), "a")
+		writer := r.submit(context.Background(), transfer(newer, "a", "b"))
 		id := <-ready
 		r.wantCalls("a", older, participanttest.Prepare, participanttest.Commit)
 		r.mustRun(transfer(r.id(), "b", "c"), txn.Commit)
 		r.wantCalls("a", newer)
 		r.wantCalls("b", newer)
-		if _, second := r.startDump(background, "b"); !errors.As(<-second, new(*BusyError)) {
+		if _, second := r.startDump(context.Background(), "b"); !errors.As(<-second, new(*BusyError)) {
 			t.Error("a second pause was not refused as busy")
 		}
 		r.mustEndPause(id)
@@ -111,22 +111,24 @@ func TestAPauseDelaysInteractiveTransactionsAndApplicationBranches(t *testing.T)
 		external := txn.NewBranch("a", nil)
 		external.External = true
 		if err := errors.Join(
-			errOf(r.c.Begin(background, enlisted, 0)), errOf(r.c.Enlist(background, enlisted, transfer(enlisted, "a").Branches[0])),
-			errOf(r.c.Begin(background, empty, 0)), errOf(r.c.Open(background, Opening{ID: running, External: []string{"a"}})),
+			errOf(r.c.Begin(context.Background(), enlisted, 0)), errOf(r.c.Enlist(context.Background(), enlisted, transfer(enlisted, "a").Branches[0])),
+			errOf(r.c.Begin(context.Background(), empty, 0)), errOf(r.c.Open(context.Background(), Opening{ID: running, External: []string{"a"}})),
 		); err != nil {
 			t.Fatal(err)
 		}
-		_, ended := r.startDump(background, "a")
+		_, ended := r.startDump(context.Background(), "a")
 		wantReadError(t, <-ended, false, running.String()+" was still in progress")
 
-		ready, _ := r.startDump(background, "a")
+		ready, _ := r.startDump(context.Background(), "a")
 		returned := make(chan error, 4)
 		votes := []txn.BranchVote{{Branch: 1, Vote: txn.VoteReadOnly}}
-		go func() { returned <- errOf(r.c.Commit(background, running, votes, WaitDelivery)) }()
+		go func() { returned <- errOf(r.c.Commit(context.Background(), running, votes, WaitDelivery)) }()
 		id := <-ready
-		go func() { returned <- errOf(r.c.Commit(background, enlisted, nil, WaitDelivery)) }()
-		go func() { returned <- errOf(r.c.Enlist(background, empty, external)) }()
-		go func() { returned <- errOf(r.c.Open(background, Opening{ID: opened, External: []string{"a"}})) }()
+		go func() { returned <- errOf(r.c.Commit(context.Background(), enlisted, nil, WaitDelivery)) }()
+		go func() { returned <- errOf(r.c.Enlist(context.Background(), empty, external)) }()
+		go func() {
+			returned <- errOf(r.c.Open(context.Background(), Opening{ID: opened, External: []string{"a"}}))
+		}()
 		if time.Sleep(500 * time.Millisecond); len(returned) != 0 {
 			t.Errorf("%d calls returned during the pause", len(returned))
 		}
@@ -146,13 +148,13 @@ func TestWritersContinueAfterAPauseFails(t *testing.T) {
 		"had prepared branches":   func(d *dumpDriver, _ context.CancelFunc) { d.prepared.Store(true) },
 	} {
 		runWithDumps(t, func(r *rig, d *dumpDriver) {
-			ctx, cancel := context.WithCancel(background)
+			ctx, cancel := context.WithCancel(context.Background())
 			defer cancel()
 			ready, ended := r.startDump(ctx, "a")
-			id, writer := <-ready, r.submit(background, transfer(r.id(), "a", "b"))
+			id, writer := <-ready, r.submit(context.Background(), transfer(r.id(), "a", "b"))
 			disturb(d, cancel)
 			synctest.Wait()
-			wantReadError(t, r.c.EndPause(background, id), false, want)
+			wantReadError(t, r.c.EndPause(context.Background(), id), false, want)
 			wantReadError(t, <-ended, false, want)
 			r.mustEnd(writer, txn.Commit)
 		})
@@ -161,17 +163,17 @@ func TestWritersContinueAfterAPauseFails(t *testing.T) {
 
 func TestImpossibleDumpsFailWithTheReason(t *testing.T) {
 	runWithDumps(t, func(r *rig, d *dumpDriver) {
-		_, ended := r.startDump(background, "a", "b")
+		_, ended := r.startDump(context.Background(), "a", "b")
 		wantReadError(t, <-ended, false, "one server at a time")
 
-		ready, _ := r.startDump(background, "a")
+		ready, _ := r.startDump(context.Background(), "a")
 		id := <-ready
 		r.depose()
 		r.lead()
-		wantReadError(t, r.c.EndPause(background, id), false, "the leader has changed")
+		wantReadError(t, r.c.EndPause(context.Background(), id), false, "the leader has changed")
 
 		d.prepared.Store(true)
-		_, ended = r.startDump(background, "a")
+		_, ended = r.startDump(context.Background(), "a")
 		wantReadError(t, <-ended, false, "had prepared branches")
 	})
 }
@@ -179,17 +181,17 @@ func TestImpossibleDumpsFailWithTheReason(t *testing.T) {
 func TestPauseWaitsForAnUndeliveredCommit(t *testing.T) {
 	runWithDumps(t, func(r *rig, _ *dumpDriver) {
 		id := r.id()
-		r.fakes["a"].Script(commitOp, id, participanttest.Answer{Delay: 2 * time.Second})
-		r.submit(background, transfer(id, "b", "a"))
+		r.fakes["a"].Script(participanttest.Commit, id, participanttest.Answer{Delay: 2 * time.Second})
+		r.submit(context.Background(), transfer(id, "b", "a"))
 		synctest.Wait()
-		_, ended := r.startDump(background, "a")
+		_, ended := r.startDump(context.Background(), "a")
 		wantReadError(t, <-ended, false, id.String()+" was still in progress")
 	})
 }
 
 func TestTransactionThatTimesOutDuringAPauseIsNeverPrepared(t *testing.T) {
 	runWithDumps(t, func(r *rig, _ *dumpDriver) {
-		ready, _ := r.startDump(background, "a")
+		ready, _ := r.startDump(context.Background(), "a")
 		id, s := <-ready, transfer(r.id(), "a")
 		s.Timeout = 100 * time.Millisecond
 		r.mustRun(s, txn.Abort)

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -16,7 +17,7 @@ import (
 func (r *rig) beginInteractive() txn.TxID {
 	r.t.Helper()
 	id := r.id()
-	if _, err := r.c.Open(background, Opening{ID: id, Secret: someSecret, Timeout: time.Hour}); err != nil {
+	if _, err := r.c.Open(context.Background(), Opening{ID: id, Secret: someSecret, Timeout: time.Hour}); err != nil {
 		r.t.Fatal(err)
 	}
 	return id
@@ -24,7 +25,7 @@ func (r *rig) beginInteractive() txn.TxID {
 
 func (r *rig) mustPrepareEarly(id txn.TxID, participant, want string) {
 	r.t.Helper()
-	tx, err := r.c.EnlistPrepared(background, id, txn.NewBranch(participant, nil))
+	tx, err := r.c.EnlistPrepared(context.Background(), id, txn.NewBranch(participant, nil))
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -36,26 +37,26 @@ func (r *rig) mustPrepareEarly(id txn.TxID, participant, want string) {
 func TestEarlyResultSurvivesAFailoverWithoutASecondPrepare(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.beginInteractive()
-		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Vote: participants.Yes().With("41")})
+		r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Vote: participants.Yes().With("41")})
 		r.mustPrepareEarly(id, "a", "41")
 		r.depose()
 		r.lead()
 		r.mustPrepareEarly(id, "a", "41")
 		r.mustPrepareEarly(id, "b", "")
 		time.Sleep(10 * time.Minute) // later prepares get their own time limit
-		if _, err := r.c.Enlist(background, id, txn.NewBranch("c", nil)); err != nil {
+		if _, err := r.c.Enlist(context.Background(), id, txn.NewBranch("c", nil)); err != nil {
 			t.Fatal(err)
 		}
 		if state := r.stored(id).State; state != txn.Active {
 			t.Fatalf("the transaction is %s before its commit", state)
 		}
-		res, err := r.c.Commit(background, id, nil, WaitDelivery)
+		res, err := r.c.Commit(context.Background(), id, nil, WaitDelivery)
 		r.mustDecide(res, err, txn.Commit)
 		if got := string(res.Transaction.Result(1)); got != "41" {
 			t.Errorf("the committed result is %q", got)
 		}
 		for _, name := range []string{"a", "b", "c"} {
-			r.wantCalls(name, id, prepareOp, commitOp)
+			r.wantCalls(name, id, participanttest.Prepare, participanttest.Commit)
 		}
 	})
 }
@@ -64,24 +65,24 @@ func TestEarlyNoVoteAbortsTheTransaction(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.beginInteractive()
 		r.mustPrepareEarly(id, "a", "")
-		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Vote: participants.No("card declined")})
+		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Vote: participants.No("card declined")})
 		for range 2 {
-			_, err := r.c.EnlistPrepared(background, id, txn.NewBranch("b", nil))
+			_, err := r.c.EnlistPrepared(context.Background(), id, txn.NewBranch("b", nil))
 			if !errors.Is(err, ErrAborted) || !strings.Contains(err.Error(), "card declined") {
 				t.Errorf("got %v, want an abort with the participant's reason", err)
 			}
 			time.Sleep(time.Minute)
 		}
-		r.wantCalls("a", id, prepareOp, abortOp)
+		r.wantCalls("a", id, participanttest.Prepare, participanttest.Abort)
 	})
 }
 
 func TestEarlyPrepareIsRepeatedWhenItsVoteIsLost(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.beginInteractive()
-		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Vote: participants.Yes().With("41")})
+		r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Vote: participants.Yes().With("41")})
 		r.failFirst(isA[txn.RecordVote], fault{lost: true, err: ErrOutcomeUnknown})
-		if _, err := r.c.EnlistPrepared(background, id, txn.NewBranch("a", nil)); !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := r.c.EnlistPrepared(context.Background(), id, txn.NewBranch("a", nil)); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v for a vote that was not replicated", err)
 		}
 		time.Sleep(time.Second)
@@ -94,11 +95,11 @@ func TestCommitOvertakesAnEarlyPrepare(t *testing.T) {
 	for _, voteAfter := range []time.Duration{5 * time.Millisecond, time.Second} {
 		run(t, Config{}, func(r *rig) {
 			id, hold := r.beginInteractive(), make(chan struct{})
-			r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Vote: participants.Yes().With("41"), Hold: hold})
+			r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Vote: participants.Yes().With("41"), Hold: hold})
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				if tx, err := r.c.EnlistPrepared(background, id, txn.NewBranch("a", nil)); err != nil || string(tx.Result(1)) != "41" {
+				if tx, err := r.c.EnlistPrepared(context.Background(), id, txn.NewBranch("a", nil)); err != nil || string(tx.Result(1)) != "41" {
 					t.Errorf("the early prepare returned %v, %v", tx, err)
 				}
 			}()
@@ -106,10 +107,10 @@ func TestCommitOvertakesAnEarlyPrepare(t *testing.T) {
 			synctest.Wait()
 			r.log.latency = 10 * time.Millisecond
 			time.AfterFunc(voteAfter, func() { close(hold) })
-			res, err := r.c.Commit(background, id, nil, WaitDelivery)
+			res, err := r.c.Commit(context.Background(), id, nil, WaitDelivery)
 			r.mustDecide(res, err, txn.Commit)
 			<-done
-			r.wantCalls("a", id, prepareOp, commitOp)
+			r.wantCalls("a", id, participanttest.Prepare, participanttest.Commit)
 		})
 	}
 }
@@ -118,7 +119,7 @@ func TestOnlyBranchesThatDecreePreparesCanBePreparedEarly(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.beginInteractive()
 		for _, b := range []txn.Branch{external("a"), txn.NewBranch("mail", nil)} {
-			if _, err := r.c.EnlistPrepared(background, id, b); !errors.Is(err, ErrInvalid) {
+			if _, err := r.c.EnlistPrepared(context.Background(), id, b); !errors.Is(err, ErrInvalid) {
 				t.Errorf("%s: got %v", b.Participant, err)
 			}
 		}

@@ -68,8 +68,8 @@ func TestYesVoteThatIsNotConfirmedAborts(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		for participant, want := range map[string]txn.ReasonCode{"b": txn.ReasonVote, "c": txn.ReasonUnavailable} {
 			id := r.beginInteractive()
-			votes := []txn.BranchVote{r.enlistExternal(background, id, "a", true), r.enlistExternal(background, id, participant, false)}
-			res, err := r.c.Commit(background, id, votes, WaitDelivery)
+			votes := []txn.BranchVote{r.enlistExternal(context.Background(), id, "a", true), r.enlistExternal(context.Background(), id, participant, false)}
+			res, err := r.c.Commit(context.Background(), id, votes, WaitDelivery)
 			r.mustDecide(res, err, txn.Abort)
 			if why := res.Transaction.Reason; why.Code != want || why.Branch != 2 {
 				t.Errorf("%s: the reason is %s", participant, why)
@@ -84,9 +84,9 @@ func TestYesVoteThatIsNotConfirmedAborts(t *testing.T) {
 func TestClientThatGivesUpDuringConfirmationDoesNotAbort(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		id := r.beginInteractive()
-		ctx, cancel := context.WithTimeout(background, time.Millisecond)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 		defer cancel()
-		_, err := r.c.Commit(ctx, id, []txn.BranchVote{r.enlistExternal(background, id, "c", true)}, WaitDelivery)
+		_, err := r.c.Commit(ctx, id, []txn.BranchVote{r.enlistExternal(context.Background(), id, "c", true)}, WaitDelivery)
 		if time.Sleep(time.Minute); !errors.Is(err, ErrOutcomeUnknown) || r.stored(id).State != txn.Active {
 			t.Errorf("got %v, and the transaction is %s", err, r.stored(id).State)
 		}
@@ -97,11 +97,11 @@ func TestJoinedBranchGetsItsVoteFromTheDatabase(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		for prepared, want := range map[bool]txn.Decision{true: txn.Commit, false: txn.Abort} {
 			id := r.beginInteractive()
-			own := r.enlistExternal(background, id, "a", true)
-			r.enlistExternal(As(background, Caller{Secret: someSecret}), id, "b", prepared)
+			own := r.enlistExternal(context.Background(), id, "a", true)
+			r.enlistExternal(As(context.Background(), Caller{Secret: someSecret}), id, "b", prepared)
 			r.depose()
 			r.lead()
-			res, err := r.c.Commit(background, id, []txn.BranchVote{own}, WaitDelivery)
+			res, err := r.c.Commit(context.Background(), id, []txn.BranchVote{own}, WaitDelivery)
 			r.mustDecide(res, err, want)
 		}
 	})
@@ -110,9 +110,11 @@ func TestJoinedBranchGetsItsVoteFromTheDatabase(t *testing.T) {
 func TestJoiningServiceMayOnlyEnlistAndAbort(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		billing := txn.OwnerOf("client/billing")
-		as := func(secret string) context.Context { return As(background, Caller{Owner: billing, Secret: secret}) }
+		as := func(secret string) context.Context {
+			return As(context.Background(), Caller{Owner: billing, Secret: secret})
+		}
 		id := r.beginInteractive()
-		own := r.enlistExternal(background, id, "a", true)
+		own := r.enlistExternal(context.Background(), id, "a", true)
 		for _, secret := range []string{"", otherSecret} {
 			_, enlisting := r.c.Enlist(as(secret), id, external("b"))
 			_, aborting := r.c.Abort(as(secret), id, "", WaitDecision)
@@ -127,7 +129,7 @@ func TestJoiningServiceMayOnlyEnlistAndAbort(t *testing.T) {
 		if _, err := r.c.Commit(as(""), id, nil, WaitDecision); !errors.Is(err, ErrNotTheirs) {
 			t.Errorf("committing after joining: %v", err)
 		}
-		res, err := r.c.Commit(background, id, []txn.BranchVote{own}, WaitDelivery)
+		res, err := r.c.Commit(context.Background(), id, []txn.BranchVote{own}, WaitDelivery)
 		r.mustDecide(res, err, txn.Commit)
 		if _, err := r.c.Abort(as(someSecret), id, "", WaitDecision); !errors.Is(err, txn.ErrSealed) {
 			t.Errorf("aborting after the commit: %v", err)
@@ -150,7 +152,7 @@ func TestJoiningServiceMayOnlyEnlistAndAbort(t *testing.T) {
 
 func TestJoiningNeedsADatabaseThatCanConfirm(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		_, err := r.c.Enlist(As(background, Caller{Secret: someSecret}), r.beginInteractive(), external("a"))
+		_, err := r.c.Enlist(As(context.Background(), Caller{Secret: someSecret}), r.beginInteractive(), external("a"))
 		if !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "SQL database") {
 			t.Errorf("got %v", err)
 		}
@@ -160,7 +162,7 @@ func TestJoiningNeedsADatabaseThatCanConfirm(t *testing.T) {
 func TestKeyOfAnInteractiveTransactionCommitsOnce(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		open := func(secret string) (Result, error) {
-			return r.c.Open(background, Opening{Key: "order-1", Secret: secret, External: []string{"a"}, Timeout: time.Minute})
+			return r.c.Open(context.Background(), Opening{Key: "order-1", Secret: secret, External: []string{"a"}, Timeout: time.Minute})
 		}
 		attempt := func(secret string) txn.TxID {
 			res, err := open(secret)
@@ -179,12 +181,12 @@ func TestKeyOfAnInteractiveTransactionCommitsOnce(t *testing.T) {
 			t.Errorf("a competing attempt got %v", err)
 		}
 		time.Sleep(2 * time.Minute)
-		res, err := r.c.Abort(background, attempt(otherSecret), "an exception", WaitDelivery)
+		res, err := r.c.Abort(context.Background(), attempt(otherSecret), "an exception", WaitDelivery)
 		r.mustDecide(res, err, txn.Abort)
 
 		id := attempt(someSecret)
-		votes := []txn.BranchVote{r.enlistExternal(background, id, "a", true)}
-		res, err = r.c.Seal(background, txn.Prepare{ID: id, Votes: votes, Value: []byte("4711")}, WaitDecision)
+		votes := []txn.BranchVote{r.enlistExternal(context.Background(), id, "a", true)}
+		res, err = r.c.Seal(context.Background(), txn.Prepare{ID: id, Votes: votes, Value: []byte("4711")}, WaitDecision)
 		r.mustDecide(res, err, txn.Commit)
 		for _, secret := range []string{someSecret, otherSecret} {
 			res, err = open(secret)
@@ -197,7 +199,7 @@ func TestKeyOfAnInteractiveTransactionCommitsOnce(t *testing.T) {
 		}
 		oneShot := transfer(txn.TxID{}, "a")
 		oneShot.Key = "order-1"
-		if _, err := r.c.Submit(background, oneShot); !errors.Is(err, txn.ErrKeyReused) {
+		if _, err := r.c.Submit(context.Background(), oneShot); !errors.Is(err, txn.ErrKeyReused) {
 			t.Errorf("a one-shot transaction with the same key got %v", err)
 		}
 	})

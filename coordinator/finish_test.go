@@ -18,16 +18,16 @@ import (
 func TestFinishLeavesNothingPrepared(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		quick, slow, open := r.id(), r.id(), r.id()
-		r.fakes["b"].Script(prepareOp, quick, participanttest.Answer{Delay: finishVoteTimeout / 2})
-		r.fakes["b"].Script(prepareOp, slow, participanttest.Answer{Delay: 9 * time.Second})
-		committed := r.submit(background, transfer(quick, "a", "b"))
-		aborted := r.submit(background, transfer(slow, "a", "b"))
-		if _, err := r.c.Begin(background, open, time.Hour); err != nil {
+		r.fakes["b"].Script(participanttest.Prepare, quick, participanttest.Answer{Delay: FinishVoteTimeout / 2})
+		r.fakes["b"].Script(participanttest.Prepare, slow, participanttest.Answer{Delay: 9 * time.Second})
+		committed := r.submit(context.Background(), transfer(quick, "a", "b"))
+		aborted := r.submit(context.Background(), transfer(slow, "a", "b"))
+		if _, err := r.c.Begin(context.Background(), open, time.Hour); err != nil {
 			t.Fatal(err)
 		}
 		external := txn.NewBranch("c", nil)
 		external.External = true
-		if _, err := r.c.Enlist(background, open, external); err != nil {
+		if _, err := r.c.Enlist(context.Background(), open, external); err != nil {
 			t.Fatal(err)
 		}
 		staged := r.branch(open, 1)
@@ -38,10 +38,10 @@ func TestFinishLeavesNothingPrepared(t *testing.T) {
 		r.fakes["c"].Stage(orphan)
 
 		began := time.Now()
-		if err := r.c.Finish(background); err != nil {
+		if err := r.c.Finish(context.Background()); err != nil {
 			t.Error(err)
 		}
-		if took := time.Since(began); took < finishVoteTimeout || took > finishVoteTimeout+time.Second {
+		if took := time.Since(began); took < FinishVoteTimeout || took > FinishVoteTimeout+time.Second {
 			t.Errorf("it took %s", took)
 		}
 		r.mustEnd(committed, txn.Commit)
@@ -58,7 +58,7 @@ func TestFinishLeavesNothingPrepared(t *testing.T) {
 		}
 
 		var busy *BusyError
-		if _, err := r.c.Submit(background, transfer(r.id(), "a")); !errors.As(err, &busy) {
+		if _, err := r.c.Submit(context.Background(), transfer(r.id(), "a")); !errors.As(err, &busy) {
 			t.Errorf("a new transaction is answered with %v", err)
 		}
 	})
@@ -67,27 +67,27 @@ func TestFinishLeavesNothingPrepared(t *testing.T) {
 func TestFinishGivesUpOnUnreachableParticipants(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.fakes["b"].Script(commitOp, id, participanttest.Answer{Err: errDown, Stay: true})
-		result, err := r.run(background, Submission{ID: id, Wait: WaitDecision, Branches: transfer(id, "a", "b").Branches})
+		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Err: errDown, Stay: true})
+		result, err := r.run(context.Background(), Submission{ID: id, Wait: WaitDecision, Branches: transfer(id, "a", "b").Branches})
 		r.mustDecide(result, err, txn.Commit)
 		began := time.Now()
-		if err := r.c.Finish(background); !errors.Is(err, errParticipantsUnreachable) || !strings.HasSuffix(err.Error(), ": b") {
+		if err := r.c.Finish(context.Background()); !errors.Is(err, ErrParticipantsUnreachable) || !strings.HasSuffix(err.Error(), ": b") {
 			t.Errorf("Finish returned %v", err)
 		}
-		if took := time.Since(began); took > finishVoteTimeout {
+		if took := time.Since(began); took > FinishVoteTimeout {
 			t.Errorf("it took %s", took)
 		}
 		if at := r.fakes["a"].State(r.branch(id, 1)); at != participants.StatusCommitted {
 			t.Errorf("a is %s", at)
 		}
 
-		r.fakes["b"].Unscript(commitOp, id)
-		r.fakes["b"].Script(commitOp, id, participanttest.Answer{Delay: time.Hour, Stay: true})
-		bound, cancel := context.WithTimeout(background, 3*time.Second)
+		r.fakes["b"].Unscript(participanttest.Commit, id)
+		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Delay: time.Hour, Stay: true})
+		bound, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 		defer cancel()
 		if err := r.c.Finish(bound); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("with a participant that hangs Finish returned %v", err)
 		}
-		r.fakes["b"].Unscript(commitOp, id)
+		r.fakes["b"].Unscript(participanttest.Commit, id)
 	})
 }

@@ -66,12 +66,14 @@ func runWithFindings(t *testing.T, scenario func(*rig, *findingDriver)) {
 	}, func(r *rig) { scenario(r, d) })
 }
 
-func awaitFitnessCheck() { time.Sleep(fitnessInterval + 2*fitnessPoll) }
+const checkInterval, checkPoll = 2 * time.Second, time.Second
+
+func awaitFitnessCheck() { time.Sleep(checkInterval + 2*checkPoll) }
 
 func (r *rig) wantUnfit() {
 	r.t.Helper()
 	id := r.id()
-	_, err := r.run(background, transfer(id, "b", "a"))
+	_, err := r.run(context.Background(), transfer(id, "b", "a"))
 	if busy, ok := errors.AsType[*BusyError](err); !ok || busy.Participant != "a" || !strings.Contains(busy.What, relaxed.Name) {
 		r.t.Fatalf("got %v, want BUSY because of the finding", err)
 	}
@@ -81,8 +83,8 @@ func (r *rig) wantUnfit() {
 func TestFindingStopsNewWorkButNotDeliveries(t *testing.T) {
 	runWithFindings(t, func(r *rig, d *findingDriver) {
 		owed := r.id()
-		r.fakes["a"].Script(commitOp, owed, participanttest.Answer{Delay: time.Minute}, participanttest.Answer{})
-		r.submit(background, transfer(owed, "a", "b"))
+		r.fakes["a"].Script(participanttest.Commit, owed, participanttest.Answer{Delay: time.Minute}, participanttest.Answer{})
+		r.submit(context.Background(), transfer(owed, "a", "b"))
 		r.stored(owed)
 		d.set(nil, relaxed)
 		awaitFitnessCheck()
@@ -131,11 +133,11 @@ func TestLatentAndAcceptedFindingsStopNothing(t *testing.T) {
 		r.log.participants["a"] = participants.Registration{Name: "a", Driver: "fake", Revision: 2, Config: []byte(`{"accept": ["relaxed"]}`)}
 		r.log.mu.Unlock()
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
-		if found, err := r.c.Check(background, "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
+		if found, err := r.c.Check(context.Background(), "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
 			t.Errorf("the check returned %+v, %v", found, err)
 		}
 		d.set(nil)
-		if found, err := r.c.Check(background, "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
+		if found, err := r.c.Check(context.Background(), "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
 			t.Errorf("without the cause, the check returned %+v, %v", found, err)
 		}
 	})
@@ -145,7 +147,7 @@ func TestPreparesShareAFitnessCheck(t *testing.T) {
 	runWithFindings(t, func(r *rig, d *findingDriver) {
 		var all []*submission
 		for range 20 {
-			all = append(all, r.submit(background, transfer(r.id(), "a")))
+			all = append(all, r.submit(context.Background(), transfer(r.id(), "a")))
 		}
 		for _, w := range all {
 			r.mustEnd(w, txn.Commit)

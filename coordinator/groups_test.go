@@ -48,15 +48,15 @@ func TestAnotherGroupsTransactionIsRefusedByEveryCall(t *testing.T) {
 			"examine":  func(ctx context.Context) error { _, _, err := r.c.Examine(ctx, foreign, 1); return err },
 			"evidence": func(ctx context.Context) error { _, err := r.c.Evidence(ctx, foreign); return err },
 		} {
-			if err := call(background); !errors.Is(err, txn.ErrOtherGroup) || errors.Is(err, txn.ErrUnknown) {
+			if err := call(context.Background()); !errors.Is(err, txn.ErrOtherGroup) || errors.Is(err, txn.ErrUnknown) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		if r.log.index != before || r.driven() != 0 {
-			t.Errorf("%d entries were written, %d are driven", r.log.index-before, r.driven())
+		if r.log.index != before || driven(r) != 0 {
+			t.Errorf("%d entries were written, %d are driven", r.log.index-before, driven(r))
 		}
 		r.wantCalls("a", foreign)
-		_, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: foreign, Decision: txn.Commit}}, false)
+		_, err := r.c.Arbitrate(context.Background(), []txn.Command{txn.Arbitrate{ID: foreign, Decision: txn.Commit}}, false)
 		if !errors.Is(err, txn.ErrOtherGroup) {
 			t.Errorf("arbitrate: %v", err)
 		}
@@ -74,14 +74,14 @@ func TestScanIgnoresAnotherGroupsBranches(t *testing.T) {
 		foreign.Epoch, orphan.Epoch = r.epoch, r.epoch
 		r.fakes["a"].Stage(foreign)
 		r.fakes["a"].Stage(orphan)
-		time.Sleep(3 * r.c.cfg.ScanInterval)
+		time.Sleep(3 * r.config.ScanInterval)
 		if s := r.fakes["a"].State(foreign); s != participants.StatusPrepared || r.stored(foreign.TxID) != nil {
 			t.Errorf("the foreign branch is %s, and the log has %v", s, r.stored(foreign.TxID))
 		}
 		if s := r.fakes["a"].State(orphan); s != participants.StatusAborted {
 			t.Errorf("the orphan is %s", s)
 		}
-		r.fakes["a"].Abort(background, foreign) // as an operator would, at the participant
+		r.fakes["a"].Abort(context.Background(), foreign) // as an operator would, at the participant
 	})
 }
 
@@ -98,7 +98,7 @@ func TestGroupIsCheckedAfterTheParticipants(t *testing.T) {
 			r.log.onParticipantLookup = do
 		}
 		onLookup(func() { r.log.cluster.Group = g })
-		_, err := r.run(background, transfer(foreign, "a", "b"))
+		_, err := r.run(context.Background(), transfer(foreign, "a", "b"))
 		onLookup(nil)
 		if !errors.Is(err, txn.ErrOtherGroup) {
 			t.Errorf("got %v, want ErrOtherGroup", err)

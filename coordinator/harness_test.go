@@ -28,12 +28,40 @@ type rig struct {
 	fakes participanttest.Fakes
 	mail  *mailbox // the participant "mail", of mode txn.Deferred
 	c     *Coordinator
+	// drivers is the map that the coordinator uses, so a test can add a driver to it.
+	drivers participants.Drivers
+	// config is the coordinator's configuration, with the documented defaults of the intervals that tests wait for.
+	config Config
 
-	async  bool // submit with SubmitAsync instead of Submit
-	epoch  uint64
-	cancel context.CancelFunc
-	ended  chan struct{}
-	nextID byte
+	epoch  uint64             // of the latest term
+	cancel context.CancelFunc // ends that term without waiting
+	ended  chan struct{}      // closed when its work has ended
+	nextID byte               // the last byte of the latest txid
+
+	given Config // as the test gave it
+	async bool   // submit with SubmitAsync instead of Submit
+}
+
+// newRig returns a rig that has no participants and does not lead yet. It must be called in a synctest bubble,
+// and the caller must stop the log.
+func newRig(t testing.TB, cfg Config, drivers participants.Drivers, logger hclog.Logger) *rig {
+	t.Helper()
+	r := &rig{t: t, log: newMemLog(), drivers: drivers, config: cfg, given: cfg}
+	r.config.DeliveryTimeout = cmp.Or(cfg.DeliveryTimeout, 5*time.Second)
+	r.config.BackoffCap = cmp.Or(cfg.BackoffCap, 10*time.Second)
+	r.config.ScanInterval = cmp.Or(cfg.ScanInterval, 30*time.Second)
+	r.config.OrphanGrace = cmp.Or(cfg.OrphanGrace, 5*time.Second)
+	r.setLogger(logger)
+	return r
+}
+
+// setLogger replaces the coordinator with one that has another logger. The rig must not be leading.
+func (r *rig) setLogger(logger hclog.Logger) {
+	r.t.Helper()
+	var err error
+	if r.c, err = New(r.given, r.log, r.log, r.drivers, logger); err != nil {
+		r.t.Fatal(err)
+	}
 }
 
 // run runs a scenario with the participants a, b and c, and then checks that every call followed the
@@ -56,18 +84,17 @@ func run(t *testing.T, cfg Config, scenario func(r *rig)) {
 func runWithDriver(t *testing.T, cfg Config, async bool, wrap func(participants.Driver) participants.Driver, scenario func(r *rig)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{t: t, async: async, log: newMemLog(), fakes: participanttest.Fakes{}, mail: &mailbox{}}
+		fakes, mail := participanttest.Fakes{}, &mailbox{}
+		logger := hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: testWriter{t}})
 		for _, name := range []string{"a", "b", "c"} {
-			r.fakes[name] = participanttest.NewFake()
-			r.log.participants[name] = participants.Registration{Name: name, Driver: "fake", Revision: 1}
+			fakes[name] = participanttest.NewFake()
+		}
+		r := newRig(t, cfg, participants.Drivers{"fake": wrap(fakes), "mailbox": mail, "xa": xa.Driver{}}, logger)
+		r.fakes, r.mail, r.async = fakes, mail, async
+		for name := range fakes {
+			r.register(name, 1)
 		}
 		r.log.participants["mail"] = participants.Registration{Name: "mail", Driver: "mailbox", Mode: txn.Deferred, Revision: 1}
-		logger := hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: testWriter{t}})
-		var err error
-		r.c, err = New(cfg, r.log, r.log, participants.Drivers{"fake": wrap(r.fakes), "mailbox": r.mail, "xa": xa.Driver{}}, logger)
-		if err != nil {
-			t.Fatal(err)
-		}
 		r.lead()
 		scenario(r)
 		r.depose()
@@ -128,11 +155,11 @@ func transfer(id txn.TxID, names ...string) Submission {
 	return s
 }
 
-// quotaBranch returns a branch that uses a participant's whole maxOwedBytes. Its digest is that of an empty
+// quotaBranch returns a branch that uses a participant's whole MaxOwedBytes. Its digest is that of an empty
 // payload, because hashing this one is slow.
 func quotaBranch(participant string) txn.Branch {
 	b := txn.NewBranch(participant, nil)
-	b.Payload = make([]byte, maxOwedBytes)
+	b.Payload = make([]byte, MaxOwedBytes)
 	return b
 }
 
@@ -163,7 +190,7 @@ func (r *rig) run(ctx context.Context, s Submission) (Result, error) {
 // submitAsync implements Submit with SubmitAsync.
 func (r *rig) submitAsync(ctx context.Context, s Submission) (Result, error) {
 	var w Waiter
-	results := make(resultChan, 1)
+	results := make(answerChan, 1)
 	if err := r.c.SubmitAsync(s, &w, results); err != nil {
 		return Result{}, err
 	}
@@ -171,6 +198,18 @@ func (r *rig) submitAsync(ctx context.Context, s Submission) (Result, error) {
 	a := <-results
 	return a.result, a.err
 }
+
+// answerChan is a coordinator.Listener that sends each answer to a channel.
+type answerChan chan answer
+
+// answer is the response to a submission.
+type answer struct {
+	result Result
+	err    error
+}
+
+// Answered implements coordinator.Listener.
+func (c answerChan) Answered(r Result, err error) { c <- answer{r, err} }
 
 func (w *submission) answered() bool {
 	synctest.Wait()
@@ -192,35 +231,16 @@ func (r *rig) written(command string) int {
 	return r.log.entries[command]
 }
 
-// driven counts the transactions that the term drives.
-func (r *rig) driven() int {
-	synctest.Wait()
-	t := r.c.current()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return len(t.live)
-}
-
 func (r *rig) register(name string, revision uint64) {
 	r.log.mu.Lock()
 	defer r.log.mu.Unlock()
 	r.log.participants[name] = participants.Registration{Name: name, Driver: "fake", Revision: revision}
 }
 
-func (r *rig) revision(name string) uint64 {
-	t := r.c.current()
-	t.mu.Lock()
-	handle := t.queue(name).driver
-	t.mu.Unlock()
-	handle.mu.Lock()
-	defer handle.mu.Unlock()
-	return handle.revision
-}
-
 // mustRun submits a transaction and checks its decision.
 func (r *rig) mustRun(s Submission, want txn.Decision) Result {
 	r.t.Helper()
-	res, err := r.run(background, s)
+	res, err := r.run(context.Background(), s)
 	r.mustDecide(res, err, want)
 	return res
 }

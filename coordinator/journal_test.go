@@ -87,7 +87,7 @@ func (s slowService) Abort(_ context.Context, b participants.Branch) error {
 func (r *rig) abortedByB() txn.TxID {
 	s := transfer(r.id(), "a", "b")
 	s.Wait = WaitDecision
-	r.fakes["b"].Script(prepareOp, s.ID, participanttest.Answer{Vote: participants.No("sold out"), Delay: time.Second})
+	r.fakes["b"].Script(participanttest.Prepare, s.ID, participanttest.Answer{Vote: participants.No("sold out"), Delay: time.Second})
 	r.mustRun(s, txn.Abort)
 	return s.ID
 }
@@ -98,7 +98,7 @@ func TestAbortWaitsForTheAnswerToAJournaledPrepare(t *testing.T) {
 		id := r.abortedByB()
 		time.Sleep(30 * time.Second)
 		j.wantAborts(t)
-		r.wantCalls("b", id, prepareOp, abortOp)
+		r.wantCalls("b", id, participanttest.Prepare, participanttest.Abort)
 		time.Sleep(time.Minute)
 		j.wantAborts(t, "succeeded")
 		if tx := r.stored(id); tx.State != txn.Aborted || tx.Branches[0].Record != "" {
@@ -118,7 +118,7 @@ func TestNewLeaderFindsTheRecordAndDamageKeepsIt(t *testing.T) {
 		if tx := r.stored(id); tx.State != txn.Aborted || tx.Branches[0].Record != "sent" {
 			t.Errorf("the transaction is %s with the record %q", tx.State, tx.Branches[0].Record)
 		}
-		tx, err := r.c.current().propose(background, txn.Resolve{ID: id, Branch: 1, As: txn.Abort})
+		tx, err := r.c.Term().ProposeCommand(context.Background(), txn.Resolve{ID: id, Branch: 1, As: txn.Abort})
 		if err != nil || tx.Branches[0].Record != "" {
 			t.Errorf("after resolving: %+v, %v", tx, err)
 		}
@@ -127,13 +127,13 @@ func TestNewLeaderFindsTheRecordAndDamageKeepsIt(t *testing.T) {
 
 func TestOverlappingCallsCannotBothSaveAndARestoreVoidsAnEmptyJournal(t *testing.T) {
 	(&journaling{}).runScenario(t, func(r *rig) {
-		id, term := r.beginInteractive(), r.c.current()
+		id, term := r.beginInteractive(), r.c.Term()
 		for _, name := range []string{"a", "b"} {
-			if _, err := r.c.Enlist(background, id, txn.NewBranch(name, nil)); err != nil {
+			if _, err := r.c.Enlist(context.Background(), id, txn.NewBranch(name, nil)); err != nil {
 				t.Fatal(err)
 			}
 		}
-		first, second := term.journalOf(id, 1, true), term.journalOf(id, 1, true)
+		first, second := term.JournalOf(id, 1, true), term.JournalOf(id, 1, true)
 		if err := first.Save([]byte("sent")); err != nil {
 			t.Fatal(err)
 		}
@@ -143,7 +143,7 @@ func TestOverlappingCallsCannotBothSaveAndARestoreVoidsAnEmptyJournal(t *testing
 		r.log.mu.Lock()
 		r.log.cluster.Restored.Epoch = r.epoch + 1
 		r.log.mu.Unlock()
-		if term.journalOf(id, 1, true) == nil || term.journalOf(id, 2, true) != nil {
+		if term.JournalOf(id, 1, true) == nil || term.JournalOf(id, 2, true) != nil {
 			t.Error("after a restore, only a branch that has a record may have a journal")
 		}
 	})

@@ -27,16 +27,16 @@ func keyedTransfer(key string, names ...string) Submission {
 // committed, and so does every retry.
 func TestKeyIsRerunAfterRetryableAborts(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["b"].Script(prepareOp, participanttest.AnyTx,
+		r.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx,
 			participanttest.Answer{Vote: participants.Conflict("a row is locked")}, participanttest.Answer{Err: errors.New("cut")})
 		first := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
-		if n := r.fakes["b"].Count(prepareOp, participanttest.AnyTx); n != 3 {
+		if n := r.fakes["b"].Count(participanttest.Prepare, participanttest.AnyTx); n != 3 {
 			t.Errorf("%d runs, want 3", n)
 		}
 		if again := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit); again.Transaction.ID != first.Transaction.ID {
 			t.Errorf("the retry returned %s, want %s", again.Transaction.ID, first.Transaction.ID)
 		}
-		if _, err := r.run(background, keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeyReused) {
+		if _, err := r.run(context.Background(), keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeyReused) {
 			t.Errorf("other content: %v", err)
 		}
 	})
@@ -46,31 +46,31 @@ func TestKeyIsRerunAfterRetryableAborts(t *testing.T) {
 // find the later run that committed.
 func TestUnfinishedAbortedRunDoesNotHideALaterCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
-		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
+		r.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
+		r.fakes["a"].Script(participanttest.Abort, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
 		first := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
 		time.Sleep(time.Minute) // its receipts are in the log
 		r.depose()
 		r.lead()
-		if n := r.driven(); n != 1 {
+		if n := driven(r); n != 1 {
 			t.Fatalf("%d transactions are driven, want the aborted run", n)
 		}
-		prepared := r.fakes["a"].Count(prepareOp, participanttest.AnyTx)
+		prepared := r.fakes["a"].Count(participanttest.Prepare, participanttest.AnyTx)
 		if again := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit); again.Transaction.ID != first.Transaction.ID {
 			t.Errorf("the retry returned %s, want %s", again.Transaction.ID, first.Transaction.ID)
 		}
-		if n := r.fakes["a"].Count(prepareOp, participanttest.AnyTx); n != prepared {
+		if n := r.fakes["a"].Count(participanttest.Prepare, participanttest.AnyTx); n != prepared {
 			t.Errorf("%d prepares were sent for a key that has committed", n-prepared)
 		}
-		r.fakes["a"].Unscript(abortOp, participanttest.AnyTx)
+		r.fakes["a"].Unscript(participanttest.Abort, participanttest.AnyTx)
 	})
 }
 
 // Concurrent and repeated requests with one key run once, and all return the same transaction and results.
 func TestKeyRunsOnce(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: yesWith(`{"id":17}`), Delay: time.Second})
-		first, second := r.submit(background, keyedTransfer("o1", "a", "b")), r.submit(background, keyedTransfer("o1", "a", "b"))
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: yesWith(`{"id":17}`), Delay: time.Second})
+		first, second := r.submit(context.Background(), keyedTransfer("o1", "a", "b")), r.submit(context.Background(), keyedTransfer("o1", "a", "b"))
 		r.mustEnd(first, txn.Commit)
 		r.mustEnd(second, txn.Commit)
 		third := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
@@ -79,7 +79,7 @@ func TestKeyRunsOnce(t *testing.T) {
 				t.Errorf("answered with %s and %q, the first with %s", other.Transaction.ID, other.Transaction.Result(1), first.result.Transaction.ID)
 			}
 		}
-		if n := r.fakes["a"].Count(commitOp, participanttest.AnyTx); n != 1 {
+		if n := r.fakes["a"].Count(participanttest.Commit, participanttest.AnyTx); n != 1 {
 			t.Errorf("%d commits", n)
 		}
 	})
@@ -92,7 +92,7 @@ func yesWith(result string) participants.Vote {
 // A no vote is final: a retry returns the same abort and runs nothing.
 func TestKeyReplaysANoVote(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("account is empty")})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("account is empty")})
 		refused := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)
 		again := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)
 		if again.Transaction.ID != refused.Transaction.ID || refused.Transaction.Reason.MayRetry() {
@@ -104,7 +104,7 @@ func TestKeyReplaysANoVote(t *testing.T) {
 // A request's timeout covers all of its runs. The next request with the key starts another run.
 func TestRerunsStopAtTheRequestTimeout(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("row locked"), Stay: true})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("row locked"), Stay: true})
 		began := time.Now()
 		if res := r.mustRun(keyedTransfer("o1", "a"), txn.Abort); !res.Transaction.Reason.MayRetry() {
 			t.Errorf("the abort is not retryable: %s", res.Transaction.Reason)
@@ -112,7 +112,7 @@ func TestRerunsStopAtTheRequestTimeout(t *testing.T) {
 		if took := time.Since(began); took > keyedTransfer("", "a").Timeout {
 			t.Errorf("answered after %s", took)
 		}
-		r.fakes["a"].Unscript(prepareOp, participanttest.AnyTx)
+		r.fakes["a"].Unscript(participanttest.Prepare, participanttest.AnyTx)
 		r.mustRun(keyedTransfer("o1", "a"), txn.Commit)
 	})
 }
@@ -121,8 +121,8 @@ func TestRerunsStopAtTheRequestTimeout(t *testing.T) {
 // run starts.
 func TestRerunsStopWhenTheClientCancels(t *testing.T) {
 	run(t, Config{BackoffBase: time.Second, BackoffCap: time.Second}, func(r *rig) {
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("row locked"), Stay: true})
-		ctx, cancel := context.WithCancel(background)
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("row locked"), Stay: true})
+		ctx, cancel := context.WithCancel(context.Background())
 		w := r.submit(ctx, keyedTransfer("o1", "a"))
 		time.Sleep(3 * time.Second)
 		cancel()
@@ -144,9 +144,9 @@ func TestAbortThatOvertakesItsRunIsNotFinal(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Second
 		overtaken := func(s Submission) (Result, error) {
-			go r.c.Abort(background, txn.KeyedID(s.Owner, s.Key, r.log.Now()), "", WaitDelivery) // the run's result shows the effect
+			go r.c.Abort(context.Background(), txn.KeyedID(s.Owner, s.Key, r.log.Now()), "", WaitDelivery) // the run's result shows the effect
 			synctest.Wait()
-			return r.run(background, s)
+			return r.run(context.Background(), s)
 		}
 		res, err := overtaken(keyedTransfer("o1", "a"))
 		r.mustDecide(res, err, txn.Commit)
@@ -164,8 +164,8 @@ func TestAbortThatOvertakesItsRunIsNotFinal(t *testing.T) {
 func TestKeyedRetryJoinsItsRunAfterAFailover(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		held := make(chan struct{})
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: held})
-		lost := r.submit(background, keyedTransfer("o1", "a", "b"))
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: held})
+		lost := r.submit(context.Background(), keyedTransfer("o1", "a", "b"))
 		time.Sleep(time.Second)
 		r.depose()
 		if <-lost.done; !errors.Is(lost.err, ErrOutcomeUnknown) {
@@ -188,7 +188,7 @@ func TestKeysAreLostWithARestore(t *testing.T) {
 		r.log.cluster.Restored = txn.Restored{Epoch: r.epoch, Until: r.log.cluster.Now}
 		r.log.mu.Unlock()
 		time.Sleep(time.Second)
-		if _, err := r.run(background, keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeysLost) {
+		if _, err := r.run(context.Background(), keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeysLost) {
 			t.Errorf("got %v", err)
 		}
 		r.mustRun(transfer(r.id(), "a"), txn.Commit)
@@ -208,14 +208,14 @@ func TestOwnersWithCollidingTxidsGetSeparateRuns(t *testing.T) {
 	}
 	run(t, Config{}, func(r *rig) {
 		for range 2 {
-			first, second := r.submit(background, keyedTransferBy(ann, "o1", "a", "b")), r.submit(background, keyedTransferBy(other, "o1", "a", "b"))
+			first, second := r.submit(context.Background(), keyedTransferBy(ann, "o1", "a", "b")), r.submit(context.Background(), keyedTransferBy(other, "o1", "a", "b"))
 			r.mustEnd(first, txn.Commit)
 			r.mustEnd(second, txn.Commit)
 			if first.result.Transaction.ID == second.result.Transaction.ID {
 				t.Fatalf("both calls returned %s", first.result.Transaction.ID)
 			}
 		}
-		if n := r.fakes["a"].Count(prepareOp, participanttest.AnyTx); n != 2 {
+		if n := r.fakes["a"].Count(participanttest.Prepare, participanttest.AnyTx); n != 2 {
 			t.Errorf("%d runs, want 2", n)
 		}
 	})
@@ -229,8 +229,8 @@ func TestNoRunBeginsBeforeTheLastIsUndone(t *testing.T) {
 		r.log.mu.Lock()
 		r.log.participants["a"] = participants.Registration{Name: "a", Driver: "fake", Mode: txn.WithPayload, Revision: 1}
 		r.log.mu.Unlock()
-		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
-		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
+		r.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
+		r.fakes["a"].Script(participanttest.Abort, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
 		for range 2 {
 			if res := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort); !res.Transaction.Reason.MayRetry() {
 				t.Errorf("the abort is not retryable: %s", res.Transaction.Reason)
@@ -238,7 +238,7 @@ func TestNoRunBeginsBeforeTheLastIsUndone(t *testing.T) {
 			r.depose()
 			r.lead()
 		}
-		r.fakes["a"].Unscript(abortOp, participanttest.AnyTx)
+		r.fakes["a"].Unscript(participanttest.Abort, participanttest.AnyTx)
 		longTimeout := keyedTransfer("o1", "a", "b")
 		longTimeout.Timeout = time.Minute
 		r.mustRun(longTimeout, txn.Commit)
@@ -251,12 +251,12 @@ func TestNoRunBeginsBeforeTheLastIsUndone(t *testing.T) {
 // StopWaiting works on a Waiter that was used for a keyed request and is then reused for one with a txid.
 func TestWaiterCanBeReusedAfterAKeyedRequest(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		w, answers := &Waiter{}, make(resultChan, 1)
+		w, answers := &Waiter{}, make(answerChan, 1)
 		if err := r.c.SubmitAsync(keyedTransfer("o1", "a"), w, answers); err != nil {
 			t.Fatal(err)
 		}
 		<-answers
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Delay: time.Second})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: time.Second})
 		if err := r.c.SubmitAsync(transfer(r.id(), "a"), w, answers); err != nil {
 			t.Fatal(err)
 		}
@@ -272,14 +272,14 @@ func TestKeyReusedNamesTheFirstRequest(t *testing.T) {
 		reuse := func() KeyReusedError {
 			t.Helper()
 			var reused *KeyReusedError
-			if _, err := r.run(background, keyedTransfer("o1", "b")); !errors.As(err, &reused) {
+			if _, err := r.run(context.Background(), keyedTransfer("o1", "b")); !errors.As(err, &reused) {
 				t.Fatalf("got %v, want a KeyReusedError", err)
 			}
 			return *reused
 		}
 		held := make(chan struct{})
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: held})
-		first := r.submit(background, keyedTransfer("o1", "a"))
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: held})
+		first := r.submit(context.Background(), keyedTransfer("o1", "a"))
 		synctest.Wait()
 		running := reuse()
 		close(held)
@@ -300,8 +300,8 @@ func TestKeyReusedNamesTheFirstRequest(t *testing.T) {
 func TestOnlyRepeatedRequestsAreReplayed(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		for _, s := range []Submission{keyedTransfer("o1", "a"), transfer(r.id(), "a")} {
-			r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Yes(), Delay: time.Second})
-			first := r.submit(background, s)
+			r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Yes(), Delay: time.Second})
+			first := r.submit(context.Background(), s)
 			synctest.Wait()
 			joined := r.mustRun(s, txn.Commit)
 			r.mustEnd(first, txn.Commit)
@@ -311,7 +311,7 @@ func TestOnlyRepeatedRequestsAreReplayed(t *testing.T) {
 				t.Errorf("key %q: Replayed is %t, %t, %t; want false, true, true", s.Key, first.result.Replayed, joined.Replayed, late.Replayed)
 			}
 		}
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
 		if r.mustRun(keyedTransfer("o2", "a"), txn.Commit).Replayed {
 			t.Error("the second run of one request is marked as replayed")
 		}
@@ -321,15 +321,15 @@ func TestOnlyRepeatedRequestsAreReplayed(t *testing.T) {
 // A participant that committed its part of an aborted run would be charged again by the next run.
 func TestADamagedAbortIsNotRetried(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
-		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicCommit}})
+		r.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
+		r.fakes["a"].Script(participanttest.Abort, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicCommit}})
 		for range 2 {
 			if got := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort); got.Transaction.Damage() != txn.HeuristicCommit {
 				t.Errorf("the response reports damage %s", got.Transaction.Damage())
 			}
 			time.Sleep(time.Minute)
 		}
-		if n := r.fakes["b"].Count(prepareOp, participanttest.AnyTx); n != 1 {
+		if n := r.fakes["b"].Count(participanttest.Prepare, participanttest.AnyTx); n != 1 {
 			t.Errorf("%d runs, want 1", n)
 		}
 	})

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -37,8 +38,8 @@ func TestKeyedRetryEndsAnOrphanThatAppearsLater(t *testing.T) {
 		first := txn.KeyedID(anonymous, "o1", r.log.Now())
 		time.Sleep(time.Second)
 		lock := make(chan struct{})
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: lock})
-		retry := r.submit(background, keyedTransfer("o1", "a"))
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: lock})
+		retry := r.submit(context.Background(), keyedTransfer("o1", "a"))
 		time.Sleep(time.Second)
 		own := r.leaveOrphan(first)
 		time.Sleep(2 * recovery.KeysPause)
@@ -52,7 +53,7 @@ func TestKeyedRetryEndsAnOrphanThatAppearsLater(t *testing.T) {
 
 func TestKeyedScansStopAfterTheFirstOrphanScan(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		time.Sleep(r.c.cfg.OrphanGrace + time.Second)
+		time.Sleep(r.config.OrphanGrace + time.Second)
 		before := r.fakes["a"].Count(participanttest.Recover, participanttest.AnyTx)
 		r.mustRun(keyedTransfer("o1", "a"), txn.Commit)
 		time.Sleep(time.Second)

@@ -3,6 +3,7 @@ package coordinator
 // A key must not commit twice when authentication is turned on or off, or after a restore.
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"testing/synctest"
@@ -41,7 +42,7 @@ func TestKeyIsReplayedAfterAuthenticationChanges(t *testing.T) {
 		time.Sleep(time.Minute)
 		r.mustReplay(keyedTransferBy(after, "o1", "a"), first)
 
-		_, err := r.run(background, keyedTransferBy(after, "o1", "b"))
+		_, err := r.run(context.Background(), keyedTransferBy(after, "o1", "b"))
 		if !errors.Is(err, txn.ErrKeyReused) {
 			r.t.Fatalf("other content: got %v, want ErrKeyReused", err)
 		}
@@ -53,7 +54,7 @@ func TestKeyIsReplayedAfterAuthenticationChanges(t *testing.T) {
 
 func TestUnstagedRunIsJoinedAfterAuthenticationChanges(t *testing.T) {
 	inBothDirections(t, func(r *rig, before, after txn.Owner) {
-		first := r.submit(background, keyedTransferBy(before, "o1", "a"))
+		first := r.submit(context.Background(), keyedTransferBy(before, "o1", "a"))
 		synctest.Wait()
 		second := r.mustRun(keyedTransferBy(after, "o1", "a"), txn.Commit)
 		r.mustEnd(first, txn.Commit)
@@ -85,9 +86,9 @@ func TestAnonymousRequestFindsTheOwnerWithItsContent(t *testing.T) {
 // abortRetryably has every run of a request fail on a lock at participant a.
 func (r *rig) abortRetryably(s Submission) {
 	r.t.Helper()
-	r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked"), Stay: true})
+	r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked"), Stay: true})
 	r.mustRun(s, txn.Abort)
-	r.fakes["a"].Unscript(prepareOp, participanttest.AnyTx)
+	r.fakes["a"].Unscript(participanttest.Prepare, participanttest.AnyTx)
 	time.Sleep(time.Minute)
 }
 
@@ -106,7 +107,7 @@ func (r *rig) acceptKeys() {
 func TestOnlyFinalAnswersAreReplayedWhileKeysAreLost(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		committed := r.mustRun(keyedTransfer("committed", "a"), txn.Commit)
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("the account is empty")})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("the account is empty")})
 		refused := r.mustRun(keyedTransfer("refused", "a"), txn.Abort)
 		r.abortRetryably(keyedTransfer("retryable", "a"))
 		r.loseKeys()
@@ -114,7 +115,7 @@ func TestOnlyFinalAnswersAreReplayedWhileKeysAreLost(t *testing.T) {
 		r.mustReplay(keyedTransfer("committed", "a"), committed)
 		r.mustReplay(keyedTransfer("refused", "a"), refused)
 		for _, s := range []Submission{keyedTransfer("retryable", "a"), keyedTransfer("retryable", "b"), keyedTransferBy(ann, "retryable", "a")} {
-			if _, err := r.run(background, s); !errors.Is(err, txn.ErrKeysLost) {
+			if _, err := r.run(context.Background(), s); !errors.Is(err, txn.ErrKeysLost) {
 				t.Errorf("%q at %s: got %v, want ErrKeysLost", s.Owner, s.Branches[0].Participant, err)
 			}
 		}
@@ -127,15 +128,15 @@ func TestOnlyFinalAnswersAreReplayedWhileKeysAreLost(t *testing.T) {
 // client that received "aborted" would pay again under a new key.
 func TestOperatorAbortIsNotReplayedWhileKeysAreLost(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: make(chan struct{})})
-		r.submit(background, keyedTransfer("o1", "a"))
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: make(chan struct{})})
+		r.submit(context.Background(), keyedTransfer("o1", "a"))
 		time.Sleep(time.Second)
 		r.loseKeys()
 		held, _ := r.log.LastRun(anonymous, "o1")
-		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: held.ID, Decision: txn.Abort}}, false); err != nil {
+		if _, err := r.c.Arbitrate(context.Background(), []txn.Command{txn.Arbitrate{ID: held.ID, Decision: txn.Abort}}, false); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.run(background, keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeysLost) {
+		if _, err := r.run(context.Background(), keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeysLost) {
 			t.Errorf("got %v, want ErrKeysLost", err)
 		}
 		r.acceptKeys()

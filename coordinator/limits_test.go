@@ -25,7 +25,7 @@ func wantBusy(t testing.TB, what string, err error) {
 
 // shortContext is for calls that must be rejected, and that could block forever if they were not.
 func (r *rig) shortContext() context.Context {
-	ctx, cancel := context.WithTimeout(background, time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	r.t.Cleanup(cancel)
 	return ctx
 }
@@ -35,18 +35,18 @@ func (r *rig) shortContext() context.Context {
 func TestUnfinishedTransactionsAreBounded(t *testing.T) {
 	run(t, Config{MaxUnfinished: 2}, func(r *rig) {
 		vote := make(chan struct{})
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: vote, Stay: true})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: vote, Stay: true})
 		first, second := r.id(), r.id()
-		w := r.submit(background, transfer(first, "a"))
+		w := r.submit(context.Background(), transfer(first, "a"))
 		time.Sleep(time.Second)
-		if _, err := r.c.Begin(background, second, time.Hour); err != nil {
+		if _, err := r.c.Begin(context.Background(), second, time.Hour); err != nil {
 			t.Fatal(err)
 		}
 		_, err := r.run(r.shortContext(), transfer(r.id(), "b"))
 		wantBusy(t, "a third, one-shot", err)
 		_, err = r.c.Begin(r.shortContext(), r.id(), time.Hour)
 		wantBusy(t, "a third, interactive", err)
-		if _, err := r.c.Begin(background, second, time.Hour); err != nil {
+		if _, err := r.c.Begin(context.Background(), second, time.Hour); err != nil {
 			t.Errorf("the second again: %v", err)
 		}
 		close(vote)
@@ -67,8 +67,8 @@ func TestUndecidedPayloadsAreBounded(t *testing.T) {
 		}
 		vote := make(chan struct{})
 		held := r.id()
-		r.fakes["a"].Script(prepareOp, held, participanttest.Answer{Hold: vote})
-		w := r.submit(background, big(held, "a"))
+		r.fakes["a"].Script(participanttest.Prepare, held, participanttest.Answer{Hold: vote})
+		w := r.submit(context.Background(), big(held, "a"))
 		time.Sleep(time.Second)
 		_, err := r.run(r.shortContext(), big(r.id(), "b"))
 		wantBusy(t, "too many bytes in total", err)
@@ -94,12 +94,12 @@ func TestAdmittedTransactionsFinishWhileAdmissionIsClosed(t *testing.T) {
 	run(t, Config{Admit: admit}, func(r *rig) {
 		vote := make(chan struct{})
 		admitted, open := r.id(), r.id()
-		r.fakes["a"].Script(prepareOp, admitted, participanttest.Answer{Hold: vote})
-		w := r.submit(background, transfer(admitted, "a", "b"))
-		if _, err := r.c.Begin(background, open, time.Hour); err != nil {
+		r.fakes["a"].Script(participanttest.Prepare, admitted, participanttest.Answer{Hold: vote})
+		w := r.submit(context.Background(), transfer(admitted, "a", "b"))
+		if _, err := r.c.Begin(context.Background(), open, time.Hour); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.c.Enlist(background, open, txn.NewBranch("a", nil)); err != nil {
+		if _, err := r.c.Enlist(context.Background(), open, txn.NewBranch("a", nil)); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)
@@ -111,17 +111,17 @@ func TestAdmittedTransactionsFinishWhileAdmissionIsClosed(t *testing.T) {
 		wantBusy(t, "a new interactive one", err)
 		_, err = r.c.Enlist(r.shortContext(), open, txn.NewBranch("b", nil))
 		wantBusy(t, "a new branch", err)
-		if _, err := r.c.Enlist(background, open, txn.NewBranch("a", nil)); err != nil {
+		if _, err := r.c.Enlist(context.Background(), open, txn.NewBranch("a", nil)); err != nil {
 			t.Errorf("a branch again: %v", err)
 		}
-		again := r.submit(background, transfer(admitted, "a", "b"))
+		again := r.submit(context.Background(), transfer(admitted, "a", "b"))
 		close(vote)
 		for _, s := range []*submission{w, again} {
 			r.mustEnd(s, txn.Commit)
 		}
-		res, err := r.c.Commit(background, open, nil, WaitDelivery)
+		res, err := r.c.Commit(context.Background(), open, nil, WaitDelivery)
 		r.mustDecide(res, err, txn.Commit)
-		res, err = r.c.Inquire(background, r.id())
+		res, err = r.c.Inquire(context.Background(), r.id())
 		r.mustDecide(res, err, txn.Abort)
 
 		full.Store(false)
@@ -134,11 +134,11 @@ func TestEnlistingIsBounded(t *testing.T) {
 	run(t, Config{MaxUnfinishedPerParticipant: 1, MaxTransactionBytes: 100}, func(r *rig) {
 		first, second := r.id(), r.id()
 		for _, id := range []txn.TxID{first, second} {
-			if _, err := r.c.Begin(background, id, time.Hour); err != nil {
+			if _, err := r.c.Begin(context.Background(), id, time.Hour); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if _, err := r.c.Enlist(background, first, txn.NewBranch("a", make([]byte, 60))); err != nil {
+		if _, err := r.c.Enlist(context.Background(), first, txn.NewBranch("a", make([]byte, 60))); err != nil {
 			t.Fatal(err)
 		}
 		_, err := r.c.Enlist(r.shortContext(), second, txn.NewBranch("a", nil))
@@ -149,10 +149,10 @@ func TestEnlistingIsBounded(t *testing.T) {
 		if tx := r.stored(first); len(tx.Branches) != 1 {
 			t.Errorf("%d branches, want the one that was not refused", len(tx.Branches))
 		}
-		res, err := r.c.Commit(background, first, nil, WaitDelivery)
+		res, err := r.c.Commit(context.Background(), first, nil, WaitDelivery)
 		r.mustDecide(res, err, txn.Commit)
 		time.Sleep(time.Second) // its receipt is logged after ReceiptDelay
-		if _, err := r.c.Enlist(background, second, txn.NewBranch("a", nil)); err != nil {
+		if _, err := r.c.Enlist(context.Background(), second, txn.NewBranch("a", nil)); err != nil {
 			t.Errorf("after the first has ended: %v", err)
 		}
 	})
@@ -173,12 +173,12 @@ func callsInFlight(f *participanttest.Fake, op participanttest.Op) (n int) {
 func TestPreparesInFlightAreBounded(t *testing.T) {
 	cfg := Config{PreparesInFlight: 3}
 	run(t, cfg, func(r *rig) {
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Delay: time.Second / 4, Stay: true})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: time.Second / 4, Stay: true})
 		var all []*submission
 		for range 20 {
-			all = append(all, r.submit(background, transfer(r.id(), "a")))
+			all = append(all, r.submit(context.Background(), transfer(r.id(), "a")))
 			all[len(all)-1].answered() // waits until the submission has been admitted
-			if n := callsInFlight(r.fakes["a"], prepareOp); n > cfg.PreparesInFlight {
+			if n := callsInFlight(r.fakes["a"], participanttest.Prepare); n > cfg.PreparesInFlight {
 				t.Fatalf("%d prepares in flight, want at most %d", n, cfg.PreparesInFlight)
 			}
 		}
@@ -192,7 +192,7 @@ func TestPreparesInFlightAreBounded(t *testing.T) {
 func TestDownParticipantIsTriedOneAtATime(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		down := participanttest.Answer{Fate: participanttest.Dropped, Delay: time.Second, Stay: true}
-		r.fakes["a"].Script(commitOp, participanttest.AnyTx, down)
+		r.fakes["a"].Script(participanttest.Commit, participanttest.AnyTx, down)
 		for range 50 {
 			s := transfer(r.id(), "a")
 			s.Wait = WaitDecision
@@ -201,11 +201,11 @@ func TestDownParticipantIsTriedOneAtATime(t *testing.T) {
 		time.Sleep(time.Minute)
 		for range 100 {
 			time.Sleep(time.Second / 2)
-			if n := callsInFlight(r.fakes["a"], commitOp); n > 1 {
+			if n := callsInFlight(r.fakes["a"], participanttest.Commit); n > 1 {
 				t.Fatalf("%d deliveries in flight to a participant that is down", n)
 			}
 		}
-		r.fakes["a"].Unscript(commitOp, participanttest.AnyTx)
+		r.fakes["a"].Unscript(participanttest.Commit, participanttest.AnyTx)
 		time.Sleep(time.Minute)
 		if held := r.fakes["a"].Held(); held != 0 {
 			t.Errorf("%d branches still prepared a minute after it came back", held)
@@ -218,7 +218,7 @@ func TestDownParticipantIsTriedOneAtATime(t *testing.T) {
 func TestPoisonedBranchKeepsItsBackoff(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		poisoned := r.id()
-		r.fakes["a"].Script(commitOp, poisoned, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
+		r.fakes["a"].Script(participanttest.Commit, poisoned, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
 		s := transfer(poisoned, "a")
 		s.Wait = WaitDecision
 		r.mustRun(s, txn.Commit)
@@ -228,8 +228,8 @@ func TestPoisonedBranchKeepsItsBackoff(t *testing.T) {
 			r.nextID = 0 // ids differ by their time
 			r.mustRun(transfer(r.id(), "a"), txn.Commit)
 		}
-		tries := r.fakes["a"].Count(commitOp, poisoned)
-		perMinute := 2 * time.Minute / r.c.cfg.BackoffCap // full jitter: half the cap on average
+		tries := r.fakes["a"].Count(participanttest.Commit, poisoned)
+		perMinute := 2 * time.Minute / r.config.BackoffCap // full jitter: half the cap on average
 		if limit := 2*minutes*int(perMinute) + 20; tries > limit {
 			t.Errorf("%d tries in %d minutes, want at most %d", tries, minutes, limit)
 		}

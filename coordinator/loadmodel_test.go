@@ -57,7 +57,7 @@ func (m *model) serve(ctx context.Context, work time.Duration) error {
 	case work == 0:
 		return nil
 	}
-	workCtx, done := background, make(chan error, 1)
+	workCtx, done := context.Background(), make(chan error, 1)
 	if m.database {
 		workCtx = ctx
 	}
@@ -91,7 +91,7 @@ func (m *model) serve(ctx context.Context, work time.Duration) error {
 func (m *model) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
 	if deadline, _ := ctx.Deadline(); m.journaled {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(background, deadline.Add(4*time.Second))
+		ctx, cancel = context.WithDeadline(context.Background(), deadline.Add(4*time.Second))
 		defer cancel()
 		m.unanswered.Store(b.TxID, true)
 	}
@@ -178,7 +178,8 @@ type loadRig struct {
 // underLoad runs a scenario, and then checks that every place and slot was given back.
 func underLoad(t *testing.T, cfg Config, build func() models, scenario func(*testing.T, *loadRig)) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &loadRig{rig: &rig{t: t, log: newMemLog()}, models: build()}
+		all := build()
+		r := &loadRig{rig: newRig(t, cfg, participants.Drivers{"model": all}, hclog.NewNullLogger()), models: all}
 		for name, m := range r.models {
 			m.busy = make(chan struct{}, cmp.Or(m.workers, 1<<20))
 			registration := participants.Registration{Name: name, Driver: "model", Revision: 1}
@@ -186,10 +187,6 @@ func underLoad(t *testing.T, cfg Config, build func() models, scenario func(*tes
 				registration.Mode = txn.Deferred
 			}
 			r.log.participants[name] = registration
-		}
-		var err error
-		if r.c, err = New(cfg, r.log, r.log, participants.Drivers{"model": r.models}, hclog.NewNullLogger()); err != nil {
-			t.Fatal(err)
 		}
 		r.lead()
 		time.Sleep(time.Minute) // the orphan scan opens the drivers
@@ -237,7 +234,7 @@ func (r *loadRig) order(identity string, timeout time.Duration, names ...string)
 	return func() (Result, error) {
 		s := transfer(r.id(), names...)
 		s.Timeout, s.Owner, s.Wait = timeout, txn.OwnerOf(identity), WaitDecision
-		return r.c.Submit(background, s)
+		return r.c.Submit(context.Background(), s)
 	}
 }
 

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -28,9 +29,9 @@ func useHotRow(fakes participanttest.Fakes, report bool) {
 // submitDeadlock submits two transactions that each get one of the rows at a and b, and wait for the other.
 func (r *rig) submitDeadlock() (holdsA, holdsB *submission) {
 	first, second := r.id(), r.id()
-	r.fakes["b"].Script(prepareOp, first, participanttest.Answer{Delay: time.Millisecond})
-	r.fakes["a"].Script(prepareOp, second, participanttest.Answer{Delay: time.Millisecond})
-	return r.submit(background, transfer(first, "a", "b")), r.submit(background, transfer(second, "b", "a"))
+	r.fakes["b"].Script(participanttest.Prepare, first, participanttest.Answer{Delay: time.Millisecond})
+	r.fakes["a"].Script(participanttest.Prepare, second, participanttest.Answer{Delay: time.Millisecond})
+	return r.submit(context.Background(), transfer(first, "a", "b")), r.submit(context.Background(), transfer(second, "b", "a"))
 }
 
 // preparedSequentially runs a transaction alone, and reports whether its timeline has a prepare held back.
@@ -80,7 +81,7 @@ func TestManyClientsOnOneRowAllCommit(t *testing.T) {
 			var clients []*submission
 			for n := range 40 {
 				names := []string{"a", "b", "a"}[n%2:][:2]
-				clients = append(clients, r.submit(background, keyedTransfer(fmt.Sprint("order-", n), names...)))
+				clients = append(clients, r.submit(context.Background(), keyedTransfer(fmt.Sprint("order-", n), names...)))
 			}
 			for _, c := range clients {
 				r.mustEnd(c, txn.Commit)
@@ -102,9 +103,9 @@ func TestSlowParticipantsCauseNoAbortOrSequentialPrepares(t *testing.T) {
 		return d
 	}, func(r *rig) {
 		first, second := r.id(), r.id() // they look like a deadlock: each has one vote and lacks the other
-		r.fakes["b"].Script(prepareOp, first, participanttest.Answer{Delay: 5 * time.Second})
-		r.fakes["a"].Script(prepareOp, second, participanttest.Answer{Delay: 5 * time.Second})
-		for _, s := range []*submission{r.submit(background, transfer(first, "a", "b")), r.submit(background, transfer(second, "a", "b"))} {
+		r.fakes["b"].Script(participanttest.Prepare, first, participanttest.Answer{Delay: 5 * time.Second})
+		r.fakes["a"].Script(participanttest.Prepare, second, participanttest.Answer{Delay: 5 * time.Second})
+		for _, s := range []*submission{r.submit(context.Background(), transfer(first, "a", "b")), r.submit(context.Background(), transfer(second, "a", "b"))} {
 			r.mustEnd(s, txn.Commit)
 		}
 		if r.preparedSequentially("a", "b") {
@@ -125,10 +126,10 @@ func TestWaitsBehindASlowTransactionAreNotADeadlock(t *testing.T) {
 	}, func(r *rig) {
 		slow, atA, atB := r.id(), r.id(), r.id()
 		rows[r.branch(atA, 2).Name()], rows[r.branch(atB, 1).Name()] = "other", "other"
-		r.fakes["c"].Script(prepareOp, slow, participanttest.Answer{Delay: time.Second})
-		first := r.submit(background, transfer(slow, "a", "b", "c"))
+		r.fakes["c"].Script(participanttest.Prepare, slow, participanttest.Answer{Delay: time.Second})
+		first := r.submit(context.Background(), transfer(slow, "a", "b", "c"))
 		time.Sleep(time.Millisecond)
-		for _, s := range []*submission{first, r.submit(background, transfer(atA, "a", "b")), r.submit(background, transfer(atB, "a", "b"))} {
+		for _, s := range []*submission{first, r.submit(context.Background(), transfer(atA, "a", "b")), r.submit(context.Background(), transfer(atB, "a", "b"))} {
 			r.mustEnd(s, txn.Commit)
 		}
 		if !r.fakes["a"].Waited(atA) || !r.fakes["b"].Waited(atB) {
@@ -144,12 +145,12 @@ func TestLockTimeoutStartsSequentialPreparesWithoutLockReports(t *testing.T) {
 		<-holdsB.done
 		timeouts := r.lockTimeouts()
 		for _, name := range []string{"a", "b"} {
-			r.fakes[name].Script(commitOp, participanttest.AnyTx, participanttest.Answer{Delay: 20 * time.Millisecond, Stay: true})
+			r.fakes[name].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Delay: 20 * time.Millisecond, Stay: true})
 		}
 		for round := range 60 { // ten seconds, far longer than one lock timeout keeps prepares sequential
 			var clients []*submission
 			for n := range 8 {
-				clients = append(clients, r.submit(background, keyedTransfer(fmt.Sprint(round, "-", n), "b", "a")))
+				clients = append(clients, r.submit(context.Background(), keyedTransfer(fmt.Sprint(round, "-", n), "b", "a")))
 			}
 			for _, c := range clients {
 				r.mustEnd(c, txn.Commit)

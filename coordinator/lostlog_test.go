@@ -94,7 +94,7 @@ func (x *oneRow) failRecords(err error) {
 // prepareUnlisted prepares the row's transaction at the database "b", and at "c", which cannot list its branches.
 func (x *oneRow) prepareUnlisted(r *rig, shared bool) {
 	x.state.Scan = txn.Scan{Required: true, Shared: shared}
-	r.c.drivers["service"] = r.fakes
+	r.drivers["service"] = r.fakes
 	r.log.participants["c"] = participants.Registration{Name: "c", Driver: "service", Revision: 1}
 	r.fakes["c"].Mute(true)
 	r.fakes["b"].Stage(r.branch(x.row, 2))
@@ -163,11 +163,11 @@ func TestOperatorCannotAbortWhileAnAdoptionFails(t *testing.T) {
 		})
 		r.restore(r.save())
 		abort := []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Abort}}
-		if _, err := r.c.Arbitrate(background, abort, false); !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := r.c.Arbitrate(context.Background(), abort, false); !errors.Is(err, ErrOutcomeUnknown) {
 			r.t.Fatalf("got %v, want the adoption's error", err)
 		}
 		r.log.injectFaults(nil)
-		if got, err := r.c.Arbitrate(background, abort, false); err != nil || got[0].Decision() != txn.Commit {
+		if got, err := r.c.Arbitrate(context.Background(), abort, false); err != nil || got[0].Decision() != txn.Commit {
 			r.t.Errorf("got %+v, %v; want the adopted commit", got, err)
 		}
 	})
@@ -209,7 +209,7 @@ func TestAdoptedCommitReachesAParticipantThatCannotList(t *testing.T) {
 			x.prepareUnlisted(r, shared)
 			r.restore(r.save())
 			time.Sleep(time.Minute)
-			list, _, _, err := r.c.Unresolved(background)
+			list, _, _, err := r.c.Unresolved(context.Background())
 			if held := r.fakes["c"].Held(); err != nil || (len(list) == 1) != shared || held != len(list) {
 				r.t.Errorf("shared: %t: %d branches are prepared, and these are unresolved: %+v, %v", shared, held, list, err)
 			}
@@ -221,12 +221,12 @@ func TestNextLeaderFinishesABranchThatCannotBeListed(t *testing.T) {
 	for _, shared := range []bool{false, true} {
 		runWithRow(t, func(r *rig, x *oneRow) {
 			x.prepareUnlisted(r, shared)
-			r.fakes["c"].Script(commitOp, x.row, participanttest.Answer{Fate: participanttest.Dropped, Err: io.EOF, Stay: true})
+			r.fakes["c"].Script(participanttest.Commit, x.row, participanttest.Answer{Fate: participanttest.Dropped, Err: io.EOF, Stay: true})
 			r.restore(r.save())
 			time.Sleep(2 * txn.MaxSkew)
 			r.depose()
 			r.lead()
-			if list, _, _, err := r.c.Unresolved(background); err != nil || (len(list) == 1) != shared || r.fakes["b"].Held() != 0 {
+			if list, _, _, err := r.c.Unresolved(context.Background()); err != nil || (len(list) == 1) != shared || r.fakes["b"].Held() != 0 {
 				r.t.Errorf("shared: %t: unresolved: %+v, %v", shared, list, err)
 			}
 			if left := slices.ContainsFunc(r.c.Loads(), func(l Load) bool { return l.LeftPrepared > 0 }); left != shared {
@@ -234,7 +234,7 @@ func TestNextLeaderFinishesABranchThatCannotBeListed(t *testing.T) {
 			}
 			r.mustRun(transfer(r.id(), "c"), txn.Commit)
 			time.Sleep(time.Minute)
-			r.fakes["c"].Unscript(commitOp, x.row)
+			r.fakes["c"].Unscript(participanttest.Commit, x.row)
 			if time.Sleep(time.Minute); r.fakes["c"].State(r.branch(x.row, 3)) != participants.StatusCommitted {
 				r.t.Errorf("shared: %t: the commit was not retried", shared)
 			}
@@ -248,11 +248,11 @@ func TestRehearsalEndsOnlyOnceThatIsLogged(t *testing.T) {
 		x.failRecords(ErrOutcomeUnknown)
 		r.restore(r.save())
 		time.Sleep(time.Minute + time.Second/2)
-		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Commit}}, false); !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := r.c.Arbitrate(context.Background(), []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Commit}}, false); !errors.Is(err, ErrOutcomeUnknown) {
 			r.t.Errorf("a decision: %v", err)
 		}
 		x.failRecords(nil)
-		if list, _, _, err := r.c.Unresolved(background); err != nil || len(list) != 1 || len(list[0].Evidence) != 1 || list[0].Evidence[0].Participant != "c" {
+		if list, _, _, err := r.c.Unresolved(context.Background()); err != nil || len(list) != 1 || len(list[0].Evidence) != 1 || list[0].Evidence[0].Participant != "c" {
 			r.t.Errorf("unresolved: %+v, %v; want only the branch at c", list, err)
 		}
 		r.arbitrate(txn.Commit, x.row)

@@ -262,8 +262,8 @@ func TestSlowTransactionsAreLogged(t *testing.T) {
 	var out bytes.Buffer
 	run(t, Config{SlowTransaction: time.Second, BackoffBase: 2 * time.Second, BackoffCap: 2 * time.Second}, func(r *rig) {
 		out.Reset()
-		r.c.logger = hclog.New(&hclog.LoggerOptions{Output: &out, Level: hclog.Warn})
 		r.depose()
+		r.setLogger(hclog.New(&hclog.LoggerOptions{Output: &out, Level: hclog.Warn}))
 		r.lead()
 		ctx := context.Background()
 		if _, err := r.run(ctx, transfer(r.id(), "a", "b")); err != nil {

@@ -116,7 +116,7 @@ func TestMessagesOfAKeyArriveInTheOrderOfTheirDecisions(t *testing.T) {
 				clients.Go(func() {
 					for n := range 50 {
 						s := message(fmt.Sprintf("%s:%d.%d", []string{"x", "y", "z", "x,y", "z,y"}[rand.N(5)], client, n), WaitDecision)
-						for _, err := r.c.Submit(background, s); err != nil; _, err = r.c.Submit(background, s) {
+						for _, err := r.c.Submit(context.Background(), s); err != nil; _, err = r.c.Submit(context.Background(), s) {
 							time.Sleep(5 * time.Millisecond)
 						}
 						mu.Lock()
@@ -134,7 +134,7 @@ func TestMessagesOfAKeyArriveInTheOrderOfTheirDecisions(t *testing.T) {
 			clients.Wait()
 			time.Sleep(10 * time.Minute)
 			slices.SortFunc(sent, func(a, b Submission) int {
-				return strings.Compare(sequenceOf(r.stored(a.ID)), sequenceOf(r.stored(b.ID)))
+				return strings.Compare(SequenceOf(r.stored(a.ID)), SequenceOf(r.stored(b.ID)))
 			})
 			for _, key := range []string{"x", "y", "z"} {
 				var want []string
@@ -185,7 +185,7 @@ func TestUndeliverableMessageBlocksOnlyItsKey(t *testing.T) {
 		if stalled != len(stuck) {
 			t.Errorf("the loads count %d stalled deliveries, but %d are listed", stalled, len(stuck))
 		}
-		if _, err := r.c.ResolveDeliveries(background, []BranchID{{ID: bad.ID, Branch: 1}}, txn.Undecided); err != nil {
+		if _, err := r.c.ResolveDeliveries(context.Background(), []BranchID{{ID: bad.ID, Branch: 1}}, txn.Undecided); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)

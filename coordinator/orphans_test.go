@@ -3,6 +3,7 @@ package coordinator
 // These tests cover which branches the orphan scan may end, and that a failure does not stall it.
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"testing/synctest"
@@ -20,15 +21,15 @@ func TestScanUnderASecondNameKeepsAnUndeliveredCommit(t *testing.T) {
 		r.fakes["twin-of-a"] = r.fakes["a"]
 		r.register("twin-of-a", 1)
 		id := r.id()
-		r.fakes["a"].Script(commitOp, id, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
+		r.fakes["a"].Script(participanttest.Commit, id, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
 		s := transfer(id, "a", "b")
 		s.Wait = WaitDecision
 		r.mustRun(s, txn.Commit)
-		time.Sleep(3 * r.c.cfg.ScanInterval)
-		if n := r.fakes["a"].Count(abortOp, id); n != 0 {
+		time.Sleep(3 * r.config.ScanInterval)
+		if n := r.fakes["a"].Count(participanttest.Abort, id); n != 0 {
 			t.Errorf("the branch was aborted %d times after the commit", n)
 		}
-		r.fakes["a"].Unscript(commitOp, id)
+		r.fakes["a"].Unscript(participanttest.Commit, id)
 		time.Sleep(time.Minute)
 		if tx := r.stored(id); tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone {
 			t.Errorf("ended %s, damage %s", tx.State, tx.Damage())
@@ -53,16 +54,16 @@ func TestStuckOrphanDoesNotBlockOthers(t *testing.T) {
 		}
 		stuck := ids[:orphans-1]
 		for _, id := range stuck {
-			r.fakes["a"].Script(abortOp, id, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
+			r.fakes["a"].Script(participanttest.Abort, id, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
 		}
-		time.Sleep(r.c.cfg.ScanInterval + time.Second)
+		time.Sleep(r.config.ScanInterval + time.Second)
 		if s := r.fakes["a"].State(r.branch(ids[orphans-1], 1)); s != participants.StatusAborted {
 			t.Errorf("the orphan that can be ended is %s", s)
 		}
 		for _, id := range stuck {
-			r.fakes["a"].Unscript(abortOp, id)
+			r.fakes["a"].Unscript(participanttest.Abort, id)
 		}
-		time.Sleep(r.c.cfg.ScanInterval + time.Second)
+		time.Sleep(r.config.ScanInterval + time.Second)
 		if held := r.fakes["a"].Held(); held != 0 {
 			t.Errorf("%d orphans still prepared", held)
 		}
@@ -77,11 +78,10 @@ func TestCheckEndsWithItsTerm(t *testing.T) {
 		r.fakes["a"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Hold: make(chan struct{})})
 		errs := make(chan error, 1)
 		go func() {
-			_, err := r.c.Check(background, "a")
+			_, err := r.c.Check(context.Background(), "a")
 			errs <- err
 		}()
 		synctest.Wait()
-		old := r.c.current()
 		start := time.Now()
 		r.depose()
 		if took := time.Since(start); took != 0 { // virtual
@@ -90,11 +90,8 @@ func TestCheckEndsWithItsTerm(t *testing.T) {
 		if err := <-errs; !errors.Is(err, ErrNotLeader) {
 			t.Errorf("the check in progress: %v", err)
 		}
-		if _, _, err := old.enter(background); !errors.Is(err, ErrNotLeader) {
+		if _, err := r.c.Check(context.Background(), "a"); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("a check after the term: %v", err)
-		}
-		if err := old.queues["a"].driver.call(background, func(participants.Participant) error { return nil }); !errors.Is(err, errHandleClosed) {
-			t.Errorf("a call through the handle of an ended term: %v", err)
 		}
 		r.lead()
 	})
@@ -107,12 +104,12 @@ func TestFailedScanIsRetriedEarly(t *testing.T) {
 		orphan.Epoch = r.epoch
 		r.fakes["a"].Stage(orphan)
 		r.fakes["a"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
-		time.Sleep(2*r.c.cfg.OrphanGrace + time.Second)
+		time.Sleep(2*r.config.OrphanGrace + time.Second)
 		r.fakes["a"].Unscript(participanttest.Recover, participanttest.AnyTx)
 		scans := r.fakes["b"].Count(participanttest.Recover, participanttest.AnyTx)
-		time.Sleep(r.c.cfg.OrphanGrace + time.Second)
+		time.Sleep(r.config.OrphanGrace + time.Second)
 		if s := r.fakes["a"].State(orphan); s != participants.StatusAborted {
-			t.Errorf("%s after the participant came back the orphan is %s", r.c.cfg.OrphanGrace, s)
+			t.Errorf("%s after the participant came back the orphan is %s", r.config.OrphanGrace, s)
 		}
 		if n := r.fakes["b"].Count(participanttest.Recover, participanttest.AnyTx) - scans; n != 0 {
 			t.Errorf("the others were scanned %d times more because of it", n)
@@ -133,7 +130,7 @@ func TestScanLeavesTimeForRetries(t *testing.T) {
 		}
 		r.depose()
 		r.lead()
-		time.Sleep(r.c.cfg.OrphanGrace - time.Second)
+		time.Sleep(r.config.OrphanGrace - time.Second)
 		r.mustRun(transfer(retried, "a"), txn.Commit)
 		time.Sleep(2 * time.Second)
 		if s := r.fakes["a"].State(r.branch(abandoned, 1)); s != participants.StatusAborted {

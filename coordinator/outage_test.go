@@ -108,14 +108,14 @@ func TestOutageLeaksNothingAndDelaysNoOtherParticipant(t *testing.T) {
 func runOutage(r *rig, mode string) {
 	r.fakes["d"] = participanttest.NewFake()
 	down := &outage{Fakes: r.fakes}
-	r.c.drivers["outage"] = down
+	r.drivers["outage"] = down
 	r.registerOutage(1)
 
 	// Warm up, so that one-time costs are not measured.
 	r.commitWithoutWaiting(0, "a", "d")
 	r.slowest("a", "c")
 	usual := r.slowest("a", "c")
-	heapBefore, callsBefore := liveHeap(), r.fakes["d"].Count(commitOp, participanttest.AnyTx)
+	heapBefore, callsBefore := liveHeap(), r.fakes["d"].Count(participanttest.Commit, participanttest.AnyTx)
 
 	first := refusing // it goes down between its votes and the commits
 	down.mode.Store(&first)
@@ -141,7 +141,7 @@ func runOutage(r *rig, mode string) {
 	if n := runtime.NumGoroutine(); n > goroutines+transientGoroutines {
 		r.t.Errorf("the number of goroutines has grown from %d to %d", goroutines, n)
 	}
-	if n := r.driven(); n != outageBranches {
+	if n := driven(r); n != outageBranches {
 		r.t.Errorf("%d transactions are driven after %s, want the %d that wait", n, outageLasts, outageBranches)
 	}
 	if took := r.slowest("a", "c"); took > tolerance*usual {
@@ -153,17 +153,17 @@ func runOutage(r *rig, mode string) {
 	r.t.Logf("%d tries in %s", down.tries.Load(), outageLasts)
 
 	down.mode.Store(nil)
-	time.Sleep(2 * (r.c.cfg.BackoffCap + r.c.cfg.DeliveryTimeout)) // the last backoff ends, and then all deliveries are due
+	time.Sleep(2 * (r.config.BackoffCap + r.config.DeliveryTimeout)) // the last backoff ends, and then all deliveries are due
 	for _, id := range waiting {
 		tx := r.stored(id)
 		if n := r.fakes["d"].Effects(r.branch(id, 2)); n != 1 || tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone {
 			r.t.Fatalf("after the outage %s is %s with damage %s and %d effects, want one effect", id, tx.State, tx.Damage(), n)
 		}
 	}
-	if n := r.fakes["d"].Count(commitOp, participanttest.AnyTx) - callsBefore; n != outageBranches {
+	if n := r.fakes["d"].Count(participanttest.Commit, participanttest.AnyTx) - callsBefore; n != outageBranches {
 		r.t.Errorf("%d commits have reached the participant, want one for each of %d", n, outageBranches)
 	}
-	if n := r.driven(); n != 0 {
+	if n := driven(r); n != 0 {
 		r.t.Errorf("%d transactions are still driven", n)
 	}
 }

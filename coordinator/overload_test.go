@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -215,15 +216,15 @@ func TestNewLeaderCountsTheSlotsThatItInherits(t *testing.T) {
 // block prepares its own branch at orders, and has decree prepare one at payment.
 func (r *loadRig) block() (Result, error) {
 	id := r.id()
-	if _, err := r.c.Open(background, Opening{ID: id, External: []string{"orders"}, Timeout: usualTimeout}); err != nil {
+	if _, err := r.c.Open(context.Background(), Opening{ID: id, External: []string{"orders"}, Timeout: usualTimeout}); err != nil {
 		return Result{}, err
 	}
-	if _, err := r.c.Enlist(background, id, txn.NewBranch("payment", nil)); err != nil {
-		_, abortErr := r.c.Abort(background, id, "", WaitDecision)
+	if _, err := r.c.Enlist(context.Background(), id, txn.NewBranch("payment", nil)); err != nil {
+		_, abortErr := r.c.Abort(context.Background(), id, "", WaitDecision)
 		return Result{}, errors.Join(err, abortErr)
 	}
-	vote := r.models["orders"].takeSlot(background, id)
-	return r.c.Commit(background, id, []txn.BranchVote{{Branch: 1, Vote: vote.Kind}}, WaitDecision)
+	vote := r.models["orders"].takeSlot(context.Background(), id)
+	return r.c.Commit(context.Background(), id, []txn.BranchVote{{Branch: 1, Vote: vote.Kind}}, WaitDecision)
 }
 
 func TestBlocksAtAHungServiceLeavePreparedSlotsToOthers(t *testing.T) {
@@ -376,13 +377,13 @@ func TestBacklogDrainsAtThePaceOfItsService(t *testing.T) {
 						hook.down.Store(false)
 					}
 					var took time.Duration
-					for r.driven() > 0 && took <= 3*c.within {
+					for driven(r.rig) > 0 && took <= 3*c.within {
 						if time.Sleep(100 * time.Millisecond); hook.deliveries.Load() > 0 {
 							took += 100 * time.Millisecond
 						}
 					}
 					if requests := hook.deliveries.Load(); requests > backlog*1.2 || took > c.within {
-						t.Errorf("%d requests in %s, and %d deliveries remain", requests, took, r.driven())
+						t.Errorf("%d requests in %s, and %d deliveries remain", requests, took, driven(r.rig))
 					}
 				})
 			})

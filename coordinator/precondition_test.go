@@ -24,6 +24,19 @@ var operatorActions = map[string]func(context.Context, *Coordinator, BranchID) e
 	},
 }
 
+// changedError stands for an error that wraps coordinator.ErrChanged and gives this reason.
+type changedError string
+
+func (e changedError) Error() string { return string(e) }
+
+// matches is errors.Is, except that want may be a changedError.
+func matches(err, want error) bool {
+	if reason, ok := errors.AsType[changedError](want); ok {
+		return errors.Is(err, ErrChanged) && strings.Contains(err.Error(), string(reason))
+	}
+	return errors.Is(err, want)
+}
+
 func firstError(skipped []error, err error) error { return cmp.Or(err, errors.Join(skipped...)) }
 
 func TestActionAppliesOnlyToTheVersionThatTheOperatorSaw(t *testing.T) {
@@ -48,7 +61,7 @@ func TestActionAppliesOnlyToTheVersionThatTheOperatorSaw(t *testing.T) {
 					api.answer(c.before, 0)
 					id := BranchID{ID: r.commitAtAPI().ID, Branch: 1}
 					time.Sleep(time.Minute)
-					shown, err := r.c.DescribeDelivery(background, id)
+					shown, err := r.c.DescribeDelivery(context.Background(), id)
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -61,7 +74,7 @@ func TestActionAppliesOnlyToTheVersionThatTheOperatorSaw(t *testing.T) {
 					if strings.Contains(c.rejected, action) {
 						want = ErrChanged
 					}
-					if err := act(IfUnchanged(background, map[BranchID]DeliveryVersion{id: seen}), r.c, id); !errors.Is(err, want) {
+					if err := act(IfUnchanged(context.Background(), map[BranchID]DeliveryVersion{id: seen}), r.c, id); !errors.Is(err, want) {
 						t.Errorf("got %v, want %v", err, want)
 					}
 				})
@@ -71,14 +84,15 @@ func TestActionAppliesOnlyToTheVersionThatTheOperatorSaw(t *testing.T) {
 }
 
 func TestActionWithoutAVersionWaitsForTheAttemptInFlight(t *testing.T) {
-	for status, want := range map[int]error{http.StatusForbidden: nil, http.StatusGatewayTimeout: errUnseenAttempt, http.StatusOK: txn.ErrSettled, noResponse: errUnseenAttempt} {
+	const unseen = changedError("an attempt that you have not seen may have taken effect")
+	for status, want := range map[int]error{http.StatusForbidden: nil, http.StatusGatewayTimeout: unseen, http.StatusOK: txn.ErrSettled, noResponse: unseen} {
 		for _, action := range []string{"new key", "resolve"} {
 			runWithAPI(t, keyedMail, func(r *rig, api *httpAPI) {
 				api.answer(status, time.Second)
 				id := BranchID{ID: r.commitAtAPI().ID, Branch: 1}
 				time.Sleep(time.Second / 2)
 				api.answer(http.StatusForbidden, 0)
-				if err := operatorActions[action](background, r.c, id); !errors.Is(err, want) {
+				if err := operatorActions[action](context.Background(), r.c, id); !matches(err, want) {
 					t.Errorf("%s during a %d: got %v, want %v", action, status, err, want)
 				}
 			})
@@ -91,7 +105,7 @@ func TestServiceThatNeverRespondsCanBeResolved(t *testing.T) {
 		api.answer(http.StatusOK, 2*time.Minute)
 		id := BranchID{ID: r.commitAtAPI().ID, Branch: 1}
 		time.Sleep(10*time.Minute + 40*time.Second)
-		if err := operatorActions["resolve"](background, r.c, id); err != nil {
+		if err := operatorActions["resolve"](context.Background(), r.c, id); err != nil {
 			t.Error(err)
 		}
 		time.Sleep(time.Hour) // lets the handlers return

@@ -50,13 +50,13 @@ func TestTemplatesCallTheProcedureOnlyWhileItIsFound(t *testing.T) {
 	runWithDriver(t, Config{}, false, wrap, func(r *rig) {
 		want := func(calls bool, checks int) {
 			r.t.Helper()
-			template, err := r.c.RefreshTemplate(background, []string{"a"}, participants.BranchOptions{})
+			template, err := r.c.RefreshTemplate(context.Background(), []string{"a"}, participants.BranchOptions{})
 			if err != nil || (template.Branches[0].Begin[0] == "call") != calls || d.checks != checks {
 				r.t.Errorf("got %+v, %v after %d checks; want a call: %t, after %d", template, err, d.checks, calls, checks)
 			}
 		}
 		abort := func() {
-			res, err := r.c.Abort(background, r.beginInteractive(), "", WaitDelivery)
+			res, err := r.c.Abort(context.Background(), r.beginInteractive(), "", WaitDelivery)
 			r.mustDecide(res, err, txn.Abort)
 		}
 		plain := r.preparedBlock()
@@ -75,7 +75,7 @@ func TestTemplatesCallTheProcedureOnlyWhileItIsFound(t *testing.T) {
 		want(false, 2)
 
 		d.installed = true
-		time.Sleep(procedureMaxAge)
+		time.Sleep(time.Minute) // the longest that an answer is used
 		want(true, 3)
 
 		d.hangs = true

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/readhold"
 	"github.com/decree-tx/decree/fsm/group"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -106,7 +107,7 @@ func (r *rig) startRead(payloadA, payloadB string) func() (ReadResult, error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		result, err = r.c.Read(background, []txn.Branch{{Participant: "a", Payload: []byte(payloadA)}, {Participant: "b", Payload: []byte(payloadB)}}, 0)
+		result, err = r.c.Read(context.Background(), []txn.Branch{{Participant: "a", Payload: []byte(payloadA)}, {Participant: "b", Payload: []byte(payloadB)}}, 0)
 	}()
 	synctest.Wait()
 	return func() (ReadResult, error) {
@@ -181,7 +182,7 @@ func TestWritersDoNotWaitForAReadersStatements(t *testing.T) {
 func TestALateSnapshotFailsTheReadAndNotTheWriters(t *testing.T) {
 	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		result, id := r.startRead("snapshot", ""), r.id()
-		writer := r.submit(background, transfer(id, "a", "b"))
+		writer := r.submit(context.Background(), transfer(id, "a", "b"))
 		time.Sleep(readhold.MaxHold / 2)
 		r.wantCalls("a", id, participanttest.Prepare)
 		r.wantCalls("b", id, participanttest.Prepare, participanttest.Commit) // its snapshot is open already
@@ -291,7 +292,7 @@ func TestAReadHoldsBackEveryNameOfADatabase(t *testing.T) {
 		}
 		r.log.mu.Unlock()
 		result, id := r.startRead("snapshot", ""), r.id()
-		writer := r.submit(background, transfer(id, "c"))
+		writer := r.submit(context.Background(), transfer(id, "c"))
 		time.Sleep(readhold.MaxHold / 2)
 		r.wantCalls("c", id, participanttest.Prepare)
 		close(d.gate)
@@ -318,7 +319,7 @@ func TestANameThatIsAddedDuringAReadCannotTearIt(t *testing.T) {
 			wantReadError(t, err, true, "changed during the read")
 		}
 		id := r.id()
-		writer := r.submit(background, transfer(id, "c"))
+		writer := r.submit(context.Background(), transfer(id, "c"))
 		time.Sleep(readhold.MaxHold / 2)
 		r.wantCalls("c", id, participanttest.Prepare)
 		close(d.gate)
@@ -327,20 +328,34 @@ func TestANameThatIsAddedDuringAReadCannotTearIt(t *testing.T) {
 	})
 }
 
+// failoverAtB reports that a check of b is due once its failover has happened. It lists no database, so that
+// the check never runs.
+type failoverAtB struct {
+	lineages
+	happened atomic.Bool
+}
+
+func (f *failoverAtB) Database(name string) (db commitcheck.Database) {
+	if name == "b" && f.happened.Load() {
+		db.Lineage.Unchecked = 1
+	}
+	return db
+}
+
 func TestImpossibleReadsFailWithTheReason(t *testing.T) {
-	var recovering atomic.Bool
-	runWithSnapshots(t, Config{Recovering: func(name string) bool { return name == "b" && recovering.Load() }}, func(r *rig, _ *snapshots) {
+	state := &failoverAtB{}
+	runWithSnapshots(t, Config{Databases: state}, func(r *rig, _ *snapshots) {
 		_, err := r.startRead("", "write")()
 		wantReadError(t, err, false, `participant "b": the statement writes`)
-		_, err = r.c.Read(background, transfer(r.id(), "a", "c").Branches, 0)
+		_, err = r.c.Read(context.Background(), transfer(r.id(), "a", "c").Branches, 0)
 		wantReadError(t, err, false, `participant "c": it cannot take a snapshot`)
-		if _, err = r.c.Read(background, transfer(r.id(), "a", "nobody").Branches, 0); !errors.Is(err, ErrUnknownParticipant) {
+		if _, err = r.c.Read(context.Background(), transfer(r.id(), "a", "nobody").Branches, 0); !errors.Is(err, ErrUnknownParticipant) {
 			t.Errorf("an unknown participant: %v", err)
 		}
 		_, err = r.startRead("run", "")()
 		wantReadError(t, err, true, "the timeout of 15s has passed")
 
-		recovering.Store(true)
+		state.happened.Store(true)
 		_, err = r.startRead("", "")()
 		wantReadError(t, err, true, "failed over")
 
@@ -363,21 +378,21 @@ func TestAnExportStaysOpenWithoutBlockingANewRegistration(t *testing.T) {
 			}
 			return ended
 		}
-		ctx, cancel := context.WithCancel(background)
+		ctx, cancel := context.WithCancel(context.Background())
 		ended := export(ctx)
 		cancel()
 		if err := <-ended; err != nil {
 			t.Errorf("an export that its client ended: %v", err)
 		}
 
-		ended = export(background)
+		ended = export(context.Background())
 		d.last.Load().Lost(errors.New("the connection broke"))
 		wantReadError(t, <-ended, true, `participant "b": the connection broke`)
 
-		ended = export(background)
+		ended = export(context.Background())
 		r.register("a", 2)
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 		wantReadError(t, <-ended, true, "registration has changed")
-		wantReadError(t, <-export(background), true, "the timeout of 1h0m0s has passed")
+		wantReadError(t, <-export(context.Background()), true, "the timeout of 1h0m0s has passed")
 	})
 }

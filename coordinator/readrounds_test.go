@@ -16,7 +16,7 @@ import (
 func TestReadFailsWhenAnAwaitedCommitFails(t *testing.T) {
 	runWithSnapshots(t, Config{}, func(r *rig, _ *snapshots) {
 		id := r.id()
-		r.fakes["b"].Script(commitOp, id, participanttest.Answer{Delay: time.Second, Err: errors.New("disk full"), Fate: participanttest.Dropped})
+		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Delay: time.Second, Err: errors.New("disk full"), Fate: participanttest.Dropped})
 		r.decide(id)
 		_, err := r.startRead("", "")()
 		wantReadError(t, err, true, "disk full")
@@ -29,8 +29,8 @@ func TestReadDoesNotWaitForAbortsOrUndecidedTransactions(t *testing.T) {
 		r.fakes["a"].Script(participanttest.Abort, aborted, slow)
 		r.fakes["b"].Script(participanttest.Prepare, aborted, participanttest.Answer{Delay: time.Millisecond, Err: errors.New("down")})
 		r.fakes["b"].Script(participanttest.Prepare, undecided, slow)
-		r.submit(background, transfer(aborted, "a", "b"))
-		r.submit(background, transfer(undecided, "a", "b"))
+		r.submit(context.Background(), transfer(aborted, "a", "b"))
+		r.submit(context.Background(), transfer(undecided, "a", "b"))
 		time.Sleep(100 * time.Millisecond)
 		r.wantRead(r.startRead("", ""))
 	})
@@ -41,7 +41,7 @@ func TestReadFailsWhileARestoreHasLeftAnOutcomeUnknown(t *testing.T) {
 		"an operator must decide it": func(r *rig) {
 			id := r.id()
 			r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: time.Second})
-			r.submit(background, transfer(id, "c", "a"))
+			r.submit(context.Background(), transfer(id, "c", "a"))
 			time.Sleep(100 * time.Millisecond)
 		},
 		"it has prepared branches": func(r *rig) { r.fakes["a"].Stage(r.branch(r.id(), 1)) },
@@ -79,12 +79,12 @@ func TestReadThatIsCanceledBeforeItsRoundHoldsNothingBack(t *testing.T) {
 	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		const timeout = 10 * time.Millisecond
 		first := r.startRead("snapshot", "")
-		_, err := r.c.Read(background, transfer(r.id(), "a").Branches, timeout)
+		_, err := r.c.Read(context.Background(), transfer(r.id(), "a").Branches, timeout)
 		wantReadError(t, err, true, "the timeout of 10ms has passed")
 		close(d.gate)
 		r.wantRead(first)
 		time.Sleep(2 * timeout)
-		writer := r.submit(background, transfer(r.id(), "a"))
+		writer := r.submit(context.Background(), transfer(r.id(), "a"))
 		if time.Sleep(timeout); !writer.answered() {
 			t.Error("a commit is held back")
 		}
@@ -105,8 +105,9 @@ func TestWaitingReadsEndWithTheTerm(t *testing.T) {
 
 func TestReadsInProgressAreBounded(t *testing.T) {
 	runWithSnapshots(t, Config{}, func(r *rig, _ *snapshots) {
-		ctx, cancel := context.WithCancel(background)
-		for range maxReads {
+		ctx, cancel := context.WithCancel(context.Background())
+		const limit = 256
+		for range limit {
 			go func() { _ = r.c.Export(ctx, []string{"a"}, 0, func(ReadResult) error { return nil }) }()
 		}
 		time.Sleep(time.Second)

@@ -19,19 +19,19 @@ import (
 func TestReplaceSettlesEveryPendingDelivery(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		old, restored := r.fakes["b"], participanttest.NewFake()
-		old.Script(commitOp, participanttest.AnyTx, participanttest.Answer{Err: errDown, Fate: participanttest.Dropped, Stay: true})
-		old.Script(abortOp, participanttest.AnyTx, participanttest.Answer{Err: errDown, Fate: participanttest.Dropped, Stay: true})
+		old.Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: errDown, Fate: participanttest.Dropped, Stay: true})
+		old.Script(participanttest.Abort, participanttest.AnyTx, participanttest.Answer{Err: errDown, Fate: participanttest.Dropped, Stay: true})
 
 		lost, proven, refused, slow := r.id(), r.id(), r.id(), r.id()
-		r.fakes["a"].Script(prepareOp, refused, participanttest.Answer{Vote: participants.No("no money")})
+		r.fakes["a"].Script(participanttest.Prepare, refused, participanttest.Answer{Vote: participants.No("no money")})
 		for id, want := range map[txn.TxID]txn.Decision{lost: txn.Commit, proven: txn.Commit, refused: txn.Abort} {
 			s := transfer(id, "a", "b")
 			s.Wait = WaitDecision
-			res, err := r.run(background, s)
+			res, err := r.run(context.Background(), s)
 			r.mustDecide(res, err, want)
 		}
-		old.Script(prepareOp, slow, participanttest.Answer{Delay: 9 * time.Second})
-		undecided := r.submit(background, transfer(slow, "a", "b"))
+		old.Script(participanttest.Prepare, slow, participanttest.Answer{Delay: 9 * time.Second})
+		undecided := r.submit(context.Background(), transfer(slow, "a", "b"))
 		if undecided.answered() {
 			t.Fatal("the transaction did not wait for b")
 		}
@@ -43,11 +43,11 @@ func TestReplaceSettlesEveryPendingDelivery(t *testing.T) {
 		restored.Stage(missed)
 		restored.Lose(missed)
 		restored.Stage(copied)
-		if err := restored.Commit(background, copied); err != nil {
+		if err := restored.Commit(context.Background(), copied); err != nil {
 			t.Fatal(err)
 		}
 
-		damaged, err := r.c.Replace(background, "b", func(ctx context.Context) error {
+		damaged, err := r.c.Replace(context.Background(), "b", func(ctx context.Context) error {
 			var busy *BusyError
 			if _, err := r.run(ctx, transfer(r.id(), "a", "b")); !errors.As(err, &busy) {
 				t.Errorf("a new transaction during the replacement: got %v, want a BusyError", err)
@@ -84,7 +84,7 @@ func TestReplaceSettlesEveryPendingDelivery(t *testing.T) {
 // If the new registration is rejected, nothing changes and new transactions are admitted again.
 func TestFailedReplaceReopensAdmission(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		if _, err := r.c.Replace(background, "b", func(context.Context) error { return errDown }); !errors.Is(err, errDown) {
+		if _, err := r.c.Replace(context.Background(), "b", func(context.Context) error { return errDown }); !errors.Is(err, errDown) {
 			t.Errorf("Replace returned %v", err)
 		}
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)

@@ -80,7 +80,8 @@ func runWithAPI(t *testing.T, settings string, scenario func(*rig, *httpAPI)) {
 		driver := service.Driver{Dialer: hostDialer{network.Host("leader")}}
 		config := []byte(`{"url": "http://api", "insecure": true, ` + settings + `}`)
 		r.depose()
-		r.c.logger, r.c.drivers["service"] = hclog.NewNullLogger(), driver
+		r.drivers["service"] = driver
+		r.setLogger(hclog.NewNullLogger())
 		r.log.participants["api"] = participants.Registration{Name: "api", Driver: "service", Config: config, Mode: driver.Traits().Mode(config), Revision: 1}
 		r.lead()
 		scenario(r, api)
@@ -114,7 +115,7 @@ func TestRetryAfterARestoreKeepsTheKey(t *testing.T) {
 		api.answer(http.StatusBadRequest, 0)
 		r.restoreTo(backup)
 		api.answer(http.StatusOK, 0)
-		_, err := r.c.RetryDeliveries(background, []BranchID{{ID: backup.ID, Branch: 1}})
+		_, err := r.c.RetryDeliveries(context.Background(), []BranchID{{ID: backup.ID, Branch: 1}})
 		time.Sleep(time.Minute)
 		if _, keys := api.seen(); err != nil || len(keys) != 2 || r.stored(backup.ID).State != txn.Committed {
 			t.Errorf("got %v and the keys %q, want one for the hold and one for the capture", err, keys)
@@ -150,7 +151,7 @@ func TestResendOfAPendingRequestUsesTheChosenKey(t *testing.T) {
 			id := r.commitAtAPI().ID
 			time.Sleep(time.Second / 2) // The resend waits for this attempt.
 			api.answer(http.StatusBadRequest, 0)
-			skipped, err := r.c.ResendDeliveries(background, []BranchID{{ID: id, Branch: 1}}, newKey)
+			skipped, err := r.c.ResendDeliveries(context.Background(), []BranchID{{ID: id, Branch: 1}}, newKey)
 			time.Sleep(time.Minute)
 			api.answer(http.StatusOK, 0)
 			time.Sleep(time.Hour)
@@ -168,7 +169,7 @@ func TestResendIsSkippedIfAnAttemptMayEndInDamage(t *testing.T) {
 	}{
 		"the receipt is not logged": {0, txn.ErrSettled},
 		"the attempt ends soon":     {time.Second, txn.ErrSettled},
-		"the attempt is slow":       {2 * attemptWait, errAttempting},
+		"the attempt is slow":       {4 * time.Second, changedError("an attempt is in progress")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runWithAPI(t, keyedMail, func(r *rig, api *httpAPI) {
@@ -176,11 +177,11 @@ func TestResendIsSkippedIfAnAttemptMayEndInDamage(t *testing.T) {
 				api.answer(http.StatusInternalServerError, c.takes)
 				id := BranchID{ID: r.commitAtAPI("mail").ID, Branch: 1}
 				time.Sleep(time.Second / 2)
-				if skipped, err := r.c.ResendDeliveries(background, []BranchID{id}, true); err != nil || !errors.Is(skipped[0], c.want) {
+				if skipped, err := r.c.ResendDeliveries(context.Background(), []BranchID{id}, true); err != nil || !matches(skipped[0], c.want) {
 					t.Errorf("got %v and %v, want %v", skipped, err, c.want)
 				}
 				time.Sleep(time.Minute)
-				shown, err := r.c.DescribeDelivery(background, id)
+				shown, err := r.c.DescribeDelivery(context.Background(), id)
 				if _, keys := api.seen(); err != nil || len(keys) != 1 || !strings.Contains(shown.Request, keys[0]) {
 					t.Errorf("got %v and the keys %q, but the operator sees %s", err, keys, shown.Request)
 				}

@@ -22,7 +22,7 @@ func (r *rig) commitUndeliverable(n int, a participanttest.Answer) (ids []Branch
 	for i := range n {
 		s := transfer(idAt(time.Now(), 0), "a", "b")
 		s.ID[12], s.ID[13], s.Wait = byte((i+1)>>8), byte(i+1), WaitDecision
-		r.fakes["a"].Script(commitOp, s.ID, a)
+		r.fakes["a"].Script(participanttest.Commit, s.ID, a)
 		r.mustRun(s, txn.Commit)
 		ids = append(ids, BranchID{ID: s.ID, Branch: 1})
 	}
@@ -55,20 +55,20 @@ func TestFailingDeliveriesAreSetAsideAndDoNotDelayOthers(t *testing.T) {
 					if l := r.loadOfA(); l.SetAside != len(bad) || l.Down() || !strings.Contains(l.SetAsideError, errRejected.Error()) {
 						r.t.Errorf("%s the failover, the load is %+v", when, l)
 					}
-					tries := r.fakes["a"].Count(commitOp, bad[0].ID)
+					tries := r.fakes["a"].Count(participanttest.Commit, bad[0].ID)
 					time.Sleep(time.Hour)
-					if n := r.fakes["a"].Count(commitOp, bad[0].ID) - tries; n < 10 || n > 40 {
+					if n := r.fakes["a"].Count(participanttest.Commit, bad[0].ID) - tries; n < 10 || n > 40 {
 						r.t.Errorf("a set-aside delivery was tried %d times in an hour", n)
 					}
 					r.depose()
 					r.lead()
 				}
 				for _, b := range bad {
-					r.fakes["a"].Unscript(commitOp, b.ID)
+					r.fakes["a"].Unscript(participanttest.Commit, b.ID)
 				}
 				time.Sleep(10 * time.Minute)
-				if l := r.loadOfA(); l.SetAside != 0 || r.driven() != 0 {
-					r.t.Errorf("after the fix, %d transactions are unfinished and the load is %+v", r.driven(), l)
+				if l := r.loadOfA(); l.SetAside != 0 || driven(r) != 0 {
+					r.t.Errorf("after the fix, %d transactions are unfinished and the load is %+v", driven(r), l)
 				}
 			})
 		})
@@ -78,9 +78,9 @@ func TestFailingDeliveriesAreSetAsideAndDoNotDelayOthers(t *testing.T) {
 func TestClientDoesNotWaitForASetAsideCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		s := transfer(r.id(), "a", "b")
-		r.fakes["a"].Script(commitOp, s.ID, participanttest.Answer{Err: &participants.Undeliverable{Err: errRejected}, Fate: participanttest.Dropped, Stay: true})
+		r.fakes["a"].Script(participanttest.Commit, s.ID, participanttest.Answer{Err: &participants.Undeliverable{Err: errRejected}, Fate: participanttest.Dropped, Stay: true})
 		res := r.mustRun(s, txn.Commit)
-		if n := r.fakes["a"].Count(commitOp, s.ID); res.Delivered || n != delivery.AsideAfter {
+		if n := r.fakes["a"].Count(participanttest.Commit, s.ID); res.Delivered || n != delivery.AsideAfter {
 			r.t.Errorf("the client was answered after %d attempts with %+v", n, res)
 		}
 	})
@@ -90,15 +90,15 @@ func TestThrottledParticipantGetsNoDelivery(t *testing.T) {
 	for asked, pause := range map[time.Duration]time.Duration{time.Minute: time.Minute, 24 * time.Hour: delivery.MaxThrottle} {
 		run(t, Config{}, func(r *rig) {
 			first, second := transfer(r.id(), "a", "b"), transfer(r.id(), "a", "b")
-			r.fakes["a"].Script(commitOp, first.ID, participanttest.Answer{Err: &participants.Throttled{Err: errRejected, Wait: asked}, Fate: participanttest.Dropped})
+			r.fakes["a"].Script(participanttest.Commit, first.ID, participanttest.Answer{Err: &participants.Throttled{Err: errRejected, Wait: asked}, Fate: participanttest.Dropped})
 			r.mustRun(first, txn.Commit)
 			r.mustRun(second, txn.Commit)
 			time.Sleep(pause - time.Second)
-			if n, l := r.fakes["a"].Count(commitOp, participanttest.AnyTx), r.loadOfA(); n != 1 || l.Failures != 0 {
+			if n, l := r.fakes["a"].Count(participanttest.Commit, participanttest.AnyTx), r.loadOfA(); n != 1 || l.Failures != 0 {
 				r.t.Errorf("%d deliveries were sent before the pause ended; the load is %+v", n, l)
 			}
 			time.Sleep(3 * time.Second)
-			if n := r.driven(); n != 0 {
+			if n := driven(r); n != 0 {
 				r.t.Errorf("%d transactions are unfinished after the pause", n)
 			}
 		})
@@ -116,10 +116,10 @@ func TestParticipantSetsItsOwnDeliveryTimeout(t *testing.T) {
 		return minuteTimeout{participanttest.Starting{Driver: d}}
 	}, func(r *rig) {
 		s := transfer(r.id(), "a", "b")
-		r.fakes["a"].Script(commitOp, s.ID, participanttest.Answer{Delay: 50 * time.Second})
-		r.fakes["b"].Script(commitOp, s.ID, participanttest.Answer{Delay: time.Hour})
+		r.fakes["a"].Script(participanttest.Commit, s.ID, participanttest.Answer{Delay: 50 * time.Second})
+		r.fakes["b"].Script(participanttest.Commit, s.ID, participanttest.Answer{Delay: time.Hour})
 		r.mustRun(s, txn.Commit)
-		if a, b := r.fakes["a"].Count(commitOp, s.ID), r.fakes["b"].Count(commitOp, s.ID); a != 1 || b != 2 {
+		if a, b := r.fakes["a"].Count(participanttest.Commit, s.ID), r.fakes["b"].Count(participanttest.Commit, s.ID); a != 1 || b != 2 {
 			r.t.Errorf("a and b got %d and %d commits, want 1 and 2", a, b)
 		}
 	})
@@ -146,7 +146,7 @@ func TestStuckDeliveriesAreListedRetriedAndResolved(t *testing.T) {
 			}
 		}
 
-		r.fakes["a"].Unscript(commitOp, bad[0].ID)
+		r.fakes["a"].Unscript(participanttest.Commit, bad[0].ID)
 		skipped, err := r.c.RetryDeliveries(context.Background(), []BranchID{bad[0], {ID: bad[0].ID, Branch: 2}, {ID: bad[0].ID, Branch: 3}})
 		if err != nil || skipped[0] != nil || !errors.Is(skipped[1], txn.ErrSettled) || !errors.Is(skipped[2], txn.ErrNoSuchBranch) {
 			r.t.Fatalf("retry: %v, %v", skipped, err)

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -24,7 +25,7 @@ func withRowHints(t *testing.T, scenario func(r *rig)) {
 		}
 		return d
 	}, func(r *rig) {
-		time.Sleep(r.c.cfg.OrphanGrace)
+		time.Sleep(r.config.OrphanGrace)
 		r.mustRun(r.update("x/x", "a", "b", "c"), txn.Commit) // opens the drivers
 		scenario(r)
 	})
@@ -41,8 +42,8 @@ func (r *rig) update(payload string, names ...string) Submission {
 // holdRow keeps row x at a locked for some time.
 func (r *rig) holdRow(d time.Duration) *submission {
 	s := r.update("x/", "a", "c")
-	r.fakes["c"].Script(prepareOp, s.ID, participanttest.Answer{Delay: d})
-	holder := r.submit(background, s)
+	r.fakes["c"].Script(participanttest.Prepare, s.ID, participanttest.Answer{Delay: d})
+	holder := r.submit(context.Background(), s)
 	time.Sleep(time.Millisecond)
 	return holder
 }
@@ -53,11 +54,11 @@ func TestHotRowInTwoDatabasesNeedsNoSequentialPrepares(t *testing.T) {
 		var clients []*submission
 		for n := range 40 {
 			s := r.update("x/x", "a", "b")
-			r.fakes[[]string{"a", "b"}[n%2]].Script(prepareOp, s.ID, participanttest.Answer{Delay: 50 * time.Millisecond})
+			r.fakes[[]string{"a", "b"}[n%2]].Script(participanttest.Prepare, s.ID, participanttest.Answer{Delay: 50 * time.Millisecond})
 			for _, name := range []string{"a", "b"} { // Much slower prepares than commits would suggest that others hold the row.
-				r.fakes[name].Script(commitOp, s.ID, participanttest.Answer{Delay: 50 * time.Millisecond})
+				r.fakes[name].Script(participanttest.Commit, s.ID, participanttest.Answer{Delay: 50 * time.Millisecond})
 			}
-			clients = append(clients, r.submit(background, s))
+			clients = append(clients, r.submit(context.Background(), s))
 		}
 		time.Sleep(time.Millisecond)
 		if waiting := len(r.fakes["a"].Waiting()) + len(r.fakes["b"].Waiting()); waiting > 2 {
@@ -80,7 +81,7 @@ func TestWaitForARowCountsTowardsTheLockTimeout(t *testing.T) {
 		holder, began := r.holdRow(10*time.Second), time.Now()
 		var waiters []*submission
 		for range 5 {
-			waiters = append(waiters, r.submit(background, r.update("x/x", "a")))
+			waiters = append(waiters, r.submit(context.Background(), r.update("x/x", "a")))
 		}
 		if time.Sleep(time.Second); len(r.fakes["a"].Waiting()) != 1 {
 			t.Errorf("%v wait in the database, want one", r.fakes["a"].Waiting())
@@ -99,7 +100,7 @@ func TestWrongRowHintChangesNoOutcome(t *testing.T) {
 	for _, timeout := range []time.Duration{time.Second, time.Minute} {
 		t.Run(fmt.Sprint(timeout), func(t *testing.T) {
 			withRowHints(t, func(r *rig) {
-				holder, head := r.holdRow(10*time.Second), r.submit(background, r.update("x/x", "a"))
+				holder, head := r.holdRow(10*time.Second), r.submit(context.Background(), r.update("x/x", "a"))
 				time.Sleep(time.Millisecond)
 				misnamed := r.update("y/x", "a")
 				misnamed.Timeout = timeout
@@ -115,10 +116,10 @@ func TestWrongRowHintChangesNoOutcome(t *testing.T) {
 func TestDeadlockThroughARowsQueueEndsBeforeALockTimeout(t *testing.T) {
 	withRowHints(t, func(r *rig) {
 		unnamed := r.update("x/", "a", "b")
-		r.fakes["b"].Script(prepareOp, unnamed.ID, participanttest.Answer{Delay: 5 * time.Millisecond})
+		r.fakes["b"].Script(participanttest.Prepare, unnamed.ID, participanttest.Answer{Delay: 5 * time.Millisecond})
 		var clients []*submission
 		for _, s := range []Submission{unnamed, r.update("x/x", "a"), r.update("x/x", "a", "b")} {
-			clients = append(clients, r.submit(background, s))
+			clients = append(clients, r.submit(context.Background(), s))
 			time.Sleep(time.Millisecond)
 		}
 		r.mustEnd(clients[0], txn.Commit)
@@ -139,11 +140,11 @@ func TestRetryOfAnUnstagedTransactionJoinsNoRow(t *testing.T) {
 		retry := r.update("x/x", "a")
 		orphan := r.branch(retry.ID, 1)
 		orphan.Epoch, orphan.Payload, orphan.Digest = r.epoch, retry.Branches[0].Payload, retry.Branches[0].Digest
-		if _, err := r.fakes["a"].Prepare(background, orphan); err != nil {
+		if _, err := r.fakes["a"].Prepare(context.Background(), orphan); err != nil {
 			t.Fatal(err)
 		}
 		r.mustRun(r.update("y/y", "a"), txn.Commit)
-		waiter, began := r.submit(background, r.update("x/x", "a")), time.Now()
+		waiter, began := r.submit(context.Background(), r.update("x/x", "a")), time.Now()
 		time.Sleep(time.Millisecond)
 		if r.mustRun(retry, txn.Commit); time.Since(began) > 100*time.Millisecond {
 			t.Errorf("the retry took %s", time.Since(began))

@@ -63,8 +63,8 @@ func TestFirstDecisionInTheLogWins(t *testing.T) {
 			return fault{}
 		})
 		r.mustRun(transfer(id, "a", "b"), txn.Abort)
-		r.wantCalls("a", id, prepareOp, abortOp)
-		r.wantCalls("b", id, prepareOp, abortOp)
+		r.wantCalls("a", id, participanttest.Prepare, participanttest.Abort)
+		r.wantCalls("b", id, participanttest.Prepare, participanttest.Abort)
 	})
 }
 
@@ -82,7 +82,7 @@ func TestNoAbortBeforeItsEntryIsApplied(t *testing.T) {
 			time.Sleep(11 * time.Second) // the transaction's timeout is 10s
 		},
 		"the client": func(r *rig, id txn.TxID) {
-			ctx, cancel := context.WithTimeout(background, time.Second)
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			defer cancel()
 			if _, err := r.c.Abort(ctx, id, "too slow", WaitDelivery); !errors.Is(err, ErrOutcomeUnknown) {
 				t.Errorf("the abort was answered with %v before it was applied", err)
@@ -93,8 +93,8 @@ func TestNoAbortBeforeItsEntryIsApplied(t *testing.T) {
 			run(t, Config{PrepareTimeout: time.Hour}, func(r *rig) {
 				id := r.id()
 				vote := make(chan struct{})
-				r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Hold: vote, Vote: participants.No("no")})
-				w := r.submit(background, transfer(id, "a", "b"))
+				r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Hold: vote, Vote: participants.No("no")})
+				w := r.submit(context.Background(), transfer(id, "a", "b"))
 				time.Sleep(time.Second)
 				slow(r)
 				if name == "a no vote" {
@@ -105,10 +105,10 @@ func TestNoAbortBeforeItsEntryIsApplied(t *testing.T) {
 				if w.answered() {
 					t.Errorf("answered %+v, %v before the abort was applied", w.result, w.err)
 				}
-				r.wantCalls("a", id, prepareOp)
-				r.wantCalls("b", id, prepareOp)
+				r.wantCalls("a", id, participanttest.Prepare)
+				r.wantCalls("b", id, participanttest.Prepare)
 				r.mustEnd(w, txn.Abort)
-				r.wantCalls("a", id, prepareOp, abortOp)
+				r.wantCalls("a", id, participanttest.Prepare, participanttest.Abort)
 			})
 		})
 	}
@@ -119,12 +119,12 @@ func TestAbortOfAnUnknownTxidWaitsForItsTombstone(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Hour
 		id := r.id()
-		ctx, cancel := context.WithTimeout(background, time.Minute)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		if _, err := r.c.Abort(ctx, id, "never mind", WaitDelivery); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Errorf("answered %v before the tombstone was applied", err)
 		}
-		res, err := r.c.Abort(background, id, "never mind", WaitDelivery)
+		res, err := r.c.Abort(context.Background(), id, "never mind", WaitDelivery)
 		r.mustDecide(res, err, txn.Abort)
 		if tx, ok := r.log.Transaction(id); !ok || tx.Decision() != txn.Abort {
 			t.Error("answered abort without a tombstone")
@@ -138,9 +138,9 @@ func TestDeposedLeaderKeepsItsOwnEpoch(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		preparing, committing := r.id(), r.id()
 		vote := make(chan struct{})
-		r.fakes["b"].Script(prepareOp, preparing, participanttest.Answer{Hold: vote})
-		r.fakes["b"].Script(commitOp, committing, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
-		undecided := r.submit(background, transfer(preparing, "a", "b"))
+		r.fakes["b"].Script(participanttest.Prepare, preparing, participanttest.Answer{Hold: vote})
+		r.fakes["b"].Script(participanttest.Commit, committing, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
+		undecided := r.submit(context.Background(), transfer(preparing, "a", "b"))
 		s := transfer(committing, "b")
 		s.Wait = WaitDecision
 		r.mustRun(s, txn.Commit)
@@ -158,13 +158,13 @@ func TestDeposedLeaderKeepsItsOwnEpoch(t *testing.T) {
 		if tx := r.stored(preparing); tx.State != txn.Preparing {
 			t.Errorf("the deposed leader's decision made it %s", tx.State)
 		}
-		r.wantCalls("a", preparing, prepareOp)
+		r.wantCalls("a", preparing, participanttest.Prepare)
 		after := r.fakes["b"].Calls()[before:]
 		if len(after) == 0 {
 			t.Error("no retry since: this test proves nothing")
 		}
 		for _, c := range after {
-			if c.Op == commitOp && c.Branch.Epoch != r.epoch {
+			if c.Op == participanttest.Commit && c.Branch.Epoch != r.epoch {
 				t.Errorf("%s carries the successor's epoch", c)
 			}
 		}
@@ -210,16 +210,16 @@ func TestUnknownStagingStopsTheDrive(t *testing.T) {
 	run(t, Config{PreparesInFlight: 1, ScanInterval: 24 * time.Hour}, func(r *rig) {
 		first, id := r.id(), r.id()
 		vote := make(chan struct{})
-		r.fakes["b"].Script(prepareOp, first, participanttest.Answer{Hold: vote})
+		r.fakes["b"].Script(participanttest.Prepare, first, participanttest.Answer{Hold: vote})
 		slow := transfer(first, "b")
 		slow.Timeout = time.Hour
-		w := r.submit(background, slow) // fills the queue of b
+		w := r.submit(context.Background(), slow) // fills the queue of b
 		time.Sleep(time.Second)
 		r.failBarriers(true)
 		r.failFirst(isA[txn.Stage], fault{err: ErrOutcomeUnknown})
 		s := transfer(id, "a", "b")
 		s.Timeout = time.Hour
-		if _, err := r.run(background, s); !errors.Is(err, ErrOutcomeUnknown) { // it is staged after maxUnstagedWait
+		if _, err := r.run(context.Background(), s); !errors.Is(err, ErrOutcomeUnknown) { // it is staged after MaxUnstagedWait
 			t.Fatalf("got %v", err)
 		}
 		close(vote)
@@ -245,14 +245,14 @@ func TestUnknownStagingStopsTheDrive(t *testing.T) {
 func TestUnknownSealResumesAfterABarrier(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		if _, err := r.c.Begin(background, id, time.Hour); err != nil {
+		if _, err := r.c.Begin(context.Background(), id, time.Hour); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.c.Enlist(background, id, txn.NewBranch("a", nil)); err != nil {
+		if _, err := r.c.Enlist(context.Background(), id, txn.NewBranch("a", nil)); err != nil {
 			t.Fatal(err)
 		}
 		r.failFirst(isA[txn.Prepare], fault{err: ErrOutcomeUnknown})
-		if _, err := r.c.Commit(background, id, nil, WaitDelivery); !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := r.c.Commit(context.Background(), id, nil, WaitDelivery); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
 		}
 		time.Sleep(time.Minute)
@@ -275,7 +275,7 @@ func TestUnknownReceiptsAreEventuallyLogged(t *testing.T) {
 				if tx := r.stored(id); tx.State != txn.Committed {
 					t.Errorf("the log says %s", tx.State)
 				}
-				if got := r.driven(); got != 0 {
+				if got := driven(r); got != 0 {
 					t.Errorf("%d transactions still driven", got)
 				}
 			})
@@ -288,10 +288,10 @@ func TestUnknownReceiptsAreEventuallyLogged(t *testing.T) {
 func TestPendingCallsGetAnUnknownOutcomeWhenTheTermEnds(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		open, fresh, unknown, undecided := r.id(), r.id(), r.id(), r.id()
-		if _, err := r.c.Begin(background, open, time.Hour); err != nil {
+		if _, err := r.c.Begin(context.Background(), open, time.Hour); err != nil {
 			t.Fatal(err)
 		}
-		r.fakes["a"].Script(prepareOp, undecided, participanttest.Answer{Hold: make(chan struct{})}) // otherwise the decision could share the first entry
+		r.fakes["a"].Script(participanttest.Prepare, undecided, participanttest.Answer{Hold: make(chan struct{})}) // otherwise the decision could share the first entry
 		r.log.latency = time.Hour
 		type call struct {
 			name   string
@@ -299,16 +299,16 @@ func TestPendingCallsGetAnUnknownOutcomeWhenTheTermEnds(t *testing.T) {
 			answer chan error
 		}
 		calls := []*call{ // the first gets its own entry, and the others queue behind it
-			{name: "submit", make: func() error { _, err := r.run(background, transfer(undecided, "a")); return err }},
-			{name: "begin", make: func() error { _, err := r.c.Begin(background, fresh, 0); return err }},
-			{name: "enlist", make: func() error { _, err := r.c.Enlist(background, open, txn.NewBranch("a", nil)); return err }},
-			{name: "abort", make: func() error { _, err := r.c.Abort(background, unknown, "", WaitDelivery); return err }},
-			{name: "inquire", make: func() error { _, err := r.c.Inquire(background, unknown); return err }},
+			{name: "submit", make: func() error { _, err := r.run(context.Background(), transfer(undecided, "a")); return err }},
+			{name: "begin", make: func() error { _, err := r.c.Begin(context.Background(), fresh, 0); return err }},
+			{name: "enlist", make: func() error { _, err := r.c.Enlist(context.Background(), open, txn.NewBranch("a", nil)); return err }},
+			{name: "abort", make: func() error { _, err := r.c.Abort(context.Background(), unknown, "", WaitDelivery); return err }},
+			{name: "inquire", make: func() error { _, err := r.c.Inquire(context.Background(), unknown); return err }},
 		}
 		for _, c := range calls {
 			c.answer = make(chan error, 1)
 			go func() { c.answer <- c.make() }()
-			time.Sleep(2 * stagingHold) // until the call's command is proposed
+			time.Sleep(2 * StagingHold) // until the call's command is proposed
 			synctest.Wait()
 		}
 		time.Sleep(time.Hour + time.Minute) // past the barrier of the inquiry
@@ -328,12 +328,12 @@ func TestInquiryNeedsABarrier(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		live, unknown := r.id(), r.id()
 		vote := make(chan struct{})
-		r.fakes["a"].Script(prepareOp, live, participanttest.Answer{Hold: vote})
-		w := r.submit(background, transfer(live, "a"))
+		r.fakes["a"].Script(participanttest.Prepare, live, participanttest.Answer{Hold: vote})
+		w := r.submit(context.Background(), transfer(live, "a"))
 		synctest.Wait()
 		r.failBarriers(true)
 		for _, id := range []txn.TxID{live, unknown} {
-			if res, err := r.c.Inquire(background, id); !errors.Is(err, errNoBarrier) {
+			if res, err := r.c.Inquire(context.Background(), id); !errors.Is(err, errNoBarrier) {
 				t.Errorf("without a barrier: %+v, %v", res, err)
 			}
 		}
@@ -359,7 +359,7 @@ func TestScanEndsOnlyBranchesListedBeforeAndAfterABarrier(t *testing.T) {
 		gone := stray(ended)
 		stray(orphan)
 		r.failBarriers(true)
-		time.Sleep(2 * r.c.cfg.ScanInterval)
+		time.Sleep(2 * r.config.ScanInterval)
 		r.wantCalls("a", orphan)
 		if got := r.written("txn.Presume"); got != 0 {
 			t.Errorf("%d aborts were presumed without a barrier", got)
@@ -371,12 +371,12 @@ func TestScanEndsOnlyBranchesListedBeforeAndAfterABarrier(t *testing.T) {
 			return nil
 		}
 		r.log.mu.Unlock()
-		time.Sleep(2 * r.c.cfg.ScanInterval)
+		time.Sleep(2 * r.config.ScanInterval)
 		r.wantCalls("a", ended)
 		if tx := r.stored(ended); tx != nil {
 			t.Errorf("an abort was presumed of a branch that had ended: %s", tx.State)
 		}
-		r.wantCalls("a", orphan, abortOp)
+		r.wantCalls("a", orphan, participanttest.Abort)
 	})
 }
 
@@ -386,19 +386,19 @@ func TestScanLeavesLiveTransactionsAlone(t *testing.T) {
 	run(t, Config{PrepareTimeout: time.Hour}, func(r *rig) {
 		id := r.id()
 		vote := make(chan struct{})
-		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Hold: vote})
-		r.log.latency = 2 * r.c.cfg.ScanInterval // delays the staging
+		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Hold: vote})
+		r.log.latency = 2 * r.config.ScanInterval // delays the staging
 		s := transfer(id, "a", "b")
 		s.Timeout = time.Hour
-		w := r.submit(background, s)
-		time.Sleep(10 * r.c.cfg.ScanInterval)
+		w := r.submit(context.Background(), s)
+		time.Sleep(10 * r.config.ScanInterval)
 		if scans := r.fakes["a"].Count(participanttest.Recover, participanttest.AnyTx); scans < 3 {
 			t.Errorf("%d scans: this test proves nothing", scans)
 		}
 		if got := r.written("txn.Presume"); got != 0 {
 			t.Errorf("%d aborts were presumed of a live transaction", got)
 		}
-		r.wantCalls("a", id, prepareOp)
+		r.wantCalls("a", id, participanttest.Prepare)
 		close(vote)
 		r.mustEnd(w, txn.Commit)
 	})
@@ -416,7 +416,7 @@ func TestScanCommitsOnlyTheBranchesOfACommittedTransaction(t *testing.T) {
 		r.fakes["a"].Lose(own) // a forgets the commit, and then receives a duplicate prepare
 		r.fakes["a"].Stage(own)
 		r.fakes["a"].Stage(other)
-		time.Sleep(2 * r.c.cfg.ScanInterval)
+		time.Sleep(2 * r.config.ScanInterval)
 		if s := r.fakes["a"].State(own); s != participants.StatusCommitted {
 			t.Errorf("its own branch is %s", s)
 		}
@@ -432,7 +432,7 @@ func TestBranchPreparedWithOtherContentIsRejected(t *testing.T) {
 	run(t, Config{ScanInterval: 24 * time.Hour}, func(r *rig) {
 		id := r.id()
 		r.failFirst(isA[txn.Stage], fault{lost: true, err: ErrNotLeader})
-		w := r.submit(background, transfer(id, "a", "b"))
+		w := r.submit(context.Background(), transfer(id, "a", "b"))
 		<-w.done
 		if !errors.Is(w.err, ErrNotLeader) {
 			t.Fatalf("got %v", w.err)
@@ -443,7 +443,7 @@ func TestBranchPreparedWithOtherContentIsRejected(t *testing.T) {
 		other := transfer(id, "a")
 		other.Branches[0] = txn.NewBranch("a", []byte("other work"))
 		for _, c := range r.fakes["a"].Calls() {
-			if c.Op == prepareOp && c.Branch.Digest != txn.NewBranch("a", c.Branch.Payload).Digest {
+			if c.Op == participanttest.Prepare && c.Branch.Digest != txn.NewBranch("a", c.Branch.Payload).Digest {
 				t.Error("a prepare was sent without its digest")
 			}
 		}

@@ -72,7 +72,7 @@ func (c *card) run(t *testing.T, cfg Config, scenario func(r *rig), want ...stri
 	t.Helper()
 	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		r.depose()
-		r.c.drivers["card"] = c
+		r.drivers["card"] = c
 		r.log.participants["card"] = participants.Registration{Name: "card", Driver: "card", Mode: txn.WithPayload, Revision: 1}
 		r.lead()
 		scenario(r)
@@ -90,14 +90,14 @@ func checkout(names ...string) Submission {
 
 func TestLastBranchIsNotPreparedUnlessAllOthersVoteYes(t *testing.T) {
 	(&card{vote: participants.Yes()}).run(t, Config{}, func(r *rig) {
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("sold out"), Delay: time.Second})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("sold out"), Delay: time.Second})
 		r.mustRun(checkout("card", "a", "b"), txn.Abort)
 	})
 }
 
 func TestTimeoutDoesNotBlameALastBranchThatWasNeverAsked(t *testing.T) {
 	(&card{vote: participants.Yes()}).run(t, Config{}, func(r *rig) {
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Delay: time.Hour})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: time.Hour})
 		s := transfer(r.id(), "card", "a")
 		s.Timeout = time.Second
 		if why := r.mustRun(s, txn.Abort).Transaction.Reason; !strings.HasSuffix(why.Detail, "no vote came from a") {
@@ -109,7 +109,7 @@ func TestTimeoutDoesNotBlameALastBranchThatWasNeverAsked(t *testing.T) {
 func TestRerunsPrepareTheLastBranchOnce(t *testing.T) {
 	(&card{vote: participants.Yes()}).run(t, Config{}, func(r *rig) {
 		locked := participanttest.Answer{Vote: participants.Conflict("locked"), Delay: time.Second}
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, locked, locked, participanttest.Answer{})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, locked, locked, participanttest.Answer{})
 		r.mustRun(checkout("card", "a"), txn.Commit)
 		if runs := r.log.Runs("order-1"); len(runs) != 3 {
 			t.Errorf("there were %d runs, want 3", len(runs))
@@ -119,7 +119,7 @@ func TestRerunsPrepareTheLastBranchOnce(t *testing.T) {
 
 func TestLastBranchHasItsOwnPrepareTimeout(t *testing.T) {
 	(&card{vote: participants.Yes(), takes: 2 * time.Second}).run(t, Config{PrepareTimeout: 3 * time.Second}, func(r *rig) {
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Delay: 2 * time.Second})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: 2 * time.Second})
 		r.mustRun(checkout("a", "card"), txn.Commit)
 	}, "authorize")
 }
@@ -128,10 +128,10 @@ func TestKeyDoesNotRunAgainOnceTheLastBranchMayHaveActed(t *testing.T) {
 	for name, failover := range map[string]bool{"the card times out": false, "a new leader gets a conflict": true} {
 		t.Run(name, func(t *testing.T) {
 			(&card{vote: participants.Yes(), takes: time.Hour}).run(t, Config{PrepareTimeout: 3 * time.Second}, func(r *rig) {
-				w := r.submit(background, checkout("a", "card"))
+				w := r.submit(context.Background(), checkout("a", "card"))
 				if failover {
 					time.Sleep(time.Second)
-					r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Err: errors.New("connection lost")})
+					r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Err: errors.New("connection lost")})
 					r.depose()
 					r.lead()
 				}
@@ -168,7 +168,7 @@ func hazardous() *card {
 }
 
 func (r *rig) resend(id txn.TxID, branch int) error {
-	skipped, err := r.c.ResendDeliveries(background, []BranchID{{ID: id, Branch: branch}}, false)
+	skipped, err := r.c.ResendDeliveries(context.Background(), []BranchID{{ID: id, Branch: branch}}, false)
 	time.Sleep(time.Minute)
 	return errors.Join(append(skipped, err)...)
 }
@@ -199,7 +199,7 @@ func TestDamagedBranchIsResentWithItsPayload(t *testing.T) {
 				}
 				r.mail.setDown(false)
 				time.Sleep(time.Minute)
-				if tx := r.stored(id); tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone || tx.Branches[1].Payload != nil || r.driven() != 0 {
+				if tx := r.stored(id); tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone || tx.Branches[1].Payload != nil || driven(r) != 0 {
 					t.Errorf("the transaction is %+v", tx)
 				}
 				for branch := 1; branch <= 2; branch++ {
@@ -213,13 +213,13 @@ func TestDamagedBranchIsResentWithItsPayload(t *testing.T) {
 }
 
 func TestPayloadsOfDamagedBranchesAreBounded(t *testing.T) {
-	hazardous().run(t, Config{MaxPayload: maxOwedBytes, MaxTransactionBytes: maxOwedBytes, MaxUndecidedBytes: 2 * maxOwedBytes}, func(r *rig) {
+	hazardous().run(t, Config{MaxPayload: MaxOwedBytes, MaxTransactionBytes: MaxOwedBytes, MaxUndecidedBytes: 2 * MaxOwedBytes}, func(r *rig) {
 		large := Submission{ID: r.id(), Branches: []txn.Branch{quotaBranch("card")}}
 		r.mustRun(large, txn.Commit)
-		if _, err := r.run(background, transfer(r.id(), "card")); !errors.As(err, new(*BusyError)) {
+		if _, err := r.run(context.Background(), transfer(r.id(), "card")); !errors.As(err, new(*BusyError)) {
 			t.Errorf("got %v", err)
 		}
-		if _, err := r.c.ResolveDeliveries(background, []BranchID{{ID: large.ID, Branch: 1}}, txn.Commit); err != nil {
+		if _, err := r.c.ResolveDeliveries(context.Background(), []BranchID{{ID: large.ID, Branch: 1}}, txn.Commit); err != nil {
 			t.Fatal(err)
 		}
 		r.mustRun(transfer(r.id(), "card"), txn.Commit)
@@ -231,14 +231,14 @@ func TestLogOmitsWhatAServiceEchoes(t *testing.T) {
 	var log bytes.Buffer
 	run(t, Config{SlowTransaction: time.Nanosecond}, func(r *rig) {
 		r.depose()
-		r.c.logger = hclog.New(&hclog.LoggerOptions{Level: hclog.Trace, Output: &log, Mutex: new(sync.Mutex)})
+		r.setLogger(hclog.New(&hclog.LoggerOptions{Level: hclog.Trace, Output: &log, Mutex: new(sync.Mutex)}))
 		r.lead()
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Err: echo})
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Err: echo})
 		r.mustRun(transfer(r.id(), "a"), txn.Abort)
 		time.Sleep(time.Minute)
 		failed, refused := participanttest.Answer{Err: echo}, participanttest.Answer{Err: &participants.Undeliverable{Err: echo}}
 		damaged := participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicHazard, Detail: echo.Error()}}
-		r.fakes["b"].Script(commitOp, participanttest.AnyTx, failed, refused, refused, refused, refused, damaged)
+		r.fakes["b"].Script(participanttest.Commit, participanttest.AnyTx, failed, refused, refused, refused, refused, damaged)
 		r.mustRun(transfer(r.id(), "b"), txn.Commit)
 		time.Sleep(time.Hour)
 	})
@@ -255,9 +255,9 @@ func TestBlockThatAbortsItselfKeepsAnExistingReservation(t *testing.T) {
 	for more, want := range map[string]string{"": "/hold", `, "prepare_last": true`: "/hold /void"} {
 		runWithAPI(t, settings+more, func(r *rig, api *httpAPI) {
 			id := r.id()
-			_, begin := r.c.Begin(background, id, time.Minute)
-			_, enlist := r.c.EnlistPrepared(background, id, txn.NewBranch("api", []byte("{}")))
-			_, abort := r.c.Abort(background, id, "deadlock detected", WaitDelivery)
+			_, begin := r.c.Begin(context.Background(), id, time.Minute)
+			_, enlist := r.c.EnlistPrepared(context.Background(), id, txn.NewBranch("api", []byte("{}")))
+			_, abort := r.c.Abort(context.Background(), id, "deadlock detected", WaitDelivery)
 			err := errors.Join(begin, enlist, abort)
 			if paths, _ := api.seen(); err != nil || paths != want {
 				t.Errorf("got %v after %q, want %q", err, paths, want)

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -51,13 +52,13 @@ func TestStagingIsHeldForTheVotes(t *testing.T) {
 	for _, c := range []struct{ entry, vote, leaves time.Duration }{
 		{1 * ms, 2 * ms, 2 * ms},
 		{100 * ms, 8 * ms, 8 * ms},
-		{1 * ms, 2 * stagingHold, stagingHold},
+		{1 * ms, 2 * StagingHold, StagingHold},
 	} {
 		run(t, Config{}, func(r *rig) {
 			r.log.latency = c.entry
 			r.learnPrepareTime("a")
 			id := r.id()
-			r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Delay: c.vote})
+			r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: c.vote})
 			r.mustRun(transfer(id, "a"), txn.Commit)
 			tl := r.timeline(id)
 			wantAt(t, "staging", tl.Begun, tl.Staging, c.leaves)
@@ -65,37 +66,37 @@ func TestStagingIsHeldForTheVotes(t *testing.T) {
 	}
 }
 
-// A staging is held for at most stagingHold. It is not held after a no vote, or if votes have been slow.
+// A staging is held for at most StagingHold. It is not held after a no vote, or if votes have been slow.
 func TestStagingIsHeldBriefly(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.learnPrepareTime("a", "b")
 		before := r.written("txn.Stage")
 		silent, refused, slow := r.id(), r.id(), r.id()
 		vote := make(chan struct{})
-		r.fakes["a"].Script(prepareOp, silent, participanttest.Answer{Hold: vote})
-		waiting := r.submit(background, transfer(silent, "a", "b"))
+		r.fakes["a"].Script(participanttest.Prepare, silent, participanttest.Answer{Hold: vote})
+		waiting := r.submit(context.Background(), transfer(silent, "a", "b"))
 		synctest.Wait()
 		if n := r.written("txn.Stage") - before; n != 0 {
 			t.Errorf("%d stagings written at once", n)
 		}
-		time.Sleep(stagingHold + r.log.latency)
+		time.Sleep(StagingHold + r.log.latency)
 		if tx := r.stored(silent); tx == nil || tx.State != txn.Preparing {
 			t.Errorf("after the hold the log has %+v", tx)
 		}
 
-		r.fakes["b"].Script(prepareOp, refused, participanttest.Answer{Vote: participants.No("no")})
-		r.fakes["a"].Script(prepareOp, refused, participanttest.Answer{Hold: vote})
+		r.fakes["b"].Script(participanttest.Prepare, refused, participanttest.Answer{Vote: participants.No("no")})
+		r.fakes["a"].Script(participanttest.Prepare, refused, participanttest.Answer{Hold: vote})
 		began := time.Now()
 		r.mustRun(transfer(refused, "a", "b"), txn.Abort)
-		if took := time.Since(began); took >= stagingHold+2*r.log.latency {
+		if took := time.Since(began); took >= StagingHold+2*r.log.latency {
 			t.Errorf("the abort took %s", took)
 		}
 
 		time.Sleep(time.Second)
-		close(vote) // this raises the estimate of a's prepare time far above stagingHold
+		close(vote) // this raises the estimate of a's prepare time far above StagingHold
 		<-waiting.done
-		r.fakes["a"].Script(prepareOp, slow, participanttest.Answer{Delay: stagingHold})
-		late := r.submit(background, transfer(slow, "a", "b"))
+		r.fakes["a"].Script(participanttest.Prepare, slow, participanttest.Answer{Delay: StagingHold})
+		late := r.submit(context.Background(), transfer(slow, "a", "b"))
 		time.Sleep(r.log.latency)
 		if tx := r.stored(slow); tx == nil {
 			t.Error("held for votes that are known to be slow")
@@ -109,8 +110,8 @@ func TestStagingIsHeldBriefly(t *testing.T) {
 func TestDecisionFreesPrepareSlots(t *testing.T) {
 	run(t, Config{PreparesInFlight: 1, PrepareTimeout: time.Hour}, func(r *rig) {
 		stuck, next := r.id(), r.id()
-		r.fakes["a"].Script(prepareOp, stuck, participanttest.Answer{Hold: make(chan struct{})})
-		r.fakes["b"].Script(prepareOp, stuck, participanttest.Answer{Vote: participants.No("no")})
+		r.fakes["a"].Script(participanttest.Prepare, stuck, participanttest.Answer{Hold: make(chan struct{})})
+		r.fakes["b"].Script(participanttest.Prepare, stuck, participanttest.Answer{Vote: participants.No("no")})
 		r.mustRun(transfer(stuck, "a", "b"), txn.Abort)
 		began := time.Now()
 		r.mustRun(transfer(next, "a"), txn.Commit)

@@ -4,6 +4,7 @@ package coordinator
 // the transaction over. Recent timelines are kept after the transaction and the term have ended.
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
@@ -49,9 +50,9 @@ func TestTimelineOfACommit(t *testing.T) {
 		const ms = time.Millisecond
 		r.learnPrepareTime("a", "b")
 		id := r.id()
-		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Delay: 3 * time.Millisecond})
-		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Delay: 5 * time.Millisecond})
-		r.fakes["b"].Script(commitOp, id, participanttest.Answer{Delay: 2 * time.Millisecond})
+		r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: 3 * time.Millisecond})
+		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: 5 * time.Millisecond})
+		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Delay: 2 * time.Millisecond})
 		time.Sleep(time.Second)
 		begun := r.log.Now()
 		r.mustRun(transfer(id, "a", "b"), txn.Commit)
@@ -91,10 +92,10 @@ func TestTimelineOfRetries(t *testing.T) {
 		down := participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("down"), Delay: time.Millisecond}
 		for i := range timeline.MaxTries + 2 {
 			down.Err = fmt.Errorf("down %d", i+1)
-			r.fakes["b"].Script(commitOp, id, down)
+			r.fakes["b"].Script(participanttest.Commit, id, down)
 		}
 		down.Stay, down.Err = true, errors.New("still down")
-		r.fakes["b"].Script(commitOp, id, down)
+		r.fakes["b"].Script(participanttest.Commit, id, down)
 		begun := r.log.Now()
 		s := transfer(id, "a", "b")
 		s.Wait = WaitDecision
@@ -124,7 +125,7 @@ func TestTimelineOfRetries(t *testing.T) {
 			}
 		}
 
-		r.fakes["b"].Unscript(commitOp, id)
+		r.fakes["b"].Unscript(participanttest.Commit, id)
 		before := b.Next
 		time.Sleep(time.Minute)
 		b = r.timeline(id).Branches[1]
@@ -141,8 +142,8 @@ func TestTimelineOfAnAbort(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		no := participants.Vote{Kind: txn.VoteAbort, Reason: "not enough"}
-		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Vote: no, Delay: 2 * time.Millisecond})
-		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Delay: time.Minute})
+		r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Vote: no, Delay: 2 * time.Millisecond})
+		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: time.Minute})
 		begun := r.log.Now()
 		r.mustRun(transfer(id, "a", "b"), txn.Abort)
 		time.Sleep(time.Minute)
@@ -162,13 +163,13 @@ func TestTimelineOfAnAbort(t *testing.T) {
 func TestTimelineAfterFailover(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.fakes["b"].Script(commitOp, id, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("down"), Stay: true})
+		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("down"), Stay: true})
 		s := transfer(id, "a", "b")
 		s.Wait = WaitDecision
 		r.mustRun(s, txn.Commit)
 		time.Sleep(time.Minute)
 		r.depose()
-		r.fakes["b"].Unscript(commitOp, id)
+		r.fakes["b"].Unscript(participanttest.Commit, id)
 		taken := r.log.Now()
 		r.lead()
 		time.Sleep(time.Minute)
@@ -209,7 +210,7 @@ func TestTimelineAfterAnUnknownOutcome(t *testing.T) {
 			return fault{lost: true, err: ErrOutcomeUnknown}
 		})
 		begun := r.log.Now()
-		if _, err := r.run(background, transfer(id, "a", "b")); !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := r.run(context.Background(), transfer(id, "a", "b")); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
 		}
 		time.Sleep(time.Second)

@@ -32,13 +32,13 @@ func TestUnknownDecisionIsSettledAfterABarrier(t *testing.T) {
 				barrierErr := errors.New("no barrier yet")
 				r.log.barrier = func() error { return barrierErr }
 
-				_, err := r.run(background, transfer(id, "a", "b"))
+				_, err := r.run(context.Background(), transfer(id, "a", "b"))
 				if !errors.Is(err, ErrOutcomeUnknown) {
 					t.Fatalf("got %v", err)
 				}
 				time.Sleep(time.Minute)
-				r.wantCalls("a", id, prepareOp)
-				r.wantCalls("b", id, prepareOp)
+				r.wantCalls("a", id, participanttest.Prepare)
+				r.wantCalls("b", id, participanttest.Prepare)
 
 				r.log.mu.Lock()
 				r.log.barrier = nil
@@ -68,12 +68,12 @@ func TestUnknownStagingIsCleanedUp(t *testing.T) {
 			}
 			return fault{}
 		})
-		_, err := r.run(background, transfer(id, "a", "b"))
+		_, err := r.run(context.Background(), transfer(id, "a", "b"))
 		if !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
 		}
 		time.Sleep(time.Minute)
-		r.wantCalls("a", id, prepareOp, abortOp)
+		r.wantCalls("a", id, participanttest.Prepare, participanttest.Abort)
 		if tx := r.stored(id); tx == nil || tx.State != txn.Aborted {
 			t.Errorf("the log has %+v", tx)
 		}
@@ -86,10 +86,10 @@ func TestUnknownStagingIsCleanedUp(t *testing.T) {
 func TestNewTermResumesUnfinishedTransactions(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		preparing, committing := r.id(), r.id()
-		r.fakes["b"].Script(prepareOp, preparing, participanttest.Answer{Hold: make(chan struct{})})
-		r.fakes["b"].Script(commitOp, committing, participanttest.Answer{Hold: make(chan struct{})})
-		first := r.submit(background, transfer(preparing, "a", "b"))
-		second := r.submit(background, transfer(committing, "a", "b"))
+		r.fakes["b"].Script(participanttest.Prepare, preparing, participanttest.Answer{Hold: make(chan struct{})})
+		r.fakes["b"].Script(participanttest.Commit, committing, participanttest.Answer{Hold: make(chan struct{})})
+		first := r.submit(context.Background(), transfer(preparing, "a", "b"))
+		second := r.submit(context.Background(), transfer(committing, "a", "b"))
 		time.Sleep(2 * time.Second)
 		r.depose()
 		if !first.answered() || !errors.Is(first.err, ErrOutcomeUnknown) {
@@ -105,7 +105,7 @@ func TestNewTermResumesUnfinishedTransactions(t *testing.T) {
 			t.Error("not delivered in the new term")
 		}
 		for _, c := range r.fakes["b"].Calls() {
-			if c.Branch.TxID == committing && c.Op == prepareOp && c.Branch.Epoch == 2 {
+			if c.Branch.TxID == committing && c.Op == participanttest.Prepare && c.Branch.Epoch == 2 {
 				t.Error("a decided transaction was prepared again")
 			}
 		}
@@ -117,12 +117,12 @@ func TestNewTermResumesWithoutAClient(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		prompt, late := r.id(), r.id()
 		for _, id := range []txn.TxID{prompt, late} {
-			r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Hold: make(chan struct{})})
-			r.submit(background, transfer(id, "a", "b"))
+			r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Hold: make(chan struct{})})
+			r.submit(context.Background(), transfer(id, "a", "b"))
 		}
 		time.Sleep(6 * time.Second) // the timeout is 10s
 		r.depose()
-		r.fakes["b"].Script(prepareOp, late, participanttest.Answer{Hold: make(chan struct{})})
+		r.fakes["b"].Script(participanttest.Prepare, late, participanttest.Answer{Hold: make(chan struct{})})
 		r.lead()
 		time.Sleep(3 * time.Second)
 		if tx := r.stored(prompt); tx.State != txn.Committed {
@@ -159,7 +159,7 @@ func TestMessagesCarryTheirEpoch(t *testing.T) {
 				}
 			}
 		}
-		if calls[prepareOp] != 2 || calls[commitOp] != 2 || calls[abortOp] != 1 {
+		if calls[participanttest.Prepare] != 2 || calls[participanttest.Commit] != 2 || calls[participanttest.Abort] != 1 {
 			t.Errorf("the calls were %v", calls)
 		}
 	})
@@ -169,10 +169,10 @@ func TestCallsFailAfterTheTermEnds(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.depose()
 		id := r.id()
-		if _, err := r.run(background, transfer(id, "a")); !errors.Is(err, ErrNotLeader) {
+		if _, err := r.run(context.Background(), transfer(id, "a")); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("submit: %v", err)
 		}
-		if _, err := r.c.Inquire(background, id); !errors.Is(err, ErrNotLeader) {
+		if _, err := r.c.Inquire(context.Background(), id); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("inquire: %v", err)
 		}
 		if r.c.Leads() {
@@ -187,14 +187,14 @@ func TestRejectedStagingReturnsNotLeader(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.log.injectFaults(func(txn.Command) fault { return fault{lost: true, err: ErrNotLeader} })
-		_, err := r.run(background, transfer(id, "a"))
+		_, err := r.run(context.Background(), transfer(id, "a"))
 		if !errors.Is(err, ErrNotLeader) || errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
 		}
-		if _, err := r.c.Begin(background, r.id(), 0); !errors.Is(err, ErrNotLeader) {
+		if _, err := r.c.Begin(context.Background(), r.id(), 0); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("begin: %v", err)
 		}
-		if got := r.driven(); got != 0 {
+		if got := driven(r); got != 0 {
 			t.Errorf("%d transactions still driven", got)
 		}
 	})
@@ -205,8 +205,8 @@ func TestTransactionContinuesAfterItsClientCancels(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		release := make(chan struct{})
-		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Hold: release})
-		ctx, cancel := context.WithCancel(background)
+		r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Hold: release})
+		ctx, cancel := context.WithCancel(context.Background())
 		w := r.submit(ctx, transfer(id, "a", "b"))
 		synctest.Wait()
 		cancel()
@@ -226,20 +226,20 @@ func TestInteractiveSurvivesItsLeader(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		kept, idle := r.id(), r.id()
 		for _, id := range []txn.TxID{kept, idle} {
-			if _, err := r.c.Begin(background, id, time.Minute); err != nil {
+			if _, err := r.c.Begin(context.Background(), id, time.Minute); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := r.c.Enlist(background, id, txn.NewBranch("a", nil)); err != nil {
+			if _, err := r.c.Enlist(context.Background(), id, txn.NewBranch("a", nil)); err != nil {
 				t.Fatal(err)
 			}
 		}
 		time.Sleep(50 * time.Second)
 		r.depose()
 		r.lead()
-		if _, err := r.c.Enlist(background, kept, txn.NewBranch("b", nil)); err != nil {
+		if _, err := r.c.Enlist(context.Background(), kept, txn.NewBranch("b", nil)); err != nil {
 			t.Fatal(err)
 		}
-		res, err := r.c.Commit(background, kept, nil, WaitDelivery)
+		res, err := r.c.Commit(context.Background(), kept, nil, WaitDelivery)
 		r.mustDecide(res, err, txn.Commit)
 		time.Sleep(15 * time.Second)
 		if tx := r.stored(idle); tx.State != txn.Aborted {

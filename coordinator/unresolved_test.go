@@ -8,7 +8,9 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -61,8 +63,8 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 		// It is undecided in the backup, and commits afterwards.
 		held := r.id()
 		hold := make(chan struct{})
-		r.fakes["b"].Script(prepareOp, held, participanttest.Answer{Hold: hold})
-		waiting := r.submit(background, transfer(held, "a", "b"))
+		r.fakes["b"].Script(participanttest.Prepare, held, participanttest.Answer{Hold: hold})
+		waiting := r.submit(context.Background(), transfer(held, "a", "b"))
 		time.Sleep(time.Second) // it is staged
 		b := r.save()
 		close(hold)
@@ -70,7 +72,7 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 
 		// It is not in the backup at all, and half of it has committed.
 		lost := r.id()
-		r.fakes["b"].Script(commitOp, lost, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
+		r.fakes["b"].Script(participanttest.Commit, lost, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
 		s := transfer(lost, "a", "b")
 		s.Wait = WaitDecision
 		r.mustRun(s, txn.Commit)
@@ -82,12 +84,12 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 		r.fakes["c"].Stage(orphan)
 
 		r.restore(b)
-		r.fakes["b"].Unscript(commitOp, lost)
+		r.fakes["b"].Unscript(participanttest.Commit, lost)
 		ids := []txn.TxID{held, lost, orphan.TxID}
-		time.Sleep(3*r.c.cfg.ScanInterval + s.Timeout)
+		time.Sleep(3*r.config.ScanInterval + s.Timeout)
 		for _, id := range ids {
 			for _, name := range []string{"a", "b", "c"} {
-				if n := r.fakes[name].Count(abortOp, id); n != 0 {
+				if n := r.fakes[name].Count(participanttest.Abort, id); n != 0 {
 					t.Errorf("%s: %s received %d aborts", id, name, n)
 				}
 			}
@@ -98,11 +100,11 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 				t.Errorf("the branch at %s is %s", name, got)
 			}
 		}
-		if res, err := r.run(background, transfer(before, "a", "b")); err != nil || res.Decision() != txn.Commit {
+		if res, err := r.run(context.Background(), transfer(before, "a", "b")); err != nil || res.Decision() != txn.Commit {
 			t.Errorf("a retry of a transaction in the backup: %v", err)
 		}
 
-		list, unreachable, more, err := r.c.Unresolved(background)
+		list, unreachable, more, err := r.c.Unresolved(context.Background())
 		if err != nil || len(unreachable) != 0 || more || len(list) != 3 {
 			t.Fatalf("%d listed, away %v, more %t, %v", len(list), unreachable, more, err)
 		}
@@ -127,16 +129,16 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 		if tx := r.stored(held); tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone {
 			t.Errorf("the transaction that was undecided in the backup ended %s, damage %s", tx.State, tx.Damage())
 		}
-		if list, _, _, err := r.c.Unresolved(background); err != nil || len(list) != 0 {
+		if list, _, _, err := r.c.Unresolved(context.Background()); err != nil || len(list) != 0 {
 			t.Errorf("still listed: %v %v", list, err)
 		}
-		if res, err := r.c.Inquire(background, lost); err != nil || res.Decision() != txn.Commit {
+		if res, err := r.c.Inquire(context.Background(), lost); err != nil || res.Decision() != txn.Commit {
 			t.Errorf("an inquiry after the decision: %v", err)
 		}
 
 		time.Sleep(txn.MaxSkew)
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
-		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: r.id(), Decision: txn.Commit}}, false); !errors.Is(err, txn.ErrNotLost) {
+		if _, err := r.c.Arbitrate(context.Background(), []txn.Command{txn.Arbitrate{ID: r.id(), Decision: txn.Commit}}, false); !errors.Is(err, txn.ErrNotLost) {
 			t.Errorf("arbitrating a transaction that is not lost: %v", err)
 		}
 	})
@@ -149,7 +151,7 @@ func TestRejectionAfterARestoreSaysWhatIsKnown(t *testing.T) {
 		id := r.id()
 		wantRejection := func(want string) {
 			t.Helper()
-			_, err := r.run(background, transfer(id, "a", "b"))
+			_, err := r.run(context.Background(), transfer(id, "a", "b"))
 			if !errors.Is(err, txn.ErrLost) || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "it may have committed") {
 				t.Errorf("got %v, want ErrLost with %q", err, want)
 			}
@@ -159,7 +161,7 @@ func TestRejectionAfterARestoreSaysWhatIsKnown(t *testing.T) {
 		r.log.mu.Lock()
 		r.log.cluster.Restored.KeysAccepted = true
 		r.log.mu.Unlock()
-		if _, err := r.run(background, keyedTransfer("new", "a")); !errors.Is(err, txn.ErrLost) || !strings.Contains(err.Error(), "until "+until+"; send the request again") {
+		if _, err := r.run(context.Background(), keyedTransfer("new", "a")); !errors.Is(err, txn.ErrLost) || !strings.Contains(err.Error(), "until "+until+"; send the request again") {
 			t.Errorf("a new key: got %v, want ErrLost with the time to wait for", err)
 		}
 
@@ -173,12 +175,12 @@ func TestRejectionAfterARestoreSaysWhatIsKnown(t *testing.T) {
 func (r *rig) wantOutcomeLost(id txn.TxID) {
 	r.t.Helper()
 	calls := map[string]func() error{
-		"submit":  func() error { _, err := r.run(background, transfer(id, "a", "b")); return err },
-		"begin":   func() error { _, err := r.c.Begin(background, id, time.Minute); return err },
-		"enlist":  func() error { _, err := r.c.Enlist(background, id, txn.NewBranch("c", nil)); return err },
-		"commit":  func() error { _, err := r.c.Commit(background, id, nil, WaitDecision); return err },
-		"abort":   func() error { _, err := r.c.Abort(background, id, "", WaitDecision); return err },
-		"inquire": func() error { _, err := r.c.Inquire(background, id); return err },
+		"submit":  func() error { _, err := r.run(context.Background(), transfer(id, "a", "b")); return err },
+		"begin":   func() error { _, err := r.c.Begin(context.Background(), id, time.Minute); return err },
+		"enlist":  func() error { _, err := r.c.Enlist(context.Background(), id, txn.NewBranch("c", nil)); return err },
+		"commit":  func() error { _, err := r.c.Commit(context.Background(), id, nil, WaitDecision); return err },
+		"abort":   func() error { _, err := r.c.Abort(context.Background(), id, "", WaitDecision); return err },
+		"inquire": func() error { _, err := r.c.Inquire(context.Background(), id); return err },
 	}
 	for name, call := range calls {
 		if err := call(); !errors.Is(err, txn.ErrLost) {
@@ -189,7 +191,7 @@ func (r *rig) wantOutcomeLost(id txn.TxID) {
 
 func (r *rig) wantEvidence(id txn.TxID, decided txn.Decision, want ...Evidence) {
 	r.t.Helper()
-	u, err := r.c.Evidence(background, id)
+	u, err := r.c.Evidence(context.Background(), id)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -210,7 +212,7 @@ func (r *rig) arbitrate(d txn.Decision, ids ...txn.TxID) {
 	for _, id := range ids {
 		commands = append(commands, txn.Arbitrate{ID: id, Decision: d, Detail: "ann: as the bank's books have it"})
 	}
-	decided, err := r.c.Arbitrate(background, commands, false)
+	decided, err := r.c.Arbitrate(context.Background(), commands, false)
 	if err != nil || len(decided) != len(ids) {
 		r.t.Fatalf("%d decided, %v", len(decided), err)
 	}
@@ -227,19 +229,19 @@ func TestHorizonNeverPassesAnUnresolvedTransaction(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		hold := make(chan struct{})
-		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Hold: hold})
-		waiting := r.submit(background, transfer(id, "a", "b"))
+		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Hold: hold})
+		waiting := r.submit(context.Background(), transfer(id, "a", "b"))
 		time.Sleep(time.Second) // it is staged
 		b := r.save()
 		close(hold)
 		<-waiting.done
 		b.cluster.Horizon = id.Time().Add(time.Hour)
 		r.restore(b)
-		time.Sleep(time.Second)
-		term := r.c.current()
-		term.mu.Lock()
-		horizon := term.queue("a").branch(r.id(), 1, txn.Branch{}).Horizon
-		term.mu.Unlock()
+		time.Sleep(2 * time.Hour) // New txids must be later than the cluster's horizon.
+		next := r.id()
+		r.mustRun(transfer(next, "a"), txn.Commit)
+		calls := r.fakes["a"].Calls()
+		horizon := calls[slices.IndexFunc(calls, func(c participanttest.Call) bool { return c.Branch.TxID == next })].Branch.Horizon
 		if horizon > id.Time() {
 			t.Errorf("a participant receives the horizon %s, and holds a branch of %s", horizon.Std(), id.Time().Std())
 		}
@@ -253,7 +255,7 @@ func TestUnresolvedEndsWithItsTerm(t *testing.T) {
 		r.fakes["a"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Hold: make(chan struct{})})
 		errs := make(chan error, 1)
 		go func() {
-			_, _, _, err := r.c.Unresolved(background)
+			_, _, _, err := r.c.Unresolved(context.Background())
 			errs <- err
 		}()
 		time.Sleep(time.Second)
@@ -261,7 +263,7 @@ func TestUnresolvedEndsWithItsTerm(t *testing.T) {
 		if err := <-errs; err == nil {
 			t.Error("it was answered although its term was over")
 		}
-		if _, _, _, err := r.c.Unresolved(background); !errors.Is(err, ErrNotLeader) {
+		if _, _, _, err := r.c.Unresolved(context.Background()); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("after the term: %v", err)
 		}
 		r.lead()
@@ -277,11 +279,11 @@ func TestEvidenceFallsBackToListingPreparedBranches(t *testing.T) {
 		orphan.Epoch = r.epoch
 		r.fakes["c"].Stage(orphan)
 		r.restore(b)
-		u, err := r.c.Evidence(background, orphan.TxID)
+		u, err := r.c.Evidence(context.Background(), orphan.TxID)
 		if err != nil || len(u.Evidence) != 3 {
 			t.Fatalf("%+v, %v", u.Evidence, err)
 		}
-		if u.Evidence[2] != (Evidence{"c", 3, participants.StatusPrepared, nil}) || !errors.Is(u.Evidence[0].Err, errNoEvidence) {
+		if u.Evidence[2] != (Evidence{"c", 3, participants.StatusPrepared, nil}) || !strings.Contains(fmt.Sprint(u.Evidence[0].Err), "keeps no record of finished branches") {
 			t.Errorf("%+v", u.Evidence)
 		}
 		r.arbitrate(txn.Abort, orphan.TxID)
@@ -311,7 +313,7 @@ func TestOperatorDecisionReachesParticipantsThatCannotRecover(t *testing.T) {
 		}
 		r.restore(b)
 		r.wantEvidence(lost[0].TxID, txn.Undecided, Evidence{"c", 1, participants.StatusPrepared, nil})
-		r.fakes["c"].Script(commitOp, lost[2].TxID, participanttest.Answer{Fate: participanttest.Dropped})
+		r.fakes["c"].Script(participanttest.Commit, lost[2].TxID, participanttest.Answer{Fate: participanttest.Dropped})
 		r.arbitrate(txn.Abort, lost[0].TxID)
 		r.arbitrate(txn.Commit, lost[1].TxID, lost[2].TxID)
 		want := []participants.Status{participants.StatusAborted, participants.StatusCommitted, participants.StatusPrepared}

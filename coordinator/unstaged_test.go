@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"testing"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -10,7 +11,7 @@ func TestUnstagedFindsAWaitingSubmissionWithoutStagingIt(t *testing.T) {
 	whileFull(t, func(r *rig, release func()) {
 		s := transfer(r.id(), "a", "b")
 		s.Key = "order-1"
-		call := r.submit(background, s)
+		call := r.submit(context.Background(), s)
 		call.answered()
 		found := r.c.Unstaged(txn.TxID{}, s.Key)
 		if len(found) != 1 || found[0].Key() != s.Key || len(found[0].Branches) != 2 {

@@ -99,7 +99,7 @@ func neverAnswers(ctx context.Context, _ string) (participants.Vote, error) {
 
 func (r *rig) holdPrepare(name string, id txn.TxID) (release func()) {
 	hold := make(chan struct{})
-	r.fakes[name].Script(prepareOp, id, participanttest.Answer{Hold: hold})
+	r.fakes[name].Script(participanttest.Prepare, id, participanttest.Answer{Hold: hold})
 	return func() { close(hold) }
 }
 
@@ -115,7 +115,7 @@ func TestValidationWaitsForTheSerializableBranchesOnly(t *testing.T) {
 	runWithValidators(t, false, func(r *rig, v *validators) {
 		id := r.id()
 		releaseB, releaseC := r.holdPrepare("b", id), r.holdPrepare("c", id)
-		w := r.submit(background, transfer(id, "a", "b", "c"))
+		w := r.submit(context.Background(), transfer(id, "a", "b", "c"))
 		time.Sleep(time.Second)
 		v.wantAsked(t)
 		releaseB()
@@ -131,7 +131,7 @@ func TestOnlyAValidatedTransactionCommits(t *testing.T) {
 	runWithValidators(t, false, func(r *rig, v *validators) {
 		v.script(conflictAtB)
 		s := transfer(r.id(), "a", "b")
-		res, err := r.run(background, s)
+		res, err := r.run(context.Background(), s)
 		r.wantConflictAt(res, err, 2)
 		r.wantBlock(Opening{ID: s.ID, External: []string{"a", "b"}}, participants.StatusAborted)
 
@@ -166,10 +166,10 @@ func TestValidatedBlockTakesOneLogEntry(t *testing.T) {
 func TestBlockIsValidatedAfterTheBranchesThatDecreePrepares(t *testing.T) {
 	runWithValidators(t, false, func(r *rig, v *validators) {
 		id := r.beginInteractive()
-		vote := r.enlistExternal(background, id, "a", true)
+		vote := r.enlistExternal(context.Background(), id, "a", true)
 		release := r.holdPrepare("b", id)
 		p := txn.Prepare{ID: id, Votes: []txn.BranchVote{vote}, Branches: []txn.Branch{txn.NewBranch("b", nil)}}
-		wait := inBackground(func() (Result, error) { return r.c.Seal(background, p, WaitDelivery) })
+		wait := inBackground(func() (Result, error) { return r.c.Seal(context.Background(), p, WaitDelivery) })
 		time.Sleep(100 * time.Millisecond)
 		v.wantAsked(t)
 		release()
@@ -183,11 +183,11 @@ func TestBranchThatIsPreparedEarlyIsValidatedAtTheCommit(t *testing.T) {
 	runWithValidators(t, false, func(r *rig, v *validators) {
 		v.script(conflictAtB)
 		id := r.beginInteractive()
-		if _, err := r.c.EnlistPrepared(background, id, txn.NewBranch("b", nil)); err != nil {
+		if _, err := r.c.EnlistPrepared(context.Background(), id, txn.NewBranch("b", nil)); err != nil {
 			t.Fatal(err)
 		}
 		v.wantAsked(t)
-		res, err := r.c.Commit(background, id, nil, WaitDelivery)
+		res, err := r.c.Commit(context.Background(), id, nil, WaitDelivery)
 		r.wantConflictAt(res, err, 1)
 	})
 }
@@ -195,13 +195,13 @@ func TestBranchThatIsPreparedEarlyIsValidatedAtTheCommit(t *testing.T) {
 func TestBranchThatIsPreparedDuringValidationRepeatsIt(t *testing.T) {
 	runWithValidators(t, false, func(r *rig, v *validators) {
 		id := r.beginInteractive()
-		vote := r.enlistExternal(background, id, "a", true)
+		vote := r.enlistExternal(context.Background(), id, "a", true)
 		v.script(func(context.Context, string) (participants.Vote, error) {
 			v.script(nil)
-			_, err := r.c.EnlistPrepared(background, id, txn.NewBranch("b", nil))
+			_, err := r.c.EnlistPrepared(context.Background(), id, txn.NewBranch("b", nil))
 			return participants.Yes(), err
 		})
-		res, err := r.c.Commit(background, id, []txn.BranchVote{vote}, WaitDelivery)
+		res, err := r.c.Commit(context.Background(), id, []txn.BranchVote{vote}, WaitDelivery)
 		r.mustDecide(res, err, txn.Commit)
 		v.wantAsked(t, "a", "a", "b")
 	})
@@ -210,7 +210,7 @@ func TestBranchThatIsPreparedDuringValidationRepeatsIt(t *testing.T) {
 func TestNewLeaderValidatesAgain(t *testing.T) {
 	runWithValidators(t, false, func(r *rig, v *validators) {
 		id := r.beginInteractive()
-		votes := []txn.BranchVote{r.enlistExternal(background, id, "b", true)}
+		votes := []txn.BranchVote{r.enlistExternal(context.Background(), id, "b", true)}
 		r.depose()
 		// The log has every vote of this transaction and no decision, so the new leader has nothing to prepare.
 		r.log.Propose(r.log.Cluster().Epoch, txn.Prepare{ID: id, Votes: votes}, func(*txn.Transaction, error) {})
@@ -230,7 +230,7 @@ func TestConflictIsFoundBeforeTheLastPrepare(t *testing.T) {
 		r.mustRun(transfer(r.id(), "a", "b", "c"), txn.Commit)
 		v.script(conflictAtB)
 		s := transfer(r.id(), "a", "b", "c")
-		res, err := r.run(background, s)
+		res, err := r.run(context.Background(), s)
 		r.wantConflictAt(res, err, 2)
 		r.wantCalls("c", s.ID, participanttest.Abort)
 	})

@@ -5,6 +5,7 @@ package coordinator
 // decision is applied (R2).
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"testing"
@@ -38,28 +39,28 @@ func (r *rig) wantResponse(began time.Time, after time.Duration, res Result, err
 func TestAbortReturnsWhileParticipantIsDown(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = 10 * time.Millisecond
-		r.failCalls("b", participanttest.AnyTx, prepareOp, abortOp)
+		r.failCalls("b", participanttest.AnyTx, participanttest.Prepare, participanttest.Abort)
 		for range 3 * delivery.DownAfter { // b counts as down after some of them
 			id, began := r.id(), time.Now()
-			res, err := r.run(background, transfer(id, "a", "b"))
+			res, err := r.run(context.Background(), transfer(id, "a", "b"))
 			r.wantResponse(began, 2*r.log.latency, res, err, txn.Abort, "b")
-			r.wantCalls("a", id, prepareOp, abortOp)
+			r.wantCalls("a", id, participanttest.Prepare, participanttest.Abort)
 		}
 
 		slow := r.id()
-		r.fakes["a"].Script(abortOp, slow, participanttest.Answer{Delay: 2 * time.Second})
+		r.fakes["a"].Script(participanttest.Abort, slow, participanttest.Answer{Delay: 2 * time.Second})
 		began := time.Now()
-		res, err := r.run(background, transfer(slow, "a", "b"))
+		res, err := r.run(context.Background(), transfer(slow, "a", "b"))
 		r.wantResponse(began, 2*time.Second+2*r.log.latency, res, err, txn.Abort, "b")
-		if again, err := r.c.Inquire(background, slow); err != nil || !slices.Equal(again.Owed, []string{"b"}) {
+		if again, err := r.c.Inquire(context.Background(), slow); err != nil || !slices.Equal(again.Owed, []string{"b"}) {
 			t.Errorf("an inquiry reports %q as unacknowledged (%v)", again.Owed, err)
 		}
 
-		r.fakes["b"].Unscript(prepareOp, participanttest.AnyTx)
-		r.fakes["b"].Unscript(abortOp, participanttest.AnyTx)
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("empty"), Delay: time.Millisecond})
+		r.fakes["b"].Unscript(participanttest.Prepare, participanttest.AnyTx)
+		r.fakes["b"].Unscript(participanttest.Abort, participanttest.AnyTx)
+		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("empty"), Delay: time.Millisecond})
 		began = time.Now()
-		res, err = r.run(background, transfer(r.id(), "a", "b"))
+		res, err = r.run(context.Background(), transfer(r.id(), "a", "b"))
 		r.wantResponse(began, 2*r.log.latency, res, err, txn.Abort) // b's vote shows that it is up again
 	})
 }
@@ -68,11 +69,11 @@ func TestCommitWaitsForARestart(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		const restart = 4 * time.Second
 		id := r.id()
-		r.failCalls("b", id, commitOp)
-		time.AfterFunc(restart, func() { r.fakes["b"].Unscript(commitOp, id) })
+		r.failCalls("b", id, participanttest.Commit)
+		time.AfterFunc(restart, func() { r.fakes["b"].Unscript(participanttest.Commit, id) })
 		began := time.Now()
 		res := r.mustRun(transfer(id, "a", "b"), txn.Commit)
-		if took := time.Since(began); !res.Delivered || took < restart || took > restart+r.c.cfg.BackoffCap {
+		if took := time.Since(began); !res.Delivered || took < restart || took > restart+r.config.BackoffCap {
 			t.Errorf("delivered %t after %s", res.Delivered, took)
 		}
 	})
@@ -80,15 +81,15 @@ func TestCommitWaitsForARestart(t *testing.T) {
 
 func TestCommitReturnsAfterAGracePeriodWhileParticipantIsDown(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		grace := r.c.cfg.BackoffCap + r.c.cfg.DeliveryTimeout
+		grace := r.config.BackoffCap + r.config.DeliveryTimeout
 		id := r.id()
-		r.failCalls("b", id, commitOp)
+		r.failCalls("b", id, participanttest.Commit)
 		for range 2 { // a retry waits again, because b may have recovered
 			began := time.Now()
-			res, err := r.run(background, transfer(id, "a", "b"))
+			res, err := r.run(context.Background(), transfer(id, "a", "b"))
 			r.wantResponse(began, grace, res, err, txn.Commit, "b")
 		}
-		r.fakes["b"].Unscript(commitOp, id)
+		r.fakes["b"].Unscript(participanttest.Commit, id)
 		res := r.mustRun(transfer(id, "a", "b"), txn.Commit)
 		if !res.Delivered || res.Owed != nil {
 			t.Errorf("b is back: delivered %t, owed by %q", res.Delivered, res.Owed)
@@ -114,8 +115,8 @@ func TestAbortReasonNamesTheExceededTimeout(t *testing.T) {
 			run(t, scenario.cfg, func(r *rig) {
 				s := transfer(r.id(), "a", "b")
 				s.Timeout = scenario.timeout
-				r.fakes["b"].Script(prepareOp, s.ID, participanttest.Answer{Delay: scenario.takes})
-				res, err := r.run(background, s)
+				r.fakes["b"].Script(participanttest.Prepare, s.ID, participanttest.Answer{Delay: scenario.takes})
+				res, err := r.run(context.Background(), s)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -137,8 +138,8 @@ func TestAbortReasonNamesTheExceededTimeout(t *testing.T) {
 func TestNoVoteTakesPrecedenceOverAFailedPrepare(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = 100 * time.Millisecond
-		r.failCalls("a", participanttest.AnyTx, prepareOp)
-		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("no money"), Delay: time.Millisecond})
+		r.failCalls("a", participanttest.AnyTx, participanttest.Prepare)
+		r.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("no money"), Delay: time.Millisecond})
 		res := r.mustRun(transfer(r.id(), "a", "b"), txn.Abort)
 		if want := (txn.Reason{Code: txn.ReasonVote, Branch: 2, Detail: "no money"}); res.Transaction.Reason != want {
 			t.Errorf("got %s, want %s", res.Transaction.Reason, want)

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -36,14 +37,14 @@ func (r *rig) commitXA(id txn.TxID, names []string, added ...txn.Branch) Result 
 func (r *rig) commitXAAt(id txn.TxID, names []string, locations string, added ...txn.Branch) Result {
 	r.t.Helper()
 	template, _ := r.c.Template(names, participants.BranchOptions{})
-	if err := r.c.Start(background, Opening{ID: id, Secret: someSecret, External: names, Timeout: time.Minute, StartedFrom: template.ID}); err != nil {
+	if err := r.c.Start(context.Background(), Opening{ID: id, Secret: someSecret, External: names, Timeout: time.Minute, StartedFrom: template.ID}); err != nil {
 		r.t.Fatal(err)
 	}
 	p := txn.Prepare{ID: id, Branches: added}
 	for i := range names {
 		p.Votes = append(p.Votes, txn.BranchVote{Branch: i + 1, Vote: txn.VoteCommit, Record: locations})
 	}
-	res, err := r.c.Seal(background, p, WaitDelivery)
+	res, err := r.c.Seal(context.Background(), p, WaitDelivery)
 	r.mustDecide(res, err, txn.Commit)
 	return res
 }
@@ -53,7 +54,7 @@ func listing(ids ...txn.TxID) XAScan { return XAScan{Prepared: ids} }
 func (r *rig) wantXAWork(name string, scan XAScan, want XAWork) {
 	r.t.Helper()
 	scan.Messages = name == "jms"
-	got, err := r.c.RecoverXA(background, name, scan)
+	got, err := r.c.RecoverXA(context.Background(), name, scan)
 	if err != nil || !slices.Equal(got.Commit, want.Commit) || !slices.Equal(got.Rollback, want.Rollback) {
 		r.t.Errorf("recovery of %s got %+v, %v; want %+v", name, got, err, want)
 	}
@@ -61,7 +62,7 @@ func (r *rig) wantXAWork(name string, scan XAScan, want XAWork) {
 
 func (r *rig) wantXAReceipt(name string, report XAReport, damaged bool) {
 	r.t.Helper()
-	got, err := r.c.AcknowledgeXA(background, name, []XAReport{report})
+	got, err := r.c.AcknowledgeXA(context.Background(), name, []XAReport{report})
 	tx, _ := r.log.Transaction(report.ID) // It does not wait, because the receipt must be in the log already.
 	if err != nil || got[0] != (XAReceipt{true, damaged}) || tx.Branches[tx.Branch(name)-1].Owed() || (tx.Damage() != txn.ReceiptNone) != damaged {
 		r.t.Errorf("%s at %s returned %+v, %v, and the log has %+v", report.Ending, name, got, err, tx.Branches)
@@ -101,7 +102,7 @@ func TestXABranchStaysOwedUntilItIsAcknowledged(t *testing.T) {
 func TestXARecoveryDoesNotAbortARunningTransaction(t *testing.T) {
 	runWithXA(t, func(r *rig) {
 		slow, dead, open := r.id(), r.id(), r.id()
-		if _, err := r.c.Open(background, Opening{ID: open, External: []string{"db"}, Timeout: time.Minute}); err != nil {
+		if _, err := r.c.Open(context.Background(), Opening{ID: open, External: []string{"db"}, Timeout: time.Minute}); err != nil {
 			t.Fatal(err)
 		}
 		for range 2 {
@@ -134,7 +135,7 @@ func TestXABranchWithAnExpiredOrLostOutcomeIsLeftToAnOperator(t *testing.T) {
 				time.Sleep(xaGrace)
 				r.wantXAWork("db", listing(id), XAWork{})
 			}
-			list, unreachable, _, err := r.c.Unresolved(background)
+			list, unreachable, _, err := r.c.Unresolved(context.Background())
 			if err != nil || len(list) != 1 || unreachable["jms"] == nil || !slices.ContainsFunc(r.c.Loads(), func(l Load) bool { return l.LeftPrepared == 1 }) {
 				t.Errorf("%s: unresolved %v, unreachable %v, %v; loads %+v", name, list, unreachable, err, r.c.Loads())
 			}
@@ -193,7 +194,7 @@ func TestXABranchEndsOnlyWhereItWasPrepared(t *testing.T) {
 			id := r.commitXAAt(r.id(), []string{"jms"}, tt.locations).Transaction.ID
 			r.depose()
 			r.lead()
-			receipts, err := r.c.AcknowledgeXA(background, "jms", []XAReport{{ID: id, Ending: tt.ending, Searched: strings.Fields(tt.searched)}})
+			receipts, err := r.c.AcknowledgeXA(context.Background(), "jms", []XAReport{{ID: id, Ending: tt.ending, Searched: strings.Fields(tt.searched)}})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -222,7 +223,7 @@ func TestXABranchThatOneInstanceCannotFindGoesToTheNext(t *testing.T) {
 			next   []txn.TxID
 		}{{XAMissing, []txn.TxID{id}}, {XAFailed, nil}} {
 			r.wantXAWork("jms", listing(), XAWork{Commit: []txn.TxID{id}})
-			if _, err := r.c.AcknowledgeXA(background, "jms", []XAReport{{ID: id, Ending: step.ending}}); err != nil {
+			if _, err := r.c.AcknowledgeXA(context.Background(), "jms", []XAReport{{ID: id, Ending: step.ending}}); err != nil {
 				t.Fatal(err)
 			}
 			r.wantXAWork("jms", listing(), XAWork{Commit: step.next})
@@ -240,7 +241,7 @@ func TestXAHorizonDoesNotPassAnOwedBranch(t *testing.T) {
 		r.log.cluster.Horizon = now
 		r.log.mu.Unlock()
 		for _, want := range []txn.Time{id.Time(), now} {
-			if work, err := r.c.RecoverXA(background, "db", listing()); err != nil || work.Horizon != want {
+			if work, err := r.c.RecoverXA(context.Background(), "db", listing()); err != nil || work.Horizon != want {
 				t.Errorf("the horizon is %d, %v; want %d", work.Horizon, err, want)
 			}
 			r.wantXAReceipt("db", XAReport{ID: id, Ending: XACommitted}, false)
@@ -252,14 +253,14 @@ func TestXAHorizonDoesNotPassAnOwedBranch(t *testing.T) {
 func TestXAMessagesAreRecoveredAfterTheRows(t *testing.T) {
 	runWithXA(t, func(r *rig) {
 		id := r.id()
-		r.fakes["a"].Script(commitOp, id, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
+		r.fakes["a"].Script(participanttest.Commit, id, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
 		r.commitXA(id, []string{"db", "jms"}, txn.NewBranch("a", nil))
 		time.Sleep(xaGrace)
 		r.wantXAWork("db", listing(), XAWork{Commit: []txn.TxID{id}})
 		r.wantXAReceipt("db", XAReport{ID: id, Ending: XAMissing}, true)
 		for _, branch := range []int{1, 3} {
 			r.wantXAWork("jms", listing(id), XAWork{})
-			if _, err := r.c.Resolve(background, txn.Resolve{ID: id, Branch: branch, As: txn.Commit}); err != nil {
+			if _, err := r.c.Resolve(context.Background(), txn.Resolve{ID: id, Branch: branch, As: txn.Commit}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -272,7 +273,7 @@ func TestOperatorCanDiscardXAMessagesButNotRows(t *testing.T) {
 		id := r.commitXA(r.id(), []string{"db", "jms"}).Transaction.ID
 		for i, name := range []string{"db", "jms"} {
 			r.wantXAWork(name, listing(id), XAWork{})
-			if _, err := r.c.Resolve(background, txn.Resolve{ID: id, Branch: i + 1, As: txn.Abort}); err != nil {
+			if _, err := r.c.Resolve(context.Background(), txn.Resolve{ID: id, Branch: i + 1, As: txn.Abort}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -289,7 +290,7 @@ func TestUnloggedXAAcknowledgementFails(t *testing.T) {
 		r.failBarriers(true)
 		r.failFirst(func(c txn.Command) bool { _, ok := c.(txn.Acknowledge); return ok }, fault{lost: true, err: ErrOutcomeUnknown})
 		for _, id := range []txn.TxID{r.id(), id} { // A newer leader may know the first one.
-			if got, err := r.c.AcknowledgeXA(background, "db", []XAReport{{ID: id, Ending: XACommitted}}); err == nil {
+			if got, err := r.c.AcknowledgeXA(context.Background(), "db", []XAReport{{ID: id, Ending: XACommitted}}); err == nil {
 				t.Errorf("got %+v, want an error", got)
 			}
 		}
@@ -301,14 +302,14 @@ func TestUnloggedXAAcknowledgementFails(t *testing.T) {
 
 func TestXAParticipantIsReachableOnlyWhileAnInstanceScansIt(t *testing.T) {
 	runWithXA(t, func(r *rig) {
-		checked := inBackground(func() (Inspection, error) { return r.c.Check(background, "db") })
+		checked := inBackground(func() (Inspection, error) { return r.c.Check(context.Background(), "db") })
 		r.wantXAWork("db", listing(), XAWork{})
 		if err := checked(); err != nil {
 			t.Errorf("a new leader did not wait for the first scan: %v", err)
 		}
 		time.Sleep(xaGrace)
 		for _, want := range []string{"no instance", "wrong password"} {
-			if _, err := r.c.Check(background, "db"); err == nil || !strings.Contains(err.Error(), want) {
+			if _, err := r.c.Check(context.Background(), "db"); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("got %v, want %q", err, want)
 			}
 			r.wantXAWork("db", XAScan{Error: "wrong password"}, XAWork{})
@@ -318,9 +319,9 @@ func TestXAParticipantIsReachableOnlyWhileAnInstanceScansIt(t *testing.T) {
 
 func TestXAAndOtherParticipantsAreNotInterchangeable(t *testing.T) {
 	runWithXA(t, func(r *rig) {
-		_, submit := r.c.Submit(background, transfer(r.id(), "db"))
-		_, acknowledge := r.c.AcknowledgeXA(background, "a", nil)
-		_, scan := r.c.RecoverXA(background, "a", listing())
+		_, submit := r.c.Submit(context.Background(), transfer(r.id(), "db"))
+		_, acknowledge := r.c.AcknowledgeXA(context.Background(), "a", nil)
+		_, scan := r.c.RecoverXA(context.Background(), "a", listing())
 		for _, err := range []error{submit, acknowledge, scan} {
 			if !errors.Is(err, ErrInvalid) {
 				t.Errorf("got %v, want ErrInvalid", err)
@@ -332,8 +333,8 @@ func TestXAAndOtherParticipantsAreNotInterchangeable(t *testing.T) {
 func TestFollowerRefusesXACalls(t *testing.T) {
 	runWithXA(t, func(r *rig) {
 		r.depose()
-		_, scan := r.c.RecoverXA(background, "db", listing())
-		_, acknowledge := r.c.AcknowledgeXA(background, "db", nil)
+		_, scan := r.c.RecoverXA(context.Background(), "db", listing())
+		_, acknowledge := r.c.AcknowledgeXA(context.Background(), "db", nil)
 		if !errors.Is(scan, ErrNotLeader) || !errors.Is(acknowledge, ErrNotLeader) {
 			t.Errorf("got %v and %v, want ErrNotLeader", scan, acknowledge)
 		}

@@ -1,0 +1,148 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// lineages is a coordinator.DatabaseState in memory. The zero value has no databases.
+type lineages struct {
+	mu     sync.Mutex // guards all fields
+	log    *memLog
+	byName map[string]txn.Lineage
+}
+
+// watch records a server for a participant of a rig, so that the leader checks its commits.
+func (l *lineages) watch(r *rig, name string, lineage txn.Lineage) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.byName == nil {
+		l.log, l.byName = r.log, map[string]txn.Lineage{}
+	}
+	l.byName[name] = lineage
+}
+
+// Cluster implements coordinator.DatabaseState.
+func (l *lineages) Cluster() commitcheck.Cluster {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return commitcheck.Cluster{Cluster: l.log.Cluster(), Index: l.log.AppliedIndex()}
+}
+
+// Database implements coordinator.DatabaseState.
+func (l *lineages) Database(name string) commitcheck.Database {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	lineage, watched := l.byName[name]
+	if !watched {
+		return commitcheck.Database{}
+	}
+	r, _ := l.log.Participant(name)
+	return commitcheck.Database{Registration: r, Lineage: lineage}
+}
+
+// Databases implements coordinator.DatabaseState.
+func (l *lineages) Databases() (all []commitcheck.Database) {
+	l.mu.Lock()
+	names := slices.Sorted(maps.Keys(l.byName))
+	l.mu.Unlock()
+	for _, name := range names {
+		all = append(all, l.Database(name))
+	}
+	return all
+}
+
+// Commits implements coordinator.DatabaseState. All commits are on one page.
+func (l *lineages) Commits(name string, damaged bool, _ txn.TxID) (page []*txn.Transaction, next txn.TxID) {
+	l.log.mu.Lock()
+	defer l.log.mu.Unlock()
+	for _, tx := range l.log.state {
+		if tx.Decision() == txn.Commit && tx.Branch(name) > 0 && (!damaged || tx.Damage() != txn.ReceiptNone) {
+			page = append(page, tx)
+		}
+	}
+	slices.SortFunc(page, func(a, b *txn.Transaction) int { return slices.Compare(b.ID[:], a.ID[:]) })
+	return page, next
+}
+
+// SetLineage implements coordinator.DatabaseState.
+func (l *lineages) SetLineage(_ context.Context, db commitcheck.Database, next txn.Lineage) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.byName[db.Name] != db.Lineage {
+		return txn.ErrLineageChanged
+	}
+	l.byName[db.Name] = next
+	return nil
+}
+
+// SetIdentity implements coordinator.DatabaseState, and always fails.
+func (*lineages) SetIdentity(context.Context, commitcheck.Database, string) error {
+	return errors.ErrUnsupported
+}
+
+// Pause implements coordinator.DatabaseState, and always fails.
+func (*lineages) Pause(context.Context, string, string) error { return errors.ErrUnsupported }
+
+// commitChecker is a driver that lets one fake check its commits.
+type commitChecker struct {
+	participants.Driver
+	name string
+
+	mu    sync.Mutex
+	asked []txn.TxID // guarded by mu
+}
+
+// checkCommitsAt lets a fake check its commits. The rig must not be leading.
+func (r *rig) checkCommitsAt(name string) *commitChecker {
+	d := &commitChecker{Driver: r.drivers["fake"], name: name}
+	r.drivers["fake"] = d
+	return d
+}
+
+// Open implements participants.Driver.
+func (d *commitChecker) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+	p, err := d.Driver.Open(ctx, r, log)
+	if r.Name != d.name {
+		return p, err
+	}
+	return checkingFake{p, d}, err
+}
+
+// wasAsked reports whether the leader has looked for a transaction's commit.
+func (d *commitChecker) wasAsked(id txn.TxID) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Contains(d.asked, id)
+}
+
+type checkingFake struct {
+	participants.Participant
+	driver *commitChecker
+}
+
+func (f checkingFake) CheckCommits(ctx context.Context, branches []participants.Branch) (statuses []participants.Status, _ error) {
+	for _, b := range branches {
+		f.driver.mu.Lock()
+		f.driver.asked = append(f.driver.asked, b.TxID)
+		f.driver.mu.Unlock()
+		status, err := f.Participant.(participants.StatusReporter).Status(ctx, b)
+		if err != nil {
+			return nil, err
+		}
+		if status == participants.StatusUnknown { // In a database, a missing marker row proves that there is no commit.
+			status = participants.StatusAborted
+		}
+		statuses = append(statuses, status)
+	}
+	return statuses, nil
+}
