@@ -1,4 +1,4 @@
-package coordinator
+package coordinator_test
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -84,7 +85,7 @@ func TestBatchesKeepUpWithFixedArrivalRates(t *testing.T) {
 	for _, timeout := range []time.Duration{time.Second, usualTimeout} {
 		for rate, want := range map[int]float64{400: 340, 1500: 520} {
 			t.Run(fmt.Sprintf("%d a second, timeout %s", rate, timeout), func(t *testing.T) {
-				underLoad(t, Config{}, only(newBatchedRow), func(t *testing.T, r *loadRig) {
+				underLoad(t, coordinator.Config{}, only(newBatchedRow), func(t *testing.T, r *loadRig) {
 					load := r.arrive(rate*seconds, seconds*time.Second, r.order("", timeout, "p"))
 					r.clients.Wait()
 					got := load.rate(3*time.Second, seconds*time.Second)
@@ -101,7 +102,7 @@ func TestBatchesKeepUpWithFixedArrivalRates(t *testing.T) {
 // Alone, each transaction would hold the row for longer than a batch waits for a lock.
 func TestBatchesKeepUpOnASlowDisk(t *testing.T) {
 	for _, sync := range []time.Duration{15 * time.Millisecond, 30 * time.Millisecond, 60 * time.Millisecond} {
-		underLoad(t, Config{}, only(newBatchedRow), func(t *testing.T, r *loadRig) {
+		underLoad(t, coordinator.Config{}, only(newBatchedRow), func(t *testing.T, r *loadRig) {
 			r.models["p"].batches.sync = sync
 			load := r.arrive(3000, 20*time.Second, r.order("", usualTimeout, "p"))
 			r.clients.Wait()

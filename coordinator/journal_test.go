@@ -1,4 +1,4 @@
-package coordinator
+package coordinator_test
 
 import (
 	"context"
@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -38,8 +40,8 @@ func (j *journaling) Open(ctx context.Context, r participants.Registration, log 
 	return slowService{p, j}, err
 }
 
-func (j *journaling) runScenario(t *testing.T, scenario func(r *rig)) {
-	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver { j.Driver = d; return j }, scenario)
+func (j *journaling) runScenario(t *testing.T, scenario func(r *ct.Rig)) {
+	ct.RunWithDriver(t, coordinator.Config{}, false, func(d participants.Driver) participants.Driver { j.Driver = d; return j }, scenario)
 }
 
 func (j *journaling) wantAborts(t *testing.T, want ...string) {
@@ -84,24 +86,24 @@ func (s slowService) Abort(_ context.Context, b participants.Branch) error {
 }
 
 // abortedByB submits a transaction that b refuses while a's prepare is in flight.
-func (r *rig) abortedByB() txn.TxID {
-	s := transfer(r.id(), "a", "b")
-	s.Wait = WaitDecision
-	r.fakes["b"].Script(participanttest.Prepare, s.ID, participanttest.Answer{Vote: participants.No("sold out"), Delay: time.Second})
-	r.mustRun(s, txn.Abort)
+func abortedByB(r *ct.Rig) txn.TxID {
+	s := ct.Transfer(r.NewID(), "a", "b")
+	s.Wait = coordinator.WaitDecision
+	r.Fakes["b"].Script(participanttest.Prepare, s.ID, participanttest.Answer{Vote: participants.No("sold out"), Delay: time.Second})
+	r.MustRun(s, txn.Abort)
 	return s.ID
 }
 
 func TestAbortWaitsForTheAnswerToAJournaledPrepare(t *testing.T) {
 	j := &journaling{}
-	j.runScenario(t, func(r *rig) {
-		id := r.abortedByB()
+	j.runScenario(t, func(r *ct.Rig) {
+		id := abortedByB(r)
 		time.Sleep(30 * time.Second)
 		j.wantAborts(t)
-		r.wantCalls("b", id, participanttest.Prepare, participanttest.Abort)
+		r.WantCalls("b", id, participanttest.Prepare, participanttest.Abort)
 		time.Sleep(time.Minute)
 		j.wantAborts(t, "succeeded")
-		if tx := r.stored(id); tx.State != txn.Aborted || tx.Branches[0].Record != "" {
+		if tx := r.Stored(id); tx.State != txn.Aborted || tx.Branches[0].Record != "" {
 			t.Errorf("the transaction is %s with the record %q", tx.State, tx.Branches[0].Record)
 		}
 	})
@@ -109,16 +111,16 @@ func TestAbortWaitsForTheAnswerToAJournaledPrepare(t *testing.T) {
 
 func TestNewLeaderFindsTheRecordAndDamageKeepsIt(t *testing.T) {
 	j := &journaling{abortErr: &participants.Heuristic{Receipt: txn.HeuristicHazard}}
-	j.runScenario(t, func(r *rig) {
-		id := r.abortedByB()
-		r.depose()
-		r.lead()
+	j.runScenario(t, func(r *ct.Rig) {
+		id := abortedByB(r)
+		r.Depose()
+		r.Lead()
 		time.Sleep(time.Minute)
 		j.wantAborts(t, "sent")
-		if tx := r.stored(id); tx.State != txn.Aborted || tx.Branches[0].Record != "sent" {
+		if tx := r.Stored(id); tx.State != txn.Aborted || tx.Branches[0].Record != "sent" {
 			t.Errorf("the transaction is %s with the record %q", tx.State, tx.Branches[0].Record)
 		}
-		tx, err := r.c.Term().ProposeCommand(context.Background(), txn.Resolve{ID: id, Branch: 1, As: txn.Abort})
+		tx, err := r.Coordinator.Term().ProposeCommand(context.Background(), txn.Resolve{ID: id, Branch: 1, As: txn.Abort})
 		if err != nil || tx.Branches[0].Record != "" {
 			t.Errorf("after resolving: %+v, %v", tx, err)
 		}
@@ -126,10 +128,10 @@ func TestNewLeaderFindsTheRecordAndDamageKeepsIt(t *testing.T) {
 }
 
 func TestOverlappingCallsCannotBothSaveAndARestoreVoidsAnEmptyJournal(t *testing.T) {
-	(&journaling{}).runScenario(t, func(r *rig) {
-		id, term := r.beginInteractive(), r.c.Term()
+	(&journaling{}).runScenario(t, func(r *ct.Rig) {
+		id, term := r.BeginInteractive(), r.Coordinator.Term()
 		for _, name := range []string{"a", "b"} {
-			if _, err := r.c.Enlist(context.Background(), id, txn.NewBranch(name, nil)); err != nil {
+			if _, err := r.Coordinator.Enlist(context.Background(), id, txn.NewBranch(name, nil)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -140,9 +142,9 @@ func TestOverlappingCallsCannotBothSaveAndARestoreVoidsAnEmptyJournal(t *testing
 		if err := second.Save([]byte("sent")); !errors.Is(err, txn.ErrRecordChanged) {
 			t.Errorf("the second call got %v", err)
 		}
-		r.log.mu.Lock()
-		r.log.cluster.Restored.Epoch = r.epoch + 1
-		r.log.mu.Unlock()
+		r.Log.Mu.Lock()
+		r.Log.ClusterState.Restored.Epoch = r.Epoch + 1
+		r.Log.Mu.Unlock()
 		if term.JournalOf(id, 1, true) == nil || term.JournalOf(id, 2, true) != nil {
 			t.Error("after a restore, only a branch that has a record may have a journal")
 		}

@@ -1,4 +1,4 @@
-package coordinator
+package coordinator_test
 
 import (
 	"cmp"
@@ -15,6 +15,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -168,7 +170,7 @@ func (models) Traits() participants.Traits {
 
 // loadRig is a rig whose clients do not wait for each other.
 type loadRig struct {
-	*rig
+	*ct.Rig
 	models  models
 	began   time.Time
 	clients sync.WaitGroup
@@ -176,19 +178,19 @@ type loadRig struct {
 }
 
 // underLoad runs a scenario, and then checks that every place and slot was given back.
-func underLoad(t *testing.T, cfg Config, build func() models, scenario func(*testing.T, *loadRig)) {
+func underLoad(t *testing.T, cfg coordinator.Config, build func() models, scenario func(*testing.T, *loadRig)) {
 	synctest.Test(t, func(t *testing.T) {
 		all := build()
-		r := &loadRig{rig: newRig(t, cfg, participants.Drivers{"model": all}, hclog.NewNullLogger()), models: all}
+		r := &loadRig{Rig: ct.NewRig(t, cfg, participants.Drivers{"model": all}, hclog.NewNullLogger()), models: all}
 		for name, m := range r.models {
 			m.busy = make(chan struct{}, cmp.Or(m.workers, 1<<20))
 			registration := participants.Registration{Name: name, Driver: "model", Revision: 1}
 			if m.prepare == nil {
 				registration.Mode = txn.Deferred
 			}
-			r.log.participants[name] = registration
+			r.Log.Registrations[name] = registration
 		}
-		r.lead()
+		r.Lead()
 		time.Sleep(time.Minute) // the orphan scan opens the drivers
 		r.began = time.Now()
 		scenario(t, r)
@@ -197,44 +199,44 @@ func underLoad(t *testing.T, cfg Config, build func() models, scenario func(*tes
 		}
 		r.clients.Wait()
 		time.Sleep(10 * time.Minute)
-		r.wantNothingAdmitted()
-		r.depose()
-		r.log.stop()
+		wantNothingAdmitted(r.Rig)
+		r.Depose()
+		r.Log.Stop()
 		for _, m := range r.models {
 			m.work.Wait()
 		}
 	})
 }
 
-func (r *rig) wantNothingAdmitted() {
-	r.t.Helper()
-	load := r.c.Load()
+func wantNothingAdmitted(r *ct.Rig) {
+	r.T.Helper()
+	load := r.Coordinator.Load()
 	for _, p := range load.Participants {
 		if p.Preparing != 0 || p.Waiting != 0 {
-			r.t.Errorf("a participant is not idle: %+v", p)
+			r.T.Errorf("a participant is not idle: %+v", p)
 		}
 	}
 	for _, s := range load.Servers {
 		if s.SlotsInUse != 0 || s.Waiting != 0 {
-			r.t.Errorf("a server is not idle: %+v", s)
+			r.T.Errorf("a server is not idle: %+v", s)
 		}
 	}
 }
 
 func (r *loadRig) id() txn.TxID {
-	id := idAt(time.Now(), 0)
+	id := ct.IDAt(time.Now(), 0)
 	binary.BigEndian.PutUint32(id[12:], r.serial.Add(1))
 	return id
 }
 
 // client makes one request.
-type client func() (Result, error)
+type client func() (coordinator.Result, error)
 
 func (r *loadRig) order(identity string, timeout time.Duration, names ...string) client {
-	return func() (Result, error) {
-		s := transfer(r.id(), names...)
-		s.Timeout, s.Owner, s.Wait = timeout, txn.OwnerOf(identity), WaitDecision
-		return r.c.Submit(context.Background(), s)
+	return func() (coordinator.Result, error) {
+		s := ct.Transfer(r.id(), names...)
+		s.Timeout, s.Owner, s.Wait = timeout, txn.OwnerOf(identity), coordinator.WaitDecision
+		return r.Coordinator.Submit(context.Background(), s)
 	}
 }
 
@@ -285,13 +287,13 @@ func (r *loadRig) record(y *tally, request client) {
 	result, err := request()
 	y.mu.Lock()
 	defer y.mu.Unlock()
-	switch busy, refused := errors.AsType[*BusyError](err); {
+	switch busy, refused := errors.AsType[*coordinator.BusyError](err); {
 	case refused && busy.RetryAfter > 0:
 		if y.busy++; time.Since(sent) < 10*time.Millisecond {
 			y.busyAtOnce++
 		}
 	case err != nil:
-		r.t.Errorf("got %v, want a decision or BUSY with a delay", err)
+		r.T.Errorf("got %v, want a decision or BUSY with a delay", err)
 	case result.Decision() == txn.Commit:
 		y.commits, y.slowest = append(y.commits, time.Since(r.began)), max(y.slowest, time.Since(sent))
 	default:

@@ -1,4 +1,4 @@
-package coordinator
+package coordinator_test
 
 import (
 	"context"
@@ -6,15 +6,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
 // withHotRow runs a scenario in which every prepare at a, b and c locks the same row.
-func withHotRow(t *testing.T, cfg Config, report bool, scenario func(r *rig)) {
+func withHotRow(t *testing.T, cfg coordinator.Config, report bool, scenario func(r *ct.Rig)) {
 	t.Helper()
-	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver {
+	ct.RunWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver {
 		useHotRow(d.(participanttest.Fakes), report)
 		return d
 	}, scenario)
@@ -27,18 +29,18 @@ func useHotRow(fakes participanttest.Fakes, report bool) {
 }
 
 // submitDeadlock submits two transactions that each get one of the rows at a and b, and wait for the other.
-func (r *rig) submitDeadlock() (holdsA, holdsB *submission) {
-	first, second := r.id(), r.id()
-	r.fakes["b"].Script(participanttest.Prepare, first, participanttest.Answer{Delay: time.Millisecond})
-	r.fakes["a"].Script(participanttest.Prepare, second, participanttest.Answer{Delay: time.Millisecond})
-	return r.submit(context.Background(), transfer(first, "a", "b")), r.submit(context.Background(), transfer(second, "b", "a"))
+func submitDeadlock(r *ct.Rig) (holdsA, holdsB *ct.Pending) {
+	first, second := r.NewID(), r.NewID()
+	r.Fakes["b"].Script(participanttest.Prepare, first, participanttest.Answer{Delay: time.Millisecond})
+	r.Fakes["a"].Script(participanttest.Prepare, second, participanttest.Answer{Delay: time.Millisecond})
+	return r.Submit(context.Background(), ct.Transfer(first, "a", "b")), r.Submit(context.Background(), ct.Transfer(second, "b", "a"))
 }
 
 // preparedSequentially runs a transaction alone, and reports whether its timeline has a prepare held back.
-func (r *rig) preparedSequentially(names ...string) bool {
-	id := r.id()
-	r.mustRun(transfer(id, names...), txn.Commit)
-	for _, b := range r.c.Timelines(id)[0].Branches {
+func preparedSequentially(r *ct.Rig, names ...string) bool {
+	id := r.NewID()
+	r.MustRun(ct.Transfer(id, names...), txn.Commit)
+	for _, b := range r.Coordinator.Timelines(id)[0].Branches {
 		if b.HeldBack != 0 {
 			return true
 		}
@@ -46,26 +48,26 @@ func (r *rig) preparedSequentially(names ...string) bool {
 	return false
 }
 
-func (r *rig) lockTimeouts() int { return r.fakes["a"].LockTimeouts() + r.fakes["b"].LockTimeouts() }
+func lockTimeouts(r *ct.Rig) int { return r.Fakes["a"].LockTimeouts() + r.Fakes["b"].LockTimeouts() }
 
 func TestADeadlockEndsBeforeALockTimeout(t *testing.T) {
-	withHotRow(t, Config{}, true, func(r *rig) {
-		holdsA, holdsB := r.submitDeadlock()
-		r.mustEnd(holdsA, txn.Commit)
-		r.mustEnd(holdsB, txn.Abort)
-		victim := holdsB.result.Transaction
-		if !victim.Reason.Deadlock() || r.lockTimeouts() != 0 {
-			t.Errorf("aborted for %s after %d lock timeouts, want a deadlock abort and none", victim.Reason, r.lockTimeouts())
+	withHotRow(t, coordinator.Config{}, true, func(r *ct.Rig) {
+		holdsA, holdsB := submitDeadlock(r)
+		r.MustEnd(holdsA, txn.Commit)
+		r.MustEnd(holdsB, txn.Abort)
+		victim := holdsB.Result.Transaction
+		if !victim.Reason.Deadlock() || lockTimeouts(r) != 0 {
+			t.Errorf("aborted for %s after %d lock timeouts, want a deadlock abort and none", victim.Reason, lockTimeouts(r))
 		}
-		if r.c.Timelines(victim.ID)[0].Branches[1].LockWait == 0 {
+		if r.Coordinator.Timelines(victim.ID)[0].Branches[1].LockWait == 0 {
 			t.Error("the victim's timeline does not show its wait at a")
 		}
 
-		if !r.preparedSequentially("b", "a") || r.preparedSequentially("a", "c") {
+		if !preparedSequentially(r, "b", "a") || preparedSequentially(r, "a", "c") {
 			t.Error("want a and b prepared sequentially, and c in parallel with them")
 		}
 		time.Sleep(5 * time.Second)
-		if r.preparedSequentially("b", "a") {
+		if preparedSequentially(r, "b", "a") {
 			t.Error("prepares are still sequential after the contention has ended")
 		}
 	})
@@ -74,21 +76,21 @@ func TestADeadlockEndsBeforeALockTimeout(t *testing.T) {
 // With few prepares in flight, some wait in the coordinator's queue behind those that wait for locks.
 func TestManyClientsOnOneRowAllCommit(t *testing.T) {
 	for _, inFlight := range []int{256, 4} {
-		withHotRow(t, Config{PreparesInFlight: inFlight}, true, func(r *rig) {
-			r.mustRun(transfer(r.id(), "a", "b"), txn.Commit) // opens the drivers
-			holdsA, holdsB := r.submitDeadlock()
+		withHotRow(t, coordinator.Config{PreparesInFlight: inFlight}, true, func(r *ct.Rig) {
+			r.MustRun(ct.Transfer(r.NewID(), "a", "b"), txn.Commit) // opens the drivers
+			holdsA, holdsB := submitDeadlock(r)
 			time.Sleep(2 * time.Millisecond)
-			var clients []*submission
+			var clients []*ct.Pending
 			for n := range 40 {
 				names := []string{"a", "b", "a"}[n%2:][:2]
-				clients = append(clients, r.submit(context.Background(), keyedTransfer(fmt.Sprint("order-", n), names...)))
+				clients = append(clients, r.Submit(context.Background(), ct.KeyedTransfer(fmt.Sprint("order-", n), names...)))
 			}
 			for _, c := range clients {
-				r.mustEnd(c, txn.Commit)
+				r.MustEnd(c, txn.Commit)
 			}
-			<-holdsA.done
-			<-holdsB.done
-			if n := r.lockTimeouts(); n != 0 {
+			<-holdsA.Done
+			<-holdsB.Done
+			if n := lockTimeouts(r); n != 0 {
 				t.Errorf("%d lock timeouts with %d prepares in flight", n, inFlight)
 			}
 		})
@@ -96,19 +98,19 @@ func TestManyClientsOnOneRowAllCommit(t *testing.T) {
 }
 
 func TestSlowParticipantsCauseNoAbortOrSequentialPrepares(t *testing.T) {
-	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver {
+	ct.RunWithDriver(t, coordinator.Config{}, false, func(d participants.Driver) participants.Driver {
 		for _, f := range d.(participanttest.Fakes) {
 			f.UseLocks(participanttest.Locks{Rows: func(b participants.Branch) []string { return []string{b.TxID.String()} }, Report: true})
 		}
 		return d
-	}, func(r *rig) {
-		first, second := r.id(), r.id() // they look like a deadlock: each has one vote and lacks the other
-		r.fakes["b"].Script(participanttest.Prepare, first, participanttest.Answer{Delay: 5 * time.Second})
-		r.fakes["a"].Script(participanttest.Prepare, second, participanttest.Answer{Delay: 5 * time.Second})
-		for _, s := range []*submission{r.submit(context.Background(), transfer(first, "a", "b")), r.submit(context.Background(), transfer(second, "a", "b"))} {
-			r.mustEnd(s, txn.Commit)
+	}, func(r *ct.Rig) {
+		first, second := r.NewID(), r.NewID() // they look like a deadlock: each has one vote and lacks the other
+		r.Fakes["b"].Script(participanttest.Prepare, first, participanttest.Answer{Delay: 5 * time.Second})
+		r.Fakes["a"].Script(participanttest.Prepare, second, participanttest.Answer{Delay: 5 * time.Second})
+		for _, s := range []*ct.Pending{r.Submit(context.Background(), ct.Transfer(first, "a", "b")), r.Submit(context.Background(), ct.Transfer(second, "a", "b"))} {
+			r.MustEnd(s, txn.Commit)
 		}
-		if r.preparedSequentially("a", "b") {
+		if preparedSequentially(r, "a", "b") {
 			t.Error("slow participants are prepared sequentially")
 		}
 	})
@@ -118,62 +120,62 @@ func TestSlowParticipantsCauseNoAbortOrSequentialPrepares(t *testing.T) {
 // behind a third, which waits for the slow participant c.
 func TestWaitsBehindASlowTransactionAreNotADeadlock(t *testing.T) {
 	rows := map[string]string{}
-	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver {
+	ct.RunWithDriver(t, coordinator.Config{}, false, func(d participants.Driver) participants.Driver {
 		for _, f := range d.(participanttest.Fakes) {
 			f.UseLocks(participanttest.Locks{Rows: func(b participants.Branch) []string { return []string{rows[b.Name()]} }, Report: true})
 		}
 		return d
-	}, func(r *rig) {
-		slow, atA, atB := r.id(), r.id(), r.id()
-		rows[r.branch(atA, 2).Name()], rows[r.branch(atB, 1).Name()] = "other", "other"
-		r.fakes["c"].Script(participanttest.Prepare, slow, participanttest.Answer{Delay: time.Second})
-		first := r.submit(context.Background(), transfer(slow, "a", "b", "c"))
+	}, func(r *ct.Rig) {
+		slow, atA, atB := r.NewID(), r.NewID(), r.NewID()
+		rows[r.Branch(atA, 2).Name()], rows[r.Branch(atB, 1).Name()] = "other", "other"
+		r.Fakes["c"].Script(participanttest.Prepare, slow, participanttest.Answer{Delay: time.Second})
+		first := r.Submit(context.Background(), ct.Transfer(slow, "a", "b", "c"))
 		time.Sleep(time.Millisecond)
-		for _, s := range []*submission{first, r.submit(context.Background(), transfer(atA, "a", "b")), r.submit(context.Background(), transfer(atB, "a", "b"))} {
-			r.mustEnd(s, txn.Commit)
+		for _, s := range []*ct.Pending{first, r.Submit(context.Background(), ct.Transfer(atA, "a", "b")), r.Submit(context.Background(), ct.Transfer(atB, "a", "b"))} {
+			r.MustEnd(s, txn.Commit)
 		}
-		if !r.fakes["a"].Waited(atA) || !r.fakes["b"].Waited(atB) {
+		if !r.Fakes["a"].Waited(atA) || !r.Fakes["b"].Waited(atB) {
 			t.Error("the transactions did not wait for locks")
 		}
 	})
 }
 
 func TestLockTimeoutStartsSequentialPreparesWithoutLockReports(t *testing.T) {
-	withHotRow(t, Config{}, false, func(r *rig) {
-		holdsA, holdsB := r.submitDeadlock()
-		<-holdsA.done
-		<-holdsB.done
-		timeouts := r.lockTimeouts()
+	withHotRow(t, coordinator.Config{}, false, func(r *ct.Rig) {
+		holdsA, holdsB := submitDeadlock(r)
+		<-holdsA.Done
+		<-holdsB.Done
+		timeouts := lockTimeouts(r)
 		for _, name := range []string{"a", "b"} {
-			r.fakes[name].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Delay: 20 * time.Millisecond, Stay: true})
+			r.Fakes[name].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Delay: 20 * time.Millisecond, Stay: true})
 		}
 		for round := range 60 { // ten seconds, far longer than one lock timeout keeps prepares sequential
-			var clients []*submission
+			var clients []*ct.Pending
 			for n := range 8 {
-				clients = append(clients, r.submit(context.Background(), keyedTransfer(fmt.Sprint(round, "-", n), "b", "a")))
+				clients = append(clients, r.Submit(context.Background(), ct.KeyedTransfer(fmt.Sprint(round, "-", n), "b", "a")))
 			}
 			for _, c := range clients {
-				r.mustEnd(c, txn.Commit)
+				r.MustEnd(c, txn.Commit)
 			}
 		}
-		if sequential := r.preparedSequentially("a", "b"); timeouts == 0 || r.lockTimeouts() != timeouts || !sequential {
-			t.Errorf("%d lock timeouts at first and %d in the end, sequential: %t", timeouts, r.lockTimeouts(), sequential)
+		if sequential := preparedSequentially(r, "a", "b"); timeouts == 0 || lockTimeouts(r) != timeouts || !sequential {
+			t.Errorf("%d lock timeouts at first and %d in the end, sequential: %t", timeouts, lockTimeouts(r), sequential)
 		}
 	})
 }
 
 func TestNewLeaderStartsWithParallelPrepares(t *testing.T) {
-	withHotRow(t, Config{}, true, func(r *rig) {
+	withHotRow(t, coordinator.Config{}, true, func(r *ct.Rig) {
 		for range 2 {
-			if r.preparedSequentially("a", "b") {
+			if preparedSequentially(r, "a", "b") {
 				t.Error("a new leader begins with sequential prepares")
 			}
-			holdsA, holdsB := r.submitDeadlock()
-			r.mustEnd(holdsA, txn.Commit)
-			r.mustEnd(holdsB, txn.Abort)
+			holdsA, holdsB := submitDeadlock(r)
+			r.MustEnd(holdsA, txn.Commit)
+			r.MustEnd(holdsB, txn.Abort)
 			time.Sleep(100 * time.Millisecond) // the receipts reach the log
-			r.depose()
-			r.lead()
+			r.Depose()
+			r.Lead()
 		}
 	})
 }

@@ -1,4 +1,4 @@
-package coordinator
+package coordinator_test
 
 import (
 	"bytes"
@@ -15,6 +15,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -25,7 +27,7 @@ import (
 // fakeMeter is a Meter that records its calls.
 type fakeMeter struct {
 	mu           sync.Mutex
-	decided      []Decided
+	decided      []coordinator.Decided
 	delivered    map[txn.TxID]time.Duration
 	refused      []error
 	unregistered []string
@@ -41,7 +43,7 @@ func (m *fakeMeter) reset() {
 	m.delivered, m.calls, m.took = map[txn.TxID]time.Duration{}, map[string]int{}, map[string]time.Duration{}
 }
 
-func (m *fakeMeter) Decided(d Decided) {
+func (m *fakeMeter) Decided(d coordinator.Decided) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.decided = append(m.decided, d)
@@ -65,14 +67,16 @@ func (m *fakeMeter) Unregistered(name string) {
 	m.unregistered = append(m.unregistered, name)
 }
 
-func (m *fakeMeter) Participant(name string) ParticipantMeter { return fakeParticipantMeter{m, name} }
+func (m *fakeMeter) Participant(name string) coordinator.ParticipantMeter {
+	return fakeParticipantMeter{m, name}
+}
 
 type fakeParticipantMeter struct {
 	*fakeMeter
 	participant string
 }
 
-func (m fakeParticipantMeter) Called(kind txn.WorkKind, r CallResult, took time.Duration) {
+func (m fakeParticipantMeter) Called(kind txn.WorkKind, r coordinator.CallResult, took time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	what := fmt.Sprintf("%s %s %s", m.participant, kind, r)
@@ -102,7 +106,7 @@ func (m *fakeMeter) wantCalls(t *testing.T, want map[string]int) {
 	}
 }
 
-func (m *fakeMeter) wantDecided(t *testing.T, want ...Decided) {
+func (m *fakeMeter) wantDecided(t *testing.T, want ...coordinator.Decided) {
 	t.Helper()
 	synctest.Wait()
 	m.mu.Lock()
@@ -120,16 +124,16 @@ func (m *fakeMeter) wantDecided(t *testing.T, want ...Decided) {
 // Participant a takes 30ms to prepare, and the first commit at b fails.
 func TestMeterTimesPhases(t *testing.T) {
 	meter := &fakeMeter{}
-	run(t, Config{Meter: meter, BackoffBase: time.Second, BackoffCap: time.Second}, func(r *rig) {
+	ct.Run(t, coordinator.Config{Meter: meter, BackoffBase: time.Second, BackoffCap: time.Second}, func(r *ct.Rig) {
 		meter.reset()
-		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: 30 * time.Millisecond})
-		r.fakes["b"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: errors.New("not now")})
-		id := r.id()
-		result, err := r.run(context.Background(), transfer(id, "a", "b"))
+		r.Fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: 30 * time.Millisecond})
+		r.Fakes["b"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: errors.New("not now")})
+		id := r.NewID()
+		result, err := r.Run(context.Background(), ct.Transfer(id, "a", "b"))
 		if err != nil || result.Decision() != txn.Commit {
 			t.Fatalf("%+v, %v", result, err)
 		}
-		meter.wantDecided(t, Decided{TxID: id, Decision: txn.Commit, Preparing: 30 * time.Millisecond})
+		meter.wantDecided(t, coordinator.Decided{TxID: id, Decision: txn.Commit, Preparing: 30 * time.Millisecond})
 		meter.wantCalls(t, map[string]int{
 			"a prepare yes": 1, "b prepare yes": 1, "a commit done": 1, "b commit failed": 1, "b commit done": 1,
 		})
@@ -146,47 +150,47 @@ func TestMeterTimesPhases(t *testing.T) {
 // timed, and a new leader does not count the decisions of the old one again.
 func TestMeterCountsEachDecisionOnce(t *testing.T) {
 	meter := &fakeMeter{}
-	run(t, Config{Meter: meter}, func(r *rig) {
+	ct.Run(t, coordinator.Config{Meter: meter}, func(r *ct.Rig) {
 		meter.reset()
 		ctx := context.Background()
-		interactive, unknown, stuck := r.id(), r.id(), r.id()
-		if _, err := r.c.Begin(ctx, interactive, time.Minute); err != nil {
+		interactive, unknown, stuck := r.NewID(), r.NewID(), r.NewID()
+		if _, err := r.Coordinator.Begin(ctx, interactive, time.Minute); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.c.Enlist(ctx, interactive, txn.NewBranch("a", []byte("x"))); err != nil {
+		if _, err := r.Coordinator.Enlist(ctx, interactive, txn.NewBranch("a", []byte("x"))); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(10 * time.Second)
-		if _, err := r.c.Commit(ctx, interactive, nil, WaitDelivery); err != nil {
+		if _, err := r.Coordinator.Commit(ctx, interactive, nil, coordinator.WaitDelivery); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.c.Inquire(ctx, unknown); err != nil {
+		if _, err := r.Coordinator.Inquire(ctx, unknown); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.run(ctx, transfer(r.id(), "nobody")); !errors.Is(err, ErrUnknownParticipant) {
+		if _, err := r.Run(ctx, ct.Transfer(r.NewID(), "nobody")); !errors.Is(err, coordinator.ErrUnknownParticipant) {
 			t.Fatalf("an unknown participant: %v", err)
 		}
-		r.fakes["b"].Script(participanttest.Prepare, stuck, participanttest.Answer{Vote: participants.No("no")})
-		r.fakes["b"].Script(participanttest.Abort, stuck, participanttest.Answer{Err: errors.New("later")})
-		s := transfer(stuck, "b")
-		s.Wait = WaitDecision
-		if _, err := r.run(ctx, s); err != nil {
+		r.Fakes["b"].Script(participanttest.Prepare, stuck, participanttest.Answer{Vote: participants.No("no")})
+		r.Fakes["b"].Script(participanttest.Abort, stuck, participanttest.Answer{Err: errors.New("later")})
+		s := ct.Transfer(stuck, "b")
+		s.Wait = coordinator.WaitDecision
+		if _, err := r.Run(ctx, s); err != nil {
 			t.Fatal(err)
 		}
-		decided := []Decided{
+		decided := []coordinator.Decided{
 			{TxID: interactive, Decision: txn.Commit},
 			{TxID: unknown, Decision: txn.Abort, Reason: txn.ReasonPresumed, Tombstone: true},
 			{TxID: stuck, Decision: txn.Abort, Reason: txn.ReasonVote},
 		}
 		meter.wantDecided(t, decided...)
-		r.depose()
-		r.lead()
+		r.Depose()
+		r.Lead()
 		time.Sleep(time.Minute)
-		if tx := r.stored(stuck); tx.State != txn.Aborted {
+		if tx := r.Stored(stuck); tx.State != txn.Aborted {
 			t.Errorf("the next leader left it %s", tx.State)
 		}
 		meter.wantDecided(t, decided...)
-		if len(meter.refused) != 1 || !errors.Is(meter.refused[0], ErrUnknownParticipant) {
+		if len(meter.refused) != 1 || !errors.Is(meter.refused[0], coordinator.ErrUnknownParticipant) {
 			t.Errorf("refused: %v", meter.refused)
 		}
 		if len(meter.delivered) != 2 {
@@ -197,47 +201,47 @@ func TestMeterCountsEachDecisionOnce(t *testing.T) {
 
 // Participant a has a prepare in flight, and b has a commit in flight.
 func TestLoadsCountCallsInFlight(t *testing.T) {
-	run(t, Config{}, func(r *rig) {
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
 		hold := make(chan struct{})
-		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: hold, Stay: true})
-		r.fakes["b"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Hold: hold, Stay: true})
+		r.Fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: hold, Stay: true})
+		r.Fakes["b"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Hold: hold, Stay: true})
 		for _, participant := range []string{"a", "b"} {
-			s := transfer(r.id(), participant)
-			s.Wait = WaitDecision
-			r.submit(context.Background(), s)
+			s := ct.Transfer(r.NewID(), participant)
+			s.Wait = coordinator.WaitDecision
+			r.Submit(context.Background(), s)
 		}
 		time.Sleep(time.Second)
-		loads := map[string]Load{}
-		for _, l := range r.c.Loads() {
+		loads := map[string]coordinator.Load{}
+		for _, l := range r.Coordinator.Loads() {
 			loads[l.Participant] = l
 		}
-		if got, want := loads["a"], (Load{Participant: "a", Unfinished: 1, Preparing: 1}); !reflect.DeepEqual(got, want) {
+		if got, want := loads["a"], (coordinator.Load{Participant: "a", Unfinished: 1, Preparing: 1}); !reflect.DeepEqual(got, want) {
 			t.Errorf("a: %+v, want %+v", got, want)
 		}
-		if got, want := loads["b"], (Load{Participant: "b", Unfinished: 1, Delivering: 1, Pace: 1}); !reflect.DeepEqual(got, want) {
+		if got, want := loads["b"], (coordinator.Load{Participant: "b", Unfinished: 1, Delivering: 1, Pace: 1}); !reflect.DeepEqual(got, want) {
 			t.Errorf("b: %+v, want %+v", got, want)
 		}
 		close(hold)
 		synctest.Wait()
-		r.depose()
-		if loads := r.c.Loads(); loads != nil {
+		r.Depose()
+		if loads := r.Coordinator.Loads(); loads != nil {
 			t.Errorf("a follower reports %+v", loads)
 		}
-		r.lead()
+		r.Lead()
 	})
 }
 
 // While a participant's deliveries fail, its load shows the last error and when the failures began.
 func TestLoadsReportDeliveryFailures(t *testing.T) {
-	run(t, Config{BackoffBase: 2 * time.Second, BackoffCap: 2 * time.Second}, func(r *rig) {
-		id := r.id()
-		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Err: errors.New("no route to it"), Stay: true})
-		s := transfer(id, "a", "b")
-		s.Wait = WaitDecision
-		r.submit(context.Background(), s)
-		load := func() Load {
-			loads := r.c.Loads()
-			return loads[slices.IndexFunc(loads, func(l Load) bool { return l.Participant == "b" })]
+	ct.Run(t, coordinator.Config{BackoffBase: 2 * time.Second, BackoffCap: 2 * time.Second}, func(r *ct.Rig) {
+		id := r.NewID()
+		r.Fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Err: errors.New("no route to it"), Stay: true})
+		s := ct.Transfer(id, "a", "b")
+		s.Wait = coordinator.WaitDecision
+		r.Submit(context.Background(), s)
+		load := func() coordinator.Load {
+			loads := r.Coordinator.Loads()
+			return loads[slices.IndexFunc(loads, func(l coordinator.Load) bool { return l.Participant == "b" })]
 		}
 		time.Sleep(time.Second)
 		first := load()
@@ -248,7 +252,7 @@ func TestLoadsReportDeliveryFailures(t *testing.T) {
 		if again := load(); again.Failures <= first.Failures || again.FailingSince != first.FailingSince {
 			t.Errorf("after more failures: %+v, first %+v", again, first)
 		}
-		r.fakes["b"].Unscript(participanttest.Commit, id)
+		r.Fakes["b"].Unscript(participanttest.Commit, id)
 		time.Sleep(10 * time.Second)
 		if recovered := load(); recovered.Failures != 0 || recovered.LastError != "" || recovered.FailingSince != 0 {
 			t.Errorf("after it has recovered: %+v", recovered)
@@ -260,19 +264,19 @@ func TestLoadsReportDeliveryFailures(t *testing.T) {
 // failed prepares are rate-limited.
 func TestSlowTransactionsAreLogged(t *testing.T) {
 	var out bytes.Buffer
-	run(t, Config{SlowTransaction: time.Second, BackoffBase: 2 * time.Second, BackoffCap: 2 * time.Second}, func(r *rig) {
+	ct.Run(t, coordinator.Config{SlowTransaction: time.Second, BackoffBase: 2 * time.Second, BackoffCap: 2 * time.Second}, func(r *ct.Rig) {
 		out.Reset()
-		r.depose()
-		r.setLogger(hclog.New(&hclog.LoggerOptions{Output: &out, Level: hclog.Warn}))
-		r.lead()
+		r.Depose()
+		r.SetLogger(hclog.New(&hclog.LoggerOptions{Output: &out, Level: hclog.Warn}))
+		r.Lead()
 		ctx := context.Background()
-		if _, err := r.run(ctx, transfer(r.id(), "a", "b")); err != nil {
+		if _, err := r.Run(ctx, ct.Transfer(r.NewID(), "a", "b")); err != nil {
 			t.Fatal(err)
 		}
-		slow := r.id()
-		r.fakes["a"].Script(participanttest.Prepare, slow, participanttest.Answer{Delay: 1500 * time.Millisecond})
-		r.fakes["b"].Script(participanttest.Commit, slow, participanttest.Answer{Err: errors.New("lock wait")})
-		if _, err := r.run(ctx, transfer(slow, "a", "b")); err != nil {
+		slow := r.NewID()
+		r.Fakes["a"].Script(participanttest.Prepare, slow, participanttest.Answer{Delay: 1500 * time.Millisecond})
+		r.Fakes["b"].Script(participanttest.Commit, slow, participanttest.Answer{Err: errors.New("lock wait")})
+		if _, err := r.Run(ctx, ct.Transfer(slow, "a", "b")); err != nil {
 			t.Fatal(err)
 		}
 		logged := func() []string {
@@ -295,12 +299,12 @@ func TestSlowTransactionsAreLogged(t *testing.T) {
 		}
 
 		out.Reset()
-		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx,
+		r.Fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx,
 			participanttest.Answer{Delay: 2 * time.Second, Err: errors.New("cut"), Stay: true})
 		var clients sync.WaitGroup
 		for range 50 {
-			s := transfer(r.id(), "a")
-			clients.Go(func() { r.run(ctx, s) })
+			s := ct.Transfer(r.NewID(), "a")
+			clients.Go(func() { r.Run(ctx, s) })
 		}
 		clients.Wait()
 		if n := len(logged()); n == 0 || n > 5 {

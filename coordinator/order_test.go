@@ -1,4 +1,4 @@
-package coordinator
+package coordinator_test
 
 import (
 	"context"
@@ -13,13 +13,15 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
 // broker extends mailbox with ordered keys. Its payloads are "KEY,KEY:BODY", and it rejects the body "bad".
 type broker struct {
-	*mailbox
+	*ct.Mailbox
 	maxRun int
 	fails  func() bool // whether an attempt fails; called with mu held
 
@@ -33,7 +35,7 @@ func (*broker) Keys(payload []byte) []string {
 }
 
 func (b *broker) Traits() participants.Traits {
-	t := b.mailbox.Traits()
+	t := b.Mailbox.Traits()
 	t.Keys, t.MaxRun = b.Keys, b.maxRun
 	return t
 }
@@ -49,14 +51,14 @@ func (b *broker) Commit(ctx context.Context, branch participants.Branch) error {
 
 func (b *broker) CommitRun(_ context.Context, run []participants.Branch) (int, error) {
 	time.Sleep(rand.N(20 * time.Millisecond))
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	b.Mu.Lock()
+	defer b.Mu.Unlock()
 	b.calls++
 	for i, branch := range run {
 		switch {
 		case strings.HasSuffix(string(branch.Payload), ":bad"):
 			return i, &participants.Undeliverable{Err: errors.New("no such topic")}
-		case b.down || b.fails():
+		case b.Down || b.fails():
 			return i, errors.New("not stored")
 		}
 		if b.stored = append(b.stored, branch); b.fails() {
@@ -68,8 +70,8 @@ func (b *broker) CommitRun(_ context.Context, run []participants.Branch) (int, e
 
 // received returns the payloads that a consumer of a key keeps if it drops duplicates by their sequence.
 func (b *broker) received(key string) (payloads []string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	b.Mu.Lock()
+	defer b.Mu.Unlock()
 	last := ""
 	for _, branch := range b.stored {
 		if slices.Contains(b.Keys(branch.Payload), key) && branch.Sequence > last {
@@ -79,44 +81,44 @@ func (b *broker) received(key string) (payloads []string) {
 	return payloads
 }
 
-func runWithBroker(t *testing.T, maxRun int, scenario func(r *rig, b *broker)) {
-	b := &broker{mailbox: &mailbox{}, maxRun: maxRun, fails: func() bool { return false }}
-	runWithDriver(t, Config{}, false, func(participants.Driver) participants.Driver { return b }, func(r *rig) {
-		r.log.mu.Lock()
-		r.log.participants["events"] = participants.Registration{Name: "events", Driver: "fake", Mode: txn.Deferred, Revision: 1}
-		r.log.mu.Unlock()
+func runWithBroker(t *testing.T, maxRun int, scenario func(r *ct.Rig, b *broker)) {
+	b := &broker{Mailbox: &ct.Mailbox{}, maxRun: maxRun, fails: func() bool { return false }}
+	ct.RunWithDriver(t, coordinator.Config{}, false, func(participants.Driver) participants.Driver { return b }, func(r *ct.Rig) {
+		r.Log.Mu.Lock()
+		r.Log.Registrations["events"] = participants.Registration{Name: "events", Driver: "fake", Mode: txn.Deferred, Revision: 1}
+		r.Log.Mu.Unlock()
 		scenario(r, b)
 	})
 }
 
 // message has a txid whose order is unrelated to that of the decisions.
-func message(payload string, until Wait) Submission {
-	id := idAt(time.Now().Add(-rand.N(time.Second)), 0)
+func message(payload string, until coordinator.Wait) coordinator.Submission {
+	id := ct.IDAt(time.Now().Add(-rand.N(time.Second)), 0)
 	for i := 10; i < len(id); i++ {
 		id[i] = byte(rand.Uint32())
 	}
-	return Submission{ID: id, Branches: []txn.Branch{txn.NewBranch("events", []byte(payload))}, Wait: until}
+	return coordinator.Submission{ID: id, Branches: []txn.Branch{txn.NewBranch("events", []byte(payload))}, Wait: until}
 }
 
 func TestMessagesOfAKeyArriveInTheOrderOfTheirDecisions(t *testing.T) {
 	for _, maxRun := range []int{1, 16} {
-		runWithBroker(t, maxRun, func(r *rig, b *broker) {
+		runWithBroker(t, maxRun, func(r *ct.Rig, b *broker) {
 			b.fails = func() bool { return rand.N(10) == 0 }
-			r.log.latency, r.log.batches = time.Millisecond, true
-			r.log.injectFaults(func(txn.Command) fault {
+			r.Log.Latency, r.Log.Batches = time.Millisecond, true
+			r.Log.InjectFaults(func(txn.Command) ct.Fault {
 				if rand.N(20) == 0 {
-					return fault{lost: rand.N(2) == 0, err: ErrOutcomeUnknown}
+					return ct.Fault{Lost: rand.N(2) == 0, Err: coordinator.ErrOutcomeUnknown}
 				}
-				return fault{}
+				return ct.Fault{}
 			})
 			var mu sync.Mutex
-			var sent []Submission
+			var sent []coordinator.Submission
 			var clients sync.WaitGroup
 			for client := range 8 {
 				clients.Go(func() {
 					for n := range 50 {
-						s := message(fmt.Sprintf("%s:%d.%d", []string{"x", "y", "z", "x,y", "z,y"}[rand.N(5)], client, n), WaitDecision)
-						for _, err := r.c.Submit(context.Background(), s); err != nil; _, err = r.c.Submit(context.Background(), s) {
+						s := message(fmt.Sprintf("%s:%d.%d", []string{"x", "y", "z", "x,y", "z,y"}[rand.N(5)], client, n), coordinator.WaitDecision)
+						for _, err := r.Coordinator.Submit(context.Background(), s); err != nil; _, err = r.Coordinator.Submit(context.Background(), s) {
 							time.Sleep(5 * time.Millisecond)
 						}
 						mu.Lock()
@@ -127,19 +129,19 @@ func TestMessagesOfAKeyArriveInTheOrderOfTheirDecisions(t *testing.T) {
 			}
 			for i := range 6 {
 				time.Sleep(150 * time.Millisecond)
-				b.setDown(i%3 == 1)
-				r.depose()
-				r.lead()
+				b.SetDown(i%3 == 1)
+				r.Depose()
+				r.Lead()
 			}
 			clients.Wait()
 			time.Sleep(10 * time.Minute)
-			slices.SortFunc(sent, func(a, b Submission) int {
-				return strings.Compare(SequenceOf(r.stored(a.ID)), SequenceOf(r.stored(b.ID)))
+			slices.SortFunc(sent, func(a, b coordinator.Submission) int {
+				return strings.Compare(coordinator.SequenceOf(r.Stored(a.ID)), coordinator.SequenceOf(r.Stored(b.ID)))
 			})
 			for _, key := range []string{"x", "y", "z"} {
 				var want []string
 				for _, s := range sent {
-					if payload := s.Branches[0].Payload; r.stored(s.ID).Decision() == txn.Commit && slices.Contains(b.Keys(payload), key) {
+					if payload := s.Branches[0].Payload; r.Stored(s.ID).Decision() == txn.Commit && slices.Contains(b.Keys(payload), key) {
 						want = append(want, string(payload))
 					}
 				}
@@ -148,26 +150,26 @@ func TestMessagesOfAKeyArriveInTheOrderOfTheirDecisions(t *testing.T) {
 					t.Errorf("runs of %d, key %s: got %d of %d messages; missing or late: %v", maxRun, key, len(got), len(want), missing)
 				}
 			}
-			r.wantNoLeaks()
+			wantNoLeaks(r)
 		})
 	}
 }
 
 func TestUndeliverableMessageBlocksOnlyItsKey(t *testing.T) {
-	runWithBroker(t, 16, func(r *rig, b *broker) {
-		bad := message("x:bad", WaitDelivery)
-		r.mustRun(bad, txn.Commit)
+	runWithBroker(t, 16, func(r *ct.Rig, b *broker) {
+		bad := message("x:bad", coordinator.WaitDelivery)
+		r.MustRun(bad, txn.Commit)
 		for _, payload := range []string{"x:1", "x,z:2", "z:3"} {
-			if res := r.mustRun(message(payload, WaitDelivery), txn.Commit); res.Delivered {
+			if res := r.MustRun(message(payload, coordinator.WaitDelivery), txn.Commit); res.Delivered {
 				t.Errorf("%s overtook the undeliverable message", payload)
 			}
 		}
 		for _, payload := range []string{"y:1", ":no key"} {
-			if res := r.mustRun(message(payload, WaitDelivery), txn.Commit); !res.Delivered {
+			if res := r.MustRun(message(payload, coordinator.WaitDelivery), txn.Commit); !res.Delivered {
 				t.Errorf("%s was not delivered", payload)
 			}
 		}
-		stuck, err := r.c.StuckDeliveries(StuckQuery{Limit: 10, Match: func(s StuckDelivery) bool { return strings.Contains(s.LastError, "no such topic") }})
+		stuck, err := r.Coordinator.StuckDeliveries(coordinator.StuckQuery{Limit: 10, Match: func(s coordinator.StuckDelivery) bool { return strings.Contains(s.LastError, "no such topic") }})
 		if err != nil || len(stuck) != 4 {
 			t.Errorf("%d deliveries are listed with the cause, want 4: %v", len(stuck), err)
 		}
@@ -179,13 +181,13 @@ func TestUndeliverableMessageBlocksOnlyItsKey(t *testing.T) {
 			t.Errorf("the stuck deliveries have the ordering keys %v", keys)
 		}
 		stalled := 0
-		for _, l := range r.c.Loads() {
+		for _, l := range r.Coordinator.Loads() {
 			stalled += l.Stalled
 		}
 		if stalled != len(stuck) {
 			t.Errorf("the loads count %d stalled deliveries, but %d are listed", stalled, len(stuck))
 		}
-		if _, err := r.c.ResolveDeliveries(context.Background(), []BranchID{{ID: bad.ID, Branch: 1}}, txn.Undecided); err != nil {
+		if _, err := r.Coordinator.ResolveDeliveries(context.Background(), []coordinator.BranchID{{ID: bad.ID, Branch: 1}}, txn.Undecided); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)
@@ -196,14 +198,14 @@ func TestUndeliverableMessageBlocksOnlyItsKey(t *testing.T) {
 }
 
 func TestBacklogOfOneKeyIsCommittedInRuns(t *testing.T) {
-	runWithBroker(t, 50, func(r *rig, b *broker) {
-		b.setDown(true)
+	runWithBroker(t, 50, func(r *ct.Rig, b *broker) {
+		b.SetDown(true)
 		for n := range 200 {
-			r.mustRun(message(fmt.Sprint("x:", n), WaitDecision), txn.Commit)
+			r.MustRun(message(fmt.Sprint("x:", n), coordinator.WaitDecision), txn.Commit)
 		}
-		b.mu.Lock()
-		b.down, b.calls = false, 0
-		b.mu.Unlock()
+		b.Mu.Lock()
+		b.Down, b.calls = false, 0
+		b.Mu.Unlock()
 		time.Sleep(time.Minute)
 		if got := len(b.received("x")); got != 200 || b.calls > 5 {
 			t.Errorf("%d messages arrived in %d calls", got, b.calls)
@@ -213,11 +215,11 @@ func TestBacklogOfOneKeyIsCommittedInRuns(t *testing.T) {
 
 // The log reports the commands of an entry one at a time, and not in the order of their txids.
 func TestDecisionsOfOneEntryAreOrderedByTxID(t *testing.T) {
-	runWithBroker(t, 1, func(r *rig, b *broker) {
-		r.log.latency, r.log.batches = 100*time.Millisecond, true
+	runWithBroker(t, 1, func(r *ct.Rig, b *broker) {
+		r.Log.Latency, r.Log.Batches = 100*time.Millisecond, true
 		var clients sync.WaitGroup
 		for n := range 20 {
-			clients.Go(func() { r.mustRun(message(fmt.Sprint("x:", n), WaitDelivery), txn.Commit) })
+			clients.Go(func() { r.MustRun(message(fmt.Sprint("x:", n), coordinator.WaitDelivery), txn.Commit) })
 		}
 		clients.Wait()
 		if got := b.received("x"); len(got) != 20 {

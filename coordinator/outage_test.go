@@ -1,14 +1,8 @@
-package coordinator
-
-// A participant is down with many commits pending. Each commit uses a bounded amount of memory, which does
-// not grow with retries, and no goroutine. Transactions at other participants are not slowed down. When the
-// participant returns, each commit is delivered exactly once (R10, R14). Package delivery tests the retries
-// of a longer outage.
+package coordinator_test
 
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"runtime"
 	"sync/atomic"
 	"testing"
@@ -17,10 +11,17 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 )
+
+// A participant is down with many commits pending. Each commit uses a bounded amount of memory, which does
+// not grow with retries, and no goroutine. Transactions at other participants are not slowed down. When the
+// participant returns, each commit is delivered exactly once (R10, R14). Package delivery tests the retries
+// of a longer outage.
 
 const (
 	outageBranches = 200
@@ -46,8 +47,6 @@ const (
 	failingOpen = "it cannot be opened"
 )
 
-var errDown = errors.New("connection refused")
-
 // fails returns the error of a call while the participant is down, and nil while it is up.
 func (o *outage) fails(ctx context.Context) error {
 	switch mode := o.mode.Load(); {
@@ -57,14 +56,14 @@ func (o *outage) fails(ctx context.Context) error {
 		<-ctx.Done()
 		return ctx.Err()
 	default:
-		return errDown
+		return ct.ErrDown
 	}
 }
 
 func (o *outage) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	if mode := o.mode.Load(); mode != nil && *mode == failingOpen {
 		o.tries.Add(1)
-		return nil, errDown
+		return nil, ct.ErrDown
 	}
 	p, err := o.Fakes.Open(ctx, r, log)
 	return &downable{p, o}, err
@@ -92,7 +91,7 @@ func (p *downable) Recover(ctx context.Context, cluster string) ([]participants.
 }
 
 func TestOutageLeaksNothingAndDelaysNoOtherParticipant(t *testing.T) {
-	for mode, cfg := range map[string]Config{
+	for mode, cfg := range map[string]coordinator.Config{
 		// With this backoff, each delivery is retried many times during the outage.
 		refusing:    {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond},
 		failingOpen: {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond},
@@ -100,71 +99,71 @@ func TestOutageLeaksNothingAndDelaysNoOtherParticipant(t *testing.T) {
 	} {
 		t.Run(mode, func(t *testing.T) {
 			// The outage driver has only blocking calls, so one variant is enough.
-			runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) { runOutage(r, mode) })
+			ct.RunWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *ct.Rig) { runOutage(r, mode) })
 		})
 	}
 }
 
-func runOutage(r *rig, mode string) {
-	r.fakes["d"] = participanttest.NewFake()
-	down := &outage{Fakes: r.fakes}
-	r.drivers["outage"] = down
-	r.registerOutage(1)
+func runOutage(r *ct.Rig, mode string) {
+	r.Fakes["d"] = participanttest.NewFake()
+	down := &outage{Fakes: r.Fakes}
+	r.Drivers["outage"] = down
+	registerOutage(r, 1)
 
 	// Warm up, so that one-time costs are not measured.
-	r.commitWithoutWaiting(0, "a", "d")
-	r.slowest("a", "c")
-	usual := r.slowest("a", "c")
-	heapBefore, callsBefore := liveHeap(), r.fakes["d"].Count(participanttest.Commit, participanttest.AnyTx)
+	commitWithoutWaiting(r, 0, "a", "d")
+	slowest(r, "a", "c")
+	usual := slowest(r, "a", "c")
+	heapBefore, callsBefore := liveHeap(), r.Fakes["d"].Count(participanttest.Commit, participanttest.AnyTx)
 
 	first := refusing // it goes down between its votes and the commits
 	down.mode.Store(&first)
 	var waiting []txn.TxID
 	for i := range outageBranches {
-		waiting = append(waiting, r.commitWithoutWaiting(1+i, "a", "d"))
+		waiting = append(waiting, commitWithoutWaiting(r, 1+i, "a", "d"))
 	}
 	down.mode.Store(&mode)
 	if mode == failingOpen {
-		r.registerOutage(2)
+		registerOutage(r, 2)
 	}
 	began := time.Now()
 	time.Sleep(outageLasts / 4)
 	heap, goroutines := liveHeap(), runtime.NumGoroutine()
 	if each := (heap - heapBefore) / outageBranches; each > maxHeapPerDelivery {
-		r.t.Errorf("a pending delivery costs %d bytes, want at most %d", each, maxHeapPerDelivery)
+		r.T.Errorf("a pending delivery costs %d bytes, want at most %d", each, maxHeapPerDelivery)
 	}
-	r.t.Logf("%d pending deliveries at %d bytes each, %d goroutines in total", outageBranches, (heap-heapBefore)/outageBranches, goroutines)
+	r.T.Logf("%d pending deliveries at %d bytes each, %d goroutines in total", outageBranches, (heap-heapBefore)/outageBranches, goroutines)
 	time.Sleep(outageLasts - time.Since(began))
 	if drift := liveHeap() - heap; drift > heapDrift {
-		r.t.Errorf("after %d tries, the heap has grown by %d bytes", down.tries.Load(), drift)
+		r.T.Errorf("after %d tries, the heap has grown by %d bytes", down.tries.Load(), drift)
 	}
 	if n := runtime.NumGoroutine(); n > goroutines+transientGoroutines {
-		r.t.Errorf("the number of goroutines has grown from %d to %d", goroutines, n)
+		r.T.Errorf("the number of goroutines has grown from %d to %d", goroutines, n)
 	}
 	if n := driven(r); n != outageBranches {
-		r.t.Errorf("%d transactions are driven after %s, want the %d that wait", n, outageLasts, outageBranches)
+		r.T.Errorf("%d transactions are driven after %s, want the %d that wait", n, outageLasts, outageBranches)
 	}
-	if took := r.slowest("a", "c"); took > tolerance*usual {
-		r.t.Errorf("a transaction elsewhere took %s, and %s before the outage", took, usual)
+	if took := slowest(r, "a", "c"); took > tolerance*usual {
+		r.T.Errorf("a transaction elsewhere took %s, and %s before the outage", took, usual)
 	}
 	if tries := down.tries.Load(); tries < 2*outageBranches {
-		r.t.Errorf("%d tries in %s: too few to see a leak", tries, outageLasts)
+		r.T.Errorf("%d tries in %s: too few to see a leak", tries, outageLasts)
 	}
-	r.t.Logf("%d tries in %s", down.tries.Load(), outageLasts)
+	r.T.Logf("%d tries in %s", down.tries.Load(), outageLasts)
 
 	down.mode.Store(nil)
-	time.Sleep(2 * (r.config.BackoffCap + r.config.DeliveryTimeout)) // the last backoff ends, and then all deliveries are due
+	time.Sleep(2 * (r.Config.BackoffCap + r.Config.DeliveryTimeout)) // the last backoff ends, and then all deliveries are due
 	for _, id := range waiting {
-		tx := r.stored(id)
-		if n := r.fakes["d"].Effects(r.branch(id, 2)); n != 1 || tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone {
-			r.t.Fatalf("after the outage %s is %s with damage %s and %d effects, want one effect", id, tx.State, tx.Damage(), n)
+		tx := r.Stored(id)
+		if n := r.Fakes["d"].Effects(r.Branch(id, 2)); n != 1 || tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone {
+			r.T.Fatalf("after the outage %s is %s with damage %s and %d effects, want one effect", id, tx.State, tx.Damage(), n)
 		}
 	}
-	if n := r.fakes["d"].Count(participanttest.Commit, participanttest.AnyTx) - callsBefore; n != outageBranches {
-		r.t.Errorf("%d commits have reached the participant, want one for each of %d", n, outageBranches)
+	if n := r.Fakes["d"].Count(participanttest.Commit, participanttest.AnyTx) - callsBefore; n != outageBranches {
+		r.T.Errorf("%d commits have reached the participant, want one for each of %d", n, outageBranches)
 	}
 	if n := driven(r); n != 0 {
-		r.t.Errorf("%d transactions are still driven", n)
+		r.T.Errorf("%d transactions are still driven", n)
 	}
 }
 
@@ -175,30 +174,30 @@ const tolerance = 2
 // transientGoroutines allows for short-lived goroutines, such as a scan or a call.
 const transientGoroutines = 4
 
-func (r *rig) registerOutage(revision uint64) {
-	r.log.mu.Lock()
-	defer r.log.mu.Unlock()
-	r.log.participants["d"] = participants.Registration{Name: "d", Driver: "outage", Revision: revision}
+func registerOutage(r *ct.Rig, revision uint64) {
+	r.Log.Mu.Lock()
+	defer r.Log.Mu.Unlock()
+	r.Log.Registrations["d"] = participants.Registration{Name: "d", Driver: "outage", Revision: revision}
 }
 
 // commitWithoutWaiting commits a transaction and does not wait for its delivery.
-func (r *rig) commitWithoutWaiting(n int, names ...string) txn.TxID {
-	r.t.Helper()
-	s := transfer(idAt(time.Now(), 0), names...)
+func commitWithoutWaiting(r *ct.Rig, n int, names ...string) txn.TxID {
+	r.T.Helper()
+	s := ct.Transfer(ct.IDAt(time.Now(), 0), names...)
 	binary.BigEndian.PutUint16(s.ID[12:], uint16(n))
-	s.Wait = WaitDecision
-	r.mustRun(s, txn.Commit)
+	s.Wait = coordinator.WaitDecision
+	r.MustRun(s, txn.Commit)
 	return s.ID
 }
 
 // slowest runs a few transactions and returns the longest time until delivery.
-func (r *rig) slowest(names ...string) (longest time.Duration) {
-	r.t.Helper()
+func slowest(r *ct.Rig, names ...string) (longest time.Duration) {
+	r.T.Helper()
 	for range 20 {
 		start := time.Now()
-		res := r.mustRun(transfer(r.id(), names...), txn.Commit)
+		res := r.MustRun(ct.Transfer(r.NewID(), names...), txn.Commit)
 		if !res.Delivered {
-			r.t.Error("not delivered")
+			r.T.Error("not delivered")
 		}
 		longest = max(longest, time.Since(start))
 	}

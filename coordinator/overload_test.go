@@ -1,4 +1,4 @@
-package coordinator
+package coordinator_test
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -53,7 +54,7 @@ func TestCommitsContinueUnderOverload(t *testing.T) {
 					continue
 				}
 				t.Run(fmt.Sprintf("%s, timeout %s, %d times", name, timeout, factor), func(t *testing.T) {
-					underLoad(t, Config{}, only(c.model), func(t *testing.T, r *loadRig) {
+					underLoad(t, coordinator.Config{}, only(c.model), func(t *testing.T, r *loadRig) {
 						order := r.order("", timeout, "p")
 						// A service first has to work off the calls that were sent before its limit was known.
 						var from time.Duration
@@ -63,7 +64,7 @@ func TestCommitsContinueUnderOverload(t *testing.T) {
 						length := from + 30*time.Second
 						load := r.arrive(int(length.Seconds())*factor*c.capacity, length, order)
 						time.Sleep(length)
-						if p := r.c.Load().Participants[0]; !p.Bottleneck || p.Refused == 0 {
+						if p := r.Coordinator.Load().Participants[0]; !p.Bottleneck || p.Refused == 0 {
 							t.Errorf("the participant is not reported as the bottleneck: %+v", p)
 						}
 						normal := time.Duration(r.models["p"].workers) * time.Second / time.Duration(c.capacity)
@@ -93,7 +94,7 @@ func TestBurstThatFitsItsTimeoutCommits(t *testing.T) {
 	service := func() *model { return &model{workers: 7, prepare: takes(250 * time.Millisecond)} }
 	for _, m := range []func() *model{shop, service} {
 		for n, period := range map[int]time.Duration{400: 0, 670: 10 * time.Second} {
-			underLoad(t, Config{}, only(m), func(t *testing.T, r *loadRig) {
+			underLoad(t, coordinator.Config{}, only(m), func(t *testing.T, r *loadRig) {
 				burst := r.arrive(n, period, r.order("", usualTimeout, "p"))
 				r.clients.Wait()
 				burst.wantAllCommitted(t)
@@ -103,10 +104,10 @@ func TestBurstThatFitsItsTimeoutCommits(t *testing.T) {
 }
 
 func TestOversizedBurstLosesOnlyItsExcess(t *testing.T) {
-	underLoad(t, Config{}, only(shop), func(t *testing.T, r *loadRig) {
+	underLoad(t, coordinator.Config{}, only(shop), func(t *testing.T, r *loadRig) {
 		burst := r.arrive(1000, 0, r.order("", usualTimeout, "p"))
 		time.Sleep(3 * time.Second)
-		if p := r.c.Load().Participants[0]; p.Refused < 450 {
+		if p := r.Coordinator.Load().Participants[0]; p.Refused < 450 {
 			t.Errorf("the excess is still waiting: %+v", p)
 		}
 		if r.clients.Wait(); len(burst.commits) < 400 || burst.aborted > 0 {
@@ -124,7 +125,7 @@ func TestSlowParticipantWithCapacityIsNotThrottled(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			api := func() *model { return &model{prepare: varies(c.least, c.extra), delivery: 2 * time.Second} }
-			underLoad(t, Config{}, only(api), func(t *testing.T, r *loadRig) {
+			underLoad(t, coordinator.Config{}, only(api), func(t *testing.T, r *loadRig) {
 				for _, phase := range [][2]int{{250, 0}, {2000, 20}, {100, 30}, {250, 0}} {
 					load := r.arrive(phase[0], time.Duration(phase[1])*time.Second, r.order("", c.timeout, "p"))
 					r.clients.Wait()
@@ -145,7 +146,7 @@ func TestChangeOfLatencyCausesNoRefusals(t *testing.T) {
 		"stalls":          func(since time.Duration) time.Duration { return max(10*time.Second-since, 20*time.Millisecond) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			underLoad(t, Config{}, only(func() *model { return &model{prepare: takes(0)} }), func(t *testing.T, r *loadRig) {
+			underLoad(t, coordinator.Config{}, only(func() *model { return &model{prepare: takes(0)} }), func(t *testing.T, r *loadRig) {
 				r.models["p"].prepare = func() time.Duration {
 					if since := time.Since(r.began) - 5*time.Second; since > 0 {
 						return latency(since)
@@ -173,14 +174,14 @@ func onOneServer(slots int, names ...string) func() models {
 
 func TestHungServiceLeavesPreparedSlotsToOthers(t *testing.T) {
 	for _, slots := range []int{10, 100} {
-		underLoad(t, Config{}, onOneServer(slots, "orders", "crm"), func(t *testing.T, r *loadRig) {
+		underLoad(t, coordinator.Config{}, onOneServer(slots, "orders", "crm"), func(t *testing.T, r *loadRig) {
 			pay := r.order("", usualTimeout, "orders", "payment")
 			r.arrive(2250, 45*time.Second, pay)
 			others := r.arrive(900, 45*time.Second, r.order("", time.Second, "orders", "crm"))
 			time.Sleep(2 * time.Second)
 			r.models["payment"].hung.Store(true)
 			time.Sleep(38 * time.Second)
-			for _, p := range r.c.Load().Participants {
+			for _, p := range r.Coordinator.Load().Participants {
 				if p.Bottleneck != (p.Name == "payment") {
 					t.Errorf("wrong bottleneck: %+v", p)
 				}
@@ -196,15 +197,15 @@ func TestHungServiceLeavesPreparedSlotsToOthers(t *testing.T) {
 }
 
 func TestNewLeaderCountsTheSlotsThatItInherits(t *testing.T) {
-	underLoad(t, Config{}, onOneServer(16, "orders", "crm"), func(t *testing.T, r *loadRig) {
+	underLoad(t, coordinator.Config{}, onOneServer(16, "orders", "crm"), func(t *testing.T, r *loadRig) {
 		r.models["payment"].hung.Store(true)
 		pay := r.order("", time.Minute, "orders", "payment")
 		for range 20 {
 			r.clients.Go(func() { _, _ = pay() }) // the failover ends the call
 		}
 		time.Sleep(time.Second)
-		r.depose()
-		r.lead()
+		r.Depose()
+		r.Lead()
 		time.Sleep(time.Second)
 		r.arrive(20, 0, pay)
 		others := r.arrive(50, 5*time.Second, r.order("", time.Second, "orders", "crm"))
@@ -214,21 +215,21 @@ func TestNewLeaderCountsTheSlotsThatItInherits(t *testing.T) {
 }
 
 // block prepares its own branch at orders, and has decree prepare one at payment.
-func (r *loadRig) block() (Result, error) {
+func (r *loadRig) block() (coordinator.Result, error) {
 	id := r.id()
-	if _, err := r.c.Open(context.Background(), Opening{ID: id, External: []string{"orders"}, Timeout: usualTimeout}); err != nil {
-		return Result{}, err
+	if _, err := r.Coordinator.Open(context.Background(), coordinator.Opening{ID: id, External: []string{"orders"}, Timeout: usualTimeout}); err != nil {
+		return coordinator.Result{}, err
 	}
-	if _, err := r.c.Enlist(context.Background(), id, txn.NewBranch("payment", nil)); err != nil {
-		_, abortErr := r.c.Abort(context.Background(), id, "", WaitDecision)
-		return Result{}, errors.Join(err, abortErr)
+	if _, err := r.Coordinator.Enlist(context.Background(), id, txn.NewBranch("payment", nil)); err != nil {
+		_, abortErr := r.Coordinator.Abort(context.Background(), id, "", coordinator.WaitDecision)
+		return coordinator.Result{}, errors.Join(err, abortErr)
 	}
 	vote := r.models["orders"].takeSlot(context.Background(), id)
-	return r.c.Commit(context.Background(), id, []txn.BranchVote{{Branch: 1, Vote: vote.Kind}}, WaitDecision)
+	return r.Coordinator.Commit(context.Background(), id, []txn.BranchVote{{Branch: 1, Vote: vote.Kind}}, coordinator.WaitDecision)
 }
 
 func TestBlocksAtAHungServiceLeavePreparedSlotsToOthers(t *testing.T) {
-	underLoad(t, Config{}, onOneServer(100, "orders", "crm"), func(t *testing.T, r *loadRig) {
+	underLoad(t, coordinator.Config{}, onOneServer(100, "orders", "crm"), func(t *testing.T, r *loadRig) {
 		r.arrive(2000, 40*time.Second, r.block)
 		others := r.arrive(400, 40*time.Second, r.order("", usualTimeout, "orders", "crm"))
 		time.Sleep(2 * time.Second)
@@ -244,7 +245,7 @@ func TestBlocksKeepCommittingAndAreRefusedAtEnlist(t *testing.T) {
 		all["payment"] = &model{workers: 4, prepare: takes(200 * time.Millisecond)}
 		return all
 	}
-	underLoad(t, Config{}, build, func(t *testing.T, r *loadRig) {
+	underLoad(t, coordinator.Config{}, build, func(t *testing.T, r *loadRig) {
 		load := r.arrive(2400, 30*time.Second, r.block)
 		if r.clients.Wait(); load.rate(0, 30*time.Second) < 16 || load.busyAtOnce < load.aborted {
 			t.Error(load)
@@ -253,7 +254,7 @@ func TestBlocksKeepCommittingAndAreRefusedAtEnlist(t *testing.T) {
 }
 
 func TestLimitReturnsWhenAHangEnds(t *testing.T) {
-	underLoad(t, Config{}, onOneServer(1), func(t *testing.T, r *loadRig) {
+	underLoad(t, coordinator.Config{}, onOneServer(1), func(t *testing.T, r *loadRig) {
 		pay := r.order("", usualTimeout, "payment")
 		r.arrive(3500, 70*time.Second, pay)
 		time.Sleep(5 * time.Second)
@@ -270,7 +271,7 @@ func TestLimitReturnsWhenAHangEnds(t *testing.T) {
 }
 
 func TestSlowStatementsAreNotLimitedByFewSlots(t *testing.T) {
-	underLoad(t, Config{}, onOneServer(10, "orders"), func(t *testing.T, r *loadRig) {
+	underLoad(t, coordinator.Config{}, onOneServer(10, "orders"), func(t *testing.T, r *loadRig) {
 		r.models["orders"].prepare = takes(600 * time.Millisecond)
 		load := r.arrive(600, 30*time.Second, r.order("", 3*time.Second, "orders", "payment"))
 		r.clients.Wait()
@@ -279,7 +280,7 @@ func TestSlowStatementsAreNotLimitedByFewSlots(t *testing.T) {
 }
 
 func TestFewSlowStatementsCauseNoRefusals(t *testing.T) {
-	underLoad(t, Config{}, only(shop), func(t *testing.T, r *loadRig) {
+	underLoad(t, coordinator.Config{}, only(shop), func(t *testing.T, r *loadRig) {
 		var calls atomic.Int32
 		r.models["p"].prepare = func() time.Duration {
 			if calls.Add(1) <= 28 {
@@ -294,7 +295,7 @@ func TestFewSlowStatementsCauseNoRefusals(t *testing.T) {
 }
 
 func TestIdentityGetsOneShareWhateverItsTimeouts(t *testing.T) {
-	underLoad(t, Config{}, only(shop), func(t *testing.T, r *loadRig) {
+	underLoad(t, coordinator.Config{}, only(shop), func(t *testing.T, r *loadRig) {
 		for _, timeout := range []time.Duration{3 * time.Second, usualTimeout, time.Minute} {
 			r.arrive(400, 20*time.Second, r.order("batch", timeout, "p"))
 		}
@@ -307,7 +308,7 @@ func TestIdentityGetsOneShareWhateverItsTimeouts(t *testing.T) {
 func TestShardsOnOneServerDoNotDeadlockOverSlots(t *testing.T) {
 	shards := []string{"s1", "s2", "s3", "s4", "s5", "s6", "s7", "s8"}
 	for _, slots := range []int{8, 10, 20} {
-		underLoad(t, Config{}, onOneServer(slots, shards...), func(t *testing.T, r *loadRig) {
+		underLoad(t, coordinator.Config{}, onOneServer(slots, shards...), func(t *testing.T, r *loadRig) {
 			small := r.arrive(500, time.Second, r.order("", usualTimeout, "s1", "s2"))
 			large := r.arrive(48, 0, r.order("", usualTimeout, shards...))
 			r.clients.Wait()
@@ -319,15 +320,15 @@ func TestShardsOnOneServerDoNotDeadlockOverSlots(t *testing.T) {
 
 func TestFloodDoesNotStarveOtherClients(t *testing.T) {
 	for name, c := range map[string]struct {
-		cfg      Config
+		cfg      coordinator.Config
 		identity string
 		timeout  time.Duration
 	}{
-		"another identity":    {Config{}, "batch", usualTimeout},
-		"a long timeout":      {Config{}, "web", time.Hour},
-		"participant's limit": {Config{MaxUnfinishedPerParticipant: 100}, "batch", time.Hour},
-		"leader's limit":      {Config{MaxUnfinished: 100}, "batch", time.Hour},
-		"limit on bytes":      {Config{MaxUndecidedBytes: 1000}, "batch", time.Hour},
+		"another identity":    {coordinator.Config{}, "batch", usualTimeout},
+		"a long timeout":      {coordinator.Config{}, "web", time.Hour},
+		"participant's limit": {coordinator.Config{MaxUnfinishedPerParticipant: 100}, "batch", time.Hour},
+		"leader's limit":      {coordinator.Config{MaxUnfinished: 100}, "batch", time.Hour},
+		"limit on bytes":      {coordinator.Config{MaxUndecidedBytes: 1000}, "batch", time.Hour},
 	} {
 		t.Run(name, func(t *testing.T) {
 			underLoad(t, c.cfg, only(shop), func(t *testing.T, r *loadRig) {
@@ -343,7 +344,7 @@ func TestFloodDoesNotStarveOtherClients(t *testing.T) {
 }
 
 func TestTransactionAtTwoOverloadedParticipantsGetsItsTurn(t *testing.T) {
-	underLoad(t, Config{}, func() models { return models{"a": shop(), "b": shop()} }, func(t *testing.T, r *loadRig) {
+	underLoad(t, coordinator.Config{}, func() models { return models{"a": shop(), "b": shop()} }, func(t *testing.T, r *loadRig) {
 		r.arrive(1200, 20*time.Second, r.order("first", usualTimeout, "a"))
 		r.arrive(1300, 20*time.Second, r.order("second", usualTimeout, "b"))
 		both := r.arrive(100, 20*time.Second, r.order("third", 3*time.Second, "a", "b"))
@@ -370,20 +371,20 @@ func TestBacklogDrainsAtThePaceOfItsService(t *testing.T) {
 			t.Run(fmt.Sprintf("%s, outage %t", name, outage), func(t *testing.T) {
 				hook := &model{workers: c.workers, delivery: c.work, rejects: c.rejects}
 				hook.down.Store(outage)
-				underLoad(t, Config{}, only(func() *model { return hook }), func(t *testing.T, r *loadRig) {
+				underLoad(t, coordinator.Config{}, only(func() *model { return hook }), func(t *testing.T, r *loadRig) {
 					r.arrive(backlog, 0, r.order("", usualTimeout, "p"))
 					if r.clients.Wait(); outage {
 						time.Sleep(time.Minute)
 						hook.down.Store(false)
 					}
 					var took time.Duration
-					for driven(r.rig) > 0 && took <= 3*c.within {
+					for driven(r.Rig) > 0 && took <= 3*c.within {
 						if time.Sleep(100 * time.Millisecond); hook.deliveries.Load() > 0 {
 							took += 100 * time.Millisecond
 						}
 					}
 					if requests := hook.deliveries.Load(); requests > backlog*1.2 || took > c.within {
-						t.Errorf("%d requests in %s, and %d deliveries remain", requests, took, driven(r.rig))
+						t.Errorf("%d requests in %s, and %d deliveries remain", requests, took, driven(r.Rig))
 					}
 				})
 			})

@@ -1,9 +1,11 @@
-package coordinator
+package coordinator_test
 
 import (
 	"strings"
 	"testing"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -11,9 +13,9 @@ import (
 
 func TestResultThatCannotBeStoredAborts(t *testing.T) {
 	for size, want := range map[int]txn.Decision{txn.MaxResult: txn.Commit, txn.MaxResult + 1: txn.Abort} {
-		runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
-			r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: yesWith(strings.Repeat("x", size))})
-			r.mustRun(transfer(r.id(), "a"), want)
+		ct.RunWithDriver(t, coordinator.Config{}, false, func(d participants.Driver) participants.Driver { return d }, func(r *ct.Rig) {
+			r.Fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: yesWith(strings.Repeat("x", size))})
+			r.MustRun(ct.Transfer(r.NewID(), "a"), want)
 		})
 	}
 }

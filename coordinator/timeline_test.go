@@ -1,7 +1,4 @@
-package coordinator
-
-// A leader's timeline of a transaction has the cluster time of each event, and shows whether the leader took
-// the transaction over. Recent timelines are kept after the transaction and the term have ended.
+package coordinator_test
 
 import (
 	"context"
@@ -11,19 +8,24 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// timeline returns a transaction's only timeline.
-func (r *rig) timeline(id txn.TxID) Timeline {
-	r.t.Helper()
+// A leader's timeline of a transaction has the cluster time of each event, and shows whether the leader took
+// the transaction over. Recent timelines are kept after the transaction and the term have ended.
+
+// timelineOf returns a transaction's only timeline.
+func timelineOf(r *ct.Rig, id txn.TxID) coordinator.Timeline {
+	r.T.Helper()
 	synctest.Wait()
-	all := r.c.Timelines(id)
+	all := r.Coordinator.Timelines(id)
 	if len(all) != 1 {
-		r.t.Fatalf("%d timelines, want 1", len(all))
+		r.T.Fatalf("%d timelines, want 1", len(all))
 	}
 	return all[0]
 }
@@ -46,19 +48,19 @@ const never = time.Duration(-1)
 
 // Each log entry takes one millisecond.
 func TestTimelineOfACommit(t *testing.T) {
-	run(t, Config{}, func(r *rig) {
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
 		const ms = time.Millisecond
-		r.learnPrepareTime("a", "b")
-		id := r.id()
-		r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: 3 * time.Millisecond})
-		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: 5 * time.Millisecond})
-		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Delay: 2 * time.Millisecond})
+		learnPrepareTime(r, "a", "b")
+		id := r.NewID()
+		r.Fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: 3 * time.Millisecond})
+		r.Fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: 5 * time.Millisecond})
+		r.Fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Delay: 2 * time.Millisecond})
 		time.Sleep(time.Second)
-		begun := r.log.Now()
-		r.mustRun(transfer(id, "a", "b"), txn.Commit)
+		begun := r.Log.Now()
+		r.MustRun(ct.Transfer(id, "a", "b"), txn.Commit)
 		time.Sleep(time.Second)
 
-		tl := r.timeline(id)
+		tl := timelineOf(r, id)
 		if tl.Epoch != 1 || tl.TakenOver || tl.AsOf != 0 {
 			t.Errorf("got epoch %d, taken over %t, as of %d", tl.Epoch, tl.TakenOver, tl.AsOf)
 		}
@@ -87,25 +89,25 @@ func TestTimelineOfACommit(t *testing.T) {
 }
 
 func TestTimelineOfRetries(t *testing.T) {
-	run(t, Config{}, func(r *rig) {
-		id := r.id()
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		id := r.NewID()
 		down := participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("down"), Delay: time.Millisecond}
 		for i := range timeline.MaxTries + 2 {
 			down.Err = fmt.Errorf("down %d", i+1)
-			r.fakes["b"].Script(participanttest.Commit, id, down)
+			r.Fakes["b"].Script(participanttest.Commit, id, down)
 		}
 		down.Stay, down.Err = true, errors.New("still down")
-		r.fakes["b"].Script(participanttest.Commit, id, down)
-		begun := r.log.Now()
-		s := transfer(id, "a", "b")
-		s.Wait = WaitDecision
-		r.mustRun(s, txn.Commit)
-		decided := r.log.Now()
+		r.Fakes["b"].Script(participanttest.Commit, id, down)
+		begun := r.Log.Now()
+		s := ct.Transfer(id, "a", "b")
+		s.Wait = coordinator.WaitDecision
+		r.MustRun(s, txn.Commit)
+		decided := r.Log.Now()
 		time.Sleep(5 * time.Minute)
 
-		tl := r.timeline(id)
-		if tl.AsOf != r.log.Now() || tl.Delivered != 0 {
-			t.Errorf("as of %s, delivered at %d", tl.AsOf.Sub(r.log.Now()), tl.Delivered)
+		tl := timelineOf(r, id)
+		if tl.AsOf != r.Log.Now() || tl.Delivered != 0 {
+			t.Errorf("as of %s, delivered at %d", tl.AsOf.Sub(r.Log.Now()), tl.Delivered)
 		}
 		b := tl.Branches[1]
 		wantAt(t, "first sent", begun, b.FirstSent, decided.Sub(begun))
@@ -125,10 +127,10 @@ func TestTimelineOfRetries(t *testing.T) {
 			}
 		}
 
-		r.fakes["b"].Unscript(participanttest.Commit, id)
+		r.Fakes["b"].Unscript(participanttest.Commit, id)
 		before := b.Next
 		time.Sleep(time.Minute)
-		b = r.timeline(id).Branches[1]
+		b = timelineOf(r, id).Branches[1]
 		wantAt(t, "the try that succeeded", before, b.LastSent, 0)
 		wantAt(t, "answered", before, b.Answered, 0)
 		wantAt(t, "next", before, b.Next, never)
@@ -139,15 +141,15 @@ func TestTimelineOfRetries(t *testing.T) {
 }
 
 func TestTimelineOfAnAbort(t *testing.T) {
-	run(t, Config{}, func(r *rig) {
-		id := r.id()
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		id := r.NewID()
 		no := participants.Vote{Kind: txn.VoteAbort, Reason: "not enough"}
-		r.fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Vote: no, Delay: 2 * time.Millisecond})
-		r.fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: time.Minute})
-		begun := r.log.Now()
-		r.mustRun(transfer(id, "a", "b"), txn.Abort)
+		r.Fakes["a"].Script(participanttest.Prepare, id, participanttest.Answer{Vote: no, Delay: 2 * time.Millisecond})
+		r.Fakes["b"].Script(participanttest.Prepare, id, participanttest.Answer{Delay: time.Minute})
+		begun := r.Log.Now()
+		r.MustRun(ct.Transfer(id, "a", "b"), txn.Abort)
 		time.Sleep(time.Minute)
-		tl := r.timeline(id)
+		tl := timelineOf(r, id)
 		a, b := tl.Branches[0], tl.Branches[1]
 		wantAt(t, "a's vote", begun, a.Voted, 2*time.Millisecond)
 		wantAt(t, "b's vote", begun, b.Voted, never)
@@ -159,21 +161,21 @@ func TestTimelineOfAnAbort(t *testing.T) {
 }
 
 // The new leader's timeline has the events that it saw, and is marked as taken over. The old leader's
-// timeline is still available.
+// timelineOf is still available.
 func TestTimelineAfterFailover(t *testing.T) {
-	run(t, Config{}, func(r *rig) {
-		id := r.id()
-		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("down"), Stay: true})
-		s := transfer(id, "a", "b")
-		s.Wait = WaitDecision
-		r.mustRun(s, txn.Commit)
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		id := r.NewID()
+		r.Fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("down"), Stay: true})
+		s := ct.Transfer(id, "a", "b")
+		s.Wait = coordinator.WaitDecision
+		r.MustRun(s, txn.Commit)
 		time.Sleep(time.Minute)
-		r.depose()
-		r.fakes["b"].Unscript(participanttest.Commit, id)
-		taken := r.log.Now()
-		r.lead()
+		r.Depose()
+		r.Fakes["b"].Unscript(participanttest.Commit, id)
+		taken := r.Log.Now()
+		r.Lead()
 		time.Sleep(time.Minute)
-		all := r.c.Timelines(id)
+		all := r.Coordinator.Timelines(id)
 		if len(all) != 2 {
 			t.Fatalf("%d timelines, want one of each leader", len(all))
 		}
@@ -199,22 +201,22 @@ func TestTimelineAfterFailover(t *testing.T) {
 
 // The drive that resumes after an unknown outcome continues the same timeline.
 func TestTimelineAfterAnUnknownOutcome(t *testing.T) {
-	run(t, Config{}, func(r *rig) {
-		id := r.id()
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		id := r.NewID()
 		lost := false
-		r.log.injectFaults(func(c txn.Command) fault {
+		r.Log.InjectFaults(func(c txn.Command) ct.Fault {
 			if _, ok := c.(txn.Decide); !ok || lost {
-				return fault{}
+				return ct.Fault{}
 			}
 			lost = true
-			return fault{lost: true, err: ErrOutcomeUnknown}
+			return ct.Fault{Lost: true, Err: coordinator.ErrOutcomeUnknown}
 		})
-		begun := r.log.Now()
-		if _, err := r.run(context.Background(), transfer(id, "a", "b")); !errors.Is(err, ErrOutcomeUnknown) {
+		begun := r.Log.Now()
+		if _, err := r.Run(context.Background(), ct.Transfer(id, "a", "b")); !errors.Is(err, coordinator.ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
 		}
 		time.Sleep(time.Second)
-		tl := r.timeline(id)
+		tl := timelineOf(r, id)
 		wantAt(t, "begun", begun, tl.Begun, 0)
 		b := tl.Branches[0]
 		wantAt(t, "prepared", begun, b.Prepared, 0)

@@ -1,4 +1,4 @@
-package coordinator
+package coordinator_test
 
 import (
 	"context"
@@ -11,6 +11,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -18,7 +20,7 @@ import (
 
 // validators makes the fakes a and b serializable, and prepares the fake c last if last is set.
 type validators struct {
-	databases
+	ct.ConfirmingDriver
 	last bool
 
 	mu     sync.Mutex
@@ -37,7 +39,7 @@ func (v *validators) Traits() participants.Traits {
 
 func (v *validators) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	p, err := v.Driver.Open(ctx, r, log)
-	return validator{database{Participant: p}, v, r.Name}, err
+	return validator{ct.ConfirmingFake{Participant: p}, v, r.Name}, err
 }
 
 func (v *validators) script(answer func(context.Context, string) (participants.Vote, error)) {
@@ -59,7 +61,7 @@ func (v *validators) wantAsked(t *testing.T, want ...string) {
 }
 
 type validator struct {
-	database
+	ct.ConfirmingFake
 	of   *validators
 	name string
 }
@@ -75,12 +77,12 @@ func (v validator) Validate(ctx context.Context, _ participants.Branch) (partici
 	return answer(ctx, v.name)
 }
 
-func runWithValidators(t *testing.T, last bool, scenario func(*rig, *validators)) {
+func runWithValidators(t *testing.T, last bool, scenario func(*ct.Rig, *validators)) {
 	v := &validators{last: last}
-	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver { v.Driver = d; return v }, func(r *rig) {
-		r.log.mu.Lock()
-		r.log.participants["c"] = participants.Registration{Name: "c", Driver: "fake", Revision: 2, Config: []byte("{}")}
-		r.log.mu.Unlock()
+	ct.RunWithDriver(t, coordinator.Config{}, false, func(d participants.Driver) participants.Driver { v.Driver = d; return v }, func(r *ct.Rig) {
+		r.Log.Mu.Lock()
+		r.Log.Registrations["c"] = participants.Registration{Name: "c", Driver: "fake", Revision: 2, Config: []byte("{}")}
+		r.Log.Mu.Unlock()
 		scenario(r, v)
 	})
 }
@@ -97,141 +99,143 @@ func neverAnswers(ctx context.Context, _ string) (participants.Vote, error) {
 	return participants.Vote{}, ctx.Err()
 }
 
-func (r *rig) holdPrepare(name string, id txn.TxID) (release func()) {
+func holdPrepare(r *ct.Rig, name string, id txn.TxID) (release func()) {
 	hold := make(chan struct{})
-	r.fakes[name].Script(participanttest.Prepare, id, participanttest.Answer{Hold: hold})
+	r.Fakes[name].Script(participanttest.Prepare, id, participanttest.Answer{Hold: hold})
 	return func() { close(hold) }
 }
 
-func (r *rig) wantConflictAt(res Result, err error, branch int) {
-	r.t.Helper()
-	r.mustDecide(res, err, txn.Abort)
+func wantConflictAt(r *ct.Rig, res coordinator.Result, err error, branch int) {
+	r.T.Helper()
+	r.MustDecide(res, err, txn.Abort)
 	if got, want := res.Transaction.Reason, (txn.Reason{Code: txn.ReasonVote, Branch: branch, Detail: "outdated", Retry: true}); got != want {
-		r.t.Errorf("the reason is %+v, want %+v", got, want)
+		r.T.Errorf("the reason is %+v, want %+v", got, want)
 	}
 }
 
 func TestValidationWaitsForTheSerializableBranchesOnly(t *testing.T) {
-	runWithValidators(t, false, func(r *rig, v *validators) {
-		id := r.id()
-		releaseB, releaseC := r.holdPrepare("b", id), r.holdPrepare("c", id)
-		w := r.submit(context.Background(), transfer(id, "a", "b", "c"))
+	runWithValidators(t, false, func(r *ct.Rig, v *validators) {
+		id := r.NewID()
+		releaseB, releaseC := holdPrepare(r, "b", id), holdPrepare(r, "c", id)
+		w := r.Submit(context.Background(), ct.Transfer(id, "a", "b", "c"))
 		time.Sleep(time.Second)
 		v.wantAsked(t)
 		releaseB()
 		v.wantAsked(t, "a", "b")
 		releaseC()
-		r.mustEnd(w, txn.Commit)
-		r.mustRun(transfer(r.id(), "c"), txn.Commit)
+		r.MustEnd(w, txn.Commit)
+		r.MustRun(ct.Transfer(r.NewID(), "c"), txn.Commit)
 		v.wantAsked(t)
 	})
 }
 
 func TestOnlyAValidatedTransactionCommits(t *testing.T) {
-	runWithValidators(t, false, func(r *rig, v *validators) {
+	runWithValidators(t, false, func(r *ct.Rig, v *validators) {
 		v.script(conflictAtB)
-		s := transfer(r.id(), "a", "b")
-		res, err := r.run(context.Background(), s)
-		r.wantConflictAt(res, err, 2)
-		r.wantBlock(Opening{ID: s.ID, External: []string{"a", "b"}}, participants.StatusAborted)
+		s := ct.Transfer(r.NewID(), "a", "b")
+		res, err := r.Run(context.Background(), s)
+		wantConflictAt(r, res, err, 2)
+		r.WantBlock(coordinator.Opening{ID: s.ID, External: []string{"a", "b"}}, participants.StatusAborted)
 
-		o := r.preparedBlock()
-		res, err = r.commitBlock(o)
-		r.wantConflictAt(res, err, 2)
-		r.wantBlock(o, participants.StatusAborted)
+		o := r.PreparedBlock()
+		res, err = r.CommitBlock(o)
+		wantConflictAt(r, res, err, 2)
+		r.WantBlock(o, participants.StatusAborted)
 
 		v.script(func(context.Context, string) (participants.Vote, error) {
 			return participants.Yes(), errors.New("lost")
 		})
-		if why := r.mustRun(transfer(r.id(), "a"), txn.Abort).Transaction.Reason; why.Code != txn.ReasonUnavailable {
+		if why := r.MustRun(ct.Transfer(r.NewID(), "a"), txn.Abort).Transaction.Reason; why.Code != txn.ReasonUnavailable {
 			t.Errorf("after an error, the reason is %+v", why)
 		}
 		v.script(neverAnswers)
-		r.mustRun(transfer(r.id(), "a"), txn.Abort)
+		r.MustRun(ct.Transfer(r.NewID(), "a"), txn.Abort)
 	})
 }
 
 func TestValidatedBlockTakesOneLogEntry(t *testing.T) {
-	runWithValidators(t, false, func(r *rig, v *validators) {
-		r.log.batches = true
-		res, err := r.commitBlock(r.preparedBlock(), receiptMail)
-		r.mustDecide(res, err, txn.Commit)
-		if got := r.log.AppliedIndex(); got != 1 {
-			t.Errorf("the block took %d entries: %v", got, r.log.entries)
+	runWithValidators(t, false, func(r *ct.Rig, v *validators) {
+		r.Log.Batches = true
+		res, err := r.CommitBlock(r.PreparedBlock(), receiptMail)
+		r.MustDecide(res, err, txn.Commit)
+		if got := r.Log.AppliedIndex(); got != 1 {
+			t.Errorf("the block took %d entries: %v", got, r.Log.Entries)
 		}
 		v.wantAsked(t, "a", "b")
 	})
 }
 
 func TestBlockIsValidatedAfterTheBranchesThatDecreePrepares(t *testing.T) {
-	runWithValidators(t, false, func(r *rig, v *validators) {
-		id := r.beginInteractive()
-		vote := r.enlistExternal(context.Background(), id, "a", true)
-		release := r.holdPrepare("b", id)
+	runWithValidators(t, false, func(r *ct.Rig, v *validators) {
+		id := r.BeginInteractive()
+		vote := enlistExternal(r, context.Background(), id, "a", true)
+		release := holdPrepare(r, "b", id)
 		p := txn.Prepare{ID: id, Votes: []txn.BranchVote{vote}, Branches: []txn.Branch{txn.NewBranch("b", nil)}}
-		wait := inBackground(func() (Result, error) { return r.c.Seal(context.Background(), p, WaitDelivery) })
+		wait := ct.InBackground(func() (coordinator.Result, error) {
+			return r.Coordinator.Seal(context.Background(), p, coordinator.WaitDelivery)
+		})
 		time.Sleep(100 * time.Millisecond)
 		v.wantAsked(t)
 		release()
 		err := wait()
-		r.mustDecide(ResultOf(r.stored(id)), err, txn.Commit)
+		r.MustDecide(coordinator.ResultOf(r.Stored(id)), err, txn.Commit)
 		v.wantAsked(t, "a", "b")
 	})
 }
 
 func TestBranchThatIsPreparedEarlyIsValidatedAtTheCommit(t *testing.T) {
-	runWithValidators(t, false, func(r *rig, v *validators) {
+	runWithValidators(t, false, func(r *ct.Rig, v *validators) {
 		v.script(conflictAtB)
-		id := r.beginInteractive()
-		if _, err := r.c.EnlistPrepared(context.Background(), id, txn.NewBranch("b", nil)); err != nil {
+		id := r.BeginInteractive()
+		if _, err := r.Coordinator.EnlistPrepared(context.Background(), id, txn.NewBranch("b", nil)); err != nil {
 			t.Fatal(err)
 		}
 		v.wantAsked(t)
-		res, err := r.c.Commit(context.Background(), id, nil, WaitDelivery)
-		r.wantConflictAt(res, err, 1)
+		res, err := r.Coordinator.Commit(context.Background(), id, nil, coordinator.WaitDelivery)
+		wantConflictAt(r, res, err, 1)
 	})
 }
 
 func TestBranchThatIsPreparedDuringValidationRepeatsIt(t *testing.T) {
-	runWithValidators(t, false, func(r *rig, v *validators) {
-		id := r.beginInteractive()
-		vote := r.enlistExternal(context.Background(), id, "a", true)
+	runWithValidators(t, false, func(r *ct.Rig, v *validators) {
+		id := r.BeginInteractive()
+		vote := enlistExternal(r, context.Background(), id, "a", true)
 		v.script(func(context.Context, string) (participants.Vote, error) {
 			v.script(nil)
-			_, err := r.c.EnlistPrepared(context.Background(), id, txn.NewBranch("b", nil))
+			_, err := r.Coordinator.EnlistPrepared(context.Background(), id, txn.NewBranch("b", nil))
 			return participants.Yes(), err
 		})
-		res, err := r.c.Commit(context.Background(), id, []txn.BranchVote{vote}, WaitDelivery)
-		r.mustDecide(res, err, txn.Commit)
+		res, err := r.Coordinator.Commit(context.Background(), id, []txn.BranchVote{vote}, coordinator.WaitDelivery)
+		r.MustDecide(res, err, txn.Commit)
 		v.wantAsked(t, "a", "a", "b")
 	})
 }
 
 func TestNewLeaderValidatesAgain(t *testing.T) {
-	runWithValidators(t, false, func(r *rig, v *validators) {
-		id := r.beginInteractive()
-		votes := []txn.BranchVote{r.enlistExternal(context.Background(), id, "b", true)}
-		r.depose()
+	runWithValidators(t, false, func(r *ct.Rig, v *validators) {
+		id := r.BeginInteractive()
+		votes := []txn.BranchVote{enlistExternal(r, context.Background(), id, "b", true)}
+		r.Depose()
 		// The log has every vote of this transaction and no decision, so the new leader has nothing to prepare.
-		r.log.Propose(r.log.Cluster().Epoch, txn.Prepare{ID: id, Votes: votes}, func(*txn.Transaction, error) {})
+		r.Log.Propose(r.Log.Cluster().Epoch, txn.Prepare{ID: id, Votes: votes}, func(*txn.Transaction, error) {})
 		time.Sleep(100 * time.Millisecond)
-		if state := r.stored(id).State; state != txn.Preparing {
+		if state := r.Stored(id).State; state != txn.Preparing {
 			t.Fatalf("the transaction is %s", state)
 		}
 		v.script(conflictAtB)
-		r.lead()
+		r.Lead()
 		time.Sleep(100 * time.Millisecond)
-		r.wantConflictAt(ResultOf(r.stored(id)), nil, 1)
+		wantConflictAt(r, coordinator.ResultOf(r.Stored(id)), nil, 1)
 	})
 }
 
 func TestConflictIsFoundBeforeTheLastPrepare(t *testing.T) {
-	runWithValidators(t, true, func(r *rig, v *validators) {
-		r.mustRun(transfer(r.id(), "a", "b", "c"), txn.Commit)
+	runWithValidators(t, true, func(r *ct.Rig, v *validators) {
+		r.MustRun(ct.Transfer(r.NewID(), "a", "b", "c"), txn.Commit)
 		v.script(conflictAtB)
-		s := transfer(r.id(), "a", "b", "c")
-		res, err := r.run(context.Background(), s)
-		r.wantConflictAt(res, err, 2)
-		r.wantCalls("c", s.ID, participanttest.Abort)
+		s := ct.Transfer(r.NewID(), "a", "b", "c")
+		res, err := r.Run(context.Background(), s)
+		wantConflictAt(r, res, err, 2)
+		r.WantCalls("c", s.ID, participanttest.Abort)
 	})
 }

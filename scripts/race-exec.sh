@@ -6,7 +6,8 @@
 # therefore run on one processor. The detector does not need parallel threads to find a race.
 set -euo pipefail
 
-if grep -qF '"testing/synctest"' ./*.go; then
+# Package coordinatortest runs every scenario in a bubble.
+if grep -qF -e '"testing/synctest"' -e '/coordinatortest"' ./*.go; then
   exec "$@" -test.cpu=1
 fi
 exec "$@"

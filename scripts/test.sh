@@ -21,6 +21,7 @@ with_servers=(./cmd/internal/{commands,backup} ./participants/service/providerte
 only_with_race=(./participants/message ./cluster ./transport ./cmd/internal/daemon ./participants/grpc)
 concurrent=(
   "${only_with_race[@]}" ./coordinator/node ./coordinator ./cmd/embedded ./fsm/support/async
+  ./coordinator/internal/{commitcheck,drivers,fitness,maintenance,reads,reconcile,stuck,templates,xarecovery}
   ./participants/{remote,sqldriver} ./transport/{api/...,client,internal/...}
 )
 # Each simulation in this package has one goroutine, and the race detector would make it ten times slower.

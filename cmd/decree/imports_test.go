@@ -84,6 +84,7 @@ var importRules = []importRule{
 	{"coordinator/internal/prepare", "fsm/txn participants coordinator/internal/drive coordinator/internal/prepare/* coordinator/internal/readhold"},
 	{"coordinator/internal/prepare/batching", "fsm/txn participants coordinator/internal/drive coordinator/internal/prepare/admission"},
 	{"coordinator/internal/delivery", "fsm/txn coordinator/internal/prepare/admission"},
+	{"coordinator/internal/coordinatortest", "coordinator coordinator/internal/commitcheck cluster/clustertest fsm/txn fsm/group participants participants/participanttest participants/service participants/xa"},
 	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator coordinator/internal/commitcheck cluster fsm fsm/txn fsm/group participants"},
 	{"cluster/clustertest", "cluster cluster/internal/storage"},
@@ -151,6 +152,7 @@ var importerRules = []struct {
 	importers string // separated by spaces
 }{
 	{"cmd/internal/harness/...", "cmd/internal/harness/... cmd/internal/tests/... cmd/internal/commands/harness"},
+	{"coordinator/internal/coordinatortest", ""}, // only tests
 	{"cmd/internal/commands", "cmd/decree"},
 	{"cmd/internal/commands/*", "cmd/internal/commands"},
 	{"cmd/internal/cli", "cmd/decree cmd/internal/commands/... cmd/internal/participantserver"},

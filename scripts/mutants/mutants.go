@@ -93,7 +93,7 @@ var mutants = []mutant{
 		in:     "fsm/txn Orphan", from: "&& tx.Branches[branch-1].Vote != VoteReadOnly", to: "",
 	},
 	{
-		name: "second-name-rolls-back-a-commit", rules: "R1 R7", levels: "1", test: "coordinator.TestSecondNameNeverRollsBackACommit",
+		name: "second-name-rolls-back-a-commit", rules: "R1 R7", levels: "1", test: "coordinator/internal/reconcile.TestSecondNameNeverRollsBackACommit",
 		breaks: "The scan under a resource's second name rolls back a committed branch that is prepared again.",
 		in:     "fsm/txn Orphan", from: "!disclaimed &&", to: "false &&",
 	},
@@ -362,7 +362,7 @@ var mutants = []mutant{
 		in:     "coordinator/node Proven.Apply", from: "len(p.recent) > maxInFlight", to: "len(p.recent) > 0",
 	},
 	{
-		name: "told-when-proposed", rules: "R2", levels: "13", test: "TestNoCommitBeforeItsEntryIsApplied",
+		name: "told-when-proposed", rules: "R2", levels: "13", test: "coordinator.TestNoCommitBeforeItsEntryIsApplied",
 		breaks: "The client receives the outcome when the decision is proposed.",
 		in:     "coordinator txDrive.write", from: "d.noteProposal(c)", to: `
 			if c, ok := c.(txn.Decide); ok && c.Decision == txn.Commit && d.staged {
@@ -375,27 +375,27 @@ var mutants = []mutant{
 			}`,
 	},
 	{
-		name: "queued-prepare-does-not-wait", rules: "R4", levels: "1", test: "TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover",
+		name: "queued-prepare-does-not-wait", rules: "R4", levels: "1", test: "coordinator.TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover",
 		breaks: "A prepare in a queue does not wait for staging at a participant that cannot list.",
 		in:     "coordinator participantQueue.prepare", from: "!p.Recovers()", to: "ctx.Err() != nil",
 	},
 	{
-		name: "settled-without-a-barrier", rules: "R5", levels: "1", test: "TestStoppedTransactionLogsNoReceipts",
+		name: "settled-without-a-barrier", rules: "R5", levels: "1", test: "coordinator.TestStoppedTransactionLogsNoReceipts",
 		breaks: "An unknown outcome is resolved by a read without a barrier.",
 		in:     "coordinator stoppedDrives.settle", from: "t.log.Barrier(t.ctx)", to: "t.ctx.Err()",
 	},
 	{
-		name: "inquiry-without-a-barrier", rules: "R6", levels: "1", test: "TestInquiryNeedsABarrier",
+		name: "inquiry-without-a-barrier", rules: "R6", levels: "1", test: "coordinator.TestInquiryNeedsABarrier",
 		breaks: "An inquiry is answered from state that may be stale.",
 		in:     "coordinator Coordinator.Inquire", from: "c.log.Barrier(ctx)", to: "ctx.Err()",
 	},
 	{
-		name: "orphan-aborted-unlogged", rules: "R6", levels: "13", test: "TestScanAbortsOnlyOrphans",
+		name: "orphan-aborted-unlogged", rules: "R6", levels: "13", test: "coordinator/internal/reconcile.TestScanAbortsOnlyOrphans",
 		breaks: "An orphan of an unknown transaction is aborted without a tombstone.",
 		in:     "coordinator orphanScanner.end", from: "tx, err = t.propose(ctx, txn.Presume{ID: b.txid})", to: "tx = &txn.Transaction{ID: b.txid, State: txn.Aborted}",
 	},
 	{
-		name: "scan-trusts-one-list", rules: "R6", levels: "1", test: "TestScanEndsOnlyBranchesListedBeforeAndAfterABarrier",
+		name: "scan-trusts-one-list", rules: "R6", levels: "1", test: "coordinator/internal/reconcile.TestScanEndsOnlyBranchesListedBeforeAndAfterABarrier",
 		breaks: "The scan acts on branches that appear only in its first listing.",
 		in:     "coordinator orphanScanner.confirm", from: "!still[b.branchKey]", to: "!still[b.branchKey] && len(first) == 0",
 	},
@@ -405,7 +405,7 @@ var mutants = []mutant{
 		in:     "coordinator/internal/delivery Scheduler.Finish", from: "s.place(e)", to: "if e.attempts < 10 { s.place(e) }",
 	},
 	{
-		name: "horizon-passes-what-is-owed", rules: "R11", levels: "13", test: "TestHorizonNeverPassesAnUndeliveredBranch",
+		name: "horizon-passes-what-is-owed", rules: "R11", levels: "13", test: "coordinator.TestHorizonNeverPassesAnUndeliveredBranch",
 		breaks: "A participant receives a horizon that is past a transaction not yet delivered to it.",
 		in:     "coordinator participantQueue.beforeUnfinished", from: "min(horizon, oldest.Time())", to: "max(horizon, oldest.Time()-1)",
 	},
@@ -475,12 +475,12 @@ var mutants = []mutant{
 		in:     "cluster Node.MajorityClock", from: "clocks[quorum-1].Add", to: "clocks[0].Add",
 	},
 	{
-		name: "preparing-is-not-taken-over", rules: "R13", levels: "1", test: "TestNewTermResumesWithoutAClient",
+		name: "preparing-is-not-taken-over", rules: "R13", levels: "1", test: "coordinator.TestNewTermResumesWithoutAClient",
 		breaks: "A new leader ignores transactions that were preparing.",
 		in:     "coordinator term.takeOver", from: "t.resume(tx)", to: "if tx.State != txn.Preparing { t.resume(tx) }",
 	},
 	{
-		name: "no-quota", rules: "R14", levels: "1", test: "TestDeadParticipantIsBounded",
+		name: "no-quota", rules: "R14", levels: "1", test: "coordinator.TestDeadParticipantIsBounded",
 		breaks: "Unfinished transactions at one participant are not bounded.",
 		in:     "coordinator term.checkParticipant", from: "t.cfg.MaxUnfinishedPerParticipant", to: "t.cfg.MaxUnfinished",
 	},
@@ -490,7 +490,7 @@ var mutants = []mutant{
 		in:     "coordinator/internal/delivery Scheduler.hasSlot", from: "s.calls == s.asideCalls", to: "true",
 	},
 	{
-		name: "read-skips-owed-commits", rules: "R16", levels: "13", test: "coordinator.TestAReadSeesExactlyTheCommitsUpToItsPosition",
+		name: "read-skips-owed-commits", rules: "R16", levels: "13", test: "coordinator/internal/reads.TestAReadSeesExactlyTheCommitsUpToItsPosition",
 		breaks: "A consistent read takes its snapshot without waiting for the commits up to its position.",
 		in:     "coordinator/internal/readhold Rounds.watch", from: "len(w.owed) == 0", to: "true",
 	},
@@ -525,7 +525,7 @@ var mutants = []mutant{
 		in:     "participants/marker Postgres.procedureBody", from: "isSerializable,", to: `"true",`,
 	},
 	{
-		name: "read-holds-nothing-back", rules: "R16", levels: "13", test: "coordinator.TestAReadSeesExactlyTheCommitsUpToItsPosition",
+		name: "read-holds-nothing-back", rules: "R16", levels: "13", test: "coordinator/internal/reads.TestAReadSeesExactlyTheCommitsUpToItsPosition",
 		breaks: "Commits after the position of a consistent read are sent while it takes its snapshots.",
 		in:     "coordinator/internal/delivery Scheduler.isHeld", from: "s.holds > 0", to: "s.holds < 0",
 	},
@@ -540,7 +540,7 @@ var mutants = []mutant{
 		in:     "coordinator/internal/delivery keyOrder.isFirst", from: "ContainsFunc(e.Keys,", to: "ContainsFunc(e.Keys[:1],",
 	},
 	{
-		name: "read-at-a-deposed-leader", rules: "R16", levels: "13", test: "TestADeposedLeaderServesNoRead",
+		name: "read-at-a-deposed-leader", rules: "R16", levels: "13", test: "coordinator/internal/reads.TestADeposedLeaderServesNoRead",
 		breaks: "A consistent read does not confirm after its snapshots that the node still leads.",
 		in:     "coordinator read.run", from: "r.t.log.Barrier(ctx)", to: "error(nil)",
 	},
@@ -555,7 +555,7 @@ var mutants = []mutant{
 		in:     "participants/service answer.provesNoEffect", from: "(first || !a.mayMeanInProgress())", to: "true",
 	},
 	{
-		name: "unseen-attempt-is-ignored", rules: "R11", levels: "1", test: "coordinator.TestActionAppliesOnlyToTheVersionThatTheOperatorSaw",
+		name: "unseen-attempt-is-ignored", rules: "R11", levels: "1", test: "coordinator/internal/stuck.TestActionAppliesOnlyToTheVersionThatTheOperatorSaw",
 		breaks: "A delivery gets a new key after an attempt that the operator has not seen and that may have taken effect.",
 		in:     "coordinator DeliveryVersion.check", from: "v.attempts != now.attempts", to: "false",
 	},

@@ -1,4 +1,4 @@
-package coordinator
+package templates_test
 
 import (
 	"context"
@@ -7,13 +7,15 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
 // procedureDatabases counts the checks for a procedure.
 type procedureDatabases struct {
-	databases
+	ct.ConfirmingDriver
 	installed, hangs bool
 	checks           int
 }
@@ -24,7 +26,7 @@ type procedureDatabase struct {
 }
 
 func (d *procedureDatabases) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
-	p, err := d.databases.Open(ctx, r, log)
+	p, err := d.ConfirmingDriver.Open(ctx, r, log)
 	return procedureDatabase{p, d}, err
 }
 
@@ -44,28 +46,28 @@ func (p procedureDatabase) HasProcedure(ctx context.Context) (bool, error) {
 func TestTemplatesCallTheProcedureOnlyWhileItIsFound(t *testing.T) {
 	d := &procedureDatabases{installed: true}
 	wrap := func(fakes participants.Driver) participants.Driver {
-		d.databases = databases{fakes}
+		d.ConfirmingDriver = ct.ConfirmingDriver{Driver: fakes}
 		return d
 	}
-	runWithDriver(t, Config{}, false, wrap, func(r *rig) {
+	ct.RunWithDriver(t, coordinator.Config{}, false, wrap, func(r *ct.Rig) {
 		want := func(calls bool, checks int) {
-			r.t.Helper()
-			template, err := r.c.RefreshTemplate(context.Background(), []string{"a"}, participants.BranchOptions{})
+			r.T.Helper()
+			template, err := r.Coordinator.RefreshTemplate(context.Background(), []string{"a"}, participants.BranchOptions{})
 			if err != nil || (template.Branches[0].Begin[0] == "call") != calls || d.checks != checks {
-				r.t.Errorf("got %+v, %v after %d checks; want a call: %t, after %d", template, err, d.checks, calls, checks)
+				r.T.Errorf("got %+v, %v after %d checks; want a call: %t, after %d", template, err, d.checks, calls, checks)
 			}
 		}
 		abort := func() {
-			res, err := r.c.Abort(context.Background(), r.beginInteractive(), "", WaitDelivery)
-			r.mustDecide(res, err, txn.Abort)
+			res, err := r.Coordinator.Abort(context.Background(), r.BeginInteractive(), "", coordinator.WaitDelivery)
+			r.MustDecide(res, err, txn.Abort)
 		}
-		plain := r.preparedBlock()
+		plain := r.PreparedBlock()
 		want(true, 1)
 		want(true, 1)
-		res, err := r.commitBlock(plain)
-		r.mustDecide(res, err, txn.Commit)
-		if sql, err := r.c.BranchSQL(res.Transaction, 1, participants.BranchOptions{}); err != nil || sql.Begin[0] == "call" {
-			r.t.Errorf("a branch's own statements are %q, %v", sql.Begin, err)
+		res, err := r.CommitBlock(plain)
+		r.MustDecide(res, err, txn.Commit)
+		if sql, err := r.Coordinator.BranchSQL(res.Transaction, 1, participants.BranchOptions{}); err != nil || sql.Begin[0] == "call" {
+			r.T.Errorf("a branch's own statements are %q, %v", sql.Begin, err)
 		}
 
 		d.installed = false
@@ -79,7 +81,7 @@ func TestTemplatesCallTheProcedureOnlyWhileItIsFound(t *testing.T) {
 		want(true, 3)
 
 		d.hangs = true
-		r.register("a", 2)
+		r.Register("a", 2)
 		want(false, 4)
 		want(false, 4)
 	})

@@ -1,4 +1,4 @@
-package coordinator
+package coordinatortest
 
 import (
 	"context"
@@ -14,32 +14,32 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// lineages is a coordinator.DatabaseState in memory. The zero value has no databases.
-type lineages struct {
+// Lineages is a coordinator.DatabaseState in memory. The zero value has no databases.
+type Lineages struct {
 	mu     sync.Mutex // guards all fields
-	log    *memLog
+	log    *MemLog
 	byName map[string]txn.Lineage
 }
 
-// watch records a server for a participant of a rig, so that the leader checks its commits.
-func (l *lineages) watch(r *rig, name string, lineage txn.Lineage) {
+// Watch records a server for a participant of a rig, so that the leader checks its commits.
+func (l *Lineages) Watch(r *Rig, name string, lineage txn.Lineage) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byName == nil {
-		l.log, l.byName = r.log, map[string]txn.Lineage{}
+		l.log, l.byName = r.Log, map[string]txn.Lineage{}
 	}
 	l.byName[name] = lineage
 }
 
 // Cluster implements coordinator.DatabaseState.
-func (l *lineages) Cluster() commitcheck.Cluster {
+func (l *Lineages) Cluster() commitcheck.Cluster {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return commitcheck.Cluster{Cluster: l.log.Cluster(), Index: l.log.AppliedIndex()}
 }
 
 // Database implements coordinator.DatabaseState.
-func (l *lineages) Database(name string) commitcheck.Database {
+func (l *Lineages) Database(name string) commitcheck.Database {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	lineage, watched := l.byName[name]
@@ -51,7 +51,7 @@ func (l *lineages) Database(name string) commitcheck.Database {
 }
 
 // Databases implements coordinator.DatabaseState.
-func (l *lineages) Databases() (all []commitcheck.Database) {
+func (l *Lineages) Databases() (all []commitcheck.Database) {
 	l.mu.Lock()
 	names := slices.Sorted(maps.Keys(l.byName))
 	l.mu.Unlock()
@@ -62,10 +62,10 @@ func (l *lineages) Databases() (all []commitcheck.Database) {
 }
 
 // Commits implements coordinator.DatabaseState. All commits are on one page.
-func (l *lineages) Commits(name string, damaged bool, _ txn.TxID) (page []*txn.Transaction, next txn.TxID) {
-	l.log.mu.Lock()
-	defer l.log.mu.Unlock()
-	for _, tx := range l.log.state {
+func (l *Lineages) Commits(name string, damaged bool, _ txn.TxID) (page []*txn.Transaction, next txn.TxID) {
+	l.log.Mu.Lock()
+	defer l.log.Mu.Unlock()
+	for _, tx := range l.log.Transactions {
 		if tx.Decision() == txn.Commit && tx.Branch(name) > 0 && (!damaged || tx.Damage() != txn.ReceiptNone) {
 			page = append(page, tx)
 		}
@@ -75,7 +75,7 @@ func (l *lineages) Commits(name string, damaged bool, _ txn.TxID) (page []*txn.T
 }
 
 // SetLineage implements coordinator.DatabaseState.
-func (l *lineages) SetLineage(_ context.Context, db commitcheck.Database, next txn.Lineage) error {
+func (l *Lineages) SetLineage(_ context.Context, db commitcheck.Database, next txn.Lineage) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byName[db.Name] != db.Lineage {
@@ -86,15 +86,15 @@ func (l *lineages) SetLineage(_ context.Context, db commitcheck.Database, next t
 }
 
 // SetIdentity implements coordinator.DatabaseState, and always fails.
-func (*lineages) SetIdentity(context.Context, commitcheck.Database, string) error {
+func (*Lineages) SetIdentity(context.Context, commitcheck.Database, string) error {
 	return errors.ErrUnsupported
 }
 
 // Pause implements coordinator.DatabaseState, and always fails.
-func (*lineages) Pause(context.Context, string, string) error { return errors.ErrUnsupported }
+func (*Lineages) Pause(context.Context, string, string) error { return errors.ErrUnsupported }
 
-// commitChecker is a driver that lets one fake check its commits.
-type commitChecker struct {
+// CommitChecker is a driver that lets one fake check its commits.
+type CommitChecker struct {
 	participants.Driver
 	name string
 
@@ -102,15 +102,15 @@ type commitChecker struct {
 	asked []txn.TxID // guarded by mu
 }
 
-// checkCommitsAt lets a fake check its commits. The rig must not be leading.
-func (r *rig) checkCommitsAt(name string) *commitChecker {
-	d := &commitChecker{Driver: r.drivers["fake"], name: name}
-	r.drivers["fake"] = d
+// CheckCommitsAt lets a fake check its commits. The rig must not be leading.
+func (r *Rig) CheckCommitsAt(name string) *CommitChecker {
+	d := &CommitChecker{Driver: r.Drivers["fake"], name: name}
+	r.Drivers["fake"] = d
 	return d
 }
 
 // Open implements participants.Driver.
-func (d *commitChecker) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+func (d *CommitChecker) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	p, err := d.Driver.Open(ctx, r, log)
 	if r.Name != d.name {
 		return p, err
@@ -118,8 +118,8 @@ func (d *commitChecker) Open(ctx context.Context, r participants.Registration, l
 	return checkingFake{p, d}, err
 }
 
-// wasAsked reports whether the leader has looked for a transaction's commit.
-func (d *commitChecker) wasAsked(id txn.TxID) bool {
+// WasAsked reports whether the leader has looked for a transaction's commit.
+func (d *CommitChecker) WasAsked(id txn.TxID) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Contains(d.asked, id)
@@ -127,7 +127,7 @@ func (d *commitChecker) wasAsked(id txn.TxID) bool {
 
 type checkingFake struct {
 	participants.Participant
-	driver *commitChecker
+	driver *CommitChecker
 }
 
 func (f checkingFake) CheckCommits(ctx context.Context, branches []participants.Branch) (statuses []participants.Status, _ error) {

@@ -1,4 +1,4 @@
-package coordinator
+package reads_test
 
 import (
 	"context"
@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -53,20 +55,20 @@ func (w fakeWatcher) CheckWatch(context.Context) error {
 	return nil
 }
 
-func runWithDumps(t *testing.T, scenario func(r *rig, d *dumpDriver)) {
+func runWithDumps(t *testing.T, scenario func(r *ct.Rig, d *dumpDriver)) {
 	t.Helper()
 	d := &dumpDriver{}
-	runWithDriver(t, Config{}, false, func(fakes participants.Driver) participants.Driver {
+	ct.RunWithDriver(t, coordinator.Config{}, false, func(fakes participants.Driver) participants.Driver {
 		d.Driver = fakes
 		return d
-	}, func(r *rig) { scenario(r, d) })
+	}, func(r *ct.Rig) { scenario(r, d) })
 }
 
 // startDump starts an export whose pause is limited to one second.
-func (r *rig) startDump(ctx context.Context, names ...string) (pauseID chan string, ended chan error) {
+func startDump(r *ct.Rig, ctx context.Context, names ...string) (pauseID chan string, ended chan error) {
 	pauseID, ended = make(chan string, 1), make(chan error, 1)
 	go func() {
-		ended <- r.c.ExportForDump(ctx, names, 0, time.Second, func(_ ReadResult, id string) error {
+		ended <- r.Coordinator.ExportForDump(ctx, names, 0, time.Second, func(_ coordinator.ReadResult, id string) error {
 			pauseID <- id
 			return nil
 		})
@@ -75,64 +77,68 @@ func (r *rig) startDump(ctx context.Context, names ...string) (pauseID chan stri
 	return pauseID, ended
 }
 
-func (r *rig) mustEndPause(id string) {
-	r.t.Helper()
-	if err := r.c.EndPause(context.Background(), id); err != nil {
-		r.t.Fatal(err)
+func mustEndPause(r *ct.Rig, id string) {
+	r.T.Helper()
+	if err := r.Coordinator.EndPause(context.Background(), id); err != nil {
+		r.T.Fatal(err)
 	}
 }
 
 func TestAPauseFinishesOldTransactionsAndDelaysNewOnes(t *testing.T) {
-	runWithDumps(t, func(r *rig, _ *dumpDriver) {
-		older, newer := r.id(), r.id()
-		r.fakes["b"].Script(participanttest.Prepare, older, participanttest.Answer{Delay: 300 * time.Millisecond})
-		r.submit(context.Background(), transfer(older, "a", "b"))
+	runWithDumps(t, func(r *ct.Rig, _ *dumpDriver) {
+		older, newer := r.NewID(), r.NewID()
+		r.Fakes["b"].Script(participanttest.Prepare, older, participanttest.Answer{Delay: 300 * time.Millisecond})
+		r.Submit(context.Background(), ct.Transfer(older, "a", "b"))
 		synctest.Wait()
-		ready, _ := r.startDump(context.Background(), "a")
-		writer := r.submit(context.Background(), transfer(newer, "a", "b"))
+		ready, _ := startDump(r, context.Background(), "a")
+		writer := r.Submit(context.Background(), ct.Transfer(newer, "a", "b"))
 		id := <-ready
-		r.wantCalls("a", older, participanttest.Prepare, participanttest.Commit)
-		r.mustRun(transfer(r.id(), "b", "c"), txn.Commit)
-		r.wantCalls("a", newer)
-		r.wantCalls("b", newer)
-		if _, second := r.startDump(context.Background(), "b"); !errors.As(<-second, new(*BusyError)) {
+		r.WantCalls("a", older, participanttest.Prepare, participanttest.Commit)
+		r.MustRun(ct.Transfer(r.NewID(), "b", "c"), txn.Commit)
+		r.WantCalls("a", newer)
+		r.WantCalls("b", newer)
+		if _, second := startDump(r, context.Background(), "b"); !errors.As(<-second, new(*coordinator.BusyError)) {
 			t.Error("a second pause was not refused as busy")
 		}
-		r.mustEndPause(id)
-		r.mustEnd(writer, txn.Commit)
-		r.mustEndPause(id)
+		mustEndPause(r, id)
+		r.MustEnd(writer, txn.Commit)
+		mustEndPause(r, id)
 	})
 }
 
 func TestAPauseDelaysInteractiveTransactionsAndApplicationBranches(t *testing.T) {
-	runWithDumps(t, func(r *rig, _ *dumpDriver) {
+	runWithDumps(t, func(r *ct.Rig, _ *dumpDriver) {
 		errOf := func(_ any, err error) error { return err }
-		enlisted, empty, running, opened := r.id(), r.id(), r.id(), r.id()
+		enlisted, empty, running, opened := r.NewID(), r.NewID(), r.NewID(), r.NewID()
 		external := txn.NewBranch("a", nil)
 		external.External = true
 		if err := errors.Join(
-			errOf(r.c.Begin(context.Background(), enlisted, 0)), errOf(r.c.Enlist(context.Background(), enlisted, transfer(enlisted, "a").Branches[0])),
-			errOf(r.c.Begin(context.Background(), empty, 0)), errOf(r.c.Open(context.Background(), Opening{ID: running, External: []string{"a"}})),
+			errOf(r.Coordinator.Begin(context.Background(), enlisted, 0)), errOf(r.Coordinator.Enlist(context.Background(), enlisted, ct.Transfer(enlisted, "a").Branches[0])),
+			errOf(r.Coordinator.Begin(context.Background(), empty, 0)), errOf(r.Coordinator.Open(context.Background(), coordinator.Opening{ID: running, External: []string{"a"}})),
 		); err != nil {
 			t.Fatal(err)
 		}
-		_, ended := r.startDump(context.Background(), "a")
+		_, ended := startDump(r, context.Background(), "a")
 		wantReadError(t, <-ended, false, running.String()+" was still in progress")
 
-		ready, _ := r.startDump(context.Background(), "a")
+		ready, _ := startDump(r, context.Background(), "a")
 		returned := make(chan error, 4)
 		votes := []txn.BranchVote{{Branch: 1, Vote: txn.VoteReadOnly}}
-		go func() { returned <- errOf(r.c.Commit(context.Background(), running, votes, WaitDelivery)) }()
-		id := <-ready
-		go func() { returned <- errOf(r.c.Commit(context.Background(), enlisted, nil, WaitDelivery)) }()
-		go func() { returned <- errOf(r.c.Enlist(context.Background(), empty, external)) }()
 		go func() {
-			returned <- errOf(r.c.Open(context.Background(), Opening{ID: opened, External: []string{"a"}}))
+			returned <- errOf(r.Coordinator.Commit(context.Background(), running, votes, coordinator.WaitDelivery))
+		}()
+		id := <-ready
+		go func() {
+			returned <- errOf(r.Coordinator.Commit(context.Background(), enlisted, nil, coordinator.WaitDelivery))
+		}()
+		go func() { returned <- errOf(r.Coordinator.Enlist(context.Background(), empty, external)) }()
+		go func() {
+			returned <- errOf(r.Coordinator.Open(context.Background(), coordinator.Opening{ID: opened, External: []string{"a"}}))
 		}()
 		if time.Sleep(500 * time.Millisecond); len(returned) != 0 {
 			t.Errorf("%d calls returned during the pause", len(returned))
 		}
-		r.mustEndPause(id)
+		mustEndPause(r, id)
 		for range cap(returned) {
 			if err := <-returned; err != nil {
 				t.Error(err)
@@ -147,56 +153,56 @@ func TestWritersContinueAfterAPauseFails(t *testing.T) {
 		"canceled":                func(_ *dumpDriver, cancel context.CancelFunc) { cancel() },
 		"had prepared branches":   func(d *dumpDriver, _ context.CancelFunc) { d.prepared.Store(true) },
 	} {
-		runWithDumps(t, func(r *rig, d *dumpDriver) {
+		runWithDumps(t, func(r *ct.Rig, d *dumpDriver) {
 			ctx, cancel := context.WithCancel(context.Background())
 			defer cancel()
-			ready, ended := r.startDump(ctx, "a")
-			id, writer := <-ready, r.submit(context.Background(), transfer(r.id(), "a", "b"))
+			ready, ended := startDump(r, ctx, "a")
+			id, writer := <-ready, r.Submit(context.Background(), ct.Transfer(r.NewID(), "a", "b"))
 			disturb(d, cancel)
 			synctest.Wait()
-			wantReadError(t, r.c.EndPause(context.Background(), id), false, want)
+			wantReadError(t, r.Coordinator.EndPause(context.Background(), id), false, want)
 			wantReadError(t, <-ended, false, want)
-			r.mustEnd(writer, txn.Commit)
+			r.MustEnd(writer, txn.Commit)
 		})
 	}
 }
 
 func TestImpossibleDumpsFailWithTheReason(t *testing.T) {
-	runWithDumps(t, func(r *rig, d *dumpDriver) {
-		_, ended := r.startDump(context.Background(), "a", "b")
+	runWithDumps(t, func(r *ct.Rig, d *dumpDriver) {
+		_, ended := startDump(r, context.Background(), "a", "b")
 		wantReadError(t, <-ended, false, "one server at a time")
 
-		ready, _ := r.startDump(context.Background(), "a")
+		ready, _ := startDump(r, context.Background(), "a")
 		id := <-ready
-		r.depose()
-		r.lead()
-		wantReadError(t, r.c.EndPause(context.Background(), id), false, "the leader has changed")
+		r.Depose()
+		r.Lead()
+		wantReadError(t, r.Coordinator.EndPause(context.Background(), id), false, "the leader has changed")
 
 		d.prepared.Store(true)
-		_, ended = r.startDump(context.Background(), "a")
+		_, ended = startDump(r, context.Background(), "a")
 		wantReadError(t, <-ended, false, "had prepared branches")
 	})
 }
 
 func TestPauseWaitsForAnUndeliveredCommit(t *testing.T) {
-	runWithDumps(t, func(r *rig, _ *dumpDriver) {
-		id := r.id()
-		r.fakes["a"].Script(participanttest.Commit, id, participanttest.Answer{Delay: 2 * time.Second})
-		r.submit(context.Background(), transfer(id, "b", "a"))
+	runWithDumps(t, func(r *ct.Rig, _ *dumpDriver) {
+		id := r.NewID()
+		r.Fakes["a"].Script(participanttest.Commit, id, participanttest.Answer{Delay: 2 * time.Second})
+		r.Submit(context.Background(), ct.Transfer(id, "b", "a"))
 		synctest.Wait()
-		_, ended := r.startDump(context.Background(), "a")
+		_, ended := startDump(r, context.Background(), "a")
 		wantReadError(t, <-ended, false, id.String()+" was still in progress")
 	})
 }
 
 func TestTransactionThatTimesOutDuringAPauseIsNeverPrepared(t *testing.T) {
-	runWithDumps(t, func(r *rig, _ *dumpDriver) {
-		ready, _ := r.startDump(context.Background(), "a")
-		id, s := <-ready, transfer(r.id(), "a")
+	runWithDumps(t, func(r *ct.Rig, _ *dumpDriver) {
+		ready, _ := startDump(r, context.Background(), "a")
+		id, s := <-ready, ct.Transfer(r.NewID(), "a")
 		s.Timeout = 100 * time.Millisecond
-		r.mustRun(s, txn.Abort)
-		r.mustEndPause(id)
+		r.MustRun(s, txn.Abort)
+		mustEndPause(r, id)
 		synctest.Wait()
-		r.wantCalls("a", s.ID, participanttest.Abort)
+		r.WantCalls("a", s.ID, participanttest.Abort)
 	})
 }

@@ -1,4 +1,4 @@
-package coordinator
+package reads_test
 
 import (
 	"context"
@@ -11,7 +11,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/coordinator/internal/readhold"
 	"github.com/decree-tx/decree/fsm/group"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -86,13 +88,13 @@ func (r *fakeReader) Run(ctx context.Context) (string, error) {
 
 func (r *fakeReader) Close() { r.d.open.Add(-1) }
 
-func runWithSnapshots(t *testing.T, cfg Config, scenario func(r *rig, d *snapshots)) {
+func runWithSnapshots(t *testing.T, cfg coordinator.Config, scenario func(r *ct.Rig, d *snapshots)) {
 	t.Helper()
 	d := &snapshots{}
-	runWithDriver(t, cfg, false, func(fakes participants.Driver) participants.Driver {
+	ct.RunWithDriver(t, cfg, false, func(fakes participants.Driver) participants.Driver {
 		d.Driver, d.fakes, d.gate = fakes, fakes.(participanttest.Fakes), make(chan struct{})
 		return d
-	}, func(r *rig) {
+	}, func(r *ct.Rig) {
 		scenario(r, d)
 		if synctest.Wait(); d.open.Load() != 0 {
 			t.Errorf("%d readers were not closed", d.open.Load())
@@ -101,93 +103,93 @@ func runWithSnapshots(t *testing.T, cfg Config, scenario func(r *rig, d *snapsho
 }
 
 // startRead reads a and b, and returns a function that waits for the result.
-func (r *rig) startRead(payloadA, payloadB string) func() (ReadResult, error) {
-	var result ReadResult
+func startRead(r *ct.Rig, payloadA, payloadB string) func() (coordinator.ReadResult, error) {
+	var result coordinator.ReadResult
 	var err error
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		result, err = r.c.Read(context.Background(), []txn.Branch{{Participant: "a", Payload: []byte(payloadA)}, {Participant: "b", Payload: []byte(payloadB)}}, 0)
+		result, err = r.Coordinator.Read(context.Background(), []txn.Branch{{Participant: "a", Payload: []byte(payloadA)}, {Participant: "b", Payload: []byte(payloadB)}}, 0)
 	}()
 	synctest.Wait()
-	return func() (ReadResult, error) {
+	return func() (coordinator.ReadResult, error) {
 		<-done
 		return result, err
 	}
 }
 
-func (r *rig) wantRead(result func() (ReadResult, error), ids ...txn.TxID) ReadResult {
-	r.t.Helper()
+func wantRead(r *ct.Rig, result func() (coordinator.ReadResult, error), ids ...txn.TxID) coordinator.ReadResult {
+	r.T.Helper()
 	var want []string
 	for _, id := range ids {
 		want = append(want, id.String())
 	}
 	got, err := result()
 	if text := strings.Join(want, " "); err != nil || got.Results[0] != text || got.Results[1] != text {
-		r.t.Fatalf("read %q, %v; want %q at both participants", got.Results, err, text)
+		r.T.Fatalf("read %q, %v; want %q at both participants", got.Results, err, text)
 	}
 	return got
 }
 
 func wantReadError(t *testing.T, err error, retry bool, text string) {
 	t.Helper()
-	var failed *ReadError
+	var failed *coordinator.ReadError
 	if !errors.As(err, &failed) || failed.Retry != retry || !strings.Contains(err.Error(), text) {
 		t.Errorf("got %v, want a read error with retry=%t about %q", err, retry, text)
 	}
 }
 
 // decide commits a transfer between a and b, without waiting for its delivery.
-func (r *rig) decide(id txn.TxID) {
-	s := transfer(id, "a", "b")
-	s.Wait = WaitDecision
-	r.mustRun(s, txn.Commit)
+func decide(r *ct.Rig, id txn.TxID) {
+	s := ct.Transfer(id, "a", "b")
+	s.Wait = coordinator.WaitDecision
+	r.MustRun(s, txn.Commit)
 }
 
 func TestAReadSeesExactlyTheCommitsUpToItsPosition(t *testing.T) {
-	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
-		early, slow, late := r.id(), r.id(), r.id()
-		r.fakes["a"].Script(participanttest.Commit, early, participanttest.Answer{Delay: 100 * time.Millisecond})
-		r.fakes["a"].Script(participanttest.Commit, slow, participanttest.Answer{Delay: 200 * time.Millisecond})
-		r.fakes["b"].Script(participanttest.Commit, slow, participanttest.Answer{Delay: 10 * time.Millisecond})
-		r.decide(early)
-		result := r.startRead("snapshot", "snapshot")
-		r.decide(slow) // while the read waits for its backlog, so the hold has to wait for it
+	runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, d *snapshots) {
+		early, slow, late := r.NewID(), r.NewID(), r.NewID()
+		r.Fakes["a"].Script(participanttest.Commit, early, participanttest.Answer{Delay: 100 * time.Millisecond})
+		r.Fakes["a"].Script(participanttest.Commit, slow, participanttest.Answer{Delay: 200 * time.Millisecond})
+		r.Fakes["b"].Script(participanttest.Commit, slow, participanttest.Answer{Delay: 10 * time.Millisecond})
+		decide(r, early)
+		result := startRead(r, "snapshot", "snapshot")
+		decide(r, slow) // while the read waits for its backlog, so the hold has to wait for it
 		time.Sleep(150 * time.Millisecond)
-		r.decide(late)
+		decide(r, late)
 		time.Sleep(10 * time.Millisecond)
-		r.wantCalls("b", late, participanttest.Prepare)
+		r.WantCalls("b", late, participanttest.Prepare)
 		close(d.gate)
-		got := r.wantRead(result, early, slow)
-		if from, to := r.stored(slow).Decided.Index, r.stored(late).Decided.Index; got.Position < from || got.Position >= to {
+		got := wantRead(r, result, early, slow)
+		if from, to := r.Stored(slow).Decided.Index, r.Stored(late).Decided.Index; got.Position < from || got.Position >= to {
 			t.Errorf("position %d is not between the decisions at %d and %d", got.Position, from, to)
 		}
-		r.wantRead(r.startRead("", ""), early, slow, late)
+		wantRead(r, startRead(r, "", ""), early, slow, late)
 	})
 }
 
 func TestWritersDoNotWaitForAReadersStatements(t *testing.T) {
-	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
-		result := r.startRead("run", "run")
+	runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, d *snapshots) {
+		result := startRead(r, "run", "run")
 		began := time.Now()
-		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
+		r.MustRun(ct.Transfer(r.NewID(), "a", "b"), txn.Commit)
 		if took := time.Since(began); took >= readhold.MaxHold/10 {
 			t.Errorf("a writer took %s of virtual time", took)
 		}
 		close(d.gate)
-		r.wantRead(result)
+		wantRead(r, result)
 	})
 }
 
 func TestALateSnapshotFailsTheReadAndNotTheWriters(t *testing.T) {
-	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
-		result, id := r.startRead("snapshot", ""), r.id()
-		writer := r.submit(context.Background(), transfer(id, "a", "b"))
+	runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, d *snapshots) {
+		result, id := startRead(r, "snapshot", ""), r.NewID()
+		writer := r.Submit(context.Background(), ct.Transfer(id, "a", "b"))
 		time.Sleep(readhold.MaxHold / 2)
-		r.wantCalls("a", id, participanttest.Prepare)
-		r.wantCalls("b", id, participanttest.Prepare, participanttest.Commit) // its snapshot is open already
+		r.WantCalls("a", id, participanttest.Prepare)
+		r.WantCalls("b", id, participanttest.Prepare, participanttest.Commit) // its snapshot is open already
 		time.Sleep(readhold.MaxHold)
-		if !writer.answered() {
+		if !writer.Answered() {
 			t.Error("the hold did not end")
 		}
 		close(d.gate)
@@ -197,16 +199,16 @@ func TestALateSnapshotFailsTheReadAndNotTheWriters(t *testing.T) {
 }
 
 func TestWaitingReadsShareOneHold(t *testing.T) {
-	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
-		first := r.startRead("snapshot", "snapshot")
-		second := r.startRead("", "")
+	runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, d *snapshots) {
+		first := startRead(r, "snapshot", "snapshot")
+		second := startRead(r, "", "")
 		time.Sleep(100 * time.Millisecond)
-		third := r.startRead("", "")
+		third := startRead(r, "", "")
 		close(d.gate)
-		r.wantRead(first)
-		id := r.id() // commits in the pause between the rounds
-		r.mustRun(transfer(id, "a", "b"), txn.Commit)
-		if a, b := r.wantRead(second, id), r.wantRead(third, id); a.Position != b.Position {
+		wantRead(r, first)
+		id := r.NewID() // commits in the pause between the rounds
+		r.MustRun(ct.Transfer(id, "a", "b"), txn.Commit)
+		if a, b := wantRead(r, second, id), wantRead(r, third, id); a.Position != b.Position {
 			t.Errorf("the reads have the positions %d and %d", a.Position, b.Position)
 		}
 	})
@@ -218,12 +220,12 @@ func TestAReadFailsWithoutAHoldWhileACommitIsStuck(t *testing.T) {
 		"acknowledged": {Delay: 4 * time.Second},
 	} {
 		t.Run(text, func(t *testing.T) {
-			runWithSnapshots(t, Config{}, func(r *rig, _ *snapshots) {
-				stuck := r.id()
-				r.fakes["b"].Script(participanttest.Commit, stuck, answer)
-				r.decide(stuck)
-				result, began := r.startRead("", ""), time.Now()
-				r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
+			runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, _ *snapshots) {
+				stuck := r.NewID()
+				r.Fakes["b"].Script(participanttest.Commit, stuck, answer)
+				decide(r, stuck)
+				result, began := startRead(r, "", ""), time.Now()
+				r.MustRun(ct.Transfer(r.NewID(), "a", "b"), txn.Commit)
 				if took := time.Since(began); took >= readhold.MaxHold/10 {
 					t.Errorf("a writer took %s of virtual time", took)
 				}
@@ -235,12 +237,12 @@ func TestAReadFailsWithoutAHoldWhileACommitIsStuck(t *testing.T) {
 }
 
 func TestFailedReadDoesNotNameTheBlockingTransaction(t *testing.T) {
-	runWithSnapshots(t, Config{}, func(r *rig, _ *snapshots) {
-		stuck := r.id()
-		r.fakes["b"].Script(participanttest.Commit, stuck,
+	runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, _ *snapshots) {
+		stuck := r.NewID()
+		r.Fakes["b"].Script(participanttest.Commit, stuck,
 			participanttest.Answer{Err: errors.New(stuck.String() + " is busy"), Fate: participanttest.Dropped, Stay: true})
-		r.decide(stuck)
-		_, err := r.startRead("", "")()
+		decide(r, stuck)
+		_, err := startRead(r, "", "")()
 		if wantReadError(t, err, true, "is busy"); err != nil && strings.Contains(err.Error(), stuck.String()) {
 			t.Errorf("the error names the transaction: %v", err)
 		}
@@ -248,15 +250,15 @@ func TestFailedReadDoesNotNameTheBlockingTransaction(t *testing.T) {
 }
 
 func TestANewLeaderDeliversInheritedCommitsBeforeItReads(t *testing.T) {
-	runWithSnapshots(t, Config{}, func(r *rig, _ *snapshots) {
-		id := r.id()
-		r.fakes["b"].Script(participanttest.Commit, id,
+	runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, _ *snapshots) {
+		id := r.NewID()
+		r.Fakes["b"].Script(participanttest.Commit, id,
 			participanttest.Answer{Err: errors.New("down"), Fate: participanttest.Dropped}, participanttest.Answer{Delay: time.Second})
-		r.decide(id)
+		decide(r, id)
 		synctest.Wait()
-		r.depose()
-		r.lead()
-		got, err := r.startRead("", "")()
+		r.Depose()
+		r.Lead()
+		got, err := startRead(r, "", "")()
 		if err != nil || got.Results[1] != id.String() {
 			t.Errorf("read %q, %v", got.Results, err)
 		}
@@ -264,74 +266,74 @@ func TestANewLeaderDeliversInheritedCommitsBeforeItReads(t *testing.T) {
 }
 
 func TestADeposedLeaderServesNoRead(t *testing.T) {
-	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
-		result := r.startRead("snapshot", "")
-		r.log.mu.Lock()
-		r.log.barrier = func() error { return ErrNotLeader }
-		r.log.mu.Unlock()
+	runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, d *snapshots) {
+		result := startRead(r, "snapshot", "")
+		r.Log.Mu.Lock()
+		r.Log.OnBarrier = func() error { return coordinator.ErrNotLeader }
+		r.Log.Mu.Unlock()
 		close(d.gate)
-		if _, err := result(); !errors.Is(err, ErrNotLeader) {
+		if _, err := result(); !errors.Is(err, coordinator.ErrNotLeader) {
 			t.Errorf("a leader whose barrier fails: %v", err)
 		}
 
-		r.log.mu.Lock()
-		r.log.barrier = nil
-		r.log.mu.Unlock()
-		r.log.lead(r.epoch + 2)
-		if _, err := r.startRead("", "")(); !errors.Is(err, ErrNotLeader) {
+		r.Log.Mu.Lock()
+		r.Log.OnBarrier = nil
+		r.Log.Mu.Unlock()
+		r.Log.Lead(r.Epoch + 2)
+		if _, err := startRead(r, "", "")(); !errors.Is(err, coordinator.ErrNotLeader) {
 			t.Errorf("a leader that was elected again before its old term had ended: %v", err)
 		}
 	})
 }
 
 func TestAReadHoldsBackEveryNameOfADatabase(t *testing.T) {
-	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
-		r.log.mu.Lock()
+	runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, d *snapshots) {
+		r.Log.Mu.Lock()
 		for _, name := range []string{"a", "c"} {
-			r.log.participants[name] = participants.Registration{Name: name, Driver: "fake", Identity: "db", Revision: 1}
+			r.Log.Registrations[name] = participants.Registration{Name: name, Driver: "fake", Identity: "db", Revision: 1}
 		}
-		r.log.mu.Unlock()
-		result, id := r.startRead("snapshot", ""), r.id()
-		writer := r.submit(context.Background(), transfer(id, "c"))
+		r.Log.Mu.Unlock()
+		result, id := startRead(r, "snapshot", ""), r.NewID()
+		writer := r.Submit(context.Background(), ct.Transfer(id, "c"))
 		time.Sleep(readhold.MaxHold / 2)
-		r.wantCalls("c", id, participanttest.Prepare)
+		r.WantCalls("c", id, participanttest.Prepare)
 		close(d.gate)
-		r.wantRead(result)
-		r.mustEnd(writer, txn.Commit)
+		wantRead(r, result)
+		r.MustEnd(writer, txn.Commit)
 	})
 }
 
 func TestANameThatIsAddedDuringAReadCannotTearIt(t *testing.T) {
-	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
+	runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, d *snapshots) {
 		leadToOneDatabase := func(name string) {
-			r.log.mu.Lock()
-			defer r.log.mu.Unlock()
-			r.log.participants[name] = participants.Registration{Name: name, Driver: "fake", Identity: "db", Revision: 1}
+			r.Log.Mu.Lock()
+			defer r.Log.Mu.Unlock()
+			r.Log.Registrations[name] = participants.Registration{Name: name, Driver: "fake", Identity: "db", Revision: 1}
 		}
 		leadToOneDatabase("a")
-		first := r.startRead("snapshot", "") // Its round makes the next two reads share one.
-		before := r.startRead("", "")
+		first := startRead(r, "snapshot", "") // Its round makes the next two reads share one.
+		before := startRead(r, "", "")
 		leadToOneDatabase("c")
-		after := r.startRead("snapshot", "")
+		after := startRead(r, "snapshot", "")
 		d.gate <- struct{}{}
-		for _, result := range []func() (ReadResult, error){first, before} {
+		for _, result := range []func() (coordinator.ReadResult, error){first, before} {
 			_, err := result()
 			wantReadError(t, err, true, "changed during the read")
 		}
-		id := r.id()
-		writer := r.submit(context.Background(), transfer(id, "c"))
+		id := r.NewID()
+		writer := r.Submit(context.Background(), ct.Transfer(id, "c"))
 		time.Sleep(readhold.MaxHold / 2)
-		r.wantCalls("c", id, participanttest.Prepare)
+		r.WantCalls("c", id, participanttest.Prepare)
 		close(d.gate)
-		r.wantRead(after)
-		r.mustEnd(writer, txn.Commit)
+		wantRead(r, after)
+		r.MustEnd(writer, txn.Commit)
 	})
 }
 
 // failoverAtB reports that a check of b is due once its failover has happened. It lists no database, so that
 // the check never runs.
 type failoverAtB struct {
-	lineages
+	ct.Lineages
 	happened atomic.Bool
 }
 
@@ -344,34 +346,36 @@ func (f *failoverAtB) Database(name string) (db commitcheck.Database) {
 
 func TestImpossibleReadsFailWithTheReason(t *testing.T) {
 	state := &failoverAtB{}
-	runWithSnapshots(t, Config{Databases: state}, func(r *rig, _ *snapshots) {
-		_, err := r.startRead("", "write")()
+	runWithSnapshots(t, coordinator.Config{Databases: state}, func(r *ct.Rig, _ *snapshots) {
+		_, err := startRead(r, "", "write")()
 		wantReadError(t, err, false, `participant "b": the statement writes`)
-		_, err = r.c.Read(context.Background(), transfer(r.id(), "a", "c").Branches, 0)
+		_, err = r.Coordinator.Read(context.Background(), ct.Transfer(r.NewID(), "a", "c").Branches, 0)
 		wantReadError(t, err, false, `participant "c": it cannot take a snapshot`)
-		if _, err = r.c.Read(context.Background(), transfer(r.id(), "a", "nobody").Branches, 0); !errors.Is(err, ErrUnknownParticipant) {
+		if _, err = r.Coordinator.Read(context.Background(), ct.Transfer(r.NewID(), "a", "nobody").Branches, 0); !errors.Is(err, coordinator.ErrUnknownParticipant) {
 			t.Errorf("an unknown participant: %v", err)
 		}
-		_, err = r.startRead("run", "")()
+		_, err = startRead(r, "run", "")()
 		wantReadError(t, err, true, "the timeout of 15s has passed")
 
 		state.happened.Store(true)
-		_, err = r.startRead("", "")()
+		_, err = startRead(r, "", "")()
 		wantReadError(t, err, true, "failed over")
 
-		r.log.mu.Lock()
-		r.log.cluster.Group = group.Group{Number: 1, Of: 2}
-		r.log.mu.Unlock()
-		_, err = r.startRead("", "")()
+		r.Log.Mu.Lock()
+		r.Log.ClusterState.Group = group.Group{Number: 1, Of: 2}
+		r.Log.Mu.Unlock()
+		_, err = startRead(r, "", "")()
 		wantReadError(t, err, false, "one of 2 groups")
 	})
 }
 
 func TestAnExportStaysOpenWithoutBlockingANewRegistration(t *testing.T) {
-	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
+	runWithSnapshots(t, coordinator.Config{}, func(r *ct.Rig, d *snapshots) {
 		export := func(ctx context.Context) <-chan error {
 			ended := make(chan error, 1)
-			go func() { ended <- r.c.Export(ctx, []string{"a", "b"}, 0, func(ReadResult) error { return nil }) }()
+			go func() {
+				ended <- r.Coordinator.Export(ctx, []string{"a", "b"}, 0, func(coordinator.ReadResult) error { return nil })
+			}()
 			time.Sleep(time.Minute)
 			if d.open.Load() != 2 {
 				t.Fatalf("%d snapshots are open", d.open.Load())
@@ -390,8 +394,8 @@ func TestAnExportStaysOpenWithoutBlockingANewRegistration(t *testing.T) {
 		wantReadError(t, <-ended, true, `participant "b": the connection broke`)
 
 		ended = export(context.Background())
-		r.register("a", 2)
-		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
+		r.Register("a", 2)
+		r.MustRun(ct.Transfer(r.NewID(), "a", "b"), txn.Commit)
 		wantReadError(t, <-ended, true, "registration has changed")
 		wantReadError(t, <-export(context.Background()), true, "the timeout of 1h0m0s has passed")
 	})

@@ -1,4 +1,4 @@
-package coordinator
+package reconcile_test
 
 import (
 	"context"
@@ -12,6 +12,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -24,7 +26,7 @@ import (
 type oneRow struct {
 	participants.Driver
 	mu        sync.Mutex
-	log       *memLog
+	log       *ct.MemLog
 	row       txn.TxID
 	state     txn.Recovery
 	recordErr error
@@ -34,15 +36,15 @@ type oneRow struct {
 	checked func(participants.Branch)
 }
 
-func runWithRow(t *testing.T, scenario func(r *rig, x *oneRow)) {
+func runWithRow(t *testing.T, scenario func(r *ct.Rig, x *oneRow)) {
 	x := &oneRow{}
 	wrap := func(d participants.Driver) participants.Driver {
 		x.Driver = d
 		return x
 	}
-	runWithDriver(t, Config{Recovery: x}, false, wrap, func(r *rig) {
-		r.depose()
-		x.log, x.row = r.log, r.id()
+	ct.RunWithDriver(t, coordinator.Config{Recovery: x}, false, wrap, func(r *ct.Rig) {
+		r.Depose()
+		x.log, x.row = r.Log, r.NewID()
 		scenario(r, x)
 	})
 }
@@ -92,13 +94,13 @@ func (x *oneRow) failRecords(err error) {
 }
 
 // prepareUnlisted prepares the row's transaction at the database "b", and at "c", which cannot list its branches.
-func (x *oneRow) prepareUnlisted(r *rig, shared bool) {
+func (x *oneRow) prepareUnlisted(r *ct.Rig, shared bool) {
 	x.state.Scan = txn.Scan{Required: true, Shared: shared}
-	r.drivers["service"] = r.fakes
-	r.log.participants["c"] = participants.Registration{Name: "c", Driver: "service", Revision: 1}
-	r.fakes["c"].Mute(true)
-	r.fakes["b"].Stage(r.branch(x.row, 2))
-	r.fakes["c"].Stage(r.branch(x.row, 3))
+	r.Drivers["service"] = r.Fakes
+	r.Log.Registrations["c"] = participants.Registration{Name: "c", Driver: "service", Revision: 1}
+	r.Fakes["c"].Mute(true)
+	r.Fakes["b"].Stage(r.Branch(x.row, 2))
+	r.Fakes["c"].Stage(r.Branch(x.row, 3))
 }
 
 func (x *oneRow) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
@@ -139,79 +141,79 @@ func (d oneRowDatabase) Markers(ctx context.Context, _ participants.MarkerQuery)
 }
 
 func TestDeposedLeaderReportsNoUnknownRow(t *testing.T) {
-	for _, barrier := range []error{ErrNotLeader, nil} {
-		runWithRow(t, func(r *rig, x *oneRow) {
-			x.state = txn.Recovery{Stopped: r.log.Now(), Restarted: r.log.Now()}
-			r.log.barrier = func() error { return barrier }
-			r.lead()
+	for _, barrier := range []error{coordinator.ErrNotLeader, nil} {
+		runWithRow(t, func(r *ct.Rig, x *oneRow) {
+			x.state = txn.Recovery{Stopped: r.Log.Now(), Restarted: r.Log.Now()}
+			r.Log.OnBarrier = func() error { return barrier }
+			r.Lead()
 			time.Sleep(time.Minute)
 			if found := x.Recovery().Findings; (len(found) > 0) != (barrier == nil) {
-				r.t.Errorf("after a barrier that returned %v: %+v", barrier, found)
+				r.T.Errorf("after a barrier that returned %v: %+v", barrier, found)
 			}
 		})
 	}
 }
 
 func TestOperatorCannotAbortWhileAnAdoptionFails(t *testing.T) {
-	runWithRow(t, func(r *rig, x *oneRow) {
+	runWithRow(t, func(r *ct.Rig, x *oneRow) {
 		x.state.Scan.Required = true
-		r.log.injectFaults(func(c txn.Command) fault {
+		r.Log.InjectFaults(func(c txn.Command) ct.Fault {
 			if _, adopts := c.(txn.Adopt); adopts {
-				return fault{lost: true, err: ErrOutcomeUnknown}
+				return ct.Fault{Lost: true, Err: coordinator.ErrOutcomeUnknown}
 			}
-			return fault{}
+			return ct.Fault{}
 		})
-		r.restore(r.save())
+		r.Restore(r.Save())
 		abort := []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Abort}}
-		if _, err := r.c.Arbitrate(context.Background(), abort, false); !errors.Is(err, ErrOutcomeUnknown) {
-			r.t.Fatalf("got %v, want the adoption's error", err)
+		if _, err := r.Coordinator.Arbitrate(context.Background(), abort, false); !errors.Is(err, coordinator.ErrOutcomeUnknown) {
+			r.T.Fatalf("got %v, want the adoption's error", err)
 		}
-		r.log.injectFaults(nil)
-		if got, err := r.c.Arbitrate(context.Background(), abort, false); err != nil || got[0].Decision() != txn.Commit {
-			r.t.Errorf("got %+v, %v; want the adopted commit", got, err)
+		r.Log.InjectFaults(nil)
+		if got, err := r.Coordinator.Arbitrate(context.Background(), abort, false); err != nil || got[0].Decision() != txn.Commit {
+			r.T.Errorf("got %+v, %v; want the adopted commit", got, err)
 		}
 	})
 }
 
 func TestUnscannedHorizonAdvancesOnceTheRestoreHasExpired(t *testing.T) {
-	runWithRow(t, func(r *rig, x *oneRow) {
+	runWithRow(t, func(r *ct.Rig, x *oneRow) {
 		x.state.Scan.Required = true
-		r.log.cluster.Restored = txn.Restored{Epoch: r.epoch, Until: r.log.Now().Add(-time.Hour)}
-		r.log.cluster.Horizon = r.log.Now().Add(-time.Minute)
-		r.lead()
-		r.mustRun(transfer(r.id(), "a"), txn.Commit)
-		if got := r.fakes["a"].Calls()[0].Branch.Horizon; got != r.log.Cluster().Horizon {
-			r.t.Errorf("the prepare has the horizon %s", got.Std())
+		r.Log.ClusterState.Restored = txn.Restored{Epoch: r.Epoch, Until: r.Log.Now().Add(-time.Hour)}
+		r.Log.ClusterState.Horizon = r.Log.Now().Add(-time.Minute)
+		r.Lead()
+		r.MustRun(ct.Transfer(r.NewID(), "a"), txn.Commit)
+		if got := r.Fakes["a"].Calls()[0].Branch.Horizon; got != r.Log.Cluster().Horizon {
+			r.T.Errorf("the prepare has the horizon %s", got.Std())
 		}
 	})
 }
 
 func TestScanTellsTheDriverThatABranchIsUndecided(t *testing.T) {
-	runWithRow(t, func(r *rig, x *oneRow) {
+	runWithRow(t, func(r *ct.Rig, x *oneRow) {
 		var asked atomic.Bool
 		x.state.Scan, x.checked = txn.Scan{Required: true}, func(b participants.Branch) {
 			if asked.Store(true); !b.Undecided {
-				r.t.Errorf("%s is checked as an acknowledged commit", b.Name())
+				r.T.Errorf("%s is checked as an acknowledged commit", b.Name())
 			}
 		}
-		r.restore(r.save())
+		r.Restore(r.Save())
 		if time.Sleep(time.Minute); !asked.Load() {
-			r.t.Error("the row was not checked")
+			r.T.Error("the row was not checked")
 		}
 	})
 }
 
 func TestAdoptedCommitReachesAParticipantThatCannotList(t *testing.T) {
 	for _, c := range []struct{ shared, upgrading bool }{{}, {shared: true}, {upgrading: true}} {
-		runWithRow(t, func(r *rig, x *oneRow) {
+		runWithRow(t, func(r *ct.Rig, x *oneRow) {
 			shared := c.shared
 			x.upgrading = c.upgrading
 			x.prepareUnlisted(r, shared)
-			r.restore(r.save())
+			r.Restore(r.Save())
 			time.Sleep(time.Minute)
-			list, _, _, err := r.c.Unresolved(context.Background())
-			if held := r.fakes["c"].Held(); err != nil || (len(list) == 1) != shared || held != len(list) {
-				r.t.Errorf("shared: %t: %d branches are prepared, and these are unresolved: %+v, %v", shared, held, list, err)
+			list, _, _, err := r.Coordinator.Unresolved(context.Background())
+			if held := r.Fakes["c"].Held(); err != nil || (len(list) == 1) != shared || held != len(list) {
+				r.T.Errorf("shared: %t: %d branches are prepared, and these are unresolved: %+v, %v", shared, held, list, err)
 			}
 		})
 	}
@@ -219,68 +221,68 @@ func TestAdoptedCommitReachesAParticipantThatCannotList(t *testing.T) {
 
 func TestNextLeaderFinishesABranchThatCannotBeListed(t *testing.T) {
 	for _, shared := range []bool{false, true} {
-		runWithRow(t, func(r *rig, x *oneRow) {
+		runWithRow(t, func(r *ct.Rig, x *oneRow) {
 			x.prepareUnlisted(r, shared)
-			r.fakes["c"].Script(participanttest.Commit, x.row, participanttest.Answer{Fate: participanttest.Dropped, Err: io.EOF, Stay: true})
-			r.restore(r.save())
+			r.Fakes["c"].Script(participanttest.Commit, x.row, participanttest.Answer{Fate: participanttest.Dropped, Err: io.EOF, Stay: true})
+			r.Restore(r.Save())
 			time.Sleep(2 * txn.MaxSkew)
-			r.depose()
-			r.lead()
-			if list, _, _, err := r.c.Unresolved(context.Background()); err != nil || (len(list) == 1) != shared || r.fakes["b"].Held() != 0 {
-				r.t.Errorf("shared: %t: unresolved: %+v, %v", shared, list, err)
+			r.Depose()
+			r.Lead()
+			if list, _, _, err := r.Coordinator.Unresolved(context.Background()); err != nil || (len(list) == 1) != shared || r.Fakes["b"].Held() != 0 {
+				r.T.Errorf("shared: %t: unresolved: %+v, %v", shared, list, err)
 			}
-			if left := slices.ContainsFunc(r.c.Loads(), func(l Load) bool { return l.LeftPrepared > 0 }); left != shared {
-				r.t.Errorf("shared: %t: status shows a prepared branch: %t", shared, left)
+			if left := slices.ContainsFunc(r.Coordinator.Loads(), func(l coordinator.Load) bool { return l.LeftPrepared > 0 }); left != shared {
+				r.T.Errorf("shared: %t: status shows a prepared branch: %t", shared, left)
 			}
-			r.mustRun(transfer(r.id(), "c"), txn.Commit)
+			r.MustRun(ct.Transfer(r.NewID(), "c"), txn.Commit)
 			time.Sleep(time.Minute)
-			r.fakes["c"].Unscript(participanttest.Commit, x.row)
-			if time.Sleep(time.Minute); r.fakes["c"].State(r.branch(x.row, 3)) != participants.StatusCommitted {
-				r.t.Errorf("shared: %t: the commit was not retried", shared)
+			r.Fakes["c"].Unscript(participanttest.Commit, x.row)
+			if time.Sleep(time.Minute); r.Fakes["c"].State(r.Branch(x.row, 3)) != participants.StatusCommitted {
+				r.T.Errorf("shared: %t: the commit was not retried", shared)
 			}
 		})
 	}
 }
 
 func TestRehearsalEndsOnlyOnceThatIsLogged(t *testing.T) {
-	runWithRow(t, func(r *rig, x *oneRow) {
+	runWithRow(t, func(r *ct.Rig, x *oneRow) {
 		x.prepareUnlisted(r, true)
-		x.failRecords(ErrOutcomeUnknown)
-		r.restore(r.save())
+		x.failRecords(coordinator.ErrOutcomeUnknown)
+		r.Restore(r.Save())
 		time.Sleep(time.Minute + time.Second/2)
-		if _, err := r.c.Arbitrate(context.Background(), []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Commit}}, false); !errors.Is(err, ErrOutcomeUnknown) {
-			r.t.Errorf("a decision: %v", err)
+		if _, err := r.Coordinator.Arbitrate(context.Background(), []txn.Command{txn.Arbitrate{ID: x.row, Decision: txn.Commit}}, false); !errors.Is(err, coordinator.ErrOutcomeUnknown) {
+			r.T.Errorf("a decision: %v", err)
 		}
 		x.failRecords(nil)
-		if list, _, _, err := r.c.Unresolved(context.Background()); err != nil || len(list) != 1 || len(list[0].Evidence) != 1 || list[0].Evidence[0].Participant != "c" {
-			r.t.Errorf("unresolved: %+v, %v; want only the branch at c", list, err)
+		if list, _, _, err := r.Coordinator.Unresolved(context.Background()); err != nil || len(list) != 1 || len(list[0].Evidence) != 1 || list[0].Evidence[0].Participant != "c" {
+			r.T.Errorf("unresolved: %+v, %v; want only the branch at c", list, err)
 		}
-		r.arbitrate(txn.Commit, x.row)
+		r.Arbitrate(txn.Commit, x.row)
 	})
 }
 
 func TestDecisionWithoutAScanNeedsNoRecoveryCommand(t *testing.T) {
-	runWithRow(t, func(r *rig, x *oneRow) {
+	runWithRow(t, func(r *ct.Rig, x *oneRow) {
 		x.prepareUnlisted(r, true)
 		x.state.Scan.Required = false
 		x.failRecords(errors.New("the log is full"))
-		r.restore(r.save())
-		if r.arbitrate(txn.Commit, x.row); r.fakes["b"].Held()+r.fakes["c"].Held() != 0 {
-			r.t.Error("a branch is still prepared")
+		r.Restore(r.Save())
+		if r.Arbitrate(txn.Commit, x.row); r.Fakes["b"].Held()+r.Fakes["c"].Held() != 0 {
+			r.T.Error("a branch is still prepared")
 		}
 	})
 }
 
 func TestServiceDoesNotWaitForTheChecksOfDatabases(t *testing.T) {
-	runWithRow(t, func(r *rig, x *oneRow) {
+	runWithRow(t, func(r *ct.Rig, x *oneRow) {
 		x.prepareUnlisted(r, false)
-		x.state = txn.Recovery{Stopped: r.log.Now(), Restarted: r.log.Now()}
+		x.state = txn.Recovery{Stopped: r.Log.Now(), Restarted: r.Log.Now()}
 		x.delay = time.Second
-		r.fakes["c"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Err: errors.ErrUnsupported, Stay: true})
-		r.lead()
+		r.Fakes["c"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Err: errors.ErrUnsupported, Stay: true})
+		r.Lead()
 		began := time.Now() // The time is virtual.
-		if r.mustRun(transfer(r.id(), "c"), txn.Commit); time.Since(began) > 100*time.Millisecond {
-			r.t.Errorf("waited for %s", time.Since(began))
+		if r.MustRun(ct.Transfer(r.NewID(), "c"), txn.Commit); time.Since(began) > 100*time.Millisecond {
+			r.T.Errorf("waited for %s", time.Since(began))
 		}
 	})
 }

@@ -1,4 +1,4 @@
-package coordinator
+package fitness_test
 
 import (
 	"context"
@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator"
+	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -58,99 +60,99 @@ func (p checkedParticipant) CheckFitness(context.Context) ([]participants.Findin
 
 var relaxed = participants.Finding{Name: "relaxed", Detail: "a crash can lose commits"}
 
-func runWithFindings(t *testing.T, scenario func(*rig, *findingDriver)) {
+func runWithFindings(t *testing.T, scenario func(*ct.Rig, *findingDriver)) {
 	d := &findingDriver{}
-	runWithDriver(t, Config{}, false, func(inner participants.Driver) participants.Driver {
+	ct.RunWithDriver(t, coordinator.Config{}, false, func(inner participants.Driver) participants.Driver {
 		d.Driver = inner
 		return d
-	}, func(r *rig) { scenario(r, d) })
+	}, func(r *ct.Rig) { scenario(r, d) })
 }
 
 const checkInterval, checkPoll = 2 * time.Second, time.Second
 
 func awaitFitnessCheck() { time.Sleep(checkInterval + 2*checkPoll) }
 
-func (r *rig) wantUnfit() {
-	r.t.Helper()
-	id := r.id()
-	_, err := r.run(context.Background(), transfer(id, "b", "a"))
-	if busy, ok := errors.AsType[*BusyError](err); !ok || busy.Participant != "a" || !strings.Contains(busy.What, relaxed.Name) {
-		r.t.Fatalf("got %v, want BUSY because of the finding", err)
+func wantUnfit(r *ct.Rig) {
+	r.T.Helper()
+	id := r.NewID()
+	_, err := r.Run(context.Background(), ct.Transfer(id, "b", "a"))
+	if busy, ok := errors.AsType[*coordinator.BusyError](err); !ok || busy.Participant != "a" || !strings.Contains(busy.What, relaxed.Name) {
+		r.T.Fatalf("got %v, want BUSY because of the finding", err)
 	}
-	r.wantCalls("b", id)
+	r.WantCalls("b", id)
 }
 
 func TestFindingStopsNewWorkButNotDeliveries(t *testing.T) {
-	runWithFindings(t, func(r *rig, d *findingDriver) {
-		owed := r.id()
-		r.fakes["a"].Script(participanttest.Commit, owed, participanttest.Answer{Delay: time.Minute}, participanttest.Answer{})
-		r.submit(context.Background(), transfer(owed, "a", "b"))
-		r.stored(owed)
+	runWithFindings(t, func(r *ct.Rig, d *findingDriver) {
+		owed := r.NewID()
+		r.Fakes["a"].Script(participanttest.Commit, owed, participanttest.Answer{Delay: time.Minute}, participanttest.Answer{})
+		r.Submit(context.Background(), ct.Transfer(owed, "a", "b"))
+		r.Stored(owed)
 		d.set(nil, relaxed)
 		awaitFitnessCheck()
-		r.wantUnfit()
-		r.mustRun(transfer(r.id(), "b", "c"), txn.Commit)
+		wantUnfit(r)
+		r.MustRun(ct.Transfer(r.NewID(), "b", "c"), txn.Commit)
 		time.Sleep(time.Minute)
-		if got := r.fakes["a"].State(r.branch(owed, 1)); got != participants.StatusCommitted {
+		if got := r.Fakes["a"].State(r.Branch(owed, 1)); got != participants.StatusCommitted {
 			t.Errorf("the branch that was owed a commit is %s", got)
 		}
 
 		d.set(errors.New("no answer"))
 		awaitFitnessCheck()
-		r.wantUnfit()
+		wantUnfit(r)
 
 		d.set(nil)
 		awaitFitnessCheck()
-		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
+		r.MustRun(ct.Transfer(r.NewID(), "a", "b"), txn.Commit)
 	})
 }
 
 func TestNewLeaderChecksFitnessBeforeItsFirstPrepare(t *testing.T) {
-	runWithFindings(t, func(r *rig, d *findingDriver) {
-		r.depose()
+	runWithFindings(t, func(r *ct.Rig, d *findingDriver) {
+		r.Depose()
 		d.set(nil, relaxed)
-		r.lead()
-		id := r.id()
-		if why := r.mustRun(transfer(id, "a"), txn.Abort).Transaction.Reason; why.Code != txn.ReasonUnavailable || !strings.Contains(why.Detail, relaxed.Name) {
+		r.Lead()
+		id := r.NewID()
+		if why := r.MustRun(ct.Transfer(id, "a"), txn.Abort).Transaction.Reason; why.Code != txn.ReasonUnavailable || !strings.Contains(why.Detail, relaxed.Name) {
 			t.Errorf("the reason is %s", why)
 		}
-		if n := r.fakes["a"].Count(participanttest.Prepare, id); n > 0 {
+		if n := r.Fakes["a"].Count(participanttest.Prepare, id); n > 0 {
 			t.Errorf("the participant got %d prepares", n)
 		}
 	})
 }
 
 func TestLatentAndAcceptedFindingsStopNothing(t *testing.T) {
-	runWithFindings(t, func(r *rig, d *findingDriver) {
+	runWithFindings(t, func(r *ct.Rig, d *findingDriver) {
 		d.set(nil, participants.Finding{Name: "relaxed", Latent: true})
 		awaitFitnessCheck()
-		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
+		r.MustRun(ct.Transfer(r.NewID(), "a", "b"), txn.Commit)
 
 		d.set(nil, relaxed)
 		awaitFitnessCheck()
-		r.wantUnfit()
-		r.log.mu.Lock()
-		r.log.participants["a"] = participants.Registration{Name: "a", Driver: "fake", Revision: 2, Config: []byte(`{"accept": ["relaxed"]}`)}
-		r.log.mu.Unlock()
-		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
-		if found, err := r.c.Check(context.Background(), "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
+		wantUnfit(r)
+		r.Log.Mu.Lock()
+		r.Log.Registrations["a"] = participants.Registration{Name: "a", Driver: "fake", Revision: 2, Config: []byte(`{"accept": ["relaxed"]}`)}
+		r.Log.Mu.Unlock()
+		r.MustRun(ct.Transfer(r.NewID(), "a", "b"), txn.Commit)
+		if found, err := r.Coordinator.Check(context.Background(), "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
 			t.Errorf("the check returned %+v, %v", found, err)
 		}
 		d.set(nil)
-		if found, err := r.c.Check(context.Background(), "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
+		if found, err := r.Coordinator.Check(context.Background(), "a"); err != nil || len(found.Findings) != 1 || !found.Findings[0].Accepted {
 			t.Errorf("without the cause, the check returned %+v, %v", found, err)
 		}
 	})
 }
 
 func TestPreparesShareAFitnessCheck(t *testing.T) {
-	runWithFindings(t, func(r *rig, d *findingDriver) {
-		var all []*submission
+	runWithFindings(t, func(r *ct.Rig, d *findingDriver) {
+		var all []*ct.Pending
 		for range 20 {
-			all = append(all, r.submit(context.Background(), transfer(r.id(), "a")))
+			all = append(all, r.Submit(context.Background(), ct.Transfer(r.NewID(), "a")))
 		}
 		for _, w := range all {
-			r.mustEnd(w, txn.Commit)
+			r.MustEnd(w, txn.Commit)
 		}
 		if checks := d.set(nil); checks != 1 {
 			t.Errorf("20 prepares caused %d checks", checks)
