@@ -320,19 +320,3 @@ func TestCommandsOfCanceledCallersAreBounded(t *testing.T) {
 		wantNoLeaks(r)
 	})
 }
-
-// A call that starts after its term has ended would keep a resource open forever (R3).
-func TestNoCallEntersATermThatHasEnded(t *testing.T) {
-	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
-		time.Sleep(time.Second) // the first scan has opened the drivers
-		old := r.Coordinator.Term()
-		r.Depose()
-		if err := old.Enter(context.Background()); !errors.Is(err, coordinator.ErrNotLeader) {
-			t.Errorf("a call after the term: %v", err)
-		}
-		if err := old.CallDriver(context.Background(), "a"); !errors.Is(err, coordinator.ErrHandleClosed) {
-			t.Errorf("a call through the handle of an ended term: %v", err)
-		}
-		r.Lead()
-	})
-}

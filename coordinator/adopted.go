@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -47,8 +46,8 @@ func (s *markerScan) adopt(commands []txn.Adopt) (failed error) {
 	t.mu.Unlock()
 	var unfinished []txn.TxID
 	for _, answer := range answers {
-		tx, err := t.commands.await(t.ctx, answer)
-		if failed = cmp.Or(failed, err); t.ctx.Err() != nil {
+		tx, err := t.commands.await(t.Ctx, answer)
+		if failed = cmp.Or(failed, err); t.Ctx.Err() != nil {
 			return ErrNotLeader
 		}
 		if err == nil && tx != nil && !tx.State.Finished() {
@@ -56,10 +55,8 @@ func (s *markerScan) adopt(commands []txn.Adopt) (failed error) {
 		}
 	}
 	if failed != nil { // They may have been logged anyway (R5).
-		for attempt := 0; t.log.Barrier(t.ctx) != nil; attempt++ {
-			if !async.Sleep(t.ctx, t.backoff(attempt)) {
-				return failed
-			}
+		if !t.AwaitBarrier() {
+			return failed
 		}
 		for _, c := range commands {
 			unfinished = append(unfinished, c.ID)
@@ -68,10 +65,10 @@ func (s *markerScan) adopt(commands []txn.Adopt) (failed error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !keepsBranches && len(commands) > 0 {
-		t.services.lastDecided = t.view.AppliedIndex()
+		t.services.lastDecided = t.View.AppliedIndex()
 	}
 	for _, id := range unfinished {
-		if tx, known := t.view.Transaction(id); known && t.view.Cluster().Held(tx) {
+		if tx, known := t.View.Transaction(id); known && t.View.Cluster().Held(tx) {
 			t.countHeld(tx)
 		} else if known {
 			_, _, _ = t.lookup(id) // It starts a drive, and fails only if the term has ended.
@@ -94,7 +91,7 @@ var errWithheld = errors.New(leftShared)
 // belongsToOldCluster reports whether a decision would fence a participant that this cluster has not been asked to use.
 // Databases accept one without that, and applications end XA branches. mu is held.
 func (s *markerScan) belongsToOldCluster(participant string) bool {
-	return s.shared && !s.t.hasMarkers(participant) && !s.t.isXA(participant) && !s.t.queue(participant).requested
+	return s.shared && !s.t.HasMarkers(participant) && !s.t.IsXA(participant) && !s.t.queue(participant).requested
 }
 
 // withholds reports whether the commit of a found branch must wait for its participant's first request or for an
@@ -115,7 +112,7 @@ func owesFoundCommit(tx *txn.Transaction, participant string) bool {
 func (j *workerCall) checkWithheld() error {
 	q := j.c.queue
 	if j.branch.KeepFence {
-		if tx, known := q.t.view.Transaction(j.branch.TxID); known && q.t.markers.withholds(tx, q.name) {
+		if tx, known := q.t.View.Transaction(j.branch.TxID); known && q.t.markers.withholds(tx, q.name) {
 			return &participants.Postponed{Err: errWithheld, Wait: time.Second}
 		}
 	}
@@ -138,9 +135,9 @@ func (s *markerScan) withheldAt(q *participantQueue) (branches []participants.Br
 
 // leftAt returns the branches that a participant's last orphan scan has left, and its withheld ones. mu is held.
 func (s *markerScan) leftAt(q *participantQueue) leftBranches {
-	restored := s.t.view.Cluster().RetainsRestore()
+	restored := s.t.View.Cluster().RetainsRestore()
 	left := slices.DeleteFunc(slices.Clone(s.t.orphans.found[q.name].left), func(b leftBranch) bool {
-		return restored && b.why == leftUnresolved && s.t.decidedState(b.txid) != nil // It has been adopted since that scan.
+		return restored && b.why == leftUnresolved && s.t.DecidedState(b.txid) != nil // It has been adopted since that scan.
 	})
 	for _, b := range s.withheldAt(q) {
 		left.add(orphan{branchKey: branchKey{b.TxID, b.Number}}, leftShared)

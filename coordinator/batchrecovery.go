@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -19,8 +20,8 @@ var ErrBatchFirst = errors.New("a batch must be settled first")
 
 // batchingParticipants returns the participants whose registration allows batches.
 func (t *term) batchingParticipants() (names []string) {
-	for _, r := range t.view.Participants() {
-		if t.drivers.Batches(r) {
+	for _, r := range t.View.Participants() {
+		if t.Drivers.Batches(r) {
 			names = append(names, r.Name)
 		}
 	}
@@ -30,23 +31,13 @@ func (t *term) batchingParticipants() (names []string) {
 // scanBatches ends the previous leader's orphaned batches, and reports whether any participant can have one.
 func (s *orphanScanner) scanBatches() bool {
 	t, names := s.t, s.t.batchingParticipants()
-	forEachParticipant(t.ctx, names, func(name string) {
-		err := s.endEarly(t.queueFor(name), func(id txn.TxID) bool { return id.IsBatch() && !neverPresumed(t.view.Cluster(), id) })
+	leader.ForEach(t.Ctx, names, func(name string) {
+		err := s.endEarly(t.queueFor(name), func(id txn.TxID) bool { return id.IsBatch() && !neverPresumed(t.View.Cluster(), id) })
 		if err != nil { // The regular scan warns about it.
-			t.logger.Debug("cannot scan for orphaned batches", "participant", name, "error", err)
+			t.Logger.Debug("cannot scan for orphaned batches", "participant", name, "error", err)
 		}
 	})
 	return len(names) > 0
-}
-
-// batchOf returns the batch in which a transaction committed at a participant, or nil.
-func (t *term) batchOf(tx *txn.Transaction, participant string) *txn.Transaction {
-	if id, batched := tx.Batch(); batched {
-		if batch, ok := t.view.Transaction(id); ok && batch.Branch(participant) != 0 {
-			return batch
-		}
-	}
-	return nil
 }
 
 // completeBatches commits the batches of missing commits if they are only prepared, and returns the commits that are
@@ -54,7 +45,7 @@ func (t *term) batchOf(tx *txn.Transaction, participant string) *txn.Transaction
 func (q *participantQueue) completeBatches(ctx context.Context, missing []*txn.Transaction) (lost []*txn.Transaction, err error) {
 	var batches []*txn.Transaction
 	for _, tx := range missing {
-		batch := q.t.batchOf(tx, q.name)
+		batch := q.t.BatchOf(tx, q.name)
 		if batch != nil && !slices.ContainsFunc(batches, func(other *txn.Transaction) bool { return other.ID == batch.ID }) {
 			batches = append(batches, batch)
 		}
@@ -71,7 +62,7 @@ func (q *participantQueue) completeBatches(ctx context.Context, missing []*txn.T
 		if statuses[i] != participants.StatusPrepared || repairedByHand(batch, q.name) || txn.Contradicted(batch, q.name, n) {
 			continue
 		}
-		if err := q.commitAgain(ctx, batch, n); err != nil && damageIn(err) == nil {
+		if err := q.commitAgain(ctx, batch, n); err != nil && leader.DamageIn(err) == nil {
 			return nil, err
 		}
 	}
@@ -90,7 +81,7 @@ func (q *participantQueue) completeBatches(ctx context.Context, missing []*txn.T
 // repeat the changes that the operator has repaired.
 func (t *term) checkBatchResolved(tx *txn.Transaction, branch int) error {
 	name := tx.Branches[branch-1].Participant
-	batch := t.batchOf(tx, name)
+	batch := t.BatchOf(tx, name)
 	if batch == nil {
 		return nil
 	}
@@ -125,8 +116,8 @@ func (r resolver) unresolvedBatch(ctx context.Context) (id txn.TxID, found bool)
 	for _, branches := range prepared {
 		for _, b := range branches {
 			// Even after an operator's commit, the members have no evidence until that is delivered.
-			tx, known := r.t.view.Transaction(b.TxID)
-			if b.TxID.IsBatch() && neverPresumed(r.t.view.Cluster(), b.TxID) && (!known || tx.Decision() != txn.Abort) {
+			tx, known := r.t.View.Transaction(b.TxID)
+			if b.TxID.IsBatch() && neverPresumed(r.t.View.Cluster(), b.TxID) && (!known || tx.Decision() != txn.Abort) {
 				return b.TxID, true
 			}
 		}
@@ -135,10 +126,10 @@ func (r resolver) unresolvedBatch(ctx context.Context) (id txn.TxID, found bool)
 }
 
 func (r resolver) needsOperator(id txn.TxID) bool {
-	if tx, known := r.t.view.Transaction(id); known {
-		return r.t.view.Cluster().Held(tx)
+	if tx, known := r.t.View.Transaction(id); known {
+		return r.t.View.Cluster().Held(tx)
 	}
-	return neverPresumed(r.t.view.Cluster(), id)
+	return neverPresumed(r.t.View.Cluster(), id)
 }
 
 // compareUnresolved sorts batches before other transactions, and each kind by age.

@@ -19,7 +19,7 @@ func (s *orphanScanner) askClaimants(ctx context.Context, q *participantQueue, o
 	unreachable := make(map[string]error) // so that each unreachable claimant causes only one timeout
 	for i := range orphans {
 		o := &orphans[i]
-		tx, known := s.t.view.Transaction(o.txid)
+		tx, known := s.t.View.Transaction(o.txid)
 		if !known || !tx.State.Finished() {
 			continue
 		}
@@ -50,7 +50,7 @@ func (s *orphanScanner) askClaimants(ctx context.Context, q *participantQueue, o
 
 // statusAt asks a participant for the status of its branch of a transaction.
 func (s *orphanScanner) statusAt(ctx context.Context, name string, tx *txn.Transaction, number int) (participants.Status, error) {
-	if _, ok := s.t.view.Participant(name); !ok {
+	if _, ok := s.t.View.Participant(name); !ok {
 		return participants.StatusUnknown, fmt.Errorf("%w %q", ErrUnknownParticipant, name)
 	}
 	for _, e := range (resolver{s.t}).evidenceAt(ctx, name, tx.ID, tx) {
@@ -65,8 +65,8 @@ func (s *orphanScanner) statusAt(ctx context.Context, name string, tx *txn.Trans
 // During a failover one of them may still reach the old primary, where the branch has committed,
 // while the other reaches the promoted standby, where it is prepared.
 func (s *orphanScanner) checkDistinct(name, other string) error {
-	a, _ := s.t.view.Participant(name)
-	b, _ := s.t.view.Participant(other)
+	a, _ := s.t.View.Participant(name)
+	b, _ := s.t.View.Participant(other)
 	if a.Identity != "" && a.Identity == b.Identity {
 		return fmt.Errorf("%q and %q are both registered as %s, but only %[1]q has the branch prepared", name, other, a.Identity)
 	}

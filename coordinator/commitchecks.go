@@ -44,16 +44,16 @@ func newCommitChecks(t *term) *commitChecks {
 // run starts and wakes the watches until the term ends.
 func (c *commitChecks) run() {
 	defer c.pace.Stop()
-	for c.t.ctx.Err() == nil {
+	for c.t.Ctx.Err() == nil {
 		for _, db := range c.state.Databases() {
 			if w := c.watch(db); w != nil {
 				async.Signal(w.wake)
 			}
 			if db.Quiet() {
-				c.t.ifOpen(db.Name, func(participants.Participant) { c.t.work.Go(func() { c.t.disconnectIfIdle(db.Name) }) })
+				c.t.ifOpen(db.Name, func(participants.Participant) { c.t.Go(func() { c.t.disconnectIfIdle(db.Name) }) })
 			}
 		}
-		async.SleepOrWake(c.t.ctx, commitcheck.ConfirmInterval, c.changed)
+		async.SleepOrWake(c.t.Ctx, commitcheck.ConfirmInterval, c.changed)
 	}
 }
 
@@ -67,15 +67,15 @@ func (c *commitChecks) watch(db commitcheck.Database) *databaseWatch {
 	if w := c.watches[db.Name]; w != nil {
 		return w
 	}
-	w := &databaseWatch{commitChecks: c, name: db.Name, ended: c.t.endedDone, wake: make(chan struct{}, 1), progress: make(chan struct{})}
+	w := &databaseWatch{commitChecks: c, name: db.Name, ended: c.t.Ended(), wake: make(chan struct{}, 1), progress: make(chan struct{})}
 	w.inspecting = make(chan struct{}, 1)
 	if c.t.ended {
 		return w // Every wait fails with ErrNotLeader.
 	}
-	ctx, stop := context.WithCancel(c.t.ctx)
+	ctx, stop := context.WithCancel(c.t.Ctx)
 	c.watches[db.Name], w.ended = w, ctx.Done()
-	c.t.work.Go(func() { w.runFullChecks(ctx) })
-	c.t.work.Go(func() {
+	c.t.Go(func() { w.runFullChecks(ctx) })
+	c.t.Go(func() {
 		defer stop()
 		w.runConfirmations(ctx)
 		c.t.mu.Lock()
@@ -122,7 +122,7 @@ func (w *databaseWatch) perform(ctx context.Context, step commitcheck.Step) (r c
 		}
 	case commitcheck.Sleep:
 		if step.Warning != nil && !errors.Is(step.Warning, ErrNotLeader) {
-			t.logger.Warn("cannot look for lost commits; will retry", "participant", w.name, "error", step.Warning)
+			t.Logger.Warn("cannot look for lost commits; will retry", "participant", w.name, "error", step.Warning)
 		}
 		async.Sleep(ctx, step.For)
 	case commitcheck.Identify:
@@ -131,7 +131,7 @@ func (w *databaseWatch) perform(ctx context.Context, step commitcheck.Step) (r c
 		r.Page, r.Next = w.list(ctx, step)
 	case commitcheck.Load:
 		for _, id := range step {
-			if tx, ok := t.view.Transaction(id); ok {
+			if tx, ok := t.View.Transaction(id); ok {
 				r.Page = append(r.Page, tx)
 			}
 		}
@@ -153,9 +153,9 @@ func (w *databaseWatch) perform(ctx context.Context, step commitcheck.Step) (r c
 	case commitcheck.Update:
 		r.Err = w.updateLineage(ctx, w.name, step.Revision, step.Edit)
 	case commitcheck.Uncheckable:
-		t.logger.Warn("cannot check some earlier commits, because the marker table has none that old", "participant", w.name, "commits", int(step))
+		t.Logger.Warn("cannot check some earlier commits, because the marker table has none that old", "participant", w.name, "commits", int(step))
 	case commitcheck.Finished:
-		t.logger.Info("checked a database's commits", "participant", w.name, "horizon", step.Horizon.Std().UTC(),
+		t.Logger.Info("checked a database's commits", "participant", w.name, "horizon", step.Horizon.Std().UTC(),
 			"intact", step.Intact, "lost", step.Lost, "committed_again", step.Completed, "unknown", step.Unknown)
 	default:
 		panic(fmt.Sprintf("unknown step %T of a commit check", step))
@@ -187,7 +187,7 @@ func (w *databaseWatch) list(ctx context.Context, step commitcheck.List) ([]*txn
 
 func (w *databaseWatch) withdraw(ctx context.Context, step commitcheck.Withdraw) error {
 	for _, one := range step {
-		w.t.logger.Warn("a commit that was reported as lost is in the database again", "txid", one.Command.Transaction(), "participant", w.name)
+		w.t.Logger.Warn("a commit that was reported as lost is in the database again", "txid", one.Command.Transaction(), "participant", w.name)
 		if _, err := w.t.propose(ctx, one.Command); err != nil {
 			return err
 		}
@@ -200,7 +200,7 @@ func (w *databaseWatch) withdraw(ctx context.Context, step commitcheck.Withdraw)
 
 // suspect schedules a full check in the log, so that reads fail until some leader has finished it.
 func (w *databaseWatch) suspect(ctx context.Context) error {
-	w.t.logger.Warn("a database may lack a commit that it acknowledged; checking all of its commits", "participant", w.name)
+	w.t.Logger.Warn("a database may lack a commit that it acknowledged; checking all of its commits", "participant", w.name)
 	_, _ = w.inspect(ctx, commitcheck.Inspection{Missing: true}) // The full check repeats this before it reports a loss.
 	return w.updateLineage(ctx, w.name, w.state.Database(w.name).Revision, commitcheck.RequireCheck)
 }

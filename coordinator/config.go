@@ -4,8 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/coordinator/meter"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -100,16 +104,7 @@ type Config struct {
 	Tracer Tracer
 
 	// Meter, if set, receives the coordinator's metrics.
-	Meter Meter
-}
-
-// Damage is one branch that ended against its transaction's decision.
-type Damage struct {
-	TxID        txn.TxID
-	Participant string
-	Branch      int // from 1
-	Receipt     txn.Receipt
-	Evidence    string // the participant's explanation, for operators
+	Meter meter.Meter
 }
 
 func (c Config) withDefaults() Config {
@@ -127,7 +122,7 @@ func (c Config) withDefaults() Config {
 		c.Admit = func() error { return nil }
 	}
 	if c.Meter == nil {
-		c.Meter = nopMeter{}
+		c.Meter = meter.Nop{}
 	}
 	orDuration(&c.DefaultTimeout, 15*time.Second)
 	orDuration(&c.MaxTimeout, time.Hour)
@@ -184,4 +179,17 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("backoff base %s exceeds its cap %s", c.BackoffBase, c.BackoffCap))
 	}
 	return errors.Join(errs...)
+}
+
+// settings returns what the jobs share of a Config that has its defaults.
+func (c Config) settings() leader.Settings {
+	return leader.Settings{
+		Limits: leader.Limits{
+			DefaultTimeout: c.DefaultTimeout, MaxTimeout: c.MaxTimeout, MaxInteractiveTimeout: c.MaxInteractiveTimeout,
+			MaxPayload: c.MaxPayload, MaxTransactionBytes: c.MaxTransactionBytes,
+		},
+		DeliveryTimeout: c.DeliveryTimeout, OrphanGrace: c.OrphanGrace, ScanInterval: c.ScanInterval,
+		Backoff: delivery.Backoff{Base: c.BackoffBase, Cap: c.BackoffCap, Random: rand.N[time.Duration]},
+		Meter:   c.Meter, OnDamage: c.OnDamage,
+	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/participants"
 )
@@ -25,11 +26,12 @@ import (
 // methods are safe for concurrent use.
 type Coordinator struct {
 	// set once by New
-	cfg     Config
-	log     Log
-	view    View
-	drivers participants.Drivers
-	logger  hclog.Logger
+	cfg      Config
+	settings leader.Settings
+	log      Log
+	view     View
+	drivers  participants.Drivers
+	logger   hclog.Logger
 
 	term       atomic.Pointer[term] // nil while this node does not lead
 	retired    atomic.Bool          // set by Retire
@@ -42,12 +44,14 @@ func New(cfg Config, log Log, view View, drivers participants.Drivers, logger hc
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+	cfg = cfg.withDefaults()
 	return &Coordinator{
-		cfg:     cfg.withDefaults(),
-		log:     log,
-		view:    view,
-		drivers: drivers,
-		logger:  logger.Named("coordinator"),
+		cfg:      cfg,
+		settings: cfg.settings(),
+		log:      log,
+		view:     view,
+		drivers:  drivers,
+		logger:   logger.Named("coordinator"),
 	}, nil
 }
 
@@ -63,21 +67,21 @@ func (c *Coordinator) Lead(ctx context.Context, epoch uint64) {
 // runTerm returns when ctx ends, or when a halt begins or ends. A halt thus stops all work as a failover does.
 func (c *Coordinator) runTerm(ctx context.Context, epoch uint64) {
 	t := newTerm(ctx, c, epoch)
-	defer t.restart()
-	if t.halted {
-		t.logger.Error("the cluster has halted because its log has lost commits; decree status shows the evidence and what to do")
+	defer t.Restart()
+	if t.Halted {
+		t.Logger.Error("the cluster has halted because its log has lost commits; decree status shows the evidence and what to do")
 	} else {
 		t.takeOver()
 	}
 	c.term.Store(t)
-	t.work.Go(t.scans.run)
-	if !t.halted {
-		t.work.Go(t.runFitnessChecks)
+	t.Go(t.scans.run)
+	if !t.Halted {
+		t.Go(t.runFitnessChecks)
 	}
-	if t.checks != nil && !t.halted {
-		t.work.Go(t.checks.run)
+	if t.checks != nil && !t.Halted {
+		t.Go(t.checks.run)
 	}
-	<-t.ctx.Done()
+	<-t.Ctx.Done()
 	c.term.Store(nil)
 	t.end()
 }

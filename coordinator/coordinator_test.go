@@ -241,7 +241,7 @@ func TestHeuristicIsRecorded(t *testing.T) {
 		if tx := r.Stored(id); tx.Damage() != txn.HeuristicAbort || tx.State != txn.Committed {
 			t.Errorf("the log has %s, damage %s", tx.State, tx.Damage())
 		}
-		if want := (coordinator.Damage{id, "b", 2, txn.HeuristicAbort, "rolled back by hand"}); !slices.Equal(reported, []coordinator.Damage{want}) {
+		if want := (coordinator.Damage{TxID: id, Participant: "b", Branch: 2, Receipt: txn.HeuristicAbort, Evidence: "rolled back by hand"}); !slices.Equal(reported, []coordinator.Damage{want}) {
 			t.Errorf("OnDamage received %+v, want %+v once", reported, want)
 		}
 		r.WantCalls("b", id, participanttest.Prepare, participanttest.Commit)

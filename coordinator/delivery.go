@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/coordinator/meter"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -36,13 +38,13 @@ func (q *participantQueue) addDelivery(d *txDrive, w txn.Work) {
 	}
 	owed := delivery.Delivery{
 		ID: d.id, Work: w, Index: tx.Decided.Index,
-		Deferred: branch.Mode == txn.Deferred, Inherited: tx.Decided.Epoch != q.t.epoch, Preparing: q.load.Preparing(d.id),
+		Deferred: branch.Mode == txn.Deferred, Inherited: tx.Decided.Epoch != q.t.Epoch, Preparing: q.load.Preparing(d.id),
 		Databases: d.databasesOf(w.Branch),
 	}
 	if q.keys != nil && w.Kind == txn.CommitBranch {
 		owed.Keys = q.keys(branch.Payload)
 	}
-	if batch := q.t.batchOf(tx, q.name); batch != nil && q.owesCommit(batch) {
+	if batch := q.t.BatchOf(tx, q.name); batch != nil && q.owesCommit(batch) {
 		owed.Batch = batch.ID
 	}
 	q.deliveries.Add(owed, time.Now())
@@ -51,13 +53,13 @@ func (q *participantQueue) addDelivery(d *txDrive, w txn.Work) {
 
 // readRegistration updates what the queue knows about its driver, if the registration has changed.
 func (q *participantQueue) readRegistration() {
-	r, ok := q.t.view.Participant(q.name)
+	r, ok := q.t.View.Participant(q.name)
 	if !ok || r.Revision == q.revision {
 		return
 	}
-	traits := q.t.drivers.Traits(r.Driver)
-	q.revision, q.keys, q.timeout, q.journal = r.Revision, traits.Keys, q.t.drivers.Timeout(r), q.t.drivers.KeepsJournal(r)
-	q.last, q.validate = q.t.drivers.PreparesLast(r), q.t.drivers.Serializable(r)
+	traits := q.t.Drivers.Traits(r.Driver)
+	q.revision, q.keys, q.timeout, q.journal = r.Revision, traits.Keys, q.t.Drivers.Timeout(r), q.t.Drivers.KeepsJournal(r)
+	q.last, q.validate = q.t.Drivers.PreparesLast(r), q.t.Drivers.Serializable(r)
 	if q.xa, q.deliveries.AcknowledgeWithin = traits.XA, 0; q.xa {
 		q.deliveries.AcknowledgeWithin = q.recovery.Grace
 	}
@@ -65,8 +67,8 @@ func (q *participantQueue) readRegistration() {
 	if q.keys != nil {
 		q.deliveries.Slots *= orderedSlots
 	}
-	q.load.MaxCalls, q.deliveries.Timeout = q.t.cfg.PreparesInFlight, cmp.Or(q.timeout, q.t.cfg.DeliveryTimeout)
-	if n := q.t.drivers.Connections(r); n > 0 {
+	q.load.MaxCalls, q.deliveries.Timeout = q.t.cfg.PreparesInFlight, cmp.Or(q.timeout, q.t.DeliveryTimeout)
+	if n := q.t.Drivers.Connections(r); n > 0 {
 		q.load.MaxCalls, q.deliveries.Slots = min(q.load.MaxCalls, n), min(q.deliveries.Slots, n)
 	}
 }
@@ -190,7 +192,7 @@ func (q *participantQueue) sequenceCommits() {
 		if reported(d) {
 			continue
 		}
-		if tx, ok := q.t.view.Transaction(d.id); ok && tx.State.Decided() {
+		if tx, ok := q.t.View.Transaction(d.id); ok && tx.State.Decided() {
 			before = tx.Decided.Index
 			break
 		}
@@ -253,9 +255,9 @@ func (j *workerCall) deliver() {
 // deliveryContext returns the context for a delivery on a worker. cancel is nil if the context is shared.
 func (q *participantQueue) deliveryContext() (ctx context.Context, cancel context.CancelFunc) {
 	if q.timeout > 0 {
-		return context.WithTimeoutCause(q.t.ctx, q.timeout, &timeoutError{length: q.timeout})
+		return context.WithTimeoutCause(q.t.Ctx, q.timeout, &timeoutError{length: q.timeout})
 	}
-	return q.t.deliveryTimeout.AtLeast(q.t.cfg.DeliveryTimeout), nil
+	return q.t.deliveryTimeout.AtLeast(q.t.DeliveryTimeout), nil
 }
 
 // deliveryEnded handles the response to a commit or an abort. followers is how many later commits of
@@ -264,15 +266,15 @@ func (q *participantQueue) deliveryEnded(c *call, followers int, err error) {
 	if q.t.ended {
 		return
 	}
-	now, damage := time.Now(), damageIn(err)
+	now, damage := time.Now(), leader.DamageIn(err)
 	took := now.Sub(c.sentAt)
 	if err != nil && damage == nil {
-		q.meter.Called(c.work.Kind, CallFailed, took)
+		q.meter.Called(c.work.Kind, meter.CallFailed, took)
 		q.deliveryFailed(c, err, now)
 	} else {
 		q.deliveries.Finish(c.attempt, delivery.Result{Outcome: delivery.Acknowledged, Followers: followers}, now)
 		for _, next := range c.attempt.Followers[:followers] {
-			q.meter.Called(next.Work.Kind, CallDone, took)
+			q.meter.Called(next.Work.Kind, meter.CallDone, took)
 			if d := q.t.decidedDrive(next.ID); d != nil {
 				d.recording.Branch(next.Work.Branch).DeliverySent(q.t.clock.At(c.sentAt))
 				d.acknowledged(next.Work.Branch, txn.Done)
@@ -295,15 +297,13 @@ func (t *term) decidedDrive(id txn.TxID) *txDrive {
 
 // deliveryAcknowledged passes a branch's receipt to its drive. Damage replaces that receipt, and is reported to operators.
 func (q *participantQueue) deliveryAcknowledged(c *call, receipt txn.Receipt, damage *participants.Heuristic, took time.Duration) {
-	d, result := cmp.Or(q.t.decidedDrive(c.d.id), c.d), CallDone
+	d, result := cmp.Or(q.t.decidedDrive(c.d.id), c.d), meter.CallDone
 	if damage != nil {
-		result, receipt = CallHeuristic, damage.Receipt
-		d.recording.Branch(c.work.Branch).Damaged(truncateDetail(damage.Detail))
-		q.t.logger.Error("damaged transaction: a branch's outcome differs from the decision", "txid", d.id, "participant", q.name,
+		result, receipt = meter.CallHeuristic, damage.Receipt
+		d.recording.Branch(c.work.Branch).Damaged(leader.TruncateDetail(damage.Detail))
+		q.t.Logger.Error("damaged transaction: a branch's outcome differs from the decision", "txid", d.id, "participant", q.name,
 			"branch", c.work.Branch, "delivery", c.work.Kind, "receipt", receipt, "evidence", participants.Redact(damage.Detail))
-		if report := q.t.cfg.OnDamage; report != nil {
-			report(Damage{d.id, q.name, c.work.Branch, receipt, damage.Detail})
-		}
+		q.t.ReportDamage(Damage{TxID: d.id, Participant: q.name, Branch: c.work.Branch, Receipt: receipt, Evidence: damage.Detail})
 	} else if c.work.Kind == txn.CommitBranch && q.driver.checksCommits.Load() {
 		q.commits.Add(BranchID{ID: d.id, Branch: c.work.Branch})
 	}
@@ -330,14 +330,14 @@ func (q *participantQueue) releaseMembers(batch txn.TxID) {
 	if !q.deliveries.HasMembers(batch) {
 		return
 	}
-	if tx, ok := q.t.view.Transaction(batch); !ok || !q.owesCommit(tx) {
+	if tx, ok := q.t.View.Transaction(batch); !ok || !q.owesCommit(tx) {
 		q.deliveries.EndBatch(batch, false)
 	}
 }
 
 // deliveryFailed classifies a driver's error for the scheduler, and logs what the scheduler concludes.
 func (q *participantQueue) deliveryFailed(c *call, err error, now time.Time) {
-	id, result := c.d.id, delivery.Result{Outcome: delivery.Failed, Error: truncateDetail(err.Error())}
+	id, result := c.d.id, delivery.Result{Outcome: delivery.Failed, Error: leader.TruncateDetail(err.Error())}
 	_, result.InDoubt = errors.AsType[*participants.InDoubt](err)
 	if throttled, ok := errors.AsType[*participants.Throttled](err); ok && throttled.Wait > 0 {
 		result.Outcome, result.Wait = delivery.Throttled, throttled.Wait
@@ -353,20 +353,14 @@ func (q *participantQueue) deliveryFailed(c *call, err error, now time.Time) {
 	switch q.deliveries.Finish(c.attempt, result, now) {
 	case delivery.BlameParticipant:
 		if stats := q.deliveries.Stats(); stats.Failures == 1 || stats.Failures == delivery.DownAfter {
-			q.t.logger.Warn("delivery failed, will be retried", "txid", id, "participant", q.name, "branch", c.work.Branch, "delivery", c.work.Kind,
+			q.t.Logger.Warn("delivery failed, will be retried", "txid", id, "participant", q.name, "branch", c.work.Branch, "delivery", c.work.Kind,
 				"attempt", d.recording.Branch(c.work.Branch).Attempts(), "consecutive", stats.Failures, "waiting", stats.Queued,
 				"error", participants.Redact(err.Error()))
 		}
 	case delivery.BlameDelivery:
 		if suppressed, ok := q.asideLog.allow(now, failureLogInterval); ok {
-			q.t.logger.Warn("delivery keeps failing and was set aside; see decree delivery list", "txid", id, "participant", q.name,
+			q.t.Logger.Warn("delivery keeps failing and was set aside; see decree delivery list", "txid", id, "participant", q.name,
 				"branch", c.work.Branch, "delivery", c.work.Kind, "error", participants.Redact(err.Error()), "suppressed", suppressed)
 		}
 	}
-}
-
-// damageIn returns the damage that a delivery's error reports, or nil.
-func damageIn(err error) *participants.Heuristic {
-	damage, _ := errors.AsType[*participants.Heuristic](err)
-	return damage
 }

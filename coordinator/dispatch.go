@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/drive"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/prepare"
 	"github.com/decree-tx/decree/coordinator/internal/prepare/admission"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -65,7 +66,7 @@ func newDispatcher(t *term) *dispatcher {
 func driveOf(tx *prepare.Transaction) *txDrive { return tx.Owner.(*txDrive) }
 
 func (p *dispatcher) dispatch() {
-	if p.t.ended || p.t.ctx.Err() != nil {
+	if p.t.ended || p.t.Ctx.Err() != nil {
 		return
 	}
 	for p.Due() {
@@ -101,7 +102,7 @@ func (p *dispatcher) carryOut(a prepare.Act, now time.Time) {
 		p.t.startBatch(a.Batch, now)
 	case prepare.Announce:
 		if _, ok := p.suspensionLog.allow(now, suspensionLogInterval); ok {
-			p.t.logger.Info("batches are suspended while transactions are faster alone", "participants", a.Suspended.Participants, "because", a.Suspended.Reason)
+			p.t.Logger.Info("batches are suspended while transactions are faster alone", "participants", a.Suspended.Participants, "because", a.Suspended.Reason)
 		}
 	}
 }
@@ -148,19 +149,19 @@ func (p *dispatcher) timedOut(d *txDrive) {
 func (p *dispatcher) busy(r *admission.Refusal) *BusyError {
 	p.t.stagings.shortenHolds() // After an overload, the Java library waits for the response to a block's opening.
 	if suppressed, ok := p.refusalLog.allow(time.Now(), refusalLogInterval); ok {
-		p.t.logger.Warn("refusing transactions that could not finish in time", "reason", r.String(), "suppressed", suppressed)
+		p.t.Logger.Warn("refusing transactions that could not finish in time", "reason", r.String(), "suppressed", suppressed)
 	}
 	return &BusyError{What: r.String(), RetryAfter: r.RetryAfter, Participant: r.Participant}
 }
 
 func (p *dispatcher) refuse(d *txDrive, busy *BusyError) {
 	if d.unstarted() {
-		p.t.cfg.Meter.Refused(busy)
+		p.t.Meter.Refused(busy)
 		d.discard(busy)
 		return
 	}
 	branch := slices.IndexFunc(d.Branches(), func(b txn.Branch) bool { return b.Participant == busy.Participant })
-	d.abort(txn.Reason{Code: txn.ReasonUnavailable, Branch: branch + 1, Detail: truncateDetail(busy.What)})
+	d.abort(txn.Reason{Code: txn.ReasonUnavailable, Branch: branch + 1, Detail: leader.TruncateDetail(busy.What)})
 }
 
 // unstarted reports whether the drive waits for admission, and has proposed and sent nothing.

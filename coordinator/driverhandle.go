@@ -41,7 +41,7 @@ var errHandleClosed = errors.New("the connection to the participant is closed")
 // call opens the driver if necessary, and passes it to a function. The driver stays open until that returns.
 func (h *driverHandle) call(ctx context.Context, call func(participants.Participant) error) error {
 	for {
-		r, ok := h.t.view.Participant(h.name)
+		r, ok := h.t.View.Participant(h.name)
 		if !ok {
 			return fmt.Errorf("%w %q", ErrUnknownParticipant, h.name)
 		}
@@ -60,7 +60,7 @@ func (h *driverHandle) call(ctx context.Context, call func(participants.Particip
 
 // ifOpen passes a participant's driver to a function, but only if it is open already.
 func (t *term) ifOpen(name string, call func(participants.Participant)) {
-	r, ok := t.view.Participant(name)
+	r, ok := t.View.Participant(name)
 	if !ok {
 		return
 	}
@@ -102,7 +102,7 @@ func (h *driverHandle) lease(ctx context.Context, revoke context.CancelCauseFunc
 // It returns nil if the driver is not open or cannot start the call, or if a prepare must wait for its
 // staging.
 func (h *driverHandle) start(c participants.Call, staged bool, to participants.Listener) participants.Started {
-	r, ok := h.t.view.Participant(h.name)
+	r, ok := h.t.View.Participant(h.name)
 	if !ok {
 		return nil
 	}
@@ -174,8 +174,8 @@ func (h *driverHandle) open(ctx context.Context, r participants.Registration) er
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case h.t.halted:
-		return h.t.haltedError()
+	case h.t.Halted:
+		return h.t.HaltedError()
 	case closed:
 		return errHandleClosed
 	case opened:
@@ -185,7 +185,7 @@ func (h *driverHandle) open(ctx context.Context, r participants.Registration) er
 	if h.t.hooks.lineage != nil {
 		r.Lineage = h.t.hooks.lineage(r)
 	}
-	p, err := h.t.drivers.Open(ctx, r, h.t.logger)
+	p, err := h.t.Drivers.Open(ctx, r, h.t.Logger)
 	if err != nil {
 		return err
 	}
@@ -255,6 +255,6 @@ func (h *driverHandle) closeDriver() {
 		return
 	}
 	if err := p.Close(); err != nil {
-		h.t.logger.Warn("cannot close a participant's driver", "participant", h.name, "error", err)
+		h.t.Logger.Warn("cannot close a participant's driver", "participant", h.name, "error", err)
 	}
 }

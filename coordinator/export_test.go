@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -26,7 +27,7 @@ var (
 	ErrMessagesHeld            = errMessagesHeld
 	ErrParticipantsUnreachable = errParticipantsUnreachable
 
-	PayloadBytes = payloadBytes
+	PayloadBytes = leader.PayloadBytes
 	SequenceOf   = sequenceOf
 )
 
@@ -129,7 +130,7 @@ func (t TestTerm) JournalOf(id txn.TxID, branch int, keeps bool) participants.Jo
 
 // Enter registers a call with the term, and ends it at once.
 func (t TestTerm) Enter(ctx context.Context) error {
-	_, done, err := t.t.enter(ctx)
+	_, done, err := t.t.Enter(ctx)
 	if err == nil {
 		done()
 	}

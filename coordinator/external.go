@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -23,8 +24,8 @@ func (t *term) branchAt(id txn.TxID, branches []txn.Branch, number int) (*partic
 
 // checkJoinable rejects a joined branch whose vote the leader could not get from its participant.
 func (t *term) checkJoinable(participant string) error {
-	r, _ := t.view.Participant(participant)
-	if _, ok := t.drivers[r.Driver].(participants.SQLDriver); !ok {
+	r, _ := t.View.Participant(participant)
+	if _, ok := t.Drivers[r.Driver].(participants.SQLDriver); !ok {
 		return fmt.Errorf("%w: a service that joins can run its own branch only in a SQL database, and %q is not one", ErrInvalid, participant)
 	}
 	return nil
@@ -78,12 +79,12 @@ type preparedCheck func(context.Context, participants.Participant, participants.
 // checkPrepared runs a check for the branches with the given numbers, in parallel. It returns the reason to abort,
 // if there is one. It returns an error only if ctx or the term has ended.
 func (t *term) checkPrepared(ctx context.Context, id txn.TxID, branches []txn.Branch, numbers []int, check preparedCheck) (txn.Reason, error) {
-	ctx, done, err := t.enter(ctx)
+	ctx, done, err := t.Enter(ctx)
 	if err != nil {
 		return txn.Reason{}, err
 	}
 	defer done()
-	timed, cancel := context.WithTimeoutCause(ctx, t.cfg.DeliveryTimeout, t.timeoutErrorFor(txn.CommitBranch))
+	timed, cancel := context.WithTimeoutCause(ctx, t.DeliveryTimeout, t.timeoutErrorFor(txn.CommitBranch))
 	defer cancel()
 	reasons := make([]txn.Reason, len(numbers))
 	var calls sync.WaitGroup
@@ -96,7 +97,7 @@ func (t *term) checkPrepared(ctx context.Context, id txn.TxID, branches []txn.Br
 		})
 	}
 	calls.Wait()
-	if ctx.Err() != nil || t.ctx.Err() != nil {
+	if ctx.Err() != nil || t.Ctx.Err() != nil {
 		return txn.Reason{}, errors.Join(ErrOutcomeUnknown, context.Cause(ctx))
 	}
 	for _, why := range reasons {
@@ -134,7 +135,7 @@ func (q *participantQueue) checkPrepared(ctx context.Context, b participants.Bra
 	case err != nil:
 		return prepareFailedReason(b.TxID, b.Number, explainTimeout(ctx, err))
 	case vote.Kind != txn.VoteCommit:
-		return txn.Reason{Code: txn.ReasonVote, Branch: b.Number, Detail: truncateDetail(vote.Reason), Retry: vote.Retry}
+		return txn.Reason{Code: txn.ReasonVote, Branch: b.Number, Detail: leader.TruncateDetail(vote.Reason), Retry: vote.Retry}
 	}
 	return txn.Reason{}
 }

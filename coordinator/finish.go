@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -22,8 +23,6 @@ const (
 	finishMaxFailures = 3
 	// finishScanTimeout limits the last orphan scan.
 	finishScanTimeout = time.Second
-	// finishPollInterval is how often Finish and Replace check for remaining work.
-	finishPollInterval = 5 * time.Millisecond
 )
 
 // Finish completes this node's transactions before the whole cluster shuts down. No leader will follow, so a
@@ -43,7 +42,7 @@ func (c *Coordinator) FinishForRestart(ctx context.Context) error {
 
 func (c *Coordinator) finishWith(ctx context.Context, why txn.Reason) error {
 	c.Retire()
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return err
 	}
@@ -69,7 +68,7 @@ func (t *term) finish(ctx context.Context, why txn.Reason) error {
 		case left.undecided == 0 && left.messagesHeld && left.reached == 0:
 			return errMessagesHeld
 		}
-		if !async.Sleep(ctx, finishPollInterval) {
+		if !async.Sleep(ctx, leader.PollInterval) {
 			return context.Cause(ctx)
 		}
 	}

@@ -65,8 +65,8 @@ func (w *fitnessWatch) result(r participants.Registration) fitness {
 
 // check asks the driver now. If that fails, the earlier findings stand.
 func (w *fitnessWatch) check(ctx context.Context) ([]Finding, error) {
-	r, _ := w.t.view.Participant(w.driver.name)
-	timed, cancel := context.WithTimeout(ctx, w.t.cfg.DeliveryTimeout)
+	r, _ := w.t.View.Participant(w.driver.name)
+	timed, cancel := context.WithTimeout(ctx, w.t.DeliveryTimeout)
 	defer cancel()
 	began := time.Now()
 	var found []participants.Finding
@@ -91,11 +91,11 @@ func (w *fitnessWatch) check(ctx context.Context) ([]Finding, error) {
 
 // judge marks or adds the findings that a registration accepts, and logs the others if they are new.
 func (w *fitnessWatch) judge(r participants.Registration, found []participants.Finding, before []Finding) (judged []Finding) {
-	accepted := w.t.drivers.Accepted(r)
+	accepted := w.t.Drivers.Accepted(r)
 	for _, f := range found {
 		f := Finding{f, accepted.Has(f.Name)}
 		if judged = append(judged, f); !f.Accepted && !slices.Contains(before, f) {
-			w.t.logger.Error("a participant is unsafe", "participant", r.Name, "finding", f.Name, "stops_transactions", f.Stops(), "detail", f.Detail)
+			w.t.Logger.Error("a participant is unsafe", "participant", r.Name, "finding", f.Name, "stops_transactions", f.Stops(), "detail", f.Detail)
 		}
 	}
 	for _, name := range accepted { // Some findings appear only in the transactions that they would refuse.
@@ -120,8 +120,8 @@ func (w *fitnessWatch) refusal(r participants.Registration) error {
 // admit is like refusal, but first waits for a check if there has been no recent one: after a change of the leader
 // or the registration, or because the database was one of many idle ones.
 func (w *fitnessWatch) admit(ctx context.Context) error {
-	r, _ := w.t.view.Participant(w.driver.name)
-	overdue := func() bool { return time.Since(w.result(r).due) > 2*fitnessPoll+w.t.cfg.DeliveryTimeout }
+	r, _ := w.t.View.Participant(w.driver.name)
+	overdue := func() bool { return time.Since(w.result(r).due) > 2*fitnessPoll+w.t.DeliveryTimeout }
 	if overdue() && w.t.hasFindings(r) {
 		select {
 		case w.turn <- struct{}{}:
@@ -142,14 +142,14 @@ func (w *fitnessWatch) refresh(ctx context.Context, needed func() bool) {
 }
 
 func (t *term) hasFindings(r participants.Registration) bool {
-	return len(t.drivers.Traits(r.Driver).Findings) > 0
+	return len(t.Drivers.Traits(r.Driver).Findings) > 0
 }
 
 // runFitnessChecks starts the checks that are due, until the term ends. It opens no driver.
 func (t *term) runFitnessChecks() {
-	for async.Sleep(t.ctx, fitnessPoll) {
-		for _, name := range participantNames(t.view) {
-			r, _ := t.view.Participant(name)
+	for async.Sleep(t.Ctx, fitnessPoll) {
+		for _, name := range t.PreparingNames() {
+			r, _ := t.View.Participant(name)
 			if r.Paused || !t.hasFindings(r) {
 				continue
 			}
@@ -164,7 +164,7 @@ func (t *term) runFitnessChecks() {
 			}
 			select {
 			case w.turn <- struct{}{}:
-				t.work.Go(func() { w.refresh(t.ctx, due) })
+				t.Go(func() { w.refresh(t.Ctx, due) })
 			default: // A check is running.
 			}
 		}

@@ -47,14 +47,14 @@ func (l LockingTransaction) Warning() string {
 // holders returns the other applications' sessions and this cluster's transactions that hold locks.
 // After an error, the lists may be incomplete.
 func (q *participantQueue) holders(ctx context.Context, prepared []participants.Branch) (sessions []participants.Holder, locking []LockingTransaction, err error) {
-	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()
 	err = q.driver.call(ctx, func(p participants.Participant) error {
 		var listErr, findErr error
 		if lister, ok := p.(participants.HolderLister); ok {
 			sessions, listErr = lister.Holders(ctx)
 		}
-		if finder, ok := p.(participants.SessionFinder); ok || q.t.isXA(q.name) {
+		if finder, ok := p.(participants.SessionFinder); ok || q.t.IsXA(q.name) {
 			locking, findErr = q.lockingTransactions(ctx, finder, prepared)
 		}
 		return errors.Join(listErr, findErr)
@@ -71,7 +71,7 @@ func (q *participantQueue) lockingTransactions(ctx context.Context, finder parti
 		isPrepared[b.TxID] = true
 	}
 	now, lookups := q.t.log.Now().Std(), 0
-	for tx := range q.t.view.Open {
+	for tx := range q.t.View.Open {
 		l := LockingTransaction{Transaction: tx, Age: now.Sub(tx.Staged.At.Std())}
 		if tx.Tombstone() || l.Age < minLockingAge {
 			continue

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants"
 )
@@ -49,7 +50,7 @@ func (s *orphanScanner) scanByServer(names []string, scan func(ctx context.Conte
 	unreachable = s.each(others, scan)
 	var mu sync.Mutex // guards suspects
 	var suspects []string
-	forEachParticipant(s.t.ctx, slices.Collect(maps.Keys(idle)), func(server string) {
+	leader.ForEach(s.t.Ctx, slices.Collect(maps.Keys(idle)), func(server string) {
 		names := idle[server]
 		if s.mayHaveOrphans(server, names[rand.IntN(len(names))]) {
 			mu.Lock()
@@ -72,7 +73,7 @@ func (s *orphanScanner) mayHaveOrphans(server, through string) bool {
 	if !ok || len(first) == 0 {
 		return !ok
 	}
-	async.Sleep(s.t.ctx, settleDelay)
+	async.Sleep(s.t.Ctx, settleDelay)
 	second, ok := s.listServer(server, through)
 	maps.DeleteFunc(second, func(b branchKey, _ bool) bool { return !first[b] })
 	return !ok || len(second) > 0
@@ -80,7 +81,7 @@ func (s *orphanScanner) mayHaveOrphans(server, through string) bool {
 
 // listServer reports false if the participant fails, or has reached another server.
 func (s *orphanScanner) listServer(server, through string) (prepared map[branchKey]bool, ok bool) {
-	ctx, cancel := context.WithTimeout(s.t.ctx, s.t.cfg.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(s.t.Ctx, s.t.DeliveryTimeout)
 	defer cancel()
 	prepared = map[branchKey]bool{}
 	err := s.t.queueFor(through).driver.call(ctx, func(p participants.Participant) error {
@@ -88,7 +89,7 @@ func (s *orphanScanner) listServer(server, through string) (prepared map[branchK
 		if !shares {
 			return errReopened
 		}
-		branches, err := sharer.PreparedOnServer(ctx, s.t.view.ClusterID())
+		branches, err := sharer.PreparedOnServer(ctx, s.t.View.ClusterID())
 		for _, b := range branches {
 			prepared[branchKey{b.TxID, b.Number}] = true
 		}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -138,14 +139,14 @@ func (t *term) awaitJoinable(ctx context.Context, id txn.TxID) (err error) {
 // awaitAdmission repeats admitOpening briefly while a participant is paused or unread.
 func (t *term) awaitAdmission(ctx context.Context, o Opening) (accepted, error) {
 	for began := time.Now(); ; {
-		if a, err := t.admitOpening(o, CallerOf(ctx).Owner); !awaitChange(ctx, err, began, o.Timeout) {
+		if a, err := t.admitOpening(o, CallerOf(ctx).Owner); !leader.AwaitChange(ctx, err, began, o.Timeout) {
 			return a, err
 		}
 	}
 }
 
 func (t *term) admitOpening(o Opening, by txn.Owner) (accepted, error) {
-	if err := t.checkTimeout(&o.Timeout, t.cfg.MaxInteractiveTimeout); err != nil {
+	if err := t.CheckTimeout(&o.Timeout, t.cfg.MaxInteractiveTimeout); err != nil {
 		return accepted{}, err
 	}
 	s := txn.Stage{ID: o.ID, Interactive: true, Timeout: o.Timeout, Owner: by, Key: o.Key, Secret: o.Secret}
@@ -201,7 +202,7 @@ func (c *Coordinator) findToEnlist(ctx context.Context, id txn.TxID, b txn.Branc
 	if t == nil {
 		return nil, nil, ErrNotLeader
 	}
-	if err := c.checkBranch(b); err != nil {
+	if err := c.settings.CheckBranch(b); err != nil {
 		return nil, nil, err
 	}
 	if err := t.awaitJoinable(ctx, id); err != nil {
@@ -291,13 +292,13 @@ func (d *txDrive) awaitUsable(ctx context.Context, added ...txn.Branch) error {
 		}
 		var err error
 		if slices.ContainsFunc(added, isNew) && !d.t.ended {
-			if err = d.t.checkPaused(added...); err == nil {
+			if err = d.t.CheckPaused(added...); err == nil {
 				err = d.checkKeyAt(added)
 			}
 		}
 		left := d.scheduled.Deadline.Sub(began)
 		d.t.mu.Unlock()
-		if !awaitChange(ctx, err, began, left) {
+		if !leader.AwaitChange(ctx, err, began, left) {
 			return err
 		}
 	}
@@ -325,7 +326,7 @@ func (t *term) checkNewBranch(others []txn.Branch, b *txn.Branch) error {
 	if err := t.checkAdmission(); err != nil {
 		return err
 	}
-	if n := payloadBytes(others) + len(b.Payload); n > t.cfg.MaxTransactionBytes {
+	if n := leader.PayloadBytes(others) + len(b.Payload); n > t.cfg.MaxTransactionBytes {
 		return fmt.Errorf("%w: the payloads total %d bytes; the limit is %d", ErrTooLarge, n, t.cfg.MaxTransactionBytes)
 	}
 	return t.checkParticipant(b)
@@ -343,7 +344,7 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 		return Result{}, err
 	}
 	t.templates.aborts.Add(1)
-	why := txn.Reason{Code: txn.ReasonClient, Detail: truncateDetail(reason)}
+	why := txn.Reason{Code: txn.ReasonClient, Detail: leader.TruncateDetail(reason)}
 	t.mu.Lock()
 	d, finished, err := t.lookupFor(CallerOf(ctx), id)
 	if CallerOf(ctx).Secret != "" {

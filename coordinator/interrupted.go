@@ -15,8 +15,8 @@ func (s *markerScan) abortInterrupted() {
 	if state.Scan.Halt == (txn.Stamp{}) {
 		return
 	}
-	for tx := range t.view.Open {
-		if !t.view.Cluster().Held(tx) || tx.Staged.Epoch != state.Scan.Halt.Epoch || !s.mayJudge(tx) {
+	for tx := range t.View.Open {
+		if !t.View.Cluster().Held(tx) || tx.Staged.Epoch != state.Scan.Halt.Epoch || !s.mayJudge(tx) {
 			continue
 		}
 		branches, answered := s.askDatabases(tx)
@@ -25,15 +25,15 @@ func (s *markerScan) abortInterrupted() {
 		}
 		if !recovery.NeverCommitted(tx, state, branches) {
 			s.leftHeld[tx.ID] = true
-		} else if _, err := t.propose(t.ctx, txn.AbortHeld{ID: tx.ID}); err != nil {
+		} else if _, err := t.propose(t.Ctx, txn.AbortHeld{ID: tx.ID}); err != nil {
 			return // The next run tries again.
 		} else {
-			t.logger.Info("aborted a transaction that the halt had interrupted", "txid", tx.ID)
+			t.Logger.Info("aborted a transaction that the halt had interrupted", "txid", tx.ID)
 		}
 	}
-	for tx := range t.view.Open { // This includes the aborts of an earlier run whose outcome was unknown (R5).
+	for tx := range t.View.Open { // This includes the aborts of an earlier run whose outcome was unknown (R5).
 		if tx.Staged.Epoch == state.Scan.Halt.Epoch && tx.State.Decided() {
-			_, _, _ = t.findFor(t.ctx, tx.ID) // It starts a drive, and fails only if the term has ended.
+			_, _, _ = t.findFor(t.Ctx, tx.ID) // It starts a drive, and fails only if the term has ended.
 		}
 	}
 }
@@ -43,17 +43,17 @@ func (s *markerScan) mayJudge(tx *txn.Transaction) bool {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	return !s.leftHeld[tx.ID] && !slices.ContainsFunc(tx.Branches, func(b txn.Branch) bool {
-		return !b.Missing() && (s.belongsToOldCluster(b.Participant) || s.t.queue(b.Participant).awaitsScan(s.t.view.Cluster()))
+		return !b.Missing() && (s.belongsToOldCluster(b.Participant) || s.t.queue(b.Participant).awaitsScan(s.t.View.Cluster()))
 	})
 }
 
 // askDatabases returns the branches of a transaction that its databases have, and whether all of them have answered.
 func (s *markerScan) askDatabases(tx *txn.Transaction) (branches []txn.FoundBranch, answered bool) {
 	for _, b := range tx.Branches {
-		if !s.t.hasMarkers(b.Participant) {
+		if !s.t.HasMarkers(b.Participant) {
 			continue
 		}
-		for _, e := range (resolver{s.t}).evidenceAt(s.t.ctx, b.Participant, tx.ID, tx) {
+		for _, e := range (resolver{s.t}).evidenceAt(s.t.Ctx, b.Participant, tx.ID, tx) {
 			if e.Err != nil && !errors.Is(e.Err, errNoEvidence) {
 				return nil, false
 			}

@@ -35,10 +35,10 @@ func (s *orphanScanner) runStarted(d *txDrive) {
 func (s *orphanScanner) scanKeyed(q *participantQueue) (more bool) {
 	err := s.endEarly(q, func(id txn.TxID) bool {
 		_, retried := s.retriedKeys[id.KeyHash()]
-		return retried && !neverPresumed(s.t.view.Cluster(), id)
+		return retried && !neverPresumed(s.t.View.Cluster(), id)
 	})
 	if err != nil { // the regular scan warns about it
-		s.t.logger.Debug("cannot scan for orphaned branches of retried keys", "participant", q.name, "error", err)
+		s.t.Logger.Debug("cannot scan for orphaned branches of retried keys", "participant", q.name, "error", err)
 	}
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
@@ -49,10 +49,10 @@ func (s *orphanScanner) scanKeyed(q *participantQueue) (more bool) {
 // endEarly ends the orphans at a participant that no retry can take over. It calls abandoned with mu held.
 func (s *orphanScanner) endEarly(q *participantQueue, abandoned func(txn.TxID) bool) error {
 	t := s.t
-	if t.isXA(q.name) {
+	if t.IsXA(q.name) {
 		return nil // See RecoverXA.
 	}
-	prepared, err := q.listPrepared(t.ctx)
+	prepared, err := q.listPrepared(t.Ctx)
 	if err != nil {
 		return err
 	}
@@ -61,9 +61,9 @@ func (s *orphanScanner) endEarly(q *participantQueue, abandoned func(txn.TxID) b
 		return !abandoned(b.TxID) || t.live[b.TxID] != nil
 	})
 	t.mu.Unlock()
-	orphans, err := s.confirm(t.ctx, q, prepared)
+	orphans, err := s.confirm(t.Ctx, q, prepared)
 	if err != nil {
 		return err
 	}
-	return s.endAll(t.ctx, q, orphans, new(leftBranches))
+	return s.endAll(t.Ctx, q, orphans, new(leftBranches))
 }

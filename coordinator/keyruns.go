@@ -45,10 +45,10 @@ func (k *keyRuns) nextID(owner txn.Owner, key string, runs []*txn.Transaction) t
 // request (see [txn.Cluster.ResolveKey]).
 func (k *keyRuns) applied(owner txn.Owner, key string) (runs []*txn.Transaction) {
 	if !owner.Known() {
-		return k.t.view.LastRuns(key)
+		return k.t.View.LastRuns(key)
 	}
 	for _, o := range []txn.Owner{owner, {}} {
-		if run, ok := k.t.view.LastRun(o, key); ok {
+		if run, ok := k.t.View.LastRun(o, key); ok {
 			runs = append(runs, run)
 		}
 	}
@@ -83,6 +83,6 @@ func (k *keyRuns) remove(d *txDrive) {
 // txidInUse reports whether a txid already has a transaction. That can be a run of another owner with
 // colliding txids, or the tombstone of a run that was aborted before it was staged.
 func (k *keyRuns) txidInUse(id txn.TxID) bool {
-	_, known := k.t.view.Transaction(id)
+	_, known := k.t.View.Transaction(id)
 	return known || k.t.live[id] != nil
 }

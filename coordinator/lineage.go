@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -94,7 +95,7 @@ func (c *commitChecks) otherNames(name string) []string {
 }
 
 func (c *commitChecks) scopeOf(r participants.Registration) uint64 {
-	return commitcheck.ScopeOf(c.t.drivers.Scope(r))
+	return commitcheck.ScopeOf(c.t.Drivers.Scope(r))
 }
 
 // PrimaryState returns the highest state that some participants report for the primary that they share; see
@@ -103,7 +104,7 @@ func (c *commitChecks) scopeOf(r participants.Registration) uint64 {
 func (c *Coordinator) PrimaryState(ctx context.Context, names []string, key string) (highest participants.PrimaryState) {
 	states := make(chan participants.PrimaryState, len(names))
 	for _, name := range names {
-		t, ctx, done, err := c.enterTerm(ctx)
+		t, ctx, done, err := leader.Enter(ctx, c.current())
 		if err != nil {
 			return highest
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -34,14 +35,14 @@ func (c *Coordinator) CheckCommits(ctx context.Context, participant string, txs 
 }
 
 func (c *Coordinator) repairCommits(ctx context.Context, participant string, repair commitcheck.Repair) (found CommitCheck, err error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return found, err
 	}
 	defer done()
 	for _, tx := range repair.Prepared {
 		switch err := t.queueFor(participant).commitAgain(ctx, tx, tx.Branch(participant)); {
-		case damageIn(err) != nil:
+		case leader.DamageIn(err) != nil:
 			repair.Lost = append(repair.Lost, tx)
 		case err != nil:
 			return found, err
@@ -65,7 +66,7 @@ func (c *Coordinator) repairCommits(ctx context.Context, participant string, rep
 // CommitStatuses asks as CheckCommits does, but changes nothing. The error wraps errors.ErrUnsupported if the
 // participant is not a participants.CommitChecker.
 func (c *Coordinator) CommitStatuses(ctx context.Context, participant string, ids []BranchID) ([]participants.Status, error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return nil, err
 	}
@@ -105,7 +106,7 @@ func (q *participantQueue) branchStatuses(ctx context.Context, ids []BranchID, u
 // table, so that one with a broken DSN does not stop the checks and reads of the whole database.
 func (q *participantQueue) askDatabase(ctx context.Context, ask func(context.Context, participants.Participant) error) error {
 	through := func(q *participantQueue) error {
-		ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+		ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 		defer cancel()
 		return q.driver.call(ctx, func(p participants.Participant) error { return ask(ctx, p) })
 	}
@@ -113,13 +114,13 @@ func (q *participantQueue) askDatabase(ctx context.Context, ask func(context.Con
 	if err == nil {
 		return nil
 	}
-	own, _ := q.t.view.Participant(q.name)
-	for _, other := range q.t.view.Participants() {
-		if other.Name == own.Name || own.Database == "" || other.Database != own.Database || q.t.drivers.Scope(other) != q.t.drivers.Scope(own) {
+	own, _ := q.t.View.Participant(q.name)
+	for _, other := range q.t.View.Participants() {
+		if other.Name == own.Name || own.Database == "" || other.Database != own.Database || q.t.Drivers.Scope(other) != q.t.Drivers.Scope(own) {
 			continue
 		}
 		failed := through(q.t.queueFor(other.Name))
-		if now, _ := q.t.view.Participant(other.Name); failed == nil && now.Revision == other.Revision {
+		if now, _ := q.t.View.Participant(other.Name); failed == nil && now.Revision == other.Revision {
 			return nil
 		}
 	}
@@ -129,7 +130,7 @@ func (q *participantQueue) askDatabase(ctx context.Context, ask func(context.Con
 func (q *participantQueue) commitAgain(ctx context.Context, tx *txn.Transaction, branch int) error {
 	defer q.beginRepair()()
 	_, b := q.storedDelivery(tx, branch)
-	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()
 	defer q.watchCommit(BranchID{ID: tx.ID, Branch: branch})
 	return q.use(ctx, func(p participants.Participant) error { return p.Commit(ctx, b) })
@@ -146,12 +147,12 @@ func (q *participantQueue) watchCommit(id BranchID) {
 }
 
 func reportLoss(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
-	damage := Damage{tx.ID, tx.Branches[branch-1].Participant, branch, txn.HeuristicAbort, lostCommit}
+	damage := Damage{TxID: tx.ID, Participant: tx.Branches[branch-1].Participant, Branch: branch, Receipt: txn.HeuristicAbort, Evidence: lostCommit}
 	return t.logLoss(ctx, damage, "damaged transaction: a database has lost a commit")
 }
 
 func reportPossibleLoss(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
-	damage := Damage{tx.ID, tx.Branches[branch-1].Participant, branch, txn.HeuristicHazard, possiblyLostCommit}
+	damage := Damage{TxID: tx.ID, Participant: tx.Branches[branch-1].Participant, Branch: branch, Receipt: txn.HeuristicHazard, Evidence: possiblyLostCommit}
 	return t.logLoss(ctx, damage, "damaged transaction: a restore may have erased a commit")
 }
 
@@ -163,11 +164,7 @@ func (t *term) logLoss(ctx context.Context, d Damage, message string) error {
 		}
 		return err
 	}
-	t.logger.Error(message, "txid", d.TxID, "participant", d.Participant, "branch", d.Branch)
-	if report := t.cfg.OnDamage; report != nil {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		report(d)
-	}
+	t.Logger.Error(message, "txid", d.TxID, "participant", d.Participant, "branch", d.Branch)
+	t.ReportDamage(d)
 	return nil
 }

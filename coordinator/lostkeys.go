@@ -13,7 +13,7 @@ import (
 
 // resolveKey is txn.Cluster.ResolveKey with what the scan has proved. mu is held.
 func (t *term) resolveKey(s txn.Stage, fingerprint txn.Fingerprint, runs []*txn.Transaction) (*txn.Transaction, error) {
-	cluster := t.view.Cluster()
+	cluster := t.View.Cluster()
 	// The scan's result is read before the adopted runs, which precede it in the log. An application that
 	// has not named its participants yet is checked when it does.
 	if cluster.KeysLost() && t.recoveryState().Scan.Complete && (len(s.Branches) == 0 || t.scanCovers(s.Branches)) {
@@ -64,17 +64,17 @@ func (d *txDrive) checkKeyAt(added []txn.Branch) error {
 
 // scanCovers is txn.Scan.Covers for branches that have not voted, and may not have their traits yet. mu is held.
 func (t *term) scanCovers(branches []txn.Branch) bool {
-	cluster := t.view.Cluster()
+	cluster := t.View.Cluster()
 	return !slices.ContainsFunc(branches, func(b txn.Branch) bool {
-		r, registered := t.view.Participant(b.Participant)
-		return registered && (t.drivers.PreparesLast(r) || t.queue(r.Name).awaitsScan(cluster))
+		r, registered := t.View.Participant(b.Participant)
+		return registered && (t.Drivers.PreparesLast(r) || t.queue(r.Name).awaitsScan(cluster))
 	}) && t.recoveryState().Scan.Covers(branches)
 }
 
 // keyUnproven reports whether an interactive transaction must not prepare its branches and the added ones, because
 // its key may have run before the restore. mu is held.
 func (d *txDrive) keyUnproven(added []txn.Branch) bool {
-	t, tx, cluster := d.t, d.Transaction(), d.t.view.Cluster()
+	t, tx, cluster := d.t, d.Transaction(), d.t.View.Cluster()
 	if tx == nil || tx.Key() == "" || !cluster.RetainsRestore() {
 		return false
 	}

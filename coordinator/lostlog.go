@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -65,8 +66,8 @@ type reading struct {
 }
 
 func newLogChecks(t *term) *logChecks {
-	c := &logChecks{t: t, cluster: t.view.Cluster(), state: t.recoveryState(), registered: t.databaseNames()}
-	c.dormant = c.state.Stopped != 0 && (c.state.Checked != t.epoch || !t.cfg.Recovery.BeganSince(c.state.Restarted))
+	c := &logChecks{t: t, cluster: t.View.Cluster(), state: t.recoveryState(), registered: t.DatabaseNames()}
+	c.dormant = c.state.Stopped != 0 && (c.state.Checked != t.Epoch || !t.cfg.Recovery.BeganSince(c.state.Restarted))
 	c.pending = slices.ContainsFunc(c.registered, func(name string) bool { return c.checkOf(name).Required() })
 	return c
 }
@@ -91,21 +92,6 @@ func (c *logChecks) witness(q *participantQueue) recovery.Witness {
 	return w
 }
 
-// databaseNames returns the participants that have marker rows, sorted by name.
-func (t *term) databaseNames() (names []string) {
-	for _, r := range t.view.Participants() {
-		if t.drivers.Traits(r.Driver).Markers {
-			names = append(names, r.Name)
-		}
-	}
-	return names
-}
-
-func (t *term) hasMarkers(participant string) bool {
-	r, _ := t.view.Participant(participant)
-	return t.drivers.Traits(r.Driver).Markers
-}
-
 // use is driverHandle.call for a call that writes to the participant or leads to a commit. voters are the branches that
 // the call prepares or confirms.
 func (q *participantQueue) use(ctx context.Context, call func(participants.Participant) error, voters ...participants.Branch) error {
@@ -126,7 +112,7 @@ func (q *participantQueue) checkLog(ctx context.Context) error {
 	if q.reading.checked.Load() {
 		return nil
 	}
-	if check := q.t.logChecks.checkOf(q.name); check.Required() && q.t.hasMarkers(q.name) {
+	if check := q.t.logChecks.checkOf(q.name); check.Required() && q.t.HasMarkers(q.name) {
 		if err := q.t.logChecks.run(ctx, q, check); err != nil {
 			return err
 		}
@@ -144,25 +130,25 @@ func (c *logChecks) checkOf(name string) recovery.Check {
 func (c *logChecks) run(ctx context.Context, q *participantQueue, check recovery.Check) error {
 	t := c.t
 	var undecided []participants.Marker // These may be much older than the newest rows.
-	for tx := range t.view.Open {
+	for tx := range t.View.Open {
 		if !check.Required() {
 			break
 		}
-		if n := tx.Branch(q.name); n > 0 && !tx.State.Decided() && tx.Staged.Epoch < t.epoch {
+		if n := tx.Branch(q.name); n > 0 && !tx.State.Decided() && tx.Staged.Epoch < t.Epoch {
 			undecided = append(undecided, participants.Marker{TxID: tx.ID, Number: n})
 		}
 	}
-	page, err := q.readMarkers(ctx, check.Query(t.view.ClusterID(), t.view.Cluster()), undecided...)
-	if _, found := check.Judge(t.view, page.Rows); err != nil || !found {
+	page, err := q.readMarkers(ctx, check.Query(t.View.ClusterID(), t.View.Cluster()), undecided...)
+	if _, found := check.Judge(t.View, page.Rows); err != nil || !found {
 		return err
 	}
 	if err := t.log.Barrier(ctx); err != nil {
 		return err
 	}
-	if finding, found := check.Judge(t.view, page.Rows); found {
+	if finding, found := check.Judge(t.View, page.Rows); found {
 		err = c.record(ctx, q, finding)
 	}
-	if t.view.Cluster().Halted {
+	if t.View.Cluster().Halted {
 		return txn.HaltedError{}
 	}
 	return err
@@ -204,7 +190,7 @@ func (q *participantQueue) readMarkers(ctx context.Context, query participants.M
 	var unknown []*participants.Marker
 	for i, row := range page.Rows {
 		if row.Status == participants.StatusUnknown {
-			if tx, known := q.t.view.Transaction(row.TxID); !known || !tx.State.Decided() || query.Aborts && (tx.Tombstone() || tx.Decision() == txn.Abort) {
+			if tx, known := q.t.View.Transaction(row.TxID); !known || !tx.State.Decided() || query.Aborts && (tx.Tombstone() || tx.Decision() == txn.Abort) {
 				unknown = append(unknown, &page.Rows[i])
 			}
 		}
@@ -228,7 +214,7 @@ func (q *participantQueue) readMarkers(ctx context.Context, query participants.M
 // isBeingRestored reports whether the marker tables have been replaced, and so may be half loaded, and no operator has
 // asked for them to be read. It takes mu.
 func (q *participantQueue) isBeingRestored() bool {
-	if !q.t.paused(q.name) || !q.t.checks.keepsChecking(q.name) {
+	if !q.t.Paused(q.name) || !q.t.checks.keepsChecking(q.name) {
 		return false
 	}
 	q.t.mu.Lock()
@@ -242,7 +228,7 @@ var errNoMarkers = fmt.Errorf("the driver cannot list its marker rows: %w", erro
 func (q *participantQueue) withMarkers(ctx context.Context, call func(context.Context, participants.MarkerReader) error) error {
 	if _, limited := ctx.Deadline(); !limited {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+		ctx, cancel = context.WithTimeout(ctx, q.t.DeliveryTimeout)
 		defer cancel()
 	}
 	return q.driver.call(ctx, func(p participants.Participant) error {
@@ -267,24 +253,24 @@ func (c *Coordinator) ReportConflict(ctx context.Context, node string, index, te
 	for _, u := range state.Unchecked {
 		since = min(since, u.Since)
 	}
-	return t.report(ctx, txn.Finding{Node: node, Index: index, Term: term, LostSince: max(since, t.view.Cluster().Expired(), 1)}, true)
+	return t.report(ctx, txn.Finding{Node: node, Index: index, Term: term, LostSince: max(since, t.View.Cluster().Expired(), 1)}, true)
 }
 
 func (t *term) report(ctx context.Context, f txn.Finding, halt bool) error {
 	if f.Node != "" {
-		t.logger.Error("a member has committed entries that this log lacks; see decree status", "member", f.Node, "index", f.Index, "term", f.Term)
+		t.Logger.Error("a member has committed entries that this log lacks; see decree status", "member", f.Node, "index", f.Index, "term", f.Term)
 	} else {
-		t.logger.Error("a database has commits that the log lacks; see decree status", "participant", f.Participant, "commits", f.Commits, "newest", f.Newest)
+		t.Logger.Error("a database has commits that the log lacks; see decree status", "participant", f.Participant, "commits", f.Commits, "newest", f.Newest)
 	}
 	defer t.FollowHalt()
-	return t.cfg.Recovery.Record(ctx, t.epoch, txn.ReportFinding{Finding: f, Halt: halt && !t.cfg.WarnOfLostLog})
+	return t.cfg.Recovery.Record(ctx, t.Epoch, txn.ReportFinding{Finding: f, Halt: halt && !t.cfg.WarnOfLostLog})
 }
 
 // FollowHalt makes the leader stop or resume its work if the cluster has just halted, or an operator has dismissed a halt
 // or a wait. Otherwise it notices that within a second.
 func (c *Coordinator) FollowHalt() {
-	if t := c.current(); t != nil && t.halted != c.view.Cluster().Halted {
-		t.restart()
+	if t := c.current(); t != nil && t.Halted != c.view.Cluster().Halted {
+		t.Restart()
 	} else if t != nil {
 		t.askAgain()
 	}
@@ -298,8 +284,8 @@ func (c *logChecks) runRequired(only string) (more bool) {
 		c.read(only)
 		return false
 	}
-	forEachParticipant(t.ctx, c.unchecked(), c.read)
-	if t.ctx.Err() != nil {
+	leader.ForEach(t.Ctx, c.unchecked(), c.read)
+	if t.Ctx.Err() != nil {
 		return false
 	}
 	t.mu.Lock()
@@ -312,29 +298,29 @@ func (c *logChecks) runRequired(only string) (more bool) {
 // read runs a database's check. While other checks are pending, it also notes the unknown prepared branches.
 func (c *logChecks) read(name string) {
 	t, q := c.t, c.t.queueFor(name)
-	err := q.checkLog(t.ctx)
+	err := q.checkLog(t.Ctx)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err == nil && c.pending && !q.reading.listed {
 		t.mu.Unlock()
 		var prepared []participants.Branch
-		prepared, err = q.listPrepared(t.ctx)
+		prepared, err = q.listPrepared(t.Ctx)
 		t.mu.Lock()
 		q.reading.listed, q.reading.prepared = err == nil || errors.Is(err, errors.ErrUnsupported), nil
 		for _, b := range prepared {
-			if _, known := t.view.Transaction(b.TxID); !known && t.live[b.TxID] == nil {
+			if _, known := t.View.Transaction(b.TxID); !known && t.live[b.TxID] == nil {
 				q.reading.prepared = append(q.reading.prepared, b.TxID)
 			}
 		}
 	}
-	if q.reading.failure = ""; err != nil && !t.paused(name) && t.ctx.Err() == nil {
-		q.reading.failure = truncateDetail(err.Error()) // Status shows it, and the orphan scan warns about the database.
+	if q.reading.failure = ""; err != nil && !t.Paused(name) && t.Ctx.Err() == nil {
+		q.reading.failure = leader.TruncateDetail(err.Error()) // Status shows it, and the orphan scan warns about the database.
 	}
 }
 
 // unchecked returns the databases whose required check has not passed.
 func (c *logChecks) unchecked() []string {
-	return slices.DeleteFunc(c.t.databaseNames(), func(name string) bool {
+	return slices.DeleteFunc(c.t.DatabaseNames(), func(name string) bool {
 		return !c.checkOf(name).Required() || c.t.queueFor(name).reading.checked.Load()
 	})
 }
@@ -343,18 +329,18 @@ func (c *logChecks) unchecked() []string {
 func (c *logChecks) review() (again bool) {
 	t := c.t
 	defer t.FollowHalt()
-	if t.halted || t.cfg.Recovery == nil {
+	if t.Halted || t.cfg.Recovery == nil {
 		return t.cfg.Recovery != nil
 	}
 	left, state := c.unchecked(), t.recoveryState()
 	t.mu.Lock()
 	c.pending = c.pending && len(left) > 0
 	// A database that hangs must not make every later leader repeat the other checks.
-	ready := c.attempted || time.Since(t.orphans.began) >= maxWait
+	ready := c.attempted || time.Since(t.Began) >= leader.MaxWait
 	t.mu.Unlock()
 	same := slices.EqualFunc(left, state.Unchecked, func(name string, u txn.Unchecked) bool { return name == u.Participant })
-	if ready && state.Restarted != 0 && (state.Checked != t.epoch || !same) {
-		_ = t.cfg.Recovery.Record(t.ctx, t.epoch, txn.ConfirmLog{Unreachable: left}) // After an error, the next review tries again.
+	if ready && state.Restarted != 0 && (state.Checked != t.Epoch || !same) {
+		_ = t.cfg.Recovery.Record(t.Ctx, t.Epoch, txn.ConfirmLog{Unreachable: left}) // After an error, the next review tries again.
 	}
 	return true
 }
@@ -362,10 +348,10 @@ func (c *logChecks) review() (again bool) {
 // findStrays reports unknown commits while the cluster runs. It leaves idle databases on a crowded server alone.
 func (c *logChecks) findStrays() (again bool) {
 	t := c.t
-	if t.recoveryState().Checked == t.epoch {
-		forEachParticipant(t.ctx, t.databaseNames(), func(name string) {
-			if q := t.queueFor(name); !t.pacingOf(name).paced && q.checkLog(t.ctx) == nil {
-				_ = c.findStraysAt(t.ctx, q) // The orphan scan warns about a database that fails.
+	if t.recoveryState().Checked == t.Epoch {
+		leader.ForEach(t.Ctx, t.DatabaseNames(), func(name string) {
+			if q := t.queueFor(name); !t.pacingOf(name).paced && q.checkLog(t.Ctx) == nil {
+				_ = c.findStraysAt(t.Ctx, q) // The orphan scan warns about a database that fails.
 			}
 		})
 	}
@@ -375,12 +361,12 @@ func (c *logChecks) findStrays() (again bool) {
 func (c *logChecks) findStraysAt(ctx context.Context, q *participantQueue) error {
 	t := c.t
 	t.mu.Lock()
-	w, _ := t.witness(q.name, t.view.Cluster())
+	w, _ := t.witness(q.name, t.View.Cluster())
 	t.mu.Unlock()
 	if w.Unscanned { // Its unknown commits are for the scan to adopt.
 		return nil
 	}
-	err := c.run(ctx, q, recovery.NewStrayCheck(t.view.Cluster(), t.recoveryState(), q.name, t.log.Now(), !q.reading.strayed.Load()))
+	err := c.run(ctx, q, recovery.NewStrayCheck(t.View.Cluster(), t.recoveryState(), q.name, t.log.Now(), !q.reading.strayed.Load()))
 	if err == nil {
 		q.reading.strayed.Store(true)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -40,31 +41,6 @@ const (
 	AcceptContents
 )
 
-// pausedError is the BusyError for new work at a paused participant.
-type pausedError struct{ cause txn.PausedError }
-
-func (e pausedError) busy() *BusyError {
-	return &BusyError{What: e.cause.Error(), RetryAfter: time.Second, Participant: string(e.cause)}
-}
-
-func (e pausedError) Error() string   { return e.busy().Error() }
-func (e pausedError) Unwrap() []error { return []error{e.busy(), e.cause} }
-
-// checkPaused returns a pausedError if one of the branches is at a paused participant. mu is held.
-func (t *term) checkPaused(branches ...txn.Branch) error {
-	for i := range branches {
-		if name := branches[i].Participant; t.paused(name) {
-			return t.worthWaiting(pausedError{txn.PausedError(name)})
-		}
-	}
-	return nil
-}
-
-func (t *term) paused(name string) bool {
-	r, _ := t.view.Participant(name)
-	return r.Paused
-}
-
 // Resumed wakes the waiting requests after the log has ended a pause.
 func (c *Coordinator) Resumed() {
 	t := c.current()
@@ -73,7 +49,7 @@ func (c *Coordinator) Resumed() {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.wakeWaiters()
+	t.WakeWaiters()
 }
 
 // connect lets the drivers of some paused participants be opened until release is called. It takes mu.
@@ -91,7 +67,7 @@ func (t *term) connect(names ...string) (release func()) {
 
 // staysDisconnected reports whether the participant is paused and nothing needs its driver. It takes mu.
 func (t *term) staysDisconnected(name string) bool {
-	if !t.paused(name) || t.checks.keepsChecking(name) {
+	if !t.Paused(name) || t.checks.keepsChecking(name) {
 		return false
 	}
 	t.mu.Lock()
@@ -111,7 +87,7 @@ func (t *term) disconnectIfIdle(name string) {
 // Drain waits until some paused participants have no unfinished branch, according to both the leader and their own lists
 // of prepared branches, and then closes their connections. Errors are ErrNotLeader and ErrNotDrained.
 func (c *Coordinator) Drain(ctx context.Context, names []string) error {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return err
 	}
@@ -121,7 +97,7 @@ func (c *Coordinator) Drain(ctx context.Context, names []string) error {
 		err = t.checks.endWatching(ctx, names)
 	}
 	release()
-	if t.ctx.Err() != nil {
+	if t.Ctx.Err() != nil {
 		return ErrNotLeader
 	}
 	if err != nil {
@@ -160,7 +136,7 @@ func (t *term) checkFinished(names []string) error {
 		return fmt.Errorf("transaction %s is unfinished at %q", id, name)
 	}
 	for _, name := range names {
-		if !t.paused(name) {
+		if !t.Paused(name) {
 			return fmt.Errorf("%q has been resumed", name)
 		}
 		t.mu.Lock()
@@ -177,7 +153,7 @@ func (t *term) checkFinished(names []string) error {
 			return fmt.Errorf("a prepare is still running at %q", name)
 		}
 	}
-	for tx := range t.view.Open { // A branch that has just been added is in the log before its queue counts it.
+	for tx := range t.View.Open { // A branch that has just been added is in the log before its queue counts it.
 		for i := range tx.Branches {
 			if b := &tx.Branches[i]; slices.Contains(names, b.Participant) && (!tx.State.Decided() || b.Owed()) {
 				return unfinished(tx.ID, b.Participant)
@@ -189,7 +165,7 @@ func (t *term) checkFinished(names []string) error {
 
 // checkNonePrepared asks a participant for its prepared branches, and ends the orphans among them.
 func (t *term) checkNonePrepared(ctx context.Context, name string) error {
-	if r, _ := t.view.Participant(name); r.Mode == txn.Deferred || t.isXA(name) {
+	if r, _ := t.View.Participant(name); r.Mode == txn.Deferred || t.IsXA(name) {
 		return nil
 	}
 	prepared, err := t.queueFor(name).listPrepared(ctx)
@@ -209,7 +185,7 @@ func (t *term) checkNonePrepared(ctx context.Context, name string) error {
 // result is nil if none is. With a newcomer, it refuses a database that a registration would refuse for another cluster's
 // commits. Errors are ErrNotLeader and ErrUnverified.
 func (c *Coordinator) Reconnect(ctx context.Context, names []string, newcomer *participants.Newcomer) (total *Verification, err error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return nil, err
 	}
@@ -228,7 +204,7 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string, newcomer *p
 			continue
 		}
 		// This ends the wait for a database that was paused during a full restart. Only a halt keeps it paused.
-		if err := t.checkComplete(ctx, name); err != nil && t.view.Cluster().Halted {
+		if err := t.checkComplete(ctx, name); err != nil && t.View.Cluster().Halted {
 			return nil, err
 		}
 		_ = t.orphans.scanPatiently(ctx, name) // A restore may have brought branches back. The regular scan tries again.
@@ -259,7 +235,7 @@ func (t *term) checkUsable(ctx context.Context, name string, newcomer *participa
 		})
 	}
 	switch {
-	case t.ctx.Err() != nil:
+	case t.Ctx.Err() != nil:
 		return ErrNotLeader
 	case err != nil:
 		return unusableError{name, err.Error()}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -52,11 +53,11 @@ func (s *markerScan) at(participant string, scope uint64) *scanProgress {
 
 func newMarkerScan(t *term) *markerScan {
 	scan := t.recoveryState().Scan
-	active := !t.halted && scan.Active(t.view.Cluster())
+	active := !t.Halted && scan.Active(t.View.Cluster())
 	return &markerScan{
 		t: t, shared: active && scan.Shared, progress: map[scannedTable]*scanProgress{}, leftHeld: map[txn.TxID]bool{},
-		unfinished:     active && !scan.Complete && len(t.databaseNames()) > 0,
-		firstPassEnded: !active || scan.Complete || len(scan.Tables) > 0 || len(t.databaseNames()) == 0,
+		unfinished:     active && !scan.Complete && len(t.DatabaseNames()) > 0,
+		firstPassEnded: !active || scan.Complete || len(scan.Tables) > 0 || len(t.DatabaseNames()) == 0,
 	}
 }
 
@@ -65,7 +66,7 @@ func newMarkerScan(t *term) *markerScan {
 // Both are nil on a follower.
 func (c *Coordinator) PendingScans() (reasons map[string]string, unfenced map[string]txn.Table) {
 	t := c.current()
-	if t == nil || !t.recoveryState().Scan.Active(t.view.Cluster()) {
+	if t == nil || !t.recoveryState().Scan.Active(t.View.Cluster()) {
 		return nil, nil
 	}
 	databases := t.markers.databases()
@@ -87,9 +88,9 @@ type markerTable struct{ revision, scope uint64 }
 
 // scope returns 0 unless the participant is a database. mu is held.
 func (q *participantQueue) scope() uint64 {
-	if r, _ := q.t.view.Participant(q.name); r.Revision != q.table.revision {
-		if q.table = (markerTable{revision: r.Revision}); q.t.drivers.Traits(r.Driver).Markers {
-			q.table.scope = commitcheck.ScopeOf(q.t.drivers.Scope(r))
+	if r, _ := q.t.View.Participant(q.name); r.Revision != q.table.revision {
+		if q.table = (markerTable{revision: r.Revision}); q.t.Drivers.Traits(r.Driver).Markers {
+			q.table.scope = commitcheck.ScopeOf(q.t.Drivers.Scope(r))
 		}
 	}
 	return q.table.scope
@@ -107,21 +108,21 @@ func (q *participantQueue) awaitsScan(cluster txn.Cluster) bool {
 // mayFence reports whether the scan may lock the old cluster out of a database. A rehearsal must not stop production.
 // mu is held.
 func (q *participantQueue) mayFence() bool {
-	return !q.t.markers.shared || q.requested || !q.awaitsScan(q.t.view.Cluster())
+	return !q.t.markers.shared || q.requested || !q.awaitsScan(q.t.View.Cluster())
 }
 
 // run makes a pass if that can achieve anything. It reports whether a later one may be needed, as it is when a
 // database is registered.
 func (s *markerScan) run() (more bool) {
 	t := s.t
-	active := t.recoveryState().Scan.Active(t.view.Cluster())
+	active := t.recoveryState().Scan.Active(t.View.Cluster())
 	var due []*recovery.Database
 	if active {
 		due = s.due()
 		s.listPrepared(due)
-		mayFinish := recovery.NewPass(t.view, t.view.ClusterID(), due).MayFinish()
+		mayFinish := recovery.NewPass(t.View, t.View.ClusterID(), due).MayFinish()
 		if err := s.makePass(due, s.noteListed(due) || mayFinish); err != nil {
-			t.logger.Warn("cannot adopt forgotten commits; will retry", "error", err)
+			t.Logger.Warn("cannot adopt forgotten commits; will retry", "error", err)
 			return true
 		}
 		defer s.abortInterrupted()
@@ -139,10 +140,10 @@ func (s *markerScan) awaitFirstPass(ctx context.Context) {
 		var err error
 		s.t.mu.Lock()
 		if !s.firstPassEnded && !s.t.ended {
-			err = s.t.worthWaiting(errUnread)
+			err = s.t.WorthWaiting(errUnread)
 		}
 		s.t.mu.Unlock()
-		if !awaitChange(ctx, err, began, 0) {
+		if !leader.AwaitChange(ctx, err, began, 0) {
 			return
 		}
 	}
@@ -166,9 +167,9 @@ func (s *markerScan) makePass(due []*recovery.Database, read bool) error {
 		d.Skipped = !read || alone && !slices.ContainsFunc(due, func(other *recovery.Database) bool { return other.Name == d.Name })
 	}
 	s.listPrepared(databases)
-	pass := recovery.NewPass(t.view, t.view.ClusterID(), databases)
+	pass := recovery.NewPass(t.View, t.View.ClusterID(), databases)
 	if read && !t.allowsEvidence() { // A restored node can usually raise the level at once.
-		t.cfg.Recovery.TryToAllowEvidence(t.ctx)
+		t.cfg.Recovery.TryToAllowEvidence(t.Ctx)
 	}
 	pass.DropsBranches = !t.allowsEvidence()
 	if err := s.read(pass); err != nil {
@@ -176,10 +177,10 @@ func (s *markerScan) makePass(due []*recovery.Database, read bool) error {
 	}
 	state := t.recoveryState()
 	if result := pass.Result(state); !slices.Equal(result.Tables, state.Scan.Tables) || result.Complete && !state.Scan.Complete {
-		if err := t.cfg.Recovery.Record(t.ctx, t.epoch, result); err != nil {
+		if err := t.cfg.Recovery.Record(t.Ctx, t.Epoch, result); err != nil {
 			return err
 		}
-		t.logger.Info("scanned the databases for forgotten commits", "adopted", state.Scan.Adopted, "complete", t.recoveryState().Scan.Complete, "took", time.Since(began))
+		t.Logger.Info("scanned the databases for forgotten commits", "adopted", state.Scan.Adopted, "complete", t.recoveryState().Scan.Complete, "took", time.Since(began))
 	}
 	s.noteRead(pass, databases)
 	return nil
@@ -195,8 +196,8 @@ func (s *markerScan) onlyConfirms(due []*recovery.Database) bool {
 	if len(due) == 0 || !repeats || !t.recoveryState().Scan.Complete {
 		return false
 	}
-	for tx := range t.view.Open {
-		if t.view.Cluster().Held(tx) {
+	for tx := range t.View.Open {
+		if t.View.Cluster().Held(tx) {
 			return false
 		}
 	}
@@ -204,12 +205,12 @@ func (s *markerScan) onlyConfirms(due []*recovery.Database) bool {
 }
 
 func (s *markerScan) databases() (all []*recovery.Database) {
-	names := s.t.databaseNames()
+	names := s.t.DatabaseNames()
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	for _, name := range names {
 		q := s.t.queue(name)
-		all = append(all, &recovery.Database{Name: name, Scope: q.scope(), Finished: !q.awaitsScan(s.t.view.Cluster()), Unfenced: !q.mayFence()})
+		all = append(all, &recovery.Database{Name: name, Scope: q.scope(), Finished: !q.awaitsScan(s.t.View.Cluster()), Unfenced: !q.mayFence()})
 	}
 	return all
 }
@@ -217,22 +218,22 @@ func (s *markerScan) databases() (all []*recovery.Database) {
 // listPrepared fences the old cluster out of each database if it may, and then lists its prepared branches.
 func (s *markerScan) listPrepared(databases []*recovery.Database) {
 	t := s.t
-	forEachParticipant(t.ctx, databases, func(d *recovery.Database) {
+	leader.ForEach(t.Ctx, databases, func(d *recovery.Database) {
 		if d.Skipped {
 			return
 		}
-		r, _ := t.view.Participant(d.Name)
-		d.Batches = t.drivers.Batches(r)
+		r, _ := t.View.Participant(d.Name)
+		d.Batches = t.Drivers.Batches(r)
 		q := t.queueFor(d.Name)
 		if d.Unfenced || d.Finished { // An idle copy of a restored cluster must not fence that cluster out again.
-			d.Err = q.checkLog(t.ctx)
-		} else if d.Err = q.claim(t.ctx); d.Err == nil {
-			d.Err = q.withMarkers(t.ctx, func(ctx context.Context, reader participants.MarkerReader) error {
-				return reader.RaiseFence(ctx, participants.Branch{Cluster: t.view.ClusterID(), Epoch: t.epoch})
+			d.Err = q.checkLog(t.Ctx)
+		} else if d.Err = q.claim(t.Ctx); d.Err == nil {
+			d.Err = q.withMarkers(t.Ctx, func(ctx context.Context, reader participants.MarkerReader) error {
+				return reader.RaiseFence(ctx, participants.Branch{Cluster: t.View.ClusterID(), Epoch: t.Epoch})
 			})
 		}
 		if d.Err == nil {
-			d.Prepared, d.Err = q.listPrepared(t.ctx)
+			d.Prepared, d.Err = q.listPrepared(t.Ctx)
 		}
 	})
 }
@@ -263,7 +264,7 @@ func (s *markerScan) noteRead(pass *recovery.Pass, databases []*recovery.Databas
 
 func obstacleAt(d *recovery.Database) string {
 	if batch, waits := d.WaitsFor(); d.Err != nil {
-		return truncateDetail(d.Err.Error())
+		return leader.TruncateDetail(d.Err.Error())
 	} else if waits {
 		return fmt.Sprintf("batch %s is still prepared", batch)
 	}
@@ -274,9 +275,9 @@ func (s *markerScan) read(pass *recovery.Pass) error {
 	t := s.t
 	defer s.setReading(false)
 	s.setReading(true)
-	for queries := pass.Next(); len(queries) > 0 && t.ctx.Err() == nil; queries = pass.Next() {
-		forEachParticipant(t.ctx, slices.Collect(maps.Keys(queries)), func(name string) {
-			page, err := t.queueFor(name).readMarkers(t.ctx, queries[name])
+	for queries := pass.Next(); len(queries) > 0 && t.Ctx.Err() == nil; queries = pass.Next() {
+		leader.ForEach(t.Ctx, slices.Collect(maps.Keys(queries)), func(name string) {
+			page, err := t.queueFor(name).readMarkers(t.Ctx, queries[name])
 			pass.Add(name, page, err)
 		})
 		for commands := range slices.Chunk(pass.Decide(), recovery.PageRows) {
@@ -285,7 +286,7 @@ func (s *markerScan) read(pass *recovery.Pass) error {
 			}
 		}
 	}
-	return t.ctx.Err()
+	return t.Ctx.Err()
 }
 
 // setReading takes mu.

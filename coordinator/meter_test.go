@@ -17,6 +17,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
+	"github.com/decree-tx/decree/coordinator/meter"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -27,7 +28,7 @@ import (
 // fakeMeter is a Meter that records its calls.
 type fakeMeter struct {
 	mu           sync.Mutex
-	decided      []coordinator.Decided
+	decided      []meter.Decided
 	delivered    map[txn.TxID]time.Duration
 	refused      []error
 	unregistered []string
@@ -43,7 +44,7 @@ func (m *fakeMeter) reset() {
 	m.delivered, m.calls, m.took = map[txn.TxID]time.Duration{}, map[string]int{}, map[string]time.Duration{}
 }
 
-func (m *fakeMeter) Decided(d coordinator.Decided) {
+func (m *fakeMeter) Decided(d meter.Decided) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.decided = append(m.decided, d)
@@ -67,7 +68,7 @@ func (m *fakeMeter) Unregistered(name string) {
 	m.unregistered = append(m.unregistered, name)
 }
 
-func (m *fakeMeter) Participant(name string) coordinator.ParticipantMeter {
+func (m *fakeMeter) Participant(name string) meter.Participant {
 	return fakeParticipantMeter{m, name}
 }
 
@@ -76,7 +77,7 @@ type fakeParticipantMeter struct {
 	participant string
 }
 
-func (m fakeParticipantMeter) Called(kind txn.WorkKind, r coordinator.CallResult, took time.Duration) {
+func (m fakeParticipantMeter) Called(kind txn.WorkKind, r meter.CallResult, took time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	what := fmt.Sprintf("%s %s %s", m.participant, kind, r)
@@ -106,7 +107,7 @@ func (m *fakeMeter) wantCalls(t *testing.T, want map[string]int) {
 	}
 }
 
-func (m *fakeMeter) wantDecided(t *testing.T, want ...coordinator.Decided) {
+func (m *fakeMeter) wantDecided(t *testing.T, want ...meter.Decided) {
 	t.Helper()
 	synctest.Wait()
 	m.mu.Lock()
@@ -123,9 +124,9 @@ func (m *fakeMeter) wantDecided(t *testing.T, want ...coordinator.Decided) {
 
 // Participant a takes 30ms to prepare, and the first commit at b fails.
 func TestMeterTimesPhases(t *testing.T) {
-	meter := &fakeMeter{}
-	ct.Run(t, coordinator.Config{Meter: meter, BackoffBase: time.Second, BackoffCap: time.Second}, func(r *ct.Rig) {
-		meter.reset()
+	metrics := &fakeMeter{}
+	ct.Run(t, coordinator.Config{Meter: metrics, BackoffBase: time.Second, BackoffCap: time.Second}, func(r *ct.Rig) {
+		metrics.reset()
 		r.Fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: 30 * time.Millisecond})
 		r.Fakes["b"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: errors.New("not now")})
 		id := r.NewID()
@@ -133,14 +134,14 @@ func TestMeterTimesPhases(t *testing.T) {
 		if err != nil || result.Decision() != txn.Commit {
 			t.Fatalf("%+v, %v", result, err)
 		}
-		meter.wantDecided(t, coordinator.Decided{TxID: id, Decision: txn.Commit, Preparing: 30 * time.Millisecond})
-		meter.wantCalls(t, map[string]int{
+		metrics.wantDecided(t, meter.Decided{TxID: id, Decision: txn.Commit, Preparing: 30 * time.Millisecond})
+		metrics.wantCalls(t, map[string]int{
 			"a prepare yes": 1, "b prepare yes": 1, "a commit done": 1, "b commit failed": 1, "b commit done": 1,
 		})
-		if took := meter.took["a prepare yes"]; took < 30*time.Millisecond || took > 40*time.Millisecond {
+		if took := metrics.took["a prepare yes"]; took < 30*time.Millisecond || took > 40*time.Millisecond {
 			t.Errorf("a's prepare took %s, want 30ms", took)
 		}
-		if took := meter.delivered[id]; took <= 0 || took > time.Second {
+		if took := metrics.delivered[id]; took <= 0 || took > time.Second {
 			t.Errorf("delivery took %s, want b's backoff, of less than a second", took)
 		}
 	})
@@ -149,9 +150,9 @@ func TestMeterTimesPhases(t *testing.T) {
 // An interactive transaction is timed from its Commit call. Rejections and tombstones are counted but not
 // timed, and a new leader does not count the decisions of the old one again.
 func TestMeterCountsEachDecisionOnce(t *testing.T) {
-	meter := &fakeMeter{}
-	ct.Run(t, coordinator.Config{Meter: meter}, func(r *ct.Rig) {
-		meter.reset()
+	metrics := &fakeMeter{}
+	ct.Run(t, coordinator.Config{Meter: metrics}, func(r *ct.Rig) {
+		metrics.reset()
 		ctx := context.Background()
 		interactive, unknown, stuck := r.NewID(), r.NewID(), r.NewID()
 		if _, err := r.Coordinator.Begin(ctx, interactive, time.Minute); err != nil {
@@ -177,24 +178,24 @@ func TestMeterCountsEachDecisionOnce(t *testing.T) {
 		if _, err := r.Run(ctx, s); err != nil {
 			t.Fatal(err)
 		}
-		decided := []coordinator.Decided{
+		decided := []meter.Decided{
 			{TxID: interactive, Decision: txn.Commit},
 			{TxID: unknown, Decision: txn.Abort, Reason: txn.ReasonPresumed, Tombstone: true},
 			{TxID: stuck, Decision: txn.Abort, Reason: txn.ReasonVote},
 		}
-		meter.wantDecided(t, decided...)
+		metrics.wantDecided(t, decided...)
 		r.Depose()
 		r.Lead()
 		time.Sleep(time.Minute)
 		if tx := r.Stored(stuck); tx.State != txn.Aborted {
 			t.Errorf("the next leader left it %s", tx.State)
 		}
-		meter.wantDecided(t, decided...)
-		if len(meter.refused) != 1 || !errors.Is(meter.refused[0], coordinator.ErrUnknownParticipant) {
-			t.Errorf("refused: %v", meter.refused)
+		metrics.wantDecided(t, decided...)
+		if len(metrics.refused) != 1 || !errors.Is(metrics.refused[0], coordinator.ErrUnknownParticipant) {
+			t.Errorf("refused: %v", metrics.refused)
 		}
-		if len(meter.delivered) != 2 {
-			t.Errorf("%d deliveries were completed, want 2", len(meter.delivered))
+		if len(metrics.delivered) != 2 {
+			t.Errorf("%d deliveries were completed, want 2", len(metrics.delivered))
 		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -49,7 +50,7 @@ func (d driverLineage) Drain(commit func([]participants.Branch)) {
 
 func (c *commitChecks) branches(ids []BranchID) (all []participants.Branch) {
 	for _, id := range ids {
-		all = append(all, participants.Branch{Cluster: c.t.view.ClusterID(), TxID: id.ID, Number: id.Branch})
+		all = append(all, participants.Branch{Cluster: c.t.View.ClusterID(), TxID: id.ID, Number: id.Branch})
 	}
 	return all
 }
@@ -62,7 +63,7 @@ func (q *participantQueue) mayCommit() (decided, undecided []BranchID) {
 	q.unfinished.Ascend(func(id txn.TxID) bool {
 		if d := q.t.live[id]; d != nil && d.Transaction() != nil {
 			switch n := d.Transaction().Branch(q.name); {
-			case n == 0 || !d.MayCommit(n) || q.t.batchOf(d.Transaction(), q.name) != nil:
+			case n == 0 || !d.MayCommit(n) || q.t.BatchOf(d.Transaction(), q.name) != nil:
 			case d.Decided():
 				decided = append(decided, BranchID{ID: id, Branch: n})
 			default:
@@ -103,7 +104,7 @@ func (c *commitChecks) newestCommits(db commitcheck.Database) (ids []BranchID) {
 // new server until an operator accepts it for them too.
 func (d driverLineage) Move(_ context.Context, identity string) error {
 	// The first new registration can close the calling driver, which would cancel its context.
-	ctx, cancel := context.WithTimeout(d.t.ctx, replaceTimeout)
+	ctx, cancel := context.WithTimeout(d.t.Ctx, replaceTimeout)
 	defer cancel()
 	var moving []commitcheck.Database
 	for _, name := range slices.Sorted(slices.Values(append(d.otherNames(d.name), d.name))) {
@@ -145,12 +146,12 @@ func (q *participantQueue) followDSN(ctx context.Context) error {
 // FollowDSN has a database participant find out where a new connection leads, which takes a few seconds at most. It
 // returns why the database is paused, or the result of [Coordinator.ServerWarning].
 func (c *Coordinator) FollowDSN(ctx context.Context, name string) (problem string) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return ""
 	}
 	defer done()
-	if _, ok := t.view.Participant(name); !ok {
+	if _, ok := t.View.Participant(name); !ok {
 		return ""
 	}
 	if err := t.queueFor(name).followDSN(ctx); err != nil {
@@ -196,7 +197,7 @@ func (q *participantQueue) serverWarnings(ctx context.Context) (warnings []strin
 // ChooseServer makes a database participant use a host that its DSN leads to; see participants.ServerFollower. Errors
 // are ErrNotLeader, ErrUnknownParticipant, ErrInvalid for another kind of participant, and ErrServerRefused.
 func (c *Coordinator) ChooseServer(ctx context.Context, name, host string) error {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return err
 	}
@@ -218,7 +219,7 @@ func (c *Coordinator) ChooseServer(ctx context.Context, name, host string) error
 			err = fmt.Errorf("%w: %s", ErrServerRefused, paused.Error())
 		}
 	}
-	if t.ctx.Err() != nil {
+	if t.Ctx.Err() != nil {
 		return ErrNotLeader // The call can be repeated.
 	}
 	return err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -19,8 +20,7 @@ import (
 // behind when a leader fails after sending a prepare but before its staging is replicated, or when a prepare
 // arrives after its transaction has finished.
 type orphanScanner struct {
-	t     *term
-	began time.Time // set once, when the term begins
+	t *term
 
 	// guarded by term.mu
 	found       map[string]scanResult    // the last scan of each participant
@@ -29,7 +29,7 @@ type orphanScanner struct {
 }
 
 func newOrphanScanner(t *term) *orphanScanner {
-	return &orphanScanner{t: t, began: time.Now(), found: make(map[string]scanResult), retriedKeys: make(map[txn.KeyHash]struct{})}
+	return &orphanScanner{t: t, found: make(map[string]scanResult), retriedKeys: make(map[txn.KeyHash]struct{})}
 }
 
 // scanResult is how many orphans a scan found, and when.
@@ -68,13 +68,13 @@ func (l leftBranches) example() string {
 	if b.number > 0 {
 		name = fmt.Sprint("branch ", b.number)
 	}
-	return truncateDetail(fmt.Sprintf("%s of transaction %s, because %s", name, b.txid, b.why))
+	return leader.TruncateDetail(fmt.Sprintf("%s of transaction %s, because %s", name, b.txid, b.why))
 }
 
 // openDrivers opens all drivers, so that the first prepare need not, and so that the term soon knows which
 // participants can list their prepared branches.
 func (s *orphanScanner) openDrivers() {
-	s.each(participantNames(s.t.view), func(ctx context.Context, name string) error {
+	s.each(s.t.PreparingNames(), func(ctx context.Context, name string) error {
 		return s.t.queueFor(name).driver.call(ctx, func(participants.Participant) error { return nil })
 	})
 }
@@ -83,7 +83,7 @@ func (s *orphanScanner) openDrivers() {
 func (s *orphanScanner) scanAll() bool {
 	failpoint("before-orphan-scan")
 	s.closeUnregistered()
-	unreachable := s.scanByServer(participantNames(s.t.view), s.scanPatiently)
+	unreachable := s.scanByServer(s.t.PreparingNames(), s.scanPatiently)
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	s.unreachable, s.retriedKeys = unreachable, map[txn.KeyHash]struct{}{}
@@ -103,16 +103,16 @@ func (s *orphanScanner) scanUnreachable() bool {
 }
 
 func (s *orphanScanner) scanPatiently(ctx context.Context, name string) error {
-	return s.scan(ctx, name, min(openingDelay, s.t.cfg.OrphanGrace))
+	return s.scan(ctx, name, min(openingDelay, s.t.OrphanGrace))
 }
 
 // scanNow scans every participant, and returns once that is done or ctx ends. The caller must have entered
 // the term (see enterTerm), so that the term cannot end before the scan starts.
 func (s *orphanScanner) scanNow(ctx context.Context) {
 	scanned := make(chan struct{})
-	s.t.work.Go(func() {
+	s.t.Go(func() {
 		defer close(scanned)
-		s.each(participantNames(s.t.view), func(ctx context.Context, name string) error { return s.scan(ctx, name, 0) })
+		s.each(s.t.PreparingNames(), func(ctx context.Context, name string) error { return s.scan(ctx, name, 0) })
 	})
 	select {
 	case <-scanned:
@@ -126,29 +126,29 @@ func (s *orphanScanner) closeUnregistered() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for name, q := range t.queues {
-		if _, ok := t.view.Participant(name); ok || q.unfinished.Len() > 0 || q.preparing() > 0 || q.deliveries.Stats().Calls > 0 {
+		if _, ok := t.View.Participant(name); ok || q.unfinished.Len() > 0 || q.preparing() > 0 || q.deliveries.Stats().Calls > 0 {
 			continue
 		}
 		q.stopDeliveryTimer()
 		delete(t.queues, name)
 		delete(s.found, name)
-		t.cfg.Meter.Unregistered(name)
-		t.work.Go(q.driver.close)
+		t.Meter.Unregistered(name)
+		t.Go(q.driver.close)
 	}
 }
 
 // each calls visit for some participants, and returns those that could not be reached.
 func (s *orphanScanner) each(names []string, visit func(ctx context.Context, participant string) error) (unreachable []string) {
 	var mu sync.Mutex // guards unreachable
-	forEachParticipant(s.t.ctx, names, func(name string) {
-		err := visit(s.t.ctx, name)
+	leader.ForEach(s.t.Ctx, names, func(name string) {
+		err := visit(s.t.Ctx, name)
 		switch {
-		case err == nil, s.t.ctx.Err() != nil:
-		case s.t.paused(name): // It is scanned when it is resumed.
+		case err == nil, s.t.Ctx.Err() != nil:
+		case s.t.Paused(name): // It is scanned when it is resumed.
 		case errors.Is(err, errors.ErrUnsupported): // it cannot list, so it is never prepared before staging (R4)
 		default:
 			if !errors.As(err, new(waitingOrphan)) { // Status reports it, and the scan is repeated as after a failure.
-				s.t.logger.Warn("cannot scan a participant for orphaned branches", "participant", name, "error", err)
+				s.t.Logger.Warn("cannot scan a participant for orphaned branches", "participant", name, "error", err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -174,7 +174,7 @@ type orphan struct {
 
 // scan ends all orphans at a participant. It waits up to grace for the openings of new transactions.
 func (s *orphanScanner) scan(ctx context.Context, name string, grace time.Duration) error {
-	if s.t.isXA(name) {
+	if s.t.IsXA(name) {
 		return nil // See RecoverXA.
 	}
 	q := s.t.queueFor(name)
@@ -262,7 +262,7 @@ func (s *orphanScanner) undriven(participant string, prepared []participants.Bra
 // row. It shuffles them, so that the failing ones cannot starve the others. It logs once how many need an
 // operator's decision.
 func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans []orphan, left *leftBranches) error {
-	logger := s.t.logger
+	logger := s.t.Logger
 	var unresolved []orphan
 	defer func() {
 		if len(unresolved) > 0 {
@@ -310,12 +310,12 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 // in a restore, it leaves the orphan to an operator.
 func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, left *leftBranches) (err error) {
 	t := s.t
-	tx, known := t.view.Transaction(b.txid)
+	tx, known := t.View.Transaction(b.txid)
 	if !known {
-		if err := t.view.Cluster().CheckGroup(b.txid); err != nil {
+		if err := t.View.Cluster().CheckGroup(b.txid); err != nil {
 			return err
 		}
-		if t.view.Cluster().Lost(b.txid) {
+		if t.View.Cluster().Lost(b.txid) {
 			return txn.ErrLost
 		}
 		if err := q.checkOrphan(b.txid); err != nil {
@@ -333,7 +333,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 			return err // A drive delivers the decision.
 		}
 	}
-	logger := t.logger.With("txid", b.txid, "participant", q.name, "branch", b.number, "decision", tx.Decision())
+	logger := t.Logger.With("txid", b.txid, "participant", q.name, "branch", b.number, "decision", tx.Decision())
 	call, done := participants.Participant.Abort, "rolled back an orphaned branch"
 	switch txn.Orphan(tx, q.name, b.number, b.disclaimed) {
 	case 0:
@@ -363,7 +363,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 			done = "rolled back an orphaned branch that is not part of the transaction that committed under its txid"
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, t.cfg.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, t.DeliveryTimeout)
 	defer cancel()
 	t.mu.Lock()
 	branch := q.branch(b.txid, b.number, txn.Branch{})
@@ -384,45 +384,14 @@ func repairedByHand(tx *txn.Transaction, participant string) bool {
 
 // listPrepared asks the participant for this cluster's prepared branches.
 func (q *participantQueue) listPrepared(ctx context.Context) (found []participants.Branch, err error) {
-	if q.t.isXA(q.name) {
+	if q.t.IsXA(q.name) {
 		return q.listReported(ctx)
 	}
-	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()
 	err = q.driver.call(ctx, func(p participants.Participant) error {
-		found, err = p.Recover(ctx, q.t.view.ClusterID())
+		found, err = p.Recover(ctx, q.t.View.ClusterID())
 		return err
 	})
 	return found, err
-}
-
-// participantNames returns the participants that can have prepared branches.
-func participantNames(v View) (names []string) {
-	for _, r := range v.Participants() {
-		if r.Mode != txn.Deferred {
-			names = append(names, r.Name)
-		}
-	}
-	return names
-}
-
-const maxParallelVisits = 16
-
-// forEachParticipant calls visit for each name, up to maxParallelVisits at a time, and waits for the calls.
-// It starts no more once ctx has ended.
-func forEachParticipant[P any](ctx context.Context, names []P, visit func(participant P)) {
-	var visits sync.WaitGroup
-	defer visits.Wait()
-	slots := make(chan struct{}, maxParallelVisits)
-	for _, name := range names {
-		select {
-		case slots <- struct{}{}:
-		case <-ctx.Done():
-			return
-		}
-		visits.Go(func() {
-			defer func() { <-slots }()
-			visit(name)
-		})
-	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/coordinator/internal/prepare"
 	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
+	"github.com/decree-tx/decree/coordinator/meter"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -27,7 +28,7 @@ type participantQueue struct {
 	name    string
 	driver  *driverHandle // has its own lock
 	fitness *fitnessWatch // safe for concurrent use
-	meter   ParticipantMeter
+	meter   meter.Participant
 	load    *prepare.Participant
 
 	reading    reading
@@ -52,7 +53,7 @@ type participantQueue struct {
 	startedPrepares startedCalls // the asynchronous prepares in flight
 	prepareTime     movingAverage
 	locks           lockWatch
-	recent          recentResults
+	recent          meter.Recent
 
 	deliveries        delivery.Scheduler
 	startedDeliveries startedCalls // the asynchronous deliveries in flight
@@ -86,15 +87,15 @@ func newParticipantQueue(t *term, name string) *participantQueue {
 		unfinished: btree.NewG(treeDegree, txn.TxID.Before),
 	}
 	if name != "" { // The queue of the missing branches never makes a call; see txn.Branch.Missing.
-		q.meter = t.cfg.Meter.Participant(name)
+		q.meter = t.Meter.Participant(name)
 	}
 	q.fitness = newFitnessWatch(q.driver)
-	r, _ := t.view.Participant(name)
-	_, database := t.drivers[r.Driver].(participants.SQLDriver)
+	r, _ := t.View.Participant(name)
+	_, database := t.Drivers[r.Driver].(participants.SQLDriver)
 	q.load = t.prepares.NewParticipant(name, t.cfg.PreparesInFlight, database)
-	q.recovery.Grace = 2 * t.cfg.OrphanGrace
+	q.recovery.Grace = 2 * t.OrphanGrace
 	q.commits.round = make(chan struct{}, 1)
-	q.deliveries.Config = delivery.Config{Slots: t.cfg.DeliveriesInFlight, Timeout: t.cfg.DeliveryTimeout, Backoff: t.backoffPolicy()}
+	q.deliveries.Config = delivery.Config{Slots: t.cfg.DeliveriesInFlight, Timeout: t.DeliveryTimeout, Backoff: t.Backoff}
 	return q
 }
 
@@ -114,7 +115,7 @@ func (q *participantQueue) sendPrepare(scheduled prepare.Call, now time.Time) {
 // start makes an asynchronous call, whose result goes to call.Ended. It returns false if the call must run on
 // a worker instead. mu is held.
 func (q *participantQueue) start(c *call) bool {
-	calls, deadline := &q.startedDeliveries, c.sentAt.Add(q.t.cfg.DeliveryTimeout)
+	calls, deadline := &q.startedDeliveries, c.sentAt.Add(q.t.DeliveryTimeout)
 	sentDeadline, staged := deadline, true
 	if c.work.Kind == txn.PrepareBranch {
 		calls, deadline = &q.startedPrepares, c.sentAt.Add(q.t.cfg.PrepareTimeout)
@@ -259,7 +260,7 @@ func (q *participantQueue) prepareEnded(c *call, vote participants.Vote, err err
 	q.prepareTime.add(took)
 	c.answered = true
 	q.noteVote(c, vote, took)
-	q.meter.Called(c.work.Kind, prepareResult(vote, err), took)
+	q.meter.Called(c.work.Kind, meter.PrepareResult(vote, err), took)
 	c.d.onVote(c.work.Branch, vote, err)
 	q.dispatchDeliveries()
 }
@@ -301,15 +302,15 @@ func (q *participantQueue) branchFor(d *txDrive, w txn.Work) participants.Branch
 // branch builds a branch in the form that drivers take.
 func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) participants.Branch {
 	return participants.Branch{
-		Cluster: q.t.view.ClusterID(),
+		Cluster: q.t.View.ClusterID(),
 		TxID:    id,
 		Number:  number,
-		Epoch:   q.t.epoch,
+		Epoch:   q.t.Epoch,
 		Horizon: q.horizon(),
 		Digest:  b.Digest,
 		Payload: b.Payload,
 		Legacy:  b.Mode != txn.Prepared && !b.Resendable,
 
-		KeepFence: q.t.markers.shared && q.t.view.Cluster().Lost(id) || q.unused(),
+		KeepFence: q.t.markers.shared && q.t.View.Cluster().Lost(id) || q.unused(),
 	}
 }

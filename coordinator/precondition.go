@@ -79,7 +79,7 @@ func (q *participantQueue) inDoubt(status delivery.Status) attemptsInDoubt {
 	if !q.callsService() {
 		return attemptsInDoubt{}
 	}
-	return attemptsInDoubt{epoch: q.t.epoch, count: status.InDoubt}
+	return attemptsInDoubt{epoch: q.t.Epoch, count: status.InDoubt}
 }
 
 type seenVersionsKey struct{}

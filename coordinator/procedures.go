@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -35,14 +36,14 @@ type procedureState struct {
 // participants' databases, to learn which form of the statements they can run.
 func (c *Coordinator) RefreshTemplate(ctx context.Context, external []string, o participants.BranchOptions) (Template, error) {
 	// Other requests use the answer too, so this one must not cancel the check.
-	t, ctx, done, err := c.enterTerm(context.WithoutCancel(ctx))
+	t, ctx, done, err := leader.Enter(context.WithoutCancel(ctx), c.current())
 	if err != nil {
 		return Template{}, err
 	}
 	defer done()
 	var checks sync.WaitGroup
 	for _, name := range external {
-		r, _ := t.view.Participant(name)
+		r, _ := t.View.Participant(name)
 		if state := t.templates.procedure(r); state != nil {
 			checks.Go(func() { t.checkProcedure(ctx, name, state) })
 		}
@@ -70,7 +71,7 @@ func (t *term) checkProcedure(ctx context.Context, participant string, state *pr
 		return err
 	})
 	if err != nil {
-		t.logger.Debug("cannot look for a participant's stored procedure, so blocks use plain statements", "participant", participant, "error", err)
+		t.Logger.Debug("cannot look for a participant's stored procedure, so blocks use plain statements", "participant", participant, "error", err)
 	}
 	state.found.Store(found && err == nil)
 }

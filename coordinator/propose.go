@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -45,12 +46,12 @@ type commandResult struct {
 // write proposes a command that reserve has accepted. mu is held.
 func (s *callerCommands) write(c txn.Command) <-chan commandResult {
 	t, answers := s.t, make(chan commandResult, 1)
-	t.log.Propose(t.epoch, c, func(tx *txn.Transaction, err error) {
+	t.log.Propose(t.Epoch, c, func(tx *txn.Transaction, err error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		s.finish(c)
 		if paused, ok := errors.AsType[txn.PausedError](err); ok {
-			err = t.worthWaiting(pausedError{paused})
+			err = t.WorthWaiting(leader.PausedError{Cause: paused})
 		}
 		t.noteTombstone(c, tx, err)
 		if tx != nil {
@@ -77,7 +78,7 @@ func (s *callerCommands) await(ctx context.Context, answers <-chan commandResult
 		return a.tx, a.err
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", ErrOutcomeUnknown, context.Cause(ctx))
-	case <-s.t.endedDone:
+	case <-s.t.Ended():
 		return nil, ErrOutcomeUnknown
 	}
 }
@@ -112,7 +113,7 @@ func enlistedBytes(c txn.Command) int {
 	case txn.Enlist:
 		return len(c.Branch.Payload)
 	case txn.Prepare:
-		return payloadBytes(c.Branches)
+		return leader.PayloadBytes(c.Branches)
 	}
 	return 0
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/readhold"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -56,7 +57,7 @@ func (e *ReadError) Unwrap() error { return e.Err }
 // that Submit has for an invalid request.
 func (c *Coordinator) Read(ctx context.Context, branches []txn.Branch, timeout time.Duration) (result ReadResult, err error) {
 	s := Submission{Branches: branches, Timeout: timeout}
-	if err := c.checkSubmission(&s); err != nil {
+	if err := c.settings.CheckRequest(s.Branches, &s.Timeout); err != nil {
 		return result, err
 	}
 	r := &read{}
@@ -81,7 +82,7 @@ func (c *Coordinator) Export(ctx context.Context, names []string, timeout time.D
 // export implements Export and ExportForDump. The context of ready ends when the snapshots are lost.
 func (c *Coordinator) export(ctx context.Context, r *read, names []string, timeout time.Duration, ready func(context.Context, ReadResult) error) error {
 	timeout = cmp.Or(timeout, min(DefaultExportTimeout, c.cfg.MaxInteractiveTimeout))
-	switch err := c.checkTimeout(&timeout, c.cfg.MaxInteractiveTimeout); {
+	switch err := c.settings.CheckTimeout(&timeout, c.cfg.MaxInteractiveTimeout); {
 	case err != nil:
 		return err
 	case len(names) == 0:
@@ -130,7 +131,7 @@ type readPart struct {
 // runRead runs a read within timeout, and then calls use. The snapshots stay open until use returns, but at
 // most for lifetime.
 func (c *Coordinator) runRead(ctx context.Context, r *read, timeout, lifetime time.Duration, use func(context.Context, ReadResult) error) error {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return err
 	}
@@ -168,10 +169,10 @@ func (c *Coordinator) runRead(ctx context.Context, r *read, timeout, lifetime ti
 
 // admit validates a read without calling a participant, and counts it as active.
 func (r *read) admit() error {
-	if g := r.t.view.Cluster().Group; g.Of > 1 {
+	if g := r.t.View.Cluster().Group; g.Of > 1 {
 		return &ReadError{Err: fmt.Errorf("this cluster is one of %d groups, and it cannot hold back the commits of the others", g.Of)}
 	}
-	all := r.t.view.Participants()
+	all := r.t.View.Participants()
 	for i, p := range r.parts {
 		if slices.ContainsFunc(r.parts[:i], func(earlier *readPart) bool { return earlier.name == p.name }) {
 			return fmt.Errorf("%w: %q", txn.ErrDuplicateBranch, p.name)
@@ -241,12 +242,12 @@ func (r *read) run(ctx context.Context) (ReadResult, error) {
 	if err := r.t.log.Barrier(ctx); err != nil {
 		return ReadResult{}, r.failure(ctx, "", fmt.Errorf("cannot confirm that this node still leads: %w", err))
 	}
-	if r.t.view.Cluster().Epoch != r.t.epoch {
+	if r.t.View.Cluster().Epoch != r.t.Epoch {
 		return ReadResult{}, ErrNotLeader
 	}
 	// If the database was registered under another name after the read began, the commits under that name
 	// were not held back.
-	all := r.t.view.Participants()
+	all := r.t.View.Participants()
 	for _, p := range r.parts {
 		if !slices.Equal(resourceNames(all, p.name), p.names) {
 			return ReadResult{}, r.failure(ctx, p.name, errors.New("the participants that use its database changed during the read"))
@@ -297,7 +298,7 @@ func (r *read) failure(ctx context.Context, participant string, err error) error
 	switch {
 	case errors.As(err, &rejected):
 		return &ReadError{Participant: participant, Err: rejected}
-	case r.t.ctx.Err() != nil, errors.Is(err, ErrNotLeader):
+	case r.t.Ctx.Err() != nil, errors.Is(err, ErrNotLeader):
 		return ErrNotLeader
 	case ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)):
 		err = fmt.Errorf("%w: %w", context.Cause(ctx), err)

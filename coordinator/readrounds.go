@@ -22,7 +22,7 @@ type readRounds struct {
 
 func newReadRounds(t *term) *readRounds {
 	s := &readRounds{t: t, signals: map[*readhold.Wait]chan struct{}{}}
-	s.rounds.Config = readhold.Config{AppliedIndex: t.view.AppliedIndex, Backlog: s.backlog}
+	s.rounds.Config = readhold.Config{AppliedIndex: t.View.AppliedIndex, Backlog: s.backlog}
 	return s
 }
 
@@ -139,7 +139,7 @@ func (s *readRounds) backlog(participant string) readhold.Backlog {
 		Commits: func(yield func(readhold.Commit) bool) {
 			q.unfinished.Ascend(func(id txn.TxID) bool { return yield(q.owedCommit(id)) })
 		},
-		RestoredOrphans: s.t.orphans.found[participant].orphans > 0 && s.t.view.Cluster().Restored != (txn.Restored{}),
+		RestoredOrphans: s.t.orphans.found[participant].orphans > 0 && s.t.View.Cluster().Restored != (txn.Restored{}),
 	}
 }
 
@@ -147,9 +147,9 @@ func (s *readRounds) backlog(participant string) readhold.Backlog {
 // ahead of the drive. mu is held.
 func (q *participantQueue) owedCommit(id txn.TxID) readhold.Commit {
 	c := readhold.Commit{ID: id}
-	switch tx, ok := q.t.view.Transaction(id); {
+	switch tx, ok := q.t.View.Transaction(id); {
 	case !ok:
-	case q.t.view.Cluster().Held(tx):
+	case q.t.View.Cluster().Held(tx):
 		c.State = readhold.Unresolved
 	case q.owesCommit(tx):
 		c.State, c.Index = readhold.Owed, tx.Decided.Index

@@ -7,7 +7,6 @@ import (
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/coordinator/internal/drive"
-	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -22,7 +21,7 @@ func (c *Coordinator) ResendDeliveries(ctx context.Context, ids []BranchID, newK
 	return c.eachBranch(ctx, ids, func(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
 		action, wasOwed := newDeliveryAction(ctx, t, tx, branch), tx.Branches[branch-1].Owed()
 		return betweenAttempts(ctx, func() error {
-			tx, err := t.decidedBranch(action.id)
+			tx, err := t.DecidedBranch(action.id)
 			if err != nil {
 				return err
 			}
@@ -66,7 +65,7 @@ func (a deliveryAction) resend(ctx context.Context, tx *txn.Transaction, newKey 
 		_, err = t.commands.await(ctx, answers)
 	}
 	if err == nil {
-		t.logger.Info("an operator resent a delivery", "txid", tx.ID, "branch", branch, "new_key", newKey)
+		t.Logger.Info("an operator resent a delivery", "txid", tx.ID, "branch", branch, "new_key", newKey)
 	}
 	return err
 }
@@ -76,7 +75,7 @@ func (a deliveryAction) resend(ctx context.Context, tx *txn.Transaction, newKey 
 func (a deliveryAction) writeResend(q *participantQueue, c txn.Resend, stored txn.Branch, newKey bool) (<-chan commandResult, error) {
 	a.t.mu.Lock()
 	defer a.t.mu.Unlock()
-	tx, err := a.t.decidedBranch(a.id)
+	tx, err := a.t.DecidedBranch(a.id)
 	if err != nil {
 		return nil, err
 	}
@@ -125,11 +124,9 @@ func (t *term) resumeResent(id txn.TxID, fate drive.Fate) {
 		_, _, _ = t.lookup(id) // it starts a drive for an unfinished transaction, and there is nothing else to do
 		return
 	}
-	t.work.Go(func() {
-		for attempt := 0; t.log.Barrier(t.ctx) != nil; attempt++ {
-			if !async.Sleep(t.ctx, t.backoff(attempt)) {
-				return
-			}
+	t.Go(func() {
+		if !t.AwaitBarrier() {
+			return
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()

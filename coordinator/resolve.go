@@ -20,7 +20,7 @@ func unwrap[C txn.Command](command txn.Command) C {
 func (t *term) resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
 	c := unwrap[txn.Resolve](command)
 	id := BranchID{ID: c.ID, Branch: c.Branch}
-	tx, err := t.decidedBranch(id)
+	tx, err := t.DecidedBranch(id)
 	if err != nil {
 		return t.propose(ctx, command) // The state machine rejects it, and records that in the audit trail.
 	}
@@ -54,7 +54,7 @@ func (t *term) resolve(ctx context.Context, command txn.Command) (*txn.Transacti
 // operator has seen one.
 func (a deliveryAction) checkResolve() error {
 	t, id := a.t, a.id
-	tx, err := t.decidedBranch(id)
+	tx, err := t.DecidedBranch(id)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -32,18 +33,18 @@ type Inspection struct {
 // Check inspects a participant over the connection that transactions use. The error is the participant's or
 // ErrNotLeader, or wraps ErrUnknownParticipant.
 func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection, error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return Inspection{}, err
 	}
 	defer done()
-	if _, ok := t.view.Participant(participant); !ok {
+	if _, ok := t.View.Participant(participant); !ok {
 		return Inspection{}, fmt.Errorf("%w %q", ErrUnknownParticipant, participant)
 	}
 	q := t.queueFor(participant)
 	// The resource is checked first, because its problem may make the other calls hang.
 	findings, err := q.checkResource(ctx)
-	if err != nil && t.ctx.Err() == nil {
+	if err != nil && t.Ctx.Err() == nil {
 		return Inspection{}, err
 	}
 	prepared, err := q.listPrepared(ctx)
@@ -52,7 +53,7 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 		leftovers, err = q.leftovers(ctx)
 	}
 	switch {
-	case t.ctx.Err() != nil:
+	case t.Ctx.Err() != nil:
 		return Inspection{}, ErrNotLeader
 	case errors.Is(err, errors.ErrUnsupported): // it is reachable, but cannot list its branches
 		return Inspection{Findings: findings}, nil
@@ -61,7 +62,7 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 	}
 	holders, locking, err := q.holders(ctx, prepared)
 	if err != nil { // not fatal, because the participant is reachable
-		q.t.logger.Debug("cannot determine which sessions hold locks at a participant", "participant", participant, "error", err)
+		q.t.Logger.Debug("cannot determine which sessions hold locks at a participant", "participant", participant, "error", err)
 	}
 	return Inspection{
 		Recovers: q.driver.recovers(), Prepared: len(prepared), Leftovers: leftovers, Holders: holders, Locking: locking,
@@ -72,7 +73,7 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 // Leftovers returns other clusters' prepared branches in a participant's resource. It returns none if the
 // driver cannot list them.
 func (c *Coordinator) Leftovers(ctx context.Context, participant string) ([]participants.Leftover, error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return nil, err
 	}
@@ -82,11 +83,11 @@ func (c *Coordinator) Leftovers(ctx context.Context, participant string) ([]part
 
 // leftovers asks the participant for other clusters' prepared branches.
 func (q *participantQueue) leftovers(ctx context.Context) (found []participants.Leftover, err error) {
-	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()
 	err = q.driver.call(ctx, func(p participants.Participant) error {
 		if lister, ok := p.(participants.LeftoverLister); ok {
-			found, err = lister.Leftovers(ctx, q.t.view.ClusterID())
+			found, err = lister.Leftovers(ctx, q.t.View.ClusterID())
 		}
 		return err
 	})
@@ -95,7 +96,7 @@ func (q *participantQueue) leftovers(ctx context.Context) (found []participants.
 
 // checkResource asks the participant whether its resource is still usable and safe.
 func (q *participantQueue) checkResource(ctx context.Context) ([]Finding, error) {
-	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()
 	if err := q.followDSN(ctx); err != nil {
 		return nil, err
@@ -116,7 +117,7 @@ const replaceTimeout = 5 * time.Second
 // finds nothing there and succeeds. A commit succeeds only if the restored data proves it, and is otherwise
 // reported as damage (R9).
 func (c *Coordinator) Replace(ctx context.Context, participant string, change func(context.Context) error) (damaged []txn.TxID, err error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +140,7 @@ func (c *Coordinator) Replace(ctx context.Context, participant string, change fu
 // it is rejected if the participant has unfinished transactions. Repoint makes sure that the log has all of
 // them first, because a branch can be prepared in the old resource before its transaction is staged.
 func (c *Coordinator) Repoint(ctx context.Context, participant string, change func(context.Context) error) error {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return err
 	}
@@ -178,7 +179,7 @@ func (r replacement) setReplacing(replacing bool) bool {
 // awaitDecisions aborts the participant's undecided transactions, and waits until none is left.
 func (r replacement) awaitDecisions(ctx context.Context) error {
 	for r.abortUndecided() {
-		if !async.Sleep(ctx, finishPollInterval) {
+		if !async.Sleep(ctx, leader.PollInterval) {
 			return context.Cause(ctx)
 		}
 	}
@@ -221,10 +222,10 @@ func (r replacement) deliver(ctx context.Context) (damaged []txn.TxID) {
 	r.t.mu.Lock()
 	r.queue.retryAll()
 	r.t.mu.Unlock()
-	for len(r.drives()) > 0 && async.Sleep(ctx, finishPollInterval) {
+	for len(r.drives()) > 0 && async.Sleep(ctx, leader.PollInterval) {
 	}
 	for _, d := range owed {
-		tx, known := r.t.view.Transaction(d.id)
+		tx, known := r.t.View.Transaction(d.id)
 		if !known {
 			continue
 		}

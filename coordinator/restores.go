@@ -52,7 +52,7 @@ func (w *databaseWatch) pauseIfReplaced(ctx context.Context) error {
 	if !db.Lineage.Tables.Replaced || db.Paused {
 		return nil
 	}
-	w.t.logger.Error("a restore has replaced the marker tables; pausing the participant until decree participant resume", "participant", w.name)
+	w.t.Logger.Error("a restore has replaced the marker tables; pausing the participant until decree participant resume", "participant", w.name)
 	err := w.state.Pause(ctx, w.name, "a restore has replaced its marker tables")
 	for _, name := range w.otherNames(w.name) {
 		if err == nil {
@@ -145,7 +145,7 @@ func (c *commitChecks) endWatching(ctx context.Context, names []string) error {
 		if w := c.watch(c.state.Database(name)); w != nil {
 			// Without the tables, the maintenance may have begun. The last commits then count as hazards.
 			if err := w.logSeen(ctx); err != nil {
-				c.t.logger.Warn("cannot inspect the marker tables of a paused database", "participant", name, "error", err)
+				c.t.Logger.Warn("cannot inspect the marker tables of a paused database", "participant", name, "error", err)
 			}
 		}
 	}
@@ -188,7 +188,7 @@ func (c *Coordinator) GiveUpCommits(ctx context.Context, names []string) error {
 		return ErrNotLeader
 	}
 	for _, name := range names {
-		if !checks.t.hasMarkers(name) {
+		if !checks.t.HasMarkers(name) {
 			return fmt.Errorf("%w: %q is not a PostgreSQL, MySQL or MariaDB database, so it has no contents to accept", ErrInvalid, name)
 		}
 	}

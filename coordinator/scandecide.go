@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -17,7 +18,7 @@ import (
 // refuses an abort whose answer is unknown.
 func (s *markerScan) beforeDecisions(ctx context.Context, commands []txn.Command, force bool) error {
 	t := s.t
-	if t.halted {
+	if t.Halted {
 		return nil
 	}
 	failed := map[string]error{}
@@ -37,8 +38,8 @@ func (s *markerScan) beforeDecisions(ctx context.Context, commands []txn.Command
 			return unreadAbortError{c.ID, v.Witness, failed[v.Witness.Name]}
 		}
 	}
-	if scan := t.recoveryState().Scan; scan.Shared && scan.Active(t.view.Cluster()) {
-		if err := t.cfg.Recovery.Record(ctx, t.epoch, txn.DismissOldCluster); err != nil {
+	if scan := t.recoveryState().Scan; scan.Shared && scan.Active(t.View.Cluster()) {
+		if err := t.cfg.Recovery.Record(ctx, t.Epoch, txn.DismissOldCluster); err != nil {
 			return err
 		}
 	}
@@ -56,24 +57,24 @@ func (s *markerScan) readRows(ctx context.Context, id txn.TxID, failed map[strin
 	t.mu.Lock()
 	k = t.knowledge(recovery.Question{ID: id})
 	t.mu.Unlock()
-	tx, known := t.view.Transaction(id)
-	if cluster := t.view.Cluster(); known && cluster.Held(tx) && t.recoveryState().Scan.Active(cluster) {
+	tx, known := t.View.Transaction(id)
+	if cluster := t.View.Cluster(); known && cluster.Held(tx) && t.recoveryState().Scan.Active(cluster) {
 		// A commit that the old cluster sent before the fence can take effect after the scan has seen its branch as prepared.
 		for _, b := range tx.Branches {
-			if t.hasMarkers(b.Participant) {
+			if t.HasMarkers(b.Participant) {
 				k.Witnesses = append(k.Witnesses, recovery.Witness{Name: b.Participant, Doubts: recovery.Doubts{Unscanned: true}})
 			}
 		}
 	}
-	if !t.view.Cluster().Lost(id) || !slices.ContainsFunc(k.Witnesses, func(w recovery.Witness) bool { return w.Unscanned || w.Unfenced }) {
+	if !t.View.Cluster().Lost(id) || !slices.ContainsFunc(k.Witnesses, func(w recovery.Witness) bool { return w.Unscanned || w.Unfenced }) {
 		return k, rows
 	}
-	names := t.databaseNames()
+	names := t.DatabaseNames()
 	if known && tx.State == txn.Preparing { // Its branches are all known.
 		names = slices.DeleteFunc(names, func(name string) bool { return tx.Branch(name) == 0 })
 	}
 	var mu sync.Mutex // guards rows and failed
-	forEachParticipant(ctx, slices.DeleteFunc(slices.Clone(names), func(name string) bool { return failed[name] != nil }), func(name string) {
+	leader.ForEach(ctx, slices.DeleteFunc(slices.Clone(names), func(name string) bool { return failed[name] != nil }), func(name string) {
 		found, err := t.queueFor(name).rowsOf(ctx, id)
 		mu.Lock()
 		defer mu.Unlock()
@@ -89,9 +90,9 @@ func (s *markerScan) readRows(ctx context.Context, id txn.TxID, failed map[strin
 
 // rowsOf returns the marker rows of one transaction.
 func (q *participantQueue) rowsOf(ctx context.Context, id txn.TxID) (found []Evidence, err error) {
-	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()
-	query := participants.MarkerQuery{Cluster: q.t.view.ClusterID(), From: id.Time(), Until: id.Time(), Aborts: true, Limit: recovery.PageRows}
+	query := participants.MarkerQuery{Cluster: q.t.View.ClusterID(), From: id.Time(), Until: id.Time(), Aborts: true, Limit: recovery.PageRows}
 	for more := true; more; more = query.Cursor != "" {
 		page, err := q.readMarkers(ctx, query)
 		if err != nil {
@@ -117,7 +118,7 @@ type unreadAbortError struct {
 func (e unreadAbortError) Error() string {
 	why := "has commits that the log lacks (see decree status)"
 	if e.cause != nil {
-		why = fmt.Sprintf("cannot be read (%s)", truncateDetail(e.cause.Error()))
+		why = fmt.Sprintf("cannot be read (%s)", leader.TruncateDetail(e.cause.Error()))
 	} else if e.witness.Unchecked {
 		why = "has not been read since the cluster restarted"
 	}

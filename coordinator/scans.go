@@ -15,17 +15,17 @@ type scanRunner struct {
 }
 
 func newScanRunner(t *term) *scanRunner {
-	return &scanRunner{t: t, wake: make(chan struct{}, 1), schedule: recovery.NewSchedule(time.Now(), t.cfg.OrphanGrace, t.cfg.ScanInterval, t.halted)}
+	return &scanRunner{t: t, wake: make(chan struct{}, 1), schedule: recovery.NewSchedule(time.Now(), t.OrphanGrace, t.ScanInterval, t.Halted)}
 }
 
 // run returns when the term ends.
 func (s *scanRunner) run() {
-	for t := s.t; t.ctx.Err() == nil; {
+	for t := s.t; t.Ctx.Err() == nil; {
 		t.mu.Lock()
 		jobs, wait := s.schedule.Due(time.Now())
 		t.mu.Unlock()
 		for _, job := range jobs {
-			t.work.Go(func() {
+			t.Go(func() {
 				more := s.perform(job)
 				t.mu.Lock()
 				defer t.mu.Unlock()
@@ -33,7 +33,7 @@ func (s *scanRunner) run() {
 				async.Signal(s.wake)
 			})
 		}
-		async.SleepOrWake(t.ctx, wait, s.wake)
+		async.SleepOrWake(t.Ctx, wait, s.wake)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -60,16 +61,16 @@ func (s *serviceScan) due() (names []string, goal txn.Asked) {
 	if scan.Adopted > 0 || len(scan.Unfinished) > 0 { // An earlier release has left no index.
 		last = max(last, 1)
 	}
-	if last == 0 || t.halted || !scan.Active(t.view.Cluster()) {
+	if last == 0 || t.Halted || !scan.Active(t.View.Cluster()) {
 		return nil, goal
 	}
-	goal.Index = max(last, t.view.AppliedIndex())
-	registered := t.view.Participants()
+	goal.Index = max(last, t.View.AppliedIndex())
+	registered := t.View.Participants()
 	for _, r := range registered {
 		goal.Revision = max(goal.Revision, r.Revision)
 	}
 	for _, r := range registered {
-		if traits := t.drivers.Traits(r.Driver); r.Mode == txn.Deferred || traits.Markers || traits.XA {
+		if traits := t.Drivers.Traits(r.Driver); r.Mode == txn.Deferred || traits.Markers || traits.XA {
 			continue
 		}
 		if s.progress[r.Name] == nil {
@@ -89,7 +90,7 @@ func (s *serviceScan) run() (more bool) {
 	t.mu.Lock()
 	s.start()
 	var asked []txn.Asked
-	for _, r := range t.view.Participants() {
+	for _, r := range t.View.Participants() {
 		if p := s.progress[r.Name]; p != nil && p.done.Participant != "" {
 			asked = append(asked, p.done)
 		}
@@ -97,9 +98,9 @@ func (s *serviceScan) run() (more bool) {
 	t.mu.Unlock()
 	scan := t.recoveryState().Scan
 	if !slices.Equal(asked, scan.Asked) && t.allowsEvidence() {
-		_ = t.cfg.Recovery.Record(t.ctx, t.epoch, txn.RecordAsked{Asked: asked}) // After an error, the next run tries again.
+		_ = t.cfg.Recovery.Record(t.Ctx, t.Epoch, txn.RecordAsked{Asked: asked}) // After an error, the next run tries again.
 	}
-	return scan.Active(t.view.Cluster())
+	return scan.Active(t.View.Cluster())
 }
 
 // start begins an attempt at each participant that is due and has none. It does not wait for them, because one can take
@@ -114,12 +115,12 @@ func (s *serviceScan) start() {
 		}
 		p.running, goal.Participant = true, name
 		done, adopting := p.done, t.markers.reading
-		t.work.Go(func() {
+		t.Go(func() {
 			reached, err := s.attempt(q, p, done, goal, adopting)
 			t.mu.Lock()
 			defer t.mu.Unlock()
 			if p.running, p.obstacle = false, ""; err != nil {
-				p.obstacle = truncateDetail(participants.Redact(err.Error()))
+				p.obstacle = leader.TruncateDetail(participants.Redact(err.Error()))
 			} else if p.done == done { // Otherwise an operator has dismissed the participant meanwhile.
 				p.done = reached
 			}
@@ -134,7 +135,7 @@ var errCannotAsk = errors.New("it can neither list its prepared branches nor rep
 // transactions.
 func (s *serviceScan) attempt(q *participantQueue, p *serviceProgress, done, goal txn.Asked, adopting bool) (txn.Asked, error) {
 	t := s.t
-	prepared, err := q.listPrepared(t.ctx)
+	prepared, err := q.listPrepared(t.Ctx)
 	switch {
 	case err == nil && q.driver.recovers():
 		return goal, s.endListed(q, prepared)
@@ -143,7 +144,7 @@ func (s *serviceScan) attempt(q *participantQueue, p *serviceProgress, done, goa
 	case p.walk == nil && adopting && done.Index != 0: // Each walk reads the whole history.
 		return done, nil
 	case p.walk == nil || p.walk.until.Revision != goal.Revision || p.walk.until.Index <= done.Index:
-		p.walk = &historyWalk{until: goal, next: txn.BatchID(t.view.Cluster().Restored.Until.Add(txn.MaxSkew), 0)}
+		p.walk = &historyWalk{until: goal, next: txn.BatchID(t.View.Cluster().Restored.Until.Add(txn.MaxSkew), 0)}
 		if done.Revision == goal.Revision {
 			p.walk.from = done.Index
 		}
@@ -152,7 +153,7 @@ func (s *serviceScan) attempt(q *participantQueue, p *serviceProgress, done, goa
 	case !errors.Is(err, errors.ErrUnsupported) && err != nil:
 		return done, err
 	case err != nil:
-		if r, _ := t.view.Participant(q.name); r.Mode == txn.Prepared { // Operators reconcile the others in any case.
+		if r, _ := t.View.Participant(q.name); r.Mode == txn.Prepared { // Operators reconcile the others in any case.
 			return done, errCannotAsk
 		}
 	}
@@ -162,8 +163,8 @@ func (s *serviceScan) attempt(q *participantQueue, p *serviceProgress, done, goa
 
 func (s *serviceScan) endListed(q *participantQueue, prepared []participants.Branch) error {
 	for _, b := range prepared {
-		if tx, known := s.t.view.Transaction(b.TxID); known && tx.MayHaveMoreBranches() {
-			if err := s.act(s.t.ctx, q, tx, Evidence{Branch: b.Number, Status: participants.StatusPrepared}); err != nil {
+		if tx, known := s.t.View.Transaction(b.TxID); known && tx.MayHaveMoreBranches() {
+			if err := s.act(s.t.Ctx, q, tx, Evidence{Branch: b.Number, Status: participants.StatusPrepared}); err != nil {
 				return err
 			}
 		}
@@ -182,7 +183,7 @@ func (s *serviceScan) walk(q *participantQueue, p *serviceProgress) error {
 			})
 		}
 		var err error
-		if w.pending, err = s.askAbout(t.ctx, q, w.pending, len(t.view.Participants())); err != nil {
+		if w.pending, err = s.askAbout(t.Ctx, q, w.pending, len(t.View.Participants())); err != nil {
 			return err
 		}
 		t.mu.Lock()
@@ -200,12 +201,12 @@ func (s *serviceScan) askAbout(ctx context.Context, q *participantQueue, txs []*
 	defer stop()
 	var mu sync.Mutex // guards answered, failures and failed
 	answered, failures := make(map[txn.TxID]bool, len(txs)), 0
-	forEachParticipant(asking, txs, func(tx *txn.Transaction) {
+	leader.ForEach(asking, txs, func(tx *txn.Transaction) {
 		err := s.askOne(ctx, q, tx, branches)
 		mu.Lock()
 		defer mu.Unlock()
 		if answered[tx.ID] = err == nil; err != nil {
-			if failed, failures = cmp.Or(failed, err), failures+1; failures == maxParallelVisits {
+			if failed, failures = cmp.Or(failed, err), failures+1; failures == leader.MaxParallel {
 				stop()
 			}
 		}
@@ -216,7 +217,7 @@ func (s *serviceScan) askAbout(ctx context.Context, q *participantQueue, txs []*
 }
 
 func (s *serviceScan) askOne(ctx context.Context, q *participantQueue, tx *txn.Transaction, branches int) error {
-	ctx, cancel := context.WithTimeout(ctx, s.t.cfg.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, s.t.DeliveryTimeout)
 	defer cancel()
 	var found []Evidence
 	err := q.driver.call(ctx, func(p participants.Participant) (err error) {
@@ -258,7 +259,7 @@ const servicePatience = time.Second
 func (s *serviceScan) awaitAnswers(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, servicePatience)
 	defer cancel()
-	for waiting := true; waiting; waiting = waiting && async.Sleep(ctx, finishPollInterval) {
+	for waiting := true; waiting; waiting = waiting && async.Sleep(ctx, leader.PollInterval) {
 		s.t.mu.Lock()
 		names, _ := s.due()
 		if waiting = slices.ContainsFunc(names, func(name string) bool { return s.progress[name].obstacle == "" }); waiting {

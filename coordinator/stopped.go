@@ -27,7 +27,7 @@ func (s *stoppedDrives) add(d *txDrive) {
 	s.waiting = append(s.waiting, d)
 	if !s.settling {
 		s.settling = true
-		s.t.work.Go(s.settle)
+		s.t.Go(s.settle)
 	}
 }
 
@@ -46,7 +46,7 @@ func (s *stoppedDrives) settle() {
 		if len(batch) == 0 {
 			return
 		}
-		if err := t.log.Barrier(t.ctx); err != nil {
+		if err := t.log.Barrier(t.Ctx); err != nil {
 			t.mu.Lock()
 			s.waiting = append(s.waiting, batch...)
 			t.mu.Unlock()
@@ -55,7 +55,7 @@ func (s *stoppedDrives) settle() {
 			t.resumeTogether(func() { s.replace(batch) })
 			t.mu.Unlock()
 		}
-		if !async.Sleep(t.ctx, t.backoff(attempt)) {
+		if !async.Sleep(t.Ctx, t.Backoff.Pause(attempt)) {
 			return
 		}
 	}
@@ -68,7 +68,7 @@ func (s *stoppedDrives) replace(batch []*txDrive) {
 		if t.ended || t.live[old.id] != old {
 			continue
 		}
-		tx, ok := t.view.Transaction(old.id)
+		tx, ok := t.View.Transaction(old.id)
 		if !ok {
 			tx = nil
 		}

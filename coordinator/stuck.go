@@ -4,20 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
-	"github.com/decree-tx/decree/coordinator/internal/drive"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
 // This file lets an operator list, read, retry, redirect and resolve deliveries that do not succeed.
-
-// BranchID names a branch by its txid (ID) and its number from 1 (Branch).
-type BranchID = commitcheck.BranchID
 
 // StuckDelivery is a commit or an abort that the scheduler reports as stalled: it has failed, its
 // participant is down or throttled, or it waits for a failed one with the same key.
@@ -54,7 +49,7 @@ func (c *Coordinator) StuckDeliveries(q StuckQuery) (page []StuckDelivery, err e
 	if t == nil {
 		return nil, ErrNotLeader
 	}
-	for _, r := range t.view.Participants() {
+	for _, r := range t.View.Participants() {
 		name := r.Name
 		if name < q.AfterParticipant || q.Participant != "" && name != q.Participant {
 			continue
@@ -131,18 +126,18 @@ type DeliveryRequest struct {
 // may have to open the participant's driver. Errors are ErrNotLeader, txn.ErrUnknown,
 // txn.ErrUndecided and txn.ErrNoSuchBranch.
 func (c *Coordinator) DescribeDelivery(ctx context.Context, id BranchID) (DeliveryRequest, error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return DeliveryRequest{}, err
 	}
 	defer done()
-	tx, err := t.decidedBranch(id)
+	tx, err := t.DecidedBranch(id)
 	if err != nil {
 		return DeliveryRequest{}, err
 	}
 	var found DeliveryRequest
 	stored := tx.Branches[id.Branch-1]
-	if _, registered := t.view.Participant(stored.Participant); registered && (stored.Owed() || stored.Record != "" || stored.CheckResend() == nil) {
+	if _, registered := t.View.Participant(stored.Participant); registered && (stored.Owed() || stored.Record != "" || stored.CheckResend() == nil) {
 		t.mu.Lock()
 		q := t.queue(stored.Participant)
 		found.StuckDelivery, found.Stuck = q.describeDelivery(id.ID)
@@ -167,7 +162,7 @@ func (q *participantQueue) describeRequest(ctx context.Context, tx *txn.Transact
 		return nil
 	})
 	if err != nil {
-		q.t.logger.Debug("cannot open a participant's driver to describe a delivery", "participant", q.name, "error", err)
+		q.t.Logger.Debug("cannot open a participant's driver to describe a delivery", "participant", q.name, "error", err)
 	}
 	return request
 }
@@ -183,20 +178,6 @@ func (q *participantQueue) storedDelivery(tx *txn.Transaction, branch int) (txn.
 		return txn.AbortBranch, b
 	}
 	return txn.CommitBranch, b
-}
-
-// decidedBranch returns the transaction of a branch, if the branch exists and is decided.
-func (t *term) decidedBranch(id BranchID) (*txn.Transaction, error) {
-	tx, known := t.view.Transaction(id.ID)
-	switch {
-	case !known:
-		return nil, t.unknownTxError(id.ID)
-	case id.Branch < 1 || id.Branch > len(tx.Branches):
-		return nil, fmt.Errorf("%w: the transaction has %d, numbered from 1", txn.ErrNoSuchBranch, len(tx.Branches))
-	case !tx.State.Decided():
-		return nil, txn.ErrUndecided
-	}
-	return tx, nil
 }
 
 // RetryDeliveries makes deliveries due immediately, and ends any pause of their participants. It does not
@@ -268,7 +249,7 @@ func (c *Coordinator) RedirectDeliveries(ctx context.Context, ids []BranchID, fr
 			return errNoRedirect
 		})
 		if err == nil {
-			t.logger.Info("an operator redirected a delivery", "txid", tx.ID, "branch", branch, "from", from, "to", to)
+			t.Logger.Info("an operator redirected a delivery", "txid", tx.ID, "branch", branch, "from", from, "to", to)
 			q.retryNow(tx.ID)
 		}
 		return err
@@ -286,41 +267,17 @@ func (c *Coordinator) ResolveDeliveries(ctx context.Context, ids []BranchID, as 
 		}
 		_, err := t.resolve(ctx, command)
 		if err == nil {
-			t.logger.Info("an operator resolved a branch", "txid", tx.ID, "branch", branch, "as", command.As)
+			t.Logger.Info("an operator resolved a branch", "txid", tx.ID, "branch", branch, "as", command.As)
 		}
 		return err
 	})
 }
 
-// MaxBulk bounds the branches of one bulk action (R14).
-const MaxBulk = 1000
-
-// eachBranch runs an action on up to MaxBulk branches concurrently, so that their commands share log
-// entries. Batches go before the others, which may be their members.
+// eachBranch is EachBranch on the current term.
 func (c *Coordinator) eachBranch(ctx context.Context, ids []BranchID, act func(context.Context, *term, *txn.Transaction, int) error) ([]error, error) {
-	t, ctx, done, err := c.enterTerm(ctx)
-	if err != nil {
-		return nil, err
+	t := c.current()
+	if t == nil {
+		return nil, ErrNotLeader
 	}
-	defer done()
-	skipped := make([]error, len(ids))
-	var work sync.WaitGroup
-	for _, batches := range []bool{true, false} {
-		for i, id := range ids {
-			if id.ID.IsBatch() != batches {
-				continue
-			}
-			tx, err := t.decidedBranch(id)
-			if skipped[i] = err; err == nil {
-				work.Go(func() { skipped[i] = act(ctx, t, tx, id.Branch) })
-			}
-		}
-		work.Wait()
-	}
-	for _, err := range skipped {
-		if fate := fateOf(err); fate == drive.Unclear || fate == drive.Unwritten {
-			return nil, err
-		}
-	}
-	return skipped, nil
+	return t.EachBranch(ctx, ids, func(ctx context.Context, tx *txn.Transaction, branch int) error { return act(ctx, t, tx, branch) })
 }

@@ -3,14 +3,11 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
-	"sync"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/decree-tx/decree/coordinator/internal/drive"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -25,15 +22,9 @@ import (
 type term struct {
 	// set once by newTerm
 	*Coordinator
-	epoch     uint64
-	clock     *timeline.Clock
-	ctx       context.Context // canceled when the node loses leadership, or by restart
-	restart   context.CancelFunc
-	halted    bool // the term only reports known outcomes
-	logger    hclog.Logger
-	work      sync.WaitGroup
-	workers   async.Pool
-	endedDone chan struct{} // closed when ended is set
+	*leader.Env
+	clock   *timeline.Clock
+	workers async.Pool
 
 	// The jobs that keep their own state, also set once by newTerm. Each type says what guards its fields.
 	prepares  *dispatcher
@@ -58,7 +49,6 @@ type term struct {
 	queues map[string]*participantQueue // by participant
 
 	stagings        heldStagings
-	waits           waitList
 	delayedAborts   []func() // see delayAbort
 	resuming        bool     // see resumeTogether
 	contention      drive.Contention
@@ -69,19 +59,15 @@ type term struct {
 }
 
 func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
-	ctx, restart := context.WithCancel(ctx)
+	env := &leader.Env{Settings: c.settings, View: c.view, Log: c.log, Drivers: c.drivers, Logger: c.logger.With("epoch", epoch), Epoch: epoch}
+	env.Begin(ctx)
 	t := &term{
 		Coordinator:     c,
-		epoch:           epoch,
-		clock:           &timeline.Clock{Epoch: epoch, Since: c.log.Now(), Began: time.Now()},
-		ctx:             ctx,
-		restart:         restart,
-		halted:          c.view.Cluster().Halted,
-		logger:          c.logger.With("epoch", epoch),
+		Env:             env,
+		clock:           &timeline.Clock{Epoch: epoch, Since: c.log.Now(), Began: env.Began},
 		live:            make(map[txn.TxID]*txDrive),
 		queues:          make(map[string]*participantQueue),
-		deliveryTimeout: async.NewDeadlines(ctx, c.timeoutErrorFor(txn.CommitBranch)),
-		endedDone:       make(chan struct{}),
+		deliveryTimeout: async.NewDeadlines(env.Ctx, c.timeoutErrorFor(txn.CommitBranch)),
 	}
 	t.stagings.blocks = make(map[*txDrive]time.Time)
 	t.workers.MaxIdle = maxIdleWorkers
@@ -112,8 +98,8 @@ func (t *term) takeOver() {
 	defer t.mu.Unlock()
 	held := 0
 	t.resumeTogether(func() {
-		for tx := range t.view.Open {
-			if t.view.Cluster().Held(tx) {
+		for tx := range t.View.Open {
+			if t.View.Cluster().Held(tx) {
 				t.countHeld(tx)
 				held++
 				continue
@@ -121,9 +107,9 @@ func (t *term) takeOver() {
 			t.resume(tx)
 		}
 	})
-	t.logger.Info("started coordinating transactions", "unfinished", len(t.live))
+	t.Logger.Info("started coordinating transactions", "unfinished", len(t.live))
 	if held > 0 {
-		t.logger.Error("transactions were undecided when the cluster was restored; an operator must decide them (decree tx unresolved)", "transactions", held)
+		t.Logger.Error("transactions were undecided when the cluster was restored; an operator must decide them (decree tx unresolved)", "transactions", held)
 	}
 }
 
@@ -154,18 +140,18 @@ func (t *term) end() {
 		q.stopLockWatch()
 		q.cancelStarted()
 	}
-	close(t.endedDone)
+	t.End()
 	t.mu.Unlock()
 
 	t.workers.Close()
-	t.work.Wait()
+	t.Wait()
 	t.mu.Lock() // A request that has not noticed the end may still add a queue.
 	queues := maps.Clone(t.queues)
 	t.mu.Unlock()
 	for _, q := range queues {
 		q.driver.close()
 	}
-	t.logger.Info("stopped coordinating transactions")
+	t.Logger.Info("stopped coordinating transactions")
 }
 
 // lookup returns a transaction's drive, or its state if it is finished. It checks term.live first. A drive is
@@ -175,55 +161,26 @@ func (t *term) lookup(id txn.TxID) (*txDrive, *txn.Transaction, error) {
 	if t.ended {
 		return nil, nil, ErrNotLeader
 	}
-	if t.halted {
-		if tx, ok := t.view.Transaction(id); ok && tx.State.Decided() {
+	if t.Halted {
+		if tx, ok := t.View.Transaction(id); ok && tx.State.Decided() {
 			return nil, tx, nil
 		}
-		return nil, nil, t.haltedError()
+		return nil, nil, t.HaltedError()
 	}
 	if d, ok := t.live[id]; ok {
 		return d, nil, nil
 	}
-	tx, ok := t.view.Transaction(id)
+	tx, ok := t.View.Transaction(id)
 	switch {
 	case !ok:
-		return nil, nil, t.unknownTxError(id)
+		return nil, nil, t.UnknownError(id)
 	case tx.State.Finished():
 		return nil, tx, nil
-	case t.view.Cluster().Held(tx):
+	case t.View.Cluster().Held(tx):
 		return nil, nil, txn.ErrLost
 	default: // a client's command, such as Inquire's, has just created it without a drive
 		return t.resume(tx), nil, nil
 	}
-}
-
-// haltedError returns why a halted term cannot do any work, or nil for another term.
-func (t *term) haltedError() error {
-	switch {
-	case !t.halted:
-		return nil
-	case !t.view.Cluster().Halted: // The halt was just dismissed, and the next term will take the request.
-		return ErrNotLeader
-	}
-	return txn.HaltedError{}
-}
-
-// unknownTxError explains why a txid is not in the log: it belongs to another group, is older than the
-// horizon, may have been lost in a restore, or was never used.
-func (t *term) unknownTxError(id txn.TxID) error {
-	cluster := t.view.Cluster()
-	if err := cluster.CheckGroup(id); err != nil {
-		return err
-	}
-	switch {
-	case cluster.Halted:
-		return txn.HaltedError{}
-	case id.Time() < cluster.Horizon:
-		return fmt.Errorf("%w: %w", txn.ErrUnknown, txn.ErrExpired)
-	case cluster.Lost(id):
-		return txn.LostIDError{Until: cluster.Restored.Until, Now: max(cluster.Now, t.log.Now())}
-	}
-	return txn.ErrUnknown
 }
 
 // findFor is lookup restricted to the transactions that the context's caller may see. It takes mu.
@@ -320,7 +277,7 @@ func (d *txDrive) countOwed(branches []txn.Branch) {
 		d.t.queue(b.Participant).owedBytes -= len(b.Payload)
 	}
 	d.owed = nil
-	if payloadBytes(branches) == 0 {
+	if leader.PayloadBytes(branches) == 0 {
 		return
 	}
 	d.owed = branches
@@ -350,31 +307,4 @@ func (t *term) queueFor(participant string) *participantQueue {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.queue(participant)
-}
-
-// enter ties a caller's work to the term, so that it cannot outlive the term (R3). termCtx is canceled when
-// the node loses leadership, and the term does not end until done is called.
-func (t *term) enter(ctx context.Context) (termCtx context.Context, done func(), err error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.ended {
-		return nil, nil, ErrNotLeader
-	}
-	t.work.Add(1)
-	termCtx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(t.ctx, func() { cancel(ErrNotLeader) })
-	return termCtx, func() {
-		stop()
-		cancel(nil)
-		t.work.Done()
-	}, nil
-}
-
-// enterTerm calls enter on the current term, or returns ErrNotLeader.
-func (c *Coordinator) enterTerm(ctx context.Context) (t *term, termCtx context.Context, done func(), err error) {
-	if t = c.current(); t == nil {
-		return nil, nil, nil, ErrNotLeader
-	}
-	termCtx, done, err = t.enter(ctx)
-	return t, termCtx, done, err
 }

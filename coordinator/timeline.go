@@ -27,7 +27,7 @@ func (c *Coordinator) Timelines(id txn.TxID) []Timeline {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if d := t.live[id]; d != nil {
-			all = slices.DeleteFunc(all, func(tl Timeline) bool { return tl.Epoch == t.epoch })
+			all = slices.DeleteFunc(all, func(tl Timeline) bool { return tl.Epoch == t.Epoch })
 			all = append(all, d.timeline())
 		}
 	}

@@ -4,11 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -32,7 +31,7 @@ func (e *timeoutError) Unwrap() error { return context.DeadlineExceeded }
 // annotate prefixes a driver's error with the timeout. It returns a report of damage unchanged, because that
 // is a valid response however late it arrives.
 func (e *timeoutError) annotate(err error) error {
-	if damageIn(err) != nil {
+	if leader.DamageIn(err) != nil {
 		return err
 	}
 	return fmt.Errorf("%w (%s)", e, strings.TrimSuffix(err.Error(), ": "+context.DeadlineExceeded.Error()))
@@ -57,13 +56,6 @@ func explainTimeout(ctx context.Context, err error) error {
 	}
 	return limit.annotate(err)
 }
-
-func (c *Coordinator) backoffPolicy() delivery.Backoff {
-	return delivery.Backoff{Base: c.cfg.BackoffBase, Cap: c.cfg.BackoffCap, Random: rand.N[time.Duration]}
-}
-
-// backoff returns the pause before a retry.
-func (c *Coordinator) backoff(attempt int) time.Duration { return c.backoffPolicy().Pause(attempt) }
 
 // movingAverage is an exponentially weighted average of durations. It is zero before the first sample.
 type movingAverage time.Duration

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -11,7 +12,7 @@ import (
 func TestLateDamageIsNotMistakenForATimeout(t *testing.T) {
 	damage := &participants.Heuristic{Receipt: txn.HeuristicAbort}
 	limit := &timeoutError{time.Second, "delivery-timeout"}
-	if err := limit.annotate(damage); damageIn(err) != damage {
+	if err := limit.annotate(damage); leader.DamageIn(err) != damage {
 		t.Errorf("the report is lost in %v", err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -67,26 +68,26 @@ type resolver struct{ t *term }
 // only the prepared branches. unreachable has the error of each participant that could not be asked, and
 // whose branches are therefore missing. more reports that the list was cut off at MaxUnresolved.
 func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreachable map[string]error, more bool, err error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return nil, nil, false, err
 	}
 	defer done()
-	if t.halted {
-		return nil, nil, false, t.haltedError()
+	if t.Halted {
+		return nil, nil, false, t.HaltedError()
 	}
 	t.markers.awaitFirstPass(ctx) // An early list is only longer.
 	if t.recoveryState().Scan.Shared {
 		t.services.awaitAnswers(ctx)
 	}
-	prepared, unreachable := resolver{t}.preparedAt(ctx, participantNames(t.view))
+	prepared, unreachable := resolver{t}.preparedAt(ctx, t.PreparingNames())
 	t.markers.addWithheld(prepared)
 	if err := t.log.Barrier(ctx); err != nil {
 		return nil, nil, false, err
 	}
 	found := make(map[txn.TxID]*Unresolved)
-	for tx := range t.view.Open {
-		if t.view.Cluster().Held(tx) {
+	for tx := range t.View.Open {
+		if t.View.Cluster().Held(tx) {
 			found[tx.ID] = &Unresolved{ID: tx.ID, Transaction: withContent(tx)}
 		}
 	}
@@ -108,8 +109,8 @@ func (r resolver) addUnresolved(found map[txn.TxID]*Unresolved, prepared map[str
 		for _, b := range branches {
 			u := found[b.TxID]
 			if u == nil {
-				tx, known := r.t.view.Transaction(b.TxID)
-				if known && !tx.Placeholder() && !r.t.markers.withholds(tx, name) || !neverPresumed(r.t.view.Cluster(), b.TxID) {
+				tx, known := r.t.View.Transaction(b.TxID)
+				if known && !tx.Placeholder() && !r.t.markers.withholds(tx, name) || !neverPresumed(r.t.View.Cluster(), b.TxID) {
 					continue // it needs no operator
 				}
 				u = &Unresolved{ID: b.TxID}
@@ -141,7 +142,7 @@ func compareEvidence(a, b Evidence) int {
 func (r resolver) preparedAt(ctx context.Context, names []string) (prepared map[string][]participants.Branch, unreachable map[string]error) {
 	prepared, unreachable = make(map[string][]participants.Branch), make(map[string]error)
 	var mu sync.Mutex
-	forEachParticipant(ctx, names, func(name string) {
+	leader.ForEach(ctx, names, func(name string) {
 		found, err := r.t.queueFor(name).listPrepared(ctx)
 		mu.Lock()
 		defer mu.Unlock()
@@ -159,7 +160,7 @@ func (r resolver) preparedAt(ctx context.Context, names []string) (prepared map[
 // are known, it asks only about those. Otherwise it asks every participant about the first sixteen branch
 // numbers.
 func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return Unresolved{}, err
 	}
@@ -167,8 +168,8 @@ func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, er
 	if err := t.log.Barrier(ctx); err != nil {
 		return Unresolved{}, err
 	}
-	tx, known := t.view.Transaction(id)
-	cluster := t.view.Cluster()
+	tx, known := t.View.Transaction(id)
+	cluster := t.View.Cluster()
 	if known && !cluster.Held(tx) && !tx.Tombstone() && !tx.Recovered || !known && !neverPresumed(cluster, id) {
 		if err := cluster.CheckGroup(id); err != nil {
 			return Unresolved{ID: id}, err
@@ -176,12 +177,12 @@ func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, er
 		return Unresolved{ID: id, Transaction: tx}, txn.ErrNotLost
 	}
 	u := Unresolved{ID: id, Transaction: withContent(tx)}
-	names := participantNames(t.view)
+	names := t.PreparingNames()
 	if known && tx.State == txn.Preparing { // its branches are all known
 		names = participantsOf(tx, func(int) bool { return true })
 	}
 	var mu sync.Mutex
-	forEachParticipant(ctx, names, func(name string) {
+	leader.ForEach(ctx, names, func(name string) {
 		found := resolver{t}.evidenceAt(ctx, name, id, tx)
 		mu.Lock()
 		defer mu.Unlock()
@@ -195,7 +196,7 @@ func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, er
 // response or error is in the Evidence. The returned error is ErrNotLeader, txn.ErrUnknown,
 // txn.ErrNoSuchBranch or the barrier's.
 func (c *Coordinator) Examine(ctx context.Context, id txn.TxID, branch int) (*txn.Transaction, Evidence, error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return nil, Evidence{}, err
 	}
@@ -203,10 +204,10 @@ func (c *Coordinator) Examine(ctx context.Context, id txn.TxID, branch int) (*tx
 	if err := t.log.Barrier(ctx); err != nil {
 		return nil, Evidence{}, err
 	}
-	tx, known := t.view.Transaction(id)
+	tx, known := t.View.Transaction(id)
 	switch {
 	case !known:
-		return nil, Evidence{}, t.unknownTxError(id)
+		return nil, Evidence{}, t.UnknownError(id)
 	case branch < 1 || branch > len(tx.Branches):
 		return nil, Evidence{}, txn.ErrNoSuchBranch
 	}
@@ -226,7 +227,7 @@ var errNoEvidence = errors.New("the branch is not prepared at this participant, 
 // evidenceAt asks one participant about its branch of a transaction. If the branch number is not known, it
 // asks about every branch that the participant may have.
 func (r resolver) evidenceAt(ctx context.Context, name string, id txn.TxID, tx *txn.Transaction) (found []Evidence) {
-	ctx, cancel := context.WithTimeout(ctx, r.t.cfg.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.t.DeliveryTimeout)
 	defer cancel()
 	q := r.t.queueFor(name)
 	number := 0
@@ -276,10 +277,10 @@ func (q *participantQueue) askStatus(ctx context.Context, p participants.StatusR
 // findPrepared looks for a transaction among a participant's prepared branches.
 func (q *participantQueue) findPrepared(ctx context.Context, p participants.Participant, id txn.TxID) (found []Evidence, err error) {
 	var prepared []participants.Branch
-	if q.t.isXA(q.name) {
+	if q.t.IsXA(q.name) {
 		prepared, err = q.listReported(ctx)
 	} else {
-		prepared, err = p.Recover(ctx, q.t.view.ClusterID())
+		prepared, err = p.Recover(ctx, q.t.View.ClusterID())
 	}
 	if err != nil {
 		return nil, err
@@ -299,7 +300,7 @@ func (q *participantQueue) findPrepared(ctx context.Context, p participants.Part
 // txn.Resolve or wraps one. Delivery to that branch then stops (R10), and clients no longer wait for a call
 // in flight. Errors are txn.ErrUndecided, txn.ErrResolved, txn.ErrSettled, [ErrChanged], [ErrBatchFirst] and those of [Log].
 func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return nil, err
 	}
@@ -319,7 +320,7 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command, for
 	if n := len(commands); n == 0 || n > MaxArbitrated {
 		return nil, fmt.Errorf("%w: got %d transactions, expected 1 to %d", ErrInvalid, n, MaxArbitrated)
 	}
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return nil, err
 	}
@@ -338,7 +339,7 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command, for
 		if err != nil {
 			return decided, fmt.Errorf("transaction %s: %w", id, err)
 		}
-		t.logger.Warn("an operator decided a transaction", "txid", id, "decision", tx.Decision())
+		t.Logger.Warn("an operator decided a transaction", "txid", id, "decision", tx.Decision())
 		if _, _, err := t.findFor(ctx, id); err != nil { // the lookup starts a drive for it
 			return decided, err
 		}
@@ -358,10 +359,10 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command, for
 func (r resolver) endFound(ctx context.Context, ids []txn.TxID) {
 	t := r.t
 	t.orphans.scanNow(ctx)
-	forEachParticipant(ctx, participantNames(t.view), func(name string) {
+	leader.ForEach(ctx, t.PreparingNames(), func(name string) {
 		if q := t.queueFor(name); !q.driver.recovers() {
 			if _, err := t.services.askAbout(ctx, q, r.statesOf(ids), txn.MaxBranches); err != nil {
-				t.logger.Warn("cannot look for the branches of a recovered transaction", "participant", name, "error", err)
+				t.Logger.Warn("cannot look for the branches of a recovered transaction", "participant", name, "error", err)
 			}
 		}
 	})
@@ -382,7 +383,7 @@ func (r resolver) endFound(ctx context.Context, ids []txn.TxID) {
 // statesOf returns the applied states of those transactions that are decided.
 func (r resolver) statesOf(ids []txn.TxID) (txs []*txn.Transaction) {
 	for _, id := range ids {
-		if tx := r.t.decidedState(id); tx != nil {
+		if tx := r.t.DecidedState(id); tx != nil {
 			txs = append(txs, tx)
 		}
 	}

@@ -20,8 +20,8 @@ func (t *term) serializable(participant string) bool {
 // startValidation validates branches in the background, and passes the result to the drive.Drive. mu is held.
 func (d *txDrive) startValidation(numbers []int) {
 	t, branches := d.t, d.Branches()
-	t.work.Go(func() {
-		why, err := t.checkPrepared(t.ctx, d.id, branches, numbers, validate)
+	t.Go(func() {
+		why, err := t.checkPrepared(t.Ctx, d.id, branches, numbers, validate)
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if err != nil || t.ended || d.Stopped() || d.Decided() {
@@ -39,7 +39,7 @@ func (d *txDrive) startValidation(numbers []int) {
 func (d *txDrive) validateForSeal(ctx context.Context, p txn.Prepare) (numbers []int, why txn.Reason, err error) {
 	p.Branches = slices.Clone(p.Branches)
 	for i, b := range p.Branches { // whether p can commit depends on these modes, which writeSeal sets later
-		r, _ := d.t.view.Participant(b.Participant)
+		r, _ := d.t.View.Participant(b.Participant)
 		p.Branches[i].Mode = r.Mode
 	}
 	d.t.mu.Lock()

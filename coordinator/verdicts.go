@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -16,9 +17,9 @@ import (
 // keyLog implements recovery.KeyLog.
 type keyLog struct{ t *term }
 
-func (l keyLog) Cluster() txn.Cluster { return l.t.view.Cluster() }
+func (l keyLog) Cluster() txn.Cluster { return l.t.View.Cluster() }
 
-func (l keyLog) Transaction(id txn.TxID) (*txn.Transaction, bool) { return l.t.view.Transaction(id) }
+func (l keyLog) Transaction(id txn.TxID) (*txn.Transaction, bool) { return l.t.View.Transaction(id) }
 
 func (l keyLog) ForgottenRun(owner txn.Owner, key string) *txn.Transaction {
 	if l.t.cfg.Recovery == nil || l.Cluster().Restored == (txn.Restored{}) {
@@ -29,7 +30,7 @@ func (l keyLog) ForgottenRun(owner txn.Owner, key string) *txn.Transaction {
 
 // knowledge returns what is known of the databases that matter to a question.
 func (t *term) knowledge(q recovery.Question) recovery.Knowledge {
-	k, cluster, all := recovery.Knowledge{Log: keyLog{t}}, t.view.Cluster(), !q.Limited
+	k, cluster, all := recovery.Knowledge{Log: keyLog{t}}, t.View.Cluster(), !q.Limited
 	for i := range q.At {
 		if w, doubted := t.witness(q.At[i].Participant, cluster); doubted {
 			k.Witnesses = append(k.Witnesses, w)
@@ -47,8 +48,8 @@ func (t *term) knowledge(q recovery.Question) recovery.Knowledge {
 
 // witnesses returns the databases that may have commits that the log lacks, sorted by name.
 func (t *term) witnesses() (all []recovery.Witness) {
-	for _, name := range t.databaseNames() {
-		if w, doubted := t.witness(name, t.view.Cluster()); doubted {
+	for _, name := range t.DatabaseNames() {
+		if w, doubted := t.witness(name, t.View.Cluster()); doubted {
 			all = append(all, w)
 		}
 	}
@@ -61,10 +62,10 @@ func (t *term) witness(name string, cluster txn.Cluster) (w recovery.Witness, do
 	if q != nil && q.reading.trusted && !q.awaitsScan(cluster) {
 		return w, false
 	}
-	if _, registered := t.view.Participant(name); !registered {
+	if _, registered := t.View.Participant(name); !registered {
 		return w, false
 	}
-	if q = t.queue(name); t.hasMarkers(name) {
+	if q = t.queue(name); t.HasMarkers(name) {
 		w = t.logChecks.witness(q)
 	}
 	q.reading.trusted = w.Doubts == recovery.Doubts{} && len(w.Prepared) == 0
@@ -105,7 +106,7 @@ func (t *term) checkUncommitted(q recovery.Question) error {
 	if err := forgottenRun(q, v); err != nil || v.Answer != recovery.Unknown {
 		return err
 	}
-	return t.worthWaiting(errUnread)
+	return t.WorthWaiting(errUnread)
 }
 
 func forgottenRun(q recovery.Question, v recovery.Verdict) error {
@@ -141,7 +142,7 @@ func (t *term) checkRun(q recovery.Question) error {
 	}
 	busy := &BusyError{What: "an earlier attempt is still prepared, and a database that may show its outcome", RetryAfter: time.Second}
 	for _, b := range q.At {
-		if _, registered := t.view.Participant(b.Participant); registered {
+		if _, registered := t.View.Participant(b.Participant); registered {
 			t.queue(b.Participant).requested = true // The scan may now fence it.
 		}
 		if b.Participant == v.Witness.Name {
@@ -149,8 +150,8 @@ func (t *term) checkRun(q recovery.Question) error {
 		}
 	}
 	switch w := v.Witness; {
-	case busy.Participant != "" && t.paused(w.Name):
-		return t.checkPaused(q.At...)
+	case busy.Participant != "" && t.Paused(w.Name):
+		return t.CheckPaused(q.At...)
 	case w.Shared:
 		busy.What += " is in use by another copy of this cluster"
 	case w.Unchecked || w.Unlisted:
@@ -161,7 +162,7 @@ func (t *term) checkRun(q recovery.Question) error {
 		busy.What += " has a commit of this request that the log lacks"
 	}
 	busy.What += " (see decree status)"
-	return t.worthWaiting(busy)
+	return t.WorthWaiting(busy)
 }
 
 // checkAbort is checkUncommitted for a command that may abort a transaction.
@@ -203,7 +204,7 @@ func (e waitingOrphan) Error() string { return string(e) }
 // delayAbort keeps the abort of a transaction that an earlier leader began until its answer is known, and reports
 // whether it has done so. Admission has asked about the others.
 func (d *txDrive) delayAbort(c txn.Command) bool {
-	if tx := d.Transaction(); tx == nil || tx.Staged.Epoch == d.t.epoch || d.t.checkAbort(c) == nil {
+	if tx := d.Transaction(); tx == nil || tx.Staged.Epoch == d.t.Epoch || d.t.checkAbort(c) == nil {
 		return false
 	}
 	d.t.delayedAborts = append(d.t.delayedAborts, func() { d.write(c) })
@@ -214,11 +215,11 @@ func (d *txDrive) delayAbort(c txn.Command) bool {
 func (t *term) askAgain() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.ended || t.ctx.Err() != nil {
+	if t.ended || t.Ctx.Err() != nil {
 		return
 	}
 	t.logChecks.unread.Store(t.unreadDatabases())
-	t.wakeWaiters()
+	t.WakeWaiters()
 	delayed := t.delayedAborts
 	t.delayedAborts = nil
 	for _, propose := range delayed {
@@ -235,7 +236,7 @@ func (t *term) awaitVerdict(ctx context.Context, id txn.TxID) error {
 			err = t.checkUncommitted(recovery.Question{ID: id})
 		}
 		t.mu.Unlock()
-		if !awaitChange(ctx, err, began, 0) {
+		if !leader.AwaitChange(ctx, err, began, 0) {
 			return err
 		}
 	}
@@ -252,7 +253,7 @@ type UnreadDatabase struct {
 // UnreadDatabases returns the databases that could not be read since the last full restart, and those that another
 // copy of the cluster uses. It is nil on a follower, can be a second old, and does not block.
 func (c *Coordinator) UnreadDatabases() []UnreadDatabase {
-	if t := c.current(); t != nil && !t.halted {
+	if t := c.current(); t != nil && !t.Halted {
 		all, _ := t.logChecks.unread.Load().([]UnreadDatabase)
 		return all
 	}
@@ -262,7 +263,7 @@ func (c *Coordinator) UnreadDatabases() []UnreadDatabase {
 func (t *term) unreadDatabases() (all []UnreadDatabase) {
 	for _, w := range t.witnesses() {
 		if w.Shared || w.Unchecked {
-			all = append(all, UnreadDatabase{Participant: w.Name, Paused: t.paused(w.Name), Shared: w.Shared, Error: t.queue(w.Name).reading.failure})
+			all = append(all, UnreadDatabase{Participant: w.Name, Paused: t.Paused(w.Name), Shared: w.Shared, Error: t.queue(w.Name).reading.failure})
 		}
 	}
 	// A check that has neither passed nor failed yet is no trouble.
@@ -287,18 +288,18 @@ func (t *term) checkComplete(ctx context.Context, name string) error {
 // CheckRead returns an error that wraps ErrUnverified if a participant is a database that has not been read since the last
 // full restart and cannot be read now. Dropping its registration would end the wait for it without evidence. It takes mu.
 func (c *Coordinator) CheckRead(ctx context.Context, name string) error {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return err
 	}
 	defer done()
 	t.mu.Lock()
-	w, _ := t.witness(name, t.view.Cluster())
+	w, _ := t.witness(name, t.View.Cluster())
 	t.mu.Unlock()
-	if t.halted || !w.Unchecked {
+	if t.Halted || !w.Unchecked {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxWait)
+	ctx, cancel := context.WithTimeout(ctx, leader.MaxWait)
 	defer cancel()
 	if t.queueFor(name).checkLog(ctx) == nil {
 		return nil

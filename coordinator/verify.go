@@ -54,7 +54,7 @@ func (c *Coordinator) VerifyCommits(ctx context.Context, name string) (Verificat
 	if checks == nil {
 		return Verification{}, ErrNotLeader
 	}
-	if checks.t.paused(name) {
+	if checks.t.Paused(name) {
 		defer checks.t.connect(append(checks.otherNames(name), name)...)()
 	}
 	c.FollowDSN(ctx, name) // If that pauses the database, the check fails.
@@ -75,7 +75,7 @@ func (c *Coordinator) VerifyCommits(ctx context.Context, name string) (Verificat
 // LossWarnings waits briefly for the full check after a database was registered again, and describes the result.
 func (c *Coordinator) LossWarnings(ctx context.Context, name string) (warnings []string) {
 	checks := c.currentChecks()
-	if checks == nil || checks.t.paused(name) {
+	if checks == nil || checks.t.Paused(name) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, registrationCheckTimeout)

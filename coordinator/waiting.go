@@ -44,7 +44,7 @@ func (d *txDrive) await(ctx context.Context, until Wait, replayed bool) (Result,
 		return a.result, a.err
 	case <-ctx.Done():
 		w.stop(context.Cause(ctx))
-	case <-d.t.endedDone:
+	case <-d.t.Ended():
 		w.stop(errors.New("this node lost leadership"))
 	}
 	a := <-results
@@ -135,7 +135,7 @@ func (w *Waiter) finish(r Result, err error) {
 // this period waits only for the rest of it, so a client whose requests time out sooner gets its response to a
 // retry. mu is held.
 func (w *Waiter) graceOver(d *txDrive) bool {
-	now, grace := time.Now(), d.t.cfg.BackoffCap+d.t.cfg.DeliveryTimeout
+	now, grace := time.Now(), d.t.cfg.BackoffCap+d.t.DeliveryTimeout
 	if d.Transaction().Decision() == txn.Abort || !d.expectsAnswerBy(now.Add(grace)) {
 		return true
 	}
@@ -285,7 +285,7 @@ func (d *txDrive) waitUntil(ctx context.Context, holds func() bool) bool {
 		d.t.mu.Unlock()
 		select {
 		case <-changed:
-		case <-d.t.endedDone:
+		case <-d.t.Ended():
 		case <-ctx.Done():
 		}
 		d.t.mu.Lock()

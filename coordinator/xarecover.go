@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -31,7 +32,7 @@ const maxXAWork = 100
 // RecoverXA records a scan, and returns the instance's work. It logs a presumed abort for an unknown transaction that
 // no instance is running (R6). It never returns one that is undecided, or whose outcome has expired or was lost.
 func (c *Coordinator) RecoverXA(ctx context.Context, participant string, scan XAScan) (XAWork, error) {
-	t, ctx, done, err := c.enterTerm(ctx)
+	t, ctx, done, err := leader.Enter(ctx, c.current())
 	if err != nil {
 		return XAWork{}, err
 	}
@@ -40,7 +41,7 @@ func (c *Coordinator) RecoverXA(ctx context.Context, participant string, scan XA
 	if err != nil {
 		return XAWork{}, err
 	}
-	scan.Error = truncateDetail(scan.Error)
+	scan.Error = leader.TruncateDetail(scan.Error)
 	work, unknown := q.assignXA(scan)
 	var presumptions sync.WaitGroup
 	var mu sync.Mutex // guards work
@@ -60,20 +61,15 @@ func (c *Coordinator) RecoverXA(ctx context.Context, participant string, scan XA
 
 // xaQueue returns the queue of an XA participant. It takes mu.
 func (t *term) xaQueue(participant string) (*participantQueue, error) {
-	switch r, ok := t.view.Participant(participant); {
-	case t.halted:
-		return nil, t.haltedError()
+	switch r, ok := t.View.Participant(participant); {
+	case t.Halted:
+		return nil, t.HaltedError()
 	case !ok:
 		return nil, fmt.Errorf("%w %q", ErrUnknownParticipant, participant)
-	case !t.isXA(participant):
+	case !t.IsXA(participant):
 		return nil, fmt.Errorf("%w: %q has the driver %s, but an XA resource needs a participant with the driver xa", ErrInvalid, participant, r.Driver)
 	}
 	return t.queueFor(participant), nil
-}
-
-func (t *term) isXA(participant string) bool {
-	r, _ := t.view.Participant(participant)
-	return t.drivers.Traits(r.Driver).XA
 }
 
 // assignXA chooses an instance's work. The transactions in unknown are not in the log. It takes mu.
@@ -82,7 +78,7 @@ func (q *participantQueue) assignXA(scan XAScan) (work XAWork, unknown []txn.TxI
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
-	work.Horizon = q.beforeUnfinished(t.view.Cluster().Horizon)
+	work.Horizon = q.beforeUnfinished(t.View.Cluster().Horizon)
 	var overdue []txn.TxID
 	q.unfinished.Ascend(func(id txn.TxID) bool {
 		if q.deliveries.Status(id, now).Stalled {
@@ -192,12 +188,12 @@ func (q *participantQueue) listReported(ctx context.Context) (found []participan
 		q.t.mu.Lock()
 		prepared, err := q.recovery.Prepared(time.Now())
 		q.t.mu.Unlock()
-		if err != nil && time.Since(q.t.orphans.began) < firstXAScan && async.Sleep(ctx, finishPollInterval) {
+		if err != nil && time.Since(q.t.Began) < firstXAScan && async.Sleep(ctx, leader.PollInterval) {
 			continue
 		}
 		for id := range prepared {
 			b := participants.Branch{TxID: id}
-			if tx, known := q.t.view.Transaction(id); known {
+			if tx, known := q.t.View.Transaction(id); known {
 				b.Number = tx.Branch(q.name)
 			}
 			found = append(found, b)

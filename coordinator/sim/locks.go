@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/coordinator/meter"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -122,20 +122,20 @@ func (v reportingParticipant) LockWaits(ctx context.Context) ([]participants.Loc
 	return v.reporter.LockWaits(ctx)
 }
 
-// sequentialMeter is a coordinator.Meter that counts the transactions with sequential prepares.
+// sequentialMeter is a meter.Meter that counts the transactions with sequential prepares.
 type sequentialMeter struct{ count *atomic.Int64 }
 
-func (m sequentialMeter) Decided(d coordinator.Decided) {
+func (m sequentialMeter) Decided(d meter.Decided) {
 	if d.InOrder {
 		m.count.Add(1)
 	}
 }
 
-func (m sequentialMeter) Participant(string) coordinator.ParticipantMeter          { return m }
-func (sequentialMeter) Delivered(txn.TxID, time.Duration)                          {}
-func (sequentialMeter) Refused(error)                                              {}
-func (sequentialMeter) Unregistered(string)                                        {}
-func (sequentialMeter) Called(txn.WorkKind, coordinator.CallResult, time.Duration) {}
+func (m sequentialMeter) Participant(string) meter.Participant               { return m }
+func (sequentialMeter) Delivered(txn.TxID, time.Duration)                    {}
+func (sequentialMeter) Refused(error)                                        {}
+func (sequentialMeter) Unregistered(string)                                  {}
+func (sequentialMeter) Called(txn.WorkKind, meter.CallResult, time.Duration) {}
 
 // auditAbort checks that only a transaction that waited for a lock was aborted for a deadlock, and
 // that nothing else aborts a transaction in a calm world with hot rows.

@@ -382,7 +382,7 @@ var mutants = []mutant{
 	{
 		name: "settled-without-a-barrier", rules: "R5", levels: "1", test: "coordinator.TestStoppedTransactionLogsNoReceipts",
 		breaks: "An unknown outcome is resolved by a read without a barrier.",
-		in:     "coordinator stoppedDrives.settle", from: "t.log.Barrier(t.ctx)", to: "t.ctx.Err()",
+		in:     "coordinator stoppedDrives.settle", from: "t.log.Barrier(t.Ctx)", to: "t.Ctx.Err()",
 	},
 	{
 		name: "inquiry-without-a-barrier", rules: "R6", levels: "1", test: "coordinator.TestInquiryNeedsABarrier",

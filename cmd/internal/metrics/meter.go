@@ -9,12 +9,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/coordinator/meter"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// meter implements coordinator.Meter. The labels for hot paths are resolved in advance, so
+// transactionMeter implements meter.Meter. The labels for hot paths are resolved in advance, so
 // recording costs only a few atomic additions.
-type meter struct {
+type transactionMeter struct {
 	committed timing
 	aborted   timing
 	phases    struct{ prepare, decision, delivery timing }
@@ -53,7 +54,7 @@ func (t timing) example(id txn.TxID, took time.Duration) {
 		took.Seconds(), prometheus.Labels{"txid": id.String()})
 }
 
-func newMeter(r prometheus.Registerer) *meter {
+func newMeter(r prometheus.Registerer) *transactionMeter {
 	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Namespace: namespace, Name: "transaction_seconds",
 		Help:    "Time on this leader from a transaction's admission, or the end of its enlistment, until its decision is applied.",
@@ -73,7 +74,7 @@ func newMeter(r prometheus.Registerer) *meter {
 		r.MustRegister(c)
 		return c
 	}
-	m := &meter{
+	m := &transactionMeter{
 		batched:   counter("transactions_batched_total", "Transactions that committed as members of a batch."),
 		inOrder:   counter("prepared_in_order_total", "Transactions whose branches were prepared one at a time because of contention."),
 		lockWaits: counter("lock_waits_total", "Transactions that were seen waiting for a lock. Waits of a few milliseconds are usually missed."),
@@ -114,12 +115,12 @@ func newMeter(r prometheus.Registerer) *meter {
 }
 
 // timings returns all histograms that record exemplars.
-func (m *meter) timings() []timing {
+func (m *transactionMeter) timings() []timing {
 	return []timing{m.committed, m.aborted, m.phases.prepare, m.phases.decision, m.phases.delivery}
 }
 
-// Decided implements coordinator.Meter.
-func (m *meter) Decided(d coordinator.Decided) {
+// Decided implements meter.Meter.
+func (m *transactionMeter) Decided(d meter.Decided) {
 	reason, whole := txn.ReasonNone, m.committed
 	if d.Decision == txn.Abort {
 		reason, whole = d.Reason, m.aborted
@@ -147,8 +148,10 @@ func (m *meter) Decided(d coordinator.Decided) {
 	m.phases.decision.observe(d.TxID, d.Deciding)
 }
 
-// Delivered implements coordinator.Meter.
-func (m *meter) Delivered(id txn.TxID, took time.Duration) { m.phases.delivery.observe(id, took) }
+// Delivered implements meter.Meter.
+func (m *transactionMeter) Delivered(id txn.TxID, took time.Duration) {
+	m.phases.delivery.observe(id, took)
+}
 
 // refusals maps admission errors to labels. The first match wins.
 var refusals = []struct {
@@ -166,8 +169,8 @@ const (
 	otherRefusal = "invalid"
 )
 
-// Refused implements coordinator.Meter.
-func (m *meter) Refused(err error) {
+// Refused implements meter.Meter.
+func (m *transactionMeter) Refused(err error) {
 	label := otherRefusal
 	var busy *coordinator.BusyError
 	if errors.As(err, &busy) {
@@ -182,8 +185,8 @@ func (m *meter) Refused(err error) {
 	m.refused.WithLabelValues(label).Inc()
 }
 
-// Participant implements coordinator.Meter.
-func (m *meter) Participant(name string) coordinator.ParticipantMeter {
+// Participant implements meter.Meter.
+func (m *transactionMeter) Participant(name string) meter.Participant {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p, ok := m.participants[name]
@@ -194,8 +197,8 @@ func (m *meter) Participant(name string) coordinator.ParticipantMeter {
 	return p
 }
 
-// Unregistered implements coordinator.Meter.
-func (m *meter) Unregistered(name string) {
+// Unregistered implements meter.Meter.
+func (m *transactionMeter) Unregistered(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.participants, name)
@@ -206,23 +209,23 @@ func (m *meter) Unregistered(name string) {
 // operations are the calls that are counted, by txn.WorkKind.
 var operations = map[txn.WorkKind]string{txn.PrepareBranch: "prepare", txn.CommitBranch: "commit", txn.AbortBranch: "abort"}
 
-// participantMeter implements coordinator.ParticipantMeter.
+// participantMeter implements meter.Participant.
 type participantMeter struct {
 	kinds [txn.AbortBranch + 1]operationMeter
 }
 
 type operationMeter struct {
 	latency prometheus.Observer
-	results [coordinator.CallResults]prometheus.Counter
+	results [meter.CallResults]prometheus.Counter
 }
 
-func (m *meter) newParticipant(name string) *participantMeter {
+func (m *transactionMeter) newParticipant(name string) *participantMeter {
 	p := &participantMeter{}
 	for kind, operation := range operations {
 		o := &p.kinds[kind]
 		o.latency = m.latency.WithLabelValues(name, operation)
 		for r := range o.results {
-			if result := coordinator.CallResult(r); result.Answers(kind) {
+			if result := meter.CallResult(r); result.Answers(kind) {
 				o.results[r] = m.calls.WithLabelValues(name, operation, result.String())
 			}
 		}
@@ -230,8 +233,8 @@ func (m *meter) newParticipant(name string) *participantMeter {
 	return p
 }
 
-// Called implements coordinator.ParticipantMeter.
-func (p *participantMeter) Called(kind txn.WorkKind, result coordinator.CallResult, took time.Duration) {
+// Called implements meter.Participant.
+func (p *participantMeter) Called(kind txn.WorkKind, result meter.CallResult, took time.Duration) {
 	o := &p.kinds[kind]
 	o.latency.Observe(took.Seconds())
 	o.results[result].Inc()

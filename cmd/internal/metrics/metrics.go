@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/coordinator/meter"
 )
 
 // namespace is the prefix of decree's own metrics.
@@ -26,7 +27,7 @@ type Build struct{ Version, Revision, Go string }
 // Metrics holds one node's metrics. Its methods may be called concurrently.
 type Metrics struct {
 	registry *prometheus.Registry
-	meter    *meter
+	meter    *transactionMeter
 	writes   prometheus.Histogram
 	damage   *prometheus.CounterVec
 	reads    *prometheus.HistogramVec
@@ -61,7 +62,7 @@ func New(b Build) *Metrics {
 }
 
 // Meter counts what the node's coordinator does.
-func (m *Metrics) Meter() coordinator.Meter { return m.meter }
+func (m *Metrics) Meter() meter.Meter { return m.meter }
 
 // Damaged counts a branch that contradicted the decision. Use it as coordinator.Config.OnDamage.
 func (m *Metrics) Damaged(d coordinator.Damage) {

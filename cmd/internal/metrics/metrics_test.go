@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/coordinator/meter"
 	"github.com/decree-tx/decree/coordinator/node"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -150,7 +151,7 @@ func TestExemplarsCarryATxID(t *testing.T) {
 		timing.wantsExemplar.Store(true)
 	}
 	for range 2 { // The second observation is not an exemplar.
-		m.Meter().Decided(coordinator.Decided{TxID: id, Decision: txn.Commit, Preparing: time.Second, Deciding: time.Millisecond})
+		m.Meter().Decided(meter.Decided{TxID: id, Decision: txn.Commit, Preparing: time.Second, Deciding: time.Millisecond})
 	}
 	got := scrape(t, m, "application/openmetrics-text")
 	want := fmt.Sprintf(`decree_transaction_seconds_bucket{outcome="committed",le="1.5"} 2 # {txid="%s"} 1.001`, id)
@@ -161,7 +162,7 @@ func TestExemplarsCarryATxID(t *testing.T) {
 
 func TestUnregisteredParticipantsAreForgotten(t *testing.T) {
 	m := New(Build{})
-	m.Meter().Participant("a").Called(txn.PrepareBranch, coordinator.CallYes, time.Second)
+	m.Meter().Participant("a").Called(txn.PrepareBranch, meter.CallYes, time.Second)
 	if got := scrape(t, m, ""); !strings.Contains(got, `participant="a"`) {
 		t.Fatal("a is not counted")
 	}
@@ -169,7 +170,7 @@ func TestUnregisteredParticipantsAreForgotten(t *testing.T) {
 	if got := scrape(t, m, ""); strings.Contains(got, `participant="a"`) {
 		t.Errorf("a is still there:\n%s", got)
 	}
-	m.Meter().Participant("a").Called(txn.PrepareBranch, coordinator.CallYes, time.Second)
+	m.Meter().Participant("a").Called(txn.PrepareBranch, meter.CallYes, time.Second)
 	if got := scrape(t, m, ""); !strings.Contains(got, `decree_participant_calls_total{operation="prepare",participant="a",result="yes"} 1`) {
 		t.Errorf("a is not counted again:\n%s", got)
 	}
@@ -191,12 +192,12 @@ func TestPulse(t *testing.T) {
 		t.Errorf("before anything: %+v", got)
 	}
 	for i := range 100 {
-		d := coordinator.Decided{Decision: txn.Commit, Preparing: 7 * time.Millisecond}
+		d := meter.Decided{Decision: txn.Commit, Preparing: 7 * time.Millisecond}
 		switch {
 		case i < 2:
 			d.Preparing = 9 * time.Second
 		case i < 20:
-			d = coordinator.Decided{Decision: txn.Abort, Reason: txn.ReasonVote, Preparing: 7 * time.Millisecond}
+			d = meter.Decided{Decision: txn.Abort, Reason: txn.ReasonVote, Preparing: 7 * time.Millisecond}
 		}
 		m.Meter().Decided(d)
 	}
@@ -210,7 +211,7 @@ func TestPulse(t *testing.T) {
 	if got.P50 <= 6*time.Millisecond || got.P50 > 8*time.Millisecond || got.P99 <= 5*time.Second || got.P99 > 10*time.Second {
 		t.Errorf("p50 %s and p99 %s, want about 7ms and 9s", got.P50, got.P99)
 	}
-	m.Meter().Decided(coordinator.Decided{Decision: txn.Commit, Preparing: 2 * time.Minute}) // past the last bound
+	m.Meter().Decided(meter.Decided{Decision: txn.Commit, Preparing: 2 * time.Minute}) // past the last bound
 	m.pulse.take(began.Add((samplesKept + 1) * sampleInterval))
 	if got := m.Pulse(); got.Transactions != 1 || got.PerSecond != .1 || got.AbortShare != 0 || got.P99 != time.Minute {
 		t.Errorf("a second later: %+v", got)
@@ -239,9 +240,9 @@ func TestCountingAllocatesNothing(t *testing.T) {
 	p := m.Participant("a")
 	id := txn.TxID{1}
 	allocated := testing.AllocsPerRun(100, func() {
-		p.Called(txn.PrepareBranch, coordinator.CallYes, time.Millisecond)
-		m.Decided(coordinator.Decided{TxID: id, Decision: txn.Commit, Preparing: time.Millisecond})
-		p.Called(txn.CommitBranch, coordinator.CallDone, time.Millisecond)
+		p.Called(txn.PrepareBranch, meter.CallYes, time.Millisecond)
+		m.Decided(meter.Decided{TxID: id, Decision: txn.Commit, Preparing: time.Millisecond})
+		p.Called(txn.CommitBranch, meter.CallDone, time.Millisecond)
 		m.Delivered(id, time.Millisecond)
 	})
 	if allocated != 0 {
@@ -256,10 +257,10 @@ func BenchmarkMeter(b *testing.B) {
 	id := txn.TxID{1}
 	for b.Loop() {
 		for range 2 {
-			p.Called(txn.PrepareBranch, coordinator.CallYes, time.Millisecond)
-			p.Called(txn.CommitBranch, coordinator.CallDone, time.Millisecond)
+			p.Called(txn.PrepareBranch, meter.CallYes, time.Millisecond)
+			p.Called(txn.CommitBranch, meter.CallDone, time.Millisecond)
 		}
-		m.Decided(coordinator.Decided{TxID: id, Decision: txn.Commit, Preparing: time.Millisecond})
+		m.Decided(meter.Decided{TxID: id, Decision: txn.Commit, Preparing: time.Millisecond})
 		m.Delivered(id, time.Millisecond)
 	}
 }

@@ -21,7 +21,7 @@ const (
 // pulse keeps recent samples of the histograms that Prometheus scrapes, so that the web UI and
 // dashboards cannot disagree.
 type pulse struct {
-	meter *meter // set once
+	meter *transactionMeter // set once
 
 	mu      sync.Mutex
 	samples []sample // at most samplesKept+1, oldest first; guarded by mu
@@ -39,7 +39,7 @@ type counts struct {
 	all  uint64
 }
 
-func newPulse(m *meter) *pulse {
+func newPulse(m *transactionMeter) *pulse {
 	p := &pulse{meter: m}
 	p.take(time.Now())
 	return p

@@ -180,7 +180,7 @@ func TestRandomLossesAreReportedExactly(t *testing.T) {
 			for range 400 {
 				switch n := rng.IntN(100); {
 				case n < 15:
-					w.recent.Add(BranchID{id(w.commit()), 2})
+					w.recent.Add(txn.BranchID{ID: id(w.commit()), Branch: 2})
 				case n < 18:
 					w.loseNewest(rng)
 				case n < 19:

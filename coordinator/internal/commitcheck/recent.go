@@ -25,8 +25,8 @@ const (
 //
 // Only Add and Begun may be called during a round. A round that fails is simply not finished.
 type Recent struct {
-	branches   []BranchID // in the order of their acknowledgements
-	remembered []Commit   // from the history, in the order of their decisions
+	branches   []txn.BranchID // in the order of their acknowledgements
+	remembered []Commit       // from the history, in the order of their decisions
 	overflowed bool
 	// begun counts the rounds, and finished is the number of the last one that was finished.
 	begun, finished uint64
@@ -34,7 +34,7 @@ type Recent struct {
 
 // Commit is a committed branch from the history.
 type Commit struct {
-	BranchID
+	txn.BranchID
 	Decided uint64 // the log index of the decision
 }
 
@@ -42,14 +42,14 @@ type Commit struct {
 func (d Database) commitsOf(txs ...*txn.Transaction) []Commit {
 	commits := make([]Commit, len(txs))
 	for i, tx := range txs {
-		commits[i] = Commit{BranchID{tx.ID, tx.Branch(d.Name)}, tx.Decided.Index}
+		commits[i] = Commit{txn.BranchID{ID: tx.ID, Branch: tx.Branch(d.Name)}, tx.Decided.Index}
 	}
 	slices.SortFunc(commits, func(a, b Commit) int { return cmp.Compare(a.Decided, b.Decided) })
 	return commits
 }
 
-func branchesOf(commits []Commit) []BranchID {
-	ids := make([]BranchID, len(commits))
+func branchesOf(commits []Commit) []txn.BranchID {
+	ids := make([]txn.BranchID, len(commits))
 	for i, c := range commits {
 		ids[i] = c.BranchID
 	}
@@ -57,7 +57,7 @@ func branchesOf(commits []Commit) []BranchID {
 }
 
 // Add records that the database has acknowledged a commit.
-func (r *Recent) Add(id BranchID) {
+func (r *Recent) Add(id txn.BranchID) {
 	if len(r.branches) < maxUnconfirmed {
 		r.branches = append(r.branches, id)
 	} else {
@@ -79,16 +79,16 @@ func (r *Recent) Remember(step Remember) {
 }
 
 // Newest returns the commits that the database has acknowledged last.
-func (r *Recent) Newest() []BranchID {
+func (r *Recent) Newest() []txn.BranchID {
 	return append(branchesOf(newest(r.remembered)), newest(r.branches)...)
 }
 
 // Latest returns the last of Newest, or zero.
-func (r *Recent) Latest() BranchID {
+func (r *Recent) Latest() txn.BranchID {
 	if all := r.Newest(); len(all) > 0 {
 		return all[len(all)-1]
 	}
-	return BranchID{}
+	return txn.BranchID{}
 }
 
 // Begun returns the number of rounds that have begun.
@@ -101,13 +101,13 @@ func (r *Recent) Begin(arrived uint64) *Round {
 		return nil
 	}
 	r.begun++
-	return &Round{Commits: append(branchesOf(r.remembered), r.branches...), Suspect: r.overflowed, absent: map[BranchID]bool{}}
+	return &Round{Commits: append(branchesOf(r.remembered), r.branches...), Suspect: r.overflowed, absent: map[txn.BranchID]bool{}}
 }
 
 // Finish ends a round that has all of its answers. If the round is suspect, a full check must already be due.
 func (r *Recent) Finish(round *Round) {
 	asked := len(round.Commits) - len(r.remembered)
-	confirmed := slices.DeleteFunc(r.branches[:asked], func(id BranchID) bool { return round.absent[id] })
+	confirmed := slices.DeleteFunc(r.branches[:asked], func(id txn.BranchID) bool { return round.absent[id] })
 	r.branches = slices.Concat(newest(confirmed), r.branches[asked:])
 	r.remembered = slices.Clone(newest(slices.DeleteFunc(r.remembered, func(c Commit) bool { return round.absent[c.BranchID] })))
 	r.finished, r.overflowed = r.begun, r.overflowed && !round.Suspect
@@ -115,13 +115,13 @@ func (r *Recent) Finish(round *Round) {
 
 // Round is one confirmation.
 type Round struct {
-	Commits []BranchID // to ask for
-	Suspect bool       // the database may lack a commit
-	absent  map[BranchID]bool
+	Commits []txn.BranchID // to ask for
+	Suspect bool           // the database may lack a commit
+	absent  map[txn.BranchID]bool
 }
 
 // Answer records the statuses of the next few commits.
-func (r *Round) Answer(commits []BranchID, statuses []participants.Status) {
+func (r *Round) Answer(commits []txn.BranchID, statuses []participants.Status) {
 	for i, status := range statuses {
 		if status != participants.StatusCommitted {
 			r.absent[commits[i]] = true

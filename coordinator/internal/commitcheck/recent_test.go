@@ -8,9 +8,9 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-func commits(numbers ...int) (all []BranchID) {
+func commits(numbers ...int) (all []txn.BranchID) {
 	for _, n := range numbers {
-		all = append(all, BranchID{id(n), 2})
+		all = append(all, txn.BranchID{ID: id(n), Branch: 2})
 	}
 	return all
 }
@@ -63,7 +63,7 @@ func TestOverflowRequiresOneFullCheck(t *testing.T) {
 	var r Recent
 	round := r.Begin(0)
 	for range maxUnconfirmed + 1 {
-		r.Add(BranchID{})
+		r.Add(txn.BranchID{})
 	}
 	for _, want := range []bool{true, false} {
 		r.Finish(round)

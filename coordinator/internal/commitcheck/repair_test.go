@@ -18,7 +18,7 @@ func TestOnlyUnresolvedLossesThatAreBackAreWithdrawn(t *testing.T) {
 	if !slices.Equal(page, w.history[:2]) {
 		t.Fatalf("reported as lost: %v", numbers(BranchesAt("db", page...)))
 	}
-	resolve, remember := txn.Resolve{ID: id(1), Branch: 2, As: txn.Commit}, Remember{Commits: []Commit{{BranchID{id(1), 2}, page[0].Decided.Index}}}
+	resolve, remember := txn.Resolve{ID: id(1), Branch: 2, As: txn.Commit}, Remember{Commits: []Commit{{txn.BranchID{ID: id(1), Branch: 2}, page[0].Decided.Index}}}
 	for _, tt := range []struct {
 		state txn.State
 		want  Withdrawal

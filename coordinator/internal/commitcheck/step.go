@@ -43,7 +43,7 @@ type (
 	Load []txn.TxID
 
 	// Query asks the database for some commits, and sets Statuses.
-	Query []BranchID
+	Query []txn.BranchID
 
 	// Remember calls [Recent.Remember] between two rounds.
 	Remember struct {

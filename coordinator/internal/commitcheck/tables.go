@@ -112,7 +112,7 @@ func AcceptContents(c Cluster, l *txn.Lineage) {
 
 // SeenDue reports whether to log txn.Tables.Seen, given the commit that the database has acknowledged last. That is
 // worthwhile once the commits have stopped, and occasionally while they continue. Call it once for each confirmation.
-func (w *Watch) SeenDue(now time.Time, latest BranchID) bool {
+func (w *Watch) SeenDue(now time.Time, latest txn.BranchID) bool {
 	idle := latest == w.latest
 	w.latest = latest
 	return latest != w.logged && (idle || now.Sub(w.loggedAt) >= seenStep)
@@ -143,10 +143,10 @@ func (d Database) markHazards(txs []*txn.Transaction, statuses []participants.St
 }
 
 // GivenUp returns the branches of some damaged transactions that an operator has given up with AcceptContents.
-func (d Database) GivenUp(page []*txn.Transaction) (ids []BranchID) {
+func (d Database) GivenUp(page []*txn.Transaction) (ids []txn.BranchID) {
 	for _, tx := range page {
 		if b := d.branch(tx); tx.Decision() == txn.Commit && b.Receipt.Heuristic() && b.Resolved == txn.Undecided && beganAt(tx) <= d.Lineage.Refreshed {
-			ids = append(ids, BranchID{tx.ID, tx.Branch(d.Name)})
+			ids = append(ids, txn.BranchID{ID: tx.ID, Branch: tx.Branch(d.Name)})
 		}
 	}
 	return ids

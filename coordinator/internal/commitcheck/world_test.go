@@ -30,7 +30,7 @@ func id(n int) (id txn.TxID) {
 
 func number(id txn.TxID) int { return int(binary.BigEndian.Uint64(id[:]) >> 16) }
 
-func numbers(ids []BranchID) (all []int) {
+func numbers(ids []txn.BranchID) (all []int) {
 	for _, b := range ids {
 		all = append(all, number(b.ID))
 	}
@@ -84,7 +84,7 @@ func (w *world) edit(edit Edit) {
 	w.log.Index++
 }
 
-func (w *world) statuses(ids []BranchID) (all []participants.Status) {
+func (w *world) statuses(ids []txn.BranchID) (all []participants.Status) {
 	for _, n := range numbers(ids) {
 		all = append(all, w.status[n])
 	}
@@ -183,7 +183,7 @@ func (w *world) perform(step Step) (r Result) {
 		}
 		for _, tx := range s.Prepared {
 			w.status[number(tx.ID)] = committed
-			w.recent.Add(BranchID{tx.ID, 2})
+			w.recent.Add(txn.BranchID{ID: tx.ID, Branch: 2})
 		}
 		for _, tx := range s.Lost {
 			w.branch(number(tx.ID)).Receipt = txn.HeuristicAbort

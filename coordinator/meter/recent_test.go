@@ -1,4 +1,4 @@
-package coordinator
+package meter
 
 import (
 	"strings"
@@ -30,21 +30,21 @@ func TestRecentResultsReportNearlyAllFailing(t *testing.T) {
 		{name: "traffic has stopped", results: "ttttt", idle: 2 * time.Minute},
 		{name: "traffic is sparse", results: "ttttt", apart: 5 * time.Minute, idle: 6 * time.Minute, failed: 5, of: 5},
 	} {
-		var r recentResults
+		var r Recent
 		now := time.Unix(1e9, 0)
 		for _, letter := range c.results {
 			now = now.Add(c.apart)
-			if result := recentResult(strings.IndexRune(".nct", letter)); result == recentSuccess {
-				r.add(result)
+			if result := Outcome(strings.IndexRune(".nct", letter)); result == Success {
+				r.Add(result)
 			} else {
-				r.addFailure(result, "", now)
+				r.AddFailure(result, "", now)
 			}
 		}
-		if failed, of := r.failing(now.Add(c.idle)); failed != c.failed || of != c.of {
+		if failed, of := r.Failing(now.Add(c.idle)); failed != c.failed || of != c.of {
 			t.Errorf("%s: %d of %d, want %d of %d", c.name, failed, of, c.failed, c.of)
 		}
-		if got := r.mostlyRefused(c.of); got != c.refused {
-			t.Errorf("%s: mostlyRefused = %t", c.name, got)
+		if got := r.MostlyRefused(c.of); got != c.refused {
+			t.Errorf("%s: MostlyRefused = %t", c.name, got)
 		}
 	}
 }

@@ -6,105 +6,10 @@ import (
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/coordinator/internal/timeline"
+	"github.com/decree-tx/decree/coordinator/meter"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
-
-// Meter receives a leader's metrics. Decided, Delivered and Called are called for every transaction and with
-// locks held, so they must not block and should not allocate.
-type Meter interface {
-	// Decided is called for each transaction whose decision is applied under this leader.
-	Decided(Decided)
-	// Delivered is called once every branch has acknowledged the decision. took is the time since the
-	// decision was applied, or since this leader took the transaction over.
-	Delivered(id txn.TxID, took time.Duration)
-	// Refused is called for each new transaction that was not admitted.
-	Refused(error)
-	// Participant returns the meter of one participant, and is called once for each participant in a term. It
-	// must return the same meter for the same name until Unregistered is called with that name.
-	Participant(name string) ParticipantMeter
-	Unregistered(name string)
-}
-
-// ParticipantMeter counts the calls to one participant.
-type ParticipantMeter interface {
-	// Called is called after each call to the participant. The duration of a prepare includes any time that
-	// it had to wait for its staging.
-	Called(kind txn.WorkKind, result CallResult, took time.Duration)
-}
-
-// Decided describes a transaction whose decision was just applied.
-type Decided struct {
-	TxID     txn.TxID
-	Decision txn.Decision
-	Reason   txn.ReasonCode // of an abort
-	// Preparing is the time until the decision was proposed, and Deciding the time from then until it was
-	// applied. Preparing starts when the transaction is admitted, sealed if it is interactive, or taken over
-	// by this leader. It is zero if an interactive transaction is aborted before it is sealed.
-	Preparing, Deciding time.Duration
-	// InOrder means that the prepares were sequential: one waited until another branch had voted. LockWait
-	// means that a participant reported a prepare waiting for a lock, and Deadlock that the transaction was
-	// aborted as a deadlock victim.
-	InOrder, LockWait, Deadlock bool
-	// Tombstone marks the abort of a txid that was never staged (R6).
-	Tombstone bool
-	// Batched means that the transaction committed in a batch. The batch itself is not reported.
-	Batched bool
-}
-
-// CallResult is how one call to a participant ended.
-type CallResult uint8
-
-// The results. The first three are votes.
-const (
-	CallYes       CallResult = iota
-	CallReadOnly             // a vote, with nothing to do in phase two
-	CallNo                   // a no vote
-	CallDone                 // a delivery was acknowledged
-	CallHeuristic            // the branch had ended against the decision
-	CallFailed               // an error; a failed prepare counts as a no vote, and a failed delivery is retried
-	CallGivenUp              // a prepare that was canceled because its vote no longer mattered
-	CallResults              // the number of results
-)
-
-var callResultNames = [CallResults]string{"yes", "read-only", "no", "done", "heuristic", "failed", "given-up"}
-
-func (r CallResult) String() string { return callResultNames[r] }
-
-// Answers reports whether r is a possible result for a kind of call.
-func (r CallResult) Answers(kind txn.WorkKind) bool {
-	switch r {
-	case CallYes, CallReadOnly, CallNo, CallGivenUp:
-		return kind == txn.PrepareBranch
-	case CallDone, CallHeuristic:
-		return kind != txn.PrepareBranch
-	default:
-		return true
-	}
-}
-
-func prepareResult(v participants.Vote, err error) CallResult {
-	switch {
-	case err != nil:
-		return CallFailed
-	case v.Kind == txn.VoteCommit:
-		return CallYes
-	case v.Kind == txn.VoteReadOnly:
-		return CallReadOnly
-	default:
-		return CallNo
-	}
-}
-
-// nopMeter is the default Meter, which counts nothing.
-type nopMeter struct{}
-
-func (nopMeter) Decided(Decided)                                {}
-func (nopMeter) Delivered(txn.TxID, time.Duration)              {}
-func (nopMeter) Refused(error)                                  {}
-func (nopMeter) Unregistered(string)                            {}
-func (nopMeter) Participant(string) ParticipantMeter            { return nopMeter{} }
-func (nopMeter) Called(txn.WorkKind, CallResult, time.Duration) {}
 
 // noteProposal records when a drive's command was proposed. mu is held.
 func (d *txDrive) noteProposal(c txn.Command) {
@@ -136,13 +41,13 @@ func (d *txDrive) noteHeldBack() {
 
 // noteDecision counts a decision once, unless an earlier leader or drive has done so. mu is held.
 func (d *txDrive) noteDecision(tx *txn.Transaction) {
-	if tx.Decided.Epoch != d.t.epoch || tx.Resends() > 0 || !d.recording.Decided(d.t.clock.Now()) || d.id.IsBatch() {
+	if tx.Decided.Epoch != d.t.Epoch || tx.Resends() > 0 || !d.recording.Decided(d.t.clock.Now()) || d.id.IsBatch() {
 		return
 	}
 	phases, prepares := d.recording.Phases(), d.recording.Prepares(make([]timeline.PrepareSummary, 0, 8))
 	d.noteResults(tx, prepares)
 	_, batched := tx.Batch()
-	d.t.cfg.Meter.Decided(Decided{
+	d.t.Meter.Decided(meter.Decided{
 		TxID: d.id, Decision: tx.Decision(), Reason: tx.Reason.Code, Preparing: phases.Preparing, Deciding: phases.Deciding,
 		InOrder: d.PreparedSequentially(), Deadlock: tx.Reason.Deadlock(), Batched: batched,
 		LockWait: slices.ContainsFunc(prepares, func(p timeline.PrepareSummary) bool { return p.WaitedForLock }),
@@ -155,7 +60,7 @@ func (d *txDrive) noteDelivery() {
 		return
 	}
 	p := d.recording.Phases()
-	d.t.cfg.Meter.Delivered(d.id, p.Delivering)
+	d.t.Meter.Delivered(d.id, p.Delivering)
 	took := p.Preparing + p.Deciding + p.Delivering
 	if d.t.cfg.SlowTransaction == 0 || took < d.t.cfg.SlowTransaction {
 		return
@@ -165,7 +70,7 @@ func (d *txDrive) noteDelivery() {
 		for i, line := range branches {
 			branches[i] = participants.Redact(line)
 		}
-		d.t.logger.Warn("slow transaction", "txid", d.id, "decision", d.Transaction().Decision(), "took", took,
+		d.t.Logger.Warn("slow transaction", "txid", d.id, "decision", d.Transaction().Decision(), "took", took,
 			"preparing", p.Preparing, "deciding", p.Deciding, "delivering", p.Delivering, "taken-over", p.TakenOver,
 			"branches", branches, "suppressed", suppressed)
 	}
@@ -176,7 +81,7 @@ func (t *term) noteTombstone(c txn.Command, tx *txn.Transaction, err error) {
 	switch c.(type) {
 	case txn.Presume, txn.Decide:
 		if err == nil && tx.Tombstone() && t.live[tx.ID] == nil && !tx.ID.IsBatch() {
-			t.cfg.Meter.Decided(Decided{TxID: tx.ID, Decision: txn.Abort, Reason: tx.Reason.Code, Tombstone: true})
+			t.Meter.Decided(meter.Decided{TxID: tx.ID, Decision: txn.Abort, Reason: tx.Reason.Code, Tombstone: true})
 		}
 	}
 }
@@ -239,12 +144,12 @@ func (c *Coordinator) Loads() []Load {
 			Failures: s.Failures, LastError: s.LastError, FailingSince: t.clock.ClusterTime(s.FailingSince),
 			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: len(left), LeftExample: left.example(),
 		}
-		r, _ := t.view.Participant(q.name)
+		r, _ := t.View.Participant(q.name)
 		l.Findings = q.fitness.result(r).findings
-		if l.RecentFailures, l.RecentTransactions = q.recent.failing(time.Now()); l.RecentFailures > 0 {
-			l.RecentError, l.RecentRefused = q.recent.lastError, q.recent.mostlyRefused(l.RecentTransactions)
+		if l.RecentFailures, l.RecentTransactions = q.recent.Failing(time.Now()); l.RecentFailures > 0 {
+			l.RecentError, l.RecentRefused = q.recent.LastError, q.recent.MostlyRefused(l.RecentTransactions)
 		}
-		if t.isXA(q.name) && time.Since(t.orphans.began) >= q.recovery.Grace {
+		if t.IsXA(q.name) && time.Since(t.Began) >= q.recovery.Grace {
 			if err := q.recovery.Check(time.Now()); err != nil { // No delivery can succeed, so it counts as down.
 				l.Failures, l.LastError, l.FailingSince = delivery.DownAfter, err.Error(), t.clock.ClusterTime(q.recovery.Scanned)
 			}
@@ -280,7 +185,33 @@ func (l *logLimiter) allow(now time.Time, interval time.Duration) (suppressed in
 func (d *txDrive) logPrepareFailed(branch int, err error) {
 	participant := d.Branches()[branch-1].Participant
 	if suppressed, ok := d.t.queue(participant).failureLog.allow(time.Now(), failureLogInterval); ok {
-		d.t.logger.Warn("prepare failed", "txid", d.id, "participant", participant, "branch", branch,
+		d.t.Logger.Warn("prepare failed", "txid", d.id, "participant", participant, "branch", branch,
 			"error", participants.Redact(err.Error()), "suppressed", suppressed)
+	}
+}
+
+// noteResults records a decided transaction's result at each participant. It records nothing for a
+// participant whose prepare was not sent, or was canceled because another one failed. mu is held.
+func (d *txDrive) noteResults(tx *txn.Transaction, branches []timeline.PrepareSummary) {
+	why := tx.Reason
+	silent := func(b timeline.PrepareSummary) bool {
+		return b.Sent && b.Vote != txn.VoteCommit && b.Vote != txn.VoteReadOnly
+	}
+	// Transactions that hang at one participant keep their locks at the others.
+	hangs := func(b timeline.PrepareSummary) bool { return silent(b) && !b.WaitedForLock }
+	for i, b := range branches[:min(len(branches), len(tx.Branches))] {
+		q := d.t.queues[tx.Branches[i].Participant]
+		switch {
+		case q == nil, why.Deadlock():
+		case why.Branch == i+1 && why.Code == txn.ReasonVote && why.Retry:
+			q.recent.AddFailure(meter.Conflict, why.Detail, time.Now())
+		case why.Branch == i+1 && why.Code == txn.ReasonVote:
+			q.recent.AddFailure(meter.Refusal, why.Detail, time.Now())
+		case why.Branch == i+1 && why.Code == txn.ReasonUnavailable,
+			why.Code == txn.ReasonTimeout && (hangs(b) || silent(b) && !slices.ContainsFunc(branches, hangs)):
+			q.recent.AddFailure(meter.Unanswered, why.Detail, time.Now())
+		case tx.Decision() == txn.Commit, b.Vote == txn.VoteCommit, b.Vote == txn.VoteReadOnly:
+			q.recent.Add(meter.Success)
+		}
 	}
 }
