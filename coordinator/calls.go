@@ -61,7 +61,7 @@ func (c *call) cancel() bool {
 	cancelled := c.started.Cancel()
 	c.list.remove(c)
 	if cancelled {
-		c.queue.driver.endCall()
+		c.queue.driver.EndCall()
 	}
 	return cancelled
 }

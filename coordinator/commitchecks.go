@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/drivers"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -50,7 +51,7 @@ func (c *commitChecks) run() {
 				async.Signal(w.wake)
 			}
 			if db.Quiet() {
-				c.t.ifOpen(db.Name, func(participants.Participant) { c.t.Go(func() { c.t.disconnectIfIdle(db.Name) }) })
+				c.t.pool.IfOpen(db.Name, func(participants.Participant) { c.t.Go(func() { c.t.pool.DisconnectIfIdle(db.Name) }) })
 			}
 		}
 		async.SleepOrWake(c.t.Ctx, commitcheck.ConfirmInterval, c.changed)
@@ -208,7 +209,7 @@ func (w *databaseWatch) suspect(ctx context.Context) error {
 // runConfirmations returns when ctx ends or the participant is no longer a database.
 func (w *databaseWatch) runConfirmations(ctx context.Context) {
 	var damageCursor txn.TxID
-	var confirmed pacing // before the last round, if that succeeded
+	var confirmed drivers.Pacing // before the last round, if that succeeded
 	if db := w.state.Database(w.name); db.Lineage.Tables.Server == 0 && !db.Paused {
 		_, _ = w.inspect(ctx, commitcheck.Inspection{}) // A restore shows only as a change. The first round tries again.
 	}
@@ -220,8 +221,8 @@ func (w *databaseWatch) runConfirmations(ctx context.Context) {
 		w.t.mu.Lock()
 		ready := w.core.CanConfirm(db) && !db.Quiet()
 		w.t.mu.Unlock()
-		pace := w.t.pacingOf(w.name)
-		if !ready || pace.paced && pace == confirmed {
+		pace := w.t.pool.Pacing(w.name)
+		if !ready || pace.Paced && pace == confirmed {
 			continue
 		}
 		horizon, err := w.confirmWithTables(ctx)
@@ -229,7 +230,7 @@ func (w *databaseWatch) runConfirmations(ctx context.Context) {
 			damageCursor, err = w.recheckDamage(ctx, db, damageCursor)
 		}
 		if confirmed = pace; err != nil {
-			confirmed = pacing{}
+			confirmed = drivers.Pacing{}
 		}
 		w.t.mu.Lock()
 		w.core.Confirmed(time.Now(), err)

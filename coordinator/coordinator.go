@@ -74,6 +74,10 @@ func (c *Coordinator) runTerm(ctx context.Context, epoch uint64) {
 		t.takeOver()
 	}
 	c.term.Store(t)
+	for _, job := range t.all {
+		t.Go(job.Run)
+	}
+	t.Go(t.dropUnregistered)
 	t.Go(t.scans.run)
 	if !t.Halted {
 		t.Go(t.runFitnessChecks)

@@ -269,12 +269,12 @@ func (q *participantQueue) deliveryEnded(c *call, followers int, err error) {
 	now, damage := time.Now(), leader.DamageIn(err)
 	took := now.Sub(c.sentAt)
 	if err != nil && damage == nil {
-		q.meter.Called(c.work.Kind, meter.CallFailed, took)
+		q.driver.Meter.Called(c.work.Kind, meter.CallFailed, took)
 		q.deliveryFailed(c, err, now)
 	} else {
 		q.deliveries.Finish(c.attempt, delivery.Result{Outcome: delivery.Acknowledged, Followers: followers}, now)
 		for _, next := range c.attempt.Followers[:followers] {
-			q.meter.Called(next.Work.Kind, meter.CallDone, took)
+			q.driver.Meter.Called(next.Work.Kind, meter.CallDone, took)
 			if d := q.t.decidedDrive(next.ID); d != nil {
 				d.recording.Branch(next.Work.Branch).DeliverySent(q.t.clock.At(c.sentAt))
 				d.acknowledged(next.Work.Branch, txn.Done)
@@ -304,10 +304,10 @@ func (q *participantQueue) deliveryAcknowledged(c *call, receipt txn.Receipt, da
 		q.t.Logger.Error("damaged transaction: a branch's outcome differs from the decision", "txid", d.id, "participant", q.name,
 			"branch", c.work.Branch, "delivery", c.work.Kind, "receipt", receipt, "evidence", participants.Redact(damage.Detail))
 		q.t.ReportDamage(Damage{TxID: d.id, Participant: q.name, Branch: c.work.Branch, Receipt: receipt, Evidence: damage.Detail})
-	} else if c.work.Kind == txn.CommitBranch && q.driver.checksCommits.Load() {
+	} else if c.work.Kind == txn.CommitBranch && q.driver.ChecksCommits() {
 		q.commits.Add(BranchID{ID: d.id, Branch: c.work.Branch})
 	}
-	q.meter.Called(c.work.Kind, result, took)
+	q.driver.Meter.Called(c.work.Kind, result, took)
 	if receipt == txn.Done && c.work.Kind == txn.CommitBranch {
 		q.acknowledgeMembers(c)
 	}

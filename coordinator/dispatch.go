@@ -56,7 +56,7 @@ func newDispatcher(t *term) *dispatcher {
 	p.Participant = func(name string) *prepare.Participant {
 		q := t.queue(name)
 		q.readRegistration()
-		capacity, open := q.driver.capacity()
+		capacity, open := q.driver.Capacity()
 		p.SetCapacity(q.load, capacity, open)
 		return q.load
 	}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drivers"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants"
 )
@@ -37,7 +38,7 @@ func (f Finding) Stops() bool { return !f.Accepted && !f.Latent }
 type fitnessWatch struct {
 	// set once by newFitnessWatch
 	t      *term
-	driver *driverHandle
+	driver *drivers.Handle
 	turn   chan struct{} // a semaphore of size one, held by refresh
 
 	last atomic.Pointer[fitness]
@@ -51,8 +52,8 @@ type fitness struct {
 	visits   uint64    // see pacing
 }
 
-func newFitnessWatch(driver *driverHandle) *fitnessWatch {
-	return &fitnessWatch{t: driver.t, driver: driver, turn: make(chan struct{}, 1)}
+func newFitnessWatch(t *term, driver *drivers.Handle) *fitnessWatch {
+	return &fitnessWatch{t: t, driver: driver, turn: make(chan struct{}, 1)}
 }
 
 // result returns the last result for a registration. It is zero, and therefore overdue, if there is none.
@@ -65,12 +66,12 @@ func (w *fitnessWatch) result(r participants.Registration) fitness {
 
 // check asks the driver now. If that fails, the earlier findings stand.
 func (w *fitnessWatch) check(ctx context.Context) ([]Finding, error) {
-	r, _ := w.t.View.Participant(w.driver.name)
+	r, _ := w.t.View.Participant(w.driver.Name)
 	timed, cancel := context.WithTimeout(ctx, w.t.DeliveryTimeout)
 	defer cancel()
 	began := time.Now()
 	var found []participants.Finding
-	err := w.driver.call(timed, func(p participants.Participant) (err error) {
+	err := w.driver.Call(timed, func(p participants.Participant) (err error) {
 		if checker, ok := p.(participants.FitnessChecker); ok {
 			found, err = checker.CheckFitness(timed)
 		}
@@ -81,7 +82,7 @@ func (w *fitnessWatch) check(ctx context.Context) ([]Finding, error) {
 	}
 	before := w.result(r).findings
 	pause := min(max(fitnessInterval, fitnessPauseFactor*time.Since(began)), maxFitnessInterval)
-	next := &fitness{revision: r.Revision, findings: before, due: time.Now().Add(pause), visits: w.t.pacingOf(r.Name).visits}
+	next := &fitness{revision: r.Revision, findings: before, due: time.Now().Add(pause), visits: w.t.pool.Pacing(r.Name).Visits}
 	if err == nil {
 		next.findings = w.judge(r, found, before)
 	}
@@ -120,7 +121,7 @@ func (w *fitnessWatch) refusal(r participants.Registration) error {
 // admit is like refusal, but first waits for a check if there has been no recent one: after a change of the leader
 // or the registration, or because the database was one of many idle ones.
 func (w *fitnessWatch) admit(ctx context.Context) error {
-	r, _ := w.t.View.Participant(w.driver.name)
+	r, _ := w.t.View.Participant(w.driver.Name)
 	overdue := func() bool { return time.Since(w.result(r).due) > 2*fitnessPoll+w.t.DeliveryTimeout }
 	if overdue() && w.t.hasFindings(r) {
 		select {
@@ -155,9 +156,9 @@ func (t *term) runFitnessChecks() {
 			}
 			w := t.queueFor(name).fitness
 			due := func() bool {
-				last, pace := w.result(r), t.pacingOf(name)
-				_, open := w.driver.capacity()
-				return open && !time.Now().Before(last.due) && (!pace.paced || pace.visits != last.visits)
+				last, pace := w.result(r), t.pool.Pacing(name)
+				_, open := w.driver.Capacity()
+				return open && !time.Now().Before(last.due) && (!pace.Paced || pace.Visits != last.visits)
 			}
 			if !due() {
 				continue

@@ -49,7 +49,7 @@ func (l LockingTransaction) Warning() string {
 func (q *participantQueue) holders(ctx context.Context, prepared []participants.Branch) (sessions []participants.Holder, locking []LockingTransaction, err error) {
 	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()
-	err = q.driver.call(ctx, func(p participants.Participant) error {
+	err = q.driver.Call(ctx, func(p participants.Participant) error {
 		var listErr, findErr error
 		if lister, ok := p.(participants.HolderLister); ok {
 			sessions, listErr = lister.Holders(ctx)

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/drivers"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants"
@@ -18,31 +19,13 @@ import (
 // settleDelay is long enough for the branches of ordinary transactions to end.
 const settleDelay = time.Second
 
-// pacing is what a participants.ServerSharer reports. It is zero for other participants.
-type pacing struct {
-	server string
-	visits uint64
-	paced  bool
-}
-
-// pacingOf does not open a driver, and does not block.
-func (t *term) pacingOf(name string) (found pacing) {
-	t.ifOpen(name, func(p participants.Participant) {
-		if sharer, ok := p.(participants.ServerSharer); ok {
-			found.visits, found.paced = sharer.Visits()
-			found.server = sharer.Capacity().Server.Name
-		}
-	})
-	return found
-}
-
 // scanByServer is like each, but leaves out the idle databases of a server that has no orphans at all.
 func (s *orphanScanner) scanByServer(names []string, scan func(ctx context.Context, participant string) error) (unreachable []string) {
 	var others []string
 	idle := map[string][]string{}
 	for _, name := range names {
-		if p := s.t.pacingOf(name); p.paced && p.server != "" {
-			idle[p.server] = append(idle[p.server], name)
+		if p := s.t.pool.Pacing(name); p.Paced && p.Server != "" {
+			idle[p.Server] = append(idle[p.Server], name)
 		} else {
 			others = append(others, name)
 		}
@@ -84,10 +67,10 @@ func (s *orphanScanner) listServer(server, through string) (prepared map[branchK
 	ctx, cancel := context.WithTimeout(s.t.Ctx, s.t.DeliveryTimeout)
 	defer cancel()
 	prepared = map[branchKey]bool{}
-	err := s.t.queueFor(through).driver.call(ctx, func(p participants.Participant) error {
+	err := s.t.pool.Get(through).Call(ctx, func(p participants.Participant) error {
 		sharer, shares := p.(participants.ServerSharer)
 		if !shares {
-			return errReopened
+			return drivers.ErrReopened
 		}
 		branches, err := sharer.PreparedOnServer(ctx, s.t.View.ClusterID())
 		for _, b := range branches {

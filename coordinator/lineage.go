@@ -111,7 +111,7 @@ func (c *Coordinator) PrimaryState(ctx context.Context, names []string, key stri
 		go func() {
 			defer done()
 			state := participants.PrimaryUnreachable // also if the driver cannot be opened
-			_ = t.queueFor(name).driver.call(ctx, func(p participants.Participant) error {
+			_ = t.pool.Get(name).Call(ctx, func(p participants.Participant) error {
 				if witness, ok := p.(participants.PrimaryWitness); ok {
 					state = witness.PrimaryState(ctx, key)
 				}

@@ -56,15 +56,15 @@ func (c *Coordinator) Load() (report LoadReport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now, servers := time.Now(), map[string]ServerLoad{}
-	for _, name := range slices.Sorted(maps.Keys(t.queues)) {
-		q := t.queues[name]
+	for _, name := range t.pool.Names() {
+		q := t.queue(name)
 		stats, deliveries := t.prepares.Stats(t.prepares.Participant(name), now), q.deliveries.Stats()
 		report.Participants = append(report.Participants, ParticipantLoad{
 			Name: name, Pressure: pressureOf(stats, now), Rate: stats.Rate,
 			Preparing: stats.Used, PrepareLimit: q.load.Prepares.Current(),
 			Delivering: deliveries.Calls, DeliveryLimit: q.deliveries.Limit(),
 		})
-		capacity, _ := q.driver.capacity()
+		capacity, _ := q.driver.Capacity()
 		if server := capacity.Server; server.Name != "" {
 			servers[server.Name] = ServerLoad{Server: server, Participants: append(servers[server.Name].Participants, name)}
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/drivers"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -29,7 +30,7 @@ func (c *Coordinator) CheckCommits(ctx context.Context, participant string, txs 
 		return CommitCheck{}, err
 	}
 	if after, _ := c.view.Participant(participant); after.Revision != before.Revision {
-		return CommitCheck{}, errReopened // The answer may be from another marker table.
+		return CommitCheck{}, drivers.ErrReopened // The answer may be from another marker table.
 	}
 	return c.repairCommits(ctx, participant, commitcheck.RepairFor(txs, statuses))
 }
@@ -88,7 +89,7 @@ func (q *participantQueue) branchStatuses(ctx context.Context, ids []BranchID, u
 		b.TxID, b.Number, b.Undecided = id.ID, id.Branch, undecided
 		branches[i] = b
 	}
-	err = q.askDatabase(ctx, func(ctx context.Context, p participants.Participant) (err error) {
+	err = q.t.pool.AskDatabase(ctx, q.name, func(ctx context.Context, p participants.Participant) (err error) {
 		checker, ok := p.(participants.CommitChecker)
 		if !ok {
 			return fmt.Errorf("the driver cannot look for lost commits: %w", errors.ErrUnsupported)
@@ -100,31 +101,6 @@ func (q *participantQueue) branchStatuses(ctx context.Context, ids []BranchID, u
 		err = fmt.Errorf("the driver returned %d statuses for %d branches", len(statuses), len(branches))
 	}
 	return statuses, err
-}
-
-// askDatabase makes a call that changes nothing. If that fails, it tries the other names that use the same marker
-// table, so that one with a broken DSN does not stop the checks and reads of the whole database.
-func (q *participantQueue) askDatabase(ctx context.Context, ask func(context.Context, participants.Participant) error) error {
-	through := func(q *participantQueue) error {
-		ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
-		defer cancel()
-		return q.driver.call(ctx, func(p participants.Participant) error { return ask(ctx, p) })
-	}
-	err := through(q)
-	if err == nil {
-		return nil
-	}
-	own, _ := q.t.View.Participant(q.name)
-	for _, other := range q.t.View.Participants() {
-		if other.Name == own.Name || own.Database == "" || other.Database != own.Database || q.t.Drivers.Scope(other) != q.t.Drivers.Scope(own) {
-			continue
-		}
-		failed := through(q.t.queueFor(other.Name))
-		if now, _ := q.t.View.Participant(other.Name); failed == nil && now.Revision == other.Revision {
-			return nil
-		}
-	}
-	return err
 }
 
 func (q *participantQueue) commitAgain(ctx context.Context, tx *txn.Transaction, branch int) error {
@@ -141,7 +117,7 @@ func (q *participantQueue) commitAgain(ctx context.Context, tx *txn.Transaction,
 func (q *participantQueue) watchCommit(id BranchID) {
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
-	if q.driver.checksCommits.Load() {
+	if q.driver.ChecksCommits() {
 		q.commits.Add(id)
 	}
 }

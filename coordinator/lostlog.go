@@ -92,7 +92,7 @@ func (c *logChecks) witness(q *participantQueue) recovery.Witness {
 	return w
 }
 
-// use is driverHandle.call for a call that writes to the participant or leads to a commit. voters are the branches that
+// use is drivers.Handle.Call for a call that writes to the participant or leads to a commit. voters are the branches that
 // the call prepares or confirms.
 func (q *participantQueue) use(ctx context.Context, call func(participants.Participant) error, voters ...participants.Branch) error {
 	if err := q.claim(ctx); err != nil {
@@ -103,7 +103,7 @@ func (q *participantQueue) use(ctx context.Context, call func(participants.Parti
 			return err
 		}
 	}
-	return q.driver.call(ctx, call)
+	return q.driver.Call(ctx, call)
 }
 
 // checkLog runs the participant's check if that is required and has not passed. Concurrent callers each run their
@@ -214,12 +214,7 @@ func (q *participantQueue) readMarkers(ctx context.Context, query participants.M
 // isBeingRestored reports whether the marker tables have been replaced, and so may be half loaded, and no operator has
 // asked for them to be read. It takes mu.
 func (q *participantQueue) isBeingRestored() bool {
-	if !q.t.Paused(q.name) || !q.t.checks.keepsChecking(q.name) {
-		return false
-	}
-	q.t.mu.Lock()
-	defer q.t.mu.Unlock()
-	return q.operators <= 0
+	return q.t.Paused(q.name) && q.t.checks.keepsChecking(q.name) && !q.driver.Connected()
 }
 
 var errNoMarkers = fmt.Errorf("the driver cannot list its marker rows: %w", errors.ErrUnsupported)
@@ -231,7 +226,7 @@ func (q *participantQueue) withMarkers(ctx context.Context, call func(context.Co
 		ctx, cancel = context.WithTimeout(ctx, q.t.DeliveryTimeout)
 		defer cancel()
 	}
-	return q.driver.call(ctx, func(p participants.Participant) error {
+	return q.driver.Call(ctx, func(p participants.Participant) error {
 		reader, ok := p.(participants.MarkerReader)
 		if !ok {
 			return errNoMarkers
@@ -350,7 +345,7 @@ func (c *logChecks) findStrays() (again bool) {
 	t := c.t
 	if t.recoveryState().Checked == t.Epoch {
 		leader.ForEach(t.Ctx, t.DatabaseNames(), func(name string) {
-			if q := t.queueFor(name); !t.pacingOf(name).paced && q.checkLog(t.Ctx) == nil {
+			if q := t.queueFor(name); !t.pool.Pacing(name).Paced && q.checkLog(t.Ctx) == nil {
 				_ = c.findStraysAt(t.Ctx, q) // The orphan scan warns about a database that fails.
 			}
 		})

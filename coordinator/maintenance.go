@@ -52,38 +52,6 @@ func (c *Coordinator) Resumed() {
 	t.WakeWaiters()
 }
 
-// connect lets the drivers of some paused participants be opened until release is called. It takes mu.
-func (t *term) connect(names ...string) (release func()) {
-	count := func(n int) {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		for _, name := range names {
-			t.queue(name).operators += n
-		}
-	}
-	count(+1)
-	return func() { count(-1) }
-}
-
-// staysDisconnected reports whether the participant is paused and nothing needs its driver. It takes mu.
-func (t *term) staysDisconnected(name string) bool {
-	if !t.Paused(name) || t.checks.keepsChecking(name) {
-		return false
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	q := t.queue(name)
-	return q.operators <= 0 && q.unfinished.Len() == 0
-}
-
-// disconnectIfIdle closes the driver of a paused participant, unless it is needed. It blocks until the calls in flight
-// have ended.
-func (t *term) disconnectIfIdle(name string) {
-	if t.staysDisconnected(name) {
-		t.queueFor(name).driver.disconnect()
-	}
-}
-
 // Drain waits until some paused participants have no unfinished branch, according to both the leader and their own lists
 // of prepared branches, and then closes their connections. Errors are ErrNotLeader and ErrNotDrained.
 func (c *Coordinator) Drain(ctx context.Context, names []string) error {
@@ -92,7 +60,7 @@ func (c *Coordinator) Drain(ctx context.Context, names []string) error {
 		return err
 	}
 	defer done()
-	release := t.connect(names...)
+	release := t.pool.Connect(names...)
 	if err = t.awaitDrained(ctx, names); err == nil {
 		err = t.checks.endWatching(ctx, names)
 	}
@@ -104,7 +72,7 @@ func (c *Coordinator) Drain(ctx context.Context, names []string) error {
 		return fmt.Errorf("%w: %s", ErrNotDrained, err.Error())
 	}
 	for _, name := range names {
-		t.disconnectIfIdle(name)
+		t.pool.DisconnectIfIdle(name)
 	}
 	return nil
 }
@@ -191,9 +159,9 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string, newcomer *p
 	}
 	defer done()
 	for _, name := range names {
-		t.queueFor(name).driver.disconnect()
+		t.pool.Get(name).Disconnect()
 	}
-	defer t.connect(names...)()
+	defer t.pool.Connect(names...)()
 	for _, name := range names {
 		if err := t.checkUsable(ctx, name, newcomer); err != nil {
 			return nil, err
@@ -225,7 +193,7 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string, newcomer *p
 func (t *term) checkUsable(ctx context.Context, name string, newcomer *participants.Newcomer) error {
 	_, err := t.Check(ctx, name)
 	if err == nil && newcomer != nil {
-		err = t.queueFor(name).driver.call(ctx, func(p participants.Participant) error {
+		err = t.pool.Get(name).Call(ctx, func(p participants.Participant) error {
 			if checker, ok := p.(participants.ClusterChecker); ok {
 				if err := checker.CheckClusters(ctx, newcomer); err != nil {
 					return fmt.Errorf("%w; if the database is a copy whose keys will not be retried, resume it with --accept-contents", err)
@@ -250,11 +218,3 @@ func (e unusableError) Error() string {
 	return fmt.Sprintf("cannot use %s: %s", e.participant, e.problem)
 }
 func (unusableError) Unwrap() error { return ErrUnverified }
-
-// checkConnectable returns an error if the driver of a registration must stay closed. It takes mu.
-func (t *term) checkConnectable(r participants.Registration) error {
-	if r.Paused && t.staysDisconnected(r.Name) {
-		return txn.PausedError(r.Name)
-	}
-	return nil
-}

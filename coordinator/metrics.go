@@ -130,8 +130,9 @@ func (c *Coordinator) Loads() []Load {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	loads := make([]Load, 0, len(t.queues))
-	for _, q := range t.queues {
-		if q.name == "" { // See txn.Branch.Missing.
+	for _, name := range t.pool.Names() {
+		q := t.queue(name)
+		if name == "" { // See txn.Branch.Missing.
 			continue
 		}
 		scan, s := t.orphans.found[q.name], q.deliveries.Stats()

@@ -135,7 +135,7 @@ func (d driverLineage) Move(_ context.Context, identity string) error {
 
 // followDSN is a call of its own, because the driver has to be opened again after a move.
 func (q *participantQueue) followDSN(ctx context.Context) error {
-	return q.driver.call(ctx, func(p participants.Participant) error {
+	return q.driver.Call(ctx, func(p participants.Participant) error {
 		if follower, ok := p.(participants.ServerFollower); ok {
 			return follower.FollowDSN(ctx)
 		}
@@ -163,7 +163,7 @@ func (c *Coordinator) FollowDSN(ctx context.Context, name string) (problem strin
 // ServerWarning returns why a participant's DSN does not lead to the server in use, or "". It does not block.
 func (c *Coordinator) ServerWarning(name string) (warning string) {
 	if t := c.current(); t != nil {
-		t.ifOpen(name, func(p participants.Participant) {
+		t.pool.IfOpen(name, func(p participants.Participant) {
 			if follower, ok := p.(participants.ServerFollower); ok {
 				warning = follower.ServerWarning()
 			}
@@ -202,9 +202,9 @@ func (c *Coordinator) ChooseServer(ctx context.Context, name, host string) error
 		return err
 	}
 	defer done()
-	defer t.connect(name)()
+	defer t.pool.Connect(name)()
 	q := t.queueFor(name)
-	err = q.driver.call(ctx, func(p participants.Participant) error {
+	err = q.driver.Call(ctx, func(p participants.Participant) error {
 		follower, ok := p.(participants.ServerFollower)
 		if !ok {
 			return fmt.Errorf("%w: %q is not a database, so it has no server to choose", ErrInvalid, name)

@@ -75,14 +75,13 @@ func (l leftBranches) example() string {
 // participants can list their prepared branches.
 func (s *orphanScanner) openDrivers() {
 	s.each(s.t.PreparingNames(), func(ctx context.Context, name string) error {
-		return s.t.queueFor(name).driver.call(ctx, func(participants.Participant) error { return nil })
+		return s.t.pool.Get(name).Call(ctx, func(participants.Participant) error { return nil })
 	})
 }
 
 // scanAll is the regular scan. It reports whether any participant was unreachable.
 func (s *orphanScanner) scanAll() bool {
 	failpoint("before-orphan-scan")
-	s.closeUnregistered()
 	unreachable := s.scanByServer(s.t.PreparingNames(), s.scanPatiently)
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
@@ -117,23 +116,6 @@ func (s *orphanScanner) scanNow(ctx context.Context) {
 	select {
 	case <-scanned:
 	case <-ctx.Done():
-	}
-}
-
-// closeUnregistered closes the drivers and drops the queues of deleted participants, once they are idle.
-func (s *orphanScanner) closeUnregistered() {
-	t := s.t
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for name, q := range t.queues {
-		if _, ok := t.View.Participant(name); ok || q.unfinished.Len() > 0 || q.preparing() > 0 || q.deliveries.Stats().Calls > 0 {
-			continue
-		}
-		q.stopDeliveryTimer()
-		delete(t.queues, name)
-		delete(s.found, name)
-		t.Meter.Unregistered(name)
-		t.Go(q.driver.close)
 	}
 }
 
@@ -389,7 +371,7 @@ func (q *participantQueue) listPrepared(ctx context.Context) (found []participan
 	}
 	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()
-	err = q.driver.call(ctx, func(p participants.Participant) error {
+	err = q.driver.Call(ctx, func(p participants.Participant) error {
 		found, err = p.Recover(ctx, q.t.View.ClusterID())
 		return err
 	})

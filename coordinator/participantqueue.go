@@ -9,6 +9,7 @@ import (
 	"github.com/google/btree"
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/drivers"
 	"github.com/decree-tx/decree/coordinator/internal/prepare"
 	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/coordinator/meter"
@@ -26,9 +27,8 @@ type participantQueue struct {
 	// Set once by newParticipantQueue.
 	t       *term
 	name    string
-	driver  *driverHandle // has its own lock
-	fitness *fitnessWatch // safe for concurrent use
-	meter   meter.Participant
+	driver  *drivers.Handle // has its own lock
+	fitness *fitnessWatch   // safe for concurrent use
 	load    *prepare.Participant
 
 	reading    reading
@@ -47,7 +47,6 @@ type participantQueue struct {
 
 	unfinished *btree.BTreeG[txn.TxID] // transactions with a branch here that has not ended
 	replacing  bool                    // the resource is being replaced, so new transactions are rejected
-	operators  int                     // the commands that may connect to it during a pause
 	owedBytes  int                     // the size of the payloads that deliveries still need
 
 	startedPrepares startedCalls // the asynchronous prepares in flight
@@ -83,13 +82,10 @@ const treeDegree = 8
 
 func newParticipantQueue(t *term, name string) *participantQueue {
 	q := &participantQueue{
-		t: t, name: name, driver: newDriverHandle(t, name),
+		t: t, name: name, driver: t.pool.Get(name),
 		unfinished: btree.NewG(treeDegree, txn.TxID.Before),
 	}
-	if name != "" { // The queue of the missing branches never makes a call; see txn.Branch.Missing.
-		q.meter = t.Meter.Participant(name)
-	}
-	q.fitness = newFitnessWatch(q.driver)
+	q.fitness = newFitnessWatch(t, q.driver)
 	r, _ := t.View.Participant(name)
 	_, database := t.Drivers[r.Driver].(participants.SQLDriver)
 	q.load = t.prepares.NewParticipant(name, t.cfg.PreparesInFlight, database)
@@ -124,7 +120,7 @@ func (q *participantQueue) start(c *call) bool {
 	if c.journaled() { // its driver blocks on the log
 		return false
 	}
-	started := q.driver.start(participants.Call{Kind: c.work.Kind, Branch: c.branch(), Deadline: sentDeadline}, staged, c)
+	started := q.driver.Start(participants.Call{Kind: c.work.Kind, Branch: c.branch(), Deadline: sentDeadline}, staged, c)
 	if started == nil {
 		return false
 	}
@@ -200,7 +196,7 @@ var errNotStaged = errors.New("the prepare was not sent because the transaction 
 // Ended implements participants.Listener. It receives the result of an asynchronous call.
 func (c *call) Ended(vote participants.Vote, err error) {
 	q := c.queue
-	defer q.driver.endCall()
+	defer q.driver.EndCall()
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
 	if q.t.ended {
@@ -260,7 +256,7 @@ func (q *participantQueue) prepareEnded(c *call, vote participants.Vote, err err
 	q.prepareTime.add(took)
 	c.answered = true
 	q.noteVote(c, vote, took)
-	q.meter.Called(c.work.Kind, meter.PrepareResult(vote, err), took)
+	q.driver.Meter.Called(c.work.Kind, meter.PrepareResult(vote, err), took)
 	c.d.onVote(c.work.Branch, vote, err)
 	q.dispatchDeliveries()
 }

@@ -64,7 +64,7 @@ func (t *term) checkProcedure(ctx context.Context, participant string, state *pr
 	ctx, cancel := context.WithTimeout(ctx, procedureTimeout)
 	defer cancel()
 	found := false
-	err := t.queueFor(participant).driver.call(ctx, func(p participants.Participant) (err error) {
+	err := t.pool.Get(participant).Call(ctx, func(p participants.Participant) (err error) {
 		if checker, ok := p.(participants.ProcedureChecker); ok {
 			found, err = checker.HasProcedure(ctx)
 		}

@@ -206,7 +206,7 @@ func resourceNames(all []participants.Registration, name string) (names []string
 
 // begin reserves a part's connection, until end is called.
 func (r *read) begin(ctx context.Context, p *readPart, revoke context.CancelCauseFunc) (end func(), err error) {
-	opened, endLease, err := r.t.queueFor(p.name).driver.lease(ctx, revoke)
+	opened, endLease, err := r.t.pool.Get(p.name).Lease(ctx, revoke)
 	if err != nil {
 		return nil, err
 	}

@@ -45,7 +45,7 @@ func (a deliveryAction) resend(ctx context.Context, tx *txn.Transaction, newKey 
 	}
 	q := t.queueFor(stored.Participant)
 	command := txn.Resend{ID: tx.ID, Branch: branch, Record: stored.Record, Replaces: txn.RecordSum(stored.Record)}
-	err := q.driver.call(ctx, func(p participants.Participant) error {
+	err := q.driver.Call(ctx, func(p participants.Participant) error {
 		resender, ok := p.(participants.Resender)
 		if !ok && newKey {
 			return errNoKey

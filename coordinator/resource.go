@@ -65,7 +65,7 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 		q.t.Logger.Debug("cannot determine which sessions hold locks at a participant", "participant", participant, "error", err)
 	}
 	return Inspection{
-		Recovers: q.driver.recovers(), Prepared: len(prepared), Leftovers: leftovers, Holders: holders, Locking: locking,
+		Recovers: q.driver.Recovers(), Prepared: len(prepared), Leftovers: leftovers, Holders: holders, Locking: locking,
 		Findings: findings, Server: q.serverWarnings(ctx),
 	}, nil
 }
@@ -85,7 +85,7 @@ func (c *Coordinator) Leftovers(ctx context.Context, participant string) ([]part
 func (q *participantQueue) leftovers(ctx context.Context) (found []participants.Leftover, err error) {
 	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()
-	err = q.driver.call(ctx, func(p participants.Participant) error {
+	err = q.driver.Call(ctx, func(p participants.Participant) error {
 		if lister, ok := p.(participants.LeftoverLister); ok {
 			found, err = lister.Leftovers(ctx, q.t.View.ClusterID())
 		}

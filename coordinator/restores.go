@@ -30,7 +30,7 @@ func (w *databaseWatch) inspect(ctx context.Context, known commitcheck.Inspectio
 	if known.Scope, known.Index = w.scopeOf(db.Registration), cluster.Index; !cluster.PausesRestores {
 		return participants.Tables{}, nil
 	}
-	err := w.t.queueFor(w.name).askDatabase(ctx, func(ctx context.Context, p participants.Participant) (err error) {
+	err := w.t.pool.AskDatabase(ctx, w.name, func(ctx context.Context, p participants.Participant) (err error) {
 		if inspector, ok := p.(participants.TableInspector); ok {
 			known.Tables, err = inspector.InspectTables(ctx)
 		}

@@ -137,7 +137,7 @@ func (s *serviceScan) attempt(q *participantQueue, p *serviceProgress, done, goa
 	t := s.t
 	prepared, err := q.listPrepared(t.Ctx)
 	switch {
-	case err == nil && q.driver.recovers():
+	case err == nil && q.driver.Recovers():
 		return goal, s.endListed(q, prepared)
 	case err != nil && !errors.Is(err, errors.ErrUnsupported):
 		return done, err
@@ -220,7 +220,7 @@ func (s *serviceScan) askOne(ctx context.Context, q *participantQueue, tx *txn.T
 	ctx, cancel := context.WithTimeout(ctx, s.t.DeliveryTimeout)
 	defer cancel()
 	var found []Evidence
-	err := q.driver.call(ctx, func(p participants.Participant) (err error) {
+	err := q.driver.Call(ctx, func(p participants.Participant) (err error) {
 		reporter, ok := p.(participants.StatusReporter)
 		if !ok {
 			return errors.ErrUnsupported

@@ -155,7 +155,7 @@ func (q *participantQueue) describeRequest(ctx context.Context, tx *txn.Transact
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
 	kind, b := q.storedDelivery(tx, branch)
-	err := q.driver.call(ctx, func(p participants.Participant) error {
+	err := q.driver.Call(ctx, func(p participants.Participant) error {
 		if describer, ok := p.(participants.Describer); ok {
 			request = describer.Describe(kind, b)
 		}
@@ -242,7 +242,7 @@ func (c *Coordinator) RedirectDeliveries(ctx context.Context, ids []BranchID, fr
 		}
 		q := t.queueFor(stored.Participant)
 		_, b := q.storedDelivery(tx, branch)
-		err := q.driver.call(ctx, func(p participants.Participant) error {
+		err := q.driver.Call(ctx, func(p participants.Participant) error {
 			if redirector, ok := p.(participants.Redirector); ok {
 				return redirector.Redirect(b, from, to)
 			}

@@ -3,10 +3,10 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"maps"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/drive"
+	"github.com/decree-tx/decree/coordinator/internal/drivers"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/support/async"
@@ -23,10 +23,12 @@ type term struct {
 	// set once by newTerm
 	*Coordinator
 	*leader.Env
+	jobs
 	clock   *timeline.Clock
 	workers async.Pool
 
 	// The jobs that keep their own state, also set once by newTerm. Each type says what guards its fields.
+	pool      *drivers.Pool
 	prepares  *dispatcher
 	scans     *scanRunner
 	orphans   *orphanScanner
@@ -71,6 +73,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	}
 	t.stagings.blocks = make(map[*txDrive]time.Time)
 	t.workers.MaxIdle = maxIdleWorkers
+	t.pool = drivers.NewPool(env, port{t})
 	t.prepares = newDispatcher(t)
 	t.mu.prepares = t.prepares
 	t.scans = newScanRunner(t)
@@ -87,6 +90,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.keys = &keyRuns{t: t, live: make(map[txn.KeyHash][]*txDrive)}
 	t.checks = newCommitChecks(t)
 	t.hooks = hooksFor(t.checks, c.cfg)
+	t.jobs = newJobs(t)
 	t.contention.Drives = t.drivesAt
 	t.policy = drive.Policy{Contention: &t.contention, Serializable: t.serializable}
 	return t
@@ -145,12 +149,7 @@ func (t *term) end() {
 
 	t.workers.Close()
 	t.Wait()
-	t.mu.Lock() // A request that has not noticed the end may still add a queue.
-	queues := maps.Clone(t.queues)
-	t.mu.Unlock()
-	for _, q := range queues {
-		q.driver.close()
-	}
+	t.pool.Close()
 	t.Logger.Info("stopped coordinating transactions")
 }
 

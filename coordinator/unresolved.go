@@ -234,7 +234,7 @@ func (r resolver) evidenceAt(ctx context.Context, name string, id txn.TxID, tx *
 	if tx != nil {
 		number = tx.Branch(name)
 	}
-	err := q.driver.call(ctx, func(p participants.Participant) (err error) {
+	err := q.driver.Call(ctx, func(p participants.Participant) (err error) {
 		if reporter, ok := p.(participants.StatusReporter); ok {
 			found, err = q.askStatus(ctx, reporter, id, number)
 		}
@@ -360,7 +360,7 @@ func (r resolver) endFound(ctx context.Context, ids []txn.TxID) {
 	t := r.t
 	t.orphans.scanNow(ctx)
 	leader.ForEach(ctx, t.PreparingNames(), func(name string) {
-		if q := t.queueFor(name); !q.driver.recovers() {
+		if q := t.queueFor(name); !q.driver.Recovers() {
 			if _, err := t.services.askAbout(ctx, q, r.statesOf(ids), txn.MaxBranches); err != nil {
 				t.Logger.Warn("cannot look for the branches of a recovered transaction", "participant", name, "error", err)
 			}

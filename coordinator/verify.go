@@ -55,7 +55,7 @@ func (c *Coordinator) VerifyCommits(ctx context.Context, name string) (Verificat
 		return Verification{}, ErrNotLeader
 	}
 	if checks.t.Paused(name) {
-		defer checks.t.connect(append(checks.otherNames(name), name)...)()
+		defer checks.t.pool.Connect(append(checks.otherNames(name), name)...)()
 	}
 	c.FollowDSN(ctx, name) // If that pauses the database, the check fails.
 	total, _, err := checks.verify(ctx, name)

@@ -86,6 +86,7 @@ var importRules = []importRule{
 	{"coordinator/internal/delivery", "fsm/txn coordinator/internal/prepare/admission"},
 	{"coordinator/meter", "fsm/txn participants"},
 	{"coordinator/internal/leader", "fsm/txn participants coordinator/meter coordinator/internal/delivery"},
+	{"coordinator/internal/drivers", "fsm/txn participants coordinator/meter coordinator/internal/leader"},
 	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator coordinator/internal/commitcheck cluster fsm fsm/txn fsm/group participants"},
 	{"cluster/clustertest", "cluster cluster/internal/storage"},

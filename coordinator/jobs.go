@@ -1,0 +1,41 @@
+package coordinator
+
+import (
+	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/fsm/support/async"
+)
+
+// This file lists the leader's jobs besides two-phase commit.
+
+// jobs are the jobs of one term. They are set once by newJobs.
+type jobs struct {
+	all []leader.Job
+}
+
+// newJobs creates the jobs of a term. Each gets only those before it.
+func newJobs(t *term) (j jobs) {
+	j.all = []leader.Job{}
+	return j
+}
+
+// dropUnregistered regularly frees what the term and its jobs keep for deleted participants, once those are idle. It
+// returns when the term ends.
+func (t *term) dropUnregistered() {
+	for pause := t.OrphanGrace; async.Sleep(t.Ctx, pause); pause = t.ScanInterval {
+		t.mu.Lock()
+		for _, name := range t.pool.Names() {
+			q := t.queue(name)
+			if _, ok := t.View.Participant(name); ok || q.unfinished.Len() > 0 || q.preparing() > 0 || q.deliveries.Stats().Calls > 0 {
+				continue
+			}
+			q.stopDeliveryTimer()
+			delete(t.queues, name)
+			delete(t.orphans.found, name)
+			t.pool.Forget(name)
+			for _, job := range t.all {
+				job.Forget(name)
+			}
+		}
+		t.mu.Unlock()
+	}
+}
