@@ -26,6 +26,7 @@ import (
 // methods are safe for concurrent use.
 type Coordinator struct {
 	// set once by New
+	apis
 	cfg      Config
 	settings leader.Settings
 	log      Log
@@ -45,14 +46,16 @@ func New(cfg Config, log Log, view View, drivers participants.Drivers, logger hc
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
-	return &Coordinator{
+	c := &Coordinator{
 		cfg:      cfg,
 		settings: cfg.settings(),
 		log:      log,
 		view:     view,
 		drivers:  drivers,
 		logger:   logger.Named("coordinator"),
-	}, nil
+	}
+	c.apis = c.newAPIs()
+	return c, nil
 }
 
 // Lead drives transactions in an epoch until ctx is canceled, which must happen when the node loses

@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/coordinator/internal/templates"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -15,6 +16,11 @@ type (
 	BranchID  = txn.BranchID
 )
 
+// From package templates.
+type (
+	Template = templates.Template
+)
+
 // The errors that any call may return.
 var (
 	ErrNotLeader          = leader.ErrNotLeader
@@ -22,6 +28,7 @@ var (
 	ErrInvalid            = leader.ErrInvalid
 	ErrUnknownParticipant = leader.ErrUnknownParticipant
 	ErrTooLarge           = leader.ErrTooLarge
+	ErrTemplateStale      = templates.ErrStale
 )
 
 // The limits on requests.

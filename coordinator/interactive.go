@@ -343,7 +343,7 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 	if err := t.awaitJoinable(ctx, id); err != nil {
 		return Result{}, err
 	}
-	t.templates.aborts.Add(1)
+	t.templates.Aborted()
 	why := txn.Reason{Code: txn.ReasonClient, Detail: leader.TruncateDetail(reason)}
 	t.mu.Lock()
 	d, finished, err := t.lookupFor(CallerOf(ctx), id)

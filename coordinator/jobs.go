@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/coordinator/internal/templates"
 	"github.com/decree-tx/decree/fsm/support/async"
 )
 
@@ -9,13 +10,37 @@ import (
 
 // jobs are the jobs of one term. They are set once by newJobs.
 type jobs struct {
-	all []leader.Job
+	templates *templates.Job
+	all       []leader.Job
 }
 
 // newJobs creates the jobs of a term. Each gets only those before it.
 func newJobs(t *term) (j jobs) {
-	j.all = []leader.Job{}
+	env := t.Env
+	j.templates = templates.New(env, t.pool)
+	j.all = []leader.Job{j.templates}
 	return j
+}
+
+// Each job has an API, whose methods find the job of the current term. Coordinator embeds them all.
+type (
+	templatesAPI = templates.API
+)
+
+type apis struct {
+	templatesAPI
+}
+
+func (c *Coordinator) newAPIs() apis {
+	current := func() (j jobs) {
+		if t := c.current(); t != nil {
+			j = t.jobs
+		}
+		return j
+	}
+	return apis{
+		func() *templates.Job { return current().templates },
+	}
 }
 
 // dropUnregistered regularly frees what the term and its jobs keep for deleted participants, once those are idle. It

@@ -37,7 +37,6 @@ type term struct {
 	services  *serviceScan
 	reads     *readRounds
 	pauses    *dumpPauses
-	templates *templateCache
 	receipts  *receiptBatcher
 	stopped   *stoppedDrives
 	commands  *callerCommands
@@ -83,7 +82,6 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.services = newServiceScan(t)
 	t.reads = newReadRounds(t)
 	t.pauses = &dumpPauses{t: t}
-	t.templates = &templateCache{view: c.view, drivers: c.drivers}
 	t.receipts = &receiptBatcher{t: t, since: make(map[*txDrive]time.Time)}
 	t.stopped = &stoppedDrives{t: t}
 	t.commands = &callerCommands{t: t}

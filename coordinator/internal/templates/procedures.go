@@ -1,4 +1,4 @@
-package coordinator
+package templates
 
 import (
 	"context"
@@ -29,65 +29,65 @@ type procedureState struct {
 
 	mu      sync.Mutex // guards the fields below; held during a check, so that concurrent requests share it
 	checked time.Time
-	aborts  uint64 // templateCache.aborts when the check started
+	aborts  uint64 // Job.aborts when the check started
 }
 
 // RefreshTemplate is Template for a client that lacks the current template. It may first wait briefly for the
 // participants' databases, to learn which form of the statements they can run.
-func (c *Coordinator) RefreshTemplate(ctx context.Context, external []string, o participants.BranchOptions) (Template, error) {
+func (a API) RefreshTemplate(ctx context.Context, external []string, o participants.BranchOptions) (Template, error) {
 	// Other requests use the answer too, so this one must not cancel the check.
-	t, ctx, done, err := leader.Enter(context.WithoutCancel(ctx), c.current())
+	j, ctx, done, err := leader.Enter(context.WithoutCancel(ctx), a())
 	if err != nil {
 		return Template{}, err
 	}
 	defer done()
 	var checks sync.WaitGroup
 	for _, name := range external {
-		r, _ := t.View.Participant(name)
-		if state := t.templates.procedure(r); state != nil {
-			checks.Go(func() { t.checkProcedure(ctx, name, state) })
+		r, _ := j.View.Participant(name)
+		if state := j.procedure(r); state != nil {
+			checks.Go(func() { j.checkProcedure(ctx, name, state) })
 		}
 	}
 	checks.Wait()
-	return t.templates.template(external, o)
+	return j.template(external, o)
 }
 
 // checkProcedure asks the database, unless the last answer is still good. A failure counts as a missing procedure.
-func (t *term) checkProcedure(ctx context.Context, participant string, state *procedureState) {
-	aborts := t.templates.aborts.Load()
+func (j *Job) checkProcedure(ctx context.Context, participant string, state *procedureState) {
+	aborts := j.aborts.Load()
 	state.mu.Lock()
 	defer state.mu.Unlock()
 	if doubted := state.found.Load() && state.aborts < aborts; !doubted && time.Since(state.checked) < procedureMaxAge {
 		return
 	}
-	state.checked, state.aborts = time.Now(), t.templates.aborts.Load()
+	state.checked, state.aborts = time.Now(), j.aborts.Load()
 	ctx, cancel := context.WithTimeout(ctx, procedureTimeout)
 	defer cancel()
 	found := false
-	err := t.pool.Get(participant).Call(ctx, func(p participants.Participant) (err error) {
+	err := j.pool.Get(participant).Call(ctx, func(p participants.Participant) (err error) {
 		if checker, ok := p.(participants.ProcedureChecker); ok {
 			found, err = checker.HasProcedure(ctx)
 		}
 		return err
 	})
 	if err != nil {
-		t.Logger.Debug("cannot look for a participant's stored procedure, so blocks use plain statements", "participant", participant, "error", err)
+		j.Logger.Debug("cannot look for a participant's stored procedure, so blocks use plain statements", "participant", participant, "error", err)
 	}
 	state.found.Store(found && err == nil)
 }
 
 // procedure returns the state for a registration, or nil if its driver has no procedure.
-func (c *templateCache) procedure(r participants.Registration) *procedureState {
-	if _, ok := c.drivers[r.Driver].(participants.ProcedureDriver); !ok {
+func (j *Job) procedure(r participants.Registration) *procedureState {
+	if _, ok := j.Drivers[r.Driver].(participants.ProcedureDriver); !ok {
 		return nil
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.procedures == nil {
-		c.procedures = map[string]*procedureState{}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.procedures == nil {
+		j.procedures = map[string]*procedureState{}
 	}
-	if state := c.procedures[r.Name]; state == nil || state.revision != r.Revision {
-		c.procedures[r.Name] = &procedureState{revision: r.Revision}
+	if state := j.procedures[r.Name]; state == nil || state.revision != r.Revision {
+		j.procedures[r.Name] = &procedureState{revision: r.Revision}
 	}
-	return c.procedures[r.Name]
+	return j.procedures[r.Name]
 }
