@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -19,6 +20,11 @@ type (
 // From package templates.
 type (
 	Template = templates.Template
+)
+
+// From package fitness.
+type (
+	Finding = fitness.Finding
 )
 
 // The errors that any call may return.

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
 	"github.com/decree-tx/decree/fsm/support/async"
@@ -11,6 +12,7 @@ import (
 // jobs are the jobs of one term. They are set once by newJobs.
 type jobs struct {
 	templates *templates.Job
+	fitness   *fitness.Job
 	all       []leader.Job
 }
 
@@ -18,7 +20,8 @@ type jobs struct {
 func newJobs(t *term) (j jobs) {
 	env := t.Env
 	j.templates = templates.New(env, t.pool)
-	j.all = []leader.Job{j.templates}
+	j.fitness = fitness.New(env, t.pool)
+	j.all = []leader.Job{j.templates, j.fitness}
 	return j
 }
 

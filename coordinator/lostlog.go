@@ -99,7 +99,7 @@ func (q *participantQueue) use(ctx context.Context, call func(participants.Parti
 		return err
 	}
 	if len(voters) > 0 {
-		if err := q.fitness.admit(ctx); err != nil {
+		if err := q.t.fitness.Admit(ctx, q.name); err != nil {
 			return err
 		}
 	}

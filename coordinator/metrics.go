@@ -146,7 +146,7 @@ func (c *Coordinator) Loads() []Load {
 			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: len(left), LeftExample: left.example(),
 		}
 		r, _ := t.View.Participant(q.name)
-		l.Findings = q.fitness.result(r).findings
+		l.Findings = t.fitness.Findings(r)
 		if l.RecentFailures, l.RecentTransactions = q.recent.Failing(time.Now()); l.RecentFailures > 0 {
 			l.RecentError, l.RecentRefused = q.recent.LastError, q.recent.MostlyRefused(l.RecentTransactions)
 		}

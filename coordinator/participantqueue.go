@@ -25,11 +25,10 @@ import (
 // All fields are guarded by term.mu.
 type participantQueue struct {
 	// Set once by newParticipantQueue.
-	t       *term
-	name    string
-	driver  *drivers.Handle // has its own lock
-	fitness *fitnessWatch   // safe for concurrent use
-	load    *prepare.Participant
+	t      *term
+	name   string
+	driver *drivers.Handle // has its own lock
+	load   *prepare.Participant
 
 	reading    reading
 	requested  bool        // a request of this term has named the participant; see mayFence
@@ -85,7 +84,6 @@ func newParticipantQueue(t *term, name string) *participantQueue {
 		t: t, name: name, driver: t.pool.Get(name),
 		unfinished: btree.NewG(treeDegree, txn.TxID.Before),
 	}
-	q.fitness = newFitnessWatch(t, q.driver)
 	r, _ := t.View.Participant(name)
 	_, database := t.Drivers[r.Driver].(participants.SQLDriver)
 	q.load = t.prepares.NewParticipant(name, t.cfg.PreparesInFlight, database)

@@ -101,7 +101,7 @@ func (q *participantQueue) checkResource(ctx context.Context) ([]Finding, error)
 	if err := q.followDSN(ctx); err != nil {
 		return nil, err
 	}
-	return q.fitness.check(ctx)
+	return q.t.fitness.Check(ctx, q.name)
 }
 
 // replaceTimeout limits how long Replace waits for the new resource to acknowledge the old one's pending

@@ -88,6 +88,7 @@ var importRules = []importRule{
 	{"coordinator/internal/leader", "fsm/txn participants coordinator/meter coordinator/internal/delivery"},
 	{"coordinator/internal/drivers", "fsm/txn participants coordinator/meter coordinator/internal/leader"},
 	{"coordinator/internal/templates", "fsm/txn participants coordinator/internal/leader coordinator/internal/drivers"},
+	{"coordinator/internal/fitness", "fsm/txn participants coordinator/internal/leader coordinator/internal/drivers"},
 	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator coordinator/internal/commitcheck cluster fsm fsm/txn fsm/group participants"},
 	{"cluster/clustertest", "cluster cluster/internal/storage"},
