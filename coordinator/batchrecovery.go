@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -38,43 +37,6 @@ func (s *orphanScanner) scanBatches() bool {
 		}
 	})
 	return len(names) > 0
-}
-
-// completeBatches commits the batches of missing commits if they are only prepared, and returns the commits that are
-// still missing afterwards.
-func (q *participantQueue) completeBatches(ctx context.Context, missing []*txn.Transaction) (lost []*txn.Transaction, err error) {
-	var batches []*txn.Transaction
-	for _, tx := range missing {
-		batch := q.t.BatchOf(tx, q.name)
-		if batch != nil && !slices.ContainsFunc(batches, func(other *txn.Transaction) bool { return other.ID == batch.ID }) {
-			batches = append(batches, batch)
-		}
-	}
-	if len(batches) == 0 {
-		return missing, nil
-	}
-	statuses, err := q.commitStatuses(ctx, commitcheck.BranchesAt(q.name, batches...))
-	if err != nil {
-		return nil, err
-	}
-	for i, batch := range batches {
-		n := batch.Branch(q.name)
-		if statuses[i] != participants.StatusPrepared || repairedByHand(batch, q.name) || txn.Contradicted(batch, q.name, n) {
-			continue
-		}
-		if err := q.commitAgain(ctx, batch, n); err != nil && leader.DamageIn(err) == nil {
-			return nil, err
-		}
-	}
-	if statuses, err = q.commitStatuses(ctx, commitcheck.BranchesAt(q.name, missing...)); err != nil {
-		return nil, err
-	}
-	for i, tx := range missing {
-		if statuses[i] != participants.StatusCommitted {
-			lost = append(lost, tx)
-		}
-	}
-	return lost, nil
 }
 
 // checkBatchResolved refuses to resolve a member's branch while decree may still commit its batch, which would

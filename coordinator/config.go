@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -10,8 +9,6 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/meter"
-	"github.com/decree-tx/decree/fsm/txn"
-	"github.com/decree-tx/decree/participants"
 )
 
 // Config holds the coordinator's limits (R14) and hooks. A zero field selects its default.
@@ -67,24 +64,8 @@ type Config struct {
 	// not block.
 	Admit func() error
 
-	// Databases, if set, makes the leader check databases for lost commits. The next four fields are then
-	// ignored. They let a program without package node run a check of its own.
+	// Databases, if set, makes the leader check databases for lost commits.
 	Databases DatabaseState
-
-	// Lineage, if set, gives each newly opened driver the record of its database's servers.
-	Lineage func(participants.Registration) participants.Lineage
-
-	// Recovering, if set, reports whether a participant may lack commits that it has
-	// acknowledged. Consistent reads fail meanwhile.
-	Recovering func(participant string) bool
-
-	// Confirm, if set, is called after a consistent read has taken its snapshot. It returns once the
-	// participant's recent commits are confirmed, or Recovering reports that they are not.
-	Confirm func(ctx context.Context, participant string) error
-
-	// CheckedHorizon, if set, returns the latest horizon that a participant may receive. It is called with
-	// locks held and must not block.
-	CheckedHorizon func(participant string) txn.Time
 
 	// Recovery, if set, makes the leader halt the cluster when a database has commits that the log has lost, and
 	// adopt those commits after a restore. With WarnOfLostLog, it only records the evidence and keeps running.

@@ -82,9 +82,6 @@ func (c *Coordinator) runTerm(ctx context.Context, epoch uint64) {
 	}
 	t.Go(t.dropUnregistered)
 	t.Go(t.scans.run)
-	if t.checks != nil && !t.Halted {
-		t.Go(t.checks.run)
-	}
 	<-t.Ctx.Done()
 	c.term.Store(nil)
 	t.end()

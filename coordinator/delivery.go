@@ -304,8 +304,8 @@ func (q *participantQueue) deliveryAcknowledged(c *call, receipt txn.Receipt, da
 		q.t.Logger.Error("damaged transaction: a branch's outcome differs from the decision", "txid", d.id, "participant", q.name,
 			"branch", c.work.Branch, "delivery", c.work.Kind, "receipt", receipt, "evidence", participants.Redact(damage.Detail))
 		q.t.ReportDamage(Damage{TxID: d.id, Participant: q.name, Branch: c.work.Branch, Receipt: receipt, Evidence: damage.Detail})
-	} else if c.work.Kind == txn.CommitBranch && q.driver.ChecksCommits() {
-		q.commits.Add(BranchID{ID: d.id, Branch: c.work.Branch})
+	} else if c.work.Kind == txn.CommitBranch {
+		q.t.commits.Committed(q.driver, BranchID{ID: d.id, Branch: c.work.Branch})
 	}
 	q.driver.Meter.Called(c.work.Kind, result, took)
 	if receipt == txn.Done && c.work.Kind == txn.CommitBranch {

@@ -1,6 +1,8 @@
 package coordinator
 
 import (
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck/rules"
 	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
@@ -27,6 +29,13 @@ type (
 	Finding = fitness.Finding
 )
 
+// From package commitcheck.
+type (
+	DatabaseState = commitcheck.State
+	Verification  = rules.Verification
+	CommitCheck   = rules.CommitCheck
+)
+
 // The errors that any call may return.
 var (
 	ErrNotLeader          = leader.ErrNotLeader
@@ -35,6 +44,8 @@ var (
 	ErrUnknownParticipant = leader.ErrUnknownParticipant
 	ErrTooLarge           = leader.ErrTooLarge
 	ErrTemplateStale      = templates.ErrStale
+	ErrUnverified         = commitcheck.ErrUnverified
+	ErrServerRefused      = commitcheck.ErrServerRefused
 )
 
 // The limits on requests.

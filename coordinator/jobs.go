@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
@@ -13,6 +14,7 @@ import (
 type jobs struct {
 	templates *templates.Job
 	fitness   *fitness.Job
+	commits   *commitcheck.Job
 	all       []leader.Job
 }
 
@@ -21,17 +23,20 @@ func newJobs(t *term) (j jobs) {
 	env := t.Env
 	j.templates = templates.New(env, t.pool)
 	j.fitness = fitness.New(env, t.pool)
-	j.all = []leader.Job{j.templates, j.fitness}
+	j.commits = commitcheck.New(env, port{t}, t.pool, t.cfg.Databases)
+	j.all = []leader.Job{j.templates, j.fitness, j.commits}
 	return j
 }
 
 // Each job has an API, whose methods find the job of the current term. Coordinator embeds them all.
 type (
-	templatesAPI = templates.API
+	templatesAPI   = templates.API
+	commitcheckAPI = commitcheck.API
 )
 
 type apis struct {
 	templatesAPI
+	commitcheckAPI
 }
 
 func (c *Coordinator) newAPIs() apis {
@@ -43,6 +48,7 @@ func (c *Coordinator) newAPIs() apis {
 	}
 	return apis{
 		func() *templates.Job { return current().templates },
+		func() *commitcheck.Job { return current().commits },
 	}
 }
 

@@ -200,7 +200,7 @@ func (q *participantQueue) readMarkers(ctx context.Context, query participants.M
 		for i, row := range rows {
 			ids[i] = BranchID{ID: row.TxID, Branch: row.Number}
 		}
-		statuses, err := q.branchStatuses(ctx, ids, true)
+		statuses, err := q.t.commits.Statuses(ctx, q.name, ids, true)
 		if err != nil {
 			return page, err
 		}
@@ -214,7 +214,7 @@ func (q *participantQueue) readMarkers(ctx context.Context, query participants.M
 // isBeingRestored reports whether the marker tables have been replaced, and so may be half loaded, and no operator has
 // asked for them to be read. It takes mu.
 func (q *participantQueue) isBeingRestored() bool {
-	return q.t.Paused(q.name) && q.t.checks.keepsChecking(q.name) && !q.driver.Connected()
+	return q.t.Paused(q.name) && q.t.commits.KeepsChecking(q.name) && !q.driver.Connected()
 }
 
 var errNoMarkers = fmt.Errorf("the driver cannot list its marker rows: %w", errors.ErrUnsupported)

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -18,7 +17,7 @@ import (
 // This file carries out the pause of a participant, which the log records. New work there is refused after a
 // short wait. The leader connects to the participant only while a transaction is unfinished there or an operator's
 // command needs it, so that maintenance meets no sessions, logins or checks of decree's. The exception is a pause that
-// the leader began itself; see restores.go.
+// the leader began itself; see package commitcheck.
 
 const (
 	// drainPoll is how often Drain looks for unfinished work, and drainListPoll how often it asks a participant again.
@@ -62,7 +61,7 @@ func (c *Coordinator) Drain(ctx context.Context, names []string) error {
 	defer done()
 	release := t.pool.Connect(names...)
 	if err = t.awaitDrained(ctx, names); err == nil {
-		err = t.checks.endWatching(ctx, names)
+		err = t.commits.EndWatching(ctx, names)
 	}
 	release()
 	if t.Ctx.Err() != nil {
@@ -168,7 +167,7 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string, newcomer *p
 		}
 	}
 	for _, name := range names {
-		if _, err := c.CommitStatuses(ctx, name, nil); errors.Is(err, errors.ErrUnsupported) || t.checks == nil {
+		if !t.commits.CanVerify(ctx, name) {
 			continue
 		}
 		// This ends the wait for a database that was paused during a full restart. Only a halt keeps it paused.
@@ -176,9 +175,9 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string, newcomer *p
 			return nil, err
 		}
 		_ = t.orphans.scanPatiently(ctx, name) // A restore may have brought branches back. The regular scan tries again.
-		found, _, err := t.checks.verify(ctx, name)
+		found, err := t.commits.Verify(ctx, name)
 		if err == nil {
-			err = t.checks.resolveGivenUp(ctx, name)
+			err = t.commits.ResolveGivenUp(ctx, name)
 		}
 		if err != nil {
 			return nil, err
@@ -186,7 +185,7 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string, newcomer *p
 		total = cmp.Or(total, &Verification{})
 		total.Add(found)
 	}
-	return total, t.checks.editLineages(ctx, names, commitcheck.EndRestore)
+	return total, t.commits.EndRestore(ctx, names)
 }
 
 // checkUsable runs a participant's check, and looks for other clusters' commits unless newcomer is nil.
@@ -218,3 +217,31 @@ func (e unusableError) Error() string {
 	return fmt.Sprintf("cannot use %s: %s", e.participant, e.problem)
 }
 func (unusableError) Unwrap() error { return ErrUnverified }
+
+// VerifyCommits runs the full check for every name of a participant's database, and waits for it. Errors are
+// ErrNotLeader, ErrUnknownParticipant, ErrInvalid for a participant that is not a database, and ErrUnverified.
+func (c *Coordinator) VerifyCommits(ctx context.Context, name string) (Verification, error) {
+	t := c.current()
+	if t == nil || !t.commits.Enabled() {
+		return Verification{}, ErrNotLeader
+	}
+	if t.Paused(name) {
+		defer t.pool.Connect(append(t.commits.OtherNames(name), name)...)()
+	}
+	if ctx, done, err := t.Enter(ctx); err == nil {
+		_ = t.commits.FollowDSN(ctx, name) // If that pauses the database, the check fails.
+		done()
+	}
+	total, err := t.commits.Verify(ctx, name)
+	if err == nil {
+		err = t.checkComplete(ctx, name)
+	}
+	for _, other := range t.commits.OtherNames(name) {
+		if err == nil {
+			var found Verification
+			found, err = t.commits.Verify(ctx, other)
+			total.Add(found)
+		}
+	}
+	return total, err
+}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck/rules"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -90,7 +90,7 @@ type markerTable struct{ revision, scope uint64 }
 func (q *participantQueue) scope() uint64 {
 	if r, _ := q.t.View.Participant(q.name); r.Revision != q.table.revision {
 		if q.table = (markerTable{revision: r.Revision}); q.t.Drivers.Traits(r.Driver).Markers {
-			q.table.scope = commitcheck.ScopeOf(q.t.Drivers.Scope(r))
+			q.table.scope = rules.ScopeOf(q.t.Drivers.Scope(r))
 		}
 	}
 	return q.table.scope

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
@@ -329,7 +330,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 		}
 		return nil
 	case txn.CommitBranch:
-		if repairedByHand(tx, q.name) {
+		if commitcheck.RepairedByHand(tx, q.name) {
 			left.add(b, leftRepaired)
 			logger.Error("a branch is prepared again after an operator repaired its lost commit; commit or roll it back manually")
 			return nil
@@ -337,8 +338,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 		if t.markers.withholds(tx, q.name) {
 			return errWithheld
 		}
-		defer q.beginRepair()()
-		defer q.watchCommit(BranchID{ID: b.txid, Branch: b.number})
+		defer t.commits.Recommitting(q.name, BranchID{ID: b.txid, Branch: b.number})()
 		call, done = participants.Participant.Commit, "committed an orphaned branch"
 	default:
 		if tx.Decision() == txn.Commit {
@@ -355,13 +355,6 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 	}
 	logger.Warn(done)
 	return nil
-}
-
-// repairedByHand reports whether an operator has resolved a participant's lost commit. Committing the branch could
-// then apply its changes twice.
-func repairedByHand(tx *txn.Transaction, participant string) bool {
-	n := tx.Branch(participant)
-	return n > 0 && tx.Branches[n-1].Receipt == txn.HeuristicAbort && tx.Branches[n-1].Resolved != txn.Undecided
 }
 
 // listPrepared asks the participant for this cluster's prepared branches.

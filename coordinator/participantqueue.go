@@ -54,10 +54,10 @@ type participantQueue struct {
 	recent          meter.Recent
 
 	deliveries        delivery.Scheduler
-	startedDeliveries startedCalls // the asynchronous deliveries in flight
-	deliveryTimer     *time.Timer  // for delivery.Acts.WakeAt
-	deciding          []*txDrive   // have proposed a commit with keys, in log order; see sequenceCommits
-	commits           recentCommits
+	startedDeliveries startedCalls       // the asynchronous deliveries in flight
+	deliveryTimer     *time.Timer        // for delivery.Acts.WakeAt
+	deciding          []*txDrive         // have proposed a commit with keys, in log order; see sequenceCommits
+	checkedHorizon    txn.Time           // the last result of commitcheck.Job.Horizon
 	recovery          xarecovery.Tracker // used only with xa
 
 	asideLog, failureLog logLimiter
@@ -88,7 +88,6 @@ func newParticipantQueue(t *term, name string) *participantQueue {
 	_, database := t.Drivers[r.Driver].(participants.SQLDriver)
 	q.load = t.prepares.NewParticipant(name, t.cfg.PreparesInFlight, database)
 	q.recovery.Grace = 2 * t.OrphanGrace
-	q.commits.round = make(chan struct{}, 1)
 	q.deliveries.Config = delivery.Config{Slots: t.cfg.DeliveriesInFlight, Timeout: t.DeliveryTimeout, Backoff: t.Backoff}
 	return q
 }
@@ -307,4 +306,26 @@ func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) partici
 
 		KeepFence: q.t.markers.shared && q.t.View.Cluster().Lost(id) || q.unused(),
 	}
+}
+
+// horizon returns the horizon for a participant's branches. It never passes a transaction that is unfinished
+// there or a commit that is waiting to be checked or adopted, because the participant may forget everything before it.
+// mu is held.
+func (q *participantQueue) horizon() txn.Time {
+	cluster := q.t.View.Cluster()
+	if q.awaitsScan(cluster) {
+		return 0
+	}
+	if q.checkedHorizon < cluster.Horizon {
+		q.checkedHorizon = q.t.commits.Horizon(q.name)
+		return q.beforeUnfinished(q.checkedHorizon)
+	}
+	return q.beforeUnfinished(cluster.Horizon)
+}
+
+func (q *participantQueue) beforeUnfinished(horizon txn.Time) txn.Time {
+	if oldest, ok := q.unfinished.Min(); ok {
+		horizon = min(horizon, oldest.Time())
+	}
+	return horizon
 }

@@ -1,6 +1,11 @@
 package coordinator
 
-import "github.com/decree-tx/decree/participants"
+import (
+	"context"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
 
 // port implements the interfaces that the jobs declare under the name Term, where its methods are documented. It is
 // their only way to the transactions in progress. Each method takes term.mu, and returns no drive or queue.
@@ -18,12 +23,29 @@ func (p port) HasUnfinished(participant string) bool {
 }
 
 func (p port) Needs(participant string) bool {
-	return p.t.checks.keepsChecking(participant) || p.HasUnfinished(participant)
+	return p.t.commits.KeepsChecking(participant) || p.HasUnfinished(participant)
 }
 
 func (p port) Lineage(r participants.Registration) participants.Lineage {
-	if p.t.hooks.lineage == nil {
-		return nil
-	}
-	return p.t.hooks.lineage(r)
+	return p.t.commits.Lineage(r)
+}
+
+func (p port) Propose(ctx context.Context, c txn.Command) (*txn.Transaction, error) {
+	return p.t.propose(ctx, c)
+}
+
+func (p port) Branch(participant string, id txn.TxID, number int) participants.Branch {
+	return at(p, participant, func(q *participantQueue) participants.Branch { return q.branch(id, number, txn.Branch{}) })
+}
+
+func (p port) Horizon(participant string) txn.Time {
+	return at(p, participant, func(q *participantQueue) txn.Time { return q.beforeUnfinished(p.t.View.Cluster().Horizon) })
+}
+
+func (p port) SendCommit(ctx context.Context, tx *txn.Transaction, branch int) error {
+	q := p.t.queueFor(tx.Branches[branch-1].Participant)
+	_, b := q.storedDelivery(tx, branch)
+	ctx, cancel := context.WithTimeout(ctx, p.t.DeliveryTimeout)
+	defer cancel()
+	return q.use(ctx, func(driver participants.Participant) error { return driver.Commit(ctx, b) })
 }

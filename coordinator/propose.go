@@ -55,7 +55,7 @@ func (s *callerCommands) write(c txn.Command) <-chan commandResult {
 		}
 		t.noteTombstone(c, tx, err)
 		if tx != nil {
-			t.noteResolved(tx)
+			t.commits.NoteResolved(tx)
 		}
 		if resend, ok := c.(txn.Resend); ok && !t.ended {
 			t.resendEnded(resend, tx, err)

@@ -124,8 +124,8 @@ type readPart struct {
 	// names lists all participants that use the same resource, sorted. The read sees their commits too.
 	names  []string
 	reader participants.Reader
-	// repairs has the commitcheck.Repairs mark of each name of the database; set by checkBefore.
-	repairs map[*participantQueue]uint64
+	// repairs has the result of MarkRepairs for each name of the database; set by checkBefore.
+	repairs map[string]uint64
 }
 
 // runRead runs a read within timeout, and then calls use. The snapshots stay open until use returns, but at
@@ -339,4 +339,50 @@ func (r *read) snapshot(ctx context.Context, p *readPart) error {
 	}
 	expired := r.t.reads.leave(hold)
 	return cmp.Or(err, expired)
+}
+
+var errRecovering = errors.New("the database has failed over or lacks a commit, and decree is still looking for lost commits")
+
+// checkBefore runs before a part's snapshot. It fails if the database is known to lack a commit.
+func (r *read) checkBefore(ctx context.Context, p *readPart) (err error) {
+	own, _ := r.t.View.Participant(p.name)
+	p.repairs = map[string]uint64{}
+	for _, name := range p.names {
+		if other, _ := r.t.View.Participant(name); name != p.name && own.Database != "" && other.Database != own.Database {
+			continue // It is a clone, which shares only the identity.
+		}
+		if p.repairs[name], err = r.t.commits.MarkRepairs(ctx, name); err != nil {
+			return err
+		}
+	}
+	return r.checkRecovering(p)
+}
+
+// checkAfter runs after a part's snapshot, and confirms that the database had all of its commits.
+func (r *read) checkAfter(ctx context.Context, p *readPart) error {
+	for name := range p.repairs {
+		if err := r.t.commits.Confirm(ctx, name); err != nil {
+			return err
+		}
+	}
+	// The repairs are compared last, because a full check could begin and finish at any time.
+	if err := r.checkRecovering(p); err != nil {
+		return err
+	}
+	for name, mark := range p.repairs {
+		if r.t.commits.RepairedSince(name, mark) {
+			return errors.New("a branch was resolved or committed again during the read")
+		}
+	}
+	return nil
+}
+
+func (r *read) checkRecovering(p *readPart) error {
+	if r.t.Paused(p.name) {
+		return txn.PausedError(p.name)
+	}
+	if slices.ContainsFunc(p.names, r.t.commits.Recovering) {
+		return errRecovering
+	}
+	return nil
 }

@@ -66,7 +66,7 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 	}
 	return Inspection{
 		Recovers: q.driver.Recovers(), Prepared: len(prepared), Leftovers: leftovers, Holders: holders, Locking: locking,
-		Findings: findings, Server: q.serverWarnings(ctx),
+		Findings: findings, Server: t.commits.ServerWarnings(ctx, participant),
 	}, nil
 }
 
@@ -98,7 +98,7 @@ func (q *participantQueue) leftovers(ctx context.Context) (found []participants.
 func (q *participantQueue) checkResource(ctx context.Context) ([]Finding, error) {
 	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()
-	if err := q.followDSN(ctx); err != nil {
+	if err := q.t.commits.FollowDSN(ctx, q.name); err != nil {
 		return nil, err
 	}
 	return q.t.fitness.Check(ctx, q.name)
@@ -122,18 +122,18 @@ func (c *Coordinator) Replace(ctx context.Context, participant string, change fu
 		return nil, err
 	}
 	defer done()
-	r := replacement{t, t.queueFor(participant)}
-	if !r.setReplacing(true) {
-		return nil, busyReplacing(participant)
+	unblock, err := port{t}.Block(participant)
+	if err != nil {
+		return nil, err
 	}
-	defer r.setReplacing(false)
-	if err := r.awaitDecisions(ctx); err != nil {
+	defer unblock()
+	if err := (port{t}).AbortUndecided(ctx, participant); err != nil {
 		return nil, err
 	}
 	if err := change(ctx); err != nil {
 		return nil, err
 	}
-	return r.deliver(ctx), nil
+	return t.deliver(ctx, participant), nil
 }
 
 // Repoint switches a participant to another resource. change must write the new registration to the log, where
@@ -145,92 +145,31 @@ func (c *Coordinator) Repoint(ctx context.Context, participant string, change fu
 		return err
 	}
 	defer done()
-	r := replacement{t, t.queueFor(participant)}
-	if !r.setReplacing(true) {
-		return busyReplacing(participant)
+	unblock, err := port{t}.Block(participant)
+	if err != nil {
+		return err
 	}
-	defer r.setReplacing(false)
-	for _, d := range r.drives() {
-		_, _ = d.awaitStaged(ctx) // A transaction whose staging fails cannot commit.
-	}
+	defer unblock()
+	port{t}.AwaitStaged(ctx, participant)
 	return change(ctx)
-}
-
-// busyReplacing refuses new transactions at a participant whose resource is being replaced.
-func busyReplacing(participant string) error {
-	return &BusyError{What: fmt.Sprintf("the resource of %q is being replaced", participant), RetryAfter: time.Second}
-}
-
-// replacement is one call of Replace or Repoint. It owns participantQueue.replacing.
-type replacement struct {
-	t     *term
-	queue *participantQueue
-}
-
-// setReplacing sets participantQueue.replacing, and reports whether that changed it.
-func (r replacement) setReplacing(replacing bool) bool {
-	r.t.mu.Lock()
-	defer r.t.mu.Unlock()
-	was := r.queue.replacing
-	r.queue.replacing = replacing
-	return was != replacing
-}
-
-// awaitDecisions aborts the participant's undecided transactions, and waits until none is left.
-func (r replacement) awaitDecisions(ctx context.Context) error {
-	for r.abortUndecided() {
-		if !async.Sleep(ctx, leader.PollInterval) {
-			return context.Cause(ctx)
-		}
-	}
-	return nil
-}
-
-// abortUndecided aborts the participant's undecided transactions, and reports whether there were any.
-func (r replacement) abortUndecided() (found bool) {
-	why := txn.Reason{Code: txn.ReasonClient, Detail: fmt.Sprintf("the resource of %q is being replaced", r.queue.name)}
-	for _, d := range r.drives() {
-		r.t.mu.Lock()
-		if !r.t.ended && !d.Decided() {
-			found = true
-			d.abort(why)
-		}
-		r.t.mu.Unlock()
-	}
-	return found
-}
-
-// drives returns the drives with an unfinished branch at the participant.
-func (r replacement) drives() (found []*txDrive) {
-	r.t.mu.Lock()
-	defer r.t.mu.Unlock()
-	r.queue.unfinished.Ascend(func(id txn.TxID) bool {
-		if d := r.t.live[id]; d != nil {
-			found = append(found, d)
-		}
-		return true
-	})
-	return found
 }
 
 // deliver retries the pending deliveries immediately, waits for them, and returns the transactions that ended
 // with damage.
-func (r replacement) deliver(ctx context.Context) (damaged []txn.TxID) {
+func (t *term) deliver(ctx context.Context, participant string) (damaged []txn.TxID) {
 	ctx, cancel := context.WithTimeout(ctx, replaceTimeout)
 	defer cancel()
-	owed := r.drives()
-	r.t.mu.Lock()
-	r.queue.retryAll()
-	r.t.mu.Unlock()
-	for len(r.drives()) > 0 && async.Sleep(ctx, leader.PollInterval) {
+	owed := port{t}.Driven(participant)
+	port{t}.RetryAll(participant)
+	for len(port{t}.Driven(participant)) > 0 && async.Sleep(ctx, leader.PollInterval) {
 	}
-	for _, d := range owed {
-		tx, known := r.t.View.Transaction(d.id)
+	for _, id := range owed {
+		tx, known := t.View.Transaction(id)
 		if !known {
 			continue
 		}
-		if n := tx.Branch(r.queue.name); n > 0 && tx.Branches[n-1].Receipt.Heuristic() {
-			damaged = append(damaged, d.id)
+		if n := tx.Branch(participant); n > 0 && tx.Branches[n-1].Receipt.Heuristic() {
+			damaged = append(damaged, id)
 		}
 	}
 	return damaged

@@ -41,8 +41,6 @@ type term struct {
 	stopped   *stoppedDrives
 	commands  *callerCommands
 	keys      *keyRuns
-	checks    *commitChecks // nil without Config.Databases
-	hooks     databaseHooks
 
 	mu     termLock // guards the fields below
 	ended  bool
@@ -86,8 +84,6 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.stopped = &stoppedDrives{t: t}
 	t.commands = &callerCommands{t: t}
 	t.keys = &keyRuns{t: t, live: make(map[txn.KeyHash][]*txDrive)}
-	t.checks = newCommitChecks(t)
-	t.hooks = hooksFor(t.checks, c.cfg)
 	t.jobs = newJobs(t)
 	t.contention.Drives = t.drivesAt
 	t.policy = drive.Policy{Contention: &t.contention, Serializable: t.serializable}

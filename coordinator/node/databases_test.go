@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck/rules"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -20,7 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-const confirmInterval, horizonStep = commitcheck.ConfirmInterval, commitcheck.HorizonStep
+const confirmInterval, horizonStep = rules.ConfirmInterval, rules.HorizonStep
 
 func (x failoverCluster) lose(ids ...txn.TxID) {
 	x.db.change(func() {
@@ -369,17 +369,4 @@ func TestSecondLossOfTheSameCommitIsReported(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestCheckCommitsRepairsTheGivenTransactions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		x := newFailoverCluster(t)
-		intact, lost := x.awaitSameOutcome(x.pay("")), x.awaitSameOutcome(x.pay(""))
-		x.lose(lost.ID)
-		found, err := x.leader(nil).Coordinator.CheckCommits(x.ctx(), "db", []*txn.Transaction{intact, lost})
-		if err != nil || found != (coordinator.CommitCheck{Lost: 1}) {
-			t.Errorf("got %+v, %v; want one lost commit", found, err)
-		}
-		x.wantDamaged(lost.ID)
-	})
 }

@@ -38,7 +38,7 @@ var mutants = []mutant{
 	{
 		name: "late-receipt-is-not-checked", rules: "R9", levels: "1", test: "coordinator/node.TestACommitThatTheOldPrimaryAcknowledgesLateIsChecked",
 		breaks: "A commit that the old primary acknowledges during the check for lost commits is never checked.",
-		in:     "coordinator/internal/commitcheck fullCheck.ask", from: "append(c.owed, tx.ID)", to: "c.owed[:0]",
+		in:     "coordinator/internal/commitcheck/rules fullCheck.ask", from: "append(c.owed, tx.ID)", to: "c.owed[:0]",
 	},
 	{
 		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestNoCommitBeforeItsEntryIsApplied",
@@ -572,7 +572,7 @@ var mutants = []mutant{
 	{
 		name: "missing-commit-is-ignored", rules: "R9", levels: "13", test: "coordinator/node.TestALossIsReportedWithoutAnyFailover",
 		breaks: "A recent commit that a database no longer has does not start the full check.",
-		in:     "coordinator/internal/commitcheck Round.Answer", from: "status != participants.StatusUnknown", to: "false",
+		in:     "coordinator/internal/commitcheck/rules Round.Answer", from: "status != participants.StatusUnknown", to: "false",
 	},
 	{
 		name: "batch-commits-a-decided-member", rules: "R18", levels: "1", test: "fsm.TestBatchThatCannotCommitChangesNothing",
@@ -602,7 +602,7 @@ var mutants = []mutant{
 	{
 		name: "batch-members-are-judged-first", rules: "R9", levels: "1", test: "coordinator/sim.TestRevertedBatchIsCommittedWithoutDamage",
 		breaks: "The members of a batch that is prepared again after a database failover are reported as lost.",
-		in:     "coordinator participantQueue.completeBatches", from: "len(batches) == 0", to: "true",
+		in:     "coordinator/internal/commitcheck Job.completeBatches", from: "len(batches) == 0", to: "true",
 	},
 	{
 		name: "promotion-takes-production", rules: "R9", levels: "1", test: "TestARivalTakesOverOnlyOnEvidence",

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck/rules"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -32,26 +32,26 @@ func (l *Lineages) Watch(r *Rig, name string, lineage txn.Lineage) {
 }
 
 // Cluster implements coordinator.DatabaseState.
-func (l *Lineages) Cluster() commitcheck.Cluster {
+func (l *Lineages) Cluster() rules.Cluster {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return commitcheck.Cluster{Cluster: l.log.Cluster(), Index: l.log.AppliedIndex()}
+	return rules.Cluster{Cluster: l.log.Cluster(), Index: l.log.AppliedIndex()}
 }
 
 // Database implements coordinator.DatabaseState.
-func (l *Lineages) Database(name string) commitcheck.Database {
+func (l *Lineages) Database(name string) rules.Database {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	lineage, watched := l.byName[name]
 	if !watched {
-		return commitcheck.Database{}
+		return rules.Database{}
 	}
 	r, _ := l.log.Participant(name)
-	return commitcheck.Database{Registration: r, Lineage: lineage}
+	return rules.Database{Registration: r, Lineage: lineage}
 }
 
 // Databases implements coordinator.DatabaseState.
-func (l *Lineages) Databases() (all []commitcheck.Database) {
+func (l *Lineages) Databases() (all []rules.Database) {
 	l.mu.Lock()
 	names := slices.Sorted(maps.Keys(l.byName))
 	l.mu.Unlock()
@@ -75,7 +75,7 @@ func (l *Lineages) Commits(name string, damaged bool, _ txn.TxID) (page []*txn.T
 }
 
 // SetLineage implements coordinator.DatabaseState.
-func (l *Lineages) SetLineage(_ context.Context, db commitcheck.Database, next txn.Lineage) error {
+func (l *Lineages) SetLineage(_ context.Context, db rules.Database, next txn.Lineage) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byName[db.Name] != db.Lineage {
@@ -86,7 +86,7 @@ func (l *Lineages) SetLineage(_ context.Context, db commitcheck.Database, next t
 }
 
 // SetIdentity implements coordinator.DatabaseState, and always fails.
-func (*Lineages) SetIdentity(context.Context, commitcheck.Database, string) error {
+func (*Lineages) SetIdentity(context.Context, rules.Database, string) error {
 	return errors.ErrUnsupported
 }
 

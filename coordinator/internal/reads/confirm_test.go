@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck/rules"
 	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -44,7 +44,7 @@ func TestAReadConfirmsTheCommitsOfEveryNameOfItsDatabase(t *testing.T) {
 		r.Lead()
 		id := r.NewID()
 		r.MustRun(ct.Transfer(id, "c"), txn.Commit)
-		time.Sleep(commitcheck.ConfirmInterval / 10) // The periodic confirmation must not find the loss first.
+		time.Sleep(rules.ConfirmInterval / 10) // The periodic confirmation must not find the loss first.
 		r.Fakes["c"].Lose(r.Branch(id, 1))
 		wantRead(r, startRead(r, "", ""))
 		r.Log.Mu.Lock()

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck/rules"
 	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/coordinator/internal/readhold"
 	"github.com/decree-tx/decree/fsm/group"
@@ -337,7 +337,7 @@ type failoverAtB struct {
 	happened atomic.Bool
 }
 
-func (f *failoverAtB) Database(name string) (db commitcheck.Database) {
+func (f *failoverAtB) Database(name string) (db rules.Database) {
 	if name == "b" && f.happened.Load() {
 		db.Lineage.Unchecked = 1
 	}

@@ -1,4 +1,4 @@
-package commitcheck
+package rules
 
 import (
 	"encoding/binary"
@@ -125,7 +125,7 @@ func (w *world) step() string {
 }
 
 func describe(step Step) string {
-	name := strings.ToLower(strings.TrimPrefix(fmt.Sprintf("%T", step), "commitcheck."))
+	name := strings.ToLower(strings.TrimPrefix(fmt.Sprintf("%T", step), "rules."))
 	switch s := step.(type) {
 	case Sleep:
 		if s.Warning != nil {

@@ -1,4 +1,4 @@
-package commitcheck
+package rules
 
 import (
 	"cmp"
