@@ -282,7 +282,7 @@ func (q *participantQueue) deliveryEnded(c *call, followers int, err error) {
 		}
 		q.deliveryAcknowledged(c, txn.Done, damage, took)
 	}
-	q.t.reads.deliveryChanged(q, c.d.id)
+	q.t.holds.deliveryChanged(q, c.d.id)
 	q.dispatchDeliveries()
 }
 
@@ -321,7 +321,7 @@ func (q *participantQueue) acknowledgeMembers(c *call) {
 			d.recording.Branch(m.Work.Branch).DeliverySent(q.t.clock.At(c.sentAt))
 			d.acknowledged(m.Work.Branch, txn.Done)
 		}
-		q.t.reads.deliveryChanged(q, m.ID)
+		q.t.holds.deliveryChanged(q, m.ID)
 	}
 }
 
@@ -363,4 +363,15 @@ func (q *participantQueue) deliveryFailed(c *call, err error, now time.Time) {
 				"branch", c.work.Branch, "delivery", c.work.Kind, "error", participants.Redact(err.Error()), "suppressed", suppressed)
 		}
 	}
+}
+
+// owesCommit reports whether the participant has yet to acknowledge the commit of an applied
+// transaction. mu is held.
+func (q *participantQueue) owesCommit(tx *txn.Transaction) bool {
+	n := tx.Branch(q.name)
+	if tx.Decision() != txn.Commit || n == 0 || !tx.Branches[n-1].Owed() {
+		return false
+	}
+	d := q.t.live[tx.ID]
+	return d == nil || !d.decided || d.Owes(n)
 }

@@ -5,6 +5,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck/rules"
 	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/coordinator/internal/reads"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -36,6 +37,12 @@ type (
 	CommitCheck   = rules.CommitCheck
 )
 
+// From package reads.
+type (
+	ReadResult = reads.Result
+	ReadError  = reads.Error
+)
+
 // The errors that any call may return.
 var (
 	ErrNotLeader          = leader.ErrNotLeader
@@ -50,7 +57,9 @@ var (
 
 // The limits on requests.
 const (
-	MaxBulk = leader.MaxBulk
+	MaxBulk              = leader.MaxBulk
+	MaxDumpPause         = reads.MaxDumpPause
+	DefaultExportTimeout = reads.DefaultExportTimeout
 )
 
 // MayWait reports whether an error of SubmitAsync is one that Submit would first wait for.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/coordinator/internal/readhold"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -33,7 +34,7 @@ func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 		return Result{}, ErrNotLeader
 	}
 	if o.StartedFrom == "" {
-		if err := t.pauses.await(ctx, func(p *dumpPause) bool { return slices.ContainsFunc(o.External, p.Covers) }); err != nil {
+		if err := t.awaitPause(ctx, func(p *readhold.Pause) bool { return slices.ContainsFunc(o.External, p.Covers) }); err != nil {
 			return Result{}, err
 		}
 	}
@@ -260,7 +261,7 @@ func (d *txDrive) prepareEarly(ctx context.Context, branch int) (*txn.Transactio
 
 func (d *txDrive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, error) {
 	if b.External {
-		if err := d.t.pauses.await(ctx, func(p *dumpPause) bool { return p.Delays(d.scheduled.ForPause(), b.Participant) }); err != nil {
+		if err := d.t.awaitPause(ctx, func(p *readhold.Pause) bool { return p.Delays(d.scheduled.ForPause(), b.Participant) }); err != nil {
 			return nil, err
 		}
 	}

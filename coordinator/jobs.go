@@ -4,6 +4,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/coordinator/internal/reads"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
 	"github.com/decree-tx/decree/fsm/support/async"
 )
@@ -15,6 +16,7 @@ type jobs struct {
 	templates *templates.Job
 	fitness   *fitness.Job
 	commits   *commitcheck.Job
+	reads     *reads.Job
 	all       []leader.Job
 }
 
@@ -24,7 +26,8 @@ func newJobs(t *term) (j jobs) {
 	j.templates = templates.New(env, t.pool)
 	j.fitness = fitness.New(env, t.pool)
 	j.commits = commitcheck.New(env, port{t}, t.pool, t.cfg.Databases)
-	j.all = []leader.Job{j.templates, j.fitness, j.commits}
+	j.reads = reads.New(env, port{t}, t.pool, j.commits)
+	j.all = []leader.Job{j.templates, j.fitness, j.commits, j.reads}
 	return j
 }
 
@@ -32,11 +35,13 @@ func newJobs(t *term) (j jobs) {
 type (
 	templatesAPI   = templates.API
 	commitcheckAPI = commitcheck.API
+	readsAPI       = reads.API
 )
 
 type apis struct {
 	templatesAPI
 	commitcheckAPI
+	readsAPI
 }
 
 func (c *Coordinator) newAPIs() apis {
@@ -49,6 +54,7 @@ func (c *Coordinator) newAPIs() apis {
 	return apis{
 		func() *templates.Job { return current().templates },
 		func() *commitcheck.Job { return current().commits },
+		func() *reads.Job { return current().reads },
 	}
 }
 

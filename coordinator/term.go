@@ -35,8 +35,7 @@ type term struct {
 	logChecks *logChecks
 	markers   *markerScan
 	services  *serviceScan
-	reads     *readRounds
-	pauses    *dumpPauses
+	holds     *commitHolds
 	receipts  *receiptBatcher
 	stopped   *stoppedDrives
 	commands  *callerCommands
@@ -47,6 +46,7 @@ type term struct {
 	live   map[txn.TxID]*txDrive        // every unfinished transaction, and those being staged
 	queues map[string]*participantQueue // by participant
 
+	pause           writerPause
 	stagings        heldStagings
 	delayedAborts   []func() // see delayAbort
 	resuming        bool     // see resumeTogether
@@ -78,8 +78,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.logChecks = newLogChecks(t)
 	t.markers = newMarkerScan(t)
 	t.services = newServiceScan(t)
-	t.reads = newReadRounds(t)
-	t.pauses = &dumpPauses{t: t}
+	t.holds = newCommitHolds(t)
 	t.receipts = &receiptBatcher{t: t, since: make(map[*txDrive]time.Time)}
 	t.stopped = &stoppedDrives{t: t}
 	t.commands = &callerCommands{t: t}
@@ -260,7 +259,7 @@ func (d *txDrive) unregister() {
 func (q *participantQueue) branchEnded(id txn.TxID) {
 	q.unfinished.Delete(id)
 	q.releaseMembers(id)
-	q.t.reads.deliveryChanged(q, id)
+	q.t.holds.deliveryChanged(q, id)
 }
 
 // countOwed charges the payloads that are kept after the decision to their participants, so that the backlog

@@ -542,7 +542,7 @@ var mutants = []mutant{
 	{
 		name: "read-at-a-deposed-leader", rules: "R16", levels: "13", test: "coordinator/internal/reads.TestADeposedLeaderServesNoRead",
 		breaks: "A consistent read does not confirm after its snapshots that the node still leads.",
-		in:     "coordinator read.run", from: "r.t.log.Barrier(ctx)", to: "error(nil)",
+		in:     "coordinator/internal/reads read.run", from: "r.j.Log.Barrier(ctx)", to: "error(nil)",
 	},
 	{
 		name: "in-progress-is-a-rejection", rules: "R10", levels: "1", test: "participants/service/providertest.TestRandomProviders",

@@ -2,17 +2,17 @@ package coordinator
 
 import (
 	"context"
-	"sync/atomic"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/readhold"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// readRounds connects readhold.Rounds to the clock, the delivery schedulers and the goroutines of the reads.
-type readRounds struct {
-	t      *term        // set once by newReadRounds
-	active atomic.Int32 // reads in progress
+// This file has the methods of port with which a consistent read holds back commits.
+
+// commitHolds connects readhold.Rounds to the clock, the delivery schedulers and the goroutines of the reads.
+type commitHolds struct {
+	t *term // set once by newCommitHolds
 
 	// Guarded by term.mu.
 	rounds  readhold.Rounds
@@ -20,14 +20,14 @@ type readRounds struct {
 	signals map[*readhold.Wait]chan struct{} // closed and removed when the wait ends
 }
 
-func newReadRounds(t *term) *readRounds {
-	s := &readRounds{t: t, signals: map[*readhold.Wait]chan struct{}{}}
+func newCommitHolds(t *term) *commitHolds {
+	s := &commitHolds{t: t, signals: map[*readhold.Wait]chan struct{}{}}
 	s.rounds.Config = readhold.Config{AppliedIndex: t.View.AppliedIndex, Backlog: s.backlog}
 	return s
 }
 
-// awaitBacklog waits for the commits that a database is owed now. It takes mu.
-func (s *readRounds) awaitBacklog(ctx context.Context, db readhold.Database) error {
+func (p port) AwaitBacklog(ctx context.Context, db readhold.Database) error {
+	s := p.t.holds
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	w, acts := s.rounds.WatchBacklog(db, time.Now())
@@ -39,8 +39,8 @@ func (s *readRounds) awaitBacklog(ctx context.Context, db readhold.Database) err
 	return err
 }
 
-// join waits for the next round. After a nil error, the caller must leave each hold. It takes mu.
-func (s *readRounds) join(ctx context.Context, databases []readhold.Database) (*readhold.Read, error) {
+func (p port) Join(ctx context.Context, databases []readhold.Database) (*readhold.Read, error) {
+	s := p.t.holds
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	if s.t.ended {
@@ -56,15 +56,15 @@ func (s *readRounds) join(ctx context.Context, databases []readhold.Database) (*
 	return r, nil
 }
 
-// awaitReady waits until a hold's database has every commit up to the position. It takes mu.
-func (s *readRounds) awaitReady(ctx context.Context, h *readhold.Hold) error {
+func (p port) AwaitReady(ctx context.Context, h *readhold.Hold) error {
+	s := p.t.holds
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	return s.wait(ctx, &h.Ready)
 }
 
-// leave ends a read's use of a hold, and returns an error if the hold has expired. It takes mu.
-func (s *readRounds) leave(h *readhold.Hold) error {
+func (p port) Leave(h *readhold.Hold) error {
+	s := p.t.holds
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	acts, err := s.rounds.Leave(h, time.Now())
@@ -73,7 +73,7 @@ func (s *readRounds) leave(h *readhold.Hold) error {
 }
 
 // deliveryChanged is called after a transaction's delivery has failed or may have ended. mu is held.
-func (s *readRounds) deliveryChanged(q *participantQueue, id txn.TxID) {
+func (s *commitHolds) deliveryChanged(q *participantQueue, id txn.TxID) {
 	if s.rounds.Awaits(q.name, id) {
 		s.carryOut(s.rounds.Update(q.name, q.owedCommit(id)))
 	}
@@ -81,7 +81,7 @@ func (s *readRounds) deliveryChanged(q *participantQueue, id txn.TxID) {
 
 // wait returns the result of w, or the cause of ctx if w has not ended by then. mu is held, and is released
 // while it waits.
-func (s *readRounds) wait(ctx context.Context, w *readhold.Wait) error {
+func (s *commitHolds) wait(ctx context.Context, w *readhold.Wait) error {
 	for !w.Ended() {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
@@ -101,7 +101,7 @@ func (s *readRounds) wait(ctx context.Context, w *readhold.Wait) error {
 }
 
 // carryOut does the work that an event has returned, and sets the timer. mu is held.
-func (s *readRounds) carryOut(a readhold.Acts) {
+func (s *commitHolds) carryOut(a readhold.Acts) {
 	for _, name := range a.Hold {
 		s.t.queue(name).deliveries.Hold(a.Position)
 	}
@@ -124,7 +124,7 @@ func (s *readRounds) carryOut(a readhold.Acts) {
 	}
 }
 
-func (s *readRounds) tick() {
+func (s *commitHolds) tick() {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	if !s.t.ended {
@@ -133,7 +133,7 @@ func (s *readRounds) tick() {
 }
 
 // backlog implements readhold.Config.Backlog. mu is held.
-func (s *readRounds) backlog(participant string) readhold.Backlog {
+func (s *commitHolds) backlog(participant string) readhold.Backlog {
 	q := s.t.queue(participant)
 	return readhold.Backlog{
 		Commits: func(yield func(readhold.Commit) bool) {
@@ -158,15 +158,4 @@ func (q *participantQueue) owedCommit(id txn.TxID) readhold.Commit {
 		}
 	}
 	return c
-}
-
-// owesCommit reports whether the participant has yet to acknowledge the commit of an applied
-// transaction. mu is held.
-func (q *participantQueue) owesCommit(tx *txn.Transaction) bool {
-	n := tx.Branch(q.name)
-	if tx.Decision() != txn.Commit || n == 0 || !tx.Branches[n-1].Owed() {
-		return false
-	}
-	d := q.t.live[tx.ID]
-	return d == nil || !d.decided || d.Owes(n)
 }

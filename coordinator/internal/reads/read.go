@@ -1,4 +1,4 @@
-package coordinator
+package reads
 
 import (
 	"cmp"
@@ -16,9 +16,6 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file has the steps of a consistent read, and package readhold the hold on commits that makes
-// its snapshots agree. DESIGN.md explains both under "Consistent reads".
-
 const (
 	// maxReads bounds the consistent reads and exports in progress (R14).
 	maxReads = 256
@@ -26,8 +23,8 @@ const (
 	DefaultExportTimeout = time.Hour
 )
 
-// ReadResult is the result of a consistent read.
-type ReadResult struct {
+// Result is the result of a consistent read.
+type Result struct {
 	// Position is a log index. The read saw exactly the transactions whose commit decision is at
 	// or before it.
 	Position uint64
@@ -35,36 +32,38 @@ type ReadResult struct {
 	Results []string
 }
 
-// ReadError reports that a consistent read has failed. Nothing was changed.
-type ReadError struct {
+// Error reports that a consistent read has failed. Nothing was changed.
+type Error struct {
 	Participant string // empty if no participant is the cause
 	Retry       bool   // the same read may succeed later
 	Err         error
 }
 
-func (e *ReadError) Error() string {
+func (e *Error) Error() string {
 	if e.Participant == "" {
 		return e.Err.Error()
 	}
 	return fmt.Sprintf("participant %q: %v", e.Participant, e.Err)
 }
 
-func (e *ReadError) Unwrap() error { return e.Err }
+func (e *Error) Unwrap() error { return e.Err }
 
 // Read runs the payloads of the branches in snapshots that agree with each other. Only their
-// Participant and Payload are used, and a timeout of 0 means Config.DefaultTimeout. The read is not
-// a transaction in the log. Errors are ErrNotLeader, a [*ReadError], a [*BusyError], and those
+// Participant and Payload are used, and a timeout of 0 means the default. The read is not
+// a transaction in the log. Errors are ErrNotLeader, a [*Error], a [*leader.BusyError], and those
 // that Submit has for an invalid request.
-func (c *Coordinator) Read(ctx context.Context, branches []txn.Branch, timeout time.Duration) (result ReadResult, err error) {
-	s := Submission{Branches: branches, Timeout: timeout}
-	if err := c.settings.CheckRequest(s.Branches, &s.Timeout); err != nil {
+func (a API) Read(ctx context.Context, branches []txn.Branch, timeout time.Duration) (result Result, err error) {
+	r := &read{j: a()}
+	if r.j == nil {
+		return result, leader.ErrNotLeader
+	}
+	if err := r.j.CheckRequest(branches, &timeout); err != nil {
 		return result, err
 	}
-	r := &read{}
 	for _, b := range branches {
-		r.parts = append(r.parts, &readPart{name: b.Participant, request: participants.ReadRequest{Payload: b.Payload}})
+		r.parts = append(r.parts, &part{name: b.Participant, request: participants.ReadRequest{Payload: b.Payload}})
 	}
-	err = c.runRead(ctx, r, s.Timeout, s.Timeout, func(_ context.Context, got ReadResult) error {
+	err = r.runAndUse(ctx, timeout, timeout, func(_ context.Context, got Result) error {
 		result = got
 		return nil
 	})
@@ -75,14 +74,17 @@ func (c *Coordinator) Read(ctx context.Context, branches []txn.Branch, timeout t
 // keeps them open, and returns nil when ctx ends. If the timeout, which defaults to
 // DefaultExportTimeout, the leadership or one of the snapshots ends first, it returns an error as
 // Read does.
-func (c *Coordinator) Export(ctx context.Context, names []string, timeout time.Duration, ready func(ReadResult) error) error {
-	return c.export(ctx, &read{}, names, timeout, func(_ context.Context, got ReadResult) error { return ready(got) })
+func (a API) Export(ctx context.Context, names []string, timeout time.Duration, ready func(Result) error) error {
+	return a.export(ctx, &read{}, names, timeout, func(_ context.Context, got Result) error { return ready(got) })
 }
 
 // export implements Export and ExportForDump. The context of ready ends when the snapshots are lost.
-func (c *Coordinator) export(ctx context.Context, r *read, names []string, timeout time.Duration, ready func(context.Context, ReadResult) error) error {
-	timeout = cmp.Or(timeout, min(DefaultExportTimeout, c.cfg.MaxInteractiveTimeout))
-	switch err := c.settings.CheckTimeout(&timeout, c.cfg.MaxInteractiveTimeout); {
+func (a API) export(ctx context.Context, r *read, names []string, timeout time.Duration, ready func(context.Context, Result) error) error {
+	if r.j = a(); r.j == nil {
+		return leader.ErrNotLeader
+	}
+	timeout = cmp.Or(timeout, min(DefaultExportTimeout, r.j.MaxInteractiveTimeout))
+	switch err := r.j.CheckTimeout(&timeout, r.j.MaxInteractiveTimeout); {
 	case err != nil:
 		return err
 	case len(names) == 0:
@@ -91,34 +93,34 @@ func (c *Coordinator) export(ctx context.Context, r *read, names []string, timeo
 		return txn.ErrTooManyBranches
 	}
 	for _, name := range names {
-		r.parts = append(r.parts, &readPart{name: name, request: participants.ReadRequest{Export: true, Dump: r.maxPause > 0}})
+		r.parts = append(r.parts, &part{name: name, request: participants.ReadRequest{Export: true, Dump: r.maxPause > 0}})
 	}
-	return c.runRead(ctx, r, min(timeout, c.cfg.DefaultTimeout), timeout, func(open context.Context, got ReadResult) error {
+	return r.runAndUse(ctx, min(timeout, r.j.DefaultTimeout), timeout, func(open context.Context, got Result) error {
 		if err := ready(open, got); err != nil {
 			return err
 		}
 		if <-open.Done(); ctx.Err() != nil {
 			return nil
 		}
-		return &ReadError{Retry: true, Err: fmt.Errorf("the exported snapshots were closed: %w", context.Cause(open))}
+		return &Error{Retry: true, Err: fmt.Errorf("the exported snapshots were closed: %w", context.Cause(open))}
 	})
 }
 
 // read is one call of Read or Export.
 type read struct {
-	t     *term
-	parts []*readPart
+	j     *Job
+	parts []*part
 
 	// Used only by ExportForDump. pauseWriters sets pause, and the part whose reader watches the server.
 	maxPause time.Duration
-	pause    *dumpPause
-	watched  *readPart
+	pause    *pause
+	watched  *part
 
 	round *readhold.Read // set by joinRound
 }
 
-// readPart is a read's work at one participant.
-type readPart struct {
+// part is a read's work at one participant.
+type part struct {
 	name    string
 	request participants.ReadRequest
 	// names lists all participants that use the same resource, sorted. The read sees their commits too.
@@ -128,19 +130,18 @@ type readPart struct {
 	repairs map[string]uint64
 }
 
-// runRead runs a read within timeout, and then calls use. The snapshots stay open until use returns, but at
+// runAndUse runs a read within timeout, and then calls use. The snapshots stay open until use returns, but at
 // most for lifetime.
-func (c *Coordinator) runRead(ctx context.Context, r *read, timeout, lifetime time.Duration, use func(context.Context, ReadResult) error) error {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+func (r *read) runAndUse(ctx context.Context, timeout, lifetime time.Duration, use func(context.Context, Result) error) error {
+	ctx, done, err := r.j.Enter(ctx)
 	if err != nil {
 		return err
 	}
 	defer done()
-	r.t = t
 	if err := r.admit(); err != nil {
 		return err
 	}
-	defer t.reads.active.Add(-1)
+	defer r.j.active.Add(-1)
 	open, revoke := context.WithCancelCause(ctx)
 	defer revoke(nil)
 	open, cancel := context.WithTimeoutCause(open, lifetime, fmt.Errorf("the timeout of %s has passed", lifetime))
@@ -149,7 +150,7 @@ func (c *Coordinator) runRead(ctx context.Context, r *read, timeout, lifetime ti
 	defer cancel()
 
 	// Connections are reserved in alphabetical order, so that two reads cannot deadlock.
-	for _, p := range slices.SortedFunc(slices.Values(r.parts), func(a, b *readPart) int { return strings.Compare(a.name, b.name) }) {
+	for _, p := range slices.SortedFunc(slices.Values(r.parts), func(a, b *part) int { return strings.Compare(a.name, b.name) }) {
 		end, err := r.begin(work, p, revoke)
 		if err != nil {
 			return r.failure(work, p.name, err)
@@ -169,21 +170,21 @@ func (c *Coordinator) runRead(ctx context.Context, r *read, timeout, lifetime ti
 
 // admit validates a read without calling a participant, and counts it as active.
 func (r *read) admit() error {
-	if g := r.t.View.Cluster().Group; g.Of > 1 {
-		return &ReadError{Err: fmt.Errorf("this cluster is one of %d groups, and it cannot hold back the commits of the others", g.Of)}
+	if g := r.j.View.Cluster().Group; g.Of > 1 {
+		return &Error{Err: fmt.Errorf("this cluster is one of %d groups, and it cannot hold back the commits of the others", g.Of)}
 	}
-	all := r.t.View.Participants()
+	all := r.j.View.Participants()
 	for i, p := range r.parts {
-		if slices.ContainsFunc(r.parts[:i], func(earlier *readPart) bool { return earlier.name == p.name }) {
+		if slices.ContainsFunc(r.parts[:i], func(earlier *part) bool { return earlier.name == p.name }) {
 			return fmt.Errorf("%w: %q", txn.ErrDuplicateBranch, p.name)
 		}
 		if p.names = resourceNames(all, p.name); p.names == nil {
-			return fmt.Errorf("%w %q", ErrUnknownParticipant, p.name)
+			return fmt.Errorf("%w %q", leader.ErrUnknownParticipant, p.name)
 		}
 	}
-	if r.t.reads.active.Add(1) > maxReads {
-		r.t.reads.active.Add(-1)
-		return &BusyError{What: "too many consistent reads are in progress", RetryAfter: time.Second}
+	if r.j.active.Add(1) > maxReads {
+		r.j.active.Add(-1)
+		return &leader.BusyError{What: "too many consistent reads are in progress", RetryAfter: time.Second}
 	}
 	return nil
 }
@@ -205,8 +206,8 @@ func resourceNames(all []participants.Registration, name string) (names []string
 }
 
 // begin reserves a part's connection, until end is called.
-func (r *read) begin(ctx context.Context, p *readPart, revoke context.CancelCauseFunc) (end func(), err error) {
-	opened, endLease, err := r.t.pool.Get(p.name).Lease(ctx, revoke)
+func (r *read) begin(ctx context.Context, p *part, revoke context.CancelCauseFunc) (end func(), err error) {
+	opened, endLease, err := r.j.pool.Get(p.name).Lease(ctx, revoke)
 	if err != nil {
 		return nil, err
 	}
@@ -227,54 +228,54 @@ func (r *read) begin(ctx context.Context, p *readPart, revoke context.CancelCaus
 }
 
 // run takes the snapshots and runs the statements.
-func (r *read) run(ctx context.Context) (ReadResult, error) {
+func (r *read) run(ctx context.Context) (Result, error) {
 	if err := r.each(ctx, r.awaitBacklog); err != nil {
-		return ReadResult{}, err
+		return Result{}, err
 	}
 	if err := r.joinRound(ctx); err != nil {
-		return ReadResult{}, r.failure(ctx, "", err)
+		return Result{}, r.failure(ctx, "", err)
 	}
 	if err := r.each(ctx, r.snapshot); err != nil {
-		return ReadResult{}, err
+		return Result{}, err
 	}
 	// A newer leader would have sent commits that no hold here could stop. The barrier shows that
 	// there was none when the last snapshot was taken.
-	if err := r.t.log.Barrier(ctx); err != nil {
-		return ReadResult{}, r.failure(ctx, "", fmt.Errorf("cannot confirm that this node still leads: %w", err))
+	if err := r.j.Log.Barrier(ctx); err != nil {
+		return Result{}, r.failure(ctx, "", fmt.Errorf("cannot confirm that this node still leads: %w", err))
 	}
-	if r.t.View.Cluster().Epoch != r.t.Epoch {
-		return ReadResult{}, ErrNotLeader
+	if r.j.View.Cluster().Epoch != r.j.Epoch {
+		return Result{}, leader.ErrNotLeader
 	}
 	// If the database was registered under another name after the read began, the commits under that name
 	// were not held back.
-	all := r.t.View.Participants()
+	all := r.j.View.Participants()
 	for _, p := range r.parts {
 		if !slices.Equal(resourceNames(all, p.name), p.names) {
-			return ReadResult{}, r.failure(ctx, p.name, errors.New("the participants that use its database changed during the read"))
+			return Result{}, r.failure(ctx, p.name, errors.New("the participants that use its database changed during the read"))
 		}
 	}
-	result := ReadResult{Position: r.round.Position, Results: make([]string, len(r.parts))}
-	if err := r.each(ctx, func(ctx context.Context, p *readPart) (err error) {
+	result := Result{Position: r.round.Position, Results: make([]string, len(r.parts))}
+	if err := r.each(ctx, func(ctx context.Context, p *part) (err error) {
 		if err := r.checkAfter(ctx, p); err != nil {
 			return err
 		}
 		result.Results[slices.Index(r.parts, p)], err = p.reader.Run(ctx)
 		return err
 	}); err != nil {
-		return ReadResult{}, err
+		return Result{}, err
 	}
 	size := 0
 	for _, one := range result.Results {
 		size += len(one)
 	}
 	if size > participants.MaxReadResult {
-		return ReadResult{}, &ReadError{Err: fmt.Errorf("the results total %d bytes, and the limit is %d: return fewer rows, or export the snapshots", size, participants.MaxReadResult)}
+		return Result{}, &Error{Err: fmt.Errorf("the results total %d bytes, and the limit is %d: return fewer rows, or export the snapshots", size, participants.MaxReadResult)}
 	}
 	return result, nil
 }
 
 // each runs a step for all parts in parallel, and returns the first failure.
-func (r *read) each(ctx context.Context, step func(context.Context, *readPart) error) (first error) {
+func (r *read) each(ctx context.Context, step func(context.Context, *part) error) (first error) {
 	steps, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var once sync.Once
@@ -297,25 +298,25 @@ func (r *read) failure(ctx context.Context, participant string, err error) error
 	var rejected *participants.ReadRejected
 	switch {
 	case errors.As(err, &rejected):
-		return &ReadError{Participant: participant, Err: rejected}
-	case r.t.Ctx.Err() != nil, errors.Is(err, ErrNotLeader):
-		return ErrNotLeader
+		return &Error{Participant: participant, Err: rejected}
+	case r.j.Ctx.Err() != nil, errors.Is(err, leader.ErrNotLeader):
+		return leader.ErrNotLeader
 	case ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)):
 		err = fmt.Errorf("%w: %w", context.Cause(ctx), err)
 	}
 	// Clients must not repeat an export that has paused writers, because each attempt pauses them again.
-	return &ReadError{Participant: participant, Retry: r.pause == nil, Err: errors.New(err.Error())}
+	return &Error{Participant: participant, Retry: r.pause == nil, Err: errors.New(err.Error())}
 }
 
 // awaitBacklog waits for the commits that are pending now, before any hold begins. A participant that is not
 // accepting commits therefore fails the read without delaying writers.
-func (r *read) awaitBacklog(ctx context.Context, p *readPart) error {
+func (r *read) awaitBacklog(ctx context.Context, p *part) error {
 	// This comes after BeginRead, whose connection may be the first to reach a promoted standby.
 	// Snapshot fails if there is another failover from here on.
 	if err := r.checkBefore(ctx, p); err != nil {
 		return err
 	}
-	return r.t.reads.awaitBacklog(ctx, p.names)
+	return r.j.term.AwaitBacklog(ctx, p.names)
 }
 
 // joinRound waits until the read has a position and its holds. After a nil error, the caller must call
@@ -325,64 +326,18 @@ func (r *read) joinRound(ctx context.Context) (err error) {
 	for _, p := range r.parts {
 		databases = append(databases, p.names)
 	}
-	r.round, err = r.t.reads.join(ctx, databases)
+	r.round, err = r.j.term.Join(ctx, databases)
 	return err
 }
 
 // snapshot opens a part's snapshot once exactly the commits up to the position have arrived, and leaves
 // the part's hold.
-func (r *read) snapshot(ctx context.Context, p *readPart) error {
+func (r *read) snapshot(ctx context.Context, p *part) error {
 	hold := r.round.Holds[slices.Index(r.parts, p)]
-	err := r.t.reads.awaitReady(ctx, hold)
+	err := r.j.term.AwaitReady(ctx, hold)
 	if err == nil {
 		err = p.reader.Snapshot(ctx)
 	}
-	expired := r.t.reads.leave(hold)
+	expired := r.j.term.Leave(hold)
 	return cmp.Or(err, expired)
-}
-
-var errRecovering = errors.New("the database has failed over or lacks a commit, and decree is still looking for lost commits")
-
-// checkBefore runs before a part's snapshot. It fails if the database is known to lack a commit.
-func (r *read) checkBefore(ctx context.Context, p *readPart) (err error) {
-	own, _ := r.t.View.Participant(p.name)
-	p.repairs = map[string]uint64{}
-	for _, name := range p.names {
-		if other, _ := r.t.View.Participant(name); name != p.name && own.Database != "" && other.Database != own.Database {
-			continue // It is a clone, which shares only the identity.
-		}
-		if p.repairs[name], err = r.t.commits.MarkRepairs(ctx, name); err != nil {
-			return err
-		}
-	}
-	return r.checkRecovering(p)
-}
-
-// checkAfter runs after a part's snapshot, and confirms that the database had all of its commits.
-func (r *read) checkAfter(ctx context.Context, p *readPart) error {
-	for name := range p.repairs {
-		if err := r.t.commits.Confirm(ctx, name); err != nil {
-			return err
-		}
-	}
-	// The repairs are compared last, because a full check could begin and finish at any time.
-	if err := r.checkRecovering(p); err != nil {
-		return err
-	}
-	for name, mark := range p.repairs {
-		if r.t.commits.RepairedSince(name, mark) {
-			return errors.New("a branch was resolved or committed again during the read")
-		}
-	}
-	return nil
-}
-
-func (r *read) checkRecovering(p *readPart) error {
-	if r.t.Paused(p.name) {
-		return txn.PausedError(p.name)
-	}
-	if slices.ContainsFunc(p.names, r.t.commits.Recovering) {
-		return errRecovering
-	}
-	return nil
 }

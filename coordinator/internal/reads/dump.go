@@ -1,4 +1,4 @@
-package coordinator
+package reads
 
 import (
 	"context"
@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file gives a dump of MySQL or MariaDB a moment with no prepared branch. The pause in dumppause.go
-// only makes such a moment likely. The proof comes from the database, which also sees the branches that
-// this leader does not control. DESIGN.md explains both under "Dumps of MySQL and MariaDB".
+// This file gives a dump of MySQL or MariaDB a moment with no prepared branch. The pause only makes such a moment
+// likely. The proof comes from the database, which also sees the branches that this leader does not control.
 
 // MaxDumpPause is the longest pause that an export may ask for. It is well below the time that a
 // node allows for Begin and Enlist, which wait for the pause.
@@ -21,12 +21,12 @@ const MaxDumpPause = 5 * time.Second
 // any, it pauses their writers, waits until the server has no prepared branch, and passes the ID of the
 // pause to ready. Their entries in Results are empty. The client then starts its dump, and calls EndPause
 // once that has a snapshot. If maxPause passes first, the writers continue and the export fails.
-func (c *Coordinator) ExportForDump(ctx context.Context, names []string, timeout, maxPause time.Duration, ready func(r ReadResult, pauseID string) error) error {
+func (a API) ExportForDump(ctx context.Context, names []string, timeout, maxPause time.Duration, ready func(r Result, pauseID string) error) error {
 	if maxPause <= 0 || maxPause > MaxDumpPause {
-		return fmt.Errorf("%w: a pause must be positive and at most %s, got %s", ErrInvalid, MaxDumpPause, maxPause)
+		return fmt.Errorf("%w: a pause must be positive and at most %s, got %s", leader.ErrInvalid, MaxDumpPause, maxPause)
 	}
 	r := &read{maxPause: maxPause}
-	return c.export(ctx, r, names, timeout, func(open context.Context, got ReadResult) error {
+	return a.export(ctx, r, names, timeout, func(open context.Context, got Result) error {
 		if r.pause == nil {
 			return ready(got, "")
 		}
@@ -39,25 +39,25 @@ func (c *Coordinator) ExportForDump(ctx context.Context, names []string, timeout
 
 // EndPause lets the writers continue. It returns nil only if the server has had no prepared branch from
 // before ExportForDump called ready until this call. A repeated call returns the same result, unless
-// another pause has begun. Errors are ErrNotLeader and a [*ReadError].
-func (c *Coordinator) EndPause(ctx context.Context, id string) error {
-	t := c.current()
-	if t == nil {
-		return ErrNotLeader
+// another pause has begun. Errors are ErrNotLeader and a [*Error].
+func (a API) EndPause(ctx context.Context, id string) error {
+	j := a()
+	if j == nil {
+		return leader.ErrNotLeader
 	}
-	p := t.pauses.find(id)
-	if p == nil {
-		return &ReadError{Err: errors.New("the pause is unknown, because the leader has changed or another pause has begun")}
+	p := j.latest.Load()
+	if p == nil || p.id != id {
+		return &Error{Err: errors.New("the pause is unknown, because the leader has changed or another pause has begun")}
 	}
 	p.requestEnd()
 	select {
 	case <-p.done:
 		if p.err != nil {
-			return &ReadError{Err: errors.New(p.err.Error())}
+			return &Error{Err: errors.New(p.err.Error())}
 		}
 		return nil
 	case <-ctx.Done():
-		return &ReadError{Retry: true, Err: context.Cause(ctx)}
+		return &Error{Retry: true, Err: context.Cause(ctx)}
 	}
 }
 
@@ -67,7 +67,7 @@ func (c *Coordinator) EndPause(ctx context.Context, id string) error {
 // The read's position is chosen afterwards. The server neither prepares nor commits a branch from here
 // until its dump has a snapshot, so the dump has exactly the commits up to that position.
 func (r *read) pauseWriters(ctx context.Context, revoke context.CancelCauseFunc) error {
-	var first *readPart
+	var first *part
 	var watcher participants.PrepareWatcher
 	var names []string
 	for _, p := range r.parts {
@@ -77,7 +77,7 @@ func (r *read) pauseWriters(ctx context.Context, revoke context.CancelCauseFunc)
 		case first == nil:
 			first, watcher = p, w
 		case w.Server() != watcher.Server():
-			return &ReadError{Err: fmt.Errorf("participants %q and %q are on different MySQL or MariaDB servers; dump one server at a time", first.name, p.name)}
+			return &Error{Err: fmt.Errorf("participants %q and %q are on different MySQL or MariaDB servers; dump one server at a time", first.name, p.name)}
 		}
 		names = append(names, p.names...)
 	}
@@ -89,7 +89,7 @@ func (r *read) pauseWriters(ctx context.Context, revoke context.CancelCauseFunc)
 	if err != nil {
 		return err
 	}
-	if r.pause, err = r.t.pauses.begin(names, r.maxPause, revoke); err != nil {
+	if r.pause, err = r.j.beginPause(names, r.maxPause, revoke); err != nil {
 		return err
 	}
 	if err := r.pause.awaitNonePrepared(ctx, watcher); err != nil {
