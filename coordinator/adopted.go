@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/recovery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -86,7 +87,7 @@ func (s *markerScan) addFound(tx *txn.Transaction, found txn.FoundBranch) (added
 }
 
 // errWithheld is the reason why a commit is not sent during a possible rehearsal.
-var errWithheld = errors.New(leftShared)
+var errWithheld = errors.New(recovery.LeftShared)
 
 // belongsToOldCluster reports whether a decision would fence a participant that this cluster has not been asked to use.
 // Databases accept one without that, and applications end XA branches. mu is held.
@@ -133,16 +134,34 @@ func (s *markerScan) withheldAt(q *participantQueue) (branches []participants.Br
 	return branches
 }
 
-// leftAt returns the branches that a participant's last orphan scan has left, and its withheld ones. mu is held.
-func (s *markerScan) leftAt(q *participantQueue) leftBranches {
-	restored := s.t.View.Cluster().RetainsRestore()
-	left := slices.DeleteFunc(slices.Clone(s.t.orphans.found[q.name].left), func(b leftBranch) bool {
-		return restored && b.why == leftUnresolved && s.t.DecidedState(b.txid) != nil // It has been adopted since that scan.
-	})
-	for _, b := range s.withheldAt(q) {
-		left.add(orphan{branchKey: branchKey{b.TxID, b.Number}}, leftShared)
+// OrphanReport is the result of a participant's last orphan scan.
+type OrphanReport struct {
+	At      time.Time // zero before the first scan
+	Count   int
+	Left    int    // the branches that need an operator, including the withheld ones
+	Example string // names one of those, and says why
+}
+
+// orphansAt returns the result of a participant's last orphan scan.
+func (t *term) orphansAt(participant string) OrphanReport {
+	t.mu.Lock()
+	scan, withheld := t.orphans.found[participant], t.markers.withheldAt(t.queue(participant))
+	t.mu.Unlock()
+	if t.IsXA(participant) {
+		reported := t.xa.Orphans(participant)
+		scan = scanResult{at: reported.At, orphans: len(reported.Left) + reported.Unknown}
+		for id, why := range reported.Left {
+			scan.left.add(orphan{branchKey: branchKey{txid: id}}, why)
+		}
 	}
-	return left
+	restored := t.View.Cluster().RetainsRestore()
+	left := slices.DeleteFunc(slices.Clone(scan.left), func(b leftBranch) bool {
+		return restored && b.why == recovery.LeftUnresolved && t.DecidedState(b.txid) != nil // It has been adopted since that scan.
+	})
+	for _, b := range withheld {
+		left.add(orphan{branchKey: branchKey{b.TxID, b.Number}}, recovery.LeftShared)
+	}
+	return OrphanReport{At: scan.at, Count: scan.orphans, Left: len(left), Example: left.example()}
 }
 
 // addWithheld adds the withheld branches that their participants have not listed. It takes mu.

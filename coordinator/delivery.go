@@ -61,7 +61,7 @@ func (q *participantQueue) readRegistration() {
 	q.revision, q.keys, q.timeout, q.journal = r.Revision, traits.Keys, q.t.Drivers.Timeout(r), q.t.Drivers.KeepsJournal(r)
 	q.last, q.validate = q.t.Drivers.PreparesLast(r), q.t.Drivers.Serializable(r)
 	if q.xa, q.deliveries.AcknowledgeWithin = traits.XA, 0; q.xa {
-		q.deliveries.AcknowledgeWithin = q.recovery.Grace
+		q.deliveries.AcknowledgeWithin = q.t.xa.Grace()
 	}
 	q.deliveries.Slots, q.deliveries.MaxRun = q.t.cfg.DeliveriesInFlight, traits.MaxRun
 	if q.keys != nil {
@@ -374,4 +374,12 @@ func (q *participantQueue) owesCommit(tx *txn.Transaction) bool {
 	}
 	d := q.t.live[tx.ID]
 	return d == nil || !d.decided || d.Owes(n)
+}
+
+// deliveryOf returns the call that delivers a transaction's decision to one of its branches.
+func deliveryOf(tx *txn.Transaction, branch int) txn.Work {
+	if tx.Decision() == txn.Abort {
+		return txn.Work{Kind: txn.AbortBranch, Branch: branch}
+	}
+	return txn.Work{Kind: txn.CommitBranch, Branch: branch}
 }

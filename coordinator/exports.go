@@ -7,6 +7,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/reads"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
+	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -43,6 +44,15 @@ type (
 	ReadError  = reads.Error
 )
 
+// From package xarecovery.
+type (
+	XAScan    = xarecovery.Scan
+	XAWork    = xarecovery.Work
+	XAEnding  = xarecovery.Ending
+	XAReport  = xarecovery.Report
+	XAReceipt = xarecovery.Receipt
+)
+
 // The errors that any call may return.
 var (
 	ErrNotLeader          = leader.ErrNotLeader
@@ -55,11 +65,16 @@ var (
 	ErrServerRefused      = commitcheck.ErrServerRefused
 )
 
-// The limits on requests.
+// The limits on requests, and the values of XAEnding.
 const (
 	MaxBulk              = leader.MaxBulk
 	MaxDumpPause         = reads.MaxDumpPause
 	DefaultExportTimeout = reads.DefaultExportTimeout
+	XACommitted          = xarecovery.Committed
+	XARolledBack         = xarecovery.RolledBack
+	XAUnknown            = xarecovery.Unknown
+	XAMissing            = xarecovery.Missing
+	XAFailed             = xarecovery.Failed
 )
 
 // MayWait reports whether an error of SubmitAsync is one that Submit would first wait for.

@@ -6,6 +6,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/reads"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
+	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/fsm/support/async"
 )
 
@@ -17,6 +18,7 @@ type jobs struct {
 	fitness   *fitness.Job
 	commits   *commitcheck.Job
 	reads     *reads.Job
+	xa        *xarecovery.Job
 	all       []leader.Job
 }
 
@@ -27,7 +29,8 @@ func newJobs(t *term) (j jobs) {
 	j.fitness = fitness.New(env, t.pool)
 	j.commits = commitcheck.New(env, port{t}, t.pool, t.cfg.Databases)
 	j.reads = reads.New(env, port{t}, t.pool, j.commits)
-	j.all = []leader.Job{j.templates, j.fitness, j.commits, j.reads}
+	j.xa = xarecovery.New(env, port{t}, j.commits)
+	j.all = []leader.Job{j.templates, j.fitness, j.commits, j.reads, j.xa}
 	return j
 }
 
@@ -36,12 +39,14 @@ type (
 	templatesAPI   = templates.API
 	commitcheckAPI = commitcheck.API
 	readsAPI       = reads.API
+	xarecoveryAPI  = xarecovery.API
 )
 
 type apis struct {
 	templatesAPI
 	commitcheckAPI
 	readsAPI
+	xarecoveryAPI
 }
 
 func (c *Coordinator) newAPIs() apis {
@@ -55,6 +60,7 @@ func (c *Coordinator) newAPIs() apis {
 		func() *templates.Job { return current().templates },
 		func() *commitcheck.Job { return current().commits },
 		func() *reads.Job { return current().reads },
+		func() *xarecovery.Job { return current().xa },
 	}
 }
 

@@ -121,43 +121,43 @@ type Load struct {
 // Down reports whether the participant counts as down, in which case it gets one delivery at a time.
 func (l Load) Down() bool { return l.Failures >= delivery.DownAfter }
 
-// Loads returns the load of each participant, unsorted. It returns nil unless this node is the leader.
+// Loads returns the load of each participant. It returns nil unless this node is the leader.
 func (c *Coordinator) Loads() []Load {
 	t := c.current()
 	if t == nil {
 		return nil
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	loads := make([]Load, 0, len(t.queues))
+	loads := []Load{}
 	for _, name := range t.pool.Names() {
-		q := t.queue(name)
 		if name == "" { // See txn.Branch.Missing.
 			continue
 		}
-		scan, s := t.orphans.found[q.name], q.deliveries.Stats()
-		left := t.markers.leftAt(q)
-		l := Load{
-			Participant: q.name, Unfinished: q.unfinished.Len(),
-			Preparing: q.preparing(), PreparesWaiting: len(q.load.Ready()) + t.prepares.Stats(q.load, time.Now()).Waiting, Pace: time.Duration(q.prepareTime),
-			Delivering: s.Calls, DeliveriesWaiting: s.Waiting, SetAside: s.SetAside, SetAsideError: s.SetAsideError,
-			Stalled:  q.deliveries.CountStalled(time.Now()),
-			Failures: s.Failures, LastError: s.LastError, FailingSince: t.clock.ClusterTime(s.FailingSince),
-			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: len(left), LeftExample: left.example(),
-		}
-		r, _ := t.View.Participant(q.name)
+		l, orphans := at(port{t}, name, (*participantQueue).describeLoad), t.orphansAt(name)
+		l.Orphans, l.Scanned, l.LeftPrepared, l.LeftExample = orphans.Count, t.clock.ClusterTime(orphans.At), orphans.Left, orphans.Example
+		r, _ := t.View.Participant(name)
 		l.Findings = t.fitness.Findings(r)
-		if l.RecentFailures, l.RecentTransactions = q.recent.Failing(time.Now()); l.RecentFailures > 0 {
-			l.RecentError, l.RecentRefused = q.recent.LastError, q.recent.MostlyRefused(l.RecentTransactions)
-		}
-		if t.IsXA(q.name) && time.Since(t.Began) >= q.recovery.Grace {
-			if err := q.recovery.Check(time.Now()); err != nil { // No delivery can succeed, so it counts as down.
-				l.Failures, l.LastError, l.FailingSince = delivery.DownAfter, err.Error(), t.clock.ClusterTime(q.recovery.Scanned)
-			}
+		if since, err := t.xa.Unattended(name); err != nil { // No delivery can succeed, so it counts as down.
+			l.Failures, l.LastError, l.FailingSince = delivery.DownAfter, err.Error(), t.clock.ClusterTime(since)
 		}
 		loads = append(loads, l)
 	}
 	return loads
+}
+
+// describeLoad returns the queue's part of a Load. mu is held.
+func (q *participantQueue) describeLoad() Load {
+	t, s, now := q.t, q.deliveries.Stats(), time.Now()
+	l := Load{
+		Participant: q.name, Unfinished: q.unfinished.Len(),
+		Preparing: q.preparing(), PreparesWaiting: len(q.load.Ready()) + t.prepares.Stats(q.load, now).Waiting, Pace: time.Duration(q.prepareTime),
+		Delivering: s.Calls, DeliveriesWaiting: s.Waiting, SetAside: s.SetAside, SetAsideError: s.SetAsideError,
+		Stalled:  q.deliveries.CountStalled(now),
+		Failures: s.Failures, LastError: s.LastError, FailingSince: t.clock.ClusterTime(s.FailingSince),
+	}
+	if l.RecentFailures, l.RecentTransactions = q.recent.Failing(now); l.RecentFailures > 0 {
+		l.RecentError, l.RecentRefused = q.recent.LastError, q.recent.MostlyRefused(l.RecentTransactions)
+	}
+	return l
 }
 
 // These intervals limit log lines that could otherwise be written for every transaction.

@@ -48,15 +48,6 @@ type leftBranch struct {
 	why string
 }
 
-// The reasons for which a branch is left to an operator.
-const (
-	leftToOtherGroup = "it belongs to another group"
-	leftUnresolved   = "its outcome has expired or was lost (see decree tx unresolved, and then run decree tx decide)"
-	leftContradicted = "an operator resolved it against the decision"
-	leftShared       = "this restored cluster has not used the participant yet (unless this is a rehearsal, run decree tx decide --all --as evident)"
-	leftRepaired     = "an operator has already repaired its lost commit; roll it back if this database has that repair"
-)
-
 func (l *leftBranches) add(b orphan, why string) { *l = append(*l, leftBranch{b.branchKey, why}) }
 
 // example describes the oldest, if there is one.
@@ -265,16 +256,16 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 			}
 			continue
 		case errors.Is(err, txn.ErrOtherGroup): // no leader of this cluster prepares such a branch
-			left.add(b, leftToOtherGroup)
+			left.add(b, recovery.LeftToOtherGroup)
 			logger.Error("a branch prepared under this cluster's id belongs to another group's transaction; commit or roll it back manually at the participant",
 				"txid", b.txid, "participant", q.name, "branch", b.number, "error", err)
 			continue
 		case errors.Is(err, txn.ErrExpired), errors.Is(err, txn.ErrLost):
 			unresolved = append(unresolved, b)
-			left.add(b, leftUnresolved)
+			left.add(b, recovery.LeftUnresolved)
 			continue
 		case errors.Is(err, errWithheld):
-			left.add(b, leftShared)
+			left.add(b, recovery.LeftShared)
 			continue
 		case err == nil:
 			failures = 0
@@ -321,7 +312,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 	switch txn.Orphan(tx, q.name, b.number, b.disclaimed) {
 	case 0:
 		if txn.Contradicted(tx, q.name, b.number) {
-			left.add(b, leftContradicted)
+			left.add(b, recovery.LeftContradicted)
 			logger.Error("a branch is still prepared although an operator resolved it against the decision; commit or roll it back manually")
 		} else if b.ownerErr != nil {
 			left.add(b, "it belongs to "+txn.Claimant(tx, q.name, b.number)+", whose database this may be a copy of")
@@ -331,7 +322,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 		return nil
 	case txn.CommitBranch:
 		if commitcheck.RepairedByHand(tx, q.name) {
-			left.add(b, leftRepaired)
+			left.add(b, recovery.LeftRepaired)
 			logger.Error("a branch is prepared again after an operator repaired its lost commit; commit or roll it back manually")
 			return nil
 		}
@@ -360,7 +351,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 // listPrepared asks the participant for this cluster's prepared branches.
 func (q *participantQueue) listPrepared(ctx context.Context) (found []participants.Branch, err error) {
 	if q.t.IsXA(q.name) {
-		return q.listReported(ctx)
+		return q.t.xa.Prepared(ctx, q.name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
 	defer cancel()

@@ -11,7 +11,6 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/coordinator/internal/drivers"
 	"github.com/decree-tx/decree/coordinator/internal/prepare"
-	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/coordinator/meter"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -54,11 +53,10 @@ type participantQueue struct {
 	recent          meter.Recent
 
 	deliveries        delivery.Scheduler
-	startedDeliveries startedCalls       // the asynchronous deliveries in flight
-	deliveryTimer     *time.Timer        // for delivery.Acts.WakeAt
-	deciding          []*txDrive         // have proposed a commit with keys, in log order; see sequenceCommits
-	checkedHorizon    txn.Time           // the last result of commitcheck.Job.Horizon
-	recovery          xarecovery.Tracker // used only with xa
+	startedDeliveries startedCalls // the asynchronous deliveries in flight
+	deliveryTimer     *time.Timer  // for delivery.Acts.WakeAt
+	deciding          []*txDrive   // have proposed a commit with keys, in log order; see sequenceCommits
+	checkedHorizon    txn.Time     // the last result of commitcheck.Job.Horizon
 
 	asideLog, failureLog logLimiter
 }
@@ -87,7 +85,6 @@ func newParticipantQueue(t *term, name string) *participantQueue {
 	r, _ := t.View.Participant(name)
 	_, database := t.Drivers[r.Driver].(participants.SQLDriver)
 	q.load = t.prepares.NewParticipant(name, t.cfg.PreparesInFlight, database)
-	q.recovery.Grace = 2 * t.OrphanGrace
 	q.deliveries.Config = delivery.Config{Slots: t.cfg.DeliveriesInFlight, Timeout: t.DeliveryTimeout, Backoff: t.Backoff}
 	return q
 }

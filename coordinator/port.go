@@ -49,3 +49,15 @@ func (p port) SendCommit(ctx context.Context, tx *txn.Transaction, branch int) e
 	defer cancel()
 	return q.use(ctx, func(driver participants.Participant) error { return driver.Commit(ctx, b) })
 }
+
+func (p port) Stalled(participant string, after txn.TxID, limit int) []txn.TxID {
+	return at(p, participant, func(q *participantQueue) (ids []txn.TxID) {
+		q.unfinished.AscendGreaterOrEqual(after, func(id txn.TxID) bool {
+			if id != after && q.deliveryStatus(id).Stalled {
+				ids = append(ids, id)
+			}
+			return len(ids) < limit
+		})
+		return ids
+	})
+}

@@ -222,9 +222,9 @@ func notOwed(b txn.Branch) error {
 
 // retryNow makes a transaction's delivery due. It takes mu.
 func (q *participantQueue) retryNow(id txn.TxID) {
+	q.t.xa.Retry(q.name, id)
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
-	q.recovery.Forget(id)
 	q.deliveries.RetryNow(id, time.Now())
 	q.dispatchDeliveries()
 }

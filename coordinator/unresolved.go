@@ -278,7 +278,7 @@ func (q *participantQueue) askStatus(ctx context.Context, p participants.StatusR
 func (q *participantQueue) findPrepared(ctx context.Context, p participants.Participant, id txn.TxID) (found []Evidence, err error) {
 	var prepared []participants.Branch
 	if q.t.IsXA(q.name) {
-		prepared, err = q.listReported(ctx)
+		prepared, err = q.t.xa.Prepared(ctx, q.name)
 	} else {
 		prepared, err = p.Recover(ctx, q.t.View.ClusterID())
 	}

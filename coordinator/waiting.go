@@ -300,3 +300,14 @@ func (d *txDrive) signalChange() {
 		d.changed = nil
 	}
 }
+
+// waitsForApplication reports whether an owed branch cannot end before the application has acknowledged one. The
+// application first needs the decision, so it must not wait for such a branch. mu is held.
+func (d *txDrive) waitsForApplication(branch int) bool {
+	for _, n := range append(d.AwaitedBy(branch), branch) {
+		if d.t.queue(d.Branches()[n-1].Participant).xa && d.Branches()[n-1].Owed() {
+			return true
+		}
+	}
+	return false
+}

@@ -91,6 +91,7 @@ var importRules = []importRule{
 	{"coordinator/internal/fitness", "fsm/txn participants coordinator/internal/leader coordinator/internal/drivers"},
 	{"coordinator/internal/commitcheck", "fsm/txn participants coordinator/internal/leader coordinator/internal/drivers coordinator/internal/commitcheck/rules"},
 	{"coordinator/internal/reads", "fsm/txn participants coordinator/internal/leader coordinator/internal/drivers coordinator/internal/readhold"},
+	{"coordinator/internal/xarecovery", "fsm/txn participants coordinator/internal/leader coordinator/internal/commitcheck coordinator/internal/recovery"},
 	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator coordinator/internal/commitcheck/rules cluster fsm fsm/txn fsm/group participants"},
 	{"cluster/clustertest", "cluster cluster/internal/storage"},

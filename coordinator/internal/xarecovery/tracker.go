@@ -1,9 +1,3 @@
-// Package xarecovery decides when a branch at an XA participant is given to an instance of the application to finish.
-//
-// Every instance regularly reports the branches that the resource has prepared, and those that it is working on itself.
-// A branch is given out once no instance has worked on it for a grace period, and to one instance at a time. None of this
-// affects a decision that is in the log. It keeps recovery from aborting live transactions, and from mistaking a
-// branch that another instance has just committed for a lost one. A new leader starts with an empty [Tracker].
 package xarecovery
 
 import (
@@ -27,7 +21,11 @@ type Scan struct {
 	Error    string     // why the instance could not list them
 }
 
-// Tracker holds the reports about one participant. It has no clock, and is not safe for concurrent use.
+// Tracker holds the reports about one participant. A branch is given out once no instance has worked on it
+// for a grace period, and to one instance at a time. That keeps recovery from aborting live transactions, and from
+// mistaking a branch that another instance has just committed for a lost one.
+//
+// It has no clock, and is not safe for concurrent use.
 type Tracker struct {
 	Grace    time.Duration // must be set before the first report
 	Messages bool          // from the latest scan
