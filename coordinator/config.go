@@ -51,7 +51,7 @@ type Config struct {
 
 	// ScanInterval (default 30s) is the pause between orphan scans. OrphanGrace (default 5s) delays a term's
 	// first scan, so that a client's retry can take over the branches that the previous leader prepared but
-	// did not stage. A retry with a key does not wait for it (see keyedscan.go). OrphanGrace is also the delay
+	// did not stage. A retry with a key does not wait for it (see package reconcile). OrphanGrace is also the delay
 	// before an unreachable participant is scanned again.
 	ScanInterval time.Duration
 	OrphanGrace  time.Duration

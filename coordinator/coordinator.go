@@ -81,7 +81,6 @@ func (c *Coordinator) runTerm(ctx context.Context, epoch uint64) {
 		t.Go(job.Run)
 	}
 	t.Go(t.dropUnregistered)
-	t.Go(t.scans.run)
 	<-t.Ctx.Done()
 	c.term.Store(nil)
 	t.end()

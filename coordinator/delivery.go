@@ -230,7 +230,7 @@ func (q *participantQueue) sendDelivery(attempt delivery.Call, now time.Time) {
 func (j *workerCall) deliver() {
 	q, acknowledged := j.c.queue, 0
 	err := q.use(j.ctx, func(p participants.Participant) (err error) {
-		if err := j.checkWithheld(); err != nil {
+		if err := q.t.reconcile.CheckWithheld(q.name, j.branch); err != nil {
 			return err
 		}
 		committer, pipelines := p.(participants.RunCommitter)

@@ -18,7 +18,7 @@ const (
 	MaxExpiredPerBatch = maxExpiredPerBatch
 	MaxOwedBytes       = maxOwedBytes
 	MaxUnstagedWait    = maxUnstagedWait
-	OpeningDelay       = openingDelay
+	OpeningDelay       = leader.OpeningDelay
 	ShortHoldsFor      = shortHoldsFor
 	StagingHold        = stagingHold
 )

@@ -6,6 +6,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/reads"
+	"github.com/decree-tx/decree/coordinator/internal/reconcile"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
 	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -53,6 +54,14 @@ type (
 	XAReceipt = xarecovery.Receipt
 )
 
+// From package reconcile.
+type (
+	RecoveryState  = reconcile.State
+	Unresolved     = reconcile.Unresolved
+	Evidence       = reconcile.Evidence
+	UnreadDatabase = reconcile.UnreadDatabase
+)
+
 // The errors that any call may return.
 var (
 	ErrNotLeader          = leader.ErrNotLeader
@@ -63,6 +72,8 @@ var (
 	ErrTemplateStale      = templates.ErrStale
 	ErrUnverified         = commitcheck.ErrUnverified
 	ErrServerRefused      = commitcheck.ErrServerRefused
+	ErrBatchFirst         = leader.ErrBatchFirst
+	ErrUnsafeDismissal    = reconcile.ErrUnsafeDismissal
 )
 
 // The limits on requests, and the values of XAEnding.
@@ -75,6 +86,8 @@ const (
 	XAUnknown            = xarecovery.Unknown
 	XAMissing            = xarecovery.Missing
 	XAFailed             = xarecovery.Failed
+	MaxUnresolved        = reconcile.MaxUnresolved
+	MaxArbitrated        = reconcile.MaxArbitrated
 )
 
 // MayWait reports whether an error of SubmitAsync is one that Submit would first wait for.

@@ -51,7 +51,7 @@ func (c *Coordinator) finishWith(ctx context.Context, why txn.Reason) error {
 	err = t.finish(ctx, why)
 	scanCtx, cancel := context.WithTimeout(ctx, finishScanTimeout)
 	defer cancel()
-	t.orphans.scanNow(scanCtx)
+	t.reconcile.ScanNow(scanCtx)
 	return err
 }
 

@@ -103,23 +103,15 @@ func (o Opening) checkBranches(branches []txn.Branch) error {
 	return nil
 }
 
-const (
-	// openingDelay is how long after other signs of a block its opening may arrive. It covers the longest
-	// pause between a library's retries.
-	openingDelay = 2 * time.Second
-	// openingPoll is how often awaitOpening looks. Such waits are rare, so they need no notification.
-	openingPoll = 5 * time.Millisecond
-)
-
-// awaitOpening waits for up to openingDelay until a txid is known, and returns its drive if it has one.
+// awaitOpening waits for up to leader.OpeningDelay until a txid is known, and returns its drive if it has one.
 func (t *term) awaitOpening(ctx context.Context, id txn.TxID) *txDrive {
-	ctx, cancel := context.WithTimeout(ctx, openingDelay)
+	ctx, cancel := context.WithTimeout(ctx, leader.OpeningDelay)
 	defer cancel()
 	for {
 		t.mu.Lock()
 		d, _, err := t.lookup(id)
 		t.mu.Unlock()
-		if !errors.Is(err, txn.ErrUnknown) || errors.Is(err, txn.ErrExpired) || !async.Sleep(ctx, openingPoll) {
+		if !errors.Is(err, txn.ErrUnknown) || errors.Is(err, txn.ErrExpired) || !async.Sleep(ctx, leader.PollInterval) {
 			return d
 		}
 	}
@@ -227,7 +219,7 @@ func (t *term) findBegun(ctx context.Context, id txn.TxID) (*txDrive, *txn.Trans
 	if !errors.Is(err, txn.ErrUnknown) {
 		return d, finished, err
 	}
-	if err := cmp.Or(t.log.Barrier(ctx), t.awaitVerdict(ctx, id)); err != nil {
+	if err := cmp.Or(t.log.Barrier(ctx), t.reconcile.AwaitVerdict(ctx, id)); err != nil {
 		return nil, nil, err
 	}
 	return t.findFor(ctx, id)
@@ -244,7 +236,7 @@ func (d *txDrive) prepareEarly(ctx context.Context, branch int) (*txn.Transactio
 	if d.t.ended || d.Stopped() { // a stopped drive may not know the branch
 		return nil, ErrOutcomeUnknown
 	}
-	if d.keyUnproven(nil) {
+	if d.t.reconcile.KeyUnproven(d.Transaction(), nil) {
 		d.abort(txn.KeyUnproven)
 	} else {
 		d.carryOut(d.PrepareEarly(branch), nil)
@@ -294,7 +286,7 @@ func (d *txDrive) awaitUsable(ctx context.Context, added ...txn.Branch) error {
 		var err error
 		if slices.ContainsFunc(added, isNew) && !d.t.ended {
 			if err = d.t.CheckPaused(added...); err == nil {
-				err = d.checkKeyAt(added)
+				err = d.t.reconcile.CheckKeyAt(d.Transaction(), added)
 			}
 		}
 		left := d.scheduled.Deadline.Sub(began)
@@ -407,7 +399,7 @@ func (t *term) tombstone(ctx context.Context, id txn.TxID, why txn.Reason) (*txn
 	if c := CallerOf(ctx); c != (Caller{}) && !c.All {
 		return t.presume(ctx, id)
 	}
-	if err := t.awaitVerdict(ctx, id); err != nil {
+	if err := t.reconcile.AwaitVerdict(ctx, id); err != nil {
 		return nil, err
 	}
 	return t.propose(ctx, txn.Decide{ID: id, Decision: txn.Abort, Reason: why})
@@ -447,7 +439,7 @@ func (c *Coordinator) Inquire(ctx context.Context, id txn.TxID) (Result, error) 
 // presume logs a presumed abort for an unknown txid. If the transaction is staged first, nothing changes, and
 // presume returns its state, provided that the caller may see it.
 func (t *term) presume(ctx context.Context, id txn.TxID) (*txn.Transaction, error) {
-	if err := t.awaitVerdict(ctx, id); err != nil {
+	if err := t.reconcile.AwaitVerdict(ctx, id); err != nil {
 		return nil, err
 	}
 	tx, err := t.propose(ctx, txn.Presume{ID: id})

@@ -5,6 +5,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/reads"
+	"github.com/decree-tx/decree/coordinator/internal/reconcile"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
 	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/fsm/support/async"
@@ -19,6 +20,7 @@ type jobs struct {
 	commits   *commitcheck.Job
 	reads     *reads.Job
 	xa        *xarecovery.Job
+	reconcile *reconcile.Job
 	all       []leader.Job
 }
 
@@ -30,7 +32,10 @@ func newJobs(t *term) (j jobs) {
 	j.commits = commitcheck.New(env, port{t}, t.pool, t.cfg.Databases)
 	j.reads = reads.New(env, port{t}, t.pool, j.commits)
 	j.xa = xarecovery.New(env, port{t}, j.commits)
-	j.all = []leader.Job{j.templates, j.fitness, j.commits, j.reads, j.xa}
+	j.reconcile = reconcile.New(env, port{t}, reconcile.Config{
+		Pool: t.pool, Commits: j.commits, XA: j.xa, State: t.cfg.Recovery, WarnOnly: t.cfg.WarnOfLostLog,
+	})
+	j.all = []leader.Job{j.templates, j.fitness, j.commits, j.reads, j.xa, j.reconcile}
 	return j
 }
 
@@ -40,6 +45,7 @@ type (
 	commitcheckAPI = commitcheck.API
 	readsAPI       = reads.API
 	xarecoveryAPI  = xarecovery.API
+	reconcileAPI   = reconcile.API
 )
 
 type apis struct {
@@ -47,6 +53,7 @@ type apis struct {
 	commitcheckAPI
 	readsAPI
 	xarecoveryAPI
+	reconcileAPI
 }
 
 func (c *Coordinator) newAPIs() apis {
@@ -61,6 +68,7 @@ func (c *Coordinator) newAPIs() apis {
 		func() *commitcheck.Job { return current().commits },
 		func() *reads.Job { return current().reads },
 		func() *xarecovery.Job { return current().xa },
+		func() *reconcile.Job { return current().reconcile },
 	}
 }
 
@@ -76,7 +84,6 @@ func (t *term) dropUnregistered() {
 			}
 			q.stopDeliveryTimer()
 			delete(t.queues, name)
-			delete(t.orphans.found, name)
 			t.pool.Forget(name)
 			for _, job := range t.all {
 				job.Forget(name)

@@ -135,7 +135,7 @@ func (t *term) checkNonePrepared(ctx context.Context, name string) error {
 	if r, _ := t.View.Participant(name); r.Mode == txn.Deferred || t.IsXA(name) {
 		return nil
 	}
-	prepared, err := t.queueFor(name).listPrepared(ctx)
+	prepared, err := t.reconcile.ListPrepared(ctx, name)
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
 		return nil
@@ -144,7 +144,7 @@ func (t *term) checkNonePrepared(ctx context.Context, name string) error {
 	case len(prepared) == 0:
 		return nil
 	}
-	_ = t.orphans.scanPatiently(ctx, name) // The next list shows what is left.
+	_ = t.reconcile.Scan(ctx, name) // The next list shows what is left.
 	return fmt.Errorf("a branch of transaction %s is prepared at %q", prepared[0].TxID, name)
 }
 
@@ -171,10 +171,10 @@ func (c *Coordinator) Reconnect(ctx context.Context, names []string, newcomer *p
 			continue
 		}
 		// This ends the wait for a database that was paused during a full restart. Only a halt keeps it paused.
-		if err := t.checkComplete(ctx, name); err != nil && t.View.Cluster().Halted {
+		if err := t.reconcile.CheckComplete(ctx, name); err != nil && t.View.Cluster().Halted {
 			return nil, err
 		}
-		_ = t.orphans.scanPatiently(ctx, name) // A restore may have brought branches back. The regular scan tries again.
+		_ = t.reconcile.Scan(ctx, name) // A restore may have brought branches back. The regular scan tries again.
 		found, err := t.commits.Verify(ctx, name)
 		if err == nil {
 			err = t.commits.ResolveGivenUp(ctx, name)
@@ -234,7 +234,7 @@ func (c *Coordinator) VerifyCommits(ctx context.Context, name string) (Verificat
 	}
 	total, err := t.commits.Verify(ctx, name)
 	if err == nil {
-		err = t.checkComplete(ctx, name)
+		err = t.reconcile.CheckComplete(ctx, name)
 	}
 	for _, other := range t.commits.OtherNames(name) {
 		if err == nil {

@@ -132,7 +132,7 @@ func (c *Coordinator) Loads() []Load {
 		if name == "" { // See txn.Branch.Missing.
 			continue
 		}
-		l, orphans := at(port{t}, name, (*participantQueue).describeLoad), t.orphansAt(name)
+		l, orphans := at(port{t}, name, (*participantQueue).describeLoad), t.reconcile.OrphansAt(name)
 		l.Orphans, l.Scanned, l.LeftPrepared, l.LeftExample = orphans.Count, t.clock.ClusterTime(orphans.At), orphans.Left, orphans.Example
 		r, _ := t.View.Participant(name)
 		l.Findings = t.fitness.Findings(r)

@@ -29,11 +29,6 @@ type participantQueue struct {
 	driver *drivers.Handle // has its own lock
 	load   *prepare.Participant
 
-	reading    reading
-	requested  bool        // a request of this term has named the participant; see mayFence
-	cannotList bool        // see scanKeyed
-	table      markerTable // see scope
-
 	// Set by readRegistration.
 	revision uint64
 	timeout  time.Duration                 // for a delivery; 0 means Config.DeliveryTimeout
@@ -301,7 +296,7 @@ func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) partici
 		Payload: b.Payload,
 		Legacy:  b.Mode != txn.Prepared && !b.Resendable,
 
-		KeepFence: q.t.markers.shared && q.t.View.Cluster().Lost(id) || q.unused(),
+		KeepFence: q.t.reconcile.KeepsFence(q.name, id),
 	}
 }
 
@@ -310,7 +305,7 @@ func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) partici
 // mu is held.
 func (q *participantQueue) horizon() txn.Time {
 	cluster := q.t.View.Cluster()
-	if q.awaitsScan(cluster) {
+	if q.t.reconcile.AwaitsScan(q.name, cluster) {
 		return 0
 	}
 	if q.checkedHorizon < cluster.Horizon {
@@ -325,4 +320,18 @@ func (q *participantQueue) beforeUnfinished(horizon txn.Time) txn.Time {
 		horizon = min(horizon, oldest.Time())
 	}
 	return horizon
+}
+
+// use makes a call that writes to the participant or leads to a commit. voters are the branches that the call prepares
+// or confirms.
+func (q *participantQueue) use(ctx context.Context, call func(participants.Participant) error, voters ...participants.Branch) error {
+	if err := q.t.reconcile.Claim(ctx, q.name); err != nil {
+		return err
+	}
+	if len(voters) > 0 {
+		if err := q.t.fitness.Admit(ctx, q.name); err != nil {
+			return err
+		}
+	}
+	return q.driver.Call(ctx, call)
 }

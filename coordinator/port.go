@@ -1,7 +1,9 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
+	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -60,4 +62,93 @@ func (p port) Stalled(participant string, after txn.TxID, limit int) []txn.TxID 
 		})
 		return ids
 	})
+}
+
+func (p port) ProposeAll(ctx context.Context, commands ...txn.Command) (states []*txn.Transaction, failed error) {
+	t := p.t
+	var answers []<-chan commandResult
+	t.mu.Lock()
+	for _, c := range commands {
+		if failed = t.commands.reserve(c); failed != nil {
+			break
+		}
+		answers = append(answers, t.commands.write(c))
+	}
+	t.mu.Unlock()
+	states = make([]*txn.Transaction, len(commands))
+	for i, answer := range answers {
+		if tx, err := t.commands.await(ctx, answer); err == nil {
+			states[i] = tx
+		} else {
+			failed = cmp.Or(failed, err)
+		}
+	}
+	return states, failed
+}
+
+func (p port) Resume(ids ...txn.TxID) (err error) {
+	p.t.mu.Lock()
+	defer p.t.mu.Unlock()
+	for _, id := range ids {
+		if tx, known := p.t.View.Transaction(id); known && p.t.View.Cluster().Held(tx) {
+			p.t.countHeld(tx)
+		} else if known {
+			_, _, failed := p.t.lookup(id) // It starts a drive.
+			err = cmp.Or(err, failed)
+		}
+	}
+	return err
+}
+
+func (p port) Deliver(ctx context.Context, txs []*txn.Transaction) {
+	for _, tx := range txs {
+		for _, w := range txn.Pending(tx) {
+			p.RetryNow(tx.Branches[w.Branch-1].Participant, tx.ID)
+		}
+	}
+	for _, tx := range txs {
+		_, _ = p.t.awaitRun(ctx, tx, WaitDelivery) // The deliveries continue after an error.
+	}
+}
+
+func (p port) RetryNow(participant string, id txn.TxID) {
+	p.t.mu.Lock()
+	defer p.t.mu.Unlock()
+	q := p.t.queue(participant)
+	q.deliveries.RetryNow(id, time.Now())
+	q.dispatchDeliveries()
+}
+
+func (p port) Reconsider() {
+	t := p.t
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ended || t.Ctx.Err() != nil {
+		return
+	}
+	t.WakeWaiters()
+	delayed := t.delayedAborts
+	t.delayedAborts = nil
+	for _, propose := range delayed {
+		propose()
+	}
+}
+
+func (p port) Drives(id txn.TxID) bool {
+	p.t.mu.Lock()
+	defer p.t.mu.Unlock()
+	return p.t.live[id] != nil
+}
+
+func (p port) Undriven(participant string, prepared []participants.Branch) (found []participants.Branch) {
+	p.t.mu.Lock()
+	defer p.t.mu.Unlock()
+	for _, b := range prepared {
+		if d, ok := p.t.live[b.TxID]; !ok || !d.OwnsBranch(participant, b.Number) {
+			found = append(found, b)
+		} else {
+			p.t.prepares.FoundPrepared(&d.scheduled, time.Now())
+		}
+	}
+	return found
 }

@@ -139,7 +139,7 @@ func (s *commitHolds) backlog(participant string) readhold.Backlog {
 		Commits: func(yield func(readhold.Commit) bool) {
 			q.unfinished.Ascend(func(id txn.TxID) bool { return yield(q.owedCommit(id)) })
 		},
-		RestoredOrphans: s.t.orphans.found[participant].orphans > 0 && s.t.View.Cluster().Restored != (txn.Restored{}),
+		RestoredOrphans: s.t.reconcile.HasRestoredOrphans(participant),
 	}
 }
 

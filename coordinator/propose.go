@@ -94,7 +94,7 @@ func (s *callerCommands) reserve(c txn.Command) error {
 	case enlistedBytes(c) > 0 && s.t.bytes+enlistedBytes(c) > s.t.cfg.MaxUndecidedBytes:
 		return &BusyError{What: "too many payload bytes in undecided transactions", RetryAfter: time.Second}
 	}
-	if err := s.t.checkAbort(c); err != nil {
+	if err := s.t.reconcile.CheckAbort(c); err != nil {
 		return err
 	}
 	s.inFlight++

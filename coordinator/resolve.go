@@ -2,23 +2,16 @@ package coordinator
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// unwrap returns the C that a command is or wraps, or else the zero value.
-func unwrap[C txn.Command](command txn.Command) C {
-	c, _ := command.(C)
-	if outer, ok := command.(interface{ Wrapped() any }); ok {
-		c, _ = outer.Wrapped().(C)
-	}
-	return c
-}
-
 // resolve proposes a txn.Resolve, or a command that wraps one, if its precondition holds.
 func (t *term) resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
-	c := unwrap[txn.Resolve](command)
+	c := leader.Unwrap[txn.Resolve](command)
 	id := BranchID{ID: c.ID, Branch: c.Branch}
 	tx, err := t.DecidedBranch(id)
 	if err != nil {
@@ -70,4 +63,18 @@ func (a deliveryAction) checkResolve() error {
 		}
 	}
 	return a.seen.check(a.currentVersion(tx), a.seen.attempts.count == 0)
+}
+
+// checkBatchResolved refuses to resolve a member's branch while decree may still commit its batch, which would
+// repeat the changes that the operator has repaired.
+func (t *term) checkBatchResolved(tx *txn.Transaction, branch int) error {
+	name := tx.Branches[branch-1].Participant
+	batch := t.BatchOf(tx, name)
+	if batch == nil {
+		return nil
+	}
+	if b := batch.Branches[batch.Branch(name)-1]; b.Receipt == txn.Done || b.Resolved != txn.Undecided {
+		return nil
+	}
+	return fmt.Errorf("%w: the transaction committed in batch %s; resolve that batch's branch at %q, and then this one", leader.ErrBatchFirst, batch.ID, name)
 }

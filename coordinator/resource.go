@@ -47,7 +47,7 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 	if err != nil && t.Ctx.Err() == nil {
 		return Inspection{}, err
 	}
-	prepared, err := q.listPrepared(ctx)
+	prepared, err := t.reconcile.ListPrepared(ctx, participant)
 	var leftovers []participants.Leftover
 	if err == nil {
 		leftovers, err = q.leftovers(ctx)

@@ -281,3 +281,15 @@ func (c *Coordinator) eachBranch(ctx context.Context, ids []BranchID, act func(c
 	}
 	return t.EachBranch(ctx, ids, func(ctx context.Context, tx *txn.Transaction, branch int) error { return act(ctx, t, tx, branch) })
 }
+
+// Resolve logs an operator's statement of a branch's outcome, and returns the new state. The command is a
+// txn.Resolve or wraps one. Delivery to that branch then stops (R10), and clients no longer wait for a call
+// in flight. Errors are txn.ErrUndecided, txn.ErrResolved, txn.ErrSettled, [ErrChanged], [ErrBatchFirst] and those of [Log].
+func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
+	t, ctx, done, err := leader.Enter(ctx, c.current())
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	return t.resolve(ctx, command)
+}

@@ -28,18 +28,13 @@ type term struct {
 	workers async.Pool
 
 	// The jobs that keep their own state, also set once by newTerm. Each type says what guards its fields.
-	pool      *drivers.Pool
-	prepares  *dispatcher
-	scans     *scanRunner
-	orphans   *orphanScanner
-	logChecks *logChecks
-	markers   *markerScan
-	services  *serviceScan
-	holds     *commitHolds
-	receipts  *receiptBatcher
-	stopped   *stoppedDrives
-	commands  *callerCommands
-	keys      *keyRuns
+	pool     *drivers.Pool
+	prepares *dispatcher
+	holds    *commitHolds
+	receipts *receiptBatcher
+	stopped  *stoppedDrives
+	commands *callerCommands
+	keys     *keyRuns
 
 	mu     termLock // guards the fields below
 	ended  bool
@@ -73,11 +68,6 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.pool = drivers.NewPool(env, port{t})
 	t.prepares = newDispatcher(t)
 	t.mu.prepares = t.prepares
-	t.scans = newScanRunner(t)
-	t.orphans = newOrphanScanner(t)
-	t.logChecks = newLogChecks(t)
-	t.markers = newMarkerScan(t)
-	t.services = newServiceScan(t)
 	t.holds = newCommitHolds(t)
 	t.receipts = &receiptBatcher{t: t, since: make(map[*txDrive]time.Time)}
 	t.stopped = &stoppedDrives{t: t}

@@ -392,12 +392,12 @@ var mutants = []mutant{
 	{
 		name: "orphan-aborted-unlogged", rules: "R6", levels: "13", test: "coordinator/internal/reconcile.TestScanAbortsOnlyOrphans",
 		breaks: "An orphan of an unknown transaction is aborted without a tombstone.",
-		in:     "coordinator orphanScanner.end", from: "tx, err = t.propose(ctx, txn.Presume{ID: b.txid})", to: "tx = &txn.Transaction{ID: b.txid, State: txn.Aborted}",
+		in:     "coordinator/internal/reconcile Job.endOrphan", from: "tx, err = j.propose(ctx, txn.Presume{ID: b.txid})", to: "tx = &txn.Transaction{ID: b.txid, State: txn.Aborted}",
 	},
 	{
 		name: "scan-trusts-one-list", rules: "R6", levels: "1", test: "coordinator/internal/reconcile.TestScanEndsOnlyBranchesListedBeforeAndAfterABarrier",
 		breaks: "The scan acts on branches that appear only in its first listing.",
-		in:     "coordinator orphanScanner.confirm", from: "!still[b.branchKey]", to: "!still[b.branchKey] && len(first) == 0",
+		in:     "coordinator/internal/reconcile Job.confirmOrphans", from: "!still[b.branchKey]", to: "!still[b.branchKey] && len(first) == 0",
 	},
 	{
 		name: "delivery-is-given-up", rules: "R10", levels: "1", test: "coordinator.TestHorizonNeverPassesAnUndeliveredBranch",
@@ -612,12 +612,12 @@ var mutants = []mutant{
 	{
 		name: "database-used-unchecked", rules: "R19", levels: "1", test: "coordinator/node.TestDatabaseIsNotUsedBeforeItsCheck",
 		breaks: "After a rollback, a retried key commits again before the leader has compared its database with the log.",
-		in:     "coordinator participantQueue.checkLog", from: "check.Required() && q.t.hasMarkers(q.name)", to: "check.Required() && false",
+		in:     "coordinator/internal/reconcile Job.checkLog", from: "check.Required() && j.HasMarkers(q.name)", to: "check.Required() && false",
 	},
 	{
 		name: "lost-log-does-not-halt", rules: "R19", levels: "1", test: "coordinator/node.TestRolledBackClusterHaltsUntilItIsDismissed",
 		breaks: "A cluster that has forgotten commits keeps running, and reports them as aborted.",
-		in:     "coordinator term.report", from: "halt && !t.cfg.WarnOfLostLog", to: "false",
+		in:     "coordinator/internal/reconcile Job.report", from: "halt && !j.warnOnly", to: "false",
 	},
 	{
 		name: "unread-database-proves-an-abort", rules: "R19", levels: "1", test: "coordinator/node.TestLostCommitStaysUnknownWhileItsWitnessIsUnread",

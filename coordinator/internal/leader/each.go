@@ -67,3 +67,12 @@ func ForEach[P any](ctx context.Context, items []P, visit func(P)) {
 		})
 	}
 }
+
+// Unwrap returns the C that a command is or wraps, or else the zero value.
+func Unwrap[C txn.Command](command txn.Command) C {
+	c, _ := command.(C)
+	if outer, ok := command.(interface{ Wrapped() any }); ok {
+		c, _ = outer.Wrapped().(C)
+	}
+	return c
+}

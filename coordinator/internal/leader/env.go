@@ -93,6 +93,9 @@ func (e *Env) End() {
 // Ended is closed by End.
 func (e *Env) Ended() <-chan struct{} { return e.ended }
 
+// HasEnded reports whether End has been called.
+func (e *Env) HasEnded() bool { return async.IsClosed(e.ended) }
+
 // Wait blocks until all work has returned, so that two terms never overlap (R3). It must follow End.
 func (e *Env) Wait() { e.work.Wait() }
 
@@ -100,7 +103,7 @@ func (e *Env) Wait() { e.work.Wait() }
 func (e *Env) Go(f func()) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if async.IsClosed(e.ended) {
+	if e.HasEnded() {
 		return false
 	}
 	e.work.Go(f)
@@ -112,7 +115,7 @@ func (e *Env) Go(f func()) bool {
 func (e *Env) Enter(ctx context.Context) (termCtx context.Context, done func(), err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if async.IsClosed(e.ended) {
+	if e.HasEnded() {
 		return nil, nil, ErrNotLeader
 	}
 	e.work.Add(1)

@@ -60,3 +60,6 @@ func DamageIn(err error) *participants.Heuristic {
 func TruncateDetail(s string) string {
 	return strings.ToValidUTF8(s[:min(len(s), txn.MaxReasonDetail)], "")
 }
+
+// ErrBatchFirst rejects an operator's action on a transaction whose changes may be in an unsettled batch.
+var ErrBatchFirst = errors.New("a batch must be settled first")

@@ -63,3 +63,7 @@ func PayloadBytes(branches []txn.Branch) int {
 	}
 	return n
 }
+
+// OpeningDelay is how long after other signs of a block its opening may arrive. It covers the longest
+// pause between a library's retries.
+const OpeningDelay = 2 * time.Second

@@ -1,4 +1,4 @@
-package coordinator
+package reconcile
 
 import (
 	"context"
@@ -13,24 +13,20 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
+	"github.com/decree-tx/decree/fsm/support/async"
+	"github.com/decree-tx/decree/fsm/support/failpoints"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
-// orphanScanner ends orphans, which are prepared branches that no drive of the term owns. Drives that own one stop waiting for admission. An orphan is left
-// behind when a leader fails after sending a prepare but before its staging is replicated, or when a prepare
+// orphanScanner is the state of the scans for orphans, which are prepared branches that no drive of the term owns. One is
+// left behind when a leader fails after sending a prepare but before its staging is replicated, or when a prepare
 // arrives after its transaction has finished.
 type orphanScanner struct {
-	t *term
-
-	// guarded by term.mu
+	// guarded by Job.mu
 	found       map[string]scanResult    // the last scan of each participant
 	unreachable []string                 // where that scan has failed
 	retriedKeys map[txn.KeyHash]struct{} // see runStarted
-}
-
-func newOrphanScanner(t *term) *orphanScanner {
-	return &orphanScanner{t: t, found: make(map[string]scanResult), retriedKeys: make(map[txn.KeyHash]struct{})}
 }
 
 // scanResult is how many orphans a scan found, and when.
@@ -65,45 +61,46 @@ func (l leftBranches) example() string {
 
 // openDrivers opens all drivers, so that the first prepare need not, and so that the term soon knows which
 // participants can list their prepared branches.
-func (s *orphanScanner) openDrivers() {
-	s.each(s.t.PreparingNames(), func(ctx context.Context, name string) error {
-		return s.t.pool.Get(name).Call(ctx, func(participants.Participant) error { return nil })
+func (j *Job) openDrivers() {
+	j.visitAll(j.PreparingNames(), func(ctx context.Context, name string) error {
+		return j.pool.Get(name).Call(ctx, func(participants.Participant) error { return nil })
 	})
 }
 
 // scanAll is the regular scan. It reports whether any participant was unreachable.
-func (s *orphanScanner) scanAll() bool {
-	failpoint("before-orphan-scan")
-	unreachable := s.scanByServer(s.t.PreparingNames(), s.scanPatiently)
-	s.t.mu.Lock()
-	defer s.t.mu.Unlock()
-	s.unreachable, s.retriedKeys = unreachable, map[txn.KeyHash]struct{}{}
+func (j *Job) scanAll() bool {
+	failpoints.Hold("before-orphan-scan")
+	unreachable := j.scanByServer(j.PreparingNames(), j.Scan)
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.orphans.unreachable, j.orphans.retriedKeys = unreachable, map[txn.KeyHash]struct{}{}
 	return len(unreachable) > 0
 }
 
 // scanUnreachable is like scanAll for the participants that were unreachable.
-func (s *orphanScanner) scanUnreachable() bool {
-	s.t.mu.Lock()
-	names := slices.Clone(s.unreachable)
-	s.t.mu.Unlock()
-	still := s.each(names, s.scanPatiently)
-	s.t.mu.Lock()
-	defer s.t.mu.Unlock()
-	s.unreachable = slices.DeleteFunc(s.unreachable, func(name string) bool { return slices.Contains(names, name) && !slices.Contains(still, name) })
-	return len(s.unreachable) > 0
+func (j *Job) scanUnreachable() bool {
+	j.mu.Lock()
+	names := slices.Clone(j.orphans.unreachable)
+	j.mu.Unlock()
+	still := j.visitAll(names, j.Scan)
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.orphans.unreachable = slices.DeleteFunc(j.orphans.unreachable, func(name string) bool { return slices.Contains(names, name) && !slices.Contains(still, name) })
+	return len(j.orphans.unreachable) > 0
 }
 
-func (s *orphanScanner) scanPatiently(ctx context.Context, name string) error {
-	return s.scan(ctx, name, min(openingDelay, s.t.OrphanGrace))
+// Scan ends the orphans at one participant, after a short wait for the openings of new blocks.
+func (j *Job) Scan(ctx context.Context, name string) error {
+	return j.scanOrphans(ctx, name, min(leader.OpeningDelay, j.OrphanGrace))
 }
 
-// scanNow scans every participant, and returns once that is done or ctx ends. The caller must have entered
-// the term (see enterTerm), so that the term cannot end before the scan starts.
-func (s *orphanScanner) scanNow(ctx context.Context) {
+// ScanNow scans every participant, and returns once that is done or ctx ends. The caller must have entered
+// the term (see leader.Enter), so that the term cannot end before the scan starts.
+func (j *Job) ScanNow(ctx context.Context) {
 	scanned := make(chan struct{})
-	s.t.Go(func() {
+	j.Go(func() {
 		defer close(scanned)
-		s.each(s.t.PreparingNames(), func(ctx context.Context, name string) error { return s.scan(ctx, name, 0) })
+		j.visitAll(j.PreparingNames(), func(ctx context.Context, name string) error { return j.scanOrphans(ctx, name, 0) })
 	})
 	select {
 	case <-scanned:
@@ -111,18 +108,18 @@ func (s *orphanScanner) scanNow(ctx context.Context) {
 	}
 }
 
-// each calls visit for some participants, and returns those that could not be reached.
-func (s *orphanScanner) each(names []string, visit func(ctx context.Context, participant string) error) (unreachable []string) {
+// visitAll calls visit for some participants, and returns those that could not be reached.
+func (j *Job) visitAll(names []string, visit func(ctx context.Context, participant string) error) (unreachable []string) {
 	var mu sync.Mutex // guards unreachable
-	leader.ForEach(s.t.Ctx, names, func(name string) {
-		err := visit(s.t.Ctx, name)
+	leader.ForEach(j.Ctx, names, func(name string) {
+		err := visit(j.Ctx, name)
 		switch {
-		case err == nil, s.t.Ctx.Err() != nil:
-		case s.t.Paused(name): // It is scanned when it is resumed.
+		case err == nil, j.Ctx.Err() != nil:
+		case j.Paused(name): // It is scanned when it is resumed.
 		case errors.Is(err, errors.ErrUnsupported): // it cannot list, so it is never prepared before staging (R4)
 		default:
 			if !errors.As(err, new(waitingOrphan)) { // Status reports it, and the scan is repeated as after a failure.
-				s.t.Logger.Warn("cannot scan a participant for orphaned branches", "participant", name, "error", err)
+				j.Logger.Warn("cannot scan a participant for orphaned branches", "participant", name, "error", err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -146,62 +143,64 @@ type orphan struct {
 	ownerErr   error // why it is unknown whose branch this is
 }
 
-// scan ends all orphans at a participant. It waits up to grace for the openings of new transactions.
-func (s *orphanScanner) scan(ctx context.Context, name string, grace time.Duration) error {
-	if s.t.IsXA(name) {
+// scanOrphans ends all orphans at a participant. It waits up to grace for the openings of new transactions.
+func (j *Job) scanOrphans(ctx context.Context, name string, grace time.Duration) error {
+	if j.IsXA(name) {
 		return nil // See RecoverXA.
 	}
-	q := s.t.queueFor(name)
-	prepared, err := q.listPrepared(ctx)
+	q := j.participant(name)
+	prepared, err := j.ListPrepared(ctx, q.name)
 	if err != nil {
 		return err
 	}
-	s.awaitOpenings(ctx, prepared, grace)
-	orphans, err := s.confirm(ctx, q, prepared)
+	j.awaitOpenings(ctx, prepared, grace)
+	orphans, err := j.confirmOrphans(ctx, q, prepared)
 	if err != nil {
 		return err
 	}
-	s.recordResult(name, len(orphans))
+	j.recordResult(name, len(orphans))
 	var left leftBranches
-	err = s.endAll(ctx, q, orphans, &left)
-	s.t.mu.Lock()
-	defer s.t.mu.Unlock()
-	result := s.found[name]
+	err = j.endAll(ctx, q, orphans, &left)
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	result := j.orphans.found[name]
 	result.left = left
-	s.found[name] = result
+	j.orphans.found[name] = result
 	return err
 }
 
 // awaitOpenings keeps the scan from aborting a new block that has prepared a branch before its opening arrived.
 // A txid has the time of the client's clock, so this is not certain, but such an abort is safe and retryable.
-func (s *orphanScanner) awaitOpenings(ctx context.Context, prepared []participants.Branch, grace time.Duration) {
+func (j *Job) awaitOpenings(ctx context.Context, prepared []participants.Branch, grace time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, grace)
 	defer cancel()
-	now := s.t.log.Now()
+	now := j.Log.Now()
 	for _, b := range prepared {
-		if now.Sub(b.TxID.Time()).Abs() < grace {
-			s.t.awaitOpening(ctx, b.TxID)
+		for now.Sub(b.TxID.Time()).Abs() < grace && !j.isKnown(b.TxID) && j.UnknownError(b.TxID) == txn.ErrUnknown && async.Sleep(ctx, leader.PollInterval) {
 		}
 	}
 }
 
-// confirm finds the orphans in a list of prepared branches. It passes a barrier, lists the branches again,
+// confirmOrphans finds the orphans in a list of prepared branches. It passes a barrier, lists the branches again,
 // and returns only the orphans that are in both lists. A branch that is missing from the second list has
 // ended meanwhile. A branch that is missing from the first may be newer than the barrier, so the applied
 // state cannot be trusted to have its outcome.
-func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first []participants.Branch) ([]orphan, error) {
+func (j *Job) confirmOrphans(ctx context.Context, q *participant, first []participants.Branch) ([]orphan, error) {
 	if len(first) == 0 {
 		return nil, nil
 	}
-	if err := s.t.log.Barrier(ctx); err != nil {
+	if err := j.Log.Barrier(ctx); err != nil {
 		return nil, err
 	}
-	orphans := s.undriven(q.name, first)
+	var orphans []orphan
+	for _, b := range j.term.Undriven(q.name, first) {
+		orphans = append(orphans, orphan{branchKey: branchKey{b.TxID, b.Number}})
+	}
 	if len(orphans) == 0 {
 		return nil, nil
 	}
-	s.askClaimants(ctx, q, orphans)
-	second, err := q.listPrepared(ctx)
+	j.askClaimants(ctx, q, orphans)
+	second, err := j.ListPrepared(ctx, q.name)
 	if err != nil {
 		return nil, err
 	}
@@ -212,31 +211,17 @@ func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first 
 	return slices.DeleteFunc(orphans, func(b orphan) bool { return !still[b.branchKey] }), nil
 }
 
-func (s *orphanScanner) recordResult(participant string, orphans int) {
-	s.t.mu.Lock()
-	defer s.t.mu.Unlock()
-	s.found[participant] = scanResult{orphans, time.Now(), s.found[participant].left}
-}
-
-// undriven returns the branches that no drive of the term owns.
-func (s *orphanScanner) undriven(participant string, prepared []participants.Branch) (found []orphan) {
-	s.t.mu.Lock()
-	defer s.t.mu.Unlock()
-	for _, b := range prepared {
-		if d, ok := s.t.live[b.TxID]; !ok || !d.OwnsBranch(participant, b.Number) {
-			found = append(found, orphan{branchKey: branchKey{b.TxID, b.Number}})
-		} else {
-			s.t.prepares.FoundPrepared(&d.scheduled, time.Now())
-		}
-	}
-	return found
+func (j *Job) recordResult(participant string, orphans int) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.orphans.found[participant] = scanResult{orphans, time.Now(), j.orphans.found[participant].left}
 }
 
 // endAll ends the orphans at one participant, and gives up until the next scan after several failures in a
 // row. It shuffles them, so that the failing ones cannot starve the others. It logs once how many need an
 // operator's decision.
-func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans []orphan, left *leftBranches) error {
-	logger := s.t.Logger
+func (j *Job) endAll(ctx context.Context, q *participant, orphans []orphan, left *leftBranches) error {
+	logger := j.Logger
 	var unresolved []orphan
 	defer func() {
 		if len(unresolved) > 0 {
@@ -248,7 +233,7 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 	failures := 0
 	var waiting error
 	for _, b := range orphans {
-		err := s.end(ctx, q, b, left)
+		err := j.endOrphan(ctx, q, b, left)
 		switch {
 		case errors.As(err, new(waitingOrphan)):
 			if waiting = err; !errors.Is(err, errOrphanUnread) { // Status reports that database, and this branch must stay prepared.
@@ -279,23 +264,22 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 	return waiting
 }
 
-// end sends an orphan its transaction's decision. If the txid is still unknown after the scan's barrier, it
+// endOrphan sends an orphan its transaction's decision. If the txid is still unknown after the scan's barrier, it
 // first logs a presumed abort (R6). If the txid is older than the horizon, or its decision may have been lost
 // in a restore, it leaves the orphan to an operator.
-func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, left *leftBranches) (err error) {
-	t := s.t
-	tx, known := t.View.Transaction(b.txid)
+func (j *Job) endOrphan(ctx context.Context, q *participant, b orphan, left *leftBranches) (err error) {
+	tx, known := j.View.Transaction(b.txid)
 	if !known {
-		if err := t.View.Cluster().CheckGroup(b.txid); err != nil {
+		if err := j.View.Cluster().CheckGroup(b.txid); err != nil {
 			return err
 		}
-		if t.View.Cluster().Lost(b.txid) {
+		if j.View.Cluster().Lost(b.txid) {
 			return txn.ErrLost
 		}
-		if err := q.checkOrphan(b.txid); err != nil {
+		if err := j.checkOrphan(q, b.txid); err != nil {
 			return err
 		}
-		tx, err = t.propose(ctx, txn.Presume{ID: b.txid})
+		tx, err = j.propose(ctx, txn.Presume{ID: b.txid})
 	} else if tx.Placeholder() {
 		return txn.ErrLost
 	}
@@ -303,11 +287,11 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 		return err
 	}
 	if found, ok := recovery.Found(q.name, b.number, participants.StatusPrepared); ok && tx.MayHaveMoreBranches() {
-		if added, err := t.markers.addFound(tx, found); added {
+		if added, err := j.addFound(tx, found); added {
 			return err // A drive delivers the decision.
 		}
 	}
-	logger := t.Logger.With("txid", b.txid, "participant", q.name, "branch", b.number, "decision", tx.Decision())
+	logger := j.Logger.With("txid", b.txid, "participant", q.name, "branch", b.number, "decision", tx.Decision())
 	call, done := participants.Participant.Abort, "rolled back an orphaned branch"
 	switch txn.Orphan(tx, q.name, b.number, b.disclaimed) {
 	case 0:
@@ -326,38 +310,45 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 			logger.Error("a branch is prepared again after an operator repaired its lost commit; commit or roll it back manually")
 			return nil
 		}
-		if t.markers.withholds(tx, q.name) {
+		if j.withholds(tx, q.name) {
 			return errWithheld
 		}
-		defer t.commits.Recommitting(q.name, BranchID{ID: b.txid, Branch: b.number})()
+		defer j.commits.Recommitting(q.name, txn.BranchID{ID: b.txid, Branch: b.number})()
 		call, done = participants.Participant.Commit, "committed an orphaned branch"
 	default:
 		if tx.Decision() == txn.Commit {
 			done = "rolled back an orphaned branch that is not part of the transaction that committed under its txid"
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, t.DeliveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, j.DeliveryTimeout)
 	defer cancel()
-	t.mu.Lock()
-	branch := q.branch(b.txid, b.number, txn.Branch{})
-	t.mu.Unlock()
-	if err := q.use(ctx, func(p participants.Participant) error { return call(p, ctx, branch) }); err != nil {
+	branch := j.term.Branch(q.name, b.txid, b.number)
+	if err := j.Claim(ctx, q.name); err != nil {
+		return err
+	}
+	if err := j.pool.Get(q.name).Call(ctx, func(p participants.Participant) error { return call(p, ctx, branch) }); err != nil {
 		return err
 	}
 	logger.Warn(done)
 	return nil
 }
 
-// listPrepared asks the participant for this cluster's prepared branches.
-func (q *participantQueue) listPrepared(ctx context.Context) (found []participants.Branch, err error) {
-	if q.t.IsXA(q.name) {
-		return q.t.xa.Prepared(ctx, q.name)
+// ListPrepared asks a participant for this cluster's prepared branches.
+func (j *Job) ListPrepared(ctx context.Context, name string) (found []participants.Branch, err error) {
+	if j.IsXA(name) {
+		return j.xa.Prepared(ctx, name)
 	}
-	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
-	defer cancel()
-	err = q.driver.Call(ctx, func(p participants.Participant) error {
-		found, err = p.Recover(ctx, q.t.View.ClusterID())
+	err = j.pool.Get(name).Ask(ctx, func(ctx context.Context, p participants.Participant) (err error) {
+		found, err = p.Recover(ctx, j.View.ClusterID())
 		return err
 	})
 	return found, err
+}
+
+// HasRestoredOrphans reports whether the cluster was restored, and a participant's last scan has found orphans. The
+// term calls it with its lock held.
+func (j *Job) HasRestoredOrphans(name string) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.orphans.found[name].orphans > 0 && j.View.Cluster().Restored != (txn.Restored{})
 }

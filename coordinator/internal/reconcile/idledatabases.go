@@ -1,4 +1,4 @@
-package coordinator
+package reconcile
 
 import (
 	"context"
@@ -20,59 +20,59 @@ import (
 const settleDelay = time.Second
 
 // scanByServer is like each, but leaves out the idle databases of a server that has no orphans at all.
-func (s *orphanScanner) scanByServer(names []string, scan func(ctx context.Context, participant string) error) (unreachable []string) {
+func (j *Job) scanByServer(names []string, scan func(ctx context.Context, participant string) error) (unreachable []string) {
 	var others []string
 	idle := map[string][]string{}
 	for _, name := range names {
-		if p := s.t.pool.Pacing(name); p.Paced && p.Server != "" {
+		if p := j.pool.Pacing(name); p.Paced && p.Server != "" {
 			idle[p.Server] = append(idle[p.Server], name)
 		} else {
 			others = append(others, name)
 		}
 	}
-	unreachable = s.each(others, scan)
+	unreachable = j.visitAll(others, scan)
 	var mu sync.Mutex // guards suspects
 	var suspects []string
-	leader.ForEach(s.t.Ctx, slices.Collect(maps.Keys(idle)), func(server string) {
+	leader.ForEach(j.Ctx, slices.Collect(maps.Keys(idle)), func(server string) {
 		names := idle[server]
-		if s.mayHaveOrphans(server, names[rand.IntN(len(names))]) {
+		if j.mayHaveOrphans(server, names[rand.IntN(len(names))]) {
 			mu.Lock()
 			defer mu.Unlock()
 			suspects = append(suspects, names...)
 			return
 		}
-		s.t.mu.Lock()
-		defer s.t.mu.Unlock()
+		j.mu.Lock()
+		defer j.mu.Unlock()
 		for _, name := range names {
-			s.found[name] = scanResult{at: time.Now()}
+			j.orphans.found[name] = scanResult{at: time.Now()}
 		}
 	})
-	return append(unreachable, s.each(suspects, scan)...)
+	return append(unreachable, j.visitAll(suspects, scan)...)
 }
 
 // mayHaveOrphans asks through one participant whether any branch stays prepared on its server.
-func (s *orphanScanner) mayHaveOrphans(server, through string) bool {
-	first, ok := s.listServer(server, through)
+func (j *Job) mayHaveOrphans(server, through string) bool {
+	first, ok := j.listServer(server, through)
 	if !ok || len(first) == 0 {
 		return !ok
 	}
-	async.Sleep(s.t.Ctx, settleDelay)
-	second, ok := s.listServer(server, through)
+	async.Sleep(j.Ctx, settleDelay)
+	second, ok := j.listServer(server, through)
 	maps.DeleteFunc(second, func(b branchKey, _ bool) bool { return !first[b] })
 	return !ok || len(second) > 0
 }
 
 // listServer reports false if the participant fails, or has reached another server.
-func (s *orphanScanner) listServer(server, through string) (prepared map[branchKey]bool, ok bool) {
-	ctx, cancel := context.WithTimeout(s.t.Ctx, s.t.DeliveryTimeout)
+func (j *Job) listServer(server, through string) (prepared map[branchKey]bool, ok bool) {
+	ctx, cancel := context.WithTimeout(j.Ctx, j.DeliveryTimeout)
 	defer cancel()
 	prepared = map[branchKey]bool{}
-	err := s.t.pool.Get(through).Call(ctx, func(p participants.Participant) error {
+	err := j.pool.Get(through).Call(ctx, func(p participants.Participant) error {
 		sharer, shares := p.(participants.ServerSharer)
 		if !shares {
 			return drivers.ErrReopened
 		}
-		branches, err := sharer.PreparedOnServer(ctx, s.t.View.ClusterID())
+		branches, err := sharer.PreparedOnServer(ctx, j.View.ClusterID())
 		for _, b := range branches {
 			prepared[branchKey{b.TxID, b.Number}] = true
 		}

@@ -1,4 +1,4 @@
-package coordinator
+package reconcile
 
 import (
 	"cmp"
@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/recovery"
@@ -59,39 +58,35 @@ func (u Unresolved) Decided() txn.Decision {
 	}
 }
 
-// resolver collects evidence about unresolved transactions, and ends their branches once an operator has
-// decided them. It has no state of its own.
-type resolver struct{ t *term }
-
 // Unresolved lists the transactions that an operator has to decide: those that were undecided when the
 // cluster was restored, and those with prepared branches whose abort must not be presumed. Their Evidence has
 // only the prepared branches. unreachable has the error of each participant that could not be asked, and
 // whose branches are therefore missing. more reports that the list was cut off at MaxUnresolved.
-func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreachable map[string]error, more bool, err error) {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+func (a API) Unresolved(ctx context.Context) (list []Unresolved, unreachable map[string]error, more bool, err error) {
+	j, ctx, done, err := leader.Enter(ctx, a())
 	if err != nil {
 		return nil, nil, false, err
 	}
 	defer done()
-	if t.Halted {
-		return nil, nil, false, t.HaltedError()
+	if j.Halted {
+		return nil, nil, false, j.HaltedError()
 	}
-	t.markers.awaitFirstPass(ctx) // An early list is only longer.
-	if t.recoveryState().Scan.Shared {
-		t.services.awaitAnswers(ctx)
+	j.awaitFirstPass(ctx) // An early list is only longer.
+	if j.recoveryState().Scan.Shared {
+		j.awaitAnswers(ctx)
 	}
-	prepared, unreachable := resolver{t}.preparedAt(ctx, t.PreparingNames())
-	t.markers.addWithheld(prepared)
-	if err := t.log.Barrier(ctx); err != nil {
+	prepared, unreachable := j.preparedAt(ctx, j.PreparingNames())
+	j.addWithheld(prepared)
+	if err := j.Log.Barrier(ctx); err != nil {
 		return nil, nil, false, err
 	}
 	found := make(map[txn.TxID]*Unresolved)
-	for tx := range t.View.Open {
-		if t.View.Cluster().Held(tx) {
+	for tx := range j.View.Open {
+		if j.View.Cluster().Held(tx) {
 			found[tx.ID] = &Unresolved{ID: tx.ID, Transaction: withContent(tx)}
 		}
 	}
-	resolver{t}.addUnresolved(found, prepared)
+	j.addUnresolved(found, prepared)
 	for _, u := range found {
 		slices.SortFunc(u.Evidence, compareEvidence)
 		list = append(list, *u)
@@ -104,13 +99,13 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 }
 
 // addUnresolved adds the prepared branches that need an operator to found.
-func (r resolver) addUnresolved(found map[txn.TxID]*Unresolved, prepared map[string][]participants.Branch) {
+func (j *Job) addUnresolved(found map[txn.TxID]*Unresolved, prepared map[string][]participants.Branch) {
 	for name, branches := range prepared {
 		for _, b := range branches {
 			u := found[b.TxID]
 			if u == nil {
-				tx, known := r.t.View.Transaction(b.TxID)
-				if known && !tx.Placeholder() && !r.t.markers.withholds(tx, name) || !neverPresumed(r.t.View.Cluster(), b.TxID) {
+				tx, known := j.View.Transaction(b.TxID)
+				if known && !tx.Placeholder() && !j.withholds(tx, name) || !neverPresumed(j.View.Cluster(), b.TxID) {
 					continue // it needs no operator
 				}
 				u = &Unresolved{ID: b.TxID}
@@ -139,11 +134,11 @@ func compareEvidence(a, b Evidence) int {
 }
 
 // preparedAt asks participants for their prepared branches.
-func (r resolver) preparedAt(ctx context.Context, names []string) (prepared map[string][]participants.Branch, unreachable map[string]error) {
+func (j *Job) preparedAt(ctx context.Context, names []string) (prepared map[string][]participants.Branch, unreachable map[string]error) {
 	prepared, unreachable = make(map[string][]participants.Branch), make(map[string]error)
 	var mu sync.Mutex
 	leader.ForEach(ctx, names, func(name string) {
-		found, err := r.t.queueFor(name).listPrepared(ctx)
+		found, err := j.ListPrepared(ctx, name)
 		mu.Lock()
 		defer mu.Unlock()
 		if err != nil {
@@ -159,17 +154,21 @@ func (r resolver) preparedAt(ctx context.Context, names []string) (prepared map[
 // decided without knowing its branches. It returns txn.ErrNotLost for any other transaction. If the branches
 // are known, it asks only about those. Otherwise it asks every participant about the first sixteen branch
 // numbers.
-func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, error) {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+func (a API) Evidence(ctx context.Context, id txn.TxID) (Unresolved, error) {
+	j, ctx, done, err := leader.Enter(ctx, a())
 	if err != nil {
 		return Unresolved{}, err
 	}
 	defer done()
-	if err := t.log.Barrier(ctx); err != nil {
+	return j.evidence(ctx, id)
+}
+
+func (j *Job) evidence(ctx context.Context, id txn.TxID) (Unresolved, error) {
+	if err := j.Log.Barrier(ctx); err != nil {
 		return Unresolved{}, err
 	}
-	tx, known := t.View.Transaction(id)
-	cluster := t.View.Cluster()
+	tx, known := j.View.Transaction(id)
+	cluster := j.View.Cluster()
 	if known && !cluster.Held(tx) && !tx.Tombstone() && !tx.Recovered || !known && !neverPresumed(cluster, id) {
 		if err := cluster.CheckGroup(id); err != nil {
 			return Unresolved{ID: id}, err
@@ -177,13 +176,16 @@ func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, er
 		return Unresolved{ID: id, Transaction: tx}, txn.ErrNotLost
 	}
 	u := Unresolved{ID: id, Transaction: withContent(tx)}
-	names := t.PreparingNames()
+	names := j.PreparingNames()
 	if known && tx.State == txn.Preparing { // its branches are all known
-		names = participantsOf(tx, func(int) bool { return true })
+		names = nil
+		for _, b := range tx.Branches {
+			names = append(names, b.Participant)
+		}
 	}
 	var mu sync.Mutex
 	leader.ForEach(ctx, names, func(name string) {
-		found := resolver{t}.evidenceAt(ctx, name, id, tx)
+		found := j.evidenceAt(ctx, name, id, tx)
 		mu.Lock()
 		defer mu.Unlock()
 		u.Evidence = append(u.Evidence, found...)
@@ -195,24 +197,24 @@ func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, er
 // Examine asks a participant for the status of its branch, as evidence for Resolve. The participant's
 // response or error is in the Evidence. The returned error is ErrNotLeader, txn.ErrUnknown,
 // txn.ErrNoSuchBranch or the barrier's.
-func (c *Coordinator) Examine(ctx context.Context, id txn.TxID, branch int) (*txn.Transaction, Evidence, error) {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+func (a API) Examine(ctx context.Context, id txn.TxID, branch int) (*txn.Transaction, Evidence, error) {
+	j, ctx, done, err := leader.Enter(ctx, a())
 	if err != nil {
 		return nil, Evidence{}, err
 	}
 	defer done()
-	if err := t.log.Barrier(ctx); err != nil {
+	if err := j.Log.Barrier(ctx); err != nil {
 		return nil, Evidence{}, err
 	}
-	tx, known := t.View.Transaction(id)
+	tx, known := j.View.Transaction(id)
 	switch {
 	case !known:
-		return nil, Evidence{}, t.UnknownError(id)
+		return nil, Evidence{}, j.UnknownError(id)
 	case branch < 1 || branch > len(tx.Branches):
 		return nil, Evidence{}, txn.ErrNoSuchBranch
 	}
 	name := tx.Branches[branch-1].Participant
-	found := resolver{t}.evidenceAt(ctx, name, id, tx)
+	found := j.evidenceAt(ctx, name, id, tx)
 	i := slices.IndexFunc(found, func(e Evidence) bool { return e.Branch == branch })
 	if i < 0 { // the participant has reported nothing about this branch
 		return tx, Evidence{Participant: name, Branch: branch}, nil
@@ -226,20 +228,20 @@ var errNoEvidence = errors.New("the branch is not prepared at this participant, 
 
 // evidenceAt asks one participant about its branch of a transaction. If the branch number is not known, it
 // asks about every branch that the participant may have.
-func (r resolver) evidenceAt(ctx context.Context, name string, id txn.TxID, tx *txn.Transaction) (found []Evidence) {
-	ctx, cancel := context.WithTimeout(ctx, r.t.DeliveryTimeout)
+func (j *Job) evidenceAt(ctx context.Context, name string, id txn.TxID, tx *txn.Transaction) (found []Evidence) {
+	ctx, cancel := context.WithTimeout(ctx, j.DeliveryTimeout)
 	defer cancel()
-	q := r.t.queueFor(name)
+	q := j.participant(name)
 	number := 0
 	if tx != nil {
 		number = tx.Branch(name)
 	}
-	err := q.driver.Call(ctx, func(p participants.Participant) (err error) {
+	err := j.pool.Get(q.name).Call(ctx, func(p participants.Participant) (err error) {
 		if reporter, ok := p.(participants.StatusReporter); ok {
-			found, err = q.askStatus(ctx, reporter, id, number)
+			found, err = j.askStatus(ctx, q, reporter, id, number)
 		}
 		if found == nil && (err == nil || errors.Is(err, errors.ErrUnsupported)) {
-			found, err = q.findPrepared(ctx, p, id)
+			found, err = j.findPrepared(ctx, q, p, id)
 		}
 		return err
 	})
@@ -251,16 +253,13 @@ func (r resolver) evidenceAt(ctx context.Context, name string, id txn.TxID, tx *
 
 // askStatus asks for the status of one branch, or of the first few if number is 0. found is nil
 // only if the participant has not answered.
-func (q *participantQueue) askStatus(ctx context.Context, p participants.StatusReporter, id txn.TxID, number int) (found []Evidence, err error) {
+func (j *Job) askStatus(ctx context.Context, q *participant, p participants.StatusReporter, id txn.TxID, number int) (found []Evidence, err error) {
 	first, last := number, number
 	if number == 0 {
 		first, last = 1, recovery.ProbedBranches
 	}
 	for n := first; n <= last; n++ {
-		q.t.mu.Lock()
-		b := q.branch(id, n, txn.Branch{})
-		q.t.mu.Unlock()
-		s, err := p.Status(ctx, b)
+		s, err := p.Status(ctx, j.term.Branch(q.name, id, n))
 		if err != nil {
 			return found, err
 		}
@@ -275,12 +274,12 @@ func (q *participantQueue) askStatus(ctx context.Context, p participants.StatusR
 }
 
 // findPrepared looks for a transaction among a participant's prepared branches.
-func (q *participantQueue) findPrepared(ctx context.Context, p participants.Participant, id txn.TxID) (found []Evidence, err error) {
+func (j *Job) findPrepared(ctx context.Context, q *participant, p participants.Participant, id txn.TxID) (found []Evidence, err error) {
 	var prepared []participants.Branch
-	if q.t.IsXA(q.name) {
-		prepared, err = q.t.xa.Prepared(ctx, q.name)
+	if j.IsXA(q.name) {
+		prepared, err = j.xa.Prepared(ctx, q.name)
 	} else {
-		prepared, err = p.Recover(ctx, q.t.View.ClusterID())
+		prepared, err = p.Recover(ctx, j.View.ClusterID())
 	}
 	if err != nil {
 		return nil, err
@@ -296,18 +295,6 @@ func (q *participantQueue) findPrepared(ctx context.Context, p participants.Part
 	return found, err
 }
 
-// Resolve logs an operator's statement of a branch's outcome, and returns the new state. The command is a
-// txn.Resolve or wraps one. Delivery to that branch then stops (R10), and clients no longer wait for a call
-// in flight. Errors are txn.ErrUndecided, txn.ErrResolved, txn.ErrSettled, [ErrChanged], [ErrBatchFirst] and those of [Log].
-func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
-	if err != nil {
-		return nil, err
-	}
-	defer done()
-	return t.resolve(ctx, command)
-}
-
 // Arbitrate logs an operator's decisions about unresolved transactions, and ends their branches at the
 // reachable participants. Each command is a txn.Arbitrate or wraps one. The scans later find the other
 // branches. Unless the decision follows a restore, the operator must repeat it for a participant that cannot list them.
@@ -316,31 +303,31 @@ func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Tr
 // decision (R1). If a transaction needs no operator, the call fails with txn.ErrNotLost, and the commands
 // before it remain in effect. Unless force is set, it decides nothing and returns txn.ErrLost if it is unknown whether
 // a database has committed a transaction that it would abort.
-func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command, force bool) ([]*txn.Transaction, error) {
+func (a API) Arbitrate(ctx context.Context, commands []txn.Command, force bool) ([]*txn.Transaction, error) {
 	if n := len(commands); n == 0 || n > MaxArbitrated {
-		return nil, fmt.Errorf("%w: got %d transactions, expected 1 to %d", ErrInvalid, n, MaxArbitrated)
+		return nil, fmt.Errorf("%w: got %d transactions, expected 1 to %d", leader.ErrInvalid, n, MaxArbitrated)
 	}
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+	j, ctx, done, err := leader.Enter(ctx, a())
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	if err := t.markers.beforeDecisions(ctx, commands, force); err != nil {
+	if err := j.beforeDecisions(ctx, commands, force); err != nil {
 		return nil, err
 	}
-	if err := (resolver{t}).checkBatchesDecided(ctx, commands); err != nil {
+	if err := j.checkBatchesDecided(ctx, commands); err != nil {
 		return nil, err
 	}
 	var decided []*txn.Transaction
 	var unknown []txn.TxID // transactions whose branches are not known
 	for _, command := range commands {
 		id := command.Transaction()
-		tx, err := t.propose(ctx, command)
+		tx, err := j.propose(ctx, command)
 		if err != nil {
 			return decided, fmt.Errorf("transaction %s: %w", id, err)
 		}
-		t.Logger.Warn("an operator decided a transaction", "txid", id, "decision", tx.Decision())
-		if _, _, err := t.findFor(ctx, id); err != nil { // the lookup starts a drive for it
+		j.Logger.Warn("an operator decided a transaction", "txid", id, "decision", tx.Decision())
+		if err := j.term.Resume(id); err != nil {
 			return decided, err
 		}
 		if tx.Tombstone() {
@@ -349,41 +336,29 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command, for
 		decided = append(decided, tx)
 	}
 	if len(unknown) > 0 {
-		resolver{t}.endFound(ctx, unknown)
+		j.endFound(ctx, unknown)
 	}
 	return decided, nil
 }
 
 // endFound looks for the branches of transactions that an operator has decided without knowing them, and waits until those
 // at reachable participants have ended.
-func (r resolver) endFound(ctx context.Context, ids []txn.TxID) {
-	t := r.t
-	t.orphans.scanNow(ctx)
-	leader.ForEach(ctx, t.PreparingNames(), func(name string) {
-		if q := t.queueFor(name); !q.driver.Recovers() {
-			if _, err := t.services.askAbout(ctx, q, r.statesOf(ids), txn.MaxBranches); err != nil {
-				t.Logger.Warn("cannot look for the branches of a recovered transaction", "participant", name, "error", err)
+func (j *Job) endFound(ctx context.Context, ids []txn.TxID) {
+	j.ScanNow(ctx)
+	leader.ForEach(ctx, j.PreparingNames(), func(name string) {
+		if q := j.participant(name); !j.pool.Get(q.name).Recovers() {
+			if _, err := j.askAbout(ctx, q, j.statesOf(ids), txn.MaxBranches); err != nil {
+				j.Logger.Warn("cannot look for the branches of a recovered transaction", "participant", name, "error", err)
 			}
 		}
 	})
-	for _, tx := range r.statesOf(ids) {
-		t.mu.Lock()
-		for _, w := range txn.Pending(tx) { // It may have been withheld.
-			q := t.queue(tx.Branches[w.Branch-1].Participant)
-			q.deliveries.RetryNow(tx.ID, time.Now())
-			q.dispatchDeliveries()
-		}
-		t.mu.Unlock()
-	}
-	for _, tx := range r.statesOf(ids) {
-		_, _ = t.awaitRun(ctx, tx, WaitDelivery) // The deliveries continue after an error.
-	}
+	j.term.Deliver(ctx, j.statesOf(ids)) // They may have been withheld.
 }
 
 // statesOf returns the applied states of those transactions that are decided.
-func (r resolver) statesOf(ids []txn.TxID) (txs []*txn.Transaction) {
+func (j *Job) statesOf(ids []txn.TxID) (txs []*txn.Transaction) {
 	for _, id := range ids {
-		if tx := r.t.DecidedState(id); tx != nil {
+		if tx := j.DecidedState(id); tx != nil {
 			txs = append(txs, tx)
 		}
 	}

@@ -1,4 +1,4 @@
-package coordinator
+package reconcile
 
 import (
 	"context"
@@ -16,19 +16,18 @@ import (
 
 // beforeDecisions adopts the proven commits that the commands would abort, and ends a rehearsal. Unless force is set, it
 // refuses an abort whose answer is unknown.
-func (s *markerScan) beforeDecisions(ctx context.Context, commands []txn.Command, force bool) error {
-	t := s.t
-	if t.Halted {
+func (j *Job) beforeDecisions(ctx context.Context, commands []txn.Command, force bool) error {
+	if j.Halted {
 		return nil
 	}
 	failed := map[string]error{}
 	var proven []txn.Adopt
 	for _, command := range commands {
-		c := unwrap[txn.Arbitrate](command)
-		if c.Decision != txn.Abort || !(resolver{t}).needsOperator(c.ID) {
+		c := leader.Unwrap[txn.Arbitrate](command)
+		if c.Decision != txn.Abort || !j.needsOperator(c.ID) {
 			continue
 		}
-		k, rows := s.readRows(ctx, c.ID, failed)
+		k, rows := j.readRows(ctx, c.ID, failed)
 		if err := context.Cause(ctx); err != nil { // The reads prove nothing.
 			return err
 		}
@@ -38,44 +37,43 @@ func (s *markerScan) beforeDecisions(ctx context.Context, commands []txn.Command
 			return unreadAbortError{c.ID, v.Witness, failed[v.Witness.Name]}
 		}
 	}
-	if scan := t.recoveryState().Scan; scan.Shared && scan.Active(t.View.Cluster()) {
-		if err := t.cfg.Recovery.Record(ctx, t.Epoch, txn.DismissOldCluster); err != nil {
+	if scan := j.recoveryState().Scan; scan.Shared && scan.Active(j.View.Cluster()) {
+		if err := j.state.Record(ctx, j.Epoch, txn.DismissOldCluster); err != nil {
 			return err
 		}
 	}
-	t.mu.Lock()
-	s.shared = false
-	t.scans.hurry(recovery.Job{Kind: recovery.Markers})
-	t.mu.Unlock()
-	return s.adopt(proven)
+	j.mu.Lock()
+	j.markers.shared = false
+	j.hurry(recovery.Job{Kind: recovery.Markers})
+	j.mu.Unlock()
+	return j.adopt(proven)
 }
 
 // readRows reads one transaction's marker rows wherever the scan may have missed one, and returns the knowledge for its
 // txid. It skips the databases in failed, and adds those that fail.
-func (s *markerScan) readRows(ctx context.Context, id txn.TxID, failed map[string]error) (k recovery.Knowledge, rows Unresolved) {
-	t := s.t
-	t.mu.Lock()
-	k = t.knowledge(recovery.Question{ID: id})
-	t.mu.Unlock()
-	tx, known := t.View.Transaction(id)
-	if cluster := t.View.Cluster(); known && cluster.Held(tx) && t.recoveryState().Scan.Active(cluster) {
+func (j *Job) readRows(ctx context.Context, id txn.TxID, failed map[string]error) (k recovery.Knowledge, rows Unresolved) {
+	j.mu.Lock()
+	k = j.knowledge(recovery.Question{ID: id})
+	j.mu.Unlock()
+	tx, known := j.View.Transaction(id)
+	if cluster := j.View.Cluster(); known && cluster.Held(tx) && j.recoveryState().Scan.Active(cluster) {
 		// A commit that the old cluster sent before the fence can take effect after the scan has seen its branch as prepared.
 		for _, b := range tx.Branches {
-			if t.HasMarkers(b.Participant) {
+			if j.HasMarkers(b.Participant) {
 				k.Witnesses = append(k.Witnesses, recovery.Witness{Name: b.Participant, Doubts: recovery.Doubts{Unscanned: true}})
 			}
 		}
 	}
-	if !t.View.Cluster().Lost(id) || !slices.ContainsFunc(k.Witnesses, func(w recovery.Witness) bool { return w.Unscanned || w.Unfenced }) {
+	if !j.View.Cluster().Lost(id) || !slices.ContainsFunc(k.Witnesses, func(w recovery.Witness) bool { return w.Unscanned || w.Unfenced }) {
 		return k, rows
 	}
-	names := t.DatabaseNames()
+	names := j.DatabaseNames()
 	if known && tx.State == txn.Preparing { // Its branches are all known.
 		names = slices.DeleteFunc(names, func(name string) bool { return tx.Branch(name) == 0 })
 	}
 	var mu sync.Mutex // guards rows and failed
 	leader.ForEach(ctx, slices.DeleteFunc(slices.Clone(names), func(name string) bool { return failed[name] != nil }), func(name string) {
-		found, err := t.queueFor(name).rowsOf(ctx, id)
+		found, err := j.rowsOf(ctx, j.participant(name), id)
 		mu.Lock()
 		defer mu.Unlock()
 		rows.Evidence, failed[name] = append(rows.Evidence, found...), err
@@ -89,12 +87,12 @@ func (s *markerScan) readRows(ctx context.Context, id txn.TxID, failed map[strin
 }
 
 // rowsOf returns the marker rows of one transaction.
-func (q *participantQueue) rowsOf(ctx context.Context, id txn.TxID) (found []Evidence, err error) {
-	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
+func (j *Job) rowsOf(ctx context.Context, q *participant, id txn.TxID) (found []Evidence, err error) {
+	ctx, cancel := context.WithTimeout(ctx, j.DeliveryTimeout)
 	defer cancel()
-	query := participants.MarkerQuery{Cluster: q.t.View.ClusterID(), From: id.Time(), Until: id.Time(), Aborts: true, Limit: recovery.PageRows}
+	query := participants.MarkerQuery{Cluster: j.View.ClusterID(), From: id.Time(), Until: id.Time(), Aborts: true, Limit: recovery.PageRows}
 	for more := true; more; more = query.Cursor != "" {
-		page, err := q.readMarkers(ctx, query)
+		page, err := j.readMarkers(ctx, q, query)
 		if err != nil {
 			return found, err
 		}
