@@ -1,12 +1,15 @@
 package coordinator
 
 import (
+	"context"
+
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck/rules"
 	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/reads"
 	"github.com/decree-tx/decree/coordinator/internal/reconcile"
+	"github.com/decree-tx/decree/coordinator/internal/stuck"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
 	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -62,6 +65,14 @@ type (
 	UnreadDatabase = reconcile.UnreadDatabase
 )
 
+// From package stuck.
+type (
+	StuckDelivery   = stuck.Delivery
+	StuckQuery      = stuck.Query
+	DeliveryRequest = stuck.Request
+	DeliveryVersion = stuck.Version
+)
+
 // The errors that any call may return.
 var (
 	ErrNotLeader          = leader.ErrNotLeader
@@ -74,6 +85,7 @@ var (
 	ErrServerRefused      = commitcheck.ErrServerRefused
 	ErrBatchFirst         = leader.ErrBatchFirst
 	ErrUnsafeDismissal    = reconcile.ErrUnsafeDismissal
+	ErrChanged            = stuck.ErrChanged
 )
 
 // The limits on requests, and the values of XAEnding.
@@ -92,3 +104,11 @@ const (
 
 // MayWait reports whether an error of SubmitAsync is one that Submit would first wait for.
 func MayWait(err error) bool { return leader.MayWait(err) }
+
+// IfUnchanged returns a context with the versions of the deliveries that an operator saw.
+func IfUnchanged(ctx context.Context, seen map[BranchID]DeliveryVersion) context.Context {
+	return stuck.IfUnchanged(ctx, seen)
+}
+
+// ParseDeliveryVersion reads the result of DeliveryVersion.String.
+func ParseDeliveryVersion(text string) (v DeliveryVersion, ok bool) { return stuck.ParseVersion(text) }

@@ -6,6 +6,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/coordinator/internal/reads"
 	"github.com/decree-tx/decree/coordinator/internal/reconcile"
+	"github.com/decree-tx/decree/coordinator/internal/stuck"
 	"github.com/decree-tx/decree/coordinator/internal/templates"
 	"github.com/decree-tx/decree/coordinator/internal/xarecovery"
 	"github.com/decree-tx/decree/fsm/support/async"
@@ -21,6 +22,7 @@ type jobs struct {
 	reads     *reads.Job
 	xa        *xarecovery.Job
 	reconcile *reconcile.Job
+	stuck     *stuck.Job
 	all       []leader.Job
 }
 
@@ -35,7 +37,8 @@ func newJobs(t *term) (j jobs) {
 	j.reconcile = reconcile.New(env, port{t}, reconcile.Config{
 		Pool: t.pool, Commits: j.commits, XA: j.xa, State: t.cfg.Recovery, WarnOnly: t.cfg.WarnOfLostLog,
 	})
-	j.all = []leader.Job{j.templates, j.fitness, j.commits, j.reads, j.xa, j.reconcile}
+	j.stuck = stuck.New(env, port{t}, t.pool, j.xa)
+	j.all = []leader.Job{j.templates, j.fitness, j.commits, j.reads, j.xa, j.reconcile, j.stuck}
 	return j
 }
 
@@ -46,6 +49,7 @@ type (
 	readsAPI       = reads.API
 	xarecoveryAPI  = xarecovery.API
 	reconcileAPI   = reconcile.API
+	stuckAPI       = stuck.API
 )
 
 type apis struct {
@@ -54,6 +58,7 @@ type apis struct {
 	readsAPI
 	xarecoveryAPI
 	reconcileAPI
+	stuckAPI
 }
 
 func (c *Coordinator) newAPIs() apis {
@@ -69,6 +74,7 @@ func (c *Coordinator) newAPIs() apis {
 		func() *reads.Job { return current().reads },
 		func() *xarecovery.Job { return current().xa },
 		func() *reconcile.Job { return current().reconcile },
+		func() *stuck.Job { return current().stuck },
 	}
 }
 

@@ -46,7 +46,7 @@ func (p port) Horizon(participant string) txn.Time {
 
 func (p port) SendCommit(ctx context.Context, tx *txn.Transaction, branch int) error {
 	q := p.t.queueFor(tx.Branches[branch-1].Participant)
-	_, b := q.storedDelivery(tx, branch)
+	_, b := p.Request(tx, branch)
 	ctx, cancel := context.WithTimeout(ctx, p.t.DeliveryTimeout)
 	defer cancel()
 	return q.use(ctx, func(driver participants.Participant) error { return driver.Commit(ctx, b) })

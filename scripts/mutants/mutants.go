@@ -557,7 +557,7 @@ var mutants = []mutant{
 	{
 		name: "unseen-attempt-is-ignored", rules: "R11", levels: "1", test: "coordinator/internal/stuck.TestActionAppliesOnlyToTheVersionThatTheOperatorSaw",
 		breaks: "A delivery gets a new key after an attempt that the operator has not seen and that may have taken effect.",
-		in:     "coordinator DeliveryVersion.check", from: "v.attempts != now.attempts", to: "false",
+		in:     "coordinator/internal/stuck Version.check", from: "v.attempts != now.attempts", to: "false",
 	},
 	{
 		name: "absent-member-shortens-retention", rules: "R11", levels: "1", test: "coordinator/node.TestLongestRetentionAppliesWhileItsMemberIsDown",

@@ -1,4 +1,4 @@
-package coordinator
+package stuck
 
 import (
 	"context"
@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -27,13 +26,14 @@ var (
 )
 
 const (
-	// attemptWait is how long an action waits for an attempt in progress, and for its receipt to be logged.
-	attemptWait         = 2 * partialAfter
+	// attemptWait is how long an action waits for an attempt in progress, and for its receipt to be logged,
+	// which can take a second.
+	attemptWait         = 2 * time.Second
 	attemptPollInterval = 20 * time.Millisecond
 )
 
-// DeliveryVersion identifies what may have happened to a delivery so far.
-type DeliveryVersion struct {
+// Version identifies what may have happened to a delivery so far.
+type Version struct {
 	resends  uint32
 	receipt  txn.Receipt
 	attempts attemptsInDoubt
@@ -49,80 +49,56 @@ type attemptsInDoubt struct {
 const versionFormat = "%d-%d-%d-%d"
 
 // String returns the version as a text that clients treat as opaque.
-func (v DeliveryVersion) String() string {
+func (v Version) String() string {
 	return fmt.Sprintf(versionFormat, v.resends, v.receipt, v.attempts.epoch, v.attempts.count)
 }
 
-// ParseDeliveryVersion reads the result of [DeliveryVersion.String].
-func ParseDeliveryVersion(text string) (v DeliveryVersion, ok bool) {
+// ParseVersion reads the result of [Version.String].
+func ParseVersion(text string) (v Version, ok bool) {
 	_, err := fmt.Sscanf(text, versionFormat, &v.resends, &v.receipt, &v.attempts.epoch, &v.attempts.count)
 	return v, err == nil && v.String() == text
 }
 
 // Version returns the delivery's version, for [IfUnchanged].
-func (s StuckDelivery) Version() DeliveryVersion {
+func (s Delivery) Version() Version {
 	return versionOf(s.Transaction.Branches[s.Branch-1], s.inDoubt)
 }
 
-func versionOf(b txn.Branch, attempts attemptsInDoubt) DeliveryVersion {
+func versionOf(b txn.Branch, attempts attemptsInDoubt) Version {
 	if !b.Owed() {
 		attempts = attemptsInDoubt{}
 	}
-	return DeliveryVersion{resends: b.Resends, receipt: b.Receipt, attempts: attempts}
+	return Version{resends: b.Resends, receipt: b.Receipt, attempts: attempts}
 }
 
-// callsService reports whether the deliveries are requests to a service, and not messages or decisions. mu is held.
-func (q *participantQueue) callsService() bool { return q.journal && q.keys == nil }
-
-// inDoubt returns the attempts of a delivery that may have taken effect. mu is held.
-func (q *participantQueue) inDoubt(status delivery.Status) attemptsInDoubt {
-	if !q.callsService() {
+// inDoubt returns the attempts of a delivery that may have taken effect.
+func (j *Job) inDoubt(s State) attemptsInDoubt {
+	if !s.CallsService {
 		return attemptsInDoubt{}
 	}
-	return attemptsInDoubt{epoch: q.t.Epoch, count: status.InDoubt}
+	return attemptsInDoubt{epoch: j.Epoch, count: s.InDoubt}
 }
 
 type seenVersionsKey struct{}
 
 // IfUnchanged returns a context with the versions that an operator saw. ResendDeliveries, ResolveDeliveries and
 // Resolve reject a delivery with [ErrChanged] if it has changed in a way that matters to the action.
-func IfUnchanged(ctx context.Context, seen map[BranchID]DeliveryVersion) context.Context {
+func IfUnchanged(ctx context.Context, seen map[txn.BranchID]Version) context.Context {
 	return context.WithValue(ctx, seenVersionsKey{}, seen)
 }
 
-// deliveryAction is an operator's resend or resolve of one branch, with its precondition.
-type deliveryAction struct {
-	t    *term
-	id   BranchID
-	seen DeliveryVersion
-}
-
-// newDeliveryAction takes the precondition from ctx, or else from the branch as it is now. It takes mu.
-func newDeliveryAction(ctx context.Context, t *term, tx *txn.Transaction, branch int) deliveryAction {
-	a := deliveryAction{t: t, id: BranchID{ID: tx.ID, Branch: branch}}
-	all, _ := ctx.Value(seenVersionsKey{}).(map[BranchID]DeliveryVersion)
-	if seen, ok := all[a.id]; ok {
-		a.seen = seen
-		return a
+// precondition returns the version that an operator saw, from ctx, or else that of the branch as it is now.
+func (j *Job) precondition(ctx context.Context, tx *txn.Transaction, branch int) Version {
+	all, _ := ctx.Value(seenVersionsKey{}).(map[txn.BranchID]Version)
+	if seen, ok := all[txn.BranchID{ID: tx.ID, Branch: branch}]; ok {
+		return seen
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	a.seen = a.currentVersion(tx)
-	return a
-}
-
-// currentVersion returns the version of the branch's delivery. mu is held.
-func (a deliveryAction) currentVersion(tx *txn.Transaction) DeliveryVersion {
-	b := tx.Branches[a.id.Branch-1]
-	var attempts attemptsInDoubt
-	if q := a.t.queues[b.Participant]; q != nil {
-		attempts = q.inDoubt(q.deliveryStatus(tx.ID))
-	}
-	return versionOf(b, attempts)
+	b := tx.Branches[branch-1]
+	return versionOf(b, j.inDoubt(j.term.Delivery(b.Participant, tx.ID)))
 }
 
 // check returns an error if a delivery has changed from v to now. Attempts are compared only if they matter.
-func (v DeliveryVersion) check(now DeliveryVersion, attemptsMatter bool) error {
+func (v Version) check(now Version, attemptsMatter bool) error {
 	switch {
 	case v.resends != now.resends, v.receipt != now.receipt:
 		return errUnseenChange
