@@ -90,3 +90,14 @@ func (c *Coordinator) runTerm(ctx context.Context, epoch uint64) {
 func (c *Coordinator) Leads() bool { return c.current() != nil }
 
 func (c *Coordinator) current() *term { return c.term.Load() }
+
+// Resumed wakes the waiting requests after the log has ended a pause.
+func (c *Coordinator) Resumed() {
+	t := c.current()
+	if t == nil {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.WakeWaiters()
+}

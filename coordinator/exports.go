@@ -7,6 +7,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck/rules"
 	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/coordinator/internal/maintenance"
 	"github.com/decree-tx/decree/coordinator/internal/reads"
 	"github.com/decree-tx/decree/coordinator/internal/reconcile"
 	"github.com/decree-tx/decree/coordinator/internal/stuck"
@@ -73,6 +74,13 @@ type (
 	DeliveryVersion = stuck.Version
 )
 
+// From package maintenance.
+type (
+	Inspection         = maintenance.Inspection
+	LockingTransaction = maintenance.LockingTransaction
+	Resumption         = maintenance.Resumption
+)
+
 // The errors that any call may return.
 var (
 	ErrNotLeader          = leader.ErrNotLeader
@@ -86,9 +94,10 @@ var (
 	ErrBatchFirst         = leader.ErrBatchFirst
 	ErrUnsafeDismissal    = reconcile.ErrUnsafeDismissal
 	ErrChanged            = stuck.ErrChanged
+	ErrNotDrained         = maintenance.ErrNotDrained
 )
 
-// The limits on requests, and the values of XAEnding.
+// The limits on requests, and the values of XAEnding and Resumption.
 const (
 	MaxBulk              = leader.MaxBulk
 	MaxDumpPause         = reads.MaxDumpPause
@@ -100,6 +109,9 @@ const (
 	XAFailed             = xarecovery.Failed
 	MaxUnresolved        = reconcile.MaxUnresolved
 	MaxArbitrated        = reconcile.MaxArbitrated
+	CheckFirst           = maintenance.CheckFirst
+	SkipCheck            = maintenance.SkipCheck
+	AcceptContents       = maintenance.AcceptContents
 )
 
 // MayWait reports whether an error of SubmitAsync is one that Submit would first wait for.

@@ -4,6 +4,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/coordinator/internal/maintenance"
 	"github.com/decree-tx/decree/coordinator/internal/reads"
 	"github.com/decree-tx/decree/coordinator/internal/reconcile"
 	"github.com/decree-tx/decree/coordinator/internal/stuck"
@@ -16,14 +17,15 @@ import (
 
 // jobs are the jobs of one term. They are set once by newJobs.
 type jobs struct {
-	templates *templates.Job
-	fitness   *fitness.Job
-	commits   *commitcheck.Job
-	reads     *reads.Job
-	xa        *xarecovery.Job
-	reconcile *reconcile.Job
-	stuck     *stuck.Job
-	all       []leader.Job
+	templates   *templates.Job
+	fitness     *fitness.Job
+	commits     *commitcheck.Job
+	reads       *reads.Job
+	xa          *xarecovery.Job
+	reconcile   *reconcile.Job
+	stuck       *stuck.Job
+	maintenance *maintenance.Job
+	all         []leader.Job
 }
 
 // newJobs creates the jobs of a term. Each gets only those before it.
@@ -38,7 +40,8 @@ func newJobs(t *term) (j jobs) {
 		Pool: t.pool, Commits: j.commits, XA: j.xa, State: t.cfg.Recovery, WarnOnly: t.cfg.WarnOfLostLog,
 	})
 	j.stuck = stuck.New(env, port{t}, t.pool, j.xa)
-	j.all = []leader.Job{j.templates, j.fitness, j.commits, j.reads, j.xa, j.reconcile, j.stuck}
+	j.maintenance = maintenance.New(env, port{t}, t.pool, j.fitness, j.commits, j.reconcile)
+	j.all = []leader.Job{j.templates, j.fitness, j.commits, j.reads, j.xa, j.reconcile, j.stuck, j.maintenance}
 	return j
 }
 
@@ -50,6 +53,7 @@ type (
 	xarecoveryAPI  = xarecovery.API
 	reconcileAPI   = reconcile.API
 	stuckAPI       = stuck.API
+	maintenanceAPI = maintenance.API
 )
 
 type apis struct {
@@ -59,6 +63,7 @@ type apis struct {
 	xarecoveryAPI
 	reconcileAPI
 	stuckAPI
+	maintenanceAPI
 }
 
 func (c *Coordinator) newAPIs() apis {
@@ -75,6 +80,7 @@ func (c *Coordinator) newAPIs() apis {
 		func() *xarecovery.Job { return current().xa },
 		func() *reconcile.Job { return current().reconcile },
 		func() *stuck.Job { return current().stuck },
+		func() *maintenance.Job { return current().maintenance },
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/leader"
+	"github.com/decree-tx/decree/coordinator/internal/maintenance"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -87,6 +88,13 @@ func (p port) MayCommit(participant string) (decided, undecided []BranchID) {
 		}
 	}
 	return decided, undecided
+}
+
+func (p port) Work(participant string) maintenance.Work {
+	return at(p, participant, func(q *participantQueue) maintenance.Work {
+		oldest, unfinished := q.unfinished.Min()
+		return maintenance.Work{Unfinished: unfinished, Oldest: oldest, Preparing: q.preparing() > 0, Deliveries: q.deliveries.Stats()}
+	})
 }
 
 // drives returns the drives with an unfinished branch at the participant. mu is held.

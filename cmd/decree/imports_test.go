@@ -94,6 +94,7 @@ var importRules = []importRule{
 	{"coordinator/internal/xarecovery", "fsm/txn participants coordinator/internal/leader coordinator/internal/commitcheck coordinator/internal/recovery"},
 	{"coordinator/internal/reconcile", "fsm/txn fsm/support/failpoints participants coordinator/internal/leader coordinator/internal/drivers coordinator/internal/delivery coordinator/internal/commitcheck coordinator/internal/commitcheck/rules coordinator/internal/xarecovery coordinator/internal/recovery"},
 	{"coordinator/internal/stuck", "fsm/txn participants coordinator/internal/leader coordinator/internal/drivers coordinator/internal/delivery coordinator/internal/xarecovery"},
+	{"coordinator/internal/maintenance", "fsm/txn participants coordinator/internal/leader coordinator/internal/drivers coordinator/internal/delivery coordinator/internal/fitness coordinator/internal/commitcheck coordinator/internal/commitcheck/rules coordinator/internal/reconcile"},
 	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator coordinator/internal/commitcheck/rules cluster fsm fsm/txn fsm/group participants"},
 	{"cluster/clustertest", "cluster cluster/internal/storage"},

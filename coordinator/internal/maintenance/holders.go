@@ -1,4 +1,4 @@
-package coordinator
+package maintenance
 
 import (
 	"context"
@@ -46,16 +46,16 @@ func (l LockingTransaction) Warning() string {
 
 // holders returns the other applications' sessions and this cluster's transactions that hold locks.
 // After an error, the lists may be incomplete.
-func (q *participantQueue) holders(ctx context.Context, prepared []participants.Branch) (sessions []participants.Holder, locking []LockingTransaction, err error) {
-	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
+func (j *Job) holders(ctx context.Context, participant string, prepared []participants.Branch) (sessions []participants.Holder, locking []LockingTransaction, err error) {
+	ctx, cancel := context.WithTimeout(ctx, j.DeliveryTimeout)
 	defer cancel()
-	err = q.driver.Call(ctx, func(p participants.Participant) error {
+	err = j.pool.Get(participant).Call(ctx, func(p participants.Participant) error {
 		var listErr, findErr error
 		if lister, ok := p.(participants.HolderLister); ok {
 			sessions, listErr = lister.Holders(ctx)
 		}
-		if finder, ok := p.(participants.SessionFinder); ok || q.t.IsXA(q.name) {
-			locking, findErr = q.lockingTransactions(ctx, finder, prepared)
+		if finder, ok := p.(participants.SessionFinder); ok || j.IsXA(participant) {
+			locking, findErr = j.lockingTransactions(ctx, participant, finder, prepared)
 		}
 		return errors.Join(listErr, findErr)
 	})
@@ -65,20 +65,21 @@ func (q *participantQueue) holders(ctx context.Context, prepared []participants.
 }
 
 // lockingTransactions returns the oldest transactions first. If finder is nil, it finds only prepared branches.
-func (q *participantQueue) lockingTransactions(ctx context.Context, finder participants.SessionFinder, prepared []participants.Branch) (found []LockingTransaction, err error) {
+func (j *Job) lockingTransactions(ctx context.Context, participant string, finder participants.SessionFinder, prepared []participants.Branch) (found []LockingTransaction, err error) {
 	isPrepared := map[txn.TxID]bool{}
 	for _, b := range prepared {
 		isPrepared[b.TxID] = true
 	}
-	now, lookups := q.t.log.Now().Std(), 0
-	for tx := range q.t.View.Open {
+	now, lookups := j.Log.Now().Std(), 0
+	for tx := range j.View.Open {
 		l := LockingTransaction{Transaction: tx, Age: now.Sub(tx.Staged.At.Std())}
 		if tx.Tombstone() || l.Age < minLockingAge {
 			continue
 		}
-		if n := tx.Branch(q.name); n > 0 && !isPrepared[tx.ID] && !tx.State.Decided() && finder != nil && err == nil && lookups < maxSessionLookups {
+		if n := tx.Branch(participant); n > 0 && !isPrepared[tx.ID] && !tx.State.Decided() && finder != nil && err == nil && lookups < maxSessionLookups {
 			lookups++
-			_, branch := q.t.branchAt(tx.ID, tx.Branches, n)
+			branch := j.term.Branch(participant, tx.ID, n)
+			branch.Digest = tx.Branches[n-1].Digest
 			l.Session, err = finder.SessionOf(ctx, branch)
 		}
 		if isPrepared[tx.ID] || l.Session != "" {

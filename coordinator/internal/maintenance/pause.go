@@ -1,4 +1,4 @@
-package coordinator
+package maintenance
 
 import (
 	"cmp"
@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck/rules"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -40,49 +42,38 @@ const (
 	AcceptContents
 )
 
-// Resumed wakes the waiting requests after the log has ended a pause.
-func (c *Coordinator) Resumed() {
-	t := c.current()
-	if t == nil {
-		return
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.WakeWaiters()
-}
-
 // Drain waits until some paused participants have no unfinished branch, according to both the leader and their own lists
 // of prepared branches, and then closes their connections. Errors are ErrNotLeader and ErrNotDrained.
-func (c *Coordinator) Drain(ctx context.Context, names []string) error {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+func (a API) Drain(ctx context.Context, names []string) error {
+	j, ctx, done, err := leader.Enter(ctx, a())
 	if err != nil {
 		return err
 	}
 	defer done()
-	release := t.pool.Connect(names...)
-	if err = t.awaitDrained(ctx, names); err == nil {
-		err = t.commits.EndWatching(ctx, names)
+	release := j.pool.Connect(names...)
+	if err = j.awaitDrained(ctx, names); err == nil {
+		err = j.commits.EndWatching(ctx, names)
 	}
 	release()
-	if t.Ctx.Err() != nil {
-		return ErrNotLeader
+	if j.Ctx.Err() != nil {
+		return leader.ErrNotLeader
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %s", ErrNotDrained, err.Error())
 	}
 	for _, name := range names {
-		t.pool.DisconnectIfIdle(name)
+		j.pool.DisconnectIfIdle(name)
 	}
 	return nil
 }
 
 // awaitDrained returns the last obstacle if ctx ends first.
-func (t *term) awaitDrained(ctx context.Context, names []string) (obstacle error) {
+func (j *Job) awaitDrained(ctx context.Context, names []string) (obstacle error) {
 	for {
-		err, pause := t.checkFinished(names), drainPoll
+		err, pause := j.checkFinished(names), drainPoll
 		for _, name := range names {
 			if err == nil {
-				err, pause = t.checkNonePrepared(ctx, name), drainListPoll
+				err, pause = j.checkNonePrepared(ctx, name), drainListPoll
 			}
 		}
 		if err == nil {
@@ -97,30 +88,25 @@ func (t *term) awaitDrained(ctx context.Context, names []string) (obstacle error
 	}
 }
 
-// checkFinished returns an error if a transaction may still call one of the participants. It takes mu.
-func (t *term) checkFinished(names []string) error {
+// checkFinished returns an error if a transaction may still call one of the participants.
+func (j *Job) checkFinished(names []string) error {
 	unfinished := func(id txn.TxID, name string) error {
 		return fmt.Errorf("transaction %s is unfinished at %q", id, name)
 	}
 	for _, name := range names {
-		if !t.Paused(name) {
+		if !j.Paused(name) {
 			return fmt.Errorf("%q has been resumed", name)
 		}
-		t.mu.Lock()
-		q := t.queue(name)
-		id, found := q.unfinished.Min()
-		preparing, deliveries := q.preparing() > 0, q.deliveries.Stats()
-		t.mu.Unlock()
-		switch {
-		case found && deliveries.Failures > 0:
-			return fmt.Errorf("%w, whose last call failed: %s", unfinished(id, name), deliveries.LastError)
-		case found:
-			return unfinished(id, name)
-		case preparing:
+		switch work := j.term.Work(name); {
+		case work.Unfinished && work.Deliveries.Failures > 0:
+			return fmt.Errorf("%w, whose last call failed: %s", unfinished(work.Oldest, name), work.Deliveries.LastError)
+		case work.Unfinished:
+			return unfinished(work.Oldest, name)
+		case work.Preparing:
 			return fmt.Errorf("a prepare is still running at %q", name)
 		}
 	}
-	for tx := range t.View.Open { // A branch that has just been added is in the log before its queue counts it.
+	for tx := range j.View.Open { // A branch that has just been added is in the log before its queue counts it.
 		for i := range tx.Branches {
 			if b := &tx.Branches[i]; slices.Contains(names, b.Participant) && (!tx.State.Decided() || b.Owed()) {
 				return unfinished(tx.ID, b.Participant)
@@ -131,11 +117,11 @@ func (t *term) checkFinished(names []string) error {
 }
 
 // checkNonePrepared asks a participant for its prepared branches, and ends the orphans among them.
-func (t *term) checkNonePrepared(ctx context.Context, name string) error {
-	if r, _ := t.View.Participant(name); r.Mode == txn.Deferred || t.IsXA(name) {
+func (j *Job) checkNonePrepared(ctx context.Context, name string) error {
+	if r, _ := j.View.Participant(name); r.Mode == txn.Deferred || j.IsXA(name) {
 		return nil
 	}
-	prepared, err := t.reconcile.ListPrepared(ctx, name)
+	prepared, err := j.reconcile.ListPrepared(ctx, name)
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
 		return nil
@@ -144,55 +130,55 @@ func (t *term) checkNonePrepared(ctx context.Context, name string) error {
 	case len(prepared) == 0:
 		return nil
 	}
-	_ = t.reconcile.Scan(ctx, name) // The next list shows what is left.
+	_ = j.reconcile.Scan(ctx, name) // The next list shows what is left.
 	return fmt.Errorf("a branch of transaction %s is prepared at %q", prepared[0].TxID, name)
 }
 
 // Reconnect opens new connections to some paused participants, and checks the commits of those that are databases. The
 // result is nil if none is. With a newcomer, it refuses a database that a registration would refuse for another cluster's
 // commits. Errors are ErrNotLeader and ErrUnverified.
-func (c *Coordinator) Reconnect(ctx context.Context, names []string, newcomer *participants.Newcomer) (total *Verification, err error) {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+func (a API) Reconnect(ctx context.Context, names []string, newcomer *participants.Newcomer) (total *rules.Verification, err error) {
+	j, ctx, done, err := leader.Enter(ctx, a())
 	if err != nil {
 		return nil, err
 	}
 	defer done()
 	for _, name := range names {
-		t.pool.Get(name).Disconnect()
+		j.pool.Get(name).Disconnect()
 	}
-	defer t.pool.Connect(names...)()
+	defer j.pool.Connect(names...)()
 	for _, name := range names {
-		if err := t.checkUsable(ctx, name, newcomer); err != nil {
+		if err := j.checkUsable(ctx, name, newcomer); err != nil {
 			return nil, err
 		}
 	}
 	for _, name := range names {
-		if !t.commits.CanVerify(ctx, name) {
+		if !j.commits.CanVerify(ctx, name) {
 			continue
 		}
 		// This ends the wait for a database that was paused during a full restart. Only a halt keeps it paused.
-		if err := t.reconcile.CheckComplete(ctx, name); err != nil && t.View.Cluster().Halted {
+		if err := j.reconcile.CheckComplete(ctx, name); err != nil && j.View.Cluster().Halted {
 			return nil, err
 		}
-		_ = t.reconcile.Scan(ctx, name) // A restore may have brought branches back. The regular scan tries again.
-		found, err := t.commits.Verify(ctx, name)
+		_ = j.reconcile.Scan(ctx, name) // A restore may have brought branches back. The regular scan tries again.
+		found, err := j.commits.Verify(ctx, name)
 		if err == nil {
-			err = t.commits.ResolveGivenUp(ctx, name)
+			err = j.commits.ResolveGivenUp(ctx, name)
 		}
 		if err != nil {
 			return nil, err
 		}
-		total = cmp.Or(total, &Verification{})
+		total = cmp.Or(total, &rules.Verification{})
 		total.Add(found)
 	}
-	return total, t.commits.EndRestore(ctx, names)
+	return total, j.commits.EndRestore(ctx, names)
 }
 
 // checkUsable runs a participant's check, and looks for other clusters' commits unless newcomer is nil.
-func (t *term) checkUsable(ctx context.Context, name string, newcomer *participants.Newcomer) error {
-	_, err := t.Check(ctx, name)
+func (j *Job) checkUsable(ctx context.Context, name string, newcomer *participants.Newcomer) error {
+	_, err := j.check(ctx, name)
 	if err == nil && newcomer != nil {
-		err = t.pool.Get(name).Call(ctx, func(p participants.Participant) error {
+		err = j.pool.Get(name).Call(ctx, func(p participants.Participant) error {
 			if checker, ok := p.(participants.ClusterChecker); ok {
 				if err := checker.CheckClusters(ctx, newcomer); err != nil {
 					return fmt.Errorf("%w; if the database is a copy whose keys will not be retried, resume it with --accept-contents", err)
@@ -202,8 +188,8 @@ func (t *term) checkUsable(ctx context.Context, name string, newcomer *participa
 		})
 	}
 	switch {
-	case t.Ctx.Err() != nil:
-		return ErrNotLeader
+	case j.Ctx.Err() != nil:
+		return leader.ErrNotLeader
 	case err != nil:
 		return unusableError{name, err.Error()}
 	}
@@ -216,30 +202,30 @@ type unusableError struct{ participant, problem string }
 func (e unusableError) Error() string {
 	return fmt.Sprintf("cannot use %s: %s", e.participant, e.problem)
 }
-func (unusableError) Unwrap() error { return ErrUnverified }
+func (unusableError) Unwrap() error { return commitcheck.ErrUnverified }
 
 // VerifyCommits runs the full check for every name of a participant's database, and waits for it. Errors are
 // ErrNotLeader, ErrUnknownParticipant, ErrInvalid for a participant that is not a database, and ErrUnverified.
-func (c *Coordinator) VerifyCommits(ctx context.Context, name string) (Verification, error) {
-	t := c.current()
-	if t == nil || !t.commits.Enabled() {
-		return Verification{}, ErrNotLeader
+func (a API) VerifyCommits(ctx context.Context, name string) (rules.Verification, error) {
+	j := a()
+	if j == nil || !j.commits.Enabled() {
+		return rules.Verification{}, leader.ErrNotLeader
 	}
-	if t.Paused(name) {
-		defer t.pool.Connect(append(t.commits.OtherNames(name), name)...)()
+	if j.Paused(name) {
+		defer j.pool.Connect(append(j.commits.OtherNames(name), name)...)()
 	}
-	if ctx, done, err := t.Enter(ctx); err == nil {
-		_ = t.commits.FollowDSN(ctx, name) // If that pauses the database, the check fails.
+	if ctx, done, err := j.Enter(ctx); err == nil {
+		_ = j.commits.FollowDSN(ctx, name) // If that pauses the database, the check fails.
 		done()
 	}
-	total, err := t.commits.Verify(ctx, name)
+	total, err := j.commits.Verify(ctx, name)
 	if err == nil {
-		err = t.reconcile.CheckComplete(ctx, name)
+		err = j.reconcile.CheckComplete(ctx, name)
 	}
-	for _, other := range t.commits.OtherNames(name) {
+	for _, other := range j.commits.OtherNames(name) {
 		if err == nil {
-			var found Verification
-			found, err = t.commits.Verify(ctx, other)
+			var found rules.Verification
+			found, err = j.commits.Verify(ctx, other)
 			total.Add(found)
 		}
 	}

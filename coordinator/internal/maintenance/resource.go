@@ -1,4 +1,4 @@
-package coordinator
+package maintenance
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/fitness"
 	"github.com/decree-tx/decree/coordinator/internal/leader"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -25,69 +26,72 @@ type Inspection struct {
 	// Locking are the oldest of this cluster's transactions that hold locks there.
 	Locking []LockingTransaction
 	// Findings are the results of its driver's fitness check.
-	Findings []Finding
+	Findings []fitness.Finding
 	// Server has any participants.DSNWarning and participants.CutOverWarning.
 	Server []string
 }
 
 // Check inspects a participant over the connection that transactions use. The error is the participant's or
 // ErrNotLeader, or wraps ErrUnknownParticipant.
-func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection, error) {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+func (a API) Check(ctx context.Context, participant string) (Inspection, error) {
+	j, ctx, done, err := leader.Enter(ctx, a())
 	if err != nil {
 		return Inspection{}, err
 	}
 	defer done()
-	if _, ok := t.View.Participant(participant); !ok {
-		return Inspection{}, fmt.Errorf("%w %q", ErrUnknownParticipant, participant)
+	return j.check(ctx, participant)
+}
+
+func (j *Job) check(ctx context.Context, participant string) (Inspection, error) {
+	if _, ok := j.View.Participant(participant); !ok {
+		return Inspection{}, fmt.Errorf("%w %q", leader.ErrUnknownParticipant, participant)
 	}
-	q := t.queueFor(participant)
 	// The resource is checked first, because its problem may make the other calls hang.
-	findings, err := q.checkResource(ctx)
-	if err != nil && t.Ctx.Err() == nil {
+	findings, err := j.checkResource(ctx, participant)
+	if err != nil && j.Ctx.Err() == nil {
 		return Inspection{}, err
 	}
-	prepared, err := t.reconcile.ListPrepared(ctx, participant)
+	prepared, err := j.reconcile.ListPrepared(ctx, participant)
 	var leftovers []participants.Leftover
 	if err == nil {
-		leftovers, err = q.leftovers(ctx)
+		leftovers, err = j.leftovers(ctx, participant)
 	}
 	switch {
-	case t.Ctx.Err() != nil:
-		return Inspection{}, ErrNotLeader
+	case j.Ctx.Err() != nil:
+		return Inspection{}, leader.ErrNotLeader
 	case errors.Is(err, errors.ErrUnsupported): // it is reachable, but cannot list its branches
 		return Inspection{Findings: findings}, nil
 	case err != nil:
 		return Inspection{}, err
 	}
-	holders, locking, err := q.holders(ctx, prepared)
+	holders, locking, err := j.holders(ctx, participant, prepared)
 	if err != nil { // not fatal, because the participant is reachable
-		q.t.Logger.Debug("cannot determine which sessions hold locks at a participant", "participant", participant, "error", err)
+		j.Logger.Debug("cannot determine which sessions hold locks at a participant", "participant", participant, "error", err)
 	}
 	return Inspection{
-		Recovers: q.driver.Recovers(), Prepared: len(prepared), Leftovers: leftovers, Holders: holders, Locking: locking,
-		Findings: findings, Server: t.commits.ServerWarnings(ctx, participant),
+		Recovers: j.pool.Get(participant).Recovers(), Prepared: len(prepared), Leftovers: leftovers, Holders: holders, Locking: locking,
+		Findings: findings, Server: j.commits.ServerWarnings(ctx, participant),
 	}, nil
 }
 
 // Leftovers returns other clusters' prepared branches in a participant's resource. It returns none if the
 // driver cannot list them.
-func (c *Coordinator) Leftovers(ctx context.Context, participant string) ([]participants.Leftover, error) {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+func (a API) Leftovers(ctx context.Context, participant string) ([]participants.Leftover, error) {
+	j, ctx, done, err := leader.Enter(ctx, a())
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	return t.queueFor(participant).leftovers(ctx)
+	return j.leftovers(ctx, participant)
 }
 
 // leftovers asks the participant for other clusters' prepared branches.
-func (q *participantQueue) leftovers(ctx context.Context) (found []participants.Leftover, err error) {
-	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
+func (j *Job) leftovers(ctx context.Context, participant string) (found []participants.Leftover, err error) {
+	ctx, cancel := context.WithTimeout(ctx, j.DeliveryTimeout)
 	defer cancel()
-	err = q.driver.Call(ctx, func(p participants.Participant) error {
+	err = j.pool.Get(participant).Call(ctx, func(p participants.Participant) error {
 		if lister, ok := p.(participants.LeftoverLister); ok {
-			found, err = lister.Leftovers(ctx, q.t.View.ClusterID())
+			found, err = lister.Leftovers(ctx, j.View.ClusterID())
 		}
 		return err
 	})
@@ -95,13 +99,13 @@ func (q *participantQueue) leftovers(ctx context.Context) (found []participants.
 }
 
 // checkResource asks the participant whether its resource is still usable and safe.
-func (q *participantQueue) checkResource(ctx context.Context) ([]Finding, error) {
-	ctx, cancel := context.WithTimeout(ctx, q.t.DeliveryTimeout)
+func (j *Job) checkResource(ctx context.Context, participant string) ([]fitness.Finding, error) {
+	ctx, cancel := context.WithTimeout(ctx, j.DeliveryTimeout)
 	defer cancel()
-	if err := q.t.commits.FollowDSN(ctx, q.name); err != nil {
+	if err := j.commits.FollowDSN(ctx, participant); err != nil {
 		return nil, err
 	}
-	return q.t.fitness.Check(ctx, q.name)
+	return j.fitness.Check(ctx, participant)
 }
 
 // replaceTimeout limits how long Replace waits for the new resource to acknowledge the old one's pending
@@ -116,55 +120,55 @@ const replaceTimeout = 5 * time.Second
 // meanwhile and undecided ones are aborted. Decisions are delivered to the new resource as usual. An abort
 // finds nothing there and succeeds. A commit succeeds only if the restored data proves it, and is otherwise
 // reported as damage (R9).
-func (c *Coordinator) Replace(ctx context.Context, participant string, change func(context.Context) error) (damaged []txn.TxID, err error) {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+func (a API) Replace(ctx context.Context, participant string, change func(context.Context) error) (damaged []txn.TxID, err error) {
+	j, ctx, done, err := leader.Enter(ctx, a())
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	unblock, err := port{t}.Block(participant)
+	unblock, err := j.term.Block(participant)
 	if err != nil {
 		return nil, err
 	}
 	defer unblock()
-	if err := (port{t}).AbortUndecided(ctx, participant); err != nil {
+	if err := j.term.AbortUndecided(ctx, participant); err != nil {
 		return nil, err
 	}
 	if err := change(ctx); err != nil {
 		return nil, err
 	}
-	return t.deliver(ctx, participant), nil
+	return j.deliver(ctx, participant), nil
 }
 
 // Repoint switches a participant to another resource. change must write the new registration to the log, where
 // it is rejected if the participant has unfinished transactions. Repoint makes sure that the log has all of
 // them first, because a branch can be prepared in the old resource before its transaction is staged.
-func (c *Coordinator) Repoint(ctx context.Context, participant string, change func(context.Context) error) error {
-	t, ctx, done, err := leader.Enter(ctx, c.current())
+func (a API) Repoint(ctx context.Context, participant string, change func(context.Context) error) error {
+	j, ctx, done, err := leader.Enter(ctx, a())
 	if err != nil {
 		return err
 	}
 	defer done()
-	unblock, err := port{t}.Block(participant)
+	unblock, err := j.term.Block(participant)
 	if err != nil {
 		return err
 	}
 	defer unblock()
-	port{t}.AwaitStaged(ctx, participant)
+	j.term.AwaitStaged(ctx, participant)
 	return change(ctx)
 }
 
 // deliver retries the pending deliveries immediately, waits for them, and returns the transactions that ended
 // with damage.
-func (t *term) deliver(ctx context.Context, participant string) (damaged []txn.TxID) {
+func (j *Job) deliver(ctx context.Context, participant string) (damaged []txn.TxID) {
 	ctx, cancel := context.WithTimeout(ctx, replaceTimeout)
 	defer cancel()
-	owed := port{t}.Driven(participant)
-	port{t}.RetryAll(participant)
-	for len(port{t}.Driven(participant)) > 0 && async.Sleep(ctx, leader.PollInterval) {
+	owed := j.term.Driven(participant)
+	j.term.RetryAll(participant)
+	for len(j.term.Driven(participant)) > 0 && async.Sleep(ctx, leader.PollInterval) {
 	}
 	for _, id := range owed {
-		tx, known := t.View.Transaction(id)
+		tx, known := j.View.Transaction(id)
 		if !known {
 			continue
 		}
