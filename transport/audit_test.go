@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // The calls go through a follower. The record must be written before the action runs.
@@ -62,7 +63,7 @@ func TestOperatorOverrideIsAudited(t *testing.T) {
 		t.Error("aborted, and not on the record")
 		return coordinator.Result{}, coordinator.ErrNotLeader
 	}
-	wantReason(t, abort(ada, begun("client/web")), codes.FailedPrecondition, reasonInvalidRequest)
+	wantReason(t, abort(ada, begun("client/web")), codes.FailedPrecondition, apierr.ReasonInvalidRequest)
 }
 
 // The error must be truncated at a rune boundary, or the audit trail would reject it.

@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
@@ -46,12 +47,6 @@ type Security struct {
 
 // metadataCaller is the metadata key for the original caller of a forwarded call.
 const metadataCaller = "decree-caller"
-
-// Authentication and authorization errors.
-var (
-	errUnauthenticated = errors.New("authentication failed")
-	errDenied          = errors.New("permission denied")
-)
 
 // callerKey is the context key for the caller's identity.
 type callerKey struct{}
@@ -112,19 +107,19 @@ func (g *guard) admit(ctx context.Context, method string) (a admission, err erro
 		return a, nil
 	}
 	if a, err = g.identify(ctx); err != nil {
-		return a, refuse(err, "")
+		return a, apierr.Status(err, "")
 	}
 	if !row.has(a.who.Role) {
-		return a, refuse(deny(a.who, method, row), "")
+		return a, apierr.Status(deny(a.who, method, row), "")
 	}
 	if err := g.scopeOf(a.who).checkMethod(method); err != nil {
-		return a, refuse(err, "")
+		return a, apierr.Status(err, "")
 	}
 	if a.node {
 		return a, nil // The node that the client called has applied the limits.
 	}
 	a.pass, err = g.enter(a.who)
-	return a, refuse(err, "")
+	return a, apierr.Status(err, "")
 }
 
 // enter counts a call against its caller's limits.
@@ -139,9 +134,9 @@ func (g *guard) enter(who certs.Identity) (access.Pass, error) {
 func deny(who certs.Identity, method string, row roles) error {
 	name := method[strings.LastIndexByte(method, '.')+1:] // Transactions/Submit
 	if len(row) == 0 {
-		return fmt.Errorf("%w: no role may call %s", errDenied, name)
+		return fmt.Errorf("%w: no role may call %s", apierr.ErrDenied, name)
 	}
-	return fmt.Errorf("%w: %s requires the role %s, but the caller is %s", errDenied, name, row, who)
+	return fmt.Errorf("%w: %s requires the role %s, but the caller is %s", apierr.ErrDenied, name, row, who)
 }
 
 // identify authenticates the caller.
@@ -152,7 +147,7 @@ func (g *guard) identify(ctx context.Context) (admission, error) {
 	}
 	p, _ := peer.FromContext(ctx)
 	if p == nil {
-		return admission{}, errUnauthenticated
+		return admission{}, apierr.ErrUnauthenticated
 	}
 	named := len(metadata.ValueFromIncomingContext(ctx, metadataCaller)) > 0
 	if sent := metadata.ValueFromIncomingContext(ctx, "authorization"); len(sent) > 0 {
@@ -177,18 +172,18 @@ func (g *guard) identify(ctx context.Context) (admission, error) {
 
 // forged returns the error for a caller that is not a node but claims to act for another identity.
 func forged(by certs.Identity) error {
-	return fmt.Errorf("%w: only nodes may set %s, but the caller is %s", errDenied, metadataCaller, by)
+	return fmt.Errorf("%w: only nodes may set %s, but the caller is %s", apierr.ErrDenied, metadataCaller, by)
 }
 
 // forwardedCaller returns the original caller from the metadata of a forwarded call.
 func forwardedCaller(ctx context.Context) (certs.Identity, error) {
 	sent := metadata.ValueFromIncomingContext(ctx, metadataCaller)
 	if len(sent) != 1 {
-		return certs.Identity{}, errUnauthenticated
+		return certs.Identity{}, apierr.ErrUnauthenticated
 	}
 	who, err := certs.Parse(sent[0])
 	if err != nil || who.Role == certs.Node {
-		return certs.Identity{}, fmt.Errorf("%w: %s is not a valid caller identity", errUnauthenticated, metadataCaller)
+		return certs.Identity{}, fmt.Errorf("%w: %s is not a valid caller identity", apierr.ErrUnauthenticated, metadataCaller)
 	}
 	return who, nil
 }
@@ -198,11 +193,11 @@ func (g *guard) bearer(sent []string) (admission, error) {
 	reads := g.access.Reads()
 	scheme, token, ok := strings.Cut(sent[0], " ")
 	if len(sent) != 1 || !ok || !strings.EqualFold(scheme, "bearer") {
-		return admission{}, fmt.Errorf("%w: expected one Authorization header of the form Bearer TOKEN", errUnauthenticated)
+		return admission{}, fmt.Errorf("%w: expected one Authorization header of the form Bearer TOKEN", apierr.ErrUnauthenticated)
 	}
 	who, known := g.access.Identify(token)
 	if !known {
-		return admission{}, fmt.Errorf("%w: unknown token", errUnauthenticated)
+		return admission{}, fmt.Errorf("%w: unknown token", apierr.ErrUnauthenticated)
 	}
 	return admission{who: who, token: token, reads: reads}, nil
 }
@@ -218,7 +213,7 @@ func (g *guard) checkToken(a *admission) error {
 		return nil
 	}
 	if who, known := g.access.Identify(a.token); !known || who != a.who {
-		return fmt.Errorf("%w: the stream's token has been revoked", errUnauthenticated)
+		return fmt.Errorf("%w: the stream's token has been revoked", apierr.ErrUnauthenticated)
 	}
 	atomic.StoreUint64(&a.reads, reads)
 	return nil
@@ -232,10 +227,10 @@ func (g *guard) submitter(from *admission, named string) (certs.Identity, error)
 	case from.node:
 		var err error
 		if who, err = certs.Parse(named); err != nil {
-			return certs.Identity{}, fmt.Errorf("%w: the forwarded submission has no valid caller", errUnauthenticated)
+			return certs.Identity{}, fmt.Errorf("%w: the forwarded submission has no valid caller", apierr.ErrUnauthenticated)
 		}
 	case named != "":
-		return certs.Identity{}, fmt.Errorf("%w: only nodes may set a submission's caller field, but the caller is %s", errDenied, who)
+		return certs.Identity{}, fmt.Errorf("%w: only nodes may set a submission's caller field, but the caller is %s", apierr.ErrDenied, who)
 	}
 	if row := methodRoles[decreev1.Transactions_Submit_FullMethodName]; !row.has(who.Role) {
 		return certs.Identity{}, deny(who, decreev1.Transactions_Submit_FullMethodName, row)
@@ -260,7 +255,7 @@ func (g *guard) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 		return nil, err
 	}
 	if err := sc.filterResponse(info.FullMethod, response); err != nil {
-		return nil, refuse(err, "")
+		return nil, apierr.Status(err, "")
 	}
 	return response, nil
 }
@@ -268,9 +263,9 @@ func (g *guard) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 // checkRequest applies the caller's grant and scope to a request. The error is a gRPC status.
 func (g *guard) checkRequest(ctx context.Context, sc *scope, method string, req any) error {
 	if err := g.checkGrant(callerOf(ctx), req); err != nil {
-		return refuse(err, "")
+		return apierr.Status(err, "")
 	}
-	return refuse(sc.checkRequest(ctx, method, req), "")
+	return apierr.Status(sc.checkRequest(ctx, method, req), "")
 }
 
 // stream is the interceptor for streams. A SubmitMany stream does not count against the caller's
@@ -307,10 +302,10 @@ func (s guardedStream) RecvMsg(m any) error {
 
 func (s guardedStream) SendMsg(m any) error {
 	if err := s.guard.checkToken(s.from); err != nil {
-		return refuse(err, "")
+		return apierr.Status(err, "")
 	}
 	if err := s.guard.scopeOf(s.from.who).filterResponse(s.method, m); err != nil {
-		return refuse(err, "")
+		return apierr.Status(err, "")
 	}
 	return s.ServerStream.SendMsg(m)
 }
@@ -333,10 +328,10 @@ func (g *guard) httpCaller(r *http.Request) (admission, error) {
 	}
 	info, ok := r.Context().Value(connectionKey{}).(*connectionInfo)
 	if !ok {
-		return admission{}, errUnauthenticated
+		return admission{}, apierr.ErrUnauthenticated
 	}
 	if info.err == nil && info.who.Role == certs.Node {
-		return admission{}, fmt.Errorf("%w: node certificates cannot be used with the HTTP API", errDenied)
+		return admission{}, fmt.Errorf("%w: node certificates cannot be used with the HTTP API", apierr.ErrDenied)
 	}
 	return admission{who: info.who}, info.err
 }
@@ -350,10 +345,10 @@ func (s *Server) authenticated(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		caller, err := s.guard.httpCaller(r)
 		if err != nil {
-			if errors.Is(err, errUnauthenticated) {
+			if errors.Is(err, apierr.ErrUnauthenticated) {
 				w.Header().Set("WWW-Authenticate", `Bearer realm="decree"`)
 			}
-			writeError(w, status.Convert(refuse(err, "")))
+			writeError(w, status.Convert(apierr.Status(err, "")))
 			return
 		}
 		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), httpCallerKey{}, &caller)))

@@ -27,6 +27,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 func TestMethodWithoutRolesIsDenied(t *testing.T) {
@@ -294,7 +295,7 @@ func TestPerIdentityLimits(t *testing.T) {
 	}
 	over := func(err error) {
 		t.Helper()
-		if status.Code(err) != codes.ResourceExhausted || reasonOf(err) != reasonBusy || delayOf(status.Convert(err), err) <= 0 {
+		if _, delay := apierr.ClassifyAttempt(err); status.Code(err) != codes.ResourceExhausted || apierr.ReasonOf(err) != apierr.ReasonBusy || delay <= 0 {
 			t.Errorf("one call too many: %v", err)
 		}
 	}

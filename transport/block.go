@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file has the fields of the interactive RPCs that transaction blocks use (transport/sdk/DESIGN.md).
@@ -18,26 +19,26 @@ import (
 // maxCallID is the length limit of EnlistRequest.call_id, in bytes.
 const maxCallID = 64
 
-func (s *Server) parseBranchOptions(isolation string, lockTimeout *durationpb.Duration, bad *invalidError) participants.BranchOptions {
+func (s *Server) parseBranchOptions(isolation string, lockTimeout *durationpb.Duration, bad *apierr.Invalid) participants.BranchOptions {
 	level := strings.ToUpper(strings.ReplaceAll(isolation, "_", " "))
 	switch level {
 	case "", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE":
 	default:
-		bad.add(reasonInvalidRequest, "isolation", `invalid value %.32q; use "read committed", "repeatable read" or "serializable"`, isolation)
+		bad.Add(apierr.ReasonInvalidRequest, "isolation", `invalid value %.32q; use "read committed", "repeatable read" or "serializable"`, isolation)
 	}
 	return participants.BranchOptions{Isolation: level, LockTimeout: durationOf("lock_timeout", lockTimeout, s.cfg.MaxInteractiveTimeout, bad)}
 }
 
 // parseStarted returns the template from which the application has started its branches, if it has.
-func parseStarted(req *decreev1.BeginRequest, bad *invalidError) string {
+func parseStarted(req *decreev1.BeginRequest, bad *apierr.Invalid) string {
 	if !req.GetStarted() {
 		return ""
 	}
 	if req.GetTemplateOnly() {
-		bad.add(reasonInvalidRequest, "template_only", "cannot be combined with started")
+		bad.Add(apierr.ReasonInvalidRequest, "template_only", "cannot be combined with started")
 	}
 	if req.GetTxid() == "" || req.GetSecret() == "" || req.GetTemplate() == "" {
-		bad.add(reasonInvalidRequest, "started", "requires txid, secret and template; with a key, wait for the response instead")
+		bad.Add(apierr.ReasonInvalidRequest, "started", "requires txid, secret and template; with a key, wait for the response instead")
 	}
 	return req.GetTemplate()
 }
@@ -49,7 +50,7 @@ func (s *Server) carriedBegin(ctx context.Context, req *decreev1.BeginRequest, i
 		return func(context.Context) error { return nil }, nil
 	}
 	if !req.GetStarted() || !strings.EqualFold(req.GetTxid(), id.String()) {
-		return nil, invalidError{{reasonInvalidRequest, "begin", "must have started set, and the txid of this call"}}
+		return nil, apierr.InvalidField(apierr.ReasonInvalidRequest, "begin", "must have started set, and the txid of this call")
 	}
 	o, _, err := s.parseOpening(req)
 	o.Trace = incomingTrace(ctx)

@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/budget"
 	"github.com/decree-tx/decree/transport/internal/portmux"
 )
@@ -133,7 +134,7 @@ func (s *Server) enterCall(ctx context.Context, method string, req any) (callSlo
 	}
 	slot, err := s.enter(connectionOf(ctx), callerOf(ctx), method, req)
 	if named, ok := req.(interface{ GetTxid() string }); ok && named.GetTxid() != noTxID {
-		return slot, refuse(err, named.GetTxid())
+		return slot, apierr.Status(err, named.GetTxid())
 	}
-	return slot, refuse(err, "")
+	return slot, apierr.Status(err, "")
 }

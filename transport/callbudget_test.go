@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // flood is a set of concurrent calls to the participants whose names start with "hung".
@@ -63,7 +64,7 @@ func (f *flood) start(n int, call func(i int) error) {
 	for i := range n {
 		f.calls.Go(func() {
 			if err := call(i); err != nil {
-				if _, delay := classifyAttempt(err); reasonOf(err) != reasonBusy || delay <= 0 {
+				if _, delay := apierr.ClassifyAttempt(err); apierr.ReasonOf(err) != apierr.ReasonBusy || delay <= 0 {
 					f.t.Errorf("got %v, want BUSY with a delay", err)
 				}
 				f.refused.Add(1)
@@ -190,7 +191,7 @@ func TestOneIdentityCannotTakeAllCallsThroughAFollower(t *testing.T) {
 	defer f.end()
 	follower.follow("n1")
 	f.run(100, func(i int) error { return errorOf(batch.Submit(t.Context(), submissionTo(fmt.Sprint("hung", i), 0))) })
-	wantReason(t, errorOf(batch.Submit(t.Context(), submission())), codes.ResourceExhausted, reasonBusy)
+	wantReason(t, errorOf(batch.Submit(t.Context(), submission())), codes.ResourceExhausted, apierr.ReasonBusy)
 	if _, err := batch.Commit(t.Context(), &decreev1.CommitRequest{Txid: txid(t).String()}); err != nil {
 		t.Error(err)
 	}
@@ -245,7 +246,7 @@ func TestLateBusyReachesTheClientWithoutARetry(t *testing.T) {
 			"HTTP":   httpError(http.Post(n.web+"/v1/transactions", "", bodyTo("a", 0))),
 			"begin":  errorOf(c.Begin(t.Context(), &decreev1.BeginRequest{})),
 		} {
-			if _, got := classifyAttempt(err); reasonOf(err) != reasonBusy || got != delay {
+			if _, got := apierr.ClassifyAttempt(err); apierr.ReasonOf(err) != apierr.ReasonBusy || got != delay {
 				t.Errorf("%s at %s: got %v with the delay %s", path, n.node.id, err, got)
 			}
 		}

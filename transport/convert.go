@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file converts transaction state to API messages. The enums in transactions.proto have the
@@ -139,7 +140,7 @@ func addDelivery(b *decreev1.Branch, d coordinator.Delivery) {
 		b.Vote = decreev1.Vote(d.Vote) // The leader received the vote but did not replicate it.
 	}
 	b.Attempts = uint32(max(0, d.Attempts))
-	b.LastError, b.WaitsForDatabase = clean(d.LastError), d.WaitsForDatabase
+	b.LastError, b.WaitsForDatabase = apierr.Clean(d.LastError), d.WaitsForDatabase
 	if !d.Next.IsZero() {
 		b.NextAttempt = timestamppb.New(d.Next)
 	}
@@ -213,17 +214,17 @@ func valueJSON(v *structpb.Value, bytesField string) ([]byte, error) {
 }
 
 // durationOf validates a timeout. It returns 0, which selects the default, if d is nil.
-func durationOf(field string, d *durationpb.Duration, most time.Duration, bad *invalidError) time.Duration {
+func durationOf(field string, d *durationpb.Duration, most time.Duration, bad *apierr.Invalid) time.Duration {
 	if d == nil {
 		return 0
 	}
 	switch v := d.AsDuration(); {
 	case d.CheckValid() != nil:
-		bad.add(reasonInvalidTimeout, field, "%v", d.CheckValid())
+		bad.Add(apierr.ReasonInvalidTimeout, field, "%v", d.CheckValid())
 	case v <= 0:
-		bad.add(reasonInvalidTimeout, field, "must be positive, got %s; omit it to use the default", v)
+		bad.Add(apierr.ReasonInvalidTimeout, field, "must be positive, got %s; omit it to use the default", v)
 	case v > most:
-		bad.add(reasonInvalidTimeout, field, "must be at most %s, got %s", most, v)
+		bad.Add(apierr.ReasonInvalidTimeout, field, "must be at most %s, got %s", most, v)
 	default:
 		return v
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // Enums are converted by number, so each number must have the same name on both sides.
@@ -92,11 +93,11 @@ func TestNumbersThatGRPCMayHaveRoundedAreRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var branch, value invalidError
+		var branch, value apierr.Invalid
 		parseBranch(onlyBranch, &decreev1.NewBranch{Participant: "a", Content: &decreev1.NewBranch_Json{Json: structpb.NewStructValue(object)}}, &branch)
 		parseValue(&decreev1.CommitRequest{Stored: &decreev1.CommitRequest_Value{Value: structpb.NewStructValue(object)}}, &value)
 		_, config := (&registry{Server: n.Server}).parseRegistration(&decreev1.Participant{Name: "a", Driver: "sim", Config: object})
-		for advice, err := range map[string]error{"bytes field payload": branch.err(), "bytes field raw_value": value.err(), "as a string": config} {
+		for advice, err := range map[string]error{"bytes field payload": branch.Err(), "bytes field raw_value": value.Err(), "as a string": config} {
 			if err == nil || !strings.Contains(err.Error(), advice) {
 				t.Errorf("%.0f: got %v, want %q", number, err, advice)
 			}
@@ -122,9 +123,9 @@ func TestEqualJSONGivesEqualBytes(t *testing.T) {
 			t.Errorf("%s: %s, %v", row.in, got, err)
 		}
 	}
-	bad := invalidError{}
+	bad := apierr.Invalid{}
 	parseBranch(onlyBranch, &decreev1.NewBranch{Participant: "a", Content: &decreev1.NewBranch_Json{Json: structpb.NewNumberValue(math.NaN())}}, &bad)
-	if bad.err() == nil {
+	if bad.Err() == nil {
 		t.Error("NaN passes for JSON")
 	}
 }

@@ -11,7 +11,7 @@
 // SubmitMany stream (submitmany.go), which has the same semantics at a tenth of the cost of unary
 // calls.
 //
-// This package validates requests, builds responses, maps errors to status codes (status.go),
+// This package validates requests, builds responses, maps errors to status codes (internal/apierr),
 // authorizes calls (roles.go), and limits request sizes and concurrency. It never decides an
 // outcome. Every decision that it reports comes from the coordinator or from the applied state (R1,
 // R2).

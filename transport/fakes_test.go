@@ -24,6 +24,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
+const someTxID = "01890a5d-ac96-774b-bcce-b302099a8057"
+
 // fakeCoordinator answers with what a test scripts; a method that is not scripted
 // commits.
 type fakeCoordinator struct {

@@ -15,6 +15,8 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file serves the API as JSON over HTTP. Each route calls a gRPC handler in this process
@@ -94,7 +96,7 @@ func trackConnection(next http.Handler) http.Handler {
 // healthz returns 200 while the node is serving, and 503 once it is shutting down.
 func (s *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 	if s.stopping.Err() != nil || s.retired.Load() {
-		writeError(w, status.Convert(refuse(errStopping, "")))
+		writeError(w, status.Convert(apierr.Status(apierr.ErrStopping, "")))
 		return
 	}
 	writeJSON(w, http.StatusOK, map[string]any{"status": "serving"})
@@ -139,14 +141,14 @@ type violationBody struct {
 }
 
 func bodyOf(st *status.Status) errorBody {
-	b := errorBody{Code: codeName(st.Code()), Message: st.Message(), Reason: reasonInternal}
+	b := errorBody{Code: codeName(st.Code()), Message: st.Message(), Reason: apierr.ReasonInternal}
 	for _, d := range st.Details() {
 		switch d := d.(type) {
 		case *errdetails.ErrorInfo:
-			b.Reason, b.TxID = d.GetReason(), d.GetMetadata()[metadataTxID]
-			b.Participant = d.GetMetadata()[metadataParticipant]
-			b.FirstTxID, b.FirstOutcome = d.GetMetadata()[metadataFirstTxID], d.GetMetadata()[metadataFirstOutcome]
-			if values := []byte(d.GetMetadata()[metadataValues]); json.Valid(values) {
+			b.Reason, b.TxID = d.GetReason(), d.GetMetadata()[apierr.MetadataTxID]
+			b.Participant = d.GetMetadata()[apierr.MetadataParticipant]
+			b.FirstTxID, b.FirstOutcome = d.GetMetadata()[apierr.MetadataFirstTxID], d.GetMetadata()[apierr.MetadataFirstOutcome]
+			if values := []byte(d.GetMetadata()[apierr.MetadataValues]); json.Valid(values) {
 				b.Values = values
 			}
 		case *errdetails.RetryInfo:
@@ -163,8 +165,8 @@ func bodyOf(st *status.Status) errorBody {
 
 // hints suggest a follow-up request for some error reasons.
 var hints = map[string]string{
-	reasonUnknownParticipant: "; GET /v1/participants lists the registered participants",
-	reasonMalformedTxID:      "; GET /v1/transactions?key=... finds a transaction by its key",
+	apierr.ReasonUnknownParticipant: "; GET /v1/participants lists the registered participants",
+	apierr.ReasonMalformedTxID:      "; GET /v1/transactions?key=... finds a transaction by its key",
 }
 
 // codeName formats a code in the style of the gRPC documentation, such as NOT_FOUND.
@@ -183,7 +185,7 @@ func codeName(c codes.Code) string {
 // oversized request is 413.
 func httpStatus(c codes.Code, reason string) int {
 	switch {
-	case reason == reasonTooLarge:
+	case reason == apierr.ReasonTooLarge:
 		return http.StatusRequestEntityTooLarge
 	case c == codes.FailedPrecondition:
 		return http.StatusConflict

@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/input"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apijson"
 )
 
@@ -143,50 +144,50 @@ func TestBadInput(t *testing.T) {
 		status                   int
 		reason                   string
 	}{
-		{"no branches", "POST", tx, `{}`, 400, reasonEmpty},
-		{"empty body", "POST", tx, ``, 400, reasonEmpty},
-		{"duplicate branch", "POST", tx, `{"branches":[{"participant":"a"},{"participant":"b"},{"participant":"a"}]}`, 400, reasonDuplicateBranch},
-		{"too many branches", "POST", tx, `{"branches":[` + strings.TrimSuffix(many, ",") + `]}`, 400, reasonTooManyBranches},
-		{"nameless participant", "POST", tx, `{"branches":[{}]}`, 400, reasonInvalidRequest},
-		{"malformed txid", "POST", tx, `{"txid":"42","branches":[{"participant":"a"}]}`, 400, reasonMalformedTxID},
-		{"UUIDv4", "POST", tx, `{"txid":"9c5b94b1-35ad-49bb-b118-8e8fc24abf80","branches":[{"participant":"a"}]}`, 400, reasonMalformedTxID},
-		{"SQL in a txid", "GET", tx + `/x'%3BDROP%20TABLE`, ``, 400, reasonMalformedTxID},
-		{"zero timeout", "POST", tx, `{"timeout":"0s","branches":[{"participant":"a"}]}`, 400, reasonInvalidTimeout},
-		{"negative timeout", "POST", tx, `{"timeout":"-1s","branches":[{"participant":"a"}]}`, 400, reasonInvalidTimeout},
-		{"absurd timeout", "POST", tx, `{"timeout":"3601s","branches":[{"participant":"a"}]}`, 400, reasonInvalidTimeout},
-		{"astronomical timeout", "POST", tx, `{"timeout":"315576000000s","branches":[{"participant":"a"}]}`, 400, reasonInvalidTimeout},
-		{"malformed timeout", "POST", tx, `{"timeout":"soon","branches":[{"participant":"a"}]}`, 400, reasonInvalidRequest},
-		{"unknown wait", "POST", tx, `{"wait":9,"branches":[{"participant":"a"}]}`, 400, reasonInvalidRequest},
-		{"unknown field", "POST", tx, `{"branchs":[]}`, 400, reasonInvalidRequest},
-		{"not JSON", "POST", tx, `{"branches":`, 400, reasonInvalidRequest},
-		{"two JSON values", "POST", tx, twoBranches + `{}`, 400, reasonInvalidRequest},
-		{"JSON of another type", "POST", tx, `[]`, 400, reasonInvalidRequest},
-		{"a number that would be rounded", "PUT", "/v1/participants/a", `{"driver":"fake","config":{"seed":9007199254740993}}`, 400, reasonInvalidRequest},
-		{"JSON too deep", "POST", tx, `{"branches":[{"participant":"a","json":` + deep(input.MaxDepth) + `}]}`, 400, reasonInvalidRequest},
-		{"a configuration too deep", "PUT", "/v1/participants/a", `{"driver":"fake","config":{"a":` + deep(apijson.MaxNesting) + `}}`, 400, reasonInvalidRequest},
-		{"a key twice", "POST", tx, `{"branches":[{"participant":"a","json":{"cents":1,"cents":5}}]}`, 400, reasonInvalidRequest},
-		{"half an emoji", "POST", tx, `{"branches":[{"participant":"a","json":"done \ud83d"}]}`, 400, reasonInvalidRequest},
-		{"Latin-1", "POST", tx, "{\"branches\":[{\"participant\":\"a\",\"json\":\"M\xe4rz\"}]}", 400, reasonInvalidRequest},
-		{"oversized body", "POST", tx, `{"txid":"` + strings.Repeat("x", 64<<10) + `"}`, 413, reasonTooLarge},
-		{"begin: absurd timeout", "POST", tx + ":begin", `{"timeout":"86401s"}`, 400, reasonInvalidTimeout},
-		{"enlist: no branch", "POST", tx + "/" + someTxID + ":enlist", `{}`, 400, reasonInvalidRequest},
-		{"enlist: external with content", "POST", tx + "/" + someTxID + ":enlist", `{"branch":{"participant":"a","json":1},"external":true}`, 400, reasonInvalidRequest},
-		{"commit: vote of branch 0", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"vote":"VOTE_COMMIT"}]}`, 400, reasonNoSuchBranch},
-		{"commit: no vote", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"branch":1}]}`, 400, reasonInvalidRequest},
-		{"commit: two votes", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"branch":1,"vote":1},{"branch":1,"vote":3}]}`, 400, reasonInvalidRequest},
+		{"no branches", "POST", tx, `{}`, 400, apierr.ReasonEmpty},
+		{"empty body", "POST", tx, ``, 400, apierr.ReasonEmpty},
+		{"duplicate branch", "POST", tx, `{"branches":[{"participant":"a"},{"participant":"b"},{"participant":"a"}]}`, 400, apierr.ReasonDuplicateBranch},
+		{"too many branches", "POST", tx, `{"branches":[` + strings.TrimSuffix(many, ",") + `]}`, 400, apierr.ReasonTooManyBranches},
+		{"nameless participant", "POST", tx, `{"branches":[{}]}`, 400, apierr.ReasonInvalidRequest},
+		{"malformed txid", "POST", tx, `{"txid":"42","branches":[{"participant":"a"}]}`, 400, apierr.ReasonMalformedTxID},
+		{"UUIDv4", "POST", tx, `{"txid":"9c5b94b1-35ad-49bb-b118-8e8fc24abf80","branches":[{"participant":"a"}]}`, 400, apierr.ReasonMalformedTxID},
+		{"SQL in a txid", "GET", tx + `/x'%3BDROP%20TABLE`, ``, 400, apierr.ReasonMalformedTxID},
+		{"zero timeout", "POST", tx, `{"timeout":"0s","branches":[{"participant":"a"}]}`, 400, apierr.ReasonInvalidTimeout},
+		{"negative timeout", "POST", tx, `{"timeout":"-1s","branches":[{"participant":"a"}]}`, 400, apierr.ReasonInvalidTimeout},
+		{"absurd timeout", "POST", tx, `{"timeout":"3601s","branches":[{"participant":"a"}]}`, 400, apierr.ReasonInvalidTimeout},
+		{"astronomical timeout", "POST", tx, `{"timeout":"315576000000s","branches":[{"participant":"a"}]}`, 400, apierr.ReasonInvalidTimeout},
+		{"malformed timeout", "POST", tx, `{"timeout":"soon","branches":[{"participant":"a"}]}`, 400, apierr.ReasonInvalidRequest},
+		{"unknown wait", "POST", tx, `{"wait":9,"branches":[{"participant":"a"}]}`, 400, apierr.ReasonInvalidRequest},
+		{"unknown field", "POST", tx, `{"branchs":[]}`, 400, apierr.ReasonInvalidRequest},
+		{"not JSON", "POST", tx, `{"branches":`, 400, apierr.ReasonInvalidRequest},
+		{"two JSON values", "POST", tx, twoBranches + `{}`, 400, apierr.ReasonInvalidRequest},
+		{"JSON of another type", "POST", tx, `[]`, 400, apierr.ReasonInvalidRequest},
+		{"a number that would be rounded", "PUT", "/v1/participants/a", `{"driver":"fake","config":{"seed":9007199254740993}}`, 400, apierr.ReasonInvalidRequest},
+		{"JSON too deep", "POST", tx, `{"branches":[{"participant":"a","json":` + deep(input.MaxDepth) + `}]}`, 400, apierr.ReasonInvalidRequest},
+		{"a configuration too deep", "PUT", "/v1/participants/a", `{"driver":"fake","config":{"a":` + deep(apijson.MaxNesting) + `}}`, 400, apierr.ReasonInvalidRequest},
+		{"a key twice", "POST", tx, `{"branches":[{"participant":"a","json":{"cents":1,"cents":5}}]}`, 400, apierr.ReasonInvalidRequest},
+		{"half an emoji", "POST", tx, `{"branches":[{"participant":"a","json":"done \ud83d"}]}`, 400, apierr.ReasonInvalidRequest},
+		{"Latin-1", "POST", tx, "{\"branches\":[{\"participant\":\"a\",\"json\":\"M\xe4rz\"}]}", 400, apierr.ReasonInvalidRequest},
+		{"oversized body", "POST", tx, `{"txid":"` + strings.Repeat("x", 64<<10) + `"}`, 413, apierr.ReasonTooLarge},
+		{"begin: absurd timeout", "POST", tx + ":begin", `{"timeout":"86401s"}`, 400, apierr.ReasonInvalidTimeout},
+		{"enlist: no branch", "POST", tx + "/" + someTxID + ":enlist", `{}`, 400, apierr.ReasonInvalidRequest},
+		{"enlist: external with content", "POST", tx + "/" + someTxID + ":enlist", `{"branch":{"participant":"a","json":1},"external":true}`, 400, apierr.ReasonInvalidRequest},
+		{"commit: vote of branch 0", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"vote":"VOTE_COMMIT"}]}`, 400, apierr.ReasonNoSuchBranch},
+		{"commit: no vote", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"branch":1}]}`, 400, apierr.ReasonInvalidRequest},
+		{"commit: two votes", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"branch":1,"vote":1},{"branch":1,"vote":3}]}`, 400, apierr.ReasonInvalidRequest},
 		{"txid in both path and body", "POST", tx + "/" + someTxID + ":abort", `{"txid":"42"}`, 200, ""}, // The path overrides the body.
-		{"unknown parameter", "GET", tx + "?state=STATE_ACTIVE", ``, 400, reasonInvalidRequest},
-		{"unknown state", "GET", tx + "?states=HAPPY", ``, 400, reasonInvalidRequest},
-		{"unspecified state", "GET", tx + "?states=0", ``, 400, reasonInvalidRequest},
-		{"a path that is not UTF-8", "GET", tx + "/%ff", ``, 400, reasonInvalidRequest},
-		{"a parameter that is not UTF-8", "GET", tx + "?participant=%ff", ``, 400, reasonInvalidRequest},
-		{"a parameter's name that is not UTF-8", "GET", tx + "?%ff=1", ``, 400, reasonInvalidRequest},
-		{"made up page token", "GET", tx + "?page_token=x", ``, 400, reasonInvalidRequest},
-		{"unknown transaction", "GET", tx + "/" + txid(t).String(), ``, 404, reasonNotFound},
-		{"bad participant name", "PUT", "/v1/participants/9lives", `{"driver":"fake"}`, 400, reasonInvalidRequest},
-		{"unknown driver", "PUT", "/v1/participants/a", `{"driver":"oracle"}`, 400, reasonUnknownDriver},
-		{"bad driver configuration", "PUT", "/v1/participants/a", `{"driver":"fake","config":{"wrong":true}}`, 400, reasonInvalidRequest},
-		{"unknown participant", "GET", "/v1/participants/nobody", ``, 404, reasonUnknownParticipant},
+		{"unknown parameter", "GET", tx + "?state=STATE_ACTIVE", ``, 400, apierr.ReasonInvalidRequest},
+		{"unknown state", "GET", tx + "?states=HAPPY", ``, 400, apierr.ReasonInvalidRequest},
+		{"unspecified state", "GET", tx + "?states=0", ``, 400, apierr.ReasonInvalidRequest},
+		{"a path that is not UTF-8", "GET", tx + "/%ff", ``, 400, apierr.ReasonInvalidRequest},
+		{"a parameter that is not UTF-8", "GET", tx + "?participant=%ff", ``, 400, apierr.ReasonInvalidRequest},
+		{"a parameter's name that is not UTF-8", "GET", tx + "?%ff=1", ``, 400, apierr.ReasonInvalidRequest},
+		{"made up page token", "GET", tx + "?page_token=x", ``, 400, apierr.ReasonInvalidRequest},
+		{"unknown transaction", "GET", tx + "/" + txid(t).String(), ``, 404, apierr.ReasonNotFound},
+		{"bad participant name", "PUT", "/v1/participants/9lives", `{"driver":"fake"}`, 400, apierr.ReasonInvalidRequest},
+		{"unknown driver", "PUT", "/v1/participants/a", `{"driver":"oracle"}`, 400, apierr.ReasonUnknownDriver},
+		{"bad driver configuration", "PUT", "/v1/participants/a", `{"driver":"fake","config":{"wrong":true}}`, 400, apierr.ReasonInvalidRequest},
+		{"unknown participant", "GET", "/v1/participants/nobody", ``, 404, apierr.ReasonUnknownParticipant},
 		{"no such path", "GET", "/v2/transactions", ``, 404, "NO_SUCH_METHOD"},
 		{"wrong method", "PATCH", tx, `{}`, 405, "NO_SUCH_METHOD"},
 	} {
@@ -232,17 +233,28 @@ func TestLeaderErrorsKeepTheirReasonOverHTTP(t *testing.T) {
 	w := &testNetwork{}
 	leader, follower := w.leader(t, "n1"), w.serve(t, "n2", nil)
 	follower.node.believe("n1")
-	for _, row := range rows() {
-		if f, _ := classifyAttempt(row.err); f != answered && row.reason != reasonBusy {
-			continue
-		}
+	for _, row := range []struct {
+		err          error
+		code, reason string
+	}{
+		{apierr.InvalidField(apierr.ReasonEmpty, "branches", "none"), "INVALID_ARGUMENT", apierr.ReasonEmpty},
+		{coordinator.ErrTooLarge, "INVALID_ARGUMENT", apierr.ReasonTooLarge},
+		{coordinator.ErrUnknownParticipant, "NOT_FOUND", apierr.ReasonUnknownParticipant},
+		{txn.ErrContentMismatch, "ALREADY_EXISTS", apierr.ReasonReused},
+		{txn.ErrExpired, "OUT_OF_RANGE", apierr.ReasonExpired},
+		{txn.ErrLost, "FAILED_PRECONDITION", apierr.ReasonLost},
+		{coordinator.ErrKeyInProgress, "ABORTED", apierr.ReasonKeyInProgress},
+		{apierr.ErrUnauthenticated, "UNAUTHENTICATED", apierr.ReasonUnauthenticated},
+		{apierr.ErrDenied, "PERMISSION_DENIED", apierr.ReasonDenied},
+		{&coordinator.BusyError{What: "too much", RetryAfter: 3 * time.Second}, "RESOURCE_EXHAUSTED", apierr.ReasonBusy},
+	} {
 		leader.coordinator.mu.Lock()
 		leader.coordinator.submit = func(context.Context, coordinator.Submission) (coordinator.Result, error) {
 			return coordinator.Result{}, fmt.Errorf("refused: %w", row.err)
 		}
 		leader.coordinator.mu.Unlock()
 		status, answer := follower.curl(t, "POST", "/v1/transactions", `{"txid":"`+someTxID+`",`+twoBranches[1:])
-		if answer["reason"] != row.reason || answer["txid"] != someTxID || answer["code"] != codeName(row.code) {
+		if answer["reason"] != row.reason || answer["txid"] != someTxID || answer["code"] != row.code {
 			t.Errorf("%v: got %v", row.err, answer)
 		}
 		if status < 400 || status > 499 {

@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file limits the branches of a client or operator to the participants that the access file
@@ -17,11 +18,11 @@ import (
 // The node that receives a request checks it, and so does the leader, each against its own file.
 // A denial does not reveal whether a participant outside the grant exists.
 
-// grantError is errDenied with a message of its own.
+// grantError is apierr.ErrDenied with a message of its own.
 type grantError string
 
 func (e grantError) Error() string { return string(e) }
-func (grantError) Unwrap() error   { return errDenied }
+func (grantError) Unwrap() error   { return apierr.ErrDenied }
 
 // checkGrant returns an error if a request adds a branch that its caller may not use. It also
 // caps the request's timeout.
@@ -93,7 +94,7 @@ func (c limitedClient) checkBranches(branches ...*decreev1.NewBranch) error {
 				return grantError(fmt.Sprintf("%s may run only catalogue statements at %.64q, which is not a SQL database; ask an operator to list it without :catalogue in the access file", c.who, name))
 			}
 			// The handler reports a malformed branch.
-			if statements.HasRawSQL(parseBranch(onlyBranch, b, new(invalidError)).Payload) {
+			if statements.HasRawSQL(parseBranch(onlyBranch, b, new(apierr.Invalid)).Payload) {
 				return c.denySQL(name, "send raw SQL")
 			}
 		}

@@ -24,6 +24,7 @@ import (
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 const shopGrant = "client/shop participants=orders,stock:catalogue,payments:catalogue"
@@ -213,7 +214,7 @@ func TestChangedGrantAppliesToAnOpenStream(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.admit("client/shop participants=stock")
-	wantReason(t, submit(), codes.PermissionDenied, reasonDenied)
+	wantReason(t, submit(), codes.PermissionDenied, apierr.ReasonDenied)
 	if got := len(leader.coordinator.ids()); got != 1 {
 		t.Errorf("the coordinator got %d submissions, want 1", got)
 	}
@@ -252,14 +253,14 @@ func TestDenialAfterAnAttemptThatMayHaveCommittedIsAnUnknownOutcome(t *testing.T
 	}
 	_, err := decreev1.NewTransactionsClient(c.dial(follower, "client/shop")).Submit(t.Context(),
 		&decreev1.SubmitRequest{Branches: []*decreev1.NewBranch{payloadBranch("orders", "{}")}})
-	wantReason(t, err, codes.DeadlineExceeded, reasonOutcomeUnknown)
+	wantReason(t, err, codes.DeadlineExceeded, apierr.ReasonOutcomeUnknown)
 }
 
 func TestDenialOfAKeySaysThatItMayHaveCommittedBefore(t *testing.T) {
 	c, leader, _ := grantCluster(t, shopGrant, "")
 	_, err := decreev1.NewTransactionsClient(c.dial(leader, "client/shop")).Submit(t.Context(),
 		&decreev1.SubmitRequest{Key: "order-1", Branches: []*decreev1.NewBranch{payloadBranch("billing", "{}")}})
-	wantReason(t, err, codes.PermissionDenied, reasonDenied)
+	wantReason(t, err, codes.PermissionDenied, apierr.ReasonDenied)
 	if !strings.Contains(err.Error(), "inquire about it") {
 		t.Error(err)
 	}

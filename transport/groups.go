@@ -2,12 +2,10 @@ package transport
 
 import (
 	"context"
-	"strconv"
-
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 
 	"github.com/decree-tx/decree/fsm/group"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // groups serves decree.v1.Groups. SetGroup is idempotent, so it is retried after an unknown
@@ -21,7 +19,7 @@ type groups struct {
 func (s *groups) SetGroup(ctx context.Context, req *decreev1.SetGroupRequest) (*decreev1.SetGroupResponse, error) {
 	g, err := parseGroup(req.GetGroup())
 	if err != nil {
-		return nil, refuse(err, "")
+		return nil, apierr.Status(err, "")
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.SetGroupResponse]{
 		budget: callBudget,
@@ -36,12 +34,12 @@ func (s *groups) SetGroup(ctx context.Context, req *decreev1.SetGroupRequest) (*
 }
 
 func parseGroup(m *decreev1.Group) (group.Group, error) {
-	var bad invalidError
+	var bad apierr.Invalid
 	g := group.Group{Number: int(m.GetNumber()), Of: int(m.GetOf())}
 	if err := g.Validate(); err != nil {
-		bad.add(reasonInvalidRequest, "group", "%v", err)
+		bad.Add(apierr.ReasonInvalidRequest, "group", "%v", err)
 	}
-	return g, bad.err()
+	return g, bad.Err()
 }
 
 // groupMessage returns nil for a cluster that accepts every txid.
@@ -50,10 +48,4 @@ func groupMessage(g group.Group) *decreev1.Group {
 		return nil
 	}
 	return &decreev1.Group{Number: uint32(g.Number), Of: uint32(g.Of)} // from 1 to 1024
-}
-
-// addGroupMetadata adds the cluster's group to an error, so that a client that generates its own txids can
-// generate one that belongs to this cluster.
-func addGroupMetadata(info *errdetails.ErrorInfo, g group.Group) {
-	info.Metadata["group"], info.Metadata["groups"] = strconv.Itoa(g.Number), strconv.Itoa(g.Of)
 }

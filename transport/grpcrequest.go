@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file receives gRPC messages within the memory budget. grpc-go has no hook between reading a
@@ -100,7 +101,7 @@ func (r *grpcRequest) receiveOnly(m any) error {
 	if c := r.memory.server.requests.counter(r.ctx, r.memory.method); c != nil {
 		c.count(time.Now(), false, nil, err)
 	}
-	return refuse(err, "")
+	return apierr.Status(err, "")
 }
 
 // receiveNext receives a message of a client's stream. The error is io.EOF or a status.
@@ -110,7 +111,7 @@ func (r *grpcRequest) receiveNext(m any) error {
 	if _, ok := status.FromError(err); ok || errors.Is(err, io.EOF) {
 		return err
 	}
-	return refuse(err, "")
+	return apierr.Status(err, "")
 }
 
 func (r *grpcRequest) receive(m proto.Message) error {

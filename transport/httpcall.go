@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file runs a gRPC handler for an HTTP request. The handler runs in the request's goroutine,
@@ -60,7 +61,7 @@ func (s recordingServer) RegisterService(desc *grpc.ServiceDesc, service any) {
 // serveAPI answers a request to any route that has a gRPC method.
 func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 	if !s.httpCalls.TryRLock() {
-		writeError(w, status.Convert(refuse(errStopping, "")))
+		writeError(w, status.Convert(apierr.Status(apierr.ErrStopping, "")))
 		return
 	}
 	defer s.httpCalls.RUnlock()

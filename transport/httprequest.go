@@ -24,6 +24,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/input"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apijson"
 )
 
@@ -88,31 +89,31 @@ func (r *httpRequest) fill(m proto.Message) error {
 		put.Participant = &decreev1.Participant{}
 		resource = put.Participant
 	}
-	var bad invalidError
+	var bad apierr.Invalid
 	if r.Method == http.MethodPost || r.Method == http.MethodPut {
 		bad = decodeBody(r.body, r.Header, resource)
 	}
 	for i, name := range r.route.parameters {
 		if runtime.PopulateFieldFromPath(resource, name, r.values[i]) != nil {
-			bad.add(reasonInvalidRequest, name, "must be an integer") // A string cannot fail.
+			bad.Add(apierr.ReasonInvalidRequest, name, "must be an integer") // A string cannot fail.
 		}
 	}
 	if len(r.query) > 0 {
 		if err := runtime.PopulateQueryParameters(m, r.query, &utilities.DoubleArray{}); err != nil {
-			bad.add(reasonInvalidRequest, "query", "%v", err)
+			bad.Add(apierr.ReasonInvalidRequest, "query", "%v", err)
 		}
 	}
 	// A branch's JSON is kept in two forms, so the message can be larger than the body.
 	if limit := r.server.cfg.MaxRequestBytes; proto.Size(m) > limit {
-		bad.add(reasonTooLarge, "body", "must be at most %d bytes after decoding", limit)
+		bad.Add(apierr.ReasonTooLarge, "body", "must be at most %d bytes after decoding", limit)
 	}
-	return bad.err()
+	return bad.Err()
 }
 
 // reject counts a request that will not reach its handler, and returns err as a status.
 func (r *httpRequest) reject(err error) error {
 	r.server.requests.rejectedHTTP(r.rpc, r.Request, err)
-	return refuse(err, "")
+	return apierr.Status(err, "")
 }
 
 func (r *httpRequest) responseType() string {
@@ -136,7 +137,7 @@ func parseTimeout(text string) (time.Duration, error) {
 	unit, known := timeoutUnits[text[len(text)-1]]
 	count, err := strconv.ParseUint(text[:len(text)-1], 10, 64)
 	if !known || err != nil {
-		return 0, invalidError{{reasonInvalidRequest, timeoutHeader, "must be an integer and a unit, such as 9S or 9000m for nine seconds"}}
+		return 0, apierr.InvalidField(apierr.ReasonInvalidRequest, timeoutHeader, "must be an integer and a unit, such as 9S or 9000m for nine seconds")
 	}
 	return time.Duration(min(count, uint64(math.MaxInt64/unit))) * unit, nil
 }
@@ -159,7 +160,7 @@ func (r *httpRequest) receive(w http.ResponseWriter) (err error) {
 		}
 	}
 	if r.ContentLength > int64(limit) || len(r.body) > limit {
-		err = invalidError{{reasonTooLarge, "body", fmt.Sprintf("must be at most %d bytes", limit)}}
+		err = apierr.InvalidField(apierr.ReasonTooLarge, "body", fmt.Sprintf("must be at most %d bytes", limit))
 	}
 	if err != nil {
 		r.discard()
@@ -214,7 +215,7 @@ func (r *httpRequest) checkBody() (err error) {
 		return explainBody(r.Request, sent, err)
 	}
 	if r.Method == http.MethodGet && bytes.Contains(r.body, []byte(`"branches"`)) {
-		return invalidError{{reasonInvalidRequest, "method", "use POST to submit a transaction; GET only reads transactions"}}
+		return apierr.InvalidField(apierr.ReasonInvalidRequest, "method", "use POST to submit a transaction; GET only reads transactions")
 	}
 	return r.server.checkValues(r.body, func(limit int) int { return countJSON(r.body, limit) })
 }
@@ -230,14 +231,14 @@ var (
 
 // explainBody says what is wrong with a body that is not JSON.
 func explainBody(r *http.Request, body []byte, err error) error {
-	var bad invalidError
+	var bad apierr.Invalid
 	switch encoding := r.Header.Get("Content-Encoding"); {
 	case encoding != "" && !strings.EqualFold(encoding, "identity"):
-		bad.add(reasonInvalidRequest, "body", "compression is not supported; send the body without Content-Encoding")
+		bad.Add(apierr.ReasonInvalidRequest, "body", "compression is not supported; send the body without Content-Encoding")
 	case fileName.Match(body):
-		bad.add(reasonInvalidRequest, "body", "looks like a file name; use curl -d @%s to send the file's contents", bytes.TrimSpace(body))
+		bad.Add(apierr.ReasonInvalidRequest, "body", "looks like a file name; use curl -d @%s to send the file's contents", bytes.TrimSpace(body))
 	case otherFormat.Match(body):
-		bad.add(reasonInvalidRequest, "body", "want JSON, %s", bodyExample)
+		bad.Add(apierr.ReasonInvalidRequest, "body", "want JSON, %s", bodyExample)
 	default:
 		return invalidBody(err)
 	}
@@ -247,32 +248,32 @@ func explainBody(r *http.Request, body []byte, err error) error {
 // checkTarget rejects a URL that has invalid UTF-8, which gRPC cannot carry, or unknown or invalid
 // parameters. It returns the query parameters.
 func checkTarget(r *http.Request) (url.Values, error) {
-	var bad invalidError
+	var bad apierr.Invalid
 	if !utf8.ValidString(r.URL.Path) {
-		bad.add(reasonInvalidRequest, "path", "not UTF-8")
+		bad.Add(apierr.ReasonInvalidRequest, "path", "not UTF-8")
 	}
 	if r.URL.RawQuery == "" {
-		return nil, bad.err()
+		return nil, bad.Err()
 	}
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	known := parametersOf(r)
 	for name, values := range query {
 		i := slices.IndexFunc(known, func(f protoreflect.FieldDescriptor) bool { return f.TextName() == name || f.JSONName() == name })
 		if i < 0 {
-			bad.add(reasonInvalidRequest, strings.ToValidUTF8(name, "\uFFFD"), "unknown parameter%s", parameterHint(name, known))
+			bad.Add(apierr.ReasonInvalidRequest, strings.ToValidUTF8(name, "\uFFFD"), "unknown parameter%s", parameterHint(name, known))
 			continue
 		}
 		for at, value := range values {
 			var mistake string
 			if values[at], mistake = readParameter(known[i], value); mistake != "" {
-				bad.add(reasonInvalidRequest, name, "%s", mistake)
+				bad.Add(apierr.ReasonInvalidRequest, name, "%s", mistake)
 			}
 		}
 	}
 	if err != nil && len(known) > 0 {
-		bad.add(reasonInvalidRequest, "query", "%v", err)
+		bad.Add(apierr.ReasonInvalidRequest, "query", "%v", err)
 	}
-	return query, bad.err()
+	return query, bad.Err()
 }
 
 // parametersOf returns the fields that a request may have as parameters.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/input"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apijson"
 )
 
@@ -30,14 +31,14 @@ func ReadJSON(saved []byte, into proto.Message) error {
 func WriteJSON(m proto.Message) ([]byte, error) { return apijson.Write(m) }
 
 // decodeBody fills a request from its JSON, and from the headers that stand for fields.
-func decodeBody(text []byte, header http.Header, m proto.Message) (bad invalidError) {
+func decodeBody(text []byte, header http.Header, m proto.Message) (bad apierr.Invalid) {
 	if len(text) > 0 {
 		bad = invalidBody(apijson.Read(text, m))
 	}
 	switch req := m.(type) {
 	case *decreev1.SubmitRequest:
 		if len(text) == 0 {
-			bad.add(reasonEmpty, "body", "is empty; expected JSON, "+bodyExample)
+			bad.Add(apierr.ReasonEmpty, "body", "is empty; expected JSON, "+bodyExample)
 		}
 		req.Key = takeKey(req, header[keyHeader], &bad)
 	case *decreev1.BeginRequest:
@@ -45,7 +46,7 @@ func decodeBody(text []byte, header http.Header, m proto.Message) (bad invalidEr
 	case *decreev1.EnlistRequest:
 		req.CallId = cmp.Or(req.GetCallId(), header.Get(callIDHeader))
 		if !utf8.ValidString(req.GetCallId()) {
-			bad.add(reasonInvalidRequest, callIDHeader, "not UTF-8")
+			bad.Add(apierr.ReasonInvalidRequest, callIDHeader, "not UTF-8")
 		}
 	}
 	return bad
@@ -55,7 +56,7 @@ func decodeBody(text []byte, header http.Header, m proto.Message) (bad invalidEr
 const callIDHeader = "Decree-Call-Id"
 
 // invalidBody converts JSON decoding errors to field violations.
-func invalidBody(err error) invalidError {
+func invalidBody(err error) apierr.Invalid {
 	if err == nil {
 		return nil
 	}
@@ -63,7 +64,7 @@ func invalidBody(err error) invalidError {
 	if several, ok := err.(interface{ Unwrap() []error }); ok {
 		all = several.Unwrap()
 	}
-	var bad invalidError
+	var bad apierr.Invalid
 	for _, err := range all {
 		field, text := "", err.Error()
 		var m *input.Mistake
@@ -73,7 +74,7 @@ func invalidBody(err error) invalidError {
 				text += fmt.Sprintf(" (line %d, column %d)", m.Line, m.Column)
 			}
 		}
-		bad.add(reasonInvalidRequest, cmp.Or(field, "body"), "%s", text)
+		bad.Add(apierr.ReasonInvalidRequest, cmp.Or(field, "body"), "%s", text)
 	}
 	return bad
 }

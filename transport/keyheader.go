@@ -12,6 +12,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file reads an idempotency key from an HTTP header or from gRPC metadata.
@@ -28,7 +29,7 @@ const (
 var quotedKey = regexp.MustCompile(`^"((?:[^"\\]|\\["\\])*)"$`)
 
 // takeKey returns a request's key, from its headers or its body.
-func takeKey(req keyedRequest, sent []string, bad *invalidError) string {
+func takeKey(req keyedRequest, sent []string, bad *apierr.Invalid) string {
 	taken := req.GetKey()
 	for _, key := range sent {
 		if m := quotedKey.FindStringSubmatch(key); m != nil {
@@ -36,9 +37,9 @@ func takeKey(req keyedRequest, sent []string, bad *invalidError) string {
 		}
 		switch {
 		case txn.CheckKey(key) != nil:
-			bad.add(reasonInvalidRequest, keyHeader, "%v", txn.ErrInvalidKey)
+			bad.Add(apierr.ReasonInvalidRequest, keyHeader, "%v", txn.ErrInvalidKey)
 		case taken != "" && taken != key:
-			bad.add(reasonInvalidRequest, keyHeader, "%q conflicts with the key %q; send only one", key, taken)
+			bad.Add(apierr.ReasonInvalidRequest, keyHeader, "%q conflicts with the key %q; send only one", key, taken)
 		}
 		taken = key
 	}
@@ -56,16 +57,16 @@ func sentKeys(ctx context.Context) []string {
 // Values that are not one valid key are hashed, so that they still identify a retry.
 func keyOfCall(ctx context.Context, req keyedRequest) (string, error) {
 	sent := sentKeys(ctx)
-	var bad invalidError
+	var bad apierr.Invalid
 	if key := takeKey(req, sent, &bad); len(bad) == 0 || req.GetKey() != "" {
-		return key, bad.err()
+		return key, bad.Err()
 	}
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(sent, "\n")))), nil
 }
 
 // errKeyOnStream rejects a submission without a key on a stream that has one.
-var errKeyOnStream = invalidError{{reasonInvalidRequest, "key",
-	"is required, because the stream's metadata " + keyMetadata + " cannot apply to its many submissions; give each its own key, or remove the metadata"}}
+var errKeyOnStream = apierr.InvalidField(apierr.ReasonInvalidRequest, "key",
+	"is required, because the stream's metadata "+keyMetadata+" cannot apply to its many submissions; give each its own key, or remove the metadata")
 
 // checkLateKey rejects a Commit that was sent with a key if its transaction has none. The key would not keep
 // the caller's next attempt from committing too.
@@ -79,5 +80,5 @@ func (s *transactions) checkLateKey(ctx context.Context, req *decreev1.CommitReq
 	if err != nil && req.GetBegin() == nil || tx.GetKey() != "" || tx.GetDecided() != nil {
 		return nil
 	}
-	return invalidError{{reasonInvalidRequest, keyHeader, "has no effect, because the transaction was begun without a key; send it when you begin the transaction"}}
+	return apierr.InvalidField(apierr.ReasonInvalidRequest, keyHeader, "has no effect, because the transaction was begun without a key; send it when you begin the transaction")
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // Keys are scoped to the owner, so instances of one application must map to the same one.
@@ -82,11 +83,11 @@ func TestOnlyAnOperatorNamesTheOwnerOfAKey(t *testing.T) {
 	for _, tt := range []struct{ caller, key, owner, want string }{
 		{"client/batch", "used", "", "client/batch"},
 		{"client/web", "used", "client/web", "client/web"},
-		{"client/batch", "used", "client/web", reasonDenied},
-		{"participant/a", "used", "", reasonDenied},
+		{"client/batch", "used", "client/web", apierr.ReasonDenied},
+		{"participant/a", "used", "", apierr.ReasonDenied},
 		{"operator/ada", "used", "client/web", "client/web"},
-		{"operator/ada", "used", "", reasonInvalidRequest},
-		{"operator/ada", "used", "web", reasonInvalidRequest},
+		{"operator/ada", "used", "", apierr.ReasonInvalidRequest},
+		{"operator/ada", "used", "web", apierr.ReasonInvalidRequest},
 		{"operator/ada", "new", "", "operator/ada"},
 	} {
 		api := decreev1.NewTransactionsClient(c.dial(n, tt.caller))
@@ -96,7 +97,7 @@ func TestOnlyAnOperatorNamesTheOwnerOfAKey(t *testing.T) {
 			err := []error{inquireErr, abortErr}[i]
 			got := r.GetReason().GetDetail() // the fake puts the owner there
 			if err != nil {
-				got = reasonOf(err)
+				got = apierr.ReasonOf(err)
 			}
 			if got != tt.want {
 				t.Errorf("%+v: got %s (%v)", tt, got, err)

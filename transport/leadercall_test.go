@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 func TestFollowerForwardsUnderItsOwnTxID(t *testing.T) {
@@ -233,7 +234,7 @@ func TestForwardingDoesNotLoop(t *testing.T) {
 	defer cancel()
 	_, err := (&transactions{Server: a.Server}).Submit(ctx, submission())
 	// The outcome is unknown if the deadline interrupted an attempt.
-	if r := reasonOf(err); r != reasonNotLeader && r != reasonOutcomeUnknown {
+	if r := apierr.ReasonOf(err); r != apierr.ReasonNotLeader && r != apierr.ReasonOutcomeUnknown {
 		t.Fatal(err)
 	}
 	if ran := append(a.coordinator.ids(), b.coordinator.ids()...); len(ran) != 0 {
@@ -243,7 +244,7 @@ func TestForwardingDoesNotLoop(t *testing.T) {
 	for _, hops := range []string{"1", "2", "-1", "nonsense"} {
 		passedOn := metadata.AppendToOutgoingContext(t.Context(), metadataHop, hops)
 		_, err = b.client(t).Submit(passedOn, submission())
-		wantReason(t, err, codes.Unavailable, reasonNotLeader)
+		wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 	}
 }
 
@@ -256,14 +257,14 @@ func TestLeaderRefusesASecondHop(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := c.Submit(metadata.AppendToOutgoingContext(t.Context(), metadataHop, "2"), submission())
-	wantReason(t, err, codes.Unavailable, reasonNotLeader)
+	wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 }
 
 func wantReason(t *testing.T, err error, code codes.Code, reason string) *status.Status {
 	t.Helper()
 	st := status.Convert(err)
-	if st.Code() != code || reasonOf(err) != reason {
-		t.Fatalf("got %s %s (%v), want %s %s", st.Code(), reasonOf(err), err, code, reason)
+	if st.Code() != code || apierr.ReasonOf(err) != reason {
+		t.Fatalf("got %s %s (%v), want %s %s", st.Code(), apierr.ReasonOf(err), err, code, reason)
 	}
 	return st
 }
@@ -288,7 +289,7 @@ func TestRetriedCommitReturnsItsAbortAsAResult(t *testing.T) {
 		t.Fatal(answer, err)
 	}
 	_, err = c.Commit(t.Context(), &decreev1.CommitRequest{Txid: someTxID})
-	wantReason(t, err, codes.FailedPrecondition, reasonAborted)
+	wantReason(t, err, codes.FailedPrecondition, apierr.ReasonAborted)
 }
 
 func TestRejectedBranchAfterAnAttemptThatMayHaveRunIsUnknown(t *testing.T) {
@@ -302,9 +303,9 @@ func TestRejectedBranchAfterAnAttemptThatMayHaveRunIsUnknown(t *testing.T) {
 	}
 	c, req := n.client(t), &decreev1.CommitRequest{Txid: someTxID, Branches: []*decreev1.NewBranch{{Participant: "mail"}}}
 	_, err := c.Commit(t.Context(), req)
-	wantReason(t, err, codes.DeadlineExceeded, reasonOutcomeUnknown)
+	wantReason(t, err, codes.DeadlineExceeded, apierr.ReasonOutcomeUnknown)
 	_, err = c.Commit(t.Context(), req)
-	wantReason(t, err, codes.NotFound, reasonUnknownParticipant)
+	wantReason(t, err, codes.NotFound, apierr.ReasonUnknownParticipant)
 }
 
 func TestRetriedDeleteSucceeds(t *testing.T) {
@@ -322,7 +323,7 @@ func TestRetriedDeleteSucceeds(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := p.Delete(t.Context(), &decreev1.DeleteRequest{Name: "bank-a"})
-	wantReason(t, err, codes.NotFound, reasonUnknownParticipant)
+	wantReason(t, err, codes.NotFound, apierr.ReasonUnknownParticipant)
 }
 
 // A call waits for a leader whose API address is not known yet, as it does for an election.
@@ -353,7 +354,7 @@ func TestUnreachableLeaderIsDefinite(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 400*time.Millisecond)
 	defer cancel()
 	_, err := (&transactions{Server: follower.Server}).Submit(ctx, submission())
-	wantReason(t, err, codes.Unavailable, reasonNotLeader)
+	wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 }
 
 // A response after the client's deadline would be lost.
@@ -371,7 +372,7 @@ func TestAnswerComesBeforeTheDeadline(t *testing.T) {
 		defer cancel()
 		began := time.Now()
 		_, err = (&transactions{Server: s}).Submit(ctx, submission())
-		wantReason(t, err, codes.Unavailable, reasonNotLeader)
+		wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 		if took := time.Since(began); took < 900*time.Millisecond || took >= time.Second {
 			t.Errorf("it answered after %s of a second", took)
 		}

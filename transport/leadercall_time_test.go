@@ -5,15 +5,18 @@ package transport
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // offline makes a server that is never served; its observer runs until the test
@@ -47,8 +50,8 @@ func TestCallWithoutALeaderFailsWithNotLeader(t *testing.T) {
 		n := offline(t)
 		start := time.Now()
 		_, err := callLeader(t.Context(), n.Server, local(func(context.Context) (int, error) { t.Error("ran"); return 0, nil }))
-		st := wantReason(t, err, codes.Unavailable, reasonNotLeader)
-		if delayOf(st, err) <= 0 {
+		st := wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
+		if !slices.ContainsFunc(st.Details(), func(d any) bool { r, _ := d.(*errdetails.RetryInfo); return r.GetRetryDelay().AsDuration() > 0 }) {
 			t.Error("no RetryInfo")
 		}
 		if took := time.Since(start); took < DefaultLeaderTimeout || took > DefaultLeaderTimeout+retryCap {
@@ -70,8 +73,8 @@ func TestOutcomeStaysUnknownAfterLaterRejections(t *testing.T) {
 				}
 				return 0, last
 			}))
-			st := wantReason(t, err, codes.DeadlineExceeded, reasonOutcomeUnknown)
-			if info, _ := infoOf(st); info.GetMetadata()["txid"] != someTxID {
+			st := wantReason(t, err, codes.DeadlineExceeded, apierr.ReasonOutcomeUnknown)
+			if info, _ := apierr.InfoOf(st); info.GetMetadata()["txid"] != someTxID {
 				t.Error("the client can't ask again: the txid is missing")
 			}
 			if attempts < 10 {
@@ -89,7 +92,7 @@ func TestBusyGoesStraightToTheClient(t *testing.T) {
 		_, err := callLeader(t.Context(), n.Server, local(func(context.Context) (int, error) {
 			return 0, &coordinator.BusyError{What: "full", RetryAfter: time.Second}
 		}))
-		wantReason(t, err, codes.ResourceExhausted, reasonBusy)
+		wantReason(t, err, codes.ResourceExhausted, apierr.ReasonBusy)
 		if time.Since(start) != 0 {
 			t.Error("it was kept waiting")
 		}
@@ -161,7 +164,7 @@ func TestForwardedCallWaitsForTheEpoch(t *testing.T) {
 		n.node.believe("n1")
 		synctest.Wait()
 		took, err := passedOn(t, n)
-		wantReason(t, err, codes.Unavailable, reasonNotLeader)
+		wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 		if took != newLeaderTimeout {
 			t.Errorf("a node that never leads was waited for %s", took)
 		}
@@ -189,7 +192,7 @@ func TestNonIdempotentCallIsNotRetriedIfItMayHaveRun(t *testing.T) {
 		})
 		call.once = true
 		_, err := callLeader(t.Context(), n.Server, call)
-		wantReason(t, err, codes.DeadlineExceeded, reasonOutcomeUnknown)
+		wantReason(t, err, codes.DeadlineExceeded, apierr.ReasonOutcomeUnknown)
 		if attempts != 2 {
 			t.Errorf("%d attempts", attempts)
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // lossyLink is a TCP proxy in front of the leader's API.
@@ -103,8 +104,8 @@ func TestFollowerAnswersWhenLinkToLeaderRefuses(t *testing.T) {
 		return coordinator.Result{}, coordinator.ErrOutcomeUnknown
 	})
 	// The first call reached the leader, so it may have run. The second was never sent.
-	wantReason(t, submitPatiently(t, follower), codes.DeadlineExceeded, reasonOutcomeUnknown)
-	wantReason(t, submitPatiently(t, follower), codes.Unavailable, reasonNotLeader)
+	wantReason(t, submitPatiently(t, follower), codes.DeadlineExceeded, apierr.ReasonOutcomeUnknown)
+	wantReason(t, submitPatiently(t, follower), codes.Unavailable, apierr.ReasonNotLeader)
 }
 
 func TestFollowerAnswersWhenLinkToLeaderDropsPackets(t *testing.T) {
@@ -120,8 +121,8 @@ func TestFollowerAnswersWhenLinkToLeaderDropsPackets(t *testing.T) {
 				}
 				return committed(s.ID), nil
 			})
-			wantReason(t, submitPatiently(t, follower), codes.DeadlineExceeded, reasonOutcomeUnknown)
-			wantReason(t, submitPatiently(t, follower), codes.Unavailable, reasonNotLeader)
+			wantReason(t, submitPatiently(t, follower), codes.DeadlineExceeded, apierr.ReasonOutcomeUnknown)
+			wantReason(t, submitPatiently(t, follower), codes.Unavailable, apierr.ReasonNotLeader)
 
 			link.dropping.Store(false)
 			follower.follow("n1")
@@ -142,7 +143,7 @@ func TestProbeClosesIdleConnectionThatIsSilent(t *testing.T) {
 			t.Fatalf("the connection is %s; the probe did not close it", state)
 		}
 	}
-	wantReason(t, submitPatiently(t, follower), codes.Unavailable, reasonNotLeader)
+	wantReason(t, submitPatiently(t, follower), codes.Unavailable, apierr.ReasonNotLeader)
 }
 
 // A transaction may take longer than LeaderTimeout, and so may a request that is queued on the
@@ -206,7 +207,7 @@ func TestCallDoesNotWaitForAddressLookup(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), addressTimeout/2)
 		defer cancel()
 		_, err := link.connect(ctx, cluster.Peer{ID: "n1"})
-		if !errors.Is(err, errUnreachable) || len(link.lock) == 0 {
+		if !errors.Is(err, apierr.ErrUnreachable) || len(link.lock) == 0 {
 			t.Errorf("got %v, want errUnreachable while the lookup is still in progress", err)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
@@ -49,8 +50,8 @@ func TestLoadReportNamesTheWorstBottlenecksOfManyTenants(t *testing.T) {
 
 func TestBusyNamesOnlyAnOverloadedParticipant(t *testing.T) {
 	for _, want := range []string{"orders", ""} {
-		err := refuse(&coordinator.BusyError{What: "full", RetryAfter: time.Second, Participant: want}, "")
-		if body := bodyOf(status.Convert(err)); body.Reason != reasonBusy || body.Participant != want {
+		err := apierr.Status(&coordinator.BusyError{What: "full", RetryAfter: time.Second, Participant: want}, "")
+		if body := bodyOf(status.Convert(err)); body.Reason != apierr.ReasonBusy || body.Participant != want {
 			t.Errorf("got %+v, want the participant %q", body, want)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/budget"
 )
 
@@ -181,7 +182,9 @@ func (r *reservation) readUnsized(from io.Reader, reserve func(size int) error) 
 	return body, nil
 }
 
-func unreadable(err error) error { return invalidError{{reasonInvalidRequest, "body", err.Error()}} }
+func unreadable(err error) error {
+	return apierr.InvalidField(apierr.ReasonInvalidRequest, "body", err.Error())
+}
 
 // decode calls f, which must not block, when it is the request's turn to be decoded.
 func (r *reservation) decode(ctx context.Context, f func() error) error {

@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/budget"
 )
 
@@ -106,7 +107,7 @@ func TestLargeRequestsThatCannotWaitGetBusy(t *testing.T) {
 	n.memory.waiting.Take(budget.Claim{Amount: waitingMemory})
 	for path, send := range c.senders(t, n, "client/batch") {
 		err := send("a", 250<<10)
-		if _, delay := classifyAttempt(err); reasonOf(err) != reasonBusy || delay <= 0 {
+		if _, delay := apierr.ClassifyAttempt(err); apierr.ReasonOf(err) != apierr.ReasonBusy || delay <= 0 {
 			t.Errorf("%s: got %v", path, err)
 		}
 		if err := send("a", 100); err != nil {
@@ -172,7 +173,7 @@ func TestOnlyImpossibleNumbersOfValuesAreRejected(t *testing.T) {
 	if err := submit(structpb.NewNumberValue(0), 150_000); err != nil {
 		t.Error(err)
 	}
-	wantReason(t, submit(structpb.NewNullValue(), maxValues), codes.InvalidArgument, reasonTooLarge)
+	wantReason(t, submit(structpb.NewNullValue(), maxValues), codes.InvalidArgument, apierr.ReasonTooLarge)
 }
 
 func TestSizeLimitAppliesAfterDecompression(t *testing.T) {

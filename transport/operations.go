@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // operations serves decree.v1.Operations.
@@ -35,7 +36,7 @@ func (s *Server) audited(ctx context.Context, action, target, detail, why string
 	}
 	err := do()
 	if err != nil && s.cfg.Coordinator.Leads() {
-		s.cfg.Registrar.Note(ctx, by, action+": failed", target, clip(message(err), fsm.MaxAuditText))
+		s.cfg.Registrar.Note(ctx, by, action+": failed", target, clip(apierr.Message(err), fsm.MaxAuditText))
 	}
 	return err
 }
@@ -88,7 +89,7 @@ func auditMessage(r fsm.Audit) *decreev1.AuditRecord {
 func (s *operations) ExamineBranch(ctx context.Context, req *decreev1.ExamineBranchRequest) (*decreev1.ExamineBranchResponse, error) {
 	id, err := txidOf(req.GetTxid())
 	if err != nil {
-		return nil, refuse(err, req.GetTxid())
+		return nil, apierr.Status(err, req.GetTxid())
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.ExamineBranchResponse]{
 		txid:   req.GetTxid(),
@@ -103,7 +104,7 @@ func (s *operations) ExamineBranch(ctx context.Context, req *decreev1.ExamineBra
 				Fate:        decreev1.BranchFate(found.Status),
 			}
 			if found.Err != nil {
-				answer.Error = message(found.Err)
+				answer.Error = apierr.Message(found.Err)
 			}
 			return answer, nil
 		},
@@ -116,7 +117,7 @@ func (s *operations) ResolveBranch(ctx context.Context, req *decreev1.ResolveBra
 	seen := seenVersions{}
 	resolve, err := parseResolve(req, seen)
 	if err != nil {
-		return nil, refuse(err, req.GetTxid())
+		return nil, apierr.Status(err, req.GetTxid())
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.ResolveBranchResponse]{
 		txid:   req.GetTxid(),
@@ -133,7 +134,7 @@ func (s *operations) ResolveBranch(ctx context.Context, req *decreev1.ResolveBra
 }
 
 func parseResolve(req *decreev1.ResolveBranchRequest, seen seenVersions) (txn.Resolve, error) {
-	var bad invalidError
+	var bad apierr.Invalid
 	resolve := txn.Resolve{ID: parseTxID(req.GetTxid(), &bad), Branch: int(req.GetBranch())}
 	seen.add(coordinator.BranchID{ID: resolve.ID, Branch: resolve.Branch}, "version", req.GetVersion(), &bad)
 	switch req.GetAs() {
@@ -142,10 +143,10 @@ func parseResolve(req *decreev1.ResolveBranchRequest, seen seenVersions) (txn.Re
 	case decreev1.Outcome_OUTCOME_ABORTED:
 		resolve.As = txn.Abort
 	default:
-		bad.add(reasonInvalidRequest, "as", "want OUTCOME_COMMITTED or OUTCOME_ABORTED")
+		bad.Add(apierr.ReasonInvalidRequest, "as", "want OUTCOME_COMMITTED or OUTCOME_ABORTED")
 	}
 	if req.GetReason() == "" {
-		bad.add(reasonInvalidRequest, "reason", "is required for the audit trail; describe how you determined the outcome")
+		bad.Add(apierr.ReasonInvalidRequest, "reason", "is required for the audit trail; describe how you determined the outcome")
 	}
-	return resolve, bad.err()
+	return resolve, bad.Err()
 }

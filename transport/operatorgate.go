@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
@@ -61,7 +62,7 @@ func (g *operatorGate) check(ctx context.Context, method string) error {
 	}
 	token, err := g.file.Token()
 	if err != nil {
-		return refuse(err, "")
+		return apierr.Status(err, "")
 	}
 	sent, overHTTP := ctx.Value(authorizationKey{}).([]string)
 	if !overHTTP {
@@ -75,7 +76,7 @@ func (g *operatorGate) check(ctx context.Context, method string) error {
 			}
 		}
 	}
-	return refuse(&operatorTokenError{gate: g, wrong: len(sent) > 0}, "")
+	return apierr.Status(apierr.WithMetadata(&operatorTokenError{gate: g, wrong: len(sent) > 0}, operatortoken.ChallengeKey, g.challenge), "")
 }
 
 // sessionToken is a proof that is valid at any address of this server.
@@ -112,4 +113,4 @@ func (e *operatorTokenError) Error() string {
 		"(over HTTP, send it as Authorization: Bearer TOKEN); to accept the risk instead, set anonymous_operators on the nodes", operatortoken.Env, e.gate.file)
 }
 
-func (*operatorTokenError) Unwrap() error { return errUnauthenticated }
+func (*operatorTokenError) Unwrap() error { return apierr.ErrUnauthenticated }

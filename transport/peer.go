@@ -21,6 +21,7 @@ import (
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/api/decree/window"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/grpcerr"
 )
 
@@ -64,19 +65,19 @@ func newPeerLink(node Node, maxBytes int, s Security) *peerLink {
 	return &peerLink{node: node, max: maxBytes, security: security, lock: make(chan struct{}, 1), closed: make(chan struct{})}
 }
 
-// connect returns a ready connection. Its error is errStopping or wraps errUnreachable, and means
+// connect returns a ready connection. Its error is apierr.ErrStopping or wraps apierr.ErrUnreachable, and means
 // that nothing was sent.
 func (p *peerLink) connect(ctx context.Context, leader cluster.Peer) (*grpc.ClientConn, error) {
 	conn, err := p.connection(ctx, leader)
 	if err == nil {
 		err = ready(ctx, conn)
 	}
-	if errors.Is(err, errStopping) {
+	if errors.Is(err, apierr.ErrStopping) {
 		return nil, err
 	}
 	if err != nil {
 		// The cause is not wrapped, because the call must wait for a leader whatever the cause was.
-		return nil, fmt.Errorf("%w: %s at %s: %s", errUnreachable, leader.ID, leader.RaftAddress, err)
+		return nil, fmt.Errorf("%w: %s at %s: %s", apierr.ErrUnreachable, leader.ID, leader.RaftAddress, err)
 	}
 	return conn, nil
 }
@@ -114,13 +115,13 @@ func (p *peerLink) acquire(ctx context.Context) error {
 	select {
 	case p.lock <- struct{}{}:
 	case <-p.closed:
-		return errStopping
+		return apierr.ErrStopping
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	if async.IsClosed(p.closed) {
 		p.release()
-		return errStopping
+		return apierr.ErrStopping
 	}
 	return nil
 }
@@ -202,7 +203,7 @@ func newSubmitClient(conn *grpc.ClientConn) *submitClient {
 	ctx := metadata.AppendToOutgoingContext(context.Background(), metadataHop, "1")
 	return &submitClient{conn: conn, Client: submitmany.New(ctx, conn, func(ctx context.Context) error {
 		if err := ready(ctx, conn); err != nil {
-			return fmt.Errorf("%w: %s", errUnreachable, err)
+			return fmt.Errorf("%w: %s", apierr.ErrUnreachable, err)
 		}
 		return nil
 	})}
@@ -216,7 +217,7 @@ func (p *peerLink) submit(ctx context.Context, conn *grpc.ClientConn, req *decre
 		switch {
 		case errors.Is(err, submitmany.ErrByCall):
 		case errors.As(err, &broken) && !broken.Sent:
-			return nil, fmt.Errorf("%w: %s", errUnreachable, err)
+			return nil, fmt.Errorf("%w: %s", apierr.ErrUnreachable, err)
 		default:
 			return r, err
 		}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // A node's API address can lead to another node, just as its Raft address can, and the leader of another cluster
@@ -28,7 +29,7 @@ func checkPeer(ctx context.Context, node Node, member string, conn *grpc.ClientC
 	ctx = metadata.NewOutgoingContext(ctx, metadata.Pairs(metadataNode, self, metadataProcess, node.ProcessID(self)))
 	var header metadata.MD
 	if _, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{}, grpc.Header(&header)); err != nil {
-		return errors.New(message(err))
+		return errors.New(apierr.Message(err))
 	}
 	if !slices.Contains(header.Get(metadataProcess), node.ProcessID(member)) {
 		return cluster.ErrWrongNode

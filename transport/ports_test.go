@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // ports returns the addresses of the node's gRPC port and HTTP port.
@@ -114,7 +115,7 @@ func TestBothPortsServeBothProtocolsWithTLS(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, err = decreev1.NewTransactionsClient(conn).Submit(t.Context(), submission())
-			wantReason(t, err, codes.Unauthenticated, reasonUnauthenticated)
+			wantReason(t, err, codes.Unauthenticated, apierr.ReasonUnauthenticated)
 			conn.Close()
 		}
 	}

@@ -26,6 +26,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // leaderAndFollower starts two nodes. The script is applied to the leader before it serves.
@@ -96,13 +97,13 @@ func TestReadErrorsOverHTTP(t *testing.T) {
 		reason                  string
 		participant, retryAfter any
 	}{
-		{`{"branches":[{"participant":"down"}]}`, 503, reasonReadUnavailable, "down", "200ms"},
-		{`{"branches":[{"participant":"kv"}]}`, 409, reasonReadRejected, "kv", nil},
-		{``, 400, reasonEmpty, nil, nil},
-		{`{"branches":[{"participant":"a"},{"participant":"a"}]}`, 400, reasonDuplicateBranch, nil, nil},
-		{`{"branches":[{"participant":"a"}],"timeout":"2h"}`, 400, reasonInvalidTimeout, nil, nil},
-		{`{"branches":[{"participant":"a"}],"key":"k"}`, 400, reasonInvalidRequest, nil, nil},
-		{strings.Repeat(" ", 4<<20+1), 413, reasonTooLarge, nil, nil},
+		{`{"branches":[{"participant":"down"}]}`, 503, apierr.ReasonReadUnavailable, "down", "200ms"},
+		{`{"branches":[{"participant":"kv"}]}`, 409, apierr.ReasonReadRejected, "kv", nil},
+		{``, 400, apierr.ReasonEmpty, nil, nil},
+		{`{"branches":[{"participant":"a"},{"participant":"a"}]}`, 400, apierr.ReasonDuplicateBranch, nil, nil},
+		{`{"branches":[{"participant":"a"}],"timeout":"2h"}`, 400, apierr.ReasonInvalidTimeout, nil, nil},
+		{`{"branches":[{"participant":"a"}],"key":"k"}`, 400, apierr.ReasonInvalidRequest, nil, nil},
+		{strings.Repeat(" ", 4<<20+1), 413, apierr.ReasonTooLarge, nil, nil},
 	} {
 		code, got := follower.curl(t, "POST", "/v1/reads", c.body)
 		if code != c.status || got["reason"] != c.reason || got["participant"] != c.participant || got["retry_after"] != c.retryAfter {
@@ -217,7 +218,7 @@ func TestInterruptedReadHasNoUnknownOutcome(t *testing.T) {
 		}
 	})
 	_, err := (&reads{Server: leader.Server}).Read(ctx, &decreev1.ReadRequest{Branches: submission().GetBranches()})
-	wantReason(t, err, codes.Unavailable, reasonNotLeader)
+	wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 }
 
 // fakeExports holds exports open as the coordinator does.
@@ -346,7 +347,7 @@ func TestBudgetLimitsAnExportOnlyUntilItIsOpen(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		}
-		wantReason(t, export(), codes.Unavailable, reasonNotLeader)
+		wantReason(t, export(), codes.Unavailable, apierr.ReasonNotLeader)
 
 		leader.export = exports.export
 		go export()
@@ -362,11 +363,11 @@ func TestBudgetLimitsAnExportOnlyUntilItIsOpen(t *testing.T) {
 func TestInvalidExportsAreRejected(t *testing.T) {
 	c := decreev1.NewReadsClient((&testNetwork{}).serve(t, "n1", nil).dial(t))
 	for reason, req := range map[string]*decreev1.ExportRequest{
-		reasonEmpty:           {},
-		reasonInvalidRequest:  {Participants: []string{""}},
-		reasonDuplicateBranch: {Participants: []string{"a", "a"}},
-		reasonTooManyBranches: {Participants: slices.Repeat([]string{"a"}, txn.MaxBranches+1)},
-		reasonInvalidTimeout:  {Participants: []string{"a"}, Timeout: durationpb.New(25 * time.Hour)},
+		apierr.ReasonEmpty:           {},
+		apierr.ReasonInvalidRequest:  {Participants: []string{""}},
+		apierr.ReasonDuplicateBranch: {Participants: []string{"a", "a"}},
+		apierr.ReasonTooManyBranches: {Participants: slices.Repeat([]string{"a"}, txn.MaxBranches+1)},
+		apierr.ReasonInvalidTimeout:  {Participants: []string{"a"}, Timeout: durationpb.New(25 * time.Hour)},
 	} {
 		stream, err := c.Export(t.Context(), req)
 		if err == nil {

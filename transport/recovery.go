@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
@@ -34,10 +35,10 @@ func (s *recovery) GetRecovery(ctx context.Context, req *decreev1.GetRecoveryReq
 
 // ListRecoveredCommits implements the RPC. It asks the leader, because a follower may lag behind the scan.
 func (s *recovery) ListRecoveredCommits(ctx context.Context, req *decreev1.ListRecoveredCommitsRequest) (*decreev1.ListRecoveredCommitsResponse, error) {
-	var bad invalidError
+	var bad apierr.Invalid
 	before := parseCursor(req.GetPageToken(), &bad)
-	if err := bad.err(); err != nil {
-		return nil, refuse(err, "")
+	if err := bad.Err(); err != nil {
+		return nil, apierr.Status(err, "")
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.ListRecoveredCommitsResponse]{
 		budget: joinBudget,
@@ -75,16 +76,16 @@ func (s *recovery) Dismiss(ctx context.Context, req *decreev1.DismissRequest) (*
 	if s.cfg.Dismiss == nil {
 		return s.UnimplementedRecoveryServer.Dismiss(ctx, req)
 	}
-	var bad invalidError
+	var bad apierr.Invalid
 	kind, ok := dismissals[req.GetKind()]
 	if !ok {
-		bad.add(reasonInvalidRequest, "kind", "must be lost-log, unread, old-backups or reconcile")
+		bad.Add(apierr.ReasonInvalidRequest, "kind", "must be lost-log, unread, old-backups or reconcile")
 	}
 	if n := len(req.GetReason()); n == 0 || n > fsm.MaxAuditText {
-		bad.add(reasonInvalidRequest, "reason", "has %d bytes; the audit trail requires 1 to %d", n, fsm.MaxAuditText)
+		bad.Add(apierr.ReasonInvalidRequest, "reason", "has %d bytes; the audit trail requires 1 to %d", n, fsm.MaxAuditText)
 	}
-	if err := bad.err(); err != nil {
-		return nil, refuse(err, "")
+	if err := bad.Err(); err != nil {
+		return nil, apierr.Status(err, "")
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.DismissResponse]{
 		budget: joinBudget,
@@ -128,7 +129,7 @@ func (s *Server) lostLog(c txn.Cluster) *decreev1.LostLog {
 	}
 	var unread []*decreev1.UnreadDatabase
 	for _, d := range s.cfg.UnreadDatabases() {
-		unread = append(unread, &decreev1.UnreadDatabase{Participant: d.Participant, Error: clean(d.Error), Paused: d.Paused, Shared: d.Shared})
+		unread = append(unread, &decreev1.UnreadDatabase{Participant: d.Participant, Error: apierr.Clean(d.Error), Paused: d.Paused, Shared: d.Shared})
 	}
 	if len(findings)+len(unread) == 0 && !c.Halted {
 		return nil
@@ -147,7 +148,7 @@ func (s *Server) addScan(r *decreev1.Restoration) {
 			r.Services = append(r.Services, p.Name)
 		}
 		if reason, waits := unasked[p.Name]; waits {
-			r.Unasked = append(r.Unasked, &decreev1.UnaskedService{Participant: p.Name, Reason: clean(reason)})
+			r.Unasked = append(r.Unasked, &decreev1.UnaskedService{Participant: p.Name, Reason: apierr.Clean(reason)})
 		}
 		if !state.Scan.Required || !s.cfg.Drivers.Traits(p.Driver).Markers {
 			continue
@@ -160,7 +161,7 @@ func (s *Server) addScan(r *decreev1.Restoration) {
 			scan.Reason = "the old cluster is not locked out until the first transaction there"
 		}
 		if reason, waits := pending[p.Name]; waits || !read {
-			scan.State, scan.Reason = decreev1.ScanState_SCAN_STATE_PENDING, clean(reason)
+			scan.State, scan.Reason = decreev1.ScanState_SCAN_STATE_PENDING, apierr.Clean(reason)
 		} else if table.Complete {
 			scan.State = decreev1.ScanState_SCAN_STATE_COMPLETE
 		} else if table.Aborted.Time() > s.cfg.Machine.Cluster().Restored.Until {

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 func (l *testLog) restore() {
@@ -37,7 +38,7 @@ func TestEveryoneSeesAHaltButOnlyTheirOwnEvidence(t *testing.T) {
 		}
 	}
 	_, err := decreev1.NewTransactionsClient(c.dial(n, "client/web")).Get(t.Context(), &decreev1.GetRequest{Txid: txid(t).String()})
-	if reasonOf(err) != reasonLost {
+	if apierr.ReasonOf(err) != apierr.ReasonLost {
 		t.Errorf("Get of an unknown txid returned %v", err)
 	}
 }
@@ -65,7 +66,7 @@ func TestRecoveredCommitsAreListedAndPlaceholdersStayLost(t *testing.T) {
 		t.Errorf("listed %d commits, want %d", seen, maxPage+5)
 	}
 	api := decreev1.NewTransactionsClient(conn)
-	if _, err := api.Get(t.Context(), &decreev1.GetRequest{Txid: held.String()}); reasonOf(err) != reasonLost {
+	if _, err := api.Get(t.Context(), &decreev1.GetRequest{Txid: held.String()}); apierr.ReasonOf(err) != apierr.ReasonLost {
 		t.Errorf("Get of a placeholder returned %v", err)
 	}
 	if runs, err := api.List(t.Context(), &decreev1.ListRequest{Key: "7"}); err != nil || len(runs.GetTransactions()) != 1 || runs.GetTransactions()[0].GetKey() != "7" {
@@ -74,7 +75,7 @@ func TestRecoveredCommitsAreListedAndPlaceholdersStayLost(t *testing.T) {
 	heldRun := txn.KeyedID(txn.Owner{}, "held", now)
 	n.log.apply(txn.Adopt{ID: heldRun, Hold: true})
 	_, err := api.List(t.Context(), &decreev1.ListRequest{Key: "held"})
-	if info, _ := infoOf(status.Convert(err)); info.GetReason() != reasonKeysLost || info.GetMetadata()[metadataFirstTxID] != heldRun.String() {
+	if info, _ := apierr.InfoOf(status.Convert(err)); info.GetReason() != apierr.ReasonKeysLost || info.GetMetadata()[apierr.MetadataFirstTxID] != heldRun.String() {
 		t.Errorf("the list of a held key returned %v", err)
 	}
 	if open, err := api.List(t.Context(), &decreev1.ListRequest{States: []decreev1.State{decreev1.State_STATE_ACTIVE}}); err != nil || len(open.GetTransactions()) > 0 {
@@ -97,8 +98,8 @@ func TestAnAbortIsNotReplayedOverAForgottenCommit(t *testing.T) {
 	if r, ok := call.fromState(); ok {
 		t.Errorf("replayed %v", r)
 	}
-	info, _ := infoOf(status.Convert(refuse(txn.ForgottenRunError{ID: second, Committed: true}, "")))
-	if info.GetReason() != reasonKeysLost || len(info.GetMetadata()) != 2 || info.GetMetadata()[metadataFirstOutcome] != "committed" || info.GetMetadata()[metadataFirstTxID] != second.String() {
+	info, _ := apierr.InfoOf(status.Convert(apierr.Status(txn.ForgottenRunError{ID: second, Committed: true}, "")))
+	if info.GetReason() != apierr.ReasonKeysLost || len(info.GetMetadata()) != 2 || info.GetMetadata()[apierr.MetadataFirstOutcome] != "committed" || info.GetMetadata()[apierr.MetadataFirstTxID] != second.String() {
 		t.Errorf("the error's details are %v", info)
 	}
 }

@@ -12,28 +12,11 @@ import (
 	"github.com/decree-tx/decree/fsm/group"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file has the request validation that needs no state. Each node validates a request before it
 // forwards it, and reports all violations at once.
-
-// maxViolations keeps the error about a long list small. It allows for several in every branch.
-const maxViolations = 4 * txn.MaxBranches
-
-func (e *invalidError) add(reason, field, format string, args ...any) {
-	if len(*e) >= maxViolations {
-		return
-	}
-	*e = append(*e, violation{reason: reason, field: field, text: fmt.Sprintf(format, args...)})
-}
-
-// err returns nil if there are no violations.
-func (e invalidError) err() error {
-	if len(e) == 0 {
-		return nil
-	}
-	return e
-}
 
 // newTxID generates a txid for a request that has none. The node that the client called does this
 // before forwarding, so that its retries name the same transaction. It generates txids until one
@@ -60,55 +43,55 @@ type keyedRequest interface {
 }
 
 // parseKey validates a request's key, which cannot be combined with a txid.
-func parseKey(req keyedRequest, bad *invalidError) string {
+func parseKey(req keyedRequest, bad *apierr.Invalid) string {
 	key := req.GetKey()
 	switch {
 	case key == "":
 	case txn.CheckKey(key) != nil:
-		bad.add(reasonInvalidRequest, "key", "%v", txn.ErrInvalidKey)
+		bad.Add(apierr.ReasonInvalidRequest, "key", "%v", txn.ErrInvalidKey)
 	case req.GetTxid() != "":
-		bad.add(reasonInvalidRequest, "key", "cannot be combined with a txid; omit the txid, because decree generates one for each attempt")
+		bad.Add(apierr.ReasonInvalidRequest, "key", "cannot be combined with a txid; omit the txid, because decree generates one for each attempt")
 	}
 	return key
 }
 
-func parseTxID(s string, bad *invalidError) txn.TxID {
+func parseTxID(s string, bad *apierr.Invalid) txn.TxID {
 	id, err := txn.ParseTxID(s)
 	switch {
 	case s == "":
-		bad.add(reasonMalformedTxID, "txid", "is missing")
+		bad.Add(apierr.ReasonMalformedTxID, "txid", "is missing")
 	case err != nil:
-		bad.add(reasonMalformedTxID, "txid", "%v", err)
+		bad.Add(apierr.ReasonMalformedTxID, "txid", "%v", err)
 	}
 	return id
 }
 
 // txidOf reads the txid of a request that has no other field to check.
 func txidOf(s string) (txn.TxID, error) {
-	var bad invalidError
+	var bad apierr.Invalid
 	id := parseTxID(s, &bad)
-	return id, bad.err()
+	return id, bad.Err()
 }
 
-func parseWait(w decreev1.Wait, bad *invalidError) coordinator.Wait {
+func parseWait(w decreev1.Wait, bad *apierr.Invalid) coordinator.Wait {
 	switch w {
 	case decreev1.Wait_WAIT_UNSPECIFIED, decreev1.Wait_WAIT_DELIVERY:
 		return coordinator.WaitDelivery
 	case decreev1.Wait_WAIT_DECISION:
 		return coordinator.WaitDecision
 	}
-	bad.add(reasonInvalidRequest, "wait", "unknown value %d", w)
+	bad.Add(apierr.ReasonInvalidRequest, "wait", "unknown value %d", w)
 	return 0
 }
 
 // parseBranches reads the branches of a one-shot transaction.
-func parseBranches(list []*decreev1.NewBranch, bad *invalidError) []txn.Branch {
+func parseBranches(list []*decreev1.NewBranch, bad *apierr.Invalid) []txn.Branch {
 	switch {
 	case len(list) == 0:
-		bad.add(reasonEmpty, "branches", "a transaction needs at least one branch")
+		bad.Add(apierr.ReasonEmpty, "branches", "a transaction needs at least one branch")
 		return nil
 	case len(list) > txn.MaxBranches:
-		bad.add(reasonTooManyBranches, "branches", "%d branches exceeds the limit of %d", len(list), txn.MaxBranches)
+		bad.Add(apierr.ReasonTooManyBranches, "branches", "%d branches exceeds the limit of %d", len(list), txn.MaxBranches)
 		return nil
 	}
 	branches := make([]txn.Branch, len(list))
@@ -116,27 +99,27 @@ func parseBranches(list []*decreev1.NewBranch, bad *invalidError) []txn.Branch {
 	for i, b := range list {
 		branches[i] = parseBranch(place(i), b, bad)
 		if first := earlier(i); first < i {
-			bad.add(reasonDuplicateBranch, place(i).field(".participant"), "%q is already used by branches[%d]", b.GetParticipant(), first)
+			bad.Add(apierr.ReasonDuplicateBranch, place(i).field(".participant"), "%q is already used by branches[%d]", b.GetParticipant(), first)
 		}
 	}
 	return branches
 }
 
 // checkExported checks the participants of an Export.
-func checkExported(names []string, bad *invalidError) {
+func checkExported(names []string, bad *apierr.Invalid) {
 	switch {
 	case len(names) == 0:
-		bad.add(reasonEmpty, "participants", "an export needs at least one participant")
+		bad.Add(apierr.ReasonEmpty, "participants", "an export needs at least one participant")
 	case len(names) > txn.MaxBranches:
-		bad.add(reasonTooManyBranches, "participants", "%d participants exceeds the limit of %d", len(names), txn.MaxBranches)
+		bad.Add(apierr.ReasonTooManyBranches, "participants", "%d participants exceeds the limit of %d", len(names), txn.MaxBranches)
 		return
 	}
 	for i, name := range names {
 		field := fmt.Sprintf("participants[%d]", i)
 		if name == "" {
-			bad.add(reasonInvalidRequest, field, "is empty")
+			bad.Add(apierr.ReasonInvalidRequest, field, "is empty")
 		} else if slices.Contains(names[:i], name) {
-			bad.add(reasonDuplicateBranch, field, "%q is listed twice", name)
+			bad.Add(apierr.ReasonDuplicateBranch, field, "%q is listed twice", name)
 		}
 	}
 }
@@ -188,33 +171,33 @@ func (p place) field(name string) string {
 	return fmt.Sprintf("branches[%d]%s", int(p), name)
 }
 
-func parseBranch(at place, b *decreev1.NewBranch, bad *invalidError) txn.Branch {
+func parseBranch(at place, b *decreev1.NewBranch, bad *apierr.Invalid) txn.Branch {
 	if b.GetParticipant() == "" {
-		bad.add(reasonInvalidRequest, at.field(".participant"), "is missing")
+		bad.Add(apierr.ReasonInvalidRequest, at.field(".participant"), "is missing")
 	}
 	payload := b.GetPayload()
 	if content, ok := b.GetContent().(*decreev1.NewBranch_Json); ok {
 		var err error
 		if payload, err = valueJSON(content.Json, "payload"); err != nil {
-			bad.add(reasonInvalidRequest, at.field(".json"), "%v", err)
+			bad.Add(apierr.ReasonInvalidRequest, at.field(".json"), "%v", err)
 		}
 	}
 	return txn.NewBranch(b.GetParticipant(), payload)
 }
 
 // parseEnlisted reads the branch of an Enlist.
-func parseEnlisted(req *decreev1.EnlistRequest, bad *invalidError) txn.Branch {
+func parseEnlisted(req *decreev1.EnlistRequest, bad *apierr.Invalid) txn.Branch {
 	if req.GetExternal() && req.GetBranch().GetContent() != nil {
-		bad.add(reasonInvalidRequest, "branch", "an external branch cannot have a payload, because the application runs it")
+		bad.Add(apierr.ReasonInvalidRequest, "branch", "an external branch cannot have a payload, because the application runs it")
 	}
 	b := parseBranch(onlyBranch, req.GetBranch(), bad)
 	b.External = req.GetExternal()
 	return b
 }
 
-func parseVotes(list []*decreev1.BranchVote, bad *invalidError) []txn.BranchVote {
+func parseVotes(list []*decreev1.BranchVote, bad *apierr.Invalid) []txn.BranchVote {
 	if len(list) > txn.MaxBranches {
-		bad.add(reasonTooManyBranches, "votes", "%d votes exceeds the limit of %d", len(list), txn.MaxBranches)
+		bad.Add(apierr.ReasonTooManyBranches, "votes", "%d votes exceeds the limit of %d", len(list), txn.MaxBranches)
 		return nil
 	}
 	votes := make([]txn.BranchVote, 0, len(list))
@@ -222,17 +205,17 @@ func parseVotes(list []*decreev1.BranchVote, bad *invalidError) []txn.BranchVote
 	for i, v := range list {
 		field := fmt.Sprintf("votes[%d]", i)
 		if v.GetBranch() < 1 || v.GetBranch() > txn.MaxBranches {
-			bad.add(reasonNoSuchBranch, field+".branch", "must be between 1 and %d", txn.MaxBranches)
+			bad.Add(apierr.ReasonNoSuchBranch, field+".branch", "must be between 1 and %d", txn.MaxBranches)
 		}
 		if v.GetVote() < decreev1.Vote_VOTE_COMMIT || v.GetVote() > decreev1.Vote_VOTE_ABORT {
-			bad.add(reasonInvalidRequest, field+".vote", "invalid vote %s", v.GetVote())
+			bad.Add(apierr.ReasonInvalidRequest, field+".vote", "invalid vote %s", v.GetVote())
 		}
 		if seen[v.GetBranch()] {
-			bad.add(reasonInvalidRequest, field+".branch", "branch %d has more than one vote", v.GetBranch())
+			bad.Add(apierr.ReasonInvalidRequest, field+".branch", "branch %d has more than one vote", v.GetBranch())
 		}
 		seen[v.GetBranch()] = true
 		if size += len(v.GetResult()); len(v.GetResult()) > txn.MaxResult || size > txn.MaxResults {
-			bad.add(reasonTooLarge, field+".result", "%d bytes is too large; the limit is %d per result and %d for all results", len(v.GetResult()), txn.MaxResult, txn.MaxResults)
+			bad.Add(apierr.ReasonTooLarge, field+".result", "%d bytes is too large; the limit is %d per result and %d for all results", len(v.GetResult()), txn.MaxResult, txn.MaxResults)
 		}
 		votes = append(votes, txn.BranchVote{
 			Branch: int(v.GetBranch()), Vote: txn.Vote(v.GetVote()),
@@ -243,11 +226,11 @@ func parseVotes(list []*decreev1.BranchVote, bad *invalidError) []txn.BranchVote
 	return votes
 }
 
-func parseStates(list []decreev1.State, bad *invalidError) []txn.State {
+func parseStates(list []decreev1.State, bad *apierr.Invalid) []txn.State {
 	states := make([]txn.State, 0, len(list))
 	for i, st := range list {
 		if st < decreev1.State_STATE_ACTIVE || st > decreev1.State_STATE_ABORTED {
-			bad.add(reasonInvalidRequest, fmt.Sprintf("states[%d]", i), "invalid state %s", st)
+			bad.Add(apierr.ReasonInvalidRequest, fmt.Sprintf("states[%d]", i), "invalid state %s", st)
 			continue
 		}
 		states = append(states, txn.State(st))
@@ -256,13 +239,13 @@ func parseStates(list []decreev1.State, bad *invalidError) []txn.State {
 }
 
 // parseCursor reads a page token, which is the last txid of the previous page.
-func parseCursor(token string, bad *invalidError) txn.TxID {
+func parseCursor(token string, bad *apierr.Invalid) txn.TxID {
 	if token == "" {
 		return txn.TxID{}
 	}
 	id, err := txn.ParseTxID(token)
 	if err != nil {
-		bad.add(reasonInvalidRequest, "page_token", "invalid token; use the token returned with the previous page")
+		bad.Add(apierr.ReasonInvalidRequest, "page_token", "invalid token; use the token returned with the previous page")
 	}
 	return id
 }

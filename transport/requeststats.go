@@ -17,6 +17,7 @@ import (
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/requeststats"
 )
 
@@ -72,18 +73,18 @@ func (s *Server) FailingRequests() (failing []*decreev1.FailingRequests) {
 func (c *methodCounter) count(now time.Time, keyed bool, result *decreev1.Result, err error) {
 	var f requeststats.Failure
 	if err != nil {
-		f = requeststats.Failure{Reason: reasonOf(err), Message: message(err)}
+		f = requeststats.Failure{Reason: apierr.ReasonOf(err), Message: apierr.Message(err)}
 	} else if why := result.GetReason(); why.GetRetry() && (c.name == "submit" || c.name == "commit") {
 		// A final refusal, such as insufficient funds, is the application's business. And a client
 		// that aborts or inquires has got what it asked for, whatever the outcome.
 		f = requeststats.Failure{Reason: why.GetCode().String(), Message: why.GetDetail()}
 	}
 	switch f.Reason {
-	case reasonUnauthenticated:
+	case apierr.ReasonUnauthenticated:
 		return // An unauthenticated caller must not be able to raise or hide an alert.
-	case reasonCommitted, reasonKeyInProgress:
+	case apierr.ReasonCommitted, apierr.ReasonKeyInProgress:
 		f = requeststats.Failure{} // these errors report a transaction's state
-	case reasonNotFound, reasonExpired, reasonFuture, reasonMalformedTxID: // Operators mistype the txids that they look up.
+	case apierr.ReasonNotFound, apierr.ReasonExpired, apierr.ReasonFuture, apierr.ReasonMalformedTxID: // Operators mistype the txids that they look up.
 		if c.lookup {
 			f = requeststats.Failure{}
 		}

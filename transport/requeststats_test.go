@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // expectFailing compares a node's failing requests with a summary such as "submit: 2 BUSY of 3".
@@ -92,7 +93,7 @@ func TestDeniedCallsAreCountedButUnauthenticatedOnesAreNot(t *testing.T) {
 
 	// A client learns the reason, but not the message about another caller's request.
 	status, err := decreev1.NewClusterClient(c.dial(n, "client/shop")).Status(t.Context(), &decreev1.StatusRequest{})
-	if text := fmt.Sprint(status.GetFailingRequests()); err != nil || !strings.Contains(text, reasonDenied) || strings.Contains(text, "dashboard") {
+	if text := fmt.Sprint(status.GetFailingRequests()); err != nil || !strings.Contains(text, apierr.ReasonDenied) || strings.Contains(text, "dashboard") {
 		t.Errorf("a client sees %s (%v)", text, err)
 	}
 	look, err := decreev1.NewLiveClient(reader).Look(t.Context(), &decreev1.LookRequest{})

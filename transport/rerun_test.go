@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // deadlockedOnce starts a leader and a follower. The first transaction is a deadlock's victim, and
@@ -113,8 +114,8 @@ func TestUnknownOutcomeOfARerunNamesTheLatestTxID(t *testing.T) {
 		return c.local(ctx)
 	}
 	_, err = c.rerun(ctx, 0, victim)
-	info, _ := infoOf(status.Convert(err))
-	if ids := leader.coordinator.ids(); len(ids) != 2 || info.GetReason() != reasonOutcomeUnknown || info.GetMetadata()[metadataTxID] != ids[1].String() {
+	info, _ := apierr.InfoOf(status.Convert(err))
+	if ids := leader.coordinator.ids(); len(ids) != 2 || info.GetReason() != apierr.ReasonOutcomeUnknown || info.GetMetadata()[apierr.MetadataTxID] != ids[1].String() {
 		t.Errorf("got %v, %v after %v", err, info, ids)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // scope is the part of the cluster that a reader or operator with a grant can see and manage: the
@@ -103,7 +104,7 @@ func (sc *scope) find(ctx context.Context, txid string) (*decreev1.Transaction, 
 		},
 		remote: rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Get, &decreev1.GetRequest{Txid: txid}),
 	})
-	if err != nil && reasonOf(err) != reasonOf(txn.ErrUnknown) {
+	if err != nil && apierr.ReasonOf(err) != apierr.ReasonOf(txn.ErrUnknown) {
 		return nil, err
 	}
 	return found.GetTransaction(), nil

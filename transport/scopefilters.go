@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file removes the data outside a scope from responses.
@@ -56,7 +57,7 @@ func (sc *scope) filterTransaction(response any) error {
 	t := response.(interface{ GetTransaction() *decreev1.Transaction }).GetTransaction()
 	if !sc.seesPart(t) {
 		id, _ := txidOf(t.GetTxid()) // A node has formatted it.
-		return refuse(sc.server.missing(id), t.GetTxid())
+		return apierr.Status(sc.server.missing(id), t.GetTxid())
 	}
 	sc.redact(t)
 	return nil

@@ -26,6 +26,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 func TestConfigReportsEveryProblem(t *testing.T) {
@@ -144,7 +145,7 @@ func TestStopFinishesCallsInFlight(t *testing.T) {
 	stopped := make(chan error, 1)
 	go func() { stopped <- n.Stop(t.Context()) }()
 	_, err = watch.Recv() // Stop cancels the watch and gives the reason.
-	wantReason(t, err, codes.Unavailable, reasonShuttingDown)
+	wantReason(t, err, codes.Unavailable, apierr.ReasonShuttingDown)
 	close(release)
 	if err := <-answered; err != nil {
 		t.Errorf("a call was cut: %v", err)
@@ -258,7 +259,7 @@ func TestWatchesAreBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = second.Recv()
-	wantReason(t, err, codes.ResourceExhausted, reasonBusy)
+	wantReason(t, err, codes.ResourceExhausted, apierr.ReasonBusy)
 }
 
 // A watch that starts during a transaction neither misses nor repeats a state. A watch of a
@@ -334,7 +335,7 @@ func TestGetAsksTheLeader(t *testing.T) {
 		answer, err := c.Get(t.Context(), &decreev1.GetRequest{Txid: id.String()})
 		return answer.GetTransaction().GetState(), err
 	}
-	if _, err := get(); reasonOf(err) != reasonNotFound {
+	if _, err := get(); apierr.ReasonOf(err) != apierr.ReasonNotFound {
 		t.Fatal(err)
 	}
 	leader.log.apply(stage)
@@ -423,7 +424,7 @@ func TestCheckReportsAnUnreachableParticipant(t *testing.T) {
 	}
 	fail = coordinator.ErrUnknownParticipant
 	_, err = c.Check(t.Context(), &decreev1.CheckRequest{Name: "bank-a"})
-	wantReason(t, err, codes.NotFound, reasonUnknownParticipant)
+	wantReason(t, err, codes.NotFound, apierr.ReasonUnknownParticipant)
 }
 
 // A txid older than the horizon may have been forgotten, so it must not be reported as not found.
@@ -436,5 +437,5 @@ func TestGetOfAForgottenTransaction(t *testing.T) {
 	}
 	n.machine.Apply(&raft.Log{Type: raft.LogCommand, Index: n.machine.AppliedIndex() + 1, Term: 1, Data: data})
 	_, err = n.client(t).Get(t.Context(), &decreev1.GetRequest{Txid: old.String()})
-	wantReason(t, err, codes.OutOfRange, reasonExpired)
+	wantReason(t, err, codes.OutOfRange, apierr.ReasonExpired)
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/portmux"
 )
 
@@ -72,17 +73,17 @@ func describeConnection(conn net.Conn) (info connectionInfo) {
 	info.slot, info.local, info.member = accepted.Slot, conn.LocalAddr(), new(atomic.Bool)
 	state := accepted.TLS
 	if state == nil {
-		info.SecurityLevel, info.err = credentials.NoSecurity, errUnauthenticated
+		info.SecurityLevel, info.err = credentials.NoSecurity, apierr.ErrUnauthenticated
 		return info
 	}
 	info.State, info.SecurityLevel = *state, credentials.PrivacyAndIntegrity
 	if len(state.VerifiedChains) == 0 {
-		info.err = fmt.Errorf("%w: present a client certificate signed by this cluster's CA, or send a bearer token", errUnauthenticated)
+		info.err = fmt.Errorf("%w: present a client certificate signed by this cluster's CA, or send a bearer token", apierr.ErrUnauthenticated)
 		return info
 	}
 	var err error
 	if info.who, err = certs.Of(state.VerifiedChains[0][0]); err != nil {
-		info.err = fmt.Errorf("%w: %w", errUnauthenticated, err)
+		info.err = fmt.Errorf("%w: %w", apierr.ErrUnauthenticated, err)
 	}
 	return info
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // snapshotChunk is the maximum number of snapshot bytes in one message.
@@ -35,9 +36,9 @@ func newSnapshots(s *Server) *snapshots {
 func (s *snapshots) Save(req *decreev1.SaveRequest, stream grpc.ServerStreamingServer[decreev1.SaveResponse]) error {
 	err := s.save(stream.Context(), req, stream.Send)
 	if err != nil && s.stopping.Err() != nil {
-		err = errStopping
+		err = apierr.ErrStopping
 	}
-	return refuse(err, "")
+	return apierr.Status(err, "")
 }
 
 func (s *snapshots) save(ctx context.Context, req *decreev1.SaveRequest, send func(*decreev1.SaveResponse) error) error {

@@ -24,6 +24,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // script drives the client side of a stream one step at a time.
@@ -101,20 +102,21 @@ func TestStreamedSubmissionsBehaveLikeUnaryCalls(t *testing.T) {
 		t.Errorf("the server generated a txid and did not return it: %v, %v", r, err)
 	}
 	_, err := s.answer(3)
-	st := wantReason(t, err, codes.InvalidArgument, reasonMalformedTxID)
+	st := wantReason(t, err, codes.InvalidArgument, apierr.ReasonMalformedTxID)
 	if len(st.Details()) != 2 { // ErrorInfo and BadRequest
 		t.Errorf("details %v", st.Details())
 	}
 	_, err = s.answer(4)
-	wantReason(t, err, codes.InvalidArgument, reasonEmpty)
+	wantReason(t, err, codes.InvalidArgument, apierr.ReasonEmpty)
 
 	n.coordinator.submit = func(context.Context, coordinator.Submission) (coordinator.Result, error) {
 		return coordinator.Result{}, &coordinator.BusyError{What: "full", RetryAfter: time.Minute}
 	}
 	s.send(1, submissionOf(id))
 	_, err = s.answer(1)
-	st = wantReason(t, err, codes.ResourceExhausted, reasonBusy)
-	if info, _ := infoOf(st); info.GetMetadata()["txid"] != id.String() || delayOf(st, err) != time.Minute {
+	st = wantReason(t, err, codes.ResourceExhausted, apierr.ReasonBusy)
+	_, delay := apierr.ClassifyAttempt(err)
+	if info, _ := apierr.InfoOf(st); info.GetMetadata()["txid"] != id.String() || delay != time.Minute {
 		t.Errorf("got %v", st)
 	}
 	if err := s.stream.CloseSend(); err != nil {
@@ -203,7 +205,7 @@ func TestStreamedSubmissionsCountAgainstMaxCalls(t *testing.T) {
 	<-begun
 	s.send(2, submission())
 	_, err := s.answer(2)
-	wantReason(t, err, codes.ResourceExhausted, reasonBusy)
+	wantReason(t, err, codes.ResourceExhausted, apierr.ReasonBusy)
 	close(release)
 	if _, err := s.answer(1); err != nil {
 		t.Error(err)
@@ -248,11 +250,11 @@ func TestStreamedSubmissionsAreForwarded(t *testing.T) {
 	s = follower.submitMany(metadata.AppendToOutgoingContext(t.Context(), metadataHop, "1"), t)
 	s.send(1, submission())
 	_, err := s.answer(1)
-	wantReason(t, err, codes.Unavailable, reasonNotLeader)
+	wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 	s = leader.submitMany(metadata.AppendToOutgoingContext(t.Context(), metadataHop, "2"), t)
 	s.send(1, submission())
 	_, err = s.answer(1)
-	wantReason(t, err, codes.Unavailable, reasonNotLeader)
+	wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 }
 
 // A deposed leader forwards its streamed submissions with the same txids (R5, R11).
@@ -399,7 +401,7 @@ func TestAsyncSubmissionStopsWaitingAtItsDeadline(t *testing.T) {
 	}}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.answer(1); reasonOf(err) != reasonOutcomeUnknown {
+	if _, err := s.answer(1); apierr.ReasonOf(err) != apierr.ReasonOutcomeUnknown {
 		t.Errorf("got %v, want an unknown outcome", err)
 	}
 	if cause := <-causes; !errors.Is(cause, context.DeadlineExceeded) {
@@ -412,12 +414,12 @@ func TestAsyncSubmissionStopsWaitingAtItsDeadline(t *testing.T) {
 
 // An error on a stream has the same details as in a unary call.
 func TestErrorMessage(t *testing.T) {
-	e := errorMessage(refuse(fmt.Errorf("x: %w", txn.ErrFuture), someTxID))
+	e := errorMessage(apierr.Status(fmt.Errorf("x: %w", txn.ErrFuture), someTxID))
 	if codes.Code(e.GetCode()) != codes.OutOfRange || len(e.GetDetails()) != 1 {
 		t.Errorf("got %v", e)
 	}
 	var info errdetails.ErrorInfo
-	if err := e.GetDetails()[0].UnmarshalTo(&info); err != nil || info.GetReason() != reasonFuture {
+	if err := e.GetDetails()[0].UnmarshalTo(&info); err != nil || info.GetReason() != apierr.ReasonFuture {
 		t.Error(&info, err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
@@ -30,7 +31,7 @@ func (s *live) summarize(sc *scope, views []*decreev1.View, now time.Time) *decr
 	d := troubles.Diagnose(seen)
 	update := &decreev1.WatchClusterResponse{Views: views, Health: d.Health, Tolerance: troubles.Tolerance(seen.Best, d.Health), Notes: d.Notes}
 	for _, t := range d.Troubles[:min(len(d.Troubles), maxTroubles)] {
-		update.Troubles = append(update.Troubles, &decreev1.Trouble{Kind: t.Kind, Subject: t.Subject, Problem: clean(t.Problem), Lost: t.Lost, Remedy: clean(t.Remedy)})
+		update.Troubles = append(update.Troubles, &decreev1.Trouble{Kind: t.Kind, Subject: t.Subject, Problem: apierr.Clean(t.Problem), Lost: t.Lost, Remedy: apierr.Clean(t.Remedy)})
 	}
 	return update
 }

@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/tap"
+
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file limits the memory that unauthorized callers can consume. gRPC buffers a request of up
@@ -28,7 +30,7 @@ func (g *guard) admitHeaders(ctx context.Context, info *tap.Info) (context.Conte
 	if err == nil && !row.has(a.who.Role) {
 		err = deny(a.who, info.FullMethodName, row)
 	}
-	return ctx, refuse(err, "")
+	return ctx, apierr.Status(err, "")
 }
 
 // unauthenticatedCalls is a ring of the latest calls without an identity. A new call cancels the

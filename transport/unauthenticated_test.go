@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // stall starts a call and never sends its request.
@@ -32,7 +33,7 @@ func TestCallersAreRejectedBeforeTheirRequestIsRead(t *testing.T) {
 	defer cancel()
 	for who, want := range map[string]codes.Code{"": codes.Unauthenticated, "reader/eve": codes.PermissionDenied} {
 		s := stall(t, ctx, c.dial(n, who), decreev1.Transactions_Submit_FullMethodName)
-		if err := s.RecvMsg(&decreev1.SubmitResponse{}); status.Code(err) != want || reasonOf(err) == "" {
+		if err := s.RecvMsg(&decreev1.SubmitResponse{}); status.Code(err) != want || apierr.ReasonOf(err) == "" {
 			t.Errorf("%q: %v, want %s", who, err, want)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // unresolved serves decree.v1.Unresolved, for transactions that only an operator can decide. Its
@@ -34,7 +35,7 @@ func (s *unresolved) ListUnresolved(ctx context.Context, req *decreev1.ListUnres
 				answer.Transactions = append(answer.Transactions, unresolvedMessage(u))
 			}
 			for _, name := range slices.Sorted(maps.Keys(away)) {
-				answer.Away[name] = message(away[name])
+				answer.Away[name] = apierr.Message(away[name])
 			}
 			return answer, nil
 		},
@@ -46,7 +47,7 @@ func (s *unresolved) ListUnresolved(ctx context.Context, req *decreev1.ListUnres
 func (s *unresolved) GetEvidence(ctx context.Context, req *decreev1.GetEvidenceRequest) (*decreev1.GetEvidenceResponse, error) {
 	id, err := txidOf(req.GetTxid())
 	if err != nil {
-		return nil, refuse(err, req.GetTxid())
+		return nil, apierr.Status(err, req.GetTxid())
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.GetEvidenceResponse]{
 		txid:   req.GetTxid(),
@@ -66,7 +67,7 @@ func (s *unresolved) GetEvidence(ctx context.Context, req *decreev1.GetEvidenceR
 func (s *unresolved) Decide(ctx context.Context, req *decreev1.DecideRequest) (*decreev1.DecideResponse, error) {
 	ids, decision, err := parseDecide(req)
 	if err != nil {
-		return nil, refuse(err, "")
+		return nil, apierr.Status(err, "")
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.DecideResponse]{
 		budget: joinBudget,
@@ -102,16 +103,16 @@ func auditedDecisions(by fsm.Operator, ids []txn.TxID, d txn.Decision, forced bo
 }
 
 func parseDecide(req *decreev1.DecideRequest) (ids []txn.TxID, d txn.Decision, err error) {
-	var bad invalidError
+	var bad apierr.Invalid
 	for i, text := range req.GetTxids() {
 		id, err := txn.ParseTxID(text)
 		if err != nil {
-			bad.add(reasonMalformedTxID, fmt.Sprintf("txids[%d]", i), "%v", err)
+			bad.Add(apierr.ReasonMalformedTxID, fmt.Sprintf("txids[%d]", i), "%v", err)
 		}
 		ids = append(ids, id)
 	}
 	if n := len(ids); n == 0 || n > coordinator.MaxArbitrated {
-		bad.add(reasonInvalidRequest, "txids", "got %d txids, expected 1 to %d", n, coordinator.MaxArbitrated)
+		bad.Add(apierr.ReasonInvalidRequest, "txids", "got %d txids, expected 1 to %d", n, coordinator.MaxArbitrated)
 	}
 	switch req.GetOutcome() {
 	case decreev1.Outcome_OUTCOME_COMMITTED:
@@ -119,12 +120,12 @@ func parseDecide(req *decreev1.DecideRequest) (ids []txn.TxID, d txn.Decision, e
 	case decreev1.Outcome_OUTCOME_ABORTED:
 		d = txn.Abort
 	default:
-		bad.add(reasonInvalidRequest, "outcome", "must be committed or aborted")
+		bad.Add(apierr.ReasonInvalidRequest, "outcome", "must be committed or aborted")
 	}
 	if n := len(req.GetReason()); n == 0 || n > fsm.MaxAuditText {
-		bad.add(reasonInvalidRequest, "reason", "has %d bytes; the audit trail requires 1 to %d", n, fsm.MaxAuditText)
+		bad.Add(apierr.ReasonInvalidRequest, "reason", "has %d bytes; the audit trail requires 1 to %d", n, fsm.MaxAuditText)
 	}
-	return ids, d, bad.err()
+	return ids, d, bad.Err()
 }
 
 func unresolvedMessage(u coordinator.Unresolved) *decreev1.UnresolvedTransaction {
@@ -147,7 +148,7 @@ func unresolvedMessage(u coordinator.Unresolved) *decreev1.UnresolvedTransaction
 func evidenceMessage(e coordinator.Evidence) *decreev1.Evidence {
 	m := &decreev1.Evidence{Participant: e.Participant, Branch: uint32(e.Branch)}
 	if e.Err != nil {
-		m.Error = message(e.Err)
+		m.Error = apierr.Message(e.Err)
 	}
 	switch e.Status {
 	case participants.StatusPrepared:

@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file rejects a request with more values than a valid one can have, before memory is allocated
@@ -27,7 +29,7 @@ func (s *Server) checkValues(body []byte, count func(limit int) int) error {
 	if len(body)/minValueBytes <= limit || count(limit) <= limit {
 		return nil
 	}
-	return invalidError{{reasonTooLarge, "body", fmt.Sprintf("must have at most %d values", limit)}}
+	return apierr.InvalidField(apierr.ReasonTooLarge, "body", fmt.Sprintf("must have at most %d values", limit))
 }
 
 // countJSON counts the values and names in valid JSON.

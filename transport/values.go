@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // This file adds the values of a no vote to the responses that may have them. They can hold
@@ -31,14 +32,6 @@ func (s *Server) transactionWithValues(t *txn.Transaction) *decreev1.Transaction
 	return m
 }
 
-// A valuesError is the error of an early prepare whose branch voted no and returned values.
-type valuesError struct {
-	error
-	values string
-}
-
-func (e valuesError) Unwrap() error { return e.error }
-
 // errorWithValues adds the values to the error of an early prepare if b is the branch that voted
 // no. As for a result, the caller must have sent the same content.
 func (s *Server) errorWithValues(ctx context.Context, id txn.TxID, b txn.Branch, err error) error {
@@ -49,5 +42,5 @@ func (s *Server) errorWithValues(ctx context.Context, id txn.TxID, b txn.Branch,
 	if n := t.Branch(b.Participant); n == 0 || n != t.Reason.Branch || t.Branches[n-1].Digest != b.Digest {
 		return err
 	}
-	return valuesError{err, strings.ToValidUTF8(t.Reason.Values, "\uFFFD")}
+	return apierr.WithMetadata(err, apierr.MetadataValues, strings.ToValidUTF8(t.Reason.Values, "\uFFFD"))
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 const (
@@ -118,7 +119,7 @@ func TestJoinedServiceGetsOnlyTheMessageOfItsOwnBranch(t *testing.T) {
 		for participant, want := range map[string]bool{"card": true, "stock": seesAll} {
 			b := &decreev1.NewBranch{Participant: participant, Content: &decreev1.NewBranch_Payload{Payload: []byte("1")}}
 			_, err := api.Enlist(t.Context(), &decreev1.EnlistRequest{Txid: id, Secret: joinSecret, Prepare: true, Branch: b})
-			if reasonOf(err) != reasonAborted || strings.Contains(err.Error(), "4242") != want {
+			if apierr.ReasonOf(err) != apierr.ReasonAborted || strings.Contains(err.Error(), "4242") != want {
 				t.Errorf("the prepare of %s at %s got %v", who, participant, err)
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
 // metadataSubscribed is the response header of a watch that has been accepted. It lets a client
@@ -29,7 +30,7 @@ func (s *transactions) Watch(req *decreev1.WatchRequest, stream grpc.ServerStrea
 	if req.GetTxid() != "" {
 		id, err := txidOf(req.GetTxid())
 		if err != nil {
-			return refuse(err, req.GetTxid())
+			return apierr.Status(err, req.GetTxid())
 		}
 		one = &id
 	}
@@ -37,15 +38,15 @@ func (s *transactions) Watch(req *decreev1.WatchRequest, stream grpc.ServerStrea
 	case s.watches <- struct{}{}:
 		defer func() { <-s.watches }()
 	default:
-		return refuse(&coordinator.BusyError{What: "too many watches on this node", RetryAfter: busyDelay}, req.GetTxid())
+		return apierr.Status(&coordinator.BusyError{What: "too many watches on this node", RetryAfter: busyDelay}, req.GetTxid())
 	}
 	err := s.follow(stream.Context(), one, func(t *txn.Transaction) error {
 		return stream.Send(&decreev1.WatchResponse{Transaction: transactionMessage(t, nil)})
 	})
 	if err != nil && s.stopping.Err() != nil {
-		err = errStopping
+		err = apierr.ErrStopping
 	}
-	return refuse(err, req.GetTxid())
+	return apierr.Status(err, req.GetTxid())
 }
 
 // follow sends one transaction's current state and its changes until it finishes. If one is nil, it

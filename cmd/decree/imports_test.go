@@ -102,6 +102,7 @@ var importRules = []importRule{
 	{"coordinator/linearizability", ""},
 	{"coordinator/sim", "participants/xa coordinator/meter coordinator/linearizability coordinator/node coordinator cluster cluster/clustertest fsm fsm/txn participants participants/participanttest"},
 	{"transport", "coordinator cluster fsm fsm/txn participants participants/input participants/statements transport/api/... transport/certs transport/access transport/operatortoken transport/troubles transport/internal/... fsm/group"},
+	{"transport/internal/apierr", "cluster coordinator fsm fsm/txn participants transport/api/... transport/internal/apijson transport/internal/grpcerr"},
 	{"transport/internal/apijson", "transport/api/... participants/input"},
 	{"transport/internal/budget", ""},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},

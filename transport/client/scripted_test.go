@@ -336,7 +336,7 @@ func startOn(t *testing.T, listeners []net.Listener, calls bool, options ...grpc
 	return nodes, c
 }
 
-// refusal is a status as transport/status.go makes it.
+// refusal is a status as transport/internal/apierr makes it.
 func refusal(code codes.Code, reason string, wait time.Duration) error {
 	details := []protoadapt.MessageV1{&errdetails.ErrorInfo{Domain: "decree", Reason: reason}}
 	if wait > 0 {

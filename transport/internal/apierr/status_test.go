@@ -1,6 +1,6 @@
 // These tests check that every error, however it is wrapped, maps to one code and one reason, and
 // that the SDK converts the reason to the matching sentinel error.
-package transport
+package apierr
 
 import (
 	"context"
@@ -35,18 +35,18 @@ const someTxID = "01890a5d-ac96-774b-bcce-b302099a8057"
 func rows() []refusal {
 	all := append([]refusal(nil), refusals[:]...)
 	return append(all,
-		refusal{&coordinator.BusyError{What: "too much", RetryAfter: 3 * time.Second}, codes.ResourceExhausted, reasonBusy},
-		refusal{fsm.ErrTooManyWatches, codes.ResourceExhausted, reasonBusy},
-		refusal{invalidError{{reasonEmpty, "branches", "none"}}, codes.InvalidArgument, reasonEmpty},
-		refusal{errors.New("what nobody thought of"), codes.Internal, reasonInternal},
+		refusal{&coordinator.BusyError{What: "too much", RetryAfter: 3 * time.Second}, codes.ResourceExhausted, ReasonBusy},
+		refusal{fsm.ErrTooManyWatches, codes.ResourceExhausted, ReasonBusy},
+		refusal{InvalidField(ReasonEmpty, "branches", "none"), codes.InvalidArgument, ReasonEmpty},
+		refusal{errors.New("what nobody thought of"), codes.Internal, ReasonInternal},
 	)
 }
 
 func TestEveryErrorHasOneCodeAndReason(t *testing.T) {
 	for _, row := range rows() {
 		wrapped := fmt.Errorf("submit: %w", fmt.Errorf("deeper: %w", row.err))
-		st := status.Convert(refuse(wrapped, someTxID))
-		info, ok := infoOf(st)
+		st := status.Convert(Status(wrapped, someTxID))
+		info, ok := InfoOf(st)
 		switch {
 		case !ok:
 			t.Errorf("%v: no ErrorInfo", row.err)
@@ -57,8 +57,8 @@ func TestEveryErrorHasOneCodeAndReason(t *testing.T) {
 		case !strings.Contains(st.Message(), "deeper"):
 			t.Errorf("%v: the message lost its context: %q", row.err, st.Message())
 		}
-		if again := refuse(fmt.Errorf("forwarded: %w", st.Err()), ""); reasonOf(again) != row.reason {
-			t.Errorf("%v: forwarding turned %s into %s", row.err, row.reason, reasonOf(again))
+		if again := Status(fmt.Errorf("forwarded: %w", st.Err()), ""); ReasonOf(again) != row.reason {
+			t.Errorf("%v: forwarding turned %s into %s", row.err, row.reason, ReasonOf(again))
 		}
 	}
 }
@@ -66,46 +66,46 @@ func TestEveryErrorHasOneCodeAndReason(t *testing.T) {
 // An error that wraps two mapped errors gets the more specific reason.
 func TestExpiredTakesPrecedenceOverNotFound(t *testing.T) {
 	both := fmt.Errorf("%w: %w", txn.ErrUnknown, txn.ErrExpired) // as the coordinator returns it
-	if reasonOf(both) != reasonExpired {
-		t.Errorf("got %s", reasonOf(both))
+	if ReasonOf(both) != ReasonExpired {
+		t.Errorf("got %s", ReasonOf(both))
 	}
 }
 
 // An ambiguous error must never be classified as definite (R5). The expected classes are listed
 // independently of the implementation.
 func TestAmbiguousErrorsAreNeverDefinite(t *testing.T) {
-	want := map[string]attemptResult{
-		reasonNotLeader: notRun, reasonUnreachable: notRun, reasonBusy: notRun,
-		reasonOutcomeUnknown: mayHaveRun, reasonShuttingDown: mayHaveRun, reasonCanceled: mayHaveRun,
-		reasonInternal: mayHaveRun,
+	want := map[string]AttemptResult{
+		ReasonNotLeader: NotRun, ReasonUnreachable: NotRun, ReasonBusy: NotRun,
+		ReasonOutcomeUnknown: MayHaveRun, ReasonShuttingDown: MayHaveRun, ReasonCanceled: MayHaveRun,
+		ReasonInternal: MayHaveRun,
 	}
 	for _, row := range rows() {
-		for _, err := range []error{row.err, refuse(row.err, "")} { // local, and from another node
-			if got, _ := classifyAttempt(err); got != want[row.reason] {
+		for _, err := range []error{row.err, Status(row.err, "")} { // local, and from another node
+			if got, _ := ClassifyAttempt(err); got != want[row.reason] {
 				t.Errorf("%v (%s): judged %d, want %d", err, row.reason, got, want[row.reason])
 			}
 		}
 	}
 	for c := codes.Canceled; c <= codes.Unauthenticated; c++ {
-		if got, _ := classifyAttempt(status.Error(c, "gRPC's own, or a proxy's")); got != mayHaveRun {
+		if got, _ := ClassifyAttempt(status.Error(c, "gRPC's own, or a proxy's")); got != MayHaveRun {
 			t.Errorf("foreign %s: judged %d", c, got)
 		}
 	}
-	if got, _ := classifyAttempt(status.Error(codes.Unimplemented, "unknown method New for service decree.v1.Cluster")); got != answered {
+	if got, _ := ClassifyAttempt(status.Error(codes.Unimplemented, "unknown method New for service decree.v1.Cluster")); got != Answered {
 		t.Errorf("a node without the method: judged %d", got)
 	}
 }
 
 // A client that exceeds a limit gets RESOURCE_EXHAUSTED and a retry delay (R14).
 func TestBusyErrorHasARetryDelay(t *testing.T) {
-	err := refuse(fmt.Errorf("admit: %w", &coordinator.BusyError{What: "too much", RetryAfter: 3 * time.Second}), "")
-	if _, wait := classifyAttempt(err); wait != 3*time.Second {
+	err := Status(fmt.Errorf("admit: %w", &coordinator.BusyError{What: "too much", RetryAfter: 3 * time.Second}), "")
+	if _, wait := ClassifyAttempt(err); wait != 3*time.Second {
 		t.Errorf("got %s", wait)
 	}
 }
 
 func TestMessagesAreBoundedAndUTF8(t *testing.T) {
-	err := refuse(errors.New("\xff"+strings.Repeat("x", 10*maxMessage)), "\xfe")
+	err := Status(errors.New("\xff"+strings.Repeat("x", 10*maxMessage)), "\xfe")
 	if n := len(status.Convert(err).Message()); n > maxMessage+16 {
 		t.Errorf("%d bytes", n)
 	}
@@ -138,13 +138,13 @@ func sdkKnowsEveryReason(t *testing.T) {
 	defer c.Close()
 
 	for _, row := range rows() {
-		backend.err.Store(struct{ error }{refuse(row.err, someTxID)})
+		backend.err.Store(struct{ error }{Status(row.err, someTxID)})
 		// The deadline ends the SDK's retries.
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		_, err := c.Submit(ctx, client.Transaction{TxID: someTxID, Branches: []client.Branch{client.Bytes("bank-a", nil)}})
 		cancel()
 		want := client.Reason(row.reason)
-		if f, _ := classifyAttempt(row.err); f == mayHaveRun {
+		if f, _ := ClassifyAttempt(row.err); f == MayHaveRun {
 			want = client.ErrOutcomeUnknown
 		}
 		if !errors.Is(err, want) {
@@ -159,7 +159,7 @@ func sdkKnowsEveryReason(t *testing.T) {
 
 // The SDK's sentinels are constants, so this reads its source.
 func TestSDKHasASentinelForEveryReason(t *testing.T) {
-	file, err := parser.ParseFile(token.NewFileSet(), "client/errors.go", nil, 0)
+	file, err := parser.ParseFile(token.NewFileSet(), "../../client/errors.go", nil, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -173,7 +173,7 @@ func TestSDKHasASentinelForEveryReason(t *testing.T) {
 		return true
 	})
 	for _, row := range rows() {
-		if !sentinels[row.reason] && row.reason != reasonUnreachable { // Clients never see this reason.
+		if !sentinels[row.reason] && row.reason != ReasonUnreachable { // Clients never see this reason.
 			t.Errorf("transport/client has no sentinel for %s", row.reason)
 		}
 	}
