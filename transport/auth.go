@@ -18,6 +18,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
@@ -65,8 +66,8 @@ func asCaller(ctx context.Context, who certs.Identity) context.Context {
 
 // forwarded returns the outgoing context for forwarding a call to another node.
 func forwarded(ctx context.Context) context.Context {
-	if c := incomingTrace(ctx); c != "" {
-		ctx = metadata.AppendToOutgoingContext(ctx, tracePairs(c)...)
+	if c := apireq.IncomingTrace(ctx); c != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, apireq.TracePairs(c)...)
 	}
 	if who := callerOf(ctx); who != (certs.Identity{}) {
 		return metadata.AppendToOutgoingContext(ctx, metadataHop, "1", metadataCaller, who.String())

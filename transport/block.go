@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
 // This file has the fields of the interactive RPCs that transaction blocks use (transport/sdk/DESIGN.md).
@@ -53,7 +54,7 @@ func (s *Server) carriedBegin(ctx context.Context, req *decreev1.BeginRequest, i
 		return nil, apierr.InvalidField(apierr.ReasonInvalidRequest, "begin", "must have started set, and the txid of this call")
 	}
 	o, _, err := s.parseOpening(req)
-	o.Trace = incomingTrace(ctx)
+	o.Trace = apireq.IncomingTrace(ctx)
 	return func(ctx context.Context) error { return s.cfg.Coordinator.Start(ctx, o) }, err
 }
 
@@ -71,7 +72,7 @@ func (s *Server) auditEnding(ctx context.Context, begun bool, action string, id 
 // addedBranches returns the branches of a Commit request as the coordinator takes them.
 func (s *Server) addedBranches(ctx context.Context, parsed []txn.Branch, req *decreev1.CommitRequest) (added []txn.Branch, err error) {
 	for i, b := range parsed {
-		b.Trace = incomingTrace(ctx)
+		b.Trace = apireq.IncomingTrace(ctx)
 		if b, err = s.asWritten(b, req.GetBranches()[i].GetWrittenJson()); err != nil {
 			return nil, err
 		}

@@ -9,6 +9,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 	"github.com/decree-tx/decree/transport/internal/budget"
 	"github.com/decree-tx/decree/transport/internal/portmux"
 )
@@ -80,7 +81,7 @@ func (s *Server) enter(conn *portmux.Slot, who certs.Identity, method string, re
 		claim.Kind += maphash.String(s.seed, b.GetParticipant())
 	}
 	begin, _ := req.(*decreev1.BeginRequest)
-	continued, continues := req.(continuingRequest)
+	continued, continues := req.(apireq.Continuing)
 	if continues {
 		begin = continued.GetBegin()
 	}
@@ -99,12 +100,6 @@ func (s *Server) enter(conn *portmux.Slot, who certs.Identity, method string, re
 		}
 	}
 	return s.takeSlot(conn, claim)
-}
-
-// continuingRequest is the request of Enlist, Commit or Abort.
-type continuingRequest interface {
-	GetTxid() string
-	GetBegin() *decreev1.BeginRequest
 }
 
 func (s *Server) takeSlot(conn *portmux.Slot, claim budget.Claim) (callSlot, error) {

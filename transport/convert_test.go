@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apijson"
 )
 
 // Enums are converted by number, so each number must have the same name on both sides.
@@ -118,7 +119,7 @@ func TestEqualJSONGivesEqualBytes(t *testing.T) {
 		if err := v.UnmarshalJSON([]byte(row.in)); err != nil {
 			t.Fatal(err)
 		}
-		got, err := canonicalJSON(v, v.AsInterface())
+		got, err := apijson.Canonical(v, v.AsInterface())
 		if err != nil || string(got) != row.want || !json.Valid(got) {
 			t.Errorf("%s: %s, %v", row.in, got, err)
 		}

@@ -10,6 +10,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apijson"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
 // This file limits the branches of a client or operator to the participants that the access file
@@ -33,7 +35,7 @@ func (g *guard) checkGrant(who certs.Identity, request any) error {
 		return nil
 	}
 	err := limitedClient{who, grant, g.server.lacksCatalogue}.check(request)
-	if keyed, ok := request.(keyedRequest); ok && err != nil && keyed.GetKey() != "" {
+	if keyed, ok := request.(apireq.Keyed); ok && err != nil && keyed.GetKey() != "" {
 		return fmt.Errorf("%w; if this key was sent before, inquire about it, because that request may have committed", err)
 	}
 	return err
@@ -94,7 +96,7 @@ func (c limitedClient) checkBranches(branches ...*decreev1.NewBranch) error {
 				return grantError(fmt.Sprintf("%s may run only catalogue statements at %.64q, which is not a SQL database; ask an operator to list it without :catalogue in the access file", c.who, name))
 			}
 			// The handler reports a malformed branch.
-			if statements.HasRawSQL(parseBranch(onlyBranch, b, new(apierr.Invalid)).Payload) {
+			if payload, _ := apijson.Payload(b); statements.HasRawSQL(payload) {
 				return c.denySQL(name, "send raw SQL")
 			}
 		}

@@ -17,6 +17,7 @@ import (
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apijson"
 )
 
 // This file receives gRPC messages within the memory budget. grpc-go has no hook between reading a
@@ -192,7 +193,7 @@ func (r *grpcRequest) unmarshal(data mem.BufferSlice, m proto.Message) error {
 func compactJSON(branches []*decreev1.NewBranch) {
 	for _, b := range branches {
 		if value := b.GetJson(); value != nil {
-			if payload, err := canonicalJSON(value, value.AsInterface()); err == nil {
+			if payload, err := apijson.Canonical(value, value.AsInterface()); err == nil {
 				b.Content = &decreev1.NewBranch_Payload{Payload: payload}
 			}
 		}

@@ -20,6 +20,7 @@ import (
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
 // This file runs a gRPC handler for an HTTP request. The handler runs in the request's goroutine,
@@ -83,11 +84,11 @@ func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 		ctx = context.WithValue(ctx, authorizationKey{}, sent)
 	}
 	if r.Header["Traceparent"] != nil {
-		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(tracePairs(traceFromHeaders(r.Header.Values))...))
+		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(apireq.TracePairs(apireq.TraceFromHeaders(r.Header.Values))...))
 	}
-	if sent := r.Header[keyHeader]; sent != nil && req.rpc == decreev1.Transactions_Commit_FullMethodName {
+	if sent := r.Header[apireq.KeyHeader]; sent != nil && req.rpc == decreev1.Transactions_Commit_FullMethodName {
 		md, _ := metadata.FromIncomingContext(ctx)
-		ctx = metadata.NewIncomingContext(ctx, metadata.Join(md, metadata.MD{keyMetadata: sent}))
+		ctx = metadata.NewIncomingContext(ctx, metadata.Join(md, metadata.MD{apireq.KeyMetadata: sent}))
 	}
 	if !req.deadline.IsZero() {
 		var cancel context.CancelFunc

@@ -13,6 +13,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apijson"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
 // This file connects the gateway to package apijson, which reads and writes the API's JSON.
@@ -40,9 +41,9 @@ func decodeBody(text []byte, header http.Header, m proto.Message) (bad apierr.In
 		if len(text) == 0 {
 			bad.Add(apierr.ReasonEmpty, "body", "is empty; expected JSON, "+bodyExample)
 		}
-		req.Key = takeKey(req, header[keyHeader], &bad)
+		req.Key = apireq.TakeKey(req, header[apireq.KeyHeader], &bad)
 	case *decreev1.BeginRequest:
-		req.Key = takeKey(req, header[keyHeader], &bad)
+		req.Key = apireq.TakeKey(req, header[apireq.KeyHeader], &bad)
 	case *decreev1.EnlistRequest:
 		req.CallId = cmp.Or(req.GetCallId(), header.Get(callIDHeader))
 		if !utf8.ValidString(req.GetCallId()) {

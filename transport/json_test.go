@@ -16,6 +16,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/input"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apijson"
 )
 
 func TestReadJSON(t *testing.T) {
@@ -107,7 +108,7 @@ func TestCanonicalJSONIsTheSameOverGRPCAndHTTP(t *testing.T) {
 		if err := v.UnmarshalJSON([]byte(text)); err != nil {
 			t.Fatal(err)
 		}
-		over, err := canonicalJSON(v, v.AsInterface())
+		over, err := apijson.Canonical(v, v.AsInterface())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -4,61 +4,31 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
 	"google.golang.org/grpc/metadata"
 
-	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
-// This file reads an idempotency key from an HTTP header or from gRPC metadata.
-
-// keyHeader is an alternative to the field key of Submit and Begin. Some HTTP libraries send it with
-// every POST, so other requests accept it, unless it could be mistaken for the transaction's key.
-const (
-	keyHeader   = "Idempotency-Key"
-	keyMetadata = "idempotency-key"
-)
-
-// quotedKey matches the quoted form in the IETF draft for the header. Most clients send the key
-// unquoted.
-var quotedKey = regexp.MustCompile(`^"((?:[^"\\]|\\["\\])*)"$`)
-
-// takeKey returns a request's key, from its headers or its body.
-func takeKey(req keyedRequest, sent []string, bad *apierr.Invalid) string {
-	taken := req.GetKey()
-	for _, key := range sent {
-		if m := quotedKey.FindStringSubmatch(key); m != nil {
-			key = strings.NewReplacer(`\"`, `"`, `\\`, `\`).Replace(m[1])
-		}
-		switch {
-		case txn.CheckKey(key) != nil:
-			bad.Add(apierr.ReasonInvalidRequest, keyHeader, "%v", txn.ErrInvalidKey)
-		case taken != "" && taken != key:
-			bad.Add(apierr.ReasonInvalidRequest, keyHeader, "%q conflicts with the key %q; send only one", key, taken)
-		}
-		taken = key
-	}
-	return taken
-}
+// This file applies an idempotency key that was sent as gRPC metadata.
 
 // sentKeys returns the idempotency keys in a call's metadata.
 func sentKeys(ctx context.Context) []string {
-	return slices.DeleteFunc(metadata.ValueFromIncomingContext(ctx, keyMetadata), func(key string) bool { return key == "" })
+	return slices.DeleteFunc(metadata.ValueFromIncomingContext(ctx, apireq.KeyMetadata), func(key string) bool { return key == "" })
 }
 
 // keyOfCall returns the key of a unary gRPC request, from its field or the metadata. The caller stores the result in
 // the request, because metadata is not forwarded to the leader.
 //
 // Values that are not one valid key are hashed, so that they still identify a retry.
-func keyOfCall(ctx context.Context, req keyedRequest) (string, error) {
+func keyOfCall(ctx context.Context, req apireq.Keyed) (string, error) {
 	sent := sentKeys(ctx)
 	var bad apierr.Invalid
-	if key := takeKey(req, sent, &bad); len(bad) == 0 || req.GetKey() != "" {
+	if key := apireq.TakeKey(req, sent, &bad); len(bad) == 0 || req.GetKey() != "" {
 		return key, bad.Err()
 	}
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(sent, "\n")))), nil
@@ -66,7 +36,7 @@ func keyOfCall(ctx context.Context, req keyedRequest) (string, error) {
 
 // errKeyOnStream rejects a submission without a key on a stream that has one.
 var errKeyOnStream = apierr.InvalidField(apierr.ReasonInvalidRequest, "key",
-	"is required, because the stream's metadata "+keyMetadata+" cannot apply to its many submissions; give each its own key, or remove the metadata")
+	"is required, because the stream's metadata "+apireq.KeyMetadata+" cannot apply to its many submissions; give each its own key, or remove the metadata")
 
 // checkLateKey rejects a Commit that was sent with a key if its transaction has none. The key would not keep
 // the caller's next attempt from committing too.
@@ -80,5 +50,5 @@ func (s *transactions) checkLateKey(ctx context.Context, req *decreev1.CommitReq
 	if err != nil && req.GetBegin() == nil || tx.GetKey() != "" || tx.GetDecided() != nil {
 		return nil
 	}
-	return apierr.InvalidField(apierr.ReasonInvalidRequest, keyHeader, "has no effect, because the transaction was begun without a key; send it when you begin the transaction")
+	return apierr.InvalidField(apierr.ReasonInvalidRequest, apireq.KeyHeader, "has no effect, because the transaction was begun without a key; send it when you begin the transaction")
 }

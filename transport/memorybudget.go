@@ -11,6 +11,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 	"github.com/decree-tx/decree/transport/internal/budget"
 )
 
@@ -89,7 +90,7 @@ func (r *reservation) reserve(ctx context.Context, size, buffered int) error {
 	}
 	defer conn.Receiving()
 	defer conn.Leave()
-	ctx, cancel := withBudget(ctx, memoryWait)
+	ctx, cancel := apireq.WithBudget(ctx, memoryWait)
 	defer cancel()
 	return r.wait(ctx)
 }
@@ -194,7 +195,7 @@ func (r *reservation) decode(ctx context.Context, f func() error) error {
 	pool, claim := r.server.memory.decoding, budget.Claim{Class: r.claim.Class, Amount: min(r.claim.Amount, maxDecodingClaim)}
 	if !r.isFrame() {
 		var cancel context.CancelFunc
-		ctx, cancel = withBudget(ctx, memoryWait)
+		ctx, cancel = apireq.WithBudget(ctx, memoryWait)
 		defer cancel()
 	}
 	if !pool.Wait(ctx, claim) {

@@ -13,6 +13,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apijson"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
 // This file has the request validation that needs no state. Each node validates a request before it
@@ -36,14 +38,8 @@ func newTxID(g group.Group) (txn.TxID, error) {
 // noTxID is the placeholder txid that the libraries of 0.6.0 send with a key.
 const noTxID = "-"
 
-// keyedRequest is a SubmitRequest or a BeginRequest.
-type keyedRequest interface {
-	GetKey() string
-	GetTxid() string
-}
-
 // parseKey validates a request's key, which cannot be combined with a txid.
-func parseKey(req keyedRequest, bad *apierr.Invalid) string {
+func parseKey(req apireq.Keyed, bad *apierr.Invalid) string {
 	key := req.GetKey()
 	switch {
 	case key == "":
@@ -175,12 +171,9 @@ func parseBranch(at place, b *decreev1.NewBranch, bad *apierr.Invalid) txn.Branc
 	if b.GetParticipant() == "" {
 		bad.Add(apierr.ReasonInvalidRequest, at.field(".participant"), "is missing")
 	}
-	payload := b.GetPayload()
-	if content, ok := b.GetContent().(*decreev1.NewBranch_Json); ok {
-		var err error
-		if payload, err = valueJSON(content.Json, "payload"); err != nil {
-			bad.Add(apierr.ReasonInvalidRequest, at.field(".json"), "%v", err)
-		}
+	payload, err := apijson.Payload(b)
+	if err != nil {
+		bad.Add(apierr.ReasonInvalidRequest, at.field(".json"), "%v", err)
 	}
 	return txn.NewBranch(b.GetParticipant(), payload)
 }

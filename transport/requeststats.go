@@ -18,6 +18,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 	"github.com/decree-tx/decree/transport/internal/requeststats"
 )
 
@@ -134,7 +135,7 @@ func (r requestCounters) tap(admit tap.ServerInHandle) tap.ServerInHandle {
 // rejectedHTTP counts an HTTP request that was rejected before it became a gRPC call.
 func (r requestCounters) rejectedHTTP(method string, req *http.Request, err error) {
 	if c := r[method]; c != nil {
-		c.count(time.Now(), req.Header.Get(keyHeader) != "", nil, err)
+		c.count(time.Now(), req.Header.Get(apireq.KeyHeader) != "", nil, err)
 	}
 }
 

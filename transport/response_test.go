@@ -15,6 +15,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
 // This test compares complete responses. The result and transaction objects must match the output
@@ -124,7 +125,7 @@ func TestIdempotencyKey(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		req.Header[keyHeader] = tt.keys
+		req.Header[apireq.KeyHeader] = tt.keys
 		res, err := http.DefaultClient.Do(req)
 		if err != nil {
 			t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
 // scopeRule says how a method treats a caller with a scope.
@@ -173,15 +174,9 @@ func (sc *scope) checkDeliveries(ctx context.Context, r *decreev1.UpdateDeliveri
 	return nil
 }
 
-// blockRequest is a request that can carry the Begin request of its transaction.
-type blockRequest interface {
-	GetTxid() string
-	GetBegin() *decreev1.BeginRequest
-}
-
 // checkOwned allows the caller's own transactions. One that is not in the log yet needs its Begin
 // request, which the leader rejects if the txid has another owner.
-func (sc *scope) checkOwned(ctx context.Context, r blockRequest) error {
+func (sc *scope) checkOwned(ctx context.Context, r apireq.Continuing) error {
 	t, err := sc.find(ctx, r.GetTxid())
 	if err != nil || sc.owns(t) || t == nil && r.GetBegin() != nil {
 		return err
@@ -198,7 +193,7 @@ func (sc *scope) checkEnlist(ctx context.Context, r *decreev1.EnlistRequest) err
 
 func (sc *scope) checkAbort(ctx context.Context, r *decreev1.AbortRequest) error {
 	switch {
-	case namesKey(r):
+	case apireq.NamesKey(r):
 		return sc.checkKey(r)
 	case r.GetSecret() != "":
 		return nil
@@ -209,7 +204,7 @@ func (sc *scope) checkAbort(ctx context.Context, r *decreev1.AbortRequest) error
 }
 
 func (sc *scope) checkInquire(ctx context.Context, r *decreev1.InquireRequest) error {
-	if namesKey(r) {
+	if apireq.NamesKey(r) {
 		return sc.checkKey(r)
 	}
 	return sc.checkSubject(ctx, "inquire about", r.GetTxid(), sc.seesPart)
@@ -230,7 +225,7 @@ func (sc *scope) checkSubject(ctx context.Context, action, txid string, allowed 
 
 // checkKey allows only the caller's own keys, because the next run of a key can have any
 // participants. The request must name the owner: otherwise the leader would list the key's other users.
-func (sc *scope) checkKey(r keyQuery) error {
+func (sc *scope) checkKey(r apireq.KeyQuery) error {
 	unowned := func(t *txn.Transaction) bool { return !t.Owner.Known() }
 	if r.GetOwner() != sc.who.String() || slices.ContainsFunc(sc.server.cfg.Machine.LastRuns(r.GetKey()), unowned) {
 		return sc.deny("act on a key unless it names itself as the owner, as in --owner %s (a txid works for other transactions)", sc.who)

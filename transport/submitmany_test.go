@@ -25,6 +25,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
 // script drives the client side of a stream one step at a time.
@@ -374,7 +375,7 @@ func TestStreamedTimeoutSetsTheDeadline(t *testing.T) {
 		deadline := <-deadlines
 		return time.Until(deadline), deadline.Sub(sent)
 	}
-	if least, most := send(time.Hour, submission()); least > time.Hour-answerMargin || most < time.Hour-2*time.Minute {
+	if least, most := send(time.Hour, submission()); least > time.Hour-apireq.Margin(time.Hour) || most < time.Hour-2*time.Minute {
 		t.Errorf("of an hour, %s to %s were left", least, most)
 	}
 	if least, most := send(0, submission()); least > 15*time.Second+callBudget || most < 20*time.Second {

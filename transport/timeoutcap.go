@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
 // capTimeout shortens a request's timeout to the caller's max-timeout. A refusal would break the
@@ -36,7 +37,7 @@ func (g *guard) capTimeout(who certs.Identity, request any) {
 		r.Timeout = shorten(r.GetTimeout(), min(coordinator.DefaultExportTimeout, cfg.MaxInteractiveTimeout))
 	case *decreev1.BeginRequest:
 		r.Timeout = shorten(r.GetTimeout(), defaultInteractiveTimeout)
-	case blockRequest:
+	case apireq.Continuing:
 		if r.GetBegin() != nil {
 			g.capTimeout(who, r.GetBegin())
 		}

@@ -104,6 +104,7 @@ var importRules = []importRule{
 	{"transport", "coordinator cluster fsm fsm/txn participants participants/input participants/statements transport/api/... transport/certs transport/access transport/operatortoken transport/troubles transport/internal/... fsm/group"},
 	{"transport/internal/apierr", "cluster coordinator fsm fsm/txn participants transport/api/... transport/internal/apijson transport/internal/grpcerr"},
 	{"transport/internal/apijson", "transport/api/... participants/input"},
+	{"transport/internal/apireq", "fsm/txn transport/api/... transport/internal/apierr"},
 	{"transport/internal/budget", ""},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
 	{"transport/internal/grpcerr", ""},

@@ -1,4 +1,4 @@
-package transport
+package apireq
 
 import (
 	"context"
@@ -23,9 +23,9 @@ var (
 	tracestateForm = regexp.MustCompile(`^[ -~]*$`)
 )
 
-// parseTraceContext drops what is malformed, because a trace is no reason to reject a request. It
+// ParseTrace drops what is malformed, because a trace is no reason to reject a request. It
 // shortens a long tracestate by whole entries from the end.
-func parseTraceContext(traceparent, tracestate string) txn.TraceContext {
+func ParseTrace(traceparent, tracestate string) txn.TraceContext {
 	if traceparent == "" || !traceparentForm.MatchString(traceparent) {
 		return ""
 	}
@@ -38,22 +38,22 @@ func parseTraceContext(traceparent, tracestate string) txn.TraceContext {
 	return txn.NewTraceContext(traceparent, strings.TrimSpace(tracestate))
 }
 
-// traceFromHeaders reads the trace context of a request. A tracestate may span several headers.
-func traceFromHeaders(values func(name string) []string) txn.TraceContext {
+// TraceFromHeaders reads the trace context of a request. A tracestate may span several headers.
+func TraceFromHeaders(values func(name string) []string) txn.TraceContext {
 	parents := values(headerTraceparent)
 	if len(parents) == 0 {
 		return ""
 	}
-	return parseTraceContext(parents[0], strings.Join(values(headerTracestate), ","))
+	return ParseTrace(parents[0], strings.Join(values(headerTracestate), ","))
 }
 
-// incomingTrace reads the trace context from a call's metadata.
-func incomingTrace(ctx context.Context) txn.TraceContext {
-	return traceFromHeaders(func(name string) []string { return metadata.ValueFromIncomingContext(ctx, name) })
+// IncomingTrace reads the trace context from a call's metadata.
+func IncomingTrace(ctx context.Context) txn.TraceContext {
+	return TraceFromHeaders(func(name string) []string { return metadata.ValueFromIncomingContext(ctx, name) })
 }
 
-// tracePairs returns a trace context, which may be empty, as metadata keys and values.
-func tracePairs(c txn.TraceContext) []string {
+// TracePairs returns a trace context, which may be empty, as metadata keys and values.
+func TracePairs(c txn.TraceContext) []string {
 	if c == "" {
 		return nil
 	}
