@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -28,17 +27,8 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/auth"
 )
-
-func TestMethodWithoutRolesIsDenied(t *testing.T) {
-	c := newSecuredCluster(t)
-	g := newGuard(Security{Certificates: c.source("node/n1")}, nil)
-	handler := func(context.Context, any) (any, error) { return nil, errors.New("it was called") }
-	_, err := g.unary(gatewayContext(t, "operator/ada"), nil, &grpc.UnaryServerInfo{FullMethod: "/decree.v1.New/Method"}, handler)
-	if status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "no role may call") {
-		t.Error(err)
-	}
-}
 
 // A forwarded call carries its original caller, and only a node can set that metadata.
 func TestOnlyNodesCanForwardACallerIdentity(t *testing.T) {
@@ -50,7 +40,7 @@ func TestOnlyNodesCanForwardACallerIdentity(t *testing.T) {
 
 	seen := make(chan string, 10)
 	leader.coordinator.begin = func(ctx context.Context, id txn.TxID, timeout time.Duration) (*txn.Transaction, error) {
-		seen <- callerOf(ctx).String()
+		seen <- auth.CallerOf(ctx).String()
 		return beginning(id), nil
 	}
 	web := decreev1.NewTransactionsClient(c.dial(follower, "client/web"))
@@ -63,14 +53,14 @@ func TestOnlyNodesCanForwardACallerIdentity(t *testing.T) {
 	// Every node rejects a forged caller from every other role.
 	for _, n := range []*testNode{leader, follower} {
 		for _, who := range []string{"client/web", "operator/ada", "reader/eve", "participant/bank"} {
-			forged := metadata.AppendToOutgoingContext(t.Context(), metadataCaller, "operator/ada")
+			forged := metadata.AppendToOutgoingContext(t.Context(), auth.MetadataCaller, "operator/ada")
 			_, err := decreev1.NewTransactionsClient(c.dial(n, who)).Begin(forged, &decreev1.BeginRequest{})
 			if status.Code(err) != codes.PermissionDenied {
 				t.Errorf("%s says that it is another: %v", who, err)
 			}
 		}
 	}
-	forged := metadata.AppendToOutgoingContext(t.Context(), metadataCaller, "operator/ada", "authorization", "Bearer "+token)
+	forged := metadata.AppendToOutgoingContext(t.Context(), auth.MetadataCaller, "operator/ada", "authorization", "Bearer "+token)
 	if _, err := decreev1.NewTransactionsClient(c.dial(leader, "")).Begin(forged, &decreev1.BeginRequest{}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("a token's holder says that it is another: %v", err)
 	}
@@ -78,7 +68,7 @@ func TestOnlyNodesCanForwardACallerIdentity(t *testing.T) {
 	for _, caller := range [][]string{{}, {""}, {"node/n1"}, {"root/x"}, {"client/web", "operator/ada"}} {
 		ctx := t.Context()
 		for _, one := range caller {
-			ctx = metadata.AppendToOutgoingContext(ctx, metadataCaller, one)
+			ctx = metadata.AppendToOutgoingContext(ctx, auth.MetadataCaller, one)
 		}
 		_, err := decreev1.NewTransactionsClient(c.dial(leader, "node/n3")).Begin(ctx, &decreev1.BeginRequest{})
 		if code := status.Code(err); code != codes.PermissionDenied && code != codes.Unauthenticated {
@@ -316,27 +306,6 @@ func TestPerIdentityLimits(t *testing.T) {
 	}
 }
 
-// FuzzCaller checks that the caller in forwarded metadata either parses to exactly that identity or
-// is rejected.
-func FuzzCaller(f *testing.F) {
-	for _, seed := range []string{"client/web", "operator/ada", "node/n1", "", "/", "client/web\x00", "client/web,operator/ada", "CLIENT/web"} {
-		f.Add(seed)
-	}
-	roles := slices.DeleteFunc(slices.Clone(certs.Roles), func(r certs.Role) bool { return r == certs.Node })
-	f.Fuzz(func(t *testing.T, sent string) {
-		who, err := forwardedCaller(metadata.NewIncomingContext(t.Context(), metadata.Pairs(metadataCaller, sent)))
-		if err != nil {
-			if who != (certs.Identity{}) {
-				t.Fatalf("%q is refused, and is %s", sent, who)
-			}
-			return
-		}
-		if who.String() != sent || !slices.Contains(roles, who.Role) {
-			t.Fatalf("%q is %s", sent, who)
-		}
-	})
-}
-
 // Without Security there is no guard, and calls have no caller.
 func TestUnsecuredNodeIgnoresCallerIdentity(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
@@ -348,9 +317,9 @@ func TestUnsecuredNodeIgnoresCallerIdentity(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	forged := metadata.AppendToOutgoingContext(t.Context(), metadataCaller, "operator/ada")
+	forged := metadata.AppendToOutgoingContext(t.Context(), auth.MetadataCaller, "operator/ada")
 	n.coordinator.begin = func(ctx context.Context, id txn.TxID, timeout time.Duration) (*txn.Transaction, error) {
-		if who := callerOf(ctx); who != (certs.Identity{}) {
+		if who := auth.CallerOf(ctx); who != (certs.Identity{}) {
 			return nil, fmt.Errorf("the caller is %s", who)
 		}
 		return beginning(id), nil

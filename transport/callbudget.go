@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apireq"
+	"github.com/decree-tx/decree/transport/internal/auth"
 	"github.com/decree-tx/decree/transport/internal/budget"
 	"github.com/decree-tx/decree/transport/internal/portmux"
 )
@@ -123,11 +124,11 @@ func (s *Server) leave(slot callSlot) {
 // enterCall is enter for an authorized RPC, and returns a status. Health checks are exempt, and so is
 // a SubmitMany stream, because each of its submissions counts.
 func (s *Server) enterCall(ctx context.Context, method string, req any) (callSlot, error) {
-	if methodRoles[method].open() || method == decreev1.Transactions_SubmitMany_FullMethodName {
-		connectionOf(ctx).Receiving()
+	if auth.IsPublic(method) || method == decreev1.Transactions_SubmitMany_FullMethodName {
+		auth.ConnectionOf(ctx).Receiving()
 		return callSlot{}, nil
 	}
-	slot, err := s.enter(connectionOf(ctx), callerOf(ctx), method, req)
+	slot, err := s.enter(auth.ConnectionOf(ctx), auth.CallerOf(ctx), method, req)
 	if named, ok := req.(interface{ GetTxid() string }); ok && named.GetTxid() != noTxID {
 		return slot, apierr.Status(err, named.GetTxid())
 	}

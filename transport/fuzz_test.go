@@ -41,11 +41,11 @@ func allocated(f func()) int {
 //   - Memory use is proportional to the request (R14).
 func FuzzGateway(f *testing.F) {
 	const most = 16 << 10
-	connections := make(chan any, 1)
+	connections := make(chan context.Context, 1)
 	n := (&testNetwork{}).serve(f, "n1", func(c *Config) { c.MaxRequestBytes = most })
 	// The inputs go directly to the handler, which needs a connection to count them against.
 	lender := (&testNetwork{}).serve(f, "n2", func(c *Config) {
-		c.Page = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { connections <- r.Context().Value(connectionKey{}) })
+		c.Page = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { connections <- context.WithoutCancel(r.Context()) })
 	})
 	if err := httpError(http.Get(lender.web)); err != nil {
 		f.Fatal(err)
@@ -92,7 +92,7 @@ func FuzzGateway(f *testing.F) {
 		f.Add(seed[0], seed[1], []byte(seed[2]))
 	}
 	f.Fuzz(func(t *testing.T, method, target string, body []byte) {
-		ctx, cancel := context.WithCancel(t.Context())
+		ctx, cancel := context.WithCancel(connection)
 		defer cancel()
 		if len(method)+len(target) > httpMaxHeader {
 			return // net/http answers 431
@@ -102,7 +102,7 @@ func FuzzGateway(f *testing.F) {
 		if err != nil || req.URL == nil {
 			return // net/http answers 400
 		}
-		req = req.WithContext(context.WithValue(ctx, connectionKey{}, connection))
+		req = req.WithContext(ctx)
 		req.Body, req.ContentLength = http.NoBody, int64(len(body))
 		if len(body) > 0 {
 			req.Body = http.MaxBytesReader(nil, readCloser{bytes.NewReader(body)}, 1<<62)

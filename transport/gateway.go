@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"math"
 	"net"
 	"net/http"
@@ -17,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/auth"
 )
 
 // This file serves the API as JSON over HTTP. Each route calls a gRPC handler in this process
@@ -61,7 +63,7 @@ func (s *Server) newHTTP() *http.Server {
 		MaxHeaderBytes:    httpMaxHeader,
 		Protocols:         new(http.Protocols),
 		BaseContext:       func(net.Listener) context.Context { return s.drained },
-		ConnContext:       withConnection,
+		ConnContext:       auth.WithConnection,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams:      s.cfg.MaxStreams,
 			MaxReceiveBufferPerStream: streamWindow,
@@ -80,11 +82,30 @@ func (s *Server) newHTTP() *http.Server {
 	return server
 }
 
+// authenticated wraps next to reject unauthenticated requests and to store the caller in the
+// request's context. Without a guard it returns next unchanged.
+func (s *Server) authenticated(next http.Handler) http.Handler {
+	if s.guard == nil {
+		return next
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, err := s.guard.AuthenticateHTTP(r)
+		if err != nil {
+			if errors.Is(err, apierr.ErrUnauthenticated) {
+				w.Header().Set("WWW-Authenticate", `Bearer realm="decree"`)
+			}
+			writeError(w, status.Convert(apierr.Status(err, "")))
+			return
+		}
+		next.ServeHTTP(w, r.WithContext(ctx))
+	})
+}
+
 // trackConnection reports each request to the port. On a crowded port it ends an HTTP/1 connection with
 // the response, because closing it later could interrupt the client's next request.
 func trackConnection(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		conn := connectionOf(r.Context())
+		conn := auth.ConnectionOf(r.Context())
 		conn.Receiving()
 		if r.ProtoMajor == 1 && conn.Crowded() {
 			w.Header().Set("Connection", "close")

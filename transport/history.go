@@ -10,6 +10,7 @@ import (
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/auth"
 )
 
 const (
@@ -72,7 +73,7 @@ func (s *live) sample(ctx context.Context) *decreev1.Sample {
 	defer cancel()
 	v := s.view()
 	if leader := s.cfg.Node.Status().Leader; leader.ID != "" && leader.ID != s.observer.self {
-		if theirs := s.viewOf(asCaller(ctx, chartReader), leader); theirs.GetLeading() {
+		if theirs := s.viewOf(auth.WithCaller(ctx, chartReader), leader); theirs.GetLeading() {
 			v = theirs
 		}
 	}

@@ -79,10 +79,7 @@ func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 		writeError(w, status.Convert(req.reject(err)))
 		return
 	}
-	ctx := r.Context()
-	if sent := r.Header["Authorization"]; sent != nil && s.gate != nil {
-		ctx = context.WithValue(ctx, authorizationKey{}, sent)
-	}
+	ctx := s.gate.WithHeader(r.Context(), r.Header)
 	if r.Header["Traceparent"] != nil {
 		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(apireq.TracePairs(apireq.TraceFromHeaders(r.Header.Values))...))
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apireq"
+	"github.com/decree-tx/decree/transport/internal/auth"
 	"github.com/decree-tx/decree/transport/internal/budget"
 )
 
@@ -73,17 +74,14 @@ func (r *reservation) reserve(ctx context.Context, size, buffered int) error {
 	if size <= smallRequest || r.claim.Amount > 0 {
 		return nil
 	}
-	var caller admission
-	if r.server.guard != nil {
-		caller, _ = r.server.guard.identify(ctx) // Only health checks get here without an identity.
-	}
+	who := r.server.guard.CallerOfRequest(ctx) // Only health checks get here without an identity.
 	if r.isFrame() {
-		return r.acquire(ctx, r.claimFor(caller.who, size))
+		return r.acquire(ctx, r.claimFor(who, size))
 	}
-	if err := r.request(caller.who, size, buffered); err != nil || !r.mustWait() {
+	if err := r.request(who, size, buffered); err != nil || !r.mustWait() {
 		return err
 	}
-	conn := connectionOf(ctx)
+	conn := auth.ConnectionOf(ctx)
 	if !conn.Enter(r.wanted.Class) {
 		r.stopWaiting()
 		return errNoConnections

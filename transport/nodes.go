@@ -2,17 +2,12 @@ package transport
 
 import (
 	"context"
-	"slices"
-	"strings"
 	"time"
-
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
-	"github.com/decree-tx/decree/transport/certs"
 )
 
 // nodes serves decree.v1.Cluster. A membership change with an unknown outcome is not retried, so
@@ -25,64 +20,8 @@ type nodes struct {
 // Status implements the RPC. It returns this node's view of the cluster.
 func (s *nodes) Status(ctx context.Context, req *decreev1.StatusRequest) (*decreev1.StatusResponse, error) {
 	answer := s.status()
-	redactFailures(answer) // Every role may call Status.
-	if s.guard != nil && !monitors.has(callerOf(ctx).Role) {
-		redactStatus(answer, nil)
-	} else if sc := s.callerScope(ctx); sc != nil {
-		redactStatus(answer, sc)
-	}
-	if req.GetCaller() && s.guard != nil {
-		answer.Caller = s.guard.callerMessage(callerOf(ctx))
-	}
+	s.guard.FilterStatus(ctx, req, answer)
 	return answer, nil
-}
-
-// redactFailures removes the messages of failed requests, which can be those of any client.
-func redactFailures(status *decreev1.StatusResponse) {
-	for _, kind := range status.GetFailingRequests() {
-		for _, f := range kind.GetFailures() {
-			f.Message = ""
-		}
-	}
-}
-
-// redactStatus removes the text that can name files, networks and other clients' participants. sc is nil
-// for a caller that may see no participant.
-func redactStatus(status *decreev1.StatusResponse, sc *scope) {
-	redactRecovery(status, sc)
-	h := status.GetHealth()
-	for _, m := range h.GetMembers() {
-		for _, check := range []*decreev1.HealthCheck{m.GetReplicating(), m.GetCanLead(), m.GetCanRestart()} {
-			if check != nil {
-				check.Detail = ""
-			}
-		}
-	}
-	for _, d := range h.GetDifferentSettings() {
-		d.Values = nil
-	}
-	if b := h.GetBackups(); b != nil {
-		b.Error, b.OldBackups = "", make([]string, len(b.OldBackups))
-	}
-}
-
-// callerMessage describes an identity's limits, and the methods of decree's API that it may call.
-func (g *guard) callerMessage(who certs.Identity) *decreev1.Caller {
-	caller := &decreev1.Caller{Identity: who.String()}
-	if grant, limited := g.access.Grant(who); limited && !grant.All() {
-		caller.Limited, caller.Participants = true, grant.Entries()
-	}
-	if most, capped := g.access.MaxTimeout(who); capped {
-		caller.MaxTimeout = durationpb.New(most)
-	}
-	sc := g.scopeOf(who)
-	for method, row := range methodRoles {
-		if name, ours := strings.CutPrefix(method, "/decree.v1."); ours && row.has(who.Role) && sc.checkMethod(method) == nil {
-			caller.Methods = append(caller.Methods, name)
-		}
-	}
-	slices.Sort(caller.Methods)
-	return caller
 }
 
 func (s *Server) status() *decreev1.StatusResponse {

@@ -82,7 +82,7 @@ func (r *route) match(path string) (values []string, ok bool) {
 }
 
 // findRoute returns a path's route and the values of its parameters. Without a match, the route
-// has no methods.
+// Has no methods.
 func findRoute(path string) (*route, []string) {
 	all := routes()
 	for i := range all {

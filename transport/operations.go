@@ -10,6 +10,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/auth"
 )
 
 // operations serves decree.v1.Operations.
@@ -23,7 +24,7 @@ const anonymous = "anonymous"
 
 // operatorOf returns the caller and reason for an audit record.
 func operatorOf(ctx context.Context, why string) fsm.Operator {
-	return fsm.Operator{Who: cmp.Or(callerOf(ctx).String(), anonymous), Why: why}
+	return fsm.Operator{Who: cmp.Or(auth.CallerOf(ctx).String(), anonymous), Why: why}
 }
 
 // audited runs an action that has no log entry of its own. It writes an audit record first, and
@@ -44,7 +45,7 @@ func (s *Server) audited(ctx context.Context, action, target, detail, why string
 // auditOverride records that an operator is about to commit or abort another identity's
 // transaction. It also records an unknown txid, because a client may be about to use it.
 func (s *Server) auditOverride(ctx context.Context, action string, id txn.TxID, why string) error {
-	if callerOf(ctx).Role != certs.Operator {
+	if auth.CallerOf(ctx).Role != certs.Operator {
 		return nil
 	}
 	begun := ""
@@ -59,13 +60,13 @@ func (s *Server) auditOverride(ctx context.Context, action string, id txn.TxID, 
 
 // ListAudit implements the RPC.
 func (s *operations) ListAudit(ctx context.Context, req *decreev1.ListAuditRequest) (*decreev1.ListAuditResponse, error) {
-	sc, size := s.callerScope(ctx), int(min(orDefault(req.GetPageSize(), defaultPage), maxPage))
+	sc, size := s.guard.ScopeOf(ctx), int(min(orDefault(req.GetPageSize(), defaultPage), maxPage))
 	answer := &decreev1.ListAuditResponse{}
 	for before, more := req.GetBefore(), true; more; {
 		var page []fsm.Audit
 		page, more = s.cfg.Machine.Trail(req.GetAfter(), before, size+1)
 		for _, r := range page {
-			if before = r.Number; !sc.seesAudit(r) {
+			if before = r.Number; !sc.SeesAudit(r) {
 				continue
 			}
 			if len(answer.Records) == size {

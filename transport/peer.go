@@ -22,6 +22,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/api/decree/window"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/auth"
 	"github.com/decree-tx/decree/transport/internal/grpcerr"
 )
 
@@ -212,7 +213,7 @@ func newSubmitClient(conn *grpc.ClientConn) *submitClient {
 // submit sends a submission to the leader over a connection to it.
 func (p *peerLink) submit(ctx context.Context, conn *grpc.ClientConn, req *decreev1.SubmitRequest) (*decreev1.Result, error) {
 	if l := p.submitter.Load(); l != nil && l.conn == conn {
-		r, err := l.SubmitFor(ctx, nil, callerOf(ctx).String(), req) // ctx ends with the leadership
+		r, err := l.SubmitFor(ctx, nil, auth.CallerOf(ctx).String(), req) // ctx ends with the leadership
 		var broken *submitmany.BrokenError
 		switch {
 		case errors.Is(err, submitmany.ErrByCall):

@@ -14,6 +14,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/auth"
 )
 
 // A node's API address can lead to another node, just as its Raft address can, and the leader of another cluster
@@ -48,7 +49,7 @@ type identifyingHealth struct {
 func (h identifyingHealth) Check(ctx context.Context, req *healthv1.HealthCheckRequest) (*healthv1.HealthCheckResponse, error) {
 	from, process := metadata.ValueFromIncomingContext(ctx, metadataNode), metadata.ValueFromIncomingContext(ctx, metadataProcess)
 	if len(from) == 1 && len(process) == 1 && process[0] != "" && process[0] == h.node.ProcessID(from[0]) {
-		connectionInfoOf(ctx).member.Store(true)
+		auth.MarkMember(ctx)
 		if err := grpc.SetHeader(ctx, metadata.Pairs(metadataProcess, h.node.ProcessID(h.node.Status().ID))); err != nil {
 			return nil, err
 		}

@@ -27,6 +27,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/auth"
 )
 
 // leaderAndFollower starts two nodes. The script is applied to the leader before it serves.
@@ -197,7 +198,7 @@ func TestReadsHideTheTxIDsOfOtherClients(t *testing.T) {
 		return id.String()
 	}
 	own, other, another := damage("client/shop"), damage("client/billing"), damage("client/billing")
-	for who, want := range map[string][]string{"client/shop": {own, hiddenDamage}, "operator/ada": {own, other, another}} {
+	for who, want := range map[string][]string{"client/shop": {own, auth.HiddenDamage}, "operator/ada": {own, other, another}} {
 		slices.Sort(want)
 		for _, n := range []*testNode{leader, follower} {
 			got, err := decreev1.NewReadsClient(c.dial(n, who)).Read(readContext(t), &decreev1.ReadRequest{Branches: []*decreev1.NewBranch{{Participant: "orders"}}})

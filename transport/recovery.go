@@ -172,31 +172,3 @@ func (s *Server) addScan(r *decreev1.Restoration) {
 		r.Scans = append(r.Scans, scan)
 	}
 }
-
-// redactRecovery removes the participants outside a scope, or all of them if sc is nil. The caller still learns of a
-// loss, and of a scan that delays its keys.
-func redactRecovery(status *decreev1.StatusResponse, sc *scope) {
-	hidden := func(name string) bool { return sc == nil || sc.lacks(name) }
-	if l := status.GetLostLog(); l != nil {
-		l.Findings = slices.DeleteFunc(l.Findings, func(f *decreev1.Finding) bool { return f.GetStray() && hidden(f.GetParticipant()) })
-		for _, f := range l.Findings {
-			if hidden(f.GetParticipant()) {
-				f.Participant, f.Commits, f.NewestTxid = "", 0, ""
-			}
-		}
-		for _, d := range l.Unread {
-			if hidden(d.GetParticipant()) {
-				d.Participant, d.Error = "", ""
-			}
-		}
-	}
-	if r := status.GetRestoration(); r != nil {
-		r.Services = slices.DeleteFunc(r.Services, hidden)
-		r.Unasked = slices.DeleteFunc(r.Unasked, func(u *decreev1.UnaskedService) bool { return hidden(u.GetParticipant()) })
-		for _, scan := range r.Scans {
-			if hidden(scan.GetParticipant()) {
-				scan.Participant, scan.Reason = "", ""
-			}
-		}
-	}
-}

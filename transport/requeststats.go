@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apireq"
+	"github.com/decree-tx/decree/transport/internal/auth"
 	"github.com/decree-tx/decree/transport/internal/requeststats"
 )
 
@@ -40,9 +41,9 @@ type methodCounter struct {
 
 func newRequestCounters() requestCounters {
 	all := requestCounters{}
-	for method, roles := range methodRoles {
-		if roles.has(certs.Client) && !slices.Equal(roles, everyone) {
-			all[method] = &methodCounter{name: strings.ToLower(path.Base(method)), lookup: roles.has(certs.Reader)}
+	for method := range auth.Methods() {
+		if auth.MayCall(certs.Client, method) && !auth.MayCall(certs.Node, method) {
+			all[method] = &methodCounter{name: strings.ToLower(path.Base(method)), lookup: auth.MayCall(certs.Reader, method)}
 		}
 	}
 	all[decreev1.Transactions_SubmitMany_FullMethodName] = all[submitMethod]

@@ -16,9 +16,10 @@ import (
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/internal/auth"
 )
 
-// permissions deliberately repeats roles.go, so that a change of permissions has to be made twice.
+// permissions deliberately repeats internal/auth/roles.go, so that a change of permissions has to be made twice.
 // The letters are c for client, p for participant, o for operator, r for reader, n for node, and -
 // for a caller without an identity.
 var permissions = []struct {
@@ -108,7 +109,7 @@ func TestEveryRPCAndRouteAsEveryRole(t *testing.T) {
 			t.Errorf("%s has no row in this test", name)
 		}
 	}
-	for method := range methodRoles {
+	for method := range auth.Methods() {
 		if !slices.Contains(rows, method[1:]) {
 			t.Errorf("%s is in roles.go, but has no row in this test", method)
 		}

@@ -18,7 +18,6 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
-	"github.com/decree-tx/decree/transport/certs"
 )
 
 const shopScope = "operator/shop participants=orders,stock:catalogue\nreader/shop participants=orders"
@@ -84,13 +83,8 @@ func firstMessage[M any](stream grpc.ServerStreamingClient[M], err error) (*M, e
 	return stream.Recv()
 }
 
-func TestEveryMethodHasAScopeRule(t *testing.T) {
+func TestScopeDeniesExactlyTheClusterWideMethods(t *testing.T) {
 	c, n, _ := grantCluster(t, shopScope, "")
-	for method := range n.handlers {
-		if _, ok := scopeRules[method]; !ok && !strings.HasPrefix(method, "/grpc.") {
-			t.Errorf("%s has no entry in scopeRules; decide what a limited reader or operator may do with it", method)
-		}
-	}
 	// Like permissions, this list deliberately repeats the rules.
 	denied := strings.Fields("EndPause Put Delete AddNode RemoveNode TransferLeadership SetGroup AcceptKeys Save ListUnresolved GetEvidence Decide GetRecovery ListRecoveredCommits Dismiss")
 	conn, web := c.dial(n, "operator/shop"), c.httpClient("operator/shop")
@@ -268,11 +262,8 @@ func TestFailedScopeLookupIsNotAnUnknownTransaction(t *testing.T) {
 	x.leader.coordinator.lead(false)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	sc := x.follower.guard.scopeOf(certs.Identity{Role: certs.Operator, Name: "shop"})
-	// This request is allowed only if the leader says that the txid is unknown.
-	request := &decreev1.CommitRequest{Txid: txid(t).String(), Begin: &decreev1.BeginRequest{}}
-	if err := sc.checkOwned(ctx, request); err == nil {
-		t.Error("the request was allowed without a response from the leader")
+	if _, err := x.follower.lookup.AtLeader(ctx, txid(t).String()); err == nil {
+		t.Error("the txid was reported as unknown without a response from the leader")
 	}
 }
 

@@ -2,7 +2,6 @@ package transport
 
 import (
 	"cmp"
-	"context"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -154,13 +153,4 @@ func (c *securedCluster) httpClient(who string) *http.Client {
 
 func beginning(id txn.TxID) *txn.Transaction {
 	return &txn.Transaction{ID: id, State: txn.Active, Interactive: true}
-}
-
-// gatewayContext is the context of a call that came through the gateway.
-func gatewayContext(t *testing.T, who string) context.Context {
-	id, err := certs.Parse(who)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return context.WithValue(t.Context(), httpCallerKey{}, &admission{who: id})
 }

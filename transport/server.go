@@ -19,9 +19,11 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/reflection"
 
+	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/support/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/api/decree/window"
+	"github.com/decree-tx/decree/transport/internal/auth"
 	"github.com/decree-tx/decree/transport/internal/budget"
 	"github.com/decree-tx/decree/transport/internal/portmux"
 )
@@ -59,8 +61,9 @@ type Server struct {
 	peers      peerLinks
 	history    history
 	requests   requestCounters
-	guard      *guard                // nil if the API is not secured
-	gate       *operatorGate         // nil if no operator token is needed
+	lookup     lookup
+	guard      *auth.Guard           // nil if the API is not secured
+	gate       *auth.OperatorGate    // nil if no operator token is needed
 	handlers   map[string]rpcHandler // for calls over HTTP
 	calls      *budget.Pool          // the calls in flight
 	memory     memoryBudget          // the bytes of large requests
@@ -100,7 +103,12 @@ func New(cfg Config) (*Server, error) {
 		workers:    &async.Pool{MaxIdle: maxIdleWorkers},
 		stopped:    make(chan struct{}),
 	}
-	s.guard, s.gate = newGuard(cfg.Security, s), newOperatorGate(cfg.Security)
+	s.lookup = lookup{cfg.Machine, s}
+	if cfg.Security.Certificates != nil {
+		s.guard = newGuard(cfg, s.lookup)
+	} else {
+		s.gate = auth.NewOperatorGate(cfg.Security.OperatorToken)
+	}
 	s.peers.open = func() *peerLink { return newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security) }
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.drained, s.release = context.WithCancel(context.Background())
@@ -110,10 +118,24 @@ func New(cfg Config) (*Server, error) {
 	return s, nil
 }
 
+func newGuard(cfg Config, found lookup) *auth.Guard {
+	return auth.NewGuard(auth.Config{
+		Access: cfg.Security.Access, Limits: cfg.Security.Limits,
+		Machine: cfg.Machine, Drivers: cfg.Drivers, Transactions: found,
+		SubmitTimeout: cfg.DefaultTimeout,
+		BeginTimeout:  defaultInteractiveTimeout,
+		ExportTimeout: min(coordinator.DefaultExportTimeout, cfg.MaxInteractiveTimeout),
+		CheckDeliveries: func(req *decreev1.UpdateDeliveriesRequest) error {
+			_, _, err := parseUpdateDeliveries(req, seenVersions{})
+			return err
+		},
+	})
+}
+
 func (s *Server) newGRPC() *grpc.Server {
 	options := append(window.Serve(),
 		grpc.StaticStreamWindowSize(streamWindow), // gRPC widens it for a message that is being read.
-		grpc.Creds(&serverCredentials{secured: s.guard != nil}),
+		grpc.Creds(auth.ServerCredentials(s.guard != nil)),
 		grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.MaxRecvMsgSize(s.cfg.MaxRequestBytes),
 		grpc.MaxSendMsgSize(maxAnswerBytes),
@@ -128,7 +150,7 @@ func (s *Server) newGRPC() *grpc.Server {
 		grpc.WaitForHandlers(true), // Stop must wait for the last handler.
 	)
 	if s.guard != nil {
-		options = append(options, grpc.InTapHandle(s.requests.tap(s.guard.admitHeaders)))
+		options = append(options, grpc.InTapHandle(s.requests.tap(s.guard.AdmitHeaders)))
 	}
 	g := recordingServer{grpc.NewServer(options...), s}
 	decreev1.RegisterTransactionsServer(g, &transactions{Server: s})
@@ -158,7 +180,7 @@ func (s *Server) newGRPC() *grpc.Server {
 // guard, so that they include the calls that it rejects. They omit the gate's refusals, because those
 // are how a client gets its challenge.
 func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if err := s.gate.check(ctx, info.FullMethod); err != nil {
+	if err := s.gate.Check(ctx, info.FullMethod); err != nil {
 		return nil, err
 	}
 	admitted := func(ctx context.Context, req any) (any, error) {
@@ -173,13 +195,13 @@ func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnarySe
 		return s.requests.unary(ctx, req, info, admitted)
 	}
 	return s.requests.unary(ctx, req, info, func(ctx context.Context, req any) (any, error) {
-		return s.guard.unary(ctx, req, info, admitted)
+		return s.guard.Unary(ctx, req, info, admitted)
 	})
 }
 
 // interceptStream does the same for every stream.
 func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	if err := s.gate.check(stream.Context(), info.FullMethod); err != nil {
+	if err := s.gate.Check(stream.Context(), info.FullMethod); err != nil {
 		return err
 	}
 	admitted := func(srv any, stream grpc.ServerStream) error {
@@ -192,7 +214,7 @@ func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.S
 	}
 	guarded := admitted
 	if s.guard != nil {
-		guarded = func(srv any, stream grpc.ServerStream) error { return s.guard.stream(srv, stream, info, admitted) }
+		guarded = func(srv any, stream grpc.ServerStream) error { return s.guard.Stream(srv, stream, info, admitted) }
 	}
 	return s.endStream(srv, stream, info, func(srv any, stream grpc.ServerStream) error {
 		return s.requests.stream(srv, stream, info, guarded)
@@ -292,6 +314,10 @@ func listenHost(l net.Listener) string {
 	}
 	return ""
 }
+
+// SessionToken returns a substitute for the operator token that only this server accepts, so that
+// it can be printed in a link. It is empty if the server needs no operator token.
+func (s *Server) SessionToken() (string, error) { return s.gate.SessionToken() }
 
 // Retire permanently fails the node's health checks, so that clients move to other nodes. The node
 // still serves calls. Call it shortly before transferring leadership and calling Stop.

@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/auth"
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
@@ -16,17 +17,17 @@ const maxTroubles = 20
 
 // summarize diagnoses the cluster from the views of the nodes and this node's own state, after it has limited
 // both to a scope. It sends no requests, so an open browser puts no load on the participants.
-func (s *live) summarize(sc *scope, views []*decreev1.View, now time.Time) *decreev1.WatchClusterResponse {
+func (s *live) summarize(sc *auth.Scope, views []*decreev1.View, now time.Time) *decreev1.WatchClusterResponse {
 	seen := troubles.Observation{At: now, Views: views, AskedAll: true, Best: views[0].GetStatus(), Participants: s.participantsIn(sc)}
 	for _, v := range views {
-		if sc.filterView(v); v.GetLeading() {
+		if s.limitView(v, sc); v.GetLeading() {
 			seen.Best = v.GetStatus()
 		}
 	}
 	seen.Damaged, seen.MoreDamaged = s.latest(sc, fsm.Query{Damaged: true})
 	seen.Delivering, _ = s.latest(sc, fsm.Query{States: []txn.State{txn.Committing, txn.Aborting}})
 	decided, _ := s.latest(sc, fsm.Query{States: []txn.State{txn.Committing, txn.Committed, txn.Aborting, txn.Aborted}})
-	seen.Refusals = troubles.Refusals(slices.Values(decided), now, s.known)
+	seen.Refusals = troubles.Refusals(slices.Values(decided), now, s.lookup.Known)
 
 	d := troubles.Diagnose(seen)
 	update := &decreev1.WatchClusterResponse{Views: views, Health: d.Health, Tolerance: troubles.Tolerance(seen.Best, d.Health), Notes: d.Notes}
@@ -38,9 +39,9 @@ func (s *live) summarize(sc *scope, views []*decreev1.View, now time.Time) *decr
 
 // participantsIn returns the participants in a scope, without the configuration of databases. The diagnosis
 // does not need that, and their catalogues are too large to parse every second.
-func (s *live) participantsIn(sc *scope) (all []*decreev1.Participant) {
+func (s *live) participantsIn(sc *auth.Scope) (all []*decreev1.Participant) {
 	for _, p := range s.cfg.Machine.Participants() {
-		if sc.lacks(p.Name) {
+		if sc.Lacks(p.Name) {
 			continue
 		}
 		if p.Driver == "postgres" || p.Driver == "mysql" {
@@ -54,21 +55,11 @@ func (s *live) participantsIn(sc *scope) (all []*decreev1.Participant) {
 }
 
 // latest returns the newest transactions in a scope that match a query, and whether there may be more.
-func (s *live) latest(sc *scope, q fsm.Query) (found []*decreev1.Transaction, more bool) {
-	q.Limit, q.Match = troubles.MaxListed, sc.sees
+func (s *live) latest(sc *auth.Scope, q fsm.Query) (found []*decreev1.Transaction, more bool) {
+	q.Limit, q.Match = troubles.MaxListed, sc.Sees
 	page, _, more := s.cfg.Machine.List(q)
 	for _, t := range page {
-		found = append(found, sc.redact(transactionMessage(t, nil)))
+		found = append(found, sc.Redact(transactionMessage(t, nil)))
 	}
 	return found, more
-}
-
-// known returns a transaction from this node's state, or nil.
-func (s *Server) known(txid string) *decreev1.Transaction {
-	id, err := txn.ParseTxID(txid)
-	t, known := s.cfg.Machine.Transaction(id)
-	if err != nil || !known {
-		return nil
-	}
-	return transactionMessage(t, nil)
 }

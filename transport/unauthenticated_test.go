@@ -53,6 +53,7 @@ func TestStalledCallsDoNotBlockHealthChecks(t *testing.T) {
 	if _, err := watch.Recv(); err != nil {
 		t.Fatal(err)
 	}
+	const maxUnauthenticated = 64 // as in package auth
 	first := stall(t, ctx, conn, healthv1.Health_Check_FullMethodName)
 	for range maxUnauthenticated + 1 { // The calls may arrive out of order.
 		stall(t, ctx, conn, healthv1.Health_Check_FullMethodName)

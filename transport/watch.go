@@ -62,7 +62,7 @@ func (s *transactions) follow(ctx context.Context, one *txn.TxID, send func(*txn
 	confirmSubscription(ctx)
 	var last *txn.Transaction
 	if one != nil {
-		if t, ok := s.visible(ctx, *one); ok && s.callerScope(ctx).sees(t) {
+		if t, ok := s.visible(ctx, *one); ok && s.guard.ScopeOf(ctx).Sees(t) {
 			last = t
 		}
 	}
@@ -76,7 +76,7 @@ func (s *transactions) follow(ctx context.Context, one *txn.TxID, send func(*txn
 		if err != nil {
 			return fmt.Errorf("watch: %w", err)
 		}
-		if t.Placeholder() || !caller.Sees(t) || !s.callerScope(ctx).sees(t) || one != nil && last != nil && !later(t, last) {
+		if t.Placeholder() || !caller.Sees(t) || !s.guard.ScopeOf(ctx).Sees(t) || one != nil && last != nil && !later(t, last) {
 			continue
 		}
 		if err := send(t); err != nil {

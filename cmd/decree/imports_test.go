@@ -105,6 +105,7 @@ var importRules = []importRule{
 	{"transport/internal/apierr", "cluster coordinator fsm fsm/txn participants transport/api/... transport/internal/apijson transport/internal/grpcerr"},
 	{"transport/internal/apijson", "transport/api/... participants/input"},
 	{"transport/internal/apireq", "fsm/txn transport/api/... transport/internal/apierr"},
+	{"transport/internal/auth", "coordinator fsm fsm/txn participants participants/statements transport/access transport/api/... transport/certs transport/operatortoken transport/internal/apierr transport/internal/apijson transport/internal/apireq transport/internal/portmux"},
 	{"transport/internal/budget", ""},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
 	{"transport/internal/grpcerr", ""},

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// Role determines a caller's permissions, which are listed in transport/roles.go.
+// Role determines a caller's permissions, which are listed in transport/internal/auth/roles.go.
 type Role string
 
 // The roles.

@@ -1,4 +1,4 @@
-package transport
+package auth
 
 import (
 	"cmp"
@@ -28,13 +28,13 @@ func (grantError) Unwrap() error   { return apierr.ErrDenied }
 
 // checkGrant returns an error if a request adds a branch that its caller may not use. It also
 // caps the request's timeout.
-func (g *guard) checkGrant(who certs.Identity, request any) error {
+func (g *Guard) checkGrant(who certs.Identity, request any) error {
 	g.capTimeout(who, request)
-	grant, limited := g.access.Grant(who)
+	grant, limited := g.cfg.Access.Grant(who)
 	if !limited {
 		return nil
 	}
-	err := limitedClient{who, grant, g.server.lacksCatalogue}.check(request)
+	err := limitedClient{who, grant, g.lacksCatalogue}.check(request)
 	if keyed, ok := request.(apireq.Keyed); ok && err != nil && keyed.GetKey() != "" {
 		return fmt.Errorf("%w; if this key was sent before, inquire about it, because that request may have committed", err)
 	}
@@ -43,9 +43,9 @@ func (g *guard) checkGrant(who certs.Identity, request any) error {
 
 // lacksCatalogue reports whether a participant is registered and is not a SQL database. A follower
 // may not know a new participant yet, but the leader does.
-func (s *Server) lacksCatalogue(participant string) bool {
-	r, registered := s.cfg.Machine.Participant(participant)
-	_, isSQL := s.cfg.Drivers[r.Driver].(participants.SQLDriver)
+func (g *Guard) lacksCatalogue(participant string) bool {
+	r, registered := g.cfg.Machine.Participant(participant)
+	_, isSQL := g.cfg.Drivers[r.Driver].(participants.SQLDriver)
 	return registered && !isSQL
 }
 

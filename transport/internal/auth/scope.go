@@ -1,4 +1,4 @@
-package transport
+package auth
 
 import (
 	"context"
@@ -9,10 +9,9 @@ import (
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
-	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
-// scope is the part of the cluster that a reader or operator with a grant can see and manage: the
+// Scope is the part of the cluster that a reader or operator with a grant can see and manage: the
 // participants at which it has access.Full, and the transactions with a branch there. It learns
 // the state of those transactions' other branches, but not their data. Like a client, it sees the
 // whole of a transaction that it began.
@@ -22,52 +21,56 @@ import (
 // may have an older access file.
 //
 // A scope belongs to one call. A nil scope has every participant and sees every transaction.
-type scope struct {
-	server *Server
-	who    certs.Identity
-	grant  access.Grant
+type Scope struct {
+	guard *Guard
+	who   certs.Identity
+	grant access.Grant
 	// subject is the transaction of another identity that the call aborts or inquires about.
 	subject *decreev1.Transaction
 }
 
-// scopeOf returns an identity's scope under the current access file.
-func (g *guard) scopeOf(who certs.Identity) *scope {
+// ScopeOf returns the scope of a call's caller under the current access file.
+func (g *Guard) ScopeOf(ctx context.Context) *Scope { return g.scopeFor(CallerOf(ctx)) }
+
+// scopeFor returns an identity's scope under the current access file.
+func (g *Guard) scopeFor(who certs.Identity) *Scope {
 	if g == nil || !monitors.has(who.Role) {
 		return nil
 	}
-	grant, limited := g.access.Grant(who)
+	grant, limited := g.cfg.Access.Grant(who)
 	if !limited || grant.All() {
 		return nil
 	}
-	return &scope{server: g.server, who: who, grant: grant}
+	return &Scope{guard: g, who: who, grant: grant}
 }
 
-func (s *Server) callerScope(ctx context.Context) *scope { return s.guard.scopeOf(callerOf(ctx)) }
-
-func (sc *scope) has(participant string) bool {
+// Has reports whether a participant is in the scope.
+func (sc *Scope) Has(participant string) bool {
 	return sc == nil || sc.grant.At(participant) == access.Full
 }
 
-func (sc *scope) lacks(participant string) bool { return !sc.has(participant) }
+// Lacks is the opposite of Has.
+func (sc *Scope) Lacks(participant string) bool { return !sc.Has(participant) }
 
-func (sc *scope) sees(t *txn.Transaction) bool {
-	return sc == nil || slices.ContainsFunc(t.Branches, func(b txn.Branch) bool { return sc.has(b.Participant) }) ||
+// Sees reports whether a transaction is in the scope.
+func (sc *Scope) Sees(t *txn.Transaction) bool {
+	return sc == nil || slices.ContainsFunc(t.Branches, func(b txn.Branch) bool { return sc.Has(b.Participant) }) ||
 		t.Owner.String() == sc.who.String()
 }
 
-func (sc *scope) owns(t *decreev1.Transaction) bool { return t.GetOwner() == sc.who.String() }
+func (sc *Scope) owns(t *decreev1.Transaction) bool { return t.GetOwner() == sc.who.String() }
 
-// seesPart is sees for a message, which may be nil.
-func (sc *scope) seesPart(t *decreev1.Transaction) bool {
-	return sc.owns(t) || slices.ContainsFunc(participantsIn(t), sc.has)
+// seesPart is Sees for a message, which may be nil.
+func (sc *Scope) seesPart(t *decreev1.Transaction) bool {
+	return sc.owns(t) || slices.ContainsFunc(participantsIn(t), sc.Has)
 }
 
-func (sc *scope) seesWhole(t *decreev1.Transaction) bool {
-	return sc.owns(t) || len(t.GetBranches()) > 0 && !slices.ContainsFunc(participantsIn(t), sc.lacks)
+func (sc *Scope) seesWhole(t *decreev1.Transaction) bool {
+	return sc.owns(t) || len(t.GetBranches()) > 0 && !slices.ContainsFunc(participantsIn(t), sc.Lacks)
 }
 
 // mayAbort reports whether the grant names every participant of a visible transaction.
-func (sc *scope) mayAbort(t *decreev1.Transaction) bool {
+func (sc *Scope) mayAbort(t *decreev1.Transaction) bool {
 	return sc.seesPart(t) && !slices.ContainsFunc(participantsIn(t), func(name string) bool { return sc.grant.At(name) == access.None })
 }
 
@@ -89,28 +92,14 @@ func participantAt(t *decreev1.Transaction, branch uint32) string {
 }
 
 // find returns a transaction, or nil if it is unknown. It asks the leader if this node may lack a branch that matters.
-func (sc *scope) find(ctx context.Context, txid string) (*decreev1.Transaction, error) {
-	if _, err := txidOf(txid); err != nil {
-		return nil, err
-	}
-	if t := sc.server.known(txid); t.GetDecided() != nil || sc.owns(t) {
+func (sc *Scope) find(ctx context.Context, txid string) (*decreev1.Transaction, error) {
+	if t := sc.guard.cfg.Transactions.Known(txid); t.GetDecided() != nil || sc.owns(t) {
 		return t, nil
 	}
-	found, err := callLeader(ctx, sc.server, &leaderCall[*decreev1.GetResponse]{
-		budget:   callBudget,
-		readOnly: true,
-		local: func(context.Context) (*decreev1.GetResponse, error) {
-			return &decreev1.GetResponse{Transaction: sc.server.known(txid)}, nil
-		},
-		remote: rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Get, &decreev1.GetRequest{Txid: txid}),
-	})
-	if err != nil && apierr.ReasonOf(err) != apierr.ReasonOf(txn.ErrUnknown) {
-		return nil, err
-	}
-	return found.GetTransaction(), nil
+	return sc.guard.cfg.Transactions.AtLeader(ctx, txid)
 }
 
-func (sc *scope) deny(format string, args ...any) error {
+func (sc *Scope) deny(format string, args ...any) error {
 	return grantError(fmt.Sprintf("the access file limits %s to some participants, so it may not %s; ask an operator without that limit",
 		sc.who, fmt.Sprintf(format, args...)))
 }

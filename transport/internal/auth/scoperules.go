@@ -1,4 +1,4 @@
-package transport
+package auth
 
 import (
 	"context"
@@ -13,8 +13,8 @@ import (
 // scopeRule says how a method treats a caller with a scope.
 type scopeRule struct {
 	denied bool
-	check  func(sc *scope, ctx context.Context, request any) error // may be nil
-	filter func(sc *scope, response any) error                     // may be nil
+	check  func(sc *Scope, ctx context.Context, request any) error // may be nil
+	filter func(sc *Scope, response any) error                     // may be nil
 }
 
 var (
@@ -22,11 +22,11 @@ var (
 	clusterWide = scopeRule{denied: true}
 	// likeClient marks a method for which checkGrant is enough.
 	likeClient = scopeRule{}
-	// inHandler marks a method whose handler applies callerScope.
+	// inHandler marks a method whose handler applies Guard.ScopeOf.
 	inHandler = scopeRule{}
 	// byName marks a method whose request names one participant.
-	byName = scopeRule{check: checks(func(sc *scope, _ context.Context, r interface{ GetName() string }) error {
-		return sc.checkParticipants(r.GetName())
+	byName = scopeRule{check: checks(func(sc *Scope, _ context.Context, r interface{ GetName() string }) error {
+		return sc.CheckParticipants(r.GetName())
 	})}
 )
 
@@ -35,20 +35,20 @@ var scopeRules = map[string]scopeRule{
 	decreev1.Transactions_Submit_FullMethodName:     likeClient,
 	decreev1.Transactions_SubmitMany_FullMethodName: likeClient,
 	decreev1.Transactions_Begin_FullMethodName:      likeClient,
-	decreev1.Transactions_Enlist_FullMethodName:     {check: checks((*scope).checkEnlist)},
-	decreev1.Transactions_Commit_FullMethodName:     {check: checks((*scope).checkOwned)},
-	decreev1.Transactions_Abort_FullMethodName:      {check: checks((*scope).checkAbort), filter: filters((*scope).filterResult)},
-	decreev1.Transactions_Inquire_FullMethodName:    {check: checks((*scope).checkInquire), filter: filters((*scope).filterResult)},
-	decreev1.Transactions_Get_FullMethodName:        {filter: (*scope).filterTransaction},
-	decreev1.Transactions_List_FullMethodName:       {filter: filters((*scope).filterList)},
-	decreev1.Transactions_Watch_FullMethodName:      {filter: (*scope).filterTransaction},
-	decreev1.Timelines_GetTimeline_FullMethodName:   {filter: (*scope).filterTimeline},
+	decreev1.Transactions_Enlist_FullMethodName:     {check: checks((*Scope).checkEnlist)},
+	decreev1.Transactions_Commit_FullMethodName:     {check: checks((*Scope).checkOwned)},
+	decreev1.Transactions_Abort_FullMethodName:      {check: checks((*Scope).checkAbort), filter: filters((*Scope).filterResult)},
+	decreev1.Transactions_Inquire_FullMethodName:    {check: checks((*Scope).checkInquire), filter: filters((*Scope).filterResult)},
+	decreev1.Transactions_Get_FullMethodName:        {filter: (*Scope).filterTransaction},
+	decreev1.Transactions_List_FullMethodName:       {filter: filters((*Scope).filterList)},
+	decreev1.Transactions_Watch_FullMethodName:      {filter: (*Scope).filterTransaction},
+	decreev1.Timelines_GetTimeline_FullMethodName:   {filter: (*Scope).filterTimeline},
 
 	decreev1.XA_RecoverBranches_FullMethodName:     likeClient,
 	decreev1.XA_AcknowledgeBranches_FullMethodName: likeClient,
 
-	decreev1.Reads_Read_FullMethodName:     {filter: filters((*scope).filterDamaged)},
-	decreev1.Reads_Export_FullMethodName:   {check: checks((*scope).checkExport), filter: filters((*scope).filterDamaged)},
+	decreev1.Reads_Read_FullMethodName:     {filter: filters((*Scope).filterDamaged)},
+	decreev1.Reads_Export_FullMethodName:   {check: checks((*Scope).checkExport), filter: filters((*Scope).filterDamaged)},
 	decreev1.Dumps_EndPause_FullMethodName: clusterWide,
 
 	decreev1.Live_Look_FullMethodName:         inHandler,
@@ -58,7 +58,7 @@ var scopeRules = map[string]scopeRule{
 	decreev1.Participants_Put_FullMethodName:    clusterWide,
 	decreev1.Participants_Delete_FullMethodName: clusterWide,
 	decreev1.Participants_Get_FullMethodName:    byName,
-	decreev1.Participants_List_FullMethodName:   {filter: filters((*scope).filterParticipants)},
+	decreev1.Participants_List_FullMethodName:   {filter: filters((*Scope).filterParticipants)},
 	decreev1.Participants_Check_FullMethodName:  byName,
 
 	decreev1.Commits_Verify_FullMethodName:         byName,
@@ -73,13 +73,13 @@ var scopeRules = map[string]scopeRule{
 	decreev1.Groups_SetGroup_FullMethodName:            clusterWide,
 
 	decreev1.Operations_ListAudit_FullMethodName:     inHandler,
-	decreev1.Operations_ExamineBranch_FullMethodName: {check: checks((*scope).checkBranch), filter: (*scope).filterTransaction},
-	decreev1.Operations_ResolveBranch_FullMethodName: {check: checks((*scope).checkBranch), filter: (*scope).filterTransaction},
+	decreev1.Operations_ExamineBranch_FullMethodName: {check: checks((*Scope).checkBranch), filter: (*Scope).filterTransaction},
+	decreev1.Operations_ResolveBranch_FullMethodName: {check: checks((*Scope).checkBranch), filter: (*Scope).filterTransaction},
 	decreev1.Keys_AcceptKeys_FullMethodName:          clusterWide,
 
 	decreev1.Deliveries_ListDeliveries_FullMethodName:   inHandler,
-	decreev1.Deliveries_GetDelivery_FullMethodName:      {check: checks((*scope).checkBranch)},
-	decreev1.Deliveries_UpdateDeliveries_FullMethodName: {check: checks((*scope).checkDeliveries)},
+	decreev1.Deliveries_GetDelivery_FullMethodName:      {check: checks((*Scope).checkBranch)},
+	decreev1.Deliveries_UpdateDeliveries_FullMethodName: {check: checks((*Scope).checkDeliveries)},
 
 	// An unresolved transaction may have branches that the cluster does not know.
 	decreev1.Unresolved_ListUnresolved_FullMethodName: clusterWide,
@@ -92,19 +92,19 @@ var scopeRules = map[string]scopeRule{
 	decreev1.Snapshots_Save_FullMethodName:                clusterWide,
 }
 
-func checks[R any](f func(*scope, context.Context, R) error) func(*scope, context.Context, any) error {
-	return func(sc *scope, ctx context.Context, request any) error { return f(sc, ctx, request.(R)) }
+func checks[R any](f func(*Scope, context.Context, R) error) func(*Scope, context.Context, any) error {
+	return func(sc *Scope, ctx context.Context, request any) error { return f(sc, ctx, request.(R)) }
 }
 
-func filters[R any](f func(*scope, R)) func(*scope, any) error {
-	return func(sc *scope, response any) error {
+func filters[R any](f func(*Scope, R)) func(*Scope, any) error {
+	return func(sc *Scope, response any) error {
 		f(sc, response.(R))
 		return nil
 	}
 }
 
 // checkMethod returns an error if the scope allows no call of a method. gRPC's own services need no rule.
-func (sc *scope) checkMethod(method string) error {
+func (sc *Scope) checkMethod(method string) error {
 	if sc == nil || strings.HasPrefix(method, "/grpc.") {
 		return nil
 	}
@@ -115,7 +115,7 @@ func (sc *scope) checkMethod(method string) error {
 }
 
 // checkRequest returns an error if a request is outside the scope. It may narrow the request.
-func (sc *scope) checkRequest(ctx context.Context, method string, request any) error {
+func (sc *Scope) checkRequest(ctx context.Context, method string, request any) error {
 	if err := sc.checkMethod(method); sc == nil || err != nil || scopeRules[method].check == nil {
 		return err
 	}
@@ -123,29 +123,30 @@ func (sc *scope) checkRequest(ctx context.Context, method string, request any) e
 }
 
 // filterResponse removes the data outside the scope from a response. After an error, it must not be sent.
-func (sc *scope) filterResponse(method string, response any) error {
+func (sc *Scope) filterResponse(method string, response any) error {
 	if err := sc.checkMethod(method); sc == nil || err != nil || scopeRules[method].filter == nil {
 		return err
 	}
 	return scopeRules[method].filter(sc, response)
 }
 
-func (sc *scope) checkParticipants(names ...string) error {
-	if i := slices.IndexFunc(names, sc.lacks); i >= 0 {
+// CheckParticipants returns an error unless the scope has all of the participants.
+func (sc *Scope) CheckParticipants(names ...string) error {
+	if i := slices.IndexFunc(names, sc.Lacks); i >= 0 {
 		return sc.deny("access the participant %.64q", names[i])
 	}
 	return nil
 }
 
 // checkExport allows only PostgreSQL snapshots, because a dump of MySQL pauses every participant on its server.
-func (sc *scope) checkExport(_ context.Context, r *decreev1.ExportRequest) error {
+func (sc *Scope) checkExport(_ context.Context, r *decreev1.ExportRequest) error {
 	for _, name := range r.GetParticipants() {
-		if p, _ := sc.server.cfg.Machine.Participant(name); sc.has(name) && p.Driver == "mysql" {
+		if p, _ := sc.guard.cfg.Machine.Participant(name); sc.Has(name) && p.Driver == "mysql" {
 			return sc.deny("dump %s, which pauses every participant on its server", name)
 		}
 	}
 	r.MaxPause = nil // The leader may have a newer registration.
-	return sc.checkParticipants(r.GetParticipants()...)
+	return sc.CheckParticipants(r.GetParticipants()...)
 }
 
 // branchRequest names one branch of a transaction.
@@ -154,16 +155,16 @@ type branchRequest interface {
 	GetBranch() uint32
 }
 
-func (sc *scope) checkBranch(ctx context.Context, r branchRequest) error {
+func (sc *Scope) checkBranch(ctx context.Context, r branchRequest) error {
 	t, err := sc.find(ctx, r.GetTxid())
-	if err == nil && sc.lacks(participantAt(t, r.GetBranch())) {
+	if err == nil && sc.Lacks(participantAt(t, r.GetBranch())) {
 		return sc.deny("access branch %d of %s, which is unknown or at another participant", r.GetBranch(), r.GetTxid())
 	}
 	return err
 }
 
-func (sc *scope) checkDeliveries(ctx context.Context, r *decreev1.UpdateDeliveriesRequest) error {
-	if _, _, err := parseUpdateDeliveries(r, seenVersions{}); err != nil { // This bounds the number of lookups.
+func (sc *Scope) checkDeliveries(ctx context.Context, r *decreev1.UpdateDeliveriesRequest) error {
+	if err := sc.guard.cfg.CheckDeliveries(r); err != nil { // This bounds the number of lookups.
 		return err
 	}
 	for _, ref := range r.GetDeliveries() {
@@ -176,7 +177,7 @@ func (sc *scope) checkDeliveries(ctx context.Context, r *decreev1.UpdateDeliveri
 
 // checkOwned allows the caller's own transactions. One that is not in the log yet needs its Begin
 // request, which the leader rejects if the txid has another owner.
-func (sc *scope) checkOwned(ctx context.Context, r apireq.Continuing) error {
+func (sc *Scope) checkOwned(ctx context.Context, r apireq.Continuing) error {
 	t, err := sc.find(ctx, r.GetTxid())
 	if err != nil || sc.owns(t) || t == nil && r.GetBegin() != nil {
 		return err
@@ -184,14 +185,14 @@ func (sc *scope) checkOwned(ctx context.Context, r apireq.Continuing) error {
 	return sc.deny("act as the owner of %s, which it did not begin", r.GetTxid())
 }
 
-func (sc *scope) checkEnlist(ctx context.Context, r *decreev1.EnlistRequest) error {
+func (sc *Scope) checkEnlist(ctx context.Context, r *decreev1.EnlistRequest) error {
 	if r.GetSecret() != "" {
 		return nil // The secret replaces the caller's role.
 	}
 	return sc.checkOwned(ctx, r)
 }
 
-func (sc *scope) checkAbort(ctx context.Context, r *decreev1.AbortRequest) error {
+func (sc *Scope) checkAbort(ctx context.Context, r *decreev1.AbortRequest) error {
 	switch {
 	case apireq.NamesKey(r):
 		return sc.checkKey(r)
@@ -203,7 +204,7 @@ func (sc *scope) checkAbort(ctx context.Context, r *decreev1.AbortRequest) error
 	return sc.checkSubject(ctx, "abort", r.GetTxid(), sc.mayAbort)
 }
 
-func (sc *scope) checkInquire(ctx context.Context, r *decreev1.InquireRequest) error {
+func (sc *Scope) checkInquire(ctx context.Context, r *decreev1.InquireRequest) error {
 	if apireq.NamesKey(r) {
 		return sc.checkKey(r)
 	}
@@ -211,7 +212,7 @@ func (sc *scope) checkInquire(ctx context.Context, r *decreev1.InquireRequest) e
 }
 
 // checkSubject also denies an unknown txid, because another team may be about to log it.
-func (sc *scope) checkSubject(ctx context.Context, action, txid string, allowed func(*decreev1.Transaction) bool) error {
+func (sc *Scope) checkSubject(ctx context.Context, action, txid string, allowed func(*decreev1.Transaction) bool) error {
 	t, err := sc.find(ctx, txid)
 	switch {
 	case err != nil || sc.owns(t):
@@ -225,9 +226,9 @@ func (sc *scope) checkSubject(ctx context.Context, action, txid string, allowed 
 
 // checkKey allows only the caller's own keys, because the next run of a key can have any
 // participants. The request must name the owner: otherwise the leader would list the key's other users.
-func (sc *scope) checkKey(r apireq.KeyQuery) error {
+func (sc *Scope) checkKey(r apireq.KeyQuery) error {
 	unowned := func(t *txn.Transaction) bool { return !t.Owner.Known() }
-	if r.GetOwner() != sc.who.String() || slices.ContainsFunc(sc.server.cfg.Machine.LastRuns(r.GetKey()), unowned) {
+	if r.GetOwner() != sc.who.String() || slices.ContainsFunc(sc.guard.cfg.Machine.LastRuns(r.GetKey()), unowned) {
 		return sc.deny("act on a key unless it names itself as the owner, as in --owner %s (a txid works for other transactions)", sc.who)
 	}
 	return nil

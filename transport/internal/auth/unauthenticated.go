@@ -1,4 +1,4 @@
-package transport
+package auth
 
 import (
 	"context"
@@ -20,8 +20,8 @@ import (
 // health probes are unaffected, because their empty request arrives with the headers.
 const maxUnauthenticated = 64
 
-// admitHeaders checks the caller as soon as a call's headers arrive.
-func (g *guard) admitHeaders(ctx context.Context, info *tap.Info) (context.Context, error) {
+// AdmitHeaders checks the caller as soon as a call's headers arrive.
+func (g *Guard) AdmitHeaders(ctx context.Context, info *tap.Info) (context.Context, error) {
 	row := methodRoles[info.FullMethodName]
 	if row.open() || len(row) == 0 { // gRPC itself answers a method that does not exist
 		return g.unauthenticated.add(ctx), nil

@@ -1,6 +1,9 @@
-package transport
+package auth
 
 import (
+	"iter"
+	"maps"
+	"slices"
 	"strings"
 
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
@@ -13,7 +16,7 @@ import (
 
 // This file defines which roles may call each method, over gRPC and HTTP alike. A method without an
 // entry is denied to every caller, and a test uses the service descriptors to find such methods.
-// ownership.go further restricts which transactions a caller can access, and scoperules.go what
+// transport/ownership.go further restricts which transactions a caller can access, and scoperules.go what
 // limited readers and operators can do.
 
 // roles lists the roles that may call a method. A forwarded call is checked against the original
@@ -104,15 +107,16 @@ var methodRoles = map[string]roles{
 	reflectionv1alpha.ServerReflection_ServerReflectionInfo_FullMethodName: everyone,
 }
 
-// has reports whether rs contains r.
-func (rs roles) has(r certs.Role) bool {
-	for _, one := range rs {
-		if one == r {
-			return true
-		}
-	}
-	return false
-}
+// Methods returns the full name of every method that some caller may call.
+func Methods() iter.Seq[string] { return maps.Keys(methodRoles) }
+
+// MayCall reports whether a role is listed for a method. It is false if the method is public.
+func MayCall(r certs.Role, method string) bool { return methodRoles[method].has(r) }
+
+// IsPublic reports whether a method needs no identity.
+func IsPublic(method string) bool { return methodRoles[method].open() }
+
+func (rs roles) has(r certs.Role) bool { return slices.Contains(rs, r) }
 
 // open reports whether a method needs no identity.
 func (rs roles) open() bool { return len(rs) == 1 && rs[0] == anyone[0] }

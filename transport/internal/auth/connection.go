@@ -1,4 +1,4 @@
-package transport
+package auth
 
 import (
 	"context"
@@ -16,7 +16,12 @@ import (
 	"github.com/decree-tx/decree/transport/internal/portmux"
 )
 
-// serverCredentials give the gRPC server the result of the handshake that portmux has performed.
+// ServerCredentials give the gRPC server the result of the handshake that portmux has performed. Every
+// connection must be a *portmux.Conn.
+func ServerCredentials(secured bool) credentials.TransportCredentials {
+	return &serverCredentials{secured}
+}
+
 type serverCredentials struct{ secured bool }
 
 // ServerHandshake implements credentials.TransportCredentials.
@@ -46,19 +51,23 @@ type connectionInfo struct {
 	who                 certs.Identity
 	err                 error        // why the certificate gives no identity
 	local               net.Addr     // the address at which it arrived
-	member              *atomic.Bool // another node has identified itself on it; see checkPeer
+	member              *atomic.Bool // another node has identified itself on it; see MarkMember
 }
 
 // connectionKey is the key for the *connectionInfo in an HTTP connection's context.
 type connectionKey struct{}
 
-// withConnection describes a connection once for all of its HTTP requests.
-func withConnection(ctx context.Context, conn net.Conn) context.Context {
+// WithConnection describes a connection once for all of its HTTP requests.
+func WithConnection(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connectionKey{}, new(describeConnection(conn)))
 }
 
-// connectionOf returns the slot of the connection on which a gRPC or HTTP call arrived.
-func connectionOf(ctx context.Context) *portmux.Slot { return connectionInfoOf(ctx).slot }
+// ConnectionOf returns the slot of the connection on which a gRPC or HTTP call arrived.
+func ConnectionOf(ctx context.Context) *portmux.Slot { return connectionInfoOf(ctx).slot }
+
+// MarkMember records that a member of the cluster has identified itself on a call's connection. The
+// OperatorGate then allows every call on it.
+func MarkMember(ctx context.Context) { connectionInfoOf(ctx).member.Store(true) }
 
 func connectionInfoOf(ctx context.Context) connectionInfo {
 	if p, ok := peer.FromContext(ctx); ok {

@@ -1,11 +1,10 @@
-package transport
+package auth
 
 import (
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/decree-tx/decree/coordinator"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apireq"
@@ -14,8 +13,8 @@ import (
 // capTimeout shortens a request's timeout to the caller's max-timeout. A refusal would break the
 // libraries' defaults, and the retry of a key from before the cap. The timeout is always written
 // into the request, so that the cap holds whatever release and defaults the leader has.
-func (g *guard) capTimeout(who certs.Identity, request any) {
-	most, capped := g.access.MaxTimeout(who)
+func (g *Guard) capTimeout(who certs.Identity, request any) {
+	most, capped := g.cfg.Access.MaxTimeout(who)
 	if !capped {
 		return
 	}
@@ -28,15 +27,15 @@ func (g *guard) capTimeout(who certs.Identity, request any) {
 		}
 		return asked
 	}
-	switch cfg := &g.server.cfg; r := request.(type) {
+	switch r := request.(type) {
 	case *decreev1.SubmitRequest:
-		r.Timeout = shorten(r.GetTimeout(), cfg.DefaultTimeout)
+		r.Timeout = shorten(r.GetTimeout(), g.cfg.SubmitTimeout)
 	case *decreev1.ReadRequest:
-		r.Timeout = shorten(r.GetTimeout(), cfg.DefaultTimeout)
+		r.Timeout = shorten(r.GetTimeout(), g.cfg.SubmitTimeout)
 	case *decreev1.ExportRequest:
-		r.Timeout = shorten(r.GetTimeout(), min(coordinator.DefaultExportTimeout, cfg.MaxInteractiveTimeout))
+		r.Timeout = shorten(r.GetTimeout(), g.cfg.ExportTimeout)
 	case *decreev1.BeginRequest:
-		r.Timeout = shorten(r.GetTimeout(), defaultInteractiveTimeout)
+		r.Timeout = shorten(r.GetTimeout(), g.cfg.BeginTimeout)
 	case apireq.Continuing:
 		if r.GetBegin() != nil {
 			g.capTimeout(who, r.GetBegin())

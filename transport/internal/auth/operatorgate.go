@@ -1,10 +1,11 @@
-package transport
+package auth
 
 import (
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -16,7 +17,7 @@ import (
 )
 
 // This file requires the operator token on a node without TLS. The node that a client calls checks the
-// token. The leader trusts a connection on which a member has identified itself (checkPeer), so nodes
+// token. The leader trusts a connection on which a member has identified itself (MarkMember), so nodes
 // on different machines need not share a token.
 
 // inspections are the operators' methods that need no token, because they only report.
@@ -35,24 +36,33 @@ func needsOperatorToken(method string) bool {
 	return slices.Equal(methodRoles[method], operators) && !slices.Contains(inspections, method)
 }
 
-// operatorGate checks the operator token. A nil gate allows every call.
-type operatorGate struct {
+// OperatorGate checks the operator token. A nil gate allows every call.
+type OperatorGate struct {
 	file      operatortoken.File
 	challenge string // random, so that a proof ends with this server
 }
 
-func newOperatorGate(s Security) *operatorGate {
-	if s.Certificates != nil || s.OperatorToken == "" {
+// NewOperatorGate returns a gate that requires the token in a file, or nil if file is empty.
+func NewOperatorGate(file operatortoken.File) *OperatorGate {
+	if file == "" {
 		return nil
 	}
-	return &operatorGate{file: s.OperatorToken, challenge: rand.Text()}
+	return &OperatorGate{file: file, challenge: rand.Text()}
 }
 
 // authorizationKey is the context key for the Authorization headers of an HTTP request.
 type authorizationKey struct{}
 
-// check returns a gRPC status unless the caller may call the method.
-func (g *operatorGate) check(ctx context.Context, method string) error {
+// WithHeader adds to ctx what Check needs from the header of an HTTP request.
+func (g *OperatorGate) WithHeader(ctx context.Context, header http.Header) context.Context {
+	if sent := header["Authorization"]; sent != nil && g != nil {
+		return context.WithValue(ctx, authorizationKey{}, sent)
+	}
+	return ctx
+}
+
+// Check returns a gRPC status unless the caller may call the method.
+func (g *OperatorGate) Check(ctx context.Context, method string) error {
 	if g == nil || !needsOperatorToken(method) {
 		return nil
 	}
@@ -80,26 +90,25 @@ func (g *operatorGate) check(ctx context.Context, method string) error {
 }
 
 // sessionToken is a proof that is valid at any address of this server.
-func (g *operatorGate) sessionToken(token string) string {
+func (g *OperatorGate) sessionToken(token string) string {
 	return operatortoken.Proof(token, g.challenge, "")
 }
 
-// SessionToken returns a substitute for the operator token that only this server accepts, so that
-// it can be printed in a link. It is empty if the server needs no operator token.
-func (s *Server) SessionToken() (string, error) {
-	if s.gate == nil {
+// SessionToken returns a substitute for the operator token that only this gate accepts. It is empty if g is nil.
+func (g *OperatorGate) SessionToken() (string, error) {
+	if g == nil {
 		return "", nil
 	}
-	token, err := s.gate.file.Token()
+	token, err := g.file.Token()
 	if err != nil {
 		return "", err
 	}
-	return s.gate.sessionToken(token), nil
+	return g.sessionToken(token), nil
 }
 
 // operatorTokenError refuses a call that has no valid operator token.
 type operatorTokenError struct {
-	gate  *operatorGate
+	gate  *OperatorGate
 	wrong bool // the caller has sent another token
 }
 
