@@ -4,9 +4,9 @@
 // Every node serves the whole API. A follower forwards the calls that need the leader, and retries
 // them with the same txid when the leader changes. A client therefore gets one definite outcome
 // without knowing which node is the leader. A node that cannot reach a leader for
-// Config.LeaderTimeout fails the call, so that the client can try another node (leaderprobe.go).
+// Config.LeaderTimeout fails the call, so that the client can try another node.
 //
-// A submission passes from Submit (transactions.go) through callLeader (leadercall.go) to the
+// A submission passes from Submit (transactions.go) through forward.Router to the
 // coordinator's Submit on the leader. The SDK and forwarding nodes batch submissions on a
 // SubmitMany stream (submitmany.go), which has the same semantics at a tenth of the cost of unary
 // calls.

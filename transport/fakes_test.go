@@ -455,13 +455,7 @@ func (w *testNetwork) leader(t *testing.T, id string) *testNode {
 // follow sets the node's view of the leader, and waits until its server has observed it.
 func (n *testNode) follow(id string) {
 	n.node.believe(id)
-	for {
-		now := n.observer.view()
-		if now.leader.ID == id {
-			return
-		}
-		<-now.changed
-	}
+	poll.Until(n.log.t, "the server to see the leader", func() bool { return n.router.Leader().ID == id })
 }
 
 // client is a plain gRPC client of the node.

@@ -448,7 +448,7 @@ func TestHTTPHeadersDoNotBecomeMetadata(t *testing.T) {
 	follower := w.serve(t, "n2", nil)
 	follower.node.believe("n1")
 	req, _ := http.NewRequestWithContext(t.Context(), "POST", follower.web+"/v1/transactions", strings.NewReader(twoBranches))
-	req.Header.Set("Grpc-Metadata-"+metadataHop, "1")
+	req.Header.Set("Grpc-Metadata-"+"decree-hops", "1")
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		t.Fatal(err)

@@ -6,6 +6,7 @@ import (
 	"github.com/decree-tx/decree/fsm/group"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/forward"
 )
 
 // groups serves decree.v1.Groups. SetGroup is idempotent, so it is retried after an unknown
@@ -21,15 +22,15 @@ func (s *groups) SetGroup(ctx context.Context, req *decreev1.SetGroupRequest) (*
 	if err != nil {
 		return nil, apierr.Status(err, "")
 	}
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.SetGroupResponse]{
-		budget: callBudget,
-		local: func(ctx context.Context) (*decreev1.SetGroupResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.SetGroupResponse]{
+		Budget: forward.CallBudget,
+		Local: func(ctx context.Context) (*decreev1.SetGroupResponse, error) {
 			if err := s.cfg.Registrar.SetGroup(ctx, operatorOf(ctx, req.GetReason()), g); err != nil {
 				return nil, err
 			}
 			return &decreev1.SetGroupResponse{Group: groupMessage(g)}, nil
 		},
-		remote: rpc(decreev1.NewGroupsClient, decreev1.GroupsClient.SetGroup, req),
+		Remote: forward.RPC(decreev1.NewGroupsClient, decreev1.GroupsClient.SetGroup, req),
 	})
 }
 

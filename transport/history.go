@@ -72,7 +72,7 @@ func (s *live) sample(ctx context.Context) *decreev1.Sample {
 	ctx, cancel := context.WithTimeout(ctx, viewTimeout)
 	defer cancel()
 	v := s.view()
-	if leader := s.cfg.Node.Status().Leader; leader.ID != "" && leader.ID != s.observer.self {
+	if leader := s.cfg.Node.Status().Leader; leader.ID != "" && leader.ID != s.router.Self() {
 		if theirs := s.viewOf(auth.WithCaller(ctx, chartReader), leader); theirs.GetLeading() {
 			v = theirs
 		}

@@ -109,10 +109,8 @@ func TestLeaderChangeDoesNotCancelItsTransferCall(t *testing.T) {
 	old := w.leader(t, "n1")
 	follower := w.serve(t, "n2", nil)
 	follower.follow("n1")
-	deposed := follower.observer.view().untilDeposed
 	old.node.transfer = func(ctx context.Context, _ string) error {
-		follower.node.believe("n3")
-		<-deposed.Done()
+		follower.follow("n3")
 		select { // Give a cancellation time to arrive over the connection.
 		case <-ctx.Done():
 			return ctx.Err()
@@ -242,7 +240,7 @@ func TestForwardingDoesNotLoop(t *testing.T) {
 	}
 
 	for _, hops := range []string{"1", "2", "-1", "nonsense"} {
-		passedOn := metadata.AppendToOutgoingContext(t.Context(), metadataHop, hops)
+		passedOn := metadata.AppendToOutgoingContext(t.Context(), "decree-hops", hops)
 		_, err = b.client(t).Submit(passedOn, submission())
 		wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 	}
@@ -253,10 +251,10 @@ func TestLeaderRefusesASecondHop(t *testing.T) {
 	w := &testNetwork{}
 	leader := w.leader(t, "n1")
 	c := leader.client(t)
-	if _, err := c.Submit(metadata.AppendToOutgoingContext(t.Context(), metadataHop, "1"), submission()); err != nil {
+	if _, err := c.Submit(metadata.AppendToOutgoingContext(t.Context(), "decree-hops", "1"), submission()); err != nil {
 		t.Fatal(err)
 	}
-	_, err := c.Submit(metadata.AppendToOutgoingContext(t.Context(), metadataHop, "2"), submission())
+	_, err := c.Submit(metadata.AppendToOutgoingContext(t.Context(), "decree-hops", "2"), submission())
 	wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 }
 

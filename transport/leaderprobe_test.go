@@ -2,19 +2,16 @@ package transport
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 
-	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -136,7 +133,10 @@ func TestFollowerAnswersWhenLinkToLeaderDropsPackets(t *testing.T) {
 func TestProbeClosesIdleConnectionThatIsSilent(t *testing.T) {
 	t.Parallel()
 	_, follower, link := followerBehindLink(t)
-	_, conn := follower.leaderLink.established(t.Context())
+	conn, err := follower.router.ConnectLeader(t.Context(), follower.router.Leader())
+	if err != nil {
+		t.Fatal(err)
+	}
 	link.dropping.Store(true)
 	for state := conn.GetState(); state != connectivity.Shutdown; state = conn.GetState() {
 		if state != connectivity.Ready || !conn.WaitForStateChange(t.Context(), state) {
@@ -170,45 +170,4 @@ func TestSlowCallIsNotMistakenForBrokenLink(t *testing.T) {
 			}
 		})
 	}
-}
-
-// Split votes make an election take longer than LeaderTimeout. Each round raises the term.
-func TestCallWaitsThroughSeveralElectionRounds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		n := offline(t)
-		go func() {
-			for range 4 {
-				time.Sleep(DefaultLeaderTimeout * 3 / 4)
-				n.node.elections.Add(1)
-			}
-			n.node.believe("n1")
-			time.Sleep(DefaultLeaderTimeout * 3 / 2) // The new leader applies its backlog.
-			n.coordinator.lead(true)
-		}()
-		if _, err := callLeader(t.Context(), n.Server, local(func(context.Context) (int, error) { return 0, nil })); err != nil {
-			t.Error(err)
-		}
-	})
-}
-
-// silentNode is a node whose questions to other nodes are never answered.
-type silentNode struct{ *fakeNode }
-
-func (silentNode) APIAddress(ctx context.Context, _ string) (string, error) {
-	<-ctx.Done()
-	return "", ctx.Err()
-}
-
-// A caller's deadline also bounds the wait for the leader's address.
-func TestCallDoesNotWaitForAddressLookup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		link := newPeerLink(silentNode{}, 1<<20, Security{})
-		defer link.close()
-		ctx, cancel := context.WithTimeout(t.Context(), addressTimeout/2)
-		defer cancel()
-		_, err := link.connect(ctx, cluster.Peer{ID: "n1"})
-		if !errors.Is(err, apierr.ErrUnreachable) || len(link.lock) == 0 {
-			t.Errorf("got %v, want errUnreachable while the lookup is still in progress", err)
-		}
-	})
 }

@@ -7,12 +7,13 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/forward"
 )
 
 // lookup finds transactions whoever owns them. It implements [auth.Transactions].
 type lookup struct {
 	machine *fsm.Machine
-	server  *Server
+	router  *forward.Router
 }
 
 // Known returns a transaction from this node's state, or nil.
@@ -30,13 +31,13 @@ func (l lookup) AtLeader(ctx context.Context, txid string) (*decreev1.Transactio
 	if _, err := txidOf(txid); err != nil {
 		return nil, err
 	}
-	found, err := callLeader(ctx, l.server, &leaderCall[*decreev1.GetResponse]{
-		budget:   callBudget,
-		readOnly: true,
-		local: func(context.Context) (*decreev1.GetResponse, error) {
+	found, err := l.router.Do(ctx, &forward.Call[*decreev1.GetResponse]{
+		Budget:   forward.CallBudget,
+		ReadOnly: true,
+		Local: func(context.Context) (*decreev1.GetResponse, error) {
 			return &decreev1.GetResponse{Transaction: l.Known(txid)}, nil
 		},
-		remote: rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Get, &decreev1.GetRequest{Txid: txid}),
+		Remote: forward.RPC(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Get, &decreev1.GetRequest{Txid: txid}),
 	})
 	if err != nil && apierr.ReasonOf(err) != apierr.ReasonNotFound {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/forward"
 )
 
 // pauseBudget bounds a Pause whose client has set no deadline.
@@ -20,23 +21,23 @@ type maintenance struct {
 
 // Pause implements the RPC.
 func (s *maintenance) Pause(ctx context.Context, req *decreev1.PauseRequest) (*decreev1.PauseResponse, error) {
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.PauseResponse]{
-		budget: pauseBudget,
-		local: func(ctx context.Context) (*decreev1.PauseResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.PauseResponse]{
+		Budget: pauseBudget,
+		Local: func(ctx context.Context) (*decreev1.PauseResponse, error) {
 			ctx, cancel := beforeDeadline(ctx)
 			defer cancel()
 			names, err := s.cfg.Registrar.Pause(ctx, operatorOf(ctx, req.GetReason()), req.GetName())
 			return &decreev1.PauseResponse{Participants: names}, err
 		},
-		remote: rpc(decreev1.NewMaintenanceClient, decreev1.MaintenanceClient.Pause, req),
+		Remote: forward.RPC(decreev1.NewMaintenanceClient, decreev1.MaintenanceClient.Pause, req),
 	})
 }
 
 // Resume implements the RPC.
 func (s *maintenance) Resume(ctx context.Context, req *decreev1.ResumeRequest) (*decreev1.ResumeResponse, error) {
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.ResumeResponse]{
-		budget: verifyBudget,
-		local: func(ctx context.Context) (*decreev1.ResumeResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.ResumeResponse]{
+		Budget: verifyBudget,
+		Local: func(ctx context.Context) (*decreev1.ResumeResponse, error) {
 			ctx, cancel := beforeDeadline(ctx)
 			defer cancel()
 			how, err := resumptionOf(req)
@@ -50,7 +51,7 @@ func (s *maintenance) Resume(ctx context.Context, req *decreev1.ResumeRequest) (
 			}
 			return response, err
 		},
-		remote: rpc(decreev1.NewMaintenanceClient, decreev1.MaintenanceClient.Resume, req),
+		Remote: forward.RPC(decreev1.NewMaintenanceClient, decreev1.MaintenanceClient.Resume, req),
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/forward"
 )
 
 // nodes serves decree.v1.Cluster. A membership change with an unknown outcome is not retried, so
@@ -92,45 +93,48 @@ func (s *Server) restoration(c txn.Cluster) *decreev1.Restoration {
 	return r
 }
 
+// joinBudget replaces forward.CallBudget for AddNode, which waits for the new node to catch up.
+const joinBudget = 2 * time.Minute
+
 // AddNode implements the RPC.
 func (s *nodes) AddNode(ctx context.Context, req *decreev1.AddNodeRequest) (*decreev1.AddNodeResponse, error) {
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.AddNodeResponse]{
-		budget: joinBudget,
-		once:   true,
-		local: func(ctx context.Context) (*decreev1.AddNodeResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.AddNodeResponse]{
+		Budget: joinBudget,
+		Once:   true,
+		Local: func(ctx context.Context) (*decreev1.AddNodeResponse, error) {
 			peer := cluster.Peer{ID: req.GetId(), RaftAddress: req.GetRaftAddress()}
 			return &decreev1.AddNodeResponse{}, s.audited(ctx, "add node", peer.ID, peer.RaftAddress, req.GetReason(), func() error {
 				return s.cfg.Node.AddNode(ctx, peer)
 			})
 		},
-		remote: rpc(decreev1.NewClusterClient, decreev1.ClusterClient.AddNode, req),
+		Remote: forward.RPC(decreev1.NewClusterClient, decreev1.ClusterClient.AddNode, req),
 	})
 }
 
 // RemoveNode implements the RPC.
 func (s *nodes) RemoveNode(ctx context.Context, req *decreev1.RemoveNodeRequest) (*decreev1.RemoveNodeResponse, error) {
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.RemoveNodeResponse]{
-		budget: callBudget,
-		once:   true,
-		local: func(ctx context.Context) (*decreev1.RemoveNodeResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.RemoveNodeResponse]{
+		Budget: forward.CallBudget,
+		Once:   true,
+		Local: func(ctx context.Context) (*decreev1.RemoveNodeResponse, error) {
 			return &decreev1.RemoveNodeResponse{}, s.audited(ctx, "remove node", req.GetId(), "", req.GetReason(), func() error {
 				return s.cfg.Node.RemoveNode(ctx, req.GetId())
 			})
 		},
-		remote: rpc(decreev1.NewClusterClient, decreev1.ClusterClient.RemoveNode, req),
+		Remote: forward.RPC(decreev1.NewClusterClient, decreev1.ClusterClient.RemoveNode, req),
 	})
 }
 
 // TransferLeadership implements the RPC.
 func (s *nodes) TransferLeadership(ctx context.Context, req *decreev1.TransferLeadershipRequest) (*decreev1.TransferLeadershipResponse, error) {
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.TransferLeadershipResponse]{
-		budget: callBudget,
-		once:   true,
-		local: func(ctx context.Context) (*decreev1.TransferLeadershipResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.TransferLeadershipResponse]{
+		Budget: forward.CallBudget,
+		Once:   true,
+		Local: func(ctx context.Context) (*decreev1.TransferLeadershipResponse, error) {
 			return &decreev1.TransferLeadershipResponse{}, s.audited(ctx, "transfer leadership", req.GetId(), "", req.GetReason(), func() error {
 				return s.cfg.Node.TransferLeadership(ctx, req.GetId())
 			})
 		},
-		remote: rpc(decreev1.NewClusterClient, decreev1.ClusterClient.TransferLeadership, req),
+		Remote: forward.RPC(decreev1.NewClusterClient, decreev1.ClusterClient.TransferLeadership, req),
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/auth"
+	"github.com/decree-tx/decree/transport/internal/forward"
 )
 
 // operations serves decree.v1.Operations.
@@ -92,10 +93,10 @@ func (s *operations) ExamineBranch(ctx context.Context, req *decreev1.ExamineBra
 	if err != nil {
 		return nil, apierr.Status(err, req.GetTxid())
 	}
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.ExamineBranchResponse]{
-		txid:   req.GetTxid(),
-		budget: callBudget,
-		local: func(ctx context.Context) (*decreev1.ExamineBranchResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.ExamineBranchResponse]{
+		TxID:   req.GetTxid(),
+		Budget: forward.CallBudget,
+		Local: func(ctx context.Context) (*decreev1.ExamineBranchResponse, error) {
 			tx, found, err := s.cfg.Coordinator.Examine(ctx, id, int(req.GetBranch()))
 			if err != nil {
 				return nil, err
@@ -109,7 +110,7 @@ func (s *operations) ExamineBranch(ctx context.Context, req *decreev1.ExamineBra
 			}
 			return answer, nil
 		},
-		remote: rpc(decreev1.NewOperationsClient, decreev1.OperationsClient.ExamineBranch, req),
+		Remote: forward.RPC(decreev1.NewOperationsClient, decreev1.OperationsClient.ExamineBranch, req),
 	})
 }
 
@@ -120,17 +121,17 @@ func (s *operations) ResolveBranch(ctx context.Context, req *decreev1.ResolveBra
 	if err != nil {
 		return nil, apierr.Status(err, req.GetTxid())
 	}
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.ResolveBranchResponse]{
-		txid:   req.GetTxid(),
-		budget: callBudget,
-		local: func(ctx context.Context) (*decreev1.ResolveBranchResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.ResolveBranchResponse]{
+		TxID:   req.GetTxid(),
+		Budget: forward.CallBudget,
+		Local: func(ctx context.Context) (*decreev1.ResolveBranchResponse, error) {
 			tx, err := s.cfg.Registrar.Resolve(coordinator.IfUnchanged(ctx, seen), operatorOf(ctx, req.GetReason()), resolve)
 			if err != nil {
 				return nil, err
 			}
 			return &decreev1.ResolveBranchResponse{Transaction: transactionMessage(tx, s.cfg.Coordinator.Deliveries(resolve.ID))}, nil
 		},
-		remote: rpc(decreev1.NewOperationsClient, decreev1.OperationsClient.ResolveBranch, req),
+		Remote: forward.RPC(decreev1.NewOperationsClient, decreev1.OperationsClient.ResolveBranch, req),
 	})
 }
 

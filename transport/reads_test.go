@@ -315,7 +315,7 @@ func TestFollowerEndsAnExportWhenAnotherNodeLeads(t *testing.T) {
 	x := newOpenExport(t, true)
 	x.entry.follow("n3")
 	poll.Until(t, "the end at both sides", func() bool { return x.open.Load() == 0 && async.IsClosed(x.snapshots.Done()) })
-	if err := x.snapshots.Err(); !errors.Is(err, client.ErrReadUnavailable) || !strings.Contains(err.Error(), errDeposed.Error()) {
+	if err := x.snapshots.Err(); !errors.Is(err, client.ErrReadUnavailable) || !strings.Contains(err.Error(), "another node is now the leader") {
 		t.Errorf("got %v", err)
 	}
 }

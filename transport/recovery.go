@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/forward"
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
@@ -20,16 +21,16 @@ type recovery struct {
 
 // GetRecovery implements the RPC.
 func (s *recovery) GetRecovery(ctx context.Context, req *decreev1.GetRecoveryRequest) (*decreev1.GetRecoveryResponse, error) {
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.GetRecoveryResponse]{
-		budget: joinBudget,
-		local: func(ctx context.Context) (*decreev1.GetRecoveryResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.GetRecoveryResponse]{
+		Budget: joinBudget,
+		Local: func(ctx context.Context) (*decreev1.GetRecoveryResponse, error) {
 			if err := s.cfg.Node.Barrier(ctx); err != nil {
 				return nil, err
 			}
 			c := s.cfg.Machine.Cluster()
 			return &decreev1.GetRecoveryResponse{LostLog: s.lostLog(c), Restoration: s.restoration(c)}, nil
 		},
-		remote: rpc(decreev1.NewRecoveryClient, decreev1.RecoveryClient.GetRecovery, req),
+		Remote: forward.RPC(decreev1.NewRecoveryClient, decreev1.RecoveryClient.GetRecovery, req),
 	})
 }
 
@@ -40,12 +41,12 @@ func (s *recovery) ListRecoveredCommits(ctx context.Context, req *decreev1.ListR
 	if err := bad.Err(); err != nil {
 		return nil, apierr.Status(err, "")
 	}
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.ListRecoveredCommitsResponse]{
-		budget: joinBudget,
-		local: func(context.Context) (*decreev1.ListRecoveredCommitsResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.ListRecoveredCommitsResponse]{
+		Budget: joinBudget,
+		Local: func(context.Context) (*decreev1.ListRecoveredCommitsResponse, error) {
 			return s.recoveredCommits(before, req.GetSince().AsTime().UnixMilli()), nil
 		},
-		remote: rpc(decreev1.NewRecoveryClient, decreev1.RecoveryClient.ListRecoveredCommits, req),
+		Remote: forward.RPC(decreev1.NewRecoveryClient, decreev1.RecoveryClient.ListRecoveredCommits, req),
 	})
 }
 
@@ -87,15 +88,15 @@ func (s *recovery) Dismiss(ctx context.Context, req *decreev1.DismissRequest) (*
 	if err := bad.Err(); err != nil {
 		return nil, apierr.Status(err, "")
 	}
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.DismissResponse]{
-		budget: joinBudget,
-		local: func(ctx context.Context) (*decreev1.DismissResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.DismissResponse]{
+		Budget: joinBudget,
+		Local: func(ctx context.Context) (*decreev1.DismissResponse, error) {
 			if err := s.cfg.Node.Barrier(ctx); err != nil || !s.reports(kind) {
 				return &decreev1.DismissResponse{}, err
 			}
 			return &decreev1.DismissResponse{Dismissed: true}, s.cfg.Dismiss(ctx, operatorOf(ctx, req.GetReason()), kind, req.GetForce())
 		},
-		remote: rpc(decreev1.NewRecoveryClient, decreev1.RecoveryClient.Dismiss, req),
+		Remote: forward.RPC(decreev1.NewRecoveryClient, decreev1.RecoveryClient.Dismiss, req),
 	})
 }
 

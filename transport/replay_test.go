@@ -43,7 +43,7 @@ func TestResponseFromLocalStateIsAReplay(t *testing.T) {
 		if err := c.begin(req, coordinator.Caller{}); err != nil {
 			t.Fatal(err)
 		}
-		if r, err := giveUp(&c.call, coordinator.ErrNotLeader); err != nil || !r.GetReplayed() {
+		if r, err := c.call.GiveUp(coordinator.ErrNotLeader); err != nil || !r.GetReplayed() {
 			t.Errorf("%v returned %v, %v", req, r, err)
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apireq"
 	"github.com/decree-tx/decree/transport/internal/auth"
+	"github.com/decree-tx/decree/transport/internal/forward"
 	"github.com/decree-tx/decree/transport/internal/requeststats"
 )
 
@@ -100,7 +101,7 @@ func (c *methodCounter) count(now time.Time, keyed bool, result *decreev1.Result
 
 // counter returns nil if a call is not counted here.
 func (r requestCounters) counter(ctx context.Context, method string) *methodCounter {
-	if c := r[method]; c != nil && hops(ctx) == 0 {
+	if c := r[method]; c != nil && forward.Hops(ctx) == 0 {
 		return c
 	}
 	return nil

@@ -109,7 +109,7 @@ func TestUnknownOutcomeOfARerunNamesTheLatestTxID(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	c.call.local = func(ctx context.Context) (*decreev1.Result, error) {
+	c.call.Local = func(ctx context.Context) (*decreev1.Result, error) {
 		cancel()
 		return c.local(ctx)
 	}

@@ -25,6 +25,7 @@ import (
 	"github.com/decree-tx/decree/transport/api/decree/window"
 	"github.com/decree-tx/decree/transport/internal/auth"
 	"github.com/decree-tx/decree/transport/internal/budget"
+	"github.com/decree-tx/decree/transport/internal/forward"
 	"github.com/decree-tx/decree/transport/internal/portmux"
 )
 
@@ -51,29 +52,27 @@ const (
 // Server serves one node's API.
 type Server struct {
 	// set once by New
-	cfg        Config
-	logger     hclog.Logger
-	grpc       *grpc.Server
-	http       *http.Server
-	health     *health.Server
-	observer   *observer
-	leaderLink *peerLink
-	peers      peerLinks
-	history    history
-	requests   requestCounters
-	lookup     lookup
-	guard      *auth.Guard           // nil if the API is not secured
-	gate       *auth.OperatorGate    // nil if no operator token is needed
-	handlers   map[string]rpcHandler // for calls over HTTP
-	calls      *budget.Pool          // the calls in flight
-	memory     memoryBudget          // the bytes of large requests
-	seed       maphash.Seed          // for the classes in the budgets
-	watches    chan struct{}         // a token for each watch
-	workers    *async.Pool           // runs streamed submissions
-	stopping   context.Context       // ends when Stop begins; streams end with it
-	stop       context.CancelFunc
-	drained    context.Context // ends after the last call; the leader is tracked until then
-	release    context.CancelFunc
+	cfg      Config
+	logger   hclog.Logger
+	grpc     *grpc.Server
+	http     *http.Server
+	health   *health.Server
+	router   *forward.Router
+	history  history
+	requests requestCounters
+	lookup   lookup
+	guard    *auth.Guard           // nil if the API is not secured
+	gate     *auth.OperatorGate    // nil if no operator token is needed
+	handlers map[string]rpcHandler // for calls over HTTP
+	calls    *budget.Pool          // the calls in flight
+	memory   memoryBudget          // the bytes of large requests
+	seed     maphash.Seed          // for the classes in the budgets
+	watches  chan struct{}         // a token for each watch
+	workers  *async.Pool           // runs streamed submissions
+	stopping context.Context       // ends when Stop begins; streams end with it
+	stop     context.CancelFunc
+	drained  context.Context // ends after the last call; the leader is tracked until then
+	release  context.CancelFunc
 
 	httpCalls sync.RWMutex   // read-locked by each call over HTTP; Stop locks it permanently
 	starting  sync.Mutex     // held while Serve or Stop begins
@@ -90,29 +89,30 @@ func New(cfg Config) (*Server, error) {
 	}
 	cfg = cfg.withDefaults()
 	s := &Server{
-		cfg:        cfg,
-		logger:     cfg.Logger.Named("transport"),
-		health:     health.NewServer(),
-		leaderLink: newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security),
-		requests:   newRequestCounters(),
-		handlers:   map[string]rpcHandler{},
-		calls:      budget.NewPool(cfg.MaxCalls),
-		memory:     newMemoryBudget(cfg.MaxRequestBytes),
-		seed:       maphash.MakeSeed(),
-		watches:    make(chan struct{}, cfg.MaxWatches),
-		workers:    &async.Pool{MaxIdle: maxIdleWorkers},
-		stopped:    make(chan struct{}),
+		cfg:      cfg,
+		logger:   cfg.Logger.Named("transport"),
+		health:   health.NewServer(),
+		requests: newRequestCounters(),
+		handlers: map[string]rpcHandler{},
+		calls:    budget.NewPool(cfg.MaxCalls),
+		memory:   newMemoryBudget(cfg.MaxRequestBytes),
+		seed:     maphash.MakeSeed(),
+		watches:  make(chan struct{}, cfg.MaxWatches),
+		workers:  &async.Pool{MaxIdle: maxIdleWorkers},
+		stopped:  make(chan struct{}),
 	}
-	s.lookup = lookup{cfg.Machine, s}
+	s.router = forward.New(forward.Config{
+		Node: cfg.Node, Leads: cfg.Coordinator.Leads, OnChange: s.setLeaderHealth,
+		Certificates: cfg.Security.Certificates, LeaderTimeout: cfg.LeaderTimeout, MaxMessageBytes: maxAnswerBytes,
+	})
+	s.lookup = lookup{cfg.Machine, s.router}
 	if cfg.Security.Certificates != nil {
 		s.guard = newGuard(cfg, s.lookup)
 	} else {
 		s.gate = auth.NewOperatorGate(cfg.Security.OperatorToken)
 	}
-	s.peers.open = func() *peerLink { return newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security) }
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.drained, s.release = context.WithCancel(context.Background())
-	s.observer = newObserver(cfg.Node, cfg.Coordinator.Leads, s.setLeaderHealth)
 	s.setLeaderHealth(false)
 	s.grpc, s.http = s.newGRPC(), s.newHTTP()
 	return s, nil
@@ -171,7 +171,7 @@ func (s *Server) newGRPC() *grpc.Server {
 	decreev1.RegisterCommitsServer(g, &commits{Server: s})
 	decreev1.RegisterMaintenanceServer(g, &maintenance{Server: s})
 	decreev1.RegisterFailoversServer(g, &failovers{Server: s})
-	healthv1.RegisterHealthServer(g, identifyingHealth{s.health, s.cfg.Node})
+	healthv1.RegisterHealthServer(g, forward.IdentifyingHealth(s.health, s.cfg.Node, auth.MarkMember))
 	reflection.Register(g)
 	return g.Server
 }
@@ -266,8 +266,7 @@ func (s *Server) Serve(grpcListener, httpListener net.Listener) error {
 	mux := portmux.New(cfg)
 
 	failed := make(chan error, 4)
-	if !s.begin(func() { s.observer.run(s.drained) },
-		func() { s.probeLeader(s.drained) },
+	if !s.begin(func() { s.router.Watch(s.drained) },
 		func() { (&live{Server: s}).recordHistory(s.stopping) },
 		func() { failed <- s.grpc.Serve(mux.Listener(portmux.GRPC)) },
 		func() { failed <- s.http.Serve(mux.Listener(portmux.HTTP)) },
@@ -343,8 +342,7 @@ func (s *Server) Stop(ctx context.Context) error {
 		err = s.drain(ctx)
 		s.release()
 		s.httpCalls.Lock() // Wait for the handlers of cancelled calls.
-		s.leaderLink.close()
-		s.peers.close()
+		s.router.Close()
 		s.workers.Close()
 		s.work.Wait()
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/forward"
 )
 
 // snapshotChunk is the maximum number of snapshot bytes in one message.
@@ -42,7 +43,7 @@ func (s *snapshots) Save(req *decreev1.SaveRequest, stream grpc.ServerStreamingS
 }
 
 func (s *snapshots) save(ctx context.Context, req *decreev1.SaveRequest, send func(*decreev1.SaveResponse) error) error {
-	switch now := s.observer.view(); {
+	switch leader := s.router.Leader(); {
 	case req.GetLocal():
 		return s.write(send)
 	case s.cfg.Coordinator.Leads():
@@ -50,20 +51,20 @@ func (s *snapshots) save(ctx context.Context, req *decreev1.SaveRequest, send fu
 			return err
 		}
 		return s.write(send)
-	case hops(ctx) > 0 || now.leader == (cluster.Peer{}) || now.leader.ID == s.observer.self:
+	case forward.Hops(ctx) > 0 || leader == (cluster.Peer{}) || leader.ID == s.router.Self():
 		return fmt.Errorf("%w and no leader is known; request a local snapshot to save this node's own state", coordinator.ErrNotLeader)
 	default:
-		return s.relay(ctx, now.leader, req, send)
+		return s.relay(ctx, leader, req, send)
 	}
 }
 
 // relay streams the leader's snapshot to the client.
 func (s *snapshots) relay(ctx context.Context, leader cluster.Peer, req *decreev1.SaveRequest, send func(*decreev1.SaveResponse) error) error {
-	conn, err := s.leaderLink.connect(ctx, leader)
+	conn, err := s.router.ConnectLeader(ctx, leader)
 	if err != nil {
 		return err
 	}
-	from, err := decreev1.NewSnapshotsClient(conn).Save(forwarded(ctx), req)
+	from, err := decreev1.NewSnapshotsClient(conn).Save(forward.Outgoing(ctx), req)
 	if err != nil {
 		return err
 	}

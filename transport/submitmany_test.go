@@ -26,6 +26,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apireq"
+	"github.com/decree-tx/decree/transport/internal/forward"
 )
 
 // script drives the client side of a stream one step at a time.
@@ -248,11 +249,11 @@ func TestStreamedSubmissionsAreForwarded(t *testing.T) {
 		t.Errorf("the leader ran %v", ran)
 	}
 	// A forwarded submission is not forwarded again.
-	s = follower.submitMany(metadata.AppendToOutgoingContext(t.Context(), metadataHop, "1"), t)
+	s = follower.submitMany(metadata.AppendToOutgoingContext(t.Context(), "decree-hops", "1"), t)
 	s.send(1, submission())
 	_, err := s.answer(1)
 	wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
-	s = leader.submitMany(metadata.AppendToOutgoingContext(t.Context(), metadataHop, "2"), t)
+	s = leader.submitMany(metadata.AppendToOutgoingContext(t.Context(), "decree-hops", "2"), t)
 	s.send(1, submission())
 	_, err = s.answer(1)
 	wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
@@ -378,7 +379,7 @@ func TestStreamedTimeoutSetsTheDeadline(t *testing.T) {
 	if least, most := send(time.Hour, submission()); least > time.Hour-apireq.Margin(time.Hour) || most < time.Hour-2*time.Minute {
 		t.Errorf("of an hour, %s to %s were left", least, most)
 	}
-	if least, most := send(0, submission()); least > 15*time.Second+callBudget || most < 20*time.Second {
+	if least, most := send(0, submission()); least > 15*time.Second+forward.CallBudget || most < 20*time.Second {
 		t.Errorf("without a timeout: %s to %s", least, most)
 	}
 	if least, _ := send(1<<62, submission()); least <= 0 {

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/forward"
 )
 
 // unresolved serves decree.v1.Unresolved, for transactions that only an operator can decide. Its
@@ -23,9 +24,9 @@ type unresolved struct {
 
 // ListUnresolved implements the RPC.
 func (s *unresolved) ListUnresolved(ctx context.Context, req *decreev1.ListUnresolvedRequest) (*decreev1.ListUnresolvedResponse, error) {
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.ListUnresolvedResponse]{
-		budget: joinBudget, // every participant is asked
-		local: func(ctx context.Context) (*decreev1.ListUnresolvedResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.ListUnresolvedResponse]{
+		Budget: joinBudget, // every participant is asked
+		Local: func(ctx context.Context) (*decreev1.ListUnresolvedResponse, error) {
 			list, away, more, err := s.cfg.Coordinator.Unresolved(ctx)
 			if err != nil {
 				return nil, err
@@ -39,7 +40,7 @@ func (s *unresolved) ListUnresolved(ctx context.Context, req *decreev1.ListUnres
 			}
 			return answer, nil
 		},
-		remote: rpc(decreev1.NewUnresolvedClient, decreev1.UnresolvedClient.ListUnresolved, req),
+		Remote: forward.RPC(decreev1.NewUnresolvedClient, decreev1.UnresolvedClient.ListUnresolved, req),
 	})
 }
 
@@ -49,17 +50,17 @@ func (s *unresolved) GetEvidence(ctx context.Context, req *decreev1.GetEvidenceR
 	if err != nil {
 		return nil, apierr.Status(err, req.GetTxid())
 	}
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.GetEvidenceResponse]{
-		txid:   req.GetTxid(),
-		budget: joinBudget,
-		local: func(ctx context.Context) (*decreev1.GetEvidenceResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.GetEvidenceResponse]{
+		TxID:   req.GetTxid(),
+		Budget: joinBudget,
+		Local: func(ctx context.Context) (*decreev1.GetEvidenceResponse, error) {
 			u, err := s.cfg.Coordinator.Evidence(ctx, id)
 			if err != nil {
 				return nil, err
 			}
 			return &decreev1.GetEvidenceResponse{Transaction: unresolvedMessage(u)}, nil
 		},
-		remote: rpc(decreev1.NewUnresolvedClient, decreev1.UnresolvedClient.GetEvidence, req),
+		Remote: forward.RPC(decreev1.NewUnresolvedClient, decreev1.UnresolvedClient.GetEvidence, req),
 	})
 }
 
@@ -69,9 +70,9 @@ func (s *unresolved) Decide(ctx context.Context, req *decreev1.DecideRequest) (*
 	if err != nil {
 		return nil, apierr.Status(err, "")
 	}
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.DecideResponse]{
-		budget: joinBudget,
-		local: func(ctx context.Context) (*decreev1.DecideResponse, error) {
+	return s.router.Do(ctx, &forward.Call[*decreev1.DecideResponse]{
+		Budget: joinBudget,
+		Local: func(ctx context.Context) (*decreev1.DecideResponse, error) {
 			decided, err := s.cfg.Coordinator.Arbitrate(ctx, auditedDecisions(operatorOf(ctx, req.GetReason()), ids, decision, req.GetForce()), req.GetForce())
 			if err != nil {
 				return nil, err
@@ -82,7 +83,7 @@ func (s *unresolved) Decide(ctx context.Context, req *decreev1.DecideRequest) (*
 			}
 			return answer, nil
 		},
-		remote: rpc(decreev1.NewUnresolvedClient, decreev1.UnresolvedClient.Decide, req),
+		Remote: forward.RPC(decreev1.NewUnresolvedClient, decreev1.UnresolvedClient.Decide, req),
 	})
 }
 

@@ -107,6 +107,8 @@ var importRules = []importRule{
 	{"transport/internal/apireq", "fsm/txn transport/api/... transport/internal/apierr"},
 	{"transport/internal/auth", "coordinator fsm fsm/txn participants participants/statements transport/access transport/api/... transport/certs transport/operatortoken transport/internal/apierr transport/internal/apijson transport/internal/apireq transport/internal/portmux"},
 	{"transport/internal/budget", ""},
+	// A forwarded call names its caller, whom auth has identified.
+	{"transport/internal/forward", "cluster coordinator transport/api/... transport/certs transport/internal/apierr transport/internal/apireq transport/internal/auth transport/internal/grpcerr"},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
 	{"transport/internal/grpcerr", ""},
 	{"transport/internal/portmux", "transport/internal/budget"},

@@ -1,4 +1,4 @@
-package transport
+package forward
 
 import (
 	"context"
@@ -58,12 +58,12 @@ type peerLink struct {
 	closed  chan struct{}
 }
 
-func newPeerLink(node Node, maxBytes int, s Security) *peerLink {
+func newPeerLink(cfg Config) *peerLink {
 	security := insecure.NewCredentials()
-	if s.Certificates != nil {
-		security = s.Certificates.DialPeerGRPC()
+	if cfg.Certificates != nil {
+		security = cfg.Certificates.DialPeerGRPC()
 	}
-	return &peerLink{node: node, max: maxBytes, security: security, lock: make(chan struct{}, 1), closed: make(chan struct{})}
+	return &peerLink{node: cfg.Node, max: cfg.MaxMessageBytes, security: security, lock: make(chan struct{}, 1), closed: make(chan struct{})}
 }
 
 // connect returns a ready connection. Its error is apierr.ErrStopping or wraps apierr.ErrUnreachable, and means
@@ -210,17 +210,17 @@ func newSubmitClient(conn *grpc.ClientConn) *submitClient {
 	})}
 }
 
-// submit sends a submission to the leader over a connection to it.
-func (p *peerLink) submit(ctx context.Context, conn *grpc.ClientConn, req *decreev1.SubmitRequest) (*decreev1.Result, error) {
-	if l := p.submitter.Load(); l != nil && l.conn == conn {
-		r, err := l.SubmitFor(ctx, nil, auth.CallerOf(ctx).String(), req) // ctx ends with the leadership
+// Submit is the Remote of a submission. It batches submissions on a SubmitMany stream where it can.
+func (r *Router) Submit(ctx context.Context, conn *grpc.ClientConn, req *decreev1.SubmitRequest) (*decreev1.Result, error) {
+	if l := r.leaderLink.submitter.Load(); l != nil && l.conn == conn {
+		result, err := l.SubmitFor(ctx, nil, auth.CallerOf(ctx).String(), req) // ctx ends with the leadership
 		var broken *submitmany.BrokenError
 		switch {
 		case errors.Is(err, submitmany.ErrByCall):
 		case errors.As(err, &broken) && !broken.Sent:
 			return nil, fmt.Errorf("%w: %s", apierr.ErrUnreachable, err)
 		default:
-			return r, err
+			return result, err
 		}
 	}
 	answer, err := decreev1.NewTransactionsClient(conn).Submit(ctx, req)
@@ -244,7 +244,7 @@ func (p *peerLink) dial(address string) (*grpc.ClientConn, error) {
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(p.max), grpc.MaxCallSendMsgSize(p.max)),
 		withoutReconnecting(),
 		grpc.WithNoProxy(),      // nodes reach each other directly
-		grpc.WithDisableRetry(), // callLeader does the retrying
+		grpc.WithDisableRetry(), // Router.Do does the retrying
 		grpc.WithDisableServiceConfig(),
 		grpc.WithChainUnaryInterceptor(grpcerr.ConvertTooLarge),
 	)...)
@@ -276,5 +276,36 @@ func ready(ctx context.Context, conn *grpc.ClientConn) error {
 		if !conn.WaitForStateChange(ctx, state) {
 			return ctx.Err()
 		}
+	}
+}
+
+// peerLinks holds connections to the other nodes' APIs, opened on first use. It keeps at most one
+// for each node ID that the cluster has ever had.
+type peerLinks struct {
+	cfg Config // set once
+
+	mu    sync.Mutex
+	links map[string]*peerLink
+}
+
+func (n *peerLinks) to(p cluster.Peer) *peerLink {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	l, ok := n.links[p.ID]
+	if !ok {
+		l = newPeerLink(n.cfg)
+		if n.links == nil {
+			n.links = make(map[string]*peerLink)
+		}
+		n.links[p.ID] = l
+	}
+	return l
+}
+
+func (n *peerLinks) close() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, l := range n.links {
+		l.close()
 	}
 }

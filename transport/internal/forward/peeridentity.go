@@ -1,4 +1,4 @@
-package transport
+package forward
 
 import (
 	"context"
@@ -14,7 +14,6 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/transport/internal/apierr"
-	"github.com/decree-tx/decree/transport/internal/auth"
 )
 
 // A node's API address can lead to another node, just as its Raft address can, and the leader of another cluster
@@ -38,18 +37,23 @@ func checkPeer(ctx context.Context, node Node, member string, conn *grpc.ClientC
 	return nil
 }
 
-// identifyingHealth is the health service with the server's half of checkPeer.
-type identifyingHealth struct {
-	healthv1.HealthServer
-	node Node
+// IdentifyingHealth adds to a health service the server's half of the check of a peer. It calls onMember
+// with the context of each call on which a member's current process has identified itself.
+func IdentifyingHealth(health healthv1.HealthServer, node Node, onMember func(context.Context)) healthv1.HealthServer {
+	return identifyingHealth{health, node, onMember}
 }
 
-// Check adds this node's process ID to the response if the caller is a member's current process. The
-// connection may then forward operators' calls.
+type identifyingHealth struct {
+	healthv1.HealthServer
+	node     Node
+	onMember func(context.Context)
+}
+
+// Check adds this node's process ID to the response if the caller is a member's current process.
 func (h identifyingHealth) Check(ctx context.Context, req *healthv1.HealthCheckRequest) (*healthv1.HealthCheckResponse, error) {
 	from, process := metadata.ValueFromIncomingContext(ctx, metadataNode), metadata.ValueFromIncomingContext(ctx, metadataProcess)
 	if len(from) == 1 && len(process) == 1 && process[0] != "" && process[0] == h.node.ProcessID(from[0]) {
-		auth.MarkMember(ctx)
+		h.onMember(ctx)
 		if err := grpc.SetHeader(ctx, metadata.Pairs(metadataProcess, h.node.ProcessID(h.node.Status().ID))); err != nil {
 			return nil, err
 		}

@@ -1,7 +1,6 @@
 // These tests run in virtual time without a network. They check how long a call waits, that its
-// response arrives before the client's deadline and claims no more than is known (R5), and that the
-// number of calls is limited (R14).
-package transport
+// response arrives before the client's deadline and claims no more than is known (R5).
+package forward
 
 import (
 	"context"
@@ -19,43 +18,21 @@ import (
 	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
-// offline makes a server that is never served; its observer runs until the test
-// ends.
-func offline(t *testing.T) *testNode {
-	n := &testNode{coordinator: &fakeCoordinator{}, node: &fakeNode{id: "n1", network: &testNetwork{}}}
-	n.Server = &Server{
-		cfg:        Config{Coordinator: n.coordinator, Node: n.node}.withDefaults(),
-		leaderLink: newPeerLink(n.node, 1<<20, Security{}),
-	}
-	n.observer = newObserver(n.node, n.coordinator.Leads, func(bool) {})
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		n.observer.run(ctx)
-	}()
-	t.Cleanup(func() {
-		cancel()
-		<-done
-	})
-	return n
-}
-
-func local(f func(ctx context.Context) (int, error)) *leaderCall[int] {
-	return &leaderCall[int]{txid: someTxID, budget: callBudget, local: f}
+func local(f func(ctx context.Context) (int, error)) *Call[int] {
+	return &Call[int]{TxID: someTxID, Budget: CallBudget, Local: f}
 }
 
 func TestCallWithoutALeaderFailsWithNotLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)
 		start := time.Now()
-		_, err := callLeader(t.Context(), n.Server, local(func(context.Context) (int, error) { t.Error("ran"); return 0, nil }))
+		_, err := n.Do(t.Context(), local(func(context.Context) (int, error) { t.Error("ran"); return 0, nil }))
 		st := wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 		if !slices.ContainsFunc(st.Details(), func(d any) bool { r, _ := d.(*errdetails.RetryInfo); return r.GetRetryDelay().AsDuration() > 0 }) {
 			t.Error("no RetryInfo")
 		}
-		if took := time.Since(start); took < DefaultLeaderTimeout || took > DefaultLeaderTimeout+retryCap {
-			t.Errorf("waited %s, the bound is %s", took, DefaultLeaderTimeout)
+		if took := time.Since(start); took < leaderTimeout || took > leaderTimeout+retryCap {
+			t.Errorf("waited %s, the bound is %s", took, leaderTimeout)
 		}
 	})
 }
@@ -65,9 +42,9 @@ func TestOutcomeStaysUnknownAfterLaterRejections(t *testing.T) {
 	for _, last := range []error{coordinator.ErrNotLeader, &coordinator.BusyError{RetryAfter: time.Second}} {
 		synctest.Test(t, func(t *testing.T) {
 			n := offline(t)
-			n.coordinator.lead(true)
+			n.leads.Store(true)
 			attempts := 0
-			_, err := callLeader(t.Context(), n.Server, local(func(context.Context) (int, error) {
+			_, err := n.Do(t.Context(), local(func(context.Context) (int, error) {
 				if attempts++; attempts == 1 {
 					return 0, coordinator.ErrOutcomeUnknown
 				}
@@ -78,7 +55,7 @@ func TestOutcomeStaysUnknownAfterLaterRejections(t *testing.T) {
 				t.Error("the client can't ask again: the txid is missing")
 			}
 			if attempts < 10 {
-				t.Errorf("%d attempts in %s", attempts, callBudget)
+				t.Errorf("%d attempts in %s", attempts, CallBudget)
 			}
 		})
 	}
@@ -87,9 +64,9 @@ func TestOutcomeStaysUnknownAfterLaterRejections(t *testing.T) {
 func TestBusyGoesStraightToTheClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)
-		n.coordinator.lead(true)
+		n.leads.Store(true)
 		start := time.Now()
-		_, err := callLeader(t.Context(), n.Server, local(func(context.Context) (int, error) {
+		_, err := n.Do(t.Context(), local(func(context.Context) (int, error) {
 			return 0, &coordinator.BusyError{What: "full", RetryAfter: time.Second}
 		}))
 		wantReason(t, err, codes.ResourceExhausted, apierr.ReasonBusy)
@@ -103,9 +80,9 @@ func TestCallWaitsForTheElectionAndNoLonger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)
 		time.AfterFunc(900*time.Millisecond, func() { n.node.believe("n1") }) // elected ...
-		time.AfterFunc(920*time.Millisecond, func() { n.coordinator.lead(true) })
+		time.AfterFunc(920*time.Millisecond, func() { n.leads.Store(true) })
 		start := time.Now()
-		got, err := callLeader(t.Context(), n.Server, local(func(context.Context) (int, error) { return 42, nil }))
+		got, err := n.Do(t.Context(), local(func(context.Context) (int, error) { return 42, nil }))
 		if err != nil || got != 42 {
 			t.Fatal(got, err)
 		}
@@ -120,15 +97,14 @@ func TestCallWaitsForTheElectionAndNoLonger(t *testing.T) {
 func TestBackoffResetsAfterAnElection(t *testing.T) {
 	for range 20 {
 		synctest.Test(t, func(t *testing.T) {
-			n := offline(t)
-			n.cfg.LeaderTimeout = callBudget
+			n := offlineWithTimeout(t, CallBudget)
 			elected := 5 * time.Second
 			time.AfterFunc(elected, func() {
 				n.node.believe("n1")
-				n.coordinator.lead(true)
+				n.leads.Store(true)
 			})
 			start, attempts := time.Now(), 0
-			_, err := callLeader(t.Context(), n.Server, local(func(context.Context) (int, error) {
+			_, err := n.Do(t.Context(), local(func(context.Context) (int, error) {
 				if attempts++; attempts <= 2 {
 					return 0, cluster.ErrNotLeader
 				}
@@ -147,14 +123,14 @@ func TestForwardedCallWaitsForTheEpoch(t *testing.T) {
 	passedOn := func(t *testing.T, n *testNode) (time.Duration, error) {
 		start := time.Now()
 		ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(metadataHop, "1"))
-		_, err := callLeader(ctx, n.Server, local(func(context.Context) (int, error) { return 0, nil }))
+		_, err := n.Do(ctx, local(func(context.Context) (int, error) { return 0, nil }))
 		return time.Since(start), err
 	}
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)
 		n.node.believe("n1")
 		synctest.Wait()
-		time.AfterFunc(40*time.Millisecond, func() { n.coordinator.lead(true) })
+		time.AfterFunc(40*time.Millisecond, func() { n.leads.Store(true) })
 		if took, err := passedOn(t, n); err != nil || took > 40*time.Millisecond+settlePoll {
 			t.Errorf("after %s: %v", took, err)
 		}
@@ -182,7 +158,7 @@ func TestForwardedCallWaitsForTheEpoch(t *testing.T) {
 func TestNonIdempotentCallIsNotRetriedIfItMayHaveRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)
-		n.coordinator.lead(true)
+		n.leads.Store(true)
 		attempts := 0
 		call := local(func(context.Context) (int, error) {
 			if attempts++; attempts == 1 {
@@ -190,8 +166,8 @@ func TestNonIdempotentCallIsNotRetriedIfItMayHaveRun(t *testing.T) {
 			}
 			return 0, cluster.ErrUnknown
 		})
-		call.once = true
-		_, err := callLeader(t.Context(), n.Server, call)
+		call.Once = true
+		_, err := n.Do(t.Context(), call)
 		wantReason(t, err, codes.DeadlineExceeded, apierr.ReasonOutcomeUnknown)
 		if attempts != 2 {
 			t.Errorf("%d attempts", attempts)
@@ -204,8 +180,8 @@ func TestAppliedDecisionAnswersWhenTimeIsUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)
 		call := local(nil)
-		call.fromState = func() (int, bool) { return 7, true }
-		if got, err := callLeader(t.Context(), n.Server, call); err != nil || got != 7 {
+		call.FromState = func() (int, bool) { return 7, true }
+		if got, err := n.Do(t.Context(), call); err != nil || got != 7 {
 			t.Fatal(got, err)
 		}
 	})
@@ -216,10 +192,10 @@ func TestAnswerLeavesBeforeTheDeadline(t *testing.T) {
 	for _, timeout := range []time.Duration{10 * time.Millisecond, 200 * time.Millisecond, 5 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			n := offline(t)
-			n.coordinator.lead(true)
+			n.leads.Store(true)
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
-			_, err := callLeader(ctx, n.Server, local(func(ctx context.Context) (int, error) {
+			_, err := n.Do(ctx, local(func(ctx context.Context) (int, error) {
 				<-ctx.Done()
 				return 1, nil // committed, delivery pending
 			}))
@@ -228,4 +204,23 @@ func TestAnswerLeavesBeforeTheDeadline(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Split votes make an election take longer than LeaderTimeout. Each round raises the term.
+func TestCallWaitsThroughSeveralElectionRounds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := offline(t)
+		go func() {
+			for range 4 {
+				time.Sleep(leaderTimeout * 3 / 4)
+				n.node.elections.Add(1)
+			}
+			n.node.believe("n1")
+			time.Sleep(leaderTimeout * 3 / 2) // The new leader applies its backlog.
+			n.leads.Store(true)
+		}()
+		if _, err := n.Do(t.Context(), local(func(context.Context) (int, error) { return 0, nil })); err != nil {
+			t.Error(err)
+		}
+	})
 }

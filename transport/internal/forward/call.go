@@ -1,4 +1,4 @@
-package transport
+package forward
 
 import (
 	"context"
@@ -19,65 +19,72 @@ import (
 	"github.com/decree-tx/decree/transport/internal/auth"
 )
 
-// leaderCall is a call that only the leader can execute, such as a submission. The node that
+// Call is a call that only the leader can execute, such as a submission. The node that
 // receives it executes it if it is the leader, and forwards it otherwise.
-type leaderCall[A any] struct {
-	txid   string        // for errors; empty if the call is not about a transaction
-	budget time.Duration // the timeout if the client set no deadline
-	once   bool          // do not retry after an attempt that may have run
-	// readOnly means that the call changes nothing, so its outcome is never unknown.
-	readOnly bool
+type Call[A any] struct {
+	TxID   string        // for errors; empty if the call is not about a transaction
+	Budget time.Duration // the timeout if the client set no deadline
+	Once   bool          // do not retry after an attempt that may have run
+	// ReadOnly means that the call changes nothing, so its outcome is never unknown.
+	ReadOnly bool
 
-	// local executes the call on this node, and remote forwards it to the leader. Both must be
-	// idempotent unless once is set.
-	local  func(ctx context.Context) (A, error)
-	remote func(ctx context.Context, conn *grpc.ClientConn) (A, error)
-	// fromState, if set, tries to answer from this node's applied state when the call times out.
+	// Local executes the call on this node, and Remote forwards it to the leader. Both must be
+	// idempotent unless Once is set.
+	Local  func(ctx context.Context) (A, error)
+	Remote func(ctx context.Context, conn *grpc.ClientConn) (A, error)
+	// FromState, if set, tries to answer from this node's applied state when the call times out.
 	// That is safe on any node, because an applied decision is final.
-	fromState func() (A, bool)
+	FromState func() (A, bool)
+
+	// Failed is set for a streamed submission that has already failed in the local coordinator.
+	// That counts as the first attempt.
+	Failed error
 
 	mayHaveRun bool // an attempt ended without a response and may have been executed
-	// failed is set for a streamed submission that has already failed in the local coordinator.
-	// That counts as the first attempt.
-	failed error
 }
 
-// rpc makes a leaderCall's remote from a generated client's method.
-func rpc[C, Q, A any](
+// Reset forgets the earlier attempts, so that the Call can be used for another transaction.
+func (call *Call[A]) Reset(txid string) { call.TxID, call.mayHaveRun, call.Failed = txid, false, nil }
+
+// MayHaveRun reports whether an attempt has ended without a response, and may have been executed.
+func (call *Call[A]) MayHaveRun() bool { return call.mayHaveRun }
+
+// RPC makes a Call's Remote from a generated client's method.
+func RPC[C, Q, A any](
 	client func(grpc.ClientConnInterface) C, method func(C, context.Context, Q, ...grpc.CallOption) (A, error), req Q,
 ) func(context.Context, *grpc.ClientConn) (A, error) {
 	return func(ctx context.Context, conn *grpc.ClientConn) (A, error) { return method(client(conn), ctx, req) }
 }
 
-// callLeader executes a call on the leader, which may be this node. If there is no leader or an
+// Do executes a call on the leader, which may be this node. If there is no leader or an
 // attempt has no definite result, it waits and retries. It gives up at the client's deadline, or
 // when this node has had no contact with a leader for Config.LeaderTimeout. The error is a gRPC
 // status.
-func callLeader[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error) {
-	ctx, cancel := apireq.WithBudget(ctx, call.budget)
+func (r *Router) Do[A any](ctx context.Context, call *Call[A]) (A, error) {
+	ctx, cancel := apireq.WithBudget(ctx, call.Budget)
 	defer cancel()
-	return runLeaderCall(ctx, s, hops(ctx), call)
+	return r.Run(ctx, Hops(ctx), call)
 }
 
-// runLeaderCall implements callLeader for a call that has been forwarded hops times. ctx must
+// Run implements Do for a call that has been forwarded hops times. ctx must
 // already be bounded. A forwarded call gets one local attempt, because the forwarding node does the
 // retrying.
-func runLeaderCall[A any](ctx context.Context, s *Server, hops int, call *leaderCall[A]) (answer A, err error) {
+func (r *Router) Run[A any](ctx context.Context, hops int, call *Call[A]) (answer A, err error) {
 	if hops > 0 {
-		answer, err = runForwarded(ctx, s, hops, call)
+		answer, err = r.runForwarded(ctx, hops, call)
 	} else {
-		answer, err = retry(ctx, s, call)
+		answer, err = r.retry(ctx, call)
 	}
-	return answer, apierr.Status(err, call.txid)
+	return answer, apierr.Status(err, call.TxID)
 }
 
 // retry repeats a call until it has a definite result or times out.
-func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error) {
+func (r *Router) retry[A any](ctx context.Context, call *Call[A]) (A, error) {
 	var none A
 	began := time.Now()
 	for n := 0; ; n++ { // n counts the attempts since the leader last changed.
-		now := s.observer.view() // Read this first, so that a change during the attempt is not missed.
-		answer, err := attempt(ctx, s, call, now, began)
+		now := r.observer.view() // Read this first, so that a change during the attempt is not missed.
+		answer, err := r.attempt(ctx, call, now, began)
 		if err == nil {
 			return answer, nil
 		}
@@ -85,19 +92,19 @@ func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error
 		switch {
 		case call.mayHaveRun && apierr.ReasonOf(err) == apierr.ReasonDenied:
 			// This leader's access file says nothing about what an earlier attempt did.
-			return giveUp(call, err)
+			return call.GiveUp(err)
 		case f == apierr.Answered:
 			return none, err
 		case f == apierr.MayHaveRun:
-			call.mayHaveRun = !call.readOnly
-			if call.once {
-				return none, unknownOutcome(err)
+			call.mayHaveRun = !call.ReadOnly
+			if call.Once {
+				return none, UnknownOutcome(err)
 			}
 		case apierr.ReasonOf(err) == apierr.ReasonBusy && !call.mayHaveRun:
 			return none, err // Leave the backoff to the client, which knows its other work.
 		}
-		if !pause(ctx, n, after, now.changed) || !time.Now().Before(s.leaderDeadline(began)) {
-			return giveUp(call, err)
+		if !pause(ctx, n, after, now.changed) || !time.Now().Before(r.leaderDeadline(began)) {
+			return call.GiveUp(err)
 		}
 		if async.IsClosed(now.changed) {
 			n = -1 // Reset the backoff, because a new leader is ready within milliseconds.
@@ -107,100 +114,100 @@ func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error
 
 // leaderDeadline returns when a call stops waiting for a leader, so that its client can try
 // another node. The deadline moves for as long as the leader answers or an election advances.
-func (s *Server) leaderDeadline(began time.Time) time.Time {
-	if progress := s.observer.lastProgress(); progress.After(began) {
+func (r *Router) leaderDeadline(began time.Time) time.Time {
+	if progress := r.observer.lastProgress(); progress.After(began) {
 		began = progress
 	}
-	return began.Add(s.cfg.LeaderTimeout)
+	return began.Add(r.cfg.LeaderTimeout)
 }
 
 // attempt tries a call once on the node that is believed to be the leader. began is when the call
 // started.
-func attempt[A any](ctx context.Context, s *Server, call *leaderCall[A], now leadership, began time.Time) (A, error) {
+func (r *Router) attempt[A any](ctx context.Context, call *Call[A], now leadership, began time.Time) (A, error) {
 	var none A
 	if err := call.takeFailed(); err != nil {
 		return none, err
 	}
-	leads := s.cfg.Coordinator.Leads()
+	leads := r.cfg.Leads()
 	switch {
 	case leads:
 	case now.leader == (cluster.Peer{}):
 		return none, fmt.Errorf("%w and no leader is known", coordinator.ErrNotLeader)
-	case now.leader.ID == s.observer.self:
+	case now.leader.ID == r.observer.self:
 		return none, fmt.Errorf("%w yet", coordinator.ErrNotLeader)
 	}
 	if leads {
-		return call.local(ctx)
+		return call.Local(ctx)
 	}
-	connecting, cancel := context.WithDeadline(ctx, s.leaderDeadline(began))
-	conn, err := s.leaderLink.connect(connecting, now.leader)
+	connecting, cancel := context.WithDeadline(ctx, r.leaderDeadline(began))
+	conn, err := r.leaderLink.connect(connecting, now.leader)
 	cancel()
 	if err != nil {
 		return none, err
 	}
 	// A leader change does not cancel a call that cannot be retried. The call would not be sent to
 	// the new leader, and it may itself have caused the change.
-	if !call.once {
+	if !call.Once {
 		var cut context.CancelCauseFunc
 		ctx, cut = context.WithCancelCause(ctx)
 		defer cut(nil)
 		defer context.AfterFunc(now.untilDeposed, func() { cut(errDeposed) })()
 	}
-	return call.remote(forwarded(ctx), conn)
+	return call.Remote(Outgoing(ctx), conn)
 }
 
-// askLeaderTimeout bounds askLeader. After it, the node answers from its own state.
-const askLeaderTimeout = time.Second
+// askTimeout bounds Ask. After it, the node answers from its own state.
+const askTimeout = time.Second
 
-// askLeader forwards a read to the leader once. It fails if this node is the leader.
-func askLeader[A any](ctx context.Context, s *Server, remote func(context.Context, *grpc.ClientConn) (A, error)) (A, error) {
-	ctx, cancel := context.WithTimeout(ctx, askLeaderTimeout)
+// Ask forwards a read to the leader once. It fails if this node is the leader.
+func (r *Router) Ask[A any](ctx context.Context, remote func(context.Context, *grpc.ClientConn) (A, error)) (A, error) {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	local := func(context.Context) (none A, err error) { return none, coordinator.ErrNotLeader } // The caller reads the local state.
-	return attempt(ctx, s, &leaderCall[A]{local: local, remote: remote}, s.observer.view(), time.Now())
+	return r.attempt(ctx, &Call[A]{Local: local, Remote: remote}, r.observer.view(), time.Now())
 }
 
-// takeFailed returns call.failed and clears it.
-func (call *leaderCall[A]) takeFailed() error {
-	err := call.failed
-	call.failed = nil
+// takeFailed returns call.Failed and clears it.
+func (call *Call[A]) takeFailed() error {
+	err := call.Failed
+	call.Failed = nil
 	return err
 }
 
 // runForwarded executes a call that another node has forwarded.
-func runForwarded[A any](ctx context.Context, s *Server, hops int, call *leaderCall[A]) (A, error) {
+func (r *Router) runForwarded[A any](ctx context.Context, hops int, call *Call[A]) (A, error) {
 	var none A
 	if err := call.takeFailed(); err != nil {
 		return none, err
 	}
-	if hops > maxHops || !s.leadsSoon(ctx) {
+	if hops > MaxHops || !r.leadsSoon(ctx) {
 		return none, fmt.Errorf("%w and cannot forward a request that was already forwarded", coordinator.ErrNotLeader)
 	}
-	return call.local(ctx)
+	return call.Local(ctx)
 }
 
-// maxHops is how many times a call may be forwarded. The node that the client called is responsible
+// MaxHops is how many times a call may be forwarded. The node that the client called is responsible
 // for finding the leader. A follower rejects a forwarded call, so calls cannot loop.
-const maxHops = 1
+const MaxHops = 1
 
 // metadataHop is the metadata key for the number of times that a call has been forwarded.
 const metadataHop = "decree-hops"
 
-// hops returns how many times a call has been forwarded.
-func hops(ctx context.Context) int {
+// Hops returns how many times a call has been forwarded.
+func Hops(ctx context.Context) int {
 	sent := metadata.ValueFromIncomingContext(ctx, metadataHop)
 	if len(sent) == 0 {
 		return 0
 	}
 	n, err := strconv.Atoi(sent[0])
 	if err != nil || n < 0 {
-		return maxHops + 1 // A decree node never sends such a value.
+		return MaxHops + 1 // A decree node never sends such a value.
 	}
 	return n
 }
 
-// forwarded returns the outgoing context for forwarding a call to another node.
-func forwarded(ctx context.Context) context.Context {
+// Outgoing returns the context for forwarding a call to another node. It names the caller and the trace.
+func Outgoing(ctx context.Context) context.Context {
 	if c := apireq.IncomingTrace(ctx); c != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, apireq.TracePairs(c)...)
 	}
@@ -216,18 +223,18 @@ const newLeaderTimeout = 250 * time.Millisecond
 
 // leadsSoon reports whether this node's coordinator is leading. If the node has just been elected,
 // it waits briefly, because the forwarding node cannot know when the coordinator is ready.
-func (s *Server) leadsSoon(ctx context.Context) bool {
-	if s.cfg.Coordinator.Leads() {
+func (r *Router) leadsSoon(ctx context.Context) bool {
+	if r.cfg.Leads() {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, newLeaderTimeout)
 	defer cancel()
 	for {
-		now := s.observer.view()
+		now := r.observer.view()
 		switch {
-		case s.cfg.Coordinator.Leads():
+		case r.cfg.Leads():
 			return true
-		case now.leader.ID != s.observer.self:
+		case now.leader.ID != r.observer.self:
 			return false
 		}
 		select {
@@ -251,18 +258,18 @@ func pause(ctx context.Context, n int, atLeast time.Duration, changed <-chan str
 	return async.SleepOrWake(ctx, min(atLeast, retryCap)+rand.N(ceiling), changed)
 }
 
-// giveUp returns the response to a call that has timed out or cannot reach the leader. The error is
+// GiveUp returns the response to a call that has timed out or cannot reach the leader. The error is
 // definite only if no attempt may have run.
-func giveUp[A any](call *leaderCall[A], last error) (A, error) {
+func (call *Call[A]) GiveUp(last error) (A, error) {
 	var none A
-	if call.fromState != nil {
-		if answer, ok := call.fromState(); ok {
+	if call.FromState != nil {
+		if answer, ok := call.FromState(); ok {
 			return answer, nil
 		}
 	}
 	switch {
 	case call.mayHaveRun:
-		return none, unknownOutcome(last)
+		return none, UnknownOutcome(last)
 	case apierr.ReasonOf(last) == apierr.ReasonBusy:
 		return none, last
 	default:
@@ -270,16 +277,12 @@ func giveUp[A any](call *leaderCall[A], last error) (A, error) {
 	}
 }
 
-// unknownOutcome keeps the text of an attempt's error but does not wrap it, because its class
+// UnknownOutcome keeps the text of an attempt's error but does not wrap it, because its class
 // describes only that attempt and not the whole call.
-func unknownOutcome(last error) error {
+func UnknownOutcome(last error) error {
 	return fmt.Errorf("%w: %s", coordinator.ErrOutcomeUnknown, apierr.Message(last))
 }
 
-const (
-	// callBudget is the timeout of a call without a client deadline, in addition to its
-	// transaction's timeout. It allows for several failovers.
-	callBudget = 10 * time.Second
-	// joinBudget replaces callBudget for AddNode, which waits for the new node to catch up.
-	joinBudget = 2 * time.Minute
-)
+// CallBudget is the timeout of a call without a client deadline, in addition to its
+// transaction's timeout. It allows for several failovers.
+const CallBudget = 10 * time.Second
