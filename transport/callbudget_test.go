@@ -250,8 +250,8 @@ func TestLateBusyReachesTheClientWithoutARetry(t *testing.T) {
 				t.Errorf("%s at %s: got %v with the delay %s", path, n.node.id, err, got)
 			}
 		}
-		if attempts := len(leader.coordinator.ids()) - before; attempts != 4 || n.calls.Used() != 0 {
-			t.Errorf("%s made %d attempts at 4 submissions, and holds %d slots", n.node.id, attempts, n.calls.Used())
+		if attempts := len(leader.coordinator.ids()) - before; attempts != 4 || n.limiter.Pools().Calls.Used() != 0 {
+			t.Errorf("%s made %d attempts at 4 submissions, and holds %d slots", n.node.id, attempts, n.limiter.Pools().Calls.Used())
 		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/auth"
+	"github.com/decree-tx/decree/transport/internal/limits"
 )
 
 // This file serves the API as JSON over HTTP. Each route calls a gRPC handler in this process
@@ -66,9 +67,9 @@ func (s *Server) newHTTP() *http.Server {
 		ConnContext:       auth.WithConnection,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams:      s.cfg.MaxStreams,
-			MaxReceiveBufferPerStream: streamWindow,
+			MaxReceiveBufferPerStream: limits.StreamWindow,
 			// Unread bodies use up the connection's window. Those that wait for memory must not stall the others.
-			MaxReceiveBufferPerConnection: 2 * waitingMemory,
+			MaxReceiveBufferPerConnection: 2 * limits.WaitingMemory,
 		},
 		// net/http logs broken connections, which any client can cause.
 		ErrorLog: s.logger.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),

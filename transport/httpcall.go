@@ -50,7 +50,7 @@ type rpcHandler struct {
 
 // RegisterService implements grpc.ServiceRegistrar.
 func (s recordingServer) RegisterService(desc *grpc.ServiceDesc, service any) {
-	s.Server.RegisterService(s.api.budgeted(*desc), service)
+	s.Server.RegisterService(s.api.limiter.WrapService(*desc), service)
 	for _, m := range desc.Methods {
 		s.api.handlers["/"+desc.ServiceName+"/"+m.MethodName] = rpcHandler{service: service, unary: m.Handler}
 	}
@@ -70,7 +70,7 @@ func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(followerHeader, "true")
 	}
 	req := &httpRequest{Request: r, server: s}
-	defer req.memory.release()
+	defer req.memory.Release()
 	switch err := req.read(w); {
 	case errors.Is(err, errNoRoute):
 		writeNoRoute(w, r)

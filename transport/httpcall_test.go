@@ -74,7 +74,7 @@ func TestAbortWaitsForHTTPHandlers(t *testing.T) {
 	go postStatus(http.DefaultClient, n.web, twoBranches)
 	<-begun
 	n.Server.Abort()
-	if n.calls.Used() != 0 {
+	if n.limiter.Pools().Calls.Used() != 0 {
 		t.Error("a handler is still running")
 	}
 }

@@ -26,6 +26,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apijson"
+	"github.com/decree-tx/decree/transport/internal/limits"
 )
 
 // This file turns an HTTP request into the message of a gRPC method, and explains its mistakes.
@@ -41,7 +42,7 @@ type httpRequest struct {
 	rpc      string   // the full gRPC method
 	query    url.Values
 	body     []byte // valid JSON, or empty; dropped by decode
-	memory   reservation
+	memory   limits.Reservation
 	deadline time.Time // zero if the client set none
 	events   bool      // whether the client asked for server-sent events
 
@@ -54,7 +55,7 @@ var errNoRoute = errors.New("no such route")
 func (r *httpRequest) read(w http.ResponseWriter) (err error) {
 	r.route, r.values = findRoute(r.URL.Path)
 	r.rpc, r.events = r.route.rpcs[r.Method], slices.Contains(r.Header["Accept"], eventStream)
-	r.memory = reservation{server: r.server, method: r.rpc}
+	r.memory = r.server.limiter.NewReservation(r.rpc)
 	timeout, invalidTimeout := parseTimeout(r.Header.Get(timeoutHeader))
 	if timeout > 0 {
 		r.deadline = time.Now().Add(timeout)
@@ -62,7 +63,7 @@ func (r *httpRequest) read(w http.ResponseWriter) (err error) {
 	if err := r.receive(w); err != nil {
 		return err
 	}
-	if err := r.memory.decode(r.Context(), r.checkBody); err != nil {
+	if err := r.memory.Decode(r.Context(), r.checkBody); err != nil {
 		return err
 	}
 	if r.query, err = checkTarget(r.Request); err != nil {
@@ -76,7 +77,7 @@ func (r *httpRequest) read(w http.ResponseWriter) (err error) {
 
 // decode fills the method's message. The path overrides the body. The error is a status.
 func (r *httpRequest) decode(message any) error {
-	if err := r.memory.decode(r.Context(), func() error { return r.fill(message.(proto.Message)) }); err != nil {
+	if err := r.memory.Decode(r.Context(), func() error { return r.fill(message.(proto.Message)) }); err != nil {
 		return r.reject(err)
 	}
 	r.body, r.decoded = nil, true
@@ -150,12 +151,12 @@ func (r *httpRequest) receive(w http.ResponseWriter) (err error) {
 	limit := r.server.cfg.MaxRequestBytes
 	switch size := r.ContentLength; {
 	case size < 0:
-		r.body, err = r.memory.readUnsized(r.Body, func(size int) error { return r.reserve(w, size) })
+		r.body, err = r.memory.ReadUnsized(r.Body, func(size int) error { return r.reserve(w, size) })
 	case size <= int64(limit):
 		if err = r.reserve(w, int(size)); err == nil {
 			r.body = make([]byte, size)
 			if _, err := io.ReadFull(r.Body, r.body); err != nil {
-				return unreadable(err)
+				return limits.Unreadable(err)
 			}
 		}
 	}
@@ -177,7 +178,7 @@ func (r *httpRequest) receive(w http.ResponseWriter) (err error) {
 // reserve waits for memory, and then gives the client its full time to send the body, even if that
 // will be discarded.
 func (r *httpRequest) reserve(w http.ResponseWriter, size int) error {
-	if size <= smallRequest {
+	if size <= limits.SmallRequest {
 		return nil
 	}
 	ctx := r.Context()
@@ -186,11 +187,11 @@ func (r *httpRequest) reserve(w http.ResponseWriter, size int) error {
 		ctx, cancel = context.WithDeadline(ctx, r.deadline)
 		defer cancel()
 	}
-	buffered := streamWindow
+	buffered := limits.StreamWindow
 	if r.ProtoMajor == 1 {
-		buffered = smallRequest // The rest stays in the socket.
+		buffered = limits.SmallRequest // The rest stays in the socket.
 	}
-	err := r.memory.reserve(ctx, size, buffered)
+	err := r.memory.Reserve(ctx, size, buffered)
 	return cmp.Or(err, http.NewResponseController(w).SetReadDeadline(time.Now().Add(httpBodyTimeout)))
 }
 
@@ -198,7 +199,7 @@ func (r *httpRequest) reserve(w http.ResponseWriter, size int) error {
 // and would otherwise see a reset connection. One that waits for 100 Continue has sent nothing.
 func (r *httpRequest) discard() {
 	r.body = nil
-	r.memory.release()
+	r.memory.Release()
 	if r.ContentLength < 0 || r.ContentLength <= maxDiscarded && r.Header.Get("Expect") == "" {
 		io.CopyN(io.Discard, r.Body, maxDiscarded) // The client may be gone.
 	}
@@ -217,7 +218,7 @@ func (r *httpRequest) checkBody() (err error) {
 	if r.Method == http.MethodGet && bytes.Contains(r.body, []byte(`"branches"`)) {
 		return apierr.InvalidField(apierr.ReasonInvalidRequest, "method", "use POST to submit a transaction; GET only reads transactions")
 	}
-	return r.server.checkValues(r.body, func(limit int) int { return countJSON(r.body, limit) })
+	return r.server.limiter.CheckJSON(r.body)
 }
 
 // bodyExample shows the most common request body in error messages.

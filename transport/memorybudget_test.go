@@ -22,7 +22,11 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/budget"
+	"github.com/decree-tx/decree/transport/internal/limits"
 )
+
+// These repeat the limits in package limits.
+const requestMemory, maxValues = 64 << 20, 550_000
 
 // leaveFree shrinks a pool, so that a few requests fill it.
 func leaveFree(p *budget.Pool, bytes int) (taken int) {
@@ -69,7 +73,7 @@ func TestLargeRequestsWaitForMemoryWhileOthersSucceed(t *testing.T) {
 			c := newSecuredCluster(t)
 			leader := c.node("n1", func(c *Config) { c.MaxRequestBytes = 2 << 20 })
 			f, entry := newFlood(t, leader), leader
-			taken := leaveFree(leader.memory.reserved, requestMemory/16+room)
+			taken := leaveFree(leader.limiter.Pools().Reserved, requestMemory/16+room)
 			path, forwarded := strings.CutPrefix(path, "forwarded ")
 			if forwarded {
 				entry = c.node("n2", nil)
@@ -79,9 +83,9 @@ func TestLargeRequestsWaitForMemoryWhileOthersSucceed(t *testing.T) {
 			func() {
 				defer f.end()
 				for range requests {
-					hung, waiting := f.hung.Load(), leader.memory.waiting.Used()
+					hung, waiting := f.hung.Load(), leader.limiter.Pools().Waiting.Used()
 					f.start(1, func(int) error { return send("hung", size) })
-					poll.Until(t, "the request to run or wait", func() bool { return f.hung.Load() > hung || leader.memory.waiting.Used() > waiting })
+					poll.Until(t, "the request to run or wait", func() bool { return f.hung.Load() > hung || leader.limiter.Pools().Waiting.Used() > waiting })
 				}
 				if n := f.hung.Load(); n < room/size/2 || n > room/size {
 					t.Errorf("%d requests were read", n)
@@ -94,7 +98,7 @@ func TestLargeRequestsWaitForMemoryWhileOthersSucceed(t *testing.T) {
 				t.Errorf("%d requests were refused", n)
 			}
 			poll.Until(t, "all memory to be released", func() bool {
-				return leader.memory.reserved.Used()+leader.memory.waiting.Used()+leader.memory.decoding.Used() == taken
+				return leader.limiter.Pools().Reserved.Used()+leader.limiter.Pools().Waiting.Used()+leader.limiter.Pools().Decoding.Used() == taken
 			})
 		})
 	}
@@ -103,8 +107,8 @@ func TestLargeRequestsWaitForMemoryWhileOthersSucceed(t *testing.T) {
 func TestLargeRequestsThatCannotWaitGetBusy(t *testing.T) {
 	c := newSecuredCluster(t)
 	n := c.leaderNode("n1")
-	leaveFree(n.memory.reserved, 1<<20) // This is less than what is kept for finishing.
-	n.memory.waiting.Take(budget.Claim{Amount: waitingMemory})
+	leaveFree(n.limiter.Pools().Reserved, 1<<20) // This is less than what is kept for finishing.
+	n.limiter.Pools().Waiting.Take(budget.Claim{Amount: limits.WaitingMemory})
 	for path, send := range c.senders(t, n, "client/batch") {
 		err := send("a", 250<<10)
 		if _, delay := apierr.ClassifyAttempt(err); apierr.ReasonOf(err) != apierr.ReasonBusy || delay <= 0 {
@@ -129,10 +133,10 @@ func (n *testNode) startUpload(t *testing.T, size int, headers string) net.Conn 
 
 func TestStalledUploadsDoNotBlockSmallerRequests(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
-	for range requestMemory / defaultRequestBytes {
-		n.startUpload(t, defaultRequestBytes, "")
+	for range requestMemory / limits.DefaultRequestBytes {
+		n.startUpload(t, limits.DefaultRequestBytes, "")
 	}
-	poll.Until(t, "an upload to wait", func() bool { return n.memory.waiting.Used() > 0 })
+	poll.Until(t, "an upload to wait", func() bool { return n.limiter.Pools().Waiting.Used() > 0 })
 	for _, size := range []int{100, 500 << 10} {
 		if err := httpError(http.Post(n.web+"/v1/transactions", "", bodyTo("a", size))); err != nil {
 			t.Error(size, err)
@@ -142,8 +146,8 @@ func TestStalledUploadsDoNotBlockSmallerRequests(t *testing.T) {
 
 func TestClientThatSendsEverythingFirstCanReadItsRejection(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
-	leaveFree(n.memory.reserved, 0)
-	for size, want := range map[int]int{defaultRequestBytes: 429, 4 * defaultRequestBytes: 413} {
+	leaveFree(n.limiter.Pools().Reserved, 0)
+	for size, want := range map[int]int{limits.DefaultRequestBytes: 429, 4 * limits.DefaultRequestBytes: 413} {
 		conn := n.startUpload(t, size, "Grpc-Timeout: 10m\r\n")
 		if _, err := conn.Write(make([]byte, size)); err != nil {
 			t.Fatal(err)
@@ -178,7 +182,7 @@ func TestOnlyImpossibleNumbersOfValuesAreRejected(t *testing.T) {
 
 func TestSizeLimitAppliesAfterDecompression(t *testing.T) {
 	c := (&testNetwork{}).leader(t, "n1").client(t)
-	_, err := c.Submit(t.Context(), submissionTo("a", defaultRequestBytes), grpc.UseCompressor(gzip.Name))
+	_, err := c.Submit(t.Context(), submissionTo("a", limits.DefaultRequestBytes), grpc.UseCompressor(gzip.Name))
 	if status.Code(err) != codes.ResourceExhausted {
 		t.Error(err)
 	}

@@ -121,14 +121,19 @@ func (r requestCounters) unary(ctx context.Context, req any, info *grpc.UnarySer
 	return response, err
 }
 
-// tap counts the calls that admit rejects before their message, and hence their key, has arrived.
+// rejected counts a gRPC call that was rejected before its message, and hence its key, was decoded.
+func (r requestCounters) rejected(ctx context.Context, method string, err error) {
+	if c := r.counter(ctx, method); c != nil {
+		c.count(time.Now(), false, nil, err)
+	}
+}
+
+// tap counts the calls that admit rejects.
 func (r requestCounters) tap(admit tap.ServerInHandle) tap.ServerInHandle {
 	return func(ctx context.Context, info *tap.Info) (context.Context, error) {
 		admitted, err := admit(ctx, info)
 		if err != nil {
-			if c := r.counter(ctx, info.FullMethodName); c != nil {
-				c.count(time.Now(), false, nil, err)
-			}
+			r.rejected(ctx, info.FullMethodName, err)
 		}
 		return admitted, err
 	}

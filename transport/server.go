@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"math"
 	"net"
 	"net/http"
@@ -23,9 +22,10 @@ import (
 	"github.com/decree-tx/decree/fsm/support/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/api/decree/window"
+	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/auth"
-	"github.com/decree-tx/decree/transport/internal/budget"
 	"github.com/decree-tx/decree/transport/internal/forward"
+	"github.com/decree-tx/decree/transport/internal/limits"
 	"github.com/decree-tx/decree/transport/internal/portmux"
 )
 
@@ -64,12 +64,10 @@ type Server struct {
 	guard    *auth.Guard           // nil if the API is not secured
 	gate     *auth.OperatorGate    // nil if no operator token is needed
 	handlers map[string]rpcHandler // for calls over HTTP
-	calls    *budget.Pool          // the calls in flight
-	memory   memoryBudget          // the bytes of large requests
-	seed     maphash.Seed          // for the classes in the budgets
-	watches  chan struct{}         // a token for each watch
-	workers  *async.Pool           // runs streamed submissions
-	stopping context.Context       // ends when Stop begins; streams end with it
+	limiter  *limits.Limiter
+	watches  chan struct{}   // a token for each watch
+	workers  *async.Pool     // runs streamed submissions
+	stopping context.Context // ends when Stop begins; streams end with it
 	stop     context.CancelFunc
 	drained  context.Context // ends after the last call; the leader is tracked until then
 	release  context.CancelFunc
@@ -94,9 +92,6 @@ func New(cfg Config) (*Server, error) {
 		health:   health.NewServer(),
 		requests: newRequestCounters(),
 		handlers: map[string]rpcHandler{},
-		calls:    budget.NewPool(cfg.MaxCalls),
-		memory:   newMemoryBudget(cfg.MaxRequestBytes),
-		seed:     maphash.MakeSeed(),
 		watches:  make(chan struct{}, cfg.MaxWatches),
 		workers:  &async.Pool{MaxIdle: maxIdleWorkers},
 		stopped:  make(chan struct{}),
@@ -113,6 +108,11 @@ func New(cfg Config) (*Server, error) {
 	}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.drained, s.release = context.WithCancel(context.Background())
+	s.limiter = limits.New(limits.Config{
+		MaxCalls: cfg.MaxCalls, MaxRequestBytes: cfg.MaxRequestBytes, Stopping: s.stopping,
+		Caller: s.guard.CallerOfRequest, Connection: auth.ConnectionOf, Transaction: cfg.Machine.Transaction,
+		OnReject: s.requests.rejected,
+	})
 	s.setLeaderHealth(false)
 	s.grpc, s.http = s.newGRPC(), s.newHTTP()
 	return s, nil
@@ -134,7 +134,7 @@ func newGuard(cfg Config, found lookup) *auth.Guard {
 
 func (s *Server) newGRPC() *grpc.Server {
 	options := append(window.Serve(),
-		grpc.StaticStreamWindowSize(streamWindow), // gRPC widens it for a message that is being read.
+		grpc.StaticStreamWindowSize(limits.StreamWindow), // gRPC widens it for a message that is being read.
 		grpc.Creds(auth.ServerCredentials(s.guard != nil)),
 		grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.MaxRecvMsgSize(s.cfg.MaxRequestBytes),
@@ -146,7 +146,7 @@ func (s *Server) newGRPC() *grpc.Server {
 			MaxConnectionIdle: idleConnection, Time: pingAfter, Timeout: pingTimeout,
 		}),
 		grpc.UnaryInterceptor(s.interceptUnary),
-		grpc.StreamInterceptor(s.receiveStream),
+		grpc.StreamInterceptor(s.limiter.WrapStreams(s.interceptStream)),
 		grpc.WaitForHandlers(true), // Stop must wait for the last handler.
 	)
 	if s.guard != nil {
@@ -188,7 +188,7 @@ func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnarySe
 		if err != nil {
 			return nil, err
 		}
-		defer s.leave(slot)
+		defer s.limiter.Leave(slot)
 		return handler(ctx, req)
 	}
 	if s.guard == nil {
@@ -209,7 +209,7 @@ func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.S
 		if err != nil {
 			return err
 		}
-		defer s.leave(slot)
+		defer s.limiter.Leave(slot)
 		return handler(srv, stream)
 	}
 	guarded := admitted
@@ -219,6 +219,20 @@ func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.S
 	return s.endStream(srv, stream, info, func(srv any, stream grpc.ServerStream) error {
 		return s.requests.stream(srv, stream, info, guarded)
 	})
+}
+
+// enterCall admits an authorized RPC, and returns a status. Health checks are exempt, and so is
+// a SubmitMany stream, because each of its submissions counts.
+func (s *Server) enterCall(ctx context.Context, method string, req any) (limits.Slot, error) {
+	if auth.IsPublic(method) || method == decreev1.Transactions_SubmitMany_FullMethodName {
+		auth.ConnectionOf(ctx).Receiving()
+		return limits.Slot{}, nil
+	}
+	slot, err := s.limiter.Enter(auth.ConnectionOf(ctx), auth.CallerOf(ctx), method, req)
+	if named, ok := req.(interface{ GetTxid() string }); ok && named.GetTxid() != noTxID {
+		return slot, apierr.Status(err, named.GetTxid())
+	}
+	return slot, apierr.Status(err, "")
 }
 
 // endStream cancels a stream's context when Stop begins. Otherwise Stop would wait for watches,

@@ -17,6 +17,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/forward"
+	"github.com/decree-tx/decree/transport/internal/limits"
 )
 
 // snapshotChunk is the maximum number of snapshot bytes in one message.
@@ -88,7 +89,7 @@ func (s *snapshots) write(send func(*decreev1.SaveResponse) error) error {
 	case s.writing <- struct{}{}:
 		defer func() { <-s.writing }()
 	default:
-		return &coordinator.BusyError{What: "another snapshot is being taken from this node", RetryAfter: busyDelay}
+		return &coordinator.BusyError{What: "another snapshot is being taken from this node", RetryAfter: limits.BusyDelay}
 	}
 	state, err := s.cfg.Machine.Copy()
 	switch {

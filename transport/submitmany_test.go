@@ -220,7 +220,7 @@ func TestRetriedSubmissionKeepsItsCallSlot(t *testing.T) {
 	n := (&testNetwork{}).serve(t, "n1", func(c *Config) { c.MaxCalls = 1 })
 	n.coordinator.lead(true)
 	n.coordinator.submit = func(_ context.Context, s coordinator.Submission) (coordinator.Result, error) {
-		if used := n.calls.Used(); used != 1 {
+		if used := n.limiter.Pools().Calls.Used(); used != 1 {
 			t.Errorf("an attempt holds %d slots", used)
 		}
 		if len(n.coordinator.ids()) == 1 {
@@ -230,8 +230,8 @@ func TestRetriedSubmissionKeepsItsCallSlot(t *testing.T) {
 	}
 	s := n.submitMany(t.Context(), t)
 	s.send(1, submission())
-	if _, err := s.answer(1); err != nil || n.calls.Used() != 0 {
-		t.Errorf("got %v, and %d slots are still held", err, n.calls.Used())
+	if _, err := s.answer(1); err != nil || n.limiter.Pools().Calls.Used() != 0 {
+		t.Errorf("got %v, and %d slots are still held", err, n.limiter.Pools().Calls.Used())
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/limits"
 )
 
 // metadataSubscribed is the response header of a watch that has been accepted. It lets a client
@@ -38,7 +39,7 @@ func (s *transactions) Watch(req *decreev1.WatchRequest, stream grpc.ServerStrea
 	case s.watches <- struct{}{}:
 		defer func() { <-s.watches }()
 	default:
-		return apierr.Status(&coordinator.BusyError{What: "too many watches on this node", RetryAfter: busyDelay}, req.GetTxid())
+		return apierr.Status(&coordinator.BusyError{What: "too many watches on this node", RetryAfter: limits.BusyDelay}, req.GetTxid())
 	}
 	err := s.follow(stream.Context(), one, func(t *txn.Transaction) error {
 		return stream.Send(&decreev1.WatchResponse{Transaction: transactionMessage(t, nil)})

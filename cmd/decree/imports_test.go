@@ -111,6 +111,7 @@ var importRules = []importRule{
 	{"transport/internal/forward", "cluster coordinator transport/api/... transport/certs transport/internal/apierr transport/internal/apireq transport/internal/auth transport/internal/grpcerr"},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
 	{"transport/internal/grpcerr", ""},
+	{"transport/internal/limits", "coordinator fsm/txn transport/api/... transport/certs transport/internal/apierr transport/internal/apijson transport/internal/apireq transport/internal/budget transport/internal/portmux"},
 	{"transport/internal/portmux", "transport/internal/budget"},
 	{"transport/internal/requeststats", "transport/api/..."},
 	// The web UI and the command line share their descriptions of problems.

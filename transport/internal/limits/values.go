@@ -1,4 +1,4 @@
-package transport
+package limits
 
 import (
 	"bytes"
@@ -22,10 +22,15 @@ const (
 	minValueBytes = 2
 )
 
+// CheckJSON rejects valid JSON that has too many values.
+func (l *Limiter) CheckJSON(text []byte) error {
+	return l.checkValues(text, func(limit int) int { return countJSON(text, limit) })
+}
+
 // checkValues calls count only if the body is long enough to exceed the limit. count may stop at any
 // number above the limit.
-func (s *Server) checkValues(body []byte, count func(limit int) int) error {
-	limit := int(maxValues * max(1, float64(s.cfg.MaxRequestBytes)/defaultRequestBytes))
+func (l *Limiter) checkValues(body []byte, count func(limit int) int) error {
+	limit := int(maxValues * max(1, float64(l.cfg.MaxRequestBytes)/DefaultRequestBytes))
 	if len(body)/minValueBytes <= limit || count(limit) <= limit {
 		return nil
 	}

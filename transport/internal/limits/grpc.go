@@ -1,4 +1,4 @@
-package transport
+package limits
 
 import (
 	"context"
@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"slices"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -32,14 +31,14 @@ type wireStream interface {
 	RecvCompress() string
 }
 
-// budgeted returns a copy of a service whose handlers receive through a grpcRequest.
-func (s *Server) budgeted(service grpc.ServiceDesc) *grpc.ServiceDesc {
+// WrapService returns a copy of a service whose unary handlers receive within the memory budget.
+func (l *Limiter) WrapService(service grpc.ServiceDesc) *grpc.ServiceDesc {
 	service.Methods, service.Streams = slices.Clone(service.Methods), slices.Clone(service.Streams)
 	for i, m := range service.Methods {
 		method := "/" + service.ServiceName + "/" + m.MethodName
 		service.Methods[i].Handler = func(srv any, ctx context.Context, receive func(any) error, around grpc.UnaryServerInterceptor) (any, error) {
-			if r := s.newGRPCRequest(ctx, method); r != nil {
-				defer r.memory.release()
+			if r := l.newGRPCRequest(ctx, method); r != nil {
+				defer r.memory.Release()
 				receive = r.receiveOnly
 			}
 			return m.Handler(srv, ctx, receive, around)
@@ -48,17 +47,19 @@ func (s *Server) budgeted(service grpc.ServiceDesc) *grpc.ServiceDesc {
 	return &service
 }
 
-// receiveStream is the outermost interceptor of gRPC streams.
-func (s *Server) receiveStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	if r := s.newGRPCRequest(stream.Context(), info.FullMethod); r != nil {
-		defer r.memory.release()
-		receive := r.receiveOnly
-		if info.IsClientStream {
-			receive = r.receiveNext
+// WrapStreams returns an interceptor that calls next with a stream that receives within the memory budget.
+func (l *Limiter) WrapStreams(next grpc.StreamServerInterceptor) grpc.StreamServerInterceptor {
+	return func(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+		if r := l.newGRPCRequest(stream.Context(), info.FullMethod); r != nil {
+			defer r.memory.Release()
+			receive := r.receiveOnly
+			if info.IsClientStream {
+				receive = r.receiveNext
+			}
+			stream = budgetedStream{stream, receive}
 		}
-		stream = budgetedStream{stream, receive}
+		return next(srv, stream, info, handler)
 	}
-	return s.interceptStream(srv, stream, info, handler)
 }
 
 type budgetedStream struct {
@@ -72,17 +73,17 @@ func (s budgetedStream) RecvMsg(m any) error { return s.receive(m) }
 type grpcRequest struct {
 	ctx    context.Context
 	wire   wireStream
-	memory reservation // for the latest message
+	memory Reservation // for the latest message
 	header [5]byte     // whether the message is compressed, and its length
 }
 
 // newGRPCRequest returns nil if the call has no wireStream.
-func (s *Server) newGRPCRequest(ctx context.Context, method string) *grpcRequest {
+func (l *Limiter) newGRPCRequest(ctx context.Context, method string) *grpcRequest {
 	wire, ok := grpc.ServerTransportStreamFromContext(ctx).(wireStream)
 	if !ok {
 		return nil
 	}
-	return &grpcRequest{ctx: ctx, wire: wire, memory: reservation{server: s, method: method}}
+	return &grpcRequest{ctx: ctx, wire: wire, memory: l.NewReservation(method)}
 }
 
 // receiveOnly receives the message of a call that has exactly one. The error is a status.
@@ -99,15 +100,13 @@ func (r *grpcRequest) receiveOnly(m any) error {
 	if _, ok := status.FromError(err); ok {
 		return err
 	}
-	if c := r.memory.server.requests.counter(r.ctx, r.memory.method); c != nil {
-		c.count(time.Now(), false, nil, err)
-	}
+	r.memory.limiter.cfg.OnReject(r.ctx, r.memory.method, err)
 	return apierr.Status(err, "")
 }
 
 // receiveNext receives a message of a client's stream. The error is io.EOF or a status.
 func (r *grpcRequest) receiveNext(m any) error {
-	r.memory.release()
+	r.memory.Release()
 	err := r.receive(m.(proto.Message))
 	if _, ok := status.FromError(err); ok || errors.Is(err, io.EOF) {
 		return err
@@ -119,12 +118,12 @@ func (r *grpcRequest) receive(m proto.Message) error {
 	if err := r.wire.ReadMessageHeader(r.header[:]); err != nil {
 		return err
 	}
-	length, limit := binary.BigEndian.Uint32(r.header[1:]), r.memory.server.cfg.MaxRequestBytes
+	length, limit := binary.BigEndian.Uint32(r.header[1:]), r.memory.limiter.cfg.MaxRequestBytes
 	if int64(length) > int64(limit) {
 		return status.Errorf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", length, limit)
 	}
 	size, compressed := int(length), r.header[0] != 0
-	if compressed && size > smallRequest {
+	if compressed && size > SmallRequest {
 		size = limit // Reservations that could grow might wait for each other.
 	}
 	if err := r.reserve(size); err != nil {
@@ -143,10 +142,10 @@ func (r *grpcRequest) receive(m proto.Message) error {
 			return err
 		}
 	}
-	return r.memory.decode(r.ctx, func() error { return r.unmarshal(content, m) })
+	return r.memory.Decode(r.ctx, func() error { return r.unmarshal(content, m) })
 }
 
-func (r *grpcRequest) reserve(size int) error { return r.memory.reserve(r.ctx, size, streamWindow) }
+func (r *grpcRequest) reserve(size int) error { return r.memory.Reserve(r.ctx, size, StreamWindow) }
 
 func (r *grpcRequest) decompress(data mem.BufferSlice) (mem.BufferSlice, error) {
 	compressor := encoding.GetCompressor(r.wire.RecvCompress())
@@ -162,8 +161,8 @@ func (r *grpcRequest) decompress(data mem.BufferSlice) (mem.BufferSlice, error) 
 	if closer, ok := plain.(io.Closer); ok {
 		defer closer.Close()
 	}
-	body, err := r.memory.readUnsized(plain, r.reserve)
-	if limit := r.memory.server.cfg.MaxRequestBytes; len(body) > limit {
+	body, err := r.memory.ReadUnsized(plain, r.reserve)
+	if limit := r.memory.limiter.cfg.MaxRequestBytes; len(body) > limit {
 		return nil, status.Errorf(codes.ResourceExhausted, "the request exceeds %d bytes after decompression", limit)
 	}
 	return mem.BufferSlice{mem.SliceBuffer(body)}, err
@@ -173,7 +172,7 @@ func (r *grpcRequest) unmarshal(data mem.BufferSlice, m proto.Message) error {
 	buffer := data.MaterializeToBuffer(mem.DefaultBufferPool())
 	defer buffer.Free()
 	wire := buffer.ReadOnlyData()
-	if err := r.memory.server.checkValues(wire, func(limit int) int { return countProto(wire, m.ProtoReflect().Descriptor(), 0, limit) }); err != nil {
+	if err := r.memory.limiter.checkValues(wire, func(limit int) int { return countProto(wire, m.ProtoReflect().Descriptor(), 0, limit) }); err != nil {
 		return err
 	}
 	if err := proto.Unmarshal(wire, m); err != nil {
@@ -189,7 +188,7 @@ func (r *grpcRequest) unmarshal(data mem.BufferSlice, m proto.Message) error {
 }
 
 // compactJSON replaces each branch's tree of values with its payload, which needs far less memory while
-// the call waits. An invalid value is left for parseBranch to report.
+// the call waits. An invalid value is left for the handler to report.
 func compactJSON(branches []*decreev1.NewBranch) {
 	for _, b := range branches {
 		if value := b.GetJson(); value != nil {
