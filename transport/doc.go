@@ -6,13 +6,18 @@
 // without knowing which node is the leader. A node that cannot reach a leader for
 // Config.LeaderTimeout fails the call, so that the client can try another node.
 //
-// A submission passes from Submit (transactions.go) through forward.Router to the
-// coordinator's Submit on the leader. The SDK and forwarding nodes batch submissions on a
-// SubmitMany stream (submitmany.go), which has the same semantics at a tenth of the cost of unary
-// calls.
-//
-// This package validates requests, builds responses, maps errors to status codes (internal/apierr),
-// authorizes calls (roles.go), and limits request sizes and concurrency. It never decides an
+// This package has the handlers, which validate requests and build responses. It never decides an
 // outcome. Every decision that it reports comes from the coordinator or from the applied state (R1,
-// R2).
+// R2). server.go connects the handlers to the packages in internal, which a call passes in this order:
+//
+//  1. portmux accepts the connection, and gives it to the gRPC server or to httpapi, which turns an
+//     HTTP request into a call of the same handler.
+//  2. auth identifies the caller, and limits reserves memory before the request is read.
+//  3. auth authorizes the decoded request, and limits admits it (interceptUnary in server.go).
+//  4. The handler, such as Submit in transactions.go, gives forward a call to run on the leader. There
+//     it reaches the coordinator.
+//  5. auth filters the response, or apierr converts the error to a status.
+//
+// The SDK and forwarding nodes batch submissions on a SubmitMany stream (submitmany.go), which has
+// the same semantics at a tenth of the cost of unary calls.
 package transport

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/transport/internal/httpapi"
 )
 
 // recorder is an httptest.ResponseRecorder with the deadlines of a connection,
@@ -94,7 +95,7 @@ func FuzzGateway(f *testing.F) {
 	f.Fuzz(func(t *testing.T, method, target string, body []byte) {
 		ctx, cancel := context.WithCancel(connection)
 		defer cancel()
-		if len(method)+len(target) > httpMaxHeader {
+		if len(method)+len(target) > httpapi.MaxHeaderBytes {
 			return // net/http answers 431
 		}
 		head := fmt.Sprintf("%s %s HTTP/1.1\r\nHost: decree\r\n\r\n", method, target)

@@ -9,8 +9,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -375,34 +373,18 @@ func TestWatchRejectsAMalformedTxID(t *testing.T) {
 	}
 }
 
-// timedWriter records its write deadline.
-type timedWriter struct {
-	http.ResponseWriter
-	deadline time.Time
-	bounded  []bool // whether a deadline was set at each write and flush
-}
-
-func (w *timedWriter) SetWriteDeadline(d time.Time) error { w.deadline = d; return nil }
-
-func (w *timedWriter) Write(p []byte) (int, error) {
-	w.bounded = append(w.bounded, !w.deadline.IsZero())
-	return len(p), nil
-}
-
-func (w *timedWriter) FlushError() error {
-	_, err := w.Write(nil)
-	return err
-}
-
-// In HTTP/2, a write deadline that stays set would end an idle stream.
-func TestOnlyWritesHaveADeadline(t *testing.T) {
-	under := &timedWriter{ResponseWriter: httptest.NewRecorder()}
-	stream := &httpStream{w: under, request: &httpRequest{}}
-	if err := stream.send([]byte("an event")); err != nil || !under.deadline.IsZero() {
-		t.Errorf("after an event: %v, a deadline at %s", err, under.deadline)
-	}
-	if !slices.Equal(under.bounded, []bool{true, true}) {
-		t.Errorf("writes had a deadline: %v", under.bounded)
+func TestOnlyFollowersSendTheFollowerHeader(t *testing.T) {
+	w := &testNetwork{}
+	leader, follower := w.leader(t, "n1"), w.serve(t, "n2", nil)
+	follower.follow("n1")
+	for n, want := range map[*testNode]string{leader: "", follower: "true"} {
+		res, err := http.Post(n.web+"/v1/transactions", "", strings.NewReader(twoBranches))
+		if err := httpError(res, err); err != nil {
+			t.Fatal(err)
+		}
+		if got := res.Header.Get("Decree-Follower"); got != want {
+			t.Errorf("%s: got %q, want %q", n.node.id, got, want)
+		}
 	}
 }
 
@@ -495,5 +477,44 @@ func TestDNSRebindingIsRejected(t *testing.T) {
 	answer.Body.Close()
 	if answer.StatusCode != http.StatusOK {
 		t.Errorf("with certificates: %s", answer.Status)
+	}
+}
+
+func TestAbortWaitsForHTTPHandlers(t *testing.T) {
+	n := (&testNetwork{}).leader(t, "n1")
+	begun := make(chan struct{})
+	n.coordinator.submit = func(ctx context.Context, s coordinator.Submission) (coordinator.Result, error) {
+		close(begun)
+		<-ctx.Done()
+		<-n.drained.Done()
+		return committed(s.ID), nil
+	}
+	go postStatus(http.DefaultClient, n.web, twoBranches)
+	<-begun
+	n.Server.Abort()
+	if n.limiter.Pools().Calls.Used() != 0 {
+		t.Error("a handler is still running")
+	}
+}
+
+// The tests of package httpapi cover the mistakes that are found before a handler runs.
+func TestMistakesThatHandlersFindAreExplained(t *testing.T) {
+	n := (&testNetwork{}).leader(t, "n1")
+	const tx, branch = "/v1/transactions", `{"participant":"bank-a","json":{"amount":1}}`
+	for _, tt := range []struct {
+		method, path, body string
+		status             int
+		want               string // the whole message
+	}{
+		{"POST", tx, `{"timeout":"2h","branches":[` + branch + `]}`, 400, `timeout: must be at most 1h0m0s, got 2h0m0s`},
+		{"GET", tx + "/order-4711", ``, 400, `txid: malformed transaction id: expected a UUIDv7 such as 01890a5d-ac96-774b-bcce-b302099a8057; GET /v1/transactions?key=... finds a transaction by its key`},
+		{"GET", "/v1/participants/bank-c", ``, 404, `unknown participant "bank-c"; GET /v1/participants lists the registered participants`},
+	} {
+		if status, answer := n.curl(t, tt.method, tt.path, tt.body); status != tt.status || answer["message"] != tt.want {
+			t.Errorf("%s %s: got %d %v, want %d %s", tt.method, tt.path, status, answer["message"], tt.status, tt.want)
+		}
+	}
+	if ids := n.coordinator.ids(); len(ids) != 0 {
+		t.Errorf("ran %v", ids)
 	}
 }

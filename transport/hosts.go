@@ -7,9 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/grpc/status"
-
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/httpapi"
 )
 
 // A web page can make its own host name resolve to a node's address (DNS rebinding), and then call the node
@@ -31,7 +30,7 @@ func CheckHost(next http.Handler, names []string) http.Handler {
 		}
 		err := fmt.Errorf("%w: without TLS, this node does not answer to the name %.255q, because a web page could use it to reach the node through a browser: "+
 			"call the node by its address, or add the name to the setting http_hosts", apierr.ErrDenied, host)
-		writeJSON(w, http.StatusMisdirectedRequest, bodyOf(status.Convert(apierr.Status(err, ""))))
+		httpapi.WriteError(w, http.StatusMisdirectedRequest, err)
 	})
 }
 

@@ -5,7 +5,6 @@ package transport
 
 import (
 	"errors"
-	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -86,18 +85,6 @@ func TestReadJSONReportsErrorPositions(t *testing.T) {
 	}
 }
 
-func TestBodyErrorsNameTheirFields(t *testing.T) {
-	n := (&testNetwork{}).leader(t, "n1")
-	_, answer := n.curl(t, "POST", "/v1/transactions", `{"timeout":5,"wait":"never"}`)
-	list, _ := answer["violations"].([]any)
-	if len(list) != 2 {
-		t.Fatalf("got %v", answer)
-	}
-	if first, _ := list[0].(map[string]any); first["field"] != "timeout" || first["description"] != `want a duration, such as "5s" (line 1, column 12)` {
-		t.Errorf("got %v", first)
-	}
-}
-
 // A branch's JSON is a google.protobuf.Value over gRPC and text elsewhere. Both must give the same
 // payload, so that a retry over the other protocol is the same transaction.
 func TestCanonicalJSONIsTheSameOverGRPCAndHTTP(t *testing.T) {
@@ -131,18 +118,6 @@ func TestCommitReadsBranchesAsSubmitDoes(t *testing.T) {
 	}}
 	if err != nil || !proto.Equal(&commit, want) {
 		t.Errorf("got %v, %v; want %v", &commit, err, want)
-	}
-}
-
-func TestCallIDHeaderFillsTheField(t *testing.T) {
-	for body, want := range map[string]string{`{}`: "header", `{"call_id":"field"}`: "field"} {
-		var req decreev1.EnlistRequest
-		if bad := decodeBody([]byte(body), http.Header{"Decree-Call-Id": {"header"}}, &req); bad != nil || req.GetCallId() != want {
-			t.Errorf("%s: got %q, %v", body, req.GetCallId(), bad)
-		}
-	}
-	if decodeBody(nil, http.Header{"Decree-Call-Id": {"\xff"}}, &decreev1.EnlistRequest{}) == nil {
-		t.Error("accepted an ID that gRPC cannot forward")
 	}
 }
 

@@ -6,12 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc/status"
-
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
-	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
@@ -45,14 +42,5 @@ func TestLoadReportNamesTheWorstBottlenecksOfManyTenants(t *testing.T) {
 	}
 	if got := troubles.Server(view.Servers[0]); got != "db1:5432 (t000, t001, t002 and 197 more): connections 8 of 50, reserved slots 19 of 20" {
 		t.Errorf("the server's line is %q", got)
-	}
-}
-
-func TestBusyNamesOnlyAnOverloadedParticipant(t *testing.T) {
-	for _, want := range []string{"orders", ""} {
-		err := apierr.Status(&coordinator.BusyError{What: "full", RetryAfter: time.Second, Participant: want}, "")
-		if body := bodyOf(status.Convert(err)); body.Reason != apierr.ReasonBusy || body.Participant != want {
-			t.Errorf("got %+v, want the participant %q", body, want)
-		}
 	}
 }

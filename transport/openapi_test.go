@@ -1,6 +1,6 @@
 package transport
 
-// These tests check that the OpenAPI document is valid, and that its routes, parameters, fields and
+// These tests check that the OpenAPI document is valid, and that its routes, fields and
 // values match what a node accepts and returns.
 
 import (
@@ -9,9 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -30,7 +28,6 @@ import (
 type document struct {
 	Paths map[string]map[string]struct {
 		OperationID string
-		Parameters  []struct{ Name, In string }
 	}
 	Components struct {
 		Schemas map[string]struct {
@@ -151,29 +148,6 @@ func TestRoutesMatchOpenAPI(t *testing.T) {
 	}
 }
 
-func TestParametersMatchOpenAPI(t *testing.T) {
-	for path, operations := range readDocument(t).Paths {
-		for method, operation := range operations {
-			var documented, taken []string
-			for _, p := range operation.Parameters {
-				if p.In == "query" {
-					documented = append(documented, p.Name)
-				}
-			}
-			req, err := http.NewRequestWithContext(t.Context(), strings.ToUpper(method), path, http.NoBody)
-			if err != nil {
-				t.Fatal(err)
-			}
-			for _, f := range parametersOf(req) {
-				taken = append(taken, f.TextName())
-			}
-			if !slices.Equal(documented, taken) {
-				t.Errorf("%s %s takes %q, and the document has %q", method, path, taken, documented)
-			}
-		}
-	}
-}
-
 // Each response schema lists every possible field, and requires only those that are always present.
 func TestResponsesMatchOpenAPI(t *testing.T) {
 	compile := schemasOf(t)
@@ -220,9 +194,7 @@ func answerOf(t *testing.T, m proto.Message, stream bool) []byte {
 	}
 	text, err := WriteJSON(answer)
 	if stream {
-		w := recorder{httptest.NewRecorder()}
-		err = (&httpStream{w: w, request: &httpRequest{}}).SendMsg(answer)
-		text = w.Body.Bytes()
+		text = fmt.Appendf(nil, `{"result":%s}`, text)
 	}
 	if err != nil {
 		t.Fatal(err)

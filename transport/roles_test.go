@@ -3,7 +3,6 @@ package transport
 import (
 	"context"
 	"io"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -103,7 +102,7 @@ func TestEveryRPCAndRouteAsEveryRole(t *testing.T) {
 			rows = append(rows, row.rpc)
 		}
 	}
-	served := servedRPCsAndRoutes(n)
+	served := servedRPCsAndRoutes(t, n)
 	for _, name := range served {
 		if !slices.Contains(rows, name) {
 			t.Errorf("%s has no row in this test", name)
@@ -149,20 +148,15 @@ func TestEveryRPCAndRouteAsEveryRole(t *testing.T) {
 	}
 }
 
-func servedRPCsAndRoutes(n *testNode) []string {
-	served := slices.Collect(maps.Keys(n.publicRoutes()))
+func servedRPCsAndRoutes(t *testing.T, n *testNode) (served []string) {
 	for service, info := range n.grpc.GetServiceInfo() {
 		for _, method := range info.Methods {
 			served = append(served, service+"/"+method.Name)
 		}
 	}
-	for _, r := range routes() {
-		path := r.literals[0]
-		for i, name := range r.parameters {
-			path += "{" + name + "}" + r.literals[i+1]
-		}
-		for _, method := range r.methods {
-			served = append(served, method+" "+path)
+	for path, operations := range readDocument(t).Paths {
+		for method := range operations {
+			served = append(served, strings.ToUpper(method)+" "+path)
 		}
 	}
 	return served

@@ -2,13 +2,12 @@ package transport
 
 import (
 	"context"
+	_ "embed"
 	"errors"
 	"fmt"
 	"math"
 	"net"
-	"net/http"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -25,6 +24,7 @@ import (
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/auth"
 	"github.com/decree-tx/decree/transport/internal/forward"
+	"github.com/decree-tx/decree/transport/internal/httpapi"
 	"github.com/decree-tx/decree/transport/internal/limits"
 	"github.com/decree-tx/decree/transport/internal/portmux"
 )
@@ -55,15 +55,14 @@ type Server struct {
 	cfg      Config
 	logger   hclog.Logger
 	grpc     *grpc.Server
-	http     *http.Server
+	http     *httpapi.Server
 	health   *health.Server
 	router   *forward.Router
 	history  history
 	requests requestCounters
 	lookup   lookup
-	guard    *auth.Guard           // nil if the API is not secured
-	gate     *auth.OperatorGate    // nil if no operator token is needed
-	handlers map[string]rpcHandler // for calls over HTTP
+	guard    *auth.Guard        // nil if the API is not secured
+	gate     *auth.OperatorGate // nil if no operator token is needed
 	limiter  *limits.Limiter
 	watches  chan struct{}   // a token for each watch
 	workers  *async.Pool     // runs streamed submissions
@@ -72,12 +71,10 @@ type Server struct {
 	drained  context.Context // ends after the last call; the leader is tracked until then
 	release  context.CancelFunc
 
-	httpCalls sync.RWMutex   // read-locked by each call over HTTP; Stop locks it permanently
-	starting  sync.Mutex     // held while Serve or Stop begins
-	work      sync.WaitGroup // the goroutines that Serve starts
-	retired   atomic.Bool    // health checks report that the node is not serving
-	stopOnce  sync.Once
-	stopped   chan struct{} // closed when Stop has finished
+	starting sync.Mutex     // held while Serve or Stop begins
+	work     sync.WaitGroup // the goroutines that Serve starts
+	stopOnce sync.Once
+	stopped  chan struct{} // closed when Stop has finished
 }
 
 // New creates a server without starting it.
@@ -91,7 +88,6 @@ func New(cfg Config) (*Server, error) {
 		logger:   cfg.Logger.Named("transport"),
 		health:   health.NewServer(),
 		requests: newRequestCounters(),
-		handlers: map[string]rpcHandler{},
 		watches:  make(chan struct{}, cfg.MaxWatches),
 		workers:  &async.Pool{MaxIdle: maxIdleWorkers},
 		stopped:  make(chan struct{}),
@@ -115,6 +111,7 @@ func New(cfg Config) (*Server, error) {
 	})
 	s.setLeaderHealth(false)
 	s.grpc, s.http = s.newGRPC(), s.newHTTP()
+	s.registerServices()
 	return s, nil
 }
 
@@ -152,7 +149,42 @@ func (s *Server) newGRPC() *grpc.Server {
 	if s.guard != nil {
 		options = append(options, grpc.InTapHandle(s.requests.tap(s.guard.AdmitHeaders)))
 	}
-	g := recordingServer{grpc.NewServer(options...), s}
+	return grpc.NewServer(options...)
+}
+
+// openAPI describes the HTTP API. scripts/openapi makes it.
+//
+//go:embed api/openapi.json
+var openAPI []byte
+
+func (s *Server) newHTTP() *httpapi.Server {
+	server := httpapi.New(s.drained, httpapi.Config{
+		OpenAPI: openAPI, Page: s.cfg.Page,
+		Unary: s.interceptUnary, Stream: s.interceptStream, OnReject: s.requests.rejectedHTTP,
+		Guard: s.guard, Gate: s.gate, Limiter: s.limiter, MaxStreams: s.cfg.MaxStreams,
+		Node: s.cfg.Node, Leads: s.cfg.Coordinator.Leads, Logger: s.logger,
+	})
+	if s.guard == nil {
+		server.Handler = CheckHost(server.Handler, s.cfg.Security.Hosts)
+	}
+	return server
+}
+
+// bothProtocols is a gRPC server that also registers each service with the HTTP server.
+type bothProtocols struct {
+	*grpc.Server
+	http    *httpapi.Server
+	limiter *limits.Limiter
+}
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (b bothProtocols) RegisterService(desc *grpc.ServiceDesc, service any) {
+	b.Server.RegisterService(b.limiter.WrapService(*desc), service)
+	b.http.RegisterService(desc, service)
+}
+
+func (s *Server) registerServices() {
+	g := bothProtocols{s.grpc, s.http, s.limiter}
 	decreev1.RegisterTransactionsServer(g, &transactions{Server: s})
 	decreev1.RegisterXAServer(g, &xaBranches{Server: s})
 	decreev1.RegisterDumpsServer(g, &dumps{Server: s})
@@ -173,7 +205,6 @@ func (s *Server) newGRPC() *grpc.Server {
 	decreev1.RegisterFailoversServer(g, &failovers{Server: s})
 	healthv1.RegisterHealthServer(g, forward.IdentifyingHealth(s.health, s.cfg.Node, auth.MarkMember))
 	reflection.Register(g)
-	return g.Server
 }
 
 // interceptUnary runs around every unary call, over gRPC or HTTP. The counters come before the
@@ -269,7 +300,7 @@ func (s *Server) setLeaderHealth(leads bool) {
 func (s *Server) Serve(grpcListener, httpListener net.Listener) error {
 	cfg := portmux.Config{
 		OnlyGRPC: s.cfg.DisableHTTP, MaxConnections: s.cfg.MaxConnections,
-		HandshakeTimeout: handshakeTimeout, IdleTimeout: httpIdleTimeout, Logger: s.logger,
+		HandshakeTimeout: handshakeTimeout, IdleTimeout: httpapi.IdleTimeout, Logger: s.logger,
 	}
 	if c := s.cfg.Security.Certificates; c != nil {
 		cfg.TLS = c.Server("h2", "http/1.1")
@@ -335,7 +366,7 @@ func (s *Server) SessionToken() (string, error) { return s.gate.SessionToken() }
 // Retire permanently fails the node's health checks, so that clients move to other nodes. The node
 // still serves calls. Call it shortly before transferring leadership and calling Stop.
 func (s *Server) Retire() {
-	s.retired.Store(true)
+	s.http.Retire()
 	s.health.Shutdown()
 }
 
@@ -355,7 +386,7 @@ func (s *Server) Stop(ctx context.Context) error {
 		s.starting.Unlock()
 		err = s.drain(ctx)
 		s.release()
-		s.httpCalls.Lock() // Wait for the handlers of cancelled calls.
+		s.http.Wait() // Wait for the handlers of cancelled calls.
 		s.router.Close()
 		s.workers.Close()
 		s.work.Wait()

@@ -12,6 +12,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
+const eventStream = "text/event-stream"
+
 // openWatch returns as soon as the response headers have arrived.
 func openWatch(t *testing.T, url, accept string) *http.Response {
 	t.Helper()

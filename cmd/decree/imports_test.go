@@ -101,7 +101,7 @@ var importRules = []importRule{
 	// The simulator, chaos and the bank share one history format.
 	{"coordinator/linearizability", ""},
 	{"coordinator/sim", "participants/xa coordinator/meter coordinator/linearizability coordinator/node coordinator cluster cluster/clustertest fsm fsm/txn participants participants/participanttest"},
-	{"transport", "coordinator cluster fsm fsm/txn participants participants/input participants/statements transport/api/... transport/certs transport/access transport/operatortoken transport/troubles transport/internal/... fsm/group"},
+	{"transport", "coordinator cluster fsm fsm/txn participants participants/input transport/api/... transport/certs transport/access transport/operatortoken transport/troubles transport/internal/... fsm/group"},
 	{"transport/internal/apierr", "cluster coordinator fsm fsm/txn participants transport/api/... transport/internal/apijson transport/internal/grpcerr"},
 	{"transport/internal/apijson", "transport/api/... participants/input"},
 	{"transport/internal/apireq", "fsm/txn transport/api/... transport/internal/apierr"},
@@ -111,6 +111,8 @@ var importRules = []importRule{
 	{"transport/internal/forward", "cluster coordinator transport/api/... transport/certs transport/internal/apierr transport/internal/apireq transport/internal/auth transport/internal/grpcerr"},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
 	{"transport/internal/grpcerr", ""},
+	// The HTTP API authenticates a request, and reserves its memory, before it reads the body.
+	{"transport/internal/httpapi", "cluster participants/input transport/api/... transport/internal/apierr transport/internal/apijson transport/internal/apireq transport/internal/auth transport/internal/limits"},
 	{"transport/internal/limits", "coordinator fsm/txn transport/api/... transport/certs transport/internal/apierr transport/internal/apijson transport/internal/apireq transport/internal/budget transport/internal/portmux"},
 	{"transport/internal/portmux", "transport/internal/budget"},
 	{"transport/internal/requeststats", "transport/api/..."},

@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -93,6 +94,16 @@ func TestAmbiguousErrorsAreNeverDefinite(t *testing.T) {
 	}
 	if got, _ := ClassifyAttempt(status.Error(codes.Unimplemented, "unknown method New for service decree.v1.Cluster")); got != Answered {
 		t.Errorf("a node without the method: judged %d", got)
+	}
+}
+
+// An HTTP client must not take a definite refusal for a failure of the server, which it would retry.
+func TestDefiniteErrorsAreClientErrorsOverHTTP(t *testing.T) {
+	for _, row := range rows() {
+		f, _ := ClassifyAttempt(row.err)
+		if code := runtime.HTTPStatusFromCode(row.code); (f == Answered || row.reason == ReasonBusy) && code/100 != 4 {
+			t.Errorf("%s: HTTP %d", row.reason, code)
+		}
 	}
 }
 

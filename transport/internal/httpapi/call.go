@@ -1,4 +1,4 @@
-package transport
+package httpapi
 
 import (
 	"bytes"
@@ -20,6 +20,7 @@ import (
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
+	"github.com/decree-tx/decree/transport/internal/apijson"
 	"github.com/decree-tx/decree/transport/internal/apireq"
 )
 
@@ -35,12 +36,6 @@ const (
 	eventStream = "text/event-stream"
 )
 
-// recordingServer is a gRPC server that also records each handler under its method's full name.
-type recordingServer struct {
-	*grpc.Server
-	api *Server
-}
-
 // rpcHandler has either unary or stream.
 type rpcHandler struct {
 	service any
@@ -48,38 +43,27 @@ type rpcHandler struct {
 	stream  grpc.StreamHandler
 }
 
-// RegisterService implements grpc.ServiceRegistrar.
-func (s recordingServer) RegisterService(desc *grpc.ServiceDesc, service any) {
-	s.Server.RegisterService(s.api.limiter.WrapService(*desc), service)
-	for _, m := range desc.Methods {
-		s.api.handlers["/"+desc.ServiceName+"/"+m.MethodName] = rpcHandler{service: service, unary: m.Handler}
-	}
-	for _, m := range desc.Streams {
-		s.api.handlers["/"+desc.ServiceName+"/"+m.StreamName] = rpcHandler{service: service, stream: m.Handler}
-	}
-}
-
 // serveAPI answers a request to any route that has a gRPC method.
 func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
-	if !s.httpCalls.TryRLock() {
+	if !s.calls.TryRLock() {
 		writeError(w, status.Convert(apierr.Status(apierr.ErrStopping, "")))
 		return
 	}
-	defer s.httpCalls.RUnlock()
-	if !s.cfg.Coordinator.Leads() {
+	defer s.calls.RUnlock()
+	if !s.cfg.Leads() {
 		w.Header().Set(followerHeader, "true")
 	}
 	req := &httpRequest{Request: r, server: s}
 	defer req.memory.Release()
 	switch err := req.read(w); {
 	case errors.Is(err, errNoRoute):
-		writeNoRoute(w, r)
+		s.routes.writeNoRoute(w, r)
 		return
 	case err != nil:
 		writeError(w, status.Convert(req.reject(err)))
 		return
 	}
-	ctx := s.gate.WithHeader(r.Context(), r.Header)
+	ctx := s.cfg.Gate.WithHeader(r.Context(), r.Header)
 	if r.Header["Traceparent"] != nil {
 		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(apireq.TracePairs(apireq.TraceFromHeaders(r.Header.Values))...))
 	}
@@ -113,10 +97,10 @@ func (r *httpRequest) crashOnPanic() {
 }
 
 func (s *Server) callUnary(ctx context.Context, w http.ResponseWriter, h rpcHandler, req *httpRequest) {
-	response, err := h.unary(h.service, ctx, req.decode, s.interceptUnary)
+	response, err := h.unary(h.service, ctx, req.decode, s.cfg.Unary)
 	var body []byte
 	if err == nil {
-		body, err = WriteJSON(response.(proto.Message))
+		body, err = apijson.Write(response.(proto.Message))
 	}
 	if err != nil {
 		writeError(w, status.Convert(err))
@@ -137,13 +121,13 @@ func (s *Server) callUnary(ctx context.Context, w http.ResponseWriter, h rpcHand
 // limitWrites keeps a client that stops reading from holding its connection forever. It can fail
 // only if the connection is closed, and then the writes fail too.
 func limitWrites(w http.ResponseWriter) {
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(httpWriteTimeout))
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
 }
 
 func (s *Server) callStream(ctx context.Context, w http.ResponseWriter, h rpcHandler, req *httpRequest) {
 	stream := &httpStream{w: w, request: req}
 	stream.ctx = grpc.NewContextWithServerTransportStream(ctx, &headerSender{stream: stream})
-	err := s.interceptStream(h.service, stream, &grpc.StreamServerInfo{FullMethod: req.rpc, IsServerStream: true}, h.stream)
+	err := s.cfg.Stream(h.service, stream, &grpc.StreamServerInfo{FullMethod: req.rpc, IsServerStream: true}, h.stream)
 	switch {
 	case err == nil:
 	case stream.began:
@@ -171,7 +155,7 @@ func (*httpStream) SetHeader(metadata.MD) error    { return nil }
 func (*httpStream) SetTrailer(metadata.MD)         {}
 
 func (s *httpStream) SendMsg(m any) error {
-	text, err := WriteJSON(m.(proto.Message))
+	text, err := apijson.Write(m.(proto.Message))
 	if err != nil {
 		return err
 	}

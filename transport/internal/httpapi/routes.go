@@ -1,27 +1,13 @@
-package transport
+package httpapi
 
 import (
-	_ "embed"
 	"encoding/json"
 	"fmt"
 	"maps"
-	"net/http"
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 )
-
-// openAPI describes the HTTP API. scripts/openapi makes it.
-//
-//go:embed api/openapi.json
-var openAPI []byte
-
-func serveOpenAPI(w http.ResponseWriter, _ *http.Request) {
-	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("X-Content-Type-Options", "nosniff")
-	w.Write(openAPI) // the client may be gone
-}
 
 // route is a path of the API, with the methods that it takes.
 type route struct {
@@ -33,8 +19,11 @@ type route struct {
 
 var inPath = regexp.MustCompile(`\{(\w+)\}`)
 
-// routes returns the routes in the OpenAPI document.
-var routes = sync.OnceValue(func() (all []route) {
+// routeTable has the routes in the order in which they are tried.
+type routeTable []route
+
+// parseRoutes returns the routes in an OpenAPI document.
+func parseRoutes(openAPI []byte) (all routeTable) {
 	var document struct {
 		Paths map[string]map[string]struct {
 			ID string `json:"operationId"`
@@ -59,7 +48,7 @@ var routes = sync.OnceValue(func() (all []route) {
 	// {txid}:commit must come before {txid}, which matches the same paths.
 	slices.SortFunc(all, func(a, b route) int { return slices.Compare(b.literals, a.literals) })
 	return all
-})
+}
 
 // match returns the values of the route's parameters in a path.
 func (r *route) match(path string) (values []string, ok bool) {
@@ -81,21 +70,20 @@ func (r *route) match(path string) (values []string, ok bool) {
 	return values, true
 }
 
-// findRoute returns a path's route and the values of its parameters. Without a match, the route
+// find returns a path's route and the values of its parameters. Without a match, the route
 // Has no methods.
-func findRoute(path string) (*route, []string) {
-	all := routes()
-	for i := range all {
-		if values, ok := all[i].match(path); ok {
-			return &all[i], values
+func (t routeTable) find(path string) (*route, []string) {
+	for i := range t {
+		if values, ok := t[i].match(path); ok {
+			return &t[i], values
 		}
 	}
 	return &route{}, nil
 }
 
 // methodsOf returns the HTTP methods that a path supports, or nil if the path is unknown.
-func methodsOf(path string) []string {
-	r, values := findRoute(path)
+func (t routeTable) methodsOf(path string) []string {
+	r, values := t.find(path)
 	if strings.Contains(strings.Join(values, ""), ":") {
 		return nil // It is probably a misspelled verb, as in {txid}:comit.
 	}
@@ -106,12 +94,12 @@ var singular = regexp.MustCompile(`/(transaction|participant|node)\b`)
 
 // suggestPath suggests a correction for an unknown path, or returns "". It handles a missing version or
 // plural, a trailing slash, and a slash instead of a colon.
-func suggestPath(path, method string) string {
+func (t routeTable) suggestPath(path, method string) string {
 	path = "/v1/" + strings.TrimPrefix(strings.Trim(path, "/"), "v1/")
 	path = singular.ReplaceAllString(path, "/${1}s")
 	last := strings.LastIndexByte(path, '/')
 	for _, path := range []string{path, path[:last] + ":" + path[last+1:]} {
-		if slices.Contains(methodsOf(path), method) {
+		if slices.Contains(t.methodsOf(path), method) {
 			return path
 		}
 	}
@@ -119,11 +107,11 @@ func suggestPath(path, method string) string {
 }
 
 // noRoute returns the error message for an unknown path or an unsupported method.
-func noRoute(method, path string) string {
-	if right := suggestPath(path, method); right != "" {
+func (t routeTable) noRoute(method, path string) string {
+	if right := t.suggestPath(path, method); right != "" {
 		return fmt.Sprintf("no such resource: %s %s; did you mean %s?", method, path, right)
 	}
-	if methods := methodsOf(path); methods != nil {
+	if methods := t.methodsOf(path); methods != nil {
 		return fmt.Sprintf("%s is not allowed on %s, which supports %s", method, path, strings.Join(methods, " and "))
 	}
 	return fmt.Sprintf("no such resource: %s %s; see /v1/openapi.json for all routes", method, path)

@@ -1,4 +1,4 @@
-package transport
+package httpapi
 
 import (
 	"bytes"
@@ -53,9 +53,9 @@ var errNoRoute = errors.New("no such route")
 
 // read receives the body, and checks what does not depend on the message's type.
 func (r *httpRequest) read(w http.ResponseWriter) (err error) {
-	r.route, r.values = findRoute(r.URL.Path)
+	r.route, r.values = r.server.routes.find(r.URL.Path)
 	r.rpc, r.events = r.route.rpcs[r.Method], slices.Contains(r.Header["Accept"], eventStream)
-	r.memory = r.server.limiter.NewReservation(r.rpc)
+	r.memory = r.server.cfg.Limiter.NewReservation(r.rpc)
 	timeout, invalidTimeout := parseTimeout(r.Header.Get(timeoutHeader))
 	if timeout > 0 {
 		r.deadline = time.Now().Add(timeout)
@@ -105,7 +105,7 @@ func (r *httpRequest) fill(m proto.Message) error {
 		}
 	}
 	// A branch's JSON is kept in two forms, so the message can be larger than the body.
-	if limit := r.server.cfg.MaxRequestBytes; proto.Size(m) > limit {
+	if limit := r.server.cfg.Limiter.MaxRequestBytes(); proto.Size(m) > limit {
 		bad.Add(apierr.ReasonTooLarge, "body", "must be at most %d bytes after decoding", limit)
 	}
 	return bad.Err()
@@ -113,7 +113,7 @@ func (r *httpRequest) fill(m proto.Message) error {
 
 // reject counts a request that will not reach its handler, and returns err as a status.
 func (r *httpRequest) reject(err error) error {
-	r.server.requests.rejectedHTTP(r.rpc, r.Request, err)
+	r.server.cfg.OnReject(r.rpc, r.Request, err)
 	return apierr.Status(err, "")
 }
 
@@ -148,7 +148,7 @@ const maxDiscarded = 64 << 20
 
 // receive reads the body within the memory budget.
 func (r *httpRequest) receive(w http.ResponseWriter) (err error) {
-	limit := r.server.cfg.MaxRequestBytes
+	limit := r.server.cfg.Limiter.MaxRequestBytes()
 	switch size := r.ContentLength; {
 	case size < 0:
 		r.body, err = r.memory.ReadUnsized(r.Body, func(size int) error { return r.reserve(w, size) })
@@ -192,7 +192,7 @@ func (r *httpRequest) reserve(w http.ResponseWriter, size int) error {
 		buffered = limits.SmallRequest // The rest stays in the socket.
 	}
 	err := r.memory.Reserve(ctx, size, buffered)
-	return cmp.Or(err, http.NewResponseController(w).SetReadDeadline(time.Now().Add(httpBodyTimeout)))
+	return cmp.Or(err, http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout)))
 }
 
 // discard drops a rejected body. Many clients read the response only after they have sent everything,
@@ -218,7 +218,7 @@ func (r *httpRequest) checkBody() (err error) {
 	if r.Method == http.MethodGet && bytes.Contains(r.body, []byte(`"branches"`)) {
 		return apierr.InvalidField(apierr.ReasonInvalidRequest, "method", "use POST to submit a transaction; GET only reads transactions")
 	}
-	return r.server.limiter.CheckJSON(r.body)
+	return r.server.cfg.Limiter.CheckJSON(r.body)
 }
 
 // bodyExample shows the most common request body in error messages.

@@ -1,19 +1,23 @@
-package transport
+package httpapi
 
 // These tests check that each mistake in an HTTP request gets a one-sentence explanation, in the
 // API's terms, of how to fix it.
 
 import (
+	"context"
+	"encoding/json"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
+
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
 func TestMistakesAreExplained(t *testing.T) {
-	n := (&testNetwork{}).serve(t, "n1", func(c *Config) { c.MaxRequestBytes = 64 << 10 })
-	n.coordinator.lead(true)
-	n.node.believe("n1")
+	n := serveWithLimit(t, 64<<10)
+	n.onSubmit = func(context.Context) { t.Error("a submission ran") }
 	const tx, branch = "/v1/transactions", `{"participant":"bank-a","json":{"amount":1}}`
 	for _, tt := range []struct {
 		method, path, body string
@@ -27,7 +31,6 @@ func TestMistakesAreExplained(t *testing.T) {
 		{"POST", tx, `{"branches":[{"payload":"amount 1"}]}`, 400, `branches[0].payload: must be a base64 string; to send JSON, use the json field (line 1, column 25)`},
 		{"POST", tx, "{\n  \"timeout\": 5}", 400, `timeout: want a duration, such as "5s" (line 2, column 14)`},
 		{"POST", tx, `{"timeout":"5"}`, 400, `timeout: "5": want a duration with its unit, such as 5s (line 1, column 12)`},
-		{"POST", tx, `{"timeout":"2h","branches":[` + branch + `]}`, 400, `timeout: must be at most 1h0m0s, got 2h0m0s`},
 		{"POST", tx, `{"wait":"commit"}`, 400, `wait: must be one of decision, delivery (line 1, column 9)`},
 		{"POST", tx, `{branches:[]}`, 400, `body: not JSON: want double quotes around branches (line 1, column 2)`},
 		{"POST", tx, `{'branches':[]}`, 400, `body: want plain double quotes ("), not ' (line 1, column 2)`},
@@ -56,21 +59,16 @@ func TestMistakesAreExplained(t *testing.T) {
 		{"GET", tx + "?state=committed", ``, 400, `state: unknown parameter; did you mean states?`},
 		{"GET", tx + "?states=happy", ``, 400, `states: must be one of active, preparing, committing, aborting, committed, aborted`},
 		{"GET", tx + "?page_size=all", ``, 400, `page_size: must be an integer`},
-		{"GET", tx + "/order-4711", ``, 400, `txid: malformed transaction id: expected a UUIDv7 such as 01890a5d-ac96-774b-bcce-b302099a8057; GET /v1/transactions?key=... finds a transaction by its key`},
-		{"GET", "/v1/participants/bank-c", ``, 404, `unknown participant "bank-c"; GET /v1/participants lists the registered participants`},
 	} {
 		status, answer := n.curl(t, tt.method, tt.path, tt.body)
 		if status != tt.status || answer["message"] != tt.want {
 			t.Errorf("%s %s %.80s\n got %d %v\nwant %d %s", tt.method, tt.path, tt.body, status, answer["message"], tt.status, tt.want)
 		}
 	}
-	if ids := n.coordinator.ids(); len(ids) != 0 {
-		t.Errorf("ran %v", ids)
-	}
 }
 
 func TestCompressedBody(t *testing.T) {
-	n := (&testNetwork{}).leader(t, "n1")
+	n := serve(t)
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, n.web+"/v1/transactions", strings.NewReader("\x1f\x8b\x08"))
 	if err != nil {
 		t.Fatal(err)
@@ -89,10 +87,63 @@ func TestCompressedBody(t *testing.T) {
 
 // A query parameter accepts the same forms as the field in a body.
 func TestQueryParametersAcceptShortForms(t *testing.T) {
-	n := (&testNetwork{}).leader(t, "n1")
+	n := serve(t)
 	for _, query := range []string{"states=committed&states=STATE_ABORTED&states=4", "damaged=1&page_size=7&participant=bank-a", "key=a%20b"} {
 		if status, answer := n.curl(t, "GET", "/v1/transactions?"+query, ""); status != 200 {
 			t.Errorf("%s: %d %v", query, status, answer)
+		}
+	}
+}
+
+func TestBodyErrorsNameTheirFields(t *testing.T) {
+	n := serve(t)
+	_, answer := n.curl(t, "POST", "/v1/transactions", `{"timeout":5,"wait":"never"}`)
+	list, _ := answer["violations"].([]any)
+	if len(list) != 2 {
+		t.Fatalf("got %v", answer)
+	}
+	if first, _ := list[0].(map[string]any); first["field"] != "timeout" || first["description"] != `want a duration, such as "5s" (line 1, column 12)` {
+		t.Errorf("got %v", first)
+	}
+}
+
+func TestCallIDHeaderFillsTheField(t *testing.T) {
+	for body, want := range map[string]string{`{}`: "header", `{"call_id":"field"}`: "field"} {
+		var req decreev1.EnlistRequest
+		if bad := decodeBody([]byte(body), http.Header{"Decree-Call-Id": {"header"}}, &req); bad != nil || req.GetCallId() != want {
+			t.Errorf("%s: got %q, %v", body, req.GetCallId(), bad)
+		}
+	}
+	if decodeBody(nil, http.Header{"Decree-Call-Id": {"\xff"}}, &decreev1.EnlistRequest{}) == nil {
+		t.Error("accepted an ID that gRPC cannot forward")
+	}
+}
+
+func TestParametersMatchOpenAPI(t *testing.T) {
+	var document struct {
+		Paths map[string]map[string]struct{ Parameters []struct{ Name, In string } }
+	}
+	if err := json.Unmarshal(readOpenAPI(t), &document); err != nil {
+		t.Fatal(err)
+	}
+	for path, operations := range document.Paths {
+		for method, operation := range operations {
+			var documented, taken []string
+			for _, p := range operation.Parameters {
+				if p.In == "query" {
+					documented = append(documented, p.Name)
+				}
+			}
+			req, err := http.NewRequestWithContext(t.Context(), strings.ToUpper(method), path, http.NoBody)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, f := range parametersOf(req) {
+				taken = append(taken, f.TextName())
+			}
+			if !slices.Equal(documented, taken) {
+				t.Errorf("%s %s takes %q, and the document has %q", method, path, taken, documented)
+			}
 		}
 	}
 }
