@@ -4,8 +4,7 @@
 //
 // The driver finishes a branch that another node prepared only after the server
 // shows that no session holds it, and reports success only when the marker row
-// is visible. DESIGN.md in this directory explains why, and how the driver
-// interprets each server error.
+// is visible. DESIGN.md in this directory explains why.
 //
 // The driver requires MariaDB 10.5 or later, or MySQL 8.0.29 or later. Older
 // servers are rejected at registration.
@@ -15,8 +14,8 @@
 // Statements behave as they do for other clients. They run with the sql_mode,
 // time zone and role of a new connection, and see no session state from earlier
 // branches. Regardless of the server's settings and the DSN, the driver always
-// uses strict mode, the utf8mb4 character set and the READ COMMITTED isolation
-// level.
+// uses strict mode and the utf8mb4 character set. [Config.Isolation] sets the
+// isolation level.
 //
 // A statement must be a SELECT, VALUES, WITH, INSERT, UPDATE, DELETE, REPLACE
 // or CALL. It uses question marks as placeholders and must not contain comments

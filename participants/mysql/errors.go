@@ -9,7 +9,7 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
-// These are the server errors that the driver handles specially. DESIGN.md has a table.
+// These are the server errors that the driver handles specially.
 const (
 	errReadOnlyTable  = 1036 // ER_OPEN_AS_READONLY
 	errReadOnlyMode   = 1836 // ER_READ_ONLY_MODE
