@@ -223,13 +223,13 @@ serializable-bench: databases ## measure what serializable participants cost in 
 	$(GO) test -vet=off -run '^$$' -bench . -benchtime 20x ./cmd/internal/tests/serializable
 
 overload-bench: build databases ## compare this version with 0.4.0 under overload (five minutes), or a part (OVERLOAD='-bench Overload/Backlog')
-	$(GO) test -C cmd/internal/harness/bench -vet=off -run '^$$' -bench Overload -benchtime 1x -timeout $(TIMEOUT) $(OVERLOAD)
+	$(GO) test -C cmd/internal/bench -vet=off -run '^$$' -bench Overload -benchtime 1x -timeout $(TIMEOUT) $(OVERLOAD)
 
 batch-bench: build databases ## compare batched transfers with unbatched ones and Narayana (seven minutes), or a part (BATCH='-bench Batches/HotRow -narayana=false')
-	$(GO) test -C cmd/internal/harness/bench -vet=off -run '^$$' -bench Batches -benchtime 1x -timeout $(TIMEOUT) $(BATCH)
+	$(GO) test -C cmd/internal/bench -vet=off -run '^$$' -bench Batches -benchtime 1x -timeout $(TIMEOUT) $(BATCH)
 
 release-bench: build databases ## compare the default path with the last release (eight minutes), or a part (RELEASE='-bench Release/HotRow')
-	$(GO) test -C cmd/internal/harness/bench -vet=off -run '^$$' -bench Release -benchtime 1x -timeout $(TIMEOUT) $(RELEASE)
+	$(GO) test -C cmd/internal/bench -vet=off -run '^$$' -bench Release -benchtime 1x -timeout $(TIMEOUT) $(RELEASE)
 
 page-test: build ## test the web UI in Chromium against three nodes
 	scripts/chromium.sh

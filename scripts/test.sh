@@ -10,6 +10,8 @@ go=${GO:-go}
 postponed=bin/postponed-tests.txt
 
 harness=./cmd/internal/harness tests=./cmd/internal/tests
+# "decree bench" and the packages with which it starts processes are tested together with the harness.
+bench=(./cmd/internal/{bench/...,localcluster})
 # These packages take long to link or to run. The long part runs them with -short, which shortens their enumerations.
 slow=(
   ./coordinator/sim ./fsm/internal/history ./cluster/internal/storage ./participants/http ./scripts/testreport
@@ -78,7 +80,7 @@ suites() { run -skip "$(pattern "${tools[@]}")" "$@"; }
 quick() {
   local all later packages
   all=$("$go" list ./...) || return
-  later=$("$go" list "$harness"/... "$tests"/... "${slow[@]}" "${with_servers[@]}" "${only_with_race[@]}" ./participants/participanttest/databases) || return
+  later=$("$go" list "$harness"/... "${bench[@]}" "$tests"/... "${slow[@]}" "${with_servers[@]}" "${only_with_race[@]}" ./participants/participanttest/databases) || return
   mapfile -t packages < <(grep -vxF "$later" <<<"$all")
   mkdir -p bin
   # Tests of databases and clusters often wait, so more packages run at once than there are cores, and the slowest start first.
@@ -125,7 +127,7 @@ long() {
   postponed_tests || status=1
   run "$scheduler" || status=1
   race -C "$tests/orm/goapp" . || status=1
-  mapfile -t machinery < <("$go" list "$harness"/... | grep -v '/demo$')
+  mapfile -t machinery < <("$go" list "$harness"/... "${bench[@]}" | grep -v '/demo$')
   suites -p 3 "$harness"/banktest "$tests"/serializable "${machinery[@]}" || status=1
   report "$go" test -short "${slow[@]}" || status=1
   large_tests || status=1

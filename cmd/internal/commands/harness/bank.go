@@ -14,12 +14,12 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/banktest"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/cmd/internal/participantserver"
 )
 
 func bankCommand(env *cli.Env) *cobra.Command {
-	cfg := banktest.Config{Port: testcluster.UsualPort}
+	cfg := banktest.Config{Port: localcluster.UsualPort}
 	var faults, hot string
 	cmd := &cobra.Command{
 		Use:   "bank",

@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	benchmark "github.com/decree-tx/decree/cmd/internal/bench"
 	"github.com/decree-tx/decree/cmd/internal/cli"
-	benchmark "github.com/decree-tx/decree/cmd/internal/harness/bench"
 	"github.com/decree-tx/decree/transport/client"
 )
 

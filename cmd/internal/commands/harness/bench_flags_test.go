@@ -9,8 +9,8 @@ import (
 	"slices"
 	"testing"
 
-	benchmark "github.com/decree-tx/decree/cmd/internal/harness/bench"
-	"github.com/decree-tx/decree/cmd/internal/harness/bench/suite"
+	benchmark "github.com/decree-tx/decree/cmd/internal/bench"
+	"github.com/decree-tx/decree/cmd/internal/harness/suite"
 )
 
 // readBench reads the flags of a bench.

@@ -7,9 +7,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/cmd/internal/bench/bare"
+	"github.com/decree-tx/decree/cmd/internal/bench/trivial"
 	"github.com/decree-tx/decree/cmd/internal/cli"
-	"github.com/decree-tx/decree/cmd/internal/harness/bench/bare"
-	"github.com/decree-tx/decree/cmd/internal/harness/bench/trivial"
 	"github.com/decree-tx/decree/cmd/internal/participantserver"
 	"github.com/decree-tx/decree/participants"
 )

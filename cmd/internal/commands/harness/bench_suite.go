@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	benchmark "github.com/decree-tx/decree/cmd/internal/bench"
 	"github.com/decree-tx/decree/cmd/internal/cli"
-	benchmark "github.com/decree-tx/decree/cmd/internal/harness/bench"
-	"github.com/decree-tx/decree/cmd/internal/harness/bench/suite"
+	"github.com/decree-tx/decree/cmd/internal/harness/suite"
 )
 
 // benchSuiteCommand is behind `make bench`. It is hidden because it is for decree's developers,

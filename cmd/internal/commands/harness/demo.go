@@ -9,7 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/harness/demo"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // demoCommand implements `make demo`.
@@ -35,7 +35,7 @@ func demoCommand(env *cli.Env) *cobra.Command {
 		},
 	}
 	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "keep data and logs in this `directory` (default: a temporary one)")
-	cmd.Flags().IntVar(&cfg.Port, "port", testcluster.UsualPort, "serve gRPC at `port`+1 to +3, HTTP at +101 to +103 and Raft at +201 to +203, if they are free")
+	cmd.Flags().IntVar(&cfg.Port, "port", localcluster.UsualPort, "serve gRPC at `port`+1 to +3, HTTP at +101 to +103 and Raft at +201 to +203, if they are free")
 	cmd.Flags().Uint64Var(&cfg.Seed, "seed", 0, "random seed, to repeat a run")
 	return cmd
 }

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -18,7 +18,7 @@ type NodeView struct {
 }
 
 // readNode lists the transactions in a node's own applied state.
-func readNode(ctx context.Context, c *testcluster.Cluster, n *testcluster.Node) (NodeView, error) {
+func readNode(ctx context.Context, c *localcluster.Cluster, n *localcluster.Node) (NodeView, error) {
 	one, err := c.DialNode(n)
 	if err != nil {
 		return NodeView{}, err

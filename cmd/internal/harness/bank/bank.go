@@ -13,20 +13,20 @@ import (
 	"strings"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/coordinator/linearizability"
 )
 
 // Bank holds accounts at several participants of a cluster and runs transfers between them.
 type Bank struct {
-	Cluster  *testcluster.Cluster
-	Stores   []AccountStore           // at least two
-	Accounts int                      // in each store
-	Hot      float64                  // the share of transfers, from 0 to 1, that use the first account of each SQL database
-	Balance  int64                    // the initial balance of each account
-	Reserved []Account                // further accounts, which Transfer does not touch
-	Sim      *testcluster.Participant // a simulated service that takes part in some transfers; nil for none
-	Timeout  time.Duration            // of a call: how long a client waits for its outcome
+	Cluster  *localcluster.Cluster
+	Stores   []AccountStore            // at least two
+	Accounts int                       // in each store
+	Hot      float64                   // the share of transfers, from 0 to 1, that use the first account of each SQL database
+	Balance  int64                     // the initial balance of each account
+	Reserved []Account                 // further accounts, which Transfer does not touch
+	Sim      *localcluster.Participant // a simulated service that takes part in some transfers; nil for none
+	Timeout  time.Duration             // of a call: how long a client waits for its outcome
 	Ledger   *Ledger
 	History  *linearizability.Recorder // records every call and response; may be nil
 
@@ -139,11 +139,11 @@ func (b *Bank) Unsettled(ctx context.Context) string {
 // AwaitSettled waits until all work is finished and returns "". If ctx ends first, it describes
 // what is unfinished. If waiting is not nil, it receives that description after each poll.
 func (b *Bank) AwaitSettled(ctx context.Context, waiting func(open string)) (open string) {
-	err := testcluster.Await(ctx, "everything to be delivered", func(call context.Context) (bool, error) {
+	err := localcluster.Await(ctx, "everything to be delivered", func(call context.Context) (bool, error) {
 		// A poll that timed out says nothing about the remaining work. A node may report the
 		// deadline slightly before it expires here.
 		now := b.Unsettled(call)
-		if cut := testcluster.Ended(call) || strings.Contains(now, context.DeadlineExceeded.Error()); now == "" || !cut {
+		if cut := localcluster.Ended(call) || strings.Contains(now, context.DeadlineExceeded.Error()); now == "" || !cut {
 			open = now
 		}
 		if open != "" && waiting != nil {
@@ -159,7 +159,7 @@ func (b *Bank) AwaitSettled(ctx context.Context, waiting func(open string)) (ope
 
 // AwaitAnswer waits for the first response after the given time, and returns when it arrived.
 func (b *Bank) AwaitAnswer(ctx context.Context, after time.Time) (first time.Time, err error) {
-	err = testcluster.Await(ctx, "an answer after the kill", func(context.Context) (found bool, err error) {
+	err = localcluster.Await(ctx, "an answer after the kill", func(context.Context) (found bool, err error) {
 		first, found = b.Ledger.FirstAnswer(after)
 		return found, nil
 	})

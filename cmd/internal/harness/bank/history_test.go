@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -128,7 +128,7 @@ func bankAt(t *testing.T, node *scripted) *Bank {
 	}
 	t.Cleanup(func() { c.Close() })
 	b := newBank(t)
-	b.Cluster, b.Timeout, b.History, b.Sim = &testcluster.Cluster{Client: c}, 30*time.Second, linearizability.NewRecorder(), nil
+	b.Cluster, b.Timeout, b.History, b.Sim = &localcluster.Cluster{Client: c}, 30*time.Second, linearizability.NewRecorder(), nil
 	return b
 }
 

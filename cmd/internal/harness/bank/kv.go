@@ -6,7 +6,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/kv"
 )
 
@@ -14,10 +14,10 @@ import (
 type kvStore struct{ *service }
 
 // NewKV returns the account store for a `decree participant kv` whose file is at path.
-func NewKV(p *testcluster.Participant, path string) AccountStore { return &kvStore{&service{p, path}} }
+func NewKV(p *localcluster.Participant, path string) AccountStore { return &kvStore{&service{p, path}} }
 
 // StartKV starts a kv participant and returns its account store.
-func StartKV(c *testcluster.Cluster, name, path string) (AccountStore, error) {
+func StartKV(c *localcluster.Cluster, name, path string) (AccountStore, error) {
 	p, err := c.StartParticipant(name, "participant", "kv", "--path", path)
 	return NewKV(p, path), err
 }

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 const (
@@ -34,12 +34,12 @@ type StatusCheck struct {
 
 // AskStatus returns a function that runs the binary's status command as an operator of the
 // cluster, with additional environment variables.
-func AskStatus(binary string, c *testcluster.Cluster, env []string) func(context.Context) (bool, error) {
+func AskStatus(binary string, c *localcluster.Cluster, env []string) func(context.Context) (bool, error) {
 	return func(ctx context.Context) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 		defer cancel()
 		cmd := exec.CommandContext(ctx, binary, "status", "--endpoints", strings.Join(c.Endpoints(), ","))
-		cmd.Env = append(testcluster.Environment(), env...)
+		cmd.Env = append(localcluster.Environment(), env...)
 		out, err := cmd.Output()
 		if cmd.ProcessState == nil {
 			return false, fmt.Errorf("run decree status: %w", err)

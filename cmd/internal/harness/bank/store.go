@@ -2,16 +2,13 @@ package bank
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"slices"
 
-	"google.golang.org/protobuf/types/known/structpb"
-
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -62,22 +59,9 @@ func newContents(participant string) Contents {
 	return Contents{Participant: participant, Balances: map[string]int64{}, Branches: map[Branch]participants.Status{}}
 }
 
-// registration builds a participant from a name, a driver and its configuration.
-func registration(name, driver string, config any) *decreev1.Participant {
-	text, err := json.Marshal(config)
-	fields := &structpb.Struct{}
-	if err == nil {
-		err = fields.UnmarshalJSON(text)
-	}
-	if err != nil {
-		panic(fmt.Sprintf("bank: the configuration of %s: %v", name, err)) // This package defines every configuration.
-	}
-	return &decreev1.Participant{Name: name, Driver: driver, Config: fields}
-}
-
 // service is a participant that keeps its accounts in a file of its own.
 type service struct {
-	*testcluster.Participant
+	*localcluster.Participant
 	path string
 }
 

@@ -18,7 +18,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/participants"
 	grpcparticipant "github.com/decree-tx/decree/participants/grpc"
@@ -175,9 +176,9 @@ func credentialsOf(t *testing.T, c *testcerts.Certificates) []grpc.ServerOption 
 }
 
 // connect returns a Participant for the service at address.
-func connect(t *testing.T, address string, c *testcerts.Certificates) *testcluster.Participant {
+func connect(t *testing.T, address string, c *testcerts.Certificates) *localcluster.Participant {
 	t.Helper()
-	p, err := testcluster.ConnectParticipant("b", address, c)
+	p, err := localcluster.ConnectParticipant("b", address, c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,10 +187,10 @@ func connect(t *testing.T, address string, c *testcerts.Certificates) *testclust
 }
 
 func testServicesAsOffices(t *testing.T, c *testcerts.Certificates) {
-	path := filepath.Join(t.TempDir(), "store.db")
+	path := filepath.Join(t.TempDir(), "store.DB")
 	for _, tt := range []struct {
 		kind  string
-		open  func(*testcluster.Participant, string) AccountStore
+		open  func(*localcluster.Participant, string) AccountStore
 		serve func(ctx context.Context, l net.Listener, path string, opts ...grpc.ServerOption) error
 	}{
 		{"kv", NewKV, func(ctx context.Context, l net.Listener, path string, opts ...grpc.ServerOption) error {
@@ -240,12 +241,12 @@ func openDatabase(t *testing.T, e databases.Engine) database {
 	t.Helper()
 	server := databases.Shared(t, e)
 	name := databases.FreshDatabase(t, server)
-	store, err := newSQLStore(t.Context(), server.Engine(), server.DSN(name), "b", "env:DSN")
+	store, err := sqlaccounts.New(t.Context(), server.Engine(), server.DSN(name), "b", "env:DSN")
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { store.db.Close() })
-	d := database{t, server, name, store}
+	t.Cleanup(func() { store.DB.Close() })
+	d := database{t, server, name, &sqlStore{store}}
 	d.exec(`CREATE TABLE decree_branch (gid varchar(128) PRIMARY KEY, state varchar(8))`)
 	return d
 }
@@ -341,7 +342,7 @@ func TestPayloadsMatchTheCatalogue(t *testing.T) {
 							args[i], _ = n.Int64()
 						}
 					}
-					done, err := d.store.db.ExecContext(t.Context(), s.SQL, args...)
+					done, err := d.store.DB.ExecContext(t.Context(), s.SQL, args...)
 					if err != nil {
 						t.Fatal(err)
 					}

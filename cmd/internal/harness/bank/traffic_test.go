@@ -8,15 +8,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
 // These tests check that the requests match the ledger, on which the audit depends.
 
 // participant returns a Participant without a running service.
-func participant(t *testing.T, name string) *testcluster.Participant {
+func participant(t *testing.T, name string) *localcluster.Participant {
 	t.Helper()
-	p, err := testcluster.ConnectParticipant(name, "127.0.0.1:1", nil)
+	p, err := localcluster.ConnectParticipant(name, "127.0.0.1:1", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +75,7 @@ func TestTransfersPreserveTheTotal(t *testing.T) {
 }
 
 func TestAShareOfTransfersUsesTheHotAccounts(t *testing.T) {
-	b := &Bank{Accounts: 10_000, Balance: 1000, Hot: 0.25, Stores: []AccountStore{&sqlStore{name: "a"}, &sqlStore{name: "b"}}}
+	b := &Bank{Accounts: 10_000, Balance: 1000, Hot: 0.25, Stores: []AccountStore{AttachSQL("a", databases.Postgres, "", nil), AttachSQL("b", databases.Postgres, "", nil)}}
 	hot := 0
 	for n := range 1000 {
 		moves := b.Transfer(7, n).Moves
@@ -113,7 +114,7 @@ func TestOrdersAsPayloads(t *testing.T) {
 	if got := strings.Join(o.Participants(), " "); got != "bank-b bank-a courier" {
 		t.Errorf("participants %s", got)
 	}
-	store, database, wallet := NewKV(participant(t, "bank-a"), ""), &sqlStore{name: "bank-b"}, NewWallet(participant(t, "bank-c"), "")
+	store, database, wallet := NewKV(participant(t, "bank-a"), ""), AttachSQL("bank-b", databases.Postgres, "", nil), NewWallet(participant(t, "bank-c"), "")
 	for _, tt := range []struct {
 		payload any
 		want    string

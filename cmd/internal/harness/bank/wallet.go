@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/bbolt"
 	"google.golang.org/grpc"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/transport/branch"
 )
@@ -125,12 +125,12 @@ func walletBalance(tx *bbolt.Tx, account string) (int64, error) {
 type walletStore struct{ *service }
 
 // NewWallet returns the account store for a wallet whose file is at path.
-func NewWallet(p *testcluster.Participant, path string) AccountStore {
+func NewWallet(p *localcluster.Participant, path string) AccountStore {
 	return &walletStore{&service{p, path}}
 }
 
 // StartWallet starts a wallet service and returns its account store.
-func StartWallet(c *testcluster.Cluster, name, path string) (AccountStore, error) {
+func StartWallet(c *localcluster.Cluster, name, path string) (AccountStore, error) {
 	p, err := c.StartParticipant(name, "bank", "wallet", "--path", path)
 	return NewWallet(p, path), err
 }

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/fsm/support/async"
 )
@@ -40,7 +40,7 @@ func (r *run) auditLive(ctx context.Context) error {
 			if !ok || ctx.Err() != nil {
 				continue
 			}
-			if err := r.auditStore(ctx, live); err != nil && !testcluster.Ended(ctx) && len(r.cfg.Faults) == 0 {
+			if err := r.auditStore(ctx, live); err != nil && !localcluster.Ended(ctx) && len(r.cfg.Faults) == 0 {
 				return fmt.Errorf("read %s: %w", o.Name(), err)
 			}
 		}

@@ -22,6 +22,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
@@ -74,7 +75,7 @@ type Config struct {
 	// TLS enables mutual TLS between nodes, services and clients, with certificates that keep
 	// expiring and being renewed. It does not affect database connections.
 	TLS  bool
-	Port int       // of the cluster: see testcluster.Config
+	Port int       // of the cluster: see localcluster.Config
 	Out  io.Writer // receives human-readable output
 
 	// recovery is how long the cluster may take to recover from a fault, and to settle in
@@ -159,8 +160,8 @@ var ErrWrong = errors.New("the audit failed")
 type run struct {
 	cfg        Config
 	out        *testcluster.Console
-	supervisor *testcluster.Supervisor
-	cluster    *testcluster.Cluster
+	supervisor *localcluster.Supervisor
+	cluster    *localcluster.Cluster
 	links      *faults.Links           // nil without faults
 	certs      *testcerts.Certificates // nil without TLS
 	bank       *bank.Bank
@@ -188,7 +189,7 @@ func Run(ctx context.Context, cfg Config) (result Result, err error) {
 		return Result{}, err
 	}
 	r := &run{cfg: cfg, out: testcluster.NewConsole(cfg.Out, 6), plan: newPlan(cfg), servers: map[string]*databases.Server{}}
-	if r.supervisor, err = testcluster.New(cfg.Binary, cfg.Dir); err != nil {
+	if r.supervisor, err = localcluster.New(cfg.Binary, cfg.Dir); err != nil {
 		return Result{}, err
 	}
 	defer func() { err = r.close(ctx, err) }()

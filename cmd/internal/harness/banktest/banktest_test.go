@@ -19,6 +19,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -61,7 +62,7 @@ func runUntil(t *testing.T, cfg Config, out *testcluster.Transcript, texts ...st
 	cfg.For = 2 * poll.Timeout
 	result, err := Run(ctx, cfg)
 	if err != nil || !result.Passed || slices.ContainsFunc(texts, missing) {
-		t.Fatalf("want a passed audit and %q; got %v, %+v\n%s\n%s", texts, err, result, out, testcluster.Logs(cfg.Dir))
+		t.Fatalf("want a passed audit and %q; got %v, %+v\n%s\n%s", texts, err, result, out, localcluster.Logs(cfg.Dir))
 	}
 	testcluster.MustBeOver(t, cfg.Dir)
 	return result
@@ -73,7 +74,7 @@ func TestBank(t *testing.T) {
 	cfg.minTransfers = 200
 	result, err := Run(t.Context(), cfg)
 	if err != nil {
-		t.Fatalf("%v\n%s\n%s", err, out, testcluster.Logs(cfg.Dir))
+		t.Fatalf("%v\n%s\n%s", err, out, localcluster.Logs(cfg.Dir))
 	}
 	t.Logf("\n%s", out)
 	if !result.Passed || result.Findings != 0 || len(result.Checks) != 9 || result.Committed == 0 || result.Aborted == 0 || result.Unknown != 0 {
@@ -153,7 +154,7 @@ func TestBankStopsAfterEnoughFailovers(t *testing.T) {
 	cfg.For, cfg.Faults, cfg.FaultEvery, cfg.Failovers = time.Hour, []Kind{Partition}, time.Second, 2
 	result, err := Run(t.Context(), cfg)
 	if err != nil || result.Failovers < 2 {
-		t.Fatalf("%v, %+v\n%s\n%s", err, result, out, testcluster.Logs(cfg.Dir))
+		t.Fatalf("%v, %+v\n%s\n%s", err, result, out, localcluster.Logs(cfg.Dir))
 	}
 	r := &run{cfg: Config{Failovers: 3}}
 	r.epochs.see(4)
@@ -309,7 +310,7 @@ func TestInterruptedRunCleansUp(t *testing.T) {
 			}
 			result, err := Run(ctx, cfg)
 			if audited && (err != nil || !result.Passed) || !audited && !errors.Is(err, context.Canceled) {
-				t.Errorf("error %v, result %+v\n%s\n%s", err, result, out, testcluster.Logs(cfg.Dir))
+				t.Errorf("error %v, result %+v\n%s\n%s", err, result, out, localcluster.Logs(cfg.Dir))
 			}
 			testcluster.MustBeOver(t, cfg.Dir)
 		})

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
@@ -58,7 +59,7 @@ func (d *dba) registerClone() {
 	d.underLoad(func() {
 		snapshot := d.pickSnapshot()
 		clone := snapshot.data.RestoreForTest(d.t, databases.Options{})
-		d.writeDSN(name, clone.DSN(bank.SQLDatabase))
+		d.writeDSN(name, clone.DSN(sqlaccounts.Database))
 		store := d.store(name, clone)
 		_, err := d.Cluster.Admin.PutParticipant(d.t.Context(), store.Registration())
 		d.must(err)
@@ -92,7 +93,7 @@ func (d *dba) registerSchemaCopy() {
 func (d *dba) restoreWithMarkerSchema() {
 	ctx, name := d.t.Context(), d.newCopyName()
 	markers := name + "_markers"
-	dropData, dropMarkers := d.addDatabase(name, bank.AccountTable), d.addDatabase(markers, "")
+	dropData, dropMarkers := d.addDatabase(name, sqlaccounts.Table), d.addDatabase(markers, "")
 	store := d.store(name, d.primary)
 	registration := store.Registration()
 	registration.Config.Fields["schema"] = structpb.NewStringValue(markers)

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
@@ -248,9 +249,9 @@ func (d *dba) closeOthers() {
 
 func (d *dba) dsn(s *databases.Server) string {
 	if d.multiHost {
-		return strings.Replace(s.DSN(bank.SQLDatabase), s.Dir(), strings.Join(d.hosts[:], ","), 1)
+		return strings.Replace(s.DSN(sqlaccounts.Database), s.Dir(), strings.Join(d.hosts[:], ","), 1)
 	}
-	return strings.Replace(s.DSN(bank.SQLDatabase), s.Dir(), cmp.Or(d.alias, s.Dir()), 1)
+	return strings.Replace(s.DSN(sqlaccounts.Database), s.Dir(), cmp.Or(d.alias, s.Dir()), 1)
 }
 
 // pointAt makes the DSN of both names lead to s without telling decree.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/support/async"
 )
 
@@ -112,7 +112,7 @@ func (r *run) runQueue(ctx context.Context, queue <-chan fault) error {
 func (r *run) runFault(ctx context.Context, f fault) error {
 	undo, hit, err := r.inject(ctx, f)
 	switch {
-	case err != nil && testcluster.Ended(ctx):
+	case err != nil && localcluster.Ended(ctx):
 		return nil // the phase is over
 	case err != nil:
 		return err
@@ -127,7 +127,7 @@ func (r *run) runFault(ctx context.Context, f fault) error {
 	if f.target() != clusterTarget || ctx.Err() != nil {
 		return nil
 	}
-	if err := r.awaitRecovery(ctx); err != nil && !testcluster.Ended(ctx) {
+	if err := r.awaitRecovery(ctx); err != nil && !localcluster.Ended(ctx) {
 		return fmt.Errorf("%w from fault %d, %s: %w", errNotRecovered, f.number, f, err)
 	}
 	return nil
@@ -177,7 +177,7 @@ func (r *run) inject(ctx context.Context, f fault) (undo faults.Undo, hit string
 	return undo, ": " + node.Name(), err
 }
 
-func (r *run) partition(w way, leader *testcluster.Node, followers []*testcluster.Node) faults.Undo {
+func (r *run) partition(w way, leader *localcluster.Node, followers []*localcluster.Node) faults.Undo {
 	var others []string
 	for _, n := range followers {
 		others = append(others, n.Name())

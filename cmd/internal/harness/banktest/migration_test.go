@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -21,7 +21,7 @@ func (d *dba) migrate(postgres, mysql []string) {
 	}
 	d.underLoad(func() {
 		for _, step := range append(append([]string{d.guardTrigger("NEW.balance < 0")}, steps...), dropTrigger) {
-			poll.NoError(d.t, "the migration to run without a deadlock", func() error { return d.primary.Exec(d.t.Context(), bank.SQLDatabase, step) })
+			poll.NoError(d.t, "the migration to run without a deadlock", func() error { return d.primary.Exec(d.t.Context(), sqlaccounts.Database, step) })
 			d.awaitCommitsAfterCheck()
 		}
 	})

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -25,7 +25,7 @@ func (d *dba) moveByDump() {
 	old, target := d.primary, d.addEmptyServer()
 	d.underLoad(func() {})
 	d.awaitSettled()
-	d.exec(target, d.dump(bank.SQLDatabase))
+	d.exec(target, d.dump(sqlaccounts.Database))
 	if d.maybe("the old server is read-only") {
 		d.makeReadOnly(old)
 		d.migrateTo(target)
@@ -50,7 +50,7 @@ func (d *dba) moveByStaleDump() {
 	d.useHostOrAlias()
 	old, target := d.primary, d.addEmptyServer()
 	d.underLoad(func() {
-		d.exec(target, d.dump(bank.SQLDatabase))
+		d.exec(target, d.dump(sqlaccounts.Database))
 		d.awaitCommits()
 		d.leavesAlone(target, func() {
 			d.migrateTo(target)
@@ -160,7 +160,7 @@ func (d *dba) addSubscriber() *databases.Server {
 	s := d.addEmptyServer()
 	d.exec(s, d.dumpSchema())
 	d.exec(d.primary, "CREATE PUBLICATION move FOR ALL TABLES")
-	d.exec(s, "CREATE SUBSCRIPTION move CONNECTION $$"+d.primary.DSN(bank.SQLDatabase)+"$$ PUBLICATION move")
+	d.exec(s, "CREATE SUBSCRIPTION move CONNECTION $$"+d.primary.DSN(sqlaccounts.Database)+"$$ PUBLICATION move")
 	poll.Until(d.t, "the tables to be copied", func() bool {
 		return d.exec(s, "SELECT bool_and(srsubstate IN ('s', 'r')) FROM pg_subscription_rel") == "t"
 	})

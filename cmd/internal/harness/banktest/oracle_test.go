@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -48,7 +49,7 @@ func newMovingBank(b *testBank, engine databases.Engine, seed uint64) *movingBan
 func (b *movingBank) openOn(primary *databases.Server, dsn string) {
 	b.primary = primary
 	b.createDatabase(primary)
-	b.exec(primary, bank.AccountTable)
+	b.exec(primary, sqlaccounts.Table)
 	if b.engine == databases.Postgres {
 		b.exec(primary, "ALTER TABLE account OWNER TO teller")
 	}
@@ -88,7 +89,7 @@ func (b *movingBank) connect(s *databases.Server) *sql.DB {
 	if b.engine == databases.Postgres {
 		driver = "pgx"
 	}
-	db, err := sql.Open(driver, s.DSN(bank.SQLDatabase))
+	db, err := sql.Open(driver, s.DSN(sqlaccounts.Database))
 	b.must(err)
 	db.SetMaxIdleConns(-1) // An idle connection would not survive the next operation.
 	b.Cluster.OnClose(db.Close)
@@ -99,7 +100,7 @@ func (b *movingBank) exec(s *databases.Server, statements string) string {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), poll.Timeout)
 	defer cancel()
-	rows, err := s.Query(ctx, bank.SQLDatabase, statements)
+	rows, err := s.Query(ctx, sqlaccounts.Database, statements)
 	b.must(err)
 	return rows
 }

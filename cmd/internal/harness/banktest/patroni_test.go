@@ -7,7 +7,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -33,7 +33,7 @@ func TestPatroniLosesOnlyAsynchronousCommitsAndTheyAreReported(t *testing.T) {
 	}
 	b.awaitHealthy()
 	// The spare is first, so that a client that takes the first writable host would choose it.
-	b.openOn(b.Members["a"], databases.MultiHostDSN(bank.SQLDatabase, b.Members["spare"], b.Members["a"], b.Members["b"]))
+	b.openOn(b.Members["a"], databases.MultiHostDSN(sqlaccounts.Database, b.Members["spare"], b.Members["a"], b.Members["b"]))
 	for _, step := range []struct {
 		name  string
 		run   func()

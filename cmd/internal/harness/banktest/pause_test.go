@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
@@ -31,10 +31,10 @@ func (d *dba) maintainWhilePaused() {
 		}
 		poll.Until(d.t, "decree's sessions to end", func() bool { return d.exec(d.primary, sessions) == "0" })
 		d.oneOf(map[string]func(){
-			"reload a new dump": func() { d.exec(d.primary, d.dump(bank.SQLDatabase)) },
+			"reload a new dump": func() { d.exec(d.primary, d.dump(sqlaccounts.Database)) },
 			"move to a new server": func() {
 				old, target := d.primary, d.addEmptyServer()
-				d.exec(target, d.dump(bank.SQLDatabase))
+				d.exec(target, d.dump(sqlaccounts.Database))
 				if d.maybe("make the old server read-only instead of stopping it") {
 					d.makeReadOnly(old)
 				} else {
@@ -50,7 +50,7 @@ func (d *dba) maintainWhilePaused() {
 				d.must(d.primary.Restart(ctx))
 			},
 			"empty and refill the tables": func() {
-				dump := d.dump(bank.SQLDatabase)
+				dump := d.dump(sqlaccounts.Database)
 				d.exec(d.primary, "DELETE FROM decree_branch; DELETE FROM account")
 				d.changeLeader(false) // A new leader would check every commit.
 				d.exec(d.primary, dump)
@@ -68,7 +68,7 @@ func (d *dba) maintainWhilePaused() {
 // a database of its own, because the bank's table comes before the marker tables.
 func (d *dba) reloadDumpDuringCommits() {
 	name := d.newCopyName()
-	drop := d.addDatabase(name, bank.AccountTable+"; RENAME TABLE account TO wallet; CREATE VIEW account AS SELECT * FROM wallet")
+	drop := d.addDatabase(name, sqlaccounts.Table+"; RENAME TABLE account TO wallet; CREATE VIEW account AS SELECT * FROM wallet")
 	store := d.store(name, d.primary)
 	_, err := d.Cluster.Admin.PutParticipant(d.t.Context(), store.Registration())
 	d.must(err)

@@ -4,7 +4,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -220,7 +220,7 @@ func (d *dba) misdirectSecondName() {
 			d.must(rival.Promote(d.t.Context()))
 		}
 		d.leavesAlone(rival, func() {
-			d.writeDSN(secondName, rival.DSN(bank.SQLDatabase))
+			d.writeDSN(secondName, rival.DSN(sqlaccounts.Database))
 			d.changeLeader(d.maybe("kill decree's leader"))
 			d.awaitWarning(secondName, twoWritable, notPrimary)
 		})

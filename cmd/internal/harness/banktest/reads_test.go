@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -31,7 +31,7 @@ func TestConsistentReadsNeverShowAWrongTotal(t *testing.T) {
 	if full {
 		reads, faults = 10_000, 30
 	}
-	r := &readers{testBank: startSQLBank(t, 200), direct: map[*testcluster.Node]*client.Client{}}
+	r := &readers{testBank: startSQLBank(t, 200), direct: map[*localcluster.Node]*client.Client{}}
 	for _, n := range r.Cluster.Nodes {
 		c, err := r.Cluster.DialNode(n)
 		r.must(err)
@@ -147,7 +147,7 @@ func readSums(ctx context.Context, b *bank.Bank, c *client.Client) (observation,
 // readers read a bank in both ways and keep what they saw.
 type readers struct {
 	*testBank
-	direct map[*testcluster.Node]*client.Client // each knows only its node; set before start
+	direct map[*localcluster.Node]*client.Client // each knows only its node; set before start
 
 	ordinary, ordinaryWrong atomic.Int64
 

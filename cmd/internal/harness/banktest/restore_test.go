@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
@@ -35,7 +36,7 @@ func (d *dba) pickSnapshot() backup[*databases.Snapshot] {
 	return pickBackup(d, &d.snapshots, snapshot)
 }
 
-func (d *dba) pickDump() backup[string] { return pickBackup(d, &d.dumps, d.dump(bank.SQLDatabase)) }
+func (d *dba) pickDump() backup[string] { return pickBackup(d, &d.dumps, d.dump(sqlaccounts.Database)) }
 
 func (d *dba) dump(database string, flags ...string) string {
 	dump, err := d.primary.Dump(d.t.Context(), database, flags...)
@@ -45,9 +46,9 @@ func (d *dba) dump(database string, flags ...string) string {
 
 func (d *dba) dumpSchema() string {
 	if d.engine == databases.Postgres {
-		return d.dump(bank.SQLDatabase, "--schema-only")
+		return d.dump(sqlaccounts.Database, "--schema-only")
 	}
-	return d.dump(bank.SQLDatabase, "--no-data")
+	return d.dump(sqlaccounts.Database, "--no-data")
 }
 
 // restoreSnapshot replaces the primary with an older copy of its files.
@@ -106,7 +107,7 @@ func (d *dba) reloadDump() {
 	d.verify(ledgerA)
 	if d.engine == databases.Postgres {
 		poll.NoError(d.t, "the dump to load without a deadlock", func() error {
-			return d.primary.Exec(d.t.Context(), bank.SQLDatabase, "BEGIN;\n"+dump.data+"COMMIT")
+			return d.primary.Exec(d.t.Context(), sqlaccounts.Database, "BEGIN;\n"+dump.data+"COMMIT")
 		})
 	} else {
 		d.exec(d.primary, dump.data)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/participants/loopback/ports"
@@ -23,7 +23,7 @@ func (r *run) start(ctx context.Context) (err error) {
 		mysql = ", MySQL (savings)"
 	}
 	r.out.Say("starting PostgreSQL (ledger-a, ledger-b), %s (cards)%s, a kv store (vault), a wallet service (wallet) and three nodes", databases.MySQLOrMariaDB(), mysql)
-	cfg := testcluster.Config{Port: r.cfg.Port}
+	cfg := localcluster.Config{Port: r.cfg.Port}
 	if r.cfg.TLS {
 		if r.certs, err = r.supervisor.NewCertificates(testcerts.ShortLife); err != nil {
 			return err

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -36,7 +36,7 @@ type commitCount struct {
 func startTestBank(t testing.TB, accounts int) *testBank {
 	b := &testBank{t: t, Bank: &bank.Bank{Accounts: accounts, Balance: balance, Timeout: poll.Timeout, Ledger: &bank.Ledger{}}}
 	b.answers.Store(new(commitCount))
-	supervisor, err := testcluster.New(binary, t.TempDir())
+	supervisor, err := localcluster.New(binary, t.TempDir())
 	b.must(err)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -45,7 +45,7 @@ func startTestBank(t testing.TB, accounts int) *testBank {
 		b.must(supervisor.Close())
 	})
 	// A node that is paused during a write would otherwise conclude that its disk hangs, and exit.
-	b.Cluster, err = supervisor.StartCluster(testcluster.Config{Args: []string{"--store-timeout", poll.Timeout.String()}})
+	b.Cluster, err = supervisor.StartCluster(localcluster.Config{Args: []string{"--store-timeout", poll.Timeout.String()}})
 	b.must(err)
 	return b
 }
@@ -89,7 +89,7 @@ func (b *testBank) awaitCommits() {
 }
 
 // awaitLeader waits until a node other than except leads in a later epoch than after.
-func (b *testBank) awaitLeader(after uint64, except *testcluster.Node) (*testcluster.Node, uint64) {
+func (b *testBank) awaitLeader(after uint64, except *localcluster.Node) (*localcluster.Node, uint64) {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), poll.Timeout)
 	defer cancel()

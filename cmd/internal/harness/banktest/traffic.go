@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 const (
@@ -55,7 +55,7 @@ func (r *run) traffic(ctx context.Context) error {
 		s := r.settle(context.WithoutCancel(ctx))
 		r.phases[len(r.phases)-1].settling = s
 		enough := r.cfg.Failovers > 0 && r.epochs.failovers() >= r.cfg.Failovers
-		over = testcluster.Ended(open) || enough || s.open != ""
+		over = localcluster.Ended(open) || enough || s.open != ""
 	}
 	return nil
 }
@@ -147,7 +147,7 @@ func (r *run) killLeaders(ctx context.Context) error {
 		case <-tick.C:
 		}
 		if err := r.killLeader(ctx); err != nil {
-			if testcluster.Ended(ctx) {
+			if localcluster.Ended(ctx) {
 				return nil // The phase is over. settle restarts any node that is down.
 			}
 			return fmt.Errorf("kill a leader: %w", err)
@@ -214,7 +214,7 @@ func (r *run) settle(ctx context.Context) settling {
 func (r *run) awaitRecovery(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.recoveryTimeout())
 	defer cancel()
-	return testcluster.Await(ctx, "all nodes to follow the same leader", func(ctx context.Context) (bool, error) {
+	return localcluster.Await(ctx, "all nodes to follow the same leader", func(ctx context.Context) (bool, error) {
 		leader := ""
 		for _, n := range r.cluster.Nodes {
 			if !n.Alive() {

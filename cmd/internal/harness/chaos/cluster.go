@@ -11,7 +11,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 )
 
@@ -52,12 +52,12 @@ const probeAccount = "probe"
 // cluster is a test cluster and its participants, set up to support every fault. It runs one cell
 // at a time.
 type cluster struct {
-	*testcluster.Cluster
+	*localcluster.Cluster
 	cfg          Config
 	support      faults.Support
 	links        *faults.Links
 	disks        map[string]*faults.Disk // by process; empty if the machine cannot mount disks
-	participants []*testcluster.Participant
+	participants []*localcluster.Participant
 	certs        *testcerts.Certificates // nil without TLS
 	bank         *bank.Bank
 	allIsWell    func(context.Context) (bool, error) // runs decree status
@@ -68,7 +68,7 @@ type cluster struct {
 // startCluster starts a cluster with its participants and opens the accounts. With TLS, it creates
 // certificates unless it is given those of another cluster.
 func startCluster(ctx context.Context, cfg Config, support faults.Support, certs *testcerts.Certificates) (_ *cluster, err error) {
-	s, err := testcluster.New(cfg.Binary, "")
+	s, err := localcluster.New(cfg.Binary, "")
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func startCluster(ctx context.Context, cfg Config, support faults.Support, certs
 			err = errors.Join(err, s.Close())
 		}
 	}()
-	c := &cluster{Cluster: &testcluster.Cluster{Supervisor: s}, cfg: cfg, certs: certs, support: support, links: faults.NewLinks(s), disks: map[string]*faults.Disk{}}
+	c := &cluster{Cluster: &localcluster.Cluster{Supervisor: s}, cfg: cfg, certs: certs, support: support, links: faults.NewLinks(s), disks: map[string]*faults.Disk{}}
 	if cfg.TLS && certs == nil {
 		if c.certs, err = s.NewCertificates(testcerts.ShortLife); err != nil {
 			return nil, err
@@ -101,7 +101,7 @@ func (c *cluster) startNodes() (err error) {
 			return err
 		}
 	}
-	cfg := testcluster.Config{
+	cfg := localcluster.Config{
 		Args:    nodeArgs,
 		DataDir: func(id string) string { return filepath.Join(c.disk(id), "data") },
 		Env: func(id string) []string {
@@ -161,20 +161,20 @@ func (c *cluster) failpoints(id string) string { return filepath.Join(c.Dir(), "
 // awaitReady waits until the leader reaches every participant and has no unfinished transactions.
 // Receipts are logged shortly after the response, so an earlier transaction could otherwise hit the
 // failpoint instead of the probe.
-func (c *cluster) awaitReady(ctx context.Context, leader *testcluster.Node) error {
+func (c *cluster) awaitReady(ctx context.Context, leader *localcluster.Node) error {
 	for _, name := range bankNames {
 		if err := c.AwaitReachable(ctx, name); err != nil {
 			return err
 		}
 	}
-	return testcluster.Await(ctx, "all transactions to finish", func(ctx context.Context) (bool, error) {
+	return localcluster.Await(ctx, "all transactions to finish", func(ctx context.Context) (bool, error) {
 		status, err := c.Status(ctx, leader)
 		return err == nil && status.GetUnfinished() == 0, nil
 	})
 }
 
 // awaitLeader waits until a node other than except leads in an epoch past after.
-func (c *cluster) awaitLeader(ctx context.Context, after uint64, except *testcluster.Node) error {
+func (c *cluster) awaitLeader(ctx context.Context, after uint64, except *localcluster.Node) error {
 	_, epoch, err := c.AwaitLeader(ctx, after, except)
 	c.epoch = max(c.epoch, epoch)
 	return err

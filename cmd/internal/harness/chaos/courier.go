@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants"
 	grpcparticipant "github.com/decree-tx/decree/participants/grpc"
 	"github.com/decree-tx/decree/participants/sim"
@@ -51,7 +51,7 @@ func (c *cluster) startCourier(ctx context.Context) (_ *courier, err error) {
 		stop()
 		return errors.Join(<-served, p.Close())
 	})
-	remote, err := testcluster.ConnectParticipant(p.name, l.Addr().String(), nil)
+	remote, err := localcluster.ConnectParticipant(p.name, l.Addr().String(), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +88,7 @@ func (p *courier) commits(parcel string) int {
 }
 
 func (p *courier) awaitNothingPrepared(ctx context.Context) error {
-	return testcluster.Await(ctx, "the courier to hold no prepared branch", func(context.Context) (bool, error) {
+	return localcluster.Await(ctx, "the courier to hold no prepared branch", func(context.Context) (bool, error) {
 		n := p.service.Counts()
 		return n.Prepared == n.Committed+n.Aborted, nil
 	})

@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // This file runs the cells in which a node crashes while the transaction history is written to a
@@ -102,12 +102,12 @@ func (r *cellRun) reachHistoryStep(ctx context.Context) error {
 }
 
 // holdAt arms a failpoint, starts the node if it is down, and waits until the node is held there.
-func (c *cluster) holdAt(ctx context.Context, n *testcluster.Node, step string) error {
+func (c *cluster) holdAt(ctx context.Context, n *localcluster.Node, step string) error {
 	armed := filepath.Join(c.failpoints(n.Name()), step)
 	if err := errors.Join(os.WriteFile(armed, nil, 0o644), n.StartEnded()); err != nil {
 		return err
 	}
-	return testcluster.Await(ctx, n.Name()+" to be held at "+step, func(context.Context) (bool, error) {
+	return localcluster.Await(ctx, n.Name()+" to be held at "+step, func(context.Context) (bool, error) {
 		_, err := os.Stat(armed + ".hit")
 		return err == nil, nil
 	})

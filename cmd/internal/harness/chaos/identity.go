@@ -9,7 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/coordinator/linearizability"
 )
 
@@ -28,17 +28,17 @@ func identityFaults() []fault {
 // correct cluster does nothing in that time, so there is no event to wait for.
 const exposure = 1500 * time.Millisecond
 
-func (c *cluster) node(name string) *testcluster.Node {
-	return c.Nodes[slices.IndexFunc(c.Nodes, func(n *testcluster.Node) bool { return n.Name() == name })]
+func (c *cluster) node(name string) *localcluster.Node {
+	return c.Nodes[slices.IndexFunc(c.Nodes, func(n *localcluster.Node) bool { return n.Name() == name })]
 }
 
 // third returns the node that is neither a nor b.
-func (c *cluster) third(a, b *testcluster.Node) *testcluster.Node {
-	return slices.DeleteFunc(c.Others(a), func(n *testcluster.Node) bool { return n == b })[0]
+func (c *cluster) third(a, b *localcluster.Node) *localcluster.Node {
+	return slices.DeleteFunc(c.Others(a), func(n *localcluster.Node) bool { return n == b })[0]
 }
 
 // routesOf returns routes for all Raft connections from and to a node. reached says where each one ends.
-func (c *cluster) routesOf(name string, reached func(from, to *testcluster.Node) *testcluster.Node) (routes []faults.Route) {
+func (c *cluster) routesOf(name string, reached func(from, to *localcluster.Node) *localcluster.Node) (routes []faults.Route) {
 	n := c.node(name)
 	for _, other := range c.Others(n) {
 		routes = append(routes,
@@ -50,7 +50,7 @@ func (c *cluster) routesOf(name string, reached func(from, to *testcluster.Node)
 
 // expose waits until a connection has taken one of the routes during this cell, and has had time to do harm.
 func (c *cluster) expose(ctx context.Context, routes []faults.Route) error {
-	err := testcluster.Await(ctx, "a connection between the wrong processes", func(context.Context) (bool, error) {
+	err := localcluster.Await(ctx, "a connection between the wrong processes", func(context.Context) (bool, error) {
 		return c.links.Arrived(routes...) > 0, nil
 	})
 	if err == nil {
@@ -70,7 +70,7 @@ func (r *cellRun) reachAnotherMember(ctx context.Context) error {
 }
 
 func (r *cellRun) reachSender(ctx context.Context) error {
-	return r.surviveRoutes(ctx, r.routesOf(r.victim.Name(), func(from, _ *testcluster.Node) *testcluster.Node { return from }))
+	return r.surviveRoutes(ctx, r.routesOf(r.victim.Name(), func(from, _ *localcluster.Node) *localcluster.Node { return from }))
 }
 
 // restartAloneAndReachSelf lets a follower miss some commits, and restarts it while the others are down and the
@@ -90,8 +90,8 @@ func (r *cellRun) restartAloneAndReachSelf(ctx context.Context) error {
 // reachAnotherCluster swaps the victim with the node of the same ID in a cluster that has the same certificates.
 // That cluster has its own clients and audit.
 func (r *cellRun) reachAnotherCluster(ctx context.Context) error {
-	into := func(c *cluster) func(_, to *testcluster.Node) *testcluster.Node {
-		return func(_, to *testcluster.Node) *testcluster.Node { return c.node(to.Name()) }
+	into := func(c *cluster) func(_, to *localcluster.Node) *localcluster.Node {
+		return func(_, to *localcluster.Node) *localcluster.Node { return c.node(to.Name()) }
 	}
 	other := r.other
 	other.bank.History = linearizability.NewRecorder()

@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -48,7 +49,7 @@ func (r *cellRun) killDuringOverload(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	submit, err := r.DialWithoutRetries()
+	submit, err := testcluster.DialWithoutRetries(r.Cluster)
 	if err != nil {
 		return err
 	}
@@ -74,11 +75,11 @@ func (r *cellRun) killDuringOverload(ctx context.Context) error {
 // holdCurrentLeader holds whichever node reaches the cell's step first, because a busy machine may have caused
 // an election since the cell began.
 func (r *cellRun) holdCurrentLeader(ctx context.Context) (err error) {
-	armed := func(n *testcluster.Node) string { return filepath.Join(r.failpoints(n.Name()), r.cell.Step) }
+	armed := func(n *localcluster.Node) string { return filepath.Join(r.failpoints(n.Name()), r.cell.Step) }
 	for _, n := range r.Nodes {
 		err = errors.Join(err, os.WriteFile(armed(n), nil, 0o644))
 	}
-	err = errors.Join(err, testcluster.Await(ctx, "the leader to be held at "+r.cell.Step, func(context.Context) (bool, error) {
+	err = errors.Join(err, localcluster.Await(ctx, "the leader to be held at "+r.cell.Step, func(context.Context) (bool, error) {
 		for _, n := range r.Nodes {
 			if _, err := os.Stat(armed(n) + ".hit"); err == nil {
 				r.held = n
@@ -140,7 +141,7 @@ func rejectedAsBusy(e bank.Entry) bool {
 // await waits until count of the orders that are submitted from now on have a matching response.
 func (o *overload) await(ctx context.Context, what string, count int, matches func(bank.Entry) bool) error {
 	since := time.Now()
-	return testcluster.Await(ctx, what, func(context.Context) (bool, error) {
+	return localcluster.Await(ctx, what, func(context.Context) (bool, error) {
 		return len(slices.DeleteFunc(o.answered(), func(e bank.Entry) bool { return e.Submitted.Before(since) || !matches(e) })) >= count, nil
 	})
 }

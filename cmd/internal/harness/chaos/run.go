@@ -12,7 +12,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/coordinator/linearizability"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -40,10 +40,10 @@ type cellRun struct {
 
 	overload *overload // set by the fault of that name
 
-	leader *testcluster.Node // when the cell began
-	held   *testcluster.Node // at the step; the leader, except in some history cells
-	epoch  uint64            // its epoch
-	victim *testcluster.Process
+	leader *localcluster.Node // when the cell began
+	held   *localcluster.Node // at the step; the leader, except in some history cells
+	epoch  uint64             // its epoch
+	victim *localcluster.Process
 	txid   string          // the probe's
 	probe  chan bank.Entry // its answer; nil in history cells, which have no probe
 }
@@ -140,7 +140,7 @@ func (r *cellRun) tryHold(ctx context.Context) (held bool, err error) {
 		return false, err
 	}
 	var answered time.Time
-	err = testcluster.Await(ctx, r.leader.Name()+" to be held at "+r.cell.Step, func(context.Context) (bool, error) {
+	err = localcluster.Await(ctx, r.leader.Name()+" to be held at "+r.cell.Step, func(context.Context) (bool, error) {
 		if len(r.probe) > 0 && answered.IsZero() {
 			answered = time.Now()
 		}
@@ -206,7 +206,7 @@ func probeOrder() bank.Order {
 // participant is hit in turn.
 func (r *cellRun) choice() int { return (r.cell.number() + r.round) % 2 }
 
-func (r *cellRun) chooseVictim() *testcluster.Process {
+func (r *cellRun) chooseVictim() *localcluster.Process {
 	switch r.cell.Victim {
 	case Leader:
 		return r.leader.Process
@@ -275,7 +275,7 @@ func (r *cellRun) awaitSurvival(ctx context.Context) error {
 		}
 	}
 	if r.ends() {
-		err := testcluster.Await(ctx, r.victim.Name()+" to exit after its disk failed", func(context.Context) (bool, error) {
+		err := localcluster.Await(ctx, r.victim.Name()+" to exit after its disk failed", func(context.Context) (bool, error) {
 			return faults.Exited(r.victim), nil
 		})
 		if err != nil {
@@ -283,7 +283,7 @@ func (r *cellRun) awaitSurvival(ctx context.Context) error {
 		}
 	}
 	if r.cell.Victim == Participant {
-		return testcluster.Await(ctx, "the probe's decision", func(ctx context.Context) (bool, error) {
+		return localcluster.Await(ctx, "the probe's decision", func(ctx context.Context) (bool, error) {
 			t, err := r.Admin.Get(ctx, r.txid)
 			return err == nil && t.GetDecided() != nil, nil
 		})
@@ -332,7 +332,7 @@ func (r *cellRun) awaitOthers(ctx context.Context) error {
 		want = usualAnswers
 	}
 	already := len(r.bank.Ledger.Entries())
-	return testcluster.Await(ctx, fmt.Sprintf("%d responses to other clients", want), func(context.Context) (bool, error) {
+	return localcluster.Await(ctx, fmt.Sprintf("%d responses to other clients", want), func(context.Context) (bool, error) {
 		return len(r.bank.Ledger.Entries()) >= already+want, nil
 	})
 }

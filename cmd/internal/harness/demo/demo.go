@@ -15,6 +15,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -49,7 +50,7 @@ type Config struct {
 	Binary string // the decree binary, which runs the nodes and participants
 	Dir    string // keeps data and logs here; a temporary directory when empty
 	Seed   uint64 // of the transfers
-	Port   int    // of the cluster: see testcluster.Config
+	Port   int    // of the cluster: see localcluster.Config
 	Out    io.Writer
 }
 
@@ -63,7 +64,7 @@ var errTooLate = errors.New("the kill came too late")
 type demo struct {
 	cfg     Config
 	out     *testcluster.Console
-	cluster *testcluster.Cluster
+	cluster *localcluster.Cluster
 	bank    *bank.Bank
 
 	answered  atomic.Int64
@@ -75,7 +76,7 @@ type demo struct {
 // Config.Dir is set. An error that wraps ErrWrong means that the audit failed, and its findings
 // have been printed.
 func Run(ctx context.Context, cfg Config) (err error) {
-	s, err := testcluster.New(cfg.Binary, cfg.Dir)
+	s, err := localcluster.New(cfg.Binary, cfg.Dir)
 	if err != nil {
 		return err
 	}
@@ -107,11 +108,11 @@ func Run(ctx context.Context, cfg Config) (err error) {
 }
 
 // start runs the processes and opens the accounts.
-func (d *demo) start(ctx context.Context, s *testcluster.Supervisor) (err error) {
+func (d *demo) start(ctx context.Context, s *localcluster.Supervisor) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	d.out.Say("starting three nodes and three participants: bank-a and bank-b (kv), courier (sim)")
-	if d.cluster, err = s.StartCluster(testcluster.Config{Port: d.cfg.Port}); err != nil {
+	if d.cluster, err = s.StartCluster(localcluster.Config{Port: d.cfg.Port}); err != nil {
 		return err
 	}
 	leader, _, err := d.cluster.AwaitLeader(ctx, 0, nil)
@@ -168,7 +169,7 @@ func (d *demo) killBetweenPrepareAndCommit(ctx context.Context, gap time.Duratio
 			return err
 		}
 		for _, o := range d.bank.Stores {
-			err := testcluster.Await(ctx, o.Name()+" to hold the transfer prepared", func(ctx context.Context) (bool, error) {
+			err := localcluster.Await(ctx, o.Name()+" to hold the transfer prepared", func(ctx context.Context) (bool, error) {
 				if len(answer) > 0 {
 					return false, fmt.Errorf("%w: %s has already been answered", errTooLate, txid)
 				}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // These tests check that `make demo` succeeds, and leaves nothing running however it ends.
@@ -22,7 +23,7 @@ func TestDemo(t *testing.T) {
 	out := &testcluster.Transcript{}
 	err := Run(t.Context(), Config{Binary: binary, Dir: dir, Seed: 1, Out: out})
 	if err != nil {
-		t.Fatalf("%v\n%s\n%s", err, out, testcluster.Logs(dir))
+		t.Fatalf("%v\n%s\n%s", err, out, localcluster.Logs(dir))
 	}
 	for _, want := range []string{
 		"both banks have prepared it and are waiting",

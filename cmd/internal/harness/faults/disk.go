@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // Disk is a small file system for one process's data. An in-memory disk can be filled up. An
@@ -37,7 +37,7 @@ func run(name string, args ...string) error {
 }
 
 // point makes the directory at which a disk is mounted.
-func point(s *testcluster.Supervisor, name string) (string, error) {
+func point(s *localcluster.Supervisor, name string) (string, error) {
 	if strings.ContainsAny(s.Dir(), " \t\n\\") {
 		return "", fmt.Errorf("unsupported directory name %q: the kernel's mount table escapes some of its characters", s.Dir())
 	}
@@ -46,7 +46,7 @@ func point(s *testcluster.Supervisor, name string) (string, error) {
 }
 
 // MemoryDisk mounts an in-memory disk of size bytes. It needs root.
-func MemoryDisk(s *testcluster.Supervisor, name string, size int64) (*Disk, error) {
+func MemoryDisk(s *localcluster.Supervisor, name string, size int64) (*Disk, error) {
 	at, err := point(s, name)
 	if err != nil {
 		return nil, err
@@ -56,7 +56,7 @@ func MemoryDisk(s *testcluster.Supervisor, name string, size int64) (*Disk, erro
 
 // ImageDisk mounts an ext4 image of size bytes. It needs root and loop devices. The size must be at
 // least 16 MiB, to fit the journal.
-func ImageDisk(s *testcluster.Supervisor, name string, size int64) (*Disk, error) {
+func ImageDisk(s *localcluster.Supervisor, name string, size int64) (*Disk, error) {
 	at, err := point(s, name)
 	if err != nil {
 		return nil, err
@@ -148,7 +148,7 @@ var errNoPower = errors.New("cannot simulate a power failure on an in-memory dis
 // yet sent to the device is lost, including journal entries. It does not simulate losing a device's
 // volatile cache. The undo remounts the file system, which replays the journal, and restarts the
 // process.
-func (d *Disk) LosePower(p *testcluster.Process) (Undo, error) {
+func (d *Disk) LosePower(p *localcluster.Process) (Undo, error) {
 	if d.image == "" {
 		return nil, errNoPower
 	}

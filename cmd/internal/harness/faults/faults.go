@@ -13,7 +13,7 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // Undo reverts a fault. Further calls do nothing and return the first call's result.
@@ -33,11 +33,11 @@ func All(undos ...Undo) Undo {
 }
 
 // Kill sends SIGKILL and waits for the process to exit. The undo restarts it.
-func Kill(p *testcluster.Process) (Undo, error) {
+func Kill(p *localcluster.Process) (Undo, error) {
 	return undoOnce(p.StartEnded), p.Kill()
 }
 
 // Pause sends SIGSTOP. The undo resumes the process if it is still alive.
-func Pause(p *testcluster.Process) (Undo, error) {
+func Pause(p *localcluster.Process) (Undo, error) {
 	return undoOnce(p.Resume), p.Pause()
 }

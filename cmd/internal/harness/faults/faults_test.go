@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -118,9 +118,9 @@ func write(path string) error {
 }
 
 // supervise is the supervisor of a test's small processes.
-func supervise(t *testing.T) *testcluster.Supervisor {
+func supervise(t *testing.T) *localcluster.Supervisor {
 	t.Helper()
-	s, err := testcluster.New(os.Args[0], "")
+	s, err := localcluster.New(os.Args[0], "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -138,7 +138,7 @@ func supervise(t *testing.T) *testcluster.Supervisor {
 	return s
 }
 
-func start(t *testing.T, s *testcluster.Supervisor, name string, args ...string) *testcluster.Process {
+func start(t *testing.T, s *localcluster.Supervisor, name string, args ...string) *localcluster.Process {
 	t.Helper()
 	p, err := s.Start(name, append([]string{"part"}, args...)...)
 	if err != nil {
@@ -169,12 +169,12 @@ func undoTwice(t *testing.T, undo Undo) {
 
 // writer is a process that repeatedly appends to a file, syncs it and logs that.
 type writer struct {
-	*testcluster.Process
+	*localcluster.Process
 	t *testing.T
 }
 
 // startWriter starts a writer in dir and waits for its first write.
-func startWriter(t *testing.T, s *testcluster.Supervisor, dir string) *writer {
+func startWriter(t *testing.T, s *localcluster.Supervisor, dir string) *writer {
 	t.Helper()
 	w := &writer{start(t, s, "writer", "write", filepath.Join(dir, "lines")), t}
 	w.awaitMore()
@@ -274,7 +274,7 @@ func TestPause(t *testing.T) {
 func TestFill(t *testing.T) {
 	m := support(t)
 	needs(t, "a disk to fill", m.Fill)
-	for name, make := range map[string]func(*testcluster.Supervisor, string, int64) (*Disk, error){"memory": MemoryDisk, "image": ImageDisk} {
+	for name, make := range map[string]func(*localcluster.Supervisor, string, int64) (*Disk, error){"memory": MemoryDisk, "image": ImageDisk} {
 		t.Run(name, func(t *testing.T) {
 			if name == "image" {
 				needs(t, "an image", m.Power)
@@ -420,7 +420,7 @@ func heldSyncs(pid int) (held int) {
 // own injects every fault that holds machine resources, prints their details, and waits to be
 // killed.
 func own() error {
-	s, err := testcluster.New(os.Args[0], "")
+	s, err := localcluster.New(os.Args[0], "")
 	if err != nil {
 		return err
 	}

@@ -13,18 +13,18 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // FailSync makes every fsync and fdatasync of a process fail with EIO. The undo lets them succeed
 // again, but does not restart a process that has exited.
-func FailSync(p *testcluster.Process) (Undo, error) { return inject(p, "error=EIO") }
+func FailSync(p *localcluster.Process) (Undo, error) { return inject(p, "error=EIO") }
 
 // HangSync makes every fsync and fdatasync of a process hang. The undo lets them continue, but does
 // not restart a process that has exited. If the process exits meanwhile, its hanging thread keeps
 // its connections and ports open until the undo, as a thread stuck in the kernel would. See
 // [Exited].
-func HangSync(p *testcluster.Process) (Undo, error) {
+func HangSync(p *localcluster.Process) (Undo, error) {
 	return inject(p, fmt.Sprintf("delay_enter=%ds", int(hangs.Seconds())))
 }
 
@@ -43,7 +43,7 @@ const dyingFlags = 0x4 | 0x400
 
 // Exited reports whether a Go process has exited, though threads that a tracer holds
 // may keep it from being gone.
-func Exited(p *testcluster.Process) bool {
+func Exited(p *localcluster.Process) bool {
 	if !p.Alive() {
 		return true
 	}
@@ -68,11 +68,11 @@ func Exited(p *testcluster.Process) bool {
 
 // inject has strace tamper with the process's syncs. Preloaded libraries would not
 // do: Go calls the kernel directly.
-func inject(p *testcluster.Process, what string) (Undo, error) {
+func inject(p *localcluster.Process, what string) (Undo, error) {
 	cmd := exec.Command("strace", "-f", "-p", fmt.Sprint(p.PID()), "-o", "/dev/null",
 		"-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:"+what) // The arguments are not user input.
 	cmd.Dir = p.Dir() // The reaper finds it by this directory if we die.
-	testcluster.Detach(cmd)
+	localcluster.Detach(cmd)
 	stderr, err := cmd.StderrPipe()
 	if err != nil {
 		return nil, err

@@ -7,7 +7,7 @@ import (
 	"net"
 	"sync"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // Links simulates the network between processes. A proxy in front of each address identifies the
@@ -18,7 +18,7 @@ import (
 // supervisor did not start, such as this one, is never cut.
 type Links struct {
 	// set once by NewLinks
-	supervisor *testcluster.Supervisor
+	supervisor *localcluster.Supervisor
 	ctx        context.Context
 	stop       context.CancelFunc
 	work       sync.WaitGroup // proxies and connections
@@ -41,7 +41,7 @@ type link struct{ from, to string }
 const outside = ""
 
 // NewLinks makes the links of a supervisor's processes, which last as long as it does.
-func NewLinks(s *testcluster.Supervisor) *Links {
+func NewLinks(s *localcluster.Supervisor) *Links {
 	l := &Links{supervisor: s, owners: map[string]bool{}, cuts: map[link]int{}, healed: make(chan struct{})}
 	l.redirects, l.routed, l.arrived = map[Route]Route{}, map[net.Conn]Route{}, map[Route]int{}
 	l.sockets = &socketTable{path: socketTablePath}

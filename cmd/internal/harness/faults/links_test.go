@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -48,7 +48,7 @@ func startPair(t *testing.T) *pair {
 }
 
 // addresses returns two free addresses.
-func addresses(t *testing.T, s *testcluster.Supervisor) (one, other string) {
+func addresses(t *testing.T, s *localcluster.Supervisor) (one, other string) {
 	t.Helper()
 	free, err := ports.Free(2)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // Support describes which faults this machine supports. Each field is nil if the fault is
@@ -29,7 +29,7 @@ func Probe() (Support, error) {
 	if err != nil {
 		return Support{}, err
 	}
-	s, err := testcluster.New(sleep, "")
+	s, err := localcluster.New(sleep, "")
 	if err != nil {
 		return Support{}, err
 	}
@@ -42,7 +42,7 @@ func Probe() (Support, error) {
 }
 
 // probeFill mounts a disk in memory.
-func probeFill(s *testcluster.Supervisor) error {
+func probeFill(s *localcluster.Supervisor) error {
 	d, err := MemoryDisk(s, "fill", probeDisk)
 	if err != nil {
 		return err
@@ -52,7 +52,7 @@ func probeFill(s *testcluster.Supervisor) error {
 
 // probePower simulates a power failure for a sleep process. The fault works only if synced data
 // survives and unsynced data does not.
-func probePower(s *testcluster.Supervisor) error {
+func probePower(s *localcluster.Supervisor) error {
 	d, err := ImageDisk(s, "power", probeDisk)
 	if err != nil {
 		return err
@@ -91,7 +91,7 @@ func writeSynced(path string) error {
 }
 
 // probeSync checks that strace can attach to a running process, and that it can make an fsync fail.
-func probeSync(s *testcluster.Supervisor) error {
+func probeSync(s *localcluster.Supervisor) error {
 	p, err := s.Start("sync", "infinity")
 	if err != nil {
 		return err

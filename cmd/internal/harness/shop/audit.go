@@ -14,7 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // orderCounts counts how often each order appears in a participant's records.
@@ -126,7 +126,7 @@ var stream = jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.>
 
 // openStream makes the stream, as soon as the broker answers.
 func (s *shop) openStream(ctx context.Context) error {
-	return testcluster.Await(ctx, "NATS to answer", func(ctx context.Context) (bool, error) {
+	return localcluster.Await(ctx, "NATS to answer", func(ctx context.Context) (bool, error) {
 		err := s.withBroker(func(js jetstream.JetStream) error {
 			_, err := js.CreateOrUpdateStream(ctx, stream)
 			return err

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
@@ -52,8 +53,8 @@ type shop struct {
 	binary, example string
 	out             *testcluster.Console
 
-	cluster             *testcluster.Cluster
-	services            []*testcluster.Process // the payment provider and the broker
+	cluster             *localcluster.Cluster
+	services            []*localcluster.Process // the payment provider and the broker
 	postgres            *databases.Server
 	stock               *databases.Server // MariaDB or MySQL
 	payments, warehouse string            // their addresses
@@ -68,7 +69,7 @@ func (s *shop) run(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %s", timeout))
 	defer cancel()
 	s.reported, s.answered = map[string]string{}, make(chan struct{}, 2*s.orders)
-	nodes, err := testcluster.New(s.binary, "")
+	nodes, err := localcluster.New(s.binary, "")
 	if err != nil {
 		return err
 	}
@@ -94,7 +95,7 @@ func (s *shop) run(ctx context.Context) (err error) {
 	return s.audit(ctx)
 }
 
-func (s *shop) openDatabases(ctx context.Context, nodes *testcluster.Supervisor) (err error) {
+func (s *shop) openDatabases(ctx context.Context, nodes *localcluster.Supervisor) (err error) {
 	engine := databases.MariaDB
 	if !databases.Installed(engine) {
 		engine = databases.MySQL
@@ -119,7 +120,7 @@ func (s *shop) openDatabases(ctx context.Context, nodes *testcluster.Supervisor)
 }
 
 // openServices starts the payment provider and the broker.
-func (s *shop) openServices(ctx context.Context, nodes *testcluster.Supervisor) error {
+func (s *shop) openServices(ctx context.Context, nodes *localcluster.Supervisor) error {
 	addresses, err := ports.Free(2)
 	if err != nil {
 		return err
@@ -144,7 +145,7 @@ func (s *shop) openServices(ctx context.Context, nodes *testcluster.Supervisor) 
 		if err != nil {
 			return fmt.Errorf("%s is missing: run make shop to install it", service[1])
 		}
-		supervisor, err := testcluster.New(program, "")
+		supervisor, err := localcluster.New(program, "")
 		if err != nil {
 			return err
 		}
@@ -158,10 +159,10 @@ func (s *shop) openServices(ctx context.Context, nodes *testcluster.Supervisor) 
 	return s.openStream(ctx)
 }
 
-func (s *shop) openCluster(ctx context.Context, nodes *testcluster.Supervisor) (err error) {
+func (s *shop) openCluster(ctx context.Context, nodes *localcluster.Supervisor) (err error) {
 	s.out.Say("starting three nodes")
 	dsns := []string{"ORDERS_DSN=" + s.postgres.DSN("shop"), "STOCK_DSN=" + s.stock.DSN("shop")}
-	if s.cluster, err = nodes.StartCluster(testcluster.Config{Env: func(string) []string { return dsns }}); err != nil {
+	if s.cluster, err = nodes.StartCluster(localcluster.Config{Env: func(string) []string { return dsns }}); err != nil {
 		return err
 	}
 	if _, _, err := s.cluster.AwaitLeader(ctx, 0, nil); err != nil {
@@ -312,7 +313,7 @@ func (s *shop) killLeader(ctx context.Context) error {
 
 // settle waits until every decision has been delivered.
 func (s *shop) settle(ctx context.Context) error {
-	return testcluster.Await(ctx, "every decision to be delivered", func(ctx context.Context) (bool, error) {
+	return localcluster.Await(ctx, "every decision to be delivered", func(ctx context.Context) (bool, error) {
 		return s.cluster.Unsettled(ctx) == "", nil
 	})
 }

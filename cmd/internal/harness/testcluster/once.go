@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -15,9 +16,9 @@ import (
 type SubmitFunc func(context.Context, client.Transaction) (client.Result, error)
 
 // DialWithoutRetries returns a function that gives up after the first failed call, so that its caller
-// sees each BUSY and controls the arrival rate. It has its own connections, which Close closes.
-func (c *Cluster) DialWithoutRetries() (SubmitFunc, error) {
-	cfg := c.ClientConfig(c.cfg.Certs.Client())
+// sees each BUSY and controls the arrival rate. It has its own connections, which c.Close closes.
+func DialWithoutRetries(c *localcluster.Cluster) (SubmitFunc, error) {
+	cfg := c.ClientConfig(c.Application())
 	cfg.DialOptions = []grpc.DialOption{grpc.WithChainStreamInterceptor(refuseSubmitMany), grpc.WithChainUnaryInterceptor(cancelOnError)}
 	sdk, err := client.New(cfg)
 	if err != nil {

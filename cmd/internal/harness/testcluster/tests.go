@@ -1,3 +1,5 @@
+// Package testcluster has what tests and decree-lab need in addition to package localcluster. It builds
+// the binaries, prints and records progress, and makes clients that do not retry.
 package testcluster
 
 import (

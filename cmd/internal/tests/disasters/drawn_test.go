@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
 	"github.com/decree-tx/decree/transport/client"
@@ -86,7 +86,7 @@ func TestDrawnDisasters(t *testing.T) {
 func (w *world) survive(d disaster) {
 	intact := w.leader()
 	others := w.Others(intact)
-	old := map[string][]*testcluster.Node{oneOld: others[:1], twoOld: others, allOld: w.Nodes}[d.loss]
+	old := map[string][]*localcluster.Node{oneOld: others[:1], twoOld: others, allOld: w.Nodes}[d.loss]
 	backup := w.Path("decree.snap")
 	stop := w.takeSnapshots(d, backup)
 	if d.loss == oneOld {
@@ -127,7 +127,7 @@ func (w *world) survive(d disaster) {
 		w.decree("cluster", "recover", "--data-dir", w.dataDir(first), flag, "--yes")
 	}
 
-	w.startUnread(d, append([]*testcluster.Node{first}, w.Others(first)...), func() {
+	w.startUnread(d, append([]*localcluster.Node{first}, w.Others(first)...), func() {
 		if d.has(hasty) { // Either may be refused, and the audit shows whether they have done harm.
 			_ = w.tryDecree("tx", "decide", w.txidOf(half), "--as", "aborted", "--reason", "it holds locks", "--yes", "--patience=3s")
 			_ = w.tryDecree("cluster", "accept-keys", "--reason", "clients are waiting")
@@ -175,7 +175,7 @@ const unreadPeriod = 4 * time.Second
 
 // startUnread starts some nodes, lets the operator act, and asks about the newest commits. It then makes the
 // disaster's databases available again, except that a halted cluster may keep them paused.
-func (w *world) startUnread(d disaster, nodes []*testcluster.Node, act func()) {
+func (w *world) startUnread(d disaster, nodes []*localcluster.Node, act func()) {
 	w.t.Helper()
 	setDown := func(down bool) {
 		for _, db := range w.databases() {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
@@ -32,7 +33,7 @@ func TestMain(m *testing.M) { os.Exit(testcluster.Main(&binary, m.Run)) }
 // world is three nodes, three databases and their clients, which all end with the test.
 type world struct {
 	// set once by newWorld
-	*testcluster.Cluster
+	*localcluster.Cluster
 	t             *testing.T
 	orders, stock *database // in one PostgreSQL server
 	billing       *database // in MariaDB
@@ -58,7 +59,7 @@ func newWorld(t *testing.T, flags ...string) *world {
 	w := &world{t: t, txids: map[order]string{}}
 	postgres, postgresAddress := w.startServer(databases.Postgres)
 	maria, mariaAddress := w.startServer(databases.MariaDB)
-	s, err := testcluster.New(binary, "")
+	s, err := localcluster.New(binary, "")
 	w.must(err)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -66,7 +67,7 @@ func newWorld(t *testing.T, flags ...string) *world {
 		}
 		w.must(s.Close())
 	})
-	w.Cluster, err = s.StartCluster(testcluster.Config{Args: append(flags, "--auto-admit")})
+	w.Cluster, err = s.StartCluster(localcluster.Config{Args: append(flags, "--auto-admit")})
 	w.must(err)
 	w.orders = w.addDatabase("orders", postgres, postgresAddress, insertSQL)
 	// The hot row makes batches the faster way, so that decree keeps using them.
@@ -164,7 +165,7 @@ func (w *world) decree(args ...string) {
 func (w *world) tryDecree(args ...string) error {
 	w.commands++
 	cmd := exec.CommandContext(w.context(), binary, args...)
-	cmd.Env = append(testcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(w.Endpoints(), ","))
+	cmd.Env = append(localcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(w.Endpoints(), ","))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		err = fmt.Errorf("decree %s: %w\n%s", strings.Join(args, " "), err, out)
 		w.t.Log(err)
@@ -173,7 +174,7 @@ func (w *world) tryDecree(args ...string) error {
 	return nil
 }
 
-func (w *world) leader() *testcluster.Node {
+func (w *world) leader() *localcluster.Node {
 	w.t.Helper()
 	leader, _, err := w.AwaitLeader(w.context(), 0, nil)
 	w.must(err)
@@ -194,9 +195,9 @@ func (w *world) logged(text string) (lines []string) {
 	return lines
 }
 
-func (w *world) dataDir(n *testcluster.Node) string { return w.Path(n.Name()) }
+func (w *world) dataDir(n *localcluster.Node) string { return w.Path(n.Name()) }
 
-func (w *world) start(nodes ...*testcluster.Node) {
+func (w *world) start(nodes ...*localcluster.Node) {
 	for _, n := range nodes {
 		w.must(n.Start())
 	}
@@ -212,7 +213,7 @@ func (w *world) killAll() {
 	}
 }
 
-func (w *world) wipe(nodes ...*testcluster.Node) {
+func (w *world) wipe(nodes ...*localcluster.Node) {
 	for _, n := range nodes {
 		w.must(os.RemoveAll(w.dataDir(n)))
 	}

@@ -6,13 +6,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 // startOther starts a second cluster with the same node IDs, which ends with the test.
-func (w *world) startOther(cfg testcluster.Config) *testcluster.Cluster {
-	s, err := testcluster.New(binary, "")
+func (w *world) startOther(cfg localcluster.Config) *localcluster.Cluster {
+	s, err := localcluster.New(binary, "")
 	w.must(err)
 	w.t.Cleanup(func() {
 		if w.t.Failed() {
@@ -35,14 +35,14 @@ func (w *world) startLiveCopy() {
 	for _, n := range w.Nodes {
 		w.must(os.CopyFS(w.dataDir(n)+".copy", os.DirFS(w.dataDir(n)+".old")))
 	}
-	w.startOther(testcluster.Config{DataDir: func(id string) string { return w.Path(id) + ".copy" }})
+	w.startOther(localcluster.Config{DataDir: func(id string) string { return w.Path(id) + ".copy" }})
 }
 
 // checkEmptyClusterIsRefused registers the databases with a new cluster, as a deployment does after it has lost its
 // volumes. That cluster would run every key again.
 func (w *world) checkEmptyClusterIsRefused() {
 	w.t.Helper()
-	empty := w.startOther(testcluster.Config{Nodes: 1})
+	empty := w.startOther(localcluster.Config{Nodes: 1})
 	for _, d := range w.databases() {
 		_, err := empty.Admin.PutParticipant(w.context(), d.registration)
 		if !errors.Is(err, client.ErrParticipantUnfit) || !strings.Contains(err.Error(), "other-cluster") {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -29,14 +29,14 @@ func TestOldVolumesKeepRunningIfToldToWarn(t *testing.T) {
 	w.payNew(oneShot)
 }
 
-func (w *world) snapshotVolumes(nodes ...*testcluster.Node) {
+func (w *world) snapshotVolumes(nodes ...*localcluster.Node) {
 	for _, n := range nodes {
 		w.must(n.CopyPaused(w.dataDir(n), w.dataDir(n)+".old"))
 	}
 }
 
 // rollBack returns some stopped nodes to their snapshots.
-func (w *world) rollBack(nodes ...*testcluster.Node) {
+func (w *world) rollBack(nodes ...*localcluster.Node) {
 	w.wipe(nodes...)
 	for _, n := range nodes {
 		w.must(os.Rename(w.dataDir(n)+".old", w.dataDir(n)))
@@ -69,7 +69,7 @@ func (w *world) checkHalt() {
 const downFor = "--down-for=5m"
 
 // resume starts a restored or recovered node and its empty peers, and waits until they finish a half-delivered commit.
-func (w *world) resume(first *testcluster.Node, half order) {
+func (w *world) resume(first *localcluster.Node, half order) {
 	w.t.Helper()
 	w.start(first)
 	w.start(w.Others(first)...)

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	benchmark "github.com/decree-tx/decree/cmd/internal/harness/bench"
+	benchmark "github.com/decree-tx/decree/cmd/internal/bench"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	benchmark "github.com/decree-tx/decree/cmd/internal/harness/bench"
+	benchmark "github.com/decree-tx/decree/cmd/internal/bench"
 )
 
 // runBench runs the command in a process of its own and reads its report.

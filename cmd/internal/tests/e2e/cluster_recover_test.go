@@ -20,14 +20,14 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/decree-tx/decree/cmd/internal/commands"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
-func (c *testCluster) dataDir(s *testcluster.Node) string { return filepath.Join(c.Dir(), s.Name()) }
+func (c *testCluster) dataDir(s *localcluster.Node) string { return filepath.Join(c.Dir(), s.Name()) }
 
 // transfer runs a transaction at both banks.
 func (c *testCluster) transfer(ctx context.Context, txid string) (client.Result, error) {
@@ -108,7 +108,7 @@ func (c *testCluster) prepared(ctx context.Context, name string) (count uint32) 
 }
 
 // logged waits until a node's log contains the text.
-func (c *testCluster) logged(n *testcluster.Node, text string) {
+func (c *testCluster) logged(n *localcluster.Node, text string) {
 	c.t.Helper()
 	c.await(n.Name()+" to log: "+text, func(context.Context) bool { return strings.Contains(c.log(n.Process), text) })
 }
@@ -129,8 +129,8 @@ func (c *testCluster) refusesEpoch(ctx context.Context, bank, cluster, txid stri
 }
 
 // frequentSnapshots configures nodes that take a snapshot every few transactions.
-func frequentSnapshots() testcluster.Config {
-	return testcluster.Config{Env: func(string) []string { return []string{"DECREE_FAILPOINT_SNAPSHOT_ENTRIES=32"} }}
+func frequentSnapshots() localcluster.Config {
+	return localcluster.Config{Env: func(string) []string { return []string{"DECREE_FAILPOINT_SNAPSHOT_ENTRIES=32"} }}
 }
 
 // keyed is a transaction that counts its commits and returns the count.
@@ -173,7 +173,7 @@ func (c *testCluster) compactLogs(ctx context.Context) {
 }
 
 // checkKeys makes a node the leader, and checks that it answers each key with its first response.
-func (c *testCluster) checkKeys(ctx context.Context, n *testcluster.Node, first map[string]client.Result) {
+func (c *testCluster) checkKeys(ctx context.Context, n *localcluster.Node, first map[string]client.Result) {
 	c.t.Helper()
 	c.must(c.MakeLeader(ctx, n))
 	direct, err := c.DialNode(n)
@@ -317,7 +317,7 @@ func TestRecoverFromALostQuorum(t *testing.T) {
 }
 
 func recoverFromALostQuorum(t *testing.T, snapshots bool) {
-	var cfg testcluster.Config
+	var cfg localcluster.Config
 	if snapshots {
 		cfg = frequentSnapshots()
 	}
@@ -331,7 +331,7 @@ func recoverFromALostQuorum(t *testing.T, snapshots bool) {
 	finished := c.mustTransfer(ctx)
 	lost := c.holdPrepared(ctx)
 	leader, epoch := c.leader(0, nil)
-	var survivor *testcluster.Node
+	var survivor *localcluster.Node
 	for _, s := range c.Nodes {
 		if s != leader {
 			survivor = s
@@ -349,7 +349,7 @@ func recoverFromALostQuorum(t *testing.T, snapshots bool) {
 			}
 		}
 	}
-	c.Nodes = []*testcluster.Node{survivor}
+	c.Nodes = []*localcluster.Node{survivor}
 	args := []string{"cluster", "recover", "--data-dir", c.dataDir(survivor), "--skew", "0s"}
 	if running := c.command("", append(args, "--yes")...); running.exit != exitFailed || !strings.Contains(running.stderr, "in use") {
 		t.Errorf("while the node runs: %+v", running)

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -37,7 +37,7 @@ func newScripted(t *testing.T) *scripted {
 			t.Errorf("something still runs (%v)", err)
 		}
 		if t.Failed() {
-			t.Log(testcluster.Logs(s.dir))
+			t.Log(localcluster.Logs(s.dir))
 		}
 	})
 	return s

@@ -11,14 +11,14 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/commands"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestManualRollbackIsReportedAsDamage(t *testing.T) {
-	m := &shopTest{testCluster: startSecuredCluster(t, testcluster.Config{})}
+	m := &shopTest{testCluster: startSecuredCluster(t, localcluster.Config{})}
 	postgres := databases.ForTest(t, databases.Postgres, databases.Options{})
 	m.register("orders", "postgres", postgres, orderTables)
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)

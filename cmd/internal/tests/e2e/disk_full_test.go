@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -109,7 +109,7 @@ const diskReserve = 4 << 20
 // startOnDisk starts one node with its data directory on the disk.
 func startOnDisk(t *testing.T, disk string) *testCluster {
 	t.Helper()
-	c := startClusterOf(t, testcluster.Config{
+	c := startClusterOf(t, localcluster.Config{
 		Nodes: 1, DataDir: func(id string) string { return filepath.Join(disk, id) },
 		Args: []string{"--disk-headroom", "4MiB", "--disk-reserve", "4MiB"},
 	})

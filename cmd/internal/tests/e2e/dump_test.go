@@ -14,7 +14,7 @@ import (
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/branch/decreesql"
@@ -109,7 +109,7 @@ func startPayments(t *testing.T, c *client.Client, dsn string) (awaitMore, stop 
 func TestReplicaSeededUnderLoadCatchesUp(t *testing.T) {
 	long(t)
 	ctx, engine := t.Context(), databases.MySQLOrMariaDB()
-	c := startClusterOf(t, testcluster.Config{Nodes: 1})
+	c := startClusterOf(t, localcluster.Config{Nodes: 1})
 	primary, pg := databases.PrimaryForTest(t, engine, databases.Options{}), databases.ForTest(t, databases.Postgres, databases.Options{})
 	program, replica := dumpProgram(t, primary), databases.ReplicaForTest(t, primary, databases.Options{})
 	reset := "STOP SLAVE; DROP DATABASE IF EXISTS shop; CHANGE MASTER TO MASTER_USE_GTID = no"

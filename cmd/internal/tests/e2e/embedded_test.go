@@ -11,14 +11,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestEmbeddedFileIsTheOneThatWasRegistered(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
-	put := func(at *testcluster.Node, more ...string) ran {
+	put := func(at *localcluster.Node, more ...string) ran {
 		t.Helper()
 		got := run(t, append([]string{"participant", "put", "vault", "--driver", "kv", "--config", `{"path": "vault.db"}`, "--endpoints", at.Endpoint}, more...)...)
 		if got.exit != exitOK {
@@ -78,9 +78,9 @@ func TestEmbeddedFileIsTheOneThatWasRegistered(t *testing.T) {
 }
 
 // hasVault returns the only node that has vault.db in its working directory.
-func (c *testCluster) hasVault() *testcluster.Node {
+func (c *testCluster) hasVault() *localcluster.Node {
 	c.t.Helper()
-	var found []*testcluster.Node
+	var found []*localcluster.Node
 	for _, s := range c.Nodes {
 		if _, err := os.Stat(filepath.Join(s.Dir(), "vault.db")); err == nil {
 			found = append(found, s)

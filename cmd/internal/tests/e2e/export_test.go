@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
@@ -32,7 +32,7 @@ const exportAccounts = 4
 func TestExportSnapshots(t *testing.T) {
 	t.Parallel()
 	long(t)
-	f := exportFixture{startClusterOf(t, testcluster.Config{Nodes: 1}), databases.ForTest(t, databases.Postgres, databases.Options{})}
+	f := exportFixture{startClusterOf(t, localcluster.Config{Nodes: 1}), databases.ForTest(t, databases.Postgres, databases.Options{})}
 	for _, name := range []string{"east", "west"} {
 		f.must(f.server.Create(t.Context(), name))
 		f.must(f.server.Exec(t.Context(), name, fmt.Sprintf(
@@ -56,7 +56,7 @@ func (f exportFixture) export(t *testing.T, script string, args ...string) (cmd 
 		"--", "sh", "-ec", script, "sh"}, args...)...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // In the foreground of a terminal, decree would not pass on SIGINT.
 	output = new(clitest.Buffer)
-	cmd.Env, cmd.Stdout, cmd.Stderr = testcluster.Environment(), output, output
+	cmd.Env, cmd.Stdout, cmd.Stderr = localcluster.Environment(), output, output
 	stdin, err := cmd.StdinPipe()
 	if err == nil {
 		err = cmd.Start()

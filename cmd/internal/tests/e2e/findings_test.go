@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -112,7 +112,7 @@ func TestRelaxedDurabilityStopsPaymentsUntilItIsFixedOrAccepted(t *testing.T) {
 func TestUpgradeWithAReadReplicaStopsNoPayment(t *testing.T) {
 	t.Parallel()
 	release, current := newestRelease(t), build(t, "")
-	c := startClusterFrom(t, release, testcluster.Config{Binary: release})
+	c := startClusterFrom(t, release, localcluster.Config{Binary: release})
 	s := c.newShop(databases.PrimaryForTest(t, databases.Postgres, databases.Options{}))
 	standby := databases.ReplicaForTest(t, s.server, databases.Options{})
 	s.mustPut()

@@ -23,7 +23,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/group"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -56,7 +56,7 @@ func groupOf(t *testing.T, txid string) int {
 // groupClusters is three clusters and their shared participants.
 type groupClusters struct {
 	t        *testing.T
-	clusters []*testcluster.Cluster
+	clusters []*localcluster.Cluster
 	banks    []*decreev1.Participant
 	groups   *client.Groups
 
@@ -73,7 +73,7 @@ func startGroups(t *testing.T) *groupClusters {
 			t.Fatal(err)
 		}
 	}
-	s, err := testcluster.New(build(t, ""), t.TempDir())
+	s, err := localcluster.New(build(t, ""), t.TempDir())
 	must(err)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -86,7 +86,7 @@ func startGroups(t *testing.T) *groupClusters {
 	g := &groupClusters{t: t, outcomes: map[string]client.Outcome{}, balances: map[string]int{}}
 	var cfg client.GroupsConfig
 	for n := range groupCount {
-		cluster, err := s.StartCluster(testcluster.Config{Prefix: fmt.Sprintf("g%d-", n+1)})
+		cluster, err := s.StartCluster(localcluster.Config{Prefix: fmt.Sprintf("g%d-", n+1)})
 		must(err)
 		g.clusters = append(g.clusters, cluster)
 		cfg.Clusters = append(cfg.Clusters, cluster.ClientConfig(client.Security{}))
@@ -187,7 +187,7 @@ func (g *groupClusters) progress() {
 }
 
 // killLeader kills a group's leader and returns it.
-func (g *groupClusters) killLeader(n int) *testcluster.Node {
+func (g *groupClusters) killLeader(n int) *localcluster.Node {
 	g.t.Helper()
 	leader, _, err := g.clusters[n].AwaitLeader(g.ctx(), 0, nil)
 	if err == nil {
@@ -216,7 +216,7 @@ func TestGroupsSurviveLeaderKillsUnderLoad(t *testing.T) {
 	}
 	g.progress()
 	for range 2 {
-		var fallen []*testcluster.Node
+		var fallen []*localcluster.Node
 		for n := range groupCount { // Kill every leader before any is restarted.
 			fallen = append(fallen, g.killLeader(n))
 		}
@@ -301,7 +301,7 @@ func (g *groupClusters) refusedElsewhere() {
 	}
 }
 
-func (g *groupClusters) refusedAt(cluster *testcluster.Cluster, txid string) {
+func (g *groupClusters) refusedAt(cluster *localcluster.Cluster, txid string) {
 	g.t.Helper()
 	head, endpoint, web := cluster.Admin, cluster.Nodes[0].Endpoint, "http://"+cluster.Nodes[0].HTTP
 	branches := []client.Branch{client.JSON("bank-a", add("stolen", 1))}

@@ -10,7 +10,7 @@ import (
 
 	_ "github.com/jackc/pgx/v5/stdlib"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
@@ -32,7 +32,7 @@ func startSharedRows(t *testing.T, engine databases.Engine) *sharedRows {
 			t.Fatal(err)
 		}
 	}
-	s := &sharedRows{test: t, testCluster: startClusterOf(t, testcluster.Config{
+	s := &sharedRows{test: t, testCluster: startClusterOf(t, localcluster.Config{
 		Nodes: 1, Access: []string{tokens[0].Line, tokens[0].Limits, tokens[1].Line, tokens[1].Limits, "client/* participants=*"},
 		Env: func(string) []string { return []string{"STOCK=" + server.DSN("stock")} },
 	})}

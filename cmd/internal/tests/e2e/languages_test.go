@@ -32,7 +32,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -358,7 +358,7 @@ func (c *testCluster) killLeader(ctx context.Context, step string) error {
 }
 
 // holdLeader holds the leader when a transaction reaches a step, and returns it.
-func (c *testCluster) holdLeader(ctx context.Context, step string) (leader *testcluster.Node, epoch uint64, err error) {
+func (c *testCluster) holdLeader(ctx context.Context, step string) (leader *localcluster.Node, epoch uint64, err error) {
 	for held := false; !held; {
 		if leader, epoch, err = c.AwaitLeader(ctx, epoch, nil); err != nil {
 			return nil, 0, err

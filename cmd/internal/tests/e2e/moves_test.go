@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -26,7 +26,7 @@ func TestTheCommandsGuideAnOperatorThroughAMove(t *testing.T) {
 				t.Helper()
 				poll.NoError(t, command+" to say "+pattern, func() error {
 					cmd := exec.Command(build(t, ""), append(strings.Fields(command), "--endpoints", s.Nodes[0].Endpoint)...)
-					cmd.Env = testcluster.Environment()
+					cmd.Env = localcluster.Environment()
 					cmd.Stdin = strings.NewReader(fmt.Sprintf("t0: {driver: %s, dsn: 'file:%s', raw_sql: true, lock_timeout: 1m}", driver, file))
 					out, _ := cmd.CombinedOutput()
 					if match = regexp.MustCompile(pattern).FindString(string(out)); match == "" || cmd.ProcessState.ExitCode() != code {

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -32,7 +33,7 @@ type sharedServer struct {
 func startSharedServer(t *testing.T, names ...string) sharedServer {
 	t.Helper()
 	s := sharedServer{
-		startClusterOf(t, testcluster.Config{Nodes: 1}),
+		startClusterOf(t, localcluster.Config{Nodes: 1}),
 		databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": strconv.Itoa(preparedSlots)}}),
 	}
 	s.awaitNewestLevel()
@@ -107,7 +108,7 @@ func (s sharedServer) checkHungService(other string) {
 		"url": payments.URL, "keeps_keys": "24h",
 		"prepare": map[string]any{"post": "/authorize"}, "commit": map[string]any{"post": "/capture"}, "abort": map[string]any{"post": "/void"},
 	})
-	withoutRetries, err := s.DialWithoutRetries()
+	withoutRetries, err := testcluster.DialWithoutRetries(s.Cluster)
 	s.must(err)
 
 	results := make(chan error, orders)
@@ -135,7 +136,7 @@ func (s sharedServer) checkHungService(other string) {
 // On MariaDB, a prepared branch keeps its connection.
 func TestHungServiceLeavesMariaDBConnectionsForOtherWork(t *testing.T) {
 	t.Parallel()
-	s := sharedServer{startClusterOf(t, testcluster.Config{Nodes: 1}), databases.ForTest(t, databases.MariaDB, databases.Options{})}
+	s := sharedServer{startClusterOf(t, localcluster.Config{Nodes: 1}), databases.ForTest(t, databases.MariaDB, databases.Options{})}
 	s.awaitNewestLevel()
 	s.addDatabase("shop", "mysql")
 	s.checkHungService("shop")
@@ -151,7 +152,7 @@ func TestShardsOfOneServerDoNotDeadlockOnPreparedSlots(t *testing.T) {
 		branches = append(branches, insertItem(names[n]))
 	}
 	s := startSharedServer(t, names...)
-	withoutRetries, err := s.DialWithoutRetries()
+	withoutRetries, err := testcluster.DialWithoutRetries(s.Cluster)
 	s.must(err)
 
 	failures := make(chan error, clients*each)

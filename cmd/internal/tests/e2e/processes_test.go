@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
@@ -71,22 +72,22 @@ var builds = struct {
 // testCluster is a cluster with two participants, bank-a and bank-b, and the test that
 // uses it.
 type testCluster struct {
-	*testcluster.Cluster
+	*localcluster.Cluster
 	t     testing.TB // the running test or subtest
-	banks map[string]*testcluster.Participant
+	banks map[string]*localcluster.Participant
 }
 
 // startCluster starts three nodes that can be held.
 func startCluster(t testing.TB) *testCluster {
 	t.Helper()
-	return startClusterOf(t, testcluster.Config{})
+	return startClusterOf(t, localcluster.Config{})
 }
 
 // startSecuredCluster is startClusterOf with TLS, for the tests that follow the operator's manual.
 // Commands in this process authenticate with an operator's token. Client is an operator too,
 // because these tests also use it to register and check participants. It sets environment variables,
 // so the test cannot be parallel.
-func startSecuredCluster(t testing.TB, cfg testcluster.Config) *testCluster {
+func startSecuredCluster(t testing.TB, cfg localcluster.Config) *testCluster {
 	t.Helper()
 	token, line := access.NewToken(certs.Identity{Role: certs.Operator, Name: "ada"})
 	cfg.Access, cfg.PlainParticipants = []string{line}, true
@@ -103,16 +104,16 @@ func startSecuredCluster(t testing.TB, cfg testcluster.Config) *testCluster {
 var steadyLeader = []string{"--heartbeat-timeout", "3s", "--election-timeout", "3s", "--leader-lease", "3s"}
 
 // startClusterOf starts a cluster that runs until the test ends. The default binary has failpoints.
-func startClusterOf(t testing.TB, cfg testcluster.Config) *testCluster {
+func startClusterOf(t testing.TB, cfg localcluster.Config) *testCluster {
 	t.Helper()
 	return startClusterFrom(t, build(t, "failpoints"), cfg)
 }
 
 // startClusterFrom is startClusterOf with another binary with failpoints, such as a release's.
-func startClusterFrom(t testing.TB, binary string, cfg testcluster.Config) *testCluster {
+func startClusterFrom(t testing.TB, binary string, cfg localcluster.Config) *testCluster {
 	t.Helper()
-	c := &testCluster{t: t, banks: map[string]*testcluster.Participant{}}
-	s, err := testcluster.New(binary, t.TempDir())
+	c := &testCluster{t: t, banks: map[string]*localcluster.Participant{}}
+	s, err := localcluster.New(binary, t.TempDir())
 	c.must(err)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -162,18 +163,18 @@ func (c *testCluster) await(what string, holds func(context.Context) bool) {
 
 // failpoint returns the path of the file that makes a node stop when it next reaches a protocol step.
 // The node then waits while the same path with the suffix .hit exists.
-func (c *testCluster) failpoint(n *testcluster.Node, step string) string {
+func (c *testCluster) failpoint(n *localcluster.Node, step string) string {
 	return filepath.Join(c.Path(n.Name()+"-failpoints"), step)
 }
 
 // hold makes a node stop when it next reaches a step.
-func (c *testCluster) hold(n *testcluster.Node, step string) {
+func (c *testCluster) hold(n *localcluster.Node, step string) {
 	c.t.Helper()
 	c.must(os.WriteFile(c.failpoint(n, step), nil, 0o644))
 }
 
 // awaitHeld waits until a node has stopped at a step.
-func (c *testCluster) awaitHeld(n *testcluster.Node, step string) {
+func (c *testCluster) awaitHeld(n *localcluster.Node, step string) {
 	c.t.Helper()
 	c.await(n.Name()+" to be held "+step, func(context.Context) bool {
 		_, err := os.Stat(c.failpoint(n, step+".hit"))
@@ -191,7 +192,7 @@ func (c *testCluster) holdAll(step string) {
 }
 
 // awaitAnyHeld returns the first node that is held at a step.
-func (c *testCluster) awaitAnyHeld(step string) (held *testcluster.Node) {
+func (c *testCluster) awaitAnyHeld(step string) (held *localcluster.Node) {
 	c.t.Helper()
 	c.await("a node to be held "+step, func(context.Context) bool {
 		for _, n := range c.Nodes {
@@ -214,7 +215,7 @@ func (c *testCluster) releaseAll(step string) {
 
 // pause stops a process and waits until all of its threads have stopped. Until the kernel schedules
 // the thread that receives the signal, the others can still answer requests.
-func (c *testCluster) pause(p *testcluster.Process) {
+func (c *testCluster) pause(p *localcluster.Process) {
 	c.t.Helper()
 	c.must(p.Pause())
 	c.await(p.Name()+" to be paused", func(context.Context) bool {
@@ -228,13 +229,13 @@ func (c *testCluster) pause(p *testcluster.Process) {
 }
 
 // release undoes hold, whether or not the node has reached the step.
-func (c *testCluster) release(n *testcluster.Node, step string) {
+func (c *testCluster) release(n *localcluster.Node, step string) {
 	os.Remove(c.failpoint(n, step))
 	os.Remove(c.failpoint(n, step+".hit"))
 }
 
 // leader waits until a node other than except leads in an epoch past after.
-func (c *testCluster) leader(after uint64, except *testcluster.Node) (*testcluster.Node, uint64) {
+func (c *testCluster) leader(after uint64, except *localcluster.Node) (*localcluster.Node, uint64) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	defer cancel()
@@ -244,7 +245,7 @@ func (c *testCluster) leader(after uint64, except *testcluster.Node) (*testclust
 }
 
 // log returns a process's output so far.
-func (c *testCluster) log(p *testcluster.Process) string {
+func (c *testCluster) log(p *localcluster.Process) string {
 	c.t.Helper()
 	text, err := p.Log()
 	c.must(err)

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -91,7 +91,7 @@ func TestOneTxidAtTwoNodesWhileCommitsFail(t *testing.T) {
 }
 
 // at returns a client with one node as its only endpoint.
-func (c *testCluster) at(n *testcluster.Node) *client.Client {
+func (c *testCluster) at(n *localcluster.Node) *client.Client {
 	c.t.Helper()
 	one, err := c.DialNode(n)
 	c.must(err)

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -93,7 +93,7 @@ func (c *testCluster) eventuallyPrints(t *testing.T, line string, want ...string
 
 func TestResend(t *testing.T) {
 	t.Parallel()
-	c := startClusterOf(t, testcluster.Config{Args: steadyLeader})
+	c := startClusterOf(t, localcluster.Config{Args: steadyLeader})
 	c.awaitNewestLevel()
 	changeLeader := func(t *testing.T) {
 		leader, _ := c.leader(0, nil)

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // A backup is restored on one node of a healthy cluster, and then on each node (R15).
@@ -20,14 +20,14 @@ func TestAMisplacedRestoreStartsNoSecondCluster(t *testing.T) {
 	c.settled(c.mustTransfer(ctx))
 	file := filepath.Join(c.Dir(), "decree.snap")
 	c.mustRun("snapshot", "save", file)
-	earlier := map[*testcluster.Node]int{} // the length of each node's output before its restore
-	restore := func(n *testcluster.Node) {
+	earlier := map[*localcluster.Node]int{} // the length of each node's output before its restore
+	restore := func(n *localcluster.Node) {
 		c.must(n.Kill())
 		c.must(os.RemoveAll(c.dataDir(n)))
 		c.mustRun("snapshot", "restore", file, "--node-id", n.Name(), "--data-dir", c.dataDir(n), "--raft-advertise", n.Raft, "--skew", "0s", "--yes")
 		earlier[n] = len(c.log(n.Process))
 	}
-	waits := func(n *testcluster.Node) bool { return strings.Contains(c.log(n.Process)[earlier[n]:], waiting) }
+	waits := func(n *localcluster.Node) bool { return strings.Contains(c.log(n.Process)[earlier[n]:], waiting) }
 
 	leader, _ := c.leader(0, nil)
 	one := c.Others(leader)[0]
@@ -49,7 +49,7 @@ func TestAMisplacedRestoreStartsNoSecondCluster(t *testing.T) {
 	for range c.Nodes {
 		c.must(<-started)
 	}
-	var rest []*testcluster.Node
+	var rest []*localcluster.Node
 	c.await("all nodes but at most one to wait", func(context.Context) bool {
 		rest = slices.DeleteFunc(slices.Clone(c.Nodes), waits)
 		return len(rest) <= 1

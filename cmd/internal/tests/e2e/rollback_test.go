@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/coordinator/node"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -19,7 +19,7 @@ import (
 
 // snapshotVolume copies a node's data directory at one instant, and returns the function that
 // kills the node and rolls the directory back.
-func (c *testCluster) snapshotVolume(n *testcluster.Node) (rollBack func()) {
+func (c *testCluster) snapshotVolume(n *localcluster.Node) (rollBack func()) {
 	c.t.Helper()
 	saved := filepath.Join(c.t.TempDir(), n.Name())
 	c.must(n.Kill())
@@ -86,7 +86,7 @@ func TestRecoverFromVolumeSnapshots(t *testing.T) {
 
 // A cluster of one node has no other clock to compare its own with.
 func TestRecoverAStateWhoseTimeIsAhead(t *testing.T) {
-	c := startClusterOf(t, testcluster.Config{Nodes: 1})
+	c := startClusterOf(t, localcluster.Config{Nodes: 1})
 	ctx, cancel := context.WithTimeout(t.Context(), 3*hangTimeout)
 	defer cancel()
 	n := c.Nodes[0]

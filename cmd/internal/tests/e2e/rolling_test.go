@@ -8,12 +8,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // restart ends a node as an init system would, and starts the binary at path in its
 // place. It returns once the node has applied what the leader had then.
-func (c *testCluster) restart(s *testcluster.Node, path string) {
+func (c *testCluster) restart(s *localcluster.Node, path string) {
 	c.t.Helper()
 	c.must(s.Stop())
 	if strings.Contains(c.log(s.Process), "requests were interrupted") {
@@ -25,7 +25,7 @@ func (c *testCluster) restart(s *testcluster.Node, path string) {
 }
 
 // caughtUp waits until a node has applied what the cluster has committed by now.
-func (c *testCluster) caughtUp(s *testcluster.Node) {
+func (c *testCluster) caughtUp(s *localcluster.Node) {
 	c.t.Helper()
 	var want uint64
 	c.await("the leader's commit index", func(ctx context.Context) bool {
@@ -42,7 +42,7 @@ func (c *testCluster) caughtUp(s *testcluster.Node) {
 
 func TestRollingRestartCausesNoClientErrors(t *testing.T) {
 	binary := build(t, "")
-	c := startClusterOf(t, testcluster.Config{Binary: binary})
+	c := startClusterOf(t, localcluster.Config{Binary: binary})
 	w := c.startTraffic()
 	rounds := 1
 	if full() {

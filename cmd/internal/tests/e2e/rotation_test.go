@@ -19,7 +19,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -33,7 +33,7 @@ const shortLife = 20 * time.Second
 
 // expiring is a cluster whose certificates expire, with a bank.
 type expiring struct {
-	*testcluster.Cluster
+	*localcluster.Cluster
 	t     *testing.T
 	certs *testcerts.Certificates
 	bank  *bank.Bank
@@ -42,7 +42,7 @@ type expiring struct {
 func startExpiring(t *testing.T, args ...string) *expiring {
 	t.Helper()
 	x := &expiring{t: t}
-	s, err := testcluster.New(build(t, ""), t.TempDir())
+	s, err := localcluster.New(build(t, ""), t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,7 +56,7 @@ func startExpiring(t *testing.T, args ...string) *expiring {
 	})
 	x.certs, err = s.NewCertificates(shortLife)
 	x.must(err)
-	x.Cluster, err = s.StartCluster(testcluster.Config{Certs: x.certs, Args: args})
+	x.Cluster, err = s.StartCluster(localcluster.Config{Certs: x.certs, Args: args})
 	x.must(err)
 	x.bank = &bank.Bank{Cluster: x.Cluster, Accounts: 200, Balance: 1000, Timeout: hangTimeout, Ledger: &bank.Ledger{}}
 	x.within(func(ctx context.Context) {
@@ -83,7 +83,7 @@ func (x *expiring) within(do func(ctx context.Context)) {
 }
 
 // leader waits until a node leads.
-func (x *expiring) leader() (leader *testcluster.Node) {
+func (x *expiring) leader() (leader *localcluster.Node) {
 	x.t.Helper()
 	x.within(func(ctx context.Context) {
 		var err error
@@ -95,7 +95,7 @@ func (x *expiring) leader() (leader *testcluster.Node) {
 
 // killLeader kills the leader, waits until clients get responses, and restarts it. If spared is the
 // leader, it transfers leadership first.
-func (x *expiring) killLeader(spared *testcluster.Node) {
+func (x *expiring) killLeader(spared *localcluster.Node) {
 	x.t.Helper()
 	leader := x.leader()
 	for leader == spared {
@@ -184,7 +184,7 @@ func (x *expiring) expire() {
 	poll.Until(x.t, "all first certificates to expire", func() bool { return x.certs.Expired() >= first })
 }
 
-func (x *expiring) logged(n *testcluster.Node, text string) bool {
+func (x *expiring) logged(n *localcluster.Node, text string) bool {
 	log, err := n.Log()
 	x.must(err)
 	return strings.Contains(log, text)
@@ -231,7 +231,7 @@ func TestClusterRecoversFromExpiredCertificates(t *testing.T) {
 		x.awaitAnswers()
 		x.must(leader.Kill())
 		poll.Until(t, "an election to fail for want of a certificate", func() bool {
-			return slices.ContainsFunc(x.Others(leader), func(n *testcluster.Node) bool { return x.logged(n, "certificate has expired") })
+			return slices.ContainsFunc(x.Others(leader), func(n *localcluster.Node) bool { return x.logged(n, "certificate has expired") })
 		})
 		x.must(x.certs.Renew())
 		x.leader()
@@ -254,7 +254,7 @@ func (x *expiring) duringTransfers(event func()) {
 }
 
 // outlived checks how a node treats an expired certificate.
-func (x *expiring) outlived(old *oldConnection, at *testcluster.Node) {
+func (x *expiring) outlived(old *oldConnection, at *localcluster.Node) {
 	x.t.Helper()
 	if left := time.Until(old.pair.Leaf.NotAfter); left > 0 {
 		x.t.Fatalf("the old certificate is good for %s", left)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // SIGTERM and SIGINT stop a node cleanly, with exit code 0.
@@ -15,12 +15,12 @@ func TestSignalsStopANode(t *testing.T) {
 	t.Parallel()
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
 		t.Run(sig.String(), func(t *testing.T) {
-			s, err := testcluster.New(build(t, "failpoints"), t.TempDir())
+			s, err := localcluster.New(build(t, "failpoints"), t.TempDir())
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer s.Close()
-			c, err := s.StartCluster(testcluster.Config{Nodes: 1})
+			c, err := s.StartCluster(localcluster.Config{Nodes: 1})
 			if err == nil {
 				_, _, err = c.AwaitLeader(t.Context(), 0, nil)
 			}

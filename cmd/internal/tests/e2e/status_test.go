@@ -6,14 +6,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestStatusExplainsEachKindOfFailure(t *testing.T) {
-	c := startSecuredCluster(t, testcluster.Config{Args: steadyLeader}) // The simulated service exists at one node only.
+	c := startSecuredCluster(t, localcluster.Config{Args: steadyLeader}) // The simulated service exists at one node only.
 	all := strings.Join(c.Endpoints(), ",")
 	awaitStatus(t, all, exitOK, "All is well. ", " is the leader, and all participants are reachable.")
 
@@ -91,7 +91,7 @@ func TestStatusExplainsEachKindOfFailure(t *testing.T) {
 }
 
 func TestStuckTransactionIsReported(t *testing.T) {
-	c := startSecuredCluster(t, testcluster.Config{})
+	c := startSecuredCluster(t, localcluster.Config{})
 	c.holdAll("after-decision")
 	defer c.releaseAll("after-decision")
 	txid := mustTxID(t)

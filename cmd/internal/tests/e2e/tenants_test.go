@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -34,7 +34,7 @@ type tenants struct {
 func startTenants(t testing.TB, engine databases.Engine, nodes, count int, settings map[string]string) *tenants {
 	long(t)
 	s := &tenants{tb: t, server: databases.ForTest(t, engine, databases.Options{Settings: settings}), postgres: engine == databases.Postgres}
-	s.testCluster = startClusterOf(t, testcluster.Config{Nodes: nodes})
+	s.testCluster = startClusterOf(t, localcluster.Config{Nodes: nodes})
 	driver, use, dir := "mysql", "USE", t.TempDir()
 	if s.postgres {
 		driver, use = "postgres", `\connect`
@@ -50,7 +50,7 @@ func startTenants(t testing.TB, engine databases.Engine, nodes, count int, setti
 	}
 	s.must(s.server.Exec(t.Context(), "", schema.String()))
 	apply := exec.Command(build(t, ""), "participant", "apply", "-f", "-", "--endpoints", s.Nodes[0].Endpoint)
-	apply.Stdin, apply.Env = strings.NewReader(file.String()), testcluster.Environment()
+	apply.Stdin, apply.Env = strings.NewReader(file.String()), localcluster.Environment()
 	if out, err := apply.CombinedOutput(); err != nil {
 		t.Fatalf("apply: %v\n%s", err, out)
 	}

@@ -25,7 +25,7 @@ import (
 	"google.golang.org/grpc/resolver/manual"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -92,7 +92,7 @@ func (w *traffic) call(ctx context.Context, conn *grpc.ClientConn, key string) e
 
 // found waits until a node has answered a new request from the ordinary gRPC client. Until then the
 // client may consider the node down, so the next node must not be stopped.
-func (w *traffic) found(s *testcluster.Node) {
+func (w *traffic) found(s *localcluster.Node) {
 	w.c.t.Helper()
 	count := func() int {
 		w.mu.Lock()
@@ -266,7 +266,7 @@ func (c *testCluster) balancedHTTP() func(ctx context.Context, key string) error
 	}
 }
 
-func ready(ctx context.Context, web *http.Client, s *testcluster.Node) bool {
+func ready(ctx context.Context, web *http.Client, s *localcluster.Node) bool {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.HTTP+"/readyz", nil)
 	if err != nil {
 		return false
@@ -279,7 +279,7 @@ func ready(ctx context.Context, web *http.Client, s *testcluster.Node) bool {
 	return answer.StatusCode == http.StatusOK
 }
 
-func (c *testCluster) post(ctx context.Context, web *http.Client, s *testcluster.Node, txid, key string) error {
+func (c *testCluster) post(ctx context.Context, web *http.Client, s *localcluster.Node, txid, key string) error {
 	body, err := json.Marshal(map[string]any{"txid": txid, "branches": []any{
 		map[string]any{"participant": "bank-a", "json": add(key, 1)}, map[string]any{"participant": "bank-b", "json": add(key, 1)},
 	}})

@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -60,14 +60,14 @@ func (c *testCluster) settled(txid string) {
 	}
 }
 
-func (c *testCluster) get(s *testcluster.Node, txid string) *decreev1.Transaction {
+func (c *testCluster) get(s *localcluster.Node, txid string) *decreev1.Transaction {
 	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	defer cancel()
 	return c.getOnce(ctx, s, txid)
 }
 
 // getOnce reads a transaction from one node, and returns nil if that fails.
-func (c *testCluster) getOnce(ctx context.Context, s *testcluster.Node, txid string) *decreev1.Transaction {
+func (c *testCluster) getOnce(ctx context.Context, s *localcluster.Node, txid string) *decreev1.Transaction {
 	one, err := c.DialNode(s)
 	if err != nil {
 		c.t.Fatal(err)

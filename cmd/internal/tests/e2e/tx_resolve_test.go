@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/commands"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -22,7 +22,7 @@ import (
 const confirmLength = 6
 
 func TestOperatorResolvesBranchOfLostParticipant(t *testing.T) {
-	c := startSecuredCluster(t, testcluster.Config{})
+	c := startSecuredCluster(t, localcluster.Config{})
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	c.await("the level that has resolved branches", func(ctx context.Context) bool {

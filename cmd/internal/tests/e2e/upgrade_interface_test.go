@@ -17,7 +17,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 type facts map[string]bool
@@ -128,7 +128,7 @@ func TestAnswersAndMetricsOfTheNewestReleaseRemain(t *testing.T) {
 	t.Parallel()
 	release, current := newestRelease(t), build(t, "")
 	start := func(binary string) *testCluster {
-		return startClusterFrom(t, binary, testcluster.Config{Binary: binary, Nodes: 1, Profiles: true, Args: []string{"--log-store", "boltdb"}})
+		return startClusterFrom(t, binary, localcluster.Config{Binary: binary, Nodes: 1, Profiles: true, Args: []string{"--log-store", "boltdb"}})
 	}
 	before, after := start(release), start(current)
 	want := before.commandAnswers(t, release)

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -82,19 +82,19 @@ func TestRollingUpgradeCausesNoClientErrors(t *testing.T) {
 	before, after := newestRelease(t), build(t, "")
 	ctx, cancel := context.WithTimeout(t.Context(), 10*hangTimeout)
 	defer cancel()
-	c := startClusterFrom(t, before, testcluster.Config{Binary: before})
+	c := startClusterFrom(t, before, localcluster.Config{Binary: before})
 	level, keys := c.releaseLevel(), c.commitKeys(ctx)
 	w := c.startTraffic()
 	known := c.commitOne()
-	upgrade := func(s *testcluster.Node, path string) {
+	upgrade := func(s *localcluster.Node, path string) {
 		c.restart(s, path)
 		w.found(s)
 		w.progress()
 	}
 	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
-	for _, s := range []*testcluster.Node{n1, n2} {
+	for _, s := range []*localcluster.Node{n1, n2} {
 		upgrade(s, after)
-		for _, leader := range []*testcluster.Node{n1, n3} { // one of each version
+		for _, leader := range []*localcluster.Node{n1, n3} { // one of each version
 			c.makeLeader(leader)
 			c.saveThroughEveryNode()
 			w.progress()
@@ -144,7 +144,7 @@ func TestHistoryOfAReleaseIsKept(t *testing.T) {
 	c.checkKeys(ctx, n1, keys)
 
 	// A node of each version gets the records that it missed from a leader of the other version.
-	for _, pair := range [][2]*testcluster.Node{{n1, n3}, {n2, n1}} {
+	for _, pair := range [][2]*localcluster.Node{{n1, n3}, {n2, n1}} {
 		leader, behind := pair[0], pair[1]
 		c.makeLeader(leader)
 		c.must(behind.Stop())
@@ -181,7 +181,7 @@ func TestHistoryOfAReleaseIsKept(t *testing.T) {
 func TestNodeRefusesPeersBeforeTheBaseline(t *testing.T) {
 	t.Parallel()
 	old, current := buildRelease(t, "0.5.0"), build(t, "")
-	c := startClusterFrom(t, old, testcluster.Config{Binary: old})
+	c := startClusterFrom(t, old, localcluster.Config{Binary: old})
 	ctx, cancel := context.WithTimeout(t.Context(), 10*hangTimeout)
 	defer cancel()
 	c.releaseLevel()
@@ -216,7 +216,7 @@ func TestNodeRefusesPeersBeforeTheBaseline(t *testing.T) {
 }
 
 // killAndStart crashes a node whose history is on disk, and starts it with the given binary.
-func (c *testCluster) killAndStart(n *testcluster.Node, binary string) {
+func (c *testCluster) killAndStart(n *localcluster.Node, binary string) {
 	c.t.Helper()
 	c.must(n.Kill())
 	if tables, err := filepath.Glob(filepath.Join(c.dataDir(n), "history", "records", "*.sst")); len(tables) == 0 {
@@ -229,7 +229,7 @@ func (c *testCluster) killAndStart(n *testcluster.Node, binary string) {
 
 // checkDowngradeFails checks that an older binary exits with an explanation, and leaves the node's data
 // intact for the newer one.
-func (c *testCluster) checkDowngradeFails(s *testcluster.Node, older, newer string) {
+func (c *testCluster) checkDowngradeFails(s *localcluster.Node, older, newer string) {
 	c.t.Helper()
 	c.must(s.Stop())
 	s.Use(older)
@@ -261,7 +261,7 @@ func (c *testCluster) commitOne() string {
 }
 
 // makeLeader transfers leadership to a node and waits until it leads.
-func (c *testCluster) makeLeader(s *testcluster.Node) {
+func (c *testCluster) makeLeader(s *localcluster.Node) {
 	c.t.Helper()
 	c.await(s.Name()+" to lead", func(ctx context.Context) bool {
 		if st, err := c.Client.NodeStatus(ctx, s.Endpoint); err == nil && st.GetLeader() == s.Name() {

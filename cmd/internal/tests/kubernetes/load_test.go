@@ -12,7 +12,8 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -29,12 +30,12 @@ type load struct {
 func (term *terminal) startDatabase(name string, engine databases.Engine, driver string) *sql.DB {
 	address := ports.ForTest(term.t)
 	server := databases.ForTest(term.t, engine, databases.Options{Port: int(netip.MustParseAddrPort(address).Port())})
-	check(server.Create(term.t.Context(), bank.SQLDatabase))
-	db := must(sql.Open(driver, server.DSN(bank.SQLDatabase)))
+	check(server.Create(term.t.Context(), sqlaccounts.Database))
+	db := must(sql.Open(driver, server.DSN(sqlaccounts.Database)))
 	term.t.Cleanup(func() { db.Close() })
-	must(db.Exec(bank.AccountTable))
+	must(db.Exec(sqlaccounts.Table))
 	check(os.MkdirAll(term.path("dsn"), 0o755))
-	check(os.WriteFile(term.path("dsn/"+name), []byte(server.DSNAt(expose(address), bank.SQLDatabase)), 0o600))
+	check(os.WriteFile(term.path("dsn/"+name), []byte(server.DSNAt(expose(address), sqlaccounts.Database)), 0o600))
 	return db
 }
 
@@ -62,8 +63,8 @@ func (term *terminal) openBank(stores []bank.AccountStore, endpoints []string) *
 	return l
 }
 
-func (term *terminal) attach(endpoints []string) *testcluster.Cluster {
-	supervisor := must(testcluster.New(workPath("new", "decree"), ""))
+func (term *terminal) attach(endpoints []string) *localcluster.Cluster {
+	supervisor := must(localcluster.New(workPath("new", "decree"), ""))
 	term.t.Cleanup(func() { supervisor.Close() })
 	return must(supervisor.Attach(endpoints, term.credentials("operator-ada"), term.credentials("client-web")))
 }

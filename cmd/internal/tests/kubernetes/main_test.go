@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 const (
@@ -69,7 +70,7 @@ func runIsolated(t *testing.T) {
 	for _, name := range []string{"test.run", "test.parallel"} {
 		cmd.Args = append(cmd.Args, "-"+name+"="+flag.Lookup(name).Value.String())
 	}
-	cmd.Env = append(testcluster.Environment(), workVariable+"="+dir, "NO_PROXY=*", "no_proxy=*")
+	cmd.Env = append(localcluster.Environment(), workVariable+"="+dir, "NO_PROXY=*", "no_proxy=*")
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	if err := cmd.Run(); err != nil {
 		t.Fatalf("%v; the logs are in %s", err, dir)

@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
@@ -23,7 +23,7 @@ import (
 // newOperatorTerminal starts a cluster with TLS, and returns a shell that reaches one of its
 // followers with an operator's token.
 func newOperatorTerminal(t *testing.T) *terminal {
-	s, err := testcluster.New(build(t), t.TempDir())
+	s, err := localcluster.New(build(t), t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func newOperatorTerminal(t *testing.T) *terminal {
 	})
 	token, line := access.NewToken(certs.Identity{Role: certs.Operator, Name: "ada"})
 	// An election would discard the errors that the filters look for.
-	c, err := s.StartCluster(testcluster.Config{Access: []string{line}, Args: []string{"--heartbeat-timeout=3s", "--election-timeout=3s", "--leader-lease=3s"}})
+	c, err := s.StartCluster(localcluster.Config{Access: []string{line}, Args: []string{"--heartbeat-timeout=3s", "--election-timeout=3s", "--leader-lease=3s"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +48,7 @@ func newOperatorTerminal(t *testing.T) *terminal {
 		t.Fatal(err)
 	}
 	unchanged := strings.NewReplacer()
-	return &terminal{t: t, dir: t.TempDir(), toReal: unchanged, fromReal: unchanged, env: append(testcluster.Environment(),
+	return &terminal{t: t, dir: t.TempDir(), toReal: unchanged, fromReal: unchanged, env: append(localcluster.Environment(),
 		"DECREE_ENDPOINTS="+c.Others(leader)[0].Endpoint, "DECREE_CA="+c.Operator().CA, "DECREE_TOKEN="+token,
 		"PATH="+filepath.Dir(build(t))+":"+os.Getenv("PATH"))}
 }

@@ -13,7 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
@@ -33,7 +33,7 @@ func TestExampleConsumerAppliesEachMessageOnce(t *testing.T) {
 	must(t, err)
 	_, err = js.AddStream(&nats.StreamConfig{Name: destination})
 	must(t, err)
-	nodes, err := supervise(t, binary).StartCluster(testcluster.Config{})
+	nodes, err := supervise(t, binary).StartCluster(localcluster.Config{})
 	must(t, err)
 	c := cluster{nodes, t}
 	for _, name := range []string{"bank-a", "bank-b"} {

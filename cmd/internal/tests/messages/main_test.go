@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -73,9 +74,9 @@ func must(t testing.TB, err error) {
 }
 
 // supervise returns a supervisor whose processes end with the test.
-func supervise(t testing.TB, program string) *testcluster.Supervisor {
+func supervise(t testing.TB, program string) *localcluster.Supervisor {
 	t.Helper()
-	s, err := testcluster.New(program, "")
+	s, err := localcluster.New(program, "")
 	must(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -88,14 +89,14 @@ func supervise(t testing.TB, program string) *testcluster.Supervisor {
 
 // cluster is three decree nodes with default settings.
 type cluster struct {
-	*testcluster.Cluster
+	*localcluster.Cluster
 	t testing.TB
 }
 
 // startCluster starts the nodes and registers the broker.
 func startCluster(t testing.TB, driver string, b broker) cluster {
 	t.Helper()
-	nodes, err := supervise(t, binary).StartCluster(testcluster.Config{})
+	nodes, err := supervise(t, binary).StartCluster(localcluster.Config{})
 	must(t, err)
 	c := cluster{nodes, t}
 	c.register(destination, driver, b.settings())
@@ -127,7 +128,7 @@ func (c cluster) register(name, driver string, settings map[string]any) {
 	})
 }
 
-func (c cluster) leader() *testcluster.Node {
+func (c cluster) leader() *localcluster.Node {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), poll.Timeout)
 	defer cancel()

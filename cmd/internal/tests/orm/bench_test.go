@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -36,7 +36,7 @@ func BenchmarkOrder(b *testing.B) {
 	for _, l := range loads {
 		b.Run(l.name, func(b *testing.B) {
 			links := &network{t: b}
-			var config testcluster.Config
+			var config localcluster.Config
 			if l.delay > 0 {
 				config.Proxy = links.proxy
 			}

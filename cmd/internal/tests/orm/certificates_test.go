@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/transport/client"
@@ -31,7 +31,7 @@ func TestClientCertificateIsRenewed(t *testing.T) {
 	languages := stacks("psycopg", "asyncpg", "pg", "jdbc", "sql")
 	skipIfEmpty(t, languages)
 	installAll(t, languages)
-	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1, Certs: newCertificates(t)})
+	w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1, Certs: newCertificates(t)})
 	node, valid, used := w.cluster.Nodes[0], w.cluster.Operator(), newCertificates(t).Operator()
 	used.CA = valid.CA
 	wantRejectedInGo(t, client.Config{Endpoints: []string{node.Endpoint}, Security: used})

@@ -19,7 +19,7 @@ type network struct {
 	delay atomic.Int64 // in nanoseconds
 }
 
-// proxy is a testcluster.Config.Proxy.
+// proxy is a localcluster.Config.Proxy.
 func (n *network) proxy(_, address string) (string, error) { return relay(n.t, address, n.serve), nil }
 
 // serve keeps reading while earlier data is delayed, so the delay does not limit the bandwidth.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
@@ -22,7 +22,7 @@ func TestEndpointForms(t *testing.T) {
 			continue
 		}
 		t.Run(scheme, func(t *testing.T) {
-			config := testcluster.Config{Nodes: 1}
+			config := localcluster.Config{Nodes: 1}
 			var paths, texts []string
 			if scheme == "https" {
 				config.Certs = newCertificates(t)

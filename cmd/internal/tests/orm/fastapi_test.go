@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -112,7 +113,7 @@ func startShop(t *testing.T, w *world) *shop {
 	cmd := exec.Command(python.args[0], "-m", "uvicorn", "checkout:app", "--no-access-log", "--port", fmt.Sprint(port(t, address)))
 	output := &testcluster.Transcript{}
 	cmd.Dir, cmd.Stdout, cmd.Stderr = installed.source(pythonLibrary+"/examples"), output, output
-	cmd.Env = slices.Concat(testcluster.Environment(), python.env, w.newProgram(t, stack{}, false).env)
+	cmd.Env = slices.Concat(localcluster.Environment(), python.env, w.newProgram(t, stack{}, false).env)
 	check(t, cmd.Start())
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill() // it may have exited

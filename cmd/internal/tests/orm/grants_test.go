@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
@@ -20,7 +20,7 @@ func TestAccessByParticipant(t *testing.T) {
 	selected := stacks("psycopg", "pg", "gorm", "jdbc")
 	skipIfEmpty(t, selected)
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
-	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1, Access: []string{line, "client/* participants=", "client/shop participants=orders,billing max-timeout=25s"}})
+	w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1, Access: []string{line, "client/* participants=", "client/shop participants=orders,billing max-timeout=25s"}})
 	var programs []*program
 	for _, s := range selected {
 		p := w.newProgram(t, s, false)

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -176,7 +177,7 @@ func run(dir string, env []string, name string, args ...string) (string, error) 
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.WaitDelay = time.Second // A child of a killed command may keep its output open.
-	cmd.Dir, cmd.Env, cmd.Stderr = dir, slices.Concat(testcluster.Environment(), env), &stderr
+	cmd.Dir, cmd.Env, cmd.Stderr = dir, slices.Concat(localcluster.Environment(), env), &stderr
 	if *quick {
 		// The libraries' own tests run fewer combinations.
 		cmd.Env = append(cmd.Env, "ORM_TEST_QUICK=1")

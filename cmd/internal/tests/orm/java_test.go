@@ -9,7 +9,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
@@ -145,7 +145,7 @@ func runJUnit(t *testing.T, decree, dir string, args ...string) {
 	t.Helper()
 	java := must(t, installed.java)
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
-	w := startWorldOf(t, decree, databases.MySQL, testcluster.Config{Nodes: 1, Access: []string{line}})
+	w := startWorldOf(t, decree, databases.MySQL, localcluster.Config{Nodes: 1, Access: []string{line}})
 	check(t, w.billing.server.Exec(t.Context(), "", "GRANT XA_RECOVER_ADMIN ON *.* TO app"))
 	env := slices.Concat(java.env, w.newProgram(t, stack{}, false).env,
 		[]string{"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP, "DECREE_TOKEN=" + token, "DECREE_CA=" + w.cluster.Operator().CA})

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -19,7 +19,7 @@ func BenchmarkJMS(b *testing.B) {
 	links := &network{t: b}
 	for _, delay := range []time.Duration{0, 5 * time.Millisecond} {
 		b.Run(map[bool]string{true: "Local", false: "Delayed"}[delay == 0], func(b *testing.B) {
-			var config testcluster.Config
+			var config localcluster.Config
 			if delay > 0 {
 				config.Proxy = links.proxy
 			}

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -32,7 +32,7 @@ type ledgerWorld struct {
 }
 
 func startLedgerWorld(t *testing.T, project string) *ledgerWorld {
-	base := startWorld(t, databases.MariaDB, testcluster.Config{Nodes: 1})
+	base := startWorld(t, databases.MariaDB, localcluster.Config{Nodes: 1})
 	base.putXAResource(t, "ledger", nil)
 	p := base.newProgram(t, stack{}, true)
 	return &ledgerWorld{startJMSWorldOn(t, base, base.billing, 2, project, p.env...), p.tap}

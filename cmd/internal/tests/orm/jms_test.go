@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
@@ -34,7 +34,7 @@ func TestJMS(t *testing.T) {
 	})
 	t.Run("Balancer", func(t *testing.T) {
 		t.Parallel()
-		base := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
+		base := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1})
 		testJMSBalancer(t, startJMSWorldOn(t, base, base.orders, 2, project))
 	})
 	if !*quick {
@@ -47,7 +47,7 @@ func TestJMS(t *testing.T) {
 
 // testJMSStarter runs the JUnit tests of a project with these Maven goals.
 func testJMSStarter(t *testing.T, project string, goals ...string) {
-	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
+	w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1})
 	ledger := startDatabase(t, databases.MariaDB, "ledger")
 	check(t, ledger.server.Exec(t.Context(), "", "CREATE USER recovery IDENTIFIED BY 'other'; GRANT SELECT ON ledger.* TO recovery"))
 	for _, name := range []string{"ledger", "stock", "sales", "classic"} {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -138,7 +139,7 @@ func (w *jmsWorld) startJVM(t testing.TB, class string, args ...string) *jvm {
 	classpath := w.project + "/target/classes:" + w.project + "/target/dependency/*"
 	cmd := exec.Command("env", append([]string{"java", "-cp", classpath, "io.github.decreetx.jmstests." + class}, args...)...)
 	output := &testcluster.Transcript{}
-	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.Env = t.TempDir(), output, output, append(testcluster.Environment(), w.env...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.Env = t.TempDir(), output, output, append(localcluster.Environment(), w.env...)
 	check(t, cmd.Start())
 	j := &jvm{cmd.Process, make(chan struct{}), output}
 	go func() {

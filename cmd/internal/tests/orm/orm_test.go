@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -90,7 +90,7 @@ func forEach(t *testing.T, programs []*program, test func(*testing.T, *program))
 func TestMariaDBIsRejected(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks("knex", "gorm"))
-	w := startWorld(t, databases.MariaDB, testcluster.Config{Nodes: 1})
+	w := startWorld(t, databases.MariaDB, localcluster.Config{Nodes: 1})
 	// Python is missing because the MySQL client library from conda-forge cannot log in to MariaDB.
 	for _, p := range w.startPrograms(t, stacks("knex", "gorm"), false) {
 		got := p.run(t, order(w.newID()), "database_error", "rejected", "refused")

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -26,7 +26,7 @@ func TestSaturatedPooler(t *testing.T) {
 	stacks := stacksOn(databases.Postgres)
 	skipIfEmpty(t, stacks)
 	installAll(t, stacks)
-	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
+	w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1})
 	for _, s := range stacks {
 		s.pgbouncer = false
 		t.Run(s.String(), func(t *testing.T) {
@@ -107,7 +107,7 @@ func beginInOrder(ctx context.Context, urls ...string) (err error) {
 // startPgBouncer starts a pooler in transaction mode for both databases, and returns its address.
 // Round robin gives a client a different server session for each transaction whenever it can.
 func (w *world) startPgBouncer(t testing.TB, connections int) string {
-	supervisor, err := testcluster.New(must(t, installed.pgbouncer), "")
+	supervisor, err := localcluster.New(must(t, installed.pgbouncer), "")
 	check(t, err)
 	t.Cleanup(func() { check(t, supervisor.Close()) })
 	address := ports.ForTest(t)

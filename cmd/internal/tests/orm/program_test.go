@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -198,7 +199,7 @@ func (p *program) start() error {
 	responses := make(chan string, 1) // An unread response must not delay an acknowledgement.
 	p.signals.Store(0)
 	p.stderr = &testcluster.Transcript{}
-	cmd.Dir, cmd.Env, cmd.Stderr = installed.dir, slices.Concat(testcluster.Environment(), l.env, p.env), p.stderr
+	cmd.Dir, cmd.Env, cmd.Stderr = installed.dir, slices.Concat(localcluster.Environment(), l.env, p.env), p.stderr
 	if p.stdin, err = cmd.StdinPipe(); err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/transport/client"
@@ -19,7 +19,7 @@ import (
 // TestBranchesWithoutALibrary runs the statements that :begin and :enlist return.
 func TestBranchesWithoutALibrary(t *testing.T) {
 	t.Parallel()
-	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
+	w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1})
 	check(t, w.orders.server.Exec(t.Context(), orders, "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC"))
 	c, err := client.New(client.Config{Endpoints: []string{w.cluster.Nodes[0].Endpoint}})
 	check(t, err)

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -62,7 +62,7 @@ func (in *installation) installPython(name, requirement string) (launcher, error
 func TestPythonLibraryInstallsFromAGitURL(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks("psycopg"))
-	w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1})
+	w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1})
 	p := w.startPrograms(t, []stack{{orm: "psycopg", install: installed.pythonFromGit}}, false)[0]
 	id := w.newID()
 	p.run(t, order(id), "committed")

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -29,7 +29,7 @@ func BenchmarkRelease(b *testing.B) {
 	} {
 		b.Run(l.name, func(b *testing.B) {
 			links := &network{t: b}
-			config := testcluster.Config{Proxy: links.proxy}
+			config := localcluster.Config{Proxy: links.proxy}
 			current := l.start(b, startWorld(b, databases.Postgres, config))
 			released := l.start(b, startWorldOf(b, release, databases.Postgres, config))
 			for _, delay := range []time.Duration{0, 5 * time.Millisecond} {

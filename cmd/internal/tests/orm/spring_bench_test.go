@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -26,7 +26,7 @@ func BenchmarkSpring(b *testing.B) {
 	for _, delays := range [][]time.Duration{{0}, {time.Millisecond, 5 * time.Millisecond}} {
 		b.Run(map[bool]string{true: "Local", false: "Delayed"}[delays[0] == 0], func(b *testing.B) {
 			links := &network{t: b}
-			var config testcluster.Config
+			var config localcluster.Config
 			if delays[0] > 0 {
 				config.Proxy = links.proxy
 			}

@@ -18,6 +18,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -35,7 +36,7 @@ func TestSpringExample(t *testing.T) {
 		t.Run(manager, func(t *testing.T) {
 			jar := installed.buildSpringShop(t, manager)
 			links := &commitDropper{t: t}
-			w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1, Proxy: links.proxy})
+			w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1, Proxy: links.proxy})
 			shop := startSpringShop(t, w, jar, nil)
 			wantRows := func(want ...int64) error {
 				got := []int64{w.orders.count(t, "orders"), w.billing.count(t, "invoice")}
@@ -75,7 +76,7 @@ type commitDropper struct {
 	armed, passed atomic.Bool
 }
 
-// proxy is a testcluster.Config.Proxy.
+// proxy is a localcluster.Config.Proxy.
 func (d *commitDropper) proxy(_, address string) (string, error) {
 	return relay(d.t, address, func(ctx context.Context, client, server net.Conn) {
 		go func() {
@@ -129,7 +130,7 @@ func startSpringShop(t testing.TB, w *world, jar string, env []string, args ...s
 	cmd := exec.Command("env", append([]string{"java", "-jar", jar, "--server.address=127.0.0.1", fmt.Sprint("--server.port=", port(t, address))}, args...)...)
 	output := &testcluster.Transcript{}
 	cmd.Dir, cmd.Stdout, cmd.Stderr = t.TempDir(), output, output
-	cmd.Env = slices.Concat(testcluster.Environment(), must(t, installed.java).env, w.newProgram(t, stack{}, false).env,
+	cmd.Env = slices.Concat(localcluster.Environment(), must(t, installed.java).env, w.newProgram(t, stack{}, false).env,
 		[]string{"ORDERS_URL=" + w.jdbcURL(t, w.orders), "BILLING_URL=" + w.jdbcURL(t, w.billing)}, env)
 	check(t, cmd.Start())
 	exited := make(chan struct{})

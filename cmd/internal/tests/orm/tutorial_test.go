@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -78,7 +78,7 @@ func startTutorial(t *testing.T) tutorial {
 
 	var output clitest.Buffer
 	cmd := exec.Command("scripts/tutorial.sh", "-p", fmt.Sprint(clitest.FreeBasePort(t)), "start")
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, testcluster.Environment(), &output, &output
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, localcluster.Environment(), &output, &output
 	check(t, cmd.Start())
 	t.Cleanup(func() {
 		_, err := run(dir, nil, "scripts/tutorial.sh", "stop")

@@ -18,7 +18,7 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -27,7 +27,7 @@ import (
 // A world is a cluster with its participants: "orders" on PostgreSQL, "billing" on a server of its
 // own, and the payment provider.
 type world struct {
-	cluster         *testcluster.Cluster
+	cluster         *localcluster.Cluster
 	orders, billing *database
 	provider        *provider
 	route           func(name, address string) (string, error) // the cluster's Config.Proxy
@@ -42,20 +42,20 @@ type database struct {
 }
 
 func newWorld(t testing.TB, billingEngine databases.Engine) *world {
-	return startWorld(t, billingEngine, testcluster.Config{})
+	return startWorld(t, billingEngine, localcluster.Config{})
 }
 
 // startWorld applies config.Proxy to the links of the programs and the databases too.
-func startWorld(t testing.TB, billingEngine databases.Engine, config testcluster.Config) *world {
+func startWorld(t testing.TB, billingEngine databases.Engine, config localcluster.Config) *world {
 	return startWorldOf(t, must(t, installed.decree), billingEngine, config)
 }
 
 // startWorldOf is startWorld with the nodes of another binary.
-func startWorldOf(t testing.TB, binary string, billingEngine databases.Engine, config testcluster.Config) *world {
+func startWorldOf(t testing.TB, binary string, billingEngine databases.Engine, config localcluster.Config) *world {
 	if billingEngine == databases.MySQL {
 		must(t, installed.mysql)
 	}
-	supervisor, err := testcluster.New(binary, "")
+	supervisor, err := localcluster.New(binary, "")
 	check(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {

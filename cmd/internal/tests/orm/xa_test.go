@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/transport/operatortoken"
 )
@@ -32,7 +32,7 @@ func TestJavaXAResources(t *testing.T) {
 
 func testXAResources(t *testing.T, decree string, flags []string, project string, args ...string) {
 	java := must(t, installed.java)
-	w := startWorldOf(t, decree, databases.MariaDB, testcluster.Config{Nodes: 1, Args: flags})
+	w := startWorldOf(t, decree, databases.MariaDB, localcluster.Config{Nodes: 1, Args: flags})
 	check(t, w.orders.server.Exec(t.Context(), orders, "CREATE ROLE tenant; GRANT tenant TO app"))
 	const login, parallel = "?user=app&password=secret", "-Djunit.jupiter.execution.parallel."
 	env := slices.Concat(java.env, []string{

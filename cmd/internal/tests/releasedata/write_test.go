@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
@@ -30,7 +30,7 @@ import (
 // writer runs one node of a release, with real participants.
 type writer struct {
 	dataset
-	*testcluster.Cluster
+	*localcluster.Cluster
 	t        *testing.T
 	servers  map[string]*databases.Server
 	broker   *brokers.Server
@@ -95,7 +95,7 @@ func (w *writer) start(binary string) {
 	w.services = startServices(t, w.intercept)
 	w.records.Addresses.Services, w.records.Addresses.NATS = w.services.URL, w.broker.Address
 
-	supervisor, err := testcluster.New(binary, t.TempDir())
+	supervisor, err := localcluster.New(binary, t.TempDir())
 	must(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -103,7 +103,7 @@ func (w *writer) start(binary string) {
 		}
 		must(t, supervisor.Close())
 	})
-	w.Cluster, err = supervisor.StartCluster(testcluster.Config{
+	w.Cluster, err = supervisor.StartCluster(localcluster.Config{
 		Nodes:   1,
 		Args:    []string{"--log-store", w.store, "--max-payload", "8MiB", "--prepare-timeout", "1h"},
 		Env:     func(string) []string { return env },

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -32,7 +33,7 @@ func must(t testing.TB, err error) {
 
 // world is three decree nodes and some PostgreSQL servers, which all end with the test.
 type world struct {
-	*testcluster.Cluster
+	*localcluster.Cluster
 	t       testing.TB
 	servers []*databases.Server
 }
@@ -43,7 +44,7 @@ func newWorld(t testing.TB, servers int) *world {
 	for range servers {
 		w.servers = append(w.servers, databases.ForTest(t, databases.Postgres, databases.Options{Fresh: true}))
 	}
-	s, err := testcluster.New(binary, "")
+	s, err := localcluster.New(binary, "")
 	must(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -51,7 +52,7 @@ func newWorld(t testing.TB, servers int) *world {
 		}
 		must(t, s.Close())
 	})
-	w.Cluster, err = s.StartCluster(testcluster.Config{})
+	w.Cluster, err = s.StartCluster(localcluster.Config{})
 	must(t, err)
 	return w
 }

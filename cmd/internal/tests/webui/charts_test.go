@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -24,7 +24,7 @@ func TestChartsShowWhatHappenedBeforeThePageLoaded(t *testing.T) {
 	}
 	declined := behaviour{Vote: "abort", Reason: "the card was declined"}
 	// sampled waits until the witness has two samples from a leader, so that they form a line.
-	sampled := func(leader *testcluster.Node) {
+	sampled := func(leader *localcluster.Node) {
 		poll.Until(t, "samples from "+leader.Name(), func() bool {
 			order("delivery", declined)
 			_, history, _ := strings.Cut(strings.ReplaceAll(x.body(x.url(witness)+"/v1/live?history=true"), " ", ""), `"history":`)

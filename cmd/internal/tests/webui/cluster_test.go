@@ -16,7 +16,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
@@ -43,7 +43,7 @@ func decreeBinary(t testing.TB) string {
 
 // testCluster is a cluster of real nodes and an HTTP participant that tests can script.
 type testCluster struct {
-	*testcluster.Cluster
+	*localcluster.Cluster
 	t       testing.TB
 	bin     string
 	service *service
@@ -55,13 +55,13 @@ type testCluster struct {
 var operatorToken, operatorAccess = access.NewToken(certs.Identity{Role: certs.Operator, Name: "ada"})
 
 func newTestCluster(t testing.TB) *testCluster {
-	x := startNodes(t, testcluster.Config{Nodes: 3})
+	x := startNodes(t, localcluster.Config{Nodes: 3})
 	x.register()
 	return x
 }
 
 // startNodes starts a secured cluster without participants and waits for a leader.
-func startNodes(t testing.TB, cfg testcluster.Config) *testCluster {
+func startNodes(t testing.TB, cfg localcluster.Config) *testCluster {
 	t.Helper()
 	cfg.Access, cfg.PlainParticipants = append(cfg.Access, operatorAccess), true
 	x := startPlainNodes(t, cfg)
@@ -73,7 +73,7 @@ func startNodes(t testing.TB, cfg testcluster.Config) *testCluster {
 }
 
 // startPlainNodes is startNodes without TLS, unless cfg asks for it.
-func startPlainNodes(t testing.TB, cfg testcluster.Config) *testCluster {
+func startPlainNodes(t testing.TB, cfg localcluster.Config) *testCluster {
 	t.Helper()
 	if cfg.Nodes > 1 {
 		// Browsers can starve the nodes, and a transaction's timeline is lost with its leader.
@@ -86,9 +86,9 @@ func startPlainNodes(t testing.TB, cfg testcluster.Config) *testCluster {
 }
 
 // startCluster runs nodes until the test ends, and prints their logs if it fails.
-func startCluster(t testing.TB, cfg testcluster.Config) *testcluster.Cluster {
+func startCluster(t testing.TB, cfg localcluster.Config) *localcluster.Cluster {
 	t.Helper()
-	s, err := testcluster.New(decreeBinary(t), "")
+	s, err := localcluster.New(decreeBinary(t), "")
 	must(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -120,7 +120,7 @@ func (x *testCluster) register() {
 }
 
 // serve runs one of decree's own participants until the test ends.
-func (x *testCluster) serve(kind string, args ...string) *testcluster.Participant {
+func (x *testCluster) serve(kind string, args ...string) *localcluster.Participant {
 	x.t.Helper()
 	p, err := x.StartParticipant(kind, append([]string{"participant", kind}, args...)...)
 	must(x.t, err)
@@ -141,7 +141,7 @@ func (x *testCluster) try(args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), poll.Timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, x.bin, args...)
-	cmd.Env = append(testcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(x.Endpoints(), ","))
+	cmd.Env = append(localcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(x.Endpoints(), ","))
 	if x.secured() {
 		cmd.Env = append(cmd.Env, "DECREE_CA="+x.Operator().CA, "DECREE_TOKEN="+cmp.Or(x.token, operatorToken))
 	}
@@ -152,7 +152,7 @@ func (x *testCluster) try(args ...string) (string, error) {
 func (x *testCluster) secured() bool { return x.Operator().CA != "" }
 
 // url returns the address of a node's web UI and HTTP API, without a final slash.
-func (x *testCluster) url(n *testcluster.Node) string {
+func (x *testCluster) url(n *localcluster.Node) string {
 	if x.secured() {
 		return "https://" + n.HTTP
 	}
@@ -185,7 +185,7 @@ func (x *testCluster) api(path string, into any) error {
 }
 
 // leader waits until a node leads and returns it.
-func (x *testCluster) leader() *testcluster.Node {
+func (x *testCluster) leader() *localcluster.Node {
 	x.t.Helper()
 	ctx, cancel := context.WithTimeout(x.t.Context(), poll.Timeout)
 	defer cancel()
@@ -194,7 +194,7 @@ func (x *testCluster) leader() *testcluster.Node {
 	return leader
 }
 
-func (x *testCluster) follower() *testcluster.Node { return x.Others(x.leader())[0] }
+func (x *testCluster) follower() *localcluster.Node { return x.Others(x.leader())[0] }
 
 // submit runs a transaction and returns its txid. A behaviour is JSON; see service.
 func (x *testCluster) submit(wait string, branches ...string) string {

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // deadlockVictim is the timeline of a transaction that was prepared in order and then met a deadlock
@@ -35,7 +35,7 @@ const deadlockVictim = `(() => {
 
 func TestTimelineShowsLockWaitsAndOrderedPrepares(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 1})
+	x := startNodes(t, localcluster.Config{Nodes: 1})
 	g := newGallery(t, newBrowser(t), x.url(x.leader())+"/")
 	id := newTxID(t)
 	g.eval(fmt.Sprintf(`(() => {
@@ -55,7 +55,7 @@ func TestTimelineShowsLockWaitsAndOrderedPrepares(t *testing.T) {
 
 func TestTransactionPageShowsWaitsAndMembers(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 1})
+	x := startNodes(t, localcluster.Config{Nodes: 1})
 	g := newGallery(t, newBrowser(t), x.url(x.leader())+"/")
 	waiting, batch := newTxID(t), newTxID(t)
 	g.eval(fmt.Sprintf(`(() => {

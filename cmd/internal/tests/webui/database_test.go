@@ -6,14 +6,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
 // No transaction runs, so only the leader's check for lost commits notices the outage.
 func TestBannerAndStatusAgreeAboutAStoppedDatabase(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 1})
+	x := startNodes(t, localcluster.Config{Nodes: 1})
 	server, dsn := databases.ForTest(t, databases.Postgres, databases.Options{}), filepath.Join(t.TempDir(), "stock.dsn")
 	must(t, server.Create(t.Context(), "stock"))
 	must(t, os.WriteFile(dsn, []byte(server.DSN("stock")), 0o600))

@@ -9,13 +9,13 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 func TestDeliveriesAreResolvedInBulk(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 1})
+	x := startNodes(t, localcluster.Config{Nodes: 1})
 	x.decree("participant", "put", "billing", "--url", x.service.url+"/billing")
 	for range 3 {
 		x.submit("decision", branch("billing", behaviour{FailCommits: -1}))
@@ -47,7 +47,7 @@ func TestDeliveriesAreResolvedInBulk(t *testing.T) {
 
 func TestClearingTheSelectionShowsAtOnceAndKeepsTheRows(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 1})
+	x := startNodes(t, localcluster.Config{Nodes: 1})
 	for _, name := range []string{"billing", "orders"} {
 		x.decree("participant", "put", name, "--url", x.service.url+"/"+name)
 		x.submit("decision", branch(name, behaviour{FailCommits: -1}))
@@ -75,7 +75,7 @@ func TestClearingTheSelectionShowsAtOnceAndKeepsTheRows(t *testing.T) {
 
 func TestDamagedAndHeldBackDeliveriesAreResent(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 1})
+	x := startNodes(t, localcluster.Config{Nodes: 1})
 	poll.Until(t, "the level that keeps damaged requests", func() bool {
 		status, err := x.Status(t.Context(), x.Nodes[0])
 		return err == nil && status.GetLevel() == status.GetNewestLevel()

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 func TestFullDisk(t *testing.T) {
@@ -23,7 +23,7 @@ func TestFullDisk(t *testing.T) {
 			t.Errorf("unmount: %v", err)
 		}
 	})
-	x := startNodes(t, testcluster.Config{
+	x := startNodes(t, localcluster.Config{
 		Nodes: 1, Args: []string{"--disk-headroom", "4MiB", "--disk-reserve", "4MiB"},
 		DataDir: func(id string) string { return filepath.Join(disk, id) },
 	})

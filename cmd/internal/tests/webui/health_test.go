@@ -3,12 +3,12 @@ package webui
 import (
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 func TestFailureTolerance(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 3})
+	x := startNodes(t, localcluster.Config{Nodes: 3})
 	p := open(t, newBrowser(t), x.url(x.Nodes[0]), desk)
 	p.reads(".tolerance", "1 more node can fail")
 

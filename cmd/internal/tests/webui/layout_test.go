@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
@@ -17,7 +17,7 @@ func TestLongTextFitsEveryScreen(t *testing.T) {
 	t.Parallel()
 	long := func(start string, n int) string { return start + strings.Repeat("0123456789", n)[:n-len(start)] }
 	team, teamAccess := access.NewToken(certs.Identity{Role: certs.Operator, Name: long("team", 60)})
-	x := startNodes(t, testcluster.Config{Nodes: 1, Access: []string{teamAccess}})
+	x := startNodes(t, localcluster.Config{Nodes: 1, Access: []string{teamAccess}})
 	name, failure := long("billing", 60), long("<b>failure</b>", 1500)
 	x.token = team
 	x.decree("participant", "put", name, "--url", x.service.url+"/"+long("path", 200), "--reason", long("reason", 300))
@@ -88,7 +88,7 @@ func TestDamageStandsOutFromADelay(t *testing.T) {
 // The broker has no stream for the messages, so it rejects all of them.
 func TestAParticipantLeadsToItsFailingDeliveries(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 1})
+	x := startNodes(t, localcluster.Config{Nodes: 1})
 	x.decree("participant", "put", "orders", "--url", x.service.url+"/orders")
 	x.decree("participant", "put", "events", "--driver", "nats", "--config", `{"servers": ["`+brokers.NATS(t, "").Address+`"]}`)
 	x.submitWithKey("order-4711", "decision", branch("orders", behaviour{FailCommits: -1}))

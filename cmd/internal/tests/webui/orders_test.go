@@ -7,13 +7,13 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 // An operator finds a stuck order by its key, and sees which participant holds it up.
 func TestOrdersDuringAnOutage(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 1})
+	x := startNodes(t, localcluster.Config{Nodes: 1})
 	for _, name := range []string{"orders", "payments", "shipping", "inventory-europe", "notifications"} {
 		x.decree("participant", "put", name, "--url", x.service.url+"/"+name)
 	}

@@ -17,7 +17,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 var screenshots = flag.String("screenshots", "", "write the README's picture of the page into this directory")
@@ -61,7 +61,7 @@ func (x *testCluster) traffic(rate string) {
 // The picture shows a cluster without TLS, as decree dev starts one.
 func TestScreenshots(t *testing.T) {
 	t.Parallel()
-	x := startPlainNodes(t, testcluster.Config{Nodes: 3})
+	x := startPlainNodes(t, localcluster.Config{Nodes: 3})
 	x.register()
 	// This opens the connections, so that the picture shows ordinary timings.
 	x.submitWithKey("order-4710", "delivery", branch("orders", behaviour{}), branch("payments", behaviour{}), branch("shipping", behaviour{}))

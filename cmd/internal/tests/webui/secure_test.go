@@ -14,7 +14,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -31,7 +31,7 @@ func newSecuredNode(t *testing.T) securedNode {
 	decree := func(env []string, args ...string) string {
 		t.Helper()
 		cmd := exec.Command(bin, args...)
-		cmd.Dir, cmd.Env = dir, append(testcluster.Environment(), env...)
+		cmd.Dir, cmd.Env = dir, append(localcluster.Environment(), env...)
 		cmd.Stderr = os.Stderr
 		out, err := cmd.Output()
 		if err != nil {
@@ -69,7 +69,7 @@ func newSecuredNode(t *testing.T) securedNode {
 		t.Fatal(err)
 	}
 	certs := filepath.Join(dir, "certs")
-	node := startCluster(t, testcluster.Config{Nodes: 1, Args: []string{
+	node := startCluster(t, localcluster.Config{Nodes: 1, Args: []string{
 		"--access-file", access, "--tls-ca", filepath.Join(certs, "ca.pem"),
 		"--tls-cert", filepath.Join(certs, "node-n1.pem"), "--tls-key", filepath.Join(certs, "node-n1.key"),
 	}}).Nodes[0]
@@ -87,7 +87,7 @@ func newSecuredNode(t *testing.T) securedNode {
 	decree(operator, "participant", "put", "ledger", "--driver", "sim", "--config", `{"success_rate": 1}`)
 	c.shell = func(commands string) string {
 		cmd := exec.Command("sh", "-ec", commands)
-		cmd.Env = append(append(testcluster.Environment(), operator...), "PATH="+filepath.Dir(bin)+":"+os.Getenv("PATH"))
+		cmd.Env = append(append(localcluster.Environment(), operator...), "PATH="+filepath.Dir(bin)+":"+os.Getenv("PATH"))
 		out, err := cmd.CombinedOutput()
 		if err != nil {
 			t.Fatalf("%s: %v\n%s", commands, err, out)
@@ -155,7 +155,7 @@ func TestSignIn(t *testing.T) {
 
 func TestOperatorTokenWithoutTLS(t *testing.T) {
 	t.Parallel()
-	x := startPlainNodes(t, testcluster.Config{Nodes: 1})
+	x := startPlainNodes(t, localcluster.Config{Nodes: 1})
 	browser, home := signedOut(newBrowser(t)), "http://"+x.Nodes[0].HTTP
 	token := strings.TrimSpace(x.decree("token", "show"))
 	remove := func(url string) *tab {

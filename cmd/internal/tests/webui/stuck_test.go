@@ -10,13 +10,13 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 )
 
 func TestFollowingAStuckTransaction(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 1})
+	x := startNodes(t, localcluster.Config{Nodes: 1})
 	browser := newBrowser(t)
 	at := func(name, hash string, story func(p *tab)) {
 		t.Run(name, func(t *testing.T) { story(open(t, browser, x.url(x.Nodes[0])+"/"+hash, desk)) })

@@ -7,7 +7,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -31,7 +31,7 @@ func TestRolesSeeOnlyTheButtonsThatTheyCanUse(t *testing.T) {
 	t.Parallel()
 	reader, readerAccess := access.NewToken(certs.Identity{Role: certs.Reader, Name: "grafana"})
 	shop, shopAccess := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
-	x := startNodes(t, testcluster.Config{Nodes: 3, Access: []string{readerAccess, shopAccess}})
+	x := startNodes(t, localcluster.Config{Nodes: 3, Access: []string{readerAccess, shopAccess}})
 	browser, home := newBrowser(t), x.url(x.follower())+"/"
 
 	empty := open(t, signedIn(browser, reader), home, desk)
@@ -83,7 +83,7 @@ func TestLimitedIdentitiesSeeTheirOwnPart(t *testing.T) {
 	t.Parallel()
 	shop, shopAccess := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
 	ada, adaAccess := access.NewToken(certs.Identity{Role: certs.Operator, Name: "shop"})
-	x := startNodes(t, testcluster.Config{Nodes: 1, Access: []string{
+	x := startNodes(t, localcluster.Config{Nodes: 1, Access: []string{
 		shopAccess, adaAccess, "client/shop participants=orders,stock:catalogue max-timeout=30s", "operator/shop participants=orders", "client/* participants=*",
 	}})
 	for _, name := range []string{"orders", "billing"} {
@@ -117,7 +117,7 @@ func TestLimitedIdentitiesSeeTheirOwnPart(t *testing.T) {
 
 func TestEverythingIsOfferedWithoutAuthentication(t *testing.T) {
 	t.Parallel()
-	x := startPlainNodes(t, testcluster.Config{Nodes: 1})
+	x := startPlainNodes(t, localcluster.Config{Nodes: 1})
 	x.decree("participant", "put", "orders", "--url", x.service.url+"/orders")
 	id := x.submit("delivery", "orders={}")
 	p := open(t, signedOut(newBrowser(t)), x.url(x.Nodes[0])+"/#/participants", desk)
@@ -131,7 +131,7 @@ func TestTransactionsAreFilteredByOwnerOnTheServer(t *testing.T) {
 	t.Parallel()
 	shop, shopAccess := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
 	billing, billingAccess := access.NewToken(certs.Identity{Role: certs.Client, Name: "billing"})
-	x := startNodes(t, testcluster.Config{Nodes: 1, Access: []string{shopAccess, billingAccess}})
+	x := startNodes(t, localcluster.Config{Nodes: 1, Access: []string{shopAccess, billingAccess}})
 	x.decree("participant", "put", "orders", "--url", x.service.url+"/orders")
 	aborted := x.submitAs(shop, "order-1", branch("orders", behaviour{Vote: "abort"}))
 	committed := x.submitAs(shop, "order-2", "orders={}")

@@ -12,13 +12,13 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 func TestBannerExplainsEachKindOfFailure(t *testing.T) {
 	t.Parallel()
-	x := startNodes(t, testcluster.Config{Nodes: 3})
+	x := startNodes(t, localcluster.Config{Nodes: 3})
 	browser := newBrowser(t)
 	last := x.follower() // This node is the last to be stopped.
 	home := x.url(last) + "/"

@@ -6,12 +6,12 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
 func TestUnacknowledgedXABranchIsShown(t *testing.T) {
 	t.Parallel()
-	x := startPlainNodes(t, testcluster.Config{Nodes: 1})
+	x := startPlainNodes(t, localcluster.Config{Nodes: 1})
 	x.decree("participant", "put", "broker", "--driver", "xa", "--config", `{"missing": "committed"}`)
 	p, id := open(t, newBrowser(t), x.url(x.Nodes[0])+"/#/", desk), newTxID(t)
 	for _, call := range [][2]string{
