@@ -3,6 +3,7 @@
 
 GO      ?= go
 BIN     := bin/decree
+LAB     := bin/decree-lab
 # Every build uses the same settings, and so shares Go's build cache.
 export CGO_ENABLED := 0
 export GOFLAGS     := $(shell GO='$(GO)' scripts/goflags.sh)
@@ -18,7 +19,7 @@ UNIT    := ./coordinator/... ./fsm/... ./cluster/clustertest \
 	$(addprefix ./transport/,access api/... certs internal/... troubles web) \
 	$(addprefix ./cmd/internal/,backup cli commands/cluster commands/tx config drivers logs metrics registrations)
 # Packages whose tests mostly wait for decree commands and processes.
-PROCESS := ./cmd/internal/tests/e2e ./cmd/internal/tests/manual ./cmd/internal/commands/... ./cmd/decree
+PROCESS := ./cmd/internal/tests/e2e ./cmd/internal/tests/manual ./cmd/internal/commands/... ./cmd/decree ./cmd/decree-lab
 # The race detector would add several minutes for these simulations and enumerations, so make
 # test-race runs them without it, and make test-race-slow with it.
 SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm ./fsm/internal/history \
@@ -42,7 +43,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable differential serializable-bench check-bench overload-bench batch-bench release-bench release-data failovers sim sim-disasters model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
+.PHONY: help monitoring build lab unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable differential serializable-bench check-bench overload-bench batch-bench release-bench release-data failovers sim sim-disasters model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -50,6 +51,9 @@ help: ## show this list
 build: ## build bin/decree, a static binary
 	@[ -e $(BIN) ] || echo 'The first build downloads and compiles all dependencies, which takes a few minutes.'
 	$(GO) build -ldflags=-s -o $(BIN) ./cmd/decree
+
+lab: build ## build bin/decree-lab too, which has the demo, the bank, chaos and the benchmark suite
+	$(GO) build -ldflags=-s -o $(LAB) ./cmd/decree-lab
 
 unit: ## run the tests that need no server or subprocess
 	$(REPORT) -allow-skips $(GO) test -json -vet=off -short -p 4 $(UNIT)
@@ -90,7 +94,7 @@ databases: ## install PostgreSQL, MariaDB, Node and Python for the tests, withou
 downloads: ## install the programs and modules that CI needs
 	scripts/downloads.sh
 
-databases-matrix: build ## test with each version of the databases, or with one (SERVER=mysql-9.7)
+databases-matrix: lab ## test with each version of the databases, or with one (SERVER=mysql-9.7)
 	scripts/databases-matrix.sh $(SERVER)
 
 nats-versions: ## test the NATS driver on every tested server version, with loss of quorum
@@ -161,7 +165,7 @@ generate: ## regenerate the protobuf code
 check-generated: ## fail if the checked-in generated code is out of date
 	scripts/check-generated.sh
 
-demo: build ## watch three nodes move money while their leader is killed
+demo: lab ## watch three nodes move money while their leader is killed
 	scripts/demo.sh $(if $(PORT),--port $(PORT))
 
 tutorial: build ## run three nodes and two throwaway PostgreSQL databases until Ctrl-C (PORT=8100)
@@ -172,10 +176,10 @@ shop: ## run the shop example while its processes are killed, and audit the orde
 	$(MAKE) --no-print-directory -j2 build databases
 	PATH="$$(scripts/database-programs.sh nats-2):$$PATH" $(GO) run ./cmd/internal/harness/shop $(SHOP)
 
-bank: build ## move money between real databases for a minute, with a hot account, and audit the balances
+bank: lab ## move money between real databases for a minute, with a hot account, and audit the balances
 	scripts/bank.sh --hot 25%
 
-bank-chaos: build ## move money for 200 failovers, while nodes, databases, services and links fail
+bank-chaos: lab ## move money for 200 failovers, while nodes, databases, services and links fail
 	scripts/bank.sh --faults all --failovers 200 --workers 16 --pace 10ms
 
 loads: databases ## check the scheduler on 2,500 generated loads (LOADS), and replay ten of them on PostgreSQL
@@ -193,8 +197,8 @@ disasters: databases ## roll back or lose data directories under load, with draw
 drill: databases ## lose all disks 100,000 commits after a backup and time the restore, then repeat it at ten times that size
 	$(GO) test -vet=off -count=1 -v -timeout 60m -run Drill $(DISASTERS) -drill.commits=100000 -drill.bulk=900000 $(DRILL)
 
-bench: build databases ## run the benchmarks on an idle machine, or some of them (BENCH='--only databases')
-	$(BIN) bench suite $(BENCH)
+bench: lab databases ## run the benchmarks on an idle machine, or some of them (BENCH='--only databases')
+	$(LAB) suite $(BENCH)
 	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench check-bench serializable-bench overload-bench batch-bench release-bench)
 
 # The build tag keeps these tests out of every other target. They often wait, so more run at once than there are cores.

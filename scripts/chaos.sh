@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Injects faults into real processes at every step of the protocol, and audits the result.
 # See `make chaos` and `scripts/chaos.sh --help`. This script installs the tools that the
-# faults need, and builds a binary with failpoints, which release builds do not have.
+# faults need, and builds decree-lab and a decree with failpoints, which release builds do not have.
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
 
@@ -13,6 +13,7 @@ if [ -n "${CI-}" ] && [ "$(id -u)" = 0 ]; then
   set -- --require "$@"
 fi
 
-bin=$top/bin/decree-failpoints
-(cd "$top" && CGO_ENABLED=0 GOFLAGS=$(scripts/goflags.sh) "${GO:-go}" build -ldflags=-s -tags failpoints -o "$bin" ./cmd/decree)
-exec "$bin" chaos "$@"
+build() { (cd "$top" && CGO_ENABLED=0 GOFLAGS=$(scripts/goflags.sh) "${GO:-go}" build -ldflags=-s "$@"); }
+build -tags failpoints -o bin/decree-failpoints ./cmd/decree
+build -o bin/decree-lab ./cmd/decree-lab
+exec "$top/bin/decree-lab" chaos "$@"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests decree against each supported version of the database servers. It runs the driver's
 # tests, including the conformance suite, the tests of the service SDK, and a short
-# `decree bank` run.
+# `decree-lab bank` run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

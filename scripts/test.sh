@@ -15,7 +15,7 @@ bench=(./cmd/internal/{bench/...,localcluster})
 # These packages take long to link or to run. The long part runs them with -short, which shortens their enumerations.
 slow=(
   ./coordinator/sim ./fsm/internal/history ./cluster/internal/storage ./participants/http ./scripts/testreport
-  ./cmd/internal/{cli,doctor,drivers,metrics,registrations} ./cmd/internal/commands/*/
+  ./cmd/internal/{cli,doctor,drivers,metrics,registrations} ./cmd/internal/commands/*/ ./cmd/decree-lab
 )
 # These start servers. The long part runs them whole.
 with_servers=(./cmd/internal/{commands,backup} ./participants/service/providertest ./transport/branch/{decreepg,decreesql})

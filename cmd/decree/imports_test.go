@@ -157,9 +157,10 @@ var importRules = []importRule{
 	// This package is public. It is under cmd because it runs the same servers as the binary.
 	{"cmd/embedded", libraries + " cmd/internal/*"},
 	{"cmd/decree", "cmd/internal/commands cmd/internal/cli cmd/internal/threads"},
+	{"cmd/decree-lab", "cmd/internal/harness/... cmd/internal/bench cmd/internal/commands/bench cmd/internal/cli cmd/internal/localcluster cmd/internal/participantserver participants/participanttest/databases"},
 	{"cmd/internal/commands", "cmd/internal/commands/* cmd/internal/cli cmd/internal/daemon cmd/internal/drivers transport/api/... transport/client"},
 	// Command groups share code through cli and the packages below, never through each other.
-	{"cmd/internal/commands/harness", libraries + " cmd/internal/* cmd/internal/bench/* cmd/internal/harness/..."},
+	{"cmd/internal/commands/bench", libraries + " cmd/internal/* cmd/internal/bench/*"},
 	{"cmd/internal/commands/*", libraries + " cmd/internal/*"},
 	{"cmd/internal/cli", "cmd/internal/config cmd/internal/logs cmd/internal/version participants/input transport transport/api/... transport/certs transport/client transport/operatortoken transport/troubles"},
 	{"cmd/internal/*", libraries + " cmd/internal/*"},
@@ -174,11 +175,15 @@ var importerRules = []struct {
 	packages  string
 	importers string // separated by spaces
 }{
-	{"cmd/internal/harness/...", "cmd/internal/harness/... cmd/internal/tests/... cmd/internal/commands/harness"},
 	{"coordinator/internal/coordinatortest", ""}, // only tests
+	{"cmd/internal/harness/...", "cmd/internal/harness/... cmd/internal/tests/... cmd/decree-lab"},
+	// In the decree binary, only the benchmark starts processes and databases.
+	{"cmd/internal/bench/...", "cmd/internal/bench cmd/internal/commands/bench cmd/internal/harness/... cmd/decree-lab"},
+	{"cmd/internal/localcluster", "cmd/internal/bench cmd/internal/sqlaccounts cmd/internal/harness/... cmd/internal/tests/... cmd/decree-lab"},
+	{"cmd/internal/sqlaccounts", "cmd/internal/bench cmd/internal/harness/... cmd/internal/tests/..."},
 	{"cmd/internal/commands", "cmd/decree"},
-	{"cmd/internal/commands/*", "cmd/internal/commands"},
-	{"cmd/internal/cli", "cmd/decree cmd/internal/commands/... cmd/internal/participantserver"},
+	{"cmd/internal/commands/*", "cmd/internal/commands cmd/decree-lab"},
+	{"cmd/internal/cli", "cmd/decree cmd/decree-lab cmd/internal/commands/... cmd/internal/participantserver"},
 }
 
 // standardOnly lists the packages of the pure protocol, which may not import third-party modules.
@@ -225,8 +230,9 @@ func TestLayoutCheckerDetectsViolations(t *testing.T) {
 		{"a command group imports the product", "cmd/internal/commands/server/a.go", file(module + "/coordinator/node"), ""},
 		{"a command group imports another", "cmd/internal/commands/tx/a.go", file(module + "/cmd/internal/commands/cluster"), "cmd/internal/commands/tx may not import cmd/internal/commands/cluster"},
 		{"a command group imports the root", "cmd/internal/commands/tx/a.go", file(module + "/cmd/internal/commands"), "cmd/internal/commands/tx may not import cmd/internal/commands"},
-		{"the harness group imports the harness", "cmd/internal/commands/harness/a.go", file(module + "/cmd/internal/harness/bank"), ""},
-		{"another group imports the harness", "cmd/internal/commands/server/a.go", file(module + "/cmd/internal/harness/testcluster"), "cmd/internal/commands/server may not import cmd/internal/harness/testcluster"},
+		{"the lab imports the harness", "cmd/decree-lab/a.go", file(module + "/cmd/internal/harness/bank"), ""},
+		{"a command group imports the harness", "cmd/internal/commands/bench/a.go", file(module + "/cmd/internal/harness/bank"), "cmd/internal/commands/bench may not import cmd/internal/harness/bank"},
+		{"a server package starts processes", "cmd/internal/daemon/a.go", file(module + "/cmd/internal/localcluster"), "cmd/internal/daemon may not import cmd/internal/localcluster"},
 		{"a server package imports the harness", "cmd/internal/daemon/a.go", file(module + "/cmd/internal/harness"), "cmd/internal/daemon may not import cmd/internal/harness"},
 		{"the harness imports a command group", "cmd/internal/harness/chaos/a.go", file(module + "/cmd/internal/commands/tx"), "cmd/internal/harness/chaos may not import cmd/internal/commands/tx"},
 		{"cli imports a test package", "cmd/internal/cli/a.go", file(module + "/participants/participanttest/databases"), "cmd/internal/cli may not import participants/participanttest/databases"},
@@ -281,6 +287,31 @@ func TestSDKsAreLight(t *testing.T) {
 	for _, heavy := range []string{"go.opentelemetry.io/otel/sdk", "go.opentelemetry.io/otel/exporters", "github.com/prometheus/", "github.com/hashicorp/raft", "gorm.io/"} {
 		if strings.Contains(string(out), heavy) {
 			t.Errorf("the SDKs pull in %s", heavy)
+		}
+	}
+}
+
+// The server must not reach test machinery through any chain of imports, with or without failpoints.
+func TestServerHasNoTestMachinery(t *testing.T) {
+	needed := []string{
+		"participants/participanttest",           // the checks of "decree participant test"
+		"participants/participanttest/databases", // the servers of "decree bench --participants postgres"
+		"participants/participanttest/poll",      // both commands wait with it
+	}
+	for _, tags := range []string{"", "failpoints"} {
+		out, err := exec.Command("go", "list", "-deps", "-tags="+tags, ".").CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		var linked []string
+		for _, p := range strings.Fields(string(out)) {
+			ours, isOurs := strings.CutPrefix(p, module+"/")
+			if isOurs && (isTestMachinery(ours) || ours == "coordinator/sim" || ours == "coordinator/linearizability") {
+				linked = append(linked, ours)
+			}
+		}
+		if slices.Sort(linked); !slices.Equal(linked, needed) {
+			t.Errorf("with the tags %q, cmd/decree links the test packages %v, want only %v; use the others from cmd/decree-lab", tags, linked, needed)
 		}
 	}
 }

@@ -94,6 +94,15 @@ func (e *Env) markStart(cmd *cobra.Command) {
 	}
 }
 
+// ProgressWriter returns the writer for progress messages. With -o json that is stderr, so that stdout
+// contains only JSON.
+func (e *Env) ProgressWriter() io.Writer {
+	if e.Out.IsJSON() {
+		return e.Stderr
+	}
+	return e.Out.Writer
+}
+
 // Fatal prints err and exits the process immediately. It is for a node that must not continue.
 func (e *Env) Fatal(err error) {
 	if !errors.Is(err, context.Canceled) {

@@ -4,8 +4,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -201,3 +204,26 @@ func usageHint(cmd *cobra.Command) string {
 
 // IdempotencyKeyFlag is the name of the flag that gives a request's idempotency key.
 const IdempotencyKeyFlag = "idempotency-key"
+
+// ParseShare reads the value of the named flag, such as 5% or 0.05.
+func ParseShare(name, text string) (float64, error) {
+	digits, percent := strings.CutSuffix(text, "%")
+	share, err := strconv.ParseFloat(digits, 64)
+	if err != nil {
+		return 0, fmt.Errorf("--%s %q: expected a share such as 5%% or 0.05", name, text)
+	}
+	if percent {
+		share /= 100
+	}
+	return share, nil
+}
+
+// FindProgram returns the absolute path of the program that the named flag gives, so that it can be
+// started in another directory. A name without a slash is looked up in PATH.
+func FindProgram(flag, program string) (string, error) {
+	path, err := exec.LookPath(program)
+	if err != nil {
+		return "", Usagef("--%s: %w", flag, err)
+	}
+	return filepath.Abs(path)
+}

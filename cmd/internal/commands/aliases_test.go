@@ -10,7 +10,6 @@ func TestAliasAndReleasedNameSetTheSameFlag(t *testing.T) {
 		{"tx submit", "patience", "request-timeout"},
 		{"status", "patience", "request-timeout"},
 		{"participant put", "catalogue", "catalog"},
-		{"bank", "for", "duration"},
 		{"snapshot restore", "skew", "max-clock-skew"},
 		{"log-level", "operator", "operator-addr"},
 	} {

@@ -14,7 +14,7 @@ var groups = []struct {
 	{"run", "Server commands:", []string{"server", "dev"}},
 	{"use", "Client commands:", []string{"tx", "participant", "context"}},
 	{"operate", "Administration commands:", []string{"status", "delivery", "cluster", "config", "doctor", "cert", "token", "audit", "health", "log-level", "snapshot", "recover"}},
-	{"try", "Testing and benchmarks:", []string{"bank", "bench"}},
+	{"try", "Benchmarks:", []string{"bench"}},
 }
 
 // groupCommands puts the commands below root into their groups.

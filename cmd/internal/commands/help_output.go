@@ -44,7 +44,7 @@ Each command prints one object on one line, unless noted otherwise:
   log-level              the loggers and their levels
   cert ca, cert issue    {certificate, key, hosts?} for each pair, one per line
   token create           {token, line}
-  bench, bank            a report, described by their help
+  bench                  a report, described by its help
   commands without a     {}
   result
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/commands/auth"
+	"github.com/decree-tx/decree/cmd/internal/commands/bench"
 	"github.com/decree-tx/decree/cmd/internal/commands/cluster"
-	"github.com/decree-tx/decree/cmd/internal/commands/harness"
 	"github.com/decree-tx/decree/cmd/internal/commands/participant"
 	"github.com/decree-tx/decree/cmd/internal/commands/rollout"
 	"github.com/decree-tx/decree/cmd/internal/commands/server"
@@ -53,13 +53,12 @@ func newRoot(env *cli.Env) *cobra.Command {
 	env.RegisterGlobalFlags(root)
 	env.AddHint(daemon.ErrPortInUse, "another node or cluster may be running on this machine; choose other ports (for decree dev, use --port)")
 	participants := participant.NewCommand(env)
-	participants.AddCommand(harness.NewTrivialCommand(env))
+	participants.AddCommand(bench.NewTrivialCommand(env))
 	root.AddCommand(tx.NewCommand(env), tx.NewDeliveryCommand(env), participants)
 	root.AddCommand(server.NewCommands(env)...)
 	root.AddCommand(cluster.NewCommands(env)...)
 	root.AddCommand(auth.NewCommands(env)...)
-	root.AddCommand(harness.NewCommands(env)...)
-	root.AddCommand(manCommand(), rollout.NewCommand(env), outputTopic())
+	root.AddCommand(bench.NewCommand(env), manCommand(), rollout.NewCommand(env), outputTopic())
 	groupCommands(env, root)
 	complete(env, root)
 	cli.AddFlagAliases(root)

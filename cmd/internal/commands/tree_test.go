@@ -117,7 +117,7 @@ func TestEveryFlagHasHelp(t *testing.T) {
 // forever lists the commands that run indefinitely or start processes. Their own tests cover their
 // JSON output.
 var forever = map[string]bool{
-	"decree dev": true, "decree bank": true, "decree bench": true, "decree participant sim": true,
+	"decree dev": true, "decree bench": true, "decree participant sim": true,
 	"decree participant kv": true, "decree server": true, "decree completion": true,
 }
 

@@ -63,6 +63,11 @@ func (p *Participant) Registration() *decreev1.Participant {
 // StartParticipant starts a command that serves a participant, such as `participant kv`,
 // and waits until it listens. The connection to it ends with the supervisor.
 func (c *Cluster) StartParticipant(name string, command ...string) (*Participant, error) {
+	return c.StartParticipantFrom(c.binary, name, command...)
+}
+
+// StartParticipantFrom is like StartParticipant, for a command of the program at an absolute path.
+func (c *Cluster) StartParticipantFrom(binary, name string, command ...string) (*Participant, error) {
 	certs := c.cfg.Certs
 	if c.cfg.PlainParticipants {
 		certs = nil
@@ -79,7 +84,7 @@ func (c *Cluster) StartParticipant(name string, command ...string) (*Participant
 	if files.CA != "" {
 		args = append(args, "--ca", files.CA, "--cert", files.Certificate, "--key", files.Key)
 	}
-	process, err := c.startProfiled(&Process{name: name, args: args, listen: addresses[0]})
+	process, err := c.startProfiled(&Process{name: name, binary: binary, args: args, listen: addresses[0]})
 	if err != nil {
 		return nil, err
 	}

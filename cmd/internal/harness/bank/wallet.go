@@ -129,9 +129,9 @@ func NewWallet(p *localcluster.Participant, path string) AccountStore {
 	return &walletStore{&service{p, path}}
 }
 
-// StartWallet starts a wallet service and returns its account store.
-func StartWallet(c *localcluster.Cluster, name, path string) (AccountStore, error) {
-	p, err := c.StartParticipant(name, "bank", "wallet", "--path", path)
+// StartWallet starts a wallet service from the decree-lab binary at lab, and returns its account store.
+func StartWallet(c *localcluster.Cluster, lab, name, path string) (AccountStore, error) {
+	p, err := c.StartParticipantFrom(lab, name, "bank", "wallet", "--path", path)
 	return NewWallet(p, path), err
 }
 

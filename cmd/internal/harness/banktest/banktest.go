@@ -55,7 +55,8 @@ const (
 
 // Config configures a test.
 type Config struct {
-	Binary   string        // the decree binary, which runs the nodes and services
+	Binary   string        // the decree binary, which runs the nodes and the key-value store
+	Lab      string        // the decree-lab binary, which runs the wallet
 	Dir      string        // keeps the nodes' data and logs; temporary when empty
 	For      time.Duration // how long transfers run
 	Workers  int
@@ -131,7 +132,7 @@ func (c Config) Validate() error {
 
 // command returns the command line that repeats this test with the same orders and fault schedule.
 func (c Config) command() string {
-	s := fmt.Sprintf("decree bank --seed %d --for %s --workers %d --accounts %d --mysql=%t", c.Seed, c.For, c.Workers, c.Accounts, c.MySQL)
+	s := fmt.Sprintf("decree-lab bank --seed %d --for %s --workers %d --accounts %d --mysql=%t", c.Seed, c.For, c.Workers, c.Accounts, c.MySQL)
 	if c.Hot > 0 {
 		s += fmt.Sprintf(" --hot %g", c.Hot)
 	}

@@ -37,12 +37,24 @@ func TestMain(m *testing.M) {
 	os.Exit(testcluster.Main(&binary, func() int { return databases.Run(m) }))
 }
 
+// buildLab builds decree-lab beside binary. Most tests do not need it.
+var buildLab = sync.OnceValues(func() (string, error) { return testcluster.BuildLab(filepath.Dir(binary)) })
+
+func lab(t *testing.T) string {
+	t.Helper()
+	path, err := buildLab()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
 // short returns the configuration for a run of a few seconds.
 func short(t *testing.T, out *testcluster.Transcript) Config {
 	t.Helper()
 	databases.Require(t, databases.Postgres, databases.MySQLOrMariaDB())
 	return Config{
-		Binary: binary, Dir: t.TempDir(), For: 3 * time.Second, Workers: 8, Accounts: 20, Seed: 1, Out: out,
+		Binary: binary, Lab: lab(t), Dir: t.TempDir(), For: 3 * time.Second, Workers: 8, Accounts: 20, Seed: 1, Out: out,
 		// Other tests share the machine. make bank-chaos checks the default of 30s.
 		stepTimeout: poll.Timeout,
 	}
@@ -247,7 +259,7 @@ func TestForgedResponseIsDetected(t *testing.T) {
 		t.Fatal("the audit did not find it")
 	}
 	dir := t.TempDir()
-	if _, err := r.evidence.save(dir, "decree bank --seed 7"); err != nil {
+	if _, err := r.evidence.save(dir, "decree-lab bank --seed 7"); err != nil {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{"history.jsonl": `"note":"forged"`, "replay.txt": "--seed 7", "t1.html": "aborted"} {
@@ -330,7 +342,7 @@ func TestKilledRunLeavesNothingBehind(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(home)
-	cmd := exec.Command(binary, "bank", "--for", "1h", "--workers", "2", "--accounts", "5")
+	cmd := exec.Command(lab(t), "bank", "--for", "1h", "--workers", "2", "--accounts", "5")
 	cmd.Env = append(os.Environ(), "TMPDIR="+home)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	moving := make(chan struct{})

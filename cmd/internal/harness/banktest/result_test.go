@@ -105,12 +105,12 @@ func TestReplayCommandMatchesTheConfig(t *testing.T) {
 		Seed: 7, For: time.Minute, Workers: 3, Accounts: 5, Hot: 0.25, Pace: time.Millisecond,
 		Faults: []Kind{KillLeader, CutLink}, FaultEvery: 2 * time.Second, Failovers: 9, MySQL: true, TLS: true,
 	}
-	want := "decree bank --seed 7 --for 1m0s --workers 3 --accounts 5 --mysql=true --hot 0.25 --pace 1ms --faults leader,link --fault-every 2s --failovers 9 --tls"
+	want := "decree-lab bank --seed 7 --for 1m0s --workers 3 --accounts 5 --mysql=true --hot 0.25 --pace 1ms --faults leader,link --fault-every 2s --failovers 9 --tls"
 	if got := cfg.command(); got != want {
 		t.Errorf("%s\nwant %s", got, want)
 	}
 	cfg = Config{Seed: 7, For: time.Minute, Workers: 3, Accounts: 5, KillLeaderEvery: time.Minute}
-	if got := cfg.command(); got != "decree bank --seed 7 --for 1m0s --workers 3 --accounts 5 --mysql=false --kill-leader-every 1m0s" {
+	if got := cfg.command(); got != "decree-lab bank --seed 7 --for 1m0s --workers 3 --accounts 5 --mysql=false --kill-leader-every 1m0s" {
 		t.Errorf("%s", got)
 	}
 }
@@ -132,7 +132,7 @@ func TestResultIsPrinted(t *testing.T) {
 	r := Result{
 		Findings: 25, Orders: 3, Seconds: 1.5, PerSecond: 2, Committed: 1, Aborted: 1, Unknown: 1, P50: 1.25, P99: 2, Worst: 30,
 		AbortReasons: map[string]int{refused: 1}, FailoversMS: []float64{901.4, 870},
-		Failovers: 2, Faults: map[Kind]int{CutLink: 1, KillLeader: 4}, WorstOutage: 4321, RestMS: []float64{12, 7}, Wall: 61.2, Replay: "decree bank --seed 1",
+		Failovers: 2, Faults: map[Kind]int{CutLink: 1, KillLeader: 4}, WorstOutage: 4321, RestMS: []float64{12, 7}, Wall: 61.2, Replay: "decree-lab bank --seed 1",
 		Checks: []bank.Check{{Name: "nodes", Passed: true, Text: "agree"}, {Name: "money", Findings: 25, Examples: []string{"a coin is gone"}}},
 	}
 	var b bytes.Buffer
@@ -141,7 +141,7 @@ func TestResultIsPrinted(t *testing.T) {
 		"3 orders in 1.5s, 2 per second: 1 committed, 1 aborted (1 rejected by a participant), 1 unknown",
 		"latency: 1.2ms (p50), 2.0ms (p99), 30.0ms (max)",
 		"leaders killed: 2; the next response came after 901 870 ms",
-		"2 failovers; 5 faults: 4 leader, 1 link", "without a response 4321.0ms; backlog cleared within 12.0ms in 2 checks; 61s in total", "to repeat: decree bank --seed 1",
+		"2 failovers; 5 faults: 4 leader, 1 link", "without a response 4321.0ms; backlog cleared within 12.0ms in 2 checks; 61s in total", "to repeat: decree-lab bank --seed 1",
 		"  ok     nodes      agree", "  WRONG  money      a coin is gone", "  WRONG  money      ... and 24 more", "FAILED: 25 findings",
 	} {
 		if !strings.Contains(b.String(), want) {

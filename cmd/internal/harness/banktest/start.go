@@ -72,7 +72,7 @@ func (r *run) openStores(ctx context.Context) error {
 			return bank.StartKV(r.cluster, vault, r.supervisor.Path("vault.db"))
 		},
 		func() (bank.AccountStore, error) {
-			return bank.StartWallet(r.cluster, wallet, r.supervisor.Path("wallet.db"))
+			return bank.StartWallet(r.cluster, r.cfg.Lab, wallet, r.supervisor.Path("wallet.db"))
 		},
 	}
 	if r.cfg.MySQL {

@@ -14,7 +14,7 @@ import (
 	"sync"
 )
 
-// TB is a subset of testing.TB. Commands use this package too, and must not import testing.
+// TB is a subset of testing.TB. decree-lab uses this package too, and must not import testing.
 type TB interface {
 	Helper()
 	Fatal(args ...any)
@@ -23,18 +23,23 @@ type TB interface {
 
 // Build compiles cmd/decree into a directory, with flags such as -race, and returns the
 // binary's path. Without -race it is built as a release is.
-func Build(dir string, flags ...string) (string, error) {
+func Build(dir string, flags ...string) (string, error) { return buildProgram("decree", dir, flags) }
+
+// BuildLab compiles cmd/decree-lab into a directory, and returns the binary's path.
+func BuildLab(dir string) (string, error) { return buildProgram("decree-lab", dir, nil) }
+
+func buildProgram(name, dir string, flags []string) (string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
 	}
-	path := filepath.Join(dir, "decree")
-	build := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-ldflags=-s", "-o", path}, flags, []string{"github.com/decree-tx/decree/cmd/decree"})...) // flags are the tests'
+	path := filepath.Join(dir, name)
+	build := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-ldflags=-s", "-o", path}, flags, []string{"github.com/decree-tx/decree/cmd/" + name})...) // flags are the tests'
 	if !slices.Contains(flags, "-race") {
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")
 		// go build skips the link if its output is up to date, so start from the result of "make build",
 		// if there is one.
-		const seed = `cp "$(go list -m -f '{{.Dir}}' github.com/decree-tx/decree)/bin/decree" "$0"`
-		_ = exec.Command("sh", "-c", seed, path).Run()
+		const seed = `cp "$(go list -m -f '{{.Dir}}' github.com/decree-tx/decree)/bin/$1" "$0"`
+		_ = exec.Command("sh", "-c", seed, path, name).Run()
 	}
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("go build %v: %w\n%s", flags, err, out)

@@ -1,6 +1,6 @@
 package e2e
 
-// These tests run a part of the fault matrix of "decree chaos". At each protocol step the leader is
+// These tests run a part of the fault matrix of "decree-lab chaos". At each protocol step the leader is
 // killed, or paused until another node takes over. Package chaos has the checks (R1, R2, R5, R8, R10,
 // R13), and scripts/chaos.sh runs the rest of the matrix.
 
@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/chaos"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
 )
@@ -40,12 +41,17 @@ func TestLeaderFailsAtEachStep(t *testing.T) {
 	}
 }
 
-// An interrupted or killed "decree chaos" must leave no directory or mount behind.
+// An interrupted or killed "decree-lab chaos" must leave no directory or mount behind.
 func TestChaosLeavesNothing(t *testing.T) {
+	binary := build(t, "failpoints")
+	lab, err := testcluster.BuildLab(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
 	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
 		t.Run(s.String(), func(t *testing.T) {
 			dir := t.TempDir()
-			cmd := exec.Command(build(t, "failpoints"), "chaos", "--only", "*/kill/*")
+			cmd := exec.Command(lab, "chaos", "--binary", binary, "--only", "*/kill/*")
 			cmd.Env = append(os.Environ(), "TMPDIR="+dir)
 			out, err := cmd.StdoutPipe()
 			if err != nil {

@@ -12,10 +12,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(clitest.Suite{M: m, Dir: &builds.dir}.Run()) }
 
-const (
-	module       = "github.com/decree-tx/decree"
-	endpointsEnv = "DECREE_ENDPOINTS"
-)
+const endpointsEnv = "DECREE_ENDPOINTS"
 
 // The documented exit codes.
 const (

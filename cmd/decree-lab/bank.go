@@ -1,10 +1,9 @@
-package harness
+package main
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"os"
 	"time"
@@ -20,6 +19,7 @@ import (
 
 func bankCommand(env *cli.Env) *cobra.Command {
 	cfg := banktest.Config{Port: localcluster.UsualPort}
+	binary := decreeBinary()
 	var faults, hot string
 	cmd := &cobra.Command{
 		Use:   "bank",
@@ -45,7 +45,7 @@ processes are left running in either case. The exit code is 1 if the audit finds
 
 PostgreSQL and MariaDB must be installed; scripts/test-databases.sh installs them. To use
 MySQL too, put its programs before MariaDB's in PATH.`,
-		Example: "  decree bank\n  decree bank --for 10m --workers 32 --kill-leader-every 15s\n  decree bank --faults all --failovers 200\n  decree bank --for 10s -o json",
+		Example: "  decree-lab bank\n  decree-lab bank --for 10m --workers 32 --kill-leader-every 15s\n  decree-lab bank --faults all --failovers 200\n  decree-lab bank --for 10s -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if !cmd.Flags().Changed("seed") {
@@ -57,13 +57,13 @@ MySQL too, put its programs before MariaDB's in PATH.`,
 			if cfg.Failovers > 0 && !cmd.Flags().Changed("for") {
 				cfg.For = banktest.MaxFor
 			}
-			if cfg.Hot, err = parseShare("hot", hot); err != nil {
+			if cfg.Hot, err = cli.ParseShare("hot", hot); err != nil {
 				return cli.UsageError(err)
 			}
 			if cfg.Faults, err = banktest.ParseFaults(faults); err != nil {
 				return cli.UsageError(fmt.Errorf("--faults: %w", err))
 			}
-			return runBank(cmd.Context(), env, cfg)
+			return runBank(cmd.Context(), env, cfg, binary)
 		},
 	}
 	flags := cmd.Flags()
@@ -80,18 +80,22 @@ MySQL too, put its programs before MariaDB's in PATH.`,
 	flags.DurationVar(&cfg.Pace, "pace", 0, "minimum `interval` between transfers; 0 means no limit")
 	flags.BoolVar(&cfg.TLS, "tls", false, "use mutual TLS everywhere, with short-lived certificates that are rotated during the run")
 	flags.StringVar(&cfg.Dir, "dir", "", "keep the nodes' data and logs in this `directory` (default: a temporary one, kept only on failure)")
+	binary.register(cmd)
 	cmd.AddCommand(serveWalletCommand(env))
 	return cmd
 }
 
-func runBank(ctx context.Context, env *cli.Env, cfg banktest.Config) (err error) {
+func runBank(ctx context.Context, env *cli.Env, cfg banktest.Config, binary *binaryFlag) (err error) {
 	if err := cfg.Validate(); err != nil {
 		return cli.UsageError(err)
 	}
-	if cfg.Binary, err = os.Executable(); err != nil {
+	if cfg.Binary, err = binary.path(); err != nil {
 		return err
 	}
-	cfg.Out = progressOut(env)
+	if cfg.Lab, err = os.Executable(); err != nil {
+		return err
+	}
+	cfg.Out = env.ProgressWriter()
 	fmt.Fprintf(cfg.Out, "seed %d\n", cfg.Seed)
 	result, err := banktest.Run(ctx, cfg)
 	if (err == nil || errors.Is(err, banktest.ErrWrong)) && env.Out.IsJSON() {
@@ -101,15 +105,6 @@ func runBank(ctx context.Context, env *cli.Env, cfg banktest.Config) (err error)
 		return cli.AlreadyShown(err)
 	}
 	return err
-}
-
-// progressOut returns the writer for progress messages. With -o json that is stderr, so that stdout
-// contains only JSON.
-func progressOut(env *cli.Env) io.Writer {
-	if env.Out.IsJSON() {
-		return env.Stderr
-	}
-	return env.Out.Writer
 }
 
 // serveWalletCommand runs the bank's gRPC service as a separate process.

@@ -1,7 +1,6 @@
-package commands
+package main
 
 import (
-	"bytes"
 	"net"
 	"strings"
 	"testing"
@@ -24,9 +23,11 @@ func TestBankRejectsInvalidFlags(t *testing.T) {
 		{[]string{"--hot", "150%"}, []string{"hot 1.5"}},
 		{[]string{"--failovers", "3"}, []string{"failovers 3"}},
 		{[]string{"--for", "many"}, []string{"want a duration"}},
+		{[]string{"--duration", "-1s"}, []string{"for -1s"}},
+		{[]string{"--binary", "/nowhere/decree"}, []string{"--binary", "/nowhere/decree"}},
 		{[]string{"wallet"}, []string{"path"}},
 	} {
-		got := run(t, nil, "", append([]string{"bank"}, tt.args...)...)
+		got := runLab(t, append([]string{"bank"}, tt.args...)...)
 		if got.exit != cli.ExitUsage {
 			t.Errorf("bank %v: exit %d, want %d\n%s", tt.args, got.exit, cli.ExitUsage, got.stderr)
 		}
@@ -44,31 +45,8 @@ func TestWalletNeedsItsPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	got := run(t, nil, "", "bank", "wallet", "--path", t.TempDir()+"/w.db", "--listen", l.Addr().String())
+	got := runLab(t, "bank", "wallet", "--path", t.TempDir()+"/w.db", "--listen", l.Addr().String())
 	if got.exit != cli.ExitFailed || !strings.Contains(got.stderr, "another process is listening") {
 		t.Errorf("exit %d: %s", got.exit, got.stderr)
-	}
-}
-
-func TestBenchRejectsInvalidFlags(t *testing.T) {
-	var out, problems bytes.Buffer
-	code := Run(t.Context(), []string{
-		"bench", "--ramp", "64,fast", "--abort", "some", "--branches", "65", "--participants", "oracle", "--participant", "x",
-	}, nil, &out, &problems)
-	if code != cli.ExitUsage {
-		t.Errorf("exit code %d", code)
-	}
-	for _, want := range []string{
-		`--ramp "fast": expected a client count such as 64, or a rate`, `--abort "some": expected a share`, "--branches 65: must be between 1 and 64",
-		`--participants "oracle": expected trivial, kv, postgres`, `--participant "x": expected name=payload`, "--endpoints and --participant must be set together",
-	} {
-		if !strings.Contains(problems.String(), want) {
-			t.Errorf("%q is not in:\n%s", want, problems.String())
-		}
-	}
-	problems.Reset()
-	if code := Run(t.Context(), []string{"bench", "--ramp", "0/s", "--rate", "5"}, nil, &out, &problems); code != cli.ExitUsage ||
-		!strings.Contains(problems.String(), "--ramp cannot be combined") {
-		t.Errorf("exit code %d:\n%s", code, problems.String())
 	}
 }

@@ -1,6 +1,7 @@
-package harness
+package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -10,21 +11,21 @@ import (
 
 	benchmark "github.com/decree-tx/decree/cmd/internal/bench"
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/cmd/internal/commands/bench"
 	"github.com/decree-tx/decree/cmd/internal/harness/suite"
 )
 
-// benchSuiteCommand is behind `make bench`. It is hidden because it is for decree's developers,
-// who copy figures from its reports to docs/reference/performance.md.
-func benchSuiteCommand(env *cli.Env) *cobra.Command {
-	cfg := suite.Config{Parse: parseBench, Run: benchmark.Run}
+// suiteCommand implements `make bench`. The figures in docs/reference/performance.md come from its reports.
+func suiteCommand(env *cli.Env) *cobra.Command {
+	cfg := suite.Config{Parse: bench.ParseFlags, Run: benchmark.Run}
+	binary := decreeBinary()
 	var page, only string
 	cmd := &cobra.Command{
-		Use:    "suite",
-		Short:  "run the full benchmark suite and write its reports",
-		Hidden: true,
-		Args:   cobra.NoArgs,
+		Use:   "suite",
+		Short: "run the full benchmark suite and write its reports",
+		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return benchSuite(cmd.Context(), env, cfg, page, only)
+			return runSuite(cmd.Context(), env, cfg, binary, page, only)
 		},
 	}
 	cmd.Flags().StringVar(&page, "page", "bin/bench/README.md", "write the coordinator report to this `file`, with its chart and DATABASES.md in the same directory")
@@ -32,33 +33,23 @@ func benchSuiteCommand(env *cli.Env) *cobra.Command {
 	cmd.Flags().StringVar(&cfg.Baseline, "baseline", "", "compare uncontended transfers with the decree binary in this `file`")
 	cmd.Flags().StringVar(&cfg.BaselineVersion, "baseline-name", "an earlier release", "the baseline's `name` in the report")
 	cmd.Flags().BoolVar(&cfg.Quick, "quick", false, "run each measurement very briefly, as a smoke test")
+	binary.register(cmd)
 	return cmd
 }
 
-// parseBench parses the flags of "decree bench".
-func parseBench(args []string) (benchmark.Config, error) {
-	var f benchFlags
-	cmd := &cobra.Command{}
-	f.register(cmd)
-	if err := cmd.ParseFlags(args); err != nil {
-		return benchmark.Config{}, err
-	}
-	return f.config()
-}
-
-func benchSuite(ctx context.Context, env *cli.Env, cfg suite.Config, page, only string) (err error) {
+func runSuite(ctx context.Context, env *cli.Env, cfg suite.Config, binary *binaryFlag, page, only string) (err error) {
 	if only != "" && only != "coordinator" && only != "databases" {
 		return cli.Usagef("--only %q: must be coordinator or databases", only)
 	}
 	if cfg.Baseline != "" {
-		if cfg.Baseline, _, err = benchBinary("baseline", cfg.Baseline); err != nil {
+		if cfg.Baseline, err = cli.FindProgram("baseline", cfg.Baseline); err != nil {
 			return err
 		}
 	}
-	if cfg.Binary, err = os.Executable(); err != nil {
+	if cfg.Binary, err = binary.path(); err != nil {
 		return err
 	}
-	cfg.Version, cfg.Out = cli.ReadBuildInfo().String(), env.Out.Writer
+	cfg.Version, cfg.Out = cmp.Or(binary.given, cli.ReadBuildInfo().String()), env.Out.Writer
 	if err := os.MkdirAll(filepath.Dir(page), 0o755); err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-package harness
+package main
 
 import (
 	"fmt"
@@ -13,12 +13,33 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
-// fail runs a command that returns err in the environment of this group.
+// result is how a command line ended.
+type result struct {
+	exit   int
+	stderr string
+}
+
+func runLab(t *testing.T, args ...string) result {
+	var stderr strings.Builder
+	exit := run(t.Context(), args, nil, io.Discard, &stderr)
+	return result{exit, stderr.String()}
+}
+
+func TestMissingBinaryNamesTheRemedy(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	for command, want := range map[string]string{"demo": "make build", "bank": "make build", "suite": "make build", "chaos": "scripts/chaos.sh"} {
+		if got := runLab(t, command); got.exit != cli.ExitUsage || !strings.Contains(got.stderr, want) {
+			t.Errorf("%s: exit %d: %s", command, got.exit, got.stderr)
+		}
+	}
+}
+
+// fail runs a command that returns err, with the hints of decree-lab.
 func fail(t *testing.T, err error) (exit int, stderr string) {
 	t.Helper()
 	var out strings.Builder
 	env := cli.NewEnv([]string{}, nil, io.Discard, &out)
-	NewCommands(env)
+	newRoot(env)
 	exit = env.Execute(t.Context(), &cobra.Command{
 		Use: "decree", SilenceErrors: true, SilenceUsage: true,
 		RunE: func(*cobra.Command, []string) error { return err },

@@ -1,13 +1,10 @@
-//go:build failpoints
-
-package harness
+package main
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 
 	"github.com/spf13/cobra"
 
@@ -15,11 +12,9 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/chaos"
 )
 
-// testCommands are commands that only test builds have.
-func testCommands(env *cli.Env) []*cobra.Command { return []*cobra.Command{chaosCommand(env)} }
-
 func chaosCommand(env *cli.Env) *cobra.Command {
 	var cfg chaos.Config
+	binary := &binaryFlag{name: "decree-failpoints", builder: "scripts/chaos.sh"}
 	cmd := &cobra.Command{
 		Use:   "chaos",
 		Short: "inject faults at every step of the protocol and audit the result",
@@ -40,14 +35,17 @@ a snapshot is taken, and while a follower receives the history.
 
 Everything runs on this machine, on free loopback ports, and is cleaned up however the command
 ends. Cells that need something unavailable (root, loop devices, strace) are reported as
-skipped.`,
-		Example: "  decree chaos --failovers 500\n  decree chaos --slice 3 --parts 1\n  decree chaos --only 'after-votes/*/leader'",
+skipped.
+
+The nodes need a decree binary with the build tag failpoints. scripts/chaos.sh builds one and
+runs this command.`,
+		Example: "  scripts/chaos.sh --failovers 500\n  scripts/chaos.sh --slice 3 --parts 1\n  scripts/chaos.sh --only 'after-votes/*/leader'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("seed") {
 				cfg.Seed = rand.Uint64()
 			}
-			return runChaos(cmd.Context(), env, cfg)
+			return runChaos(cmd.Context(), env, cfg, binary)
 		},
 	}
 	flags := cmd.Flags()
@@ -61,17 +59,18 @@ skipped.`,
 	flags.StringVar(&cfg.LogStore, "log-store", "", "the nodes' log store, `boltdb` or wal (default: wal on one node and boltdb on two)")
 	flags.BoolVar(&cfg.TLS, "tls", false, "use mutual TLS everywhere, with short-lived certificates that are rotated during the run")
 	flags.Uint64Var(&cfg.Seed, "seed", 0, "random seed, to repeat a run (default: chosen at random and printed)")
+	binary.register(cmd)
 	return cmd
 }
 
-func runChaos(ctx context.Context, env *cli.Env, cfg chaos.Config) (err error) {
+func runChaos(ctx context.Context, env *cli.Env, cfg chaos.Config, binary *binaryFlag) (err error) {
 	if err := cfg.Validate(); err != nil {
 		return cli.UsageError(err)
 	}
-	if cfg.Binary, err = os.Executable(); err != nil {
+	if cfg.Binary, err = binary.path(); err != nil {
 		return err
 	}
-	cfg.Out = progressOut(env)
+	cfg.Out = env.ProgressWriter()
 	result, err := chaos.Run(ctx, cfg)
 	if result != nil && env.Out.IsJSON() {
 		env.Out.Object(result)

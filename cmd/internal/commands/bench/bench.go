@@ -1,12 +1,11 @@
-package harness
+// Package bench has the command "decree bench", and the hidden commands for the processes that it starts.
+package bench
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 
@@ -14,6 +13,7 @@ import (
 
 	benchmark "github.com/decree-tx/decree/cmd/internal/bench"
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -79,7 +79,9 @@ type benchFlags struct {
 	given                 func(string) bool
 }
 
-func benchCommand(env *cli.Env) *cobra.Command {
+// NewCommand returns "decree bench".
+func NewCommand(env *cli.Env) *cobra.Command {
+	env.AddHint(databases.ErrMissing, "run scripts/test-databases.sh to install the missing databases")
 	var f benchFlags
 	cmd := &cobra.Command{
 		Use:     "bench",
@@ -102,8 +104,19 @@ func benchCommand(env *cli.Env) *cobra.Command {
 		},
 	}
 	f.register(cmd)
-	cmd.AddCommand(serveBareCommand(env), benchSuiteCommand(env))
+	cmd.AddCommand(serveBareCommand(env))
 	return cmd
+}
+
+// ParseFlags parses the flags of "decree bench".
+func ParseFlags(args []string) (benchmark.Config, error) {
+	var f benchFlags
+	cmd := &cobra.Command{}
+	f.register(cmd)
+	if err := cmd.ParseFlags(args); err != nil {
+		return benchmark.Config{}, err
+	}
+	return f.config()
 }
 
 func (f *benchFlags) register(cmd *cobra.Command) {
@@ -166,10 +179,10 @@ func (f *benchFlags) config() (benchmark.Config, error) {
 	if cfg.Steps, err = f.steps(); err != nil {
 		errs = append(errs, err)
 	}
-	if cfg.Abort, err = parseShare("abort", f.abort); err != nil {
+	if cfg.Abort, err = cli.ParseShare("abort", f.abort); err != nil {
 		errs = append(errs, err)
 	}
-	if cfg.ReadOnly, err = parseShare("read-only", f.readOnly); err != nil {
+	if cfg.ReadOnly, err = cli.ParseShare("read-only", f.readOnly); err != nil {
 		errs = append(errs, err)
 	}
 	for _, argument := range f.targets {
@@ -234,37 +247,18 @@ func parseStep(text string) (benchmark.Step, error) {
 	return benchmark.Step{Clients: clients}, nil
 }
 
-// parseShare reads 5% or 0.05.
-func parseShare(name, text string) (float64, error) {
-	digits, percent := strings.CutSuffix(text, "%")
-	share, err := strconv.ParseFloat(digits, 64)
-	if err != nil {
-		return 0, fmt.Errorf("--%s %q: expected a share such as 5%% or 0.05", name, text)
-	}
-	if percent {
-		share /= 100
-	}
-	return share, nil
-}
-
-// benchBinary returns the path of the binary to benchmark and its label in the report.
-func benchBinary(flag, named string) (path, version string, err error) {
-	if named == "" {
-		path, err = os.Executable()
-		return path, cli.ReadBuildInfo().String(), err
-	}
-	if path, err = exec.LookPath(named); err != nil {
-		return "", "", cli.UsageError(fmt.Errorf("--%s: %w", flag, err))
-	}
-	path, err = filepath.Abs(path) // nodes run in directories of their own
-	return path, path, err
-}
-
 func bench(ctx context.Context, env *cli.Env, cfg benchmark.Config, plot string) (err error) {
-	if cfg.Binary, cfg.Version, err = benchBinary("binary", cfg.Binary); err != nil {
+	if cfg.Binary == "" {
+		cfg.Version = cli.ReadBuildInfo().String()
+		cfg.Binary, err = os.Executable()
+	} else {
+		cfg.Binary, err = cli.FindProgram("binary", cfg.Binary)
+		cfg.Version = cfg.Binary
+	}
+	if err != nil {
 		return err
 	}
-	cfg.Out, cfg.OnLoad = progressOut(env), env.MarkChanged
+	cfg.Out, cfg.OnLoad = env.ProgressWriter(), env.MarkChanged
 	report, err := benchmark.Run(ctx, cfg)
 	// A history run takes long, so its figures are printed even if it fails.
 	if err != nil && (report == nil || report.History == nil) {
