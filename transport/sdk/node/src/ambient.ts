@@ -1,23 +1,26 @@
 // A block follows its function through AsyncLocalStorage. An adapter intercepts the few methods through which its ORM reaches the
 // pool, and each session supplies their replacements. A statement that reaches any other connection must pass `Block.admit`.
 import { AsyncLocalStorage } from "node:async_hooks";
-import type { BlockContext } from "./database.js";
+import type { BlockContext, Redirection } from "./database.js";
 import { RefusedError } from "./errors.js";
 import { type Method, replaceMethod } from "./private-names.js";
 import { isWrite } from "./sql.js";
-import type { Transaction } from "./transaction.js";
+
+/** The `tx` that your function receives. If one of its calls fails, the transaction aborts even if you catch the error. */
+export interface Transaction {
+  readonly txid: string;
+  /** The value of the Decree-Transaction header. It contains a secret, so do not log it. */
+  readonly header: string;
+  /** Adds a branch that decree runs at commit. An unknown participant or an invalid payload may be reported only then. */
+  add(participant: string, payload: unknown): Promise<void>;
+  /** Prepares a branch now and returns its result. Throws AbortedError if the participant votes no. */
+  prepare<T = unknown>(participant: string, payload: unknown): Promise<T>;
+  /** Makes the block roll back when the function returns, and still return the function's value. decree records the reason. */
+  abort(reason?: string): void;
+}
 
 /** Runs a function in the asynchronous context of some other code. */
 export type Context = <T>(work: () => T | PromiseLike<T>) => Promise<T>;
-
-/** What a session does with the calls that its adapter intercepts. */
-export interface Redirection {
-  /** The ORM's object that identifies the database, such as its pool. */
-  root: object;
-  methods: Record<string, (...args: never[]) => unknown>;
-  /** Whether the calling code has asked its ORM for a separate transaction. */
-  suspended?(): boolean;
-}
 
 /** The block, or a savepoint that replaces one of the application's transactions. */
 interface Level {

@@ -1,17 +1,17 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { watchLoadedDrivers } from "./adapters/driver.js";
-import { admitTransaction } from "./ambient.js";
+import { admitTransaction, type Transaction } from "./ambient.js";
 import { busyCause } from "./busy.js";
-import { backoffMs, type ClientOptions, Connection } from "./connection.js";
+import { backoffMs, Connection } from "./connection.js";
 import type { Database } from "./database.js";
 import { DamagedError, isRejection, RefusedError, RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
-import { type BlockSettings, checkKey, duration, type JoinOptions, settingsOf, type TransactionOptions } from "./options.js";
+import { type BlockSettings, checkKey, type ClientOptions, duration, type JoinOptions, settingsOf, type TransactionOptions } from "./options.js";
 import { type Decision, errorOf, type KeyOutcome, type Result, resultOf } from "./outcome.js";
 import { Protocol } from "./protocol.js";
 import { isRetryable } from "./retry.js";
 import { Templates } from "./templates.js";
-import { Attempt, type Transaction } from "./transaction.js";
+import { Attempt } from "./transaction.js";
 
 export interface SubmitOptions {
   /** The idempotency key. Without one, a random key covers only the retries of this call. */

@@ -4,29 +4,9 @@ import https from "node:https";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Busy, BUSY_MEMORY_MS, parseMs } from "./busy.js";
 import { type Endpoint, Endpoints } from "./endpoints.js";
-import { RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
-import { milliseconds } from "./options.js";
-import type { Values } from "./outcome.js";
+import { RejectedError, UnavailableError, UnknownError, type Values, withValues } from "./errors.js";
+import { type ClientOptions, milliseconds } from "./options.js";
 import { rejectsCertificate } from "./tls.js";
-
-export interface ClientOptions {
-  /** The HTTP URLs of the nodes. The default is the comma-separated list in DECREE_ENDPOINTS, which can also have HOST:PORT. */
-  endpoints?: string[];
-  /** A bearer token, which requires TLS. The default is DECREE_TOKEN. */
-  token?: string;
-  /** A file with the token. It is read for every call, so that it can be rotated. The default is DECREE_TOKEN_FILE. */
-  tokenFile?: string;
-  /** The CA certificates, as PEM text or the path of a file. The default is DECREE_CA, or else Node's own list. */
-  ca?: string | Uint8Array;
-  /** The client certificate, as PEM text or the path of a file. The default is DECREE_CERT. */
-  cert?: string | Uint8Array;
-  /** The client certificate's private key, as PEM text or the path of a file. The default is DECREE_KEY. */
-  key?: string | Uint8Array;
-  /** How long one call to the cluster may take, including its retries. The default is 30,000. */
-  patienceMs?: number;
-  /** How long to wait for one node before trying the next. The default is 10,000. */
-  requestTimeoutMs?: number;
-}
 
 export interface Call {
   /** Whether the request can commit the transaction, so that a lost response leaves the outcome unknown. */

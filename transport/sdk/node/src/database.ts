@@ -1,10 +1,11 @@
 // The adapters describe each ORM by the few members that they use. The library therefore imports
 // no ORM, and each handle has the type that the application's version of the ORM gives it.
-import type { Redirection } from "./ambient.js";
-import type { Isolation } from "./options.js";
 
 /** The SQL dialect of a database. It must be the driver with which the participant is registered. */
 export type Dialect = "postgres" | "mysql";
+
+export const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"] as const;
+export type Isolation = (typeof ISOLATION_LEVELS)[number];
 
 /** What a block offers to an adapter. */
 export interface BlockContext {
@@ -27,6 +28,15 @@ export interface BlockContext {
   check(sql?: string): void;
   /** Makes the transaction abort even if the application catches the error, and throws the error. */
   fail(error: unknown): never;
+}
+
+/** What a session does with the calls that its adapter intercepts. */
+export interface Redirection {
+  /** The ORM's object that identifies the database, such as its pool. */
+  root: object;
+  methods: Record<string, (...args: never[]) => unknown>;
+  /** Whether the calling code has asked its ORM for a separate transaction. */
+  suspended?(): boolean;
 }
 
 /** One connection, with the ORM's transaction object for it. */

@@ -1,6 +1,6 @@
 import http from "node:http";
 import { urlToHttpOptions } from "node:url";
-import type { ClientOptions } from "./connection.js";
+import type { ClientOptions } from "./options.js";
 import { Certificates, RenewingAgent } from "./tls.js";
 
 /** One node, with its kept-alive connections. */

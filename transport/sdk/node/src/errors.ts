@@ -1,4 +1,17 @@
-import type { AbortReason, Values } from "./outcome.js";
+export interface AbortReason {
+  /** For example "vote", "timeout" or "unavailable". */
+  code: string;
+  participant?: string;
+  detail?: string;
+  retry: boolean;
+  /** What the participant returned with its no vote. It can hold secrets, so it is not enumerable and is not logged with the error. */
+  values?: Values;
+  /** Whether a participant with prepare_last may have been called. If so, do not run the work again automatically. */
+  noRerun?: boolean;
+}
+
+/** The fields that a participant's registration selects from a rejection, such as the message of a declined payment. */
+export type Values = Record<string, unknown>;
 
 /** The base class of this library's errors. Errors of your code and your ORM are rethrown unchanged. */
 export class DecreeError extends Error {

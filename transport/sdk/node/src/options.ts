@@ -1,8 +1,24 @@
-import { Database } from "./database.js";
+import { Database, type Isolation, ISOLATION_LEVELS } from "./database.js";
 import { RefusedError } from "./errors.js";
 
-const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"] as const;
-export type Isolation = (typeof ISOLATION_LEVELS)[number];
+export interface ClientOptions {
+  /** The HTTP URLs of the nodes. The default is the comma-separated list in DECREE_ENDPOINTS, which can also have HOST:PORT. */
+  endpoints?: string[];
+  /** A bearer token, which requires TLS. The default is DECREE_TOKEN. */
+  token?: string;
+  /** A file with the token. It is read for every call, so that it can be rotated. The default is DECREE_TOKEN_FILE. */
+  tokenFile?: string;
+  /** The CA certificates, as PEM text or the path of a file. The default is DECREE_CA, or else Node's own list. */
+  ca?: string | Uint8Array;
+  /** The client certificate, as PEM text or the path of a file. The default is DECREE_CERT. */
+  cert?: string | Uint8Array;
+  /** The client certificate's private key, as PEM text or the path of a file. The default is DECREE_KEY. */
+  key?: string | Uint8Array;
+  /** How long one call to the cluster may take, including its retries. The default is 30,000. */
+  patienceMs?: number;
+  /** How long to wait for one node before trying the next. The default is 10,000. */
+  requestTimeoutMs?: number;
+}
 
 /** A property that holds an adapter names a participant, even if an option has the same name. */
 interface BranchOptions {

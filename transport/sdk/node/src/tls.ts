@@ -2,7 +2,7 @@ import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import https from "node:https";
 import { isDeepStrictEqual } from "node:util";
-import type { ClientOptions } from "./connection.js";
+import type { ClientOptions } from "./options.js";
 
 type Texts = Record<"ca" | "cert" | "key", string | undefined>;
 

@@ -1,4 +1,4 @@
-import { Block, noteStatement } from "./ambient.js";
+import { Block, noteStatement, type Transaction } from "./ambient.js";
 import { Branch } from "./branch.js";
 import { busyCause } from "./busy.js";
 import { CONCLUSIVE } from "./connection.js";
@@ -12,19 +12,6 @@ import { closesAllCursors, endsTransaction } from "./sql.js";
 
 /** The HTTP header that carries a transaction to another service. It is in lower case, as in Node's request.headers. */
 export const HEADER = "decree-transaction";
-
-/** The `tx` that your function receives. If one of its calls fails, the transaction aborts even if you catch the error. */
-export interface Transaction {
-  readonly txid: string;
-  /** The value of the Decree-Transaction header. It contains a secret, so do not log it. */
-  readonly header: string;
-  /** Adds a branch that decree runs at commit. An unknown participant or an invalid payload may be reported only then. */
-  add(participant: string, payload: unknown): Promise<void>;
-  /** Prepares a branch now and returns its result. Throws AbortedError if the participant votes no. */
-  prepare<T = unknown>(participant: string, payload: unknown): Promise<T>;
-  /** Makes the block roll back when the function returns, and still return the function's value. decree records the reason. */
-  abort(reason?: string): void;
-}
 
 // The library rolls back this long after decree's timeout. That is before decree terminates the
 // connection, two seconds after the abort, which would cost Prisma 6 a slot in its pool.

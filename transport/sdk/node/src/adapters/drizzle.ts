@@ -1,5 +1,5 @@
-import { intercept, nest, type Redirection } from "../ambient.js";
-import { type BlockContext, Database } from "../database.js";
+import { intercept, nest } from "../ambient.js";
+import { type BlockContext, Database, type Redirection } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { requirePrivateNames } from "../private-names.js";
 import { requireMethod } from "./driver.js";

@@ -1,7 +1,13 @@
 // A connection of kysely-replication chooses a server for its first statement, and keeps that connection until it is released.
 import { RefusedError } from "../errors.js";
 import { savepoint } from "./driver.js";
-import type { Connection } from "./kysely.js";
+
+export interface Connection {
+  executeQuery(query: { sql: string }, ...options: unknown[]): Promise<unknown>;
+  streamQuery(query: { sql: string }, ...options: unknown[]): AsyncIterable<unknown>;
+  /** The driver of kysely-replication begins a transaction by calling this. */
+  beginTransaction?(): void;
+}
 
 type Compile = (sql: string) => { sql: string };
 

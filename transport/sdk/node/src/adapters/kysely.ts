@@ -5,18 +5,11 @@ import { type BlockContext, Database, type Dialect, type Session } from "../data
 import { RefusedError } from "../errors.js";
 import { type Method, requirePrivateNames, wrapMethod } from "../private-names.js";
 import { failOnDeadlock, override, requireMethod, savepoint } from "./driver.js";
-import { pinToPrimary, requireOneTransaction } from "./kysely-replication.js";
+import { type Connection, pinToPrimary, requireOneTransaction } from "./kysely-replication.js";
 
 interface Kysely<T> {
   readonly isTransaction: boolean;
   transaction(): { execute(run: (trx: T) => Promise<never>): Promise<unknown> };
-}
-
-export interface Connection {
-  executeQuery(query: { sql: string }, ...options: unknown[]): Promise<unknown>;
-  streamQuery(query: { sql: string }, ...options: unknown[]): AsyncIterable<unknown>;
-  /** The driver of kysely-replication begins a transaction by calling this. */
-  beginTransaction?(): void;
 }
 
 interface Internals extends Kysely<Internals> {

@@ -1,7 +1,7 @@
 // Prisma gives no access to its connection. Its public hook, a query extension, is bypassed by $parent and changes what
 // $parent means to other extensions. This adapter therefore wraps internal methods, which Prisma 6 and 7 share.
-import { activeBlock, intercept, nest, type Redirection, withoutRedirection } from "../ambient.js";
-import { type BlockContext, Database, type Session } from "../database.js";
+import { activeBlock, intercept, nest, withoutRedirection } from "../ambient.js";
+import { type BlockContext, Database, type Redirection, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { LONGEST_TIMER_MS } from "../options.js";
 import { type Method, missingPrivateName, requirePrivateNames, wrapMethod } from "../private-names.js";

@@ -1,5 +1,5 @@
-import { intercept, nest, type Redirection } from "../ambient.js";
-import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
+import { intercept, nest } from "../ambient.js";
+import { type BlockContext, Database, type Dialect, type Redirection, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { type Method, requirePrivateNames, wrapMethod } from "../private-names.js";
 import { isWrite } from "../sql.js";

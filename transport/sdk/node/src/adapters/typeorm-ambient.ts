@@ -1,12 +1,12 @@
 // Repositories, query builders and the DataSource itself all ask createQueryRunner for a connection.
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { activeBlock, intercept, nest, type Redirection, refuseSharedRollback, requireIncludedIsolation } from "../ambient.js";
-import type { BlockContext } from "../database.js";
+import { activeBlock, intercept, nest, refuseSharedRollback, requireIncludedIsolation } from "../ambient.js";
+import type { BlockContext, Redirection } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { type Method, missingPrivateName } from "../private-names.js";
 import { override, refuseEnd } from "./driver.js";
 import { pinRepositories } from "./typeorm-transactional.js";
-import type { QueryRunner, Source } from "./typeorm.js";
+import type { QueryRunner, Source } from "./typeorm-types.js";
 
 /** What the views of one runner share. */
 interface Shared {

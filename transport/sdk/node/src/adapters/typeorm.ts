@@ -8,39 +8,7 @@ import { type Method, requirePrivateNames } from "../private-names.js";
 import { bindMethods, dialectOf, disconnect, type DriverConnection, lease, refuseEnd, refuseRelease, requireIsolation, requireMethod, watchDriver } from "./driver.js";
 import { pooledQuery, redirect, START } from "./typeorm-ambient.js";
 import { findPlugin, pinRepositories, refuseInsideMethod, type TransactionalContext } from "./typeorm-transactional.js";
-
-export interface Manager {
-  queryRunner?: QueryRunner;
-  transaction(...args: unknown[]): Promise<unknown>;
-  createQueryBuilder(...args: unknown[]): unknown;
-}
-
-export interface QueryRunner {
-  manager: Manager;
-  readonly broadcaster: { broadcast(event: string, ...args: unknown[]): Promise<void> };
-  readonly isReleased: boolean;
-  transactionDepth: number;
-  connect(): Promise<DriverConnection>;
-  release(): Promise<void>;
-  query(sql: string, ...args: unknown[]): Promise<unknown>;
-  startTransaction(isolation?: string): Promise<void>;
-  commitTransaction(): Promise<void>;
-  rollbackTransaction(): Promise<void>;
-}
-
-interface DataSource<M> {
-  readonly options: { type: string; isolationLevel?: string };
-  readonly manager: M;
-  readonly subscribers: { afterTransactionCommit?: unknown }[];
-  createQueryRunner(mode: "master"): unknown;
-}
-
-export interface Source extends DataSource<Manager> {
-  readonly driver: { postgres?: unknown; mysql?: unknown };
-  createQueryRunner(mode: "master"): QueryRunner;
-  transaction(...args: unknown[]): Promise<unknown>;
-  createEntityManager(runner: QueryRunner): Manager;
-}
+import type { DataSource, QueryRunner, Source } from "./typeorm-types.js";
 
 export interface TypeormOptions {
   /** What typeorm-transactional's initializeTransactionalContext returned. A bundled application needs it for ambient blocks. */
