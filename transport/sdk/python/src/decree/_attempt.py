@@ -10,8 +10,10 @@ before its first request is sent. The steps that end an attempt are protected fr
 
 import inspect
 import socket
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import IntEnum
+from importlib import import_module
 from typing import Any
 
 from ._adapter import Adapter, execute
@@ -19,7 +21,7 @@ from ._drivers import IDLE
 from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown, record_outcome
 from ._io import GRACE
 from ._protocol import JSON, Statements, is_conflict, is_database_error, is_permanent, rejected_with
-from ._scope import latest, watch_drivers
+from ._scope import latest
 from ._transaction import BaseTransaction, abort_reason, log
 
 # Listeners that keep writing to each other's sessions would never stop. SQLAlchemy has the same limit.
@@ -375,3 +377,10 @@ class Attempt[X: BaseTransaction]:
         for interruption in self.interruptions:
             if not isinstance(interruption, Exception):
                 raise interruption
+
+
+def watch_drivers() -> None:
+    """Makes check_write see the drivers that the application has loaded, also where it bypasses its ORM."""
+    for name in ("psycopg", "asyncpg"):
+        if name in sys.modules and f"decree._{name}_screen" not in sys.modules:
+            import_module(f"decree._{name}_screen")

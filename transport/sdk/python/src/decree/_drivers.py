@@ -241,7 +241,7 @@ class Asyncpg(AsyncDriver):
             statements = [self.begin_statement(), *statements]
         elif statements[0] in ("COMMIT", "ROLLBACK"):
             self.track(None)
-        query = type(connection._protocol).query  # decree.asyncpg wraps it to screen the application's statements.
+        query = type(connection._protocol).query  # _asyncpg_screen wraps it to screen the application's statements.
         await getattr(query, "__wrapped__", query)(connection._protocol, "; ".join(statements), None)
 
     async def rollback(self) -> None:

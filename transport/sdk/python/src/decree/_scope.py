@@ -1,10 +1,8 @@
 """Knows which block the running code is in, and refuses the writes that would not share its outcome."""
 
-import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from importlib import import_module
 from typing import Any, NoReturn
 
 from ._errors import Refused
@@ -89,13 +87,6 @@ def check_write(
         scope = scope._outer
     if is_write(sql, postgres):
         refuse_separate("a write on another connection" + (f", to {database!r}," if database else ""), fix)
-
-
-def watch_drivers() -> None:
-    """Makes check_write see the drivers that the application has loaded, also where it bypasses its ORM."""
-    for name in ("psycopg", "asyncpg"):
-        if name in sys.modules and f"decree.{name}" not in sys.modules:
-            import_module(f"decree.{name}")
 
 
 def refuse_late_task() -> None:

@@ -1,17 +1,19 @@
 """Runs a block in a session's own transaction."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import PendingRollbackError
 from sqlalchemy.orm import Session
 from sqlalchemy.orm.session import SessionTransactionOrigin, SessionTransactionState
 
+from ._adapter import Adapter
 from ._attempt import MAX_FLUSHES
 from ._errors import Refused
+from ._io import run
 from ._private import overridden
 from ._protocol import is_write
 from ._scope import entered
@@ -19,11 +21,18 @@ from ._sqlalchemy_binds import Bind, connections_of, joining_with_savepoint
 from ._sqlalchemy_events import listeners_of
 from ._transaction import log
 
-if TYPE_CHECKING:
-    from .sqlalchemy import _Adapter
-
 EMPTY_COMMIT_FAILED = "transaction %s: ignoring an error in the final, empty COMMIT: %r"
 READ_ONLY = {"postgresql": "SET TRANSACTION READ ONLY", "mysql": "START TRANSACTION READ ONLY"}
+
+
+class BindAdapter[T](Adapter[T]):
+    """The adapter for one of a session's engines or connections."""
+
+    bind: Bind
+
+    def wait(self, work: Coroutine[Any, Any, None]) -> None:
+        """Runs a coroutine from inside one of SQLAlchemy's synchronous calls."""
+        run(work)
 
 
 class SessionWork:
@@ -41,7 +50,7 @@ class SessionWork:
 
     def __init__(self, session: Session) -> None:
         self.session = session
-        self.adapters: list[_Adapter[Any]] = []
+        self.adapters: list[BindAdapter[Any]] = []
         self.listeners: list[tuple[Any, Callable[..., Any]]] = []
         # It restores the session's methods.
         self.replaced = ExitStack()

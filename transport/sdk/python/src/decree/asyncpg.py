@@ -1,26 +1,15 @@
 """Transaction blocks for asyncpg."""
 
-from functools import partial
 from typing import Any
 
 from asyncpg import Connection
-from asyncpg.protocol import Protocol
 
-from ._adapter import screening
+from . import _asyncpg_screen  # noqa: F401
 from ._drivers import unwrap_asyncpg
 from ._errors import Refused
-from ._private import require, wrap_methods
+from ._private import require
 from ._scope import refuse_late_task
 from .adapter import Adapter, AsyncStack, driver_for
-
-
-def _text(_protocol: Protocol, state: Any, *_: object, **_options: object) -> str:
-    return state if isinstance(state, str) else str(state.query)
-
-
-# Every statement passes through one of these methods, as its first argument.
-_SENDERS = "query", "bind", "bind_execute", "bind_execute_many", "copy_in", "copy_out"
-wrap_methods("asyncpg", Protocol, partial(screening, _text, lambda protocol: protocol), *_SENDERS)
 
 
 class _Adapter(Adapter[Any]):

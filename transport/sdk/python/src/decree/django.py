@@ -189,7 +189,7 @@ def _screened(method: Callable[..., Any]) -> Callable[..., Any]:
             if screen:
                 screen(sql)
             elif connection.settings_dict.get("DECREE_OUTSIDE_TRANSACTION"):
-                with outside_transaction():  # decree.psycopg may see the statement too.
+                with outside_transaction():  # _psycopg_screen may see the statement too.
                     return method(cursor, *args, **options)
             else:
                 check_write(connection, sql, connection.vendor != "mysql", connection.alias, NOT_NAMED)

@@ -1,21 +1,15 @@
 """Transaction blocks for psycopg 3, with synchronous or asynchronous connections."""
 
-from functools import partial
 from typing import Any
 
 from psycopg import AsyncConnection, Connection
-from psycopg.cursor import BaseCursor  # type: ignore[attr-defined]
 
-from ._adapter import screening
-from ._drivers import IDLE, UNKNOWN, psycopg_text
+from . import _psycopg_screen  # noqa: F401
+from ._drivers import IDLE, UNKNOWN
 from ._errors import Refused
-from ._private import require, wrap_methods
+from ._private import require
 from ._scope import refuse_late_task
 from .adapter import Adapter, AsyncStack, Stack, driver_for
-
-# Every cursor calls one of these with each statement, once it has the connection's lock.
-_screened = partial(screening, psycopg_text, lambda cursor: cursor.connection)
-wrap_methods("psycopg", BaseCursor, _screened, "_start_query", "_start_copy_gen")
 
 
 class _Adapter[T](Adapter[T]):

@@ -25,14 +25,13 @@ from sqlalchemy.util import await_only, greenlet_spawn
 from ._adapter import execute
 from ._drivers import AsyncDriver, Asyncpg, Driver
 from ._errors import Refused
-from ._io import run
 from ._private import require
 from ._protocol import is_write
 from ._scope import check_write
 from ._simulation import IdleDriver, Simulation, SQLAlchemySimulation
 from ._sqlalchemy_binds import Bind, FlushOnCommit, connections_of, resolve
 from ._sqlalchemy_committed import CommittedWork
-from ._sqlalchemy_work import SessionWork
+from ._sqlalchemy_work import BindAdapter, SessionWork
 from .adapter import Adapter, AsyncStack, Stack, driver_for
 
 if TYPE_CHECKING:  # Importing these needs greenlet.
@@ -74,7 +73,7 @@ class _WatchedEngine:
         self.connect = lambda: watch(engine.connect())
 
 
-class _Adapter[T](Adapter[T]):
+class _Adapter[T](BindAdapter[T]):
     """One connection of a session."""
 
     asynchronous = False
@@ -104,10 +103,6 @@ class _Adapter[T](Adapter[T]):
         if simulation := SQLAlchemySimulation.active:
             return _SimulatedAsyncAdapter if cls.asynchronous else _SimulatedAdapter, simulation
         return None
-
-    def wait(self, work: Coroutine[Any, Any, None]) -> None:
-        """Runs a coroutine from inside one of SQLAlchemy's synchronous calls."""
-        run(work)
 
     def check(self) -> None:
         self.work.check(self.bind)
