@@ -90,6 +90,7 @@ check 'shell scripts' with shellcheck .ci/run scripts/*.sh scripts/kubernetes/*.
 check 'GitHub workflows' pinned . actionlint .github/workflows/*.yml
 check 'the hosted workflow runs every step' hosted_steps
 check 'Python programs' python_programs
+check 'no import cycles in the libraries' scripts/import-cycles.py transport/sdk/python/src/decree transport/sdk/node/src
 # These linters create and replace directories, which would disturb the tests that walk the checkout meanwhile.
 root=$PWD copy=$(mktemp -d) || exit 1
 trap 'rm -rf "$copy"' EXIT
