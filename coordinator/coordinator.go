@@ -1,14 +1,3 @@
-// Package coordinator runs two-phase commit while its node is the leader. It admits transactions, prepares
-// their branches, proposes a decision based on the votes, and delivers that decision until every branch has
-// acknowledged it. DESIGN.md follows a transaction through the code.
-//
-// The package holds only state that can safely be lost in a failover: calls in flight, votes, retries and
-// waiting clients. The replicated state machine decides every outcome, and no client or participant receives
-// a decision before it is applied on this node (R1, R2).
-//
-// A term is the work of one leader epoch. It starts by deriving the pending work from the applied state, with
-// the same txn.Pending that advances transactions in normal operation (R13), and it ends when the node loses
-// leadership.
 package coordinator
 
 import (
@@ -23,7 +12,7 @@ import (
 )
 
 // Coordinator drives transactions while its node is the leader, and otherwise returns ErrNotLeader. Its
-// methods are safe for concurrent use.
+// methods are safe for concurrent use. It also has the methods of each job's API, such as Read and Unresolved.
 type Coordinator struct {
 	// set once by New
 	apis

@@ -18,70 +18,46 @@ import (
 
 // This file gives callers the types and errors that belong to internal packages, where they are documented.
 
-// From package leader.
+// The types of the calls that [Coordinator] gets from its jobs.
 type (
 	View      = leader.View
 	BusyError = leader.BusyError
 	Damage    = leader.Damage
 	BranchID  = txn.BranchID
-)
 
-// From package templates.
-type (
 	Template = templates.Template
-)
 
-// From package fitness.
-type (
 	Finding = fitness.Finding
-)
 
-// From package commitcheck.
-type (
 	DatabaseState = commitcheck.State
 	Verification  = rules.Verification
 	CommitCheck   = rules.CommitCheck
-)
 
-// From package reads.
-type (
 	ReadResult = reads.Result
 	ReadError  = reads.Error
-)
 
-// From package xarecovery.
-type (
 	XAScan    = xarecovery.Scan
 	XAWork    = xarecovery.Work
 	XAEnding  = xarecovery.Ending
 	XAReport  = xarecovery.Report
 	XAReceipt = xarecovery.Receipt
-)
 
-// From package reconcile.
-type (
 	RecoveryState  = reconcile.State
 	Unresolved     = reconcile.Unresolved
 	Evidence       = reconcile.Evidence
 	UnreadDatabase = reconcile.UnreadDatabase
-)
 
-// From package stuck.
-type (
 	StuckDelivery   = stuck.Delivery
 	StuckQuery      = stuck.Query
 	DeliveryRequest = stuck.Request
 	DeliveryVersion = stuck.Version
-)
 
-// From package maintenance.
-type (
 	Inspection         = maintenance.Inspection
 	LockingTransaction = maintenance.LockingTransaction
 	Resumption         = maintenance.Resumption
 )
 
-// The errors that any call may return.
+// The errors of those calls.
 var (
 	ErrNotLeader          = leader.ErrNotLeader
 	ErrOutcomeUnknown     = leader.ErrOutcomeUnknown
@@ -107,7 +83,6 @@ const (
 	XAUnknown            = xarecovery.Unknown
 	XAMissing            = xarecovery.Missing
 	XAFailed             = xarecovery.Failed
-	MaxUnresolved        = reconcile.MaxUnresolved
 	MaxArbitrated        = reconcile.MaxArbitrated
 	CheckFirst           = maintenance.CheckFirst
 	SkipCheck            = maintenance.SkipCheck

@@ -23,8 +23,8 @@ func TestDesignTablesMatchTheCode(t *testing.T) {
 	}
 	for _, title := range []string{"From Submit to the decision", "From the decision to the receipt", "What a new leader does first"} {
 		t.Run(title, func(t *testing.T) {
-			_, section, _ := strings.Cut(string(design), "\n## "+title+"\n")
-			section, _, _ = strings.Cut(section, "\n## ")
+			_, section, _ := strings.Cut(string(design), "\n### "+title+"\n")
+			section, _, _ = strings.Cut(section, "\n##")
 			rows := regexp.MustCompile(`(?m)^\| \d+ \| (\S+) \| (.+?) \| (.+) \|$`).FindAllStringSubmatch(section, -1)
 			if steps := regexp.MustCompile(`(?m)^\| \d`).FindAllString(section, -1); len(rows) == 0 || len(rows) != len(steps) {
 				t.Fatalf("%d of %d steps can be read", len(rows), len(steps))

@@ -10,7 +10,7 @@ import (
 )
 
 // port implements the interfaces that the jobs declare under the name Term, where its methods are documented. It is
-// their only way to the transactions in progress. Each method takes term.mu, and returns no drive or queue.
+// their only way to the transactions in progress. Its methods take term.mu themselves, and return no drive or queue.
 type port struct{ t *term }
 
 // at runs a function on a participant's queue, with the lock held.

@@ -14,7 +14,7 @@ import (
 )
 
 // term is the leader's state for one epoch: a drive for each unfinished transaction, and a queue for each
-// participant. Its goroutines run in work or workers, and stop when ctx ends. Once ended is set, it sends no
+// participant. Its goroutines run in Env.Go or workers, and stop when Ctx ends. Once ended is set, it sends no
 // call and proposes no command.
 //
 // One lock guards all of it. The lock is held only for in-memory operations, never while opening or calling a
@@ -27,7 +27,7 @@ type term struct {
 	clock   *timeline.Clock
 	workers async.Pool
 
-	// The jobs that keep their own state, also set once by newTerm. Each type says what guards its fields.
+	// The parts that keep their own state, also set once by newTerm. Each type says what guards its fields.
 	pool     *drivers.Pool
 	prepares *dispatcher
 	holds    *commitHolds

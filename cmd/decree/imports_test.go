@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"go/ast"
 	"go/parser"
 	"go/token"
 	"io/fs"
@@ -84,6 +85,7 @@ var importRules = []importRule{
 	{"coordinator/internal/prepare", "fsm/txn participants coordinator/internal/drive coordinator/internal/prepare/* coordinator/internal/readhold"},
 	{"coordinator/internal/prepare/batching", "fsm/txn participants coordinator/internal/drive coordinator/internal/prepare/admission"},
 	{"coordinator/internal/delivery", "fsm/txn coordinator/internal/prepare/admission"},
+	// The leader's jobs. None may import coordinator, drive or prepare, so none can reach the term's lock or a drive.
 	{"coordinator/meter", "fsm/txn participants"},
 	{"coordinator/internal/leader", "fsm/txn participants coordinator/meter coordinator/internal/delivery"},
 	{"coordinator/internal/drivers", "fsm/txn participants coordinator/meter coordinator/internal/leader"},
@@ -236,6 +238,9 @@ func TestLayoutCheckerDetectsViolations(t *testing.T) {
 		{"a server package imports the harness", "cmd/internal/daemon/a.go", file(module + "/cmd/internal/harness"), "cmd/internal/daemon may not import cmd/internal/harness"},
 		{"the harness imports a command group", "cmd/internal/harness/chaos/a.go", file(module + "/cmd/internal/commands/tx"), "cmd/internal/harness/chaos may not import cmd/internal/commands/tx"},
 		{"cli imports a test package", "cmd/internal/cli/a.go", file(module + "/participants/participanttest/databases"), "cmd/internal/cli may not import participants/participanttest/databases"},
+		{"a job imports the term", "coordinator/internal/reconcile/a.go", file(module + "/coordinator"), "coordinator/internal/reconcile may not import coordinator"},
+		{"a job imports the drive", "coordinator/internal/stuck/a.go", file(module + "/coordinator/internal/drive"), "may not import coordinator/internal/drive"},
+		{"the state machine imports the drive", "fsm/txn/a.go", file(module + "/coordinator/internal/drive"), "fsm/txn may not import"},
 		{"a package without a rule", "coordinator/extra/a.go", file("fmt"), "coordinator/extra has no rule"},
 		{"the core leaves the standard library", "fsm/txn/a.go", file("github.com/google/uuid"), "fsm/txn may import the standard library only"},
 		{"the drive leaves the standard library", "coordinator/internal/drive/a.go", file("github.com/google/uuid"), "coordinator/internal/drive may import the standard library only"},
@@ -272,6 +277,36 @@ func TestLayoutCheckerDetectsViolations(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A job that needs more from the term should ask for something else instead.
+func TestJobsAskLittleOfTheTerm(t *testing.T) {
+	const maxMethods = 8
+	files, err := filepath.Glob("../../coordinator/internal/*/*.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	found := 0
+	for _, name := range files {
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for node := range ast.Preorder(file) {
+			spec, ok := node.(*ast.TypeSpec)
+			if !ok || spec.Name.Name != "Term" {
+				continue
+			}
+			found++
+			term, ok := spec.Type.(*ast.InterfaceType)
+			if !ok || len(term.Methods.List) > maxMethods || slices.ContainsFunc(term.Methods.List, func(m *ast.Field) bool { return m.Names == nil }) {
+				t.Errorf("%s: Term must be an interface that has at most %d methods and embeds no other", name, maxMethods)
+			}
+		}
+	}
+	if found == 0 {
+		t.Error("no job declares a Term")
+	}
 }
 
 // The SDKs may depend on the OpenTelemetry API, but not on its SDK or exporters, Prometheus, Raft

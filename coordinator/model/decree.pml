@@ -717,7 +717,7 @@ inline fall(e) {
 }
 
 /* The orphan scan finds a prepared branch that nobody drives here, in both of its
-   lists, with a barrier between them (coordinator/orphans.go). */
+   lists, with a barrier between them (coordinator/internal/reconcile/orphans.go). */
 #ifdef BUG_NO_SCAN
 #define scans 0
 #else

@@ -2,7 +2,7 @@
 // application shards its transactions when one leader is not enough.
 //
 // Clients use the mapping to choose a cluster, and servers use it to reject the transactions of
-// other groups. Each computes it independently, so it must never change. coordinator/DESIGN.md
+// other groups. Each computes it independently, so it must never change. DESIGN.md
 // explains why this mapping was chosen.
 package group
 

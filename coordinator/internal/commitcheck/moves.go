@@ -113,7 +113,8 @@ func (d driverLineage) Move(_ context.Context, identity string) error {
 	return nil
 }
 
-// FollowDSN has a database participant find out where a new connection leads. It is a call of its own, because the driver has to be opened again after a move.
+// FollowDSN has a database participant find out where a new connection leads. It is a call of its own, because the
+// driver has to be opened again after a move.
 func (j *Job) FollowDSN(ctx context.Context, participant string) error {
 	return j.pool.Get(participant).Call(ctx, func(p participants.Participant) error {
 		if follower, ok := p.(participants.ServerFollower); ok {

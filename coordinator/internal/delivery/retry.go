@@ -6,7 +6,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// This file decides when a failed delivery is retried. The policy is explained in coordinator/DESIGN.md
+// This file decides when a failed delivery is retried. The policy is explained in DESIGN.md
 // under "When a delivery fails".
 
 const (

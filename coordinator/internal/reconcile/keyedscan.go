@@ -12,7 +12,7 @@ import (
 // This file has the scans that run ahead of a term's first orphan scan.
 //
 // A leader that fails may leave a transaction prepared but not staged. A retry by txid takes
-// those branches over, which is why the first scan waits for Config.OrphanGrace. A retry by key
+// those branches over, which is why the first scan waits for OrphanGrace. A retry by key
 // gets a new txid, and would wait all that time for the locks of its own first run. So during
 // the grace period, starting a run also ends the orphans of its key. The run does not wait for
 // this, because most keys have no orphans.

@@ -175,7 +175,7 @@ func (j *Job) readMarkers(ctx context.Context, q *participant, query participant
 }
 
 // isBeingRestored reports whether the marker tables have been replaced, and so may be half loaded, and no operator has
-// asked for them to be read. It takes mu.
+// asked for them to be read.
 func (j *Job) isBeingRestored(q *participant) bool {
 	return j.Paused(q.name) && j.commits.KeepsChecking(q.name) && !j.pool.Get(q.name).Connected()
 }
@@ -199,7 +199,7 @@ func (j *Job) withMarkers(ctx context.Context, q *participant, call func(context
 }
 
 // ReportConflict records that a member has applied an entry that contradicts this leader's log, and halts the
-// cluster unless Config.WarnOfLostLog is set. It requires Config.Recovery, and returns the errors of a [Log].
+// cluster unless Config.WarnOnly is set. It requires Config.State, and returns the errors of the log.
 func (a API) ReportConflict(ctx context.Context, node string, index, term uint64) error {
 	j := a()
 	if j == nil {

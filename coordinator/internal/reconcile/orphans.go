@@ -26,7 +26,7 @@ type orphanScanner struct {
 	// guarded by Job.mu
 	found       map[string]scanResult    // the last scan of each participant
 	unreachable []string                 // where that scan has failed
-	retriedKeys map[txn.KeyHash]struct{} // see runStarted
+	retriedKeys map[txn.KeyHash]struct{} // see RunStarted
 }
 
 // scanResult is how many orphans a scan found, and when.
@@ -149,7 +149,7 @@ func (j *Job) scanOrphans(ctx context.Context, name string, grace time.Duration)
 		return nil // See RecoverXA.
 	}
 	q := j.participant(name)
-	prepared, err := j.ListPrepared(ctx, q.name)
+	prepared, err := j.ListPrepared(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -176,7 +176,9 @@ func (j *Job) awaitOpenings(ctx context.Context, prepared []participants.Branch,
 	defer cancel()
 	now := j.Log.Now()
 	for _, b := range prepared {
-		for now.Sub(b.TxID.Time()).Abs() < grace && !j.isKnown(b.TxID) && j.UnknownError(b.TxID) == txn.ErrUnknown && async.Sleep(ctx, leader.PollInterval) {
+		mayOpen := now.Sub(b.TxID.Time()).Abs() < grace && j.UnknownError(b.TxID) == txn.ErrUnknown // and not expired or lost
+		for mayOpen && !j.isKnown(b.TxID) {
+			mayOpen = async.Sleep(ctx, leader.PollInterval)
 		}
 	}
 }

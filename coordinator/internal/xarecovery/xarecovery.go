@@ -59,7 +59,7 @@ type Job struct {
 	commits *commitcheck.Job
 
 	// mu is held during calls to the term, so that two scans cannot get the same branch. The term must therefore not
-	// hold its lock while it calls the job, except for Forget.
+	// hold its lock while it calls the job.
 	mu        sync.Mutex
 	resources map[string]*resource // by participant; guarded by mu
 }
@@ -82,7 +82,7 @@ func New(env *leader.Env, term Term, commits *commitcheck.Job) *Job {
 	return &Job{Env: env, term: term, commits: commits, resources: map[string]*resource{}}
 }
 
-// Forget implements leader.Job.
+// Forget implements leader.Job. It cannot wait for mu, because the term holds its lock.
 func (j *Job) Forget(participant string) {
 	j.Go(func() {
 		j.mu.Lock()
