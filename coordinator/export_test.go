@@ -128,15 +128,6 @@ func (t TestTerm) JournalOf(id txn.TxID, branch int, keeps bool) participants.Jo
 	return t.t.journalOf(id, branch, keeps)
 }
 
-// Enter registers a call with the term, and ends it at once.
-func (t TestTerm) Enter(ctx context.Context) error {
-	_, done, err := t.t.Enter(ctx)
-	if err == nil {
-		done()
-	}
-	return err
-}
-
 // EnlistIn finds a transaction's drive, and returns the rest of an Enlist call.
 func (t TestTerm) EnlistIn(ctx context.Context, id txn.TxID) (func(context.Context, txn.Branch) (*txn.Transaction, error), error) {
 	d, _, err := t.t.findFor(ctx, id)

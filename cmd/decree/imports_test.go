@@ -97,6 +97,7 @@ var importRules = []importRule{
 	{"coordinator/internal/reconcile", "fsm/txn fsm/support/failpoints participants coordinator/internal/leader coordinator/internal/drivers coordinator/internal/delivery coordinator/internal/commitcheck coordinator/internal/commitcheck/rules coordinator/internal/xarecovery coordinator/internal/recovery"},
 	{"coordinator/internal/stuck", "fsm/txn participants coordinator/internal/leader coordinator/internal/drivers coordinator/internal/delivery coordinator/internal/xarecovery"},
 	{"coordinator/internal/maintenance", "fsm/txn participants coordinator/internal/leader coordinator/internal/drivers coordinator/internal/delivery coordinator/internal/fitness coordinator/internal/commitcheck coordinator/internal/commitcheck/rules coordinator/internal/reconcile"},
+	{"coordinator/internal/coordinatortest", "coordinator coordinator/meter coordinator/internal/leader coordinator/internal/commitcheck/rules cluster/clustertest fsm/txn fsm/group participants participants/participanttest participants/service participants/xa"},
 	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator coordinator/internal/commitcheck/rules cluster fsm fsm/txn fsm/group participants"},
 	{"cluster/clustertest", "cluster cluster/internal/storage"},

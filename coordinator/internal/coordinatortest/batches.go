@@ -98,3 +98,21 @@ func (r *Rig) PreparedBatch() txn.TxID {
 	}
 	return prepared[0].TxID
 }
+
+// CommitBatch commits a batch of two transfers, and returns its members once they have finished.
+func (r *Rig) CommitBatch() (members []*txn.Transaction) {
+	r.T.Helper()
+	ids, calls := r.SubmitTogether("ok", "ok")
+	for _, c := range calls {
+		r.MustEnd(c, txn.Commit)
+	}
+	time.Sleep(time.Second)
+	for _, id := range ids {
+		tx := r.Stored(id)
+		if _, batched := tx.Batch(); !batched || !tx.State.Finished() {
+			r.T.Fatalf("a member is %s, and batched is %t", tx.State, batched)
+		}
+		members = append(members, tx)
+	}
+	return members
+}

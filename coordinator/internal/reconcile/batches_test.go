@@ -1,17 +1,22 @@
 package reconcile_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/coordinator"
 	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
+	"github.com/decree-tx/decree/coordinator/internal/drivers"
+	"github.com/decree-tx/decree/coordinator/internal/reconcile"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
@@ -84,4 +89,82 @@ func TestBatchScanLogsOnlyFailures(t *testing.T) {
 	if !strings.Contains(log.String(), failure) {
 		t.Errorf("the failure is not in the log:\n%s", &log)
 	}
+}
+
+var errProposed = errors.New("the command was proposed")
+
+// refusingTerm is a reconcile.Term that drives nothing, and fails every command with errProposed.
+type refusingTerm struct{ reconcile.Term }
+
+func (refusingTerm) ProposeAll(_ context.Context, commands ...txn.Command) ([]*txn.Transaction, error) {
+	if len(commands) == 0 {
+		return nil, nil
+	}
+	return make([]*txn.Transaction, len(commands)), errProposed
+}
+
+func (refusingTerm) Resume(...txn.TxID) error { return nil }
+
+func (refusingTerm) Branch(_ string, id txn.TxID, number int) participants.Branch {
+	return participants.Branch{Cluster: "test-cluster", TxID: id, Number: number}
+}
+
+// newJob returns a job that sees the rig's log and participants, but changes neither.
+func newJob(r *ct.Rig) (job *reconcile.Job, end func()) {
+	env, end := r.NewEnv(r.Drivers)
+	return reconcile.New(env, refusingTerm{}, reconcile.Config{Pool: drivers.NewPool(env, ct.IdleTerm{})}), end
+}
+
+func TestBatchScanSkipsParticipantsWithoutBatches(t *testing.T) {
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		job, end := newJob(r)
+		defer end()
+		if reconcile.ScanBatches(job) {
+			r.T.Error("the scan expects batches")
+		}
+	})
+}
+
+func TestOnlyAnUnresolvedBatchDelaysADecision(t *testing.T) {
+	ct.RunWithBatches(t, coordinator.Config{}, func(r *ct.Rig) {
+		finished := r.MustRun(ct.Transfer(r.NewID(), "a"), txn.Commit).Transaction.ID
+		lost, other, batch := r.NewID(), r.NewID(), txn.BatchID(r.Log.Now(), 1)
+		r.Restore(r.Save())
+		job, end := newJob(r)
+		defer end()
+		// check returns nil if the decision gets as far as its proposal.
+		check := func(id txn.TxID) error {
+			api := reconcile.API(func() *reconcile.Job { return job })
+			_, err := api.Arbitrate(context.Background(), []txn.Command{txn.Arbitrate{ID: id, Decision: txn.Abort}}, false)
+			if errors.Is(err, errProposed) {
+				return nil
+			}
+			return cmp.Or(err, errors.New("nothing was proposed"))
+		}
+		want := func(what string, id txn.TxID, want error) {
+			if err := check(id); !errors.Is(err, want) {
+				r.T.Errorf("%s: got %v, want %v", what, err, want)
+			}
+		}
+		time.Sleep(2 * txn.MaxSkew)
+		synctest.Wait()
+		r.Fakes["a"].Script(participanttest.Abort, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
+		r.Fakes["a"].Stage(r.Branch(other, 1))
+		r.Fakes["a"].Stage(r.Branch(txn.BatchID(r.Log.Now(), 2), 1))
+		want("beside a lost transaction and a new batch", lost, nil)
+
+		r.Fakes["a"].Stage(r.Branch(batch, 1))
+		want("beside a lost batch", lost, coordinator.ErrBatchFirst)
+		want("a finished transaction", finished, nil)
+		want("a new transaction", r.NewID(), nil)
+		want("another batch", txn.BatchID(batch.Time(), 3), nil)
+		r.FailBarriers(true)
+		if err := check(lost); err == nil || errors.Is(err, coordinator.ErrBatchFirst) {
+			r.T.Errorf("got %v, want the failure to collect evidence", err)
+		}
+		r.FailBarriers(false)
+
+		r.Arbitrate(txn.Abort, batch)
+		want("beside an aborted batch that is still prepared", lost, nil)
+	})
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
+	"github.com/decree-tx/decree/coordinator/internal/stuck"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -162,6 +163,30 @@ func TestMemberIsResolvedOnlyAfterItsBatch(t *testing.T) {
 		skipped, err := r.Coordinator.ResolveDeliveries(context.Background(), []coordinator.BranchID{{ID: ids[0], Branch: 2}, {ID: ids[1], Branch: 2}, {ID: batch, Branch: 1}}, txn.Commit)
 		if err = errors.Join(append(skipped, err)...); err != nil || unfinished(r) > 0 {
 			t.Fatalf("resolving all together: %v, and %d branches are left", err, unfinished(r))
+		}
+	})
+}
+
+// acceptingTerm is a stuck.Term without deliveries, which accepts every command and logs none.
+type acceptingTerm struct{ stuck.Term }
+
+func (acceptingTerm) Delivery(string, txn.TxID) stuck.State { return stuck.State{} }
+
+func (acceptingTerm) ProposeIf(context.Context, txn.Command, txn.BranchID, func(*txn.Transaction, stuck.State) error) (*txn.Transaction, error) {
+	return nil, nil
+}
+
+func TestBranchWithoutAnUnsettledBatchCanBeResolved(t *testing.T) {
+	ct.RunWithBatches(t, coordinator.Config{}, func(r *ct.Rig) {
+		member := r.CommitBatch()[0]
+		alone := r.MustRun(ct.Transfer(r.NewID(), "a"), txn.Commit).Transaction
+		env, end := r.NewEnv(r.Drivers)
+		defer end()
+		api := stuck.API(func() *stuck.Job { return stuck.New(env, acceptingTerm{}, nil, nil) })
+		for _, c := range []txn.Resolve{{ID: alone.ID, Branch: 1, As: txn.Commit}, {ID: member.ID, Branch: 2, As: txn.Commit}} {
+			if _, err := api.Resolve(context.Background(), c); err != nil {
+				r.T.Errorf("%+v: %v", c, err)
+			}
 		}
 	})
 }

@@ -1,0 +1,3 @@
+package commitcheck
+
+var CompleteBatches = (*Job).completeBatches

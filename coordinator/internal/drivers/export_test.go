@@ -1,0 +1,3 @@
+package drivers
+
+var ErrHandleClosed = errHandleClosed

@@ -1,0 +1,3 @@
+package reconcile
+
+var ScanBatches = (*Job).scanBatches
