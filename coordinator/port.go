@@ -52,16 +52,18 @@ func (p port) SendCommit(ctx context.Context, tx *txn.Transaction, branch int) e
 	return q.use(ctx, func(driver participants.Participant) error { return driver.Commit(ctx, b) })
 }
 
-func (p port) Stalled(participant string, after txn.TxID, limit int) []txn.TxID {
-	return at(p, participant, func(q *participantQueue) (ids []txn.TxID) {
+func (p port) Stalled(participant string, after txn.TxID, limit int) (ids []txn.TxID) {
+	p.t.mu.Lock()
+	defer p.t.mu.Unlock()
+	if q := p.t.queues[participant]; q != nil { // A new queue would appear in the status and the metrics.
 		q.unfinished.AscendGreaterOrEqual(after, func(id txn.TxID) bool {
 			if id != after && q.deliveryStatus(id).Stalled {
 				ids = append(ids, id)
 			}
 			return len(ids) < limit
 		})
-		return ids
-	})
+	}
+	return ids
 }
 
 func (p port) ProposeAll(ctx context.Context, commands ...txn.Command) (states []*txn.Transaction, failed error) {

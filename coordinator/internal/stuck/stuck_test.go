@@ -3,6 +3,7 @@ package stuck_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -47,6 +48,18 @@ func TestStuckDeliveriesAreListedRetriedAndResolved(t *testing.T) {
 		}
 		if l, tx := r.LoadOfA(), r.Stored(bad[1].ID); l.SetAside+l.DeliveriesWaiting != 0 || tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone {
 			r.T.Errorf("after resolving, the load is %+v and a transaction is %+v", l, tx)
+		}
+	})
+}
+
+func TestListingAddsNoLoadForAnUnusedParticipant(t *testing.T) {
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		all := coordinator.StuckQuery{Limit: 10, Match: func(coordinator.StuckDelivery) bool { return true }}
+		if page, err := r.Coordinator.StuckDeliveries(all); err != nil || len(page) != 0 {
+			t.Fatalf("got %v, %v", page, err)
+		}
+		if slices.ContainsFunc(r.Coordinator.Loads(), func(l coordinator.Load) bool { return l.Participant == "mail" }) {
+			t.Error("the leader reports a load for a participant that it has not used")
 		}
 	})
 }
