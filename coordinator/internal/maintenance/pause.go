@@ -211,6 +211,9 @@ func (a API) VerifyCommits(ctx context.Context, name string) (rules.Verification
 	if j == nil || !j.commits.Enabled() {
 		return rules.Verification{}, leader.ErrNotLeader
 	}
+	if _, ok := j.View.Participant(name); !ok {
+		return rules.Verification{}, fmt.Errorf("%w %q", leader.ErrUnknownParticipant, name)
+	}
 	if j.Paused(name) {
 		defer j.pool.Connect(append(j.commits.OtherNames(name), name)...)()
 	}

@@ -3,6 +3,7 @@ package maintenance_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -54,5 +55,16 @@ func TestCheckEndsWithItsTerm(t *testing.T) {
 			t.Errorf("a check after the term: %v", err)
 		}
 		r.Lead()
+	})
+}
+
+func TestVerifyingAnUnknownParticipantAddsNoLoad(t *testing.T) {
+	ct.Run(t, coordinator.Config{Databases: &ct.Lineages{}}, func(r *ct.Rig) {
+		if _, err := r.Coordinator.VerifyCommits(context.Background(), "nobody"); !errors.Is(err, coordinator.ErrUnknownParticipant) {
+			t.Errorf("got %v, want ErrUnknownParticipant", err)
+		}
+		if slices.ContainsFunc(r.Coordinator.Loads(), func(l coordinator.Load) bool { return l.Participant == "nobody" }) {
+			t.Error("the leader reports a load for a name that is not registered")
+		}
 	})
 }
