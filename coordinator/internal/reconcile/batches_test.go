@@ -78,7 +78,7 @@ func TestBatchScanLogsOnlyFailures(t *testing.T) {
 		r.SetLogger(hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Debug}))
 		r.Fakes["a"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Err: errors.New("down"), Stay: true})
 		r.Lead()
-		time.Sleep(r.Config.OrphanGrace / 2)
+		time.Sleep(r.Config.OrphanGrace + time.Second) // The end of the term must not interrupt a scan for batches.
 	})
 	const failure = "cannot scan for orphaned batches"
 	for line := range strings.Lines(log.String()) {
