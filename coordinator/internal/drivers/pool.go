@@ -1,9 +1,9 @@
 // Package drivers owns the leader's open drivers. Two-phase commit and all other jobs reach a participant through the
 // same [Handle], so they share its connections.
 //
-// A driver is open at most once at a time, and is closed only when no call is in flight. A halted term opens none. A
-// paused participant is opened only while the term or an operator's command needs it, so that maintenance meets no
-// sessions of decree's.
+// A driver is open at most once at a time, and is closed only when no call is in flight. None is opened while the
+// cluster is halted. A paused participant is opened only while the term or an operator's command needs it, so that
+// decree's sessions do not block its maintenance.
 package drivers
 
 import (

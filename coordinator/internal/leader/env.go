@@ -4,8 +4,8 @@
 // It has no access to transactions in progress, and cannot write to the log. A job gets those from the term, through
 // an interface named Term that the job declares itself.
 //
-// Each job guards its own state. The term may call a job with its lock held, and the job's method then says so. Such a
-// job must not call the term while it holds the lock that this method takes.
+// Each job guards its own state. The term may call a job with its lock held, and the job's method then says so. If that
+// method takes a lock, the job must never call the term while it holds the same lock, because the two would deadlock.
 package leader
 
 import (

@@ -3,8 +3,8 @@
 //
 // The log records a pause. The term refuses new transactions under the lock that also counts them, and the state
 // machine rejects a branch that an open transaction adds later, so the work in progress can only shrink. A block that
-// started from a template is admitted and aborted at once, because no orphan scan would end its prepared branches,
-// whose locks would block the maintenance.
+// started from a template is admitted and aborted at once, because it may have prepared branches already. A paused
+// participant is not scanned for orphans, so their locks would otherwise block the maintenance.
 package maintenance
 
 import (

@@ -3,12 +3,12 @@
 // One leader sends every commit, so it can make the databases agree for a moment. A read takes these steps:
 //
 //  1. It reserves a connection at each database, and waits for the commits that are already owed there.
-//  2. It gets the applied index as its position, and the term holds back later commits, including those for other
-//     names of the same database.
+//  2. It gets the applied index as its position, and the term begins a hold at each database, which delays later
+//     commits. A hold covers every participant that is registered for that database.
 //  3. When a database has acknowledged every commit up to the position, the read opens its snapshot there, and that
-//     hold ends.
-//  4. A barrier confirms that no other leader can have sent commits meanwhile. The read also confirms that each database
-//     had its recent commits, and that no branch was resolved or committed outside the hold. Then the statements run.
+//     database's hold ends.
+//  4. A barrier confirms that no other leader can have sent commits meanwhile. The read also confirms that no database
+//     has lost a recent commit, and that no branch was resolved or committed outside the hold. Then the statements run.
 //
 // The pure package readhold makes the decisions of the first three steps. DESIGN.md has the rejected alternatives.
 package reads

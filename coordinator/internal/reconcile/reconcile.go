@@ -4,7 +4,8 @@
 //     transaction. The orphan scan logs an abort if there is no decision (R6), and ends the branch (orphans.go).
 //   - A database can have commits that the log has lost. The job halts the cluster if it finds one (lostlog.go), and
 //     adopts them after a restore (markerscan.go, servicescan.go).
-//   - Until then, it does not let the term abort or repeat a request that may have committed (R19; verdicts.go).
+//   - While a database has not been read, the term may not abort or repeat a request that it may have committed
+//     (R19; verdicts.go).
 //   - An operator decides the transactions that no evidence settles (R15; unresolved.go).
 //
 // The pure package recovery makes most of the decisions, and its DESIGN.md has the argument.

@@ -1,5 +1,8 @@
 // Package stuck lets an operator list, read, retry, redirect, resend and resolve deliveries that do not succeed.
 //
+// A retry makes the next attempt now, a redirect changes a message's destination, a resend makes a damaged delivery
+// owed again, and a resolve records the outcome that the operator has arranged.
+//
 // decree never gives up on a delivery (R10), so only these actions end one that cannot succeed. A resend or a resolve
 // applies only to the version of the delivery that the operator saw; see precondition.go.
 package stuck

@@ -2,8 +2,8 @@
 //
 // Every instance of the application regularly reports the branches that the resource has prepared. The leader responds
 // with their decisions, and turns the instance's acknowledgements into receipts. These calls replace both the
-// deliveries and the orphan scan. None of this affects a decision that is in the log, so a new leader starts with no
-// reports. DESIGN.md has the invariants.
+// deliveries and the orphan scan. The reports are kept in memory only, because the instances repeat them to a new
+// leader. DESIGN.md has the invariants.
 package xarecovery
 
 import (
