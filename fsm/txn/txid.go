@@ -87,7 +87,6 @@ func (t Time) Sub(u Time) time.Duration { return time.Duration(t - u) }
 // Std converts to the standard library's time, in UTC.
 func (t Time) Std() time.Time { return time.Unix(0, int64(t)).UTC() }
 
-
 // BranchID names a branch.
 type BranchID struct {
 	ID     TxID
