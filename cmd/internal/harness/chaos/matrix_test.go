@@ -70,7 +70,7 @@ func TestEachSliceHasEveryFaultAndStep(t *testing.T) {
 // a new failpoint would go untested.
 func TestStepsAreTheFailpoints(t *testing.T) {
 	var files []string
-	for _, dir := range []string{"coordinator", "fsm", "fsm/internal/history"} {
+	for _, dir := range []string{"coordinator", "coordinator/internal/reconcile", "fsm", "fsm/internal/history"} {
 		found, err := filepath.Glob("../../../../" + dir + "/*.go")
 		if err != nil || len(found) == 0 {
 			t.Fatalf("%d files in %s (%v)", len(found), dir, err)

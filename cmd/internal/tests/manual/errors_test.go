@@ -22,7 +22,7 @@ var (
 	reasonConstant = regexp.MustCompile(`\b([rR]eason[A-Z]\w*)\s*= "([A-Z_]+)"`)
 	reasonLiteral  = regexp.MustCompile(`\bReason: +"([A-Z_]+)"`)
 	reasonSentinel = regexp.MustCompile(`\b(Err\w+)\s*= Reason\("([A-Z_]+)"\)`)
-	reasonCode     = regexp.MustCompile(`\bcodes\.(\w+), (reason\w+)\b`)
+	reasonCode     = regexp.MustCompile(`\bcodes\.(\w+), (?:apierr\.)?([rR]eason\w+)\b`)
 	exitConstant   = regexp.MustCompile(`(?m)^\s*Exit[A-Z]\w*\s*= (\d+)`)
 )
 

@@ -86,8 +86,8 @@ func newTerminal(t *testing.T) *terminal {
 	term.base = base
 	toReal := []string{
 		"decree dev", fmt.Sprintf("decree dev --port %d", base),
-		// The option -o keeps make from rebuilding the binary.
-		"make demo", fmt.Sprintf("make -s -o build demo PORT=%d", base),
+		// The option -o keeps make from rebuilding the binaries.
+		"make demo", fmt.Sprintf("make -s -o lab demo PORT=%d", base),
 		"make tutorial", fmt.Sprintf("make -s -o build tutorial PORT=%d", base),
 	}
 	var fromReal []string

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
@@ -151,7 +152,11 @@ func TestReadmeShowsTheDemosOutput(t *testing.T) {
 	}
 	_, shown, _ := strings.Cut(string(page), "```text\n")
 	shown, _, found := strings.Cut(shown, "```")
-	got, exit := newTerminal(t).run("make demo")
+	term := newTerminal(t)
+	if _, err := testcluster.BuildLab(filepath.Join(term.dir, "bin")); err != nil {
+		t.Fatal(err)
+	}
+	got, exit := term.run("make demo")
 	if !found || exit != 0 || !strings.Contains(strings.ReplaceAll(got, "\n  ", "\n"), shown) {
 		t.Errorf("make demo exited with code %d and printed:\n%s\nThe README shows:\n%s", exit, got, shown)
 	}
