@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -33,8 +35,38 @@ func (w *World) finish() {
 	}
 	w.settleXA()
 	w.readAfterRepair()
-	if !w.await(finishTimeout, w.allFinished) {
+	finished := func() bool {
+		w.abortSuspectedCopies()
+		return w.allFinished()
+	}
+	if !w.await(finishTimeout, finished) {
 		w.violation("not finished after %s: %s", finishTimeout, w.unfinished())
+	}
+}
+
+var suspectedCopy = regexp.MustCompile(`another copy of the cluster may have prepared it \(if there is none, run decree tx abort (\S+)\)`)
+
+// abortSuspectedCopies is an operator who knows that the cluster has no copy, and follows the advice of decree status.
+// If no request follows a full restart, the leader does not end an orphan whose txid is later than that restart (R19).
+// A client whose clock is ahead can leave one.
+func (w *World) abortSuspectedCopies() {
+	leader := w.leader()
+	if leader == nil {
+		return
+	}
+	for _, load := range leader.node.Coordinator.Loads() {
+		if advice := suspectedCopy.FindStringSubmatch(load.LeftExample); advice != nil {
+			id, err := txn.ParseTxID(advice[1])
+			if err != nil {
+				w.violation("status advises to abort %q: %v", advice[1], err)
+				return
+			}
+			w.log("an operator aborts %s, which another copy may have prepared", id)
+			w.runAdminCall(func(ctx context.Context) {
+				leader.node.Coordinator.Abort(ctx, id, "the cluster has no copy", coordinator.WaitDecision)
+			})
+			w.sleep(shortWait)
+		}
 	}
 }
 
