@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
@@ -111,5 +112,35 @@ func TestServiceThatNeverRespondsCanBeResolved(t *testing.T) {
 			t.Error(err)
 		}
 		time.Sleep(time.Hour) // lets the handlers return
+	})
+}
+
+// The receipt of such an attempt would end the resent branch before anything is sent under the new key.
+func TestNoAttemptBeginsWhileAResendIsReplicated(t *testing.T) {
+	ct.RunWithAPI(t, keyedMail, func(r *ct.Rig, api *ct.HTTPAPI) {
+		api.Answer(http.StatusForbidden, 0)
+		id := coordinator.BranchID{ID: commitAtAPI(r).ID, Branch: 1}
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		const latency = 10 * time.Minute // longer than any pause between attempts
+		r.Log.Latency = latency
+		attempts := func() int { return r.Coordinator.Deliveries(id.ID)[0].Attempts }
+		before, resent := attempts(), make(chan error)
+		go func() { resent <- operatorActions["new key"](context.Background(), r.Coordinator, id) }()
+		time.Sleep(latency - time.Second)
+		if now := attempts(); now != before {
+			t.Errorf("the delivery was attempted %d times before the resend was applied", now-before)
+		}
+		r.Log.Mu.Lock()
+		r.Log.Latency = time.Millisecond
+		r.Log.Mu.Unlock()
+		api.Answer(http.StatusOK, 0)
+		if err := <-resent; err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		if _, keys := api.Seen(); len(keys) != 2 || !r.Stored(id.ID).State.Finished() {
+			t.Errorf("the transaction is %s after requests with the keys %v", r.Stored(id.ID).State, keys)
+		}
 	})
 }
