@@ -42,6 +42,11 @@ type tableUse struct {
 	events []string // those of INSERT, UPDATE and DELETE that the statement may cause
 }
 
+// mayCascade reports whether the statement may change other tables through their foreign keys.
+func (u tableUse) mayCascade() bool {
+	return slices.Contains(u.events, "UPDATE") || slices.Contains(u.events, "DELETE")
+}
+
 // sqlText is what a statement's text shows. It errs on the side of listing too much.
 type sqlText struct {
 	tables  []tableUse
@@ -173,10 +178,25 @@ func readText(st statements.Statement) (text *sqlText, obstacle string) {
 			i, obstacle = r.read(i)
 		}
 	}
+	if obstacle == "" && r.ignoresErrors() && slices.ContainsFunc(r.text.tables, tableUse.mayCascade) {
+		// MariaDB fails a transaction's second cascade to a row that it versions by transaction ID. A member that fails
+		// runs alone, but with IGNORE it would skip its row and commit.
+		obstacle = "the word IGNORE"
+	}
 	if obstacle == "" {
 		obstacle = r.checkSpaces(st.SQL)
 	}
 	return &r.text, obstacle
+}
+
+// ignoresErrors reports whether the statement has the modifier IGNORE, which is not the hint IGNORE INDEX.
+func (ts tokens) ignoresErrors() bool {
+	for i := range ts {
+		if ts.keyword(i) == "IGNORE" && !ts.at(i+1).Is("INDEX", "KEY") {
+			return true
+		}
+	}
+	return false
 }
 
 // read handles the token at i, and returns the last one that it has used.

@@ -10,15 +10,15 @@ import (
 
 func TestTextShowsEveryTableAndItsEvents(t *testing.T) {
 	for sql, want := range map[string]string{
-		"INSERT INTO a (x, y) VALUES (?, NOW()), (1, (SELECT 1 FROM b))":                       "a[INSERT] b[]",
-		"INSERT IGNORE d.`a``b` SET x = 1, y = 2 ON DUPLICATE KEY UPDATE x = VALUES(x), y = 1": "a`b[INSERT UPDATE]",
-		"INSERT INTO a (SELECT x, y FROM b, c)":                                                "a[INSERT] b[] c[]",
-		"REPLACE LOW_PRIORITY INTO a PARTITION (p) VALUE (REPLACE(?, 'a', 'b'))":               "a[INSERT DELETE]",
-		"UPDATE a JOIN b ON a.x IN (1, 2), (c, d) SET x = 1, y = EXTRACT(DAY FROM z)":          "a[UPDATE] b[UPDATE] c[UPDATE] d[UPDATE]",
-		"UPDATE a, (SELECT x, y FROM b) returning, c SET a.from = 1":                           "a[UPDATE] b[] c[UPDATE]",
-		"DELETE t FROM a t STRAIGHT_JOIN b USE INDEX (i, j) JOIN c USING (x), d":               "a[DELETE] b[DELETE] c[DELETE] d[DELETE]",
-		"DELETE FROM a WHERE x = ANY (SELECT x FROM \"b\") ORDER BY x, y RETURNING x, y":       "a[DELETE] b[]",
-		"SELECT 1.FROM a UNION SELECT x FROM DUAL, b GROUP BY x, y FOR UPDATE":                 "a[] b[]",
+		"INSERT INTO a (x, y) VALUES (?, NOW()), (1, (SELECT 1 FROM b))":                 "a[INSERT] b[]",
+		"INSERT d.`a``b` SET x = 1, y = 2 ON DUPLICATE KEY UPDATE x = VALUES(x), y = 1":  "a`b[INSERT UPDATE]",
+		"INSERT INTO a (SELECT x, y FROM b, c)":                                          "a[INSERT] b[] c[]",
+		"REPLACE LOW_PRIORITY INTO a PARTITION (p) VALUE (REPLACE(?, 'a', 'b'))":         "a[INSERT DELETE]",
+		"UPDATE a JOIN b ON a.x IN (1, 2), (c, d) SET x = 1, y = EXTRACT(DAY FROM z)":    "a[UPDATE] b[UPDATE] c[UPDATE] d[UPDATE]",
+		"UPDATE a, (SELECT x, y FROM b) returning, c SET a.from = 1":                     "a[UPDATE] b[] c[UPDATE]",
+		"DELETE t FROM a t STRAIGHT_JOIN b IGNORE INDEX (i, j) JOIN c USING (x), d":      "a[DELETE] b[DELETE] c[DELETE] d[DELETE]",
+		"DELETE FROM a WHERE x = ANY (SELECT x FROM \"b\") ORDER BY x, y RETURNING x, y": "a[DELETE] b[]",
+		"SELECT 1.FROM a UNION SELECT x FROM DUAL, b GROUP BY x, y FOR UPDATE":           "a[] b[]",
 	} {
 		text, obstacle := readText(statements.Statement{SQL: sql})
 		if obstacle != "" || text.calls != nil {
@@ -53,6 +53,9 @@ func TestTextObstacles(t *testing.T) {
 		{"UPDATE /*+ SET_VAR(sql_mode = '') */ a SET x = 1", "comments", false},
 		{"UPDATE a /*!, b */ SET x = 1", "comments", false},
 		{"WITH a AS (SELECT 1 FROM a) SELECT 1 FROM a", "WITH", false},
+		{"UPDATE LOW_PRIORITY IGNORE a SET x = 1", "IGNORE", false},
+		{"DELETE QUICK IGNORE FROM a", "IGNORE", false},
+		{"INSERT IGNORE a VALUES (1) ON DUPLICATE KEY UPDATE x = 2", "IGNORE", false},
 		{"INSERT INTO a TABLE b", "TABLE", false},
 		{"DELETE FROM a USING (a, b)", "USING", false},
 		{"SELECT 1 FROM a USE INDEX FOR ORDER BY (i), b", "FOR", false},

@@ -99,7 +99,7 @@ func TestPassFindsEveryFailureAndLeavesNothing(t *testing.T) {
 	db := sharedDatabase(t)
 	p := db.open(t, rawSQL)
 	payloads := slices.Repeat([]string{add("a")}, 64)
-	payloads[0] = `{"name": "debit", "args": {"account": "nobody", "amount": 1}}`
+	payloads[0] = `{"name": "debit", "args": {"account": "missing", "amount": 1}}`
 	payloads[3] = together(add("a"), `{"name": "sit", "args": ["seat"]}`, add("a"))
 	payloads[4] = raw("SELECT (SELECT 1 UNION SELECT 2) FROM taken")
 	payloads[9] = `{"name": "unknown"}`

@@ -144,8 +144,7 @@ func (e *examination) obstacle(ctx context.Context, text *sqlText) (string, erro
 	}
 	routines := wordSet(strings.Join(slices.Concat(text.calls, text.schemas), " "))
 	for _, use := range text.tables {
-		cascades := slices.Contains(use.events, "UPDATE") || slices.Contains(use.events, "DELETE")
-		if cascades && cascadeTriggers != 0 && !text.trusted {
+		if use.mayCascade() && cascadeTriggers != 0 && !text.trusted {
 			return "the setting enable_cascade_triggers", nil
 		}
 		if obstacle := e.tableObstacle(use, text.trusted, routines); obstacle != "" {

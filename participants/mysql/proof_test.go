@@ -133,6 +133,23 @@ func TestObstaclesInTheDatabase(t *testing.T) {
 	}
 }
 
+// The proof does not examine the tables that a cascade changes. It relies on the server's error instead.
+func TestSecondCascadeToAVersionedRowRunsAlone(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	if db.isMySQL() {
+		return
+	}
+	db.execAll(t, "CREATE TABLE parent (id INT PRIMARY KEY)",
+		`CREATE TABLE child (n INT PRIMARY KEY, parent INT, s BIGINT UNSIGNED AS ROW START, e BIGINT UNSIGNED AS ROW END, PERIOD FOR SYSTEM_TIME (s, e),
+			FOREIGN KEY (parent) REFERENCES parent (id) ON UPDATE CASCADE ON DELETE CASCADE) WITH SYSTEM VERSIONING`,
+		"INSERT INTO parent VALUES (1)", "INSERT INTO child (n, parent) VALUES (1, 1)")
+	p := db.open(t, rawSQL)
+	for _, second := range []string{"UPDATE parent SET id = 3", "DELETE FROM parent", "UPDATE IGNORE parent SET id = 3", "DELETE IGNORE FROM parent"} {
+		wantFailed(t, p, []int{1}, raw("UPDATE parent SET id = 2"), raw(second))
+	}
+}
+
 // The server reports a call of an unknown function as a missing routine, and any other mistake differently.
 func TestSafeFunctionsAreBuiltIn(t *testing.T) {
 	t.Parallel()
