@@ -120,7 +120,7 @@ func (p *dispatcher) submit(d *txDrive, s txn.Stage, payloads payloadCheck) erro
 	if s.Interactive {
 		return nil
 	}
-	d.scheduled.Rows = payloads.rows
+	d.scheduled.Rows, d.scheduled.RequestTimeout = payloads.rows, payloads.requestTimeout
 	d.scheduled.Cold = payloads.batchAt == nil && time.Since(p.t.Began) < p.t.OrphanGrace
 	if refusal := p.Submit(&d.scheduled, s, p.unlessSerializable(payloads.batchAt), time.Now()); refusal != nil {
 		return p.busy(refusal)

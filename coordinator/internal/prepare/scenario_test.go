@@ -163,6 +163,14 @@ func TestHotRowKeepsItsRateAfterAnInterruption(t *testing.T) {
 	}
 }
 
+// Lock timeouts leave each payment's next attempt less time. In queues of their own, those would compete with the others.
+func TestRetriedPaymentsStayInTheirQueue(t *testing.T) {
+	l := generateHarsh(11514) // A disk stalls for six seconds under a hot row, and the timeout is eight.
+	if got := simulate(l, allOn)[0]; got.failed > 0 {
+		t.Error(got)
+	}
+}
+
 // The orders are those of make overload-bench, whose capacity is 28 a second.
 func TestOverloadOfSlowMembersKeepsItsCapacity(t *testing.T) {
 	for _, rate := range []float64{56, 280} {

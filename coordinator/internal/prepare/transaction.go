@@ -22,6 +22,9 @@ type Transaction struct {
 	Rows     []participants.Row // for each branch of a submission, or nil
 	// Cold marks a submission that has come before one of its databases could say whether it may join a batch.
 	Cold bool
+	// RequestTimeout is set if the submission is another attempt of a request, and so has only the rest of that timeout.
+	// All attempts share one batch queue.
+	RequestTimeout time.Duration
 
 	branches           []branch          // may be shorter than the drive's
 	member             *batching.Member  // nil unless it may join a batch
@@ -93,7 +96,7 @@ func (tx *Transaction) becomeMember(databases []string, branches []txn.Branch, t
 	if len(databases) == 0 {
 		return
 	}
-	tx.member = &batching.Member{Owner: tx, ID: tx.ID, Databases: databases, Timeout: timeout, Deadline: tx.Deadline}
+	tx.member = &batching.Member{Owner: tx, ID: tx.ID, Databases: databases, Timeout: max(timeout, tx.RequestTimeout), Deadline: tx.Deadline}
 	for i := range branches {
 		tx.member.Bytes += len(branches[i].Payload)
 	}

@@ -175,6 +175,7 @@ func (w *world) submit(r *request, answer func(served bool)) {
 	}
 	x := w.newRun()
 	x.request, x.answer, x.Resumed, x.Cold = r, answer, !w.admission, !w.databases[r.databases[0]].open()
+	x.RequestTimeout = r.timeout
 	if x.stage = (txn.Stage{ID: x.ID, Timeout: r.sent + r.timeout - w.elapsed}); !w.anonymous {
 		x.stage.Owner = identities[r.from]
 	}
