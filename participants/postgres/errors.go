@@ -235,7 +235,7 @@ func connectRejection(e *pgconn.PgError) string {
 	case "22023":
 		why = "the server rejected the value of a DSN parameter"
 	case "08P01":
-		why = "a proxy, such as a pooler in transaction mode, rejected the session settings: connect directly to the server"
+		why = "a proxy, such as a connection pooler, rejected the session settings: connect directly to the server"
 	case "55000":
 		why = "the database does not accept connections (datallowconn)"
 	}
