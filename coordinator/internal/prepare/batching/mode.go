@@ -67,7 +67,7 @@ const (
 	needless = "transactions were waiting for the previous batch, and finish sooner alone"
 	slow     = "they fall behind: their statements are blocked or slow, or the database is slow"
 	locked   = "they fall behind: their statements wait for locks"
-	rejected = "they fall behind: their members are often rejected"
+	rejected = "they fall behind: they have to be repeated without their rejected members"
 )
 
 // cause is why members delay each other when they run alone.
