@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -82,6 +83,18 @@ func TestKeyRunsOnce(t *testing.T) {
 
 func yesWith(result string) participants.Vote {
 	return participants.Vote{Kind: txn.VoteCommit, Result: result}
+}
+
+func TestTimeoutOfARerunNamesTheClientsTimeout(t *testing.T) {
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		r.Fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx,
+			participanttest.Answer{Vote: participants.Conflict("a row is locked"), Delay: 2 * time.Second}, participanttest.Answer{Delay: time.Minute})
+		s := ct.KeyedTransfer("o1", "a", "b")
+		s.Timeout = 5 * time.Second
+		if why := r.MustRun(s, txn.Abort).Transaction.Reason.Detail; !strings.Contains(why, "its timeout of 5s;") {
+			t.Errorf("the reason is %q", why)
+		}
+	})
 }
 
 // A no vote is final: a retry returns the same abort and runs nothing.

@@ -116,16 +116,18 @@ func (d *Drive) PrepareJournaled() (calls []txn.Work) {
 }
 
 // Expire requests an abort at the deadline. The reason names the timeout and the participants that have not
-// voted.
-func (d *Drive) Expire() Acts { return d.RequestAbort(d.timeoutReason()) }
+// voted. requestTimeout is 0, or the client's own timeout if earlier attempts have used a part of it.
+func (d *Drive) Expire(requestTimeout time.Duration) Acts {
+	return d.RequestAbort(d.timeoutReason(max(d.timeout, requestTimeout)))
+}
 
-func (d *Drive) timeoutReason() txn.Reason {
+func (d *Drive) timeoutReason(timeout time.Duration) txn.Reason {
 	why := txn.TimeIsUp
 	if d.Unsealed() != nil {
-		why.Detail = fmt.Sprintf("it was not committed within its timeout of %s", d.timeout)
+		why.Detail = fmt.Sprintf("it was not committed within its timeout of %s", timeout)
 		return why
 	}
-	why.Detail = fmt.Sprintf("it was not decided within its timeout of %s", d.timeout)
+	why.Detail = fmt.Sprintf("it was not decided within its timeout of %s", timeout)
 	notAsked := func(branch int) bool { return d.branches[branch-1].Last && d.HeldBack(branch) }
 	if missing := d.ballot.missingVoters(d.branches, notAsked); missing != "" {
 		why.Detail += "; no vote came from " + missing
@@ -146,7 +148,7 @@ func (p Policy) Resume(tx *txn.Transaction, now txn.Time) (*Drive, Acts) {
 		d.policy.Contention = nil
 	}
 	if !tx.State.Decided() && now >= tx.Deadline() {
-		d.ballot.RequestAbort(d.timeoutReason())
+		d.ballot.RequestAbort(d.timeoutReason(d.timeout))
 	}
 	if tx.LacksPayloads() {
 		d.ballot.RequestAbort(txn.PayloadsNotLogged)
