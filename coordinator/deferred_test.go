@@ -201,3 +201,18 @@ func TestFinishDoesNotWaitForTheMessageOfALostCommit(t *testing.T) {
 		}
 	})
 }
+
+func TestNewLeaderCommitsAnUndecidedTransactionWithADeferredBranch(t *testing.T) {
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		s := ct.Transfer(r.NewID(), "a", "mail")
+		r.Fakes["a"].Script(participanttest.Prepare, s.ID, participanttest.Answer{Vote: participants.Yes(), Delay: 2 * time.Second})
+		r.Submit(context.Background(), s)
+		time.Sleep(time.Second)
+		r.Depose()
+		r.Lead()
+		time.Sleep(time.Minute)
+		if tx, got := r.Stored(s.ID), r.Mail.Messages(); tx.State != txn.Committed || len(got) != 1 {
+			t.Errorf("the transaction is %s, and the mailbox received %q", tx.State, got)
+		}
+	})
+}

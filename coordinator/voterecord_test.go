@@ -214,3 +214,19 @@ func TestCommitSavesItsRecordIfTheDecisionLacksIt(t *testing.T) {
 		wantOrder(r, api, s.ID, "committed with a hazard: /hold /capture")
 	})
 }
+
+func TestDecisionDoesNotRepeatAYesVoteThatIsLogged(t *testing.T) {
+	saves := func(delay time.Duration) (n int) {
+		runOrders(t, keyedHolds, func(r *ct.Rig, api *ct.HTTPAPI) {
+			s := newOrder(r, "a")
+			r.Fakes["a"].Script(participanttest.Prepare, s.ID, participanttest.Answer{Vote: participants.No("sold out"), Delay: delay})
+			r.Submit(context.Background(), s)
+			wantOrder(r, api, s.ID, "aborted: /hold /void")
+			n = r.Written("txn.SaveRecord")
+		})
+		return n
+	}
+	if quick, slow := saves(2*serviceLatency), saves(time.Second); slow != quick {
+		t.Errorf("an order saves %d records if another branch is slow, and %d otherwise", slow, quick)
+	}
+}
