@@ -14,6 +14,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestPass(t *testing.T)  { t.Log("noise") }
@@ -28,6 +29,10 @@ func TestBuried(t *testing.T) {
 			t.Fatal("wrong balance")
 		})
 	}
+}
+func TestHang(t *testing.T) {
+	t.Run("first", func(*testing.T) {})
+	time.Sleep(time.Hour)
 }
 func TestDiff(t *testing.T) { t.Error("got\n1\nwant 2") }
 func TestSkip(t *testing.T) {
@@ -76,6 +81,8 @@ func TestRun(t *testing.T) {
 		{"a message of several lines is repeated", "-run Diff .", "", ci, ": got\n        1\n        want 2\ntests: ", "exit status 1"},
 		{"a panic is repeated", "-run Panic .", "", ci, "failed: sample TestPanic\n    panic: out of range", "exit status 1"},
 		{"a crash is shown", "-run Pass|Crash .", "", ci, "last words", "exit status 1"},
+		{"a timeout after a passed test is repeated", "-timeout 2s -run Hang .", "", ci, "    panic: test timed out", "exit status 1"},
+		{"the test that hangs is named", "-timeout 2s -run Hang .", "", ci, "unfinished: sample TestHang", "exit status 1"},
 		{"a build error is shown", "./broken", "", ci, "undefined: nowhere", "exit status 1"},
 		{"running no test fails", "-run Renamed .", "", options{}, "0 passed", "no test ran"},
 		{"-v shows everything", "-v -run Pass .", "", ci, "noise", ""},

@@ -35,12 +35,15 @@ type report struct {
 	passed, failed int
 	skips          []skip
 	failures       []failure
-	// running has an entry for each package that has started and not ended, with its running tests.
+	// lastResult is each package's test that has printed its result but has no final event yet. go test
+	// attributes the lines in between to that test, even if they are the stack traces of a timeout.
+	lastResult map[string]string
+	// running has the running tests of each package that has not ended, or that ended in the middle of a test.
 	running map[string][]string
 }
 
 func newReport(out io.Writer, verbose bool) *report {
-	return &report{out: out, verbose: verbose, held: map[string][]event{}, running: map[string][]string{}}
+	return &report{out: out, verbose: verbose, held: map[string][]event{}, lastResult: map[string]string{}, running: map[string][]string{}}
 }
 
 // read handles events until the input ends. Lines that are not JSON are printed unchanged.
@@ -76,6 +79,11 @@ func (r *report) handle(e event) {
 		if r.verbose {
 			fmt.Fprint(r.out, e.Output)
 		}
+		if e.Test == r.lastResult[e.Package] {
+			e.Test = ""
+		} else if resultLine.MatchString(e.Output) {
+			r.lastResult[e.Package] = e.Test
+		}
 		if !progressLine.MatchString(e.Output) {
 			r.held[e.Package] = append(r.held[e.Package], e)
 		}
@@ -95,15 +103,14 @@ func (r *report) trackRunning(e event) {
 	case "run", "cont":
 		r.running[e.Package] = append(r.running[e.Package], e.Test)
 	case "pause", "pass", "fail", "skip":
-		if e.Test == "" {
+		r.running[e.Package] = slices.DeleteFunc(r.running[e.Package], func(test string) bool { return test == e.Test })
+		if e.Test == "" && len(r.running[e.Package]) == 0 {
 			delete(r.running, e.Package)
-		} else {
-			r.running[e.Package] = slices.DeleteFunc(r.running[e.Package], func(test string) bool { return test == e.Test })
 		}
 	}
 }
 
-// printUnfinished names the packages and tests that were running when the command was stopped.
+// printUnfinished names the packages and tests that were running when the command was stopped or timed out.
 func (r *report) printUnfinished() {
 	for _, pkg := range slices.Sorted(maps.Keys(r.running)) {
 		names := append([]string{strings.TrimPrefix(pkg, modulePrefix)}, r.running[pkg]...)
@@ -113,10 +120,12 @@ func (r *report) printUnfinished() {
 
 var (
 	progressLine = regexp.MustCompile(`^=== (RUN|PAUSE|CONT|NAME) `)
+	resultLine   = regexp.MustCompile(`^\s*--- (PASS|SKIP): `)
 	logPrefix    = regexp.MustCompile(`^\s+\S+\.go:\d+: `)
 )
 
 func (r *report) endTest(e event) {
+	delete(r.lastResult, e.Package)
 	switch e.Action {
 	case "fail":
 		r.failed++
