@@ -59,9 +59,9 @@ class HttpTest {
         server.close();
     }
 
-    /** Runs the script for one connection after another, and closes each afterwards. */
-    private void serve(Script script) {
-        Thread.ofVirtual().start(() -> {
+    /** Runs the script for one connection after another, and closes each afterwards. The returned thread ends with the server. */
+    private Thread serve(Script script) {
+        return Thread.ofVirtual().start(() -> {
             while (!server.isClosed()) {
                 try (Socket socket = server.accept()) {
                     connections.incrementAndGet();
@@ -107,13 +107,13 @@ class HttpTest {
 
     @Test
     void connectionThatTheNodeHasClosedIsNotUsed() throws Exception {
-        serve(socket -> answer(socket, OK));
+        Thread serving = serve(socket -> answer(socket, OK));
         post(PATIENT_MS);
         closed.acquire();
         assertEquals(200, post(PATIENT_MS).status());
         closed.acquire();
         server.close();
-        closed.acquire();
+        serving.join(); // The port stays open until the pending accept has returned.
         assertThrows(Http.NotSentException.class, () -> post(PATIENT_MS));
     }
 
