@@ -72,11 +72,17 @@ func TestDroppedMarkerTablesAreReportedAndRestored(t *testing.T) {
 					return status.exit == cli.ExitDamaged && strings.Contains(status.stdout, "a restore has replaced its marker tables")
 				})
 				decree(cli.ExitOK, "resumed", "participant", "resume", "orders", "--accept-contents")
+			} else {
+				// The leader pauses the old one if it sees the new tables before their registration is logged.
+				decree(cli.ExitOK, "", "participant", "resume", "orders")
 			}
 			decree(cli.ExitOK, "", "participant", "check", "orders")
-			poll.Until(t, "all to be well", func() bool {
-				return run(t, nil, "", append(submit, "--endpoints", node.grpc)...).exit == cli.ExitOK &&
-					strings.HasPrefix(run(t, nil, "", "status", "--endpoints", node.grpc).stdout, "All is well.")
+			poll.NoError(t, "all to be well", func() error {
+				sent, status := run(t, nil, "", append(submit, "--endpoints", node.grpc)...), run(t, nil, "", "status", "--endpoints", node.grpc)
+				if sent.exit != cli.ExitOK || !strings.HasPrefix(status.stdout, "All is well.") {
+					return errors.New(status.stdout + status.stderr + sent.stdout + sent.stderr)
+				}
+				return nil
 			})
 			decree(cli.ExitOK, "keep", "participant", "apply", "-f", file)
 		})

@@ -48,8 +48,10 @@ participant, the earlier changes remain. Fix the file and apply it again. The re
 applies to each participant.
 
 If a database has lost decree's marker tables, for example because a test suite reset its
-schema, the command restores them. With more than 32 unchanged databases, it relies on the
-leader's checks of the last 15 minutes for the idle ones, unless you add --live.`,
+schema, the command restores them. The leader may then pause the database, because commits can
+have been erased too; decree status says how to resume it. With more than 32 unchanged databases,
+the command relies on the leader's checks of the last 15 minutes for the idle ones, unless you
+add --live.`,
 		Example: `  decree participant apply -f participants.yaml --dry-run
   decree participant apply -f participants.yaml --prune --reason "payments is retired"`,
 		Args: cobra.NoArgs,
