@@ -17,6 +17,8 @@ import (
 	"time"
 )
 
+var hanging = make(chan struct{})
+
 func TestPass(t *testing.T)  { t.Log("noise") }
 func TestFail(t *testing.T)  { t.Error("wrong sum") }
 func TestCrash(t *testing.T) { t.Log("last words"); os.Exit(3) }
@@ -31,9 +33,11 @@ func TestBuried(t *testing.T) {
 	}
 }
 func TestHang(t *testing.T) {
-	t.Run("first", func(*testing.T) {})
+	t.Parallel()
+	close(hanging)
 	time.Sleep(time.Hour)
 }
+func TestLast(t *testing.T) { t.Parallel(); <-hanging }
 func TestDiff(t *testing.T) { t.Error("got\n1\nwant 2") }
 func TestSkip(t *testing.T) {
 	t.Run("sub", func(t *testing.T) { t.Skip("groff is missing") })
@@ -81,8 +85,8 @@ func TestRun(t *testing.T) {
 		{"a message of several lines is repeated", "-run Diff .", "", ci, ": got\n        1\n        want 2\ntests: ", "exit status 1"},
 		{"a panic is repeated", "-run Panic .", "", ci, "failed: sample TestPanic\n    panic: out of range", "exit status 1"},
 		{"a crash is shown", "-run Pass|Crash .", "", ci, "last words", "exit status 1"},
-		{"a timeout after a passed test is repeated", "-timeout 2s -run Hang .", "", ci, "    panic: test timed out", "exit status 1"},
-		{"the test that hangs is named", "-timeout 2s -run Hang .", "", ci, "unfinished: sample TestHang", "exit status 1"},
+		{"a timeout after a passed test is repeated", "-timeout 2s -parallel 2 -run Hang|Last .", "", ci, "    panic: test timed out", "exit status 1"},
+		{"the test that hangs is named", "-timeout 2s -parallel 2 -run Hang|Last .", "", ci, "unfinished: sample TestHang", "exit status 1"},
 		{"a build error is shown", "./broken", "", ci, "undefined: nowhere", "exit status 1"},
 		{"running no test fails", "-run Renamed .", "", options{}, "0 passed", "no test ran"},
 		{"-v shows everything", "-v -run Pass .", "", ci, "noise", ""},
