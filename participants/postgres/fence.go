@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 )
 
 // forgetInterval is the time between storing a horizon and deleting the rows before it. A running prepare may
@@ -47,6 +48,25 @@ func (p *participant) forget(ctx context.Context, cluster, from string, before t
 		return err
 	})
 	return next, err
+}
+
+// admitDecision checks the epoch of a commit or an abort, and stores it if it is new. It avoids depending on a write to
+// decree_fence, because a restore or a rebuild can make that impossible while it waits for the prepared branch's locks.
+func (p *participant) admitDecision(ctx context.Context, b branch) error {
+	if p.fences.HasSeenEpoch(b.Branch) {
+		return nil
+	}
+	if _, err := p.fences.Admit(ctx, b.Branch); pgerr.Code(err) != noMatchingIndex {
+		return err
+	}
+	// A restore has dropped the primary key, or has yet to add it.
+	return p.withSession(ctx, func(s *session) error {
+		seen, err := p.readState(ctx, s, b)
+		if err == nil {
+			_, err = seen.fence.Admit(b.Branch)
+		}
+		return err
+	})
 }
 
 // raiseFence raises the cluster's stored fence to at least the received one, and returns the stored fence.

@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 // Rows before the horizon are deleted in batches, one round after the horizon was stored. Newer rows, other
@@ -94,4 +95,69 @@ func TestStoredFenceRejectsAStaleEpoch(t *testing.T) {
 	}
 	held.Epoch = 7
 	mustCommit(t, next, held)
+}
+
+// A restore adds the primary keys last, and waits for the prepared branches before each of them.
+func TestBranchesFinishWhileTheFenceHasNoPrimaryKey(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	r := b.registered(nil)
+	p := mustOpen(t, r)
+	branchIn := func(epoch uint64, counter string) participants.Branch {
+		br := branchOf(named("add", counter))
+		br.Epoch = epoch
+		return br
+	}
+	mustAbort(t, p, phaseTwo(branchIn(2, "")))
+	b.exec("ALTER TABLE decree_fence DROP CONSTRAINT decree_fence_pkey")
+	own, inherited, aborted := branchIn(2, "own"), branchIn(2, "inherited"), branchIn(2, "aborted")
+	for _, br := range []participants.Branch{own, inherited, aborted} {
+		mustPrepare(t, p, br)
+	}
+
+	p.fences.Reset() // as after a call that found a marker table missing
+	mustCommit(t, p, own)
+	inherited.Epoch = 1
+	if err := mustOpen(t, r).Commit(callContext(t), phaseTwo(inherited)); !errors.Is(err, participants.ErrStaleEpoch) {
+		t.Errorf("a commit of epoch 1 after 2 returned %v, want ErrStaleEpoch", err)
+	}
+	next := mustOpen(t, r)
+	inherited.Epoch, aborted.Epoch = 3, 3
+	mustCommit(t, next, inherited)
+	mustAbort(t, next, aborted)
+	if _, err := next.Prepare(callContext(t), branchIn(3, "new")); err == nil {
+		t.Error("a branch was prepared although its epoch is not stored")
+	}
+
+	b.exec("ALTER TABLE decree_fence ADD PRIMARY KEY (cluster)")
+	if got := [...]int{b.count("own"), b.count("inherited"), b.count("aborted")}; got != [...]int{1, 1, 0} {
+		t.Errorf("the counters are %v, want 1, 1 and 0", got)
+	}
+}
+
+func TestCommitWithANewHorizonDoesNotWaitForARebuildOfTheFence(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	p := b.participant()
+	br := branchOf(named("add", "x"))
+	mustPrepare(t, p, br)
+	conn, rebuilt := b.connect(), make(chan error, 1)
+	go func() {
+		_, err := conn.Exec(t.Context(), "VACUUM FULL decree_fence")
+		rebuilt <- err
+	}()
+	poll.Until(t, "the rebuild to wait for the branch", func() bool {
+		return b.query("SELECT count(*) FROM pg_locks WHERE relation = 'decree_fence'::regclass AND NOT granted"+
+			" AND database = (SELECT oid FROM pg_database WHERE datname = current_database())") == "1"
+	})
+
+	br.Horizon = aged(time.Hour)
+	mustCommit(t, p, br)
+	if err := <-rebuilt; err != nil {
+		t.Fatal(err)
+	}
+	mustCommit(t, p, br) // The rebuild may have outlasted the lock timeout of the first attempt to store the horizon.
+	if stored := b.query("SELECT horizon FROM decree_fence"); stored != fmt.Sprint(int64(br.Horizon)) {
+		t.Errorf("the stored horizon is %s, want %d", stored, br.Horizon)
+	}
 }

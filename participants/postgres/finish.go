@@ -35,7 +35,7 @@ func (p *participant) deliver(ctx context.Context, what string, b participants.B
 		return fmt.Errorf("%s %s: %w", what, b.Name(), err)
 	}
 	p.share.Touch()
-	if _, err := p.fences.Admit(ctx, b); err != nil {
+	if err := p.admitDecision(ctx, branch{b, name}); err != nil {
 		return fmt.Errorf("%s %s: %w", what, b.Name(), err)
 	}
 	for retry := newBackoff(); ; {
@@ -58,6 +58,7 @@ func (p *participant) deliver(ctx context.Context, what string, b participants.B
 			case p.slotFreed <- struct{}{}:
 			default:
 			}
+			_, _ = p.fences.Admit(ctx, b) // The next call tries again. Until then, no row before the new horizon is deleted.
 			return nil
 		case !retry.Wait(ctx):
 			return fmt.Errorf("%s %s: another session is working on the branch: %w", what, b.Name(), context.Cause(ctx))

@@ -26,14 +26,15 @@ type Fences struct {
 	log     hclog.Logger
 	raising chan struct{} // held while raise runs
 
-	mu    sync.Mutex
-	known map[string]participants.Fence // guarded by mu; has only values that are already stored
+	mu     sync.Mutex
+	known  map[string]participants.Fence // guarded by mu; has only values that are already stored
+	epochs map[string]uint64             // guarded by mu; the last epochs of known, which outlast a Reset
 }
 
 // NewFences returns an empty cache. raise must store a cluster's fence unless the database has a
 // later epoch, and return the stored fence.
 func NewFences(log hclog.Logger, raise func(ctx context.Context, cluster string, received participants.Fence) (stored participants.Fence, err error)) *Fences {
-	return &Fences{raise: raise, log: log, raising: make(chan struct{}, 1), known: map[string]participants.Fence{}}
+	return &Fences{raise: raise, log: log, raising: make(chan struct{}, 1), known: map[string]participants.Fence{}, epochs: map[string]uint64{}}
 }
 
 // Admit makes sure that the database has stored a call's epoch and horizon, and returns the
@@ -68,6 +69,14 @@ func (f *Fences) Admit(ctx context.Context, b participants.Branch) (participants
 	return fence, err
 }
 
+// HasSeenEpoch reports whether b's epoch is the one that the database had when it was last asked, even before a Reset.
+func (f *Fences) HasSeenEpoch(b participants.Branch) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	epoch, ok := f.epochs[b.Cluster]
+	return ok && epoch == b.Epoch
+}
+
 // cached returns the cached fence, and whether it already covers the branch's epoch and horizon.
 func (f *Fences) cached(b participants.Branch) (participants.Fence, bool, error) {
 	f.mu.Lock()
@@ -82,11 +91,12 @@ func (f *Fences) Learn(cluster string, stored participants.Fence) participants.F
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	known, ok := f.known[cluster]
-	if !ok && len(f.known) >= maxClusters {
+	if !ok && len(f.epochs) >= maxClusters {
 		clear(f.known)
+		clear(f.epochs)
 	}
 	known = participants.Fence{Epoch: max(known.Epoch, stored.Epoch), Horizon: max(known.Horizon, stored.Horizon)}
-	f.known[cluster] = known
+	f.known[cluster], f.epochs[cluster] = known, known.Epoch
 	return known
 }
 

@@ -196,7 +196,11 @@ func (s *restoredShop) wantUndisturbed(damaged int) {
 func restoreTools(t *testing.T, server *databases.Server) map[string]func(*restoredShop) func() error {
 	tools := map[string]func(*restoredShop) func() error{"script": func(s *restoredShop) func() error {
 		dump := s.dump()
-		return func() error { return server.Exec(s.t.Context(), s.name, dump) }
+		return func() error {
+			ctx, cancel := context.WithTimeout(s.t.Context(), hangTimeout)
+			defer cancel()
+			return server.Exec(ctx, s.name, dump)
+		}
 	}}
 	archive := func(flags ...string) func(*restoredShop) func() error {
 		return func(s *restoredShop) func() error {
