@@ -252,6 +252,9 @@ func remedy(p *decreev1.Participant, failure string) string {
 		return "Issue a new one (decree cert issue participant " + name + " --replace) and replace its files; decree retries automatically."
 	case at != nil:
 		return "Transfer leadership back (decree cluster transfer-leader " + at[1] + "), or run the participant as a separate process (decree participant " + driver + " --help)."
+	case isDatabase(p) && lockTimeout.MatchString(failure):
+		return "In the database of " + name + ", find the statement that is locking decree's tables or waiting to, such as a restore or a rebuild. " +
+			"If it does not end, cancel it, and repeat it after decree participant pause " + name + "."
 	case isDatabase(p):
 		return verb + "the database of " + name + "; decree retries automatically."
 	default:
@@ -263,6 +266,9 @@ func remedy(p *decreev1.Participant, failure string) string {
 func RunApplication(name string) string {
 	return "Run an instance of the application that can reach both " + name + " and decree; it finishes the branches automatically."
 }
+
+// lockTimeout matches the errors of PostgreSQL and MySQL for a lock that was not granted in time.
+var lockTimeout = regexp.MustCompile(`SQLSTATE 55P03|Error 1205\b`)
 
 // expiry matches the error for a service's expired certificate, and captures the time.
 var expiry = regexp.MustCompile(`certificate has expired .*is after (\S+\d\dZ)`)

@@ -2,6 +2,7 @@ package troubles
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -96,6 +97,18 @@ func TestRefusals(t *testing.T) {
 		}
 		if got != c.want {
 			t.Errorf("%s: %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+func TestDatabaseThatReportsALockTimeoutNeedsNoStart(t *testing.T) {
+	for failure, want := range map[string]string{
+		"ERROR: canceling statement due to lock timeout (SQLSTATE 55P03)":            "cancel it",
+		"Error 1205 (HY000): Lock wait timeout exceeded; try restarting transaction": "cancel it",
+		"dial tcp 127.0.0.1:5432: connect: connection refused":                       "Start the database",
+	} {
+		if got := remedy(&decreev1.Participant{Name: "orders", Driver: "postgres"}, failure); !strings.Contains(got, want) {
+			t.Errorf("the remedy for %q is %q, want %q", failure, got, want)
 		}
 	}
 }
