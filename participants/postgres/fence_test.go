@@ -151,6 +151,7 @@ func TestCommitWithANewHorizonDoesNotWaitForARebuildOfTheFence(t *testing.T) {
 			" AND database = (SELECT oid FROM pg_database WHERE datname = current_database())") == "1"
 	})
 
+	p.fences.Reset() // A restore can make the driver forget the stored fence.
 	br.Horizon = aged(time.Hour)
 	mustCommit(t, p, br)
 	if err := <-rebuilt; err != nil {
