@@ -789,7 +789,11 @@ type SubmitRequest struct {
 	// as long as its transaction.
 	Key string `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`
 	// The W3C tracestate that belongs to traceparent. Entries beyond 512 bytes are dropped.
-	Tracestate    string `protobuf:"bytes,7,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
+	Tracestate string `protobuf:"bytes,7,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
+	// Names and values by which List finds the transaction, such as order=4711. A transaction has up
+	// to 16 labels. A name has 1 to 64 letters, digits, dots, hyphens and underscores, and a value is
+	// text of up to 256 bytes. Labels do not determine whether a retry is the same request.
+	Labels        map[string]string `protobuf:"bytes,8,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -871,6 +875,13 @@ func (x *SubmitRequest) GetTracestate() string {
 		return x.Tracestate
 	}
 	return ""
+}
+
+func (x *SubmitRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
 }
 
 type SubmitResponse struct {
@@ -1269,7 +1280,9 @@ type BeginRequest struct {
 	// is for another cluster or database, the call fails with TEMPLATE_STALE.
 	Started bool `protobuf:"varint,9,opt,name=started,proto3" json:"started,omitempty"`
 	// If true, nothing is opened, and the response has only the template.
-	TemplateOnly  bool `protobuf:"varint,10,opt,name=template_only,json=templateOnly,proto3" json:"template_only,omitempty"`
+	TemplateOnly bool `protobuf:"varint,10,opt,name=template_only,json=templateOnly,proto3" json:"template_only,omitempty"`
+	// See SubmitRequest.labels. Enlist, Commit and Abort can add labels and change their values.
+	Labels        map[string]string `protobuf:"bytes,11,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1372,6 +1385,13 @@ func (x *BeginRequest) GetTemplateOnly() bool {
 		return x.TemplateOnly
 	}
 	return false
+}
+
+func (x *BeginRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
 }
 
 type BeginResponse struct {
@@ -1542,8 +1562,10 @@ type EnlistRequest struct {
 	// A random string of up to 64 bytes that stays the same when this call is retried. With
 	// it, a second call with the same content fails with DUPLICATE_BRANCH instead of counting
 	// as a retry. Over HTTP, the Decree-Call-Id header works too.
-	CallId        string        `protobuf:"bytes,8,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
-	Begin         *BeginRequest `protobuf:"bytes,9,opt,name=begin,proto3" json:"begin,omitempty"` // see CommitRequest.begin
+	CallId string        `protobuf:"bytes,8,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
+	Begin  *BeginRequest `protobuf:"bytes,9,opt,name=begin,proto3" json:"begin,omitempty"` // see CommitRequest.begin
+	// See BeginRequest.labels. They are ignored if secret is set.
+	Labels        map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1637,6 +1659,13 @@ func (x *EnlistRequest) GetCallId() string {
 func (x *EnlistRequest) GetBegin() *BeginRequest {
 	if x != nil {
 		return x.Begin
+	}
+	return nil
+}
+
+func (x *EnlistRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
 	}
 	return nil
 }
@@ -1965,7 +1994,8 @@ type CommitRequest struct {
 	Branches []*NewBranch `protobuf:"bytes,6,rep,name=branches,proto3" json:"branches,omitempty"`
 	// The transaction's Begin request, if it had started set and its response has not arrived.
 	// The leader handles it first, so this call does not depend on the order of the two.
-	Begin         *BeginRequest `protobuf:"bytes,7,opt,name=begin,proto3" json:"begin,omitempty"`
+	Begin         *BeginRequest     `protobuf:"bytes,7,opt,name=begin,proto3" json:"begin,omitempty"`
+	Labels        map[string]string `protobuf:"bytes,8,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // see BeginRequest.labels
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2060,6 +2090,13 @@ func (x *CommitRequest) GetBegin() *BeginRequest {
 	return nil
 }
 
+func (x *CommitRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 type isCommitRequest_Stored interface {
 	isCommitRequest_Stored()
 }
@@ -2144,8 +2181,11 @@ type AbortRequest struct {
 	Key string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
 	// With a key, the identity that uses it, such as "client/shop". The default is the caller.
 	// Only an operator may name another identity.
-	Owner         string        `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
-	Begin         *BeginRequest `protobuf:"bytes,7,opt,name=begin,proto3" json:"begin,omitempty"` // see CommitRequest.begin
+	Owner string        `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
+	Begin *BeginRequest `protobuf:"bytes,7,opt,name=begin,proto3" json:"begin,omitempty"` // see CommitRequest.begin
+	// See BeginRequest.labels. They are ignored if secret or key is set. Invalid labels are left
+	// out, so that they cannot prevent the abort.
+	Labels        map[string]string `protobuf:"bytes,8,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2225,6 +2265,13 @@ func (x *AbortRequest) GetOwner() string {
 func (x *AbortRequest) GetBegin() *BeginRequest {
 	if x != nil {
 		return x.Begin
+	}
+	return nil
+}
+
+func (x *AbortRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
 	}
 	return nil
 }
@@ -2717,7 +2764,8 @@ type Transaction struct {
 	Batch string `protobuf:"bytes,13,opt,name=batch,proto3" json:"batch,omitempty"`
 	// True for a commit whose record was lost, and that a marker row or an operator brought back.
 	// It may have had more branches, and nothing is sent to the services and brokers among those.
-	BranchesUnknown bool `protobuf:"varint,14,opt,name=branches_unknown,json=branchesUnknown,proto3" json:"branches_unknown,omitempty"`
+	BranchesUnknown bool              `protobuf:"varint,14,opt,name=branches_unknown,json=branchesUnknown,proto3" json:"branches_unknown,omitempty"`
+	Labels          map[string]string `protobuf:"bytes,15,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // see SubmitRequest.labels
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -2850,6 +2898,13 @@ func (x *Transaction) GetBranchesUnknown() bool {
 	return false
 }
 
+func (x *Transaction) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 type ListRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	States      []State                `protobuf:"varint,1,rep,packed,name=states,proto3,enum=decree.v1.State" json:"states,omitempty"` // only transactions in these states; empty means all
@@ -2864,7 +2919,12 @@ type ListRequest struct {
 	Owner string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
 	// If key is the only filter, the first page also has the submissions that are not in the log
 	// yet; see GetTimelineRequest.unstaged.
-	Unstaged      bool `protobuf:"varint,8,opt,name=unstaged,proto3" json:"unstaged,omitempty"`
+	Unstaged bool `protobuf:"varint,8,opt,name=unstaged,proto3" json:"unstaged,omitempty"`
+	// Only transactions that have all of these labels, each written as name=value.
+	Labels []string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty"`
+	// Only transactions that were staged at or after since, and before until.
+	Since         *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=since,proto3" json:"since,omitempty"`
+	Until         *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=until,proto3" json:"until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2953,6 +3013,27 @@ func (x *ListRequest) GetUnstaged() bool {
 		return x.Unstaged
 	}
 	return false
+}
+
+func (x *ListRequest) GetLabels() []string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *ListRequest) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *ListRequest) GetUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Until
+	}
+	return nil
 }
 
 type ListResponse struct {
@@ -3130,7 +3211,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"*\n" +
 	"\x04Owed\x12\"\n" +
-	"\fparticipants\x18\x01 \x03(\tR\fparticipants\"\x83\x02\n" +
+	"\fparticipants\x18\x01 \x03(\tR\fparticipants\"\xfc\x02\n" +
 	"\rSubmitRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x120\n" +
 	"\bbranches\x18\x02 \x03(\v2\x14.decree.v1.NewBranchR\bbranches\x123\n" +
@@ -3140,7 +3221,11 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x03key\x18\x06 \x01(\tR\x03key\x12\x1e\n" +
 	"\n" +
 	"tracestate\x18\a \x01(\tR\n" +
-	"tracestate\";\n" +
+	"tracestate\x12<\n" +
+	"\x06labels\x18\b \x03(\v2$.decree.v1.SubmitRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
 	"\x0eSubmitResponse\x12)\n" +
 	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\"\x95\x01\n" +
 	"\n" +
@@ -3164,7 +3249,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x12SubmitManyResponse\x125\n" +
 	"\aanswers\x18\x01 \x03(\v2\x1b.decree.v1.SubmissionAnswerR\aanswers\x12\x1a\n" +
 	"\bdraining\x18\x02 \x01(\bR\bdraining\x12\x16\n" +
-	"\x06window\x18\x03 \x01(\rR\x06window\"\xd4\x02\n" +
+	"\x06window\x18\x03 \x01(\rR\x06window\"\xcc\x03\n" +
 	"\fBeginRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x123\n" +
 	"\atimeout\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x10\n" +
@@ -3176,7 +3261,11 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\btemplate\x18\b \x01(\tR\btemplate\x12\x18\n" +
 	"\astarted\x18\t \x01(\bR\astarted\x12#\n" +
 	"\rtemplate_only\x18\n" +
-	" \x01(\bR\ftemplateOnly\"\x82\x02\n" +
+	" \x01(\bR\ftemplateOnly\x12;\n" +
+	"\x06labels\x18\v \x03(\v2#.decree.v1.BeginRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x02\n" +
 	"\rBeginResponse\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x126\n" +
 	"\bdeadline\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x12\n" +
@@ -3186,7 +3275,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\btemplate\x18\x06 \x01(\v2\x13.decree.v1.TemplateR\btemplate\"L\n" +
 	"\bTemplate\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
-	"\bbranches\x18\x02 \x03(\v2\x14.decree.v1.BranchSQLR\bbranches\"\xc3\x02\n" +
+	"\bbranches\x18\x02 \x03(\v2\x14.decree.v1.BranchSQLR\bbranches\"\xbc\x03\n" +
 	"\rEnlistRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12,\n" +
 	"\x06branch\x18\x02 \x01(\v2\x14.decree.v1.NewBranchR\x06branch\x12\x1a\n" +
@@ -3196,7 +3285,12 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\tisolation\x18\x06 \x01(\tR\tisolation\x12<\n" +
 	"\flock_timeout\x18\a \x01(\v2\x19.google.protobuf.DurationR\vlockTimeout\x12\x17\n" +
 	"\acall_id\x18\b \x01(\tR\x06callId\x12-\n" +
-	"\x05begin\x18\t \x01(\v2\x17.decree.v1.BeginRequestR\x05begin\"\xba\x01\n" +
+	"\x05begin\x18\t \x01(\v2\x17.decree.v1.BeginRequestR\x05begin\x12<\n" +
+	"\x06labels\x18\n" +
+	" \x03(\v2$.decree.v1.EnlistRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xba\x01\n" +
 	"\x0eEnlistResponse\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x14\n" +
@@ -3221,7 +3315,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06result\x18\x04 \x01(\fR\x06result\x12\x14\n" +
 	"\x05retry\x18\x05 \x01(\bR\x05retry\x12\x1c\n" +
-	"\tlocations\x18\x06 \x03(\tR\tlocations\"\xaf\x02\n" +
+	"\tlocations\x18\x06 \x03(\tR\tlocations\"\xa8\x03\n" +
 	"\rCommitRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12+\n" +
 	"\x05votes\x18\x02 \x03(\v2\x15.decree.v1.BranchVoteR\x05votes\x12#\n" +
@@ -3229,11 +3323,15 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x05value\x18\x04 \x01(\v2\x16.google.protobuf.ValueH\x00R\x05value\x12\x1d\n" +
 	"\traw_value\x18\x05 \x01(\fH\x00R\brawValue\x120\n" +
 	"\bbranches\x18\x06 \x03(\v2\x14.decree.v1.NewBranchR\bbranches\x12-\n" +
-	"\x05begin\x18\a \x01(\v2\x17.decree.v1.BeginRequestR\x05beginB\b\n" +
+	"\x05begin\x18\a \x01(\v2\x17.decree.v1.BeginRequestR\x05begin\x12<\n" +
+	"\x06labels\x18\b \x03(\v2$.decree.v1.CommitRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
 	"\x06stored\"`\n" +
 	"\x0eCommitResponse\x12)\n" +
 	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\x12#\n" +
-	"\rhold_messages\x18\x02 \x01(\bR\fholdMessages\"\xce\x01\n" +
+	"\rhold_messages\x18\x02 \x01(\bR\fholdMessages\"\xc6\x02\n" +
 	"\fAbortRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12#\n" +
@@ -3241,7 +3339,11 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x06secret\x18\x04 \x01(\tR\x06secret\x12\x10\n" +
 	"\x03key\x18\x05 \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\x06 \x01(\tR\x05owner\x12-\n" +
-	"\x05begin\x18\a \x01(\v2\x17.decree.v1.BeginRequestR\x05begin\":\n" +
+	"\x05begin\x18\a \x01(\v2\x17.decree.v1.BeginRequestR\x05begin\x12;\n" +
+	"\x06labels\x18\b \x03(\v2#.decree.v1.AbortRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\":\n" +
 	"\rAbortResponse\x12)\n" +
 	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\"L\n" +
 	"\x0eInquireRequest\x12\x12\n" +
@@ -3278,7 +3380,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x98\x04\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x8f\x05\n" +
 	"\vTransaction\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12&\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x10.decree.v1.StateR\x05state\x12 \n" +
@@ -3294,7 +3396,11 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x03key\x18\v \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\f \x01(\tR\x05owner\x12\x14\n" +
 	"\x05batch\x18\r \x01(\tR\x05batch\x12)\n" +
-	"\x10branches_unknown\x18\x0e \x01(\bR\x0fbranchesUnknown\"\xf3\x01\n" +
+	"\x10branches_unknown\x18\x0e \x01(\bR\x0fbranchesUnknown\x12:\n" +
+	"\x06labels\x18\x0f \x03(\v2\".decree.v1.Transaction.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xef\x02\n" +
 	"\vListRequest\x12(\n" +
 	"\x06states\x18\x01 \x03(\x0e2\x10.decree.v1.StateR\x06states\x12 \n" +
 	"\vparticipant\x18\x02 \x01(\tR\vparticipant\x12\x18\n" +
@@ -3304,7 +3410,11 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"page_token\x18\x05 \x01(\tR\tpageToken\x12\x10\n" +
 	"\x03key\x18\x06 \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\a \x01(\tR\x05owner\x12\x1a\n" +
-	"\bunstaged\x18\b \x01(\bR\bunstaged\"r\n" +
+	"\bunstaged\x18\b \x01(\bR\bunstaged\x12\x16\n" +
+	"\x06labels\x18\t \x03(\tR\x06labels\x120\n" +
+	"\x05since\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x120\n" +
+	"\x05until\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\x05until\"r\n" +
 	"\fListResponse\x12:\n" +
 	"\ftransactions\x18\x01 \x03(\v2\x16.decree.v1.TransactionR\ftransactions\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\"\n" +
@@ -3375,7 +3485,7 @@ func file_decree_v1_transactions_proto_rawDescGZIP() []byte {
 }
 
 var file_decree_v1_transactions_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_decree_v1_transactions_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_decree_v1_transactions_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_decree_v1_transactions_proto_goTypes = []any{
 	(Wait)(0),                     // 0: decree.v1.Wait
 	(Outcome)(0),                  // 1: decree.v1.Outcome
@@ -3417,13 +3527,19 @@ var file_decree_v1_transactions_proto_goTypes = []any{
 	(*WatchRequest)(nil),          // 37: decree.v1.WatchRequest
 	(*WatchResponse)(nil),         // 38: decree.v1.WatchResponse
 	nil,                           // 39: decree.v1.Result.ResultsEntry
-	(*structpb.Value)(nil),        // 40: google.protobuf.Value
-	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
-	(*anypb.Any)(nil),             // 42: google.protobuf.Any
-	(*timestamppb.Timestamp)(nil), // 43: google.protobuf.Timestamp
+	nil,                           // 40: decree.v1.SubmitRequest.LabelsEntry
+	nil,                           // 41: decree.v1.BeginRequest.LabelsEntry
+	nil,                           // 42: decree.v1.EnlistRequest.LabelsEntry
+	nil,                           // 43: decree.v1.CommitRequest.LabelsEntry
+	nil,                           // 44: decree.v1.AbortRequest.LabelsEntry
+	nil,                           // 45: decree.v1.Transaction.LabelsEntry
+	(*structpb.Value)(nil),        // 46: google.protobuf.Value
+	(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
+	(*anypb.Any)(nil),             // 48: google.protobuf.Any
+	(*timestamppb.Timestamp)(nil), // 49: google.protobuf.Timestamp
 }
 var file_decree_v1_transactions_proto_depIdxs = []int32{
-	40, // 0: decree.v1.NewBranch.json:type_name -> google.protobuf.Value
+	46, // 0: decree.v1.NewBranch.json:type_name -> google.protobuf.Value
 	5,  // 1: decree.v1.AbortReason.code:type_name -> decree.v1.AbortCode
 	1,  // 2: decree.v1.Result.outcome:type_name -> decree.v1.Outcome
 	7,  // 3: decree.v1.Result.reason:type_name -> decree.v1.AbortReason
@@ -3431,79 +3547,87 @@ var file_decree_v1_transactions_proto_depIdxs = []int32{
 	9,  // 5: decree.v1.Result.owed:type_name -> decree.v1.Owed
 	39, // 6: decree.v1.Result.results:type_name -> decree.v1.Result.ResultsEntry
 	6,  // 7: decree.v1.SubmitRequest.branches:type_name -> decree.v1.NewBranch
-	41, // 8: decree.v1.SubmitRequest.timeout:type_name -> google.protobuf.Duration
+	47, // 8: decree.v1.SubmitRequest.timeout:type_name -> google.protobuf.Duration
 	0,  // 9: decree.v1.SubmitRequest.wait:type_name -> decree.v1.Wait
-	8,  // 10: decree.v1.SubmitResponse.result:type_name -> decree.v1.Result
-	10, // 11: decree.v1.Submission.request:type_name -> decree.v1.SubmitRequest
-	8,  // 12: decree.v1.SubmissionAnswer.result:type_name -> decree.v1.Result
-	14, // 13: decree.v1.SubmissionAnswer.error:type_name -> decree.v1.Error
-	42, // 14: decree.v1.Error.details:type_name -> google.protobuf.Any
-	12, // 15: decree.v1.SubmitManyRequest.submissions:type_name -> decree.v1.Submission
-	13, // 16: decree.v1.SubmitManyResponse.answers:type_name -> decree.v1.SubmissionAnswer
-	41, // 17: decree.v1.BeginRequest.timeout:type_name -> google.protobuf.Duration
-	41, // 18: decree.v1.BeginRequest.lock_timeout:type_name -> google.protobuf.Duration
-	43, // 19: decree.v1.BeginResponse.deadline:type_name -> google.protobuf.Timestamp
-	21, // 20: decree.v1.BeginResponse.branches:type_name -> decree.v1.EnlistResponse
-	8,  // 21: decree.v1.BeginResponse.result:type_name -> decree.v1.Result
-	19, // 22: decree.v1.BeginResponse.template:type_name -> decree.v1.Template
-	22, // 23: decree.v1.Template.branches:type_name -> decree.v1.BranchSQL
-	6,  // 24: decree.v1.EnlistRequest.branch:type_name -> decree.v1.NewBranch
-	41, // 25: decree.v1.EnlistRequest.lock_timeout:type_name -> google.protobuf.Duration
-	17, // 26: decree.v1.EnlistRequest.begin:type_name -> decree.v1.BeginRequest
-	22, // 27: decree.v1.EnlistResponse.sql:type_name -> decree.v1.BranchSQL
-	3,  // 28: decree.v1.BranchVote.vote:type_name -> decree.v1.Vote
-	23, // 29: decree.v1.CommitRequest.votes:type_name -> decree.v1.BranchVote
-	0,  // 30: decree.v1.CommitRequest.wait:type_name -> decree.v1.Wait
-	40, // 31: decree.v1.CommitRequest.value:type_name -> google.protobuf.Value
-	6,  // 32: decree.v1.CommitRequest.branches:type_name -> decree.v1.NewBranch
-	17, // 33: decree.v1.CommitRequest.begin:type_name -> decree.v1.BeginRequest
-	8,  // 34: decree.v1.CommitResponse.result:type_name -> decree.v1.Result
-	0,  // 35: decree.v1.AbortRequest.wait:type_name -> decree.v1.Wait
-	17, // 36: decree.v1.AbortRequest.begin:type_name -> decree.v1.BeginRequest
-	8,  // 37: decree.v1.AbortResponse.result:type_name -> decree.v1.Result
-	8,  // 38: decree.v1.InquireResponse.result:type_name -> decree.v1.Result
-	34, // 39: decree.v1.GetResponse.transaction:type_name -> decree.v1.Transaction
-	3,  // 40: decree.v1.Branch.vote:type_name -> decree.v1.Vote
-	4,  // 41: decree.v1.Branch.receipt:type_name -> decree.v1.Receipt
-	43, // 42: decree.v1.Branch.next_attempt:type_name -> google.protobuf.Timestamp
-	1,  // 43: decree.v1.Branch.resolved:type_name -> decree.v1.Outcome
-	43, // 44: decree.v1.Stamp.time:type_name -> google.protobuf.Timestamp
-	2,  // 45: decree.v1.Transaction.state:type_name -> decree.v1.State
-	32, // 46: decree.v1.Transaction.branches:type_name -> decree.v1.Branch
-	41, // 47: decree.v1.Transaction.timeout:type_name -> google.protobuf.Duration
-	7,  // 48: decree.v1.Transaction.reason:type_name -> decree.v1.AbortReason
-	4,  // 49: decree.v1.Transaction.damage:type_name -> decree.v1.Receipt
-	33, // 50: decree.v1.Transaction.staged:type_name -> decree.v1.Stamp
-	33, // 51: decree.v1.Transaction.decided:type_name -> decree.v1.Stamp
-	33, // 52: decree.v1.Transaction.finished:type_name -> decree.v1.Stamp
-	2,  // 53: decree.v1.ListRequest.states:type_name -> decree.v1.State
-	34, // 54: decree.v1.ListResponse.transactions:type_name -> decree.v1.Transaction
-	34, // 55: decree.v1.WatchResponse.transaction:type_name -> decree.v1.Transaction
-	10, // 56: decree.v1.Transactions.Submit:input_type -> decree.v1.SubmitRequest
-	15, // 57: decree.v1.Transactions.SubmitMany:input_type -> decree.v1.SubmitManyRequest
-	17, // 58: decree.v1.Transactions.Begin:input_type -> decree.v1.BeginRequest
-	20, // 59: decree.v1.Transactions.Enlist:input_type -> decree.v1.EnlistRequest
-	24, // 60: decree.v1.Transactions.Commit:input_type -> decree.v1.CommitRequest
-	26, // 61: decree.v1.Transactions.Abort:input_type -> decree.v1.AbortRequest
-	28, // 62: decree.v1.Transactions.Inquire:input_type -> decree.v1.InquireRequest
-	30, // 63: decree.v1.Transactions.Get:input_type -> decree.v1.GetRequest
-	35, // 64: decree.v1.Transactions.List:input_type -> decree.v1.ListRequest
-	37, // 65: decree.v1.Transactions.Watch:input_type -> decree.v1.WatchRequest
-	11, // 66: decree.v1.Transactions.Submit:output_type -> decree.v1.SubmitResponse
-	16, // 67: decree.v1.Transactions.SubmitMany:output_type -> decree.v1.SubmitManyResponse
-	18, // 68: decree.v1.Transactions.Begin:output_type -> decree.v1.BeginResponse
-	21, // 69: decree.v1.Transactions.Enlist:output_type -> decree.v1.EnlistResponse
-	25, // 70: decree.v1.Transactions.Commit:output_type -> decree.v1.CommitResponse
-	27, // 71: decree.v1.Transactions.Abort:output_type -> decree.v1.AbortResponse
-	29, // 72: decree.v1.Transactions.Inquire:output_type -> decree.v1.InquireResponse
-	31, // 73: decree.v1.Transactions.Get:output_type -> decree.v1.GetResponse
-	36, // 74: decree.v1.Transactions.List:output_type -> decree.v1.ListResponse
-	38, // 75: decree.v1.Transactions.Watch:output_type -> decree.v1.WatchResponse
-	66, // [66:76] is the sub-list for method output_type
-	56, // [56:66] is the sub-list for method input_type
-	56, // [56:56] is the sub-list for extension type_name
-	56, // [56:56] is the sub-list for extension extendee
-	0,  // [0:56] is the sub-list for field type_name
+	40, // 10: decree.v1.SubmitRequest.labels:type_name -> decree.v1.SubmitRequest.LabelsEntry
+	8,  // 11: decree.v1.SubmitResponse.result:type_name -> decree.v1.Result
+	10, // 12: decree.v1.Submission.request:type_name -> decree.v1.SubmitRequest
+	8,  // 13: decree.v1.SubmissionAnswer.result:type_name -> decree.v1.Result
+	14, // 14: decree.v1.SubmissionAnswer.error:type_name -> decree.v1.Error
+	48, // 15: decree.v1.Error.details:type_name -> google.protobuf.Any
+	12, // 16: decree.v1.SubmitManyRequest.submissions:type_name -> decree.v1.Submission
+	13, // 17: decree.v1.SubmitManyResponse.answers:type_name -> decree.v1.SubmissionAnswer
+	47, // 18: decree.v1.BeginRequest.timeout:type_name -> google.protobuf.Duration
+	47, // 19: decree.v1.BeginRequest.lock_timeout:type_name -> google.protobuf.Duration
+	41, // 20: decree.v1.BeginRequest.labels:type_name -> decree.v1.BeginRequest.LabelsEntry
+	49, // 21: decree.v1.BeginResponse.deadline:type_name -> google.protobuf.Timestamp
+	21, // 22: decree.v1.BeginResponse.branches:type_name -> decree.v1.EnlistResponse
+	8,  // 23: decree.v1.BeginResponse.result:type_name -> decree.v1.Result
+	19, // 24: decree.v1.BeginResponse.template:type_name -> decree.v1.Template
+	22, // 25: decree.v1.Template.branches:type_name -> decree.v1.BranchSQL
+	6,  // 26: decree.v1.EnlistRequest.branch:type_name -> decree.v1.NewBranch
+	47, // 27: decree.v1.EnlistRequest.lock_timeout:type_name -> google.protobuf.Duration
+	17, // 28: decree.v1.EnlistRequest.begin:type_name -> decree.v1.BeginRequest
+	42, // 29: decree.v1.EnlistRequest.labels:type_name -> decree.v1.EnlistRequest.LabelsEntry
+	22, // 30: decree.v1.EnlistResponse.sql:type_name -> decree.v1.BranchSQL
+	3,  // 31: decree.v1.BranchVote.vote:type_name -> decree.v1.Vote
+	23, // 32: decree.v1.CommitRequest.votes:type_name -> decree.v1.BranchVote
+	0,  // 33: decree.v1.CommitRequest.wait:type_name -> decree.v1.Wait
+	46, // 34: decree.v1.CommitRequest.value:type_name -> google.protobuf.Value
+	6,  // 35: decree.v1.CommitRequest.branches:type_name -> decree.v1.NewBranch
+	17, // 36: decree.v1.CommitRequest.begin:type_name -> decree.v1.BeginRequest
+	43, // 37: decree.v1.CommitRequest.labels:type_name -> decree.v1.CommitRequest.LabelsEntry
+	8,  // 38: decree.v1.CommitResponse.result:type_name -> decree.v1.Result
+	0,  // 39: decree.v1.AbortRequest.wait:type_name -> decree.v1.Wait
+	17, // 40: decree.v1.AbortRequest.begin:type_name -> decree.v1.BeginRequest
+	44, // 41: decree.v1.AbortRequest.labels:type_name -> decree.v1.AbortRequest.LabelsEntry
+	8,  // 42: decree.v1.AbortResponse.result:type_name -> decree.v1.Result
+	8,  // 43: decree.v1.InquireResponse.result:type_name -> decree.v1.Result
+	34, // 44: decree.v1.GetResponse.transaction:type_name -> decree.v1.Transaction
+	3,  // 45: decree.v1.Branch.vote:type_name -> decree.v1.Vote
+	4,  // 46: decree.v1.Branch.receipt:type_name -> decree.v1.Receipt
+	49, // 47: decree.v1.Branch.next_attempt:type_name -> google.protobuf.Timestamp
+	1,  // 48: decree.v1.Branch.resolved:type_name -> decree.v1.Outcome
+	49, // 49: decree.v1.Stamp.time:type_name -> google.protobuf.Timestamp
+	2,  // 50: decree.v1.Transaction.state:type_name -> decree.v1.State
+	32, // 51: decree.v1.Transaction.branches:type_name -> decree.v1.Branch
+	47, // 52: decree.v1.Transaction.timeout:type_name -> google.protobuf.Duration
+	7,  // 53: decree.v1.Transaction.reason:type_name -> decree.v1.AbortReason
+	4,  // 54: decree.v1.Transaction.damage:type_name -> decree.v1.Receipt
+	33, // 55: decree.v1.Transaction.staged:type_name -> decree.v1.Stamp
+	33, // 56: decree.v1.Transaction.decided:type_name -> decree.v1.Stamp
+	33, // 57: decree.v1.Transaction.finished:type_name -> decree.v1.Stamp
+	45, // 58: decree.v1.Transaction.labels:type_name -> decree.v1.Transaction.LabelsEntry
+	2,  // 59: decree.v1.ListRequest.states:type_name -> decree.v1.State
+	49, // 60: decree.v1.ListRequest.since:type_name -> google.protobuf.Timestamp
+	49, // 61: decree.v1.ListRequest.until:type_name -> google.protobuf.Timestamp
+	34, // 62: decree.v1.ListResponse.transactions:type_name -> decree.v1.Transaction
+	34, // 63: decree.v1.WatchResponse.transaction:type_name -> decree.v1.Transaction
+	10, // 64: decree.v1.Transactions.Submit:input_type -> decree.v1.SubmitRequest
+	15, // 65: decree.v1.Transactions.SubmitMany:input_type -> decree.v1.SubmitManyRequest
+	17, // 66: decree.v1.Transactions.Begin:input_type -> decree.v1.BeginRequest
+	20, // 67: decree.v1.Transactions.Enlist:input_type -> decree.v1.EnlistRequest
+	24, // 68: decree.v1.Transactions.Commit:input_type -> decree.v1.CommitRequest
+	26, // 69: decree.v1.Transactions.Abort:input_type -> decree.v1.AbortRequest
+	28, // 70: decree.v1.Transactions.Inquire:input_type -> decree.v1.InquireRequest
+	30, // 71: decree.v1.Transactions.Get:input_type -> decree.v1.GetRequest
+	35, // 72: decree.v1.Transactions.List:input_type -> decree.v1.ListRequest
+	37, // 73: decree.v1.Transactions.Watch:input_type -> decree.v1.WatchRequest
+	11, // 74: decree.v1.Transactions.Submit:output_type -> decree.v1.SubmitResponse
+	16, // 75: decree.v1.Transactions.SubmitMany:output_type -> decree.v1.SubmitManyResponse
+	18, // 76: decree.v1.Transactions.Begin:output_type -> decree.v1.BeginResponse
+	21, // 77: decree.v1.Transactions.Enlist:output_type -> decree.v1.EnlistResponse
+	25, // 78: decree.v1.Transactions.Commit:output_type -> decree.v1.CommitResponse
+	27, // 79: decree.v1.Transactions.Abort:output_type -> decree.v1.AbortResponse
+	29, // 80: decree.v1.Transactions.Inquire:output_type -> decree.v1.InquireResponse
+	31, // 81: decree.v1.Transactions.Get:output_type -> decree.v1.GetResponse
+	36, // 82: decree.v1.Transactions.List:output_type -> decree.v1.ListResponse
+	38, // 83: decree.v1.Transactions.Watch:output_type -> decree.v1.WatchResponse
+	74, // [74:84] is the sub-list for method output_type
+	64, // [64:74] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_transactions_proto_init() }
@@ -3525,7 +3649,7 @@ func file_decree_v1_transactions_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_transactions_proto_rawDesc), len(file_decree_v1_transactions_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   34,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
