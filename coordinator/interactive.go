@@ -142,7 +142,7 @@ func (t *term) admitOpening(o Opening, by txn.Owner) (accepted, error) {
 	if err := t.CheckTimeout(&o.Timeout, t.cfg.MaxInteractiveTimeout); err != nil {
 		return accepted{}, err
 	}
-	s := txn.Stage{ID: o.ID, Interactive: true, Timeout: o.Timeout, Owner: by, Key: o.Key, Secret: o.Secret}
+	s := txn.Stage{ID: o.ID, Interactive: true, Timeout: o.Timeout, Owner: by, Key: o.Key, Secret: o.Secret, Labels: o.Labels}
 	for _, name := range o.External {
 		b := txn.NewBranch(name, nil)
 		b.External = true
@@ -155,7 +155,7 @@ func (t *term) admitOpening(o Opening, by txn.Owner) (accepted, error) {
 }
 
 // Enlist adds a branch to an Active transaction and returns once that is replicated. Transaction.Branch
-// returns the branch's number. Enlisting the same content again changes nothing. b.Trace is the caller's
+// returns the branch's number. Enlisting the same content again changes nothing, and other content for a broker is appended. b.Trace is the caller's
 // span, if it has one.
 func (c *Coordinator) Enlist(ctx context.Context, id txn.TxID, b txn.Branch) (*txn.Transaction, error) {
 	d, finished, err := c.findToEnlist(ctx, id, b)
@@ -260,7 +260,9 @@ func (d *txDrive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, e
 	if err := d.awaitUsable(ctx, b); err != nil {
 		return nil, err
 	}
-	payloadErr := d.t.checkPayloads([]txn.Branch{b})
+	added := []txn.Branch{b}
+	payloadErr := d.checkAdded(added)
+	b = added[0]
 	if b.Joined = b.External && CallerOf(ctx).Secret != ""; b.Joined {
 		payloadErr = cmp.Or(payloadErr, d.t.checkJoinable(b.Participant))
 	}
@@ -298,13 +300,34 @@ func (d *txDrive) awaitUsable(ctx context.Context, added ...txn.Branch) error {
 	return nil
 }
 
+// checkAdded asks the drivers to validate the payloads that a caller wants to add, both alone and appended to the earlier
+// ones of their participants. It marks the branches that may be appended. It takes mu.
+func (d *txDrive) checkAdded(added []txn.Branch) error {
+	if len(added) == 0 {
+		return nil
+	}
+	d.t.mu.Lock()
+	all := slices.Clone(d.Branches())
+	d.t.mu.Unlock()
+	for i := range added {
+		b := &added[i]
+		if r, _ := d.t.View.Participant(b.Participant); !b.External && d.t.Drivers.Traits(r.Driver).Appends && d.t.View.AllowsLabels() {
+			b.Appendable, b.Mode = true, r.Mode
+			if more, err := txn.AddBranch(all, *b); err == nil { // The state machine reports an error.
+				all = more
+			}
+		}
+	}
+	return cmp.Or(d.t.checkPayloads(added), d.t.checkPayloads(slices.DeleteFunc(all, func(b txn.Branch) bool { return b.Appended == "" })))
+}
+
 // checkEnlist applies the limits of a one-shot transaction's admission to a new branch, and sets the branch's
 // mode. It returns payloadErr if nothing else is wrong with a new branch. mu is held.
 func (d *txDrive) checkEnlist(b *txn.Branch, payloadErr error) error {
 	if d.t.ended {
 		return ErrNotLeader
 	}
-	if n := d.Transaction().Branch(b.Participant); n != 0 {
+	if n := d.Transaction().Branch(b.Participant); n != 0 && (!b.Appendable || d.Branches()[n-1].Contains(b.Digest)) {
 		b.Mode = d.Transaction().Branches[n-1].Mode
 		return nil // a retry, or a duplicate that the state machine rejects
 	}
@@ -461,7 +484,11 @@ func abortedError(tx *txn.Transaction) error {
 	if tx.Reason.Detail != "" {
 		why += ": " + tx.Reason.Detail
 	}
-	return fmt.Errorf("%w: %s", ErrAborted, why)
+	err := fmt.Errorf("%w: %s", ErrAborted, why)
+	if tx.Reason.MayRetry() {
+		return TransientError{Err: err}
+	}
+	return err
 }
 
 // awaitStaged writes a held staging, waits until it is applied, and returns the transaction's current state.

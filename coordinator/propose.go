@@ -52,6 +52,9 @@ func (s *callerCommands) write(c txn.Command) <-chan commandResult {
 
 // writeTo is write with the caller's channel, which must have room for the result. mu is held.
 func (s *callerCommands) writeTo(answers chan<- commandResult, c txn.Command) {
+	if d := s.t.live[c.Transaction()]; d != nil {
+		d.writeHeldLabels()
+	}
 	s.t.proposeBesideDrive(c, func(tx *txn.Transaction, err error) {
 		s.finish(c)
 		answers <- commandResult{tx, err}

@@ -207,6 +207,13 @@ func (d *txDrive) countBranches() {
 	for _, b := range d.counted[both:] {
 		d.t.queue(b.Participant).unfinished.Delete(d.id)
 	}
+	for i, b := range branches[:both] {
+		if b.Appended != d.counted[i].Appended {
+			grown := max(0, len(b.Payload)-len(d.counted[i].Payload)) // An abort drops the payload.
+			d.bytes += grown
+			d.t.bytes += grown
+		}
+	}
 	for _, b := range branches[both:] {
 		d.t.queue(b.Participant).unfinished.ReplaceOrInsert(d.id)
 		d.bytes += len(b.Payload)

@@ -21,7 +21,7 @@ func (c *Coordinator) Unstaged(id txn.TxID, key string) (found []*txn.Transactio
 		}
 		if held, _ := d.heldStaging.(txn.Stage); key == "" || held.Key == key {
 			tx := d.Run()
-			tx.Branches, tx.Timeout, tx.Extra = d.Branches(), d.Timeout(), &txn.Extra{Key: held.Key}
+			tx.Branches, tx.Timeout, tx.Extra = d.Branches(), d.Timeout(), &txn.Extra{Key: held.Key, Labels: held.Labels}
 			found = append(found, tx)
 		}
 	}

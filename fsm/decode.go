@@ -81,6 +81,8 @@ func commandFromProto(pb *fsmpb.Command) (Command, error) {
 		return named("lead", kind.Lead, leadFromProto)
 	case *fsmpb.Command_Stage:
 		return named("stage", kind.Stage, stageFromProto)
+	case *fsmpb.Command_Label:
+		return named("label", kind.Label, labelFromProto)
 	case *fsmpb.Command_Enlist:
 		return named("enlist", kind.Enlist, enlistFromProto)
 	case *fsmpb.Command_Prepare:
@@ -175,7 +177,7 @@ func leadFromProto(pb *fsmpb.Lead) (Lead, error) {
 }
 
 func stageFromProto(pb *fsmpb.Stage) (c txn.Stage, err error) {
-	c = txn.Stage{Interactive: pb.Interactive, Timeout: time.Duration(pb.Timeout), Secret: pb.Secret}
+	c = txn.Stage{Interactive: pb.Interactive, Timeout: time.Duration(pb.Timeout), Secret: pb.Secret, Labels: txn.Labels(pb.Labels)}
 	if c.ID, err = idFromProto(pb.Txid); err != nil {
 		return c, err
 	}
@@ -194,7 +196,13 @@ func stageFromProto(pb *fsmpb.Stage) (c txn.Stage, err error) {
 	if c.Abort, err = reasonFromProto(pb.Abort); err != nil {
 		return c, err
 	}
-	return c, checkStaged(c)
+	return c, cmp.Or(c.Labels.Check(), checkStaged(c))
+}
+
+func labelFromProto(pb *fsmpb.Label) (c txn.Label, err error) {
+	c.Labels = txn.Labels(pb.Labels)
+	c.ID, err = idFromProto(pb.Txid)
+	return c, cmp.Or(err, c.Labels.Check())
 }
 
 // checkStaged checks that a Stage's secret and branches suit its kind.

@@ -30,7 +30,7 @@ func branchesFromProto(pb []*fsmpb.Branch, decode func(*fsmpb.Branch) (txn.Branc
 }
 
 func newBranchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
-	if pb.Vote != 0 || pb.Receipt != 0 || pb.Resolved != 0 || len(pb.Record) > 0 || pb.Resends != 0 || pb.Unconfirmed || pb.Found {
+	if pb.Vote != 0 || pb.Receipt != 0 || pb.Resolved != 0 || len(pb.Record) > 0 || pb.Resends != 0 || pb.Unconfirmed || pb.Found || len(pb.Appended) > 0 {
 		return txn.Branch{}, errors.New("a new branch must not have a vote or a receipt")
 	}
 	if pb.Joined && !pb.External {
@@ -60,6 +60,8 @@ func branchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
 	}
 	b := txn.Branch{
 		Found:       pb.Found,
+		Appendable:  pb.Appendable,
+		Appended:    string(pb.Appended),
 		Participant: pb.Participant,
 		External:    pb.External,
 		Joined:      pb.Joined,
@@ -74,6 +76,9 @@ func branchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
 		Resolved:    txn.Decision(pb.Resolved),
 		Unconfirmed: pb.Unconfirmed,
 		Mode:        txn.Mode(pb.Mode),
+	}
+	if len(b.Appended)%len(b.Digest) != 0 || (b.Appendable || b.Appended != "") && b.Mode != txn.Deferred {
+		return txn.Branch{}, errors.New("only a deferred branch can have appended payloads, each with a whole digest")
 	}
 	if len(b.Trace) > txn.MaxTraceContext {
 		return txn.Branch{}, fmt.Errorf("a trace context of %d bytes exceeds the limit of %d", len(b.Trace), txn.MaxTraceContext)

@@ -18,8 +18,10 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 	case txn.Stage:
 		return &fsmpb.Command{Kind: &fsmpb.Command_Stage{Stage: &fsmpb.Stage{
 			Txid: c.ID[:], Interactive: c.Interactive, Branches: branchesToProto(c.Branches), Timeout: int64(c.Timeout),
-			Owner: c.Owner.String(), Key: c.Key, Secret: c.Secret, Abort: reasonToProto(c.Abort),
+			Owner: c.Owner.String(), Key: c.Key, Secret: c.Secret, Abort: reasonToProto(c.Abort), Labels: []byte(c.Labels),
 		}}}, nil
+	case txn.Label:
+		return &fsmpb.Command{Kind: &fsmpb.Command_Label{Label: &fsmpb.Label{Txid: c.ID[:], Labels: []byte(c.Labels)}}}, nil
 	case txn.Enlist:
 		return &fsmpb.Command{Kind: &fsmpb.Command_Enlist{Enlist: &fsmpb.Enlist{Txid: c.ID[:], Branch: branchToProto(&c.Branch)}}}, nil
 	case txn.Prepare:
@@ -174,6 +176,8 @@ func branchToProto(b *txn.Branch) *fsmpb.Branch {
 		Payload:     b.Payload,
 		Digest:      digest,
 		Found:       b.Found,
+		Appendable:  b.Appendable,
+		Appended:    []byte(b.Appended),
 		External:    b.External,
 		Joined:      b.Joined,
 		Journaled:   b.Journaled,
@@ -232,6 +236,7 @@ func transactionRecord(t *txn.Transaction) *fsmpb.Record {
 		Results:     resultsToProto(t.Results()),
 		Secret:      t.Secret(),
 		Value:       t.Value(),
+		Labels:      []byte(t.Labels()),
 	}
 	if _, batched := t.Batch(); batched {
 		pb.Batch = t.Extra.Batch[:]

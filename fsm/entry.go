@@ -50,7 +50,7 @@ type Entry struct {
 	Commands []Command
 }
 
-// Command is one of txn.Stage, txn.Enlist, txn.Prepare, txn.RecordVote, txn.SaveRecord, txn.Decide, txn.CommitBatch,
+// Command is one of txn.Stage, txn.Label, txn.Enlist, txn.Prepare, txn.RecordVote, txn.SaveRecord, txn.Decide, txn.CommitBatch,
 // txn.Presume, txn.Arbitrate, txn.Resolve, txn.Acknowledge, txn.ReportLoss, txn.Adopt, txn.AbortHeld, a txn.RecoveryCommand,
 // [Lead], [PutParticipant], [DeleteParticipant],
 // [SetLineage], [SetPause], [Collect], [SetRetention], [RaiseLevel], [SetGroup], [AcceptKeys] and [Audited], each as a value and not as a pointer.

@@ -35,6 +35,8 @@ func everyCommand() []Command {
 	journaled.Journaled = true
 	traced := txn.NewBranch("events", []byte("{}"))
 	traced.Mode, traced.Trace = txn.Deferred, "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01 shop=a"
+	appendable := traced
+	appendable.Appendable = true
 	return []Command{
 		txn.Stage{ID: someID, Branches: []txn.Branch{txn.NewBranch("bank", []byte("-10")), txn.NewBranch("shop", nil)}, Timeout: time.Minute},
 		txn.Stage{ID: someID, Interactive: true, Timeout: MaxTimeout},
@@ -80,6 +82,10 @@ func everyCommand() []Command {
 		txn.Adopt{ID: someID, Hold: true},
 		txn.Adopt{ID: someID, Found: []txn.FoundBranch{{Participant: "bank", Number: 2, Ended: txn.Commit}, {Participant: "shop", Number: 3}}},
 		txn.AbortHeld{ID: someID},
+		txn.Stage{ID: someID, Interactive: true, Labels: "app=shop\xff"},
+		txn.Label{ID: someID, Labels: "order=4711\xff"},
+		txn.Enlist{ID: someID, Branch: appendable},
+		txn.Prepare{ID: someID, Branches: []txn.Branch{appendable}},
 		txn.RecordAsked{Asked: []txn.Asked{{Participant: "stock", Index: 9, Revision: 4}}},
 		txn.DismissOldCluster,
 		txn.RecordUnfinished{ID: someID},
@@ -220,6 +226,9 @@ func TestBadCommandsAreNeverProposed(t *testing.T) {
 		"delete without a name":          {DeleteParticipant{}, "participant"},
 		"collect limit 0":                {Collect{}, "limit 0"},
 		"collect limit too high":         {Collect{Limit: MaxCollect + 1}, "limit 10001"},
+		"staged labels out of order":     {txn.Stage{ID: someID, Interactive: true, Labels: "b=\xffa=\xff"}, "not in order"},
+		"incomplete label":               {txn.Label{ID: someID, Labels: "a=1"}, "incomplete"},
+		"appendable prepared branch":     {txn.Enlist{ID: someID, Branch: txn.Branch{Participant: "a", Appendable: true}}, "only a deferred"},
 		"raise to level 0":               {RaiseLevel{}, "level 0"},
 		"raise to level 1":               {RaiseLevel{Level: levelFirst}, "level 1"},
 		"no retention":                   {SetRetention{}, "must be positive"},

@@ -3,6 +3,7 @@ package fsm
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -42,8 +43,10 @@ const (
 	// LevelOmittedPayloads allows txn.Stage.WithoutPayloads. An older leader would prepare such a branch with an empty
 	// payload. It changes no encoding, so the proposer checks it.
 	LevelOmittedPayloads Level = 31
+	// LevelLabels adds labels, and appendable branches.
+	LevelLabels Level = 32
 	// Newest is the highest level that this binary supports.
-	Newest = LevelOmittedPayloads
+	Newest = LevelLabels
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
@@ -67,6 +70,20 @@ func neededLevel(c Command) Level {
 	switch c := c.(type) {
 	case RaiseLevel:
 		return c.Level
+	case txn.Label:
+		return LevelLabels
+	case txn.Stage:
+		if c.Labels != "" {
+			return LevelLabels
+		}
+	case txn.Enlist:
+		if c.Branch.Appendable {
+			return LevelLabels
+		}
+	case txn.Prepare:
+		if slices.ContainsFunc(c.Branches, func(b txn.Branch) bool { return b.Appendable }) {
+			return LevelLabels
+		}
 	case SetLineage:
 		if describesTables(c.Old) || describesTables(c.New) {
 			return LevelEvidence

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"encoding/binary"
 	"errors"
 	"slices"
 
@@ -23,6 +24,9 @@ type Query struct {
 	Damaged     bool        // only with a heuristic branch that no operator has resolved
 	Owner       txn.Owner   // only with this owner; the zero Owner selects all
 	Key         string      // only with this idempotency key; see txn.Transaction.IsRunOf
+	Labels      txn.Labels  // only with all of these
+	Since       txn.Time    // only with a txid from this time or later
+	Until       txn.Time    // unless it is zero, only with a txid from before this time
 	// Before is an exclusive cursor: only lower ids are returned. Zero starts at the newest.
 	Before txn.TxID
 	Limit  int // the page size; at most 1000, and 100 if it is not positive
@@ -41,6 +45,9 @@ func (m *Machine) List(q Query) (page []*txn.Transaction, next txn.TxID, more bo
 	}
 	scanned := 0
 	err := v.descend(q, func(id txn.TxID, t *txn.Transaction) bool {
+		if q.Key == "" && id.Time() < q.Since { // Only the runs of a key can come in another order.
+			return false
+		}
 		if len(page) == limit || scanned == scanLimit {
 			more = true
 			return false
@@ -67,7 +74,7 @@ func (q Query) selects(t *txn.Transaction) bool {
 		return false
 	case q.Key == "" && q.Owner.Known() && t.Owner != q.Owner:
 		return false
-	case q.Damaged && !t.Troubled():
+	case q.Damaged && !t.Troubled(), !t.Labels().Has(q.Labels), t.ID.Time() < q.Since, q.Until != 0 && t.ID.Time() >= q.Until:
 		return false
 	case q.Key != "" && !t.IsRunOf(q.Owner, q.Key):
 		return false
@@ -94,6 +101,10 @@ func (r reader) descend(q Query, visit func(txn.TxID, *txn.Transaction) bool) (e
 	start := q.Before
 	if start == (txn.TxID{}) {
 		start = greatestID()
+	}
+	if q.Until != 0 && q.Until < start.Time() {
+		start = greatestID() // of the last millisecond in the range
+		binary.BigEndian.PutUint64(start[:], uint64((q.Until-1).Std().UnixMilli())<<16|0xffff)
 	}
 	each := func(i item) bool {
 		if i.id == q.Before || start.Before(i.id) {

@@ -33,6 +33,12 @@ func BenchmarkList(b *testing.B) {
 		{"common-but-never-together", Query{Owner: txn.OwnerOf("client/app0"), Participant: "shop1", States: committed}},
 		{"one-in-1000", Query{Participant: "taxi"}},
 		{"no-match", Query{Participant: "unknown"}},
+		{"label", Query{Labels: txn.Labels(fmt.Sprint("order=", *listSize/10, txn.LabelEnd))}},
+		{"label-no-match", Query{Labels: "order=none\xff"}},
+		{"common-label", Query{Labels: "app=app0\xff"}},
+		{"common-label+aborted", Query{Labels: "app=app0\xff", States: aborted}},
+		{"common-label+label", Query{Labels: txn.Labels(fmt.Sprint("app=app0\xfforder=", *listSize/10, txn.LabelEnd))}},
+		{"common-label+owner", Query{Labels: "app=app0\xff", Owner: txn.OwnerOf("client/rare")}},
 		{"preparing", Query{States: []txn.State{txn.Preparing}}},
 	}
 	for _, perSecond := range []int{100, 10_000} {
@@ -76,7 +82,8 @@ func benchmarkList(b *testing.B, m *Machine, first Query) {
 }
 
 // storeTransactions fills a history with the transactions of eight applications, each with a
-// participant of its own and a shared one. One in 100,000 has each of the rare properties.
+// participant of its own and a shared one. Each transaction has a label for its application and a unique one.
+// One in 100,000 has each of the rare properties.
 func storeTransactions(b *testing.B, size, perSecond int) *Machine {
 	const rare = 100_000
 	m := newMachine(b)
@@ -94,6 +101,7 @@ func storeTransactions(b *testing.B, size, perSecond int) *Machine {
 			ID: idAt(at, 0), State: txn.Committed, Owner: txn.OwnerOf(fmt.Sprint("client/app", app)), Timeout: time.Second,
 			Branches: []txn.Branch{{Participant: "bank", Receipt: txn.Done}, {Participant: fmt.Sprint("shop", app), Receipt: txn.Done}},
 			Staged:   stamp, Decided: stamp, Finished: stamp,
+			Extra: &txn.Extra{Labels: txn.Labels(fmt.Sprintf("app=app%d\xfforder=%d\xff", app, n))},
 		}
 		binary.BigEndian.PutUint32(t.ID[12:], random.Uint32())
 		for _, hash := range [][]byte{t.ID[9:12], t.Fingerprint[:], t.Branches[0].Digest[:], t.Branches[1].Digest[:]} {

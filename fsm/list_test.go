@@ -21,6 +21,8 @@ var listSeed = flag.Uint64("list.seed", testseed.Get(), "the first `seed` of Tes
 var (
 	listOwners       = []txn.Owner{txn.OwnerOf("client/web"), {}, txn.OwnerOf("client/batch"), txn.OwnerOf("operator/ann")}
 	listParticipants = []string{"bank", "shop", "hotel"}
+	listApps         = []txn.Labels{"app=shop\xff", "", "app=admin\xff"}
+	listRoutes       = []txn.Labels{"", "route=/a\xff", "route=/b\xff"}
 )
 
 // skewed returns each number below n four times less often than the one before.
@@ -35,13 +37,14 @@ func skewed(random *rand.Rand, n int) (i int) {
 // later than their neighbors, and some are stored twice.
 func randomHistory(t *testing.T, random *rand.Rand, transactions int) *journal {
 	j := newJournal(t)
-	j.must(RaiseLevel{Level: levelChecksums})
+	j.must(RaiseLevel{Level: LevelLabels})
 	var late [][]Command
 	for n := range transactions {
 		j.now = j.now.Add([]time.Duration{10 * time.Millisecond, time.Millisecond, 500 * time.Millisecond, 40 * time.Second}[skewed(random, 4)])
 		id := idAt(j.now.Add(-time.Duration(random.IntN(300))*time.Millisecond), n)
 		first := skewed(random, len(listParticipants))
 		stage := txn.Stage{ID: id, Timeout: time.Hour, Owner: listOwners[skewed(random, len(listOwners))]}
+		stage.Labels = listApps[skewed(random, len(listApps))] + listRoutes[skewed(random, len(listRoutes))]
 		acknowledge := txn.Acknowledge{ID: id}
 		for i, name := range listParticipants[first:][:1+skewed(random, len(listParticipants)-first)] {
 			stage.Branches = append(stage.Branches, txn.NewBranch(name, nil))
@@ -53,6 +56,8 @@ func randomHistory(t *testing.T, random *rand.Rand, transactions int) *journal {
 			commands[1] = txn.Decide{ID: id, Decision: txn.Abort, Reason: txn.TimeIsUp}
 		case 1: // The tombstone gets a second record when it adopts the branches.
 			commands[0], commands[1] = txn.Presume{ID: id}, txn.Decide{ID: id, Decision: txn.Abort, Reason: txn.TimeIsUp, Branches: stage.Branches}
+		case 2: // It gets a second record when it is labeled after its end.
+			commands = append(commands, txn.Label{ID: id, Labels: listRoutes[2]})
 		}
 		now := len(commands) - skewed(random, len(commands))
 		j.must(commands[:now]...)
@@ -74,10 +79,17 @@ func randomHistory(t *testing.T, random *rand.Rand, transactions int) *journal {
 func checkFilteredLists(t *testing.T, m, reference *Machine) (matches int) {
 	t.Helper()
 	all := listAll(reference, Query{})
+	turn := len(all)
 	for _, states := range [][]txn.State{nil, {txn.Committed}, {txn.Aborted}, {txn.Aborted, txn.Committed}, {txn.Aborted, txn.Committing}} {
 		for _, owner := range listOwners {
 			for _, participant := range append([]string{"", "unknown"}, listParticipants...) {
 				q := Query{States: states, Owner: owner, Participant: participant}
+				if turn++; turn%3 == 0 && len(all) > 0 {
+					q.Labels = listApps[turn/3%3] + listRoutes[turn/9%3]
+					if turn%4 == 0 {
+						q.Since, q.Until = all[len(all)*3/4].ID.Time(), all[len(all)/4].ID.Time()+txn.Time(turn%8/4)
+					}
+				}
 				var got, want []string
 				describe := func(tx *txn.Transaction) string { return fmt.Sprint(tx.ID, tx.State, len(tx.Branches)) }
 				for _, tx := range all {
@@ -89,7 +101,7 @@ func checkFilteredLists(t *testing.T, m, reference *Machine) (matches int) {
 					got = append(got, describe(tx))
 				}
 				if !slices.Equal(got, want) {
-					t.Fatalf("states %v, owner %q, participant %q:\n got %v\nwant %v", states, owner, participant, got, want)
+					t.Fatalf("%+v:\n got %v\nwant %v", q, got, want)
 				}
 				matches += len(got)
 			}
@@ -158,9 +170,10 @@ func TestARareMatchIsFoundWithoutAScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j, r := historyJournal(t)
 		defer r.close()
+		j.must(RaiseLevel{Level: LevelLabels})
 		j.must(put("shop"), put("hotel"))
 		rare := idAt(j.now, 0)
-		j.must(txn.Stage{ID: rare, Branches: []txn.Branch{txn.NewBranch("hotel", nil)}, Timeout: time.Second},
+		j.must(txn.Stage{ID: rare, Branches: []txn.Branch{txn.NewBranch("hotel", nil)}, Timeout: time.Second, Labels: listApps[0]},
 			txn.Decide{ID: rare, Decision: txn.Abort, Reason: txn.TimeIsUp},
 			txn.Acknowledge{ID: rare, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Done}}})
 		const perEntry = 1000
@@ -170,7 +183,7 @@ func TestARareMatchIsFoundWithoutAScan(t *testing.T) {
 		}
 		check := func(when string) {
 			time.Sleep(time.Minute) // The background work ends.
-			for _, q := range []Query{{States: []txn.State{txn.Aborted}}, {Participant: "hotel"}} {
+			for _, q := range []Query{{States: []txn.State{txn.Aborted}}, {Participant: "hotel"}, {Labels: listApps[0]}} {
 				visited := 0
 				r.must(r.m.view().descend(q, func(txn.TxID, *txn.Transaction) bool { visited++; return true }))
 				page, _, more := r.m.List(q)

@@ -54,7 +54,7 @@ func (r reader) resolve(i item) (_ *txn.Transaction, err error) {
 
 // descendStored yields the transactions on disk in descending id order, starting at from, and sets
 // *err when it ends. If terms are given, it skips most transactions that match none of them.
-func (r reader) descendStored(from txn.TxID, terms []history.Term, err *error) iter.Seq[item] {
+func (r reader) descendStored(from txn.TxID, terms [][]history.Term, err *error) iter.Seq[item] {
 	return func(yield func(item) bool) {
 		if r.view.Index > 0 {
 			*err = r.store.Descend(r.view, from, terms, func(stored history.Record) bool {

@@ -134,8 +134,11 @@ func fillTransaction(t *txn.Transaction, pb *fsmpb.Transaction) (err error) {
 			return err
 		}
 	}
-	if pb.Key != "" || len(pb.Results) > 0 || pb.Secret != "" || len(pb.Value) > 0 || len(pb.Batch) > 0 {
-		t.Extra = &txn.Extra{Secret: pb.Secret}
+	if pb.Key != "" || len(pb.Results) > 0 || pb.Secret != "" || len(pb.Value) > 0 || len(pb.Batch) > 0 || len(pb.Labels) > 0 {
+		t.Extra = &txn.Extra{Secret: pb.Secret, Labels: txn.Labels(pb.Labels)}
+		if err := t.Extra.Labels.Check(); err != nil {
+			return err
+		}
 		if t.Extra.Value, err = valueFromProto(pb.Value); err != nil {
 			return err
 		}

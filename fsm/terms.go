@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"bytes"
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
@@ -12,7 +13,8 @@ import (
 
 // The history store indexes a finished transaction under one term for each filter that selects it:
 // its state, with its owner or any owner, and with one of its participants or any participant. A
-// combination of filters is then as fast as one, even if each of them alone matches often.
+// combination of filters is then as fast as one, even if each of them alone matches often. Each label has
+// one more term, with the state alone, because most labels are unique and would otherwise multiply the index.
 
 // termOf hashes a filter, in which an empty owner or participant means any. Terms are stored on
 // disk, so the hash must not change.
@@ -22,18 +24,31 @@ func termOf(state txn.State, owner, participant []byte) history.Term {
 	return history.Term(xxhash.Sum64(append(append(b, 0), participant...)))
 }
 
-// terms returns the index terms for the query. A stored transaction can match only if it has one of
-// them. The result is empty if the query matches every stored transaction.
-func (q Query) terms() (terms []history.Term) {
-	for _, state := range []txn.State{txn.Committed, txn.Aborted} {
-		if len(q.States) == 0 || slices.Contains(q.States, state) {
-			terms = append(terms, termOf(state, []byte(q.Owner.String()), []byte(q.Participant)))
+// labelTerm hashes a state and a label, which is written as name=value. No owner is called txn.LabelEnd.
+func labelTerm(state txn.State, label []byte) history.Term {
+	return termOf(state, []byte(txn.LabelEnd), label)
+}
+
+// terms returns the index terms for the query. A stored transaction can match only if it has one term
+// of each group. The result is empty if the query matches every stored transaction.
+func (q Query) terms() (groups [][]history.Term) {
+	states := slices.DeleteFunc([]txn.State{txn.Committed, txn.Aborted}, func(s txn.State) bool {
+		return len(q.States) > 0 && !slices.Contains(q.States, s)
+	})
+	add := func(term func(txn.State) history.Term) {
+		var group []history.Term
+		for _, state := range states {
+			group = append(group, term(state))
 		}
+		groups = append(groups, group)
 	}
-	if len(terms) == 2 && !q.Owner.Known() && q.Participant == "" {
-		return nil
+	for name, value := range q.Labels.All() {
+		add(func(s txn.State) history.Term { return labelTerm(s, []byte(name+"="+value)) })
 	}
-	return terms
+	if len(states) < 2 || q.Owner.Known() || q.Participant != "" {
+		add(func(s txn.State) history.Term { return termOf(s, []byte(q.Owner.String()), []byte(q.Participant)) })
+	}
+	return groups
 }
 
 // The numbers of the fields in fsm.proto that terms are made of.
@@ -42,6 +57,7 @@ const (
 	transactionStateField    = 2
 	transactionBranchesField = 5
 	transactionOwnerField    = 11
+	transactionLabelsField   = 18
 	branchParticipantField   = 1
 )
 
@@ -49,9 +65,10 @@ const (
 // because decoding all of it takes several times as long.
 func appendTerms(terms []history.Term, record []byte) []history.Term {
 	var (
-		state txn.State
-		owner []byte
-		buf   [8][]byte
+		state  txn.State
+		owner  []byte
+		labels []byte
+		buf    [8][]byte
 	)
 	participants := buf[:1] // the first is any participant
 	for rest := firstField(record, recordTransactionField); len(rest) > 0; {
@@ -65,7 +82,14 @@ func appendTerms(terms []history.Term, record []byte) []history.Term {
 			participants = append(participants, firstField(value, branchParticipantField))
 		case transactionOwnerField:
 			owner = value
+		case transactionLabelsField:
+			labels = value
 		}
+	}
+	for len(labels) > 0 {
+		var label []byte
+		label, labels, _ = bytes.Cut(labels, []byte(txn.LabelEnd))
+		terms = append(terms, labelTerm(state, label))
 	}
 	for _, participant := range participants {
 		terms = append(terms, termOf(state, nil, participant))

@@ -83,6 +83,7 @@ func transactionMessage(t *txn.Transaction, live []coordinator.Delivery) *decree
 		Key:         t.Key(),
 		Owner:       t.Owner.String(),
 		Batch:       batchOf(t),
+		Labels:      t.Labels().Map(),
 	}
 	m.BranchesUnknown = t.Tombstone() && t.Decision() == txn.Commit
 	if t.Timeout > 0 {

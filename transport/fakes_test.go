@@ -117,6 +117,8 @@ func (c *fakeCoordinator) Open(ctx context.Context, o coordinator.Opening) (coor
 	return coordinator.Result{Transaction: tx}, err
 }
 
+func (*fakeCoordinator) Label(context.Context, txn.TxID, txn.Labels) {}
+
 func (c *fakeCoordinator) EnlistPrepared(ctx context.Context, id txn.TxID, b txn.Branch) (*txn.Transaction, error) {
 	return c.Enlist(ctx, id, b)
 }

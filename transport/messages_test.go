@@ -31,13 +31,19 @@ type broker struct {
 }
 
 func (*broker) Traits() participants.Traits {
-	return participants.Traits{Mode: func([]byte) txn.Mode { return txn.Deferred }, KeepsJournal: func([]byte) bool { return true }}
+	return participants.Traits{Mode: func([]byte) txn.Mode { return txn.Deferred }, KeepsJournal: func([]byte) bool { return true }, Appends: true}
 }
 
-func (*broker) Check([]byte) error             { return nil }
-func (*broker) CheckPayload(_, _ []byte) error { return nil }
-func (*broker) Recovers() bool                 { return false }
-func (*broker) Close() error                   { return nil }
+func (*broker) Check([]byte) error { return nil }
+func (*broker) Recovers() bool     { return false }
+func (*broker) Close() error       { return nil }
+
+func (*broker) CheckPayload(_, payload []byte) error {
+	if strings.Count(string(payload), txn.PartSeparator) >= 6 {
+		return errors.New("too many messages")
+	}
+	return nil
+}
 
 func (*broker) Recover(context.Context, string) ([]participants.Branch, error) {
 	return nil, errors.ErrUnsupported
@@ -152,12 +158,7 @@ func TestMessagesKeepTheirTraceAndRedirectThroughAFailover(t *testing.T) {
 		r := trail.Records
 		return len(r) == 1 && r[0].GetAction() == "redirect deliveries" && strings.Contains(r[0].GetDetail(), `from "old" to "new"`)
 	})
-	leader := x.leader(nil)
-	for id := range x.members {
-		if id != leader.id {
-			x.net.Network.CutBoth(leader.id, id)
-		}
-	}
+	x.failOver()
 	poll.Until(t, "the next leader to publish the messages", func() bool {
 		x.broker.mu.Lock()
 		defer x.broker.mu.Unlock()

@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/google/uuid"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/group"
@@ -80,7 +82,7 @@ func parseWait(w decreev1.Wait, bad *apierr.Invalid) coordinator.Wait {
 	return 0
 }
 
-// parseBranches reads the branches of a one-shot transaction.
+// parseBranches reads the branches of a submission, a read or a commit.
 func parseBranches(list []*decreev1.NewBranch, bad *apierr.Invalid) []txn.Branch {
 	switch {
 	case len(list) == 0:
@@ -91,14 +93,23 @@ func parseBranches(list []*decreev1.NewBranch, bad *apierr.Invalid) []txn.Branch
 		return nil
 	}
 	branches := make([]txn.Branch, len(list))
-	earlier := firstIndex(list)
 	for i, b := range list {
 		branches[i] = parseBranch(place(i), b, bad)
+	}
+	return branches
+}
+
+// checkDistinct rejects a second branch for one participant.
+func checkDistinct(list []*decreev1.NewBranch, bad *apierr.Invalid) {
+	if len(list) > txn.MaxBranches {
+		return // parseBranches has reported that
+	}
+	earlier := firstIndex(list)
+	for i, b := range list {
 		if first := earlier(i); first < i {
 			bad.Add(apierr.ReasonDuplicateBranch, place(i).field(".participant"), "%q is already used by branches[%d]", b.GetParticipant(), first)
 		}
 	}
-	return branches
 }
 
 // checkExported checks the participants of an Export.
@@ -241,6 +252,17 @@ func parseCursor(token string, bad *apierr.Invalid) txn.TxID {
 		bad.Add(apierr.ReasonInvalidRequest, "page_token", "invalid token; use the token returned with the previous page")
 	}
 	return id
+}
+
+// parseTime returns 0 if t is nil. It moves any other time into the range of cluster time.
+func parseTime(field string, t *timestamppb.Timestamp, bad *apierr.Invalid) txn.Time {
+	if t == nil {
+		return 0
+	}
+	if err := t.CheckValid(); err != nil {
+		bad.Add(apierr.ReasonInvalidRequest, field, "%v", err)
+	}
+	return txn.Time(max(1, t.AsTime().Sub(time.Unix(0, 0)))) // Sub does not overflow.
 }
 
 // clip truncates s to the given number of bytes without splitting a UTF-8 character.

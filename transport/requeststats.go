@@ -87,6 +87,10 @@ func (c *methodCounter) count(now time.Time, keyed bool, result *decreev1.Result
 		return // An unauthenticated caller must not be able to raise or hide an alert.
 	case apierr.ReasonCommitted, apierr.ReasonKeyInProgress:
 		f = requeststats.Failure{} // these errors report a transaction's state
+	case apierr.ReasonAborted:
+		if apierr.IsFinalAbort(err) {
+			f = requeststats.Failure{}
+		}
 	case apierr.ReasonNotFound, apierr.ReasonExpired, apierr.ReasonFuture, apierr.ReasonMalformedTxID: // Operators mistype the txids that they look up.
 		if c.lookup {
 			f = requeststats.Failure{}

@@ -82,6 +82,28 @@ func TestOrdinaryResponsesAreNotFailures(t *testing.T) {
 	expectFailing(t, n, "submit: 2 ABORT_CODE_TIMEOUT of 3")
 }
 
+func TestOnlyTransientAbortsOfOpenTransactionsAreFailures(t *testing.T) {
+	var network testNetwork
+	leader, follower := network.leader(t, "n1"), network.serve(t, "n2", nil)
+	follower.follow("n1")
+	leader.coordinator.enlist = func(_ context.Context, _ txn.TxID, b txn.Branch) (*txn.Transaction, error) {
+		if b.Participant == "slow" {
+			return nil, coordinator.TransientError{Err: coordinator.ErrAborted}
+		}
+		return nil, fmt.Errorf("%w: the card is declined", coordinator.ErrAborted)
+	}
+	for _, n := range []*testNode{leader, follower} {
+		prepare := func(participant string) {
+			n.client(t).Enlist(t.Context(), &decreev1.EnlistRequest{Txid: txid(t).String(), Prepare: true, Branch: &decreev1.NewBranch{Participant: participant}})
+		}
+		prepare("payments")
+		expectFailing(t, n, "")
+		prepare("slow")
+		prepare("slow")
+		expectFailing(t, n, "enlist: 2 TRANSACTION_ABORTED of 3")
+	}
+}
+
 func TestDeniedCallsAreCountedButUnauthenticatedOnesAreNot(t *testing.T) {
 	c := newSecuredCluster(t)
 	n := c.leaderNode("n1")

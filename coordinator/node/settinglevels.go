@@ -55,3 +55,6 @@ var optsIntoBatches = regexp.MustCompile(`(?i)"batch"\s*:\s*true`)
 func (v machineView) AllowsBatches(r participants.Registration) bool {
 	return v.Level() >= fsm.LevelSafeDefaults || r.Driver == "postgres" && optsIntoBatches.Match(r.Config)
 }
+
+// AllowsLabels implements coordinator.View.
+func (v machineView) AllowsLabels() bool { return v.Level() >= fsm.LevelLabels }

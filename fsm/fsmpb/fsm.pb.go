@@ -139,6 +139,7 @@ type Command struct {
 	//	*Command_Dismiss
 	//	*Command_RecordUnfinished
 	//	*Command_SetPause
+	//	*Command_Label
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -469,6 +470,15 @@ func (x *Command) GetSetPause() *SetPause {
 	return nil
 }
 
+func (x *Command) GetLabel() *Label {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_Label); ok {
+			return x.Label
+		}
+	}
+	return nil
+}
+
 type isCommand_Kind interface {
 	isCommand_Kind()
 }
@@ -601,6 +611,10 @@ type Command_SetPause struct {
 	SetPause *SetPause `protobuf:"bytes,31,opt,name=set_pause,json=setPause,proto3,oneof"` // from version 28
 }
 
+type Command_Label struct {
+	Label *Label `protobuf:"bytes,42,opt,name=label,proto3,oneof"` // from version 32
+}
+
 func (*Command_Lead) isCommand_Kind() {}
 
 func (*Command_Stage) isCommand_Kind() {}
@@ -665,6 +679,60 @@ func (*Command_RecordUnfinished) isCommand_Kind() {}
 
 func (*Command_SetPause) isCommand_Kind() {}
 
+func (*Command_Label) isCommand_Kind() {}
+
+type Label struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	Labels        []byte                 `protobuf:"bytes,2,opt,name=labels,proto3" json:"labels,omitempty"` // see txn.Labels
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Label) Reset() {
+	*x = Label{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Label) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Label) ProtoMessage() {}
+
+func (x *Label) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Label.ProtoReflect.Descriptor instead.
+func (*Label) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Label) GetTxid() []byte {
+	if x != nil {
+		return x.Txid
+	}
+	return nil
+}
+
+func (x *Label) GetLabels() []byte {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 type CommitBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
@@ -676,7 +744,7 @@ type CommitBatch struct {
 
 func (x *CommitBatch) Reset() {
 	*x = CommitBatch{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[2]
+	mi := &file_fsmpb_fsm_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -688,7 +756,7 @@ func (x *CommitBatch) String() string {
 func (*CommitBatch) ProtoMessage() {}
 
 func (x *CommitBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[2]
+	mi := &file_fsmpb_fsm_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -701,7 +769,7 @@ func (x *CommitBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitBatch.ProtoReflect.Descriptor instead.
 func (*CommitBatch) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{2}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CommitBatch) GetTxid() []byte {
@@ -735,7 +803,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[3]
+	mi := &file_fsmpb_fsm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -747,7 +815,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[3]
+	mi := &file_fsmpb_fsm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -760,7 +828,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{3}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Member) GetTxid() []byte {
@@ -788,7 +856,7 @@ type Lead struct {
 
 func (x *Lead) Reset() {
 	*x = Lead{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[4]
+	mi := &file_fsmpb_fsm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -800,7 +868,7 @@ func (x *Lead) String() string {
 func (*Lead) ProtoMessage() {}
 
 func (x *Lead) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[4]
+	mi := &file_fsmpb_fsm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -813,7 +881,7 @@ func (x *Lead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lead.ProtoReflect.Descriptor instead.
 func (*Lead) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{4}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Lead) GetNode() string {
@@ -847,13 +915,14 @@ type Stage struct {
 	Key           string                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`          // the owner's name for the request; from version 9
 	Secret        string                 `protobuf:"bytes,7,opt,name=secret,proto3" json:"secret,omitempty"`    // from version 11
 	Abort         *Reason                `protobuf:"bytes,8,opt,name=abort,proto3" json:"abort,omitempty"`      // from version 15
+	Labels        []byte                 `protobuf:"bytes,9,opt,name=labels,proto3" json:"labels,omitempty"`    // see txn.Labels; from version 32
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Stage) Reset() {
 	*x = Stage{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[5]
+	mi := &file_fsmpb_fsm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -865,7 +934,7 @@ func (x *Stage) String() string {
 func (*Stage) ProtoMessage() {}
 
 func (x *Stage) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[5]
+	mi := &file_fsmpb_fsm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -878,7 +947,7 @@ func (x *Stage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stage.ProtoReflect.Descriptor instead.
 func (*Stage) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{5}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Stage) GetTxid() []byte {
@@ -937,6 +1006,13 @@ func (x *Stage) GetAbort() *Reason {
 	return nil
 }
 
+func (x *Stage) GetLabels() []byte {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 type Enlist struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
@@ -947,7 +1023,7 @@ type Enlist struct {
 
 func (x *Enlist) Reset() {
 	*x = Enlist{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[6]
+	mi := &file_fsmpb_fsm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -959,7 +1035,7 @@ func (x *Enlist) String() string {
 func (*Enlist) ProtoMessage() {}
 
 func (x *Enlist) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[6]
+	mi := &file_fsmpb_fsm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -972,7 +1048,7 @@ func (x *Enlist) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enlist.ProtoReflect.Descriptor instead.
 func (*Enlist) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{6}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Enlist) GetTxid() []byte {
@@ -1002,7 +1078,7 @@ type Prepare struct {
 
 func (x *Prepare) Reset() {
 	*x = Prepare{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[7]
+	mi := &file_fsmpb_fsm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1014,7 +1090,7 @@ func (x *Prepare) String() string {
 func (*Prepare) ProtoMessage() {}
 
 func (x *Prepare) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[7]
+	mi := &file_fsmpb_fsm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1027,7 +1103,7 @@ func (x *Prepare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepare.ProtoReflect.Descriptor instead.
 func (*Prepare) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{7}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Prepare) GetTxid() []byte {
@@ -1076,7 +1152,7 @@ type RecordVote struct {
 
 func (x *RecordVote) Reset() {
 	*x = RecordVote{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[8]
+	mi := &file_fsmpb_fsm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1088,7 +1164,7 @@ func (x *RecordVote) String() string {
 func (*RecordVote) ProtoMessage() {}
 
 func (x *RecordVote) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[8]
+	mi := &file_fsmpb_fsm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1101,7 +1177,7 @@ func (x *RecordVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordVote.ProtoReflect.Descriptor instead.
 func (*RecordVote) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{8}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RecordVote) GetTxid() []byte {
@@ -1131,7 +1207,7 @@ type SaveRecord struct {
 
 func (x *SaveRecord) Reset() {
 	*x = SaveRecord{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[9]
+	mi := &file_fsmpb_fsm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1143,7 +1219,7 @@ func (x *SaveRecord) String() string {
 func (*SaveRecord) ProtoMessage() {}
 
 func (x *SaveRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[9]
+	mi := &file_fsmpb_fsm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1156,7 +1232,7 @@ func (x *SaveRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveRecord.ProtoReflect.Descriptor instead.
 func (*SaveRecord) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{9}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SaveRecord) GetTxid() []byte {
@@ -1199,7 +1275,7 @@ type BranchVote struct {
 
 func (x *BranchVote) Reset() {
 	*x = BranchVote{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[10]
+	mi := &file_fsmpb_fsm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1211,7 +1287,7 @@ func (x *BranchVote) String() string {
 func (*BranchVote) ProtoMessage() {}
 
 func (x *BranchVote) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[10]
+	mi := &file_fsmpb_fsm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1224,7 +1300,7 @@ func (x *BranchVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchVote.ProtoReflect.Descriptor instead.
 func (*BranchVote) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{10}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BranchVote) GetBranch() uint32 {
@@ -1269,7 +1345,7 @@ type Decide struct {
 
 func (x *Decide) Reset() {
 	*x = Decide{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[11]
+	mi := &file_fsmpb_fsm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1281,7 +1357,7 @@ func (x *Decide) String() string {
 func (*Decide) ProtoMessage() {}
 
 func (x *Decide) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[11]
+	mi := &file_fsmpb_fsm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1294,7 +1370,7 @@ func (x *Decide) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decide.ProtoReflect.Descriptor instead.
 func (*Decide) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{11}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Decide) GetTxid() []byte {
@@ -1349,7 +1425,7 @@ type BranchResult struct {
 
 func (x *BranchResult) Reset() {
 	*x = BranchResult{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[12]
+	mi := &file_fsmpb_fsm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1361,7 +1437,7 @@ func (x *BranchResult) String() string {
 func (*BranchResult) ProtoMessage() {}
 
 func (x *BranchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[12]
+	mi := &file_fsmpb_fsm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1374,7 +1450,7 @@ func (x *BranchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchResult.ProtoReflect.Descriptor instead.
 func (*BranchResult) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{12}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BranchResult) GetBranch() uint32 {
@@ -1400,7 +1476,7 @@ type Presume struct {
 
 func (x *Presume) Reset() {
 	*x = Presume{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[13]
+	mi := &file_fsmpb_fsm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1412,7 +1488,7 @@ func (x *Presume) String() string {
 func (*Presume) ProtoMessage() {}
 
 func (x *Presume) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[13]
+	mi := &file_fsmpb_fsm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1425,7 +1501,7 @@ func (x *Presume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Presume.ProtoReflect.Descriptor instead.
 func (*Presume) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{13}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Presume) GetTxid() []byte {
@@ -1446,7 +1522,7 @@ type Arbitrate struct {
 
 func (x *Arbitrate) Reset() {
 	*x = Arbitrate{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[14]
+	mi := &file_fsmpb_fsm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1458,7 +1534,7 @@ func (x *Arbitrate) String() string {
 func (*Arbitrate) ProtoMessage() {}
 
 func (x *Arbitrate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[14]
+	mi := &file_fsmpb_fsm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1471,7 +1547,7 @@ func (x *Arbitrate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Arbitrate.ProtoReflect.Descriptor instead.
 func (*Arbitrate) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{14}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Arbitrate) GetTxid() []byte {
@@ -1505,7 +1581,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[15]
+	mi := &file_fsmpb_fsm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1517,7 +1593,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[15]
+	mi := &file_fsmpb_fsm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1530,7 +1606,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{15}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Acknowledge) GetTxid() []byte {
@@ -1559,7 +1635,7 @@ type Resolve struct {
 
 func (x *Resolve) Reset() {
 	*x = Resolve{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[16]
+	mi := &file_fsmpb_fsm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +1647,7 @@ func (x *Resolve) String() string {
 func (*Resolve) ProtoMessage() {}
 
 func (x *Resolve) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[16]
+	mi := &file_fsmpb_fsm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +1660,7 @@ func (x *Resolve) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolve.ProtoReflect.Descriptor instead.
 func (*Resolve) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{16}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Resolve) GetTxid() []byte {
@@ -1618,7 +1694,7 @@ type BranchReceipt struct {
 
 func (x *BranchReceipt) Reset() {
 	*x = BranchReceipt{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[17]
+	mi := &file_fsmpb_fsm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1706,7 @@ func (x *BranchReceipt) String() string {
 func (*BranchReceipt) ProtoMessage() {}
 
 func (x *BranchReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[17]
+	mi := &file_fsmpb_fsm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1719,7 @@ func (x *BranchReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchReceipt.ProtoReflect.Descriptor instead.
 func (*BranchReceipt) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{17}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *BranchReceipt) GetBranch() uint32 {
@@ -1674,7 +1750,7 @@ type PutParticipant struct {
 
 func (x *PutParticipant) Reset() {
 	*x = PutParticipant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[18]
+	mi := &file_fsmpb_fsm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1686,7 +1762,7 @@ func (x *PutParticipant) String() string {
 func (*PutParticipant) ProtoMessage() {}
 
 func (x *PutParticipant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[18]
+	mi := &file_fsmpb_fsm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1699,7 +1775,7 @@ func (x *PutParticipant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutParticipant.ProtoReflect.Descriptor instead.
 func (*PutParticipant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{18}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PutParticipant) GetName() string {
@@ -1761,7 +1837,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[19]
+	mi := &file_fsmpb_fsm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +1849,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[19]
+	mi := &file_fsmpb_fsm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +1862,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{19}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Lineage) GetRecord() []byte {
@@ -1861,7 +1937,7 @@ type Tables struct {
 
 func (x *Tables) Reset() {
 	*x = Tables{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[20]
+	mi := &file_fsmpb_fsm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1873,7 +1949,7 @@ func (x *Tables) String() string {
 func (*Tables) ProtoMessage() {}
 
 func (x *Tables) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[20]
+	mi := &file_fsmpb_fsm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1886,7 +1962,7 @@ func (x *Tables) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tables.ProtoReflect.Descriptor instead.
 func (*Tables) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Tables) GetServer() uint64 {
@@ -1950,7 +2026,7 @@ type SetLineage struct {
 
 func (x *SetLineage) Reset() {
 	*x = SetLineage{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[21]
+	mi := &file_fsmpb_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1962,7 +2038,7 @@ func (x *SetLineage) String() string {
 func (*SetLineage) ProtoMessage() {}
 
 func (x *SetLineage) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[21]
+	mi := &file_fsmpb_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1975,7 +2051,7 @@ func (x *SetLineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLineage.ProtoReflect.Descriptor instead.
 func (*SetLineage) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SetLineage) GetParticipant() string {
@@ -2019,7 +2095,7 @@ type ReportLoss struct {
 
 func (x *ReportLoss) Reset() {
 	*x = ReportLoss{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	mi := &file_fsmpb_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2031,7 +2107,7 @@ func (x *ReportLoss) String() string {
 func (*ReportLoss) ProtoMessage() {}
 
 func (x *ReportLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	mi := &file_fsmpb_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2044,7 +2120,7 @@ func (x *ReportLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportLoss.ProtoReflect.Descriptor instead.
 func (*ReportLoss) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ReportLoss) GetTxid() []byte {
@@ -2086,7 +2162,7 @@ type SetPause struct {
 
 func (x *SetPause) Reset() {
 	*x = SetPause{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[23]
+	mi := &file_fsmpb_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2098,7 +2174,7 @@ func (x *SetPause) String() string {
 func (*SetPause) ProtoMessage() {}
 
 func (x *SetPause) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[23]
+	mi := &file_fsmpb_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2111,7 +2187,7 @@ func (x *SetPause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPause.ProtoReflect.Descriptor instead.
 func (*SetPause) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetPause) GetParticipant() string {
@@ -2137,7 +2213,7 @@ type DeleteParticipant struct {
 
 func (x *DeleteParticipant) Reset() {
 	*x = DeleteParticipant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[24]
+	mi := &file_fsmpb_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2149,7 +2225,7 @@ func (x *DeleteParticipant) String() string {
 func (*DeleteParticipant) ProtoMessage() {}
 
 func (x *DeleteParticipant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[24]
+	mi := &file_fsmpb_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2162,7 +2238,7 @@ func (x *DeleteParticipant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteParticipant.ProtoReflect.Descriptor instead.
 func (*DeleteParticipant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeleteParticipant) GetName() string {
@@ -2183,7 +2259,7 @@ type Collect struct {
 
 func (x *Collect) Reset() {
 	*x = Collect{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[25]
+	mi := &file_fsmpb_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2195,7 +2271,7 @@ func (x *Collect) String() string {
 func (*Collect) ProtoMessage() {}
 
 func (x *Collect) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[25]
+	mi := &file_fsmpb_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2208,7 +2284,7 @@ func (x *Collect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Collect.ProtoReflect.Descriptor instead.
 func (*Collect) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Collect) GetLimit() uint32 {
@@ -2236,7 +2312,7 @@ type Retention struct {
 
 func (x *Retention) Reset() {
 	*x = Retention{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[26]
+	mi := &file_fsmpb_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2248,7 +2324,7 @@ func (x *Retention) String() string {
 func (*Retention) ProtoMessage() {}
 
 func (x *Retention) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[26]
+	mi := &file_fsmpb_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2261,7 +2337,7 @@ func (x *Retention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retention.ProtoReflect.Descriptor instead.
 func (*Retention) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Retention) GetPeriod() int64 {
@@ -2289,7 +2365,7 @@ type RaiseLevel struct {
 
 func (x *RaiseLevel) Reset() {
 	*x = RaiseLevel{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[27]
+	mi := &file_fsmpb_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2301,7 +2377,7 @@ func (x *RaiseLevel) String() string {
 func (*RaiseLevel) ProtoMessage() {}
 
 func (x *RaiseLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[27]
+	mi := &file_fsmpb_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2314,7 +2390,7 @@ func (x *RaiseLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaiseLevel.ProtoReflect.Descriptor instead.
 func (*RaiseLevel) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RaiseLevel) GetLevel() uint32 {
@@ -2334,7 +2410,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[28]
+	mi := &file_fsmpb_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2346,7 +2422,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[28]
+	mi := &file_fsmpb_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2359,7 +2435,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -2379,7 +2455,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[29]
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2391,7 +2467,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[29]
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2404,7 +2480,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Group) GetNumber() uint32 {
@@ -2431,7 +2507,7 @@ type AcceptKeys struct {
 
 func (x *AcceptKeys) Reset() {
 	*x = AcceptKeys{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2443,7 +2519,7 @@ func (x *AcceptKeys) String() string {
 func (*AcceptKeys) ProtoMessage() {}
 
 func (x *AcceptKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2456,7 +2532,7 @@ func (x *AcceptKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptKeys.ProtoReflect.Descriptor instead.
 func (*AcceptKeys) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 // Audited is an operator's action on the record; the command is there where the log
@@ -2475,7 +2551,7 @@ type Audited struct {
 
 func (x *Audited) Reset() {
 	*x = Audited{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2487,7 +2563,7 @@ func (x *Audited) String() string {
 func (*Audited) ProtoMessage() {}
 
 func (x *Audited) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2500,7 +2576,7 @@ func (x *Audited) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audited.ProtoReflect.Descriptor instead.
 func (*Audited) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Audited) GetWho() string {
@@ -2564,13 +2640,15 @@ type Branch struct {
 	Resends       uint32                 `protobuf:"varint,15,opt,name=resends,proto3" json:"resends,omitempty"`         // from version 18
 	Unconfirmed   bool                   `protobuf:"varint,16,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // from version 27
 	Found         bool                   `protobuf:"varint,17,opt,name=found,proto3" json:"found,omitempty"`             // from version 30; it then has no digest
+	Appendable    bool                   `protobuf:"varint,18,opt,name=appendable,proto3" json:"appendable,omitempty"`   // this and the next from version 32
+	Appended      []byte                 `protobuf:"bytes,19,opt,name=appended,proto3" json:"appended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Branch) Reset() {
 	*x = Branch{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[32]
+	mi := &file_fsmpb_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2582,7 +2660,7 @@ func (x *Branch) String() string {
 func (*Branch) ProtoMessage() {}
 
 func (x *Branch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[32]
+	mi := &file_fsmpb_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2595,7 +2673,7 @@ func (x *Branch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Branch.ProtoReflect.Descriptor instead.
 func (*Branch) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Branch) GetParticipant() string {
@@ -2717,6 +2795,20 @@ func (x *Branch) GetFound() bool {
 	return false
 }
 
+func (x *Branch) GetAppendable() bool {
+	if x != nil {
+		return x.Appendable
+	}
+	return false
+}
+
+func (x *Branch) GetAppended() []byte {
+	if x != nil {
+		return x.Appended
+	}
+	return nil
+}
+
 type Reason struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          uint32                 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
@@ -2731,7 +2823,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[33]
+	mi := &file_fsmpb_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +2835,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[33]
+	mi := &file_fsmpb_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +2848,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Reason) GetCode() uint32 {
@@ -2812,7 +2904,7 @@ type Stamp struct {
 
 func (x *Stamp) Reset() {
 	*x = Stamp{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[34]
+	mi := &file_fsmpb_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2824,7 +2916,7 @@ func (x *Stamp) String() string {
 func (*Stamp) ProtoMessage() {}
 
 func (x *Stamp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[34]
+	mi := &file_fsmpb_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2837,7 +2929,7 @@ func (x *Stamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stamp.ProtoReflect.Descriptor instead.
 func (*Stamp) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Stamp) GetIndex() uint64 {
@@ -2880,13 +2972,14 @@ type Transaction struct {
 	Value         []byte                 `protobuf:"bytes,15,opt,name=value,proto3" json:"value,omitempty"`          // from version 11
 	Batch         []byte                 `protobuf:"bytes,16,opt,name=batch,proto3" json:"batch,omitempty"`          // from version 23
 	Recovered     bool                   `protobuf:"varint,17,opt,name=recovered,proto3" json:"recovered,omitempty"` // from version 24
+	Labels        []byte                 `protobuf:"bytes,18,opt,name=labels,proto3" json:"labels,omitempty"`        // see txn.Labels; from version 32
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[35]
+	mi := &file_fsmpb_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2898,7 +2991,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[35]
+	mi := &file_fsmpb_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2911,7 +3004,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Transaction) GetTxid() []byte {
@@ -3033,6 +3126,13 @@ func (x *Transaction) GetRecovered() bool {
 	return false
 }
 
+func (x *Transaction) GetLabels() []byte {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 type Participant struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3049,7 +3149,7 @@ type Participant struct {
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[36]
+	mi := &file_fsmpb_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3161,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[36]
+	mi := &file_fsmpb_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3174,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Participant) GetName() string {
@@ -3152,7 +3252,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[37]
+	mi := &file_fsmpb_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3164,7 +3264,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[37]
+	mi := &file_fsmpb_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3177,7 +3277,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Audit) GetNumber() uint64 {
@@ -3270,7 +3370,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[38]
+	mi := &file_fsmpb_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3282,7 +3382,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[38]
+	mi := &file_fsmpb_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3295,7 +3395,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Record) GetKind() isRecord_Kind {
@@ -3430,7 +3530,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[39]
+	mi := &file_fsmpb_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3442,7 +3542,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[39]
+	mi := &file_fsmpb_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3455,7 +3555,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Header) GetVersion() uint32 {
@@ -3588,7 +3688,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[40]
+	mi := &file_fsmpb_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3600,7 +3700,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[40]
+	mi := &file_fsmpb_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3613,7 +3713,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *History) GetFinished() []*Period {
@@ -3641,7 +3741,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[41]
+	mi := &file_fsmpb_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3653,7 +3753,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[41]
+	mi := &file_fsmpb_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3666,7 +3766,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Period) GetFirst() int64 {
@@ -3702,7 +3802,7 @@ type Trailer struct {
 
 func (x *Trailer) Reset() {
 	*x = Trailer{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[42]
+	mi := &file_fsmpb_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3714,7 +3814,7 @@ func (x *Trailer) String() string {
 func (*Trailer) ProtoMessage() {}
 
 func (x *Trailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[42]
+	mi := &file_fsmpb_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3727,7 +3827,7 @@ func (x *Trailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trailer.ProtoReflect.Descriptor instead.
 func (*Trailer) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Trailer) GetParticipants() uint64 {
@@ -3769,7 +3869,7 @@ type Adopt struct {
 
 func (x *Adopt) Reset() {
 	*x = Adopt{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[43]
+	mi := &file_fsmpb_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3781,7 +3881,7 @@ func (x *Adopt) String() string {
 func (*Adopt) ProtoMessage() {}
 
 func (x *Adopt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[43]
+	mi := &file_fsmpb_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3794,7 +3894,7 @@ func (x *Adopt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Adopt.ProtoReflect.Descriptor instead.
 func (*Adopt) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Adopt) GetTxid() []byte {
@@ -3829,7 +3929,7 @@ type FoundBranch struct {
 
 func (x *FoundBranch) Reset() {
 	*x = FoundBranch{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3841,7 +3941,7 @@ func (x *FoundBranch) String() string {
 func (*FoundBranch) ProtoMessage() {}
 
 func (x *FoundBranch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[44]
+	mi := &file_fsmpb_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3854,7 +3954,7 @@ func (x *FoundBranch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundBranch.ProtoReflect.Descriptor instead.
 func (*FoundBranch) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *FoundBranch) GetParticipant() string {
@@ -3887,7 +3987,7 @@ type AbortHeld struct {
 
 func (x *AbortHeld) Reset() {
 	*x = AbortHeld{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3899,7 +3999,7 @@ func (x *AbortHeld) String() string {
 func (*AbortHeld) ProtoMessage() {}
 
 func (x *AbortHeld) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[45]
+	mi := &file_fsmpb_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3912,7 +4012,7 @@ func (x *AbortHeld) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortHeld.ProtoReflect.Descriptor instead.
 func (*AbortHeld) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AbortHeld) GetTxid() []byte {
@@ -3931,7 +4031,7 @@ type RecordAsked struct {
 
 func (x *RecordAsked) Reset() {
 	*x = RecordAsked{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3943,7 +4043,7 @@ func (x *RecordAsked) String() string {
 func (*RecordAsked) ProtoMessage() {}
 
 func (x *RecordAsked) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[46]
+	mi := &file_fsmpb_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3956,7 +4056,7 @@ func (x *RecordAsked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordAsked.ProtoReflect.Descriptor instead.
 func (*RecordAsked) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RecordAsked) GetAsked() []*Asked {
@@ -3977,7 +4077,7 @@ type Asked struct {
 
 func (x *Asked) Reset() {
 	*x = Asked{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3989,7 +4089,7 @@ func (x *Asked) String() string {
 func (*Asked) ProtoMessage() {}
 
 func (x *Asked) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[47]
+	mi := &file_fsmpb_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4002,7 +4102,7 @@ func (x *Asked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Asked.ProtoReflect.Descriptor instead.
 func (*Asked) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Asked) GetParticipant() string {
@@ -4035,7 +4135,7 @@ type ConfirmLog struct {
 
 func (x *ConfirmLog) Reset() {
 	*x = ConfirmLog{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4047,7 +4147,7 @@ func (x *ConfirmLog) String() string {
 func (*ConfirmLog) ProtoMessage() {}
 
 func (x *ConfirmLog) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[48]
+	mi := &file_fsmpb_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4060,7 +4160,7 @@ func (x *ConfirmLog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmLog.ProtoReflect.Descriptor instead.
 func (*ConfirmLog) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ConfirmLog) GetUnreachable() []string {
@@ -4080,7 +4180,7 @@ type ReportFinding struct {
 
 func (x *ReportFinding) Reset() {
 	*x = ReportFinding{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	mi := &file_fsmpb_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4092,7 +4192,7 @@ func (x *ReportFinding) String() string {
 func (*ReportFinding) ProtoMessage() {}
 
 func (x *ReportFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[49]
+	mi := &file_fsmpb_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4105,7 +4205,7 @@ func (x *ReportFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFinding.ProtoReflect.Descriptor instead.
 func (*ReportFinding) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ReportFinding) GetFinding() *Finding {
@@ -4138,7 +4238,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[50]
+	mi := &file_fsmpb_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4150,7 +4250,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[50]
+	mi := &file_fsmpb_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4163,7 +4263,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Finding) GetParticipant() string {
@@ -4231,7 +4331,7 @@ type RecordUnfinished struct {
 
 func (x *RecordUnfinished) Reset() {
 	*x = RecordUnfinished{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[51]
+	mi := &file_fsmpb_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4243,7 +4343,7 @@ func (x *RecordUnfinished) String() string {
 func (*RecordUnfinished) ProtoMessage() {}
 
 func (x *RecordUnfinished) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[51]
+	mi := &file_fsmpb_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4256,7 +4356,7 @@ func (x *RecordUnfinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordUnfinished.ProtoReflect.Descriptor instead.
 func (*RecordUnfinished) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RecordUnfinished) GetTxid() []byte {
@@ -4276,7 +4376,7 @@ type RecordScan struct {
 
 func (x *RecordScan) Reset() {
 	*x = RecordScan{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[52]
+	mi := &file_fsmpb_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4288,7 +4388,7 @@ func (x *RecordScan) String() string {
 func (*RecordScan) ProtoMessage() {}
 
 func (x *RecordScan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[52]
+	mi := &file_fsmpb_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4301,7 +4401,7 @@ func (x *RecordScan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordScan.ProtoReflect.Descriptor instead.
 func (*RecordScan) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RecordScan) GetTables() []*ScannedTable {
@@ -4330,7 +4430,7 @@ type ScannedTable struct {
 
 func (x *ScannedTable) Reset() {
 	*x = ScannedTable{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[53]
+	mi := &file_fsmpb_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4342,7 +4442,7 @@ func (x *ScannedTable) String() string {
 func (*ScannedTable) ProtoMessage() {}
 
 func (x *ScannedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[53]
+	mi := &file_fsmpb_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4355,7 +4455,7 @@ func (x *ScannedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScannedTable.ProtoReflect.Descriptor instead.
 func (*ScannedTable) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ScannedTable) GetParticipant() string {
@@ -4395,7 +4495,7 @@ type Dismiss struct {
 
 func (x *Dismiss) Reset() {
 	*x = Dismiss{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[54]
+	mi := &file_fsmpb_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4407,7 +4507,7 @@ func (x *Dismiss) String() string {
 func (*Dismiss) ProtoMessage() {}
 
 func (x *Dismiss) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[54]
+	mi := &file_fsmpb_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4420,7 +4520,7 @@ func (x *Dismiss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dismiss.ProtoReflect.Descriptor instead.
 func (*Dismiss) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Dismiss) GetKind() uint32 {
@@ -4440,7 +4540,7 @@ type Unchecked struct {
 
 func (x *Unchecked) Reset() {
 	*x = Unchecked{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[55]
+	mi := &file_fsmpb_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4452,7 +4552,7 @@ func (x *Unchecked) String() string {
 func (*Unchecked) ProtoMessage() {}
 
 func (x *Unchecked) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[55]
+	mi := &file_fsmpb_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4465,7 +4565,7 @@ func (x *Unchecked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unchecked.ProtoReflect.Descriptor instead.
 func (*Unchecked) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Unchecked) GetParticipant() string {
@@ -4511,7 +4611,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[56]
+	mi := &file_fsmpb_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4523,7 +4623,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[56]
+	mi := &file_fsmpb_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4536,7 +4636,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Recovery) GetHalted() bool {
@@ -4697,7 +4797,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x03R\x04time\x12\x18\n" +
 	"\ahorizon\x18\x04 \x01(\x03R\ahorizon\x12/\n" +
-	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\x93\x0e\n" +
+	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\xbe\x0e\n" +
 	"\aCommand\x12&\n" +
 	"\x04lead\x18\x01 \x01(\v2\x10.decree.fsm.LeadH\x00R\x04lead\x12)\n" +
 	"\x05stage\x18\x02 \x01(\v2\x11.decree.fsm.StageH\x00R\x05stage\x12,\n" +
@@ -4740,8 +4840,12 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"recordScan\x12/\n" +
 	"\adismiss\x18\x1d \x01(\v2\x13.decree.fsm.DismissH\x00R\adismiss\x12K\n" +
 	"\x11record_unfinished\x18\x1e \x01(\v2\x1c.decree.fsm.RecordUnfinishedH\x00R\x10recordUnfinished\x123\n" +
-	"\tset_pause\x18\x1f \x01(\v2\x14.decree.fsm.SetPauseH\x00R\bsetPauseB\x06\n" +
-	"\x04kind\"s\n" +
+	"\tset_pause\x18\x1f \x01(\v2\x14.decree.fsm.SetPauseH\x00R\bsetPause\x12)\n" +
+	"\x05label\x18* \x01(\v2\x11.decree.fsm.LabelH\x00R\x05labelB\x06\n" +
+	"\x04kind\"3\n" +
+	"\x05Label\x12\x12\n" +
+	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\x16\n" +
+	"\x06labels\x18\x02 \x01(\fR\x06labels\"s\n" +
 	"\vCommitBatch\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\"\n" +
 	"\fparticipants\x18\x02 \x03(\tR\fparticipants\x12,\n" +
@@ -4752,7 +4856,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x04Lead\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1a\n" +
-	"\bfollowed\x18\x03 \x01(\bR\bfollowed\"\xf1\x01\n" +
+	"\bfollowed\x18\x03 \x01(\bR\bfollowed\"\x89\x02\n" +
 	"\x05Stage\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12 \n" +
 	"\vinteractive\x18\x02 \x01(\bR\vinteractive\x12.\n" +
@@ -4761,7 +4865,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05owner\x18\x05 \x01(\tR\x05owner\x12\x10\n" +
 	"\x03key\x18\x06 \x01(\tR\x03key\x12\x16\n" +
 	"\x06secret\x18\a \x01(\tR\x06secret\x12(\n" +
-	"\x05abort\x18\b \x01(\v2\x12.decree.fsm.ReasonR\x05abort\"H\n" +
+	"\x05abort\x18\b \x01(\v2\x12.decree.fsm.ReasonR\x05abort\x12\x16\n" +
+	"\x06labels\x18\t \x01(\fR\x06labels\"H\n" +
 	"\x06Enlist\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12*\n" +
 	"\x06branch\x18\x02 \x01(\v2\x12.decree.fsm.BranchR\x06branch\"\xba\x01\n" +
@@ -4876,7 +4981,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x06target\x18\x03 \x01(\tR\x06target\x12\x16\n" +
 	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x10\n" +
 	"\x03why\x18\x05 \x01(\tR\x03why\x12-\n" +
-	"\acommand\x18\x06 \x01(\v2\x13.decree.fsm.CommandR\acommand\"\xc0\x03\n" +
+	"\acommand\x18\x06 \x01(\v2\x13.decree.fsm.CommandR\acommand\"\xfc\x03\n" +
 	"\x06Branch\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
 	"\apayload\x18\x02 \x01(\fR\apayload\x12\x16\n" +
@@ -4897,7 +5002,11 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"resendable\x12\x18\n" +
 	"\aresends\x18\x0f \x01(\rR\aresends\x12 \n" +
 	"\vunconfirmed\x18\x10 \x01(\bR\vunconfirmed\x12\x14\n" +
-	"\x05found\x18\x11 \x01(\bR\x05found\"\x90\x01\n" +
+	"\x05found\x18\x11 \x01(\bR\x05found\x12\x1e\n" +
+	"\n" +
+	"appendable\x18\x12 \x01(\bR\n" +
+	"appendable\x12\x1a\n" +
+	"\bappended\x18\x13 \x01(\fR\bappended\"\x90\x01\n" +
 	"\x06Reason\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x16\n" +
@@ -4908,7 +5017,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
-	"\x04time\x18\x03 \x01(\x03R\x04time\"\xb6\x04\n" +
+	"\x04time\x18\x03 \x01(\x03R\x04time\"\xce\x04\n" +
 	"\vTransaction\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\rR\x05state\x12 \n" +
@@ -4927,7 +5036,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x06secret\x18\x0e \x01(\tR\x06secret\x12\x14\n" +
 	"\x05value\x18\x0f \x01(\fR\x05value\x12\x14\n" +
 	"\x05batch\x18\x10 \x01(\fR\x05batch\x12\x1c\n" +
-	"\trecovered\x18\x11 \x01(\bR\trecovered\"\xf7\x01\n" +
+	"\trecovered\x18\x11 \x01(\bR\trecovered\x12\x16\n" +
+	"\x06labels\x18\x12 \x01(\fR\x06labels\"\xf7\x01\n" +
 	"\vParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06driver\x18\x02 \x01(\tR\x06driver\x12\x16\n" +
@@ -5078,150 +5188,152 @@ func file_fsmpb_fsm_proto_rawDescGZIP() []byte {
 	return file_fsmpb_fsm_proto_rawDescData
 }
 
-var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Entry)(nil),             // 0: decree.fsm.Entry
 	(*Command)(nil),           // 1: decree.fsm.Command
-	(*CommitBatch)(nil),       // 2: decree.fsm.CommitBatch
-	(*Member)(nil),            // 3: decree.fsm.Member
-	(*Lead)(nil),              // 4: decree.fsm.Lead
-	(*Stage)(nil),             // 5: decree.fsm.Stage
-	(*Enlist)(nil),            // 6: decree.fsm.Enlist
-	(*Prepare)(nil),           // 7: decree.fsm.Prepare
-	(*RecordVote)(nil),        // 8: decree.fsm.RecordVote
-	(*SaveRecord)(nil),        // 9: decree.fsm.SaveRecord
-	(*BranchVote)(nil),        // 10: decree.fsm.BranchVote
-	(*Decide)(nil),            // 11: decree.fsm.Decide
-	(*BranchResult)(nil),      // 12: decree.fsm.BranchResult
-	(*Presume)(nil),           // 13: decree.fsm.Presume
-	(*Arbitrate)(nil),         // 14: decree.fsm.Arbitrate
-	(*Acknowledge)(nil),       // 15: decree.fsm.Acknowledge
-	(*Resolve)(nil),           // 16: decree.fsm.Resolve
-	(*BranchReceipt)(nil),     // 17: decree.fsm.BranchReceipt
-	(*PutParticipant)(nil),    // 18: decree.fsm.PutParticipant
-	(*Lineage)(nil),           // 19: decree.fsm.Lineage
-	(*Tables)(nil),            // 20: decree.fsm.Tables
-	(*SetLineage)(nil),        // 21: decree.fsm.SetLineage
-	(*ReportLoss)(nil),        // 22: decree.fsm.ReportLoss
-	(*SetPause)(nil),          // 23: decree.fsm.SetPause
-	(*DeleteParticipant)(nil), // 24: decree.fsm.DeleteParticipant
-	(*Collect)(nil),           // 25: decree.fsm.Collect
-	(*Retention)(nil),         // 26: decree.fsm.Retention
-	(*RaiseLevel)(nil),        // 27: decree.fsm.RaiseLevel
-	(*SetGroup)(nil),          // 28: decree.fsm.SetGroup
-	(*Group)(nil),             // 29: decree.fsm.Group
-	(*AcceptKeys)(nil),        // 30: decree.fsm.AcceptKeys
-	(*Audited)(nil),           // 31: decree.fsm.Audited
-	(*Branch)(nil),            // 32: decree.fsm.Branch
-	(*Reason)(nil),            // 33: decree.fsm.Reason
-	(*Stamp)(nil),             // 34: decree.fsm.Stamp
-	(*Transaction)(nil),       // 35: decree.fsm.Transaction
-	(*Participant)(nil),       // 36: decree.fsm.Participant
-	(*Audit)(nil),             // 37: decree.fsm.Audit
-	(*Record)(nil),            // 38: decree.fsm.Record
-	(*Header)(nil),            // 39: decree.fsm.Header
-	(*History)(nil),           // 40: decree.fsm.History
-	(*Period)(nil),            // 41: decree.fsm.Period
-	(*Trailer)(nil),           // 42: decree.fsm.Trailer
-	(*Adopt)(nil),             // 43: decree.fsm.Adopt
-	(*FoundBranch)(nil),       // 44: decree.fsm.FoundBranch
-	(*AbortHeld)(nil),         // 45: decree.fsm.AbortHeld
-	(*RecordAsked)(nil),       // 46: decree.fsm.RecordAsked
-	(*Asked)(nil),             // 47: decree.fsm.Asked
-	(*ConfirmLog)(nil),        // 48: decree.fsm.ConfirmLog
-	(*ReportFinding)(nil),     // 49: decree.fsm.ReportFinding
-	(*Finding)(nil),           // 50: decree.fsm.Finding
-	(*RecordUnfinished)(nil),  // 51: decree.fsm.RecordUnfinished
-	(*RecordScan)(nil),        // 52: decree.fsm.RecordScan
-	(*ScannedTable)(nil),      // 53: decree.fsm.ScannedTable
-	(*Dismiss)(nil),           // 54: decree.fsm.Dismiss
-	(*Unchecked)(nil),         // 55: decree.fsm.Unchecked
-	(*Recovery)(nil),          // 56: decree.fsm.Recovery
+	(*Label)(nil),             // 2: decree.fsm.Label
+	(*CommitBatch)(nil),       // 3: decree.fsm.CommitBatch
+	(*Member)(nil),            // 4: decree.fsm.Member
+	(*Lead)(nil),              // 5: decree.fsm.Lead
+	(*Stage)(nil),             // 6: decree.fsm.Stage
+	(*Enlist)(nil),            // 7: decree.fsm.Enlist
+	(*Prepare)(nil),           // 8: decree.fsm.Prepare
+	(*RecordVote)(nil),        // 9: decree.fsm.RecordVote
+	(*SaveRecord)(nil),        // 10: decree.fsm.SaveRecord
+	(*BranchVote)(nil),        // 11: decree.fsm.BranchVote
+	(*Decide)(nil),            // 12: decree.fsm.Decide
+	(*BranchResult)(nil),      // 13: decree.fsm.BranchResult
+	(*Presume)(nil),           // 14: decree.fsm.Presume
+	(*Arbitrate)(nil),         // 15: decree.fsm.Arbitrate
+	(*Acknowledge)(nil),       // 16: decree.fsm.Acknowledge
+	(*Resolve)(nil),           // 17: decree.fsm.Resolve
+	(*BranchReceipt)(nil),     // 18: decree.fsm.BranchReceipt
+	(*PutParticipant)(nil),    // 19: decree.fsm.PutParticipant
+	(*Lineage)(nil),           // 20: decree.fsm.Lineage
+	(*Tables)(nil),            // 21: decree.fsm.Tables
+	(*SetLineage)(nil),        // 22: decree.fsm.SetLineage
+	(*ReportLoss)(nil),        // 23: decree.fsm.ReportLoss
+	(*SetPause)(nil),          // 24: decree.fsm.SetPause
+	(*DeleteParticipant)(nil), // 25: decree.fsm.DeleteParticipant
+	(*Collect)(nil),           // 26: decree.fsm.Collect
+	(*Retention)(nil),         // 27: decree.fsm.Retention
+	(*RaiseLevel)(nil),        // 28: decree.fsm.RaiseLevel
+	(*SetGroup)(nil),          // 29: decree.fsm.SetGroup
+	(*Group)(nil),             // 30: decree.fsm.Group
+	(*AcceptKeys)(nil),        // 31: decree.fsm.AcceptKeys
+	(*Audited)(nil),           // 32: decree.fsm.Audited
+	(*Branch)(nil),            // 33: decree.fsm.Branch
+	(*Reason)(nil),            // 34: decree.fsm.Reason
+	(*Stamp)(nil),             // 35: decree.fsm.Stamp
+	(*Transaction)(nil),       // 36: decree.fsm.Transaction
+	(*Participant)(nil),       // 37: decree.fsm.Participant
+	(*Audit)(nil),             // 38: decree.fsm.Audit
+	(*Record)(nil),            // 39: decree.fsm.Record
+	(*Header)(nil),            // 40: decree.fsm.Header
+	(*History)(nil),           // 41: decree.fsm.History
+	(*Period)(nil),            // 42: decree.fsm.Period
+	(*Trailer)(nil),           // 43: decree.fsm.Trailer
+	(*Adopt)(nil),             // 44: decree.fsm.Adopt
+	(*FoundBranch)(nil),       // 45: decree.fsm.FoundBranch
+	(*AbortHeld)(nil),         // 46: decree.fsm.AbortHeld
+	(*RecordAsked)(nil),       // 47: decree.fsm.RecordAsked
+	(*Asked)(nil),             // 48: decree.fsm.Asked
+	(*ConfirmLog)(nil),        // 49: decree.fsm.ConfirmLog
+	(*ReportFinding)(nil),     // 50: decree.fsm.ReportFinding
+	(*Finding)(nil),           // 51: decree.fsm.Finding
+	(*RecordUnfinished)(nil),  // 52: decree.fsm.RecordUnfinished
+	(*RecordScan)(nil),        // 53: decree.fsm.RecordScan
+	(*ScannedTable)(nil),      // 54: decree.fsm.ScannedTable
+	(*Dismiss)(nil),           // 55: decree.fsm.Dismiss
+	(*Unchecked)(nil),         // 56: decree.fsm.Unchecked
+	(*Recovery)(nil),          // 57: decree.fsm.Recovery
 }
 var file_fsmpb_fsm_proto_depIdxs = []int32{
 	1,  // 0: decree.fsm.Entry.commands:type_name -> decree.fsm.Command
-	4,  // 1: decree.fsm.Command.lead:type_name -> decree.fsm.Lead
-	5,  // 2: decree.fsm.Command.stage:type_name -> decree.fsm.Stage
-	6,  // 3: decree.fsm.Command.enlist:type_name -> decree.fsm.Enlist
-	7,  // 4: decree.fsm.Command.prepare:type_name -> decree.fsm.Prepare
-	11, // 5: decree.fsm.Command.decide:type_name -> decree.fsm.Decide
-	13, // 6: decree.fsm.Command.presume:type_name -> decree.fsm.Presume
-	15, // 7: decree.fsm.Command.acknowledge:type_name -> decree.fsm.Acknowledge
-	18, // 8: decree.fsm.Command.put_participant:type_name -> decree.fsm.PutParticipant
-	24, // 9: decree.fsm.Command.delete_participant:type_name -> decree.fsm.DeleteParticipant
-	25, // 10: decree.fsm.Command.collect:type_name -> decree.fsm.Collect
-	27, // 11: decree.fsm.Command.raise_level:type_name -> decree.fsm.RaiseLevel
-	14, // 12: decree.fsm.Command.arbitrate:type_name -> decree.fsm.Arbitrate
-	31, // 13: decree.fsm.Command.audited:type_name -> decree.fsm.Audited
-	16, // 14: decree.fsm.Command.resolve:type_name -> decree.fsm.Resolve
-	28, // 15: decree.fsm.Command.set_group:type_name -> decree.fsm.SetGroup
-	30, // 16: decree.fsm.Command.accept_keys:type_name -> decree.fsm.AcceptKeys
-	8,  // 17: decree.fsm.Command.record_vote:type_name -> decree.fsm.RecordVote
-	9,  // 18: decree.fsm.Command.save_record:type_name -> decree.fsm.SaveRecord
-	21, // 19: decree.fsm.Command.set_lineage:type_name -> decree.fsm.SetLineage
-	22, // 20: decree.fsm.Command.report_loss:type_name -> decree.fsm.ReportLoss
-	9,  // 21: decree.fsm.Command.resend:type_name -> decree.fsm.SaveRecord
-	26, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
-	2,  // 23: decree.fsm.Command.commit_batch:type_name -> decree.fsm.CommitBatch
-	45, // 24: decree.fsm.Command.abort_held:type_name -> decree.fsm.AbortHeld
-	46, // 25: decree.fsm.Command.record_asked:type_name -> decree.fsm.RecordAsked
-	43, // 26: decree.fsm.Command.adopt:type_name -> decree.fsm.Adopt
-	48, // 27: decree.fsm.Command.confirm_log:type_name -> decree.fsm.ConfirmLog
-	49, // 28: decree.fsm.Command.report_finding:type_name -> decree.fsm.ReportFinding
-	52, // 29: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
-	54, // 30: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
-	51, // 31: decree.fsm.Command.record_unfinished:type_name -> decree.fsm.RecordUnfinished
-	23, // 32: decree.fsm.Command.set_pause:type_name -> decree.fsm.SetPause
-	3,  // 33: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
-	12, // 34: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
-	32, // 35: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
-	33, // 36: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
-	32, // 37: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
-	10, // 38: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	32, // 39: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
-	10, // 40: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	33, // 41: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	32, // 42: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
-	12, // 43: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
-	17, // 44: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	20, // 45: decree.fsm.Lineage.tables:type_name -> decree.fsm.Tables
-	19, // 46: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	19, // 47: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	29, // 48: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 49: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	32, // 50: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	33, // 51: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	34, // 52: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	34, // 53: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	34, // 54: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	12, // 55: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	19, // 56: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	34, // 57: decree.fsm.Participant.paused:type_name -> decree.fsm.Stamp
-	39, // 58: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	36, // 59: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	35, // 60: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	42, // 61: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	37, // 62: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	40, // 63: decree.fsm.Record.history:type_name -> decree.fsm.History
-	29, // 64: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	26, // 65: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
-	56, // 66: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
-	41, // 67: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	41, // 68: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	44, // 69: decree.fsm.Adopt.found:type_name -> decree.fsm.FoundBranch
-	47, // 70: decree.fsm.RecordAsked.asked:type_name -> decree.fsm.Asked
-	50, // 71: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
-	53, // 72: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
-	55, // 73: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
-	50, // 74: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
-	52, // 75: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
-	46, // 76: decree.fsm.Recovery.asked:type_name -> decree.fsm.RecordAsked
-	34, // 77: decree.fsm.Recovery.halt:type_name -> decree.fsm.Stamp
-	78, // [78:78] is the sub-list for method output_type
-	78, // [78:78] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	5,  // 1: decree.fsm.Command.lead:type_name -> decree.fsm.Lead
+	6,  // 2: decree.fsm.Command.stage:type_name -> decree.fsm.Stage
+	7,  // 3: decree.fsm.Command.enlist:type_name -> decree.fsm.Enlist
+	8,  // 4: decree.fsm.Command.prepare:type_name -> decree.fsm.Prepare
+	12, // 5: decree.fsm.Command.decide:type_name -> decree.fsm.Decide
+	14, // 6: decree.fsm.Command.presume:type_name -> decree.fsm.Presume
+	16, // 7: decree.fsm.Command.acknowledge:type_name -> decree.fsm.Acknowledge
+	19, // 8: decree.fsm.Command.put_participant:type_name -> decree.fsm.PutParticipant
+	25, // 9: decree.fsm.Command.delete_participant:type_name -> decree.fsm.DeleteParticipant
+	26, // 10: decree.fsm.Command.collect:type_name -> decree.fsm.Collect
+	28, // 11: decree.fsm.Command.raise_level:type_name -> decree.fsm.RaiseLevel
+	15, // 12: decree.fsm.Command.arbitrate:type_name -> decree.fsm.Arbitrate
+	32, // 13: decree.fsm.Command.audited:type_name -> decree.fsm.Audited
+	17, // 14: decree.fsm.Command.resolve:type_name -> decree.fsm.Resolve
+	29, // 15: decree.fsm.Command.set_group:type_name -> decree.fsm.SetGroup
+	31, // 16: decree.fsm.Command.accept_keys:type_name -> decree.fsm.AcceptKeys
+	9,  // 17: decree.fsm.Command.record_vote:type_name -> decree.fsm.RecordVote
+	10, // 18: decree.fsm.Command.save_record:type_name -> decree.fsm.SaveRecord
+	22, // 19: decree.fsm.Command.set_lineage:type_name -> decree.fsm.SetLineage
+	23, // 20: decree.fsm.Command.report_loss:type_name -> decree.fsm.ReportLoss
+	10, // 21: decree.fsm.Command.resend:type_name -> decree.fsm.SaveRecord
+	27, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
+	3,  // 23: decree.fsm.Command.commit_batch:type_name -> decree.fsm.CommitBatch
+	46, // 24: decree.fsm.Command.abort_held:type_name -> decree.fsm.AbortHeld
+	47, // 25: decree.fsm.Command.record_asked:type_name -> decree.fsm.RecordAsked
+	44, // 26: decree.fsm.Command.adopt:type_name -> decree.fsm.Adopt
+	49, // 27: decree.fsm.Command.confirm_log:type_name -> decree.fsm.ConfirmLog
+	50, // 28: decree.fsm.Command.report_finding:type_name -> decree.fsm.ReportFinding
+	53, // 29: decree.fsm.Command.record_scan:type_name -> decree.fsm.RecordScan
+	55, // 30: decree.fsm.Command.dismiss:type_name -> decree.fsm.Dismiss
+	52, // 31: decree.fsm.Command.record_unfinished:type_name -> decree.fsm.RecordUnfinished
+	24, // 32: decree.fsm.Command.set_pause:type_name -> decree.fsm.SetPause
+	2,  // 33: decree.fsm.Command.label:type_name -> decree.fsm.Label
+	4,  // 34: decree.fsm.CommitBatch.members:type_name -> decree.fsm.Member
+	13, // 35: decree.fsm.Member.results:type_name -> decree.fsm.BranchResult
+	33, // 36: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
+	34, // 37: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
+	33, // 38: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
+	11, // 39: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
+	33, // 40: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
+	11, // 41: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
+	34, // 42: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	33, // 43: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	13, // 44: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
+	18, // 45: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
+	21, // 46: decree.fsm.Lineage.tables:type_name -> decree.fsm.Tables
+	20, // 47: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	20, // 48: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	30, // 49: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 50: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	33, // 51: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	34, // 52: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	35, // 53: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	35, // 54: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	35, // 55: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	13, // 56: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	20, // 57: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	35, // 58: decree.fsm.Participant.paused:type_name -> decree.fsm.Stamp
+	40, // 59: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	37, // 60: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	36, // 61: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	43, // 62: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	38, // 63: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	41, // 64: decree.fsm.Record.history:type_name -> decree.fsm.History
+	30, // 65: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	27, // 66: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
+	57, // 67: decree.fsm.Header.recovery:type_name -> decree.fsm.Recovery
+	42, // 68: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	42, // 69: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	45, // 70: decree.fsm.Adopt.found:type_name -> decree.fsm.FoundBranch
+	48, // 71: decree.fsm.RecordAsked.asked:type_name -> decree.fsm.Asked
+	51, // 72: decree.fsm.ReportFinding.finding:type_name -> decree.fsm.Finding
+	54, // 73: decree.fsm.RecordScan.tables:type_name -> decree.fsm.ScannedTable
+	56, // 74: decree.fsm.Recovery.unchecked:type_name -> decree.fsm.Unchecked
+	51, // 75: decree.fsm.Recovery.findings:type_name -> decree.fsm.Finding
+	53, // 76: decree.fsm.Recovery.scan:type_name -> decree.fsm.RecordScan
+	47, // 77: decree.fsm.Recovery.asked:type_name -> decree.fsm.RecordAsked
+	35, // 78: decree.fsm.Recovery.halt:type_name -> decree.fsm.Stamp
+	79, // [79:79] is the sub-list for method output_type
+	79, // [79:79] is the sub-list for method input_type
+	79, // [79:79] is the sub-list for extension type_name
+	79, // [79:79] is the sub-list for extension extendee
+	0,  // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }
@@ -5262,8 +5374,9 @@ func file_fsmpb_fsm_proto_init() {
 		(*Command_Dismiss)(nil),
 		(*Command_RecordUnfinished)(nil),
 		(*Command_SetPause)(nil),
+		(*Command_Label)(nil),
 	}
-	file_fsmpb_fsm_proto_msgTypes[38].OneofWrappers = []any{
+	file_fsmpb_fsm_proto_msgTypes[39].OneofWrappers = []any{
 		(*Record_Header)(nil),
 		(*Record_Participant)(nil),
 		(*Record_Transaction)(nil),
@@ -5277,7 +5390,7 @@ func file_fsmpb_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsmpb_fsm_proto_rawDesc), len(file_fsmpb_fsm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   57,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

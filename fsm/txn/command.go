@@ -18,12 +18,13 @@ type Stage struct {
 	Owner       Owner
 	Key         string // the idempotency key; if set, ID must come from KeyedID
 	Secret      string // of an interactive transaction; see Extra
+	Labels      Labels
 	// Abort, if set, stages a run that has no branches and is aborted from the start. No run of
 	// its key can follow it (see [Transaction.AbortsKey]). Its code is ReasonClient.
 	Abort Reason
 }
 
-// Enlist adds a branch to an Active transaction.
+// Enlist adds a branch to an Active transaction, as [AddBranch] does.
 type Enlist struct {
 	ID     TxID
 	Branch Branch
@@ -35,7 +36,7 @@ type Prepare struct {
 	ID    TxID
 	Votes []BranchVote
 	Value []byte // stored for the client; at most MaxValue bytes
-	// Branches are enlisted first. None is external, and no participant may have a branch already.
+	// Branches are added first, as by [AddBranch]. None is external.
 	Branches []Branch
 	// CommitBranches, unless it is zero, also commits the transaction if it then has this many branches and
 	// none of them still has to vote or has voted no. The count keeps the leader from committing a branch

@@ -42,6 +42,8 @@ func step(at At, t *Transaction, c Command) (*Transaction, error) {
 		return enlist(at, t, c)
 	case Prepare:
 		return prepare(at, t, c)
+	case Label:
+		return label(t, c)
 	case RecordVote:
 		return recordVote(at, t, c)
 	case SaveRecord:
@@ -92,7 +94,7 @@ func stage(at At, t *Transaction, c Stage) (*Transaction, error) {
 		Owner:       c.Owner,
 		Staged:      at.stamp(),
 	}
-	t.setExtra(Extra{Key: c.Key, Secret: c.Secret})
+	t.setExtra(Extra{Key: c.Key, Secret: c.Secret, Labels: c.Labels})
 	switch {
 	case c.Abort != Reason{}:
 		t = withDecision(at, t, Aborting)
@@ -129,7 +131,7 @@ func checkBranches(branches []Branch) error {
 	return nil
 }
 
-func enlist(at At, t *Transaction, c Enlist) (*Transaction, error) {
+func enlist(at At, t *Transaction, c Enlist) (_ *Transaction, err error) {
 	switch {
 	case t == nil:
 		return nil, ErrUnknown
@@ -137,23 +139,24 @@ func enlist(at At, t *Transaction, c Enlist) (*Transaction, error) {
 		return nil, ErrLost
 	}
 	if n := t.Branch(c.Branch.Participant); n != 0 {
-		if b := t.Branches[n-1]; b.Digest == c.Branch.Digest && b.External == c.Branch.External && b.Joined == c.Branch.Joined {
+		if b := t.Branches[n-1]; b.Contains(c.Branch.Digest) && b.External == c.Branch.External && b.Joined == c.Branch.Joined {
 			return t, nil
 		}
-		return nil, ErrDuplicateBranch
+		if !c.Branch.Appendable {
+			return nil, ErrDuplicateBranch
+		}
 	}
-	switch {
-	case t.State != Active:
+	if t.State != Active {
 		return nil, ErrSealed
-	case len(t.Branches) == MaxBranches:
-		return nil, ErrTooManyBranches
 	}
 	next := t.clone()
-	next.Branches = append(next.Branches, c.Branch)
+	if next.Branches, err = AddBranch(next.Branches, c.Branch); err != nil {
+		return nil, err
+	}
 	return next, nil
 }
 
-func prepare(at At, t *Transaction, c Prepare) (*Transaction, error) {
+func prepare(at At, t *Transaction, c Prepare) (_ *Transaction, err error) {
 	switch {
 	case t == nil:
 		return nil, ErrUnknown
@@ -164,7 +167,11 @@ func prepare(at At, t *Transaction, c Prepare) (*Transaction, error) {
 	}
 	next := t.clone()
 	next.State = Preparing
-	next.Branches = append(next.Branches, c.Branches...)
+	for _, b := range c.Branches {
+		if next.Branches, err = AddBranch(next.Branches, b); err != nil {
+			return nil, err
+		}
+	}
 	if err := checkBranches(next.Branches); err != nil {
 		return nil, err
 	}

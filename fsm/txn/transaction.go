@@ -204,6 +204,10 @@ type Branch struct {
 	Unconfirmed bool
 	// Found marks a branch that [Adopt] has added. It has no payload or digest, and may be [Branch.Missing].
 	Found bool
+	// Appendable marks a new branch whose payload [AddBranch] may append to the participant's earlier one.
+	Appendable bool
+	// Appended holds the digests of the appended payloads, one after another.
+	Appended string
 }
 
 // Size limits for results and values, which are replicated and kept as long as the transaction.
@@ -320,7 +324,8 @@ type Extra struct {
 	// Value is what the client stored when it sealed the transaction. An abort drops it.
 	Value []byte
 	// Batch is the batch in which the transaction committed, or zero.
-	Batch TxID
+	Batch  TxID
+	Labels Labels
 }
 
 // extra returns a copy of the transaction's Extra.
@@ -334,7 +339,7 @@ func (t *Transaction) extra() Extra {
 // setExtra replaces the Extra of t, which must be an unshared copy.
 func (t *Transaction) setExtra(e Extra) {
 	t.Extra = nil
-	if e.Key != "" || len(e.Results) > 0 || e.Secret != "" || len(e.Value) > 0 || e.Batch != (TxID{}) {
+	if e.Key != "" || len(e.Results) > 0 || e.Secret != "" || len(e.Value) > 0 || e.Batch != (TxID{}) || e.Labels != "" {
 		t.Extra = new(e)
 	}
 }
@@ -372,7 +377,9 @@ func (t *Transaction) Result(branch int) []byte {
 }
 
 // dropResults removes the results, the value and the batch from t, which must be an unshared copy.
-func (t *Transaction) dropResults() { t.setExtra(Extra{Key: t.Key(), Secret: t.Secret()}) }
+func (t *Transaction) dropResults() {
+	t.setExtra(Extra{Key: t.Key(), Secret: t.Secret(), Labels: t.Labels()})
+}
 
 // ResultsSize returns the total size of results in bytes, which [MaxResults] limits.
 func ResultsSize(results []BranchResult) (n int) {

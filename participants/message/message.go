@@ -11,6 +11,7 @@
 package message
 
 import (
+	"bytes"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -22,6 +23,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/input"
 )
@@ -81,8 +83,19 @@ type outgoing struct {
 	tracestate  string
 }
 
-// decodePayload reads the messages of a payload without validating them.
+// decodePayload reads the messages of a payload, and of those appended to it, without validating them.
 func decodePayload(payload []byte) (messages []*outgoing, listed bool, err error) {
+	for part := range bytes.SplitSeq(payload, []byte(txn.PartSeparator)) {
+		more, inList, err := decodePart(part)
+		if err != nil {
+			return nil, false, err
+		}
+		messages, listed = append(messages, more...), inList || len(messages) > 0
+	}
+	return messages, listed, nil
+}
+
+func decodePart(payload []byte) (messages []*outgoing, listed bool, err error) {
 	var p struct {
 		Message
 		Messages []Message `json:"messages"`

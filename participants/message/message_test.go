@@ -23,6 +23,9 @@ func TestPayloads(t *testing.T) {
 
 		`{"messages": [{"destination": "a", "body": 1}, {"destination": "b", "body": 2}]}`: "",
 
+		`{"destination": "a"` + body + "\x1e" + `{"messages": [{"destination": "b", "body": 2}]}`: "",
+		strings.Repeat(`{"destination": "a"`+body+"\x1e", 100) + `{}`:                             "got 101",
+
 		`{"messages": []}`: "expected 1 to 100",
 		`{"messages": [` + strings.Repeat(`{"destination": "a", "body": 1},`, 100) + `{}]}`: "got 101",
 		`{"messages": [{"destination": "a", "body": 1}, {"body": 2}]}`:                      "messages[1]: destination: missing",

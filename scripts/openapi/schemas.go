@@ -74,6 +74,8 @@ func (s schemas) sent(f *protogen.Field) object {
 	switch name := f.Desc.FullName(); {
 	case name == "decree.v1.BranchVote.result":
 		return of("description", "Any JSON value except a string. Other bytes are encoded as a base64 string.")
+	case f.Desc.IsMap():
+		return labels
 	case f.Enum != nil:
 		return many(f, wordsOf(f.Enum, f.Enum.Values[1:]))
 	case f.Message == nil:
@@ -97,8 +99,10 @@ var leftOut = []protoreflect.FullName{
 	"decree.v1.BranchSQL.serializable", "decree.v1.Transaction.owner", "decree.v1.StatusResponse.access_file_stale",
 	"decree.v1.CommitResponse.hold_messages", "decree.v1.Transaction.batch", "decree.v1.Result.batch",
 	"decree.v1.Branch.waits_for", "decree.v1.View.suspended_batches",
-	"decree.v1.GetTimelineResponse.members", "decree.v1.GetTimelineResponse.members_partial",
+	"decree.v1.GetTimelineResponse.members", "decree.v1.GetTimelineResponse.members_partial", "decree.v1.Transaction.labels",
 }
+
+var labels = of("type", "object", "additionalProperties", of("type", "string"))
 
 // beginResponse has a summary only when it replays a result, and has its own txid field.
 const beginResponse = "BeginResponse"
@@ -155,6 +159,8 @@ func (s schemas) answered(f *protogen.Field) object {
 		return of("type", "object")
 	case name == "decree.v1.Result.results" || name == "decree.v1.ReadResponse.results":
 		return results
+	case name == "decree.v1.Transaction.labels":
+		return labels
 	case name == "decree.v1.ReadResponse.position":
 		return of("type", "integer", "format", "int64")
 	case f.Enum != nil:

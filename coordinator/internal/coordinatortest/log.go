@@ -281,6 +281,9 @@ func (l *MemLog) Participant(name string) (participants.Registration, bool) {
 	return r, ok
 }
 
+// AllowsLabels implements coordinator.View.
+func (l *MemLog) AllowsLabels() bool { return true }
+
 // AllowsBatches implements coordinator.View.
 func (l *MemLog) AllowsBatches(participants.Registration) bool { return true }
 

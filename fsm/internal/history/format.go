@@ -140,6 +140,3 @@ func parsePosting(key []byte) posting {
 func postingsFrom(term Term, millis int64) []byte {
 	return appendPosting(nil, posting{term: term, span: span{millis, millis}})[:postingLengthAt]
 }
-
-// termEnd sorts directly after all postings of a term.
-func termEnd(term Term) []byte { return postingsFrom(term, 1<<48-1) }

@@ -35,6 +35,8 @@ const (
 	recordsPerPass = 8 << 10
 	// recordsPerFlush bounds the records that must be indexed again after a restart.
 	recordsPerFlush = 128 << 10
+	// postingsPerStep bounds the postings that one batch of an expiry reads.
+	postingsPerStep = 4 << 10
 	// postingsReclaimShare of the database must be deleted before it is compacted.
 	postingsReclaimShare = 4
 	bytesPerPosting      = 12
@@ -236,34 +238,33 @@ func (s *Store) addPostings() error {
 	}))
 }
 
-// expirePostings deletes each term's oldest postings, up to the first one that is still needed, and
-// frees their space if there is enough.
-func (s *Store) expirePostings() error {
+// expirePostings deletes the postings that are no longer needed, and frees their space if there is
+// enough. They lie everywhere, because most labels have a term of their own. It therefore reads all
+// postings, and waits until enough of them have expired to make that worthwhile.
+func (s *Store) expirePostings() (err error) {
 	p, before := &s.postings, s.sweptBefore()
-	if before <= p.swept {
+	if before <= p.swept || before-p.swept < (s.newest.Load().Time()-before)/postingsReclaimShare {
 		return nil
 	}
-	err := s.writePostings(func(b *pebble.Batch) error {
-		it, err := p.db.NewIter(&pebble.IterOptions{LowerBound: []byte{postingPrefix}})
-		if err != nil {
-			return err
-		}
-		for it.First(); it.Valid() && err == nil; {
-			first := bytes.Clone(it.Key())
-			end := termEnd(parsePosting(first).term)
-			for ; it.Valid() && bytes.Compare(it.Key(), end) < 0 && parsePosting(it.Key()).expires < before; it.Next() {
-				p.deleted++
+	for from := []byte{postingPrefix}; from != nil && err == nil; {
+		err = s.writePostings(func(b *pebble.Batch) error {
+			it, err := p.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: []byte{postingPrefix + 1}})
+			if err != nil {
+				return err
 			}
-			switch {
-			case !it.Valid() || bytes.Compare(it.Key(), end) > 0:
-				err = b.DeleteRange(first, end, nil)
-			case !bytes.Equal(it.Key(), first):
-				err = b.DeleteRange(first, it.Key(), nil)
+			it.First()
+			for read := 0; it.Valid() && read < postingsPerStep && err == nil; it.Next() {
+				if read++; parsePosting(it.Key()).expires < before {
+					p.deleted++
+					err = b.Delete(it.Key(), nil)
+				}
 			}
-			it.SeekGE(end)
-		}
-		return errors.Join(err, it.Close())
-	})
+			if from = nil; it.Valid() {
+				from = bytes.Clone(it.Key())
+			}
+			return errors.Join(err, it.Close())
+		})
+	}
 	if s.Bytes(); err == nil && p.deleted*bytesPerPosting > p.bytes.Load()/postingsReclaimShare {
 		p.deleted = 0
 		err = postingsFailed(s.use(func() error {

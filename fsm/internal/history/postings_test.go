@@ -39,7 +39,7 @@ func (f *fixture) checkSevens() error {
 			want = append(want, r.Index)
 		}
 	}
-	err := f.Descend(v, txn.TxID{0xff}, []Term{'7'}, func(r Record) bool {
+	err := f.Descend(v, txn.TxID{0xff}, [][]Term{{'7'}}, func(r Record) bool {
 		if matches(r) {
 			got = append(got, r.Index)
 		}

@@ -35,27 +35,30 @@ func (s *Store) Get(v View, id txn.TxID) (data []byte, err error) {
 const missesPerVisit = 16
 
 // Descend visits the transactions of a view whose id is at most from, the greatest first, until
-// visit returns false. If there are terms, it skips most transactions that have none of them. It
+// visit returns false. It skips most transactions that lack all terms of one of the groups. It
 // includes some of those, and expired ones, so that the caller can bound its work. The record's data
 // is valid only during the call, which must not use the store.
-func (s *Store) Descend(v View, from txn.TxID, terms []Term, visit func(Record) bool) error {
+func (s *Store) Descend(v View, from txn.TxID, groups [][]Term, visit func(Record) bool) error {
 	if v.Index == 0 {
 		return nil
 	}
 	return s.iterate(s.records, &pebble.IterOptions{UpperBound: recordKey(from, v.Index+1)}, func(it *pebble.Iterator) error {
-		if len(terms) == 0 {
+		if len(groups) == 0 {
 			return descend(it, v, func(int64) (span, error) { return span{0, unknownSpan.last}, nil }, visit)
 		}
-		q, err := s.newSearch(v, terms)
+		q, err := s.newSearch(v, groups)
 		defer q.close()
 		if err != nil {
 			return err
 		}
 		var has []Term
+		lacks := func(group []Term) bool {
+			return !slices.ContainsFunc(group, func(t Term) bool { return slices.Contains(has, t) })
+		}
 		misses := 0
 		return descend(it, v, q.next, func(r Record) bool {
 			has = s.opts.Terms(has[:0], r.Data)
-			if slices.ContainsFunc(terms, func(t Term) bool { return slices.Contains(has, t) }) {
+			if !slices.ContainsFunc(groups, lacks) {
 				return visit(r)
 			}
 			misses++

@@ -287,6 +287,9 @@ func detailed(code codes.Code, reason string, err error, txid string) *status.St
 	if busy, ok := errors.AsType[*coordinator.BusyError](err); ok && busy.Participant != "" {
 		info.Metadata[MetadataParticipant] = busy.Participant
 	}
+	if _, ok := errors.AsType[coordinator.TransientError](err); ok {
+		info.Metadata[metadataTransient] = "true"
+	}
 	if extra, ok := errors.AsType[metadataError](err); ok {
 		info.Metadata[extra.key] = extra.value
 	}
@@ -370,6 +373,16 @@ func ReasonOf(err error) string {
 	}
 	_, reason := classify(err)
 	return reason
+}
+
+// metadataTransient is set on a TRANSACTION_ABORTED whose cause may pass, such as a timeout.
+const metadataTransient = "transient"
+
+// IsFinalAbort reports whether a local error or another node's status says that the transaction was aborted for a reason
+// that a retry would not change, such as a declined card.
+func IsFinalAbort(err error) bool {
+	info, _ := InfoOf(status.Convert(Status(err, "")))
+	return info.GetReason() == ReasonAborted && info.GetMetadata()[metadataTransient] == ""
 }
 
 // AttemptResult classifies a failed attempt by whether it may have taken effect.

@@ -226,10 +226,12 @@ func (r *reader) field(m protoreflect.Message, f protoreflect.FieldDescriptor) {
 		m.Set(m.Descriptor().Fields().ByName("raw_value"), protoreflect.ValueOfBytes(r.next().Clone()))
 	case name == submissionKey || name == beginKey:
 		m.Set(f, protoreflect.ValueOfString(r.key()))
-	case kind == 'n' || f.IsMap():
+	case kind == 'n':
 		r.delegateField(m, f, r.next())
 	case name == voteResult && kind != '"':
 		m.Set(f, protoreflect.ValueOfBytes(r.next().Clone()))
+	case f.IsMap():
+		r.labels(m.Mutable(f).Map())
 	case f.IsList():
 		r.list(m, f)
 	case f.Message() == nil:
@@ -243,6 +245,27 @@ func (r *reader) field(m protoreflect.Message, f protoreflect.FieldDescriptor) {
 	default:
 		r.message(m.Mutable(f).Message())
 	}
+}
+
+// labels reads the only kind of map that a request has. A number or a Boolean becomes its text.
+func (r *reader) labels(into protoreflect.Map) {
+	if r.in.PeekKind() != '{' {
+		r.mistake(r.next(), `must be an object such as {"order": "4711"}`)
+		return
+	}
+	r.in.ReadToken()
+	for r.more('}') {
+		name := protoreflect.ValueOfString(unquote(r.next())).MapKey()
+		switch value := r.next(); value.Kind() {
+		case '"':
+			into.Set(name, protoreflect.ValueOfString(unquote(value)))
+		case '0', 't', 'f':
+			into.Set(name, protoreflect.ValueOfString(string(value)))
+		default:
+			r.mistake(value, "must be a string or a number")
+		}
+	}
+	r.in.ReadToken()
 }
 
 func (r *reader) list(m protoreflect.Message, f protoreflect.FieldDescriptor) {

@@ -46,6 +46,7 @@ var omittedIfEmpty = map[protoreflect.FullName]bool{
 	"decree.v1.ReadResponse.damaged":             true,
 	"decree.v1.Result.replayed":                  true,
 	"decree.v1.Result.results":                   true,
+	"decree.v1.Transaction.labels":               true,
 	"decree.v1.Transaction.key":                  true,
 	"decree.v1.StatusResponse.access_file_stale": true,
 	"decree.v1.Transaction.owner":                true,

@@ -347,6 +347,10 @@ func readParameter(f protoreflect.FieldDescriptor, value string) (read, mistake 
 		if _, err = strconv.ParseBool(value); err != nil {
 			return "", "must be true or false"
 		}
+	case protoreflect.MessageKind:
+		if _, err = time.Parse(time.RFC3339, value); err != nil && f.Message().FullName() == "google.protobuf.Timestamp" {
+			return "", "must be a time such as 2006-01-02T15:04:05Z"
+		}
 	case protoreflect.Uint32Kind:
 		if _, err = strconv.ParseUint(value, 10, 32); err != nil {
 			return "", "must be an integer"

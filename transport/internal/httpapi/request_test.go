@@ -38,7 +38,7 @@ func TestMistakesAreExplained(t *testing.T) {
 		{"POST", tx, `{"branches":[` + branch + `,]}`, 400, `branches: trailing comma before ]: remove it (line 1, column 58)`},
 		{"POST", tx, `{"timeout":"5s" "branches":[]}`, 400, `body: not JSON: want ',' or '}' here (line 1, column 17)`},
 		{"POST", tx, `{"branches":[{"participant":"ban`, 400, `body: not JSON: it ends too early, without "}]} (line 1, column 33)`},
-		{"POST", tx, `[` + branch + `]`, 400, `body: must be an object with txid, branches, timeout, wait, traceparent, key, tracestate (line 1, column 1)`},
+		{"POST", tx, `[` + branch + `]`, 400, `body: must be an object with txid, branches, timeout, wait, traceparent, key, tracestate, labels (line 1, column 1)`},
 		{"POST", tx, `{"branches":` + branch + `}`, 400, `branches: must be an array; wrap the value in [ ] (line 1, column 13)`},
 		{"POST", tx, `{"branches":["bank-a"]}`, 400, `branches[0]: must be an object with participant, payload, json (line 1, column 14)`},
 		{"POST", tx, ``, 400, `body: is empty; expected JSON, such as {"branches": [...]}`},

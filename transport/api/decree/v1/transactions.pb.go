@@ -1560,8 +1560,8 @@ type EnlistRequest struct {
 	Isolation   string               `protobuf:"bytes,6,opt,name=isolation,proto3" json:"isolation,omitempty"`
 	LockTimeout *durationpb.Duration `protobuf:"bytes,7,opt,name=lock_timeout,json=lockTimeout,proto3" json:"lock_timeout,omitempty"`
 	// A random string of up to 64 bytes that stays the same when this call is retried. With
-	// it, a second call with the same content fails with DUPLICATE_BRANCH instead of counting
-	// as a retry. Over HTTP, the Decree-Call-Id header works too.
+	// it, a second call with the same content does not count as a retry: it is appended for a
+	// broker, and otherwise fails with DUPLICATE_BRANCH. Over HTTP, the Decree-Call-Id header works too.
 	CallId string        `protobuf:"bytes,8,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
 	Begin  *BeginRequest `protobuf:"bytes,9,opt,name=begin,proto3" json:"begin,omitempty"` // see CommitRequest.begin
 	// See BeginRequest.labels. They are ignored if secret is set.
@@ -2922,7 +2922,7 @@ type ListRequest struct {
 	Unstaged bool `protobuf:"varint,8,opt,name=unstaged,proto3" json:"unstaged,omitempty"`
 	// Only transactions that have all of these labels, each written as name=value.
 	Labels []string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty"`
-	// Only transactions that were staged at or after since, and before until.
+	// Only transactions whose txids were generated at or after since, and before until.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=since,proto3" json:"since,omitempty"`
 	Until         *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=until,proto3" json:"until,omitempty"`
 	unknownFields protoimpl.UnknownFields
