@@ -2,6 +2,7 @@ package io.github.decreetx;
 
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -123,11 +124,27 @@ public final class Decree implements AutoCloseable {
         if (cluster.testMode) {
             return;
         }
-        manager.xaParticipants.values().forEach(XaParticipant::check);
+        List<String> unknown = new ArrayList<>();
+        manager.xaParticipants.values().forEach(participant -> collectUnknown(unknown, participant::check));
         if (sources.isEmpty()) {
             templates.fetch(List.of());
         }
-        sources.keySet().forEach(participant -> templates.fetch(List.of(participant)));
+        sources.keySet().forEach(participant -> collectUnknown(unknown, () -> templates.fetch(List.of(participant))));
+        if (!unknown.isEmpty()) {
+            throw new RejectedException("UNKNOWN_PARTICIPANT", String.join("; ", unknown), null);
+        }
+    }
+
+    /** An application can start before a participant is registered, so that error must not hide one of another participant. */
+    private static void collectUnknown(List<String> messages, Runnable check) {
+        try {
+            check.run();
+        } catch (RejectedException e) {
+            if (!RejectedException.matches(e, "UNKNOWN_PARTICIPANT")) {
+                throw e;
+            }
+            messages.add(e.getMessage());
+        }
     }
 
     /** Runs a one-shot transaction with a random key, which covers only the retries of this call. */

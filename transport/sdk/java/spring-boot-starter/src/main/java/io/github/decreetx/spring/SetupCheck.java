@@ -4,6 +4,7 @@ import io.github.decreetx.Decree;
 import io.github.decreetx.DecreeException;
 import io.github.decreetx.DecreeTransactionManager;
 import io.github.decreetx.RefusedException;
+import io.github.decreetx.RejectedException;
 import io.github.decreetx.UnavailableException;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
@@ -56,7 +57,12 @@ final class SetupCheck implements SmartInitializingSingleton {
         } catch (UnavailableException e) {
             LogFactory.getLog(SetupCheck.class).warn("Until decree is reachable, only transactions in one database work: " + e.getMessage());
         } catch (DecreeException e) {
-            problems.add((e instanceof RefusedException ? "" : "The cluster does not accept this application's settings: ") + e.getMessage());
+            if (e instanceof RejectedException rejected && rejected.reason().equals("UNKNOWN_PARTICIPANT")) {
+                // A new environment may register its databases only after this application has migrated them.
+                LogFactory.getLog(SetupCheck.class).warn("Transactions that need an unregistered participant roll back: " + e.getMessage());
+            } else {
+                problems.add((e instanceof RefusedException ? "" : "The cluster does not accept this application's settings: ") + e.getMessage());
+            }
         }
         problems.addAll(choices.start());
         beans.getBeansOfType(BeanChoices.class).values().forEach(jms -> problems.addAll(jms.start()));

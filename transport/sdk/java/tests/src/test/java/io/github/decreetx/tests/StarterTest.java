@@ -139,9 +139,11 @@ class StarterTest {
     void refusesWrongNamesAndTokens() {
         assertRefused(withOrders.withPropertyValues("decree.participants.billing=biling"), "\"biling\", but the DataSource beans are [orders]");
         assertRefused(withOrders.withPropertyValues("decree.token=wrong"), "does not accept");
-        for (String participant : new String[] {"ordres", "payments"}) {
-            assertRefused(runner.withBean("orders", HikariDataSource.class, () -> Pools.open("orders"))
-                    .withPropertyValues("decree.participants." + participant + "=orders"), participant);
+        // The participant that is not registered yet must not hide the one with the wrong driver.
+        for (String unregistered : new String[] {"archive", "stock"}) {
+            assertRefused(runner.withBean("first", HikariDataSource.class, () -> Pools.open("orders"))
+                    .withBean("second", HikariDataSource.class, () -> Pools.open("orders"))
+                    .withPropertyValues("decree.participants." + unregistered + "=first", "decree.participants.payments=second"), "payments");
         }
     }
 }
