@@ -140,6 +140,15 @@ public final class DecreeAutoConfiguration {
     }
 
     @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "org.flywaydb.core.Flyway")
+    static class FlywayConfiguration {
+        @Bean
+        static BeanPostProcessor decreeFlywayHistory() {
+            return new FlywayHistory();
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "org.springframework.boot.health.contributor.HealthIndicator")
     static class HealthConfiguration {
         @Bean

@@ -1,8 +1,10 @@
 package io.github.decreetx.tests;
 
 import org.springframework.boot.actuate.health.HealthIndicator;
+import org.springframework.boot.autoconfigure.flyway.FlywayAutoConfiguration;
 import org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration;
 import org.springframework.boot.autoconfigure.jdbc.DataSourceTransactionManagerAutoConfiguration;
+import org.springframework.boot.autoconfigure.liquibase.LiquibaseAutoConfiguration;
 import org.springframework.boot.autoconfigure.orm.jpa.HibernateJpaAutoConfiguration;
 import org.springframework.boot.test.autoconfigure.orm.jpa.DataJpaTest;
 import org.springframework.context.ApplicationContext;
@@ -11,6 +13,8 @@ import org.springframework.context.ApplicationContext;
 final class Boot {
     static final Class<?> DATA_SOURCE = DataSourceAutoConfiguration.class;
     static final Class<?> JDBC_TRANSACTIONS = DataSourceTransactionManagerAutoConfiguration.class;
+    static final Class<?> FLYWAY = FlywayAutoConfiguration.class;
+    static final Class<?> LIQUIBASE = LiquibaseAutoConfiguration.class;
     static final Class<?> JPA = HibernateJpaAutoConfiguration.class;
 
     private Boot() {}

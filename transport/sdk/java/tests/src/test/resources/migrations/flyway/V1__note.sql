@@ -1,0 +1,1 @@
+ALTER TABLE item ADD note varchar(200);
