@@ -15,7 +15,7 @@ mysql-8.0      conda-forge  mysql-server=8.0 mysql-client=8.0
 mysql-8.4      conda-forge  mysql-server=8.4 mysql-client=8.4
 mysql-9.7      sid          mysql-server-core mysql-client-core
 '
-# Message brokers, a connection pooler, a failover manager and an object store, which the tests take from here.
+# Message brokers, a connection pooler, a failover manager, an object store and Ruby, which the tests take from here.
 brokers='
 nats-2         bookworm     nats-server
 nats-2.10      trixie       nats-server
@@ -25,6 +25,7 @@ kafka-4.1      maven        org.apache.kafka:kafka_2.13:4.1.1 org.slf4j:slf4j-si
 pgbouncer-1    trixie       pgbouncer
 patroni-4.1    conda-forge  python=3.12 pip psycopg2=2.9 etcd=3
 seaweedfs      conda-forge  seaweedfs=4
+ruby-3.3       trixie       ruby ruby-activerecord ruby-pg ruby-mysql2
 '
 
 usage() {
@@ -73,7 +74,7 @@ unpack_debian() {
     -o Acquire::Languages=none -o Acquire::Retries=3 -o APT::Install-Recommends=false -o APT::Sandbox::User=root)
   quietly "${apt[@]}" update || fail "cannot download the package lists of Debian $suite"
   wanted=$("${apt[@]}" --simulate install "$@" | awk -v asked=" $* " '
-    $1 == "Inst" && (index(asked, " " $2 " ") || $2 ~ /^(lib|erlang-|zlib)/ && $2 !~ /perl|llvm/) { print $2 }') ||
+    $1 == "Inst" && (index(asked, " " $2 " ") || $2 ~ /^(lib|erlang-|ruby|zlib)/ && $2 !~ /perl|llvm/) { print $2 }') ||
     fail "Debian's $suite does not have $*"
   # shellcheck disable=SC2086 # a name a word
   (cd "$work" && quietly "${apt[@]}" download $wanted) || fail "the packages of $name cannot be downloaded"
@@ -154,6 +155,16 @@ link_kafka() {
   chmod 755 "$work/bin/kafka-java"
 }
 
+# link_ruby is link_programs for Ruby, which would look for its libraries and gems under /usr.
+link_ruby() {
+  local libraries gems
+  libraries=$(printf '%s:' "$root"/usr/lib/ruby/{vendor_ruby,[0-9]*} "$root"/usr/lib/*/ruby/{vendor_ruby/,}[0-9]*)
+  gems=$(printf '%s:' "$root"/usr/lib/ruby/gems/* "$root"/usr/share/rubygems-integration/*)
+  mkdir "$work/bin"
+  printf '#!/bin/sh\nRUBYLIB="%s" GEM_PATH="%s" exec "%s" "$@"\n' "${libraries%:}" "${gems%:}" "$root/usr/bin/${programs[0]}" >"$work/bin/ruby"
+  chmod 755 "$work/bin/ruby"
+}
+
 case ${1-} in
   --list) awk 'NF { print $1 }' <<<"$servers"; exit ;;
   -h | --help) usage; exit ;;
@@ -187,6 +198,7 @@ if [[ ! -d $bin || $servers == *"$name "* && -z $log_reader || $name == rabbitmq
     patroni-*) programs=(patroni patronictl etcd) ;;
     seaweedfs) programs=(weed) ;;
     pgbouncer-*) programs=(pgbouncer) ;;
+    ruby-*) programs=("${name/-/}") ;;
     rabbitmq-*) programs=(erlexec escript beam.smp erl_child_setup inet_gethost epmd memsup cpu_sup) ;;
   esac
   read -ra packages <<<"$packages"
@@ -207,6 +219,10 @@ if [[ ! -d $bin || $servers == *"$name "* && -z $log_reader || $name == rabbitmq
       link_kafka
       said=$("$work/bin/kafka-java" -XX:TieredStopAtLevel=1 kafka.Kafka --version 2>&1) || fail "$name needs Java 17 or later: $said"
       said=${said##*$'\n'} # It logs a line first.
+      ;;
+    ruby-*)
+      link_ruby
+      said=$("$work/bin/ruby" --version) || fail "$name was unpacked, but does not run"
       ;;
     seaweedfs)
       link_programs

@@ -12,7 +12,7 @@ exec >/dev/null # The scripts print their directories.
   for server in nats-2 nats-2.10 rabbitmq-4 pgbouncer-1 kafka-4.1; do ./database-programs.sh "$server"; done
 } &
 {
-  for server in seaweedfs mysql-8.4; do ./database-programs.sh "$server"; done
+  for server in seaweedfs mysql-8.4 ruby-3.3; do ./database-programs.sh "$server"; done
   for language in python node java; do ./orm-programs.sh "$language"; done
   kubernetes/programs.sh helm
 } &
