@@ -1,7 +1,6 @@
 package io.github.decreetx;
 
 import java.sql.SQLException;
-import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -47,8 +46,6 @@ final class Attempt implements DecreeTransaction {
 
     /** Guards the fields below, the protocol and the branches. */
     private final ReentrantLock lock = new ReentrantLock();
-    /** The branches that :commit carries. */
-    private final List<Object> added = new ArrayList<>();
     /** Whether the application has prepared a branch early, or has read the header with which another service can. */
     private boolean mayHavePreparedEarly;
     /** decree's report of the abort, once there is one. */
@@ -220,17 +217,17 @@ final class Attempt implements DecreeTransaction {
     @Override
     public void add(String participant, Object payload) {
         call(() -> {
-            Map<String, Object> branch = newBranch(participant, payload);
-            return protocol.joined() ? protocol.enlist(Json.members("branch", branch)) : added.add(branch);
+            protocol.add(participant, Json.of(payload));
+            return null;
         }, false);
     }
 
     @Override
     public Object prepare(String participant, Object payload) {
         return call(() -> {
-            Map<String, Object> branch = newBranch(participant, payload);
+            Json json = Json.of(payload);
             mayHavePreparedEarly = true;
-            return protocol.enlist(Json.members("branch", branch, "prepare", true)).get("result");
+            return protocol.prepare(participant, json);
         }, true);
     }
 
@@ -267,11 +264,6 @@ final class Attempt implements DecreeTransaction {
         });
     }
 
-    private Map<String, Object> newBranch(String participant, Object payload) {
-        branches.claim(participant);
-        return Map.of("participant", participant, "json", Json.of(payload));
-    }
-
     /**
      * Commits, or only prepares if the transaction has joined another. Any exception other than UnknownOutcomeException and
      * DamagedException means that the transaction will never commit. The value may be null.
@@ -286,7 +278,7 @@ final class Attempt implements DecreeTransaction {
             }
             boolean local;
             try {
-                local = branches.prepare(!added.isEmpty());
+                local = branches.prepare(protocol.hasAddedBranches());
                 synchronized (this) {
                     if (failed()) {
                         throw failure();
@@ -316,11 +308,11 @@ final class Attempt implements DecreeTransaction {
         }
         Decision decision;
         try {
-            decision = protocol.commit(value, added, xa.readOnly(), xa.locations());
+            decision = protocol.commit(value, xa.readOnly(), xa.locations());
         } catch (UnknownOutcomeException e) {
             // The rejection of a repeated :commit does not prove that the first one failed, but a confirmed abort does.
             boolean rejected = e.getCause() instanceof RejectedException cause
-                    && (Cluster.CONCLUSIVE.contains(cause.reason()) || cause.reason().equals("TEMPLATE_STALE"));
+                    && (Cluster.CONCLUSIVE.contains(cause.reason()) || RejectedException.matches(cause, "TEMPLATE_STALE", "DUPLICATE_BRANCH"));
             aborted = rejected ? protocol.abort("the commit was rejected", "delivery", false) : null;
             if (aborted == null || !aborted.aborted()) {
                 throw e;

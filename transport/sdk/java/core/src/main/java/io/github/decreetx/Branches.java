@@ -151,10 +151,10 @@ final class Branches {
         inParallel(i -> () -> branches.get(i).begin(sql.get(i)));
     }
 
-    void claim(String participant) {
+    private void claim(String participant) {
         if (!participants.add(participant)) {
             throw new RejectedException("DUPLICATE_BRANCH",
-                    "participant \"" + participant + "\" already has a branch; combine its work into one payload", protocol.txid());
+                    "participant \"" + participant + "\" already has a branch on another connection or resource", protocol.txid());
         }
     }
 

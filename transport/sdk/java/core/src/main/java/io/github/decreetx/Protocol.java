@@ -2,6 +2,7 @@ package io.github.decreetx;
 
 import java.security.SecureRandom;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.HexFormat;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -29,6 +30,8 @@ final class Protocol {
     private List<String> external = List.of();
     /** The numbers of the branches that this process runs and votes for, by participant. */
     private final Map<String, Long> numbers = new LinkedHashMap<>();
+    /** The branches that :commit carries, in order. decree decides whether a participant can appear twice. */
+    private final List<Object> added = new ArrayList<>();
 
     /** The response to :begin, which has either the statements of the branches or the decision of an earlier attempt. */
     record Opening(List<BranchSql> branches, Decision replay) {}
@@ -153,13 +156,31 @@ final class Protocol {
         return "xa".equals(Json.object(response.get("sql")).get("dialect")) ? Json.text(response, "cluster") : null;
     }
 
-    Map<String, Object> enlist(Map<String, Object> request) {
+    void add(String participant, Json payload) {
+        Map<String, Object> branch = Map.of("participant", participant, "json", payload);
+        if (joined) {
+            enlist(Json.members("branch", branch));
+        } else {
+            added.add(branch);
+        }
+    }
+
+    boolean hasAddedBranches() {
+        return !added.isEmpty();
+    }
+
+    /** Prepares a branch now, and returns its result. */
+    Object prepare(String participant, Json payload) {
+        return enlist(Json.members("branch", Map.of("participant", participant, "json", payload), "prepare", true)).get("result");
+    }
+
+    private Map<String, Object> enlist(Map<String, Object> request) {
         Cluster.Call call = call("enlist", request);
         call.callId = UUID.randomUUID().toString();
         return cluster.send(call);
     }
 
-    Decision commit(Json value, List<Object> added, List<String> readOnly, Map<String, List<String>> locations) {
+    Decision commit(Json value, List<String> readOnly, Map<String, List<String>> locations) {
         List<Map<String, Object>> votes = numbers.entrySet().stream()
                 .map(e -> Json.members("branch", e.getValue(), "vote", readOnly.contains(e.getKey()) ? "read-only" : "commit",
                         "locations", locations.get(e.getKey()))).toList();
