@@ -232,6 +232,11 @@ final class Attempt implements DecreeTransaction {
     }
 
     @Override
+    public void label(String name, Object value) {
+        protocol.labels.put(name, value);
+    }
+
+    @Override
     public synchronized void abort(String reason) {
         if (phase != Phase.RUNNING) {
             throw new RefusedException("the transaction has ended");

@@ -3,7 +3,9 @@ package io.github.decreetx;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.Arrays;
+import java.util.LinkedHashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.function.Consumer;
 
@@ -18,6 +20,7 @@ public final class Block {
 
     private final Decree decree;
     private final DecreeTransactionManager manager;
+    private final Map<String, String> labels = new LinkedHashMap<>();
     private List<ParticipantDataSource> databases = List.of();
     private Duration timeout;
     private Duration lockTimeout;
@@ -82,6 +85,12 @@ public final class Block {
         return this;
     }
 
+    /** Gives each attempt a {@link DecreeTransaction#label label}. */
+    public Block label(String name, Object value) {
+        labels.put(name, Labels.text(name, value));
+        return this;
+    }
+
     /** Runs the function and commits. */
     public <T, E extends Exception> Result<T> run(Work<T, E> work) throws E {
         return retry(null, work);
@@ -135,6 +144,7 @@ public final class Block {
         Duration limit = lockTimeout != null ? lockTimeout : manager.defaults().lockTimeout();
         JtaTransaction transaction = manager.begin(new Settings(timeout, limit, isolation), setUp);
         transaction.claimCompletion();
+        labels.forEach(transaction.attempt::label);
         return transaction;
     }
 

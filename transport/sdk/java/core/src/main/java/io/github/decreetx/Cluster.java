@@ -13,6 +13,7 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Supplier;
 
 /** Sends requests to a cluster over kept-alive connections, and moves to the next node when one fails. */
 final class Cluster {
@@ -33,6 +34,7 @@ final class Cluster {
     final Duration briefTimeout;
     /** In test mode there are no nodes, and every call is refused. */
     final boolean testMode;
+    final Supplier<Map<String, String>> defaultLabels;
 
     private final Endpoints endpoints;
     private final Http http;
@@ -71,6 +73,7 @@ final class Cluster {
             boolean badCertificate) {}
 
     Cluster(Decree.Builder options) {
+        defaultLabels = options.defaultLabels;
         token = options.token;
         tokenFile = options.tokenFile;
         patience = options.patience;

@@ -14,6 +14,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Supplier;
 import javax.net.ssl.SSLContext;
 import javax.sql.DataSource;
 
@@ -157,16 +158,28 @@ public final class Decree implements AutoCloseable {
         return submit(key, payloads, ONE_SHOT_TIMEOUT);
     }
 
+    /** Runs a one-shot transaction with a timeout of 15 seconds and with {@link DecreeTransaction#label labels}. */
+    public Result<Object> submit(String key, Map<String, ?> payloads, Map<String, ?> labels) {
+        return submit(key, payloads, labels, ONE_SHOT_TIMEOUT);
+    }
+
+    /** Runs a one-shot transaction that has only the default labels. */
+    public Result<Object> submit(String key, Map<String, ?> payloads, Duration timeout) {
+        return submit(key, payloads, Map.of(), timeout);
+    }
+
     /**
      * Runs a one-shot transaction, given a payload for each participant. It is refused if the thread has a transaction. It makes three
      * attempts if it aborts for a temporary reason, and throws unless it commits without damage.
      */
-    public Result<Object> submit(String key, Map<String, ?> payloads, Duration timeout) {
+    public Result<Object> submit(String key, Map<String, ?> payloads, Map<String, ?> labels, Duration timeout) {
         if (manager.current() != null) {
             throw manager.refuse("submit would commit even if the thread's transaction rolls back; add its branches with decree.current().add"
                     + RefusedException.ESCAPE);
         }
-        Cluster.Call call = oneShot(Cluster.TRANSACTIONS, checkKey(key), payloads, timeout);
+        Labels all = new Labels(cluster.defaultLabels);
+        labels.forEach(all::put);
+        Cluster.Call call = oneShot(Cluster.TRANSACTIONS, checkKey(key), payloads, all.unsent(), timeout);
         call.conclusive = Cluster.CONCLUSIVE;
         for (int attempt = 1; ; attempt++) {
             Decision decision = new Decision(cluster.send(call));
@@ -184,14 +197,14 @@ public final class Decree implements AutoCloseable {
 
     /** Runs a payload of queries for each SQL participant, in snapshots that agree with each other. */
     public ReadResult read(Map<String, ?> payloads, Duration timeout) {
-        Map<String, Object> response = cluster.send(oneShot("/v1/reads", null, payloads, timeout));
+        Map<String, Object> response = cluster.send(oneShot("/v1/reads", null, payloads, null, timeout));
         return new ReadResult((Long) response.get("position"), Json.object(response.get("results")), Json.texts(response.get("damaged")));
     }
 
-    private static Cluster.Call oneShot(String path, String key, Map<String, ?> payloads, Duration timeout) {
+    private static Cluster.Call oneShot(String path, String key, Map<String, ?> payloads, Map<String, String> labels, Duration timeout) {
         var branches = payloads.entrySet().stream().map(e -> Map.of("participant", e.getKey(), "json", Json.of(e.getValue()))).toList();
         var call = new Cluster.Call(path,
-                Json.members("key", key, "branches", branches, "timeout", Cluster.seconds(Settings.check("timeout", timeout))));
+                Json.members("key", key, "branches", branches, "labels", labels, "timeout", Cluster.seconds(Settings.check("timeout", timeout))));
         call.work = timeout;
         return call;
     }
@@ -257,6 +270,7 @@ public final class Decree implements AutoCloseable {
         Duration timeout = Duration.ofSeconds(60);
         Duration lockTimeout;
         boolean testMode;
+        Supplier<Map<String, String>> defaultLabels = Map::of;
         Block.Scope scope = new Block.Scope() {
             @Override
             public <T, E extends Exception> T run(Block.Work<T, E> work, DecreeTransaction tx) throws E {
@@ -335,6 +349,15 @@ public final class Decree implements AutoCloseable {
         /** Limits each wait for a lock from the moment that a transaction uses a second database. This costs extra round trips. */
         public Builder lockTimeout(Duration value) {
             lockTimeout = Settings.check("lockTimeout", value);
+            return this;
+        }
+
+        /**
+         * Sets the labels that every transaction gets, such as "app". The function runs on the thread that makes a transaction's first call
+         * to decree, and must not throw. Long values are shortened, and the transaction's own labels take precedence.
+         */
+        public Builder defaultLabels(Supplier<Map<String, String>> value) {
+            defaultLabels = Objects.requireNonNull(value);
             return this;
         }
 

@@ -18,6 +18,8 @@ final class Protocol {
     private static final Pattern HEADER = Pattern.compile("([0-9a-fA-F-]{36})\\.([\\w-]{16,64})");
     private static final SecureRandom RANDOM = new SecureRandom();
 
+    final Labels labels;
+
     private final Cluster cluster;
     private final Templates templates;
     private final Settings settings;
@@ -40,6 +42,7 @@ final class Protocol {
         this.cluster = cluster;
         this.templates = templates;
         this.settings = settings;
+        labels = new Labels(cluster.defaultLabels);
     }
 
     /** Returns the txid, or null if none has been needed yet. */
@@ -175,16 +178,19 @@ final class Protocol {
     }
 
     private Map<String, Object> enlist(Map<String, Object> request) {
-        Cluster.Call call = call("enlist", request);
+        Map<String, String> unsent = unsentLabels();
+        Cluster.Call call = call("enlist", request, unsent);
         call.callId = UUID.randomUUID().toString();
-        return cluster.send(call);
+        Map<String, Object> response = cluster.send(call);
+        labels.markSent(unsent); // After a failure, :abort carries them again.
+        return response;
     }
 
     Decision commit(Json value, List<String> readOnly, Map<String, List<String>> locations) {
         List<Map<String, Object>> votes = numbers.entrySet().stream()
                 .map(e -> Json.members("branch", e.getValue(), "vote", readOnly.contains(e.getKey()) ? "read-only" : "commit",
                         "locations", locations.get(e.getKey()))).toList();
-        Cluster.Call call = call("commit", Json.members("votes", votes, "value", value, "branches", added));
+        Cluster.Call call = call("commit", Json.members("votes", votes, "value", value, "branches", added), unsentLabels());
         call.conclusive = Set.of("TRANSACTION_ABORTED");
         return new Decision(cluster.send(call));
     }
@@ -192,7 +198,7 @@ final class Protocol {
     /** Returns null if the call fails. The transaction then aborts at its timeout. */
     Decision abort(String reason, String wait, boolean brief) {
         try {
-            Cluster.Call call = call("abort", Json.members("reason", reason, "wait", wait));
+            Cluster.Call call = call("abort", Json.members("reason", reason, "wait", wait), unsentLabels());
             call.brief = brief;
             Decision decision = new Decision(cluster.send(call));
             return decision.aborted() ? decision : null;
@@ -219,16 +225,23 @@ final class Protocol {
         secret = HexFormat.of().formatHex(bytes);
         external = participants;
         IntStream.rangeClosed(1, participants.size()).forEach(number -> numbers.put(participants.get(number - 1), (long) number));
+        Map<String, String> unsent = unsentLabels();
+        labels.markSent(unsent); // Any later call either follows this request's response or carries the request.
         return Json.members("key", key, "txid", key == null ? chooseTxid() : null, "secret", secret, "timeout", Cluster.seconds(timeout),
-                "external", participants);
+                "external", participants, "labels", unsent);
+    }
+
+    /** Only the service that has begun a transaction can label it. */
+    private Map<String, String> unsentLabels() {
+        return joined ? null : labels.unsent();
     }
 
     private Map<String, Object> branchOptions() {
         return Json.members("isolation", settings.isolation(), "lock_timeout", Cluster.seconds(settings.lockTimeout()));
     }
 
-    private Cluster.Call call(String verb, Map<String, Object> request) {
-        request.putAll(Json.members("secret", joined ? secret : null, "begin", carriedBegin));
+    private Cluster.Call call(String verb, Map<String, Object> request, Map<String, String> unsent) {
+        request.putAll(Json.members("secret", joined ? secret : null, "begin", carriedBegin, "labels", unsent));
         var call = new Cluster.Call(Cluster.TRANSACTIONS + "/" + txid + ":" + verb, request);
         call.txid = txid;
         call.holdsLocks = true;

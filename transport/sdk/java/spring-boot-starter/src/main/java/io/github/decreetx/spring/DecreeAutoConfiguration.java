@@ -59,7 +59,8 @@ public final class DecreeAutoConfiguration {
     @Bean
     @ConditionalOnMissingBean
     Decree decree(DecreeProperties properties, Environment environment, ObjectProvider<JtaTransactionManager> manager) {
-        Decree.Builder builder = properties.builder().scope(new SpringScope(manager));
+        Decree.Builder builder = properties.builder().scope(new SpringScope(manager))
+                .defaultLabels(new SpringLabels(environment.getProperty("spring.application.name")));
         Optional.ofNullable(environment.getProperty("spring.transaction.default-timeout")).filter(StringUtils::hasText)
                 .map(text -> DurationStyle.detectAndParse(text, ChronoUnit.SECONDS)).filter(timeout -> timeout.toMillis() > 0)
                 .ifPresent(builder::timeout);
