@@ -61,6 +61,11 @@
       <artifactId>jakarta.servlet-api</artifactId>
       <scope>provided</scope>
     </dependency>
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-test</artifactId>
+      <optional>true</optional>
+    </dependency>
     <!-- The pools are optional, because Spring Boot configures an application differently when it finds them. -->
     <dependency>
       <groupId>com.zaxxer</groupId>

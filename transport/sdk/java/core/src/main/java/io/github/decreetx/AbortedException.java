@@ -6,6 +6,9 @@ import java.util.Map;
 public final class AbortedException extends DecreeException {
     private static final long serialVersionUID = 1;
 
+    /** It may be null. */
+    final String detail;
+
     private final String code;
     private final String participant;
     private final boolean retry;
@@ -15,6 +18,7 @@ public final class AbortedException extends DecreeException {
     /** The reason has the fields of the HTTP API. */
     AbortedException(String txid, Map<String, Object> reason, Throwable cause) {
         super(message(txid, reason), txid, cause);
+        detail = Json.text(reason, "detail");
         code = Json.text(reason, "code");
         participant = Json.text(reason, "participant");
         retry = Json.flag(reason, "retry");

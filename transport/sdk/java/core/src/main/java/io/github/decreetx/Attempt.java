@@ -33,6 +33,8 @@ final class Attempt implements DecreeTransaction {
     private final Protocol protocol;
     private final Settings settings;
     private final Executor executor;
+    /** The transaction of a test whose connections this one borrows, or null. */
+    private final Attempt lender;
     private final long deadline;
     private final Branches branches;
     private final XaBranches xa;
@@ -55,10 +57,11 @@ final class Attempt implements DecreeTransaction {
     /** Set if decree has refused the transaction because a participant is overloaded. */
     private volatile Busy refusal;
 
-    Attempt(Protocol protocol, Settings settings, Executor executor) {
+    Attempt(Protocol protocol, Settings settings, Executor executor, Attempt lender) {
         this.protocol = protocol;
         this.settings = settings;
         this.executor = executor;
+        this.lender = lender;
         deadline = System.nanoTime() + settings.timeout().toNanos();
         xa = new XaBranches(protocol);
         branches = new Branches(protocol, settings, executor, deadline, xa);
@@ -87,7 +90,7 @@ final class Attempt implements DecreeTransaction {
                     return branch;
                 }
             }
-            Branch branch = new Branch(source);
+            Branch branch = lender == null ? new Branch(source) : new Branch(source, lender.branchFor(source));
             return runOrFail(branch, () -> branches.place(branch));
         });
     }
@@ -283,7 +286,7 @@ final class Attempt implements DecreeTransaction {
             }
             boolean local;
             try {
-                local = branches.prepare(protocol.hasAddedBranches());
+                local = branches.prepare();
                 synchronized (this) {
                     if (failed()) {
                         throw failure();
@@ -300,7 +303,10 @@ final class Attempt implements DecreeTransaction {
             } catch (SQLException | RuntimeException e) {
                 throw abortAfter(e, "preparing a branch");
             }
-            return local || protocol.joined() ? new Result<>(local ? null : protocol.txid(), null, Map.of(), List.of(), false) : decide(value);
+            if (local) {
+                return protocol.afterLocalCommit(value);
+            }
+            return protocol.joined() ? new Result<>(protocol.txid(), null, Map.of(), List.of(), false) : decide(value);
         } finally {
             end();
             lock.unlock();
@@ -467,5 +473,6 @@ final class Attempt implements DecreeTransaction {
         }
         connections().forEach(Branch::release);
         xa.release();
+        protocol.end();
     }
 }

@@ -41,6 +41,14 @@ public final class Block {
         default Runnable suspend() {
             return () -> { };
         }
+
+        /**
+         * Returns whether the thread's transaction is only the one in which a framework has wrapped a test, and if so flushes its pending
+         * writes. It is asked only in test mode, where a block or a submission can then run inside that transaction.
+         */
+        default boolean flushIfTestTransaction() {
+            return false;
+        }
     }
 
     Block(Decree decree) {
@@ -54,7 +62,9 @@ public final class Block {
      * The function can still use others.
      */
     public Block databases(String... participants) {
-        databases = Arrays.stream(participants).distinct().sorted().map(decree::registered).toList();
+        if (!decree.isTestMode()) { // A test need not name its participants.
+            databases = Arrays.stream(participants).distinct().sorted().map(decree::registered).toList();
+        }
         return this;
     }
 
@@ -103,7 +113,7 @@ public final class Block {
     public <E extends Exception> Result<Object> runOnce(String key, Work<?, E> work) throws E {
         return retry(Decree.checkKey(key), tx -> {
             Object value = work.run(tx);
-            return tx instanceof Attempt attempt && attempt.abortRequested() ? null : Json.parse(storable(value).toString());
+            return tx instanceof Attempt attempt && attempt.abortRequested() ? null : Json.copy(storable(value));
         });
     }
 
@@ -137,7 +147,7 @@ public final class Block {
     }
 
     private JtaTransaction begin(Consumer<Protocol> setUp) {
-        if (manager.current() != null) {
+        if (decree.isInApplicationTransaction()) {
             throw manager.refuse("a block starts its own transaction, which would commit even if the thread's transaction rolls back; "
                     + "start the block outside the transactional method, and call that method from it" + RefusedException.ESCAPE);
         }

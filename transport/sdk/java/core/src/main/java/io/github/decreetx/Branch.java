@@ -48,6 +48,7 @@ final class Branch {
     volatile Boolean committedSeparately;
 
     private final Database database;
+    private final boolean borrowed;
     private final boolean autoCommit;
     private boolean readOnly;
     private volatile boolean hasStatements;
@@ -69,8 +70,14 @@ final class Branch {
 
     /** Takes a connection from the pool. */
     Branch(ParticipantDataSource source) throws SQLException {
+        this(source, null);
+    }
+
+    /** Uses a {@link BorrowedConnection} instead of the pool, unless the lender is null. */
+    Branch(ParticipantDataSource source, Branch lender) throws SQLException {
         this.source = source;
-        connection = source.connect();
+        borrowed = lender != null;
+        connection = borrowed ? BorrowedConnection.of(lender) : source.connect();
         try {
             database = source.database(connection);
             postgres = database.postgres;
@@ -105,7 +112,7 @@ final class Branch {
     }
 
     boolean canPrepare() {
-        return postgres || database.mysql && state != State.PLAIN;
+        return !borrowed && (postgres || database.mysql && state != State.PLAIN);
     }
 
     void checkCanPrepare() {

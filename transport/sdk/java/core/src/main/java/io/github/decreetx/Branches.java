@@ -131,7 +131,7 @@ final class Branches {
         claim(branch.source.name);
         if (protocol.begun()) {
             branch.begin(protocol.enlistDatabase(branch.source.name));
-        } else if (branches.size() > 1 && settings.lockTimeout() != null && !protocol.testMode()) {
+        } else if (branches.size() > 1 && settings.lockTimeout() != null) {
             distribute();
         } else {
             branch.startLocal(branch.postgres ? null : protocol.xid(names()));
@@ -140,7 +140,9 @@ final class Branches {
 
     /** Begins the transaction at decree now instead of at the commit. */
     void distribute() throws SQLException {
-        if (!protocol.begun()) {
+        if (protocol.testMode()) {
+            protocol.begin(null, List.of(), remaining(), false);
+        } else if (!protocol.begun()) {
             branches.forEach(Branch::checkCanPrepare);
             List<BranchSql> sql = protocol.begin(null, names(), remaining(), !branches.isEmpty()).branches();
             beginBranches(sql);
@@ -159,7 +161,9 @@ final class Branches {
     }
 
     /** Does everything that comes before the decision, and returns true if {@link #commitLocally} can make it without decree. */
-    boolean prepare(boolean hasAddedBranches) throws SQLException {
+    boolean prepare() throws SQLException {
+        protocol.beforeCommit();
+        boolean hasAddedBranches = protocol.hasAddedBranches();
         List<Branch> writers = new ArrayList<>();
         for (Branch reader : readers) {
             if (reader.hasWritten()) {

@@ -32,8 +32,8 @@ final class Cluster {
 
     /** How long a brief call waits for one node. */
     final Duration briefTimeout;
-    /** In test mode there are no nodes, and every call is refused. */
-    final boolean testMode;
+    /** It is null except in test mode, where there are no nodes and {@link #send} is refused. */
+    final Simulation simulation;
     final Supplier<Map<String, String>> defaultLabels;
 
     private final Endpoints endpoints;
@@ -80,8 +80,8 @@ final class Cluster {
         requestTimeout = options.requestTimeout;
         briefTimeout = requestTimeout.dividedBy(2);
         boolean hasPem = options.ca != null || options.cert != null || options.key != null;
-        testMode = options.testMode;
-        if (testMode) {
+        simulation = options.testMode ? new Simulation() : null;
+        if (simulation != null) {
             endpoints = null;
             http = null;
             return;
@@ -96,7 +96,7 @@ final class Cluster {
      * decree's answer shows the outcome. The thread's interrupt status is set again afterwards.
      */
     Map<String, Object> send(Call call) {
-        if (testMode) {
+        if (simulation != null) {
             throw new RefusedException("this call needs a decree cluster, which test mode does not use; turn test mode off, and run \"decree dev\"");
         }
         String authorization = authorization();

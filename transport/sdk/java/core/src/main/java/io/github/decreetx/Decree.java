@@ -112,6 +112,23 @@ public final class Decree implements AutoCloseable {
         return listener.receive(manager.required().attempt.runFor(listener), receive);
     }
 
+    /** Returns the stubs and the records of test mode. Throws IllegalStateException outside that mode. */
+    public Simulation simulation() {
+        if (!isTestMode()) {
+            throw new IllegalStateException("this client uses a real cluster; set decree.test-mode=true, or call testMode(true) on its builder");
+        }
+        return cluster.simulation;
+    }
+
+    boolean isTestMode() {
+        return cluster.simulation != null;
+    }
+
+    /** Returns whether the thread has a transaction that it would also have in production. */
+    boolean isInApplicationTransaction() {
+        return manager.current() != null && !(isTestMode() && scope.flushIfTestTransaction());
+    }
+
     /** Returns a new block, which runs a function with an idempotency key, with retries, or in another service's transaction. */
     public Block block() {
         return new Block(this);
@@ -122,7 +139,7 @@ public final class Decree implements AutoCloseable {
      * most half of the request timeout. Throws UnavailableException if none can serve it, and another DecreeException for a wrong setting.
      */
     public void check() {
-        if (cluster.testMode) {
+        if (isTestMode()) {
             return;
         }
         List<String> unknown = new ArrayList<>();
@@ -173,7 +190,7 @@ public final class Decree implements AutoCloseable {
      * attempts if it aborts for a temporary reason, and throws unless it commits without damage.
      */
     public Result<Object> submit(String key, Map<String, ?> payloads, Map<String, ?> labels, Duration timeout) {
-        if (manager.current() != null) {
+        if (isInApplicationTransaction()) {
             throw manager.refuse("submit would commit even if the thread's transaction rolls back; add its branches with decree.current().add"
                     + RefusedException.ESCAPE);
         }
@@ -182,7 +199,7 @@ public final class Decree implements AutoCloseable {
         Cluster.Call call = oneShot(Cluster.TRANSACTIONS, checkKey(key), payloads, all.unsent(), timeout);
         call.conclusive = Cluster.CONCLUSIVE;
         for (int attempt = 1; ; attempt++) {
-            Decision decision = new Decision(cluster.send(call));
+            Decision decision = isTestMode() ? cluster.simulation.cluster.submit(key, payloads, timeout) : new Decision(cluster.send(call));
             boolean again = Json.flag(decision.reason(), "retry") && !decision.damaged() && attempt < SUBMIT_ATTEMPTS;
             if (!again || !Cluster.pause(Cluster.backoffMs(attempt))) {
                 return decision.result();
@@ -214,7 +231,7 @@ public final class Decree implements AutoCloseable {
      * key, and nothing will. If the key has committed, it throws RejectedException with the reason TRANSACTION_COMMITTED.
      */
     public void abortKey(String key, String reason) {
-        Decision decision = askAboutKey(":abort", Json.members("key", checkKey(key), "reason", reason));
+        Decision decision = askAboutKey(":abort", checkKey(key), reason);
         if (!decision.aborted() || decision.damaged()) {
             throw decision.error(null);
         }
@@ -222,16 +239,19 @@ public final class Decree implements AutoCloseable {
 
     /** Returns the outcome of the request with this key. If nothing has committed or is in progress, it aborts the key first. */
     public KeyOutcome inquireKey(String key) {
-        Decision decision = askAboutKey(":inquire", Json.members("key", checkKey(key)));
+        Decision decision = askAboutKey(":inquire", checkKey(key), null);
         if (decision.committed() || decision.damaged()) {
             return new KeyOutcome("committed", decision.result(), Map.of());
         }
         return new KeyOutcome(decision.aborted() ? "aborted" : "undecided", null, Json.object(decision.reason().get("values")));
     }
 
-    private Decision askAboutKey(String verb, Map<String, Object> request) {
+    private Decision askAboutKey(String verb, String key, String reason) {
+        if (isTestMode()) {
+            return cluster.simulation.cluster.settleKey(key, reason, verb.equals(":inquire"));
+        }
         try {
-            return new Decision(cluster.send(new Cluster.Call(Cluster.TRANSACTIONS + verb, request)));
+            return new Decision(cluster.send(new Cluster.Call(Cluster.TRANSACTIONS + verb, Json.members("key", key, "reason", reason))));
         } catch (UnavailableException | RejectedException e) {
             boolean unknown = e instanceof UnavailableException || RejectedException.matches(e, "KEYS_LOST", "TXID_LOST");
             throw unknown ? new UnknownOutcomeException(null, e) : e;
@@ -368,8 +388,8 @@ public final class Decree implements AutoCloseable {
         }
 
         /**
-         * Lets an application's tests run without a cluster. The resources of a transaction then commit one after another, which is not
-         * atomic, and nothing is recovered. Calls that need a cluster, such as a block with a key, throw RefusedException.
+         * Lets an application's tests run with a {@link Decree#simulation simulation} instead of a cluster. The resources of a transaction
+         * then commit one after another, which is not atomic, and nothing is recovered. A consistent read throws RefusedException.
          */
         public Builder testMode(boolean value) {
             testMode = value;

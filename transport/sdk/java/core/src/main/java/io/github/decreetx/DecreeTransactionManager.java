@@ -58,11 +58,15 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
         begin(own == null ? defaults : new Settings(own, defaults.lockTimeout(), null), protocol -> { });
     }
 
-    JtaTransaction begin(Settings settings, Consumer<Protocol> setUp) {
+    /** If the thread has a transaction, it must be a test's. The new one then takes its place until it ends. */
+    JtaTransaction begin(Settings requested, Consumer<Protocol> setUp) {
         checkNotClosed();
-        Protocol protocol = new Protocol(cluster, templates, settings);
+        boolean simulated = cluster.simulation != null;
+        Settings settings = simulated ? new Settings(requested.timeout(), null, null) : requested; // decree's statements set the others.
+        Protocol protocol = simulated ? new SimulatedProtocol(cluster, templates, settings) : new Protocol(cluster, templates, settings);
         setUp.accept(protocol);
-        JtaTransaction transaction = new JtaTransaction(this, new Attempt(protocol, settings, executor));
+        JtaTransaction test = current.get();
+        var transaction = new JtaTransaction(this, new Attempt(protocol, settings, executor, test == null ? null : test.attempt), test);
         open.add(transaction);
         current.set(transaction);
         return transaction;
@@ -214,8 +218,13 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
     }
 
     void leave(JtaTransaction transaction) {
-        if (current.get() == transaction) {
+        if (current.get() != transaction) {
+            return;
+        }
+        if (transaction.enclosing == null) {
             current.remove();
+        } else {
+            current.set(transaction.enclosing);
         }
     }
 

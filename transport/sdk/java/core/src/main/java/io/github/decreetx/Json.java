@@ -106,6 +106,11 @@ public final class Json {
         return members;
     }
 
+    /** Returns a value as it would come back from decree. */
+    static Object copy(Object value) {
+        return parse(of(value).text);
+    }
+
     static Object parse(String text) {
         try (JsonParser in = FACTORY.createParser(ObjectReadContext.empty(), text)) {
             if (in.nextToken() == null) {

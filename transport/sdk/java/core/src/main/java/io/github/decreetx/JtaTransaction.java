@@ -23,6 +23,8 @@ final class JtaTransaction implements Transaction {
     private static final System.Logger LOG = System.getLogger(JtaTransaction.class.getName());
 
     final Attempt attempt;
+    /** The transaction of a test in which this one runs, or null. */
+    final JtaTransaction enclosing;
     final Map<Object, Object> resources = Collections.synchronizedMap(new HashMap<>());
     volatile boolean suspended;
     /** Restores what a block's scope has set aside. */
@@ -34,9 +36,10 @@ final class JtaTransaction implements Transaction {
     private final AtomicBoolean completing = new AtomicBoolean();
     private volatile int status = Status.STATUS_ACTIVE; // changed under the monitor while it is active
 
-    JtaTransaction(DecreeTransactionManager manager, Attempt attempt) {
+    JtaTransaction(DecreeTransactionManager manager, Attempt attempt, JtaTransaction enclosing) {
         this.manager = manager;
         this.attempt = attempt;
+        this.enclosing = enclosing;
     }
 
     @Override

@@ -9,12 +9,13 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.UUID;
+import java.util.function.Supplier;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 
 /** Makes the calls to decree for one transaction. The lock of its Attempt guards it, except for reading the volatile fields. */
-final class Protocol {
+sealed class Protocol permits SimulatedProtocol {
     private static final Pattern HEADER = Pattern.compile("([0-9a-fA-F-]{36})\\.([\\w-]{16,64})");
     private static final SecureRandom RANDOM = new SecureRandom();
 
@@ -51,7 +52,7 @@ final class Protocol {
     }
 
     boolean testMode() {
-        return cluster.testMode;
+        return cluster.simulation != null;
     }
 
     boolean joined() {
@@ -86,28 +87,20 @@ final class Protocol {
     /** Returns the XA ID for the last of these participants. Without one from decree, the transaction can only stay local. */
     String xid(List<String> participants) {
         int last = participants.size() - 1;
-        if (testMode()) {
-            return "'" + chooseTxid() + "','local" + last + "'";
-        }
         String xid = last == 0 ? templates.firstXid(participants.get(0)) : templates.get(participants).branches().get(last).xid();
         return (xid != null ? xid : "'{txid}','local'").replace("{txid}", chooseTxid());
     }
 
     /** Returns whether a participant is registered as serializable, or null if that is unknown. */
     Boolean isSerializable(String participant) {
-        return testMode() ? Boolean.FALSE : templates.isSerializable(participant);
+        return templates.isSerializable(participant);
     }
 
     /** Opens the transaction and waits for the response. The key may be null. */
     Opening begin(String key, List<String> participants, Duration timeout, boolean holdsLocks) {
         Map<String, Object> request = beginRequest(key, participants, timeout);
         request.putAll(branchOptions());
-        Map<String, Object> response;
-        try {
-            response = sendBegin(request, holdsLocks);
-        } catch (RejectedException e) {
-            throw RejectedException.matches(e, "TRANSACTION_ABORTED") ? new AbortedException(e.txid(), "client", e.getMessage(), false, null) : e;
-        }
+        Map<String, Object> response = explainAbortedKey(() -> sendBegin(request, holdsLocks));
         if (response.containsKey("outcome")) {
             return new Opening(List.of(), new Decision(response));
         }
@@ -116,6 +109,14 @@ final class Protocol {
         Templates.Template template = Templates.Template.parse(participants, response);
         templates.remember(participants, template);
         return new Opening(template.fill(txid), null);
+    }
+
+    static <T> T explainAbortedKey(Supplier<T> begin) {
+        try {
+            return begin.get();
+        } catch (RejectedException e) {
+            throw RejectedException.matches(e, "TRANSACTION_ABORTED") ? new AbortedException(e.txid(), "client", e.getMessage(), false, null) : e;
+        }
     }
 
     /**
@@ -186,6 +187,16 @@ final class Protocol {
         return response;
     }
 
+    /** Runs before any resource prepares or commits, and throws to abort. */
+    void beforeCommit() {}
+
+    Result<Object> afterLocalCommit(Json value) {
+        return new Result<>(null, null, Map.of(), List.of(), false);
+    }
+
+    /** Runs when the transaction has ended in this process, with any outcome. It can be repeated. */
+    void end() {}
+
     Decision commit(Json value, List<String> readOnly, Map<String, List<String>> locations) {
         List<Map<String, Object>> votes = numbers.entrySet().stream()
                 .map(e -> Json.members("branch", e.getValue(), "vote", readOnly.contains(e.getKey()) ? "read-only" : "commit",
@@ -248,13 +259,17 @@ final class Protocol {
         return call;
     }
 
-    /** A version 7 UUID is a version 4 UUID whose first 48 bits are the Unix time in milliseconds. */
     String chooseTxid() {
         if (txid == null) {
-            UUID random = UUID.randomUUID();
-            long high = System.currentTimeMillis() << 16 | 0x7000 | random.getMostSignificantBits() & 0xfff;
-            txid = new UUID(high, random.getLeastSignificantBits()).toString();
+            txid = newTxid();
         }
         return txid;
+    }
+
+    /** A version 7 UUID is a version 4 UUID whose first 48 bits are the Unix time in milliseconds. */
+    static String newTxid() {
+        UUID random = UUID.randomUUID();
+        long high = System.currentTimeMillis() << 16 | 0x7000 | random.getMostSignificantBits() & 0xfff;
+        return new UUID(high, random.getLeastSignificantBits()).toString();
     }
 }

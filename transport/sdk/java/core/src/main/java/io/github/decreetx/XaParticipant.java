@@ -69,9 +69,9 @@ public final class XaParticipant {
 
     /** A transaction with one resource must work while decree is down, so it waits only briefly for the first call. */
     void start(Cluster cluster, Executor executor) {
-        recovery.identified.completeOnTimeout(null, cluster.testMode ? 0 : cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS);
+        recovery.identified.completeOnTimeout(null, cluster.simulation != null ? 0 : cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS);
         Runtime.getRuntime().addShutdownHook(shutdownHook);
-        if (!cluster.testMode) {
+        if (cluster.simulation == null) {
             executor.execute(recovery::run);
         }
     }

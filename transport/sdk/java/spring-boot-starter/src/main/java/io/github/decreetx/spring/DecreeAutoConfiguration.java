@@ -3,6 +3,7 @@ package io.github.decreetx.spring;
 import io.github.decreetx.Decree;
 import io.github.decreetx.DecreeException;
 import io.github.decreetx.DecreeTransactionManager;
+import io.github.decreetx.Simulation;
 import java.lang.reflect.Method;
 import java.time.temporal.ChronoUnit;
 import java.util.List;
@@ -65,6 +66,12 @@ public final class DecreeAutoConfiguration {
                 .map(text -> DurationStyle.detectAndParse(text, ChronoUnit.SECONDS)).filter(timeout -> timeout.toMillis() > 0)
                 .ifPresent(builder::timeout);
         return builder.build();
+    }
+
+    @Bean
+    @ConditionalOnBooleanProperty("decree.test-mode")
+    Simulation decreeSimulation(Decree decree) {
+        return decree.simulation();
     }
 
     @Bean

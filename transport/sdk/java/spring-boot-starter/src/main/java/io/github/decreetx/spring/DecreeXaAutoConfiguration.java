@@ -45,8 +45,8 @@ public final class DecreeXaAutoConfiguration {
     @Conditional(HasDataSources.class)
     static class DataSources {
         @Bean
-        XaBeans decreeXaDataSources(XaProperties properties, ConfigurableListableBeanFactory beans) {
-            return new XaBeans("decree.xa.data-sources", properties.dataSources(), beans);
+        XaBeans decreeXaDataSources(XaProperties properties, DecreeProperties settings, ConfigurableListableBeanFactory beans) {
+            return new XaBeans("decree.xa.data-sources", properties.dataSources(), beans, settings.testMode());
         }
 
         @Bean
@@ -63,8 +63,8 @@ public final class DecreeXaAutoConfiguration {
     @Conditional(HasConnectionFactories.class)
     static class ConnectionFactories {
         @Bean
-        XaBeans decreeXaConnectionFactories(XaProperties properties, ConfigurableListableBeanFactory beans) {
-            return new XaBeans("decree.xa.connection-factories", properties.connectionFactories(), beans);
+        XaBeans decreeXaConnectionFactories(XaProperties properties, DecreeProperties settings, ConfigurableListableBeanFactory beans) {
+            return new XaBeans("decree.xa.connection-factories", properties.connectionFactories(), beans, settings.testMode());
         }
 
         @Bean

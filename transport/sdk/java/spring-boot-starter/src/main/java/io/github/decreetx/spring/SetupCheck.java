@@ -74,7 +74,7 @@ final class SetupCheck implements SmartInitializingSingleton {
     private void checkDataSources() {
         Map<String, DataSource> sources = beans.getBeansOfType(DataSource.class);
         properties.participants().forEach((participant, bean) -> {
-            if (!sources.containsKey(bean) && !wrapper.declared.contains(bean)) {
+            if (!sources.containsKey(bean) && !wrapper.declared.contains(bean) && !properties.testMode()) {
                 problems.add("decree.participants." + participant + " is \"" + bean + "\", but the DataSource beans are " + sources.keySet() + ".");
             }
             if (choices.isExcluded(bean)) {

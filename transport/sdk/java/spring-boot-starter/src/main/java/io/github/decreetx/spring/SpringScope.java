@@ -45,6 +45,12 @@ record SpringScope(ObjectProvider<JtaTransactionManager> managers) implements Bl
         return value;
     }
 
+    @Override
+    public boolean flushIfTestTransaction() {
+        return ClassUtils.isPresent("org.springframework.test.context.transaction.TestTransaction", SpringScope.class.getClassLoader())
+                && TestTransactions.flushIfCurrent();
+    }
+
     /** Returns whether a callback has work that only a known commit starts. Most of Spring's own only release a resource. */
     private static boolean waitsForCommit(TransactionSynchronization callback) {
         if (callback.getClass().getPackage() == TransactionPhase.class.getPackage()) {

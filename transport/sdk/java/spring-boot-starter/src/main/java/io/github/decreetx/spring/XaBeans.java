@@ -17,12 +17,14 @@ final class XaBeans implements SmartInitializingSingleton {
     private final String prefix;
     private final Map<String, XaProperties.Resource> resources;
     private final ConfigurableListableBeanFactory beans;
+    private final boolean testMode;
     private final Set<String> claimed = ConcurrentHashMap.newKeySet();
 
-    XaBeans(String prefix, Map<String, XaProperties.Resource> resources, ConfigurableListableBeanFactory beans) {
+    XaBeans(String prefix, Map<String, XaProperties.Resource> resources, ConfigurableListableBeanFactory beans, boolean testMode) {
         this.prefix = prefix;
         this.resources = resources;
         this.beans = beans;
+        this.testMode = testMode;
     }
 
     /** Returns the participant of the bean that this thread is creating. */
@@ -46,6 +48,9 @@ final class XaBeans implements SmartInitializingSingleton {
     @Override
     public void afterSingletonsInstantiated() {
         resources.forEach((name, resource) -> {
+            if (testMode && !beans.containsBean(resource.bean())) {
+                return; // A test can load a part of the application.
+            }
             String setting = prefix + "." + name + ".bean is \"" + resource.bean() + "\", but ";
             Assert.state(beans.containsBean(resource.bean()), setting + "there is no such bean.");
             beans.getBean(resource.bean());

@@ -2,6 +2,7 @@ package io.github.decreetx.tests;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import io.github.decreetx.Decree;
 import io.github.decreetx.spring.DecreeAutoConfiguration;
 import jakarta.persistence.EntityManager;
 import org.junit.jupiter.api.Nested;
@@ -58,5 +59,20 @@ class EmbeddedDatabaseTest {
     @ContextConfiguration(classes = Application.class)
     @ImportAutoConfiguration(DecreeAutoConfiguration.class)
     @TestPropertySource(properties = {"decree.test-mode=true", "decree.endpoints="})
-    class SliceInTestMode extends Boot.JpaSlice implements Checks {}
+    class SliceInTestMode extends Boot.JpaSlice implements Checks {
+        @Test
+        @Transactional
+        void blockWithAKeyStaysInTheTestsTransaction(@Autowired Decree decree, @Autowired EntityManager entities, @Autowired JdbcTemplate sql) {
+            String count = "SELECT count(*) FROM item WHERE id > 1";
+            entities.persist(new Item(2, "tea"));
+            decree.block().isolation("serializable").runOnce("key", tx -> {
+                tx.add("events", 1);
+                return sql.update("INSERT INTO item (id) SELECT id + 1 FROM item WHERE id = 2");
+            });
+            assertThat(sql.queryForObject(count, int.class)).isEqualTo(2);
+            assertThat(decree.simulation().committed()).hasSize(1);
+            TestTransaction.end();
+            assertThat(sql.queryForObject(count, int.class)).isZero();
+        }
+    }
 }

@@ -425,6 +425,6 @@ class FaultsIT {
         assertThat(rows.calls).containsExactly("start", "end", "prepare", "commit", "start", "end", "prepare", "rollback");
         broker.failOnce("commit", "XAER_RMFAIL");
         assertThat(commit(rows, broker)).isEqualTo("HeuristicMixedException");
-        assertThatThrownBy(() -> decree.block().runOnce("key", tx -> 1)).isInstanceOf(RefusedException.class).hasMessageContaining("test mode");
+        assertThatThrownBy(() -> decree.read(Map.of())).isInstanceOf(RefusedException.class).hasMessageContaining("test mode");
     }
 }
