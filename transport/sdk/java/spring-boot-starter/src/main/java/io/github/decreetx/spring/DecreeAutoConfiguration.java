@@ -92,6 +92,7 @@ public final class DecreeAutoConfiguration {
                 beans.getBeanProvider(type).ifAvailable(all -> ReflectionUtils.invokeMethod(customize, all, manager));
             }
         }
+        manager.addListener(new NestedRefusal(jta)); // A customizer replaces the listeners.
         Assert.state(!beans.containsBean("platformTransactionManagerCustomizers")
                 || CUSTOMIZERS.stream().anyMatch(name -> ClassUtils.isPresent(name, beans.getClassLoader())),
                 FrameworkNames.unsupported("the class TransactionManagerCustomizers", "apply the properties under spring.transaction"));

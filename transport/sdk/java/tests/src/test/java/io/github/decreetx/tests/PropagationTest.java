@@ -1,22 +1,28 @@
 package io.github.decreetx.tests;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.arjuna.ats.internal.jta.transaction.arjunacore.TransactionSynchronizationRegistryImple;
 import io.agroal.api.AgroalDataSource;
 import io.agroal.api.configuration.supplier.AgroalDataSourceConfigurationSupplier;
 import io.agroal.narayana.NarayanaTransactionIntegration;
+import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.Savepoint;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Callable;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.NestedTransactionNotSupportedException;
+import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.jta.JtaTransactionManager;
@@ -78,6 +84,9 @@ class PropagationTest {
     @EnumSource(Propagation.class)
     void behavesAsOnNarayana(Propagation outer) {
         for (Propagation inner : Propagation.values()) {
+            if (inner == Propagation.NESTED && List.of(Propagation.REQUIRED, Propagation.REQUIRES_NEW, Propagation.NESTED).contains(outer)) {
+                continue; // Both refuse it, but Narayana lets the outer method commit without the inner one's work.
+            }
             for (Failure failure : Failure.values()) {
                 for (boolean jpa : new boolean[] {false, true}) {
                     if (QUICK && jpa != ((outer.ordinal() + inner.ordinal() + failure.ordinal()) % 2 == 0)) {
@@ -92,6 +101,35 @@ class PropagationTest {
                 }
             }
         }
+    }
+
+    @Test
+    void nestedInsideATransactionIsRefusedAndRollsItBackEvenIfCaught() {
+        long id = Rows.newId();
+        assertThatThrownBy(() -> decree.transaction(0, () -> {
+            write(decree, id, false);
+            return assertThatThrownBy(() -> decree.transaction(Propagation.NESTED.value(), 0, () -> failIf(true)))
+                    .isInstanceOf(NestedTransactionNotSupportedException.class).hasMessageContainingAll("NESTED", "REQUIRES_NEW", "savepoint");
+        })).isInstanceOf(UnexpectedRollbackException.class).rootCause().hasMessageContaining("NESTED");
+        assertThat(Rows.where(id)).isEmpty();
+    }
+
+    @Test
+    void jdbcSavepointUndoesAPartOfTheWork() {
+        long kept = Rows.newId();
+        long undone = Rows.newId();
+        decree.transaction(0, () -> {
+            write(decree, kept, false);
+            try (Connection orders = decree.source("orders").getConnection(); Connection billing = decree.source("billing").getConnection()) {
+                Savepoint inOrders = orders.setSavepoint();
+                Savepoint inBilling = billing.setSavepoint();
+                write(decree, undone, false);
+                orders.rollback(inOrders);
+                billing.rollback(inBilling);
+            }
+            return null;
+        });
+        assertThat(List.of(Rows.where(kept), Rows.where(undone))).containsExactly("orders billing", "");
     }
 
     /** The outer method writes before and after it calls the inner one, and catches that one's exception. */
