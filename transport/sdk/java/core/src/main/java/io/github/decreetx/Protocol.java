@@ -9,7 +9,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.UUID;
-import java.util.function.Supplier;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.IntStream;
@@ -100,7 +99,12 @@ sealed class Protocol permits SimulatedProtocol {
     Opening begin(String key, List<String> participants, Duration timeout, boolean holdsLocks) {
         Map<String, Object> request = beginRequest(key, participants, timeout);
         request.putAll(branchOptions());
-        Map<String, Object> response = explainAbortedKey(() -> sendBegin(request, holdsLocks));
+        Map<String, Object> response;
+        try {
+            response = sendBegin(request, holdsLocks);
+        } catch (RejectedException e) {
+            throw RejectedException.matches(e, "TRANSACTION_ABORTED") ? new AbortedException(e.txid(), "client", e.getMessage(), false, null) : e;
+        }
         if (response.containsKey("outcome")) {
             return new Opening(List.of(), new Decision(response));
         }
@@ -109,14 +113,6 @@ sealed class Protocol permits SimulatedProtocol {
         Templates.Template template = Templates.Template.parse(participants, response);
         templates.remember(participants, template);
         return new Opening(template.fill(txid), null);
-    }
-
-    static <T> T explainAbortedKey(Supplier<T> begin) {
-        try {
-            return begin.get();
-        } catch (RejectedException e) {
-            throw RejectedException.matches(e, "TRANSACTION_ABORTED") ? new AbortedException(e.txid(), "client", e.getMessage(), false, null) : e;
-        }
     }
 
     /**

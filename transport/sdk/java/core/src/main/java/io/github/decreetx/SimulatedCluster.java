@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
@@ -21,31 +22,37 @@ final class SimulatedCluster {
         this.simulation = simulation;
     }
 
-    /** Returns a new transaction, or the one that has committed with the key. It waits while another attempt is undecided. The key may be null. */
-    SimulatedTransaction begin(String txid, String key, Duration timeout) {
+    /**
+     * Returns a new transaction, or the earlier one that holds the key, which may be null. It waits while another attempt is
+     * undecided. The content is the payloads of a submission, and null for a block.
+     */
+    SimulatedTransaction begin(String txid, String key, Object content, Duration timeout) {
         long deadline = System.nanoTime() + timeout.toNanos();
         while (true) {
             SimulatedTransaction latest;
             synchronized (this) {
                 if (abortedKeys.contains(key)) {
-                    throw new RejectedException("TRANSACTION_ABORTED", "the key \"" + key + "\" was aborted, so use a new one", null);
+                    throw new AbortedException(null, "client", "the key \"" + key + "\" was aborted, so use a new one", false, null);
                 }
                 latest = attempts.get(key);
-                if (latest == null || latest.decision().aborted()) {
-                    return start(txid, key);
+                if (latest != null && !Objects.equals(latest.content, content)) {
+                    throw new RejectedException("KEY_REUSED", "the key \"" + key + "\" was already used with other branches", null);
+                }
+                if (latest == null || latest.freesKey()) {
+                    return start(txid, key, content);
                 }
             }
             if (latest.decided.copy().completeOnTimeout(null, deadline - System.nanoTime(), TimeUnit.NANOSECONDS).join() == null) {
                 throw new RejectedException("KEY_IN_PROGRESS", "another attempt with the key \"" + key + "\" is still undecided", latest.txid);
             }
-            if (latest.decision().committed()) {
+            if (!latest.freesKey()) {
                 return latest;
             }
         }
     }
 
-    private SimulatedTransaction start(String txid, String key) {
-        var transaction = new SimulatedTransaction(simulation, txid);
+    private SimulatedTransaction start(String txid, String key, Object content) {
+        var transaction = new SimulatedTransaction(simulation, txid, content);
         open.put(txid, transaction);
         transaction.decided.thenRun(() -> open.remove(txid));
         if (key != null) {
@@ -60,23 +67,18 @@ final class SimulatedCluster {
     }
 
     Decision submit(String key, Map<String, ?> payloads, Duration timeout) {
-        Object content = Json.copy(payloads);
-        SimulatedTransaction transaction = begin(Protocol.newTxid(), key, timeout);
-        if (transaction.decision().committed()) {
-            if (transaction.submitted != null && !transaction.submitted.equals(content)) {
-                throw new RejectedException("KEY_REUSED", "the key \"" + key + "\" has committed with other payloads", transaction.txid);
-            }
+        SimulatedTransaction transaction = begin(Protocol.newTxid(), key, Json.copy(payloads), timeout);
+        if (transaction.decided.isDone()) {
             return transaction.replay();
         }
         try {
-            transaction.submitted = content;
             payloads.forEach(transaction::add);
             transaction.vote();
             return transaction.commit(null);
         } catch (AbortedException e) {
             return transaction.decision();
         } finally {
-            transaction.abort("a stub failed");
+            transaction.abort(Map.of("code", "unavailable", "detail", "a stub failed", "retry", true));
         }
     }
 
@@ -87,7 +89,7 @@ final class SimulatedCluster {
         if (decision.committed() && !inquiry) {
             throw new RejectedException("TRANSACTION_COMMITTED", "the key \"" + key + "\" has committed", latest.txid);
         }
-        if (decision.aborted()) {
+        if (latest == null || latest.freesKey()) {
             abortedKeys.add(key);
         }
         return decision;

@@ -56,7 +56,7 @@ final class SimulatedProtocol extends Protocol {
     @Override
     Opening begin(String key, List<String> participants, Duration limit, boolean holdsLocks) {
         if (transaction == null) {
-            SimulatedTransaction found = explainAbortedKey(() -> cluster.begin(chooseTxid(), key, limit));
+            SimulatedTransaction found = cluster.begin(chooseTxid(), key, null, limit);
             if (found.decision().committed()) {
                 return new Opening(List.of(), found.replay());
             }

@@ -14,7 +14,7 @@ final class SimulatedTransaction {
     /** It is completed under the monitor. */
     final CompletableFuture<Decision> decided = new CompletableFuture<>();
     /** The payloads of a one-shot transaction, or null. */
-    volatile Object submitted;
+    final Object content;
 
     private final Simulation simulation;
     // The monitor guards the fields below.
@@ -23,14 +23,21 @@ final class SimulatedTransaction {
     private final List<Simulation.Entry> unprepared = new ArrayList<>();
     private final Map<String, Object> results = new LinkedHashMap<>();
 
-    SimulatedTransaction(Simulation simulation, String txid) {
+    SimulatedTransaction(Simulation simulation, String txid, Object content) {
         this.simulation = simulation;
         this.txid = txid;
+        this.content = content;
     }
 
     /** The result is neither a commit nor an abort while the transaction is open. */
     Decision decision() {
         return decided.getNow(new Decision(Map.of("txid", txid)));
+    }
+
+    /** Returns whether another attempt with the key may run. A submission that was aborted for good is replayed instead. */
+    boolean freesKey() {
+        Decision decision = decision();
+        return decision.aborted() && (content == null || Json.flag(decision.reason(), "retry"));
     }
 
     Decision replay() {
@@ -100,7 +107,7 @@ final class SimulatedTransaction {
         return abort(Json.members("code", "client", "detail", detail));
     }
 
-    private synchronized Decision abort(Map<String, Object> reason) {
+    synchronized Decision abort(Map<String, Object> reason) {
         decided.complete(new Decision(Map.of("txid", txid, "outcome", "aborted", "reason", reason)));
         return decision();
     }

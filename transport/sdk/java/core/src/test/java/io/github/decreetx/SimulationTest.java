@@ -68,7 +68,8 @@ class SimulationTest {
         publish(decree.current());
         decree.current().add("payments", new Payment(250));
         var error = assertInstanceOf(AbortedException.class, assertThrows(RollbackException.class, decree.transactionManager()::commit).getCause());
-        assertEquals(List.of("vote", "payments", Map.of("code", 51L), false), List.of(error.code(), error.participant(), error.values(), error.retry()));
+        assertEquals(List.of("vote", "payments", Map.of("code", 51L)), List.of(error.code(), error.participant(), error.values()));
+        assertFalse(error.retry());
         assertTrue(error.getMessage().endsWith("was aborted by payments: no funds"), error::getMessage);
         assertEquals(List.of(), simulation.committed());
     }
@@ -88,6 +89,17 @@ class SimulationTest {
     }
 
     @Test
+    void declinedSubmissionIsReplayed() {
+        simulation.stub("payments", payload -> {
+            throw Simulation.decline("no funds");
+        });
+        assertThrows(AbortedException.class, () -> decree.submit("key", Map.of("payments", 1)));
+        simulation.stub("payments", payload -> "paid");
+        assertThrows(AbortedException.class, () -> decree.submit("key", Map.of("payments", 1)));
+        assertEquals(1, simulation.added().size());
+    }
+
+    @Test
     void prepareNeedsAStub() {
         var error = assertThrows(RefusedException.class, () -> decree.block().run(tx -> tx.prepare("payments", 1)));
         assertTrue(error.getMessage().contains("stub(\"payments\""), error::getMessage);
@@ -99,8 +111,10 @@ class SimulationTest {
             throw new AssertionError();
         });
         assertThrows(AssertionError.class, () -> decree.block().runOnce("key", SimulationTest::publish));
-        assertThrows(AssertionError.class, () -> decree.submit("key", Map.of("events", 1)));
+        assertThrows(AssertionError.class, () -> decree.submit("other", Map.of("events", 1)));
+        simulation.stub("events", payload -> null);
         assertFalse(decree.block().runOnce("key", tx -> 1).replayed());
+        assertFalse(decree.submit("other", Map.of("events", 1)).replayed());
     }
 
     @Test

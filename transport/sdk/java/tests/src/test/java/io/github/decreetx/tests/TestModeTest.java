@@ -186,9 +186,14 @@ class TestModeTest {
                     return null;
                 },
                 () -> client.submit(lost, Map.of("payments", declined)),
+                () -> client.submit(lost, Map.of("payments", declined)),
                 () -> client.inquireKey(lost).values(),
                 () -> client.submit(lost, Map.of("payments", valid)),
-                () -> client.block().runOnce(lost, tx -> 1)).map(TestModeTest::describe).toList();
+                () -> client.submit(lost, Map.of("payments", declined)),
+                () -> client.block().runOnce(lost, tx -> 1),
+                () -> client.inquireKey("unused-" + id),
+                () -> client.submit("unused-" + id, Map.of("payments", valid)),
+                () -> client.block().runOnce("unused-" + id, tx -> 1)).map(TestModeTest::describe).toList();
     }
 
     private static String describe(Supplier<Object> call) {
