@@ -124,7 +124,7 @@ func TestJavaLibraryOnSpringBoot3(t *testing.T) {
 	editPOM(t, tests, `(spring-boot-starter-parent</artifactId>\s*<version>)[^<]+`, "${1}3.5.16")
 	selected := "-Dtest=StarterTest,RoutingTest,BeanChoicesTest,BlockScopeTest,RenamedMembersTest,OpenInViewTest"
 	if !*quick {
-		selected += ",EmbeddedDatabaseTest*"
+		selected += ",EmbeddedDatabaseTest*,TestModeTest"
 	}
 	runJUnit(t, must(t, installed.decree), tests, "test", "--activate-profiles", "boot3", selected)
 }

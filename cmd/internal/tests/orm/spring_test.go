@@ -22,6 +22,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/transport/client"
 )
 
 // TestSpringExample kills the example when one database has committed and the other has not, and
@@ -38,8 +39,12 @@ func TestSpringExample(t *testing.T) {
 			links := &commitDropper{t: t}
 			w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1, Proxy: links.proxy})
 			shop := startSpringShop(t, w, jar, nil)
+			if manager == "decree" {
+				testSpringCheckout(t, w, shop)
+			}
+			oldOrders, oldInvoices := w.orders.count(t, "orders"), w.billing.count(t, "invoice")
 			wantRows := func(want ...int64) error {
-				got := []int64{w.orders.count(t, "orders"), w.billing.count(t, "invoice")}
+				got := []int64{w.orders.count(t, "orders") - oldOrders, w.billing.count(t, "invoice") - oldInvoices}
 				if slices.Sort(got); !slices.Equal(got, want) {
 					return fmt.Errorf("the databases have %d rows, want %d", got, want)
 				}
@@ -68,6 +73,29 @@ func TestSpringExample(t *testing.T) {
 			}
 		})
 	}
+}
+
+// testSpringCheckout runs the manual's recipe for a key and labels.
+func testSpringCheckout(t *testing.T, w *world, shop *springShop) {
+	check(t, shop.post("/carts/7/order", 250))
+	check(t, shop.post("/carts/7/order", 250))
+	equal(t, "the orders after a repeated request", w.orders.count(t, "orders"), 1)
+	if err := shop.post("/carts/8/order", -1); err == nil {
+		t.Error("a cart with an invalid invoice was ordered")
+	}
+	check(t, shop.post("/samples", 0)) // It is a local transaction, so decree does not record it.
+	check(t, shop.post("/orders", 250))
+	var got []string
+	for tx, err := range w.cluster.Client.List(t.Context(), client.Filter{}) {
+		check(t, err)
+		got = append(got, fmt.Sprint(tx.GetLabels()))
+	}
+	slices.Sort(got)
+	equal(t, "the labels of the transactions", got, []string{
+		"map[app:shop cart:7 order:1 route:POST /carts/{id}/order]",
+		"map[app:shop cart:8 route:POST /carts/{id}/order]",
+		"map[app:shop route:POST /orders]",
+	})
 }
 
 // A commitDropper, while it is armed, lets one COMMIT PREPARED through and discards the others.
