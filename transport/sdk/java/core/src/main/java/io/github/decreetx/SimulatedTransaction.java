@@ -34,7 +34,7 @@ final class SimulatedTransaction {
         return decided.getNow(new Decision(Map.of("txid", txid)));
     }
 
-    /** Returns whether another attempt with the key may run. A submission that was aborted for good is replayed instead. */
+    /** Returns whether another attempt with the key may run. A submission that was aborted permanently is replayed instead. */
     boolean freesKey() {
         Decision decision = decision();
         return decision.aborted() && (content == null || Json.flag(decision.reason(), "retry"));

@@ -37,7 +37,7 @@ public final class Simulation {
         return this;
     }
 
-    /** Returns the exception with which a stub rejects its branch for good, such as for a declined card. */
+    /** Returns the exception with which a stub rejects its branch permanently, such as for a declined card. */
     public static AbortedException decline(String detail) {
         return decline(detail, Map.of());
     }
