@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/input"
 )
 
@@ -43,6 +44,10 @@ type Config struct {
 	// given kind on a given branch has the same outcome, however calls
 	// interleave. By default a random seed is chosen and logged.
 	Seed *uint64 `json:"seed"`
+
+	// Result is the JSON that every yes vote returns, unless the payload has a
+	// result of its own. By default there is none.
+	Result json.RawMessage `json:"result"`
 }
 
 // Validate reports every problem with c.
@@ -75,7 +80,18 @@ func (c Config) Validate() error {
 			problems = append(problems, fmt.Errorf("%s is %s; it must be 0 to %s", d.name, time.Duration(d.delay), d.most))
 		}
 	}
+	if len(c.Result) > txn.MaxResult {
+		problems = append(problems, fmt.Errorf("result is %d bytes; the limit is %d", len(c.Result), txn.MaxResult))
+	}
 	return errors.Join(problems...)
+}
+
+// resultText returns a JSON value as a vote's result. A null means that there is no result.
+func resultText(value json.RawMessage) string {
+	if string(value) == "null" {
+		return ""
+	}
+	return string(value)
 }
 
 func parseConfig(config []byte) (Config, error) {
@@ -147,9 +163,7 @@ func parseBehaviour(payload []byte) (behaviour, error) {
 	}); err != nil {
 		return behaviour{}, fmt.Errorf("payload: %w", err)
 	}
-	if string(result) != "null" {
-		w.Result = string(result)
-	}
+	w.Result = resultText(result)
 	switch w.Vote {
 	case "", "commit", "read-only", "abort":
 	default:

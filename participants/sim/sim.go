@@ -123,7 +123,8 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	if err != nil {
 		return participants.Vote{}, err
 	}
-	answer := participants.Yes().With(w.Result)
+	result := cmp.Or(w.Result, resultText(p.config.Result))
+	answer := participants.Yes().With(result)
 	switch {
 	case malformed != nil:
 		answer = participants.No("%v", malformed)
@@ -133,7 +134,7 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	case !success:
 		answer = participants.Conflict("%v", errSimulated) // Another transaction may succeed.
 	case w.Vote == "read-only":
-		answer = participants.ReadOnly().With(w.Result)
+		answer = participants.ReadOnly().With(result)
 	}
 	return p.service.prepare(b, w, answer)
 }

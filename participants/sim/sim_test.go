@@ -91,6 +91,25 @@ func vote(t *testing.T, p participants.Participant, b participants.Branch) parti
 	return v
 }
 
+func TestConfiguredResultIsReturnedUnlessThePayloadHasOne(t *testing.T) {
+	p := open(t, new(Driver), `{"result": {"id":"pay_1"}}`)
+	for payload, want := range map[string]participants.Vote{
+		`{"cents": 1999}`:       participants.Yes().With(`{"id":"pay_1"}`),
+		`not JSON`:              participants.Yes().With(`{"id":"pay_1"}`),
+		`{"vote": "read-only"}`: participants.ReadOnly().With(`{"id":"pay_1"}`),
+		`{"result": 7}`:         participants.Yes().With(`7`),
+		`{"vote": "abort"}`:     participants.No("requested by the payload"),
+	} {
+		if got := vote(t, p, newBranch(payload)); got != want {
+			t.Errorf("%s: got %+v, want %+v", payload, got, want)
+		}
+	}
+	err := new(Driver).Check([]byte(`{"result": "` + strings.Repeat("x", txn.MaxResult) + `"}`))
+	if err == nil || !strings.Contains(err.Error(), "result is 4098 bytes; the limit is 4096") {
+		t.Errorf("an oversized result gave %v", err)
+	}
+}
+
 // A payload can choose the vote, its result, and whether a no vote is retryable.
 func TestPayloadAsksForAVote(t *testing.T) {
 	p := open(t, new(Driver), `{}`)

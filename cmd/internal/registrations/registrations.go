@@ -18,6 +18,15 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
+// Load reads the file at path with read, and parses it.
+func Load(path string, read func(path string) ([]byte, error)) ([]*decreev1.Participant, error) {
+	content, err := read(path)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return Parse(path, content)
+}
+
 // Parse reads a map from names to settings. The error lists every problem, each after the name of the source.
 func Parse(source string, content []byte) ([]*decreev1.Participant, error) {
 	document, err := Decode(content)

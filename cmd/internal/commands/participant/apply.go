@@ -56,9 +56,9 @@ add --live.`,
   decree participant apply -f participants.yaml --prune --reason "payments is retired"`,
 		Args: cobra.NoArgs,
 		RunE: env.WithClientNoTimeout(func(ctx context.Context, c *client.Client, _ []string) error {
-			wanted, err := participantsFile(env, file)
+			wanted, err := registrations.Load(file, env.ReadFile)
 			if err != nil {
-				return err
+				return cli.UsageError(err)
 			}
 			var registered []*decreev1.Participant
 			err = env.WithTimeout(ctx, env.Conn.RequestTimeout, func(ctx context.Context) (err error) {
@@ -90,19 +90,6 @@ add --live.`,
 		panic(err)
 	}
 	return cli.WithReason(cmd)
-}
-
-// participantsFile reads a file of participants. The error lists every problem.
-func participantsFile(env *cli.Env, path string) ([]*decreev1.Participant, error) {
-	content, err := env.ReadFile(path)
-	if err != nil {
-		return nil, cli.Usagef("%s: %w", path, err)
-	}
-	all, err := registrations.Parse(path, content)
-	if err != nil {
-		return nil, cli.UsageError(err)
-	}
-	return all, nil
 }
 
 // applyStep is what apply does with one participant.

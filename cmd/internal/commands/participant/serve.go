@@ -59,6 +59,7 @@ type simFlags struct {
 	rates  map[string]*float64
 	delays map[string]*time.Duration
 	seed   uint64
+	result string
 }
 
 func (f *simFlags) register(cmd *cobra.Command) {
@@ -74,6 +75,7 @@ func (f *simFlags) register(cmd *cobra.Command) {
 	delay("commit_delay", "extra `delay` for every commit")
 	delay("abort_delay", "extra `delay` for every abort")
 	flags.Uint64Var(&f.seed, "seed", 0, "random seed, to repeat a run")
+	flags.StringVar(&f.result, "result", "", "`JSON` that every successful prepare returns, unless the payload has a result")
 }
 
 func flagName(key string) string { return strings.ReplaceAll(key, "_", "-") }
@@ -93,6 +95,12 @@ func (f *simFlags) config(given func(string) bool) ([]byte, error) {
 	}
 	if given("seed") {
 		fields["seed"] = f.seed
+	}
+	if given("result") {
+		if !json.Valid([]byte(f.result)) {
+			return nil, cli.Usagef(`--result %q: must be JSON, such as {"id": 7}`, f.result)
+		}
+		fields["result"] = json.RawMessage(f.result)
 	}
 	return json.Marshal(fields)
 }

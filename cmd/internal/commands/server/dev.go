@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/cmd/internal/daemon"
 	"github.com/decree-tx/decree/cmd/internal/drivers"
+	"github.com/decree-tx/decree/cmd/internal/registrations"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/participants"
@@ -27,11 +29,14 @@ import (
 
 // devFlags holds the flags of "decree dev".
 type devFlags struct {
+	file      string
 	dir       string
 	port      int
 	logLevel  string
 	tls       bool
 	temporary bool
+
+	participants []*decreev1.Participant // read from file
 }
 
 // lifetime treats --port 0 like --temporary, because test fixtures start the cluster that way.
@@ -49,10 +54,14 @@ func devCommand(env *cli.Env) *cobra.Command {
 	var flags devFlags
 	cmd := &cobra.Command{
 		Use:   "dev",
-		Short: "run a local three-node cluster with sample participants",
+		Short: "run a local three-node cluster for development and tests",
 		Long: `Runs a three-node cluster in this process, with three participants. bank-a and bank-b are
 durable key-value stores, and courier is a simulated service. It prints example commands to
 run in another terminal. One process gives no high availability, so use it for development.
+
+With --file, it registers the participants in that file instead of the samples. The format is
+that of decree participant apply. The command prints its output only when all of them are
+registered, and exits with an error if one is refused.
 
 Without --data-dir, the cluster forgets its idempotency keys when it stops. The next run then
 refuses to register a database in which this one has committed, unless either has --temporary.
@@ -60,8 +69,10 @@ refuses to register a database in which this one has committed, unless either ha
 Press Ctrl-C to stop. Transactions in progress get one second to finish and are then aborted.
 Every reachable participant receives the decisions, so that no locks remain. A second Ctrl-C
 exits immediately.`,
+		Example: `  decree dev
+  decree dev -f participants.yaml --port 0 -o json`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if flags.port != 0 && (flags.port < 1 || flags.port > maxBasePort) {
 				return cli.Usagef("--port %d: must be between 1 and %d, or 0 for any free ports", flags.port, maxBasePort)
 			}
@@ -74,9 +85,18 @@ exits immediately.`,
 			if hclog.LevelFromString(flags.logLevel) == hclog.NoLevel {
 				return cli.Usagef("--log-level %q: must be trace, debug, info, warn, error or off", flags.logLevel)
 			}
+			if cmd.Flags().Changed("file") {
+				if flags.file == "" {
+					return cli.Usagef("--file is empty: name a file of participants, or omit the flag to get the samples")
+				}
+				if flags.participants, err = registrations.Load(flags.file, env.ReadFile); err != nil {
+					return cli.UsageError(err)
+				}
+			}
 			return dev(cmd.Context(), env, flags)
 		},
 	}
+	cmd.Flags().StringVarP(&flags.file, "file", "f", "", "register the participants in this `file` instead of the samples; - for stdin")
 	cmd.Flags().StringVar(&flags.dir, "data-dir", "", "keep data in this `directory` (default: a temporary one, removed at the end)")
 	cmd.Flags().BoolVar(&flags.temporary, "temporary", false, "let the idempotency keys of earlier runs commit again in your databases; --port 0 implies it")
 	cmd.Flags().IntVar(&flags.port, "port", 7100, "serve gRPC at `port`+1 to +3, HTTP at +101 to +103, Raft at +201 to +203, metrics at +401 to +403; 0 for any free ports")
@@ -94,6 +114,9 @@ func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, cleanup()) }()
+	if flags.file == "" {
+		flags.participants = devParticipants(dir)
+	}
 
 	security, err := devCertificates(flags, dir)
 	if err != nil {
@@ -112,7 +135,7 @@ func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
 	})
 	if err == nil {
 		defer func() { err = errors.Join(err, cluster.Close()) }()
-		err = announce(ctx, env, cluster, dir, security)
+		err = announce(ctx, env, cluster, flags, dir, security)
 	}
 	if err != nil {
 		if ctx.Err() != nil {
@@ -166,17 +189,17 @@ func (s devSecurity) configure(cfg *config.Server) error {
 }
 
 // announce registers the participants and prints instructions for using the cluster.
-func announce(ctx context.Context, env *cli.Env, cluster *daemon.Local, dir string, security devSecurity) error {
+func announce(ctx context.Context, env *cli.Env, cluster *daemon.Local, flags devFlags, dir string, security devSecurity) error {
 	nodes, endpoints := cluster.Nodes(), cluster.Endpoints()
 	c, err := client.New(client.Config{Endpoints: endpoints, Security: security.Operator()})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	bounded, cancel := context.WithTimeout(ctx, cli.DefaultRequestTimeout)
-	defer cancel()
-	for _, participant := range devParticipants(dir) {
+	for _, participant := range flags.participants {
+		bounded, cancel := context.WithTimeout(ctx, cli.DefaultRequestTimeout)
 		registered, err := c.PutParticipant(bounded, participant)
+		cancel()
 		if err != nil {
 			return fmt.Errorf("register %s: %w", participant.GetName(), err)
 		}
@@ -188,15 +211,15 @@ func announce(ctx context.Context, env *cli.Env, cluster *daemon.Local, dir stri
 		}
 	}
 	if env.Out.IsJSON() {
-		env.Out.Object(devReport(nodes, dir, security))
+		env.Out.Object(devReport(nodes, flags.participants, dir, security))
 	} else {
-		env.Out.Print([]byte(introduction(nodes, endpoints, dir, security)))
+		env.Out.Print([]byte(introduction(nodes, endpoints, flags, dir, security)))
 	}
 	return nil
 }
 
 // devReport returns the JSON form of announce's output.
-func devReport(nodes []config.Server, dir string, security devSecurity) any {
+func devReport(nodes []config.Server, registered []*decreev1.Participant, dir string, security devSecurity) any {
 	type node struct {
 		ID   string `json:"id"`
 		GRPC string `json:"grpc"`
@@ -210,11 +233,11 @@ func devReport(nodes []config.Server, dir string, security devSecurity) any {
 		Certificate  string   `json:"certificate,omitempty"`
 		Key          string   `json:"key,omitempty"`
 		Token        string   `json:"token,omitempty"` // an operator's bearer token for the first node
-	}{Token: security.token, Data: dir, CA: security.Operator().CA, Certificate: security.Operator().Certificate, Key: security.Operator().Key}
+	}{Participants: []string{}, Token: security.token, Data: dir, CA: security.Operator().CA, Certificate: security.Operator().Certificate, Key: security.Operator().Key}
 	for _, n := range nodes {
 		report.Nodes = append(report.Nodes, node{n.NodeID, n.GRPCAddr, n.HTTPAddr})
 	}
-	for _, participant := range devParticipants(dir) {
+	for _, participant := range registered {
 		report.Participants = append(report.Participants, participant.GetName())
 	}
 	return report
@@ -232,7 +255,7 @@ func devParticipants(dir string) []*decreev1.Participant {
 	}
 }
 
-func introduction(nodes []config.Server, endpoints []string, dir string, security devSecurity) string {
+func introduction(nodes []config.Server, endpoints []string, flags devFlags, dir string, security devSecurity) string {
 	scheme, curl := "http", "curl -s"
 	if nodes[0].Secured() {
 		scheme, curl = "https", fmt.Sprintf(`curl -s --cacert "$%s" --cert "$%s" --key "$%s"`, cli.CAEnv, cli.CertEnv, cli.KeyEnv)
@@ -242,7 +265,15 @@ func introduction(nodes []config.Server, endpoints []string, dir string, securit
 	for _, n := range nodes {
 		fmt.Fprintf(&b, "  %s  gRPC %s  HTTP %s://%s\n", n.NodeID, n.GRPCAddr, scheme, n.HTTPAddr)
 	}
-	fmt.Fprintf(&b, "\nParticipants: bank-a and bank-b (kv), courier (sim). Data in %s\n", cli.Escape(dir))
+	listed, examples := "bank-a and bank-b (kv), courier (sim)", devExamples
+	if flags.file != "" {
+		var names []string
+		for _, p := range flags.participants {
+			names = append(names, fmt.Sprintf("%s (%s)", p.GetName(), p.GetDriver()))
+		}
+		listed, examples = cmp.Or(strings.Join(names, ", "), "none"), devFileExamples
+	}
+	fmt.Fprintf(&b, "\nParticipants: %s. Data in %s\n", cli.Escape(listed), cli.Escape(dir))
 	fmt.Fprintf(&b, "\nIn a browser: %s://%s/#token=%s\n", scheme, nodes[0].HTTPAddr, security.token)
 	if nodes[0].Secured() {
 		b.WriteString("The browser will warn about the certificate, which was generated for this run. You can continue.\n")
@@ -257,7 +288,8 @@ func introduction(nodes []config.Server, endpoints []string, dir string, securit
 	b.WriteString(strings.NewReplacer(
 		"DECREE", cli.Escape(os.Args[0]), "CURL", curl,
 		"HTTP1", scheme+"://"+nodes[0].HTTPAddr, "HTTP2", scheme+"://"+nodes[1].HTTPAddr,
-	).Replace(devExamples))
+	).Replace(examples))
+	b.WriteString("\nStop with Ctrl-C.\n")
 	return b.String()
 }
 
@@ -277,6 +309,10 @@ const devExamples = `  DECREE tx submit --branch bank-a='{"ops":[{"op":"add","ke
     {"participant":"bank-a","json":{"ops":[{"op":"add","key":"alice","amount":-10,"min":0}]}},
     {"participant":"courier","json":{"parcel":"to bob"}}]}'
   CURL HTTP2/v1/transactions
+`
 
-Stop with Ctrl-C.
+// devFileExamples are commands that work with any participants.
+const devFileExamples = `  DECREE participant list
+  DECREE tx list
+  DECREE status
 `
