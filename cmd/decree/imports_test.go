@@ -126,6 +126,7 @@ var importRules = []importRule{
 	{"transport/access", "transport/certs participants/input"},
 	{"transport/operatortoken", ""},
 	{"transport/client", "transport/api/... transport/certs transport/operatortoken transport/internal/deadlock transport/internal/grpcerr fsm/group fsm/txn participants/input"},
+	{"transport/client/clienttest", "transport/client transport/api/..."},
 	{"transport/branch", "transport/api/..."},
 	{"transport/branch/internal/sqlbranch", "transport/branch"},
 	{"transport/branch/internal/sqlblock", "participants/statements transport/branch/internal/sqlbranch transport/client transport/api/..."},

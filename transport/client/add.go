@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -14,8 +15,9 @@ import (
 )
 
 // Add adds a branch that decree runs at commit, such as a message. Unlike [Tx.Enlist], it must
-// not be repeated: a second branch for one participant is an [ErrDuplicateBranch] even if it
-// is identical. If Add fails, [Transact] and [Tx.Do] abort even if the error is ignored.
+// not be retried, because every call counts, even an identical one: a broker's messages are appended
+// in order, and for other participants the cluster returns [ErrDuplicateBranch].
+// If Add fails, [Transact] and [Tx.Do] abort even if the error is ignored.
 //
 // In Transact, Add normally makes no call. The branch is sent with the commit, so Transact is
 // what reports an unknown participant or an invalid payload.
@@ -64,12 +66,9 @@ func (t *Tx) AbortOnReturn(reason string) error {
 	return nil
 }
 
-// addOnce calls add if b is valid and is its participant's first branch, and records the result.
+// addOnce calls add if b is valid, and records the result.
 func (t *Tx) addOnce(ctx context.Context, b Branch, add func() error) error {
-	return t.added.record(b.participant, false, func() error {
-		if slices.ContainsFunc(t.External(), func(e ExternalBranch) bool { return e.Participant == b.participant }) {
-			return duplicateBranch(b.participant)
-		}
+	return t.added.record(b, false, func() error {
 		if b.err != nil {
 			return b.err
 		}
@@ -78,10 +77,6 @@ func (t *Tx) addOnce(ctx context.Context, b Branch, add func() error) error {
 		}
 		return beforeCommit(ctx, add())
 	})
-}
-
-func duplicateBranch(participant string) error {
-	return &Error{Reason: ErrDuplicateBranch, Message: fmt.Sprintf("%q already has a branch in this transaction; combine the work in one payload", participant)}
 }
 
 // additions records every call that adds a branch, so that a block never commits without one.
@@ -95,15 +90,19 @@ type additions struct {
 
 type addition struct {
 	participant string
-	repeatable  bool  // the call was Enlist or Prepare
-	err         error // guarded by additions.mu
+	repeatable  bool              // the call was Enlist or Prepare
+	digest      [sha256.Size]byte // of the payload, if the call is repeatable
+	err         error             // guarded by additions.mu
 }
 
 var errStillAdding = errors.New("the call has not returned yet")
 
-// record runs a call that adds a branch for the participant.
-func (a *additions) record(participant string, repeatable bool, call func() error) error {
-	this := &addition{participant: participant, repeatable: repeatable, err: errStillAdding}
+// record runs a call that adds a branch.
+func (a *additions) record(b Branch, repeatable bool, call func() error) error {
+	this := &addition{participant: b.participant, repeatable: repeatable, err: errStillAdding}
+	if repeatable {
+		this.digest = sha256.Sum256(b.payload)
+	}
 	err := a.admit(this)
 	if err == nil {
 		err = call()
@@ -114,7 +113,7 @@ func (a *additions) record(participant string, repeatable bool, call func() erro
 	return err
 }
 
-func (a *additions) admit(this *addition) (err error) {
+func (a *additions) admit(this *addition) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.closed && !this.repeatable {
@@ -123,13 +122,8 @@ func (a *additions) admit(this *addition) (err error) {
 	if a.aborted != nil {
 		return a.aborted
 	}
-	for _, earlier := range a.calls {
-		if earlier.participant == this.participant && !(earlier.repeatable && this.repeatable) {
-			err = duplicateBranch(this.participant)
-		}
-	}
 	a.calls = append(a.calls, this)
-	return err
+	return nil
 }
 
 func (a *additions) hold(b *decreev1.NewBranch) {
@@ -157,7 +151,7 @@ func (a *additions) requestedAbort() error {
 }
 
 // missing returns an error if a call has not added its branch. A repeatable call may fail as
-// long as another attempt of it succeeded.
+// long as another attempt of it succeeded. One with another payload can be a further message.
 func (a *additions) missing() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -165,7 +159,9 @@ func (a *additions) missing() error {
 		if errors.Is(c.err, errStillAdding) && !a.closed {
 			continue // It may belong to a concurrent call of Do.
 		}
-		succeeded := func(other *addition) bool { return other.participant == c.participant && other.err == nil }
+		succeeded := func(other *addition) bool {
+			return other.participant == c.participant && other.digest == c.digest && other.err == nil
+		}
 		if c.err == nil || c.repeatable && !errors.Is(c.err, ErrDuplicateBranch) && slices.ContainsFunc(a.calls, succeeded) {
 			continue
 		}

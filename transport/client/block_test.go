@@ -183,20 +183,45 @@ func TestEarlyTxIDsStayInTheGroupOfTheCluster(t *testing.T) {
 
 func TestIgnoredAddErrorAborts(t *testing.T) {
 	testBlocks(t, func(b *blockTest) {
-		for _, second := range []client.Branch{client.JSON("events", 1), client.JSON("orders", 1), client.JSON("mail", noWork)} {
-			var ignored error
-			err := b.transact(b.Context(), client.BeginOptions{}, func(ctx context.Context, tx *client.Tx) error {
-				b.want(addEvent(ctx, tx), nil)
-				ignored = tx.Add(ctx, second)
-				return nil
-			})
-			if ignored == nil || !errors.Is(err, ignored) || b.prepared != 0 {
-				b.Errorf("Add returned %v, and the block returned %v after %d prepares", ignored, err, b.prepared)
-			}
+		var ignored error
+		err := b.transact(b.Context(), client.BeginOptions{}, func(ctx context.Context, tx *client.Tx) error {
+			b.want(addEvent(ctx, tx), nil)
+			ignored = tx.Add(ctx, client.JSON("events", noWork))
+			return nil
+		})
+		if ignored == nil || !errors.Is(err, ignored) || b.prepared != 0 {
+			b.Errorf("Add returned %v, and the block returned %v after %d prepares", ignored, err, b.prepared)
 		}
 		var ended *client.Tx
 		b.want(b.transact(b.Context(), client.BeginOptions{}, func(_ context.Context, tx *client.Tx) error { ended = tx; return nil }), nil)
 		b.want(addEvent(b.Context(), ended), client.ErrSealed)
+	})
+}
+
+func TestEveryAddForOneParticipantIsSentInOrder(t *testing.T) {
+	testBlocks(t, func(b *blockTest) {
+		b.want(b.transact(b.Context(), client.BeginOptions{}, func(ctx context.Context, tx *client.Tx) error {
+			return errors.Join(addEvent(ctx, tx), tx.Add(ctx, client.JSON("events", 2)), addEvent(ctx, tx))
+		}), nil)
+		var got []string
+		for _, branch := range sent[decreev1.CommitRequest](b)[0].GetBranches() {
+			got = append(got, branch.GetParticipant()+" "+string(branch.GetPayload()))
+		}
+		if !slices.Equal(got, []string{"events 1", "events 2", "events 1"}) {
+			b.Errorf("Commit carried %q", got)
+		}
+	})
+}
+
+func TestAnotherMessageDoesNotMakeUpForAFailedEnlist(t *testing.T) {
+	testBlocks(t, func(b *blockTest) {
+		b.want(b.transact(b.Context(), client.BeginOptions{}, func(ctx context.Context, tx *client.Tx) error {
+			b.fault = func(context.Context, any) error { return refusal(codes.InvalidArgument, "PAYLOAD_TOO_LARGE", 0) }
+			_, _ = tx.Enlist(ctx, client.JSON("events", 1))
+			b.fault = nil
+			_, err := tx.Enlist(ctx, client.JSON("events", 2))
+			return err
+		}), client.ErrTooLarge)
 	})
 }
 

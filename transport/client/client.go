@@ -163,7 +163,7 @@ func (c *Client) submitNew(ctx context.Context, t *Transaction) (*decreev1.Resul
 }
 
 func (c *Client) submitAs(ctx context.Context, t Transaction) (*decreev1.Result, error) {
-	req := &decreev1.SubmitRequest{Txid: text(t.TxID), Key: text(t.Key), Timeout: durationProto(t.Timeout), Wait: t.Wait.proto()}
+	req := &decreev1.SubmitRequest{Txid: text(t.TxID), Key: text(t.Key), Timeout: durationProto(t.Timeout), Wait: t.Wait.proto(), Labels: labelsProto(t.Labels)}
 	var err error
 	if req.Branches, err = protos(t.Branches); err != nil {
 		return nil, err

@@ -67,6 +67,22 @@ type Sessions interface {
 	Conflict(err error) bool
 }
 
+// LocalSessions are [Sessions] that support [SimulatedDialect]. Run leaves the local transactions
+// of such branches open instead of preparing them.
+type LocalSessions interface {
+	// EndLocal commits or rolls back the transactions that the last Run has left open, even if
+	// ctx is done. It is called once the attempt has ended, and does nothing if there are none.
+	EndLocal(ctx context.Context, commit bool) error
+}
+
+// endLocal ends the simulated branches of an attempt that has ended with err.
+func endLocal(ctx context.Context, s Sessions, err error) error {
+	if local, ok := s.(LocalSessions); ok {
+		return cmp.Or(err, local.EndLocal(ctx, err == nil))
+	}
+	return err
+}
+
 // noSessions leaves the external branches to the application's function.
 type noSessions struct{}
 
@@ -93,7 +109,7 @@ func JoinOn(ctx context.Context, c Cluster, header string, o BeginOptions, s Ses
 		return err
 	}
 	tx.isolation, tx.lockTimeout, tx.inBlock = o.Isolation, o.LockTimeout, true
-	return tx.Do(ctx, func(ctx context.Context) error {
+	err = tx.Do(ctx, func(ctx context.Context) error {
 		for _, participant := range o.External {
 			if err := tx.Add(ctx, External(participant)); err != nil {
 				return err
@@ -101,6 +117,7 @@ func JoinOn(ctx context.Context, c Cluster, header string, o BeginOptions, s Ses
 		}
 		return tx.runOn(ctx, s, func(ctx context.Context) error { return f(ctx, tx) })
 	})
+	return endLocal(ctx, s, err)
 }
 
 func transact[T any](ctx context.Context, c Cluster, o BeginOptions, s Sessions, f func(context.Context, *Tx) (T, error)) (T, Result, error) {
@@ -181,7 +198,7 @@ func (a *blockAttempt[T]) run(ctx context.Context, c Cluster) (r Result, err err
 	if err != nil && r.Outcome != Committed && !errors.Is(err, ErrOutcomeUnknown) && a.tx.early.unconfirmed() != nil {
 		a.sessions.Discard(ctx)
 	}
-	return r, err
+	return r, endLocal(ctx, a.sessions, err)
 }
 
 // prepare runs the function and prepares the external branches.

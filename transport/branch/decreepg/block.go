@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/branch/internal/sqlblock"
+	"github.com/decree-tx/decree/transport/client"
 )
 
 const inFailedTransaction = "25P02"
@@ -20,7 +21,7 @@ const inFailedTransaction = "25P02"
 func (dbs Databases) block() *sqlblock.Block[*blockConn] {
 	return &sqlblock.Block[*blockConn]{
 		Connect: func(ctx context.Context, participant string, sql *decreev1.BranchSQL) (*blockConn, error) {
-			if sql.GetDialect() != "postgres" {
+			if sql.GetDialect() != "postgres" && sql.GetDialect() != client.SimulatedDialect {
 				return nil, fmt.Errorf("it is registered as %s, which pgx does not support; use package decreesql", sql.GetDialect())
 			}
 			if dbs[participant] == nil {
@@ -81,6 +82,11 @@ func (b *blockConn) Prepare(ctx context.Context) (err error) {
 	if err == nil {
 		b.conn.Release()
 	}
+	return err
+}
+
+func (b *blockConn) CheckDeferred(ctx context.Context) error {
+	_, err := b.conn.Exec(ctx, sqlblock.CheckDeferredSQL)
 	return err
 }
 

@@ -27,6 +27,7 @@ type Options struct {
 	Attempts    int
 	Isolation   pgx.TxIsoLevel
 	LockTimeout time.Duration
+	Labels      map[string]string
 }
 
 // JoinOptions configures a call to [JoinWith]. It applies only to the databases of that call.
@@ -45,7 +46,7 @@ var ErrNested = client.ErrNested
 func Transact[T any](ctx context.Context, c client.Cluster, dbs Databases, o Options, f func(context.Context, *Tx) (T, error)) (T, client.Result, error) {
 	begin := client.BeginOptions{
 		Key: o.Key, Timeout: o.Timeout, External: slices.Sorted(maps.Keys(dbs)),
-		Attempts: o.Attempts, Isolation: string(o.Isolation), LockTimeout: o.LockTimeout,
+		Attempts: o.Attempts, Isolation: string(o.Isolation), LockTimeout: o.LockTimeout, Labels: o.Labels,
 	}
 	b := dbs.block()
 	return client.TransactOn(ctx, c, begin, b, func(ctx context.Context, tx *client.Tx) (T, error) {
@@ -107,6 +108,9 @@ func (t *Tx) Add(ctx context.Context, participant string, payload any) error {
 func (t *Tx) Prepare(ctx context.Context, participant string, payload, result any) error {
 	return t.global.AddPrepared(ctx, client.JSON(participant, payload), result)
 }
+
+// Label is [client.Tx.Label].
+func (t *Tx) Label(name string, value any) { t.global.Label(name, value) }
 
 // Abort is [client.Tx.AbortOnReturn].
 func (t *Tx) Abort(reason string) error { return t.global.AbortOnReturn(reason) }

@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/branch/internal/sqlblock"
+	"github.com/decree-tx/decree/transport/client"
 )
 
 func (dbs Databases) block() *sqlblock.Block[*blockConn] {
@@ -39,7 +40,8 @@ func (b *blockConn) Begin(ctx context.Context) error {
 		return err
 	}
 	if b.session, err = openSession(context.WithoutCancel(ctx), b.conn, mysqlerr.EndsTransaction); err == nil {
-		b.session.savepoints, b.session.postgres = true, b.postgres()
+		// A simulated branch is not an XA transaction, so MySQL would accept a COMMIT in it too.
+		b.session.savepoints, b.session.postgres = true, b.postgres() || b.sql.GetDialect() == client.SimulatedDialect
 	}
 	return err
 }
@@ -57,6 +59,15 @@ func (b *blockConn) Prepare(ctx context.Context) error {
 		_ = b.conn.Close()
 	}
 	return err
+}
+
+// CheckDeferred does not know the kind of database. The others reject the statement without harm
+// to the transaction, and only the errors of PostgreSQL's drivers have a SQLState method.
+func (b *blockConn) CheckDeferred(ctx context.Context) error {
+	if _, err := b.conn.ExecContext(ctx, sqlblock.CheckDeferredSQL); sqlState(err) != "" {
+		return err
+	}
+	return nil
 }
 
 // exec runs statements until one fails. PostgreSQL accepts all of them in one round trip.

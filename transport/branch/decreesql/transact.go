@@ -33,6 +33,8 @@ type Options struct {
 	// LockTimeout limits each wait for a lock. Zero means the participant's lock_timeout, which
 	// is 2 seconds by default. MySQL rounds it up to whole seconds.
 	LockTimeout time.Duration
+	// Labels are the transaction's first labels; see [client.Transaction.Labels] and [Tx.Label].
+	Labels map[string]string
 }
 
 // JoinOptions configures a call to [JoinWith]. The fields are as in [Options], and apply only
@@ -64,7 +66,7 @@ var ErrNested = client.ErrNested
 func Transact[T any](ctx context.Context, c client.Cluster, dbs Databases, o Options, f func(context.Context, *Tx) (T, error)) (T, client.Result, error) {
 	begin := client.BeginOptions{
 		Key: o.Key, Timeout: o.Timeout, External: dbs.names(),
-		Attempts: o.Attempts, Isolation: isolationName(o.Isolation), LockTimeout: o.LockTimeout,
+		Attempts: o.Attempts, Isolation: isolationName(o.Isolation), LockTimeout: o.LockTimeout, Labels: o.Labels,
 	}
 	b := dbs.block()
 	return client.TransactOn(ctx, c, begin, b, func(ctx context.Context, tx *client.Tx) (T, error) { return f(ctx, &Tx{tx, b.Conns()}) })
@@ -112,8 +114,8 @@ func (t *Tx) Header() string { return t.global.Header() }
 func (t *Tx) DB(participant string) *sql.Tx { return t.conns.Of(participant).session.tx }
 
 // Add adds a branch that decree runs at commit, such as a message. The payload is encoded
-// with encoding/json. Each participant can have only one branch. If Add fails, the transaction
-// aborts even if the error is ignored. [Transact] sends the branch with the commit, and so
+// with encoding/json. Only a broker accepts a second Add, and appends its messages. If Add fails, the
+// transaction aborts even if the error is ignored. [Transact] sends the branch with the commit, and so
 // reports an unknown participant or an invalid payload only at the end.
 func (t *Tx) Add(ctx context.Context, participant string, payload any) error {
 	return t.global.Add(ctx, client.JSON(participant, payload))
@@ -124,6 +126,9 @@ func (t *Tx) Add(ctx context.Context, participant string, payload any) error {
 func (t *Tx) Prepare(ctx context.Context, participant string, payload, result any) error {
 	return t.global.AddPrepared(ctx, client.JSON(participant, payload), result)
 }
+
+// Label is [client.Tx.Label].
+func (t *Tx) Label(name string, value any) { t.global.Label(name, value) }
 
 // Abort is [client.Tx.AbortOnReturn].
 func (t *Tx) Abort(reason string) error { return t.global.AbortOnReturn(reason) }

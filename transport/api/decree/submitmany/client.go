@@ -138,6 +138,9 @@ func (c *Client) SubmitFor(ctx, untilDeposed context.Context, caller string, req
 // sizeOf estimates a request's encoded size from the fields that can be large.
 func sizeOf(req *decreev1.SubmitRequest) int {
 	n := 64
+	for name, value := range req.GetLabels() {
+		n += 8 + len(name) + len(value)
+	}
 	for _, b := range req.GetBranches() {
 		n += 16 + len(b.GetParticipant()) + len(b.GetPayload()) + len(b.GetWrittenJson())
 		if b.GetJson() != nil {

@@ -22,8 +22,11 @@ type Conn interface {
 	// Finish stops the function from using the connection, and returns the error of a failed
 	// statement. It is idempotent, and can be called without Begin.
 	Finish(ctx context.Context) error
-	// Prepare prepares the branch. If that succeeds, it releases the connection.
+	// Prepare prepares the branch, or commits a simulated one. If that succeeds, it releases the connection.
 	Prepare(ctx context.Context) error
+	// CheckDeferred returns the error of a deferred constraint in a simulated branch, which
+	// a real one would get from Prepare.
+	CheckDeferred(ctx context.Context) error
 	// RollBack runs statements and a ROLLBACK, and releases the connection.
 	RollBack(ctx context.Context, statements []string)
 }
@@ -31,7 +34,10 @@ type Conn interface {
 // ErrEndStatement is the error for a statement that [EndsTransaction].
 var ErrEndStatement = errors.New("do not run COMMIT or ROLLBACK in a branch's transaction; decree ends it")
 
-// A Block implements [client.Sessions] for one call to Transact or Join.
+// CheckDeferredSQL makes PostgreSQL check the deferred constraints.
+const CheckDeferredSQL = "SET CONSTRAINTS ALL IMMEDIATE"
+
+// A Block implements [client.Sessions] and [client.LocalSessions] for one call to Transact or Join.
 type Block[C Conn] struct {
 	Connect func(ctx context.Context, participant string, sql *decreev1.BranchSQL) (C, error)
 	// IsConflict reports whether an attempt's error can be retried. ignored has the errors of its
@@ -46,6 +52,7 @@ type branch[C Conn] struct {
 	conn                    C
 	failure                 error // from Finish
 	mayBePrepared, released bool
+	awaitsOutcome           bool // it is simulated, and EndLocal will end it
 }
 
 // Conns holds the connections of one attempt.
@@ -100,13 +107,42 @@ func (k *Block[C]) Run(ctx context.Context, tx *client.Tx, work func(context.Con
 		}
 	}
 	return inParallel(k.branches, func(b *branch[C]) error {
-		b.mayBePrepared = true
-		if err := b.conn.Prepare(ctx); err != nil {
+		if err := b.prepare(ctx); err != nil {
 			return fmt.Errorf("decree: prepare the branch on %q: %w", b.Participant, err)
 		}
-		b.released = true
 		return nil
 	})
+}
+
+func (b *branch[C]) prepare(ctx context.Context) error {
+	if b.SQL.GetDialect() == client.SimulatedDialect {
+		b.awaitsOutcome = true
+		return b.conn.CheckDeferred(ctx)
+	}
+	b.mayBePrepared = true
+	err := b.conn.Prepare(ctx)
+	b.released = err == nil
+	return err
+}
+
+// EndLocal implements [client.LocalSessions]. After a commit fails, it rolls the other branches back.
+func (k *Block[C]) EndLocal(ctx context.Context, commit bool) (err error) {
+	for _, b := range k.branches {
+		if !b.awaitsOutcome {
+			continue
+		}
+		b.awaitsOutcome = false
+		if commit && err == nil {
+			if err = b.conn.Prepare(context.WithoutCancel(ctx)); err == nil {
+				continue
+			}
+			err = fmt.Errorf("decree: commit the simulated branch on %q: %v", b.Participant, err) // Not %w: the block must not run again.
+		}
+		ctx, cancel := sqlbranch.RollbackContext(ctx)
+		b.conn.RollBack(ctx, nil)
+		cancel()
+	}
+	return err
 }
 
 // begin starts the PostgreSQL branches one after another, because a pooler assigns its server
@@ -132,7 +168,7 @@ func (k *Block[C]) begin(ctx context.Context) error {
 
 // release rolls back the branches that still have their connections, even if ctx is done.
 func (k *Block[C]) release(ctx context.Context) {
-	open := slices.DeleteFunc(slices.Clone(k.branches), func(b *branch[C]) bool { return b.released })
+	open := slices.DeleteFunc(slices.Clone(k.branches), func(b *branch[C]) bool { return b.released || b.awaitsOutcome })
 	_ = inParallel(open, func(b *branch[C]) error {
 		b.failure = b.conn.Finish(ctx)
 		ctx, cancel := sqlbranch.RollbackContext(ctx)
@@ -187,6 +223,9 @@ func inParallel[T any](items []T, f func(T) error) error {
 // transaction at their end, because a finished [Conn] already refuses late writes. closedAll means
 // that the application has closed all cursors, including the one that the first statement names.
 func PrepareSQL(sql *decreev1.BranchSQL, closedAll bool) []string {
+	if sql.GetDialect() == client.SimulatedDialect {
+		return []string{"COMMIT"}
+	}
 	statements := slices.Clone(sql.GetPrepare())
 	if closedAll && len(statements) > 0 && strings.HasPrefix(statements[0], "CLOSE ") {
 		statements[0] = "CLOSE ALL"

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -157,6 +158,8 @@ func TestBlocks(t *testing.T) {
 	t.Run("key", s.testKey)
 	t.Run("panic", s.testPanic)
 	t.Run("nesting", s.testNesting)
+	t.Run("labels", s.testLabelsFindADeclinedOrder)
+	t.Run("simulation", s.testSimulation)
 	t.Run("prepared statement mode", func(t *testing.T) {
 		plain := s.dbs["billing"]
 		defer func() { s.dbs["billing"] = plain }()
@@ -164,6 +167,7 @@ func TestBlocks(t *testing.T) {
 		s.testGORM(t)
 	})
 	s.other = "stock"
+	t.Run("simulation with the MySQL driver", s.testSimulation)
 	if databases.MySQLOrMariaDB() == databases.MySQL {
 		t.Run("MySQL", s.testGORM)
 		t.Run("MySQL parity", s.testGORMParity)
@@ -221,6 +225,30 @@ func (s *shopTest) testKey(t *testing.T) {
 		t.Errorf("the repeated key returned %+v and %+v after %d runs, want %+v after 2", second, result, runs, first)
 	}
 	s.wantRow(t, id, true)
+}
+
+func (s *shopTest) testLabelsFindADeclinedOrder(t *testing.T) {
+	id := s.newID()
+	overdraw := map[string]any{"ops": []any{map[string]any{"op": "add", "key": "empty", "amount": -1, "min": 0}}}
+	options := decreesql.Options{Labels: map[string]string{"shop": "eu"}}
+	_, declined, err := decreesql.Transact(t.Context(), s.decree, only(s.pools.dbs, []string{"orders"}), options, func(ctx context.Context, tx *decreesql.Tx) (any, error) {
+		tx.Label("order", id)
+		return nil, tx.Prepare(ctx, "bank-a", overdraw, nil)
+	})
+	if !errors.Is(err, client.ErrAborted) {
+		t.Fatalf("got %v, want an abort", err)
+	}
+	order := map[string]string{"shop": "eu", "order": fmt.Sprint(id)}
+	submitted, err := s.decree.Submit(t.Context(), client.Transaction{Labels: order, Branches: []client.Branch{client.JSON("courier", 1)}})
+	check(t, err)
+	var found []string
+	for tx, err := range s.decree.List(t.Context(), client.Filter{Labels: order}) {
+		check(t, err)
+		found = append(found, tx.GetTxid())
+	}
+	if slices.Sort(found); !slices.Equal(found, slices.Sorted(slices.Values([]string{declined.TxID, submitted.TxID}))) {
+		t.Errorf("found %v, want %s and %s", found, declined.TxID, submitted.TxID)
+	}
 }
 
 func (s *shopTest) testPanic(t *testing.T) {
