@@ -24,7 +24,7 @@ func TestFixturesRunTwiceOnOneDatabase(t *testing.T) {
 		"participants.yaml": fmt.Sprintf("orders: {driver: postgres, dsn: 'file:%s/data/orders.dsn', raw_sql: true}", term.dir),
 		"order.json":        `{"key": "order-1", "branches": [{"participant": "orders", "json": {"sql": "INSERT INTO paid VALUES (1)"}}]}`,
 		"suite.py": `import os, urllib.request, fixture
-with fixture.throwaway_decree("participants.yaml"):
+with fixture.throwaway_decree("-f", "participants.yaml"):
     urllib.request.urlopen(os.environ["DECREE_ENDPOINTS"].split(",")[0] + "/v1/transactions", open("order.json", "rb").read())`,
 		"suite.mjs": `import { readFileSync } from "node:fs";
 import { startDecree } from "./fixture.mjs";

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Annotated
 
-from fastapi import FastAPI, Header, HTTPException
+from fastapi import Depends, FastAPI, Header, HTTPException
 from pydantic import BaseModel, Field
 from sqlalchemy import exc, make_url, update
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
@@ -67,7 +67,7 @@ async def lifespan(_: FastAPI) -> AsyncIterator[None]:
     await billing_engine.dispose()
 
 
-app = FastAPI(lifespan=lifespan)
+app = FastAPI(title="checkout", lifespan=lifespan, dependencies=[Depends(decree.fastapi.label_request)])
 
 
 @app.post("/checkouts", status_code=201)
@@ -82,6 +82,7 @@ async def checkout(cart: Cart, idempotency_key: Annotated[str, Header(pattern=r"
                 raise HTTPException(409, f"{cart.product} is sold out")
             orders.add(order := Order(product=cart.product))
             await orders.flush()  # This assigns order.id.
+            tx.label(order=order.id)
             billing.add(Invoice(order_id=order.id, cents=cents))
             return order.id
 

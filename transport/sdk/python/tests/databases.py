@@ -13,8 +13,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import psycopg
+import servers
 import stacks
-from decree_fixture import throwaway_decree
 
 URLS = {"orders": os.environ["ORDERS_URL"], "billing": os.environ["BILLING_URL"]}
 TABLE = "CREATE TABLE IF NOT EXISTS item (id bigint PRIMARY KEY, note varchar(200) NOT NULL)"
@@ -40,4 +40,4 @@ def set_up_module():
         participants[db] = {"driver": driver, "dsn": f"env:{db.upper()}_URL", "catalogue": {}}
     file = Path(resources.enter_context(tempfile.TemporaryDirectory()), "participants.yaml")
     file.write_text(json.dumps(participants))
-    apply = resources.enter_context(throwaway_decree(file))
+    apply = resources.enter_context(servers.cluster(file))

@@ -75,7 +75,6 @@ class EveryStack(Rules):
         cases = {
             decree.Rejected: lambda tx: tx.add("missing", {}),
             decree.Aborted: lambda tx: tx.prepare("bank-a", deposit("empty", -1)),
-            decree.Refused: lambda tx: [tx.add("courier", {}) for _ in range(2)],
             TypeError: lambda tx: tx.add("courier", object()),
         }
         for error, call in cases.items():
@@ -88,6 +87,15 @@ class EveryStack(Rules):
             if error is decree.Aborted:
                 self.assertEqual((caught.exception.code, caught.exception.participant), ("vote", "bank-a"))
             self.assert_written(False)
+
+    def test_decree_gets_every_add_and_refuses_a_second_one_unless_it_is_for_a_broker(self):
+        with requests() as sent, self.assertRaises(decree.Rejected) as caught, self.block() as tx:
+            self.write()
+            tx.add("courier", 1)
+            tx.add("courier", 2)
+        self.assertEqual([branch["json"] for branch in dict(sent)["commit"]["branches"]], [1, 2])
+        self.assertEqual(caught.exception.reason, "DUPLICATE_BRANCH")
+        self.assert_written(False)
 
     def test_abort_rolls_back_without_an_exception_even_after_a_caught_failure(self):
         for failure in (

@@ -18,10 +18,10 @@ class Suites(unittest.TestCase):
         self.assertIn(summary, done.stdout + done.stderr)
 
     def test_passes_with_the_runner_of_django(self):
-        self.check(["django", "test", "--noinput", "suite"], "Ran 15 tests")
+        self.check(["django", "test", "--noinput", "suite"], "Ran 16 tests")
 
     def test_passes_with_pytest_django(self):
-        self.check(["pytest", "-p", "no:cacheprovider", "suite.py"], "16 passed")
+        self.check(["pytest", "-p", "no:cacheprovider", "suite.py"], "17 passed")
 
 
 class Plugins(unittest.TestCase):

@@ -15,8 +15,8 @@ import stacks
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from databases import TABLE, URLS, ids
-from decree_fixture import throwaway_decree
 from every_stack import EveryAsyncStack, EveryStack
+from servers import cluster
 from sqlalchemy.ext import asyncio as aio
 
 import decree
@@ -280,7 +280,7 @@ class SQLAlchemy(EverySession, unittest.TestCase):
         self.addCleanup(databases.admin.execute, "DROP SCHEMA decree CASCADE")
         file = Path(self.enterContext(tempfile.TemporaryDirectory()), "participants.yaml")
         file.write_text('orders: {driver: postgres, dsn: "env:ORDERS_URL", schema: decree, catalogue: {}}')
-        with throwaway_decree(file), self.stack.block(orders=self.stack.handles["orders"]):
+        with cluster(file), self.stack.block(orders=self.stack.handles["orders"]):
             self.stack.insert("orders", self.id, "note")
         self.assertEqual(dropped_by_alembic(self.stack.others["orders"]), {"item"})
 

@@ -92,7 +92,7 @@ class InFiles(unittest.TestCase):
             (decree.Aborted, "", lambda tx: tx.abort()),
             (decree.Refused, "flush_on_commit", lambda _: self.sessions[0].commit()),
             (decree.Refused, "nested block", lambda _: block.run(self.fail)),
-            (decree.Refused, r"sqlalchemy\.simulate\(courier=", lambda tx: tx.prepare("courier", {})),
+            (decree.Refused, r"decree\.simulate\(courier=", lambda tx: tx.prepare("courier", {})),
         ):
             with self.subTest(message or error):
                 self.assertRaisesRegex(error, message, block.run, lambda tx, end=end: self.write(2) or end(tx))
@@ -114,12 +114,9 @@ class InFiles(unittest.TestCase):
             self.sessions[0].add(Item(id=1, parent=9))
         self.assertEqual(self.rows(), [[], []])
 
-    def test_only_sqlalchemy_blocks_inside_simulate_are_simulated(self):
-        self.assertRaisesRegex(ValueError, "DECREE_ENDPOINTS", decree.psycopg.transaction().run, self.fail)
-        self.assertIsNone(decree.django.Simulation.active)
+    def test_only_blocks_inside_simulate_are_simulated(self):
         self.simulation.__exit__()
-        with decree.django.simulate():
-            self.assertRaisesRegex(ValueError, "DECREE_ENDPOINTS", self.block().run, self.fail)
+        self.assertRaisesRegex(ValueError, "DECREE_ENDPOINTS", self.block().run, self.fail)
 
     def app(self, **options):
         def declare(name):

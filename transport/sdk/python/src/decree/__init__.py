@@ -15,6 +15,7 @@ from ._client import AsyncClient, Client
 from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown, outcome_of
 from ._messages import KeyOutcome, ReadResult, Result
 from ._scope import outside_transaction
+from ._simulation import Simulation, simulate
 from ._transaction import AsyncTransaction, Transaction, current
 
 # protoc writes the gRPC stubs to decree/v1 and decree/participant/v1, without __init__.py files. Python prefers a
@@ -36,12 +37,14 @@ __all__ = [
     "Refused",
     "Rejected",
     "Result",
+    "Simulation",
     "Transaction",
     "Unavailable",
     "Unknown",
     "current",
     "outcome_of",
     "outside_transaction",
+    "simulate",
 ]
 
 if TYPE_CHECKING:

@@ -18,10 +18,10 @@ from ._cluster import Cluster, backoff, busy_pause
 from ._errors import Aborted, Error, Refused, record_outcome
 from ._fastapi_exit import end_before_response
 from ._io import run
+from ._labels import as_text, labels_field
 from ._messages import Result, identify, result_of
 from ._protocol import JSON, rejected_with
 from ._scope import refuse_separate
-from ._simulation import SimulatedAsyncClient, SimulatedClient
 from ._transaction import AsyncTransaction, BaseTransaction, Transaction
 
 #: The HTTP header that carries Transaction.header to another service.
@@ -53,8 +53,11 @@ class BaseBlock[T, X: BaseTransaction]:
         settings: dict[str, str],
         timeout: float = 30,
         header: str | None = None,
+        labels: Any = None,
     ) -> None:
         """With a header, the block joins another service's transaction."""
+        if labels is not None and not isinstance(labels, Mapping):  # The keyword is also a valid name of a participant.
+            databases, labels = {**databases, "labels": labels}, None
         if "key" in databases and header is None:
             raise Refused("a with statement cannot be skipped for a committed key; use .run(function, key=...)")
         if isinstance(databases.get("attempts"), int):
@@ -62,7 +65,7 @@ class BaseBlock[T, X: BaseTransaction]:
         if isinstance(client, Cluster) and not isinstance(client, self._client_class):
             raise TypeError(f"this block needs a decree.{self._client_class.__name__}, not {type(client).__name__}")
         self._adapter, self._databases, self._client = adapter, databases, client
-        self._settings, self._header = settings, header
+        self._settings, self._header, self._labels = settings, header, as_text(labels)
         self._request: JSON = {"timeout": f"{timeout:.3f}s", "external": list(databases), **settings}
         # Blocks with the same shape share a template.
         self._shape = (*databases, *settings.items())
@@ -74,8 +77,7 @@ class BaseBlock[T, X: BaseTransaction]:
         kind = self._client_class
         if simulated := self._adapter._simulation(self._databases):
             adapter, simulation = simulated
-            client = SimulatedAsyncClient(simulation) if kind._io.asynchronous else SimulatedClient(simulation)
-            return await checked(adapter, self._databases), client
+            return await checked(adapter, self._databases), kind._simulated(simulation)
         adapters = await checked(self._adapter, self._databases)
         name = kind, os.environ.get("DECREE_ENDPOINTS")
         return adapters, self._client or _clients.get(name) or _clients.setdefault(name, await kind._io.offload(kind))
@@ -116,7 +118,7 @@ class BaseBlock[T, X: BaseTransaction]:
         self, client: Cluster, key: str | None, wait: bool, interruptions: list[BaseException]
     ) -> tuple[X, list[JSON]] | Result:
         """Returns the transaction with the statements of its branches, or the result of a committed key."""
-        request = identify(key) | self._request | {"secret": os.urandom(16).hex()}
+        request: JSON = identify(key) | self._request | labels_field(self._labels) | {"secret": os.urandom(16).hex()}
         if template := None if wait else client._templates.get(self._shape):
             request["template"] = template.id
         begin = None
@@ -132,6 +134,7 @@ class BaseBlock[T, X: BaseTransaction]:
                 return result_of(answer)
             template = client._templates.learn(self._shape, template, answer)
             tx = self._transaction_class(client, answer["txid"], answer["join"])
+        tx._labels, tx._begun_with = self._labels, request.get("labels", {})
         if not template:  # The block is simulated, or names a participant that is not a database.
             return tx, [branch.get("sql") or {} for branch in answer.get("branches") or ()]
         tx._commit_request["branches"] = []

@@ -6,15 +6,23 @@ from typing import Any
 from ._cluster import Cluster, backoff
 from ._errors import Aborted, Rejected, Unavailable, Unknown, record_outcome
 from ._io import AsyncIO, run
+from ._labels import as_text, labels_field
 from ._messages import KeyOutcome, ReadResult, Result, identify, result_of
 from ._protocol import JSON
 from ._scope import refuse_separate
 
 
 class _Requests(Cluster):
-    async def _submit(self, branches: Mapping[str, Any], key: str | None, timeout: float, attempts: int) -> Result:
+    async def _submit(
+        self,
+        branches: Mapping[str, Any],
+        key: str | None,
+        timeout: float,
+        attempts: int,
+        labels: Mapping[str, object] | None,
+    ) -> Result:
         refuse_separate("a submitted transaction", "add its branches with tx.add")
-        body = _request(branches, timeout)
+        body = _request(branches, timeout) | labels_field(as_text(labels))
         attempt = 1
         while True:
             identity = identify(key)
@@ -70,13 +78,19 @@ class Client(_Requests):
         self.close()
 
     def submit(
-        self, branches: Mapping[str, Any], *, key: str | None = None, timeout: float = 15, attempts: int = 3
+        self,
+        branches: Mapping[str, Any],
+        *,
+        key: str | None = None,
+        timeout: float = 15,
+        attempts: int = 3,
+        labels: Mapping[str, object] | None = None,
     ) -> Result:
         """Runs a one-shot transaction with one JSON payload for each participant.
 
-        After a retryable abort it runs again, up to `attempts` times in total.
+        After a retryable abort it runs again, up to `attempts` times in total. See Transaction.label for labels.
         """
-        return run(self._submit(branches, key, timeout, attempts))
+        return run(self._submit(branches, key, timeout, attempts, labels))
 
     def abort_key(self, key: str, *, reason: str = "") -> None:
         """Aborts the request with this key, even if it has not reached the cluster yet.
@@ -102,7 +116,7 @@ class Client(_Requests):
         return run(self._read(branches, timeout))
 
     def _post(self, path: str, body: JSON, txid: str, **options: Any) -> JSON:
-        """Every call about a transaction passes here, so that tests and the simulation can replace it."""
+        """Every call about a transaction passes here, so that tests can replace it."""
         return run(super()._call(path, body, txid, **options))
 
     async def _call(self, path: str, body: JSON, txid: str, **options: Any) -> JSON:
@@ -124,10 +138,16 @@ class AsyncClient(_Requests):
         self.close()
 
     async def submit(
-        self, branches: Mapping[str, Any], *, key: str | None = None, timeout: float = 15, attempts: int = 3
+        self,
+        branches: Mapping[str, Any],
+        *,
+        key: str | None = None,
+        timeout: float = 15,
+        attempts: int = 3,
+        labels: Mapping[str, object] | None = None,
     ) -> Result:
         """See Client.submit. If the task is cancelled, the transaction can still commit, so pass a key."""
-        return await self._submit(branches, key, timeout, attempts)
+        return await self._submit(branches, key, timeout, attempts, labels)
 
     async def abort_key(self, key: str, *, reason: str = "") -> None:
         """See Client.abort_key."""

@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 from urllib.parse import urlsplit
 
 from ._errors import Rejected, Unavailable, Unknown
@@ -15,6 +15,7 @@ from ._http import CONNECT_TIMEOUT, Node, Response, is_network_error
 from ._io import IO
 from ._messages import decode, encode, rejection
 from ._protocol import JSON, Templates, is_permanent, rejected_with
+from ._simulation import Simulation
 from ._tls import PEM, Credentials
 
 # The search for the leader skips a node for this many seconds after it has failed.
@@ -26,6 +27,7 @@ BUSY_MEMORY = 10.0
 # These rejections prove that an earlier attempt did not commit either. Others, such as an expired
 # token, say nothing about an attempt whose response was lost.
 CONCLUSIVE = {"TRANSACTION_ABORTED", "KEY_REUSED", "UNKNOWN_PARTICIPANT", "INVALID_REQUEST", "PAYLOAD_TOO_LARGE"}
+NO_ENDPOINTS = "no endpoints: pass the nodes' URLs to Client, or set DECREE_ENDPOINTS"
 
 
 def backoff(failures: int) -> float:
@@ -42,6 +44,8 @@ class Cluster:
     """The nodes of a cluster and what is known about them. Client describes the arguments."""
 
     _io = IO()
+    # This is set in the client of a simulated block.
+    _simulation: Simulation | None = None
 
     def __init__(
         self,
@@ -58,8 +62,8 @@ class Cluster:
         env = os.environ.get
         listed = env("DECREE_ENDPOINTS", "") if endpoints is None else endpoints
         urls = [u.strip() for u in (listed.split(",") if isinstance(listed, str) else listed) if u.strip()]
-        if not urls:
-            raise ValueError("no endpoints: pass the nodes' URLs to Client, or set DECREE_ENDPOINTS")
+        if not urls and not Simulation.active:
+            raise ValueError(NO_ENDPOINTS)
         if patience <= 0 or request_timeout <= 0:
             raise ValueError("patience and request_timeout must be positive")
         if token is None and token_file is None:
@@ -74,9 +78,17 @@ class Cluster:
             raise ValueError("tokens and certificates require TLS: use https:// in every endpoint")
         self._token, self._token_file = token, token_file
         self._patience, self._request_timeout = patience, min(request_timeout, patience)
-        self._preferred = self._nodes[0]  # The node to try first. It is only a hint, so it needs no lock.
+        if self._nodes:
+            self._preferred = self._nodes[0]  # The node to try first. It is only a hint, so it needs no lock.
         self._templates = Templates()
         self._busy_at = float("-inf")
+
+    @classmethod
+    def _simulated(cls, simulation: Simulation) -> Self:
+        """Returns a client that has no nodes, and reads no settings."""
+        client = cls.__new__(cls)
+        client._simulation, client._templates, client._nodes = simulation, Templates(), []
+        return client
 
     def close(self) -> None:
         """Closes the idle connections. A later call opens new ones."""
@@ -142,6 +154,12 @@ class Cluster:
         `extra` is how many seconds a healthy node may work on it. It extends both time limits.
         With `holds_locks`, an overloaded participant raises Rejected, unless the outcome is in doubt.
         """
+        # The block of an adapter that cannot be simulated has real branches, so it needs the cluster.
+        of_block = path.endswith(":begin") or path.startswith("/v1/transactions/")
+        if simulation := self._simulation or (None if of_block else Simulation.active):
+            return simulation._answer(path, body, txid)
+        if not self._nodes:
+            raise ValueError(NO_ENDPOINTS)
         patience = min(patience or self._patience, self._patience)
         timeout, deadline = min(self._request_timeout, patience) + extra, time.monotonic() + patience + extra
         headers += await self._headers()

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from ._errors import Refused
 from ._private import overridden, require
-from ._simulation import SQLAlchemySimulation
+from ._simulation import Simulation
 
 Bind = Engine | Connection
 
@@ -40,7 +40,7 @@ def resolve(databases: Mapping[str, Any], asynchronous: bool) -> dict[str, tuple
         bind = _primary(name, session) if engine is None else getattr(engine, "sync_engine", engine)
         if not isinstance(bind, Bind):
             raise TypeError(f"expected {name}=(session, engine), but the second item is {type(bind).__name__}")
-        if (session, bind) in found.values() and not SQLAlchemySimulation.active:
+        if (session, bind) in found.values() and not Simulation.active:
             raise Refused(
                 f"participant {name!r} has the same session and engine as another one; "
                 f"if the session has several engines, write {name}=(session, engine)"

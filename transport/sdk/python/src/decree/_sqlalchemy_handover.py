@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from ._errors import Refused
 from ._private import require
 from ._protocol import calls_function, is_write
-from ._simulation import SQLAlchemySimulation
+from ._simulation import Simulation
 from ._sqlalchemy_binds import Bind, connections_of
 from ._sqlalchemy_committed import IN_BEGIN
 from ._sqlalchemy_events import listeners_of
@@ -92,9 +92,7 @@ def hand_over(
             takes_part = (session, connection.engine) in participants.values()
             if _has_only_read(transaction, connection):
                 keep |= takes_part and not isolated and _detects_conflicts(connection)
-            elif SQLAlchemySimulation.active or (
-                takes_part and not isolated and connection.dialect.name == "postgresql"
-            ):
+            elif Simulation.active or (takes_part and not isolated and connection.dialect.name == "postgresql"):
                 keep = True
             else:
                 raise Refused(
@@ -102,7 +100,7 @@ def hand_over(
                     f"a block can continue only in a PostgreSQL participant without isolation; {BEGIN_FIRST}"
                 )
         if keep and session in committed_only:
-            if not SQLAlchemySimulation.active:  # No savepoint precedes that work, so it could not be discarded.
+            if not Simulation.active:  # No savepoint precedes that work, so it could not be discarded.
                 raise Refused(
                     f"participant {name!r}: the block could not discard the work of the session's open transaction; "
                     f"{BEGIN_FIRST}, or pass committed_only=False so that the block saves all work"
@@ -117,7 +115,7 @@ def hand_over(
         if keep or not session._is_clean():
             continued.add(session)
     held = [holds_connection(*participants[name]) for name in sorted(participants)]
-    if held != sorted(held, reverse=True) and not SQLAlchemySimulation.active:
+    if held != sorted(held, reverse=True) and not Simulation.active:
         warnings.warn(
             "a session has done more than read before the block, so it keeps a connection out of order, and "
             f"requests can wait for each other until a pool times out; {BEGIN_FIRST}",

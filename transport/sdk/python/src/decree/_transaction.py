@@ -11,6 +11,7 @@ from ._begin import Begin
 from ._cluster import Cluster
 from ._errors import Aborted, Damaged, Refused, Rejected, Unavailable, Unknown
 from ._io import GRACE, run
+from ._labels import Labels, as_text, combined, of_request
 from ._messages import Encoded, Result, encode, result_of
 from ._protocol import JSON, rejected_with
 from ._scope import Scope, innermost
@@ -46,6 +47,11 @@ class BaseTransaction(Scope):
         self._confirmed: Aborted | None = None
         # How many calls of add and prepare have not been awaited to their end.
         self._unfinished = 0
+        # The application's labels, and the source of those of its request.
+        self._labels: Labels = {}
+        self._request_labels = of_request.get()
+        # The labels of :begin. It is None once a later call has carried others.
+        self._begun_with: Labels | None = {}
 
     @property
     def header(self) -> str:
@@ -57,6 +63,15 @@ class BaseTransaction(Scope):
         """Calls hook after the transaction has committed. A joined transaction cannot have hooks."""
         self._check_open()
         self._hooks.append(hook)
+
+    def label(self, /, **labels: object) -> None:
+        """Adds labels by which operators find the transaction, such as order=4711, or changes their values.
+
+        Each value becomes text. The labels are sent with the next call to decree, so this does no I/O and is
+        not awaited. They stay if the transaction aborts. A joined transaction ignores them.
+        """
+        self._check_open()
+        self._labels = self._labels | as_text(labels)
 
     def abort(self, reason: str = "") -> None:
         """Makes the block roll back everywhere when it ends. decree records the reason.
@@ -81,9 +96,6 @@ class BaseTransaction(Scope):
         if self._requested_abort:
             raise copy(self._requested_abort)
         try:
-            if participant in self._enlisted:
-                message = f"participant {participant!r} already has a branch; combine its work into one"
-                raise Refused(message, self.txid)
             self._enlisted.add(participant)
             branch = {"participant": participant, **branch}
             if not options and "branches" in self._commit_request:
@@ -104,6 +116,8 @@ class BaseTransaction(Scope):
         begin = self._begin
         if begin and not begin.succeeded and not begin.rejection:
             body = body | {"begin": begin.request}
+        if not self._joined and (labels := combined(self._labels, self._request_labels())) != self._begun_with:
+            body, self._begun_with = body | {"labels": labels}, None
         options["holds_locks"] = True
         try:
             return await self._client._call(f"/{self.txid}:{verb}", body | self._joined, self.txid, **options)
@@ -228,7 +242,7 @@ class Transaction(BaseTransaction):
     """An open transaction. Use it only inside its block, from one thread."""
 
     def add(self, participant: str, payload: Any) -> None:
-        """Adds a branch that decree runs when the transaction commits."""
+        """Adds a branch that decree runs when the transaction commits. A broker's further messages are appended."""
         run(self._enlist(participant, {"json": payload}))
 
     def prepare(self, participant: str, payload: Any) -> Any:

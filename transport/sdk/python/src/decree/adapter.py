@@ -1,5 +1,6 @@
 """The interface for adding a stack. docs/build/adapters.md builds an adapter with it."""
 
+from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any
 
@@ -32,13 +33,15 @@ class Stack[T](_Stack[T]):
         timeout: float = 30,
         isolation: str | None = None,
         lock_timeout: float | None = None,
+        labels: Mapping[str, object] | T | None = None,
         **databases: T,
     ) -> Block[T]:
         """Returns a block that commits in all databases or in none. The other keywords name the participants.
 
         The timeouts are in seconds. isolation is "read committed", "repeatable read" or "serializable".
+        labels is a mapping of the first labels; see Transaction.label.
         """
-        return self._block(self._adapter, databases, client, settings(isolation, lock_timeout), timeout)
+        return self._block(self._adapter, databases, client, settings(isolation, lock_timeout), timeout, labels=labels)
 
     def join(
         self,
@@ -48,10 +51,13 @@ class Stack[T](_Stack[T]):
         client: Client | None = None,
         isolation: str | None = None,
         lock_timeout: float | None = None,
+        labels: Mapping[str, object] | T | None = None,
         **databases: T,
     ) -> AbstractContextManager[Transaction]:
         """Returns a block that prepares its work as part of the calling service's transaction."""
-        return self._block(self._adapter, databases, client, settings(isolation, lock_timeout), header=header or "")
+        return self._block(
+            self._adapter, databases, client, settings(isolation, lock_timeout), header=header or "", labels=labels
+        )
 
 
 class AsyncStack[T](_Stack[T]):
@@ -65,10 +71,11 @@ class AsyncStack[T](_Stack[T]):
         timeout: float = 30,
         isolation: str | None = None,
         lock_timeout: float | None = None,
+        labels: Mapping[str, object] | T | None = None,
         **databases: T,
     ) -> AsyncBlock[T]:
         """Returns a block for `async with` that commits in all databases or in none. See Stack.transaction."""
-        return AsyncBlock(self._adapter, databases, client, settings(isolation, lock_timeout), timeout)
+        return AsyncBlock(self._adapter, databases, client, settings(isolation, lock_timeout), timeout, labels=labels)
 
     def join(
         self,
@@ -78,7 +85,10 @@ class AsyncStack[T](_Stack[T]):
         client: AsyncClient | None = None,
         isolation: str | None = None,
         lock_timeout: float | None = None,
+        labels: Mapping[str, object] | T | None = None,
         **databases: T,
     ) -> AbstractAsyncContextManager[AsyncTransaction]:
         """Returns a block for `async with` that prepares its work as part of the calling service's transaction."""
-        return AsyncBlock(self._adapter, databases, client, settings(isolation, lock_timeout), header=header or "")
+        return AsyncBlock(
+            self._adapter, databases, client, settings(isolation, lock_timeout), header=header or "", labels=labels
+        )

@@ -17,8 +17,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from copy import copy
 from functools import partial
+from inspect import iscoroutinefunction
 from typing import Any
 
+from django.conf import settings
 from django.core.handlers import base, exception
 from django.db import Error, connections, transaction
 from django.db.backends.utils import CursorWrapper
@@ -27,9 +29,10 @@ from django.http.response import HttpResponseBase
 from ._block import Block
 from ._drivers import IN_ERROR, UNKNOWN, psycopg_text
 from ._errors import Aborted, Refused
+from ._labels import Labels, serving
 from ._private import overridden, require, wrap_methods
 from ._scope import check_write, innermost, outside_transaction
-from ._simulation import IdleDriver, Simulation
+from ._simulation import IdleDriver, Simulation, simulate
 from ._transaction import Transaction, abort_reason
 from .adapter import Adapter, Stack, driver_for
 
@@ -212,6 +215,28 @@ def _aborting(method: Callable[..., Any]) -> Callable[..., Any]:
     return handle
 
 
+def _labels_of(request: Any) -> Labels:
+    """Django has no name for a project, so the package of its root URLconf stands for one."""
+    urlconf, match = getattr(settings, "ROOT_URLCONF", ""), getattr(request, "resolver_match", None)
+    return {
+        "app": urlconf.partition(".")[0] if isinstance(urlconf, str) else "",
+        "route": f"{request.method} /{match.route}" if match else "",
+    }
+
+
+def _labelling(method: Callable[..., Any]) -> Callable[..., Any]:
+    def get_response(handler: Any, request: Any) -> Any:
+        with serving(partial(_labels_of, request)):
+            return method(handler, request)
+
+    async def get_response_async(handler: Any, request: Any) -> Any:
+        with serving(partial(_labels_of, request)):
+            return await method(handler, request)
+
+    return get_response_async if iscoroutinefunction(method) else get_response
+
+
+wrap_methods("Django", base.BaseHandler, _labelling, "get_response", "get_response_async")
 wrap_methods("Django", exception, _aborting, "response_for_exception")
 wrap_methods("Django", base.BaseHandler, _aborting, "process_exception_by_middleware", "check_response")
 # An execute wrapper could not be added to the connections that other threads already have.
@@ -309,12 +334,3 @@ _stack = _Stack(_Adapter)
 
 #: The value of each participant's keyword is the alias of its database in DATABASES.
 atomic, join = _stack.transaction, _stack.join
-
-
-def simulate(**participants: Callable[[Any], Any]) -> Simulation:
-    """Returns a context manager for tests. Inside it, Django blocks use ordinary transactions and no cluster.
-
-    Each keyword names a participant. Its function gets the payload of tx.add or tx.prepare, and
-    returns the result or raises Aborted for a no vote.
-    """
-    return Simulation(participants)

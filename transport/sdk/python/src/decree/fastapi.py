@@ -50,17 +50,40 @@ from ._client import AsyncClient, Client
 from ._errors import Refused, record_outcome
 from ._fastapi_exit import current_response, release
 from ._io import AsyncIO
+from ._labels import Labels, serving
 from ._protocol import settings
 from ._scope import latest
 from ._sqlalchemy_binds import FlushOnCommit, resolve
 from ._sqlalchemy_handover import commit_at_exit, hand_over, holds_connection, read_again, record_statements
 from ._transaction import AsyncTransaction, Transaction
 
-__all__ = ["async_transaction", "transaction"]
+__all__ = ["async_transaction", "label_request", "transaction"]
 
 
 # This many requests for each dependency can wait for connections in threads. AnyIO's own pool has the same size.
 MAX_WAITING_THREADS = 40
+
+
+async def label_request(request: HTTPConnection) -> AsyncIterator[None]:
+    """A dependency that gives the labels app and route to every block and submission of a request.
+
+    app is the application's title. The dependencies of transaction and async_transaction include it.
+    """
+    with serving(partial(_labels_of, request.scope)):
+        yield
+
+
+def _labels_of(scope: Mapping[str, Any]) -> Labels:
+    route = scope.get("route")
+    # Recent versions keep the prefixes of include_router in a separate object, and not in the route.
+    included = scope.get("fastapi", {}).get("effective_route_context")
+    if getattr(included, "original_route", None) is route:
+        route = getattr(included, "starlette_route", None) or included
+    template = getattr(route, "path_format", None)
+    return {
+        "app": str(getattr(scope.get("app"), "title", "")),
+        "route": f"{scope.get('method', 'WEBSOCKET')} {template}" if template else "",
+    }
 
 
 def transaction(
@@ -75,7 +98,7 @@ def transaction(
 
     Each other keyword names a participant, and declares its session as the endpoints do: Depends(get_db), or an
     Annotated type that has it. Give a pair of that and an engine if the session has several engines.
-    An exception aborts the block.
+    An exception aborts the block. A mapping in labels is added to the labels of label_request.
 
     The block saves what session.commit() would have saved. Other changes raise Refused if the status is below 400,
     and are discarded in any case with committed_only=True. With committed_only=False, or if the session's dependency
@@ -135,7 +158,9 @@ def _dependency(
     sessions: dict[str, Any], options: Mapping[str, Any], asynchronous: bool
 ) -> Callable[..., Awaitable[Any]]:
     settings(options["isolation"], options["lock_timeout"])  # A mistake should stop the application's start.
-    # The keyword is also a valid name for a participant, so only True and False are the setting.
+    # These keywords are also valid names for a participant, so the type of the value tells them apart.
+    if isinstance(sessions.get("labels"), Mapping):
+        options = {**options, "labels": sessions.pop("labels")}
     chosen = sessions.pop("committed_only") if isinstance(sessions.get("committed_only"), bool) else None
     pairs = {name: value if isinstance(value, tuple) else (value, None) for name, value in sessions.items()}
     declared = {name: _declaration(name, pair[0]) for name, pair in pairs.items()}
@@ -180,6 +205,7 @@ def _dependency(
 
     vars(around_endpoint)["__signature__"] = inspect.Signature(
         [inspect.Parameter("request", inspect.Parameter.KEYWORD_ONLY, annotation=HTTPConnection)]
+        + [inspect.Parameter("labelled", inspect.Parameter.KEYWORD_ONLY, default=fastapi.Depends(label_request))]
         + [
             inspect.Parameter(f"session{i}", inspect.Parameter.KEYWORD_ONLY, default=declaration)
             for i, declaration in enumerate(declared.values())

@@ -1,5 +1,7 @@
 """Transaction blocks for psycopg 3, with synchronous or asynchronous connections."""
 
+from collections.abc import Mapping
+from contextlib import AsyncExitStack, ExitStack
 from typing import Any
 
 from psycopg import AsyncConnection, Connection
@@ -9,6 +11,7 @@ from ._drivers import IDLE, UNKNOWN
 from ._errors import Refused
 from ._private import require
 from ._scope import refuse_late_task
+from ._simulation import CHECK_COMMIT, IdleDriver, Simulation
 from .adapter import Adapter, AsyncStack, Stack, driver_for
 
 
@@ -27,13 +30,18 @@ class _Adapter[T](Adapter[T]):
         require("psycopg", connection, "_num_transactions", "_autocommit", "_check_connection_ok")
         self.connection: Any = connection
 
+    @classmethod
+    def _simulation(cls, databases: Mapping[str, T]) -> tuple[type[Adapter[T]], Simulation] | None:
+        adapter: Any = _SimulatedAdapter if cls.kind is Connection else _SimulatedAsyncAdapter
+        return (adapter, Simulation.active) if Simulation.active else None
+
     def check(self) -> None:
         # A broken connection has the status UNKNOWN, and psycopg reports it in open.
         status = self.connection.pgconn.transaction_status
         if status != UNKNOWN and (status != IDLE or self.connection._num_transactions):
             raise Refused("the connection is already in a transaction; end that one first, or use another connection")
 
-    def open(self) -> None:
+    def open(self) -> Any:
         connection = self.connection
         connection._check_connection_ok()
         self.autocommit = connection._autocommit
@@ -63,6 +71,56 @@ class _Adapter[T](Adapter[T]):
 
 class _AsyncAdapter(_Adapter[AsyncConnection[Any]]):
     kind = AsyncConnection
+
+
+class _SimulatedAdapter(_Adapter[Any]):
+    """Uses Connection.transaction, which is a savepoint if the test has opened one too."""
+
+    # The transaction, and the exit stack that ends it, from open until release.
+    transaction: Any = None
+    exits: Any = None
+
+    def check(self) -> None:
+        if not self.connection._num_transactions or getattr(self.connection, "_decree_simulated", False):
+            super().check()
+
+    def open(self) -> Any:
+        self.exits = ExitStack()
+        self.opened(self.exits.enter_context(self.connection.transaction()))
+
+    def opened(self, transaction: Any) -> None:
+        self.transaction, self.driver, self._sql.postgres = transaction, IdleDriver(self.connection), True
+        self.connection._decree_simulated = True
+
+    def guard(self) -> None:
+        self.connection._decree_screen = self.screen
+
+    def flush(self) -> Any:
+        self.connection.execute(CHECK_COMMIT, prepare=False)
+        return False
+
+    def release(self, committed: bool) -> Any:
+        if not (transaction := self.transaction):
+            return None
+        self.transaction, self.connection._decree_simulated = None, False
+        self.connection._decree_screen = None if committed else refuse_late_task
+        transaction.force_rollback = not committed
+        return self.exits.close() if self.kind is Connection else self.exits.aclose()
+
+    def close(self) -> Any:
+        return self.release(False)  # The test's own transaction needs the connection.
+
+
+class _SimulatedAsyncAdapter(_SimulatedAdapter):
+    kind = AsyncConnection
+
+    async def open(self) -> None:
+        self.exits = AsyncExitStack()
+        self.opened(await self.exits.enter_async_context(self.connection.transaction()))
+
+    async def flush(self) -> bool:
+        await self.connection.execute(CHECK_COMMIT, prepare=False)
+        return False
 
 
 _stack: Stack[Connection[Any]] = Stack(_Adapter)

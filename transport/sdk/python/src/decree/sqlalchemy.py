@@ -28,7 +28,8 @@ from ._errors import Refused
 from ._private import require
 from ._protocol import is_write
 from ._scope import check_write
-from ._simulation import IdleDriver, Simulation, SQLAlchemySimulation
+from ._simulation import IdleDriver, Simulation
+from ._simulation import simulate as simulate
 from ._sqlalchemy_binds import Bind, FlushOnCommit, connections_of, resolve
 from ._sqlalchemy_committed import CommittedWork
 from ._sqlalchemy_work import BindAdapter, SessionWork
@@ -100,7 +101,7 @@ class _Adapter[T](BindAdapter[T]):
 
     @classmethod
     def _simulation(cls, databases: Mapping[str, T]) -> tuple[type[Adapter[T]], Simulation] | None:
-        if simulation := SQLAlchemySimulation.active:
+        if simulation := Simulation.active:
             return _SimulatedAsyncAdapter if cls.asynchronous else _SimulatedAdapter, simulation
         return None
 
@@ -316,15 +317,6 @@ class _SimulatedAdapter[T](_Adapter[T]):
 
 class _SimulatedAsyncAdapter[T](_SimulatedAdapter[T], _AsyncAdapter[T]):
     pass
-
-
-def simulate(**participants: Callable[[Any], Any]) -> Simulation:
-    """Returns a context manager for tests. Inside it, SQLAlchemy blocks use ordinary transactions and no cluster.
-
-    Each keyword names a participant. Its function gets the payload of tx.add or tx.prepare, and
-    returns the result or raises Aborted for a no vote. It is not awaited, even in an asynchronous block.
-    """
-    return SQLAlchemySimulation(participants)
 
 
 def flush_on_commit[T](value: T) -> FlushOnCommit[T]:

@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 import django
 import psycopg
 import servers
-from decree_fixture import throwaway_decree
 from django.conf import settings
 from django.core.management import call_command
 from django.db import connections
+from servers import cluster
 
 ALIASES = {"orders": "default", "billing": "billing"}
 APPS = ["django.contrib.contenttypes", "django.contrib.auth", "cacheops", "cachalot", "pgtrigger", "pghistory"]
@@ -63,4 +63,4 @@ def start(resources):
         django.apps.apps.get_model("pghistory.Context").install_pgh_attach_context_func(using=alias)
     file = Path(resources.enter_context(tempfile.TemporaryDirectory()), "participants.yaml")
     file.write_text(json.dumps(participants))
-    resources.enter_context(throwaway_decree(file))
+    resources.enter_context(cluster(file))

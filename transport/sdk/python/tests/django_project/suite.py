@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 import shop
+from asgiref.sync import async_to_sync
 from django.core.handlers.base import BaseHandler
 from django.core.handlers.exception import convert_exception_to_response
 from django.db import DatabaseError, connection, connections, transaction
@@ -28,6 +29,13 @@ class InTestCase(TestCase):
             self.assertEqual(self.client.post("/checkout/1").json(), {"order": 1})
             self.assertNotIn(1, shop.mails)
         self.assertEqual((shop.rows(), shop.mails[-1]), ([[1], [1]], 1))
+
+    def test_a_request_labels_its_blocks_and_no_later_ones(self):
+        with decree.simulate() as simulation:
+            self.client.post("/checkout/1")
+            async_to_sync(self.async_client.post)("/checkout/2")
+            shop.block().run(lambda _: None)
+        self.assertEqual(simulation.labels, [{"app": "shop", "route": "POST /checkout/<int:id>"}] * 2 + [{}])
 
     def test_an_exception_that_rest_framework_turns_into_a_response_aborts(self):
         def reject(request):
@@ -96,7 +104,7 @@ class InTestCase(TestCase):
 
         for error, work in (
             (decree.Refused, lambda _: shop.sql("orders", "COMMIT")),
-            (decree.Refused, lambda tx: [tx.add("events", {}) for _ in range(2)]),
+            (decree.Rejected, lambda tx: tx.add("orders", {})),
             (decree.Refused, lambda _: shop.block().run(self.fail)),
             (decree.Refused, lambda _: decree.outside_transaction()(shop.write)(2)),
             (TypeError, lambda tx: tx.add("events", object())),
