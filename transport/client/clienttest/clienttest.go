@@ -43,7 +43,7 @@ func Returns(result any) Stub {
 	return func(client.Value) (any, error) { return result, nil }
 }
 
-// Declines makes a stub that rejects every branch for good, like a declined card.
+// Declines makes a stub that rejects every branch permanently, like a declined card.
 func Declines(reason string) Stub {
 	return func(client.Value) (any, error) { return nil, &Decline{Reason: reason} }
 }

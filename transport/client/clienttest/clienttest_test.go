@@ -135,7 +135,9 @@ func TestJoinedServiceAddsToItsCallerAndCanAbortIt(t *testing.T) {
 			err := block(t.Context(), sim, client.BeginOptions{}, func(ctx context.Context, tx *client.Tx) error {
 				joined, err := sim.Join(ctx, tx.Header())
 				if err == nil {
-					_ = joined.Do(ctx, func(ctx context.Context) error { return errors.Join(joined.Add(ctx, client.JSON("events", 1)), failure) })
+					_ = joined.Do(ctx, func(ctx context.Context) error {
+						return errors.Join(joined.Add(ctx, client.JSON("events", 1)), failure)
+					})
 				}
 				return err
 			})

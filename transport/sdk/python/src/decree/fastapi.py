@@ -158,7 +158,7 @@ def _dependency(
     sessions: dict[str, Any], options: Mapping[str, Any], asynchronous: bool
 ) -> Callable[..., Awaitable[Any]]:
     settings(options["isolation"], options["lock_timeout"])  # A mistake should stop the application's start.
-    # These keywords are also valid names for a participant, so the type of the value tells them apart.
+    # These keywords are also valid names for a participant, so the type of the value decides.
     if isinstance(sessions.get("labels"), Mapping):
         options = {**options, "labels": sessions.pop("labels")}
     chosen = sessions.pop("committed_only") if isinstance(sessions.get("committed_only"), bool) else None
