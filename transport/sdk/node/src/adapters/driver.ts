@@ -2,7 +2,7 @@
 // connection which checks each statement, including those of savepoints and of builders that were created earlier.
 import { randomUUID } from "node:crypto";
 import type { EventEmitter } from "node:events";
-import Module from "node:module";
+import { createRequire } from "node:module";
 import { admitStatement, keepScope, withoutRedirection } from "../ambient.js";
 import type { BlockContext, Dialect } from "../database.js";
 import { RefusedError } from "../errors.js";
@@ -52,7 +52,8 @@ export function watchDriver(dialect: Dialect, module: unknown): void {
 export function watchLoadedDrivers(): void {
   if (performance.now() < searchedAt + SEARCH_INTERVAL_MS) return;
   searchedAt = performance.now();
-  const modules = (Reflect.get(Module, "_cache") ?? {}) as Record<string, { exports: { Pool?: unknown } }>;
+  // Jest has its own cache of modules, and a bundler replaces require.cache. createRequire finds the right one in both cases.
+  const modules = createRequire(process.execPath).cache as Record<string, { exports: { Pool?: unknown } }>;
   for (const [path, { exports }] of Object.entries(modules)) {
     if (/node_modules.pg.lib.index\.js$/.test(path) && exports.Pool) watchDriver("postgres", exports);
     // mysql2/promise does not load the package's index.

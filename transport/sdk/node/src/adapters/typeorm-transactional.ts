@@ -2,6 +2,7 @@
 // A block sets both, as a method with Propagation.REQUIRES_NEW does.
 import { AsyncLocalStorage } from "node:async_hooks";
 import { EventEmitter } from "node:events";
+import { createRequire } from "node:module";
 import { activeBlock } from "../ambient.js";
 import type { BlockContext } from "../database.js";
 import { RefusedError } from "../errors.js";
@@ -34,8 +35,9 @@ const forked = new WeakSet<object>();
 /** The call of the driver's run method that is on the stack. */
 let starting: object | undefined;
 
+/** The plugin is CommonJS, so this is the application's copy even if it was imported. Jest would refuse import(). */
 function load(): Promise<Module | undefined> {
-  return (loaded ??= (import(/* webpackIgnore: true */ /* @vite-ignore */ MODULE) as Promise<Module>).catch(() => undefined));
+  return (loaded ??= Promise.try(() => createRequire(__filename)(MODULE) as Module).catch(() => undefined));
 }
 
 /** Throws unless the plugin reads its context with the keys that a block sets. */
