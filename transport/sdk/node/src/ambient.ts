@@ -3,6 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { BlockContext, Redirection } from "./database.js";
 import { RefusedError } from "./errors.js";
+import type { Labels } from "./labels.js";
 import { type Method, replaceMethod } from "./private-names.js";
 import { isWrite } from "./sql.js";
 
@@ -15,6 +16,8 @@ export interface Transaction {
   add(participant: string, payload: unknown): Promise<void>;
   /** Prepares a branch now and returns its result. Throws AbortedError if the participant votes no. */
   prepare<T = unknown>(participant: string, payload: unknown): Promise<T>;
+  /** Adds or replaces labels. They go with the next call to decree, so set them before a prepare that may be declined. */
+  label(labels: Labels): void;
   /** Makes the block roll back when the function returns, and still return the function's value. decree records the reason. */
   abort(reason?: string): void;
 }

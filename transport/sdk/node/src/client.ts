@@ -6,6 +6,7 @@ import { busyCause } from "./busy.js";
 import { backoffMs, Connection } from "./connection.js";
 import type { Database } from "./database.js";
 import { DamagedError, isRejection, RefusedError, RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
+import { type Labels, labelTexts } from "./labels.js";
 import { type BlockSettings, checkKey, type ClientOptions, duration, type JoinOptions, settingsOf, type TransactionOptions } from "./options.js";
 import { type Decision, errorOf, type KeyOutcome, type Result, resultOf } from "./outcome.js";
 import { Protocol } from "./protocol.js";
@@ -20,6 +21,8 @@ export interface SubmitOptions {
   timeoutMs?: number;
   /** How often the transaction may run if it aborts for a temporary reason. The default is 3. */
   attempts?: number;
+  /** Labels by which the transaction can be found. They are not part of the key's content. */
+  labels?: Labels;
 }
 
 export interface ReadOptions {
@@ -63,7 +66,7 @@ export class Client {
   /** Runs a one-shot transaction, given a payload for each participant. Throws unless it commits without damage. */
   async submit(payloads: Record<string, unknown>, options: SubmitOptions = {}): Promise<Result> {
     const { key = randomUUID(), timeoutMs = 15_000, attempts = 3 } = options;
-    const request = { key: checkKey(key), branches: branchesOf(payloads), timeout: duration(timeoutMs) };
+    const request = { key: checkKey(key), branches: branchesOf(payloads), timeout: duration(timeoutMs), labels: labelTexts(options.labels) };
     await admitTransaction();
     for (let attempt = 1; ; attempt++) {
       const decision = await this.#connection.post<Decision>("", request, { commits: true, extraMs: timeoutMs });

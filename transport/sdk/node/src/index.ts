@@ -15,6 +15,8 @@ export { Database } from "./database.js";
 export type { BlockContext, Dialect, Isolation, Session } from "./database.js";
 export { AbortedError, DamagedError, DecreeError, RefusedError, RejectedError, UnavailableError, UnknownError } from "./errors.js";
 export type { AbortReason, Values } from "./errors.js";
+export { nestLabels } from "./labels.js";
+export type { Labels } from "./labels.js";
 export type { ClientOptions, JoinOptions, TransactionOptions } from "./options.js";
 export type { KeyOutcome, Result } from "./outcome.js";
 export { HEADER } from "./transaction.js";

@@ -1,5 +1,6 @@
 import { Database, type Isolation, ISOLATION_LEVELS } from "./database.js";
 import { RefusedError } from "./errors.js";
+import { type Labels, type LabelTexts, labelTexts } from "./labels.js";
 
 export interface ClientOptions {
   /** The HTTP URLs of the nodes. The default is the comma-separated list in DECREE_ENDPOINTS, which can also have HOST:PORT. */
@@ -31,6 +32,8 @@ interface BranchOptions {
   isolation?: Isolation | Database;
   /** How long a statement may wait for a lock. The default is the participant's lock_timeout, normally 2,000. */
   lockTimeoutMs?: number | Database;
+  /** Labels by which the transaction can be found. Those of a joined block are ignored. */
+  labels?: Labels | Database;
 }
 
 /** Every other property names a participant and holds its adapter. */
@@ -41,14 +44,14 @@ export interface TransactionOptions extends BranchOptions {
   timeoutMs?: number;
   /** How often the function may run if it meets a conflict or a retryable abort. The default is 1. */
   attempts?: number | Database;
-  [participant: string]: Database | string | number | boolean | undefined;
+  [participant: string]: Database | Labels | string | number | boolean | undefined;
 }
 
 /** Every other property names a participant and holds its adapter. */
 export interface JoinOptions extends BranchOptions {
   /** How long the function may need. It only sets Prisma's time limit. The default is 60,000. */
   timeoutMs?: number;
-  [participant: string]: Database | Isolation | number | boolean | undefined;
+  [participant: string]: Database | Labels | Isolation | number | boolean | undefined;
 }
 
 /** The validated options of a block. */
@@ -57,6 +60,7 @@ export interface BlockSettings {
   timeoutMs: number;
   attempts: number;
   ambient?: boolean;
+  labels: LabelTexts;
   /** The fields that :begin and :enlist have in common. */
   branchOptions: { isolation?: Isolation; lock_timeout?: string };
   /** Sorted by name, which is the order in which they are connected. */
@@ -67,7 +71,7 @@ export interface BlockSettings {
 const DEFAULT_TIMEOUT_MS = 60_000;
 /** The longest delay that setTimeout accepts. */
 export const LONGEST_TIMER_MS = 2 ** 31 - 1;
-const JOIN_OPTIONS = ["timeoutMs", "isolation", "lockTimeoutMs", "ambient"];
+const JOIN_OPTIONS = ["timeoutMs", "isolation", "lockTimeoutMs", "ambient", "labels"];
 const TRANSACTION_OPTIONS = [...JOIN_OPTIONS, "key", "attempts"];
 
 export function settingsOf(options: TransactionOptions, joined: boolean): BlockSettings {
@@ -94,6 +98,7 @@ export function settingsOf(options: TransactionOptions, joined: boolean): BlockS
   }
   return {
     ambient,
+    labels: labelTexts(unlessDatabase(options.labels)),
     key: joined ? undefined : checkKey(options.key),
     timeoutMs: milliseconds("timeoutMs", options.timeoutMs ?? DEFAULT_TIMEOUT_MS),
     attempts,

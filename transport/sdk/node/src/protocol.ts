@@ -3,6 +3,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Busy, busyCause } from "./busy.js";
 import { backoffMs, type Call, type Connection } from "./connection.js";
 import { AbortedError, isRejection, UnavailableError } from "./errors.js";
+import { type Labels, type LabelTexts, labelTexts } from "./labels.js";
 import type { BlockSettings } from "./options.js";
 import type { Decision } from "./outcome.js";
 import type { Enlisted, Template, Templates } from "./templates.js";
@@ -26,6 +27,10 @@ export class Protocol {
   #pendingBegin?: object;
   #joinSecret?: string;
   #ended = false;
+  /** All labels, once they differ from those of :begin. */
+  #changedLabels: LabelTexts;
+  /** The latest :enlist for each participant. */
+  readonly #enlisting = new Map<string, Promise<unknown>>();
 
   constructor(
     private readonly connection: Connection,
@@ -112,8 +117,20 @@ export class Protocol {
     onSent();
   }
 
-  enlist<T>(request: object): Promise<T> {
-    return this.#post("enlist", request, { headers: { "decree-call-id": randomUUID() } });
+  /** Sets labels for the later calls. A joined service sends none. */
+  label(labels: Labels): void {
+    const current = this.#changedLabels ?? this.settings.labels;
+    const texts = labelTexts(labels) ?? {};
+    if (!this.joined && Object.entries(texts).some(([name, value]) => current?.[name] !== value)) this.#changedLabels = { ...current, ...texts };
+  }
+
+  /** The calls for one participant take turns, so that a broker's messages keep their order even if they are not awaited one by one. */
+  enlist<T>({ branch, ...request }: { branch: { participant: string }; [field: string]: unknown }): Promise<T> {
+    const members = `,"branch":${JSON.stringify(branch)}`;
+    const send = () => this.#post<T>("enlist", request, { headers: { "decree-call-id": randomUUID() } }, members);
+    const response = this.#enlisting.get(branch.participant)?.then(send) ?? send();
+    this.#enlisting.set(branch.participant, response);
+    return response;
   }
 
   /** Each added branch is JSON text. Parsing it again could change its numbers. */
@@ -142,7 +159,7 @@ export class Protocol {
   }
 
   #beginRequest(template?: Template) {
-    const { key, timeoutMs, databases, branchOptions } = this.settings;
+    const { key, timeoutMs, databases, branchOptions, labels } = this.settings;
     return {
       key,
       txid: key === undefined ? uuidv7() : undefined,
@@ -151,6 +168,7 @@ export class Protocol {
       timeout: `${timeoutMs / 1000}s`,
       external: databases.map(([name]) => name),
       template: template?.id,
+      labels,
       ...branchOptions,
     };
   }
@@ -167,7 +185,7 @@ export class Protocol {
   }
 
   async #post<T>(verb: string, request: object, call: Call = {}, members = ""): Promise<T> {
-    const body = JSON.stringify({ ...request, secret: this.#joinSecret, begin: this.#pendingBegin });
+    const body = JSON.stringify({ ...request, labels: this.#changedLabels, secret: this.#joinSecret, begin: this.#pendingBegin });
     try {
       return await this.connection.post<T>(`/${this.txid}:${verb}`, `${body.slice(0, -1)}${members}}`, { ...call, holdsLocks: true, txid: this.txid });
     } catch (error) {

@@ -3,7 +3,7 @@ import { Branch } from "./branch.js";
 import { busyCause } from "./busy.js";
 import { CONCLUSIVE } from "./connection.js";
 import type { BlockContext } from "./database.js";
-import { AbortedError, isRejection, RefusedError, RejectedError, UnknownError, unwrap, withValues } from "./errors.js";
+import { AbortedError, isRejection, RefusedError, type RejectedError, UnknownError, unwrap, withValues } from "./errors.js";
 import { type BlockSettings, LONGEST_TIMER_MS } from "./options.js";
 import { type Decision, errorOf, reasonOf } from "./outcome.js";
 import type { Protocol } from "./protocol.js";
@@ -28,7 +28,6 @@ export class Attempt {
 
   readonly #block: Block;
   readonly #branches: Branch[] = [];
-  readonly #participants = new Set<string>();
   readonly #calls: Promise<unknown>[] = [];
   /** The JSON of the branches that :commit carries. */
   readonly #added: string[] = [];
@@ -63,7 +62,6 @@ export class Attempt {
         const registered = sql?.dialect ? `a ${sql.dialect} database` : "something other than a SQL database";
         throw new RefusedError(`participant "${name}" is registered as ${registered}, but its adapter is for ${database.dialect}`, txid);
       }
-      this.#participants.add(name);
       this.#branches.push(new Branch(name, database, sql, txid, this.#context(i, sql.dialect, limitMs)));
     }
     // A joined block does not know the transaction's timeout, so it only replaces the limit of an ORM that has one.
@@ -112,6 +110,10 @@ export class Attempt {
       },
       add: (participant, json) => call(participant, json),
       prepare: (participant, json) => call(participant, json, true),
+      label: (labels) => {
+        checkRunning();
+        this.protocol.label(labels);
+      },
       abort: (reason) => {
         checkRunning();
         const detail = reason ? String(reason) : "the application called abort()";
@@ -251,10 +253,6 @@ export class Attempt {
   async #enlist(participant: string, json: unknown, prepare?: true): Promise<unknown> {
     if (this.requestedAbort) throw new AbortedError(this.protocol.txid, this.requestedAbort.error.reason);
     if (this.#failure) throw this.#failure;
-    if (this.#participants.has(participant)) {
-      throw new RejectedError("DUPLICATE_BRANCH", `participant "${participant}" already has a branch; combine its work into one payload`, this.protocol.txid);
-    }
-    this.#participants.add(participant);
     const branch = { participant, json };
     if (!prepare && !this.protocol.joined) return void this.#added.push(JSON.stringify(branch));
     if (prepare) this.#mayHavePrepared = true;

@@ -144,11 +144,63 @@ test("if sql.begin fails because decree has aborted, the abort is reported", asy
   await assert.rejects(run(assert.fail, { orders: pg(fakePool([], "BEGIN;\nMARK")) }), { name: "AbortedError", reason: aborted().reason });
 });
 
-test("a second branch or a payload that is not JSON aborts, even if the error is caught", async (t) => {
+test("a payload that is not JSON aborts, even if the error is caught", async (t) => {
   const { run, calls } = await setUp(t);
-  await assert.rejects(run(({ tx }) => Promise.allSettled([tx.add("bank", 5), tx.add("bank", 5)])), { reason: "DUPLICATE_BRANCH" });
   await assert.rejects(run(({ tx }) => tx.add("bank", 5n).catch(() => {})), TypeError);
   assert.deepEqual(calls.commit, []);
+});
+
+test("each add for one participant is its own branch of :commit, and the server may reject it", async (t) => {
+  const { run, calls } = await setUp(t, { commit: [committed, failure(409, "DUPLICATE_BRANCH")] });
+  const twice = ({ tx }) => Promise.all([tx.add("events", 1), tx.add("events", 2)]);
+  await run(twice);
+  assert.deepEqual(calls.commit[0].branches, [1, 2].map((json) => ({ participant: "events", json })));
+  await assert.rejects(run(twice), { reason: "DUPLICATE_BRANCH" });
+  assert.equal(calls.abort.length, 1);
+});
+
+test("a joined block's adds for one participant keep their order when the first is retried", async (t) => {
+  const { client, calls } = await setUp(t, { enlist: [disconnect] });
+  await client.join(begun.join, {}, ({ tx }) => {
+    for (const payload = { n: 1 }; payload.n <= 3; payload.n++) tx.add("events", payload);
+  });
+  assert.deepEqual(calls.enlist.map(({ branch }) => branch.json.n), [1, 1, 2, 3]);
+});
+
+test("labels go with :begin, and with each later call only after a change", async (t) => {
+  const { run, calls } = await setUp(t, { begin: [silence] });
+  await run(async ({ tx }) => {
+    tx.label({ order: "4711" });
+    await tx.prepare("stock", {});
+    tx.label({ app: "till", total: 10n, coupon: null });
+    await tx.prepare("payments", {});
+  }, { labels: { app: "shop", order: 4711, user: undefined } });
+  const changed = { app: "till", order: "4711", total: "10" };
+  assert.deepEqual([...calls.enlist, ...calls.commit].map(({ labels }) => labels), [undefined, changed, changed]);
+  assert.deepEqual(calls.commit[0].begin.labels, { app: "shop", order: "4711" });
+});
+
+test(":abort carries the labels as valid text, and another attempt starts without them", async (t) => {
+  const { run, calls } = await setUp(t);
+  let count = 0;
+  await run(({ tx }) => ++count === 1 && (tx.label({ note: "\ud83c" }), Promise.reject({ code: "40001" })), { attempts: 2, labels: {} });
+  assert.deepEqual([calls.abort[0].labels, calls.commit[0].labels, calls.begin[0].labels], [{ note: "\ufffd" }, undefined, undefined]);
+});
+
+test("a joined block accepts labels and sends none", async (t) => {
+  const { client, orders, calls } = await setUp(t);
+  await client.join(begun.join, { orders, labels: { app: "billing" } }, ({ tx }) => (tx.label({ order: 1 }), tx.add("events", {})));
+  assert.deepEqual(calls.enlist.map(({ labels }) => labels), [undefined, undefined]);
+});
+
+test("labels must be an object, unless they name a participant", async (t) => {
+  const { client, orders, run } = await setUp(t);
+  for (const labels of ["order=1", ["order"], new Map([["order", 1]]), null]) {
+    await assert.rejects(run(assert.fail, { labels }), /labels must be an object/);
+    await assert.rejects(run(({ tx }) => tx.label(labels)), /labels must be an object/);
+    await assert.rejects(client.submit({}, { labels }), /labels must be an object/);
+  }
+  await client.transaction({ labels: orders }, ({ labels }) => labels.query("SELECT 1"));
 });
 
 test("only conflicts are retried, and the last error is thrown unchanged", async (t) => {
