@@ -77,9 +77,13 @@ func testNodeAdapters(t *testing.T, w *world) {
 			check(t, err)
 		}
 	}
-	runFiles(env, "adapters.mjs", "orms.mjs", "escapes.mjs")
+	runFiles(env, "adapters.mjs", "orms.mjs", "escapes.mjs", "simulated-stacks.mjs")
 	if w.billing.isPostgres() {
 		runFiles(env, "ambient.mjs", "nestjs.mjs", "replicas.mjs", "private-names.mjs")
+		// The long timeout only detects a hang.
+		_, err := run(filepath.Dir(node.args[1]), env, node.args[0], "node_modules/jest/bin/jest.js", "--runInBand", "--no-watchman",
+			"--testTimeout=600000", "--cacheDirectory="+t.TempDir(), "--testMatch=**/jest.spec.cjs")
+		check(t, err)
 		// A block inside a method of typeorm-transactional needs a second connection.
 		pooler := w.startPgBouncer(t, 2)
 		runFiles(append(env, "ORDERS_URL="+w.orders.url(pooler), "BILLING_URL="+w.billing.url(pooler)), "parity.mjs")
@@ -111,7 +115,8 @@ func TestNodeUnitTests(t *testing.T) {
 		check(t, err)
 	})
 	withReleasedServer(t, func(t *testing.T, decree string) {
-		_, err := run(current, append(slices.Clip(env), "DECREE_BIN="+decree), "sh", "-c", tests)
+		// The other files either use no server, or use features that the release lacks.
+		_, err := run(current, append(slices.Clip(env), "DECREE_BIN="+decree), node.args[0], "--test", "test/cluster.test.mjs")
 		check(t, err)
 	})
 }

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { watchLoadedDrivers } from "./adapters/driver.js";
 import { admitTransaction, type Transaction } from "./ambient.js";
 import { busyCause } from "./busy.js";
-import { backoffMs, Connection } from "./connection.js";
+import { backoffMs, Connection, type Transport } from "./connection.js";
 import type { Database } from "./database.js";
 import { DamagedError, isRejection, RefusedError, RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
 import { type Labels, labelTexts } from "./labels.js";
@@ -11,6 +11,8 @@ import { type BlockSettings, checkKey, type ClientOptions, duration, type JoinOp
 import { type Decision, errorOf, type KeyOutcome, type Result, resultOf } from "./outcome.js";
 import { Protocol } from "./protocol.js";
 import { isRetryable } from "./retry.js";
+import { simulatedBlock } from "./simulated-databases.js";
+import { activeSimulation } from "./simulation.js";
 import { Templates } from "./templates.js";
 import { Attempt } from "./transaction.js";
 
@@ -56,20 +58,34 @@ const HEADER_VALUE = /^([0-9a-f-]{36})\.([\w-]{16,64})$/i;
 
 /** A client for one cluster. Create one for the whole process; concurrent calls are safe. */
 export class Client {
-  readonly #connection: Connection;
+  readonly #options: ClientOptions;
+  #cluster?: Connection;
   readonly #templates = new Templates();
 
   constructor(options: ClientOptions = {}) {
-    this.#connection = new Connection(options);
+    this.#options = options;
+    // A test may import a module that creates a client, and only then start a simulation or a cluster.
+    if (options.endpoints || process.env.DECREE_ENDPOINTS) this.#cluster = new Connection(options);
+  }
+
+  get #connection(): Transport {
+    return activeSimulation()?.connect() ?? (this.#cluster ??= new Connection(this.#options));
+  }
+
+  /** Returns the connection and the settings for all attempts of a block. */
+  #connectBlock(options: TransactionOptions, joined: boolean): [Transport, BlockSettings] {
+    const [simulation, settings] = [activeSimulation(), settingsOf(options, joined)];
+    return simulation ? simulatedBlock(simulation, settings) : [this.#connection, settings];
   }
 
   /** Runs a one-shot transaction, given a payload for each participant. Throws unless it commits without damage. */
   async submit(payloads: Record<string, unknown>, options: SubmitOptions = {}): Promise<Result> {
     const { key = randomUUID(), timeoutMs = 15_000, attempts = 3 } = options;
     const request = { key: checkKey(key), branches: branchesOf(payloads), timeout: duration(timeoutMs), labels: labelTexts(options.labels) };
+    const connection = this.#connection;
     await admitTransaction();
     for (let attempt = 1; ; attempt++) {
-      const decision = await this.#connection.post<Decision>("", request, { commits: true, extraMs: timeoutMs });
+      const decision = await connection.post<Decision>("", request, { commits: true, extraMs: timeoutMs });
       const again = decision.reason?.retry && !decision.damage && attempt < attempts;
       if (!again) return resultOf(decision, undefined);
       await sleep(backoffMs(attempt));
@@ -130,11 +146,11 @@ export class Client {
   }
 
   async #run<O extends TransactionOptions, T>(options: O, work: Work<O, T>): Promise<Ending<T>> {
-    const settings = settingsOf(options, false);
+    const [connection, settings] = this.#connectBlock(options, false);
     await admitTransaction();
     watchLoadedDrivers();
     for (let count = 1; ; count++) {
-      const ending = await this.#runOnce(settings, work).catch((error: unknown): Ending<T> => ({ error }));
+      const ending = await this.#runOnce(connection, settings, work).catch((error: unknown): Ending<T> => ({ error }));
       if (ending.result) {
         await ending.attempt?.afterCommit();
         return ending;
@@ -146,8 +162,8 @@ export class Client {
     }
   }
 
-  async #runOnce<O, T>(settings: BlockSettings, work: Work<O, T>, wait = false): Promise<Ending<T>> {
-    const protocol = new Protocol(this.#connection, this.#templates, settings);
+  async #runOnce<O, T>(connection: Transport, settings: BlockSettings, work: Work<O, T>, wait = false): Promise<Ending<T>> {
+    const protocol = new Protocol(connection, this.#templates, settings);
     wait ||= protocol.mustWait;
     const replay = await (wait ? protocol.begin() : protocol.beginWithoutWaiting());
     if (replay) return { result: resultOf(replay, replay.value as T) };
@@ -164,7 +180,7 @@ export class Client {
       if (wait || !attempt.suspectsTemplate || reported instanceof DamagedError) return { error: reported, attempt };
       protocol.dropTemplate();
       await sleep(busyCause(protocol.beginError)?.pauseMs(0) ?? 0);
-      return this.#runOnce(settings, work, true);
+      return this.#runOnce(connection, settings, work, true);
     }
     let decision: Decision;
     try {
@@ -181,13 +197,13 @@ export class Client {
    * When this returns, the work is prepared but not committed: the other service decides later.
    */
   async join<O extends JoinOptions, T>(header: string | string[] | null | undefined, options: O, work: Work<O, T>): Promise<T> {
-    const settings = settingsOf(options, true);
+    const [connection, settings] = this.#connectBlock(options, true);
     const [, txid, secret] = HEADER_VALUE.exec(String(header)) ?? [];
     if (!txid || !secret) throw new RejectedError("INVALID_REQUEST", "the Decree-Transaction header is missing or malformed");
     await admitTransaction(txid);
     watchLoadedDrivers();
 
-    const protocol = new Protocol(this.#connection, this.#templates, settings);
+    const protocol = new Protocol(connection, this.#templates, settings);
     protocol.join(txid, secret);
     const attempt = new Attempt(protocol, settings);
     try {
@@ -208,7 +224,7 @@ export class Client {
 
   /** Closes the connections to the cluster. Idle connections do not keep the process alive, so this is optional. */
   close(): void {
-    this.#connection.close();
+    this.#cluster?.close();
   }
 }
 

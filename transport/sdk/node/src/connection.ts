@@ -29,6 +29,9 @@ export interface Call {
   abandoned?: () => boolean;
 }
 
+/** What a client needs from a cluster, or from a simulation of one. */
+export type Transport = Pick<Connection, "isOpen" | "recentlyBusy" | "post" | "send">;
+
 /** A failed request to one node. */
 interface Failure {
   error: RejectedError;

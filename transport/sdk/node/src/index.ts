@@ -1,12 +1,23 @@
+import { drizzle as drizzleAdapter } from "./adapters/drizzle.js";
+import { knex as knexAdapter } from "./adapters/knex.js";
+import { kysely as kyselyAdapter } from "./adapters/kysely.js";
+import { mysql2 as mysql2Adapter } from "./adapters/mysql2.js";
+import { pg as pgAdapter } from "./adapters/pg.js";
+import { prisma as prismaAdapter } from "./adapters/prisma.js";
+import { sequelize as sequelizeAdapter } from "./adapters/sequelize.js";
+import { typeorm as typeormAdapter } from "./adapters/typeorm.js";
+import { acceptingMocks } from "./simulated-databases.js";
+
+export const drizzle = acceptingMocks(drizzleAdapter);
+export const knex = acceptingMocks(knexAdapter);
+export const kysely = acceptingMocks(kyselyAdapter);
+export const mysql2 = acceptingMocks(mysql2Adapter);
+export const pg = acceptingMocks(pgAdapter);
+export const prisma = acceptingMocks(prismaAdapter);
+export const sequelize = acceptingMocks(sequelizeAdapter);
+export const typeorm = acceptingMocks(typeormAdapter, (source) => (source as { manager?: object } | undefined)?.manager ?? source);
+
 export { watchDriver } from "./adapters/driver.js";
-export { drizzle } from "./adapters/drizzle.js";
-export { knex } from "./adapters/knex.js";
-export { kysely } from "./adapters/kysely.js";
-export { mysql2 } from "./adapters/mysql2.js";
-export { pg } from "./adapters/pg.js";
-export { prisma } from "./adapters/prisma.js";
-export { sequelize } from "./adapters/sequelize.js";
-export { typeorm } from "./adapters/typeorm.js";
 export { currentTransaction, outsideTransaction } from "./ambient.js";
 export type { Transaction } from "./ambient.js";
 export { Client } from "./client.js";
@@ -19,4 +30,6 @@ export { nestLabels } from "./labels.js";
 export type { Labels } from "./labels.js";
 export type { ClientOptions, JoinOptions, TransactionOptions } from "./options.js";
 export type { KeyOutcome, Result } from "./outcome.js";
+export { decline, simulate } from "./simulation.js";
+export type { SimulatedBranch, SimulatedTransaction, Simulation, SimulationOptions, Stub } from "./simulation.js";
 export { HEADER } from "./transaction.js";

@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Busy, busyCause } from "./busy.js";
-import { backoffMs, type Call, type Connection } from "./connection.js";
+import { backoffMs, type Call, type Transport } from "./connection.js";
 import { AbortedError, isRejection, UnavailableError } from "./errors.js";
 import { type Labels, type LabelTexts, labelTexts } from "./labels.js";
 import type { BlockSettings } from "./options.js";
@@ -33,7 +33,7 @@ export class Protocol {
   readonly #enlisting = new Map<string, Promise<unknown>>();
 
   constructor(
-    private readonly connection: Connection,
+    private readonly connection: Transport,
     private readonly templates: Templates,
     private readonly settings: BlockSettings,
   ) {

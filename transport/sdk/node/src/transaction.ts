@@ -18,6 +18,8 @@ export const HEADER = "decree-transaction";
 const GRACE_MS = 1000;
 // A reason is shortened and made valid UTF-8, so that it cannot make :abort fail.
 const MAX_REASON_BYTES = 256;
+// Jest's fake timers replace this method, and a block would then never end.
+const nextTick = process.nextTick.bind(process);
 
 /** One attempt at a transaction in this process, which either began it or joined it with a secret. */
 export class Attempt {
@@ -136,7 +138,7 @@ export class Attempt {
       if (work.length === 0) this.#block.onAmbientUse();
       value = await work(handles as H);
       // A query that was started but not awaited takes a few microtasks to pass through its ORM.
-      await new Promise((resolve) => process.nextTick(resolve));
+      await new Promise((resolve) => nextTick(resolve));
       await stopIfAborted();
     };
     const runInORMs = this.#branches.reduceRight((inner, branch) => () => branch.around(inner), runWork);

@@ -1,9 +1,10 @@
 // A NestJS application that writes an order and its invoice to two databases. Its service knows nothing about decree.
-import { AbortedError, Client, currentTransaction, typeorm } from "@decree-tx/client";
+import { AbortedError, Client, currentTransaction, nestLabels, typeorm } from "@decree-tx/client";
 import {
   Body, type CallHandler, ConflictException, Controller, type ExecutionContext, Injectable, Module, type NestInterceptor, Post, UseInterceptors,
 } from "@nestjs/common";
 import { InjectDataSource, InjectRepository, TypeOrmModule } from "@nestjs/typeorm";
+import { hash } from "node:crypto";
 import { lastValueFrom, of } from "rxjs";
 import { Column, DataSource, Entity, PrimaryColumn, Repository } from "typeorm";
 
@@ -36,8 +37,15 @@ export class Atomic implements NestInterceptor {
     @InjectDataSource("billing") private readonly billing: DataSource,
   ) {}
 
-  async intercept(_: ExecutionContext, next: CallHandler) {
-    const options = { orders: typeorm(this.orders), billing: typeorm(this.billing) };
+  async intercept(context: ExecutionContext, next: CallHandler) {
+    const { headers, method, url, user } = context.switchToHttp().getRequest();
+    const sent = headers["idempotency-key"];
+    const options = {
+      orders: typeorm(this.orders),
+      billing: typeorm(this.billing),
+      key: sent ? hash("sha256", JSON.stringify([user?.id, method, url, sent])) : undefined,
+      labels: nestLabels("shop", context),
+    };
     try {
       return of(await decree.transaction(options, () => lastValueFrom(next.handle())));
     } catch (error) {
@@ -46,13 +54,14 @@ export class Atomic implements NestInterceptor {
   }
 }
 
-@Controller("orders")
+@Controller("shops/:shop/orders")
 class OrdersController {
   constructor(private readonly service: OrdersService) {}
 
   @Post()
   @UseInterceptors(Atomic)
   async create(@Body() body: { id: number; note: string; preview?: boolean }) {
+    currentTransaction().label({ order: body.id });
     const order = await this.service.place(body.id, body.note);
     if (body.preview) currentTransaction().abort("only a preview");
     return order;

@@ -1,6 +1,7 @@
 // These tests run the NestJS example, which "npm run setup" compiles, and @nestjs-cls/transactional.
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { simulate } from "@decree-tx/client";
 import { ClsPluginTransactional, Propagation, TransactionHost } from "@nestjs-cls/transactional";
 import { TransactionalAdapterTypeOrm } from "@nestjs-cls/transactional-adapter-typeorm";
 import { NestFactory } from "@nestjs/core";
@@ -11,19 +12,34 @@ import { newID, openFor, outOfStock, refused } from "./setup.mjs";
 
 const options = { logger: false, abortOnError: false, forceCloseConnections: true };
 
-test("each concurrent request to the example commits in both databases or in neither", async (t) => {
+async function startExample(t) {
   const app = await NestFactory.create(AppModule, options);
   t.after(() => app.close());
   await app.listen(0, "127.0.0.1");
+  const url = `${await app.getUrl()}/shops/7/orders`;
+  const post = (order, headers) => fetch(url, { method: "POST", headers: { "content-type": "application/json", ...headers }, body: JSON.stringify(order) });
+  return { app, post };
+}
+
+test("each concurrent request to the example commits in both databases or in neither", async (t) => {
+  const { app, post } = await startExample(t);
   const sources = [undefined, "billing"].map((name) => app.get(getDataSourceToken(name)));
   const cases = [{ want: [201, 1, 1] }, { preview: true, want: [201, 0, 0] }, { invoiced: true, want: [500, 0, 0] }];
   await Promise.all([...cases, ...cases, ...cases].map(async ({ preview, invoiced, want }) => {
     const id = newID();
     if (invoiced) await sources[1].query("INSERT INTO item VALUES ($1, 'earlier')", [id]);
-    const body = JSON.stringify({ id, note: "tea", preview });
-    const { status } = await fetch(`${await app.getUrl()}/orders`, { method: "POST", headers: { "content-type": "application/json" }, body });
+    const { status } = await post({ id, note: "tea", preview });
     assert.deepEqual([status, ...await Promise.all(sources.map((source) => source.manager.countBy("item", { id, note: "tea" })))], want);
   }));
+});
+
+test("the example labels its transactions, and replays a request with the same Idempotency-Key", async (t) => {
+  const { post } = await startExample(t);
+  using simulation = simulate();
+  const order = { id: newID(), note: "tea" };
+  const responses = await Promise.all([1, 2].map(() => post(order, { "idempotency-key": "é".repeat(300) })));
+  assert.deepEqual(await Promise.all(responses.map((response) => response.json())), [order, order]);
+  assert.deepEqual(simulation.transactions.map(({ labels }) => labels), [{ app: "shop", route: "POST /shops/:shop/orders", order: String(order.id) }]);
 });
 
 test("@nestjs-cls/transactional runs inside an ambient block, and is refused around one", async (t) => {

@@ -39,6 +39,12 @@ export async function settings(decree: Client, pool: Pool): Promise<void> {
     return handles.stock.query("SELECT 1");
   });
   await decree.join("", { isolation: "serializable", lockTimeoutMs: 500, stock: pg(pool) }, ({ stock }) => stock satisfies PoolClient);
+  await decree.transaction({ labels: { order: 4711, user: undefined }, stock: pg(pool) }, (handles) => {
+    true satisfies Same<keyof typeof handles, "stock" | "tx">;
+    handles.tx.label({ total: 10n });
+  });
+  // @ts-expect-error A pool needs its adapter.
+  await decree.transaction({ stock: pool }, () => {});
   // @ts-expect-error There is no such level.
   await decree.transaction({ isolation: "snapshot" }, () => {});
   const participants = { attempts: pg(pool), isolation: pg(pool), lockTimeoutMs: pg(pool) };
