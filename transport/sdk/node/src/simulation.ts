@@ -173,7 +173,7 @@ export class SimulatedCluster {
     try {
       return await this.#commit(entry, request);
     } catch (error) {
-      this.#abort(entry, "a stub failed"); // A block would abort by itself.
+      this.#abort(entry, "a stub failed"); // Only a block sends :abort after an error.
       throw error;
     }
   }

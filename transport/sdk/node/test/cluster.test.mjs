@@ -9,7 +9,6 @@ import { createInterface } from "node:readline";
 import { after, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { Client } from "../dist/index.js";
-import { startDecree } from "./fixture.mjs";
 
 const program = process.env.DECREE_BIN ?? fileURLToPath(new URL("../../../../bin/decree", import.meta.url));
 // Neither the clusters nor the clients may take settings from the caller's environment.
@@ -19,24 +18,25 @@ const dir = mkdtempSync(join(tmpdir(), "decree-node-"));
 after(() => rmSync(dir, { recursive: true }));
 const deposit = (amount) => ({ ops: [{ op: "add", key: "carol", amount, min: 0 }, { op: "get", key: "carol" }] });
 
-test("the manual shows the fixture that these tests use", () => {
-  const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8");
-  assert.ok(read("../../../../docs/build/node.md").includes(read("fixture.mjs")));
-});
+// The fixture cannot be used here, because these tests also run against the last release.
+async function startDev(t, ...flags) {
+  const child = spawn(program, ["dev", ...flags, "--port", "0", "-o", "json"], { stdio: ["ignore", "pipe", "inherit"] });
+  await once(child, "spawn");
+  const exited = once(child, "exit");
+  t.after(() => child.kill() && exited);
+  return JSON.parse((await createInterface(child.stdout)[Symbol.asyncIterator]().next()).value);
+}
 
-test("the fixture starts a cluster that runs transactions", async (t) => {
-  const participants = join(dir, "participants.yaml");
-  writeFileSync(participants, "payments: {driver: sim, prepare_success_rate: 0}\n");
-  const { endpoints, stop } = await startDecree(participants, program);
-  t.after(stop);
-  const client = new Client({ endpoints });
+test("a cluster runs blocks, joined blocks and submissions", async (t) => {
+  const { nodes } = await startDev(t);
+  const client = new Client({ endpoints: nodes.map((node) => `http://${node.http}`) });
 
   const work = async ({ tx }) => (await tx.prepare("bank-a", deposit(70))).carol;
   assert.equal(await client.transaction({ key: "order-1" }, work), "70");
   const replay = await client.transactionWithResult({ key: "order-1" }, assert.fail);
   assert.deepEqual([replay.value, replay.replayed], ["70", true]);
-  await assert.rejects(client.transaction({}, ({ tx }) => tx.prepare("payments", {})), (error) => {
-    assert.deepEqual([error.name, error.reason.participant], ["AbortedError", "payments"]);
+  await assert.rejects(client.transaction({}, ({ tx }) => tx.prepare("bank-a", deposit(-500))), (error) => {
+    assert.deepEqual([error.name, error.reason.participant], ["AbortedError", "bank-a"]);
     return true;
   });
 
@@ -56,11 +56,7 @@ test("the fixture starts a cluster that runs transactions", async (t) => {
 });
 
 test("a cluster with TLS", async (t) => {
-  const child = spawn(program, ["dev", "--tls", "--port", "0", "-o", "json"], { stdio: ["ignore", "pipe", "inherit"] });
-  await once(child, "spawn");
-  const exited = once(child, "exit");
-  t.after(() => child.kill() && exited);
-  const report = JSON.parse((await createInterface(child.stdout)[Symbol.asyncIterator]().next()).value);
+  const report = await startDev(t, "--tls");
   const endpoints = report.nodes.map((node) => `https://${node.http}`);
   const [ca, cert, key] = [report.ca, report.certificate, report.key].map((path) => readFileSync(path));
   const submit = (client) => client.submit({ "bank-a": deposit(1) });

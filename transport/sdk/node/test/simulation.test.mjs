@@ -1,5 +1,6 @@
 // These tests run a simulation without any server. simulated-stacks.mjs runs one with each ORM on a real database.
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import * as library from "../dist/index.js";
@@ -14,6 +15,14 @@ test("import and require give the same objects", () => {
   const required = createRequire(import.meta.url)("../dist/index.js");
   assert.ok(Object.keys(required).includes("AbortedError"));
   for (const [name, value] of Object.entries(required)) assert.equal(library[name], value, name);
+});
+
+test("the manual's example passes", async (t) => {
+  const manual = readFileSync(new URL("../../../../docs/build/node.md", import.meta.url), "utf8");
+  const [, example] = /^import { decline, simulate }.*?;(.*?)```/ms.exec(manual);
+  const checkout = (order) => client.transaction({}, ({ tx }) => tx.prepare("payments", order));
+  const names = { assert, checkout, decline, simulate, test: t.test.bind(t) };
+  await new Function(...Object.keys(names), `return ${example.trim()}`)(...Object.values(names));
 });
 
 test("a simulation returns the stubs' results, and records what committed", async () => {
