@@ -107,3 +107,33 @@ func TestListByOwner(t *testing.T) {
 		}
 	}
 }
+
+func TestListByLabel(t *testing.T) {
+	labels := map[string]string{"order": `4711,"a"=b`, "note": "one\n\x1b[2J"}
+	node := &fakeNode{list: []*decreev1.Transaction{{Txid: someTxID, Labels: labels}}, timeline: someTimeline()}
+	got := run(t, node, "", "tx", "list", "--label", `order=4711,"a"=b`).stdout
+	if sent := asked[*decreev1.ListRequest](t, node).GetLabels(); fmt.Sprint(sent) != `[order=4711,"a"=b]` {
+		t.Errorf("asked for %q", sent)
+	}
+	node.timeline.Transaction.Labels = labels
+	for _, got := range []string{got, run(t, node, "", "tx", "show", someTxID).stdout} {
+		if !strings.Contains(got, `note=one\n\x1b[2J`) || !strings.Contains(got, `order=4711,"a"=b`) {
+			t.Error(got)
+		}
+	}
+	for flag, want := range map[string]string{"4711": "name=value", "a b=1": "invalid name", "order=2": "already has the value"} {
+		if got := run(t, node, "", "tx", "list", "--label", "order=1", "--label", flag); got.exit != cli.ExitUsage || !strings.Contains(got.stderr, want) {
+			t.Errorf("--label %s: exit %d: %s", flag, got.exit, got.stderr)
+		}
+	}
+}
+
+func TestSubmitTakesLabelsFromItsFileOrFlags(t *testing.T) {
+	for want, flags := range map[string][]string{"map[order:1]": nil, "map[order:2]": {"--label", "order=2"}} {
+		node := &fakeNode{result: committed}
+		got := run(t, node, `{"labels": {"order": 1}, "branches": [{"participant": "a", "json": 1}]}`, append([]string{"tx", "submit", "-f", "-"}, flags...)...)
+		if sent := asked[*decreev1.SubmitRequest](t, node).GetLabels(); fmt.Sprint(sent) != want {
+			t.Errorf("sent %v, want %s: %s", sent, want, got.stderr)
+		}
+	}
+}

@@ -72,7 +72,7 @@ func parseTransaction(content []byte) (client.Transaction, error) {
 	if err := transport.ReadJSON(content, &m); err != nil {
 		return client.Transaction{}, err
 	}
-	t := client.Transaction{Key: m.GetKey(), TxID: m.GetTxid(), Timeout: m.GetTimeout().AsDuration(), Wait: client.WaitDelivery}
+	t := client.Transaction{Key: m.GetKey(), TxID: m.GetTxid(), Timeout: m.GetTimeout().AsDuration(), Wait: client.WaitDelivery, Labels: m.GetLabels()}
 	if m.GetWait() == decreev1.Wait_WAIT_DECISION {
 		t.Wait = client.WaitDecision
 	}

@@ -54,6 +54,7 @@ func beginCommand(env *cli.Env) *cobra.Command {
 	}
 	flags := cmd.Flags()
 	registerKey(env, cmd, &o.Key, "unique `key` for the work, such as order-4711; it commits at most once")
+	flags.Var(labelsFlag{&o.Labels}, "label", labelUsage)
 	flags.StringVar(&o.TxID, "txid", "", "the transaction's `id`, a UUIDv7")
 	flags.DurationVar(&o.Timeout, "timeout", 0, "abort the transaction if it is not decided within this time (default: the server's setting, 1m)")
 	flags.StringArrayVar(&o.External, "external", nil, "add a branch at this `participant` that the application prepares itself; may be repeated")

@@ -34,6 +34,7 @@ func (f *listFlags) register(cmd *cobra.Command) {
 	flags.BoolVar(&f.unfinished, "unfinished", false, "list only transactions that have not finished on every branch")
 	flags.StringVar(&f.filter.Participant, "participant", "", "list only transactions with a branch at this `participant`")
 	flags.StringVar(&f.filter.Owner, "owner", "", "list only transactions that this `identity` began, such as client/shop")
+	flags.Var(labelsFlag{&f.filter.Labels}, "label", "list only transactions with this `name=value`; if repeated, all must match")
 	flags.BoolVar(&f.filter.Damaged, "damaged", false, "list only transactions with an unresolved branch that did not follow the decision")
 	flags.BoolVar(&f.stuck, "stuck", false, "list only transactions that were decided over a minute ago and are still not fully delivered")
 	flags.Var(&f.since, "since", "list only txids generated at or after this `time`: an age such as 10m, 2006-01-02T15:04:05Z, or a txid")
@@ -132,6 +133,7 @@ func listCommand(env *cli.Env) *cobra.Command {
 		Short:      "list transactions, newest first",
 		Example: "  decree tx list --unfinished --before 5m\n" +
 			"  decree tx list --damaged -o json\n" +
+			"  decree tx list --label order=4711\n" +
 			"  decree tx list --owner client/shop\n" +
 			"  decree tx list --participant bank-a --state aborted --since 1h",
 		Args: cobra.NoArgs,
@@ -195,8 +197,8 @@ func list(ctx context.Context, env *cli.Env, c *client.Client, f *listFlags, lim
 	return cutShort
 }
 
-// transactionTable has the columns KEY and OWNER only if a transaction has a value for them. OWNER
-// comes just before the free text, so that scripts find the other columns in their usual places.
+// transactionTable has the columns KEY, OWNER and LABELS only if a transaction has a value for them. The last
+// two come just before the free text, so that scripts find the other columns in their usual places.
 func transactionTable(found []*decreev1.Transaction) (header []string, rows [][]string) {
 	header = []string{"TXID", "STATE", "BRANCHES", "STAGED", "TOOK", "DETAIL"}
 	for _, t := range found {
@@ -212,6 +214,7 @@ func transactionTable(found []*decreev1.Transaction) (header []string, rows [][]
 		}
 	}
 	insert(len(header)-1, "OWNER", (*decreev1.Transaction).GetOwner)
+	insert(len(header)-1, "LABELS", func(t *decreev1.Transaction) string { return strings.Join(labelTexts(t.GetLabels()), " ") })
 	insert(1, "KEY", (*decreev1.Transaction).GetKey)
 	return header, rows
 }

@@ -145,6 +145,9 @@ func showTransaction(env *cli.Env, response *decreev1.GetTimelineResponse, v tro
 		"decided", stampText(t.GetDecided()),
 		"finished", stampText(t.GetFinished()),
 	}
+	for _, label := range labelTexts(t.GetLabels()) {
+		lines = append(lines, "label", label)
+	}
 	for _, b := range t.GetBranches() {
 		lines = append(lines, resultLine(b.GetParticipant(), b.GetResult())...)
 	}

@@ -88,6 +88,7 @@ func submitCommand(env *cli.Env) *cobra.Command {
 	flags.StringArrayVar(&input.bytes, "branch-bytes", nil, "`participant=text`, or participant=@file; the bytes are sent unchanged")
 	flags.StringVarP(&file, "file", "f", "", "read the transaction from this JSON `file`; - for stdin")
 	registerKey(env, cmd, &t.Key, "unique `key` for the request, such as order-4711; the request commits at most once")
+	flags.Var(labelsFlag{&t.Labels}, "label", labelUsage)
 	flags.StringVar(&t.TxID, "txid", "", "the transaction's `id`, a UUIDv7")
 	flags.DurationVar(&t.Timeout, "timeout", 0, "abort the transaction if it is not decided within this time (default: the server's setting, 15s)")
 	flags.Var(&wait, "wait", "return after the decision, or after delivery to every participant that can be reached")
@@ -137,6 +138,9 @@ func overlay(file, flags client.Transaction, set func(string) bool) client.Trans
 	}
 	if set("txid") {
 		file.TxID = flags.TxID
+	}
+	if set("label") {
+		file.Labels = flags.Labels
 	}
 	if set("timeout") {
 		file.Timeout = flags.Timeout
