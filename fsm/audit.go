@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"iter"
+	"sort"
 	"time"
 	"unicode/utf8"
 
@@ -188,6 +190,19 @@ func auditFromProto(pb *fsmpb.Audit) Audit {
 	return Audit{
 		Number: pb.Number, Index: pb.Index, Epoch: pb.Epoch, At: txn.Time(pb.Time), Who: pb.Who,
 		Action: pb.Action, Target: pb.Target, Detail: pb.Detail, Why: pb.Why, Refused: pb.Refused,
+	}
+}
+
+// TrailUpTo returns the audit records of the log entries up to and including an index, newest first.
+func (m *Machine) TrailUpTo(index uint64) iter.Seq[Audit] {
+	m.mu.RLock()
+	t := m.state.audits
+	m.mu.RUnlock()
+	return func(yield func(Audit) bool) {
+		i := sort.Search(len(t.records), func(i int) bool { return t.at(i).Index > index })
+		for i > 0 && yield(t.at(i-1)) {
+			i--
+		}
 	}
 }
 

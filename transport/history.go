@@ -71,9 +71,9 @@ var chartReader = certs.Identity{Role: certs.Reader, Name: "charts"}
 func (s *live) sample(ctx context.Context) *decreev1.Sample {
 	ctx, cancel := context.WithTimeout(ctx, viewTimeout)
 	defer cancel()
-	v := s.view()
+	v := s.view(false)
 	if leader := s.cfg.Node.Status().Leader; leader.ID != "" && leader.ID != s.router.Self() {
-		if theirs := s.viewOf(auth.WithCaller(ctx, chartReader), leader); theirs.GetLeading() {
+		if theirs := s.look(auth.WithCaller(ctx, chartReader), leader, &decreev1.LookRequest{}).GetView(); theirs.GetLeading() {
 			v = theirs
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/auth"
 	"github.com/decree-tx/decree/transport/internal/forward"
 )
 
@@ -53,6 +54,26 @@ func (s *maintenance) Resume(ctx context.Context, req *decreev1.ResumeRequest) (
 		},
 		Remote: forward.RPC(decreev1.NewMaintenanceClient, decreev1.MaintenanceClient.Resume, req),
 	})
+}
+
+// describePause sets who paused each participant and why, from the audit record in the pause's log entry. It keeps
+// what the leader has set, unless the caller has a scope, which the leader may not know.
+func (s *Server) describePause(sc *auth.Scope, all ...*decreev1.Participant) {
+	for _, m := range all {
+		if m.GetPausedSince() == nil || sc == nil && m.PausedBy != nil {
+			continue
+		}
+		m.PausedBy, m.PauseReason = nil, nil
+		p, _ := s.cfg.Machine.Participant(m.GetName())
+		for r := range s.cfg.Machine.TrailUpTo(p.Paused.Index) {
+			if r.Index < p.Paused.Index {
+				break
+			}
+			if r.Action == "pause participant" && !r.Refused && sc.SeesAudit(r) {
+				m.PausedBy, m.PauseReason = &r.Who, &r.Why
+			}
+		}
+	}
 }
 
 func resumptionOf(req *decreev1.ResumeRequest) (coordinator.Resumption, error) {

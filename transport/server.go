@@ -59,6 +59,7 @@ type Server struct {
 	health   *health.Server
 	router   *forward.Router
 	history  history
+	checks   checkResults
 	requests requestCounters
 	lookup   lookup
 	guard    *auth.Guard        // nil if the API is not secured

@@ -16,12 +16,15 @@ import (
 const maxTroubles = 20
 
 // summarize diagnoses the cluster from the views of the nodes and this node's own state, after it has limited
-// both to a scope. It sends no requests, so an open browser puts no load on the participants.
+// both to a scope. It sends no requests.
 func (s *live) summarize(sc *auth.Scope, views []*decreev1.View, now time.Time) *decreev1.WatchClusterResponse {
 	seen := troubles.Observation{At: now, Views: views, AskedAll: true, Best: views[0].GetStatus(), Participants: s.participantsIn(sc)}
 	for _, v := range views {
 		if s.limitView(v, sc); v.GetLeading() {
-			seen.Best = v.GetStatus()
+			seen.Best, seen.Checks = v.GetStatus(), map[string]*decreev1.CheckResponse{}
+			for _, c := range v.GetChecks() {
+				seen.Checks[c.GetParticipant()] = c.GetResult()
+			}
 		}
 	}
 	seen.Damaged, seen.MoreDamaged = s.latest(sc, fsm.Query{Damaged: true})
@@ -32,7 +35,13 @@ func (s *live) summarize(sc *auth.Scope, views []*decreev1.View, now time.Time) 
 	d := troubles.Diagnose(seen)
 	update := &decreev1.WatchClusterResponse{Views: views, Health: d.Health, Tolerance: troubles.Tolerance(seen.Best, d.Health), Notes: d.Notes}
 	for _, t := range d.Troubles[:min(len(d.Troubles), maxTroubles)] {
-		update.Troubles = append(update.Troubles, &decreev1.Trouble{Kind: t.Kind, Subject: t.Subject, Problem: apierr.Clean(t.Problem), Lost: t.Lost, Remedy: apierr.Clean(t.Remedy)})
+		update.Troubles = append(update.Troubles, troubleMessage(t))
+	}
+	update.Summary, update.Participants = d.Summary, d.Participants
+	for _, p := range d.Participants {
+		if p.Detail = apierr.Clean(p.GetDetail()); p.GetState() == troubles.Unknown && d.Summary != "" {
+			update.Summary = "No problem was found, but not all participants have been checked."
+		}
 	}
 	return update
 }
@@ -48,6 +57,7 @@ func (s *live) participantsIn(sc *auth.Scope) (all []*decreev1.Participant) {
 			p.Config = []byte("{}")
 		}
 		if m, err := (&registry{Server: s.Server}).participantMessage(p); err == nil {
+			s.describePause(sc, m)
 			all = append(all, m)
 		}
 	}

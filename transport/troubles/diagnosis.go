@@ -53,6 +53,10 @@ type Diagnosis struct {
 	// Troubles has the most serious problem first. It leaves out the consequences of a listed problem.
 	Troubles []Trouble
 	Severity Severity
+	// Summary is a sentence such as "All is well.", if there are no troubles.
+	Summary string
+	// Participants has the state of each one, in the order of the observation.
+	Participants []*decreev1.ParticipantState
 	// Unusable names the participants that transactions cannot use now.
 	Unusable []string
 	// Notes are facts that an operator should know but that are not faults.
@@ -97,10 +101,27 @@ func Diagnose(o Observation) Diagnosis {
 	}
 	if d.Troubles = WithRecovery(o.Best, leader.GetLoads(), found); len(d.Troubles) > 0 {
 		d.Severity = severity(o.Best, found)
+	} else {
+		d.Summary = summary(d.Health, leader)
 	}
+	d.Participants = o.statesOf(all)
 	d.Unusable = all.unusable()
 	d.Notes = slices.Concat(all.notes(), BottleneckNotes(leader), Notes(d.Health, leader.GetLoads()), RecoveryNotes(o.Best))
 	return d
+}
+
+// AllWell is the summary of a cluster without troubles or reservations.
+const AllWell = "All is well."
+
+func summary(health *decreev1.Health, leader *decreev1.View) string {
+	switch {
+	case HealthPending(health):
+		return "No problem was found, but the checks of the nodes have not finished."
+	case len(Bottlenecks(leader)) > 0:
+		return "The cluster is healthy, but a bottleneck delays transactions."
+	default:
+		return AllWell
+	}
 }
 
 // severity classifies a cluster that has a problem. found does not include the signs of a lost log, which count

@@ -39,7 +39,9 @@ type participantState struct {
 	check   *decreev1.CheckResponse // nil if it was not checked
 	refusal *Refusal                // nil unless its last transaction failed there
 
-	explained bool // one of the causes applies; set by diagnose
+	// set by diagnose
+	explained bool // one of the causes applies
+	troubles  []Trouble
 }
 
 type participantStates []*participantState
@@ -73,14 +75,15 @@ func (all participantStates) diagnose() (found []Trouble) {
 	for _, cause := range causes {
 		for _, p := range all {
 			if !p.explained {
-				troubles := cause(p)
-				found, p.explained = append(found, troubles...), len(troubles) > 0
+				p.troubles = cause(p)
+				found, p.explained = append(found, p.troubles...), len(p.troubles) > 0
 			}
 		}
 	}
 	for _, other := range otherConditions {
 		for _, p := range all {
-			found = append(found, other(p)...)
+			troubles := other(p)
+			found, p.troubles = append(found, troubles...), append(p.troubles, troubles...)
 		}
 	}
 	return found
@@ -109,10 +112,23 @@ func (p *participantState) paused() []Trouble {
 		t.Lost += " The restore may have erased commits; repair none until it is complete."
 		t.Remedy = "When the restore is complete, run decree participant resume " + name + " (add --accept-contents if you refreshed it on purpose)"
 	}
+	t.Problem += " " + pauseRecord(p.Participant)
 	if Down(p.load) {
 		t.Lost += " Earlier ones cannot finish: " + Cause(p.load.GetLastError()) + "."
 	}
 	return []Trouble{t}
+}
+
+// pauseRecord returns a sentence that says when a participant was paused, and by whom and why if that is known.
+func pauseRecord(p *decreev1.Participant) string {
+	text := "It was paused at " + p.GetPausedSince().AsTime().UTC().Format(time.DateTime) + " UTC"
+	if p.GetPausedBy() != "" {
+		text += " by " + p.GetPausedBy()
+	}
+	if p.GetPauseReason() != "" {
+		text += ": " + strings.TrimSuffix(p.GetPauseReason(), ".")
+	}
+	return text + "."
 }
 
 // pausedMessage matches a txn.PausedError.

@@ -1,5 +1,6 @@
 // Package troubles diagnoses a cluster's problems. decree status and the web UI each collect an [Observation],
-// and show what [Diagnose] returns. The package works only on the data passed to it and makes no requests.
+// and show what [Diagnose] returns. [Verdict] explains one transaction.
+// The package works only on the data passed to it and makes no requests.
 package troubles
 
 import (

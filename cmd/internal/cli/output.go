@@ -308,7 +308,7 @@ func (e *Env) ReportChange(answer proto.Message, format string, args ...any) err
 
 // Trouble writes a problem, its consequence and its remedy on one line.
 func (p *Printer) Trouble(t troubles.Trouble) {
-	p.Print([]byte(p.Paint(Red, Escape(t.Problem)) + " " + Escape(t.Lost) + " " + Escape(t.Remedy) + "\n"))
+	p.Print([]byte(p.Paint(Red, Escape(t.Problem)) + strings.TrimRight(" "+Escape(t.Lost)+" "+Escape(t.Remedy), " ") + "\n"))
 }
 
 // IsJSON reports whether the user asked for JSON output.

@@ -63,8 +63,11 @@ func (sc *Scope) filterTransaction(response any) error {
 	return nil
 }
 
-func (sc *Scope) filterTimeline(response any) error {
-	m := response.(*decreev1.GetTimelineResponse)
+// FilterTimeline removes the data outside the scope, or reports the transaction as unknown. sc may be nil.
+func (sc *Scope) FilterTimeline(m *decreev1.GetTimelineResponse) error {
+	if sc == nil {
+		return nil
+	}
 	for _, r := range m.GetRecordings() {
 		for _, b := range r.GetBranches() {
 			if !sc.owns(m.GetTransaction()) && sc.Lacks(participantAt(m.GetTransaction(), b.GetNumber())) {
@@ -114,6 +117,7 @@ func (sc *Scope) FilterView(v *decreev1.View) {
 	v.Status.Caller = sc.guard.callerMessage(sc.who)
 	v.OldestTxid, v.OldestKey, v.Oldest = "", "", nil
 	v.Loads = slices.DeleteFunc(v.Loads, func(l *decreev1.Load) bool { return sc.Lacks(l.GetParticipant()) })
+	v.Checks = slices.DeleteFunc(v.Checks, func(c *decreev1.ParticipantCheck) bool { return sc.Lacks(c.GetParticipant()) })
 	v.SuspendedBatches = slices.DeleteFunc(v.SuspendedBatches, func(s *decreev1.SuspendedBatches) bool { return slices.ContainsFunc(s.GetParticipants(), sc.Lacks) })
 	for _, server := range v.GetServers() {
 		server.Participants = slices.DeleteFunc(slices.Clone(server.Participants), sc.Lacks)

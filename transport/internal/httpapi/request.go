@@ -286,6 +286,8 @@ func parametersOf(r *http.Request) []protoreflect.FieldDescriptor {
 		request, names = &decreev1.ListRequest{}, nil
 	case strings.HasPrefix(target, "GET /v1/transactions/") && strings.HasSuffix(target, "/timeline"):
 		request, names = &decreev1.GetTimelineRequest{}, []protoreflect.Name{"unstaged"}
+	case target == "GET /v1/verdicts":
+		request, names = &decreev1.ListVerdictsRequest{}, nil
 	case target == "GET /v1/transactions:watch":
 		request, names = &decreev1.WatchRequest{}, nil
 	case target == "GET /v1/cluster":

@@ -304,12 +304,8 @@ func showStatus(env *cli.Env, s clusterState, d troubles.Diagnosis) {
 		return
 	}
 	if len(found) == 0 {
-		verdict := "All is well."
-		if troubles.HealthPending(health) {
-			verdict = "No problem was found, but the checks of the nodes have not finished."
-		} else if len(troubles.Bottlenecks(s.leading())) > 0 {
-			verdict = "The cluster is healthy, but a bottleneck delays transactions."
-		} else if s.hidden {
+		verdict := d.Summary
+		if verdict == troubles.AllWell && s.hidden {
 			verdict = "The nodes are healthy."
 		}
 		env.Out.Print([]byte(env.Out.Paint(cli.Green, verdict) + " " + cli.Escape(s.wellText()) + "\n"))
@@ -352,6 +348,9 @@ func (s clusterState) wellText() string {
 	if len(s.seen.Participants) == 0 {
 		return "No participants are registered yet. Add a database with decree participant put NAME --driver postgres --dsn env:VARIABLE, " +
 			"or see decree participant put --help"
+	}
+	if len(s.seen.Checks) == 0 {
+		return s.best.GetLeader() + " is the leader, and knows of no problem with a participant. Only an operator can check the idle ones with this command."
 	}
 	if count, _ := cli.Checks(s.seen.Checks).Earlier(); count > 0 {
 		return fmt.Sprintf("%s is the leader, and all participants were reachable at their last check.", s.best.GetLeader())

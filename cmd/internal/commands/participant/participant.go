@@ -342,6 +342,8 @@ func participantShowCommand(env *cli.Env) *cobra.Command {
 				"unfinished", strconv.FormatUint(registered.GetUnfinished(), 10),
 				"resource", registered.GetIdentity(),
 				"paused since", cli.FormatTime(cli.AsTime(registered.GetPausedSince())),
+				"paused by", registered.GetPausedBy(),
+				"pause reason", registered.GetPauseReason(),
 			)
 			env.Out.Linef("config")
 			for line := range strings.SplitSeq(config, "\n") {

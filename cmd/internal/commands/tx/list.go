@@ -241,7 +241,7 @@ func transactionRow(t *decreev1.Transaction) []string {
 // listedState is committing or aborting only while a delivery is known to be tried again, or is
 // overdue. The log learns a little later than the caller that every branch has acknowledged.
 func listedState(t *decreev1.Transaction) string {
-	retried := overdue(t, time.Now()) || slices.ContainsFunc(t.GetBranches(), func(b *decreev1.Branch) bool {
+	retried := troubles.Overdue(t, time.Now()) || slices.ContainsFunc(t.GetBranches(), func(b *decreev1.Branch) bool {
 		return b.GetAttempts() > 0 || b.GetLastError() != "" || b.GetNextAttempt() != nil
 	})
 	switch state := t.GetState(); {

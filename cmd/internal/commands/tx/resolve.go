@@ -213,7 +213,7 @@ func showConsequence(env *cli.Env, found *decreev1.ExamineBranchResponse, b *dec
 		env.Out.Linef("You are recording that %s has %s its branch AGAINST the decision, which is %s. The transaction stays marked as damaged.",
 			b.GetParticipant(), fate, decision)
 	}
-	if held := namesOf(found.GetTransaction(), (*decreev1.Branch).GetWaitsForDatabase); len(held) > 0 && !b.GetWaitsForDatabase() && !b.GetResendable() {
+	if held := troubles.NamesOf(found.GetTransaction(), (*decreev1.Branch).GetWaitsForDatabase); len(held) > 0 && !b.GetWaitsForDatabase() && !b.GetResendable() {
 		env.Out.Linef("The delivery to %s is sent only when every database of the transaction has committed or is resolved as committed.", troubles.And(held))
 	}
 	switch found.GetFate() {

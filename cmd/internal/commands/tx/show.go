@@ -61,7 +61,7 @@ the members of a batch. A submission that is not in the log yet needs its full t
 				env.Out.Object(whole)
 				return nil
 			}
-			showTransaction(env, response, diagnose(ctx, c, response.GetTransaction()))
+			showTransaction(env, response, verdictOf(response))
 			showTimeline(env, response)
 			return nil
 		}),

@@ -27,6 +27,7 @@ type LookRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Also return the samples that this node has recorded.
 	History       bool `protobuf:"varint,1,opt,name=history,proto3" json:"history,omitempty"`
+	Checks        bool `protobuf:"varint,2,opt,name=checks,proto3" json:"checks,omitempty"` // see WatchClusterRequest.checks
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -64,6 +65,13 @@ func (*LookRequest) Descriptor() ([]byte, []int) {
 func (x *LookRequest) GetHistory() bool {
 	if x != nil {
 		return x.History
+	}
+	return false
+}
+
+func (x *LookRequest) GetChecks() bool {
+	if x != nil {
+		return x.Checks
 	}
 	return false
 }
@@ -124,7 +132,10 @@ func (x *LookResponse) GetHistory() []*Sample {
 type WatchClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Also stream samples of the cluster's activity, starting with those of the last hour.
-	History       bool `protobuf:"varint,1,opt,name=history,proto3" json:"history,omitempty"`
+	History bool `protobuf:"varint,1,opt,name=history,proto3" json:"history,omitempty"`
+	// Have the leader check each participant about every ten seconds, so that an idle one that has
+	// stopped is noticed. All streams share these checks.
+	Checks        bool `protobuf:"varint,2,opt,name=checks,proto3" json:"checks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -166,6 +177,13 @@ func (x *WatchClusterRequest) GetHistory() bool {
 	return false
 }
 
+func (x *WatchClusterRequest) GetChecks() bool {
+	if x != nil {
+		return x.Checks
+	}
+	return false
+}
+
 type WatchClusterResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Views    []*View                `protobuf:"bytes,1,rep,name=views,proto3" json:"views,omitempty"`
@@ -176,8 +194,12 @@ type WatchClusterResponse struct {
 	// Facts that an operator should know but that are not faults, such as settings that differ.
 	Notes []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
 	// The leader's assessment of the members, and its failure tolerance in words.
-	Health        *Health `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
-	Tolerance     string  `protobuf:"bytes,6,opt,name=tolerance,proto3" json:"tolerance,omitempty"`
+	Health    *Health `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
+	Tolerance string  `protobuf:"bytes,6,opt,name=tolerance,proto3" json:"tolerance,omitempty"`
+	// A sentence such as "All is well.", if there are no troubles.
+	Summary string `protobuf:"bytes,7,opt,name=summary,proto3" json:"summary,omitempty"`
+	// The state of each participant, sorted by name.
+	Participants  []*ParticipantState `protobuf:"bytes,8,rep,name=participants,proto3" json:"participants,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -254,6 +276,83 @@ func (x *WatchClusterResponse) GetTolerance() string {
 	return ""
 }
 
+func (x *WatchClusterResponse) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+func (x *WatchClusterResponse) GetParticipants() []*ParticipantState {
+	if x != nil {
+		return x.Participants
+	}
+	return nil
+}
+
+// ParticipantState is the diagnosis of one participant.
+type ParticipantState struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// One of unreachable, failing, paused, needs-attention, reachable and unknown.
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// What is wrong, or why the state is unknown. It is empty if the state is reachable.
+	Detail        string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ParticipantState) Reset() {
+	*x = ParticipantState{}
+	mi := &file_decree_v1_live_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ParticipantState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ParticipantState) ProtoMessage() {}
+
+func (x *ParticipantState) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_live_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ParticipantState.ProtoReflect.Descriptor instead.
+func (*ParticipantState) Descriptor() ([]byte, []int) {
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ParticipantState) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ParticipantState) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *ParticipantState) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
 // Sample is the cluster's activity at one moment. Each node records one every five seconds and
 // keeps the last hour in memory.
 type Sample struct {
@@ -272,7 +371,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_decree_v1_live_proto_msgTypes[4]
+	mi := &file_decree_v1_live_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -284,7 +383,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_live_proto_msgTypes[4]
+	mi := &file_decree_v1_live_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -297,7 +396,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_decree_v1_live_proto_rawDescGZIP(), []int{4}
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Sample) GetTime() *timestamppb.Timestamp {
@@ -353,7 +452,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_decree_v1_live_proto_msgTypes[5]
+	mi := &file_decree_v1_live_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -365,7 +464,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_live_proto_msgTypes[5]
+	mi := &file_decree_v1_live_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -378,7 +477,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_decree_v1_live_proto_rawDescGZIP(), []int{5}
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Trouble) GetKind() string {
@@ -437,13 +536,16 @@ type View struct {
 	Servers []*ServerLoad `protobuf:"bytes,11,rep,name=servers,proto3" json:"servers,omitempty"`
 	// The databases whose submissions currently run alone although they allow batches.
 	SuspendedBatches []*SuspendedBatches `protobuf:"bytes,12,rep,name=suspended_batches,json=suspendedBatches,proto3" json:"suspended_batches,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The leader's latest check of each participant, if the request asked for checks.
+	Checks        []*ParticipantCheck `protobuf:"bytes,13,rep,name=checks,proto3" json:"checks,omitempty"`
+	Cause         string              `protobuf:"bytes,14,opt,name=cause,proto3" json:"cause,omitempty"` // the last part of error
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *View) Reset() {
 	*x = View{}
-	mi := &file_decree_v1_live_proto_msgTypes[6]
+	mi := &file_decree_v1_live_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -455,7 +557,7 @@ func (x *View) String() string {
 func (*View) ProtoMessage() {}
 
 func (x *View) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_live_proto_msgTypes[6]
+	mi := &file_decree_v1_live_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -468,7 +570,7 @@ func (x *View) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use View.ProtoReflect.Descriptor instead.
 func (*View) Descriptor() ([]byte, []int) {
-	return file_decree_v1_live_proto_rawDescGZIP(), []int{6}
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *View) GetNode() string {
@@ -555,6 +657,72 @@ func (x *View) GetSuspendedBatches() []*SuspendedBatches {
 	return nil
 }
 
+func (x *View) GetChecks() []*ParticipantCheck {
+	if x != nil {
+		return x.Checks
+	}
+	return nil
+}
+
+func (x *View) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+type ParticipantCheck struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
+	Result        *CheckResponse         `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"` // without details about locks and prepared branches
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ParticipantCheck) Reset() {
+	*x = ParticipantCheck{}
+	mi := &file_decree_v1_live_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ParticipantCheck) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ParticipantCheck) ProtoMessage() {}
+
+func (x *ParticipantCheck) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_live_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ParticipantCheck.ProtoReflect.Descriptor instead.
+func (*ParticipantCheck) Descriptor() ([]byte, []int) {
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ParticipantCheck) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *ParticipantCheck) GetResult() *CheckResponse {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
 // Statistics for the transactions decided in the last few seconds.
 type Pulse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -570,7 +738,7 @@ type Pulse struct {
 
 func (x *Pulse) Reset() {
 	*x = Pulse{}
-	mi := &file_decree_v1_live_proto_msgTypes[7]
+	mi := &file_decree_v1_live_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +750,7 @@ func (x *Pulse) String() string {
 func (*Pulse) ProtoMessage() {}
 
 func (x *Pulse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_live_proto_msgTypes[7]
+	mi := &file_decree_v1_live_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +763,7 @@ func (x *Pulse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pulse.ProtoReflect.Descriptor instead.
 func (*Pulse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_live_proto_rawDescGZIP(), []int{7}
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Pulse) GetWindow() *durationpb.Duration {
@@ -697,7 +865,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_decree_v1_live_proto_msgTypes[8]
+	mi := &file_decree_v1_live_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -709,7 +877,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_live_proto_msgTypes[8]
+	mi := &file_decree_v1_live_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -722,7 +890,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_decree_v1_live_proto_rawDescGZIP(), []int{8}
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Load) GetParticipant() string {
@@ -949,7 +1117,7 @@ type Pressure struct {
 
 func (x *Pressure) Reset() {
 	*x = Pressure{}
-	mi := &file_decree_v1_live_proto_msgTypes[9]
+	mi := &file_decree_v1_live_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -961,7 +1129,7 @@ func (x *Pressure) String() string {
 func (*Pressure) ProtoMessage() {}
 
 func (x *Pressure) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_live_proto_msgTypes[9]
+	mi := &file_decree_v1_live_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -974,7 +1142,7 @@ func (x *Pressure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pressure.ProtoReflect.Descriptor instead.
 func (*Pressure) Descriptor() ([]byte, []int) {
-	return file_decree_v1_live_proto_rawDescGZIP(), []int{9}
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Pressure) GetWaiting() uint32 {
@@ -1022,7 +1190,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_decree_v1_live_proto_msgTypes[10]
+	mi := &file_decree_v1_live_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1034,7 +1202,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_live_proto_msgTypes[10]
+	mi := &file_decree_v1_live_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1047,7 +1215,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_decree_v1_live_proto_rawDescGZIP(), []int{10}
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ServerLoad) GetName() string {
@@ -1109,7 +1277,7 @@ type SuspendedBatches struct {
 
 func (x *SuspendedBatches) Reset() {
 	*x = SuspendedBatches{}
-	mi := &file_decree_v1_live_proto_msgTypes[11]
+	mi := &file_decree_v1_live_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1121,7 +1289,7 @@ func (x *SuspendedBatches) String() string {
 func (*SuspendedBatches) ProtoMessage() {}
 
 func (x *SuspendedBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_live_proto_msgTypes[11]
+	mi := &file_decree_v1_live_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1134,7 +1302,7 @@ func (x *SuspendedBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedBatches.ProtoReflect.Descriptor instead.
 func (*SuspendedBatches) Descriptor() ([]byte, []int) {
-	return file_decree_v1_live_proto_rawDescGZIP(), []int{11}
+	return file_decree_v1_live_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SuspendedBatches) GetParticipants() []string {
@@ -1155,21 +1323,29 @@ var File_decree_v1_live_proto protoreflect.FileDescriptor
 
 const file_decree_v1_live_proto_rawDesc = "" +
 	"\n" +
-	"\x14decree/v1/live.proto\x12\tdecree.v1\x1a\x17decree/v1/cluster.proto\x1a\x1cdecree/v1/participants.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"'\n" +
+	"\x14decree/v1/live.proto\x12\tdecree.v1\x1a\x17decree/v1/cluster.proto\x1a\x1cdecree/v1/participants.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"?\n" +
 	"\vLookRequest\x12\x18\n" +
-	"\ahistory\x18\x01 \x01(\bR\ahistory\"`\n" +
+	"\ahistory\x18\x01 \x01(\bR\ahistory\x12\x16\n" +
+	"\x06checks\x18\x02 \x01(\bR\x06checks\"`\n" +
 	"\fLookResponse\x12#\n" +
 	"\x04view\x18\x01 \x01(\v2\x0f.decree.v1.ViewR\x04view\x12+\n" +
-	"\ahistory\x18\x02 \x03(\v2\x11.decree.v1.SampleR\ahistory\"/\n" +
+	"\ahistory\x18\x02 \x03(\v2\x11.decree.v1.SampleR\ahistory\"G\n" +
 	"\x13WatchClusterRequest\x12\x18\n" +
-	"\ahistory\x18\x01 \x01(\bR\ahistory\"\xf9\x01\n" +
+	"\ahistory\x18\x01 \x01(\bR\ahistory\x12\x16\n" +
+	"\x06checks\x18\x02 \x01(\bR\x06checks\"\xd4\x02\n" +
 	"\x14WatchClusterResponse\x12%\n" +
 	"\x05views\x18\x01 \x03(\v2\x0f.decree.v1.ViewR\x05views\x12.\n" +
 	"\btroubles\x18\x02 \x03(\v2\x12.decree.v1.TroubleR\btroubles\x12+\n" +
 	"\ahistory\x18\x03 \x03(\v2\x11.decree.v1.SampleR\ahistory\x12\x14\n" +
 	"\x05notes\x18\x04 \x03(\tR\x05notes\x12)\n" +
 	"\x06health\x18\x05 \x01(\v2\x11.decree.v1.HealthR\x06health\x12\x1c\n" +
-	"\ttolerance\x18\x06 \x01(\tR\ttolerance\"\xae\x01\n" +
+	"\ttolerance\x18\x06 \x01(\tR\ttolerance\x12\x18\n" +
+	"\asummary\x18\a \x01(\tR\asummary\x12?\n" +
+	"\fparticipants\x18\b \x03(\v2\x1b.decree.v1.ParticipantStateR\fparticipants\"T\n" +
+	"\x10ParticipantState\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
+	"\x06detail\x18\x03 \x01(\tR\x06detail\"\xae\x01\n" +
 	"\x06Sample\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x14\n" +
@@ -1183,7 +1359,7 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12\x18\n" +
 	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x12\n" +
 	"\x04lost\x18\x04 \x01(\tR\x04lost\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\x84\x04\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xcf\x04\n" +
 	"\x04View\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x121\n" +
@@ -1199,7 +1375,12 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"oldest_key\x18\n" +
 	" \x01(\tR\toldestKey\x12/\n" +
 	"\aservers\x18\v \x03(\v2\x15.decree.v1.ServerLoadR\aservers\x12H\n" +
-	"\x11suspended_batches\x18\f \x03(\v2\x1b.decree.v1.SuspendedBatchesR\x10suspendedBatches\"\xf8\x01\n" +
+	"\x11suspended_batches\x18\f \x03(\v2\x1b.decree.v1.SuspendedBatchesR\x10suspendedBatches\x123\n" +
+	"\x06checks\x18\r \x03(\v2\x1b.decree.v1.ParticipantCheckR\x06checks\x12\x14\n" +
+	"\x05cause\x18\x0e \x01(\tR\x05cause\"f\n" +
+	"\x10ParticipantCheck\x12 \n" +
+	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x120\n" +
+	"\x06result\x18\x02 \x01(\v2\x18.decree.v1.CheckResponseR\x06result\"\xf8\x01\n" +
 	"\x05Pulse\x121\n" +
 	"\x06window\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06window\x12\"\n" +
 	"\ftransactions\x18\x02 \x01(\x04R\ftransactions\x12\x1d\n" +
@@ -1281,61 +1462,67 @@ func file_decree_v1_live_proto_rawDescGZIP() []byte {
 	return file_decree_v1_live_proto_rawDescData
 }
 
-var file_decree_v1_live_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_decree_v1_live_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_decree_v1_live_proto_goTypes = []any{
 	(*LookRequest)(nil),           // 0: decree.v1.LookRequest
 	(*LookResponse)(nil),          // 1: decree.v1.LookResponse
 	(*WatchClusterRequest)(nil),   // 2: decree.v1.WatchClusterRequest
 	(*WatchClusterResponse)(nil),  // 3: decree.v1.WatchClusterResponse
-	(*Sample)(nil),                // 4: decree.v1.Sample
-	(*Trouble)(nil),               // 5: decree.v1.Trouble
-	(*View)(nil),                  // 6: decree.v1.View
-	(*Pulse)(nil),                 // 7: decree.v1.Pulse
-	(*Load)(nil),                  // 8: decree.v1.Load
-	(*Pressure)(nil),              // 9: decree.v1.Pressure
-	(*ServerLoad)(nil),            // 10: decree.v1.ServerLoad
-	(*SuspendedBatches)(nil),      // 11: decree.v1.SuspendedBatches
-	(*Health)(nil),                // 12: decree.v1.Health
-	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
-	(*StatusResponse)(nil),        // 14: decree.v1.StatusResponse
-	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
-	(*ParticipantFinding)(nil),    // 16: decree.v1.ParticipantFinding
+	(*ParticipantState)(nil),      // 4: decree.v1.ParticipantState
+	(*Sample)(nil),                // 5: decree.v1.Sample
+	(*Trouble)(nil),               // 6: decree.v1.Trouble
+	(*View)(nil),                  // 7: decree.v1.View
+	(*ParticipantCheck)(nil),      // 8: decree.v1.ParticipantCheck
+	(*Pulse)(nil),                 // 9: decree.v1.Pulse
+	(*Load)(nil),                  // 10: decree.v1.Load
+	(*Pressure)(nil),              // 11: decree.v1.Pressure
+	(*ServerLoad)(nil),            // 12: decree.v1.ServerLoad
+	(*SuspendedBatches)(nil),      // 13: decree.v1.SuspendedBatches
+	(*Health)(nil),                // 14: decree.v1.Health
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*StatusResponse)(nil),        // 16: decree.v1.StatusResponse
+	(*CheckResponse)(nil),         // 17: decree.v1.CheckResponse
+	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
+	(*ParticipantFinding)(nil),    // 19: decree.v1.ParticipantFinding
 }
 var file_decree_v1_live_proto_depIdxs = []int32{
-	6,  // 0: decree.v1.LookResponse.view:type_name -> decree.v1.View
-	4,  // 1: decree.v1.LookResponse.history:type_name -> decree.v1.Sample
-	6,  // 2: decree.v1.WatchClusterResponse.views:type_name -> decree.v1.View
-	5,  // 3: decree.v1.WatchClusterResponse.troubles:type_name -> decree.v1.Trouble
-	4,  // 4: decree.v1.WatchClusterResponse.history:type_name -> decree.v1.Sample
-	12, // 5: decree.v1.WatchClusterResponse.health:type_name -> decree.v1.Health
-	13, // 6: decree.v1.Sample.time:type_name -> google.protobuf.Timestamp
-	7,  // 7: decree.v1.Sample.pulse:type_name -> decree.v1.Pulse
-	14, // 8: decree.v1.View.status:type_name -> decree.v1.StatusResponse
-	13, // 9: decree.v1.View.oldest:type_name -> google.protobuf.Timestamp
-	7,  // 10: decree.v1.View.pulse:type_name -> decree.v1.Pulse
-	8,  // 11: decree.v1.View.loads:type_name -> decree.v1.Load
-	13, // 12: decree.v1.View.certificate_until:type_name -> google.protobuf.Timestamp
-	10, // 13: decree.v1.View.servers:type_name -> decree.v1.ServerLoad
-	11, // 14: decree.v1.View.suspended_batches:type_name -> decree.v1.SuspendedBatches
-	15, // 15: decree.v1.Pulse.window:type_name -> google.protobuf.Duration
-	15, // 16: decree.v1.Pulse.p50:type_name -> google.protobuf.Duration
-	15, // 17: decree.v1.Pulse.p99:type_name -> google.protobuf.Duration
-	15, // 18: decree.v1.Load.pace:type_name -> google.protobuf.Duration
-	13, // 19: decree.v1.Load.scanned:type_name -> google.protobuf.Timestamp
-	13, // 20: decree.v1.Load.failing_since:type_name -> google.protobuf.Timestamp
-	9,  // 21: decree.v1.Load.pressure:type_name -> decree.v1.Pressure
-	16, // 22: decree.v1.Load.findings:type_name -> decree.v1.ParticipantFinding
-	15, // 23: decree.v1.Pressure.wait:type_name -> google.protobuf.Duration
-	9,  // 24: decree.v1.ServerLoad.pressure:type_name -> decree.v1.Pressure
-	0,  // 25: decree.v1.Live.Look:input_type -> decree.v1.LookRequest
-	2,  // 26: decree.v1.Live.WatchCluster:input_type -> decree.v1.WatchClusterRequest
-	1,  // 27: decree.v1.Live.Look:output_type -> decree.v1.LookResponse
-	3,  // 28: decree.v1.Live.WatchCluster:output_type -> decree.v1.WatchClusterResponse
-	27, // [27:29] is the sub-list for method output_type
-	25, // [25:27] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	7,  // 0: decree.v1.LookResponse.view:type_name -> decree.v1.View
+	5,  // 1: decree.v1.LookResponse.history:type_name -> decree.v1.Sample
+	7,  // 2: decree.v1.WatchClusterResponse.views:type_name -> decree.v1.View
+	6,  // 3: decree.v1.WatchClusterResponse.troubles:type_name -> decree.v1.Trouble
+	5,  // 4: decree.v1.WatchClusterResponse.history:type_name -> decree.v1.Sample
+	14, // 5: decree.v1.WatchClusterResponse.health:type_name -> decree.v1.Health
+	4,  // 6: decree.v1.WatchClusterResponse.participants:type_name -> decree.v1.ParticipantState
+	15, // 7: decree.v1.Sample.time:type_name -> google.protobuf.Timestamp
+	9,  // 8: decree.v1.Sample.pulse:type_name -> decree.v1.Pulse
+	16, // 9: decree.v1.View.status:type_name -> decree.v1.StatusResponse
+	15, // 10: decree.v1.View.oldest:type_name -> google.protobuf.Timestamp
+	9,  // 11: decree.v1.View.pulse:type_name -> decree.v1.Pulse
+	10, // 12: decree.v1.View.loads:type_name -> decree.v1.Load
+	15, // 13: decree.v1.View.certificate_until:type_name -> google.protobuf.Timestamp
+	12, // 14: decree.v1.View.servers:type_name -> decree.v1.ServerLoad
+	13, // 15: decree.v1.View.suspended_batches:type_name -> decree.v1.SuspendedBatches
+	8,  // 16: decree.v1.View.checks:type_name -> decree.v1.ParticipantCheck
+	17, // 17: decree.v1.ParticipantCheck.result:type_name -> decree.v1.CheckResponse
+	18, // 18: decree.v1.Pulse.window:type_name -> google.protobuf.Duration
+	18, // 19: decree.v1.Pulse.p50:type_name -> google.protobuf.Duration
+	18, // 20: decree.v1.Pulse.p99:type_name -> google.protobuf.Duration
+	18, // 21: decree.v1.Load.pace:type_name -> google.protobuf.Duration
+	15, // 22: decree.v1.Load.scanned:type_name -> google.protobuf.Timestamp
+	15, // 23: decree.v1.Load.failing_since:type_name -> google.protobuf.Timestamp
+	11, // 24: decree.v1.Load.pressure:type_name -> decree.v1.Pressure
+	19, // 25: decree.v1.Load.findings:type_name -> decree.v1.ParticipantFinding
+	18, // 26: decree.v1.Pressure.wait:type_name -> google.protobuf.Duration
+	11, // 27: decree.v1.ServerLoad.pressure:type_name -> decree.v1.Pressure
+	0,  // 28: decree.v1.Live.Look:input_type -> decree.v1.LookRequest
+	2,  // 29: decree.v1.Live.WatchCluster:input_type -> decree.v1.WatchClusterRequest
+	1,  // 30: decree.v1.Live.Look:output_type -> decree.v1.LookResponse
+	3,  // 31: decree.v1.Live.WatchCluster:output_type -> decree.v1.WatchClusterResponse
+	30, // [30:32] is the sub-list for method output_type
+	28, // [28:30] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_live_proto_init() }
@@ -1351,7 +1538,7 @@ func file_decree_v1_live_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_live_proto_rawDesc), len(file_decree_v1_live_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -234,6 +234,7 @@ type Delivery struct {
 	// An opaque value that changes when the delivery ends or is resent, and when a request to a
 	// service may have taken effect. Pass it to UpdateDeliveries or ResolveBranch.
 	Version       string `protobuf:"bytes,15,opt,name=version,proto3" json:"version,omitempty"`
+	Cause         string `protobuf:"bytes,16,opt,name=cause,proto3" json:"cause,omitempty"` // the last part of last_error, as decree delivery list shows it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -373,11 +374,18 @@ func (x *Delivery) GetVersion() string {
 	return ""
 }
 
+func (x *Delivery) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
 type ListDeliveriesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`                          // empty means all
 	State         DeliveryState          `protobuf:"varint,2,opt,name=state,proto3,enum=decree.v1.DeliveryState" json:"state,omitempty"`        // unspecified means all
-	ErrorContains string                 `protobuf:"bytes,3,opt,name=error_contains,json=errorContains,proto3" json:"error_contains,omitempty"` // only deliveries whose last_error contains this text
+	ErrorContains string                 `protobuf:"bytes,3,opt,name=error_contains,json=errorContains,proto3" json:"error_contains,omitempty"` // only deliveries whose last_error or cause contains this text
 	PageSize      uint32                 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`               // default 100, at most 1000
 	PageToken     string                 `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`             // next_page_token of the previous page
 	unknownFields protoimpl.UnknownFields
@@ -1352,7 +1360,7 @@ var File_decree_v1_operations_proto protoreflect.FileDescriptor
 
 const file_decree_v1_operations_proto_rawDesc = "" +
 	"\n" +
-	"\x1adecree/v1/operations.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa8\x04\n" +
+	"\x1adecree/v1/operations.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbe\x04\n" +
 	"\bDelivery\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12 \n" +
@@ -1373,7 +1381,8 @@ const file_decree_v1_operations_proto_rawDesc = "" +
 	"\x03key\x18\f \x01(\tR\x03key\x12#\n" +
 	"\rordering_keys\x18\r \x03(\tR\forderingKeys\x12,\n" +
 	"\x12ordering_key_count\x18\x0e \x01(\rR\x10orderingKeyCount\x12\x18\n" +
-	"\aversion\x18\x0f \x01(\tR\aversion\"\xcc\x01\n" +
+	"\aversion\x18\x0f \x01(\tR\aversion\x12\x14\n" +
+	"\x05cause\x18\x10 \x01(\tR\x05cause\"\xcc\x01\n" +
 	"\x15ListDeliveriesRequest\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12.\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x18.decree.v1.DeliveryStateR\x05state\x12%\n" +

@@ -43,8 +43,11 @@ type Participant struct {
 	// True from when decree finds that a restore has replaced the database's marker tables
 	// until Resume. The participant is paused meanwhile. Output only.
 	TablesReplaced *bool `protobuf:"varint,9,opt,name=tables_replaced,json=tablesReplaced,proto3,oneof" json:"tables_replaced,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Who paused the participant and why, if the caller may see that record of the audit trail. Output only.
+	PausedBy      *string `protobuf:"bytes,10,opt,name=paused_by,json=pausedBy,proto3,oneof" json:"paused_by,omitempty"`
+	PauseReason   *string `protobuf:"bytes,11,opt,name=pause_reason,json=pauseReason,proto3,oneof" json:"pause_reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Participant) Reset() {
@@ -138,6 +141,20 @@ func (x *Participant) GetTablesReplaced() bool {
 		return *x.TablesReplaced
 	}
 	return false
+}
+
+func (x *Participant) GetPausedBy() string {
+	if x != nil && x.PausedBy != nil {
+		return *x.PausedBy
+	}
+	return ""
+}
+
+func (x *Participant) GetPauseReason() string {
+	if x != nil && x.PauseReason != nil {
+		return *x.PauseReason
+	}
+	return ""
 }
 
 type PutRequest struct {
@@ -1291,7 +1308,7 @@ var File_decree_v1_participants_proto protoreflect.FileDescriptor
 
 const file_decree_v1_participants_proto_rawDesc = "" +
 	"\n" +
-	"\x1cdecree/v1/participants.proto\x12\tdecree.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdf\x02\n" +
+	"\x1cdecree/v1/participants.proto\x12\tdecree.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc8\x03\n" +
 	"\vParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06driver\x18\x02 \x01(\tR\x06driver\x12/\n" +
@@ -1303,8 +1320,14 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"\bidentity\x18\x06 \x01(\tR\bidentity\x12\x1a\n" +
 	"\bwarnings\x18\a \x03(\tR\bwarnings\x12=\n" +
 	"\fpaused_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vpausedSince\x12,\n" +
-	"\x0ftables_replaced\x18\t \x01(\bH\x00R\x0etablesReplaced\x88\x01\x01B\x12\n" +
-	"\x10_tables_replaced\"x\n" +
+	"\x0ftables_replaced\x18\t \x01(\bH\x00R\x0etablesReplaced\x88\x01\x01\x12 \n" +
+	"\tpaused_by\x18\n" +
+	" \x01(\tH\x01R\bpausedBy\x88\x01\x01\x12&\n" +
+	"\fpause_reason\x18\v \x01(\tH\x02R\vpauseReason\x88\x01\x01B\x12\n" +
+	"\x10_tables_replacedB\f\n" +
+	"\n" +
+	"_paused_byB\x0f\n" +
+	"\r_pause_reason\"x\n" +
 	"\n" +
 	"PutRequest\x128\n" +
 	"\vparticipant\x18\x01 \x01(\v2\x16.decree.v1.ParticipantR\vparticipant\x12\x16\n" +

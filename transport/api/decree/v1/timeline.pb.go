@@ -90,8 +90,12 @@ type GetTimelineResponse struct {
 	Members []string `protobuf:"bytes,5,rep,name=members,proto3" json:"members,omitempty"`
 	// True if there were too many transactions around the batch to search all for members.
 	MembersPartial bool `protobuf:"varint,6,opt,name=members_partial,json=membersPartial,proto3" json:"members_partial,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Why the transaction is waiting, aborted or damaged, as decree tx show prints it. Its problem is
+	// empty if there is nothing to explain. Its kind is damage, resolved, participant (the subject
+	// is failing), aborted, lost-log or transaction.
+	Verdict       *Trouble `protobuf:"bytes,7,opt,name=verdict,proto3" json:"verdict,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetTimelineResponse) Reset() {
@@ -166,6 +170,109 @@ func (x *GetTimelineResponse) GetMembersPartial() bool {
 	return false
 }
 
+func (x *GetTimelineResponse) GetVerdict() *Trouble {
+	if x != nil {
+		return x.Verdict
+	}
+	return nil
+}
+
+type ListVerdictsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Txids         []string               `protobuf:"bytes,1,rep,name=txids,proto3" json:"txids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListVerdictsRequest) Reset() {
+	*x = ListVerdictsRequest{}
+	mi := &file_decree_v1_timeline_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListVerdictsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListVerdictsRequest) ProtoMessage() {}
+
+func (x *ListVerdictsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_timeline_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListVerdictsRequest.ProtoReflect.Descriptor instead.
+func (*ListVerdictsRequest) Descriptor() ([]byte, []int) {
+	return file_decree_v1_timeline_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ListVerdictsRequest) GetTxids() []string {
+	if x != nil {
+		return x.Txids
+	}
+	return nil
+}
+
+type ListVerdictsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Transactions  []*Transaction         `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
+	Verdicts      []*Trouble             `protobuf:"bytes,2,rep,name=verdicts,proto3" json:"verdicts,omitempty"` // one for each transaction; see GetTimelineResponse.verdict
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListVerdictsResponse) Reset() {
+	*x = ListVerdictsResponse{}
+	mi := &file_decree_v1_timeline_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListVerdictsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListVerdictsResponse) ProtoMessage() {}
+
+func (x *ListVerdictsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_timeline_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListVerdictsResponse.ProtoReflect.Descriptor instead.
+func (*ListVerdictsResponse) Descriptor() ([]byte, []int) {
+	return file_decree_v1_timeline_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ListVerdictsResponse) GetTransactions() []*Transaction {
+	if x != nil {
+		return x.Transactions
+	}
+	return nil
+}
+
+func (x *ListVerdictsResponse) GetVerdicts() []*Trouble {
+	if x != nil {
+		return x.Verdicts
+	}
+	return nil
+}
+
 // The events that one leader recorded for a transaction. Times are in cluster time, as in
 // Stamp, and advance with that leader's clock. An unset time means that the event did not
 // happen under this leader.
@@ -193,7 +300,7 @@ type Recording struct {
 
 func (x *Recording) Reset() {
 	*x = Recording{}
-	mi := &file_decree_v1_timeline_proto_msgTypes[2]
+	mi := &file_decree_v1_timeline_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -205,7 +312,7 @@ func (x *Recording) String() string {
 func (*Recording) ProtoMessage() {}
 
 func (x *Recording) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_timeline_proto_msgTypes[2]
+	mi := &file_decree_v1_timeline_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -218,7 +325,7 @@ func (x *Recording) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recording.ProtoReflect.Descriptor instead.
 func (*Recording) Descriptor() ([]byte, []int) {
-	return file_decree_v1_timeline_proto_rawDescGZIP(), []int{2}
+	return file_decree_v1_timeline_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Recording) GetNode() string {
@@ -336,7 +443,7 @@ type RecordedBranch struct {
 
 func (x *RecordedBranch) Reset() {
 	*x = RecordedBranch{}
-	mi := &file_decree_v1_timeline_proto_msgTypes[3]
+	mi := &file_decree_v1_timeline_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -348,7 +455,7 @@ func (x *RecordedBranch) String() string {
 func (*RecordedBranch) ProtoMessage() {}
 
 func (x *RecordedBranch) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_timeline_proto_msgTypes[3]
+	mi := &file_decree_v1_timeline_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -361,7 +468,7 @@ func (x *RecordedBranch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordedBranch.ProtoReflect.Descriptor instead.
 func (*RecordedBranch) Descriptor() ([]byte, []int) {
-	return file_decree_v1_timeline_proto_rawDescGZIP(), []int{3}
+	return file_decree_v1_timeline_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RecordedBranch) GetNumber() uint32 {
@@ -493,7 +600,7 @@ type FailedAttempt struct {
 
 func (x *FailedAttempt) Reset() {
 	*x = FailedAttempt{}
-	mi := &file_decree_v1_timeline_proto_msgTypes[4]
+	mi := &file_decree_v1_timeline_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -505,7 +612,7 @@ func (x *FailedAttempt) String() string {
 func (*FailedAttempt) ProtoMessage() {}
 
 func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_timeline_proto_msgTypes[4]
+	mi := &file_decree_v1_timeline_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -518,7 +625,7 @@ func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedAttempt.ProtoReflect.Descriptor instead.
 func (*FailedAttempt) Descriptor() ([]byte, []int) {
-	return file_decree_v1_timeline_proto_rawDescGZIP(), []int{4}
+	return file_decree_v1_timeline_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FailedAttempt) GetSent() *timestamppb.Timestamp {
@@ -539,10 +646,10 @@ var File_decree_v1_timeline_proto protoreflect.FileDescriptor
 
 const file_decree_v1_timeline_proto_rawDesc = "" +
 	"\n" +
-	"\x18decree/v1/timeline.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"D\n" +
+	"\x18decree/v1/timeline.proto\x12\tdecree.v1\x1a\x14decree/v1/live.proto\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"D\n" +
 	"\x12GetTimelineRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x1a\n" +
-	"\bunstaged\x18\x02 \x01(\bR\bunstaged\"\xf6\x01\n" +
+	"\bunstaged\x18\x02 \x01(\bR\bunstaged\"\xa4\x02\n" +
 	"\x13GetTimelineResponse\x128\n" +
 	"\vtransaction\x18\x01 \x01(\v2\x16.decree.v1.TransactionR\vtransaction\x124\n" +
 	"\n" +
@@ -551,7 +658,13 @@ const file_decree_v1_timeline_proto_rawDesc = "" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x18\n" +
 	"\aleading\x18\x04 \x01(\bR\aleading\x12\x18\n" +
 	"\amembers\x18\x05 \x03(\tR\amembers\x12'\n" +
-	"\x0fmembers_partial\x18\x06 \x01(\bR\x0emembersPartial\"\xb2\x04\n" +
+	"\x0fmembers_partial\x18\x06 \x01(\bR\x0emembersPartial\x12,\n" +
+	"\averdict\x18\a \x01(\v2\x12.decree.v1.TroubleR\averdict\"+\n" +
+	"\x13ListVerdictsRequest\x12\x14\n" +
+	"\x05txids\x18\x01 \x03(\tR\x05txids\"\x82\x01\n" +
+	"\x14ListVerdictsResponse\x12:\n" +
+	"\ftransactions\x18\x01 \x03(\v2\x16.decree.v1.TransactionR\ftransactions\x12.\n" +
+	"\bverdicts\x18\x02 \x03(\v2\x12.decree.v1.TroubleR\bverdicts\"\xb2\x04\n" +
 	"\tRecording\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x120\n" +
@@ -590,9 +703,10 @@ const file_decree_v1_timeline_proto_rawDesc = "" +
 	"\tlock_wait\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\blockWait\"s\n" +
 	"\rFailedAttempt\x12.\n" +
 	"\x04sent\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04sent\x122\n" +
-	"\x06failed\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06failed2Y\n" +
+	"\x06failed\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06failed2\xaa\x01\n" +
 	"\tTimelines\x12L\n" +
-	"\vGetTimeline\x12\x1d.decree.v1.GetTimelineRequest\x1a\x1e.decree.v1.GetTimelineResponseB>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
+	"\vGetTimeline\x12\x1d.decree.v1.GetTimelineRequest\x1a\x1e.decree.v1.GetTimelineResponse\x12O\n" +
+	"\fListVerdicts\x12\x1e.decree.v1.ListVerdictsRequest\x1a\x1f.decree.v1.ListVerdictsResponseB>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
 
 var (
 	file_decree_v1_timeline_proto_rawDescOnce sync.Once
@@ -606,50 +720,58 @@ func file_decree_v1_timeline_proto_rawDescGZIP() []byte {
 	return file_decree_v1_timeline_proto_rawDescData
 }
 
-var file_decree_v1_timeline_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_decree_v1_timeline_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_decree_v1_timeline_proto_goTypes = []any{
 	(*GetTimelineRequest)(nil),    // 0: decree.v1.GetTimelineRequest
 	(*GetTimelineResponse)(nil),   // 1: decree.v1.GetTimelineResponse
-	(*Recording)(nil),             // 2: decree.v1.Recording
-	(*RecordedBranch)(nil),        // 3: decree.v1.RecordedBranch
-	(*FailedAttempt)(nil),         // 4: decree.v1.FailedAttempt
-	(*Transaction)(nil),           // 5: decree.v1.Transaction
-	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
-	(Vote)(0),                     // 7: decree.v1.Vote
-	(Receipt)(0),                  // 8: decree.v1.Receipt
+	(*ListVerdictsRequest)(nil),   // 2: decree.v1.ListVerdictsRequest
+	(*ListVerdictsResponse)(nil),  // 3: decree.v1.ListVerdictsResponse
+	(*Recording)(nil),             // 4: decree.v1.Recording
+	(*RecordedBranch)(nil),        // 5: decree.v1.RecordedBranch
+	(*FailedAttempt)(nil),         // 6: decree.v1.FailedAttempt
+	(*Transaction)(nil),           // 7: decree.v1.Transaction
+	(*Trouble)(nil),               // 8: decree.v1.Trouble
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+	(Vote)(0),                     // 10: decree.v1.Vote
+	(Receipt)(0),                  // 11: decree.v1.Receipt
 }
 var file_decree_v1_timeline_proto_depIdxs = []int32{
-	5,  // 0: decree.v1.GetTimelineResponse.transaction:type_name -> decree.v1.Transaction
-	2,  // 1: decree.v1.GetTimelineResponse.recordings:type_name -> decree.v1.Recording
-	6,  // 2: decree.v1.Recording.since:type_name -> google.protobuf.Timestamp
-	6,  // 3: decree.v1.Recording.as_of:type_name -> google.protobuf.Timestamp
-	6,  // 4: decree.v1.Recording.begun:type_name -> google.protobuf.Timestamp
-	6,  // 5: decree.v1.Recording.staging:type_name -> google.protobuf.Timestamp
-	6,  // 6: decree.v1.Recording.staged:type_name -> google.protobuf.Timestamp
-	6,  // 7: decree.v1.Recording.deciding:type_name -> google.protobuf.Timestamp
-	6,  // 8: decree.v1.Recording.decided:type_name -> google.protobuf.Timestamp
-	6,  // 9: decree.v1.Recording.delivered:type_name -> google.protobuf.Timestamp
-	3,  // 10: decree.v1.Recording.branches:type_name -> decree.v1.RecordedBranch
-	6,  // 11: decree.v1.RecordedBranch.prepare_sent:type_name -> google.protobuf.Timestamp
-	6,  // 12: decree.v1.RecordedBranch.voted:type_name -> google.protobuf.Timestamp
-	7,  // 13: decree.v1.RecordedBranch.vote:type_name -> decree.v1.Vote
-	6,  // 14: decree.v1.RecordedBranch.first_attempt:type_name -> google.protobuf.Timestamp
-	6,  // 15: decree.v1.RecordedBranch.last_attempt:type_name -> google.protobuf.Timestamp
-	6,  // 16: decree.v1.RecordedBranch.next_attempt:type_name -> google.protobuf.Timestamp
-	4,  // 17: decree.v1.RecordedBranch.failed:type_name -> decree.v1.FailedAttempt
-	6,  // 18: decree.v1.RecordedBranch.acknowledged:type_name -> google.protobuf.Timestamp
-	8,  // 19: decree.v1.RecordedBranch.receipt:type_name -> decree.v1.Receipt
-	6,  // 20: decree.v1.RecordedBranch.held_back:type_name -> google.protobuf.Timestamp
-	6,  // 21: decree.v1.RecordedBranch.lock_wait:type_name -> google.protobuf.Timestamp
-	6,  // 22: decree.v1.FailedAttempt.sent:type_name -> google.protobuf.Timestamp
-	6,  // 23: decree.v1.FailedAttempt.failed:type_name -> google.protobuf.Timestamp
-	0,  // 24: decree.v1.Timelines.GetTimeline:input_type -> decree.v1.GetTimelineRequest
-	1,  // 25: decree.v1.Timelines.GetTimeline:output_type -> decree.v1.GetTimelineResponse
-	25, // [25:26] is the sub-list for method output_type
-	24, // [24:25] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	7,  // 0: decree.v1.GetTimelineResponse.transaction:type_name -> decree.v1.Transaction
+	4,  // 1: decree.v1.GetTimelineResponse.recordings:type_name -> decree.v1.Recording
+	8,  // 2: decree.v1.GetTimelineResponse.verdict:type_name -> decree.v1.Trouble
+	7,  // 3: decree.v1.ListVerdictsResponse.transactions:type_name -> decree.v1.Transaction
+	8,  // 4: decree.v1.ListVerdictsResponse.verdicts:type_name -> decree.v1.Trouble
+	9,  // 5: decree.v1.Recording.since:type_name -> google.protobuf.Timestamp
+	9,  // 6: decree.v1.Recording.as_of:type_name -> google.protobuf.Timestamp
+	9,  // 7: decree.v1.Recording.begun:type_name -> google.protobuf.Timestamp
+	9,  // 8: decree.v1.Recording.staging:type_name -> google.protobuf.Timestamp
+	9,  // 9: decree.v1.Recording.staged:type_name -> google.protobuf.Timestamp
+	9,  // 10: decree.v1.Recording.deciding:type_name -> google.protobuf.Timestamp
+	9,  // 11: decree.v1.Recording.decided:type_name -> google.protobuf.Timestamp
+	9,  // 12: decree.v1.Recording.delivered:type_name -> google.protobuf.Timestamp
+	5,  // 13: decree.v1.Recording.branches:type_name -> decree.v1.RecordedBranch
+	9,  // 14: decree.v1.RecordedBranch.prepare_sent:type_name -> google.protobuf.Timestamp
+	9,  // 15: decree.v1.RecordedBranch.voted:type_name -> google.protobuf.Timestamp
+	10, // 16: decree.v1.RecordedBranch.vote:type_name -> decree.v1.Vote
+	9,  // 17: decree.v1.RecordedBranch.first_attempt:type_name -> google.protobuf.Timestamp
+	9,  // 18: decree.v1.RecordedBranch.last_attempt:type_name -> google.protobuf.Timestamp
+	9,  // 19: decree.v1.RecordedBranch.next_attempt:type_name -> google.protobuf.Timestamp
+	6,  // 20: decree.v1.RecordedBranch.failed:type_name -> decree.v1.FailedAttempt
+	9,  // 21: decree.v1.RecordedBranch.acknowledged:type_name -> google.protobuf.Timestamp
+	11, // 22: decree.v1.RecordedBranch.receipt:type_name -> decree.v1.Receipt
+	9,  // 23: decree.v1.RecordedBranch.held_back:type_name -> google.protobuf.Timestamp
+	9,  // 24: decree.v1.RecordedBranch.lock_wait:type_name -> google.protobuf.Timestamp
+	9,  // 25: decree.v1.FailedAttempt.sent:type_name -> google.protobuf.Timestamp
+	9,  // 26: decree.v1.FailedAttempt.failed:type_name -> google.protobuf.Timestamp
+	0,  // 27: decree.v1.Timelines.GetTimeline:input_type -> decree.v1.GetTimelineRequest
+	2,  // 28: decree.v1.Timelines.ListVerdicts:input_type -> decree.v1.ListVerdictsRequest
+	1,  // 29: decree.v1.Timelines.GetTimeline:output_type -> decree.v1.GetTimelineResponse
+	3,  // 30: decree.v1.Timelines.ListVerdicts:output_type -> decree.v1.ListVerdictsResponse
+	29, // [29:31] is the sub-list for method output_type
+	27, // [27:29] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_timeline_proto_init() }
@@ -657,6 +779,7 @@ func file_decree_v1_timeline_proto_init() {
 	if File_decree_v1_timeline_proto != nil {
 		return
 	}
+	file_decree_v1_live_proto_init()
 	file_decree_v1_transactions_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -664,7 +787,7 @@ func file_decree_v1_timeline_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_timeline_proto_rawDesc), len(file_decree_v1_timeline_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

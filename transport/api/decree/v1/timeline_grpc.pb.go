@@ -19,7 +19,8 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Timelines_GetTimeline_FullMethodName = "/decree.v1.Timelines/GetTimeline"
+	Timelines_GetTimeline_FullMethodName  = "/decree.v1.Timelines/GetTimeline"
+	Timelines_ListVerdicts_FullMethodName = "/decree.v1.Timelines/ListVerdicts"
 )
 
 // TimelinesClient is the client API for Timelines service.
@@ -34,6 +35,9 @@ type TimelinesClient interface {
 	// transactions and some recently finished ones. A missing event was not recorded, but
 	// may still have happened.
 	GetTimeline(ctx context.Context, in *GetTimelineRequest, opts ...grpc.CallOption) (*GetTimelineResponse, error)
+	// ListVerdicts returns the current state and the verdict of up to 100 transactions, including
+	// those that are not in the log yet. It leaves out the txids that it does not know.
+	ListVerdicts(ctx context.Context, in *ListVerdictsRequest, opts ...grpc.CallOption) (*ListVerdictsResponse, error)
 }
 
 type timelinesClient struct {
@@ -54,6 +58,16 @@ func (c *timelinesClient) GetTimeline(ctx context.Context, in *GetTimelineReques
 	return out, nil
 }
 
+func (c *timelinesClient) ListVerdicts(ctx context.Context, in *ListVerdictsRequest, opts ...grpc.CallOption) (*ListVerdictsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListVerdictsResponse)
+	err := c.cc.Invoke(ctx, Timelines_ListVerdicts_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // TimelinesServer is the server API for Timelines service.
 // All implementations must embed UnimplementedTimelinesServer
 // for forward compatibility.
@@ -66,6 +80,9 @@ type TimelinesServer interface {
 	// transactions and some recently finished ones. A missing event was not recorded, but
 	// may still have happened.
 	GetTimeline(context.Context, *GetTimelineRequest) (*GetTimelineResponse, error)
+	// ListVerdicts returns the current state and the verdict of up to 100 transactions, including
+	// those that are not in the log yet. It leaves out the txids that it does not know.
+	ListVerdicts(context.Context, *ListVerdictsRequest) (*ListVerdictsResponse, error)
 	mustEmbedUnimplementedTimelinesServer()
 }
 
@@ -78,6 +95,9 @@ type UnimplementedTimelinesServer struct{}
 
 func (UnimplementedTimelinesServer) GetTimeline(context.Context, *GetTimelineRequest) (*GetTimelineResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetTimeline not implemented")
+}
+func (UnimplementedTimelinesServer) ListVerdicts(context.Context, *ListVerdictsRequest) (*ListVerdictsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListVerdicts not implemented")
 }
 func (UnimplementedTimelinesServer) mustEmbedUnimplementedTimelinesServer() {}
 func (UnimplementedTimelinesServer) testEmbeddedByValue()                   {}
@@ -118,6 +138,24 @@ func _Timelines_GetTimeline_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Timelines_ListVerdicts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListVerdictsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TimelinesServer).ListVerdicts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Timelines_ListVerdicts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TimelinesServer).ListVerdicts(ctx, req.(*ListVerdictsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Timelines_ServiceDesc is the grpc.ServiceDesc for Timelines service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -128,6 +166,10 @@ var Timelines_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetTimeline",
 			Handler:    _Timelines_GetTimeline_Handler,
+		},
+		{
+			MethodName: "ListVerdicts",
+			Handler:    _Timelines_ListVerdicts_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
