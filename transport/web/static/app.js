@@ -4,7 +4,7 @@
 import { access } from "./access.js";
 import { session } from "./api.js";
 import { signIn } from "./actions.js";
-import { h, show, update } from "./dom.js";
+import { h, short, show, update } from "./dom.js";
 import { live } from "./live.js";
 import { overview } from "./overview.js";
 import { transactions } from "./transactions.js";
@@ -12,7 +12,8 @@ import { transaction } from "./transaction.js";
 import { participants } from "./participants.js";
 import { deliveries } from "./deliveries.js";
 import { cluster } from "./cluster.js";
-import { headlines, told } from "./verdict.js";
+import { alarm, headlines, told } from "./verdict.js";
+import { leave, listAddress, restoreScroll } from "./visits.js";
 
 const screens = [
   { name: "Overview", path: "", key: "o", open: overview },
@@ -34,9 +35,18 @@ function welcome() {
     h("p", { class: "dim" }, "If you have no token, ask an administrator to create one with ", h("code", {}, "decree token create reader NAME"))));
 }
 
+// decoded leaves a part of the address as it is if its escapes are invalid, as in "100%".
+function decoded(part) {
+  try {
+    return decodeURIComponent(part);
+  } catch {
+    return part;
+  }
+}
+
 function route() {
   if (access.pending) return; // A screen must not show a button and then take it away.
-  const [path, ...rest] = decodeURI(location.hash.replace(/^#\/?/, "")).split("?")[0].split("/");
+  const [path, ...rest] = location.hash.replace(/^#\/?/, "").split("?")[0].split("/").map(decoded);
   const offered = screens.filter((x) => !x.needs || access.allows(x.needs));
   const screen = offered.find((x) => x.path === path) ?? screens[0];
   shown?.abort();
@@ -49,8 +59,16 @@ function route() {
     return;
   }
   const one = screen.path === "tx" && rest[0];
-  document.title = `${one ? `${rest[0].slice(0, 8)} · ` : ""}${screen.name} · decree`;
+  document.title = `${one ? `${short(rest[0])} · ` : ""}${screen.name} · decree`;
   (one ? transaction : screen.open)(main, shown.signal, rest[0]);
+  restoreScroll(shown.signal);
+}
+
+function navigate() {
+  leave();
+  route();
+  banner();
+  main.focus({ preventScroll: true });
 }
 
 function chooseTheme() {
@@ -74,7 +92,7 @@ function tools() {
 
 const shortcuts = [
   ["g then o, t, p, l, c", "Go to Overview, Transactions, Participants, Deliveries or Cluster"],
-  ["/", "Search transactions by key, ID, participant or reason"],
+  ["/", "Search transactions by label, key, ID, participant or reason"],
   ["j, k", "Select the next or previous row"],
   ["Enter", "Open the selected row"],
   ["Esc", "Close a dialog, or return to the transaction list"],
@@ -114,14 +132,13 @@ addEventListener("keydown", (e) => {
     "?": help,
     d: chooseTheme,
     "/": () => {
-      const field = document.getElementById("find");
-      if (field) field.focus();
-      else {
-        sessionStorage.setItem("find", "1");
-        location.hash = "#/tx";
+      if (!document.getElementById("find")) { // A hashchange would come after the next key.
+        history.pushState(null, "", "#/tx");
+        navigate();
       }
+      document.getElementById("find")?.focus();
     },
-    Escape: () => { if (/^#\/tx\/./.test(location.hash)) location.hash = "#/tx"; },
+    Escape: () => { if (/^#\/tx\/./.test(location.hash)) location.hash = listAddress(); },
   }[e.key];
   if (act) {
     e.preventDefault();
@@ -144,7 +161,7 @@ function banner() {
     live.state === "lost" ? "Lost the connection to this node. You are seeing the last known state. Reconnecting automatically…"
     : live.state === "denied" ? (signedOut() ? "Sign in to see this cluster." : `Access denied: ${live.problem.message}.`)
     : undefined;
-  update(document.getElementById("banner"), connection ? h("p", {}, connection) : first.map((t) => h("p", { class: t.kind === "damage" && "damage" },
+  update(document.getElementById("banner"), connection ? h("p", {}, connection) : first.map((t) => h("p", { class: alarm(t) && "damage" },
     told(t), t === first.at(-1) && more.length > 0 && [" ", h("a", { href: "#/" }, `(${more.length} more)`)])));
   document.body.classList.toggle("stale", live.state === "lost");
 }
@@ -153,7 +170,7 @@ document.querySelector(".skip").addEventListener("click", (e) => { e.preventDefa
 tools();
 session.onChange(tools);
 live.subscribe(banner, new AbortController().signal);
-addEventListener("hashchange", () => { route(); banner(); main.focus({ preventScroll: true }); scrollTo(0, 0); });
+addEventListener("hashchange", navigate);
 access.onChange(() => { tools(); route(); banner(); });
 // If the node did not answer, ask again when the connection is back.
 let previous = live.state;

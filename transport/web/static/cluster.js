@@ -4,7 +4,6 @@ import { get } from "./api.js";
 import { handOver, operator, removeNode } from "./actions.js";
 import { abridged, bytes, clock, count, day, h, passage, show, time, update } from "./dom.js";
 import { live } from "./live.js";
-import { cause } from "./verdict.js";
 
 export function cluster(main, signal) {
   const told = h("p", { class: "led dim" });
@@ -30,7 +29,7 @@ export function tolerance() {
   const single = live.health?.members.length === 1;
   const colour = live.health?.failure_tolerance > 0 ? "good" : single ? "" : "warn";
   return h("div", { class: "tolerance" },
-    h("p", {}, h("span", { class: `dot ${colour}` }), `Failure tolerance: ${live.tolerance}`),
+    !live.halted && h("p", {}, h("span", { class: `dot ${colour}` }), `Failure tolerance: ${live.tolerance}`),
     live.notes.map((note) => h("p", { class: "dim" }, abridged(note))));
 }
 
@@ -48,9 +47,9 @@ function card(v, own, leader) {
   const checks = Object.entries(CHECKS).map(([key, label]) => [label, health?.[key]]);
   const faults = checks.map(([, check]) => check).filter(failed);
   return h("article", { class: `card node${v.leading ? " leads" : ""}`, data: { key: v.node } },
-    h("div", { class: "head" }, h("h2", {}, h("span", { class: `dot ${v.error ? "bad" : faults.length ? "warn" : "good"}` }), v.node), h("span", { class: `tag${v.leading ? " strong" : ""}` }, v.error ? "unreachable" : role)),
+    h("div", { class: "head" }, h("h2", {}, h("span", { class: `dot ${v.error || live.halted ? "bad" : faults.length ? "warn" : "good"}` }), v.node), h("span", { class: `tag${v.leading ? " strong" : ""}` }, v.error ? "unreachable" : live.halted ? `${role}, halted` : role)),
     h("p", { class: "dim" }, member?.raft_address, v === own && " · serving this page"),
-    v.error ? passage(`Cannot reach this node: ${cause(v.error)}.`, "told") : h("dl", { class: "facts" },
+    v.error ? passage(`Cannot reach this node: ${v.cause}.`, "told") : h("dl", { class: "facts" },
       checks.map(([label, check]) => fact(label, result(check))),
       fact("Applied index", count(v.status.applied_index)), fact("Commit index", count(v.status.commit_index)), fact("Last log index", count(v.status.last_index)),
       behind !== undefined && !v.leading && fact("Lag", count(behind), behind === 1 ? "entry" : "entries"),

@@ -4,7 +4,7 @@ import { access } from "./access.js";
 import { get, query } from "./api.js";
 import { deliveryCount, operator, redirectDeliveries, resendDeliveries, resolveDeliveries, retryDeliveries, showRequest } from "./actions.js";
 import { clock, count, h, passage, short, show, time, update, word } from "./dom.js";
-import { cause } from "./verdict.js";
+import { replaceAddress, visit } from "./visits.js";
 
 const PACE = 3000;
 const PAGE = 50;
@@ -22,12 +22,15 @@ function orderingKeys({ ordering_keys: keys = [], ordering_key_count: total }) {
 
 export function deliveries(main, signal, participant) {
   const chosen = new Map(); // the checked rows, by name
-  let tokens = [""]; // of the pages up to the one that is shown
+  const asked = new URLSearchParams(location.hash.replace(/^[^?]*/, ""));
+  const tokens = visit().tokens ??= [""]; // of the pages up to the one that is shown
   let page = { deliveries: [] };
   let loads = 0; // counts requests, so that a late answer is ignored
 
   function restart() {
-    tokens = [""];
+    tokens.length = 1;
+    const { participant: name, ...others } = filter();
+    replaceAddress(`#/deliveries${name && `/${encodeURIComponent(name)}`}${query(others)}`);
     if (chosen.size > 0) {
       chosen.clear();
       render(); // The buttons now act on all matching rows, so they must say so before the list arrives.
@@ -36,19 +39,21 @@ export function deliveries(main, signal, participant) {
   }
   const filters = h("form", { class: "filters", oninput: restart, onsubmit: (e) => e.preventDefault() },
     h("input", { name: "participant", value: participant, placeholder: "Participant", "aria-label": "Participant", autocomplete: "off" }),
-    h("input", { name: "error_contains", placeholder: "Error contains", "aria-label": "Error contains", autocomplete: "off" }),
+    h("input", { name: "error_contains", value: asked.get("error_contains"), placeholder: "Error contains", "aria-label": "Error contains", autocomplete: "off" }),
     h("select", { name: "state", "aria-label": "State" }, h("option", { value: "" }, "Any state"),
       ["SET_ASIDE", "RETRYING", "DAMAGED"].map((s) => h("option", { value: `DELIVERY_STATE_${s}` }, stateOf({ state: s })))));
-  const result = h("p", { role: "status" });
+  filters.elements.state.value = asked.get("state") ?? "";
+  const filter = () => Object.fromEntries(new FormData(filters));
+  const result = h("p", { class: "outcome-of-action", role: "status" });
   const box = h("section", { class: "card" });
-  show(main, h("div", { class: "head" }, h("h1", {}, "Deliveries")), h("div", { class: "deliveries" }, filters, box, result));
+  show(main, h("div", { class: "head" }, h("h1", {}, "Deliveries")), h("div", { class: "deliveries" }, filters, result, box));
 
   // read returns at least size deliveries unless the list ends. The API may return short pages.
   async function read(token, size) {
-    const filter = Object.fromEntries(new FormData(filters));
+    const wanted = filter();
     const all = [];
     do {
-      const answer = await get(`/v1/deliveries${query({ ...filter, page_size: Math.min(size - all.length, 1000), page_token: token })}`, { signal });
+      const answer = await get(`/v1/deliveries${query({ ...wanted, page_size: Math.min(size - all.length, 1000), page_token: token })}`, { signal });
       all.push(...answer.deliveries ?? []);
       token = answer.next_page_token;
     } while (token && all.length < size);
@@ -61,10 +66,11 @@ export function deliveries(main, signal, participant) {
       const outcome = list.length > 0 && await action(list);
       if (!outcome) return;
       result.textContent = outcome;
-      restart();
+      if (!signal.aborted) restart();
     } catch (e) {
       result.textContent = e.message;
     }
+    result.scrollIntoView({ block: "nearest" });
   };
 
   function row(d) {
@@ -77,14 +83,14 @@ export function deliveries(main, signal, participant) {
       cell("Delivery", [`${d.decision === "OUTCOME_COMMITTED" ? "commit" : "abort"} to ${d.participant}`, orderingKeys(d)]),
       cell("State", d.state === "DELIVERY_STATE_DAMAGED" ? h("span", { class: "state damaged" }, stateOf(d)) : stateOf(d)),
       cell("Attempts", [count(d.attempts), d.next_attempt && h("div", { class: "detail" }, `next at ${clock(time(d.next_attempt)).slice(0, 8)}`)]),
-      cell("Last error", passage(cause(d.last_error ?? "")), { class: "answer" }),
+      cell("Last error", passage(d.cause), { class: "answer" }),
       access.allows(READ) && cell("Request", operator(READ, "Show…", () => showRequest(d))));
   }
 
   function render() {
     const scope = chosen.size ? deliveryCount(chosen.size) : "all matching";
     const turn = (label, change) => h("button", { id: label, onclick: () => { change(); load(); } }, label);
-    update(box, page.deliveries.length === 0 ? h("p", { class: "empty" }, [...new FormData(filters).values()].some(Boolean) ? "No deliveries match these filters." : "No failing deliveries were found.") : [
+    update(box, page.deliveries.length === 0 ? h("p", { class: "empty" }, Object.values(filter()).some(Boolean) ? "No deliveries match these filters." : "No failing deliveries were found.") : [
       h("div", { class: "row" }, operator(UPDATE, `Retry ${scope}…`, bulk(retryDeliveries), { id: "retry" }),
         operator(UPDATE, `Resend ${scope}…`, bulk(resendDeliveries), { id: "resend" }),
         operator(UPDATE, `Redirect ${scope}…`, bulk(redirectDeliveries), { id: "redirect" }),
@@ -105,6 +111,11 @@ export function deliveries(main, signal, participant) {
     try {
       const found = await read(tokens.at(-1), PAGE);
       if (mine !== loads) return;
+      if (found.deliveries.length === 0 && tokens.length > 1) { // This page is gone, but earlier deliveries may still fail.
+        tokens.pop();
+        await load();
+        return;
+      }
       page = found;
       render();
     } catch (e) {

@@ -111,13 +111,6 @@ export function span(ms) {
   return hours < 48 ? `${hours} h ${minutes % 60} min` : `${Math.floor(hours / 24)} d ${hours % 24} h`;
 }
 
-// spoken is a time in a sentence.
-export function spoken(ms) {
-  const seconds = Math.max(1, Math.round(ms / 1000));
-  const [n, unit] = seconds < 100 ? [seconds, "second"] : seconds < 7200 ? [seconds / 60, "minute"] : seconds < 172800 ? [seconds / 3600, "hour"] : [seconds / 86400, "day"];
-  return `${Math.floor(n)} ${unit}${Math.floor(n) === 1 ? "" : "s"}`;
-}
-
 // and lists names in a sentence.
 export const and = (names) => (names.length < 2 ? names.join("") : `${names.slice(0, -1).join(", ")} and ${names[names.length - 1]}`);
 
@@ -132,6 +125,7 @@ export const duration = (text) => (text ? parseFloat(text) * 1000 : undefined);
 
 export const clock = (ms) => (ms === undefined ? "–" : new Date(ms).toLocaleTimeString("en-GB", { hour12: false }) + "." + String(Math.floor(((ms % 1000) + 1000) % 1000)).padStart(3, "0"));
 export const day = (ms) => (ms === undefined ? "" : new Date(ms).toLocaleDateString("en-CA"));
+export const moment = (ms) => `${day(ms)} ${clock(ms).slice(0, 8)}`;
 
 export function bytes(n) {
   n = Number(n ?? 0);
@@ -157,4 +151,5 @@ export function abridged(text) {
   return all.length <= LONG * 1.5 ? text : `${all.slice(0, LONG * 2 / 3).join("")} … ${all.slice(-LONG / 3).join("")}`;
 }
 
-export const short = (txid) => `${txid.slice(0, 8)}…${txid.slice(-6)}`;
+// short keeps the whole time of a txid, because the attempts of one key differ only in that.
+export const short = (txid) => `${txid.slice(0, 13)}…${txid.slice(-6)}`;

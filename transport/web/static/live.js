@@ -16,12 +16,15 @@ export const live = {
   views: [],
   troubles: [], // the worst first
   notes: [],
+  summary: "", // such as "All is well.", if there are no troubles
+  participants: [], // the state of each
   health: undefined, // the checks of each member
   tolerance: "", // how many more nodes can fail, in words
   at: undefined,
   history: [], // samples, oldest first; replaced, never modified
   get own() { return this.views[0]; },
   get leader() { return this.views.find((v) => v.leading); },
+  get halted() { return Boolean((this.leader ?? this.own)?.status?.lost_log?.halted); },
   subscribe(f, signal) {
     listeners.add(f);
     signal.addEventListener("abort", () => listeners.delete(f));
@@ -58,8 +61,8 @@ function lastHour(known, added) {
 }
 
 // take applies a message. The first message of a stream has the whole history.
-function take({ views = [], troubles = [], notes = [], health, tolerance = "", history = [] }, first) {
-  Object.assign(live, { views, notes, health, tolerance });
+function take({ views = [], troubles = [], notes = [], summary = "", participants = [], health, tolerance = "", history = [] }, first) {
+  Object.assign(live, { views, notes, summary, participants, health, tolerance });
   live.troubles = lasting(troubles);
   live.at = performance.now();
   live.state = "live";
@@ -87,7 +90,7 @@ async function follow() {
     let watch = setTimeout(() => call.abort(), SILENCE);
     try {
       let first = true;
-      const feed = access.allows("Live/WatchCluster") ? events("/v1/live:watch?history=true", call.signal) : statuses(call.signal);
+      const feed = access.allows("Live/WatchCluster") ? events("/v1/live:watch?history=true&checks=true", call.signal) : statuses(call.signal);
       for await (const message of feed) {
         failures = 0;
         clearTimeout(watch);
@@ -113,7 +116,7 @@ async function follow() {
 // The next identity must not see the data of the previous one.
 session.onChange(() => {
   attempt?.abort();
-  Object.assign(live, { state: "connecting", views: [], troubles: [], notes: [], health: undefined, history: [] });
+  Object.assign(live, { state: "connecting", views: [], troubles: [], notes: [], summary: "", participants: [], health: undefined, history: [] });
 });
 access.onChange(follow);
 

@@ -7,8 +7,8 @@ import { tolerance } from "./cluster.js";
 import { count, duration, h, inUse, short, show, span, update } from "./dom.js";
 import { live, oldest } from "./live.js";
 import { firstSteps } from "./participants.js";
-import { identity, renewed, state, took, why } from "./transactions.js";
-import { headlines, told } from "./verdict.js";
+import { about, identity, state, took } from "./transactions.js";
+import { headlines, renewed, told } from "./verdict.js";
 
 export function overview(main, signal) {
   const tile = (name) => {
@@ -18,12 +18,13 @@ export function overview(main, signal) {
   };
   const t = { rate: tile("Transactions/s"), p50: tile("Median latency"), p99: tile("p99 latency"), aborts: tile("Aborted"), open: tile("Unfinished"), oldest: tile("Oldest unfinished") };
   const led = h("p", { class: "led" });
+  const summary = h("p", { class: "summary" });
   const attention = h("div", {});
   const monitors = access.allows("Live/WatchCluster");
   const figures = !monitors ? [] : [h("section", { class: "tiles", "aria-label": "Current figures" }, Object.values(t).map((x) => x.box)), charts(signal)];
   const latest = h("div", {});
   show(main,
-    h("div", { class: "head" }, h("h1", {}, "Overview"), led),
+    h("div", { class: "head" }, h("h1", {}, "Overview"), summary, led),
     limits(monitors), attention, figures, latest);
 
   live.subscribe(() => {
@@ -33,8 +34,10 @@ export function overview(main, signal) {
     const p = leader?.pulse;
     const some = p && Number(p.transactions) > 0;
     const leading = monitors ? leader?.node : own.status.leader;
-    update(led, leading
-      ? [h("span", { class: "dot good" }), `${leading} is the leader, epoch ${(leader ?? own).status.epoch}`, h("span", { class: "dim" }, ` · connected to ${own.node}`)]
+    update(summary, live.state === "live" && live.summary);
+    summary.classList.toggle("well", live.summary === "All is well.");
+    update(led, live.halted ? [h("span", { class: "dot bad" }), "Halted", h("span", { class: "dim" }, ` · connected to ${own.node}`)]
+      : leading ? [h("span", { class: "dot good" }), `${leading} is the leader, epoch ${(leader ?? own).status.epoch}`, h("span", { class: "dim" }, ` · connected to ${own.node}`)]
       : [h("span", { class: "dot bad" }), "No leader", h("span", { class: "dim" }, ` · connected to ${own.node}`)]);
     if (!monitors) return;
     update(t.rate.value, p ? rate(p.per_second) : "–");
@@ -59,14 +62,14 @@ export function overview(main, signal) {
     try {
       const page = await get("/v1/transactions?page_size=8", { signal });
       const held = rows.length > 0 && inUse(latest); // rows stay under a pointer or a focus
-      rows = held ? await Promise.all(rows.map((x) => renewed(x, signal))) : page.transactions;
+      rows = await renewed(held ? rows : page.transactions, signal);
       const fresh = rows.length === 0 && !page.next_page_token;
       for (const f of figures) f.hidden = fresh;
       update(latest, fresh ? firstSteps("No transactions yet")
         : rows.length === 0 ? h("p", { class: "empty" }, "None of the cluster's latest transactions is yours. ", h("a", { href: "#/tx" }, "Search older ones"))
         : h("section", { class: "card" }, h("h2", {}, "Latest transactions"), h("ul", { class: "latest" }, rows.map((x) => h("li", { data: { key: x.txid } }, h("a", { href: `#/tx/${x.txid}` },
           state(x), identity(x), h("span", { class: "names" }, x.branches.map((b) => b.participant || "?").join(", ")),
-          why(x) && h("span", { class: "why" }, why(x)), h("span", { class: "took dim" }, took(x))))))));
+          about(x), h("span", { class: "took dim" }, took(x))))))));
     } catch (e) {
       if (e.name !== "AbortError" && e.status) update(latest, h("p", { class: "empty" }, e.message));
     }

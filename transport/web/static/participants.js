@@ -3,29 +3,21 @@
 import { access } from "./access.js";
 import { get, now } from "./api.js";
 import { check, firstTransaction, operator, removeParticipant } from "./actions.js";
-import { abridged, clock, count, duration, h, show, span, spoken, time, update } from "./dom.js";
+import { abridged, clock, count, duration, h, show, span, time, update } from "./dom.js";
 import { live } from "./live.js";
-import { cause, place } from "./verdict.js";
 
 const PACE = 3000;
 const MAX_NAMED = 3; // A server can have hundreds of participants.
 
-// How a participant is, the worst first.
-const healths = [["bad", "Down"], ["warn", "Failing"], ["warn", "Needs attention"], ["good", "Responding"], ["idle", "No calls from the current leader yet"]];
-const ownHealth = (l) => (!l ? 4 : l.down ? 0 : l.failures > 0 || l.set_aside > 0 || l.commit_check_error ? 1 : l.server_warning || l.checking_commits || l.left_prepared > 0 || l.pressure?.bottleneck ? 2 : 3);
-
-// A card never looks better than the diagnosis in the banner, which also knows of aborted transactions.
-const diagnosis = (name) => live.troubles.find((t) => t.subject === name && place(t).startsWith("#/participants/"))?.problem;
-const unreachable = /^\S+ (is|has been) unreachable[^:]*: /;
-const health = (name, l) => (!diagnosis(name) ? ownHealth(l) : unreachable.test(diagnosis(name)) ? 0 : Math.min(2, ownHealth(l)));
+// The node's states of a participant, the worst first, with their signs and names.
+const states = {
+  unreachable: ["bad", "Unreachable"], failing: ["bad", "Failing"], paused: ["warn", "Paused"], "needs-attention": ["warn", "Needs attention"],
+  reachable: ["good", "Reachable"], unknown: ["idle", "Unknown"],
+};
+const WORKING = Object.keys(states).indexOf("reachable");
+const rank = ({ state }) => Math.min(WORKING, Object.keys(states).indexOf(state));
 
 const transactions = (n) => `${count(n)} ${n === 1 ? "transaction" : "transactions"}`;
-
-// reasonFor says why a participant is not healthy.
-const reasonFor = (name, l = {}) => cause(l.last_error || l.set_aside_error || l.commit_check_error || l.server_warning || "")
-  || (l.checking_commits ? "decree is checking its database for lost commits" : l.left_prepared > 0 ? `a prepared branch needs an operator: ${l.left_prepared_example}` : "")
-  || diagnosis(name)?.replace(unreachable, "").replace(/\.$/, "")
-  || (l.pressure?.bottleneck ? "it is a bottleneck, so new transactions wait or get BUSY" : "");
 
 const fact = (k, v, more) => h("div", {}, h("dt", {}, k), h("dd", {}, v, more && h("small", {}, ` ${more}`)));
 const share = (used, limit) => (limit ? `${count(used)} of ${count(limit)}` : count(used));
@@ -52,7 +44,7 @@ function serverCard(s) {
 function stalledLink(name, l) {
   const n = l?.stalled;
   return n > 0 && h("p", { class: "stalled" }, h("a", { href: `#/deliveries/${encodeURIComponent(name)}` },
-    `${count(n)} ${ownHealth(l) < 2 ? "failing" : "delayed"} ${n === 1 ? "delivery" : "deliveries"}`));
+    `${count(n)} ${l.failures > 0 || l.set_aside > 0 ? "failing" : "delayed"} ${n === 1 ? "delivery" : "deliveries"}`));
 }
 
 // findings names what the last fitness check has found. The card's first line gives the details of one.
@@ -84,15 +76,19 @@ export function participants(main, signal, wanted) {
       update(box, firstSteps(access.partial ? "None of your participants is registered" : "No participants are registered"));
       return;
     }
-    const rank = (p) => Math.min(3, health(p.name, loads.get(p.name)));
+    const diagnoses = new Map(live.participants.map((d) => [d.name, d]));
+    const diagnosis = (p) => diagnoses.get(p.name) ?? { state: "unknown" };
     const servers = (full) => (lead?.servers ?? []).filter((s) => Boolean(s.pressure?.bottleneck) === full).map(serverCard);
-    update(box, servers(true), [...all].sort((a, b) => rank(a) - rank(b)).map((p) => card(p, loads.get(p.name))), servers(false));
+    const used = box.querySelector("article:focus-within");
+    const place = [...box.children].indexOf(used);
+    update(box, servers(true), all.toSorted((a, b) => rank(diagnosis(a)) - rank(diagnosis(b))).map((p) => card(p, loads.get(p.name), diagnosis(p))), servers(false));
+    if (used && box.children[place] !== used) used.scrollIntoView({ block: "nearest" }); // A failed test moves its card to the top.
     if (wanted) document.getElementById(`participant-${wanted}`)?.scrollIntoView({ block: "center" });
     wanted = undefined;
   }
 
-  function card(p, l) {
-    const [sign, state] = healths[health(p.name, l)];
+  function card(p, l, diagnosis) {
+    const [sign, state] = states[diagnosis.state];
     const address = p.config?.target ?? p.config?.url; // a database's is a secret
     const told = checks.get(p.name);
     // p.unfinished also counts transactions that are done here and wait for another participant.
@@ -100,8 +96,8 @@ export function participants(main, signal, wanted) {
     return h("article", { class: `card${p.name === chosen ? " chosen" : ""}`, id: `participant-${p.name}` },
       h("div", { class: "head" }, h("h2", {}, h("span", { class: `dot ${sign}` }), p.name), h("span", { class: "tag" }, p.driver)),
       address && h("p", { class: "address" }, h("code", {}, address)),
-      health(p.name, l) < 3 ? h("p", { class: "told" }, h("strong", {}, l?.failing_since ? `${state} for ${spoken(now() - time(l.failing_since))}` : state), reasonFor(p.name, l) && `: ${abridged(reasonFor(p.name, l))}`)
-        : h("p", { class: "dim" }, state),
+      rank(diagnosis) < WORKING ? h("p", { class: "told health", title: diagnosis.detail }, h("strong", {}, state), abridged(diagnosis.detail))
+        : h("p", { class: "dim health" }, diagnosis.detail ? `${state}: ${diagnosis.detail}` : state),
       findings(told?.reachable ? told.findings : l?.findings),
       stalledLink(p.name, l),
       h("dl", { class: "facts" },
@@ -114,12 +110,12 @@ export function participants(main, signal, wanted) {
         l?.set_aside > 0 && fact("Set aside", count(l.set_aside)),
         duration(l?.pace) > 0 && fact("Prepare time", span(duration(l.pace))),
         l?.scanned && fact("Orphaned branches", count(l.orphans), `as of ${clock(time(l.scanned)).slice(0, 8)}`)),
-      told && h("p", { class: `told ${told.reachable ? "" : "bad"}`, role: "status" }, told.reachable
+      told && h("p", { class: `told ${told.reachable ? "" : "bad"}`, role: "status" }, `Tested at ${clock(told.at).slice(0, 8)}. `, told.reachable
         ? `Connection OK. ${(told.warnings ?? []).join(" ")} ${told.recovers ? `Prepared branches: ${count(told.prepared)}.` : "This participant cannot list its prepared branches."}` : `Connection failed: ${told.error}`,
         told.promise && h("small", {}, ` decree relies on this guarantee from the service: ${told.promise}.`)),
       h("div", { class: "row" },
         operator("Participants/Check", "Test connection", async () => {
-          try { checks.set(p.name, await check(p.name)); } catch (e) { checks.set(p.name, { reachable: false, error: e.message }); }
+          checks.set(p.name, { ...await check(p.name).catch((e) => ({ reachable: false, error: e.message })), at: now() });
           render();
         }, { id: `check-${p.name}` }),
         operator("Participants/Delete", "Remove…", async () => { if (await removeParticipant(p.name)) load(); }, { class: "danger-quiet", id: `remove-${p.name}` })));

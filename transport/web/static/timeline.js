@@ -2,7 +2,6 @@
 // holds, and a lane for each branch, with what its leaders have seen.
 
 import { s, span, time, word } from "./dom.js";
-import { deadlocked } from "./verdict.js";
 
 const LANE = 62;
 const HEAD = 46;
@@ -318,6 +317,9 @@ function vote(b, at, y) {
   const sign = no ? `M${at - 3} ${y - 3}l6 6m0-6l-6 6` : reads ? `M${at - 3.5} ${y}h7` : `M${at - 3.5} ${y}l2.5 2.8 4.5-5.4`;
   return titled(s("g", { class: `vote ${no ? "no" : reads ? "reads" : "yes"}` }, s("circle", { cx: at, cy: y, r: 8 }), s("path", { d: sign })), `vote: ${word(b.answered, "VOTE")}`);
 }
+
+// deadlocked reports whether an abort ended a deadlock, as txn.Reason.Deadlock does.
+const deadlocked = (reason) => Boolean(reason?.retry && reason.detail?.startsWith("deadlock: "));
 
 function note(b, p) {
   if (b.waits_for) return { text: `waits for ${b.waits_for}`, cls: "" };

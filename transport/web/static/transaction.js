@@ -4,10 +4,13 @@ import { access } from "./access.js";
 import { exactNumbers, get, query } from "./api.js";
 import { abort, examine, operator, resendBranch, resolve, showRequest } from "./actions.js";
 import { abridged, clock, count, day, h, passage, show, span, time, update, word } from "./dom.js";
+import { labelLinks } from "./labels.js";
 import { against, draw, plot, waitKinds, waitLabels } from "./timeline.js";
-import { damageLabel, verdict } from "./verdict.js";
+import { alarm, place, stuck } from "./verdict.js";
+import { listAddress } from "./visits.js";
 
 const PACE = 1000; // of asking again, while it is unfinished
+const FINISHED_PACE = 3000;
 
 const titles = {
   active: "Open for new branches", preparing: "Preparing", committing: "Committed, delivery pending",
@@ -24,6 +27,7 @@ export function transaction(main, signal, txid) {
   show(main, head, figure, table);
   const examined = new Map(); // the result of the last status check or resend, by branch
   let answer;
+  let malformed = false;
   let asked; // when it came, by this browser's clock
 
   function picture() {
@@ -54,6 +58,7 @@ export function transaction(main, signal, txid) {
       all();
     } catch (e) {
       if (e.name === "AbortError") return;
+      malformed = e.status === 400;
       if (!answer || e.status === 404) {
         figure.hidden = table.hidden = true;
         update(head, h("div", { class: "head" }, h("h1", {}, e.status === 404 || e.status === 400 ? "Transaction not found" : "Cannot load this transaction")), h("p", { class: "empty" }, e.message), h("p", {}, h("a", { href: "#/tx" }, "All transactions")));
@@ -62,9 +67,9 @@ export function transaction(main, signal, txid) {
   }
 
   async function keep() {
-    await refresh();
-    // A resend can reopen a finished transaction.
-    if (!signal.aborted && (!answer?.transaction?.finished || answer.transaction.branches.some((b) => b.resendable))) setTimeout(keep, PACE);
+    if (!answer || !document.hidden) await refresh();
+    // A finished transaction changes too, for example when its database loses the commit.
+    if (!signal.aborted && !malformed) setTimeout(keep, answer?.transaction.finished ? FINISHED_PACE : PACE);
   }
   keep();
   const size = new ResizeObserver(() => answer && picture());
@@ -82,7 +87,8 @@ function heading(p, answer, refresh) {
   const x = answer.transaction;
   const name = word(x.state, "STATE");
   const bad = /HEURISTIC/.test(x.damage ?? "");
-  const v = verdict(x, p.branches);
+  const v = answer.verdict;
+  const labels = labelLinks(x);
   const copy = h("button", { class: "quiet", onclick: async ({ currentTarget: pressed }) => {
     await navigator.clipboard?.writeText(x.txid);
     pressed.textContent = "Copied";
@@ -100,16 +106,17 @@ function heading(p, answer, refresh) {
     p.decided && ["Decision", `log entry ${p.decided.index}, epoch ${p.decided.epoch}`],
   ].filter(Boolean);
   return [
-    h("p", { class: "crumb" }, h("a", { href: "#/tx" }, "Transactions"), " / ", h("code", {}, x.txid), " ", copy),
-    h("div", { class: "head" }, h("h1", { class: `outcome ${bad ? "damaged" : name}${v?.participant ? " stuck" : ""}` }, x.key && [h("span", { class: "tx-key" }, x.key), ": "], bad ? `${titles[name] ?? name}, damaged` : titles[name] ?? name),
+    h("p", { class: "crumb" }, h("a", { href: listAddress() }, "Transactions"), " / ", h("code", {}, x.txid), " ", copy),
+    h("div", { class: "head" }, h("h1", { class: `outcome ${bad ? "damaged" : name}${stuck(v) ? " stuck" : ""}` }, x.key && [h("span", { class: "tx-key" }, x.key), ": "], bad ? `${titles[name] ?? name}, damaged` : titles[name] ?? name),
       !p.decided && mayAbort(x) && operator("Transactions/Abort", "Abort…", async () => { if (await abort(x)) refresh(); }, { class: "danger-quiet" })),
     said(v),
+    labels.length > 0 && h("p", { class: "labels" }, h("span", { class: "dim" }, "Labels"), labels),
     h("dl", { class: "facts" }, facts.map(([k, v]) => h("div", {}, h("dt", {}, k), h("dd", {}, v)))),
   ];
 }
 
-const said = (v) => v && h("p", { class: `verdict${v.damaged ? " damage" : ""}` }, v.damaged && damageLabel(), h("strong", { title: v.problem }, abridged(v.problem)), ` ${v.lost} `,
-  v.participant ? h("a", { href: `#/participants/${encodeURIComponent(v.participant)}` }, v.remedy) : v.remedy);
+const said = (v) => v?.problem && h("p", { class: `verdict${alarm(v) ? " damage" : ""}` }, alarm(v), h("strong", { title: v.problem }, abridged(v.problem)), ` ${v.lost} `,
+  stuck(v) ? h("a", { href: place(v) }, v.remedy) : v.remedy);
 
 function legend(p) {
   const key = (cls, words) => h("span", { class: `key ${cls}` }, words);

@@ -15,7 +15,7 @@ const deadlockVictim = `(() => {
 	const stamp = (index, ms) => ({ index, epoch: 1, time: at(ms) });
 	const delivered = { attempts: 1, first_attempt: at(62), last_attempt: at(62), acknowledged: at(68), receipt: "RECEIPT_DONE" };
 	return {
-		node: "n1", leading: true,
+		node: "n1", leading: true, verdict: { kind: "aborted", problem: "The transaction was aborted to end a deadlock.", lost: "", remedy: "" },
 		transaction: {
 			txid, state: "STATE_ABORTED", timeout: "15s", staged: stamp(10, 3), decided: stamp(11, 62), finished: stamp(12, 72),
 			reason: { code: "ABORT_CODE_VOTE", branch: 2, participant: "stock", retry: true,
@@ -43,7 +43,6 @@ func TestTimelineShowsLockWaitsAndOrderedPrepares(t *testing.T) {
 		window.fetch = (path, options) => (path.includes("/timeline") ? Promise.resolve(new Response(timeline)) : real(path, options));
 	})()`, id, deadlockVictim))
 	g.at("deadlock", "#/tx/"+id)
-	g.reads(".verdict", "The transaction was aborted to end a deadlock: transactions were waiting")
 	g.reads(".timeline .note", "aborted to end a deadlock")
 	g.wants("two lock waits", `document.querySelectorAll(".timeline .wait.lock").length === 2`)
 	g.wants("one ordered prepare", `document.querySelectorAll(".timeline .wait.ordered").length === 1`)
@@ -62,13 +61,15 @@ func TestTransactionPageShowsWaitsAndMembers(t *testing.T) {
 		const waiting = %q, txid = %q, real = fetch, begun = new Date().toISOString();
 		const answers = {
 			[waiting + "/timeline?unstaged=true"]: [{
-				node: "n1", leading: true,
+				node: "n1", leading: true, verdict: { kind: "transaction", problem: "The transaction is not in the log yet.", lost: "", remedy: "" },
 				transaction: { txid: waiting, state: "STATE_PREPARING", branches: [{ number: 1, participant: "orders", waits_for: "the next batch" }] },
 				recordings: [{ node: "n1", epoch: 1, begun, as_of: begun, branches: [{ number: 1, held_back: begun }] }],
 			}],
 			[txid + "/timeline?unstaged=true"]: [{ ...%s, members: [waiting], members_partial: true }],
 		};
 		window.fetch = async (path, options) => {
+			const [{ transaction, verdict }] = answers[waiting + "/timeline?unstaged=true"];
+			if (path === "/v1/verdicts?txids=" + waiting) return Response.json({ transactions: [transaction], verdicts: [verdict] });
 			const answer = answers[path.split("/transactions/")[1]];
 			return answer ? Response.json(...answer) : real(path, options);
 		};
@@ -77,7 +78,6 @@ func TestTransactionPageShowsWaitsAndMembers(t *testing.T) {
 	g.reads("main li a", waiting)
 	g.reads("main", "There may be more members")
 	g.at("waiting", "#/tx/"+waiting)
-	g.reads(".verdict", "The prepare at orders waits for the next batch. The transaction is not in the log yet.")
 	g.reads("table", "waits for the next batch")
 	g.wants("no other reason", `!/for another vote|to vote|not sent yet|NaN/.test(document.querySelector("main").innerHTML)`)
 	g.goTo("#/tx?find=" + waiting)

@@ -1,8 +1,10 @@
 package webui
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -43,6 +45,55 @@ func TestDeliveriesAreResolvedInBulk(t *testing.T) {
 	p.reads("#resolve", "Resolve all matching")
 	resolve("2")
 	p.wants("an empty list", `document.querySelector(".deliveries .empty")`)
+}
+
+func TestDeliveriesThatStillFailAreAlwaysListed(t *testing.T) {
+	t.Parallel()
+	x := startNodes(t, localcluster.Config{Nodes: 1})
+	x.decree("participant", "put", "billing", "--url", x.service.url+"/billing")
+	for range 60 {
+		_, err := x.post(operatorToken, "/v1/transactions", `{"wait": "decision", "branches": [{"participant": "billing", "json": {"fail_commits": -1, "detail": "the  ledger is closed"}}]}`)
+		must(t, err)
+	}
+	p := open(t, newBrowser(t), x.url(x.Nodes[0])+"/#/deliveries", desk)
+	rows := func(n int) {
+		t.Helper()
+		p.wants(fmt.Sprint(n, " rows"), fmt.Sprintf(`document.querySelectorAll("tbody tr").length === %d`, n))
+	}
+	listed := func(n int, filter ...string) (names []string) {
+		t.Helper()
+		poll.Until(t, fmt.Sprint("the command to list ", n), func() bool {
+			names = regexp.MustCompile(`(?m)^[0-9a-f-]{36}/1`).FindAllString(x.decree(append([]string{"delivery", "list"}, filter...)...), -1)
+			return len(names) == n
+		})
+		return names
+	}
+	all := listed(60)
+	p.wants("a second page", `document.querySelector("#Next")`)
+	p.eval(`document.querySelector("#Next").click()`)
+	rows(10)
+	x.decree(append([]string{"delivery", "resolve", "--as", "decided", "--reason", "done by hand", "--yes"}, all[50:]...)...)
+	rows(50)
+
+	listed(50, "--error", "ledger is closed")
+	p.reads("tbody tr:first-child td.answer", "ledger is closed")
+	shown := p.text("tbody tr:first-child td.answer")
+	p.eval(`window.requests = 0, window.real = fetch, window.fetch = (path, options) => (requests += path.includes("error_contains"), real(path, options)), true`)
+	p.eval(fmt.Sprintf(`(() => { const f = document.querySelector("[name=error_contains]"); f.value = %q; f.dispatchEvent(new Event("input", { bubbles: true })); })()`, shown))
+	p.wants("the filtered list to have been shown", `requests >= 3`)
+	rows(50)
+	listed(50, "--error", shown)
+
+	p.eval(`scrollTo(0, 300), document.querySelector("tbody a").click()`)
+	p.reads("h1", "delivery pending")
+	p.eval(`history.back()`)
+	p.wants("the filter and the position", fmt.Sprintf(`document.querySelector("[name=error_contains]")?.value === %q && scrollY === 300`, shown))
+
+	p.eval(`document.querySelector("#retry").click()`)
+	p.reads("dialog h2", "Retry")
+	p.eval(`scrollTo(0, 1e6), document.querySelector("dialog button[type=submit]").click()`)
+	p.reads(".deliveries [role=status]", "Scheduled a retry")
+	p.wants("the result to be visible", `(({ x, y, height }) => document.elementFromPoint(x + 20, y + height / 2))(document.querySelector(".deliveries [role=status]").getBoundingClientRect())?.role === "status"`)
 }
 
 func TestClearingTheSelectionShowsAtOnceAndKeepsTheRows(t *testing.T) {
@@ -117,7 +168,7 @@ func TestDamagedAndHeldBackDeliveriesAreResent(t *testing.T) {
 	g.reads(".deliveries [role=status]", "Queued 1 delivery.")
 
 	g.goTo("#/tx/" + damaged)
-	g.reads(".verdict", "then select Resend")
+	g.reads(".verdict", "then resend or resolve the request")
 	click("[aria-label='Show request of branch 1']")
 	g.reads("dialog", "ann@example.com")
 	g.press(escape)

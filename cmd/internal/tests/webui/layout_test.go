@@ -28,6 +28,9 @@ func TestLongTextFitsEveryScreen(t *testing.T) {
 	damaged := x.submitAs(team, "order-4712", branch("orders", behaviour{Heuristic: "abort", Detail: failure}))
 	aborted := x.submitAs(team, "order-4713", branch("orders", behaviour{Vote: "abort", Reason: failure}))
 
+	labelled, err := x.post(team, "/v1/transactions", fmt.Sprintf(`{"labels": {%q: %q, "order": "4714"}, "branches": [{"participant": "orders", "json": {}}]}`, long("name", 64), long("<u>value</u>", 256)))
+	must(t, err)
+
 	g := newGallery(t, signedIn(newBrowser(t), team), x.url(x.Nodes[0]))
 	fits := func(screen string) {
 		for _, width := range []int{320, 730, 1030} {
@@ -43,6 +46,7 @@ func TestLongTextFitsEveryScreen(t *testing.T) {
 		{"stuck", "#/tx/" + stuck, "<b>failure</b>"},
 		{"damaged", "#/tx/" + damaged, "damaged"},
 		{"aborted", "#/tx/" + aborted, "voted no"},
+		{"labelled", "#/tx/" + labelled, "<u>value</u>"},
 		{"participants", "#/participants", "<b>failure</b>"},
 		{"cluster", "#/cluster", "reason0123"},
 		{"deliveries", "#/deliveries", "Ordering key <i>customer</i>"},

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/chromedp/chromedp"
-
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
@@ -21,9 +19,7 @@ func TestOrdersDuringAnOutage(t *testing.T) {
 	done := x.submitWithKey(oddKey, "delivery",
 		branch("orders", behaviour{Result: json.RawMessage(`{"id":9007199254740993,"name":"Zoë"}`)}),
 		"payments={}", "shipping={}", "inventory-europe={}", "notifications={}")
-	const advice = `create a stream: nats stream add NAME --subjects "orders.paid"`
-	stuckBranches := []string{"orders={}", branch("notifications", behaviour{FailCommits: -1, Error: advice})}
-	stuck := x.submitWithKey("order-4711", "decision", stuckBranches...)
+	stuck := x.submitWithKey("order-4711", "decision", "orders={}", branch("notifications", behaviour{FailCommits: -1}))
 
 	browser := newBrowser(t)
 	at := func(name, hash string, check func(p *tab)) {
@@ -52,26 +48,5 @@ func TestOrdersDuringAnOutage(t *testing.T) {
 	at("only the failing participant has a backlog", "#/participants", func(p *tab) {
 		p.reads("#participant-notifications", "Waiting for it 1 transaction")
 		p.reads("#participant-orders", "Waiting for it 0 transactions")
-	})
-	at("a new transaction shows the whole outage", "#/tx", func(p *tab) {
-		// Make the outage an hour old in the leader's view, which the web UI reads at each update.
-		p.run(chromedp.Evaluate[chromedp.Void](`import("/ui/live.js").then(({ live }) => live.subscribe(() => {
-			for (const l of live.leader?.loads ?? []) if (l.failures) l.failing_since = new Date(Date.now() - 3630e3).toISOString();
-		}, new AbortController().signal))`, chromedp.EvalAwaitPromise))
-		p.reads(row(x.submitWithKey("order-4712", "decision", stuckBranches...))+".why", "notifications has been failing for 60 minutes")
-	})
-	at("commands keep their quotes", "#/", func(p *tab) {
-		for failure, want := range map[string]string{
-			"commit " + stuck + "/2: " + advice:                                      advice,
-			`publish: run "decree doctor".`:                                          `publish: run "decree doctor"`,
-			`"orders" does not exist`:                                                `"orders" does not exist`,
-			`create it with --subjects "a\"b"`:                                       `create it with --subjects "a\"b"`,
-			`desc = "Error while dialing: dial tcp: connect: refused" (Unavailable)`: "refused",
-		} {
-			got := p.get(chromedp.Evaluate[string](fmt.Sprintf(`import("/ui/verdict.js").then((m) => m.cause(%q))`, failure), chromedp.EvalAwaitPromise))
-			if got != want {
-				p.t.Errorf("the cause of %s is %s, want %s", failure, got, want)
-			}
-		}
 	})
 }

@@ -50,7 +50,7 @@ func TestPage(t *testing.T) {
 		p.reads("article.leads", x.leader().Name())
 		p.goTo("#/participants")
 		p.wants("five participants", `document.querySelectorAll("article").length === 5`)
-		p.reads("article", "Down")
+		p.reads("#participant-payments", "Failing")
 		p.run(chromedp.Click(chromedp.CSS("#check-ledger")))
 		p.reads(".told", "Connection OK.")
 	})
@@ -282,7 +282,7 @@ func poison(v any, name string) any {
 		}
 	case string:
 		switch name {
-		case "key", "participant", "name", "detail", "driver", "who", "action", "target", "reason", "last_error", "vote_detail", "evidence", "error", "message", "raft_address", "version":
+		case "key", "participant", "name", "detail", "driver", "who", "action", "target", "reason", "problem", "cause", "last_error", "vote_detail", "evidence", "error", "message", "raft_address", "version":
 			return evil
 		}
 	}

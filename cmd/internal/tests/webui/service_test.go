@@ -29,6 +29,7 @@ type behaviour struct {
 	Reason      string `json:"reason"`
 	CommitMS    int    `json:"commit_ms"`
 	FailCommits int    `json:"fail_commits"` // how many, before one succeeds; -1 is all
+	FailAborts  bool   `json:"fail_aborts"`
 	Error       string `json:"error"`
 	Heuristic   string `json:"heuristic"`
 	Detail      string `json:"detail"`
@@ -94,18 +95,22 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			answer(200, map[string]string{"status": "committed"})
 		}
 	case "abort":
+		if b.FailAborts {
+			http.Error(w, b.Error, http.StatusServiceUnavailable)
+			return
+		}
 		answer(200, map[string]string{"status": "aborted"})
 	default:
 		http.NotFound(w, r)
 	}
 }
 
-// heal lets every commit succeed from now on.
+// heal lets every commit and abort succeed from now on.
 func (s *service) heal() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for k, b := range s.wants {
-		b.FailCommits = 0
+		b.FailCommits, b.FailAborts = 0, false
 		s.wants[k] = b
 	}
 }

@@ -89,7 +89,7 @@ func TestLiveUpdatesKeepClicksFocusAndSelection(t *testing.T) {
 	p.wants("the button", fmt.Sprintf("document.querySelector(%q)", resolve))
 	release := press()
 	p.mayLose(true)
-	watches := `performance.getEntriesByName(location.origin + "/v1/live:watch?history=true").length`
+	watches := `performance.getEntriesByName(location.origin + "/v1/live:watch?history=true&checks=true").length`
 	before := p.eval(watches)
 	must(t, home.Kill())
 	p.wants("the loss to be noticed", fmt.Sprintf("%s > %v + 1", watches, before))

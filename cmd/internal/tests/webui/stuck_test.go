@@ -120,7 +120,7 @@ func leavingASearch(p *tab) {
 }
 
 func latestStayUnderTheFocus(p *tab, x *testCluster) {
-	p.reads(".latest", "billing has been failing for")
+	p.reads(".latest", "billing has not confirmed the commit")
 	p.eval(`document.querySelector(".latest a").focus()`)
 	newer := x.submit("delivery", "db={}")
 	p.eval(`performance.clearResourceTimings()`)

@@ -64,8 +64,6 @@ func TestRolesSeeOnlyTheButtonsThatTheyCanUse(t *testing.T) {
 		}
 		asReader.wants("no rows to select", `!document.querySelector("tbody input")`)
 	}
-	asReader.goTo("#/tx/" + damaged)
-	asReader.reads(".verdict", "then ask an operator to record the outcome")
 
 	t.Run("client", func(t *testing.T) {
 		p := open(t, signedIn(browser, shop), home+"#/tx/"+active, desk)
@@ -110,7 +108,7 @@ func TestLimitedIdentitiesSeeTheirOwnPart(t *testing.T) {
 	g.goTo("#/participants")
 	g.offers("Test connection")
 	g.goTo("#/tx/" + shared)
-	g.reads(".verdict", "ask an operator")
+	g.reads(".verdict", "billing rolled back")
 	g.offers("Copy ID")
 	g.see("limited-transaction")
 }

@@ -77,8 +77,8 @@ func TestBannerExplainsEachKindOfFailure(t *testing.T) {
 	billing.stop()
 	p.reads("#banner", long+" is unreachable: connection refused. Nothing is lost: 1 transaction is waiting for it. Start "+long+" ("+billing.url+"/billing); decree retries automatically.")
 	p.goTo("#/tx/" + stuck)
-	p.reads(".verdict", long+" has been unreachable for")
 	p.reads(".verdict", "connection refused. Nothing is lost: orders has committed. Start "+long+"; decree retries automatically.")
+	p.agrees(x, ".verdict", "tx", "show", stuck)
 	g.at("participant-down", "#/")
 	g.at("stuck", "#/tx/"+stuck)
 
@@ -90,16 +90,17 @@ func TestBannerExplainsEachKindOfFailure(t *testing.T) {
 	p.run(chromedp.Click(chromedp.CSS(".concerns a")))
 	p.reads("article.chosen", long)
 	p.goTo("#/tx/" + s.damage)
-	p.reads(".verdict", "shipping rolled back or lost a branch that should have committed (rolled back by hand on Tuesday). That participant is missing the change. Repair the data at shipping")
+	p.reads(".verdict", "shipping rolled back or lost a branch that should have committed (rolled back by hand on Tuesday). That participant is missing the change.")
+	p.agrees(x, ".verdict", "tx", "show", s.damage)
 	p.goTo("#/tx/" + s.pending)
-	p.reads(".verdict", "payments has been failing for")
+	p.reads(".verdict", "payments has not confirmed the commit")
 	p.reads(".verdict", "Fix payments; decree retries automatically.")
 	p.goTo("#/tx/" + s.no)
 	p.reads(".verdict", "payments voted no: the balance of alice is 12, and 30 are asked for. No changes were committed.")
 	finds(p, s, stuck, long, home)
 
 	p.goTo("#/participants")
-	p.wants("broken participants first", `/(Down|Failing) for/.test(document.querySelector("article")?.textContent)`)
+	p.wants("broken participants first", `/Unreachable|Failing/.test(document.querySelector("article")?.textContent)`)
 	p.reads("article", billing.url+"/billing")
 	p.reads("article .told", "connection refused")
 
@@ -155,12 +156,12 @@ func TestBannerExplainsEachKindOfFailure(t *testing.T) {
 func finds(p *tab, s stories, stuck, long, home string) {
 	p.t.Helper()
 	p.goTo("#/tx")
-	p.reads(".list .why", long+" has been unreachable for")
+	p.reads(".list .why", long+" has not confirmed the commit")
 	for typed, found := range map[string]string{
-		s.no[:8] + "…" + s.no[len(s.no)-6:]: s.no,
-		home + "#/tx/" + s.damage + " ":     s.damage,
-		"the balance of ALICE":              s.no,
-		long[:20]:                           stuck,
+		s.no[:13] + "…" + s.no[len(s.no)-6:]: s.no,
+		home + "#/tx/" + s.damage + " ":      s.damage,
+		"the balance of ALICE":               s.no,
+		long[:20]:                            stuck,
 	} {
 		p.eval(fmt.Sprintf(`(() => { const f = document.getElementById("find"); f.value = %q; f.dispatchEvent(new Event("input")); })()`, typed))
 		p.wants("what "+typed+" finds", fmt.Sprintf(`[...document.querySelectorAll(".list .trow")].map((row) => row.dataset.txid).join() === %q`, found))
