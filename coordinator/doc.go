@@ -11,7 +11,7 @@
 //     logs the branches. If the votes are expected soon, the staging waits to share the decision's entry (staging.go).
 //     The prepares wait for the staging instead if a later leader could not find their branches without it (R4).
 //     A service's records share the entries of the staging and the decision (journal.go, voterecord.go). In an
-//     interactive transaction, the application prepares some branches itself (interactive.go, seal.go).
+//     interactive transaction, the application prepares some branches itself (interactive.go, enlist.go, seal.go).
 //  3. Decide. After the last yes vote the drive proposes a commit. After a no vote, a failed prepare or the deadline,
 //     it proposes an abort. The first decision that the state machine stores is final, and is the commit point.
 //  4. Deliver (delivery.go). The drive sends the applied decision to each branch until that acknowledges it, and logs the
