@@ -21,7 +21,39 @@ func (m appendingMailbox) Traits() participants.Traits {
 	return traits
 }
 
-func mail(text string) txn.Branch { return txn.NewBranch("mail", []byte(text)) }
+func (appendingMailbox) CheckPayload(_, payload []byte) error {
+	if strings.Count(string(payload), txn.PartSeparator) >= 4 {
+		return errors.New("too many messages")
+	}
+	return nil
+}
+
+func mail(text string) txn.Branch {
+	b := txn.NewBranch("mail", []byte(text))
+	b.Appendable = true
+	return b
+}
+
+func TestConcurrentMessagesCannotExceedTheDriversLimit(t *testing.T) {
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		r.Drivers["mailbox"] = appendingMailbox{r.Mail}
+		id, accepted := r.BeginInteractive(), 0
+		var waits []func() error
+		for _, text := range strings.Split("1234567", "") {
+			waits = append(waits, ct.InBackground(func() (*txn.Transaction, error) { return r.Coordinator.Enlist(context.Background(), id, mail(text)) }))
+		}
+		for _, wait := range waits {
+			if err := wait(); err == nil {
+				accepted++
+			} else if !errors.Is(err, coordinator.ErrInvalid) {
+				t.Error(err)
+			}
+		}
+		if accepted != 4 {
+			t.Errorf("%d messages were accepted, want 4", accepted)
+		}
+	})
+}
 
 func TestConcurrentMessagesAreAllAppended(t *testing.T) {
 	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
@@ -31,16 +63,28 @@ func TestConcurrentMessagesAreAllAppended(t *testing.T) {
 		for _, text := range []string{"1", "2", "1", "3"} { // The second 1 is a retry.
 			waits = append(waits, ct.InBackground(func() (*txn.Transaction, error) { return r.Coordinator.Enlist(ctx, id, mail(text)) }))
 		}
-		res, err := r.Coordinator.Seal(ctx, txn.Prepare{ID: id, Branches: []txn.Branch{mail("4")}}, coordinator.WaitDecision)
 		for _, wait := range waits {
-			err = errors.Join(err, wait())
+			if err := wait(); err != nil {
+				t.Error(err)
+			}
 		}
+		res, err := r.Coordinator.Seal(ctx, txn.Prepare{ID: id, Branches: []txn.Branch{mail("4")}}, coordinator.WaitDecision)
 		r.MustDecide(res, err, txn.Commit)
-		if got := strings.ReplaceAll(string(res.Transaction.Branches[0].Payload), txn.PartSeparator, " "); got != "1 2 3 4" {
+		if got := strings.ReplaceAll(string(res.Transaction.Branches[0].Payload), txn.PartSeparator, " "); got != "1 2 3 4" && got != "1 3 2 4" {
 			t.Errorf("the messages are %q", got)
 		}
-		if _, err := r.Coordinator.Enlist(ctx, id, mail("5")); !errors.Is(err, txn.ErrSealed) {
-			t.Errorf("a message after the commit: %v", err)
+	})
+}
+
+func TestNoMessageIsAppendedAfterTheCommit(t *testing.T) {
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		r.Drivers["mailbox"] = appendingMailbox{r.Mail}
+		r.Mail.SetDown(true)
+		id, ctx := r.BeginInteractive(), context.Background()
+		res, err := r.Coordinator.Seal(ctx, txn.Prepare{ID: id, Branches: []txn.Branch{mail("1")}}, coordinator.WaitDecision)
+		r.MustDecide(res, err, txn.Commit)
+		if _, err := r.Coordinator.Enlist(ctx, id, mail("2")); !errors.Is(err, txn.ErrSealed) {
+			t.Errorf("got %v", err)
 		}
 	})
 }

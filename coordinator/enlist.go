@@ -15,8 +15,8 @@ import (
 // This file adds branches to an open interactive transaction.
 
 // Enlist adds a branch to an Active transaction and returns once that is replicated. Transaction.Branch
-// returns the branch's number. Enlisting the same content again changes nothing, and other content for a broker is appended. b.Trace is the caller's
-// span, if it has one.
+// returns the branch's number. Enlisting the same content again changes nothing. If b is Appendable,
+// other content for a broker is appended. b.Trace is the caller's span, if it has one.
 func (c *Coordinator) Enlist(ctx context.Context, id txn.TxID, b txn.Branch) (*txn.Transaction, error) {
 	d, finished, err := c.findToEnlist(ctx, id, b)
 	switch {
@@ -108,13 +108,18 @@ func (d *txDrive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, e
 		return nil, err
 	}
 	added := []txn.Branch{b}
-	payloadErr := d.checkAdded(added)
+	done, err := d.takeTurnToAppend(ctx, added)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	b = added[0]
+	payloadErr := d.checkAdded(added)
 	if b.Joined = b.External && CallerOf(ctx).Secret != ""; b.Joined {
 		payloadErr = cmp.Or(payloadErr, d.t.checkJoinable(b.Participant))
 	}
 	d.t.mu.Lock()
-	err := d.checkEnlist(&b, payloadErr)
+	err = d.checkEnlist(&b, payloadErr)
 	if err == nil {
 		d.traceEnlisted(&b)
 	}
@@ -147,25 +152,50 @@ func (d *txDrive) awaitUsable(ctx context.Context, added ...txn.Branch) error {
 	return nil
 }
 
+// takeTurnToAppend keeps Appendable only on the branches whose drivers allow it. If any is left, it waits until no other
+// call is appending, so that the driver validates the whole branch that will result. The caller calls done once its
+// command has been applied. Both take mu.
+func (d *txDrive) takeTurnToAppend(ctx context.Context, added []txn.Branch) (done func(), err error) {
+	appends := false
+	for i := range added {
+		b := &added[i]
+		r, _ := d.t.View.Participant(b.Participant)
+		if b.Appendable = b.Appendable && !b.External && d.t.Drivers.Traits(r.Driver).Appends && d.t.View.AllowsLabels(); b.Appendable {
+			b.Mode, appends = r.Mode, true
+		}
+	}
+	if !appends {
+		return func() {}, nil
+	}
+	d.t.mu.Lock()
+	defer d.t.mu.Unlock()
+	if !d.waitUntil(ctx, func() bool { return !d.appending }) {
+		return nil, d.undecidedError(ctx)
+	}
+	d.appending = true
+	return func() {
+		d.t.mu.Lock()
+		defer d.t.mu.Unlock()
+		d.appending = false
+		d.signalChange()
+	}, nil
+}
+
 // checkAdded asks the drivers to validate the payloads that a caller wants to add, both alone and appended to the earlier
-// ones of their participants. It marks the branches that may be appended. It takes mu.
+// ones of their participants. It takes mu.
 func (d *txDrive) checkAdded(added []txn.Branch) error {
-	if len(added) == 0 {
-		return nil
+	if err := d.t.checkPayloads(added); err != nil || len(added) == 0 {
+		return err
 	}
 	d.t.mu.Lock()
 	all := slices.Clone(d.Branches())
 	d.t.mu.Unlock()
-	for i := range added {
-		b := &added[i]
-		if r, _ := d.t.View.Participant(b.Participant); !b.External && d.t.Drivers.Traits(r.Driver).Appends && d.t.View.AllowsLabels() {
-			b.Appendable, b.Mode = true, r.Mode
-			if more, err := txn.AddBranch(all, *b); err == nil { // The state machine reports an error.
-				all = more
-			}
+	for _, b := range added {
+		if more, err := txn.AddBranch(all, b); err == nil { // The state machine reports an error.
+			all = more
 		}
 	}
-	return cmp.Or(d.t.checkPayloads(added), d.t.checkPayloads(slices.DeleteFunc(all, func(b txn.Branch) bool { return b.Appended == "" })))
+	return d.t.checkPayloads(slices.DeleteFunc(all, func(b txn.Branch) bool { return b.Appended == "" }))
 }
 
 // checkEnlist applies the limits of a one-shot transaction's admission to a new branch, and sets the branch's

@@ -72,7 +72,7 @@ func (s *Server) auditEnding(ctx context.Context, begun bool, action string, id 
 // addedBranches returns the branches of a Commit request as the coordinator takes them.
 func (s *Server) addedBranches(ctx context.Context, parsed []txn.Branch, req *decreev1.CommitRequest) (added []txn.Branch, err error) {
 	for i, b := range parsed {
-		b.Trace = apireq.IncomingTrace(ctx)
+		b.Trace, b.Appendable = apireq.IncomingTrace(ctx), true
 		if b, err = s.asWritten(b, req.GetBranches()[i].GetWrittenJson()); err != nil {
 			return nil, err
 		}

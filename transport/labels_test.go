@@ -133,7 +133,8 @@ func TestMessagesForOneBrokerAreAppendedOnceAndInOrder(t *testing.T) {
 	enlist := func() {
 		via.call(x, "/"+txid+":enlist", `{"call_id": "a", "branch": `+message(1)+`}`, 200, "branch:1")
 		via.call(x, "/"+txid+":enlist", `{"call_id": "b", "branch": `+message(1)+`}`, 200, "branch:1")
-		via.call(x, "/"+txid+":enlist", `{"secret": "0123456789abcdef", "branch": `+message(2)+`}`, 200, "branch:1")
+		via.call(x, "/"+txid+":enlist", `{"call_id": "c", "secret": "0123456789abcdef", "branch": `+message(2)+`}`, 200, "branch:1")
+		via.call(x, "/"+txid+":enlist", `{"branch": `+message(1)+`}`, 409, "its own call_id")
 	}
 	enlist()
 	x.failOver()

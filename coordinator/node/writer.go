@@ -182,13 +182,26 @@ func (w *writer) nextBatch() []proposal {
 
 // fitting returns how many of the proposals fit into one entry, which is at least one.
 func (w *writer) fitting(waiting []proposal) int {
-	bytes := 0
+	bytes, pauses := 0, 0
 	for n, c := range w.commands(waiting) {
-		if bytes += fsm.Size(c); n > 0 && bytes > maxEntryBytes {
+		if isPause(c) {
+			pauses++
+		}
+		if bytes += fsm.Size(c); n > 0 && bytes > maxEntryBytes || pauses > 1 {
 			return w.fitting(waiting[:n]) // A staging whose decision is cut off needs its payloads.
 		}
 	}
 	return len(waiting)
+}
+
+// isPause reports whether c pauses or resumes a participant. An entry has at most one such command, because
+// participants that were paused by the same entry are resumed together.
+func isPause(c fsm.Command) bool {
+	if audited, ok := c.(fsm.Audited); ok {
+		c = audited.Command
+	}
+	_, ok := c.(fsm.SetPause)
+	return ok
 }
 
 // commands returns the commands of one entry, without the payloads that a decision in that entry drops.

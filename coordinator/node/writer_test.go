@@ -101,6 +101,18 @@ func TestWriterBatchesUpToTheEntryLimits(t *testing.T) {
 	}
 }
 
+func TestPausesOfDifferentParticipantsNeverShareAnEntry(t *testing.T) {
+	w := newWriter(nil, fsm.New(fsm.Options{}))
+	defer w.close()
+	pause := func(name string) proposal {
+		return proposal{command: fsm.Audited{Who: "ann", Action: "pause participant", Command: fsm.SetPause{Participant: name, Paused: true}}}
+	}
+	other := proposal{command: txn.Presume{ID: newID()}}
+	if n := w.fitting([]proposal{other, pause("a"), other, pause("b"), other}); n != 3 {
+		t.Errorf("the entry has %d commands, want 3", n)
+	}
+}
+
 func TestWriterOmitsThePayloadsThatAnEntryDrops(t *testing.T) {
 	stage := func(size int) txn.Stage {
 		message := txn.NewBranch("mail", []byte("kept"))

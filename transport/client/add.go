@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -68,7 +67,7 @@ func (t *Tx) AbortOnReturn(reason string) error {
 
 // addOnce calls add if b is valid, and records the result.
 func (t *Tx) addOnce(ctx context.Context, b Branch, add func() error) error {
-	return t.added.record(b, false, func() error {
+	return t.added.record(b.participant, false, func() error {
 		if b.err != nil {
 			return b.err
 		}
@@ -90,19 +89,15 @@ type additions struct {
 
 type addition struct {
 	participant string
-	repeatable  bool              // the call was Enlist or Prepare
-	digest      [sha256.Size]byte // of the payload, if the call is repeatable
-	err         error             // guarded by additions.mu
+	repeatable  bool  // the call was Enlist or Prepare
+	err         error // guarded by additions.mu
 }
 
 var errStillAdding = errors.New("the call has not returned yet")
 
-// record runs a call that adds a branch.
-func (a *additions) record(b Branch, repeatable bool, call func() error) error {
-	this := &addition{participant: b.participant, repeatable: repeatable, err: errStillAdding}
-	if repeatable {
-		this.digest = sha256.Sum256(b.payload)
-	}
+// record runs a call that adds a branch for the participant.
+func (a *additions) record(participant string, repeatable bool, call func() error) error {
+	this := &addition{participant: participant, repeatable: repeatable, err: errStillAdding}
 	err := a.admit(this)
 	if err == nil {
 		err = call()
@@ -151,7 +146,7 @@ func (a *additions) requestedAbort() error {
 }
 
 // missing returns an error if a call has not added its branch. A repeatable call may fail as
-// long as another attempt of it succeeded. One with another payload can be a further message.
+// long as another attempt of it succeeded.
 func (a *additions) missing() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -160,7 +155,7 @@ func (a *additions) missing() error {
 			continue // It may belong to a concurrent call of Do.
 		}
 		succeeded := func(other *addition) bool {
-			return other.participant == c.participant && other.digest == c.digest && other.err == nil
+			return other.participant == c.participant && other.repeatable && other.err == nil
 		}
 		if c.err == nil || c.repeatable && !errors.Is(c.err, ErrDuplicateBranch) && slices.ContainsFunc(a.calls, succeeded) {
 			continue

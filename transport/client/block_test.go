@@ -219,8 +219,7 @@ func TestAnotherMessageDoesNotMakeUpForAFailedEnlist(t *testing.T) {
 			b.fault = func(context.Context, any) error { return refusal(codes.InvalidArgument, "PAYLOAD_TOO_LARGE", 0) }
 			_, _ = tx.Enlist(ctx, client.JSON("events", 1))
 			b.fault = nil
-			_, err := tx.Enlist(ctx, client.JSON("events", 2))
-			return err
+			return tx.Add(ctx, client.JSON("events", 2))
 		}), client.ErrTooLarge)
 	})
 }

@@ -44,6 +44,9 @@ func TestSubmittedKeyCommitsOnce(t *testing.T) {
 		if _, err := sim.Submit(t.Context(), payment("1", 6)); !errors.Is(err, client.ErrKeyReused) {
 			t.Errorf("other branches gave %v", err)
 		}
+		if _, err := sim.BeginWith(t.Context(), client.BeginOptions{Key: "1"}); !errors.Is(err, client.ErrKeyReused) {
+			t.Errorf("a block gave %v", err)
+		}
 		if _, err := sim.AbortKey(t.Context(), "1", client.KeyOptions{}); !errors.Is(err, client.ErrCommitted) {
 			t.Errorf("AbortKey gave %v", err)
 		}

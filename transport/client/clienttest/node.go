@@ -42,6 +42,7 @@ func newNode(stubs Stubs) *node {
 
 type transaction struct {
 	txid, key string
+	submitted bool
 	labels    map[string]string
 	branches  []*branch
 	sealed    bool             // the commit has started
@@ -168,7 +169,7 @@ func (n *node) Submit(ctx context.Context, r *decreev1.SubmitRequest) (*decreev1
 		return &decreev1.SubmitResponse{Result: earlier.replayed()}, nil
 	}
 	t := n.open(r.GetTxid(), r.GetKey(), r.GetLabels())
-	t.branches = branches
+	t.branches, t.submitted = branches, true
 	n.commit(t, nil)
 	return &decreev1.SubmitResponse{Result: t.result}, nil
 }
@@ -180,6 +181,8 @@ func (n *node) Begin(_ context.Context, r *decreev1.BeginRequest) (*decreev1.Beg
 	case earlier == nil:
 	case earlier.result == nil:
 		return nil, refusal(client.ErrKeyInProgress, earlier.txid, "another attempt with the key %q is undecided", r.GetKey())
+	case earlier.submitted && !earlier.blocksKey:
+		return nil, refusal(client.ErrKeyReused, "", "%q was already used for a submission", r.GetKey())
 	case earlier.committed():
 		return &decreev1.BeginResponse{Txid: earlier.txid, Result: earlier.replayed()}, nil
 	case earlier.blocksKey:
@@ -226,7 +229,7 @@ func (n *node) enlist(t *transaction, b *branch, repeatable bool) (*decreev1.Enl
 		case other.Participant != b.Participant:
 		case repeatable && other.Branch == b.Branch && other.external == b.external && other.early == b.early:
 			return t.enlisted(i), nil
-		case other.external || other.early || b.external || b.early: // Any other participant could be a broker.
+		case repeatable || other.external || other.early || b.external || b.early: // Any other participant could be a broker.
 			return nil, refusal(client.ErrDuplicateBranch, t.txid, "%q already has a branch in this transaction", b.Participant)
 		}
 	}

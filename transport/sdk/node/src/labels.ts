@@ -12,8 +12,12 @@ export function labelTexts(labels: Labels | undefined): LabelTexts {
   if (labels === undefined) return undefined;
   if (Object.prototype.toString.call(labels) !== "[object Object]") throw new TypeError("labels must be an object, such as { order: 4711 }");
   const entries = Object.entries(labels).filter(([, value]) => value !== undefined && value !== null);
-  // Half a surrogate pair would make the whole request unreadable, even an abort.
-  return entries.length > 0 ? Object.fromEntries(entries.map(([name, value]) => [name.toWellFormed(), String(value).toWellFormed()])) : undefined;
+  return entries.length > 0 ? Object.fromEntries(entries.map(([name, value]) => [sendable(name), sendable(String(value))])) : undefined;
+}
+
+/** An enormous text or half a surrogate pair would make the server reject the whole request, even an abort. A cut text is still invalid. */
+function sendable(text: string): string {
+  return text.slice(0, 4 * MAX_VALUE_BYTES).toWellFormed();
 }
 
 /** The part of NestJS's ExecutionContext that nestLabels reads. */

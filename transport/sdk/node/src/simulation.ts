@@ -149,11 +149,13 @@ export class SimulatedCluster {
     const { key = "", labels, branches } = request;
     let earlier: Entry | undefined;
     while ((earlier = this.#keys.get(key)) && !earlier.decision) await earlier.decided.promise;
-    if (earlier?.decision?.outcome === "committed") {
-      if (!isDeepStrictEqual(earlier.submitted, branches)) throw new RejectedError("KEY_REUSED", `the key "${key}" was used for another request`);
-      return { ...earlier.decision, replayed: true };
-    }
     if (this.#abortedKeys.has(key)) return this.#abortedKeys.get(key);
+    if (earlier?.decision) {
+      if (!isDeepStrictEqual(earlier.submitted, branches)) throw new RejectedError("KEY_REUSED", `the key "${key}" was used for another request`);
+      // Any abort frees the key of a block, but only a retryable one frees that of a submission.
+      const { outcome, reason } = earlier.decision;
+      if (outcome === "committed" || (earlier.submitted && !reason?.retry)) return { ...earlier.decision, replayed: true };
+    }
     const entry = this.#open(randomUUID());
     Object.assign(entry.record, key && { key }, labels && { labels });
     if (key) this.#keys.set(key, entry);

@@ -68,8 +68,24 @@ test("a stub's own error aborts and reaches the test", async () => {
   const error = new Error("unexpected payload");
   using simulation = simulate({ payments: () => Promise.reject(error) });
   for (const verb of ["add", "prepare"]) await assert.rejects(client.transaction({ key: "k" }, ({ tx }) => tx[verb]("payments", {})), error);
-  await assert.rejects(client.submit({ payments: {} }, { key: "k" }), error);
+  await assert.rejects(client.submit({ payments: {} }, { key: "other" }), error);
   assert.deepEqual(simulation.transactions.map(({ outcome }) => outcome), ["aborted", "aborted", "aborted"]);
+});
+
+test("a declined submission keeps its key", async () => {
+  let calls = 0;
+  using simulation = simulate({ payments: () => (++calls === 1 ? decline("no funds") : {}) });
+  const submit = (card) => client.submit({ payments: { card } }, { key: "order-1" });
+  for (const card of ["a", "a"]) await assert.rejects(submit(card), { name: "AbortedError" });
+  await assert.rejects(submit("b"), { reason: "KEY_REUSED" });
+  await assert.rejects(client.transaction({ key: "order-1" }, () => {}), { reason: "KEY_REUSED" });
+  assert.equal(simulation.transactions.length, 1);
+});
+
+test("an enormous label is cut, so that the abort still fits into a request", async () => {
+  using simulation = simulate();
+  await client.transaction({}, ({ tx }) => (tx.label({ dump: "x".repeat(5 << 20) }), tx.add("events", {})));
+  assert.equal(simulation.transactions[0].labels.dump.length, 1024);
 });
 
 test("a key runs once in each simulation, even for concurrent calls", async () => {

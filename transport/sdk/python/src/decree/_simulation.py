@@ -92,6 +92,8 @@ class Simulation:
         if (earlier := self._earlier(body)) and earlier.result:
             if earlier.blocks_key:
                 raise Rejected(f"the key {body['key']!r} was aborted", earlier.txid, "TRANSACTION_ABORTED", 409)
+            if earlier.submitted:
+                raise Rejected(f"the key {body['key']!r} was used for a submission", "", "KEY_REUSED", 409)
             if earlier.result["outcome"] == "committed":
                 return earlier.result | {"replayed": True}
         tx = self._open(body)

@@ -121,6 +121,15 @@ class RequestsTest {
     }
 
     @Test
+    void enormousLabelIsCutSoThatTheAbortFitsIntoARequest() {
+        assertThrows(ArithmeticException.class, () -> decree.block().runOnce("key", tx -> {
+            tx.label("dump", "x".repeat(5 << 20));
+            throw new ArithmeticException();
+        }));
+        assertCalls("begin", "abort {dump=" + "x".repeat(1024) + "}");
+    }
+
+    @Test
     void onlyCommitCarriesTheLabelsAndEveryAddInOrder() throws Exception {
         decree.transactionManager().begin();
         decree.current().add("events", "first");
