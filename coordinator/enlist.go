@@ -3,6 +3,7 @@ package coordinator
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -16,7 +17,8 @@ import (
 
 // Enlist adds a branch to an Active transaction and returns once that is replicated. Transaction.Branch
 // returns the branch's number. Enlisting the same content again changes nothing. If b is Appendable,
-// other content for a broker is appended. b.Trace is the caller's span, if it has one.
+// other content for a broker is appended. b.Trace is the caller's span, if it has one. The error is ErrAborted if the
+// transaction has aborted.
 func (c *Coordinator) Enlist(ctx context.Context, id txn.TxID, b txn.Branch) (*txn.Transaction, error) {
 	d, finished, err := c.findToEnlist(ctx, id, b)
 	switch {
@@ -37,8 +39,6 @@ func (c *Coordinator) EnlistPrepared(ctx context.Context, id txn.TxID, b txn.Bra
 		return nil, err
 	case b.External || r.Mode == txn.Deferred:
 		return nil, fmt.Errorf("%w: decree does not prepare this branch at %q, so it has no result before the commit; enlist it without prepare", ErrInvalid, b.Participant)
-	case finished != nil && finished.Decision() == txn.Abort:
-		return nil, abortedError(finished)
 	case finished != nil:
 		return nil, sealedError(finished)
 	}
@@ -66,8 +66,8 @@ func (c *Coordinator) findToEnlist(ctx context.Context, id txn.TxID, b txn.Branc
 	if d != nil {
 		tx, err = d.awaitStaged(ctx)
 	}
-	if err == nil && CallerOf(ctx).Secret != "" && tx.Decision() == txn.Abort {
-		err = abortedError(tx) // a service that joins has no other way to learn it
+	if err == nil && tx.Decision() == txn.Abort {
+		err = abortedError(tx)
 	}
 	return d, finished, err
 }
@@ -127,7 +127,11 @@ func (d *txDrive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, e
 	if err != nil {
 		return nil, err
 	}
-	return d.t.propose(ctx, txn.Enlist{ID: d.id, Branch: b})
+	tx, err := d.t.propose(ctx, txn.Enlist{ID: d.id, Branch: b})
+	if errors.Is(err, txn.ErrSealed) && tx.Decision() == txn.Abort { // The abort was being replicated.
+		return nil, abortedError(tx)
+	}
+	return tx, err
 }
 
 // awaitUsable waits briefly until a block may add some branches. It takes mu.

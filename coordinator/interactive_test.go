@@ -211,3 +211,20 @@ func TestADeposedLeaderDoesNotDenyItsSuccessorsTransaction(t *testing.T) {
 		}
 	})
 }
+
+func TestEnlistReportsAnAbortAtEveryStage(t *testing.T) {
+	ct.RunWithDatabases(t, func(r *ct.Rig) {
+		for _, late := range []time.Duration{r.Log.Latency / 2, 3 * r.Log.Latency / 2, time.Minute} {
+			for _, enlist := range []func(context.Context, txn.TxID, txn.Branch) (*txn.Transaction, error){r.Coordinator.Enlist, r.Coordinator.EnlistPrepared} {
+				o := r.PreparedBlock()
+				if err := r.Coordinator.Start(context.Background(), o); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(o.Timeout + late)
+				if _, err := enlist(context.Background(), o.ID, txn.NewBranch("c", nil)); !errors.Is(err, coordinator.ErrAborted) {
+					t.Errorf("%s after the timeout: %v", late, err)
+				}
+			}
+		}
+	})
+}

@@ -309,7 +309,7 @@ func flatten(err error) []string {
 	case err == error(refusal) && strings.Contains(refusal.Message, "\n"):
 		return []string{refusal.Message} // It may end in a command to paste, so append nothing.
 	case len(refusal.Violations) < 2:
-		return []string{message}
+		return []string{strings.Replace(message, ": decree: ", ": ", 1)} // The line begins with that name already.
 	}
 	var all []string // The message names only the first problem.
 	for _, v := range refusal.Violations {

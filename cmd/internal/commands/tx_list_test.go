@@ -109,7 +109,7 @@ func TestListByOwner(t *testing.T) {
 }
 
 func TestListByLabel(t *testing.T) {
-	labels := map[string]string{"order": `4711,"a"=b`, "note": "one\n\x1b[2J"}
+	labels := map[string]string{"order": `4711,"a"=b`, "route": "POST /a", "note": "one\n\x1b[2J"}
 	node := &fakeNode{list: []*decreev1.Transaction{{Txid: someTxID, Labels: labels}}, timeline: someTimeline()}
 	got := run(t, node, "", "tx", "list", "--label", `order=4711,"a"=b`).stdout
 	if sent := asked[*decreev1.ListRequest](t, node).GetLabels(); fmt.Sprint(sent) != `[order=4711,"a"=b]` {
@@ -117,7 +117,7 @@ func TestListByLabel(t *testing.T) {
 	}
 	node.timeline.Transaction.Labels = labels
 	for _, got := range []string{got, run(t, node, "", "tx", "show", someTxID).stdout} {
-		if !strings.Contains(got, `note=one\n\x1b[2J`) || !strings.Contains(got, `order=4711,"a"=b`) {
+		if !strings.Contains(got, `note=one\n\x1b[2J`) || !strings.Contains(got, `order=4711,"a"=b`) || !strings.Contains(got, `route="POST /a"`) {
 			t.Error(got)
 		}
 	}

@@ -18,7 +18,7 @@ const definitions = [
   { id: "throughput", title: "Commits per second", format: count, series: [{ colour: "green", value: perSecond((aborted) => 1 - aborted) }] },
   { id: "aborts", title: "Aborts per second", format: count, series: [{ colour: "violet", value: perSecond((aborted) => aborted) }] },
   { id: "backlog", title: "Backlog (unfinished transactions)", format: count, steps: COUNTS, series: [{ colour: "blue", value: (sample) => Number(sample.unfinished ?? 0) }] },
-  { id: "latency", title: "Time to decision", format: span, series: [
+  { id: "latency", title: "Commit request to decision", format: span, series: [
     { name: "median", colour: "blue", value: latency("p50") },
     { name: "99th percentile", colour: "orange", dash: [6, 4], value: latency("p99") }] },
 ];

@@ -43,9 +43,9 @@ export function overview(main, signal) {
     update(t.rate.value, p ? rate(p.per_second) : "–");
     update(t.rate.more, p && duration(p.window) ? `over the last ${span(duration(p.window))}` : "");
     update(t.p50.value, some ? span(duration(p.p50)) : "–");
-    update(t.p50.more, "time to decision");
+    update(t.p50.more, "from commit request to decision");
     update(t.p99.value, some ? span(duration(p.p99)) : "–");
-    update(t.p99.more, "time to decision");
+    update(t.p99.more, "from commit request to decision");
     update(t.aborts.value, some ? `${(100 * (p.abort_share ?? 0)).toFixed(p.abort_share < 0.1 ? 1 : 0)}%` : "–");
     update(t.aborts.more, some ? `of ${count(p.transactions)} decided` : "");
     const view = leader ?? own;

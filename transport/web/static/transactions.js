@@ -256,7 +256,7 @@ export function transactions(main, signal) {
     top.textContent = newer === 0 ? "Back to top" : `${newer < 100 ? newer : "100 or more"} new`;
     const filtered = search.text || Object.values(filter()).some((x) => x?.length > 0 || x === true);
     const loading = total === 0 && search.token !== null && !search.paused;
-    update(told, search.problem || (loading && !search.examined ? "Loading…" : total === 0 && search.token === null ? "" : extent(search, filtered)));
+    update(told, (total > 0 && search.problem) || (loading && !search.examined ? "Loading…" : total === 0 && (search.token === null || search.problem) ? "" : extent(search, filtered)));
     update(none, total === 0 && !loading && (search.problem || filtered || search.paused
       ? h("p", { class: "empty" }, search.problem || (search.paused ? "No match so far." : "No transactions match.")) : firstSteps("No transactions yet")));
     advise();

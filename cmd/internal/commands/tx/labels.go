@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -32,10 +33,15 @@ func (f labelsFlag) Set(s string) error {
 	return txn.CheckLabel(name, value)
 }
 
-// labelTexts returns each label as name=value, in the order of the names.
+// labelTexts returns each label as name=value, in the order of the names. A value with a space is quoted, so that it
+// does not look like two labels.
 func labelTexts(labels map[string]string) (texts []string) {
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
-		texts = append(texts, name+"="+labels[name])
+		value := labels[name]
+		if strings.Contains(value, " ") {
+			value = strconv.Quote(value)
+		}
+		texts = append(texts, name+"="+value)
 	}
 	return texts
 }

@@ -79,6 +79,12 @@ export function isRejection(error: unknown, ...reasons: string[]): error is Reje
   return error instanceof RejectedError && reasons.includes(error.reason);
 }
 
+/** Returns the reason to record for an abort that decree itself has caused by refusing a call. A rejection's message can quote the payload. */
+export function refusalOf(error: unknown): string | undefined {
+  if (error instanceof RejectedError) return `decree rejected a call with ${error.reason}`;
+  return error instanceof AbortedError && error.reason.code === "refused" ? `decree refused a call: ${error.reason.detail}` : undefined;
+}
+
 /** Sets target.values, if there are any, as a property that console.log and JSON.stringify skip. */
 export function withValues<T extends object>(target: T, values?: Values): T {
   return values ? Object.defineProperty(target, "values", { value: values, configurable: true }) : target;

@@ -3,7 +3,7 @@ import { Branch } from "./branch.js";
 import { busyCause } from "./busy.js";
 import { CONCLUSIVE } from "./connection.js";
 import type { BlockContext } from "./database.js";
-import { AbortedError, isRejection, RefusedError, type RejectedError, UnknownError, unwrap, withValues } from "./errors.js";
+import { AbortedError, isRejection, refusalOf, RefusedError, type RejectedError, UnknownError, unwrap, withValues } from "./errors.js";
 import { type BlockSettings, LONGEST_TIMER_MS } from "./options.js";
 import { type Decision, errorOf, reasonOf } from "./outcome.js";
 import type { Protocol } from "./protocol.js";
@@ -200,7 +200,7 @@ export class Attempt {
     const failure = asError(error);
     const inLibrary = this.#phase === "opening" || this.#phase === "preparing";
     // The error's message is not sent, because it can contain the application's data.
-    const reason = `${inLibrary ? `${this.#phase} a ${joined ? "joined " : ""}branch` : "the application"} failed with ${failure.name}`;
+    const reason = refusalOf(failure) ?? `${inLibrary ? `${this.#phase} a ${joined ? "joined " : ""}branch` : "the application"} failed with ${failure.name}`;
     const requested = this.requestedAbort?.error.reason.detail;
     const decision = await this.#abort(failure, requested ? Buffer.from(requested).toString("utf8", 0, MAX_REASON_BYTES) : reason);
     await this.close(failure, !this.protocol.confirmed && decision?.outcome !== "committed");

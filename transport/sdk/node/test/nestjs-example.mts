@@ -1,7 +1,8 @@
 // A NestJS application that writes an order and its invoice to two databases. Its service knows nothing about decree.
 import { AbortedError, Client, currentTransaction, nestLabels, typeorm } from "@decree-tx/client";
 import {
-  Body, type CallHandler, ConflictException, Controller, type ExecutionContext, Injectable, Module, type NestInterceptor, Post, UseInterceptors,
+  Body, type CallHandler, ConflictException, Controller, type ExecutionContext, Injectable, Module, type NestInterceptor, Post,
+  ServiceUnavailableException, UseInterceptors,
 } from "@nestjs/common";
 import { InjectDataSource, InjectRepository, TypeOrmModule } from "@nestjs/typeorm";
 import { hash } from "node:crypto";
@@ -49,7 +50,8 @@ export class Atomic implements NestInterceptor {
     try {
       return of(await decree.transaction(options, () => lastValueFrom(next.handle())));
     } catch (error) {
-      throw error instanceof AbortedError ? new ConflictException(error.reason.code) : error;
+      if (!(error instanceof AbortedError)) throw error;
+      throw error.reason.retry ? new ServiceUnavailableException() : new ConflictException(error.reason.values);
     }
   }
 }

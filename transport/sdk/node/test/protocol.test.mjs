@@ -83,7 +83,7 @@ test("an overload frees the connection of a running function, and later blocks w
   const { orders, released } = watchedPool();
   const reason = { code: "refused", participant: "orders", detail: "busy", retry: true };
   await assert.rejects(run(() => released.then(() => assert.fail("no connection")), { orders }), { name: "AbortedError", reason });
-  assert.deepEqual(calls.commit, []);
+  assert.deepEqual([calls.commit, calls.abort[0].reason], [[], "decree refused a call: busy"]);
   for (let i = 0; i < 2; i++) await run(() => {});
   assert.deepEqual(calls.begin.map(({ started }) => started), [true, undefined, undefined]);
 });
@@ -156,7 +156,7 @@ test("each add for one participant is its own branch of :commit, and the server 
   await run(twice);
   assert.deepEqual(calls.commit[0].branches, [1, 2].map((json) => ({ participant: "events", json })));
   await assert.rejects(run(twice), { reason: "DUPLICATE_BRANCH" });
-  assert.equal(calls.abort.length, 1);
+  assert.deepEqual(calls.abort.map(({ reason }) => reason), ["decree rejected a call with DUPLICATE_BRANCH"]);
 });
 
 test("a joined block's adds for one participant keep their order when the first is retried", async (t) => {

@@ -1,6 +1,7 @@
 """Tests of labels: what the library sends, and that a cluster finds a transaction by them."""
 
 import asyncio
+import hashlib
 import json
 import os
 import unittest
@@ -174,9 +175,10 @@ class FastAPI(unittest.TestCase):
                 yield session
 
         names = vars(fastapi) | {"Annotated": Annotated, "decree": decree, "crud": Crud(), "OrdersSession": Session}
+        names["hashlib"] = hashlib
         names["BillingSession"] = Annotated[Any, fastapi.Depends(get_billing)]
         names["CurrentUser"] = Annotated[Any, fastapi.Depends(lambda: type("User", (), {"id": 1}))]
         exec(page[page.index('app = FastAPI(title="shop"') :].partition("```")[0], names)
         for _ in range(2):
-            self.assertEqual(post(names["app"], "/orders", [(b"idempotency-key", b"a")]), (201, {"order": order}))
+            self.assertEqual(post(names["app"], "/orders", [(b"idempotency-key", "é".encode() * 300)]), (201, {"order": order}))
         self.assertEqual(find(order), [{"app": "shop", "route": "POST /orders", "order": str(order)}])

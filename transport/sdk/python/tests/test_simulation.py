@@ -103,7 +103,8 @@ class Submissions(Simulated):
 
     def test_a_key_commits_once(self):
         client = self.client()
-        results = [client.submit({"payments": 5, "events": {}}, key="a", labels={"order": 1}) for _ in range(2)]
+        labels = {"order": 1, "coupon": None}
+        results = [client.submit({"payments": 5, "events": {}}, key="a", labels=labels) for _ in range(2)]
         self.assertEqual(
             [(r.results, r.replayed) for r in results], [({"payments": 6}, False), ({"payments": 6}, True)]
         )
@@ -112,6 +113,9 @@ class Submissions(Simulated):
         self.assertEqual(client.inquire_key("a").outcome, "committed")
         self.assertRaisesRegex(decree.Rejected, "other branches", client.submit, {"payments": 6}, key="a")
         self.assertRaisesRegex(decree.Rejected, "has committed", client.abort_key, "a")
+        block = decree.psycopg.transaction()
+        self.assertRaisesRegex(decree.Rejected, "a submission", block.run, self.fail, key="a")
+        self.assertRaisesRegex(TypeError, "stored for replays", block.run, lambda _: object(), key="b")
 
     def test_a_decline_commits_nothing(self):
         with self.assertRaises(decree.Aborted) as caught:

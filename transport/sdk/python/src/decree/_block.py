@@ -233,7 +233,10 @@ async def _call[X: BaseTransaction](attempt: Attempt[X], function: Callable[[X],
             raise Refused("the function is asynchronous, so its work would run after the commit")
         if store and not tx._requested_abort:
             # The first call returns the same types as a replay does.
-            value = tx._commit_request["value"] = json.loads(json.dumps(value, allow_nan=False))
+            try:
+                value = tx._commit_request["value"] = json.loads(json.dumps(value, allow_nan=False))
+            except TypeError as error:
+                raise TypeError(f"with a key, the function's value is stored for replays, so it must be JSON: {error}") from None
     except BaseException as error:
         await attempt.fail(error)
         raise

@@ -20,7 +20,7 @@ of_request: ContextVar[Callable[[], Labels]] = ContextVar("decree_request_labels
 def as_text(labels: Mapping[str, object] | None) -> Labels:
     if labels is not None and not isinstance(labels, Mapping):
         raise TypeError(f"labels must be a mapping such as {{'order': 4711}}, not {type(labels).__name__}")
-    return {_valid(name): _valid(value) for name, value in (labels or {}).items()}
+    return {_valid(name): _valid(value) for name, value in (labels or {}).items() if value is not None}
 
 
 def _valid(value: object) -> str:

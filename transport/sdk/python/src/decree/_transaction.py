@@ -280,5 +280,9 @@ def current() -> Transaction:
 
 
 def abort_reason(cause: BaseException) -> str:
-    # The exception's text could contain private data, so only its type is recorded.
+    # The text of a rejection or of another exception could contain private data, so only its kind is recorded.
+    if isinstance(cause, Rejected):
+        return f"decree rejected a call with {cause.reason}"
+    if isinstance(cause, Aborted) and cause.code == "refused":
+        return f"decree refused a call: {cause.detail}"
     return f"the application raised {type(cause).__name__}"

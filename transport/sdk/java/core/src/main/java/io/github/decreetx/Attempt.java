@@ -354,10 +354,23 @@ final class Attempt implements DecreeTransaction {
         return locked(() -> abortAfter(cause, null));
     }
 
+    /** Returns the reason to record, which names decree's own refusal if that has caused the abort. */
+    private String reasonFor(Exception cause) {
+        if (requestedAbort != null) {
+            return abortReason;
+        }
+        return switch (cause) {
+            case AbortedException refused when refused.code().equals("refused") -> "decree refused a call: " + refused.getMessage();
+            case Exception busy when Busy.of(busy) != null -> "decree refused a call: " + busy.getMessage();
+            case RejectedException rejected -> "decree rejected a call with " + rejected.reason();
+            case null, default -> abortReason;
+        };
+    }
+
     /** The step names what the library was doing with a database, or is null. */
     private RuntimeException abortAfter(Exception cause, String step) {
         // The error's message is not sent, because it can contain the application's data.
-        String reason = step == null ? abortReason : step + " failed with " + cause.getClass().getSimpleName();
+        String reason = step == null ? reasonFor(cause) : step + " failed with " + cause.getClass().getSimpleName();
         boolean mayBePrepared = connections().stream().anyMatch(Branch::mayBePrepared);
         if (listener != null && (isOutage(cause) || isOutage(failure.get()))) {
             listener.onOutage(xa.participants());

@@ -62,7 +62,8 @@ class RequestsTest {
             requests.add(new Request(verb, Json.object(Json.parse(text))));
             String response = switch (verb) {
                 case "template", "begin" -> "200{\"txid\":\"" + TXID + "\",\"template\":{\"id\":\"a.b\"}}";
-                case "enlist" -> text.contains("declined") ? "409{\"reason\":\"TRANSACTION_ABORTED\"}" : "200{\"branch\":1}";
+                case "enlist" -> text.contains("invalid") ? "400{\"reason\":\"INVALID_REQUEST\"}"
+                        : text.contains("declined") ? "409{\"reason\":\"TRANSACTION_ABORTED\"}" : "200{\"branch\":1}";
                 case "abort" -> "200{\"outcome\":\"aborted\",\"reason\":{\"code\":\"vote\"},\"result\":{\"delivered\":true}}";
                 default -> "200{\"outcome\":\"committed\"}";
             };
@@ -118,6 +119,12 @@ class RequestsTest {
             throw new ArithmeticException();
         }));
         assertCalls("begin", "abort {order=4711}");
+    }
+
+    @Test
+    void abortRecordsThatDecreeHasRejectedACall() {
+        assertThrows(RejectedException.class, () -> decree.block().runOnce("key", tx -> tx.prepare("payments", "invalid")));
+        assertEquals("decree rejected a call with INVALID_REQUEST", lastField("reason"));
     }
 
     @Test
