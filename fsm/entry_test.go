@@ -227,6 +227,7 @@ func TestBadCommandsAreNeverProposed(t *testing.T) {
 		"collect limit 0":                {Collect{}, "limit 0"},
 		"collect limit too high":         {Collect{Limit: MaxCollect + 1}, "limit 10001"},
 		"staged labels out of order":     {txn.Stage{ID: someID, Interactive: true, Labels: "b=\xffa=\xff"}, "not in order"},
+		"new branch with appended parts": {txn.Enlist{ID: someID, Branch: txn.Branch{Participant: "a", Mode: txn.Deferred, Appended: strings.Repeat("x", 32)}}, "a new branch"},
 		"incomplete label":               {txn.Label{ID: someID, Labels: "a=1"}, "incomplete"},
 		"appendable prepared branch":     {txn.Enlist{ID: someID, Branch: txn.Branch{Participant: "a", Appendable: true}}, "only a deferred"},
 		"raise to level 0":               {RaiseLevel{}, "level 0"},

@@ -7,6 +7,12 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
+func TestLabelsNeedTheirLevel(t *testing.T) {
+	if before, after := (machineView{machineAt(t, fsm.LevelLabels-1)}), (machineView{machineAt(t, fsm.LevelLabels)}); before.AllowsLabels() || !after.AllowsLabels() {
+		t.Errorf("labels are allowed below their level: %t, and at it: %t", before.AllowsLabels(), after.AllowsLabels())
+	}
+}
+
 func TestBatchesBecomeTheDefaultOnlyAfterAnUpgrade(t *testing.T) {
 	mixed, upgraded := machineView{machineAt(t, fsm.Baseline)}, machineView{machineAt(t, fsm.LevelSafeDefaults)}
 	for _, c := range []struct {

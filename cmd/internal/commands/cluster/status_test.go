@@ -43,6 +43,14 @@ func TestOneFailedCallDoesNotFailAReadersStatus(t *testing.T) {
 	}
 }
 
+func TestStatusDoesNotCallUncheckedParticipantsReachable(t *testing.T) {
+	s := clusterState{frame: frame{best: &decreev1.StatusResponse{Leader: "n1"}}}
+	s.seen.Participants = []*decreev1.Participant{{Name: "mail"}}
+	if got := s.wellText(); strings.Contains(got, "reachable") || !strings.Contains(got, "Only an operator can check") {
+		t.Error(got)
+	}
+}
+
 func TestStatusAdvisesStartingOnlyMembers(t *testing.T) {
 	up := func(id string) nodeView { return nodeView{endpoint: id, status: &decreev1.StatusResponse{Node: id}} }
 	oldNode := nodeView{endpoint: "old:7100", err: errors.New("connection refused")}
