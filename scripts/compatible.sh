@@ -17,6 +17,7 @@ stable_in_participants='^- (\(\*?)?(Participant|Branch|Vote)\b'
 accepted=(
   'transport/api/decree/v1 - Register\w+Handler(Client|FromEndpoint|Server)?: removed'
   'participants/participanttest - (New)?Wire: removed'
+  'transport/branch/decree(pg|sql) - Options: old is comparable, new is not'
 )
 
 work=$(mktemp -d)

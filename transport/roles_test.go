@@ -39,7 +39,7 @@ var permissions = []struct {
 	{"decree.v1.XA/RecoverBranches", "co", []string{"POST /v1/xa/{participant}:recover"}},
 	{"decree.v1.XA/AcknowledgeBranches", "co", []string{"POST /v1/xa/{participant}:acknowledge"}},
 	{"decree.v1.Timelines/GetTimeline", "cor", []string{"GET /v1/transactions/{txid}/timeline"}},
-	{"decree.v1.Timelines/ListVerdicts", "cor", []string{"GET /v1/verdicts"}},
+	{"decree.v1.Verdicts/ListVerdicts", "cor", []string{"GET /v1/verdicts"}},
 
 	{"decree.v1.Reads/Read", "co", []string{"POST /v1/reads"}},
 	{"decree.v1.Reads/Export", "o", nil},

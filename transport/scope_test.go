@@ -128,7 +128,7 @@ func TestScopeHidesTheDataOfOtherParticipants(t *testing.T) {
 				see(api.Get(ctx, &decreev1.GetRequest{Txid: id}))
 				see(firstMessage(api.Watch(ctx, &decreev1.WatchRequest{Txid: id})))
 				see(decreev1.NewTimelinesClient(conn).GetTimeline(ctx, &decreev1.GetTimelineRequest{Txid: id}))
-				see(decreev1.NewTimelinesClient(conn).ListVerdicts(ctx, &decreev1.ListVerdictsRequest{Txids: []string{id, x.foreign, refused.ID.String()}}))
+				see(decreev1.NewVerdictsClient(conn).ListVerdicts(ctx, &decreev1.ListVerdictsRequest{Txids: []string{id, x.foreign, refused.ID.String()}}))
 				if who != "reader/shop" {
 					see(api.Inquire(ctx, &decreev1.InquireRequest{Txid: id}))
 				}

@@ -192,6 +192,7 @@ func (s *Server) registerServices() {
 	decreev1.RegisterRecoveryServer(g, &recovery{Server: s})
 	decreev1.RegisterReadsServer(g, &reads{Server: s})
 	decreev1.RegisterTimelinesServer(g, &timelines{Server: s})
+	decreev1.RegisterVerdictsServer(g, &verdicts{timelines: timelines{Server: s}})
 	decreev1.RegisterLiveServer(g, &live{Server: s})
 	decreev1.RegisterParticipantsServer(g, &registry{Server: s})
 	decreev1.RegisterClusterServer(g, &nodes{Server: s})

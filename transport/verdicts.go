@@ -17,8 +17,14 @@ import (
 // maxVerdicts is more rows than a window shows.
 const maxVerdicts = 100
 
+// verdicts serves decree.v1.Verdicts.
+type verdicts struct {
+	decreev1.UnimplementedVerdictsServer
+	timelines
+}
+
 // ListVerdicts implements the RPC.
-func (s *timelines) ListVerdicts(ctx context.Context, req *decreev1.ListVerdictsRequest) (*decreev1.ListVerdictsResponse, error) {
+func (s *verdicts) ListVerdicts(ctx context.Context, req *decreev1.ListVerdictsRequest) (*decreev1.ListVerdictsResponse, error) {
 	var bad apierr.Invalid
 	if n := len(req.GetTxids()); n > maxVerdicts {
 		bad.Add(apierr.ReasonInvalidRequest, "txids", "got %d, expected at most %d", n, maxVerdicts)
@@ -42,9 +48,9 @@ func (s *timelines) ListVerdicts(ctx context.Context, req *decreev1.ListVerdicts
 }
 
 // timelinesOf asks the leader about some transactions, and falls back to this node's state.
-func (s *timelines) timelinesOf(ctx context.Context, req *decreev1.ListVerdictsRequest, ids []txn.TxID) (found []*decreev1.GetTimelineResponse) {
+func (s *verdicts) timelinesOf(ctx context.Context, req *decreev1.ListVerdictsRequest, ids []txn.TxID) (found []*decreev1.GetTimelineResponse) {
 	if !s.cfg.Coordinator.Leads() && forward.Hops(ctx) == 0 {
-		if answer, err := s.router.Ask(ctx, forward.RPC(decreev1.NewTimelinesClient, decreev1.TimelinesClient.ListVerdicts, req)); err == nil {
+		if answer, err := s.router.Ask(ctx, forward.RPC(decreev1.NewVerdictsClient, decreev1.VerdictsClient.ListVerdicts, req)); err == nil {
 			for i, t := range answer.GetTransactions() {
 				found = append(found, &decreev1.GetTimelineResponse{Transaction: t, Verdict: answer.GetVerdicts()[i]})
 			}

@@ -20,7 +20,7 @@ http:
     - {selector: decree.v1.XA.RecoverBranches, post: "/v1/xa/{participant}:recover", body: "*"}
     - {selector: decree.v1.XA.AcknowledgeBranches, post: "/v1/xa/{participant}:acknowledge", body: "*"}
     - {selector: decree.v1.Timelines.GetTimeline, get: "/v1/transactions/{txid}/timeline"}
-    - {selector: decree.v1.Timelines.ListVerdicts, get: /v1/verdicts}
+    - {selector: decree.v1.Verdicts.ListVerdicts, get: /v1/verdicts}
     - {selector: decree.v1.Live.Look, get: /v1/live}
     - {selector: decree.v1.Live.WatchCluster, get: "/v1/live:watch"}
     - {selector: decree.v1.Participants.Put, put: "/v1/participants/{participant.name}", body: participant}

@@ -47,7 +47,7 @@ var methodRoles = map[string]roles{
 	decreev1.Transactions_List_FullMethodName:       observers,
 	decreev1.Transactions_Watch_FullMethodName:      observers,
 	decreev1.Timelines_GetTimeline_FullMethodName:   observers,
-	decreev1.Timelines_ListVerdicts_FullMethodName:  observers,
+	decreev1.Verdicts_ListVerdicts_FullMethodName:   observers,
 
 	decreev1.XA_RecoverBranches_FullMethodName:     users,
 	decreev1.XA_AcknowledgeBranches_FullMethodName: users,

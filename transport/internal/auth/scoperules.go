@@ -43,7 +43,7 @@ var scopeRules = map[string]scopeRule{
 	decreev1.Transactions_List_FullMethodName:       {filter: filters((*Scope).filterList)},
 	decreev1.Transactions_Watch_FullMethodName:      {filter: (*Scope).filterTransaction},
 	decreev1.Timelines_GetTimeline_FullMethodName:   inHandler,
-	decreev1.Timelines_ListVerdicts_FullMethodName:  inHandler,
+	decreev1.Verdicts_ListVerdicts_FullMethodName:   inHandler,
 
 	decreev1.XA_RecoverBranches_FullMethodName:     likeClient,
 	decreev1.XA_AcknowledgeBranches_FullMethodName: likeClient,

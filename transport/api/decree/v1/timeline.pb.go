@@ -703,9 +703,10 @@ const file_decree_v1_timeline_proto_rawDesc = "" +
 	"\tlock_wait\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\blockWait\"s\n" +
 	"\rFailedAttempt\x12.\n" +
 	"\x04sent\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04sent\x122\n" +
-	"\x06failed\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06failed2\xaa\x01\n" +
+	"\x06failed\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06failed2Y\n" +
 	"\tTimelines\x12L\n" +
-	"\vGetTimeline\x12\x1d.decree.v1.GetTimelineRequest\x1a\x1e.decree.v1.GetTimelineResponse\x12O\n" +
+	"\vGetTimeline\x12\x1d.decree.v1.GetTimelineRequest\x1a\x1e.decree.v1.GetTimelineResponse2[\n" +
+	"\bVerdicts\x12O\n" +
 	"\fListVerdicts\x12\x1e.decree.v1.ListVerdictsRequest\x1a\x1f.decree.v1.ListVerdictsResponseB>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
 
 var (
@@ -764,9 +765,9 @@ var file_decree_v1_timeline_proto_depIdxs = []int32{
 	9,  // 25: decree.v1.FailedAttempt.sent:type_name -> google.protobuf.Timestamp
 	9,  // 26: decree.v1.FailedAttempt.failed:type_name -> google.protobuf.Timestamp
 	0,  // 27: decree.v1.Timelines.GetTimeline:input_type -> decree.v1.GetTimelineRequest
-	2,  // 28: decree.v1.Timelines.ListVerdicts:input_type -> decree.v1.ListVerdictsRequest
+	2,  // 28: decree.v1.Verdicts.ListVerdicts:input_type -> decree.v1.ListVerdictsRequest
 	1,  // 29: decree.v1.Timelines.GetTimeline:output_type -> decree.v1.GetTimelineResponse
-	3,  // 30: decree.v1.Timelines.ListVerdicts:output_type -> decree.v1.ListVerdictsResponse
+	3,  // 30: decree.v1.Verdicts.ListVerdicts:output_type -> decree.v1.ListVerdictsResponse
 	29, // [29:31] is the sub-list for method output_type
 	27, // [27:29] is the sub-list for method input_type
 	27, // [27:27] is the sub-list for extension type_name
@@ -789,7 +790,7 @@ func file_decree_v1_timeline_proto_init() {
 			NumEnums:      0,
 			NumMessages:   7,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_decree_v1_timeline_proto_goTypes,
 		DependencyIndexes: file_decree_v1_timeline_proto_depIdxs,

@@ -19,8 +19,7 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Timelines_GetTimeline_FullMethodName  = "/decree.v1.Timelines/GetTimeline"
-	Timelines_ListVerdicts_FullMethodName = "/decree.v1.Timelines/ListVerdicts"
+	Timelines_GetTimeline_FullMethodName = "/decree.v1.Timelines/GetTimeline"
 )
 
 // TimelinesClient is the client API for Timelines service.
@@ -35,9 +34,6 @@ type TimelinesClient interface {
 	// transactions and some recently finished ones. A missing event was not recorded, but
 	// may still have happened.
 	GetTimeline(ctx context.Context, in *GetTimelineRequest, opts ...grpc.CallOption) (*GetTimelineResponse, error)
-	// ListVerdicts returns the current state and the verdict of up to 100 transactions, including
-	// those that are not in the log yet. It leaves out the txids that it does not know.
-	ListVerdicts(ctx context.Context, in *ListVerdictsRequest, opts ...grpc.CallOption) (*ListVerdictsResponse, error)
 }
 
 type timelinesClient struct {
@@ -58,16 +54,6 @@ func (c *timelinesClient) GetTimeline(ctx context.Context, in *GetTimelineReques
 	return out, nil
 }
 
-func (c *timelinesClient) ListVerdicts(ctx context.Context, in *ListVerdictsRequest, opts ...grpc.CallOption) (*ListVerdictsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListVerdictsResponse)
-	err := c.cc.Invoke(ctx, Timelines_ListVerdicts_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // TimelinesServer is the server API for Timelines service.
 // All implementations must embed UnimplementedTimelinesServer
 // for forward compatibility.
@@ -80,9 +66,6 @@ type TimelinesServer interface {
 	// transactions and some recently finished ones. A missing event was not recorded, but
 	// may still have happened.
 	GetTimeline(context.Context, *GetTimelineRequest) (*GetTimelineResponse, error)
-	// ListVerdicts returns the current state and the verdict of up to 100 transactions, including
-	// those that are not in the log yet. It leaves out the txids that it does not know.
-	ListVerdicts(context.Context, *ListVerdictsRequest) (*ListVerdictsResponse, error)
 	mustEmbedUnimplementedTimelinesServer()
 }
 
@@ -95,9 +78,6 @@ type UnimplementedTimelinesServer struct{}
 
 func (UnimplementedTimelinesServer) GetTimeline(context.Context, *GetTimelineRequest) (*GetTimelineResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetTimeline not implemented")
-}
-func (UnimplementedTimelinesServer) ListVerdicts(context.Context, *ListVerdictsRequest) (*ListVerdictsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListVerdicts not implemented")
 }
 func (UnimplementedTimelinesServer) mustEmbedUnimplementedTimelinesServer() {}
 func (UnimplementedTimelinesServer) testEmbeddedByValue()                   {}
@@ -138,24 +118,6 @@ func _Timelines_GetTimeline_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Timelines_ListVerdicts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListVerdictsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TimelinesServer).ListVerdicts(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Timelines_ListVerdicts_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TimelinesServer).ListVerdicts(ctx, req.(*ListVerdictsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // Timelines_ServiceDesc is the grpc.ServiceDesc for Timelines service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -167,9 +129,115 @@ var Timelines_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "GetTimeline",
 			Handler:    _Timelines_GetTimeline_Handler,
 		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "decree/v1/timeline.proto",
+}
+
+const (
+	Verdicts_ListVerdicts_FullMethodName = "/decree.v1.Verdicts/ListVerdicts"
+)
+
+// VerdictsClient is the client API for Verdicts service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Verdicts explains the state of the transactions in a list.
+type VerdictsClient interface {
+	// ListVerdicts returns the current state and the verdict of up to 100 transactions, including
+	// those that are not in the log yet. It leaves out the txids that it does not know.
+	ListVerdicts(ctx context.Context, in *ListVerdictsRequest, opts ...grpc.CallOption) (*ListVerdictsResponse, error)
+}
+
+type verdictsClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewVerdictsClient(cc grpc.ClientConnInterface) VerdictsClient {
+	return &verdictsClient{cc}
+}
+
+func (c *verdictsClient) ListVerdicts(ctx context.Context, in *ListVerdictsRequest, opts ...grpc.CallOption) (*ListVerdictsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListVerdictsResponse)
+	err := c.cc.Invoke(ctx, Verdicts_ListVerdicts_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// VerdictsServer is the server API for Verdicts service.
+// All implementations must embed UnimplementedVerdictsServer
+// for forward compatibility.
+//
+// Verdicts explains the state of the transactions in a list.
+type VerdictsServer interface {
+	// ListVerdicts returns the current state and the verdict of up to 100 transactions, including
+	// those that are not in the log yet. It leaves out the txids that it does not know.
+	ListVerdicts(context.Context, *ListVerdictsRequest) (*ListVerdictsResponse, error)
+	mustEmbedUnimplementedVerdictsServer()
+}
+
+// UnimplementedVerdictsServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedVerdictsServer struct{}
+
+func (UnimplementedVerdictsServer) ListVerdicts(context.Context, *ListVerdictsRequest) (*ListVerdictsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListVerdicts not implemented")
+}
+func (UnimplementedVerdictsServer) mustEmbedUnimplementedVerdictsServer() {}
+func (UnimplementedVerdictsServer) testEmbeddedByValue()                  {}
+
+// UnsafeVerdictsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to VerdictsServer will
+// result in compilation errors.
+type UnsafeVerdictsServer interface {
+	mustEmbedUnimplementedVerdictsServer()
+}
+
+func RegisterVerdictsServer(s grpc.ServiceRegistrar, srv VerdictsServer) {
+	// If the following call panics, it indicates UnimplementedVerdictsServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Verdicts_ServiceDesc, srv)
+}
+
+func _Verdicts_ListVerdicts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListVerdictsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VerdictsServer).ListVerdicts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Verdicts_ListVerdicts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VerdictsServer).ListVerdicts(ctx, req.(*ListVerdictsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Verdicts_ServiceDesc is the grpc.ServiceDesc for Verdicts service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Verdicts_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "decree.v1.Verdicts",
+	HandlerType: (*VerdictsServer)(nil),
+	Methods: []grpc.MethodDesc{
 		{
 			MethodName: "ListVerdicts",
-			Handler:    _Timelines_ListVerdicts_Handler,
+			Handler:    _Verdicts_ListVerdicts_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -179,6 +179,7 @@ class FastAPI(unittest.TestCase):
         names["BillingSession"] = Annotated[Any, fastapi.Depends(get_billing)]
         names["CurrentUser"] = Annotated[Any, fastapi.Depends(lambda: type("User", (), {"id": 1}))]
         exec(page[page.index('app = FastAPI(title="shop"') :].partition("```")[0], names)
+        headers = [(b"idempotency-key", "é".encode() * 300)]
         for _ in range(2):
-            self.assertEqual(post(names["app"], "/orders", [(b"idempotency-key", "é".encode() * 300)]), (201, {"order": order}))
+            self.assertEqual(post(names["app"], "/orders", headers), (201, {"order": order}))
         self.assertEqual(find(order), [{"app": "shop", "route": "POST /orders", "order": str(order)}])

@@ -236,7 +236,8 @@ async def _call[X: BaseTransaction](attempt: Attempt[X], function: Callable[[X],
             try:
                 value = tx._commit_request["value"] = json.loads(json.dumps(value, allow_nan=False))
             except TypeError as error:
-                raise TypeError(f"with a key, the function's value is stored for replays, so it must be JSON: {error}") from None
+                why = "with a key, the function's value is stored for replays, so it must be JSON"
+                raise TypeError(f"{why}: {error}") from None
     except BaseException as error:
         await attempt.fail(error)
         raise

@@ -359,7 +359,7 @@ final class Attempt implements DecreeTransaction {
         if (requestedAbort != null) {
             return abortReason;
         }
-        return switch (cause) {
+        return switch (failed() ? failure.get() : cause) {
             case AbortedException refused when refused.code().equals("refused") -> "decree refused a call: " + refused.getMessage();
             case Exception busy when Busy.of(busy) != null -> "decree refused a call: " + busy.getMessage();
             case RejectedException rejected -> "decree rejected a call with " + rejected.reason();

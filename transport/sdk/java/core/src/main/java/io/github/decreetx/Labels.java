@@ -38,7 +38,8 @@ final class Labels {
 
     /** An enormous text would make decree reject the whole request, even an abort. A cut text is still invalid. */
     private static String cut(String text) {
-        return text.codePoints().limit(4 * MAX_VALUE_BYTES).collect(StringBuilder::new, StringBuilder::appendCodePoint, StringBuilder::append).toString();
+        return text.codePoints().limit(4 * MAX_VALUE_BYTES)
+                .collect(StringBuilder::new, StringBuilder::appendCodePoint, StringBuilder::append).toString();
     }
 
     /** Returns all labels, or null if there are none or decree already has them. */
