@@ -132,9 +132,11 @@ func TestMessagesForOneBrokerAreAppendedOnceAndInOrder(t *testing.T) {
 	message := func(n int) string { return fmt.Sprintf(`{"participant": "events", "json": %d}`, n) }
 	enlist := func() {
 		via.call(x, "/"+txid+":enlist", `{"call_id": "a", "branch": `+message(1)+`}`, 200, "branch:1")
-		via.call(x, "/"+txid+":enlist", `{"call_id": "b", "branch": `+message(1)+`}`, 200, "branch:1")
-		via.call(x, "/"+txid+":enlist", `{"call_id": "c", "secret": "0123456789abcdef", "branch": `+message(2)+`}`, 200, "branch:1")
-		via.call(x, "/"+txid+":enlist", `{"branch": `+message(1)+`}`, 409, "its own call_id")
+		via.call(x, "/"+txid+":enlist", `{"append": true, "call_id": "b", "branch": `+message(1)+`}`, 200, "branch:1")
+		via.call(x, "/"+txid+":enlist", `{"append": true, "call_id": "c", "secret": "0123456789abcdef", "branch": `+message(2)+`}`, 200, "branch:1")
+		via.call(x, "/"+txid+":enlist", `{"branch": `+message(1)+`}`, 409, "set append")
+		via.call(x, "/"+txid+":enlist", `{"call_id": "d", "secret": "0123456789abcdef", "branch": `+message(2)+`}`, 409, "publish twice")
+		via.call(x, "/"+txid+":enlist", `{"append": true, "branch": `+message(1)+`}`, 400, "requires call_id")
 	}
 	enlist()
 	x.failOver()

@@ -17,6 +17,13 @@ var callIDHeader = of(
 	"schema", of("type", "string", "maxLength", 64),
 )
 
+// appendHeader is a header of Enlist.
+var appendHeader = of(
+	"name", "Decree-Append", "in", "header",
+	"description", "The default for the field `append`.",
+	"schema", of("type", "boolean"),
+)
+
 // replayedHeader is a header of Submit's response.
 var replayedHeader = of("Idempotent-Replayed", of(
 	"description", "Present if the response has `replayed`.",

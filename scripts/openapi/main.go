@@ -171,7 +171,7 @@ func (d *document) addOperation(r rule, variant string, method *protogen.Method)
 		response = append(response, field{"headers", replayedHeader})
 	}
 	if method.Desc.FullName() == "decree.v1.Transactions.Enlist" {
-		parameters = append(parameters, callIDHeader)
+		parameters = append(parameters, callIDHeader, appendHeader)
 	}
 	if len(parameters) > 0 {
 		operation = append(operation, field{"parameters", parameters})

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -27,6 +28,8 @@ func (t *Tx) Add(ctx context.Context, b Branch) error {
 			t.added.hold(b.proto())
 			return nil
 		}
+		t.added.turn.Lock()
+		defer t.added.turn.Unlock()
 		_, err := t.enlist(ctx, b, false, rand.Text())
 		return err
 	})
@@ -80,6 +83,9 @@ func (t *Tx) addOnce(ctx context.Context, b Branch, add func() error) error {
 
 // additions records every call that adds a branch, so that a block never commits without one.
 type additions struct {
+	turn     sync.Mutex  // held during a call of Add, so that a concurrent one knows that it is not the first
+	enlisted atomic.Bool // a call of Enlist has succeeded
+
 	mu      sync.Mutex
 	calls   []*addition           // guarded by mu
 	held    []*decreev1.NewBranch // guarded by mu; to be sent with Commit

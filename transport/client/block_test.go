@@ -213,6 +213,17 @@ func TestEveryAddForOneParticipantIsSentInOrder(t *testing.T) {
 	})
 }
 
+func TestJoinedBlockAppendsOnlyAfterItsFirstBranch(t *testing.T) {
+	testBlocks(t, func(b *blockTest) {
+		tx, err := b.decree.Join(b.Context(), "01890a5d-ac96-774b-bcce-b302099a8057.secret")
+		b.want(err, nil)
+		b.want(errors.Join(addEvent(b.Context(), tx), addEvent(b.Context(), tx)), nil)
+		if calls := sent[decreev1.EnlistRequest](b); len(calls) != 2 || calls[0].GetAppend() || !calls[1].GetAppend() {
+			b.Errorf("the calls were %v", calls)
+		}
+	})
+}
+
 func TestAnotherMessageDoesNotMakeUpForAFailedEnlist(t *testing.T) {
 	testBlocks(t, func(b *blockTest) {
 		b.want(b.transact(b.Context(), client.BeginOptions{}, func(ctx context.Context, tx *client.Tx) error {

@@ -31,6 +31,7 @@ func decodeBody(text []byte, header http.Header, m proto.Message) (bad apierr.In
 		req.Key = apireq.TakeKey(req, header[apireq.KeyHeader], &bad)
 	case *decreev1.EnlistRequest:
 		req.CallId = cmp.Or(req.GetCallId(), header.Get(callIDHeader))
+		req.Append = req.GetAppend() || header.Get(appendHeader) == "true"
 		if !utf8.ValidString(req.GetCallId()) {
 			bad.Add(apierr.ReasonInvalidRequest, callIDHeader, "not UTF-8")
 		}
@@ -38,8 +39,11 @@ func decodeBody(text []byte, header http.Header, m proto.Message) (bad apierr.In
 	return bad
 }
 
-// callIDHeader is the default for the field call_id of Enlist.
-const callIDHeader = "Decree-Call-Id"
+// These are the defaults for the fields call_id and append of Enlist.
+const (
+	callIDHeader = "Decree-Call-Id"
+	appendHeader = "Decree-Append"
+)
 
 // invalidBody converts JSON decoding errors to field violations.
 func invalidBody(err error) apierr.Invalid {

@@ -1560,12 +1560,16 @@ type EnlistRequest struct {
 	Isolation   string               `protobuf:"bytes,6,opt,name=isolation,proto3" json:"isolation,omitempty"`
 	LockTimeout *durationpb.Duration `protobuf:"bytes,7,opt,name=lock_timeout,json=lockTimeout,proto3" json:"lock_timeout,omitempty"`
 	// A random string of up to 64 bytes that stays the same when this call is retried. With
-	// it, a second call with the same content does not count as a retry: it is appended for a
-	// broker, and otherwise fails with DUPLICATE_BRANCH. Over HTTP, the Decree-Call-Id header works too.
+	// it, a second call with the same content does not count as a retry.
+	// Over HTTP, the Decree-Call-Id header works too.
 	CallId string        `protobuf:"bytes,8,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
 	Begin  *BeginRequest `protobuf:"bytes,9,opt,name=begin,proto3" json:"begin,omitempty"` // see CommitRequest.begin
 	// See BeginRequest.labels. They are ignored if secret is set.
-	Labels        map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Labels map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// If true, a message is appended to its broker's branch if there is one. It requires call_id. A
+	// service that joins leaves it false in its first call, which then fails if the service's own
+	// request is a repetition. Over HTTP, the header "Decree-Append: true" works too.
+	Append        bool `protobuf:"varint,11,opt,name=append,proto3" json:"append,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1668,6 +1672,13 @@ func (x *EnlistRequest) GetLabels() map[string]string {
 		return x.Labels
 	}
 	return nil
+}
+
+func (x *EnlistRequest) GetAppend() bool {
+	if x != nil {
+		return x.Append
+	}
+	return false
 }
 
 type EnlistResponse struct {
@@ -3275,7 +3286,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\btemplate\x18\x06 \x01(\v2\x13.decree.v1.TemplateR\btemplate\"L\n" +
 	"\bTemplate\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
-	"\bbranches\x18\x02 \x03(\v2\x14.decree.v1.BranchSQLR\bbranches\"\xbc\x03\n" +
+	"\bbranches\x18\x02 \x03(\v2\x14.decree.v1.BranchSQLR\bbranches\"\xd4\x03\n" +
 	"\rEnlistRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12,\n" +
 	"\x06branch\x18\x02 \x01(\v2\x14.decree.v1.NewBranchR\x06branch\x12\x1a\n" +
@@ -3287,7 +3298,8 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\acall_id\x18\b \x01(\tR\x06callId\x12-\n" +
 	"\x05begin\x18\t \x01(\v2\x17.decree.v1.BeginRequestR\x05begin\x12<\n" +
 	"\x06labels\x18\n" +
-	" \x03(\v2$.decree.v1.EnlistRequest.LabelsEntryR\x06labels\x1a9\n" +
+	" \x03(\v2$.decree.v1.EnlistRequest.LabelsEntryR\x06labels\x12\x16\n" +
+	"\x06append\x18\v \x01(\bR\x06append\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xba\x01\n" +

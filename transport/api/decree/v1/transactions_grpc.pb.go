@@ -64,7 +64,7 @@ type TransactionsClient interface {
 	// or Abort, or until the transaction times out and aborts.
 	Begin(ctx context.Context, in *BeginRequest, opts ...grpc.CallOption) (*BeginResponse, error)
 	// Enlist adds a branch to an interactive transaction. Enlisting the same content again
-	// has no effect. With a call_id, another message for a broker is appended to that broker's branch.
+	// has no effect. A second branch for one participant fails with DUPLICATE_BRANCH, unless append is set.
 	Enlist(ctx context.Context, in *EnlistRequest, opts ...grpc.CallOption) (*EnlistResponse, error)
 	// Commit closes the transaction to new branches, prepares its branches and decides the
 	// outcome. It fails with TRANSACTION_ABORTED if the transaction was already aborted.
@@ -247,7 +247,7 @@ type TransactionsServer interface {
 	// or Abort, or until the transaction times out and aborts.
 	Begin(context.Context, *BeginRequest) (*BeginResponse, error)
 	// Enlist adds a branch to an interactive transaction. Enlisting the same content again
-	// has no effect. With a call_id, another message for a broker is appended to that broker's branch.
+	// has no effect. A second branch for one participant fails with DUPLICATE_BRANCH, unless append is set.
 	Enlist(context.Context, *EnlistRequest) (*EnlistResponse, error)
 	// Commit closes the transaction to new branches, prepares its branches and decides the
 	// outcome. It fails with TRANSACTION_ABORTED if the transaction was already aborted.

@@ -30,6 +30,7 @@ export class Protocol {
   /** All labels, once they differ from those of :begin. */
   #changedLabels: LabelTexts;
   /** The latest :enlist for each participant. */
+  #hasEnlisted = false;
   readonly #enlisting = new Map<string, Promise<unknown>>();
 
   constructor(
@@ -127,7 +128,13 @@ export class Protocol {
   /** The calls for one participant take turns, so that a broker's messages keep their order even if they are not awaited one by one. */
   enlist<T>({ branch, ...request }: { branch: { participant: string }; [field: string]: unknown }): Promise<T> {
     const members = `,"branch":${JSON.stringify(branch)}`;
-    const send = () => this.#post<T>("enlist", request, { headers: { "decree-call-id": randomUUID() } }, members);
+    const send = async () => {
+      // A joined block's first call does not append, so it fails if the service's own request is a repetition.
+      const headers = { "decree-call-id": randomUUID(), "decree-append": String(this.#hasEnlisted) };
+      const answer = await this.#post<T>("enlist", request, { headers }, members);
+      this.#hasEnlisted = true;
+      return answer;
+    };
     const response = this.#enlisting.get(branch.participant)?.then(send) ?? send();
     this.#enlisting.set(branch.participant, response);
     return response;

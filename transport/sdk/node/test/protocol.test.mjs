@@ -165,6 +165,7 @@ test("a joined block's adds for one participant keep their order when the first 
     for (const payload = { n: 1 }; payload.n <= 3; payload.n++) tx.add("events", payload);
   });
   assert.deepEqual(calls.enlist.map(({ branch }) => branch.json.n), [1, 1, 2, 3]);
+  assert.deepEqual(calls.enlist.map(({ headers }) => headers["decree-append"]), ["false", "false", "true", "true"]);
 });
 
 test("labels go with :begin, and with each later call only after a change", async (t) => {

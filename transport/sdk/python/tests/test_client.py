@@ -138,6 +138,14 @@ class ScriptedNodes(unittest.TestCase):
     def client(self, *nodes, **options):
         return self.enterContext(decree.Client([getattr(node, "url", node) for node in nodes], **options))
 
+    def test_a_joined_block_appends_only_after_its_first_branch(self):
+        node = self.node((200, {"branch": 1}))
+        header = "01890a5d-ac96-774b-bcce-b302099a8057.0123456789abcdef"
+        with decree.psycopg.join(header, client=self.client(node)) as tx:
+            tx.add("events", 1)
+            tx.add("events", 2)
+        self.assertEqual([headers["Decree-Append"] for headers in node.headers], ["false", "true"])
+
     def test_fails_over_with_the_same_txid_and_remembers_the_node(self):
         failing = [self.node(step) for step in (DROP, rejection(503, "NOT_LEADER"), (502, b"<html>"), (200, b"?"))]
         good = self.node(COMMITTED)

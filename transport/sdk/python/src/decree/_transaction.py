@@ -1,9 +1,10 @@
 """An open transaction, and its calls to decree."""
 
+import asyncio
 import logging
 import os
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from copy import copy
 from typing import Any, NoReturn
 
@@ -39,6 +40,8 @@ class BaseTransaction(Scope):
         self._commit_request: JSON = {}
         self._hooks: list[Callable[[], object]] = []
         self._enlisted: set[str] = set()
+        # A joined block's first call does not append, so it fails if the service's own request is a repetition.
+        self._may_append, self._adding = not secret, asyncio.Lock()
         self._requested_abort: Aborted | None = None
         self._refused_call: Rejected | None = None
         # Whether the block has prepared a branch early, or has read the header with which another service can.
@@ -102,9 +105,14 @@ class BaseTransaction(Scope):
                 self._commit_request["branches"].append(Encoded(encode(branch).decode()))
                 return {}
             await self._check_begin()
-            headers = f"Decree-Call-Id: {os.urandom(16).hex()}\r\n"
             try:
-                return await self._call("enlist", {"branch": branch, **options}, headers=headers)
+                # Concurrent adds take turns, so that only one of them is the first.
+                async with self._adding if self._client._io.asynchronous and not options else nullcontext():
+                    append = "true" if self._may_append else "false"
+                    headers = f"Decree-Call-Id: {os.urandom(16).hex()}\r\nDecree-Append: {append}\r\n"
+                    response = await self._call("enlist", {"branch": branch, **options}, headers=headers)
+                    self._may_append = True
+                    return response
             except Rejected as error:
                 await self._raise(error)
         except BaseException as error:

@@ -53,6 +53,7 @@ final class Cluster {
         final String body;
         String txid;
         String callId;
+        boolean append;
         /** Set if the request can commit. After a lost response, only these rejections end the doubt. */
         Set<String> conclusive;
         /** Time that a healthy node may work on the request, in addition to the client's limits. */
@@ -194,6 +195,7 @@ final class Cluster {
         }
         if (call.callId != null) {
             headers.put("Decree-Call-Id", call.callId);
+            headers.put("Decree-Append", String.valueOf(call.append));
         }
         if (call.path.endsWith(":commit")) {
             // The node then responds with what it knows before this client stops waiting. The header has at most eight digits.

@@ -26,6 +26,7 @@ sealed class Protocol permits SimulatedProtocol {
     private volatile String txid;
     private String secret;
     private boolean joined;
+    private boolean hasEnlisted;
     private volatile boolean begun;
     /** The :begin request that :commit and :abort carry if there was no separate call. */
     private volatile Map<String, Object> carriedBegin;
@@ -178,7 +179,10 @@ sealed class Protocol permits SimulatedProtocol {
         Map<String, String> unsent = unsentLabels();
         Cluster.Call call = call("enlist", request, unsent);
         call.callId = UUID.randomUUID().toString();
+        // A joined block's first call does not append, so it fails if the service's own request is a repetition.
+        call.append = hasEnlisted;
         Map<String, Object> response = cluster.send(call);
+        hasEnlisted = true;
         labels.markSent(unsent); // After a failure, :abort carries them again.
         return response;
     }

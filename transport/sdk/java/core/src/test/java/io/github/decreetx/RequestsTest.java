@@ -26,6 +26,7 @@ class RequestsTest {
 
     private final List<Request> requests = new CopyOnWriteArrayList<>();
     private final Map<String, String> defaults = new TreeMap<>();
+    private final List<String> appends = new CopyOnWriteArrayList<>();
     private HttpServer node;
     private Decree decree;
 
@@ -59,6 +60,7 @@ class RequestsTest {
             String text = new String(exchange.getRequestBody().readAllBytes(), StandardCharsets.UTF_8);
             String path = exchange.getRequestURI().getPath();
             String verb = text.contains("template_only") ? "template" : path.contains(":") ? path.split(":")[1] : "submit";
+            appends.add(exchange.getRequestHeaders().getFirst("Decree-Append"));
             requests.add(new Request(verb, Json.object(Json.parse(text))));
             String response = switch (verb) {
                 case "template", "begin" -> "200{\"txid\":\"" + TXID + "\",\"template\":{\"id\":\"a.b\"}}";
@@ -160,7 +162,7 @@ class RequestsTest {
     }
 
     @Test
-    void joinedBlockSendsNoLabels() {
+    void joinedBlockSendsNoLabelsAndAppendsOnlyAfterItsFirstBranch() {
         defaults.put("app", "billing");
         decree.block().label("order", 1).join(TXID + ".0123456789abcdef", tx -> {
             tx.add("events", 1);
@@ -168,6 +170,7 @@ class RequestsTest {
             return null;
         });
         assertCalls("enlist", "enlist");
+        assertEquals(List.of("false", "true"), appends);
     }
 
     @Test
