@@ -183,7 +183,7 @@ func TestARareMatchIsFoundWithoutAScan(t *testing.T) {
 		}
 		check := func(when string) {
 			time.Sleep(time.Minute) // The background work ends.
-			for _, q := range []Query{{States: []txn.State{txn.Aborted}}, {Participant: "hotel"}, {Labels: listApps[0]}} {
+			for _, q := range []Query{{States: []txn.State{txn.Aborted}}, {Participant: "hotel"}, {Labels: listApps[0]}, {Until: rare.Time() + 1}} {
 				visited := 0
 				r.must(r.m.view().descend(q, func(txn.TxID, *txn.Transaction) bool { visited++; return true }))
 				page, _, more := r.m.List(q)

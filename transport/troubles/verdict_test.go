@@ -83,3 +83,13 @@ func TestVerdictUsesItsCircumstances(t *testing.T) {
 		}
 	}
 }
+
+func TestVerdictAdvisesARetryOnlyAfterATransientAbort(t *testing.T) {
+	for _, retry := range []bool{false, true} {
+		reason := &decreev1.AbortReason{Code: decreev1.AbortCode_ABORT_CODE_VOTE, Participant: "a", Detail: "no", Retry: retry}
+		tx := &decreev1.Transaction{State: decreev1.State_STATE_ABORTED, Reason: reason}
+		if v := Verdict(&decreev1.GetTimelineResponse{Transaction: tx}, Circumstances{}); strings.Contains(v.Remedy, "retry") != retry {
+			t.Errorf("retry is %t: %+v", retry, v)
+		}
+	}
+}
