@@ -45,8 +45,11 @@ func (p *participant) deliver(ctx context.Context, what string, b participants.B
 			return err
 		})
 		var damage *participants.Heuristic
+		if errors.As(err, &damage) || done && err == nil {
+			_, _ = p.fences.Admit(ctx, b) // The next call tries again. Until then, no row before the new horizon is deleted.
+		}
 		switch {
-		case errors.As(err, &damage):
+		case damage != nil:
 			return damage
 		case err != nil:
 			if ctx.Err() != nil {
@@ -58,7 +61,6 @@ func (p *participant) deliver(ctx context.Context, what string, b participants.B
 			case p.slotFreed <- struct{}{}:
 			default:
 			}
-			_, _ = p.fences.Admit(ctx, b) // The next call tries again. Until then, no row before the new horizon is deleted.
 			return nil
 		case !retry.Wait(ctx):
 			return fmt.Errorf("%s %s: another session is working on the branch: %w", what, b.Name(), context.Cause(ctx))

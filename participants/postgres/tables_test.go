@@ -39,9 +39,9 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 		if err := p.Commit(callContext(t), b); !errors.As(err, &damage) || damage.Receipt != want {
 			t.Errorf("commit: %v, want %s", err, want)
 		}
-	}
-	if epoch := db.query("SELECT epoch FROM decree_fence"); epoch != "1" {
-		t.Errorf("the restored fence has epoch %q, want 1", epoch)
+		if epoch := db.query("SELECT epoch FROM decree_fence"); epoch != "1" {
+			t.Errorf("the restored fence has epoch %q, want 1", epoch)
+		}
 	}
 }
 
