@@ -63,11 +63,6 @@ func TestCommandReferenceIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for path := range explainedIn {
-		if cmd, _, err := root.Find(strings.Fields(path)[1:]); err != nil || cmd.CommandPath() != path {
-			t.Errorf("explainedIn lists %q, which is not a command", path)
-		}
-	}
 	forUsers := slices.DeleteFunc(subcommands(root), func(cmd *cobra.Command) bool {
 		return cmd.Name() == "help" || cmd.GroupID == testingGroup
 	})
@@ -89,30 +84,6 @@ func TestCommandReferenceIsCurrent(t *testing.T) {
 
 // testingGroup is the ID under which "decree help" lists the commands that test decree itself.
 const testingGroup = "try"
-
-// explainedIn names the guide that covers the same ground as a command's help. The reference then has only
-// the first paragraph of that help, and a link instead of the rest and of the examples.
-var explainedIn = map[string]string{
-	"decree cert issue":                "../operate/deploying.md#start-a-cluster",
-	"decree cluster accept-keys":       "../operate/backup-and-recovery.md#what-a-recovery-does-not-cover",
-	"decree cluster recover":           "../operate/backup-and-recovery.md#recover-from-the-loss-of-a-majority",
-	"decree cluster recovery-report":   "../operate/backup-and-recovery.md#finish-the-recovery",
-	"decree delivery list":             "../operate/runbooks.md#retry-or-resolve-failing-deliveries",
-	"decree delivery redirect":         "../operate/runbooks.md#redirect-or-discard-messages",
-	"decree delivery resend":           "../operate/runbooks.md#resend-a-damaged-request",
-	"decree delivery resolve":          "../operate/runbooks.md#retry-or-resolve-failing-deliveries",
-	"decree participant accept-server": "../operate/database-failover.md#which-server-decree-uses",
-	"decree participant put":           "../start/concepts.md#kinds-of-participant",
-	"decree participant test":          "../build/writing-a-participant.md#test-your-participant",
-	"decree participant verify":        "../operate/database-failover.md#find-and-repair-lost-commits",
-	"decree server":                    "../operate/deploying.md",
-	"decree snapshot restore":          "../operate/backup-and-recovery.md#restore-a-backup",
-	"decree token create":              "../operate/security.md#tokens",
-	"decree tx decide":                 "../operate/backup-and-recovery.md#finish-the-recovery",
-	"decree tx export-snapshots":       "../build/consistent-reads.md#back-up-several-databases",
-	"decree tx read":                   "../build/consistent-reads.md",
-	"decree tx resolve":                "../operate/runbooks.md#repair-a-damaged-transaction",
-}
 
 // commandPage formats help texts as Markdown.
 type commandPage struct {
@@ -141,9 +112,6 @@ func (p *commandPage) command(cmd *cobra.Command, heading string, shared []strin
 		}
 	}
 	p.flagTable(own)
-	if guide := explainedIn[cmd.CommandPath()]; guide != "" {
-		notes = append(notes, fmt.Sprintf("[The guide](%s) and `--help` explain more.", guide))
-	}
 	if len(names) > 0 {
 		notes = append(notes, fmt.Sprintf("[Shared flags](#%s): %s.", commandAnchor(cmd.Parent()), strings.Join(names, ", ")))
 	}
@@ -194,11 +162,12 @@ func subcommands(cmd *cobra.Command) []*cobra.Command {
 	})
 }
 
-// helpText returns the help of cmd without the list of exit codes, and without the paragraphs that a
-// subcommand repeats. The usage line is left out if it only repeats the heading.
+// helpText returns the usage line of cmd and the opening paragraph of its help. A group or
+// a help topic keeps all paragraphs that no subcommand repeats. The usage line is left out if it only repeats the heading.
 func helpText(cmd *cobra.Command) string {
 	var help []string
-	if usage := strings.TrimSuffix(cmd.UseLine(), " [flags]"); usage != cmd.CommandPath() && !cmd.HasAvailableSubCommands() {
+	runs := !cmd.HasAvailableSubCommands() && !cmd.IsAdditionalHelpTopicCommand()
+	if usage := strings.TrimSuffix(cmd.UseLine(), " [flags]"); usage != cmd.CommandPath() && runs {
 		help = append(help, "Usage: "+usage)
 	}
 	long := strings.Replace(cmd.Long, ":\n\n"+cli.ExitCodeHelp, ".", 1)
@@ -207,12 +176,9 @@ func helpText(cmd *cobra.Command) string {
 		if paragraph != "" && !slices.ContainsFunc(subcommands(cmd), repeats) {
 			help = append(help, paragraph)
 		}
-		if explainedIn[cmd.CommandPath()] != "" && !strings.HasSuffix(paragraph, ":") {
+		if runs && !strings.HasSuffix(paragraph, ":") {
 			break
 		}
-	}
-	if cmd.Example != "" && explainedIn[cmd.CommandPath()] == "" {
-		help = append(help, "Examples:\n"+strings.Trim(cmd.Example, "\n"))
 	}
 	return strings.Join(help, "\n\n")
 }
