@@ -74,7 +74,7 @@ func groupCommand(env *cli.Env) *cobra.Command {
 		Long: `If one leader cannot handle the load, several clusters can share the transactions by txid.
 Each cluster rejects the txids of the other groups. Assign the group once, before you
 register the first participant. K and N can never change, so choose N with future growth in
-mind. See docs/operate/deploying.md.`,
+mind. See docs/operate/scaling.md.`,
 		Example: "  decree cluster group 1 --of 3",
 		Args:    cobra.ExactArgs(1),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
