@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -21,6 +22,8 @@ type Survivor struct {
 	// is unknown which of the entries the cluster committed.
 	First, Last uint64
 	LastTerm    uint64 // the term of entry Last; set by Replay
+	// Appended is the time of entry Last on its leader's clock, or zero if only a snapshot has it. Replay sets it.
+	Appended time.Time
 
 	dir   string
 	kind  LogStore
@@ -113,6 +116,9 @@ func (s *Survivor) Replay(machine raft.FSM, progress func(index uint64)) (err er
 	next, err := s.restoreSnapshot(machine)
 	if err != nil {
 		return err
+	}
+	if last := new(raft.Log); s.store.GetLog(s.Last, last) == nil {
+		s.Appended = last.AppendedAt
 	}
 	for i := next; i <= s.Last; i++ {
 		var entry raft.Log

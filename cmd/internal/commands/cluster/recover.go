@@ -119,8 +119,8 @@ func restoredIndex(last uint64) uint64 { return max(last, uint64(time.Now().Unix
 // --down-for matters only to clients whose clocks are ahead.
 func (r *recoveryFlags) wait() time.Duration { return max(0, r.skew-r.downFor) }
 
-// ageIfAhead returns the age of a backup whose time was ahead of the clock of the machine that
-// saved it. It returns 0 for any other backup, and if that clock cannot have been right.
+// ageIfAhead returns the age of a state whose time was ahead of the clock of the machine that
+// saved it. It returns 0 for any other state, and if that clock cannot have been right.
 func ageIfAhead(state, saved, now time.Time) time.Duration {
 	const idle = time.Minute // an idle cluster writes its time to the state this often
 	if age := now.Sub(saved) + idle; state.Sub(saved) > idle && age > 0 && age <= maxAge {
@@ -210,7 +210,7 @@ func recoverNode(env *cli.Env, r recoveryFlags) (err error) {
 	if n := m.Doubt(m.Index()); n > 0 {
 		fmt.Fprintf(env.Stderr, "%d decisions in its last entries may never have been committed; an operator must decide those that no marker row proves.\n", n)
 	}
-	restored, err := confirmAndReopen(env, m.Machine, s.Term, r)
+	restored, err := confirmAndReopen(env, m.Machine, s.Term, s.Appended, r)
 	if err != nil {
 		return err
 	}
@@ -240,8 +240,11 @@ func replay(env *cli.Env, s *cluster.Survivor, dir string, m *node.Proven) error
 }
 
 // confirmAndReopen says what will be lost, asks whether to continue, and starts the new epoch.
-// seen is the highest term that is known apart from the state's own.
-func confirmAndReopen(env *cli.Env, m *fsm.Machine, seen uint64, r recoveryFlags) (txn.Restored, error) {
+// seen is the highest term that is known apart from the state's own, and saved is the wall time at which the state was written.
+func confirmAndReopen(env *cli.Env, m *fsm.Machine, seen uint64, saved time.Time, r recoveryFlags) (txn.Restored, error) {
+	if r.age == 0 {
+		r.age = ageIfAhead(m.Cluster().Now.Std(), saved, time.Now())
+	}
 	restored, err := r.restored(m.Cluster(), seen, time.Now())
 	if err != nil {
 		return restored, err

@@ -335,10 +335,7 @@ func restore(ctx context.Context, env *cli.Env, file, id string, log cluster.Log
 		if read.File != file {
 			fmt.Fprintf(env.Stderr, "The newest verified backup is %s.\n", cli.Escape(read.File))
 		}
-		if r.age == 0 {
-			r.age = ageIfAhead(m.Cluster().Now.Std(), read.Saved, time.Now())
-		}
-		if restored, err = confirmAndReopen(env, m, 0, r); err != nil {
+		if restored, err = confirmAndReopen(env, m, 0, read.Saved, r); err != nil {
 			return err
 		}
 		defer env.Progress("writing the directory")()

@@ -111,13 +111,15 @@ func TestRecoverAStateWhoseTimeIsAhead(t *testing.T) {
 	rollBack()
 
 	args := []string{"cluster", "recover", "--data-dir", c.dataDir(n), "--skew", "0s", "--yes"}
-	if r := c.command("", args...); r.exit != exitFailed || !strings.Contains(r.stderr, "repeat the command with --age") {
-		t.Fatalf("without --age: %+v", r)
-	}
-	c.mustRun(append(args, "--age", "12h")...)
+	c.mustRun(args...)
 	c.must(n.Start())
 	c.checkKeys(ctx, n, keys)
 	c.checkLost(ctx, "later", lost)
+
+	c.must(n.Stop())
+	c.mustRun(append(args, "--age", "12h")...)
+	c.must(n.Start())
+	c.checkKeys(ctx, n, keys)
 	status, err := c.Client.Status(ctx)
 	c.must(err)
 	if at := status.GetClusterTime().AsTime(); at.Before(time.Now().AddDate(3, 0, 0).Add(11 * time.Hour)) {
