@@ -151,11 +151,11 @@ func (e escapeTest) wantExplicitEscape() {
 }
 
 func wantInManual(t *testing.T, words string) {
-	page, err := os.ReadFile(filepath.Join(installed.checkout, "docs/build/libraries.md"))
+	page, err := os.ReadFile(filepath.Join(installed.checkout, "docs/reference/limits.md"))
 	check(t, err)
-	_, list, _ := strings.Cut(string(page), "### What a library cannot see\n")
-	list, _, _ = strings.Cut(list, "\n#")
+	_, list, _ := strings.Cut(string(page), "## What decree cannot check\n")
+	list, _, _ = strings.Cut(list, "\n## ")
 	if !strings.Contains(strings.Join(strings.Fields(list), " "), words) {
-		t.Errorf("the manual's list of what a library cannot see lacks %q", words)
+		t.Errorf("the manual's list of what decree cannot check lacks %q", words)
 	}
 }
