@@ -13,7 +13,7 @@ builds:
 
 # A release takes the version in its file names from its tag. A snapshot needs no tag.
 snapshot:
-  version_template: 0.6.0
+  version_template: 0.7.0
 
 archives:
   - name_template: "decree_{{ .Version }}_{{ .Os }}_{{ .Arch }}"

@@ -13,7 +13,7 @@ stable=(
 # Of the package participants, only the interface that participanttest tests and its arguments are stable.
 stable_in_participants='^- (\(\*?)?(Participant|Branch|Vote)\b'
 
-# The breaks that CHANGELOG.md lists under "Unreleased", as extended regular expressions of whole lines.
+# The breaks that CHANGELOG.md lists since that release, as extended regular expressions of whole lines.
 accepted=(
   'transport/api/decree/v1 - Register\w+Handler(Client|FromEndpoint|Server)?: removed'
   'participants/participanttest - (New)?Wire: removed'

@@ -126,7 +126,7 @@ spec:
           labelSelector: {matchLabels: {app.kubernetes.io/name: "decree"}}
       containers:
         - name: decree
-          image: decree:0.6.0
+          image: decree:0.7.0
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -6,4 +6,4 @@ package version
 // and the manual:
 //
 //	go test ./cmd/internal/version -update
-const Number = "0.6.0"
+const Number = "0.7.0"

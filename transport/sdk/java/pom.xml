@@ -4,7 +4,7 @@
 
   <groupId>io.github.decree-tx</groupId>
   <artifactId>decree-parent</artifactId>
-  <version>0.6.0</version>
+  <version>0.7.0</version>
   <packaging>pom</packaging>
 
   <!-- The directories "example" and "tests" are separate projects, which use the installed jars. -->

@@ -4,7 +4,7 @@
   <parent>
     <groupId>io.github.decree-tx</groupId>
     <artifactId>decree-parent</artifactId>
-    <version>0.6.0</version>
+    <version>0.7.0</version>
   </parent>
 
   <artifactId>decree-jta</artifactId>

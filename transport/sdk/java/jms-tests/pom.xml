@@ -66,7 +66,7 @@
         <dependency>
           <groupId>io.github.decree-tx</groupId>
           <artifactId>decree-spring-boot-starter</artifactId>
-          <version>0.6.0</version>
+          <version>0.7.0</version>
         </dependency>
       </dependencies>
     </profile>
