@@ -146,8 +146,10 @@ func (b *batch) guarded(kind stepKind, form string, st statement) {
 
 // guard adds the guard of a parsed statement. Its failure is reported as that of the statement.
 func (b *batch) guard(guard, name string, as step) {
-	b.exec(guard, name, string(as.kinds))
-	b.steps[len(b.steps)-1] = as
+	b.readCatalogs(func() {
+		b.exec(guard, name, string(as.kinds))
+		b.steps[len(b.steps)-1] = as
+	})
 }
 
 // foundKinds reads the real kinds out of the error of a guard.

@@ -199,11 +199,13 @@ func (r *pass) runPipeline(ctx context.Context, indexes []int, begin bool) (done
 	}
 	var keys []string
 	if r.outcome.Clean() {
-		pipe.query(deferrableQuery) // By now, the members' locks keep the constraints of their tables from changing.
-		for key := range r.proven {
-			keys = append(keys, key)
-			pipe.query(r.s.proofs[key].sentinel)
-		}
+		pipe.readCatalogs(func() {
+			pipe.query(deferrableQuery) // By now, the members' locks keep the constraints of their tables from changing.
+			for key := range r.proven {
+				keys = append(keys, key)
+				pipe.query(r.s.proofs[key].sentinel)
+			}
+		})
 	}
 	responses, err := pipe.send()
 	if err != nil {

@@ -48,8 +48,8 @@ func TestRoundTripsPerCall(t *testing.T) {
 		want trafficCounts
 		call func()
 	}{
-		{"prepare with expect_rows", trafficCounts{1, 9, 1}, func() { mustPrepare(t, p, strict) }},
-		{"prepare without expect_rows", trafficCounts{1, 9, 1}, func() { mustPrepare(t, p, quiet) }},
+		{"prepare with expect_rows", trafficCounts{1, 12, 1}, func() { mustPrepare(t, p, strict) }},
+		{"prepare without expect_rows", trafficCounts{1, 12, 1}, func() { mustPrepare(t, p, quiet) }},
 		{"commit", trafficCounts{1, 1, 1}, func() { mustCommit(t, p, strict) }},
 		{"a second commit", trafficCounts{5, 8, 6}, func() { mustCommit(t, p, strict) }},
 		{"abort", trafficCounts{1, 3, 1}, func() { mustAbort(t, p, quiet) }},
@@ -64,8 +64,8 @@ func TestRoundTripsPerCall(t *testing.T) {
 			wantConfirmation(t, p, br, "")
 			mustCommit(t, p, br)
 		}},
-		{"a no vote", trafficCounts{2, 11, 1}, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
-		{"a branch that reads", trafficCounts{1, 10, 1}, func() {
+		{"a no vote", trafficCounts{2, 14, 1}, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
+		{"a branch that reads", trafficCounts{1, 13, 1}, func() {
 			if v := voteOf(t, p, branchOf(named("read", "x"))); v.Kind != txn.VoteReadOnly {
 				t.Errorf("reading: %s", v.Kind)
 			}

@@ -44,6 +44,10 @@ func (p *participant) readUniqueIndexes(ctx context.Context, s *session) {
 // limitLockWait sets the lock timeout of the transaction's next statements to what remains after a wait.
 func (b *batch) limitLockWait(waited time.Duration) {
 	timeout := time.Duration(b.s.lockTimeout)
-	b.exec(`SELECT set_config('lock_timeout', $1, true)`, milliseconds(min(max(timeout-waited, minLockWait), timeout)))
-	b.steps[len(b.steps)-1].kind = settingStep
+	b.setLockTimeout(min(max(timeout-waited, minLockWait), timeout))
+}
+
+// setLockTimeout sets the lock timeout for the rest of the transaction, which may be an implicit one.
+func (b *batch) setLockTimeout(d time.Duration) {
+	b.set(`SELECT set_config('lock_timeout', $1, true)`, milliseconds(d))
 }

@@ -141,7 +141,7 @@ const (
 	parseStep                      // parses and caches the statement that follows
 	parseOnceStep                  // parses the statement that follows, without caching it
 	guardStep                      // checks the parameter types of the statement that follows
-	settingStep                    // changes a setting, and has no response
+	settingStep                    // changes a setting or a savepoint, and has no response
 	cacheStep                      // parses a checked form for later batches
 	deallocateStep                 // drops a cached statement
 	describeStep                   // describes a statement without running it
@@ -243,6 +243,20 @@ func (b *batch) describe(sql string) {
 	b.s.noUnlogged = false
 	b.pipeline.SendPrepare("", sql, nil)
 	b.steps = append(b.steps, step{kind: describeStep})
+}
+
+// set adds a statement that has no response. Its failure is reported as that of the next statement.
+func (b *batch) set(sql string, args ...any) { b.cached(settingStep, sql, args) }
+
+// readCatalogs adds the statements of add, which must only read, and then releases the locks that they took. A prepared
+// branch would keep those. VACUUM FULL would then wait for a system catalog, and no connection could start to commit it.
+//
+// A subtransaction that only reads gets no transaction ID. The release keeps later writes out of it.
+func (b *batch) readCatalogs(add func()) {
+	b.set("SAVEPOINT decree_catalogs")
+	add()
+	b.set("ROLLBACK TO decree_catalogs")
+	b.set("RELEASE decree_catalogs")
 }
 
 // endPart sends a Sync message, which commits an implicit transaction and stops the skipping after an error.

@@ -89,18 +89,20 @@ func (p *participant) addUnloggedCheck(b *batch, noUnlogged bool) (n int) {
 	if p.cfg.Accept.Has(unloggedTable) {
 		return 0
 	}
-	if b.s.isolation != readCommitted {
-		b.exec(refuseOldSnapshot)
-		n++
-	}
-	switch {
-	case p.branchesScanLocks.Load():
-		b.query(refuseUnlogged, p.accepted)
-	case noUnlogged:
-		b.query(stillNoUnlogged)
-	default:
-		b.query(refuseUnloggedIfUsed, p.accepted)
-	}
+	b.readCatalogs(func() {
+		if b.s.isolation != readCommitted {
+			b.exec(refuseOldSnapshot)
+			n++
+		}
+		switch {
+		case p.branchesScanLocks.Load():
+			b.query(refuseUnlogged, p.accepted)
+		case noUnlogged:
+			b.query(stillNoUnlogged)
+		default:
+			b.query(refuseUnloggedIfUsed, p.accepted)
+		}
+	})
 	return n + 1
 }
 
