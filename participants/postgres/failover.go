@@ -80,7 +80,11 @@ func (p *participant) admit(ctx context.Context, s *session) (err error) {
 	if err := s.readInstance(ctx); err != nil {
 		return err
 	}
-	s.generation, err = p.servers.Admit(ctx, p.serverOf(s))
+	seen := p.serverOf(s)
+	if s.instance != "" && p.servers.Recorded(seen) {
+		seen.Marks = briefMarks{marks{s, p}}
+	}
+	s.generation, err = p.servers.Admit(ctx, seen)
 	if err == nil {
 		if p.severalHosts.Load() {
 			s.server.Address = s.conn.Conn().RemoteAddr().String()

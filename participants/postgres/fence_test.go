@@ -9,7 +9,6 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
-	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 // Rows before the horizon are deleted in batches, one round after the horizon was stored. Newer rows, other
@@ -141,15 +140,7 @@ func TestCommitWithANewHorizonDoesNotWaitForARebuildOfTheFence(t *testing.T) {
 	p := b.participant()
 	br := branchOf(named("add", "x"))
 	mustPrepare(t, p, br)
-	conn, rebuilt := b.connect(), make(chan error, 1)
-	go func() {
-		_, err := conn.Exec(t.Context(), "VACUUM FULL decree_fence")
-		rebuilt <- err
-	}()
-	poll.Until(t, "the rebuild to wait for the branch", func() bool {
-		return b.query("SELECT count(*) FROM pg_locks WHERE relation = 'decree_fence'::regclass AND NOT granted"+
-			" AND database = (SELECT oid FROM pg_database WHERE datname = current_database())") == "1"
-	})
+	rebuilt := b.startRebuild("decree_fence")
 
 	p.fences.Reset() // A restore can make the driver forget the stored fence.
 	br.Horizon = aged(time.Hour)

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 // VACUUM FULL would wait for such a lock, and every new connection would queue behind it.
@@ -64,4 +65,40 @@ func TestPreparedBranchesLockNoSystemCatalog(t *testing.T) {
 	}
 	block(applicationBranch(t, p))
 	block(procedureBranch(t, p, ""))
+}
+
+// A new leader has no connection yet, and every new connection looks for the primary's mark in decree_branch.
+func TestNewLeaderFinishesBranchesWhileARebuildWaitsForTheMarkerTable(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	r := db.registered(nil)
+	r.Lineage = new(sharedLineage)
+	for i, finish := range []func(testing.TB, participants.Participant, participants.Branch){mustCommit, mustAbort} {
+		b := branchOf(named("add", "a"))
+		b.Epoch = uint64(i + 1)
+		mustPrepare(t, waitUsable(t, mustOpen(t, r)), b)
+		rebuilt := db.startRebuild("decree_branch")
+
+		b.Epoch++
+		finish(t, mustOpen(t, r), b)
+		must(t, <-rebuilt)
+	}
+	if n, epoch := db.count("a"), db.query("SELECT epoch FROM decree_fence"); n != 1 || epoch != "3" {
+		t.Errorf("the counter is %d and the stored epoch %s, want 1 and 3", n, epoch)
+	}
+}
+
+// startRebuild starts VACUUM FULL, and returns once that waits for a lock on the table.
+func (b *testDatabase) startRebuild(table string) <-chan error {
+	b.Helper()
+	conn, rebuilt := b.connect(), make(chan error, 1)
+	go func() {
+		_, err := conn.Exec(b.Context(), "VACUUM FULL "+table)
+		rebuilt <- err
+	}()
+	poll.Until(b, "the rebuild to wait for the branch", func() bool {
+		return b.query("SELECT count(*) FROM pg_locks WHERE relation = '"+table+"'::regclass AND mode = 'AccessExclusiveLock' AND NOT granted"+
+			" AND database = (SELECT oid FROM pg_database WHERE datname = current_database())") == "1"
+	})
+	return rebuilt
 }

@@ -31,6 +31,37 @@ func (m marks) WriteMark(ctx context.Context, key string) error {
 	return err
 }
 
+// briefMarks is for a new connection to the recorded primary, which must not queue behind a restore or a rebuild of
+// the marker table. Those wait for the prepared branches, and a new leader has no other connection to finish them.
+type briefMarks struct{ marks }
+
+// briefLockWait fits into connectTimeout several times.
+const briefLockWait = 250 * time.Millisecond
+
+func (m briefMarks) HasMark(ctx context.Context, key string) (bool, error) {
+	rows, err := m.query(ctx, m.p.sql.States, "{"+key+"}")
+	return len(rows) > 0, err
+}
+
+func (m briefMarks) WriteMark(ctx context.Context, key string) error {
+	_, err := m.query(ctx, m.p.sql.Mark, key)
+	return err
+}
+
+func (m briefMarks) query(ctx context.Context, sql, arg string) ([]row, error) {
+	b := m.s.batch(ctx)
+	b.setLockTimeout(briefLockWait)
+	b.query(sql, arg)
+	responses, err := sendAll(b)
+	switch {
+	case pgerr.Code(err) == pgerr.LockNotAvailable:
+		return nil, fmt.Errorf("%w: %w", sqldriver.ErrMarksLocked, err)
+	case err != nil:
+		return nil, err
+	}
+	return responses[0].rows, nil
+}
+
 // PrimaryState tests the synchronous standbys with a write. A standby that was promoted behind a network
 // partition stays in pg_stat_replication until wal_sender_timeout, so that view proves nothing.
 func (m marks) PrimaryState(ctx context.Context, key string) participants.PrimaryState {
@@ -127,7 +158,7 @@ func (m marks) CheckLoaded(ctx context.Context) error {
 // keep the table and change the identity. After an error, the next connection tries again.
 func (p *participant) label(ctx context.Context, s *session) {
 	if p.registration.Lineage != nil && p.labeled.CompareAndSwap(false, true) {
-		p.labeled.Store(marks{s, p}.WriteMark(ctx, sqldriver.OriginMark(p.registration.Identity)) == nil)
+		p.labeled.Store(briefMarks{marks{s, p}}.WriteMark(ctx, sqldriver.OriginMark(p.registration.Identity)) == nil)
 	}
 }
 

@@ -22,6 +22,8 @@ var (
 	ErrFormerPrimary = errors.New("the server is not the current primary")
 	// ErrTwoPrimaries is wrapped by the errors of a database that waits for an operator to choose a server.
 	ErrTwoPrimaries = errors.New("two servers are writable, or were at the same time, and decree cannot determine which is the primary")
+	// ErrMarksLocked is wrapped by the error of [Marks] that has given up waiting for a lock on the marker table.
+	ErrMarksLocked = errors.New("another session has locked the marker table, or is waiting to lock it")
 )
 
 // Generation identifies the period in which one server process is the primary.
@@ -184,6 +186,9 @@ func (s *Servers) Admit(ctx context.Context, seen Server) (Generation, error) {
 	case errors.Is(err, ErrFormerPrimary) && seen.Instance != "":
 		// This is certainly the primary. Its mark is in another participant's schema, or a restore removed it.
 		s.rewriteMark(ctx, seen)
+	case errors.Is(err, ErrMarksLocked) && seen.Instance != "":
+		// It would be admitted with or without its mark. A rebuild of the table may be waiting for a prepared branch, which
+		// this connection has to finish.
 	case err != nil:
 		return "", err
 	}
