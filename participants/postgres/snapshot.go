@@ -36,15 +36,26 @@ const (
 	// exportHeartbeat is how often an export restarts the server's idle timer.
 	exportHeartbeat = 2 * time.Second
 
-	// findEffects names what the statements did although the transaction is read-only, or returns
-	// NULL. Before PostgreSQL 16, a function can write large objects and reset the transaction's mode.
-	findEffects = `SELECT CASE` +
-		` WHEN current_setting('transaction_isolation') <> 'repeatable read' OR current_setting('transaction_read_only') <> 'on'` +
-		` THEN 'changed the mode of the transaction'` +
-		` WHEN txid_current_if_assigned() IS NOT NULL THEN 'wrote data, locked a table or took a transaction ID'` +
-		` ELSE (SELECT min(CASE locktype WHEN 'advisory' THEN 'took an advisory lock' ELSE 'locked a table' END)` +
-		` FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND (locktype = 'advisory'` +
-		` OR locktype = 'relation' AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock'))) END`
+	// examineRead follows the statements, whose locks show what they have used. Each of its three columns is NULL or a
+	// reason to discard their result:
+	//
+	//  1. What they did although the transaction is read-only. Before PostgreSQL 16, a function can write large
+	//     objects and reset the transaction's mode.
+	//  2. A foreign table, which is read outside the snapshot.
+	//  3. A table that was replaced after the snapshot and before its lock, as by TRUNCATE, a rewriting ALTER TABLE or
+	//     a rename. The snapshot cannot see the rows of its new file. A query of pg_class shows the table as of the
+	//     snapshot, whereas the two functions show it as it is now. Objects with an OID below 16384 are built in.
+	examineRead = `WITH locks AS (SELECT locktype, relation, mode FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid()),
+used AS (SELECT relation, o.* FROM locks, pg_identify_object('pg_catalog.pg_class'::regclass, relation, 0) o WHERE relation >= 16384)
+SELECT CASE
+	WHEN current_setting('transaction_isolation') <> 'repeatable read' OR current_setting('transaction_read_only') <> 'on'
+		THEN 'changed the mode of the transaction'
+	WHEN txid_current_if_assigned() IS NOT NULL THEN 'wrote data, locked a table or took a transaction ID'
+	ELSE (SELECT min(CASE locktype WHEN 'advisory' THEN 'took an advisory lock' ELSE 'locked a table' END) FROM locks
+		WHERE locktype = 'advisory' OR locktype = 'relation' AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')) END,
+	(SELECT min(identity) FROM used WHERE type = 'foreign table'),
+	(SELECT min(identity) FROM used WHERE type IN ('table', 'materialized view') AND (SELECT quote_ident(relname) = name
+		AND relfilenode = coalesce(pg_relation_filenode(oid), 0) FROM pg_catalog.pg_class WHERE oid = relation) IS NOT TRUE)`
 
 	mustOnlyRead = "a consistent read must not write or lock anything"
 )
@@ -197,7 +208,7 @@ func (r *reader) try(ctx context.Context) (string, error) {
 		b.plain(st)
 		b.returns(st.Statement)
 	}
-	b.query(findEffects)
+	b.query(examineRead)
 	responses, err := b.send()
 	if err != nil {
 		return "", fmt.Errorf("run the statements: %w", err)
@@ -217,6 +228,8 @@ func (r *reader) try(ctx context.Context) (string, error) {
 	switch vote, err := s.checkResponses(nil, executed, r.statements); {
 	case err != nil:
 		return "", err
+	case len(effects.rows) > 0 && effects.rows[0][2] != nil: // This would also explain a wrong number of rows.
+		return "", fmt.Errorf("the table %s was truncated, rewritten or replaced after the snapshot was taken: repeat the read", effects.rows[0].text(2))
 	case vote.Retry:
 		return "", errors.New(vote.Reason)
 	case vote.Kind != txn.VoteNone:
@@ -227,6 +240,9 @@ func (r *reader) try(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("check that the statements only read: %w", effects.err)
 	case effects.rows[0][0] != nil:
 		return "", rejectRead("a statement %s: %s", effects.rows[0].text(0), mustOnlyRead)
+	case effects.rows[0][1] != nil:
+		return "", rejectRead("the foreign table %s is not part of the snapshot: register its database as a participant, and read the table in a branch for that participant",
+			effects.rows[0].text(1))
 	}
 	return result, nil
 }

@@ -203,6 +203,62 @@ func TestReadFailuresThatAreRetryable(t *testing.T) {
 	wantRetryable(t, err, pgerr.LockNotAvailable)
 }
 
+func TestReadOfAForeignTableIsRejected(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	b.exec(`CREATE EXTENSION file_fdw; CREATE SERVER files FOREIGN DATA WRAPPER file_fdw;
+CREATE TABLE parts (n int) PARTITION BY LIST (n); CREATE TABLE near PARTITION OF parts FOR VALUES IN (1);
+CREATE FOREIGN TABLE far PARTITION OF parts FOR VALUES IN (2) SERVER files OPTIONS (filename '/dev/null');
+CREATE VIEW over_far AS TABLE far; CREATE VIEW over_near AS TABLE near; CREATE MATERIALIZED VIEW copied AS TABLE far;
+CREATE FUNCTION count_far() RETURNS bigint LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT count(*) FROM far); END'`)
+	p := readingParticipant(b)
+	for _, sql := range []string{"TABLE far", "TABLE over_far", "TABLE parts", "SELECT count_far()"} {
+		_, err := readOnce(callContext(t), p, readOf(nil, sql))
+		if rejected, ok := errors.AsType[*participants.ReadRejected](err); !ok || !strings.Contains(rejected.Reason, "the foreign table public.far") {
+			t.Errorf("%s: %v, want a rejection", sql, err)
+		}
+	}
+	for _, sql := range []string{"TABLE over_near", "TABLE copied", "SELECT n FROM parts WHERE n = 1", "SELECT count(*) FROM pg_class"} {
+		if _, err := readOnce(callContext(t), p, readOf(nil, sql)); err != nil {
+			t.Errorf("%s: %v", sql, err)
+		}
+	}
+}
+
+func TestReadIsRetryableIfATableIsReplacedAfterTheSnapshot(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	p := readingParticipant(b)
+	request := participants.ReadRequest{Payload: []byte(`{"statements": [
+		{"sql": "SELECT n FROM \"Tea\"", "returns": "r", "expect_rows": 1}, {"sql": "SELECT count(*) FROM parts, totals"}]}`)}
+	for change, table := range map[string]string{
+		`TRUNCATE "Tea"; INSERT INTO "Tea" VALUES (1)`:                                      `"Tea"`,
+		`ALTER TABLE "Tea" ALTER n TYPE bigint`:                                             `"Tea"`,
+		`DROP TABLE "Tea"; CREATE TABLE "Tea" AS SELECT 1 AS n`:                             `"Tea"`,
+		`INSERT INTO spare VALUES (1); DROP TABLE "Tea"; ALTER TABLE spare RENAME TO "Tea"`: `"Tea"`,
+		`TRUNCATE parts`:                   "part",
+		`REFRESH MATERIALIZED VIEW totals`: "totals",
+
+		`ALTER TABLE "Tea" ADD note text DEFAULT 'x'; GRANT SELECT ON "Tea" TO PUBLIC; ANALYZE "Tea"`: "",
+		`CREATE INDEX ON "Tea" (n); REINDEX TABLE "Tea"; TRUNCATE spare`:                              "",
+	} {
+		b.exec(`DROP TABLE IF EXISTS "Tea", spare, parts CASCADE; CREATE TABLE "Tea" (n int PRIMARY KEY); INSERT INTO "Tea" VALUES (1);
+CREATE TABLE spare (n int); CREATE TABLE parts (n int) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts DEFAULT;
+CREATE MATERIALIZED VIEW totals AS SELECT count(*) FROM parts`)
+		r := snapshotOf(t, p, request)
+		b.exec(change)
+		got, err := r.Run(callContext(t))
+		r.Close()
+		if table != "" {
+			wantRetryable(t, err, "the table public."+table+" was truncated")
+			got, err = readOnce(callContext(t), p, request)
+		}
+		if err != nil || got != `{"r":[{"n":1}]}` {
+			t.Errorf("after %s: %s, %v", change, got, err)
+		}
+	}
+}
+
 func TestCanceledReadStopsItsQuery(t *testing.T) {
 	t.Parallel()
 	b := sharedDatabase(t)
