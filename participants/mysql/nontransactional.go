@@ -34,12 +34,13 @@ func (t *nontransactionalTable) Error() string {
 // nontransactionalTables lists such tables in all user databases, by upper-case table name.
 type nontransactionalTables map[string][]*nontransactionalTable
 
-// engines is what the driver knows about non-transactional tables and the ways to write to them. It is immutable.
+// engines is what the driver knows about non-transactional tables and the ways to reach them. It is immutable.
 type engines struct {
 	tables     nontransactionalTables
 	unaccepted []*nontransactionalTable
 	programs   programs
-	read       time.Time // when the queries began
+	views      map[string][]string // those of the participant's database; see viewsOf
+	read       time.Time           // when the queries began
 	expires    time.Time
 }
 
@@ -51,18 +52,18 @@ const (
 	enginesCostFactor  = 200
 )
 
-// readEngines lists the non-transactional tables of all databases, and the programs of the session's own.
+// readEngines lists the non-transactional tables of all databases, and the views and programs of the session's own.
 func readEngines(ctx context.Context, s *session, accept participants.Accepted) (*engines, error) {
-	rows, err := s.query(ctx, "SELECT t.table_schema, t.table_name, t.engine, e.transactions = 'YES' FROM information_schema.tables t"+
+	results, err := s.queryAll(ctx, "SELECT t.table_schema, t.table_name, t.engine, e.transactions = 'YES' FROM information_schema.tables t"+
 		" JOIN information_schema.engines e ON e.engine = t.engine"+
 		" WHERE t.table_schema NOT IN ('information_schema', 'performance_schema', 'mysql', 'sys')"+
 		" AND t.table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') AND (e.transactions <> 'YES' OR t.table_schema = DATABASE())"+
-		" ORDER BY 4, 1, 2 LIMIT ?", int64(maxTables))
+		" ORDER BY 4, 1, 2 LIMIT ?;\n"+viewsQuery+"DATABASE() LIMIT ?", int64(maxTables), int64(maxTables))
 	if err != nil {
 		return nil, fmt.Errorf("read the storage engines of the tables: %w", err)
 	}
-	e, known := &engines{tables: nontransactionalTables{}}, map[object]*nontransactionalTable{}
-	for _, r := range rows {
+	e, known := &engines{tables: nontransactionalTables{}, views: viewsOf(results[1])}, map[object]*nontransactionalTable{}
+	for _, r := range results[0] {
 		t := &nontransactionalTable{}
 		var transactional int64
 		if err := r.scan(&t.schema, &t.name, &t.engine, &transactional); err != nil {

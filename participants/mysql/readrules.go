@@ -1,9 +1,11 @@
 package mysql
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,7 +14,8 @@ import (
 )
 
 // A READ ONLY transaction stops writes, but it allows shared locks, and it reads tables that have
-// no snapshots. Both would show rows that are newer than the snapshot, so this file rejects them.
+// no snapshots. Both would show rows that are newer than the snapshot. It also reads the databases of
+// other participants, whose commits are not held back for this snapshot. This file rejects all three.
 
 // parseRead returns the statements of a consistent read, or the reason to reject it.
 func (p *participant) parseRead(payload []byte) (*work, error) {
@@ -42,18 +45,116 @@ func (p *participant) parseRead(payload []byte) (*work, error) {
 	return w, nil
 }
 
-// checkSources rejects a read that uses a table without snapshots, or a stored function that would
-// see past the snapshot. See classify for the two results.
-func checkSources(ctx context.Context, s *session, w *work) (refusal, err error) {
-	called := map[string]bool{}
-	for _, st := range w.statements {
-		terms := readTerms(st.SQL, s.mode)
-		if t := w.engines.tables.readBy(s, terms, false); t != nil {
-			return fmt.Errorf("%s: %w", st, t.withoutSnapshots()), nil
+// sourceCheck follows the statements of a read through views and stored routines.
+type sourceCheck struct {
+	s         *session
+	engines   *engines
+	neighbors map[string]string // the participants of the server's other databases, by upper-case database
+	seen      map[object]bool
+	routines  map[string]bool // the names for eachRoutine
+	err       error           // of a query that failed
+}
+
+// checkSources rejects a read that would see past its snapshot. See classify for the two results.
+func (p *participant) checkSources(ctx context.Context, s *session, w *work) (refusal, err error) {
+	c := &sourceCheck{s: s, engines: w.engines, neighbors: map[string]string{}, seen: map[object]bool{}, routines: map[string]bool{}}
+	for _, other := range p.servers.Neighbors() {
+		if _, database, _ := strings.Cut(other.Identity, "/"); database != "" && !strings.EqualFold(database, s.database) {
+			c.neighbors[strings.ToUpper(database)] = other.Participant
 		}
-		addCalls(called, terms)
 	}
-	return checkRoutines(ctx, s, w.engines.tables, called)
+	for _, st := range w.statements {
+		if problem := c.checkQuery(ctx, s.database, readTerms(st.SQL, s.mode)); problem != nil {
+			return fmt.Errorf("%s: %w", st, problem), nil
+		}
+	}
+	err = eachRoutine(ctx, s, c.routines, func(schema, name, body string) bool {
+		problem := checkRoutine(schema, strings.ToUpper(body), w.engines.tables, c.routines)
+		if problem == nil {
+			problem = c.checkQuery(ctx, schema, readTerms(body, s.mode))
+		}
+		if problem != nil {
+			refusal = fmt.Errorf("the stored routine %s.%s cannot be used in a consistent read: %w", schema, name, problem)
+		}
+		return refusal == nil
+	})
+	if err := cmp.Or(c.err, err); err != nil {
+		return classify(err)
+	}
+	return refusal, nil
+}
+
+// checkQuery checks the tables and views that terms name, and adds their calls to c.routines. Names without a
+// qualifier belong to schema.
+func (c *sourceCheck) checkQuery(ctx context.Context, schema string, terms []term) error {
+	calls := map[string]bool{}
+	if addCalls(calls, terms); len(calls) > 0 && schema != c.s.database {
+		calls[strings.ToUpper(schema)] = true
+	}
+	maps.Copy(c.routines, calls)
+	for _, t := range tablesIn(terms, false) {
+		if problem := c.checkTable(ctx, relation{database: cmp.Or(t.qualifier, schema), name: t.text}); problem != nil {
+			return problem
+		}
+	}
+	return nil
+}
+
+// checkTable checks a table or a view.
+func (c *sourceCheck) checkTable(ctx context.Context, r relation) error {
+	key := objectOf(r.database, r.name)
+	if c.seen[key] || c.err != nil {
+		return nil
+	}
+	c.seen[key] = true
+	if other := c.neighbors[key.schema]; other != "" {
+		return fmt.Errorf("%s.%s is in the database of the participant %q, whose commits this snapshot may show only in part: read it in a branch for %[3]q",
+			r.database, r.name, other)
+	}
+	for _, t := range c.engines.tables[key.name] {
+		if strings.EqualFold(t.schema, r.database) {
+			return t.withoutSnapshots()
+		}
+	}
+	definitions := c.engines.views[key.name]
+	if r.database != c.s.database {
+		var rows []row
+		rows, c.err = c.s.query(ctx, viewsQuery+"? AND table_name = ? LIMIT 1", r.database, r.name)
+		definitions = viewsOf(rows)[key.name]
+	}
+	for _, definition := range definitions {
+		if problem := c.checkView(ctx, r.database, definition); problem != nil {
+			return fmt.Errorf("the view %s.%s cannot be used in a consistent read: %w", r.database, r.name, problem)
+		}
+	}
+	return nil
+}
+
+// checkView checks a definition, which the server has rewritten without regard to any sql_mode.
+func (c *sourceCheck) checkView(ctx context.Context, schema, definition string) error {
+	var words []string
+	all := tokensOf(definition)
+	for i := range all {
+		words = append(words, all.keyword(i))
+	}
+	if found := forbiddenInReads.FindString(strings.Join(words, " ")); found != "" {
+		return fmt.Errorf("it contains %s: remove that from the view, or read its tables directly", found)
+	}
+	return c.checkQuery(ctx, schema, readTerms(definition, ""))
+}
+
+// viewsQuery must be followed by a database. It omits the views for which decree's user lacks SHOW VIEW. Those are
+// not checked, because rejecting them would reject every ordinary view of such a user.
+const viewsQuery = "SELECT table_name, view_definition FROM information_schema.views WHERE view_definition <> '' AND table_schema = "
+
+// viewsOf returns the definitions in the rows of viewsQuery, by upper-case name.
+func viewsOf(rows []row) map[string][]string {
+	views := map[string][]string{}
+	for _, r := range rows {
+		name := strings.ToUpper(fmt.Sprint(r[0]))
+		views[name] = append(views[name], fmt.Sprint(r[1]))
+	}
+	return views
 }
 
 func (t *nontransactionalTable) withoutSnapshots() error {
@@ -64,27 +165,35 @@ func (t *nontransactionalTable) withoutSnapshots() error {
 // tablelessClauses are the parts of a query in which only a subquery can name a table.
 var tablelessClauses = wordSet("SELECT WHERE GROUP HAVING ORDER")
 
-// readBy returns a table without transactions that a FROM clause names, or nil.
-func (p nontransactionalTables) readBy(s *session, terms []term, inFrom bool) *nontransactionalTable {
-	for _, t := range terms {
-		switch {
-		case t.kind == separatorTerm:
-			inFrom = t.text == "FROM" || inFrom && !tablelessClauses[t.text]
+// tablesIn returns the names that FROM clauses list, without aliases and columns. inFrom means that terms begin with a table.
+func tablesIn(terms []term, inFrom bool) (tables []term) {
+	wantTable := inFrom
+	inQuery := false // FROM starts a list of tables, unlike in EXTRACT or TRIM
+	for i, t := range terms {
+		atTable := wantTable
+		wantTable = false
+		switch word := strings.ToUpper(t.text); {
 		case t.kind == groupTerm:
-			if table := p.readBy(s, t.inner, inFrom); table != nil {
-				return table
-			}
-		case t.kind == nameTerm && strings.EqualFold(t.text, "TABLE"): // MySQL's short form of SELECT * FROM
-			inFrom = true
-		case t.kind == nameTerm && inFrom:
-			for _, table := range p[strings.ToUpper(t.text)] {
-				if strings.EqualFold(t.qualifier, table.schema) || t.qualifier == "" && strings.EqualFold(s.database, table.schema) {
-					return table
-				}
-			}
+			tables = append(tables, tablesIn(t.inner, atTable && (word == "" || word == "OJ"))...)
+		case atTable && t.qualifier == "" && (word == "{" || word == "OJ" && i > 0 && terms[i-1].text == "{"): // ODBC's outer join
+			wantTable = true
+		case t.kind == nameTerm && atTable && word != "DUAL":
+			tables = append(tables, t)
+		case t.kind == nameTerm && word == "TABLE" && t.qualifier == "": // MySQL's short form of SELECT * FROM
+			wantTable = true
+		case t.kind == operatorTerm && word == ";":
+			inQuery, inFrom = false, false
+		case t.kind != separatorTerm:
+		case word != "SELECT" && i > 0 && terms[i-1].kind == separatorTerm && terms[i-1].text == "FOR": // USE INDEX FOR ORDER BY
+		case tablelessClauses[word]:
+			inQuery, inFrom = inQuery || word == "SELECT", false
+		case word == "FROM":
+			inFrom, wantTable = inQuery, inQuery
+		case word == "," || word == "JOIN" || word == "STRAIGHT_JOIN":
+			wantTable = inFrom
 		}
 	}
-	return nil
+	return tables
 }
 
 // addCalls adds the names of the functions that terms call, and of their schemas, in upper case.
@@ -97,7 +206,7 @@ func addCalls(names map[string]bool, terms []term) {
 		name := strings.ToUpper(t.text)
 		if t.qualifier != "" {
 			names[name], names[strings.ToUpper(t.qualifier)] = true, true
-		} else if name != "" && name != "COUNT" && name != "EXISTS" && !choosers[name] && !calculators[name] {
+		} else if name != "" && name != "EXISTS" && !safeFunctions[name] && !choosers[name] && !calculators[name] {
 			names[name] = true
 		}
 		addCalls(names, t.inner)
@@ -109,20 +218,6 @@ var (
 	routineWord      = regexp.MustCompile(`[\pL\pN_$]+`)
 	forbiddenInReads = regexp.MustCompile(`\b(?:(?:FOR|LOCK\s+IN)\s+SHARE|GET_LOCK|INTO\s+(?:OUTFILE|DUMPFILE))\b`)
 )
-
-// checkRoutines inspects the stored functions among the names, and the routines that those mention.
-func checkRoutines(ctx context.Context, s *session, tables nontransactionalTables, names map[string]bool) (refusal, err error) {
-	err = eachRoutine(ctx, s, names, func(schema, name, body string) bool {
-		if problem := checkRoutine(schema, strings.ToUpper(body), tables, names); problem != nil {
-			refusal = fmt.Errorf("the stored routine %s.%s cannot be used in a consistent read: %w", schema, name, problem)
-		}
-		return refusal == nil
-	})
-	if err != nil {
-		return classify(err)
-	}
-	return refusal, nil
-}
 
 // eachRoutine calls visit for the routines among the upper-case names, until it returns false. visit may add names, and
 // may see a routine more than once. The body is empty if decree's user cannot see it.

@@ -117,7 +117,7 @@ func (r *reader) setUp(ctx context.Context) (refusal, err error) {
 	if refusal := w.checkMode(s.mode); refusal != nil {
 		return refusal, nil
 	}
-	if refusal, err := checkSources(ctx, s, w); refusal != nil || err != nil {
+	if refusal, err := r.p.checkSources(ctx, s, w); refusal != nil || err != nil {
 		return refusal, err
 	}
 	return r.p.bind(ctx, s, w)

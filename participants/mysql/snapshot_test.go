@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/decree-tx/decree/participants"
@@ -179,6 +180,131 @@ func TestReadChecksStoredFunctions(t *testing.T) {
 		b.exec(t, "GRANT SELECT ON mysql.proc TO clerk"+b.database[len("test"):]+"@localhost")
 	}
 	wantCount(t, openSnapshot(t, clerk, harmless), 1)
+}
+
+// checkReads expects each query to be rejected with its reason, or to pass if that is empty.
+func checkReads(t *testing.T, p *participant, reasons map[string]string) {
+	t.Helper()
+	must(t, p.refreshNontransactional(callContext(t)))
+	for sql, reason := range reasons {
+		_, err := readOnce(callContext(t), p, query(sql))
+		if reason == "" && err != nil || reason != "" && (!isRejected(err) || !strings.Contains(err.Error(), reason)) {
+			t.Errorf("%s returned %v; want the reason %q", sql, err, reason)
+		}
+	}
+}
+
+func TestReadChecksViews(t *testing.T) {
+	t.Parallel()
+	b, p := newRawDatabase(t)
+	other := newTestDatabase(t, b.server)
+	must(t, b.server.Exec(t.Context(), b.database, `CREATE TABLE plain (n INT) ENGINE=MyISAM;
+CREATE FUNCTION shares() RETURNS INT READS SQL DATA RETURN (SELECT COUNT(*) FROM counter LOCK IN SHARE MODE);
+CREATE VIEW ordinary AS SELECT COUNT(*) AS plain, CONCAT('for share', MAX(c.name)) AS note FROM counter c JOIN taken USING (name);
+CREATE VIEW nested AS SELECT plain FROM ordinary UNION SELECT n FROM counter;
+CREATE VIEW locking AS SELECT COUNT(*) AS n FROM counter LOCK IN SHARE MODE;
+CREATE VIEW updating AS SELECT COUNT(*) AS n FROM counter FOR UPDATE;
+CREATE VIEW calling AS SELECT shares() AS n;
+CREATE TABLE dropped (n INT); CREATE VIEW broken AS SELECT n FROM dropped; DROP TABLE dropped;
+SET sql_mode = 'ANSI_QUOTES,NO_BACKSLASH_ESCAPES';
+CREATE VIEW isam AS SELECT 'it''s' AS a, "n" FROM taken LEFT JOIN "plain" ON n = 1;
+CREATE VIEW deep AS WITH c AS (SELECT n FROM isam) SELECT 1 AS n FROM taken WHERE EXISTS (SELECT 1 FROM c);
+CREATE FUNCTION viewing() RETURNS INT READS SQL DATA RETURN (SELECT COUNT(*) FROM isam);
+USE `+other.database+`;
+CREATE FUNCTION theirs() RETURNS INT READS SQL DATA RETURN (SELECT COUNT(*) FROM counter LOCK IN SHARE MODE);
+CREATE VIEW calling AS SELECT theirs() AS n;
+CREATE VIEW isam AS SELECT n FROM counter`))
+	reasons := map[string]string{
+		"SELECT note FROM ordinary, nested isam":       "",
+		"SELECT * FROM " + other.database + ".isam":    "",
+		"SELECT * FROM isam":                           "the view " + b.database + ".isam cannot be used in a consistent read: the table",
+		"SELECT * FROM " + b.database + ".deep":        "(MyISAM) has no snapshots",
+		"SELECT viewing()":                             "(MyISAM) has no snapshots",
+		"SELECT * FROM calling":                        "LOCK IN SHARE",
+		"SELECT * FROM " + other.database + ".calling": "LOCK IN SHARE",
+	}
+	if b.isMySQL() { // It drops the locking clause when it stores a view.
+		r := openSnapshot(t, p, query("SELECT locking.n + updating.n AS n FROM locking, updating"))
+		b.exec(t, "INSERT INTO counter VALUES ('later', 1)")
+		wantCount(t, r, 0)
+	} else {
+		reasons["SELECT * FROM locking"], reasons["SELECT * FROM updating"] = "LOCK IN SHARE", "cannot write or lock rows"
+	}
+	checkReads(t, p, reasons)
+
+	login := b.login(t, "clerk")
+	b.exec(t, "REVOKE SHOW VIEW ON "+b.database+".* FROM clerk"+b.database[len("test"):]+"@localhost")
+	checkReads(t, b.openAt(t, login(b.server), `, "raw_sql": true`), map[string]string{"SELECT * FROM nested": ""})
+}
+
+// withNeighbor is the record of a participant whose server also has the participant "shop".
+type withNeighbor struct {
+	identity string
+	record   atomic.Value
+}
+
+func (l *withNeighbor) Load() (string, bool) {
+	record, _ := l.record.Load().(string)
+	return record, false
+}
+
+func (l *withNeighbor) Save(_ context.Context, _, record string, _ bool) error {
+	l.record.Store(record)
+	return nil
+}
+
+func (l *withNeighbor) Others() []participants.OtherLineage {
+	record, _ := l.Load()
+	return []participants.OtherLineage{{Participant: "shop", Identity: l.identity, Record: record}}
+}
+
+func (*withNeighbor) PrimaryState(context.Context, string) participants.PrimaryState {
+	return participants.PrimaryUnreachable
+}
+
+func TestReadOfAnotherParticipantsDatabaseIsRejected(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	shop, unregistered := newTestDatabase(t, b.server), newTestDatabase(t, b.server)
+	r := b.registered(t, b.server.DSN(b.database), `, "raw_sql": true`)
+	r.Lineage = &withNeighbor{identity: shop.registered(t, b.server.DSN(shop.database), "").Identity}
+	names := strings.NewReplacer("shop", shop.database, "bank", b.database, "unregistered", unregistered.database)
+	must(t, b.server.Exec(t.Context(), b.database, names.Replace(`CREATE VIEW theirs AS SELECT n FROM shop.counter;
+CREATE FUNCTION shop.total() RETURNS INT READS SQL DATA RETURN (SELECT COUNT(*) FROM counter);
+CREATE FUNCTION shop.one() RETURNS INT NO SQL RETURN (SELECT 1 FROM DUAL)`)))
+	const reason = `.counter is in the database of the participant "shop"`
+	reasons := map[string]string{}
+	for sql, reason := range map[string]string{
+		"SELECT n FROM shop.counter": reason,
+		"SELECT n FROM theirs":       reason,
+		"SELECT shop.total()":        reason,
+
+		"SELECT shop.one() FROM bank.counter, unregistered.account":       "",
+		"SELECT 1 FROM taken JOIN counter shop ON shop.name = taken.name": "",
+	} {
+		reasons[names.Replace(sql)] = reason
+	}
+	checkReads(t, openAs(t, r), reasons)
+}
+
+func TestTablesInAQuery(t *testing.T) {
+	for sql, want := range map[string]string{
+		"SELECT a.x, b.y FROM a x, d.b AS y JOIN c ON c.i = a.i AND (c.j, c.k) = (1, 2), e ORDER BY a.x, b.y": "a d.b c e",
+		"SELECT STRAIGHT_JOIN a.x FROM ((a, b) LEFT JOIN (c) USING (i, j)) STRAIGHT_JOIN `d`.`e`":             "a b c d.e",
+		"SELECT EXTRACT(DAY FROM a.x), TRIM(1 FROM (SELECT y FROM b)) FROM a, JSON_TABLE(a.x, '$') j":         "b a",
+		"SELECT 1 FROM a PARTITION (p, q) USE INDEX FOR ORDER BY (i, j) USE INDEX FOR JOIN (k), b":            "a b",
+		"WITH c AS (TABLE a) SELECT 1 FROM DUAL UNION SELECT 1, x FROM b, LATERAL (SELECT 1, y FROM d) l":     "a b d",
+		"SELECT 1 FROM { OJ a LEFT JOIN b ON CASE WHEN a.x THEN (SELECT 1 FROM c) END }, oj":                  "a b c oj",
+		"BEGIN DECLARE c CURSOR FOR SELECT 1 FROM a; SET x = 1, y = 2; FETCH FROM c INTO x, y; END":           "a",
+	} {
+		var got []string
+		for _, table := range tablesIn(readTerms(sql, ""), false) {
+			got = append(got, strings.TrimPrefix(table.qualifier+"."+table.text, "."))
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%s has the tables %q, want %s", sql, got, want)
+		}
+	}
 }
 
 func TestReadersHaveTheirOwnConnections(t *testing.T) {

@@ -182,6 +182,16 @@ func TestANewNameCanUseACloneButNotAFormerPrimary(t *testing.T) {
 	}
 }
 
+func TestNeighborsShareTheServerOrHaveYetToFollowAFailover(t *testing.T) {
+	const before, after, elsewhere = `{"id":"1"}`, `{"id":"2","former":["1"]}`, `{"id":"3"}`
+	for records, want := range map[[2]string]int{{after, after}: 1, {before, after}: 1, {after, before}: 1, {after, elsewhere}: 0} {
+		store := secondName{unshared{&localLineage{record: records[0]}}, records[1]}
+		if got := NewServers(participants.Registration{Lineage: store}, hclog.NewNullLogger(), func() {}).Neighbors(); len(got) != want {
+			t.Errorf("%s has the neighbors %v, want %d", records[0], got, want)
+		}
+	}
+}
+
 func TestAPauseIsPassedOnByANameThatReachesNoServer(t *testing.T) {
 	d := newTestDatabase(t)
 	store := &secondName{unshared{d.lineage}, d.lineage.record}

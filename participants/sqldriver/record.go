@@ -46,6 +46,19 @@ func (c *choice) sharedRecord(instance string) (lineage, bool) {
 	return lineage{}, false
 }
 
+// Neighbors returns the other participants that use this one's server. That includes those which have not followed a
+// failover yet, and those whose server only has the same ID. It does not block.
+func (s *Servers) Neighbors() (neighbors []participants.OtherLineage) {
+	own, _ := s.known() // No connection is admitted with an unreadable record.
+	for _, other := range s.store.Others() {
+		known, err := parseLineage(other.Record)
+		if err == nil && (known.ID == own.ID || slices.Contains(own.Former, known.ID) || slices.Contains(known.Former, own.ID)) {
+			neighbors = append(neighbors, other)
+		}
+	}
+	return neighbors
+}
+
 // recordFirst chooses the server of a participant that has no record yet.
 func (c *choice) recordFirst(ctx context.Context) error {
 	best := c.rivals
