@@ -7,6 +7,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -59,6 +60,7 @@ type Branch struct {
 	staysAttached bool   // a prepared branch stays attached until the session ends
 	started       bool   // XA START succeeded, so the XA ID belongs to this session
 	ended         bool
+	anyEngine     bool   // see Config.AcceptNontransactional
 	restore       string // the statement that restores the session's lock timeouts, if they were changed
 }
 
@@ -77,6 +79,8 @@ func Begin(ctx context.Context, db *sql.DB, e branch.Enlistment) (*Branch, error
 //   - If f or one of its statements fails, or the database refuses to prepare, the
 //     branch is rolled back and the vote is No, with the reason. If f panics, the
 //     branch is rolled back and the panic continues.
+//   - If f has written to a non-transactional table, the vote is No too, but that
+//     write stays. See [Config].
 //   - After a deadlock, a timeout (see [Config]), a serialization failure or a lack of
 //     server resources, the vote is a [branch.Conflict], so the transaction can be retried.
 //   - If Run returns an error, there is no vote. Abort the transaction, or commit it
@@ -85,8 +89,7 @@ func Run(ctx context.Context, db *sql.DB, e branch.Enlistment, f func(context.Co
 	return Config{}.Run(ctx, db, e, f)
 }
 
-// A Config specifies the location of the marker tables and the lock timeout. The zero
-// value is ready to use.
+// A Config has the settings of a branch. The zero value is ready to use.
 type Config struct {
 	// Schema is the database that contains the marker tables. It must match the
 	// participant's registration. Empty means the connection's database.
@@ -96,6 +99,9 @@ type Config struct {
 	// timeout ends one. Zero keeps the session's innodb_lock_wait_timeout (50s by default)
 	// and lock_wait_timeout (a day or more). Branches that decree runs use 2s.
 	LockTimeout time.Duration
+	// AcceptNontransactional lets a branch write to non-transactional tables, such as MyISAM
+	// tables. They keep those writes even if the transaction aborts.
+	AcceptNontransactional bool
 }
 
 // lockWait returns the branch's lock timeout in seconds, given the session's.
@@ -120,7 +126,7 @@ func (c Config) Begin(ctx context.Context, db *sql.DB, e branch.Enlistment) (*Br
 	if err != nil {
 		return nil, fmt.Errorf("begin the branch: %w", err)
 	}
-	b := &Branch{db: db, conn: conn, xid: name.XID().String(), lock: marker.MySQLLock(uuid.NewString())}
+	b := &Branch{db: db, conn: conn, xid: name.XID().String(), lock: marker.MySQLLock(uuid.NewString()), anyEngine: c.AcceptNontransactional}
 	if err := b.begin(ctx, c, text, name); err != nil {
 		b.abandon(ctx)
 		return nil, err
@@ -141,7 +147,7 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 	var autocommit bool
 	var rowWait, metadataWait int64
 	var detaches sql.NullBool
-	err := b.conn.QueryRowContext(ctx, marker.MySQLClaim+sessionSettings, b.lock).
+	err := b.conn.QueryRowContext(ctx, inline(marker.MySQLClaim+sessionSettings, b.lock)).
 		Scan(&owner.Connection, &owner.Started, &claimed, &rowWait, &metadataWait, &autocommit, &detaches)
 	if err == nil && claimed.Int64 != 1 {
 		err = errors.New("cannot acquire the session lock")
@@ -164,7 +170,7 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 		return markerError(err)
 	}
 	b.started = true
-	marked, err := b.conn.ExecContext(ctx, text.InsertHere, name.GID(), nil, owner.String(), owner.Connection)
+	marked, err := b.conn.ExecContext(ctx, inline(text.InsertHere, name.GID(), nil, owner.String(), owner.Connection))
 	if err != nil {
 		return b.explainDuplicate(ctx, text, name, err)
 	}
@@ -180,6 +186,19 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 	}
 	b.session, err = openSession(ctx, b.conn, nil)
 	return err
+}
+
+// inline replaces a statement's placeholders, which saves the round trip that prepares it. The arguments are nil,
+// numbers, or the names of a valid branch and its session, so they need no escaping.
+func inline(statement string, args ...any) string {
+	for _, arg := range args {
+		literal := fmt.Sprint(cmp.Or[any](arg, "NULL"))
+		if _, ok := arg.(string); ok {
+			literal = "'" + literal + "'"
+		}
+		statement = strings.Replace(statement, "?", literal, 1)
+	}
+	return statement
 }
 
 // checkFenceSeparately checks the fence in its own transaction, for a session without autocommit.
@@ -203,7 +222,7 @@ func checkFence(ctx context.Context, in interface {
 	QueryRowContext(context.Context, string, ...any) *sql.Row
 }, text marker.MySQL, name marker.Branch) error {
 	var epoch, horizon uint64
-	err := in.QueryRowContext(ctx, text.Fence, name.Cluster).Scan(&epoch, &horizon)
+	err := in.QueryRowContext(ctx, inline(text.Fence, name.Cluster)).Scan(&epoch, &horizon)
 	if err != nil && !errors.Is(err, sql.ErrNoRows) {
 		return markerError(err)
 	}
@@ -287,6 +306,10 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 		b.abandon(ctx)
 		return no("a statement in the branch failed: "+failed.Error(), failed), nil
 	}
+	if err := b.checkEngines(ctx); err != nil {
+		b.abandon(ctx)
+		return no(err.Error(), err), nil
+	}
 	if _, err := b.conn.ExecContext(ctx, "XA END "+b.xid); err != nil {
 		b.abandon(ctx)
 		return no("the database refused to end the branch: "+err.Error(), err), nil
@@ -307,6 +330,39 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 		b.discard()
 	}
 	return branch.Yes(), nil
+}
+
+var errNontransactional = errors.New("the branch wrote to a non-transactional table, and that write cannot be rolled back:" +
+	" run ALTER TABLE ... ENGINE = InnoDB, or set decreesql.Config.AcceptNontransactional")
+
+// checkEngines fails if the branch has written to a non-transactional table. As in a block, it relies on the warning
+// that even a rollback to a new savepoint then raises.
+func (b *Branch) checkEngines(ctx context.Context) error {
+	if b.anyEngine {
+		return nil
+	}
+	_, err := b.conn.ExecContext(ctx, "SAVEPOINT decree")
+	if is(err, noSavepoints) {
+		return nil // Aria rejects savepoints even after a read, so a write cannot be recognized.
+	}
+	if err == nil {
+		_, err = b.conn.ExecContext(ctx, "ROLLBACK TO SAVEPOINT decree")
+	}
+	var warning int
+	if err == nil { // MariaDB keeps the warnings of an earlier statement, unless this one has its own.
+		err = b.conn.QueryRowContext(ctx, "SHOW WARNINGS LIMIT 1").Scan(new(any), &warning, new(any))
+	}
+	var temporaryTables int64 // They raise the same warning.
+	if warning == notUndone {
+		err = b.conn.QueryRowContext(ctx, "SHOW SESSION STATUS LIKE 'Com_create_temporary_table'").Scan(new(any), &temporaryTables)
+	}
+	switch {
+	case err != nil && !errors.Is(err, sql.ErrNoRows):
+		return fmt.Errorf("check for writes to non-transactional tables: %w", err)
+	case warning == notUndone && temporaryTables == 0:
+		return errNontransactional
+	}
+	return nil
 }
 
 // no returns the vote of a branch that failed. The vote is retryable if the cause is transient.

@@ -74,6 +74,52 @@ func TestMultiplexingProxyIsRefused(t *testing.T) {
 	}
 }
 
+func TestWriteToANontransactionalTableVotesNo(t *testing.T) {
+	s := branchtest.NewApplication(t, kit)
+	type testCase struct {
+		sql             string
+		accept, refused bool
+	}
+	setup := []string{"CREATE TABLE isam (n INT) ENGINE=MyISAM", "CREATE TABLE heap (n INT) ENGINE=MEMORY", "CREATE TABLE inno (n INT PRIMARY KEY)"}
+	cases := []testCase{
+		{sql: "INSERT INTO isam VALUES (1)", refused: true},
+		{sql: "INSERT INTO heap VALUES (1); INSERT IGNORE INTO inno VALUES (1), (1)", refused: true},
+		{sql: "INSERT INTO isam VALUES (2)", accept: true},
+		{sql: "INSERT INTO inno SELECT n + 10 FROM isam"},
+		{sql: "INSERT IGNORE INTO inno VALUES (2), (2)"},
+	}
+	if kit.Engine == databases.MariaDB {
+		setup = append(setup, "CREATE TABLE aria ENGINE=Aria SELECT 3 AS n")
+		cases = append(cases, testCase{sql: "INSERT INTO inno SELECT n FROM aria"},
+			testCase{sql: "CREATE TEMPORARY TABLE scratch ENGINE=MEMORY SELECT 4 AS n; INSERT INTO inno SELECT n FROM scratch"})
+	}
+	for _, statement := range setup {
+		if err := s.Pool.Exec(t.Context(), statement); err != nil {
+			t.Fatal(err)
+		}
+	}
+	db := newDB(t, s.DSN, nil)
+	for _, c := range cases {
+		b, name := branchtest.Enlisted()
+		vote, err := decreesql.Config{AcceptNontransactional: c.accept}.Run(t.Context(), db, b, func(ctx context.Context, tx *sql.Tx) error {
+			for statement := range strings.SplitSeq(c.sql, "; ") {
+				if _, err := tx.ExecContext(ctx, statement); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		if err != nil || c.refused != strings.Contains(vote.Reason(), "wrote to a non-transactional table") || c.refused == (vote == branch.Yes()) {
+			t.Fatalf("%+v: %s, %v", c, vote, err)
+		}
+		if c.refused {
+			s.Clean(name)
+		} else if err := s.Driver.Commit(t.Context(), branchtest.Asked(name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 // If XA PREPARE fails, here because of a backup's lock, the branch leaves nothing behind and can
 // run again.
 func TestFailedPrepareCanBeRetried(t *testing.T) {

@@ -74,9 +74,10 @@
 //     no multiplexing or read/write splitting.
 //   - The branch must not run statements that commit implicitly, such as CREATE TABLE,
 //     or use temporary tables on MySQL. The server rejects these in an XA transaction.
-//   - The branch should not write to non-transactional tables (MyISAM, Aria), which
-//     keep the writes whatever the decision. decreesql does not detect such writes,
-//     because that would take three more statements per branch and still be unreliable.
+//   - The branch must not write to non-transactional tables, such as MyISAM tables, which
+//     keep the writes whatever the decision. Such a branch votes no, unless
+//     [Config.AcceptNontransactional] is set. The write goes unnoticed if the branch
+//     uses an Aria table, or if its session has created a temporary table.
 //
 // Use [Read] for a branch that only reads. It votes read-only and leaves nothing in the
 // database.

@@ -14,6 +14,8 @@ const (
 	duplicateEntry    = 1062
 	tableAccessDenied = 1142
 	noSuchTable       = 1146
+	noSavepoints      = 1178 // an engine in the transaction does not support them
+	notUndone         = 1196 // the warning of a rollback that leaves writes behind
 	savepointGone     = 1305 // the savepoint ended with its transaction
 	xaUnknown         = 1397
 	xaWrongState      = 1399
