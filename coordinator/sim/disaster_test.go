@@ -50,6 +50,7 @@ func TestDisasterRegressions(t *testing.T) {
 		"an empty cluster gets the ledgers":                {Seed: 3, Without: []string{"copy"}},
 		"an idle copy fences the cluster":                  {Seed: 14},
 		"a copy reports a commit as aborted":               {Seed: 15},
+		"a majority exits to protect its entries":          {Seed: 725},
 		"an idle copy fences the cluster after a failover": {Seed: 33, Without: []string{"rehearsal", "empty"}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -263,8 +263,13 @@ func (w *World) rollBack(d disaster, snapshots map[*member]*clustertest.Disk) er
 		return errors.New("the rollback has done harm")
 	}
 
-	if !w.await(finishTimeout, func() bool { w.repairAll(); return w.leader() != nil }) {
+	if !w.await(finishTimeout, func() bool { w.repairAll(); return w.leader() != nil || w.protectingMajority() != nil }) {
 		return errors.New("there is no leader after the rollback")
+	}
+	if protecting := w.protectingMajority(); protecting != nil {
+		// The manual says to stop all nodes, and to recover from one that has exited.
+		w.log("a majority has exited to protect its committed entries")
+		return w.rebuild(d, protecting[w.rng.IntN(len(protecting))])
 	}
 	for _, proc := range w.running() {
 		if proc.node.Machine.Cluster().Halted {

@@ -28,6 +28,7 @@ type member struct {
 	initial  bool
 	process  *process // guarded by World.mu; nil while the node is down
 	starting bool     // guarded by World.mu
+	protects bool     // guarded by World.mu: it has exited to protect a committed entry on this disk
 
 	// A member whose disk is swapped becomes a new member with these fields.
 	former      *clustertest.Disk // the previous disk; set once
@@ -254,6 +255,9 @@ func (w *World) exited(proc *process, err error) {
 	}
 	w.log("%s exits: %v", proc.member.id, err)
 	proc.kill()
+	w.mu.Lock()
+	proc.member.protects = proc.member.protects || errors.Is(err, cluster.ErrCommitConflict)
+	w.mu.Unlock()
 	if errors.Is(err, cluster.ErrRemoved) && (!w.plan.LostDisks || proc.member.former != nil) {
 		if proc.member.former == nil { // Otherwise it restarts and rejoins.
 			w.dropMember(proc.member)

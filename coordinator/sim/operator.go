@@ -67,14 +67,14 @@ func (w *World) resumeLedger(name string) {
 	})
 }
 
-// resumeLedgers returns once no ledger is paused, or the cluster has halted.
+// resumeLedgers returns once no ledger is paused, or the cluster has halted or must be recovered.
 func (w *World) resumeLedgers() {
 	for _, name := range ledgerNames {
 		if !w.await(finishTimeout, func() bool {
 			leader := w.leader()
 			if leader == nil {
 				w.repairAll()
-				return false
+				return w.protectingMajority() != nil
 			}
 			if p, _ := leader.node.Machine.Participant(name); !p.IsPaused() || leader.node.Machine.Cluster().Halted {
 				return true
@@ -86,6 +86,18 @@ func (w *World) resumeLedgers() {
 			w.violation("%s cannot be resumed", name)
 		}
 	}
+}
+
+// protectingMajority returns the members that have exited to protect a committed entry, if they are a majority. No
+// leader can then log a halt, and a restart leads to the same exits.
+func (w *World) protectingMajority() []*member {
+	all := w.all()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if protecting := slices.DeleteFunc(all, func(m *member) bool { return !m.protects }); len(protecting) > len(all)/2 {
+		return protecting
+	}
+	return nil
 }
 
 // provenCommits returns the txids that have a committed row, oldest first. If some of them are still prepared at
