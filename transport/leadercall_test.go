@@ -5,6 +5,7 @@ package transport
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -121,6 +122,46 @@ func TestLeaderChangeDoesNotCancelItsTransferCall(t *testing.T) {
 	n := decreev1.NewClusterClient(follower.dial(t))
 	if _, err := n.TransferLeadership(t.Context(), &decreev1.TransferLeadershipRequest{}); err != nil {
 		t.Error(err)
+	}
+}
+
+// The first call to a new leader replaces the forwarding connection, before the old leader has responded.
+func TestCallToTheNewLeaderDoesNotInterruptTheCallThatDeposedTheOld(t *testing.T) {
+	for name, send := range map[string]func(context.Context, decreev1.ClusterClient) error{
+		"transfer": func(ctx context.Context, c decreev1.ClusterClient) error {
+			_, err := c.TransferLeadership(ctx, &decreev1.TransferLeadershipRequest{})
+			return err
+		},
+		"remove": func(ctx context.Context, c decreev1.ClusterClient) error {
+			_, err := c.RemoveNode(ctx, &decreev1.RemoveNodeRequest{Id: "n1"})
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := &testNetwork{}
+			old, next, follower := w.leader(t, "n1"), w.leader(t, "n3"), w.serve(t, "n2", nil)
+			follower.follow("n1")
+			deposed, respond := make(chan struct{}), make(chan struct{})
+			old.node.transfer = func(context.Context, string) error {
+				close(deposed)
+				<-respond
+				return nil
+			}
+			next.node.transfer = func(context.Context, string) error {
+				t.Error("the call was repeated at the new leader")
+				return nil
+			}
+			old.node.removeNode, next.node.removeNode = old.node.transfer, next.node.transfer
+			c, result := decreev1.NewClusterClient(follower.dial(t)), make(chan error, 1)
+			go func() { result <- send(t.Context(), c) }()
+			<-deposed
+			follower.follow("n3")
+			_, err := follower.client(t).Submit(t.Context(), submission())
+			close(respond)
+			if err := errors.Join(err, <-result); err != nil {
+				t.Error(err)
+			}
+		})
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 )
 
@@ -126,6 +127,18 @@ func TestFollowerAnswersWhenLinkToLeaderDropsPackets(t *testing.T) {
 			poll.NoError(t, "a submission over the repaired link", func() error { return submitPatiently(t, follower) })
 		})
 	}
+}
+
+func TestTransferIsNotSentOnAConnectionThatIsSilent(t *testing.T) {
+	t.Parallel()
+	_, follower, link := followerBehindLink(t)
+	c := decreev1.NewClusterClient(follower.dial(t))
+	if _, err := c.TransferLeadership(t.Context(), &decreev1.TransferLeadershipRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	link.dropping.Store(true)
+	_, err := c.TransferLeadership(t.Context(), &decreev1.TransferLeadershipRequest{})
+	wantReason(t, err, codes.Unavailable, apierr.ReasonNotLeader)
 }
 
 // The probe finds a silent connection before a call is sent on it, so the call gets a definite

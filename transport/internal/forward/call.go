@@ -140,7 +140,11 @@ func (r *Router) attempt[A any](ctx context.Context, call *Call[A], now leadersh
 		return call.Local(ctx)
 	}
 	connecting, cancel := context.WithDeadline(ctx, r.leaderDeadline(began))
-	conn, err := r.leaderLink.connect(connecting, now.leader)
+	connect := r.ConnectLeader
+	if call.Once {
+		connect = r.connectForOnce
+	}
+	conn, err := connect(connecting, now.leader)
 	cancel()
 	if err != nil {
 		return none, err
@@ -154,6 +158,17 @@ func (r *Router) attempt[A any](ctx context.Context, call *Call[A], now leadersh
 		defer context.AfterFunc(now.untilDeposed, func() { cut(errDeposed) })()
 	}
 	return call.Remote(Outgoing(ctx), conn)
+}
+
+// connectForOnce returns the connection for a call that cannot be retried. The forwarding connection does not suit it,
+// because the first call to a new leader closes that before the old leader may have responded. This connection is not
+// probed regularly, so it is probed now, while a failure is still definite.
+func (r *Router) connectForOnce(ctx context.Context, leader cluster.Peer) (*grpc.ClientConn, error) {
+	conn, err := r.ConnectMember(ctx, leader)
+	if err == nil && !r.answersProbe(ctx, conn) {
+		return nil, fmt.Errorf("%w: %s at %s does not respond", apierr.ErrUnreachable, leader.ID, leader.RaftAddress)
+	}
+	return conn, err
 }
 
 // askTimeout bounds Ask. After it, the node answers from its own state.

@@ -7,7 +7,7 @@
 // These invariants hold:
 //   - A call is forwarded at most once. Only the node that the client called retries, so calls cannot loop.
 //   - Once an attempt may have run, no later failure is reported as definite (R5). A call that is not
-//     idempotent is not repeated after such an attempt.
+//     idempotent is not repeated after such an attempt, and a leader change does not interrupt it.
 //   - A call is sent only to the process that Raft knows as the member, and it names its original caller.
 //   - A call stops waiting for a leader shortly before its client's deadline, or when this node has seen
 //     neither a leader nor progress in an election for Config.LeaderTimeout.
