@@ -153,7 +153,9 @@ func (m *Machine) moveToDisk(commands int) error {
 	for i, e := range moved {
 		s.stored.checksums.Add(records[i])
 		s.remove(e)
-		s.stored.add(e.ended)
+		if e.at >= s.cluster.Forgotten { // Damage may be resolved after the retention has ended.
+			s.stored.add(e.ended)
+		}
 	}
 	return nil
 }

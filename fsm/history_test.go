@@ -449,6 +449,29 @@ func TestForkOmitsRecordsAfterTheSnapshot(t *testing.T) {
 	}
 }
 
+func TestATransactionThatLosesItsCommitIsCountedOnce(t *testing.T) {
+	j, r := historyJournal(t)
+	defer r.close()
+	j.must(RaiseLevel{Level: Newest})
+	want := func(when string, n int) {
+		t.Helper()
+		if counted, listed := j.m.Stats().Retained, len(listAll(j.m, Query{})); counted != n || listed != n {
+			t.Errorf("%s, %d transactions are counted and %d listed, want %d", when, counted, listed, n)
+		}
+	}
+	early, late := j.pay("early").Transaction.ID, j.pay("late").Transaction.ID
+	j.now = j.now.Add(time.Hour)
+	j.pay("recent")
+	j.must(txn.ReportLoss{ID: early, Branch: 1}, txn.ReportLoss{ID: late, Branch: 1})
+	want("after the loss", 3)
+	j.must(txn.Resolve{ID: early, Branch: 1, As: txn.Commit})
+	want("after a resolution", 3)
+	j.expire(30 * time.Minute)
+	want("after the retention", 2)
+	j.must(txn.Resolve{ID: late, Branch: 1, As: txn.Commit})
+	want("after a resolution beyond the retention", 1)
+}
+
 func TestTheSummaryStaysSmallAndAccurate(t *testing.T) {
 	const seconds, perSecond = 30 * 24 * 3600, 2
 	var s storedSummary

@@ -65,11 +65,13 @@ func (s *state) remove(e expiry) {
 	}
 }
 
-// evict takes the finished transaction with an id out of memory, if there is one.
-func (s *state) evict(id txn.TxID) {
-	if found, ok := s.transactions.finished.Get(item{id: id}); ok {
+// evict takes the finished transaction with an id out of memory, and reports whether there was one.
+func (s *state) evict(id txn.TxID) bool {
+	found, ok := s.transactions.finished.Get(item{id: id})
+	if ok {
 		s.remove(expiryOf(found.transaction()))
 	}
+	return ok
 }
 
 // storedSummary is the replicated summary of the transactions on disk. Its size is bounded, however
@@ -115,15 +117,37 @@ func (s storedSummary) clone() storedSummary {
 // add counts a transaction that ended at a time.
 func (s *storedSummary) add(ended txn.Time) {
 	s.total++
-	if n := len(s.finished); n > 0 && (ended.Sub(s.finished[n-1].first) < time.Second || ended <= s.finished[n-1].last) {
+	if p := s.periodOf(ended); p != nil {
+		p.count++
+		return
+	}
+	if n := len(s.finished); n > 0 && ended.Sub(s.finished[n-1].first) < time.Second {
 		p := &s.finished[n-1]
-		p.last, p.count = max(p.last, ended), p.count+1
+		p.last, p.count = ended, p.count+1
 		return
 	}
 	if len(s.finished) >= maxPeriods {
 		s.mergePeriods()
 	}
 	s.finished = append(s.finished, period{first: ended, last: ended, count: 1})
+}
+
+// remove stops counting a transaction that has returned to memory, where it hides its record. It is counted again when
+// it is stored again.
+func (s *storedSummary) remove(ended txn.Time) {
+	if p := s.periodOf(ended); p != nil && p.count > 0 {
+		p.count--
+		s.total--
+	}
+}
+
+// periodOf returns the first period that ends at or after a time, or nil.
+func (s *storedSummary) periodOf(t txn.Time) *period {
+	if n := len(s.finished); n == 0 || s.finished[n-1].last < t {
+		return nil
+	}
+	i, _ := slices.BinarySearchFunc(s.finished, t, func(p period, t txn.Time) int { return cmp.Compare(p.last, t) })
+	return &s.finished[i]
 }
 
 func (s *storedSummary) mergePeriods() {

@@ -60,7 +60,10 @@ func newState() *state {
 // put replaces prev with next and updates the indices. prev is nil for a new transaction.
 func (s *state) put(prev, next *txn.Transaction) {
 	if prev == nil || expires(prev) {
-		s.evict(next.ID) // it was forgotten, is an abort that adopts branches, or has lost a commit
+		// It was forgotten, is an abort that adopts branches, or has lost a commit.
+		if inMemory := s.evict(next.ID); prev != nil && !inMemory {
+			s.stored.remove(prev.Finished.At)
+		}
 	}
 	if next.Recovered || next.Key() != "" && (prev == nil || expires(prev)) {
 		s.keyed.ReplaceOrInsert(next.ID)
