@@ -196,7 +196,24 @@ func TestFinishDoesNotWaitForTheMessageOfALostCommit(t *testing.T) {
 		r.MustRun(ct.Transfer(r.NewID(), "mail", "a"), txn.Commit)
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		if err := r.Coordinator.Finish(ctx); !errors.Is(err, coordinator.ErrMessagesHeld) {
+		if err := r.Coordinator.Finish(ctx); err == nil || err.Error() != "messages to mail are held back until a database confirms their commit" {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
+func TestFinishDistinguishesMessagesFromPreparedBranches(t *testing.T) {
+	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
+		r.Mail.SetDown(true)
+		defer r.Mail.SetDown(false)
+		r.Fakes["b"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: ct.ErrDown, Stay: true})
+		defer r.Fakes["b"].Unscript(participanttest.Commit, participanttest.AnyTx)
+		for _, name := range []string{"mail", "b"} {
+			s := ct.Transfer(r.NewID(), "a", name)
+			s.Wait = coordinator.WaitDecision
+			r.MustRun(s, txn.Commit)
+		}
+		if err := r.Coordinator.Finish(context.Background()); err == nil || err.Error() != "branches may remain prepared at b; messages may not have reached mail" {
 			t.Errorf("got %v", err)
 		}
 	})

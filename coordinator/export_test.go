@@ -24,9 +24,6 @@ const (
 )
 
 var (
-	ErrMessagesHeld            = errMessagesHeld
-	ErrParticipantsUnreachable = errParticipantsUnreachable
-
 	PayloadBytes = leader.PayloadBytes
 	SequenceOf   = sequenceOf
 )

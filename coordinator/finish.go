@@ -63,21 +63,14 @@ func (t *term) finish(ctx context.Context, why txn.Reason) error {
 			return nil
 		case left.undecided > 0 && time.Since(began) >= finishVoteTimeout:
 			t.abortUndecided(why)
-		case left.undecided == 0 && left.unreached != nil && left.reached == 0:
-			return fmt.Errorf("%w: %s", errParticipantsUnreachable, strings.Join(left.unreached, ", "))
-		case left.undecided == 0 && left.messagesHeld && left.reached == 0:
-			return errMessagesHeld
+		case left.undecided == 0 && left.reached == 0 && left.err() != nil:
+			return left.err()
 		}
 		if !async.Sleep(ctx, leader.PollInterval) {
 			return context.Cause(ctx)
 		}
 	}
 }
-
-// errParticipantsUnreachable is wrapped with the names of the participants.
-var errParticipantsUnreachable = errors.New("branches may remain prepared at unreachable participants")
-
-var errMessagesHeld = errors.New("messages were not sent, because a database may have lost their transaction's commit")
 
 // expediteAll makes all deliveries due.
 func (t *term) expediteAll() {
@@ -92,8 +85,26 @@ func (t *term) expediteAll() {
 type remaining struct {
 	all, undecided int
 	reached        int      // participants with pending deliveries that may still succeed
-	unreached      []string // unreachable participants with pending deliveries
-	messagesHeld   bool     // a deferred branch waits for a database that is failing or damaged
+	prepared       []string // participants that prepare their branches, and whose deliveries fail
+	undelivered    []string // participants with deferred branches, whose deliveries fail
+	held           []string // participants with a deferred branch that waits for a failing or damaged database
+}
+
+// err says what cannot be delivered. It returns nil if every delivery may still succeed.
+func (left remaining) err() error {
+	var facts []string
+	add := func(format string, names []string) {
+		if len(names) > 0 {
+			facts = append(facts, fmt.Sprintf(format, strings.Join(slices.Sorted(slices.Values(names)), ", ")))
+		}
+	}
+	add("branches may remain prepared at %s", left.prepared)
+	add("messages may not have reached %s", left.undelivered)
+	add("messages to %s are held back until a database confirms their commit", left.held)
+	if len(facts) == 0 {
+		return nil
+	}
+	return errors.New(strings.Join(facts, "; "))
 }
 
 func (t *term) unfinished() remaining {
@@ -104,22 +115,26 @@ func (t *term) unfinished() remaining {
 		if !d.Decided() {
 			left.undecided++
 		}
-		for i := range d.Branches() {
-			left.messagesHeld = left.messagesHeld || d.databasesOf(i+1) == delivery.Stalled
+		for i, b := range d.Branches() {
+			if d.databasesOf(i+1) == delivery.Stalled && !slices.Contains(left.held, b.Participant) {
+				left.held = append(left.held, b.Participant)
+			}
 		}
 	}
 	for name, q := range t.queues {
+		r, _ := t.View.Participant(name)
 		switch s := q.deliveries.Stats(); {
 		case q.xa && s.Waiting > 0:
-			left.unreached = append(left.unreached, name)
+			left.prepared = append(left.prepared, name)
 		case s.Queued+s.SetAside+s.Calls == 0:
 		case s.Calls > 0 || s.Queued > 0 && s.Failures < finishMaxFailures && !time.Now().Before(s.ThrottledUntil):
 			left.reached++
+		case r.Mode == txn.Deferred:
+			left.undelivered = append(left.undelivered, name)
 		default:
-			left.unreached = append(left.unreached, name)
+			left.prepared = append(left.prepared, name)
 		}
 	}
-	slices.Sort(left.unreached)
 	return left
 }
 

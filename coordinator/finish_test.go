@@ -3,7 +3,6 @@ package coordinator_test
 import (
 	"context"
 	"errors"
-	"strings"
 	"testing"
 	"time"
 
@@ -73,7 +72,7 @@ func TestFinishGivesUpOnUnreachableParticipants(t *testing.T) {
 		result, err := r.Run(context.Background(), coordinator.Submission{ID: id, Wait: coordinator.WaitDecision, Branches: ct.Transfer(id, "a", "b").Branches})
 		r.MustDecide(result, err, txn.Commit)
 		began := time.Now()
-		if err := r.Coordinator.Finish(context.Background()); !errors.Is(err, coordinator.ErrParticipantsUnreachable) || !strings.HasSuffix(err.Error(), ": b") {
+		if err := r.Coordinator.Finish(context.Background()); err == nil || err.Error() != "branches may remain prepared at b" {
 			t.Errorf("Finish returned %v", err)
 		}
 		if took := time.Since(began); took > coordinator.FinishVoteTimeout {
