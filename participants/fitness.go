@@ -26,6 +26,9 @@ type Finding struct {
 
 // Refusal returns the risk, its fix, and the setting that accepts it instead.
 func (f Finding) Refusal() string {
+	if other, ok := strings.CutPrefix(f.Name, OtherCluster+":"); ok && LifetimeOf(other) == Trial {
+		return f.Detail // It names the flags that accept the risk. An entry in "accept" would cover only one run.
+	}
 	return fmt.Sprintf(`%s. To take this risk instead, add %q to the participant's "accept" (the flag --accept)`, f.Detail, f.Name)
 }
 

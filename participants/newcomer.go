@@ -84,12 +84,12 @@ func (n *Newcomer) respectsKeysOf(other string) bool {
 }
 
 func (n *Newcomer) finding(other string, newest txn.Time) Finding {
-	who, fix := "another cluster", fmt.Sprintf("if this cluster is meant to replace that one, restore that one instead (decree snapshot restore, "+
-		"or decree cluster recover), or wait until its keys have expired at %s", newest.Add(n.Retention).Std().UTC().Format(time.RFC3339))
 	if LifetimeOf(other) == Trial {
-		who, fix = "an earlier run of decree dev", "if none will be retried, start decree dev with --data-dir, which keeps the keys from then on; "+
-			"if the database is disposable, start it with --temporary"
+		return Finding{Name: OtherCluster + ":" + other, Detail: "an earlier run of decree dev has committed here, so a retry of its idempotency keys would commit twice: " +
+			"to allow that, restart decree dev with --temporary, or with --data-dir, which keeps future keys"}
 	}
-	return Finding{Name: OtherCluster + ":" + other, Detail: fmt.Sprintf("%s committed in this database at %s, and this cluster does not know "+
-		"its idempotency keys, so a retry would commit twice: %s", who, newest.Std().UTC().Format(time.RFC3339), fix)}
+	return Finding{Name: OtherCluster + ":" + other, Detail: fmt.Sprintf("another cluster committed in this database at %s, and this cluster does not know "+
+		"its idempotency keys, so a retry would commit twice: if this cluster is meant to replace that one, restore that one instead "+
+		"(decree snapshot restore, or decree cluster recover), or wait until its keys have expired at %s",
+		newest.Std().UTC().Format(time.RFC3339), newest.Add(n.Retention).Std().UTC().Format(time.RFC3339))}
 }

@@ -31,6 +31,9 @@ func TestDevRunsAnEarlierRunsKeysOnlyIfItIsTemporary(t *testing.T) {
 		if (paid.exit != cli.ExitOK) != c.refused || strings.Contains(put.stderr, "--temporary") != c.refused {
 			t.Errorf("run %d: the registration gave %+v, and the payment %+v", i+1, put, paid)
 		}
+		if strings.Contains(put.stderr, "--accept") {
+			t.Errorf("run %d: the refusal offers a setting that covers only one run: %s", i+1, put.stderr)
+		}
 		r.end()
 	}
 }
