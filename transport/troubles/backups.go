@@ -21,7 +21,7 @@ func LastBackup(h *decreev1.Health) string {
 func overdueBackup(h *decreev1.Health) Trouble {
 	t := Trouble{
 		Kind: "backup", Problem: "The newest verified backup that the leader knows of, from " + LastBackup(h) + ", is too old",
-		Lost:   "Nothing is lost, and transactions are not affected.",
+		Lost:   "Transactions are not affected.",
 		Remedy: "Run decree doctor on the leader, and fix the store or its credentials; decree retries automatically.",
 	}
 	if h.GetBackups().GetLastVerified() == nil {

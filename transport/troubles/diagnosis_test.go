@@ -57,7 +57,7 @@ func TestEverySignOfAStoppedDatabaseGivesTheSameSingleTrouble(t *testing.T) {
 			o.Refusals = []Refusal{{Participant: "stock", Detail: prepare}}
 		},
 	}
-	want := Participant(&decreev1.Participant{Name: "stock", Driver: "postgres"}, refusedByPostgres, time.Time{}, time.Now())
+	want := outageTrouble(&decreev1.Participant{Name: "stock", Driver: "postgres"}, refusedByPostgres, "", time.Time{}, time.Now())
 	for chosen := 1; chosen < 1<<len(signs); chosen++ {
 		l := &decreev1.Load{
 			RecentFailures: 9, RecentTransactions: 9, RecentError: prepare, SetAside: 1, SetAsideError: prepare, ServerWarning: "the DSN no longer leads to it",
@@ -259,5 +259,80 @@ func TestPauseIsTheOnlyTroubleOfAPausedParticipant(t *testing.T) {
 	o = withStock(&decreev1.Load{})
 	if o.requestsFail("BUSY", paused+": try again in 1s"); Diagnose(o).Severity != Healthy {
 		t.Errorf("after the pause, the diagnosis is %+v", Diagnose(o))
+	}
+}
+
+func TestRunsOfOneRequestWaitAsOneTransaction(t *testing.T) {
+	o := withStock(&decreev1.Load{})
+	add := func(n int, edit func(*decreev1.Transaction)) {
+		for range n {
+			o.delivers("id", time.Hour)
+			edit(o.Delivering[len(o.Delivering)-1])
+			o.Participants[0].Unfinished++
+		}
+	}
+	want := func(text string) {
+		t.Helper()
+		if found := Diagnose(o).Troubles; len(found) != 1 || !strings.Contains(found[0].Problem+" "+found[0].Lost, text) {
+			t.Errorf("got %+v, want %q", found, text)
+		}
+	}
+	add(9, func(t *decreev1.Transaction) { t.Key = "order-1" })
+	want("A transaction has been waiting")
+	o.checked(&decreev1.CheckResponse{Error: refusedByPostgres})
+	want(". 1 transaction is waiting for it.")
+
+	add(2, func(t *decreev1.Transaction) { t.Key, t.Owner = "order-1", "client/other" })
+	add(2, func(*decreev1.Transaction) {})
+	add(1, func(t *decreev1.Transaction) { t.Batch = t.GetTxid() })
+	add(1, func(t *decreev1.Transaction) { t.Branches[0].Receipt = decreev1.Receipt_RECEIPT_DONE })
+	want(". 4 transactions are waiting for it.")
+
+	add(MaxListed-len(o.Delivering), func(t *decreev1.Transaction) { t.Key = "order-1" })
+	want(". At least 4 transactions are waiting for it.")
+}
+
+func TestNoTroubleDeniesTheLossThatAnotherReports(t *testing.T) {
+	o := withStock(&decreev1.Load{ServerWarning: "the DSN leads to a server that decree refuses", SetAside: 1, RecentFailures: 9, RecentTransactions: 9})
+	o.Damaged = []*decreev1.Transaction{{Branches: []*decreev1.Branch{{Participant: "stock", Receipt: decreev1.Receipt_RECEIPT_HEURISTIC_ABORT}}}}
+	o.Refusals = []Refusal{{Participant: "bank", Detail: "lock timeout", Locked: true}}
+	o.Best.DiskLowInSeconds = 3600
+	d := Diagnose(o)
+	if kinds(d) != "damage disk-filling lock participant dsn delivery" {
+		t.Errorf("the troubles are %s", kinds(d))
+	}
+	for _, found := range d.Troubles {
+		if strings.Contains(found.Lost, "Nothing is lost") {
+			t.Errorf("%+v", found)
+		}
+	}
+}
+
+func TestATimeoutIsNoEvidenceThatAParticipantHasStopped(t *testing.T) {
+	for _, failure := range []string{
+		"context deadline exceeded", "no answer within 3s", "no response within 5s (the server's --delivery-timeout)",
+		"ERROR: canceling statement due to statement timeout (SQLSTATE 57014)", "dial tcp 10.0.0.7:5432: i/o timeout",
+	} {
+		o := withStock(&decreev1.Load{Down: true, Unfinished: 1, LastError: failure})
+		d := Diagnose(o)
+		if len(d.Troubles) != 1 || !strings.HasPrefix(d.Troubles[0].Problem, "stock is timing out: ") || d.Participants[0].GetState() != "failing" ||
+			!strings.HasPrefix(d.Troubles[0].Remedy, "Check whether the database of stock is waiting for a lock") {
+			t.Errorf("%s: %+v", failure, d)
+		}
+		tx := &decreev1.Transaction{State: decreev1.State_STATE_COMMITTING, Branches: []*decreev1.Branch{{Participant: "stock", LastError: failure}}}
+		if v := Verdict(&decreev1.GetTimelineResponse{Transaction: tx}, Circumstances{At: o.At}); !strings.HasPrefix(v.Remedy, "Check whether stock ") {
+			t.Errorf("%s: %+v", failure, v)
+		}
+	}
+}
+
+func TestANodeThatTimesOutMayBeRunning(t *testing.T) {
+	for failure, want := range map[string]bool{"context deadline exceeded": true, "connection refused": false} {
+		o := withStock(&decreev1.Load{})
+		o.Best.Nodes = []*decreev1.Node{{Id: "n1", Voter: true}, {Id: "n2"}}
+		o.Views = append(o.Views, &decreev1.View{Node: "n2", Error: failure})
+		if found := Diagnose(o).Troubles; len(found) != 1 || strings.Contains(found[0].Remedy, "may be running") != want {
+			t.Errorf("%s: %+v", failure, found)
+		}
 	}
 }

@@ -43,7 +43,7 @@ func Failing(l *decreev1.Load) Trouble {
 	return Trouble{
 		Kind: "participant", Subject: name,
 		Problem: count + " transactions at " + name + " failed: " + Cause(l.GetRecentError()) + ".",
-		Lost:    "Nothing is lost, but these transactions aborted.",
+		Lost:    "These transactions aborted.",
 		Remedy:  "To find the cause, run decree participant check " + name + " and decree tx list --participant " + name,
 	}
 }
@@ -73,7 +73,7 @@ func movedDSN(name, warning string) Trouble {
 	problem, _, _ := strings.Cut(strings.TrimPrefix(warning, "the DSN "), "; point the DSN")
 	t := Trouble{
 		Kind: "dsn", Subject: name, Problem: "The DSN of " + name + " " + problem + ".",
-		Lost:   "Nothing is lost, but decree may not reach that server after a restart.",
+		Lost:   "After a restart, decree may not reach that server.",
 		Remedy: "Correct the DSN or its password, or finish moving the database.",
 	}
 	if command := acceptCommand.FindString(warning); command != "" {

@@ -44,8 +44,8 @@ func TestLostCommitsAreCountedWithoutTheirBatches(t *testing.T) {
 }
 
 func TestFormerPrimaryNamesItsRemedy(t *testing.T) {
-	found := Participant(&decreev1.Participant{Name: "shop", Driver: "postgres"},
-		"connect: the server is not the current primary: it reports timeline 1, which was replaced by timeline 2; point the DSN at", time.Time{}, time.Now())
+	found := outageTrouble(&decreev1.Participant{Name: "shop", Driver: "postgres"},
+		"connect: the server is not the current primary: it reports timeline 1, which was replaced by timeline 2; point the DSN at", "", time.Time{}, time.Now())
 	if !strings.HasSuffix(found.Problem, "replaced by timeline 2.") || !strings.HasSuffix(found.Remedy, "decree participant accept-server shop --reason TEXT") {
 		t.Errorf("%+v", found)
 	}
@@ -61,11 +61,11 @@ func TestAPauseNamesTheServersAndTheParticipantToCorrect(t *testing.T) {
 }
 
 func TestUnreachableDatabaseIsNotReportedAsHavingItsCommits(t *testing.T) {
-	for want, p := range map[string]*decreev1.Participant{
-		"Transactions that use it abort. decree checks":    {Driver: "postgres"},
-		"2 transactions are waiting for it. decree checks": {Driver: "mysql", Unfinished: 2},
+	for want, waiting := range map[string]string{
+		"Transactions that use it abort. decree checks":    "",
+		"2 transactions are waiting for it. decree checks": "2 transactions are waiting for it.",
 	} {
-		if got := Participant(p, "connection refused", time.Time{}, time.Now()).Lost; !strings.HasPrefix(got, want) {
+		if got := outageEffect(&decreev1.Participant{Driver: "mysql"}, waiting); !strings.HasPrefix(got, want) {
 			t.Errorf("got %q, want it to begin with %q", got, want)
 		}
 	}

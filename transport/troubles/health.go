@@ -26,11 +26,11 @@ type check struct {
 
 var checks = []check{
 	{(*decreev1.MemberHealth).GetCanRestart, "restart", "could not restart", "could not restart",
-		"Nothing is lost while the nodes keep running."},
+		"A node that stops may not come back."},
 	{(*decreev1.MemberHealth).GetReplicating, "replication", "is not replicating", "are not replicating",
-		"Nothing is lost, but the cluster can take fewer failures."},
+		"The cluster can take fewer failures."},
 	{(*decreev1.MemberHealth).GetCanLead, "leadership", "could not work as the leader", "could not work as the leader",
-		"Nothing is lost, but transactions could fail after the next election."},
+		"Transactions could fail after the next election."},
 }
 
 // remedies says what to do about each cause. NODES stands for the nodes that have it.
@@ -85,7 +85,7 @@ func Health(h *decreev1.Health, known []Trouble) (found []Trouble) {
 		}
 		found = append(found, Trouble{
 			Kind: "voters", Subject: strings.Join(ids, ", "), Problem: "The cluster has only two voters, " + And(ids) + ", and stops if either fails.",
-			Lost: "Nothing is lost.", Remedy: remedy,
+			Lost: "Transactions run as long as both do.", Remedy: remedy,
 		})
 	}
 	return found

@@ -43,6 +43,13 @@ func (o *Observation) nodeTroubles(h *decreev1.Health) (found []Trouble) {
 		// never run again. So only members are named as nodes to start.
 		found = append(found, Endpoints(failed, len(silent) == 0, o.Best.GetRestoration() != nil))
 	}
+	if slices.ContainsFunc(o.Views, func(v *decreev1.View) bool { return symptom(v.GetError()) == timingOut }) {
+		for i, t := range found {
+			if strings.HasPrefix(t.Remedy, "Start ") {
+				found[i].Remedy += " A node that has timed out may be running, so check its load and the network first."
+			}
+		}
+	}
 	return found
 }
 
@@ -112,7 +119,7 @@ func Absent(silent []string, voters int, stopped bool, h *decreev1.Health) (foun
 	if len(empty) > 0 {
 		found = append(found, Trouble{
 			Kind: "node", Subject: strings.Join(empty, ", "), Problem: problem() + ", and must be admitted again.",
-			Lost: "Nothing is lost while the other nodes have their data.", Remedy: "Without auto_admit, run " + And(commands) + ".",
+			Lost: "The cluster can take fewer failures until then.", Remedy: "Without auto_admit, run " + And(commands) + ".",
 		})
 	}
 	return found

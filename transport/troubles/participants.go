@@ -2,6 +2,7 @@ package troubles
 
 import (
 	"cmp"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -140,7 +141,34 @@ func (p *participantState) outage() []Trouble {
 	if failure == "" {
 		return nil
 	}
-	return []Trouble{Participant(p.Participant, failure, p.failingSince(), p.seen.At)}
+	return []Trouble{outageTrouble(p.Participant, failure, p.waiting(), p.failingSince(), p.seen.At)}
+}
+
+// waiting returns a sentence about the decided transactions that wait for the participant, or "" if none is known. The
+// counts of unfinished transactions do not suit it, because they include every run of a request.
+func (p *participantState) waiting() string {
+	var waiting requests
+	for _, t := range p.seen.Delivering {
+		if slices.ContainsFunc(t.GetBranches(), p.owed) {
+			waiting.add(t)
+		}
+	}
+	count := fmt.Sprintf("%d transactions are", waiting.count())
+	switch waiting.count() {
+	case 0:
+		return ""
+	case 1:
+		count = "1 transaction is"
+	}
+	if len(p.seen.Delivering) >= MaxListed {
+		count = "At least " + count
+	}
+	return count + " waiting for it."
+}
+
+// owed reports whether the participant has yet to acknowledge the decision for a branch.
+func (p *participantState) owed(b *decreev1.Branch) bool {
+	return b.GetParticipant() == p.GetName() && b.GetReceipt() == 0 && b.GetResolved() == 0 && b.GetVote() != decreev1.Vote_VOTE_READ_ONLY
 }
 
 // failure returns the newest evidence that the participant does not work, or "".
@@ -176,9 +204,8 @@ func (p *participantState) failingSince() (since time.Time) {
 	if first := p.load.GetFailingSince(); first != nil {
 		return first.AsTime()
 	}
-	owed := func(b *decreev1.Branch) bool { return b.GetParticipant() == p.GetName() && b.GetReceipt() == 0 }
 	for _, t := range p.seen.Delivering {
-		if at := t.GetDecided().GetTime().AsTime(); slices.ContainsFunc(t.GetBranches(), owed) && (since.IsZero() || at.Before(since)) {
+		if at := t.GetDecided().GetTime().AsTime(); slices.ContainsFunc(t.GetBranches(), p.owed) && (since.IsZero() || at.Before(since)) {
 			since = at
 		}
 	}

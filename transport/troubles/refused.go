@@ -81,7 +81,7 @@ func refusal(reason *decreev1.AbortReason, now time.Time, get func(txid string) 
 func Lock(r Refusal, sessions []string) (found []Trouble) {
 	t := Trouble{
 		Kind: "lock", Subject: r.Participant, Problem: "A lock is held at " + r.Participant + ": " + strings.TrimSuffix(r.Detail, ".") + ".",
-		Lost:   "Nothing is lost, but transactions that need the lock abort.",
+		Lost:   "Transactions that need the lock abort.",
 		Remedy: "To find the holder, run decree participant check " + r.Participant + " or query the database's lock table.",
 	}
 	if h := r.Holder; h != nil {

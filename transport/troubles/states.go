@@ -31,10 +31,10 @@ func (p *participantState) state() (state, detail string) {
 	switch failure := p.failure(); {
 	case p.GetPausedSince() != nil:
 		return "paused", detail
-	case failure != "" && Silent(Cause(failure)):
-		return "unreachable", detail
+	case symptom(Cause(failure)) == unreachable:
+		return unreachable, detail
 	case failure != "":
-		return "failing", detail
+		return failing, detail
 	case detail != "":
 		return "needs-attention", detail
 	case p.load.GetFailures() > 0 && p.load.GetUnfinished() > 0:

@@ -1,6 +1,7 @@
 package troubles
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -26,7 +27,7 @@ func SetAside(l *decreev1.Load) Trouble {
 	}
 	return Trouble{
 		Kind: "delivery", Subject: l.GetParticipant(), Problem: subject + " failing: " + Cause(l.GetSetAsideError()) + ".",
-		Lost:   "Nothing is lost: decree keeps retrying slowly.",
+		Lost:   "decree keeps retrying slowly.",
 		Remedy: "To see what needs fixing, run decree delivery list --participant " + l.GetParticipant(),
 	}
 }
@@ -64,6 +65,30 @@ func Stranded(t *decreev1.Transaction) (Trouble, bool) {
 	}, true
 }
 
+// requests counts transactions as their clients do. decree runs a keyed request again after an abort, and adds a
+// transaction for each batch. The zero value is empty.
+type requests struct {
+	keys             map[[2]string]bool // by owner and key
+	unkeyed, batches int
+}
+
+func (r *requests) add(t *decreev1.Transaction) {
+	switch {
+	case IsBatch(t):
+		r.batches++
+	case t.GetKey() == "":
+		r.unkeyed++
+	default:
+		if r.keys == nil {
+			r.keys = map[[2]string]bool{}
+		}
+		r.keys[[2]string{t.GetOwner(), t.GetKey()}] = true
+	}
+}
+
+// count includes the batches only if nothing else is waiting.
+func (r *requests) count() int { return cmp.Or(len(r.keys)+r.unkeyed, r.batches) }
+
 // Stuck returns one Trouble for all transactions whose delivery has taken StuckAfter or longer,
 // except those with a participant that has already been reported. This catches a participant that
 // rejects one commit and accepts the others, which never counts as down.
@@ -71,17 +96,18 @@ func Stuck(delivering iter.Seq[*decreev1.Transaction], reported func(participant
 	var (
 		oldest  string
 		longest time.Duration
-		n       int
+		waiting requests
 	)
 	for t := range delivering {
 		waited := now.Sub(t.GetDecided().GetTime().AsTime())
 		if waited < StuckAfter || slices.ContainsFunc(t.GetBranches(), func(b *decreev1.Branch) bool { return reported(b.GetParticipant()) }) {
 			continue
 		}
-		if n++; waited > longest {
+		if waiting.add(t); waited > longest {
 			oldest, longest = t.GetTxid(), waited
 		}
 	}
+	n := waiting.count()
 	if n == 0 {
 		return nil
 	}
@@ -91,6 +117,6 @@ func Stuck(delivering iter.Seq[*decreev1.Transaction], reported func(participant
 	}
 	return []Trouble{{
 		Kind: "transaction", Subject: oldest, Problem: problem,
-		Lost: "Nothing is lost: the decisions are stored.", Remedy: "To see which participant needs fixing, run decree tx show " + oldest,
+		Lost: "The decisions are stored.", Remedy: "To see which participant needs fixing, run decree tx show " + oldest,
 	}}
 }

@@ -4,6 +4,7 @@
 package troubles
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"strings"
@@ -13,7 +14,8 @@ import (
 )
 
 // Trouble is a problem that needs an operator. Its three sentences say what is wrong and where,
-// whether anything is lost, and what to do.
+// what that means for transactions or data, and what to do. Lost never says that nothing is lost, because one trouble is
+// no evidence against other losses.
 type Trouble struct {
 	Kind    string `json:"kind"`
 	Subject string `json:"subject,omitempty"` // the node, participant, transaction or kind of request
@@ -32,13 +34,13 @@ func (t Trouble) Serious() bool {
 	return true
 }
 
-const noneRuns = "Nothing is lost, but no transactions can run."
+const noneRuns = "No transactions can run."
 
 // Expired reports that a node's certificate has expired. where names the node in the message.
 func Expired(subject, where string) Trouble {
 	return Trouble{
 		Kind: "certificate", Subject: subject, Problem: "The certificate of " + where + " has expired.",
-		Lost: "Nothing is lost.", Remedy: "Issue a new one (decree cert issue node ID --replace) and replace the node's files; the node reloads them automatically.",
+		Lost: "New connections to it fail.", Remedy: "Issue a new one (decree cert issue node ID --replace) and replace the node's files; the node reloads them automatically.",
 	}
 }
 
@@ -72,12 +74,12 @@ func Nodes(silent []string) Trouble {
 func Endpoints(failed []string, membersUp, restored bool) Trouble {
 	t := Trouble{
 		Kind: "node", Subject: strings.Join(failed, ", "), Problem: OneOrMore(failed, "is", "are") + " unreachable.",
-		Lost:   "Nothing is lost, and the other nodes keep working.",
+		Lost:   "The other nodes keep working.",
 		Remedy: "List the members with decree cluster status, start those that are down, and remove other addresses from --endpoints or the context.",
 	}
 	if membersUp {
 		t.Problem = OneOrMore(failed, "is", "are") + " unreachable, but every member of the cluster is running."
-		t.Lost, t.Remedy = "Nothing is lost.", "Correct the addresses in --endpoints or the context, or check your network path to them."
+		t.Lost, t.Remedy = "Requests go to the other addresses.", "Correct the addresses in --endpoints or the context, or check your network path to them."
 	}
 	if restored {
 		t.Lost = "The restored cluster keeps working."
@@ -122,10 +124,10 @@ func branchDamage(t *decreev1.Transaction, b *decreev1.Branch) (Trouble, bool) {
 func Disk(s *decreev1.StatusResponse) Trouble {
 	t := Trouble{
 		Kind: "disk", Subject: s.GetNode(), Problem: "The disk of " + s.GetNode() + " is full (" + Room(s.GetDiskFree()) + " free).",
-		Lost: "Nothing is lost.", Remedy: "Free up disk space; " + s.GetNode() + " resumes automatically.",
+		Lost: "It could not work as the leader.", Remedy: "Free up disk space; " + s.GetNode() + " resumes automatically.",
 	}
 	if s.GetNode() == s.GetLeader() {
-		t.Lost = "Nothing is lost, but new transactions are rejected."
+		t.Lost = "New transactions are rejected."
 	}
 	return t
 }
@@ -136,7 +138,7 @@ func DiskFilling(s *decreev1.StatusResponse) Trouble {
 		Kind: "disk-filling", Subject: s.GetNode(),
 		Problem: fmt.Sprintf("At the current rate, the disk of %s will be full in about %s (%s free, %s of transaction history).",
 			s.GetNode(), roughDuration(time.Duration(s.GetDiskLowInSeconds())*time.Second), Room(s.GetDiskFree()), Room(s.GetHistoryBytes())),
-		Lost:   "Nothing is lost, but new transactions will be rejected then.",
+		Lost:   "New transactions will be rejected then.",
 		Remedy: "Add disk space, or lower the retention setting on every node.",
 	}
 }
@@ -163,20 +165,16 @@ func Room(free uint64) string {
 	return fmt.Sprintf("%d MiB", free>>20)
 }
 
-// Participant reports a failing or unreachable participant, including how long it has been failing
-// and how many transactions are waiting for it.
-func Participant(p *decreev1.Participant, failure string, since, now time.Time) Trouble {
+// outageTrouble reports a failing or unreachable participant, including how long it has been failing.
+// waiting is the result of [participantState.waiting].
+func outageTrouble(p *decreev1.Participant, failure, waiting string, since, now time.Time) Trouble {
 	name, cause := p.GetName(), Cause(failure)
-	today, long := "is unreachable", "has been unreachable"
-	if !Silent(cause) {
-		today, long = "is failing", "has been failing"
-	}
 	t := Trouble{
-		Kind: "participant", Subject: name, Problem: name + " " + today + ": " + cause + ".",
-		Lost: outageEffect(p), Remedy: remedy(p, failure),
+		Kind: "participant", Subject: name, Problem: name + " is " + symptom(cause) + ": " + cause + ".",
+		Lost: outageEffect(p, waiting), Remedy: remedy(p, failure),
 	}
 	if waited := now.Sub(since); !since.IsZero() && waited >= time.Minute {
-		t.Problem = fmt.Sprintf("%s %s for %s: %s.", name, long, roughDuration(waited), cause)
+		t.Problem = fmt.Sprintf("%s has been %s for %s: %s.", name, symptom(cause), roughDuration(waited), cause)
 	}
 	if end := expiry.FindStringSubmatch(failure); end != nil {
 		t.Kind, t.Problem = "certificate", "The certificate of "+name+" expired at "+end[1]+", so decree cannot connect to it."
@@ -190,26 +188,18 @@ func Participant(p *decreev1.Participant, failure string, since, now time.Time) 
 
 // outageEffect says what a failing participant means for transactions. A database may come back
 // from a replica or a backup, so decree cannot promise that it still has its commits.
-func outageEffect(p *decreev1.Participant) string {
+func outageEffect(p *decreev1.Participant, waiting string) string {
 	const unchecked = " decree checks for lost commits when the database is working again."
-	n := p.GetUnfinished()
-	waiting := fmt.Sprintf("%d transactions are waiting for it.", n)
-	if n == 1 {
-		waiting = "1 transaction is waiting for it."
-	}
+	const aborts = "Transactions that use it abort."
 	switch {
-	case p.GetDriver() == "xa" && n == 0:
-		return "Nothing is lost, but any branch that is prepared there keeps its locks."
+	case p.GetDriver() == "xa" && waiting == "":
+		return "Any branch that is prepared there keeps its locks."
 	case p.GetDriver() == "xa":
 		return waiting + " Prepared branches keep their locks."
-	case isDatabase(p) && n == 0:
-		return "Transactions that use it abort." + unchecked
 	case isDatabase(p):
-		return waiting + unchecked
-	case n == 0:
-		return "Nothing is lost, but transactions that use it abort."
+		return cmp.Or(waiting, aborts) + unchecked
 	default:
-		return "Nothing is lost: " + waiting
+		return cmp.Or(waiting, aborts)
 	}
 }
 
@@ -232,19 +222,51 @@ func MissingTables(failure string) string {
 // requests.
 var silent = regexp.MustCompile(`(?i)refused$|deadline|time(d )?out|EOF|no answer|deliveries to it fail|reporting to decree|` + noConnection)
 
-// Silent reports whether cause indicates that a participant needs to be started. For any other
+// Silent reports whether cause indicates that a participant is stopped or does not respond in time. For any other
 // cause, it is running and needs to be fixed.
 func Silent(cause string) bool {
 	// A call to a broker with an alarm times out, although the broker is running.
 	return cause == "" || silent.MatchString(cause) && !strings.Contains(cause, "resource alarm")
 }
 
+// timeout matches the errors of a call that has not returned in time.
+var timeout = regexp.MustCompile(`(?i)deadline|time(d )?out|no (answer|response)`)
+
+// These are the symptoms of a participant whose calls fail.
+const (
+	unreachable = "unreachable"
+	timingOut   = "timing out" // It may be stopped, cut off, overloaded or waiting for a lock.
+	failing     = "failing"
+)
+
+// symptom returns what a cause proves about a participant.
+func symptom(cause string) string {
+	switch {
+	case cause != "" && Disconnected(cause), strings.Contains(cause, "reporting to decree"):
+		return unreachable
+	case timeout.MatchString(cause) && !strings.Contains(cause, "resource alarm"):
+		return timingOut
+	default:
+		return failing
+	}
+}
+
+// advice says what to do about the service or database whose calls fail with a cause, which may be empty.
+func advice(what, cause string) string {
+	const retries = "; decree retries automatically."
+	switch {
+	case symptom(cause) == unreachable:
+		return "Start " + what + retries
+	case symptom(cause) == timingOut, cause == "":
+		return "Check whether " + what + " is waiting for a lock, overloaded or unreachable" + retries
+	default:
+		return "Fix " + what + retries
+	}
+}
+
 // remedy returns the advice for a failing participant.
 func remedy(p *decreev1.Participant, failure string) string {
-	name, verb := p.GetName(), "Fix "
-	if Silent(Cause(failure)) {
-		verb = "Start "
-	}
+	name := p.GetName()
 	at := hostingNode.FindStringSubmatch(failure)
 	switch driver := p.GetDriver(); {
 	case driver == "xa":
@@ -257,9 +279,9 @@ func remedy(p *decreev1.Participant, failure string) string {
 		return "In the database of " + name + ", find the statement that is locking decree's tables or waiting to, such as a restore or a rebuild. " +
 			"If it does not end, cancel it, and repeat it after decree participant pause " + name + "."
 	case isDatabase(p):
-		return verb + "the database of " + name + "; decree retries automatically."
+		return advice("the database of "+name, Cause(failure))
 	default:
-		return verb + name + serviceAddress(p) + "; decree retries automatically."
+		return advice(name+serviceAddress(p), Cause(failure))
 	}
 }
 

@@ -131,7 +131,7 @@ func (j judged) undelivered() Trouble {
 	}
 	// The time is the age of this decision. The participant may have been down for much longer.
 	late := " has not confirmed the " + what + " decided " + j.age(j.GetDecided()) + " ago"
-	v := Trouble{Lost: "Nothing is lost: the decision to " + what + " is stored.", Remedy: "decree retries automatically."}
+	v := Trouble{Lost: "The decision to " + what + " is stored.", Remedy: "decree retries automatically."}
 	if first := slices.IndexFunc(j.GetBranches(), j.failing); first >= 0 {
 		v = j.failedDelivery(v, j.GetBranches()[first], late)
 	} else if owed := NamesOf(j.Transaction, j.owed); len(owed) > 0 && Overdue(j.Transaction, j.At) {
@@ -141,7 +141,7 @@ func (j judged) undelivered() Trouble {
 		return Trouble{}
 	}
 	if ended := NamesOf(j.Transaction, func(b *decreev1.Branch) bool { return j.receipt(b) == decreev1.Receipt_RECEIPT_DONE }); len(ended) > 0 {
-		v.Lost = "Nothing is lost: " + OneOrMore(ended, "has ", "have ") + done + "."
+		v.Lost = OneOrMore(ended, "has ", "have ") + done + "."
 	}
 	v.Problem, v.Lost = strings.TrimPrefix(j.aborted().Problem+" "+v.Problem, " "), v.Lost+HeldBack(j.Transaction)
 	return v
@@ -158,13 +158,9 @@ func (j judged) failedDelivery(v Trouble, b *decreev1.Branch, late string) Troub
 	if others := NamesOf(j.Transaction, func(b *decreev1.Branch) bool { return b.GetParticipant() != name && j.failing(b) }); len(others) > 0 {
 		v.Problem += " Delivery to " + And(others) + " is also failing."
 	}
-	switch {
-	case strings.HasPrefix(cause, "no instance of the application"):
+	v.Remedy = advice(name, cause)
+	if strings.HasPrefix(cause, "no instance of the application") {
 		v.Remedy = RunApplication(name)
-	case Silent(cause):
-		v.Remedy = "Start " + name + "; decree retries automatically."
-	default:
-		v.Remedy = "Fix " + name + "; decree retries automatically."
 	}
 	return v
 }

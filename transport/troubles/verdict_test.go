@@ -11,7 +11,7 @@ import (
 )
 
 // For a stuck transaction, tx show must first say which participant it waits for and since when,
-// whether anything is lost, and what to do.
+// its effect, and what to do.
 
 func TestVerdict(t *testing.T) {
 	at := func(ago time.Duration) *decreev1.Stamp {
@@ -32,9 +32,9 @@ func TestVerdict(t *testing.T) {
 		want     string
 	}{
 		{decreev1.State_STATE_PREPARING, []*decreev1.Branch{branch("a", yes, owed, ""), branch("b", open, owed, "")}, "Waiting for b to vote. The transaction has been undecided for 9m. Nothing has been committed yet."},
-		{decreev1.State_STATE_COMMITTING, []*decreev1.Branch{branch("a", yes, done, ""), branch("b", yes, owed, refused)}, "b has not confirmed the commit decided 8m ago: connection refused. Nothing is lost: a has committed. Start b; "},
-		{decreev1.State_STATE_ABORTING, []*decreev1.Branch{branch("b", yes, owed, missingRight)}, "b has not confirmed the abort decided 8m ago: missing right. Nothing is lost: the decision to abort is stored. Fix b; "},
-		{decreev1.State_STATE_COMMITTING, []*decreev1.Branch{branch("a", yes, owed, "")}, "a has not confirmed the commit decided 8m ago. Nothing is lost"},
+		{decreev1.State_STATE_COMMITTING, []*decreev1.Branch{branch("a", yes, done, ""), branch("b", yes, owed, refused)}, "b has not confirmed the commit decided 8m ago: connection refused. a has committed. Start b; "},
+		{decreev1.State_STATE_ABORTING, []*decreev1.Branch{branch("b", yes, owed, missingRight)}, "b has not confirmed the abort decided 8m ago: missing right. The decision to abort is stored. Fix b; "},
+		{decreev1.State_STATE_COMMITTING, []*decreev1.Branch{branch("a", yes, owed, "")}, "a has not confirmed the commit decided 8m ago. The decision to commit is stored."},
 		{decreev1.State_STATE_COMMITTING, []*decreev1.Branch{branch("a", yes, done, "")}, ""},
 		{decreev1.State_STATE_COMMITTING, []*decreev1.Branch{branch("a", yes, owed, missingRight), branch("b", yes, owed, refused)}, "a has not confirmed the commit decided 8m ago: missing right. Delivery to b is also failing."},
 		{decreev1.State_STATE_ABORTED, []*decreev1.Branch{{Participant: "a", Resolved: decreev1.Outcome_OUTCOME_COMMITTED}}, "An operator has resolved the branch at a as committed, against the decision. That participant has a change"},

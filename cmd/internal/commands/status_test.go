@@ -22,7 +22,7 @@ import (
 )
 
 // These tests check the first line of decree status. For each kind of problem it must say what is
-// wrong, whether anything is lost, and what to do. The e2e tests cover full disks and damage.
+// wrong, its effect, and what to do. The e2e tests cover full disks and damage.
 
 func TestStatusOfExpiredCertificates(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
@@ -55,12 +55,12 @@ func TestStatusOfExpiredCertificates(t *testing.T) {
 			return len(r.ended) > 0 || strings.HasPrefix(run(t, nil, "", "status", "--endpoints", node.grpc).stdout, "The certificate of the node at "+node.grpc)
 		})
 	}
-	statusSays(t, node.grpc, cli.ExitUnavailable, "has expired.", "Nothing is lost.", "decree cert issue node")
+	statusSays(t, node.grpc, cli.ExitUnavailable, "has expired.", "New connections to it fail.", "decree cert issue node")
 
 	t.Setenv(cli.CertEnv, file("operator-late.pem"))
 	t.Setenv(cli.KeyEnv, file("operator-late.key"))
 	const cure = "decree cert issue operator late --replace"
-	statusSays(t, node.grpc, cli.ExitUsage, "Your own certificate expired at ", "Nothing is lost.", cure)
+	statusSays(t, node.grpc, cli.ExitUsage, "Your own certificate expired at ", "The cluster was not checked.", cure)
 	if got := run(t, nil, "", append(strings.Fields(cure)[1:], "--dir", dir)...); got.exit != cli.ExitOK {
 		t.Error(got.stderr)
 	}
@@ -76,9 +76,9 @@ func TestStatusOfAParticipantThatIsDown(t *testing.T) {
 	node := newSingleNode(t)
 	node.startAndLead(t)
 	statusSays(t, node.grpc, cli.ExitOK, "All is well. No participants are registered yet. Add a database with decree participant put NAME --driver postgres --dsn ")
-	nobody := ports.ForTest(t)
-	run(t, nil, "", "participant", "put", "mail", "--target", nobody, "--endpoints", node.grpc)
-	statusSays(t, node.grpc, cli.ExitFailed, "mail is unreachable: connection refused. Nothing is lost", "Start mail ("+nobody+"); decree retries automatically.")
+	unused := ports.ForTest(t)
+	run(t, nil, "", "participant", "put", "mail", "--target", unused, "--endpoints", node.grpc)
+	statusSays(t, node.grpc, cli.ExitFailed, "mail is unreachable: connection refused. Transactions that use it abort.", "Start mail ("+unused+"); decree retries automatically.")
 
 	var told struct {
 		OK       bool
@@ -120,7 +120,7 @@ func TestStatusOfAParticipantThatAnswersAndDoesNotCommit(t *testing.T) {
 		t.Errorf("the evidence does not explain the next step:\n%s", got)
 	}
 	poll.Until(t, "billing to be named", func() bool { return strings.HasPrefix(decree("status"), "billing ") })
-	statusSays(t, node.grpc, cli.ExitFailed, "HTTP 500", "Nothing is lost: 1 transaction is waiting for it. Fix billing (")
+	statusSays(t, node.grpc, cli.ExitFailed, "HTTP 500", "1 transaction is waiting for it. Fix billing (")
 	decree("tx", "resolve", txid, "--branch", "1", "--as", "committed", "--reason", "done by hand", "--yes")
 	poll.Until(t, "all to be well", func() bool { return strings.HasPrefix(decree("status"), "All is well.") })
 }
@@ -175,7 +175,7 @@ func TestStatusOfALockThatASessionHolds(t *testing.T) {
 				t.Fatal(err)
 			}
 			buy(cli.ExitAborted)
-			statusSays(t, node.grpc, cli.ExitFailed, "A lock is held at "+name+": session ", " has held locks in a transaction that has been open for ", "Nothing is lost", "run this in the database: ")
+			statusSays(t, node.grpc, cli.ExitFailed, "A lock is held at "+name+": session ", " has held locks in a transaction that has been open for ", "Transactions that need the lock abort.", "run this in the database: ")
 			told := run(t, nil, "", "status", "--endpoints", node.grpc).stdout
 			_, remedy, _ := strings.Cut(told, "run this in the database: ")
 			remedy, _, _ = strings.Cut(remedy, "\n")

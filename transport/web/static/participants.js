@@ -92,7 +92,7 @@ export function participants(main, signal, wanted) {
     const address = p.config?.target ?? p.config?.url; // a database's is a secret
     const told = checks.get(p.name);
     // p.unfinished also counts transactions that are done here and wait for another participant.
-    const waiting = live.leader ? l?.unfinished ?? 0 : undefined;
+    const unfinished = live.leader ? l?.unfinished ?? 0 : undefined;
     return h("article", { class: `card${p.name === chosen ? " chosen" : ""}`, id: `participant-${p.name}` },
       h("div", { class: "head" }, h("h2", {}, h("span", { class: `dot ${sign}` }), p.name), h("span", { class: "tag" }, p.driver)),
       address && h("p", { class: "address" }, h("code", {}, address)),
@@ -101,8 +101,8 @@ export function participants(main, signal, wanted) {
       findings(told?.reachable ? told.findings : l?.findings),
       stalledLink(p.name, l),
       h("dl", { class: "facts" },
-        fact("Waiting for it", waiting === undefined ? "unknown" : waiting === 0 ? transactions(0)
-          : h("a", { id: `open-${p.name}`, href: `#/tx?state=unfinished&at=${encodeURIComponent(p.name)}` }, transactions(waiting))),
+        fact("Unfinished", unfinished === undefined ? "unknown" : unfinished === 0 ? transactions(0)
+          : h("a", { id: `open-${p.name}`, href: `#/tx?state=unfinished&at=${encodeURIComponent(p.name)}` }, transactions(unfinished))),
         l && fact("Active prepares", count(l.preparing), l.prepares_waiting ? `+ ${count(l.prepares_waiting)} queued` : ""),
         l && fact("Active deliveries", count(l.delivering), l.deliveries_waiting ? `+ ${count(l.deliveries_waiting)} queued` : ""),
         pressure(l?.pressure),

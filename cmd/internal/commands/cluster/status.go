@@ -23,7 +23,7 @@ import (
 
 const statusHelp = `Checks the nodes, the participants (if you are an operator), any transactions that need
 attention, and whether most recent requests of some kind have failed. The first line says that
-all is well, or names the most serious problem, whether any data is lost, and what to do. Other
+all is well, or names the most serious problem, its effect, and what to do. Other
 problems follow in order of severity.
 
 The line "tolerance" says how many more nodes can fail. A node counts if it is replicating,
@@ -127,7 +127,7 @@ func (s clusterState) tooOld() *troubles.Trouble {
 		return nil
 	}
 	return &troubles.Trouble{
-		Kind: "version", Subject: strings.Join(old, ", "), Lost: "Nothing is lost.",
+		Kind: "version", Subject: strings.Join(old, ", "), Lost: "Old and new nodes cannot replicate to each other.",
 		Problem: troubles.OneOrMore(old, "runs", "run") + " a release before " + cluster.OldestPeer + ", which works with neither newer nodes nor this command.",
 		Remedy:  "Stop all nodes, upgrade them, and start them again.",
 	}

@@ -17,14 +17,14 @@ import (
 func expiredCaller(c *x509.Certificate) troubles.Diagnosis {
 	return troubles.Diagnosis{Severity: troubles.Stopped, Troubles: []troubles.Trouble{{
 		Kind: "certificate", Problem: "Your own certificate expired at " + cli.FormatTime(c.NotAfter) + ", so the nodes reject your requests.",
-		Lost: "Nothing is lost.", Remedy: "Issue a new one on the machine that has the CA key: " + reissue(c),
+		Lost: "The cluster was not checked.", Remedy: "Issue a new one on the machine that has the CA key: " + reissue(c),
 	}}}
 }
 
 func (s clusterState) noNodeReachable() troubles.Diagnosis {
 	return troubles.Diagnosis{Severity: troubles.Stopped, Troubles: []troubles.Trouble{{
 		Kind: "nodes", Problem: "No node is reachable at " + strings.Join(s.endpoints(), ", ") + s.sharedCause() + ".",
-		Lost: "Earlier decisions are stored on the nodes' disks.",
+		Lost: "The cluster was not checked.",
 		Remedy: "Start the nodes (or decree dev for a trial), or choose another cluster with --endpoints or --context. " +
 			"After a restore, use only the new nodes.",
 	}}}

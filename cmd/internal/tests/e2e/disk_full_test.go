@@ -67,7 +67,7 @@ func TestAFullDiskRefusesNewTransactionsOnly(t *testing.T) {
 	if told := c.clusterStatus(); !strings.Contains(told, "MiB, low") {
 		t.Errorf("cluster status says\n%s", told)
 	}
-	awaitStatus(t, c.Nodes[0].Endpoint, exitUnavailable, "The disk of n1 is full", "Nothing is lost, but new transactions are rejected.", "Free up disk space")
+	awaitStatus(t, c.Nodes[0].Endpoint, exitUnavailable, "The disk of n1 is full", "New transactions are rejected.", "Free up disk space")
 
 	for _, tx := range append(inProgress[20:], open) {
 		c.mustFinish(ctx, tx)

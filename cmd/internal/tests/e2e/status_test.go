@@ -39,7 +39,7 @@ func TestStatusExplainsEachKindOfFailure(t *testing.T) {
 		return err == nil && refused.Outcome == client.Aborted &&
 			strings.HasPrefix(run(t, "status", "--endpoints", all).stdout, "A lock is held")
 	})
-	awaitStatus(t, all, exitFailed, "A lock is held at bank-a: ", "by transaction "+holder, "Nothing is lost", "decree tx abort "+holder)
+	awaitStatus(t, all, exitFailed, "A lock is held at bank-a: ", "by transaction "+holder, "Transactions that need the lock abort.", "decree tx abort "+holder)
 	if got := run(t, "tx", "abort", holder, "--endpoints", all); got.exit != exitOK {
 		t.Errorf("what status says to type: exit %d, %s%s", got.exit, got.stdout, got.stderr)
 	}
@@ -50,7 +50,7 @@ func TestStatusExplainsEachKindOfFailure(t *testing.T) {
 	if err := down.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	awaitStatus(t, all, exitFailed, "bank-b is unreachable: connection refused. Nothing is lost", "Start bank-b (127.0.0.1:", "); decree retries automatically.")
+	awaitStatus(t, all, exitFailed, "bank-b is unreachable: connection refused. ", "Start bank-b (127.0.0.1:", "); decree retries automatically.")
 	if err := down.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -83,11 +83,11 @@ func TestStatusExplainsEachKindOfFailure(t *testing.T) {
 	if err := c.Nodes[1].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	awaitStatus(t, all, exitUnavailable, "n1 (", ") and n2 (", ") are unreachable, and a quorum needs 2 of 3 nodes", "Nothing is lost", "Start n1 and n2; ")
+	awaitStatus(t, all, exitUnavailable, "n1 (", ") and n2 (", ") are unreachable, and a quorum needs 2 of 3 nodes", "No transactions can run.", "Start n1 and n2; ")
 	if err := c.Nodes[2].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	awaitStatus(t, all, exitUnavailable, "No node is reachable at "+c.Endpoints()[0], "Earlier decisions are stored on the nodes' disks.", "Start the nodes")
+	awaitStatus(t, all, exitUnavailable, "No node is reachable at "+c.Endpoints()[0], "The cluster was not checked.", "Start the nodes")
 }
 
 func TestStuckTransactionIsReported(t *testing.T) {
@@ -114,7 +114,7 @@ func TestStuckTransactionIsReported(t *testing.T) {
 	poll.NoError(t, "tx show to name bank-b", func() error {
 		first, _, _ := strings.Cut(run(t, "tx", "show", txid, "--endpoints", all).stdout, "\n")
 		if !strings.HasPrefix(first, "bank-b has not confirmed the commit decided ") ||
-			!strings.HasSuffix(first, "connection refused. Nothing is lost: bank-a has committed. Start bank-b; decree retries automatically.") {
+			!strings.HasSuffix(first, "connection refused. bank-a has committed. Start bank-b; decree retries automatically.") {
 			return errors.New(first)
 		}
 		return nil

@@ -42,7 +42,7 @@ func TestFullDisk(t *testing.T) {
 	if !errors.Is(err, syscall.ENOSPC) {
 		t.Fatal(err)
 	}
-	p.reads("#banner", "The disk of n1 is full (0 MiB free). Nothing is lost, but new transactions are rejected. Free up disk space; n1 resumes automatically.")
+	p.reads("#banner", "The disk of n1 is full (0 MiB free). New transactions are rejected. Free up disk space; n1 resumes automatically.")
 	if err := os.Remove(stranger); err != nil {
 		t.Fatal(err)
 	}

@@ -46,7 +46,7 @@ func TestOrdersDuringAnOutage(t *testing.T) {
 		p.wants("every name to fit", fmt.Sprintf(`(({ scrollWidth, clientWidth }) => scrollWidth <= clientWidth)(document.querySelector(%q))`, names))
 	})
 	at("only the failing participant has a backlog", "#/participants", func(p *tab) {
-		p.reads("#participant-notifications", "Waiting for it 1 transaction")
-		p.reads("#participant-orders", "Waiting for it 0 transactions")
+		p.reads("#participant-notifications", "Unfinished 1 transaction")
+		p.reads("#participant-orders", "Unfinished 0 transactions")
 	})
 }

@@ -191,7 +191,7 @@ func TestExpiredCertificate(t *testing.T) {
 	p := open(t, signedOut(newBrowser(t)), c.url, look{width: 1280, height: 800, refused: true})
 	p.signIn(c.reader)
 	c.issue("15s") // only now, so that it cannot expire during the setup
-	p.reads("#banner", "The certificate of n1 has expired. Nothing is lost. Issue a new one (decree cert issue node ID --replace) and replace the node's files; the node reloads them automatically.")
+	p.reads("#banner", "The certificate of n1 has expired. New connections to it fail. Issue a new one (decree cert issue node ID --replace) and replace the node's files; the node reloads them automatically.")
 	c.issue("1h")
 	p.wants("calm again", `!document.querySelector("#banner").textContent`)
 }

@@ -44,7 +44,7 @@ func TestFollowingAStuckTransaction(t *testing.T) {
 
 	x.decree("participant", "put", "mail", "--target", ports.ForTest(t))
 	owed := x.submit("decision", "mail={}")
-	at("cause", "#/tx/"+owed, func(p *tab) { p.reads(".verdict", ": connection refused. Nothing is lost") })
+	at("cause", "#/tx/"+owed, func(p *tab) { p.reads(".verdict", ": connection refused. ") })
 	at("its end", "#/tx?state=unfinished", func(p *tab) {
 		p.lists(owed, stuck)
 		found := open(p.t, browser, x.url(x.Nodes[0])+"/#/tx?find="+stuck, desk)

@@ -51,7 +51,7 @@ func TestRolesSeeOnlyTheButtonsThatTheyCanUse(t *testing.T) {
 	}{
 		{"#/tx/" + active, "Open for new branches", []string{"Copy ID", "Abort…"}, []string{"Copy ID"}},
 		{"#/tx/" + damaged, "damaged", []string{"Copy ID", "Check status", "Resolve…"}, []string{"Copy ID"}},
-		{"#/participants", "Waiting for it", []string{"Test connection", "Remove…"}, nil},
+		{"#/participants", "Unfinished", []string{"Test connection", "Remove…"}, nil},
 		{"#/deliveries", "order-1", []string{"Retry all matching…", "Resend all matching…", "Redirect all matching…", "Resolve all matching…", "Show…"}, nil},
 		{"#/cluster", "Applied index", []string{"Make leader…", "Remove…", "Make leader…", "Remove…"}, nil},
 	}

@@ -1,6 +1,6 @@
 package webui
 
-// For each kind of problem, the first line of the web UI must name the cause, what is lost, and the fix.
+// For each kind of problem, the first line of the web UI must name the cause, its effect, and the fix.
 // So must the screen of each affected transaction.
 
 import (
@@ -49,7 +49,7 @@ func TestBannerExplainsEachKindOfFailure(t *testing.T) {
 		return strings.Contains(p.text("#banner"), "A lock is held")
 	})
 	p.reads("#banner", "by transaction "+holder)
-	p.reads("#banner", "Nothing is lost, but transactions that need the lock abort. Wait for the application to finish the transaction, or run decree tx abort "+holder)
+	p.reads("#banner", "Transactions that need the lock abort. Wait for the application to finish the transaction, or run decree tx abort "+holder)
 	g.at("lock", "#/")
 	g.at("preparing", "#/tx/"+holder)
 	x.decree("tx", "abort", holder)
@@ -75,9 +75,9 @@ func TestBannerExplainsEachKindOfFailure(t *testing.T) {
 	x.decree("participant", "put", long, "--url", billing.url+"/billing")
 	stuck := x.submit("decision", branch("orders", behaviour{}), branch(long, behaviour{CommitMS: 120_000}))
 	billing.stop()
-	p.reads("#banner", long+" is unreachable: connection refused. Nothing is lost: 1 transaction is waiting for it. Start "+long+" ("+billing.url+"/billing); decree retries automatically.")
+	p.reads("#banner", long+" is unreachable: connection refused. 1 transaction is waiting for it. Start "+long+" ("+billing.url+"/billing); decree retries automatically.")
 	p.goTo("#/tx/" + stuck)
-	p.reads(".verdict", "connection refused. Nothing is lost: orders has committed. Start "+long+"; decree retries automatically.")
+	p.reads(".verdict", "connection refused. orders has committed. Start "+long+"; decree retries automatically.")
 	p.agrees(x, ".verdict", "tx", "show", stuck)
 	g.at("participant-down", "#/")
 	g.at("stuck", "#/tx/"+stuck)
@@ -143,7 +143,7 @@ func TestBannerExplainsEachKindOfFailure(t *testing.T) {
 			g.at("node-down", "#/cluster")
 		}
 	}
-	p.reads("#banner", strings.Join(silent, " and ")+" are unreachable, and a quorum needs 2 of 3 nodes. Nothing is lost, but no transactions can run. Start "+strings.Fields(silent[0])[0]+" and "+strings.Fields(silent[1])[0]+"; the cluster resumes automatically.")
+	p.reads("#banner", strings.Join(silent, " and ")+" are unreachable, and a quorum needs 2 of 3 nodes. No transactions can run. Start "+strings.Fields(silent[0])[0]+" and "+strings.Fields(silent[1])[0]+"; the cluster resumes automatically.")
 	g.at("majority-lost", "#/")
 	g.at("majority-lost-cluster", "#/cluster")
 	must(t, last.Kill())
