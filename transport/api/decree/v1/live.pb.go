@@ -435,7 +435,7 @@ func (x *Sample) GetUnfinished() uint64 {
 }
 
 // A problem that needs an operator's attention. The fields problem, lost and remedy each
-// hold a sentence: what is wrong and where, whether anything is lost, and what to do.
+// hold a sentence: what is wrong and where, its effect, and what to do.
 type Trouble struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For example certificate, majority, election, node, damage, disk, participant,
