@@ -21,6 +21,8 @@ final class BranchId implements Xid {
 
     /** The JDBC connection that has started this branch, or null. A pool can hide its XAResource, but passes the XID on to it. */
     volatile XaConnectionGuard connection;
+    /** What that connection applies when it starts the branch, or null. */
+    volatile XaSettings settings;
 
     private final String global;
     private final String qualifier;

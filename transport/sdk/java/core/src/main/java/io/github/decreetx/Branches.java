@@ -103,7 +103,7 @@ final class Branches {
         if (!xa.names().contains(participant.name())) {
             claim(participant.name());
         }
-        xa.start(participant, resource, settings.timeout());
+        xa.start(participant, resource, settings);
     }
 
     void place(Branch branch) throws SQLException {

@@ -21,16 +21,20 @@ final class XaBranch {
     volatile BranchId xid;
 
     private final Supplier<BranchId> ids;
+    /** This is null unless the block has settings for a database. */
+    private final XaSettings settings;
     private final AtomicBoolean expired = new AtomicBoolean();
     /** Keeps a timeout's calls apart from the transaction's own. A timeout leaves a branch alone once it is PREPARED or ENDED. */
     private final ReentrantLock lock = new ReentrantLock();
     private volatile State state = State.ACTIVE;
 
-    XaBranch(XaParticipant participant, XAResource resource, Supplier<BranchId> ids) {
+    XaBranch(XaParticipant participant, XAResource resource, Supplier<BranchId> ids, XaSettings settings) {
         this.participant = participant;
         this.resource = resource;
         this.ids = ids;
+        this.settings = settings;
         xid = ids.get();
+        xid.settings = settings;
     }
 
     void start(Duration timeout) {
@@ -39,7 +43,19 @@ final class XaBranch {
         if (participant.kind() == XaParticipant.Kind.MESSAGES) {
             XaErrors.quietly(() -> resource.setTransactionTimeout((int) timeout.toSeconds() + 1));
         }
-        step("start", () -> resource.start(xid, XAResource.TMNOFLAGS));
+        try {
+            step("start", () -> resource.start(xid, XAResource.TMNOFLAGS));
+            if (settings != null && settings.lacksIsolation()) {
+                throw new RefusedException("decree cannot give the XA database \"" + participant.name() + "\" the block's isolation level; "
+                        + "get its XAConnection from XaParticipant.guard and call getConnection before you enlist it, "
+                        + "or set the level on the connections instead of the block");
+            }
+        } catch (RuntimeException e) {
+            if (settings != null) { // The branch may have started, or its session may have changed.
+                release();
+            }
+            throw e;
+        }
     }
 
     /** Continues the branch if its resource was delisted. */
@@ -176,9 +192,14 @@ final class XaBranch {
     /** Leaves a branch that may still be prepared to recovery. It must be called before a pool takes the connection back. */
     void release() {
         rollBackUnprepared();
-        if (isPrepared() && xid.connection != null) {
+        boolean prepared = isPrepared();
+        if (prepared && xid.connection != null) {
             xid.connection.revoke("its transaction was left to recovery");
             participant.recovery.closeWhenFinished(xid);
+        }
+        if (settings != null && !settings.restore() && !prepared) {
+            xid.connection.revoke(expired.get() ? "its transaction timed out" : "it would have kept the settings of a block");
+            xid.connection.destroy();
         }
         state = State.ENDED;
     }

@@ -2,7 +2,6 @@ package io.github.decreetx;
 
 import java.lang.System.Logger.Level;
 import java.sql.SQLException;
-import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.HashMap;
@@ -54,16 +53,20 @@ final class XaBranches {
         return branches.stream().filter(branch -> NamedResource.unwrap(branch.resource) == NamedResource.unwrap(resource)).findAny().orElse(null);
     }
 
-    void start(XaParticipant participant, XAResource resource, Duration timeout) {
+    void start(XaParticipant participant, XAResource resource, Settings settings) {
         if (protocol.joined()) {
             throw new RefusedException("a joined block cannot use the XA resource \"" + participant.name()
                     + "\", because the block ends before the decision; use the resource in the service that starts the transaction");
         }
         BranchId.Namespace namespace = participants.computeIfAbsent(participant, XaParticipant::namespace);
         String txid = protocol.chooseTxid();
-        var branch = new XaBranch(participant, resource, () -> namespace.create(txid, sequence.incrementAndGet()));
-        deadline = System.nanoTime() + timeout.toNanos();
-        branch.start(timeout);
+        // A transaction that has not begun at decree may stay local, and must not pay for the client's default lock timeout.
+        boolean hasSettings = participant.kind() == XaParticipant.Kind.DATABASE && protocol.begun()
+                && (settings.isolation() != null || settings.lockTimeout() != null);
+        var branch = new XaBranch(participant, resource, () -> namespace.create(txid, sequence.incrementAndGet()),
+                hasSettings ? new XaSettings(settings.isolation(), settings.lockTimeout()) : null);
+        deadline = System.nanoTime() + settings.timeout().toNanos();
+        branch.start(settings.timeout());
         branches.add(branch);
     }
 

@@ -47,9 +47,21 @@ final class XaConnectionGuard {
                 if (revoked != null) {
                     throw new XAException(XAException.XAER_RMFAIL);
                 }
-                super.start(xid, flags);
+                XaSettings settings = null;
                 if (xid instanceof BranchId id) {
                     id.connection = XaConnectionGuard.this;
+                    settings = flags == TMNOFLAGS && guardedHandle != null ? id.settings : null;
+                }
+                try {
+                    if (settings != null && postgres == null) {
+                        settings.applyToSession(guardedHandle);
+                    }
+                    super.start(xid, flags);
+                    if (settings != null && postgres != null) {
+                        settings.applyToTransaction(guardedHandle);
+                    }
+                } catch (SQLException e) {
+                    throw (XAException) new XAException(XAException.XAER_RMERR).initCause(e);
                 }
             }
         };

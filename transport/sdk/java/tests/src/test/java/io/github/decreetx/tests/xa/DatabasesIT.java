@@ -4,12 +4,14 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
+import io.github.decreetx.Block;
 import io.github.decreetx.Decree;
 import io.github.decreetx.DecreeTransactionManager;
 import jakarta.transaction.RollbackException;
 import jakarta.transaction.SystemException;
 import java.nio.file.Path;
 import java.sql.Connection;
+import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.time.Duration;
@@ -87,6 +89,68 @@ class DatabasesIT {
             assertThat(engine.has(row)).as(form).isEqualTo(commits);
             assertThat(Engine.POSTGRES.has(row)).as(form).isEqualTo(commits && !form.equals("one-phase"));
         }
+    }
+
+    private String query(String sql) throws SQLException {
+        try (Statement statement = handle.createStatement(); ResultSet row = statement.executeQuery(sql)) {
+            row.next();
+            return row.getString(1);
+        }
+    }
+
+    /** Returns whether the running transaction sees a row that commits after its first read. */
+    private boolean seesLaterCommit(Engine engine, long row) throws Exception {
+        manager.getTransaction().enlistResource(connection.getXAResource());
+        String count = "SELECT count(*) FROM item WHERE id = " + row;
+        query(count);
+        engine.insertAlone(row);
+        return query(count).equals("1");
+    }
+
+    @ParameterizedTest
+    @CsvSource({"MariaDB, read committed, true", "PostgreSQL, repeatable read, false", "H2, serializable, false"})
+    void isolationLevelAppliesOnlyToItsBlock(String product, String level, boolean sees) throws Exception {
+        Engine engine = Engine.open(product);
+        start(engine, Cluster.client());
+        Block block = decree.block().isolation(level);
+        assertThat(block.run(tx -> seesLaterCommit(engine, id)).value()).isEqualTo(sees);
+        assertThat(decree.block().run(tx -> seesLaterCommit(engine, id + 1)).value()).isEqualTo(!sees);
+        assertThatThrownBy(() -> block.run(tx -> {
+            assertThat(seesLaterCommit(engine, id + 2)).isEqualTo(sees);
+            throw new ArithmeticException();
+        })).isInstanceOf(ArithmeticException.class);
+        assertThat(decree.block().run(tx -> seesLaterCommit(engine, id + 3)).value()).isEqualTo(!sees);
+    }
+
+    @ParameterizedTest
+    @CsvSource(delimiter = '|', quoteCharacter = '"', textBlock = """
+            MariaDB    | SELECT CONCAT(@@innodb_lock_wait_timeout, ' ', @@lock_wait_timeout) | 2 2
+            PostgreSQL | SHOW lock_timeout                                                   | 1500ms""")
+    void lockTimeoutAppliesOnlyToItsBlock(String product, String show, String expected) throws Exception {
+        start(Engine.open(product), Cluster.client());
+        String before = query(show);
+        assertThat(decree.block().lockTimeout(Duration.ofMillis(1500)).run(tx -> {
+            manager.getTransaction().enlistResource(connection.getXAResource());
+            Engine.insert(handle, id);
+            return query(show);
+        }).value()).isEqualTo(expected);
+        assertThat(query(show)).isEqualTo(before);
+    }
+
+    @Test
+    void unguardedDatabaseIsRefusedOnlyWithAnIsolationLevel() throws Exception {
+        name = Cluster.registerUnmarked("database");
+        decree = Cluster.client().build();
+        connection = Engine.MARIADB.source().getXAConnection();
+        XAResource resource = Engine.MARIADB.declare(decree, name).wrap(connection.getXAResource());
+        Block.Work<Object, Exception> insert = tx -> {
+            decree.transactionManager().getTransaction().enlistResource(resource);
+            Engine.insert(connection.getConnection(), id);
+            return null;
+        };
+        assertThatThrownBy(() -> decree.block().isolation("serializable").run(insert)).hasMessageContaining("XaParticipant.guard");
+        decree.block().lockTimeout(Duration.ofSeconds(1)).run(insert);
+        assertThat(Engine.MARIADB.has(id)).isTrue();
     }
 
     @ParameterizedTest

@@ -384,7 +384,7 @@ class FaultsIT {
         start(Cluster.client());
         rows.failOnce("prepare", "XA_RBDEADLOCK");
         for (boolean replayed : new boolean[] {false, true}) {
-            Result<Object> result = decree.block().attempts(2).isolation("serializable").lockTimeout(Duration.ofSeconds(1))
+            Result<Object> result = decree.block().attempts(2).lockTimeout(Duration.ofSeconds(1))
                     .runOnce(rowsName, tx -> manager.getTransaction().enlistResource(rows));
             assertThat(result.replayed()).isEqualTo(replayed);
             assertThat(result.owed()).isEmpty();
