@@ -62,7 +62,8 @@
           <configuration>
             <parameters>true</parameters>
             <compilerArgs>
-              <arg>-Xlint:all</arg>
+              <!-- The classes of Spring and Hibernate have annotations that they do not depend on. -->
+              <arg>-Xlint:all,-classfile</arg>
             </compilerArgs>
           </configuration>
         </plugin>

@@ -42,6 +42,11 @@ public final class Block {
             return () -> { };
         }
 
+        /** Returns the function for all attempts of one run. It can throw to stop an attempt that an earlier rollback has made unsafe. */
+        default <T, E extends Exception> Work<T, E> guardRetries(Work<T, E> work) {
+            return work;
+        }
+
         /**
          * Returns whether the thread's transaction is only the one in which a framework has wrapped a test, and if so flushes its pending
          * writes. It is asked only in test mode, where a block or a submission can then run inside that transaction.
@@ -129,10 +134,11 @@ public final class Block {
     }
 
     private <T, E extends Exception> Result<T> retry(String key, Work<T, E> work) throws E {
+        Work<T, E> guarded = attempts > 1 ? decree.scope.guardRetries(work) : work;
         for (int run = 1; ; run++) {
             JtaTransaction transaction = begin(protocol -> { });
             try {
-                return runAttempt(transaction, key, work);
+                return runAttempt(transaction, key, guarded);
             } catch (Exception e) {
                 AbortedException withheld = transaction.attempt.withholdRerun(e);
                 if (withheld != null) {

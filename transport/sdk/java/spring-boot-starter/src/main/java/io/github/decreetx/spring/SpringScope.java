@@ -19,6 +19,9 @@ import org.springframework.util.ReflectionUtils;
 
 /** Opens a Spring transaction scope for a block's transaction, so that all code in the block shares one EntityManager and can register callbacks. */
 record SpringScope(ObjectProvider<JtaTransactionManager> managers) implements Block.Scope {
+    private static final boolean HAS_HIBERNATE =
+            SetupCheck.HAS_JPA && ClassUtils.isPresent("org.hibernate.Session", SpringScope.class.getClassLoader());
+
     /** A block in a method with NOT_SUPPORTED would otherwise share that method's connections, sessions and callbacks. */
     @Override
     public Runnable suspend() {
@@ -43,6 +46,12 @@ record SpringScope(ObjectProvider<JtaTransactionManager> managers) implements Bl
         }
         manager.commit(status); // Spring has not begun the JTA transaction, so it does not end it either.
         return value;
+    }
+
+    @Override
+    public <T, E extends Exception> Block.Work<T, E> guardRetries(Block.Work<T, E> work) {
+        return HAS_HIBERNATE && managers.getObject().getTransactionManager() instanceof DecreeTransactionManager manager
+                ? DetachedEntities.guard(work, manager) : work;
     }
 
     @Override

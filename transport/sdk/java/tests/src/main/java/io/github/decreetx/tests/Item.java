@@ -19,6 +19,10 @@ public class Item implements Persistable<Long> {
         this.note = note;
     }
 
+    String getNote() {
+        return note;
+    }
+
     void setNote(String note) {
         this.note = note;
     }

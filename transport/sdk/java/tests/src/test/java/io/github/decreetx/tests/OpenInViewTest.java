@@ -3,14 +3,18 @@ package io.github.decreetx.tests;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.github.decreetx.RefusedException;
 import jakarta.persistence.EntityManagerFactory;
+import java.sql.SQLException;
 import java.util.concurrent.Callable;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.orm.jpa.EntityManagerHolder;
+import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -66,6 +70,65 @@ class OpenInViewTest {
         })).isInstanceOf(ArithmeticException.class);
         run(false, () -> STACK.items("orders").save(new Item(Rows.newId(), "audit")));
         assertThat(committedNote()).isEqualTo("tea");
+    }
+
+    /** Runs a block whose first attempt has a conflict, either before the work or after its flush. */
+    private static void runWithRetry(boolean worksTwice, Runnable work) throws SQLException {
+        var runs = new AtomicInteger();
+        STACK.decree().block().attempts(2).run(tx -> {
+            boolean first = runs.incrementAndGet() == 1;
+            if (worksTwice || !first) {
+                work.run();
+            }
+            if (first) {
+                STACK.items("orders").flush();
+                throw new SQLException("deadlock", "40P01");
+            }
+            return null;
+        });
+    }
+
+    @ParameterizedTest
+    @CsvSource({"set, true", "set, false", "set and query, true", "append and merge, true", "set before the block, true"})
+    void retryThatWouldLoseOrRepeatAChangeIsRefused(String change, boolean worksTwice) throws Exception {
+        if (change.equals("set before the block")) {
+            loaded.setNote("coffee");
+        }
+        assertThatThrownBy(() -> runWithRetry(worksTwice, () -> {
+            switch (change) {
+                case "set" -> loaded.setNote("coffee");
+                case "set and query" -> {
+                    loaded.setNote("coffee");
+                    STACK.items("orders").findById(id);
+                }
+                case "append and merge" -> {
+                    loaded.setNote(loaded.getNote() + " with milk");
+                    SharedEntityManagerCreator.createSharedEntityManager(factory).merge(loaded);
+                }
+                default -> { }
+            }
+            STACK.insert("billing", id, "coffee");
+        })).isInstanceOf(RefusedException.class).hasMessageContainingAll(Item.class.getName(), "load it inside");
+        assertThat(committedNote()).isEqualTo("tea");
+        assertThat(Rows.where(id)).isEqualTo("orders");
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void retryCanReadALoadedEntity(boolean worksTwice) throws Exception {
+        runWithRetry(worksTwice, () -> STACK.insert("billing", id, loaded.getNote()));
+        assertThat(Rows.where(id)).isEqualTo("orders billing");
+    }
+
+    /** The first attempt gets the same object as the code before the block. */
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void retryCanChangeAnEntityThatItLoadsAgain(boolean worksTwice) throws Exception {
+        runWithRetry(worksTwice, () -> {
+            Item item = STACK.items("orders").findById(id).orElseThrow();
+            item.setNote(item.getNote() + " with milk");
+        });
+        assertThat(committedNote()).isEqualTo("tea with milk");
     }
 
     /** A TransactionalEventListener runs in afterCompletion. */
