@@ -2,7 +2,6 @@ package io.github.decreetx.spring;
 
 import io.github.decreetx.DecreeTransactionManager;
 import jakarta.transaction.Synchronization;
-import jakarta.transaction.TransactionManager;
 import jakarta.transaction.UserTransaction;
 import org.hibernate.engine.transaction.jta.platform.internal.AbstractJtaPlatform;
 
@@ -17,14 +16,25 @@ final class HibernatePlatform extends AbstractJtaPlatform {
     }
 
     @Override
-    protected TransactionManager locateTransactionManager() {
+    protected DecreeTransactionManager locateTransactionManager() {
         return manager;
     }
 
     /** Hibernate must leave the transaction before Spring's after-commit callbacks, which are interposed, can start another. */
     @Override
     public void registerSynchronization(Synchronization callback) {
-        manager.registerInterposedSynchronization(callback);
+        manager.registerInterposedSynchronization(new Synchronization() {
+            @Override
+            public void beforeCompletion() {
+                LateWrites.startWatching(manager);
+                callback.beforeCompletion();
+            }
+
+            @Override
+            public void afterCompletion(int status) {
+                callback.afterCompletion(status);
+            }
+        });
     }
 
     @Override

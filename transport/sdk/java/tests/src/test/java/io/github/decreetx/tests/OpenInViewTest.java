@@ -6,10 +6,12 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import io.github.decreetx.RefusedException;
 import jakarta.persistence.EntityManagerFactory;
 import java.sql.SQLException;
+import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -129,6 +131,34 @@ class OpenInViewTest {
             item.setNote(item.getNote() + " with milk");
         });
         assertThat(committedNote()).isEqualTo("tea with milk");
+    }
+
+    /** The open EntityManager joins first, so it has been flushed when the listener runs. */
+    @ParameterizedTest
+    @CsvSource({"false, persist", "true, persist", "false, find", "false, query"})
+    void entityListenerCanWriteToAFlushedEntityManager(boolean inBlock, String write) throws Exception {
+        long audit = Rows.newId();
+        JpaSetup.Items orders = STACK.items("orders");
+        run(inBlock, () -> STACK.items("billing").save(new Item(id, "tea").afterInsert(() -> {
+            switch (write) {
+                case "persist" -> orders.save(new Item(audit, "audit"));
+                case "find" -> orders.findById(id).orElseThrow().setNote("billed");
+                default -> orders.findAllById(List.of(id)).getFirst().setNote("billed");
+            }
+        })));
+        assertThat(Rows.where(audit)).isEqualTo(write.equals("persist") ? "orders" : "");
+        assertThat(committedNote()).isEqualTo(write.equals("persist") ? "tea" : "billed");
+    }
+
+    @Test
+    void entityListenersThatNeverStopAreRefused() {
+        assertThatThrownBy(() -> run(false, () -> saveEndlessly("billing"))).rootCause()
+                .isInstanceOf(RefusedException.class).hasMessageContaining("entity listeners");
+    }
+
+    private static Item saveEndlessly(String database) {
+        return STACK.items(database).save(new Item(Rows.newId(), "echo")
+                .afterInsert(() -> saveEndlessly(database.equals("orders") ? "billing" : "orders")));
     }
 
     /** A TransactionalEventListener runs in afterCompletion. */
