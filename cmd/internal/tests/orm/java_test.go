@@ -122,7 +122,7 @@ func TestJavaLibraryOnSpringBoot3(t *testing.T) {
 	tests := filepath.Join(t.TempDir(), "tests")
 	check(t, installed.copy(javaLibrary+"/tests", tests))
 	editPOM(t, tests, `(spring-boot-starter-parent</artifactId>\s*<version>)[^<]+`, "${1}3.5.16")
-	selected := "-Dtest=StarterTest,RoutingTest,BeanChoicesTest,BlockScopeTest,RenamedMembersTest,OpenInViewTest,EntityCollectionsTest"
+	selected := "-Dtest=StarterTest,RoutingTest,BeanChoicesTest,BlockScopeTest,RenamedMembersTest,OpenInViewTest,RoutedEntitiesTest,EntityCollectionsTest"
 	if !*quick {
 		selected += ",EmbeddedDatabaseTest*,TestModeTest"
 	}

@@ -107,6 +107,23 @@ public final class ParticipantDataSource implements DataSource {
         }
     }
 
+    /**
+     * Notifies a router that the transaction's latest statement has read or inserted a row, which an ORM may write later. The object stands
+     * for the row, and is kept only in a weak reference.
+     */
+    public void recordOrigin(Object row) {
+        if (routing != null && manager.current() != null) {
+            routing.recordOrigin(manager.current(), row);
+        }
+    }
+
+    /** Throws RefusedException if a write would now go to another database than the one that {@link #recordOrigin} has recorded for the row. */
+    public void checkOrigin(Object row) throws SQLException {
+        if (routing != null && manager.current() != null) {
+            routing.checkOrigin(manager.current(), row);
+        }
+    }
+
     @Override
     public Connection getConnection() throws SQLException {
         JtaTransaction transaction = manager.current();

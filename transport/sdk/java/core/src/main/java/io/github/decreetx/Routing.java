@@ -24,6 +24,8 @@ final class Routing {
     private final Router router;
     /** The key of a transaction's Queued. */
     private final Object queuedKey = new Object();
+    /** The key of a transaction's Origins. */
+    private final Object originsKey = new Object();
     /** The keys are weak, because tenants come and go. */
     private final Map<DataSource, ParticipantDataSource.PoolState> pools = Collections.synchronizedMap(new WeakHashMap<>());
     /** For each pool, whether other pools have the same data. */
@@ -39,6 +41,12 @@ final class Routing {
 
     /** The router's choice when an ORM last queued a write. The function says whether that write may still be in the queue. */
     private record Queued(Router.Route route, BooleanSupplier pending) {}
+
+    /** Where a transaction's latest statement has gone, and where each row that an ORM still manages has come from. */
+    private static final class Origins {
+        final Map<Object, Router.Route> rows = Collections.synchronizedMap(new WeakHashMap<>());
+        volatile Router.Route latest;
+    }
 
     /** The first choice of a router in one transaction. */
     private final class FirstUse implements Synchronization {
@@ -94,6 +102,8 @@ final class Routing {
 
     /** Refuses a statement that is meant for another database. The branch is null if the connection's pool is left alone. */
     private void check(JtaTransaction transaction, Router.Route taken, Branch branch, Connection connection, String sql) throws SQLException {
+        var origins = (Origins) transaction.resources.computeIfAbsent(originsKey, key -> new Origins());
+        origins.latest = transaction.resources.get(this) instanceof FirstUse first && first.branch == branch ? first.route : taken;
         if (transaction.resources.get(queuedKey) instanceof Queued queued
                 && !(branch != null ? leadsTo(queued.route, branch) : queued.route.pool() == taken.pool())) {
             if (!queued.pending.getAsBoolean()) {
@@ -140,8 +150,12 @@ final class Routing {
                 + "flush before you change the key";
     }
 
-    /** Returns whether either of two pools is a replica of the other. The probe must not enlist a participant, so it has no transaction. */
     private boolean haveSameData(Router.Route taken, Connection connection, Router.Route other) throws SQLException {
+        return mayHaveSameData(taken, connection, other) && !mayMirrorAnotherShard(target(other, false).state);
+    }
+
+    /** Returns whether either of two pools looks like a replica of the other. The probe must not enlist a participant, so it has no transaction. */
+    private boolean mayHaveSameData(Router.Route taken, Connection connection, Router.Route other) throws SQLException {
         Map<Object, Boolean> known = mirrors.computeIfAbsent(taken.pool(), pool -> Collections.synchronizedMap(new WeakHashMap<>()));
         ParticipantDataSource target = target(other, false);
         if (!known.containsKey(other.pool())) {
@@ -151,7 +165,7 @@ final class Routing {
                 }
             }));
         }
-        return known.get(other.pool()) && !mayMirrorAnotherShard(target.state);
+        return known.get(other.pool());
     }
 
     /** Returns whether a route leads to a branch's pool, or to a replica of it behind a declared router. */
@@ -174,6 +188,33 @@ final class Routing {
         if (transaction.resources.put(queuedKey, new Queued(route, pending)) instanceof Queued earlier
                 && earlier.route.pool() != route.pool() && earlier.pending.getAsBoolean()) {
             throw front.manager.refuse(unflushed());
+        }
+    }
+
+    void recordOrigin(JtaTransaction transaction, Object row) {
+        if (transaction.resources.get(originsKey) instanceof Origins origins) {
+            origins.rows.put(row, origins.latest);
+        }
+    }
+
+    void checkOrigin(JtaTransaction transaction, Object row) throws SQLException {
+        Router.Route origin = transaction.resources.get(originsKey) instanceof Origins origins ? origins.rows.get(row) : null;
+        Router.Route now = origin == null ? null : peek();
+        if (now == null || now.pool() == origin.pool()) {
+            return;
+        }
+        if (keepsFirst(transaction, now)) {
+            now = ((FirstUse) transaction.resources.get(this)).route;
+        }
+        if (now.pool() != origin.pool()) {
+            // A proxy in front of the router would connect to the current key's pool.
+            var direct = new Router.Route(origin.pool(), origin.pool(), origin.key(), origin.fallback(), origin.leftAlone());
+            try (Connection leftAlone = now.leftAlone() ? now.source().getConnection() : null) {
+                if (!mayHaveSameData(now, leftAlone != null ? leftAlone : branchFor(transaction, now).connection, direct)) {
+                    throw front.manager.refuse("an entity was loaded or saved under another lookup key of \"" + front.name + "\", and its change "
+                            + "would go to the wrong database; flush before you change the key, and make a replica's pool read-only");
+                }
+            }
         }
     }
 

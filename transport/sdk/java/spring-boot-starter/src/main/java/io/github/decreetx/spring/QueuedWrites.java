@@ -32,6 +32,9 @@ public final class QueuedWrites implements Integrator {
             registry.getEventListenerGroup(EventType.PERSIST).prependListener(new Listener(source));
             registry.getEventListenerGroup(EventType.MERGE).prependListener(new Listener(source));
             registry.getEventListenerGroup(EventType.DELETE).prependListener(new Listener(source));
+            if (SpringRouter.find(connections.unwrap(DataSource.class)) != null) {
+                new EntityOrigins(source).register(registry);
+            }
         }
     }
 

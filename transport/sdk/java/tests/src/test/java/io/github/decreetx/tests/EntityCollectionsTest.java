@@ -16,6 +16,8 @@ import java.util.Set;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
 import javax.sql.DataSource;
+import org.hibernate.SessionFactory;
+import org.hibernate.StatelessSession;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
@@ -100,5 +102,31 @@ class EntityCollectionsTest {
             assertThat(retry(loaded -> assertThat(loaded.tags).hasSize(1))).containsOnly("small");
             assertThat(retry(loaded -> entities.find(Parcel.class, loaded.id).tags.add("urgent"))).containsOnly("small", "urgent");
         });
+    }
+
+    @Test
+    void changeToACollectionCannotGoToAnotherShard() {
+        withRouter(() -> {
+            long id = newParcel();
+            assertThatThrownBy(() -> new JpaStack(beans).transaction(0, () -> {
+                entities.find(Parcel.class, id).tags.add("urgent");
+                key = "billing";
+                entities.flush();
+                return null;
+            })).hasMessageContaining("flush before you change the key");
+        });
+    }
+
+    @Test
+    void statelessSessionCanWriteCollectionsBehindARouter() {
+        withRouter(() -> new JpaStack(beans).transaction(0, () -> {
+            try (StatelessSession session = factory.unwrap(SessionFactory.class).openStatelessSession()) {
+                var parcel = new Parcel();
+                session.insert(parcel);
+                session.update(parcel);
+                session.delete(parcel);
+            }
+            return null;
+        }));
     }
 }
