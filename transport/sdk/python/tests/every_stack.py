@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import time
 import types
 from contextlib import suppress
 from unittest import mock
@@ -375,6 +376,41 @@ class EveryAsyncStack(EveryStack):
         self.block().run(work, attempts=2)
         self.assert_written(True)
         self.assertIsNone(self.stack.read_elsewhere("orders", late))
+
+    def after_failed_block(self, function):
+        """Calls function in a task that has outlived a failed block."""
+        resume = asyncio.Event()
+        with self.assertRaises(ZeroDivisionError), self.block(timeout=600):
+            result = self.stack.start(lambda: bridge.wait(resume.wait()) and function())
+            raise ZeroDivisionError
+        resume.set()
+        result()
+
+    def test_a_task_of_a_failed_block_cannot_write_elsewhere(self):
+        def write_late():
+            for write in (
+                lambda: self.stack.insert_elsewhere("orders", self.id),
+                lambda: self.block().run(self.fail),
+                lambda: self.stack.Client().submit({"flaky": {}}),
+            ):
+                self.assertRaisesRegex(decree.Refused, "task was started.*TaskGroup.*outside_transaction", write)
+
+        self.after_failed_block(write_late)
+        self.assert_written(False)
+
+    def test_a_failed_block_allows_reads_and_the_writes_of_its_caller_and_of_workers(self):
+        separate, later = next(ids), next(ids)
+
+        def work():
+            self.assertIsNone(self.stack.read_elsewhere("orders", self.id))
+            with decree.outside_transaction():
+                self.stack.insert_elsewhere("orders", separate)
+            with mock.patch("decree._scope.time", monotonic=lambda: time.monotonic() + 600):
+                self.stack.insert_elsewhere("orders", later)
+
+        self.after_failed_block(work)
+        self.stack.insert_elsewhere("orders", self.id)
+        self.assertEqual([self.stack.read_elsewhere("orders", id) for id in (separate, later, self.id)], ["note"] * 3)
 
     def test_an_add_that_is_not_awaited_aborts(self):
         with self.assertRaisesRegex(decree.Refused, "await"), self.block() as tx:

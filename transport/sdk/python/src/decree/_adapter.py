@@ -8,7 +8,7 @@ from typing import Any, NoReturn
 from ._drivers import ACTIVE, IDLE, UNKNOWN, Driver
 from ._errors import Refused
 from ._protocol import Statements, ends_transaction, is_database_error, is_write
-from ._scope import check_write, innermost, refuse_late_task
+from ._scope import check_write, innermost, refuse_late_task, restricting
 from ._simulation import Simulation
 from ._transaction import BaseTransaction
 
@@ -216,7 +216,7 @@ def screening(describe: Callable[..., str], connection_of: Callable[[Any], Any],
             screen = connection._decree_screen = None
         if screen:
             screen(describe(sender, *args, **options))
-        elif innermost():
+        elif restricting():
             check_write(connection, describe(sender, *args, **options))
         return method(sender, *args, **options)
 

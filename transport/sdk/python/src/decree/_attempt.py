@@ -11,6 +11,7 @@ before its first request is sent. The steps that end an attempt are protected fr
 import inspect
 import socket
 import sys
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import IntEnum
 from importlib import import_module
@@ -31,8 +32,10 @@ Phase = IntEnum("Phase", ["CONNECTING", "BEGINNING", "WORKING", "FLUSHING", "PRE
 
 
 class Attempt[X: BaseTransaction]:
-    def __init__(self, tx: X, branches: Mapping[str, Adapter[Any]], interruptions: list[BaseException]) -> None:
-        self.tx, self.named, self.io = tx, branches, tx._client._io
+    def __init__(
+        self, tx: X, branches: Mapping[str, Adapter[Any]], interruptions: list[BaseException], timeout: float
+    ) -> None:
+        self.tx, self.named, self.io, self.timeout = tx, branches, tx._client._io, timeout
         self.branches = list(branches.values())
         # To avoid deadlocks on busy pools, the attempt never waits for a connection while it holds a later one.
         self.by_name = [branches[name] for name in sorted(branches)]
@@ -145,7 +148,7 @@ class Attempt[X: BaseTransaction]:
         """
         self.tx._open, self.tx._branches = False, {}
         if self.io.asynchronous and self.phase >= Phase.WORKING:
-            self.tx._abandoned = True
+            self.tx._abandoned, self.tx._refuses_tasks_until = True, time.monotonic() + self.timeout
             latest.set(self.tx._outer)  # Only the tasks that the block has started keep the transaction.
         if not isinstance(error, Exception):
             self.interruptions.append(error)

@@ -64,7 +64,7 @@ class BaseBlock[T, X: BaseTransaction]:
             raise TypeError("a with statement cannot be repeated; use .run(function, attempts=...)")
         if isinstance(client, Cluster) and not isinstance(client, self._client_class):
             raise TypeError(f"this block needs a decree.{self._client_class.__name__}, not {type(client).__name__}")
-        self._adapter, self._databases, self._client = adapter, databases, client
+        self._adapter, self._databases, self._client, self._timeout = adapter, databases, client, timeout
         self._settings, self._header, self._labels = settings, header, as_text(labels)
         self._request: JSON = {"timeout": f"{timeout:.3f}s", "external": list(databases), **settings}
         # Blocks with the same shape share a template.
@@ -102,7 +102,7 @@ class BaseBlock[T, X: BaseTransaction]:
                 raise interruption
             return begun
         tx, statements = begun
-        attempt = Attempt(tx, adapters, interruptions)
+        attempt = Attempt(tx, adapters, interruptions, self._timeout)
         try:
             await attempt.start(statements)
             return attempt
@@ -154,7 +154,7 @@ class BaseBlock[T, X: BaseTransaction]:
         if not (match := re.fullmatch(r"([0-9a-fA-F-]{36})\.([A-Za-z0-9_-]{16,64})", header)):
             raise Refused(f"the {HEADER} header is missing or does not have the form TXID.SECRET")
         adapters, client = await self._resources(match[1])
-        attempt = Attempt(self._transaction_class(client, match[1], header, match[2]), adapters, [])
+        attempt = Attempt(self._transaction_class(client, match[1], header, match[2]), adapters, [], self._timeout)
         await attempt.start(None, **self._settings)
         return attempt
 

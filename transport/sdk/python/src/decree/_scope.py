@@ -1,5 +1,6 @@
 """Knows which block the running code is in, and refuses the writes that would not share its outcome."""
 
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -18,6 +19,8 @@ class Scope:
     _failure: BaseException | None = None
     # Whether an asynchronous block has failed. The tasks that it started may still be running.
     _abandoned = False
+    # Until when those tasks cannot write on other connections. One may be a worker, which must not be refused forever.
+    _refuses_tasks_until = 0.0
     # The block's adapters by participant, while it is open.
     _branches: Mapping[str, Any] = {}
 
@@ -38,6 +41,14 @@ latest: ContextVar[Scope | None] = ContextVar("decree_transaction", default=None
 def innermost() -> Scope | None:
     scope = latest.get()
     while scope and not scope._open:
+        scope = scope._outer
+    return scope
+
+
+def restricting() -> Scope | None:
+    """Returns the failed block that has started this task, while it refuses the task's writes, or else innermost()."""
+    scope = latest.get()
+    while scope and not scope._open and not (scope._abandoned and time.monotonic() < scope._refuses_tasks_until):
         scope = scope._outer
     return scope
 
@@ -65,7 +76,15 @@ def outside_transaction() -> Iterator[None]:
 
 def refuse_separate(what: str, fix: str, txid: str = "") -> None:
     """Refuses work that commits separately from the open block, if there is one and it does not have this txid."""
-    if (scope := innermost()) and scope.txid not in ("", txid):
+    scope = restricting()
+    if scope and scope._abandoned:
+        raise Refused(
+            f"{what} would commit although this task was started in the block of transaction {scope.txid}, which has "
+            "failed; use asyncio.TaskGroup to end the task with the block, or start it in "
+            "`with decree.outside_transaction():`",
+            scope.txid,
+        )
+    if scope and scope.txid not in ("", txid):
         scope._refuse(
             f"{what} would stay committed if the open block aborts; {fix}. "
             "To commit it separately on purpose, put it in `with decree.outside_transaction():`"
@@ -76,7 +95,7 @@ def check_write(
     connection: object, sql: str, postgres: bool = True, database: object = "", fix: str = "name it in the block"
 ) -> None:
     """Refuses a write on a connection that the open block does not hold. database and fix are for the message."""
-    scope = innermost()
+    scope = restricting()
     if not scope:
         return
     while scope:  # A joined block can be inside its caller's, and any block inside outside_transaction.

@@ -31,7 +31,7 @@ from ._drivers import IN_ERROR, UNKNOWN, psycopg_text
 from ._errors import Aborted, Refused
 from ._labels import Labels, serving
 from ._private import overridden, require, wrap_methods
-from ._scope import check_write, innermost, outside_transaction
+from ._scope import check_write, innermost, outside_transaction, restricting
 from ._simulation import IdleDriver, Simulation, simulate
 from ._transaction import Transaction, abort_reason
 from .adapter import Adapter, Stack, driver_for
@@ -187,7 +187,7 @@ class _Adapter(Adapter[str]):
 def _screened(method: Callable[..., Any]) -> Callable[..., Any]:
     def execute(cursor: Any, *args: Any, **options: Any) -> Any:
         connection = cursor.db
-        if (screen := getattr(connection, "_decree_screen", None)) or innermost():
+        if (screen := getattr(connection, "_decree_screen", None)) or restricting():
             sql = psycopg_text(cursor.cursor, args[0]) if args else "CALL"
             if screen:
                 screen(sql)
