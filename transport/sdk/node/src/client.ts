@@ -5,7 +5,7 @@ import { admitTransaction, type Transaction } from "./ambient.js";
 import { busyCause } from "./busy.js";
 import { backoffMs, Connection, type Transport } from "./connection.js";
 import type { Database } from "./database.js";
-import { DamagedError, isRejection, RefusedError, RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
+import { DamagedError, isRejection, RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
 import { type Labels, labelTexts } from "./labels.js";
 import { type BlockSettings, checkKey, type ClientOptions, duration, type JoinOptions, settingsOf, type TransactionOptions } from "./options.js";
 import { type Decision, errorOf, type KeyOutcome, type Result, resultOf } from "./outcome.js";
@@ -13,6 +13,7 @@ import { Protocol } from "./protocol.js";
 import { isRetryable } from "./retry.js";
 import { simulatedBlock } from "./simulated-databases.js";
 import { activeSimulation } from "./simulation.js";
+import { storable } from "./stored-value.js";
 import { Templates } from "./templates.js";
 import { Attempt } from "./transaction.js";
 
@@ -52,8 +53,6 @@ type Work<O, T> = (handles: Handles<O>) => T | Promise<T>;
 /** How an attempt ended. A replay has no attempt, and neither has a failure to begin. */
 type Ending<T> = { attempt?: Attempt } & ({ result: Result<T> } | { result?: undefined; error: unknown });
 
-// The server's limit for a stored value, which is checked here before anything is prepared.
-const MAX_VALUE_BYTES = 4096;
 const HEADER_VALUE = /^([0-9a-f-]{36})\.([\w-]{16,64})$/i;
 
 /** A client for one cluster. Create one for the whole process; concurrent calls are safe. */
@@ -236,18 +235,4 @@ function valueAfterAbort<T>(error: unknown, attempt?: Attempt): T {
 
 function branchesOf(payloads: Record<string, unknown>): { participant: string; json: unknown }[] {
   return Object.entries(payloads).map(([participant, json]) => ({ participant, json }));
-}
-
-/** Returns the JSON form of the value that a replay will return. */
-function storable(value: unknown): unknown {
-  const problem = "with a key, the function's return value is stored for replays and must be JSON of at most 4 KiB";
-  let text: string | undefined;
-  try {
-    text = JSON.stringify(value);
-  } catch (cause) {
-    throw new RefusedError(`${problem}: ${String(cause)}`, undefined, { cause });
-  }
-  if (text === undefined) return undefined;
-  if (Buffer.byteLength(text) > MAX_VALUE_BYTES) throw new RefusedError(problem);
-  return JSON.parse(text);
 }

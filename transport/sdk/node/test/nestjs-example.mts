@@ -1,5 +1,5 @@
 // A NestJS application that writes an order and its invoice to two databases. Its service knows nothing about decree.
-import { AbortedError, Client, currentTransaction, nestLabels, typeorm } from "@decree-tx/client";
+import { AbortedError, Client, currentTransaction, nestLabels, nestRoute, typeorm } from "@decree-tx/client";
 import {
   Body, type CallHandler, ConflictException, Controller, type ExecutionContext, Injectable, Module, type NestInterceptor, Post,
   ServiceUnavailableException, UseInterceptors,
@@ -41,6 +41,7 @@ export class Atomic implements NestInterceptor {
   async intercept(context: ExecutionContext, next: CallHandler) {
     const { headers, method, url, user } = context.switchToHttp().getRequest();
     const sent = headers["idempotency-key"];
+    if (sent && (user || headers.authorization) && user?.id == null) throw new Error("Atomic needs the user's ID in request.user.id");
     const options = {
       orders: typeorm(this.orders),
       billing: typeorm(this.billing),
@@ -48,7 +49,7 @@ export class Atomic implements NestInterceptor {
       labels: nestLabels("shop", context),
     };
     try {
-      return of(await decree.transaction(options, () => lastValueFrom(next.handle())));
+      return of(await decree.transaction(options, () => nestRoute(context, () => lastValueFrom(next.handle()))));
     } catch (error) {
       if (!(error instanceof AbortedError)) throw error;
       throw error.reason.retry ? new ServiceUnavailableException() : new ConflictException(error.reason.values);
