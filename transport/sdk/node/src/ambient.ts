@@ -5,7 +5,7 @@ import type { BlockContext, Redirection } from "./database.js";
 import { RefusedError } from "./errors.js";
 import type { Labels } from "./labels.js";
 import { type Method, replaceMethod } from "./private-names.js";
-import { isWrite } from "./sql.js";
+import { isWrite, parseSavepoint } from "./sql.js";
 
 /** The `tx` that your function receives. If one of its calls fails, the transaction aborts even if you catch the error. */
 export interface Transaction {
@@ -47,7 +47,7 @@ interface Scope {
 }
 
 /** A branch's claim to its connection. */
-export type Hold = { released: boolean };
+export type Hold = { released: boolean; connection?: object };
 
 /** What has happened during a savepoint that replaces one of the application's transactions. */
 interface Savepoint extends Level {
@@ -63,8 +63,6 @@ interface Savepoint extends Level {
 
 /** Wraps a transaction's function. Once it has thrown, the statements of code that it left running are refused. */
 type Track = <A extends unknown[], R>(work: (...args: A) => R | PromiseLike<R>) => (...args: A) => Promise<R>;
-
-const SAVEPOINT = /^(rollback to )?savepoint (\w+)/i;
 
 const SEPARATELY = "or wrap it in outsideTransaction() to commit it separately";
 const BESIDE_HANDLES = "the function takes handles, so use the handle of its database, set ambient: true if it runs on a pool that the block names";
@@ -217,7 +215,7 @@ export function admitTransaction(txid?: string): Promise<void> | undefined {
 /** Admits a statement on a driver's connection, which a branch may hold. */
 export function admitStatement(connection: object, dialect: string, sql = "unknown"): Promise<void> | undefined {
   const scope = storage.getStore();
-  if (scope?.hold) holds.set(connection, scope.hold);
+  if (scope?.hold) holds.set((scope.hold.connection = connection), scope.hold);
   return !scope?.block || holds.get(connection)?.released === false ? undefined : activeBlock()?.admit(dialect, sql);
 }
 
@@ -315,7 +313,7 @@ export function noteStatement(block: BlockContext, sql: string): void {
   const open = savepoints.get(block);
   if (!open) return;
   refuseAfterFailure(block);
-  const [, rollback, name] = SAVEPOINT.exec(sql) ?? [];
+  const { name, rollback } = parseSavepoint(sql) ?? {};
   for (const savepoint of open) {
     if (!openLevels().includes(savepoint)) savepoint.foreign++;
     else if (name && rollback) savepoint.undidForeign ||= savepoint.foreign > (savepoint.foreignAt.get(name) ?? 0);

@@ -31,7 +31,7 @@ export class Branch {
     readonly database: Database,
     private readonly sql: BranchSQL,
     txid: string,
-    private readonly block: BlockContext,
+    readonly block: BlockContext,
   ) {
     this.#fill = filler(sql, txid);
   }

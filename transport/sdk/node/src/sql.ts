@@ -36,6 +36,12 @@ export function closesAllCursors(dialect: string, sql: string): boolean {
   return dialect === "postgres" && /\bclose\b/i.test(sql) && hasStatement(dialect, sql, /^close all $/);
 }
 
+/** Returns the savepoint that a statement creates or rolls back to, in the form in which the ORMs send it. */
+export function parseSavepoint(sql: string): { name: string; rollback: boolean } | undefined {
+  const [, rollback, name] = /^(rollback to )?savepoint (\w+)/i.exec(sql) ?? [];
+  return name ? { name, rollback: Boolean(rollback) } : undefined;
+}
+
 function hasStatement(dialect: string, sql: string, start: RegExp): boolean {
   let head = "";
   let previous = "";

@@ -6,6 +6,7 @@ import type { BlockContext } from "./database.js";
 import { AbortedError, isRejection, refusalOf, RefusedError, type RejectedError, UnknownError, unwrap, withValues } from "./errors.js";
 import { type BlockSettings, LONGEST_TIMER_MS } from "./options.js";
 import { type Decision, errorOf, reasonOf } from "./outcome.js";
+import { noteSavepoint, refusePartialWrites } from "./partial-writes.js";
 import type { Protocol } from "./protocol.js";
 import { isRetryable } from "./retry.js";
 import { closesAllCursors, endsTransaction } from "./sql.js";
@@ -153,6 +154,7 @@ export class Attempt {
     }
     await stopIfAborted(); // A before-commit hook can abort too.
     await Promise.all(this.#calls);
+    for (const { block } of this.#branches) refusePartialWrites(block);
     return value;
   }
 
@@ -278,6 +280,7 @@ export class Attempt {
       if (sql && closesAllCursors(dialect, sql)) this.#branches[index]!.closedCursors = true;
       if (sql) this.#block.onStatement(dialect, sql);
       if (sql !== undefined) noteStatement(block, sql);
+      if (sql) noteSavepoint(block, sql);
     };
     const { txid, joined } = this.protocol;
     const { ambient, branchOptions: { isolation } } = this.settings;

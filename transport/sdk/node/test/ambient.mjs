@@ -132,7 +132,27 @@ for (const name of ["typeorm", "knex", "drizzle", "sequelize", ...(onMySQL ? ["m
       });
     }
 
+    const partial = refused(/would commit a part of its work; let its error end the block/);
+
     if (name.startsWith("prisma")) {
+      test("a nested write that fails halfway cannot commit", async () => {
+        await db.raw(db.root, 'CREATE TABLE IF NOT EXISTS part (id bigint PRIMARY KEY, "parentId" bigint)');
+        const [{ part }, id, missing] = [db.root, newID(), { id: -1 }];
+        const halfway = async () => await part.create({ data: { id, parts: { connect: missing } } });
+        await assert.rejects(run(() => halfway().catch(() => {})), partial);
+        await assert.rejects(run(halfway), { code: "P2018" });
+        const kept = [newID(), newID()];
+        await run(async () => {
+          await part.create({ data: { id: kept[0], parts: { create: { id: kept[1] } } } });
+          await assert.rejects(db.plain(halfway), { code: "P2018" });
+          // These fail before they have changed anything.
+          await assert.rejects(part.create({ data: { id, parent: { connect: missing } } }), { code: "P2025" });
+          await assert.rejects(part.update({ where: missing, data: { parentId: null, parts: { create: { id } } } }), { code: "P2025" });
+          await Promise.allSettled([part.update({ where: missing, data: { parentId: 1 } }), write(newID())]);
+        });
+        assert.deepEqual(await Promise.all([id, ...kept].map((each) => part.count({ where: { id: each } }))), [0, 1, 1]);
+      });
+
       check("an operation with several statements stays on one side of a savepoint", [true, false], (kept, undone) => run(async () => {
         const start = (id) => {
           const operation = db.root.item.upsert({ where: { id }, create: { id, note: "tea" }, update: {} }).then();
@@ -174,6 +194,22 @@ for (const name of ["typeorm", "knex", "drizzle", "sequelize", ...(onMySQL ? ["m
           return own;
         });
         await runner.query("SELECT 1").finally(() => runner.release());
+      });
+
+      check("a save that fails halfway cannot commit", [false, true, true, true], async (undone, kept, plain, concurrent) => {
+        const rejected = newID();
+        db.root.subscribers.push({ beforeInsert: ({ entity }) => entity.id === rejected && outOfStock() });
+        const save = (ids, options) => db.root.getRepository("item").save(ids.map((id) => ({ id, note: "tea" })), { chunk: 1, ...options });
+        await assert.rejects(run(() => save([undone, rejected]).catch(() => {})), partial);
+        await assert.rejects(run(() => save([undone, rejected])), /^Error: out of stock/);
+        await run(async () => {
+          await save([kept]);
+          await assert.rejects(db.plain(() => save([undone, rejected])), /out of stock/);
+          await assert.rejects(save([plain, rejected], { transaction: false }), /out of stock/);
+          await Promise.allSettled([save([rejected]), save([concurrent])]);
+          if (onMySQL) await assert.rejects(db.root.manager.save("item", { id: undone, note: "x".repeat(201) }), /too long/);
+        });
+        db.root.subscribers.pop();
       });
 
       test("transactions that wait for each other fail at the timeout", () => assert.rejects(run(() => {

@@ -223,6 +223,27 @@ for (const storageDriver of ["ASYNC_LOCAL_STORAGE", "CLS_HOOKED"]) for (const am
       assert.deepEqual({ propagation, ...await observe(db, events, (ids) => run(work(ids))) }, { propagation, ...want });
     }
 
+    // Each program catches the error of a method, and must have the same effect as it has without a block.
+    const failing = (work, options) => plugin.runInTransaction(() => work().then(outOfStock), options);
+    const caught = {
+      "in a savepoint": ([a]) => db.plain(() => failing(() => method(a))),
+      "inside another method": ([a]) => plugin.runInTransaction(() => failing(() => method(a)).catch(() => {})),
+      "in a separate transaction": ([a]) => failing(() => method(a), { propagation: "REQUIRES_NEW" }),
+      "before any change": ([a]) => failing(async () => {
+        plugin.runOnTransactionCommit(() => events.push("Commit of a failed method"));
+        await injected.update({ id: a }, { note: "missing" });
+        await injected.query(`DELETE FROM item WHERE id = ${a}`);
+      }),
+    };
+    for (const [title, program] of Object.entries(caught)) {
+      const work = (ids) => () => program(ids).catch(() => {}).then(() => method(ids[1]));
+      const want = await observe(db, events, (ids) => work(ids)());
+      const got = await observe(db, events, (ids) => run(work(ids)));
+      assert.deepEqual({ title, ...got, events: got.events.toSorted() }, { title, ...want, events: want.events.toSorted() });
+    }
+    const halfway = ([a, b]) => assert.rejects(run(() => failing(() => method(a)).catch(() => method(b))), refused(/@Transactional\(\) method failed/));
+    assert.deepEqual(await observe(db, events, halfway).then(({ error, rows }) => [error, rows]), [undefined, [false, false]]);
+
     const concurrent = ([a, b]) => Promise.allSettled([run(() => method(a)), run(() => method(b).then(outOfStock))]);
     await assert.rejects(plugin.runInTransaction(() => run(assert.fail)), refused(/NOT_SUPPORTED/));
     const suspending = (ids) => plugin.runInTransaction(() => concurrent(ids), { propagation: "NOT_SUPPORTED" });
@@ -259,3 +280,19 @@ for (const storageDriver of ["ASYNC_LOCAL_STORAGE", "CLS_HOOKED"]) for (const am
     await assert.rejects(db.join(() => method(newID()), { ambient }), refused(/runOnTransactionCommit/));
   });
 }
+
+test("a failed method of typeorm-transactional answers only for its own database", async (t) => {
+  const { default: plugin } = await import("typeorm-transactional");
+  const [db, orders] = [await openFor(t, "typeorm"), await openFor(t, "typeorm", { type: "postgres", url: process.env.ORDERS_URL })];
+  for (const [name, { root }] of Object.entries({ billing: db, orders })) {
+    plugin.addTransactionalDataSource({ name, dataSource: root });
+    t.after(() => plugin.deleteDataSourceByName(name));
+  }
+  const id = newID();
+  const method = (connectionName, work) => plugin.runInTransaction(work, { connectionName });
+  const failing = (name) => method(name, () => db.insert(db.root, id, "tea").then(outOfStock)).catch(() => {});
+  const run = (work) => db.run(work, { orders: typeorm(orders.root), ambient: true });
+  await assert.rejects(run(() => method("orders", () => failing("billing"))), refused(/method failed/));
+  await run(() => failing("orders"));
+  assert.ok(await db.exists(id));
+});

@@ -1,12 +1,14 @@
 // Prisma gives no access to its connection. Its public hook, a query extension, is bypassed by $parent and changes what
 // $parent means to other extensions. This adapter therefore wraps internal methods, which Prisma 6 and 7 share.
-import { activeBlock, intercept, nest, withoutRedirection } from "../ambient.js";
+import { activeBlock, type Hold, holding, intercept, nest, withoutRedirection } from "../ambient.js";
 import { type BlockContext, Database, type Redirection, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
 import { LONGEST_TIMER_MS } from "../options.js";
+import { noteSavepoint } from "../partial-writes.js";
 import { type Method, missingPrivateName, requirePrivateNames, wrapMethod } from "../private-names.js";
 import { savepoint } from "./driver.js";
 import { type ExtendedRequest, noteArrival, statementOf, throughExtensions } from "./prisma-extensions.js";
+import { NestedWrites } from "./prisma-nested-writes.js";
 
 interface TransactionInfo {
   kind: "itx" | "batch";
@@ -78,6 +80,8 @@ export function prisma<P extends Record<keyof PrismaClient, unknown>>(db: P): Da
 }
 
 function open(client: Internals, block: BlockContext): Promise<Session> {
+  // This hold only learns which connection sends Prisma's BEGIN.
+  const hold: Hold = { released: true };
   return new Promise((opened, failed) => {
     // Prisma has only the callback form, so the callback stays pending until the session is closed.
     const callback = (tx: Internals) => new Promise<void>((commit, rollback) => {
@@ -85,15 +89,17 @@ function open(client: Internals, block: BlockContext): Promise<Session> {
       if (library.id === undefined) throw missingPrivateName("Prisma", "transaction.id");
       const running = new Set<Promise<unknown>>();
       branches.set(library.id, { block, library, running });
+      const nestedWrites = new NestedWrites(block, hold.connection);
       opened({
         handle: tx,
-        redirection: redirect(client._originalClient!, tx, block),
+        redirection: redirect(client._originalClient!, tx, block, nestedWrites),
         async execute(sql) {
           await Promise.allSettled(running);
           return executeRaw(tx, library, sql);
         },
         async close(failure) {
           await Promise.allSettled(running);
+          nestedWrites.close();
           if (failure) rollback(failure);
           else commit();
           return ended.finally(() => branches.delete(library.id));
@@ -102,7 +108,7 @@ function open(client: Internals, block: BlockContext): Promise<Session> {
     });
     // Prisma's own time limit is turned off. Its default of five seconds is too short, and in
     // Prisma 6 it crashes the process if the connection has broken by the time it expires.
-    const ended = client.$transaction(callback, { timeout: LONGEST_TIMER_MS, maxWait: block.limitMs });
+    const ended = holding(hold, () => client.$transaction(callback, { timeout: LONGEST_TIMER_MS, maxWait: block.limitMs }));
     ended.catch(failed);
   });
 }
@@ -113,11 +119,15 @@ function executeRaw(tx: Internals, transaction: TransactionInfo, query: string):
 }
 
 /** Gives the block's transaction to the operations of the client and of all its extended clients. */
-function redirect(root: Internals, tx: Internals, block: BlockContext): Redirection {
+function redirect(root: Internals, tx: Internals, block: BlockContext, nestedWrites: NestedWrites): Redirection {
   const [sendRequest, executeRequest] = intercept("Prisma", root, ["_request", "_executeRequest", "_transactionWithCallback", "_transactionWithArray"]);
   const transaction = transactionOf(tx)!;
   const { running } = branches.get(transaction.id)!;
-  const execute = (sql: string) => Promise.allSettled(running).then(() => executeRaw(tx, transaction, sql));
+  const execute = async (sql: string) => {
+    await Promise.allSettled(running);
+    noteSavepoint(block, sql);
+    return executeRaw(tx, transaction, sql);
+  };
   type Nested = { options?: { isolationLevel?: string } };
   const nested = ({ options }: Nested, work: () => Promise<unknown>) =>
     nest(block, options?.isolationLevel, (track) => savepoint(execute, track(work)));
@@ -128,7 +138,8 @@ function redirect(root: Internals, tx: Internals, block: BlockContext): Redirect
     },
     _executeRequest(this: Internals, request: Request) {
       noteArrival(request);
-      return executeRequest!.call(this, { ...request, transaction: request.transaction ?? transaction });
+      if (request.transaction) return executeRequest!.call(this, request);
+      return nestedWrites.run(request, () => executeRequest!.call(this, { ...request, transaction }) as Promise<unknown>);
     },
     _transactionWithCallback(this: Internals, call: Nested & { callback(tx: Internals): Promise<unknown> }) {
       // The new handle has the extensions of the client that was called.

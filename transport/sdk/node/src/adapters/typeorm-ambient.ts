@@ -3,10 +3,12 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { activeBlock, intercept, nest, refuseSharedRollback, requireIncludedIsolation } from "../ambient.js";
 import type { BlockContext, Redirection } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { allOrNothing, noteWrite, operationsOn } from "../partial-writes.js";
 import { type Method, missingPrivateName } from "../private-names.js";
-import { override, refuseEnd } from "./driver.js";
+import { isWrite } from "../sql.js";
+import { dialectOf, override, refuseEnd } from "./driver.js";
 import { pinRepositories } from "./typeorm-transactional.js";
-import type { QueryRunner, Source } from "./typeorm-types.js";
+import type { Manager, QueryRunner, Source } from "./typeorm-types.js";
 
 /** What the views of one runner share. */
 interface Shared {
@@ -18,13 +20,15 @@ interface Shared {
 
 export const START = /^(BEGIN$|START TRANSACTION$|SET TRANSACTION ISOLATION LEVEL )/;
 const SAVEPOINT = /^(RELEASE |ROLLBACK TO )?SAVEPOINT typeorm_\d+$/;
+// These methods of an EntityManager start a transaction unless they find one.
+const PERSISTING = ["save", "remove", "softRemove", "recover"];
 
 /** Sends the DataSource's work to the block's runner. `finish` lets the operations that were not awaited run until they stop querying. */
 export function redirect(source: Source, runner: QueryRunner, block: BlockContext): Redirection & { finish: () => Promise<void> } {
   intercept("TypeORM", source, ["createQueryRunner", "transaction"]);
   if (!source.manager.queryRunner) intercept("TypeORM", source.manager, ["transaction"], () => source);
   const { manager } = runner;
-  const [query, savepoint] = [runner.query.bind(runner), manager.transaction.bind(manager)];
+  const [query, savepoint] = [notingWrites(runner.query.bind(runner), source, block), manager.transaction.bind(manager)];
   const shared: Shared = { statements: 0, savepoints: 0 };
   let depth = 0;
   runner.query = (sql, ...args) => {
@@ -46,7 +50,39 @@ export function redirect(source: Source, runner: QueryRunner, block: BlockContex
   const finish = async () => {
     for (let seen; activeBlock()?.unfinished.size && seen !== shared.last; await nextTurn()) await Promise.allSettled([(seen = shared.last)]);
   };
-  return { root: source, methods: { transaction, createQueryRunner }, finish };
+  return { root: source, methods: { transaction, createQueryRunner, ...persistingMethods(manager, block) }, finish };
+}
+
+function persistingMethods(manager: Manager, branch: BlockContext): Record<string, Method> {
+  const originals = intercept("TypeORM", Object.getPrototypeOf(manager) as Manager, PERSISTING, (each) => each.dataSource ?? each.connection);
+  return Object.fromEntries(PERSISTING.map((name, i) => [name, function (this: Manager, ...args: unknown[]) {
+    const work = () => originals[i]!.apply(this, args);
+    const options = args.length > 1 ? (args.at(-1) as { transaction?: unknown } | undefined) : undefined;
+    return options?.transaction === false ? work() : allOrNothing({ name: `TypeORM's ${name}()`, branch }, work);
+  }]));
+}
+
+/** Records the writes of a save or of a method of typeorm-transactional. One that fails or matches no row leaves nothing to undo. */
+function notingWrites(query: QueryRunner["query"], source: Source, block: BlockContext): QueryRunner["query"] {
+  const dialect = dialectOf("typeorm", source.options.type);
+  return (sql, ...args) => {
+    const operations = operationsOn(block);
+    if (operations.length === 0 || !isWrite(dialect, sql)) return query(sql, ...args);
+    const forget = noteWrite(block, operations);
+    return query(sql, ...args).then((result) => {
+      if (/^\s*(insert|update|delete)\b/i.test(sql) && affectedRows(result) === 0) forget();
+      return result;
+    }, (error: unknown) => {
+      forget();
+      throw error;
+    });
+  };
+}
+
+/** A query builder gets a QueryResult. A raw query gets MySQL's header, or on PostgreSQL the rows and their number. */
+function affectedRows(result: unknown): unknown {
+  const { affected, affectedRows } = (result ?? {}) as Record<string, unknown>;
+  return Array.isArray(result) ? result[1] : (affected ?? affectedRows);
 }
 
 /** Returns a runner on the block's connection that the application can release, and whose transactions are savepoints. */

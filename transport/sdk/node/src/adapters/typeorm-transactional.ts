@@ -6,6 +6,7 @@ import { createRequire } from "node:module";
 import { activeBlock } from "../ambient.js";
 import type { BlockContext } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { allOrNothing, type Operation, owningMethod } from "../partial-writes.js";
 import { type Method, missingPrivateName, replaceMethod, requirePrivateNames, wrapMethod } from "../private-names.js";
 
 /** The storage driver of typeorm-transactional. */
@@ -33,7 +34,7 @@ const owners = new WeakMap<object, BlockContext>();
 /** The stores that fork has created. */
 const forked = new WeakSet<object>();
 /** The call of the driver's run method that is on the stack. */
-let starting: object | undefined;
+let starting: Operation | undefined;
 
 /** The plugin is CommonJS, so this is the application's copy even if it was imported. Jest would refuse import(). */
 function load(): Promise<Module | undefined> {
@@ -80,13 +81,23 @@ class Plugin {
     // The plugin must use the pool once the function has taken a handle or has ended.
     wrapMethod(PLUGIN, context, "get", (get) => function (name: string) {
       const value = get.call(this, name) as object;
-      return name !== HOOKS && owners.get(value)?.redirecting() === false ? undefined : value;
+      if (name === HOOKS) return value;
+      // A method first looks for the transaction of its own DataSource.
+      if (starting && !("branch" in starting)) starting.branch = owners.get(value);
+      return owners.get(value)?.redirecting() === false ? undefined : value;
     });
     replaceMethod(PLUGIN, context, "run", trackMethods);
-    this.#hooks.on("newListener", (event) => {
-      if (!block.joined || event === "rollback") return;
-      block.fail(new RefusedError("runOnTransactionCommit and runOnTransactionComplete are not available in a joined transaction, which ends before the decision"));
-    });
+    // The plugin adds hooks with this method. Those of a failed method see a rollback even if the block commits, because it has no writes left.
+    this.#hooks.once = (event, hook) => {
+      if (block.joined && event !== "rollback") {
+        block.fail(new RefusedError("runOnTransactionCommit and runOnTransactionComplete are not available in a joined transaction, which ends before the decision"));
+      }
+      const method = owningMethod();
+      return this.#hooks.on(event === "end" ? "end" : "outcome", (cause?: Error) => {
+        const failure = cause ? { cause } : method?.failure;
+        if (event === "end" || event === (failure ? "rollback" : "commit")) (hook as Method)(failure?.cause);
+      });
+    };
   }
 
   run(manager: object, work: () => Promise<void>): Promise<void> {
@@ -106,8 +117,7 @@ class Plugin {
 
   end(failure?: Error): void {
     setImmediate(() => {
-      if (failure) this.#hooks.emit("rollback", failure);
-      else this.#hooks.emit("commit");
+      this.#hooks.emit("outcome", failure);
       this.#hooks.emit("end", failure);
     });
   }
@@ -116,13 +126,17 @@ class Plugin {
 /** A method that takes part must end before the block. One that leaves the block does so at once, in a nested call that sets new hooks. */
 function trackMethods(run: Method) {
   return function (this: TransactionalContext & { context?: { getStore?(): object } }, method: () => Promise<void>): Promise<void> {
-    const [hooks, caller, call] = [this.get(HOOKS) as object, starting, {}];
+    const [hooks, caller] = [this.get(HOOKS) as object, starting];
+    const call: Operation = { name: "a @Transactional() method", isMethod: true };
     const unfinished = owners.get(hooks)?.redirecting() ? activeBlock()?.unfinished.add(call) : undefined;
     const tracked = () => {
       starting = call;
-      const result = new Promise<void>((resolve) => resolve(method()));
+      const result = allOrNothing(call, method);
       starting = caller;
-      if (this.get(HOOKS) !== hooks) for (const each of [call, caller!]) unfinished?.delete(each);
+      for (const each of this.get(HOOKS) === hooks ? [] : [call, caller ?? call]) {
+        unfinished?.delete(each);
+        each.branch = undefined;
+      }
       return result.finally(() => unfinished?.delete(call));
     };
     const work = unfinished ? tracked : method;

@@ -1,6 +1,9 @@
 import type { DriverConnection } from "./driver.js";
 
 export interface Manager {
+  /** TypeORM 0.3 calls it connection. */
+  dataSource?: object;
+  connection?: object;
   queryRunner?: QueryRunner;
   transaction(...args: unknown[]): Promise<unknown>;
   createQueryBuilder(...args: unknown[]): unknown;

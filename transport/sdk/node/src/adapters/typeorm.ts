@@ -32,7 +32,7 @@ const announcing = new AsyncLocalStorage<QueryRunner>();
  *   the pool for code outside blocks.
  *
  * With typeorm-transactional, `REQUIRES_NEW`, `NESTED` and `NOT_SUPPORTED` leave an ambient block, as they leave the plugin's own
- * transactions.
+ * transactions. Other methods take part. They have the block's isolation level, because the plugin does not reveal the one that they ask for.
  */
 export function typeorm<M extends object>(source: DataSource<M>, options: TypeormOptions = {}): Database<M> {
   requireMethod("typeorm", "a DataSource, not an EntityManager or a QueryRunner", source, "createQueryRunner");
