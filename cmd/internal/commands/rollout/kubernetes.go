@@ -17,7 +17,8 @@ import (
 
 const (
 	accountDir     = "/var/run/secrets/kubernetes.io/serviceaccount/"
-	grpcPort       = "7101" // as in the chart
+	nodeContainer  = "decree" // as in the chart, like the ports
+	grpcPort       = "7101"
 	httpPort       = "7201"
 	requestTimeout = 10 * time.Second
 )
@@ -78,7 +79,10 @@ type podObject struct {
 	Status struct {
 		PodIP             string
 		Conditions        []condition
-		ContainerStatuses []struct{ State struct{ Running *struct{} } }
+		ContainerStatuses []struct {
+			Name  string
+			State struct{ Running *struct{} }
+		}
 	}
 }
 
@@ -129,7 +133,9 @@ func (s *statefulSet) pod(ctx context.Context, name, revision string) pod {
 		unready:  errors.New("not ready"),
 	}
 	for _, c := range read.Status.ContainerStatuses {
-		p.running = p.running || c.State.Running != nil
+		if c.Name == nodeContainer { // An injected sidecar keeps running while the node crashes.
+			p.running = c.State.Running != nil
+		}
 	}
 	if read.ready() {
 		p.unready = s.probe(ctx, name+"."+read.Spec.Subdomain, read.Status.PodIP)

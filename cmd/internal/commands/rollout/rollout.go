@@ -64,7 +64,7 @@ type pod struct {
 	name     string
 	uid      string // so that a replacement with the same name is not restarted
 	outdated bool   // it has an earlier revision, and is not terminating yet
-	running  bool   // its container is running, so it may be voting even if it is not ready
+	running  bool   // the node's container is running, so it may be voting even if it is not ready
 	unready  error  // why it cannot be counted toward a majority, or nil
 
 	health    *decreev1.Health // its assessment of the cluster; nil if it was not asked
