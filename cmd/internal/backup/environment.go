@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"os"
 	"strings"
@@ -53,13 +54,39 @@ func (e environment) client() (*minio.Client, error) {
 			return nil, fmt.Errorf("AWS_CA_BUNDLE: %s contains no PEM certificate", file)
 		}
 	}
+	lookup, err := e.addressing(endpoint)
+	if err != nil {
+		return nil, err
+	}
 	creds, err := e.credentials()
 	if err != nil {
 		return nil, err
 	}
 	return minio.New(endpoint.Host, &minio.Options{
 		Creds: creds, Secure: endpoint.Scheme == "https", Region: e.region(), Transport: transport, MaxRetries: requestAttempts,
+		BucketLookup: lookup,
 	})
+}
+
+// addressing says whether the bucket is in the host name or in the path. The values are those of addressing_style in
+// the AWS CLI. With auto, the library uses the host name only for Amazon, Google and Alibaba.
+//
+// Trying both would not be safe. Stores have no common error for the wrong style, and a store that expects the path
+// would take the first part of the prefix for the bucket.
+func (e environment) addressing(endpoint *url.URL) (minio.BucketLookupType, error) {
+	switch style := e.get("AWS_S3_ADDRESSING_STYLE"); style {
+	case "", "auto":
+		return minio.BucketLookupAuto, nil
+	case "path":
+		return minio.BucketLookupPath, nil
+	case "virtual":
+		if net.ParseIP(endpoint.Hostname()) != nil {
+			return minio.BucketLookupPath, nil // An address has no subdomains.
+		}
+		return minio.BucketLookupDNS, nil
+	default:
+		return 0, fmt.Errorf("AWS_S3_ADDRESSING_STYLE: expected auto, path or virtual, got %q", style)
+	}
 }
 
 // endpoint returns the address of the service s3 or sts.

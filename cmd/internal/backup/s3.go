@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"regexp"
 	"strings"
 
 	"github.com/minio/minio-go/v7"
@@ -18,6 +19,9 @@ const (
 	// smallBytes is the size below which a file is sent in one request, without a part's buffer.
 	smallBytes = 1 << 20
 )
+
+// wrongStyle matches the errors with which stores commonly refuse a bucket in the path.
+var wrongStyle = regexp.MustCompile(`(?i)virtual.?host|path.?style|SecondLevelDomain`)
 
 // bucket is the backend for a prefix in an S3-compatible store.
 type bucket struct {
@@ -39,6 +43,9 @@ func (b bucket) with(f func(*minio.Client) error) error {
 		return fs.ErrNotExist
 	} else if code != "" {
 		text += " (" + code + ")"
+	}
+	if wrongStyle.MatchString(text) {
+		text += "; if the store expects the bucket in the host name, set AWS_S3_ADDRESSING_STYLE=virtual"
 	}
 	return errors.New(b.env.redact(text))
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -51,6 +52,10 @@ func tempFile(t *testing.T, content []byte) string {
 	return path
 }
 
+func certificateFile(t *testing.T, server *httptest.Server) string {
+	return tempFile(t, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
+}
+
 // objectStore is a server with the bucket "backups".
 type objectStore struct {
 	env   variables
@@ -81,6 +86,53 @@ func TestS3InMemory(t *testing.T) {
 	t.Parallel()
 	m := newMemoryS3()
 	objectStore{variablesFor(serve(t, m.ServeHTTP)), m}.test(t)
+}
+
+// TestVirtualHostAddressing is not parallel, because it replaces the library's transport with one that connects every
+// host name to the mock.
+func TestVirtualHostAddressing(t *testing.T) {
+	const domain = "example.com" // The certificate of httptest is also valid for its subdomains.
+	m := newMemoryS3()
+	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		bucket, ok := strings.CutSuffix(r.Host, "."+domain)
+		if !ok {
+			s3Error(w, http.StatusForbidden, "SecondLevelDomainForbidden") // as in Alibaba's OSS
+			return
+		}
+		r.URL.Path = "/" + bucket + r.URL.Path // The whole path is the key.
+		m.ServeHTTP(w, r)
+	}))
+	defer server.Close()
+	original := minio.DefaultTransport
+	defer func() { minio.DefaultTransport = original }()
+	minio.DefaultTransport = func(secure bool) (*http.Transport, error) {
+		transport, err := original(secure)
+		transport.Proxy = nil
+		transport.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, network, server.Listener.Addr().String())
+		}
+		return transport, err
+	}
+
+	env := variablesFor("https://"+domain).with("AWS_CA_BUNDLE", certificateFile(t, server))
+	o := objectStore{env: env.with("AWS_S3_ADDRESSING_STYLE", "virtual")}
+	for _, region := range []string{"", "eu-west-1"} { // Without a region, the library first asks for the bucket's.
+		must(t, o.open(t, o.env.with("AWS_REGION", region)).Probe(t.Context()))
+	}
+	for _, style := range []string{"", "auto", "path"} {
+		wantError(t, o.open(t, env.with("AWS_S3_ADDRESSING_STYLE", style)).Probe(t.Context()), "set AWS_S3_ADDRESSING_STYLE=virtual")
+	}
+	t.Run("RetentionAndRestore", o.testRetentionAndRestore)
+	t.Run("Mistakes", o.testMistakes)
+}
+
+func TestAnIPAddressAlwaysHasTheBucketInThePath(t *testing.T) {
+	for _, host := range []string{"127.0.0.1:9000", "[::1]"} {
+		got, err := environment(variables{"AWS_S3_ADDRESSING_STYLE": "virtual"}.get).addressing(&url.URL{Host: host})
+		if err != nil || got != minio.BucketLookupPath {
+			t.Errorf("%s: got %v, %v", host, got, err)
+		}
+	}
 }
 
 func (o objectStore) test(t *testing.T) {
@@ -190,7 +242,7 @@ func (o objectStore) testPrivateCA(t *testing.T) {
 	defer server.Close()
 	env := variablesFor(server.URL)
 	wantError(t, backUp(t.Context(), o.open(t, env), "state"), "certificate")
-	env["AWS_CA_BUNDLE"] = tempFile(t, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
+	env["AWS_CA_BUNDLE"] = certificateFile(t, server)
 	must(t, backUp(t.Context(), o.open(t, env), "state"))
 }
 
@@ -223,6 +275,7 @@ func TestWrongVariablesAreNamedWithoutTheirSecrets(t *testing.T) {
 		{"AWS_ENDPOINT_URL", strings.Replace(endpoint, "//", "//user:"+secretKey+"@", 1)},
 		{"AWS_ENDPOINT_URL_S3", endpoint + "/bucket"},
 		{"AWS_ENDPOINT_URL", "http:///"},
+		{"AWS_S3_ADDRESSING_STYLE", "dns"},
 		{"AWS_CA_BUNDLE", tempFile(t, []byte(secretKey))},
 	} {
 		err := CheckEnvironment(valid.with(wrong[0], wrong[1]).get)

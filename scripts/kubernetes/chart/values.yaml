@@ -53,7 +53,8 @@ access: ""
 backup:
   # s3://BUCKET/PREFIX, or an absolute path at which to mount existingClaim. Empty disables backups.
   # Pass AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL through envFrom,
-  # or set up a web identity with serviceAccountAnnotations.
+  # or set up a web identity with serviceAccountAnnotations. If the store expects the bucket in the
+  # host name, also pass AWS_S3_ADDRESSING_STYLE=virtual.
   # Pods that have all lost their volumes wait for a restore, unless settings.on_old_backups is warn.
   to: ""
   existingClaim: "" # a ReadWriteMany claim
