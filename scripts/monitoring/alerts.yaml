@@ -80,6 +80,15 @@ groups:
           summary: "Participant {{ $labels.participant }} could lose commits"
           description: "A participant has a finding that its registration does not accept, such as relaxed durability or an asynchronous standby. Some findings stop its transactions."
           runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreeparticipantunsafe
+      - alert: DecreeParticipantPaused
+        # Every node reports a pause, but one that is cut off misses its end. The range outlasts an election.
+        expr: 'max by (job, cluster, participant) (decree_participant_paused and on (job, cluster, instance) max_over_time(decree_leader_known[5m]) == 1) == 1'
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Participant {{ $labels.participant }} has been paused for more than an hour"
+          description: "decree rejects new transactions that use the participant. An operator has paused it, or decree has after a restore of its database. `decree status` says who and why, and the pause lasts until `decree participant resume`."
+          runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreeparticipantpaused
       - alert: DecreeDeliveriesSetAside
         expr: 'max by (job, cluster, participant) (decree_participant_deliveries_set_aside) > 0'
         for: 5m

@@ -718,3 +718,31 @@ tests:
               description: "If the nodes lost their data, retried keys run a second time until you restore a backup. Run `decree status`."
               runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreeoldbackups
       - {eval_time: 5m, alertname: DecreeOldBackups, exp_alerts: []}
+  - name: DecreeParticipantPaused fires after an hour in which the leader fails, and ends with the pause
+    interval: 1m
+    input_series:
+      - {series: 'decree_participant_paused{job="decree", instance="n1", participant="orders"}', values: '1x29 stale'}
+      - {series: 'decree_participant_paused{job="decree", instance="n2", participant="orders"}', values: '1x65 0x5'}
+      - {series: 'decree_participant_paused{job="decree", instance="n2", participant="stock"}', values: '0x70'}
+      - {series: 'decree_leader_known{job="decree", instance="n1"}', values: '1x29 stale'}
+      - {series: 'decree_leader_known{job="decree", instance="n2"}', values: '1x29 0 0 1x38'}
+    alert_rule_test:
+      - {eval_time: 59m, alertname: DecreeParticipantPaused, exp_alerts: []}
+      - eval_time: 61m
+        alertname: DecreeParticipantPaused
+        exp_alerts:
+          - exp_labels: {"job": "decree", "participant": "orders", "severity": "warning"}
+            exp_annotations:
+              summary: "Participant orders has been paused for more than an hour"
+              description: "decree rejects new transactions that use the participant. An operator has paused it, or decree has after a restore of its database. `decree status` says who and why, and the pause lasts until `decree participant resume`."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreeparticipantpaused
+      - {eval_time: 66m, alertname: DecreeParticipantPaused, exp_alerts: []}
+  - name: DecreeParticipantPaused ignores a node that was cut off during a short pause
+    interval: 1m
+    input_series:
+      - {series: 'decree_participant_paused{job="decree", instance="n1", participant="orders"}', values: '1x10 0x60'}
+      - {series: 'decree_participant_paused{job="decree", instance="n2", participant="orders"}', values: '1x70'}
+      - {series: 'decree_leader_known{job="decree", instance="n1"}', values: '1x70'}
+      - {series: 'decree_leader_known{job="decree", instance="n2"}', values: '1x5 0x65'}
+    alert_rule_test:
+      - {eval_time: 70m, alertname: DecreeParticipantPaused, exp_alerts: []}

@@ -106,7 +106,7 @@ var nodeMetrics = []nodeMetric{
 // reports the others.
 var (
 	unfinishedAt = newDesc("participant_unfinished_transactions", "Unfinished transactions with a branch at a participant.", "participant")
-	pausedAt     = newDesc("participant_paused", "1 while an operator has paused a participant.", "participant")
+	pausedAt     = newDesc("participant_paused", "1 while a participant is paused, by an operator or by decree after a restore of its database.", "participant")
 	pendingAt    = newDesc("participant_deliveries_pending", "Deliveries to a participant that are in flight or queued.", "participant")
 	preparingAt  = newDesc("participant_prepares_pending", "Prepare calls to a participant that are in flight or queued.", "participant")
 	setAsideAt   = newDesc("participant_deliveries_set_aside", "Deliveries that keep failing although their participant is up, and are retried slowly.", "participant")
