@@ -95,8 +95,8 @@ var errorSchema = of("type", "object", "required", []string{"code", "reason", "m
 
 // nodePaths are served by each node for itself, to everybody.
 var nodePaths = object{
-	{"/healthz", of("get", health("Health", "Checks that the node is running", "serving", ref("Error")))},
-	{"/readyz", of("get", health("Ready", "Checks that the node is ready for requests: it knows the leader and has caught up with it", "ready", readiness))},
+	{"/healthz", of("get", health("Health", "Checks that the node is running", "`serving`, or `removed` if the node is no longer a member", ref("Error")))},
+	{"/readyz", of("get", health("Ready", "Checks that the node is ready for requests: it knows the leader and has caught up with it", "`ready`", readiness))},
 	{"/v1/openapi.json", of("get", of(
 		"operationId", "Node_OpenAPI", "tags", []string{"Node"}, "summary", "Returns this OpenAPI document", "security", []object{},
 		"responses", of("200", of("description", "OpenAPI 3.1.", "content", jsonOf(of("type", "object")))),
@@ -109,7 +109,7 @@ var readiness = of("type", "object", "required", []string{"status"}, "properties
 
 func health(name, summary, well string, ill object) object {
 	return of("operationId", "Node_"+name, "tags", []string{"Node"}, "summary", summary, "security", []object{}, "responses", of(
-		"200", of("description", "The check passed, with the status `"+well+"`.", "content", jsonOf(readiness)),
+		"200", of("description", "The check passed, with the status "+well+".", "content", jsonOf(readiness)),
 		"503", of("description", "The check failed.", "content", jsonOf(ill)),
 	))
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/transport"
 )
 
 // exitOrIdle returns the node's exit function. With auto_admit, a node that an operator removes stays idle instead
@@ -29,14 +30,16 @@ func (d *Daemon) exitOrIdle(exit func(error)) func(error) {
 	}
 }
 
-// idle waits for ctx to end. It keeps the client ports open, so that a TCP liveness probe causes no restart.
+// idle waits for ctx to end. It keeps the client ports open and answers /healthz, so that a liveness probe causes
+// no restart.
 func (d *Daemon) idle(ctx context.Context) error {
 	d.logger.Warn("this node was removed and is idle: stop it, or restart it to erase its data and rejoin", "node", d.cfg.NodeID)
 	if l, err := listen(d.cfg); err != nil {
 		d.logger.Warn("cannot keep the client ports open", "error", err)
 	} else {
 		defer l.close()
-		defer l.refuse()()
+		defer listeners{grpc: l.grpc}.refuse()()
+		defer transport.ServeRemoved(l.http, d.Certificates(), d.logger)()
 	}
 	<-ctx.Done()
 	return nil

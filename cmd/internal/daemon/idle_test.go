@@ -5,10 +5,12 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/http"
 	"testing"
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/config"
+	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -41,7 +43,9 @@ func (m *member) restart(o Options) {
 
 func TestARemovedNodeIsIdleUntilItRestartsAndRejoins(t *testing.T) {
 	var options Options
-	members := startMembers(t, func(cfg *config.Server, o *Options) { cfg.AutoAdmit, options = true, *o })
+	members := startMembers(t, func(cfg *config.Server, o *Options) {
+		cfg.AutoAdmit, cfg.HTTPAddr, options = true, ports.ForTest(t), *o
+	})
 	m := members[2]
 	poll.Until(t, "the node is ready", func() bool { return m.daemon.readiness.check() == nil })
 	c := connect(t, members[:2], client.Security{})
@@ -49,6 +53,8 @@ func TestARemovedNodeIsIdleUntilItRestartsAndRejoins(t *testing.T) {
 		c.RemoveNode(t.Context(), m.id)
 		return closesConnections(m.cfg.GRPCAddr)
 	})
+	awaitAnswer(t, m.cfg.HTTPAddr, "/healthz", http.StatusOK, "removed")
+	awaitAnswer(t, m.cfg.HTTPAddr, "/readyz", http.StatusServiceUnavailable, "shutting down")
 	if len(m.ended) > 0 {
 		t.Fatal("the node has exited")
 	}

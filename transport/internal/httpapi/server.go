@@ -157,6 +157,25 @@ func (s *Server) newHTTP(ctx context.Context) *http.Server {
 	return server
 }
 
+// NewRemoved returns the server of a node that has been removed from its cluster. Only /healthz succeeds.
+func NewRemoved(logger hclog.Logger) *http.Server {
+	root := http.NewServeMux()
+	root.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
+		writeJSON(w, http.StatusOK, map[string]any{"status": "removed"})
+	})
+	root.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
+		writeError(w, status.Convert(apierr.Status(apierr.ErrStopping, "")))
+	})
+	server := &http.Server{
+		Handler:        root,
+		ReadTimeout:    headerTimeout,
+		MaxHeaderBytes: MaxHeaderBytes,
+		ErrorLog:       logger.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
+	}
+	server.SetKeepAlivesEnabled(false) // The client's next connection may reach another node.
+	return server
+}
+
 // authenticated wraps next to reject unauthenticated requests and to store the caller in the
 // request's context. Without a guard it returns next unchanged.
 func (s *Server) authenticated(next http.Handler) http.Handler {
