@@ -231,7 +231,8 @@ func (s *sandbox) runContainer(ctx context.Context, c container, main bool) erro
 // watch runs a probe, which may be nil, until ctx ends. It reports the first result and each recovery or failure.
 func (s *sandbox) watch(ctx context.Context, c container, p *probe, changed func(ok bool)) {
 	failures, passing := 0, false
-	for p != nil && async.Sleep(ctx, p.PeriodSeconds*time.Second) {
+	for began := time.Now(); p != nil && async.Sleep(ctx, p.PeriodSeconds*time.Second-time.Since(began)); {
+		began = time.Now() // The period includes the time that the probe takes.
 		if s.passes(c, p) {
 			if !passing {
 				changed(true)

@@ -42,6 +42,7 @@ func TestKubernetes(t *testing.T) {
 		"Subchart":       testSubchart,
 		"Recovery":       testRecovery,
 		"ArgoCD":         testArgoCD,
+		"Liveness":       testLiveness,
 		"StopAll":        testStopAll,
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -119,19 +119,23 @@ spec:
             {{- if .Values.metrics.enabled }}
             - {name: metrics, containerPort: 7501}
             {{- end }}
-          # A node serves once it has reached its peers, which can take any time.
+          # A node serves once it has read its data and joined its peers. That can take any time, and a
+          # restart would not help, so the threshold is out of reach.
           startupProbe:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 2
-            failureThreshold: 300
+            failureThreshold: 999999
           # A node is ready when it has caught up. Until then no other pod may be evicted.
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
             periodSeconds: 2
             failureThreshold: 2
-          livenessProbe: # detects a hung process; a node with a hung disk exits automatically
-            tcpSocket: {port: grpc}
+          # This restarts a process that has not responded for a minute. /healthz needs no leader and
+          # has no rate limit. A node with a hung disk exits automatically.
+          livenessProbe:
+            httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 10
+            timeoutSeconds: 10 # a full port can take five seconds to accept a connection
             failureThreshold: 6
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
