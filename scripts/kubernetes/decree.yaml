@@ -161,6 +161,7 @@ spec:
           # This restarts a process that has not responded for a minute. /healthz needs no leader and
           # has no rate limit. A node with a hung disk exits automatically.
           livenessProbe:
+            tcpSocket: null # "helm install --take-ownership" would keep this handler of an earlier manifest
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 10
             timeoutSeconds: 10 # a full port can take five seconds to accept a connection
