@@ -39,6 +39,8 @@ func (w *world) newTerminal(t *testing.T, namespace string) *terminal {
 	term.run(`echo 'kind: Namespace
 apiVersion: v1
 metadata: {name: ` + namespace + `, labels: {pod-security.kubernetes.io/enforce: restricted}}' | kubectl apply -f -`)
+	// Nodes that kept running would take the processor from the remaining tests.
+	t.Cleanup(func() { term.run("kubectl delete statefulsets,jobs --all --wait=false") })
 	return term
 }
 
