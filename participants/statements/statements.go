@@ -14,6 +14,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/decree-tx/decree/participants/input"
 )
@@ -72,12 +73,19 @@ type Statement struct {
 	Batch      Batch
 }
 
+// maxShownSQL is the number of characters of a statement that an error message quotes. The rest of an
+// abort's detail is needed for the cause.
+const maxShownSQL = 80
+
 // String describes the statement for error messages, without its arguments.
 func (s Statement) String() string {
 	if s.Name != "" {
 		return fmt.Sprintf("statement %q", s.Name)
 	}
-	return fmt.Sprintf("statement %.80q", s.SQL)
+	if utf8.RuneCountInString(s.SQL) > maxShownSQL {
+		return fmt.Sprintf("statement %q", fmt.Sprintf("%.*s...", maxShownSQL, s.SQL))
+	}
+	return fmt.Sprintf("statement %q", s.SQL)
 }
 
 // Unexpected returns an error message if rows differs from ExpectRows, and otherwise an empty

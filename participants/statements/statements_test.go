@@ -221,3 +221,12 @@ func FuzzHasRawSQL(f *testing.F) {
 		}
 	})
 }
+
+func TestStringMarksShortenedSQL(t *testing.T) {
+	fits := strings.Repeat("é", maxShownSQL)
+	for sql, shown := range map[string]string{fits: fits, fits + "x": fits + "..."} {
+		if got, want := (Statement{SQL: sql}).String(), `statement "`+shown+`"`; got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
