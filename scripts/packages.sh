@@ -6,6 +6,10 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+# The settings of make build let dependencies come from the build cache.
+GOFLAGS=$(scripts/goflags.sh)
+export CGO_ENABLED=0 GOFLAGS
+
 work=$(mktemp -d)
 trap 'chmod -R u+w "$work"; rm -rf "$work"' EXIT
 nfpm=github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0 # GoReleaser's own packager
@@ -23,8 +27,7 @@ go_install() {
   # A module's archive leaves out every directory that has a go.mod of its own.
   mapfile -t nested < <(git ls-tree -r --name-only HEAD | sed -n 's|^\(.*\)/go\.mod$|:(exclude)\1|p')
   git archive --format=zip --prefix="$module@$version/" -o "$at/$version.zip" HEAD -- . "${nested[@]}"
-  # -trimpath, as in make build, lets dependencies come from the build cache.
-  (cd "$work" && CGO_ENABLED=0 GOBIN=$work/bin GOFLAGS='-modcacherw -trimpath' GOMODCACHE=$work/mod GONOSUMDB=$module GOWORK=off \
+  (cd "$work" && GOBIN=$work/bin GOFLAGS="$GOFLAGS -modcacherw" GOMODCACHE=$work/mod GONOSUMDB=$module GOWORK=off \
     GOPROXY="file://$work/proxy,file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)" \
     go install "$module/cmd/decree@$version")
   said=$("$work/bin/decree" version)
@@ -60,7 +63,7 @@ debian_package() {
       sed -E 's/^ {2}- package_name/    name/; s/^ {4}//; s/^dependencies/depends/; /^(formats|bindir):/d'
     printf '  - {src: %s, dst: /usr/bin/decree}\nversion: %s\narch: %s\n' "$work/bin/decree" "$number" "$(go env GOARCH)"
   } >"$work/nfpm.yaml"
-  CGO_ENABLED=0 GOFLAGS=-trimpath go run "$nfpm" package -f "$work/nfpm.yaml" -p deb -t "$work/decree.deb"
+  go run "$nfpm" package -f "$work/nfpm.yaml" -p deb -t "$work/decree.deb"
   if ! { command -v dpkg && [ -x /lib/systemd/systemd ] && unshare --mount true; } >/dev/null 2>&1; then
     skip 'the .deb was not installed: that requires Debian with systemd and permission to mount'
     return
