@@ -26,7 +26,7 @@ func (s clusterState) noNodeReachable() troubles.Diagnosis {
 		Kind: "nodes", Problem: "No node is reachable at " + strings.Join(s.endpoints(), ", ") + s.sharedCause() + ".",
 		Lost: "The cluster was not checked.",
 		Remedy: "Start the nodes (or decree dev for a trial), or choose another cluster with --endpoints or --context. " +
-			"After a restore, use only the new nodes.",
+			"If the nodes are running, their logs say what they are waiting for. After a restore, use only the new nodes.",
 	}}}
 }
 

@@ -87,7 +87,7 @@ func TestStatusExplainsEachKindOfFailure(t *testing.T) {
 	if err := c.Nodes[2].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	awaitStatus(t, all, exitUnavailable, "No node is reachable at "+c.Endpoints()[0], "The cluster was not checked.", "Start the nodes")
+	awaitStatus(t, all, exitUnavailable, "No node is reachable at "+c.Endpoints()[0], "The cluster was not checked.", "Start the nodes", "their logs say")
 }
 
 func TestStuckTransactionIsReported(t *testing.T) {
