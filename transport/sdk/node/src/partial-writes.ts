@@ -52,7 +52,8 @@ export function owningMethod(): Operation | undefined {
 /** Records a write before it is sent. It returns a function to call if the write has changed nothing. */
 export function noteWrite(branch: BlockContext, operations: Operation[]): () => void {
   const write = [...operations];
-  ledgers.getOrInsertComputed(branch, () => ({ writes: [], savepoints: new Map() })).writes.push(write);
+  if (!ledgers.has(branch)) ledgers.set(branch, { writes: [], savepoints: new Map() });
+  ledgers.get(branch)!.writes.push(write);
   return () => void (write.length = 0);
 }
 

@@ -37,7 +37,8 @@ export function storable(value: unknown): unknown {
 function refuseHidden(this: object, property: string, value: unknown): unknown {
   const type = (Object.getPrototypeOf(this) as object | null)?.constructor;
   if (typeof type !== "function" || type === Object || type === Array || value === undefined) return value;
-  if (!decoratorsOf.getOrInsertComputed(type, loadedDecorators).some((each) => hides(each, type, property))) return value;
+  if (!decoratorsOf.has(type)) decoratorsOf.set(type, loadedDecorators());
+  if (!decoratorsOf.get(type)!.some((each) => hides(each, type, property))) return value;
   const advice = "return instanceToPlain(value), or in NestJS list ClassSerializerInterceptor after the interceptor that runs the block";
   throw new RefusedError(`with a key, the function's return value is stored for replays, but class-transformer hides its property ${type.name}.${property}; ${advice}`);
 }
