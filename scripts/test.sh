@@ -22,7 +22,7 @@ with_servers=(./cmd/internal/{commands,backup} ./participants/service/providerte
 # These share the most state between goroutines, so the long part runs them whole, with the race detector.
 only_with_race=(./participants/message ./cluster ./transport ./cmd/internal/daemon ./participants/grpc)
 concurrent=(
-  "${only_with_race[@]}" ./coordinator/node ./coordinator ./cmd/embedded ./fsm/support/async
+  "${only_with_race[@]}" ./coordinator ./cmd/embedded ./fsm/support/async
   ./coordinator/internal/{commitcheck,drivers,fitness,maintenance,reads,reconcile,stuck,templates,xarecovery}
   ./participants/{remote,sqldriver} ./transport/{api/...,client,internal/...}
 )
@@ -124,6 +124,8 @@ long() {
   } &
   servers=$!
   race -p 3 -skip "$(pattern "${large[@]}")" "${concurrent[@]}" || status=1
+  # The detector is slow on whole nodes, so it sees only their changes of leader here, and the rest in "make verify".
+  race -run 'Leader|Failover' -skip "$(pattern "${large[@]}")" ./coordinator/node || status=1
   postponed_tests || status=1
   run "$scheduler" || status=1
   race -C "$tests/orm/goapp" . || status=1

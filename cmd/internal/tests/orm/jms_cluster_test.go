@@ -89,9 +89,7 @@ func testJMSCluster(t *testing.T, w *ledgerWorld) {
 	if full() {
 		worker = w.killBusyWorkers(t, worker)
 	}
-	if !*quick {
-		w.rollBackByHand(t, worker)
-	}
+	w.rollBackByHand(t, worker)
 }
 
 // testJMSBalancer reaches a cluster through a load balancer, where its nodes do not give their IDs.

@@ -28,6 +28,9 @@ func TestJMS(t *testing.T) {
 		t.Parallel()
 		testJMSKills(t, startJMSWorld(t, newWorld(t, databases.Postgres), project))
 	})
+	if *quick {
+		return
+	}
 	t.Run("Cluster", func(t *testing.T) {
 		t.Parallel()
 		testJMSCluster(t, startLedgerWorld(t, project))
@@ -37,12 +40,10 @@ func TestJMS(t *testing.T) {
 		base := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1})
 		testJMSBalancer(t, startJMSWorldOn(t, base, base.orders, 2, project))
 	})
-	if !*quick {
-		t.Run("AdministratorRollbackIsDamage", func(t *testing.T) {
-			t.Parallel()
-			testJMSRollback(t, startJMSWorld(t, newWorld(t, databases.Postgres), project))
-		})
-	}
+	t.Run("AdministratorRollbackIsDamage", func(t *testing.T) {
+		t.Parallel()
+		testJMSRollback(t, startJMSWorld(t, newWorld(t, databases.Postgres), project))
+	})
 }
 
 // testJMSStarter runs the JUnit tests of a project with these Maven goals.

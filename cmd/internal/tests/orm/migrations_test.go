@@ -17,11 +17,7 @@ func TestJavaMigrations(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(javaStacks)...))
 	java := must(t, installed.java)
-	engines := []databases.Engine{databases.MySQL, databases.MariaDB}
-	if *quick {
-		engines = engines[:1]
-	}
-	for _, engine := range engines {
+	for _, engine := range []databases.Engine{databases.MySQL, databases.MariaDB} {
 		t.Run(engine.String(), func(t *testing.T) {
 			w := startWorld(t, engine, localcluster.Config{Nodes: 1})
 			check(t, w.orders.server.Exec(t.Context(), "", "ALTER ROLE app CREATEDB"))
