@@ -2,10 +2,12 @@ package postgres
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // VACUUM FULL would wait for such a lock, and every new connection would queue behind it.
@@ -67,12 +69,16 @@ func TestPreparedBranchesLockNoSystemCatalog(t *testing.T) {
 	block(procedureBranch(t, p, ""))
 }
 
-// A new leader has no connection yet, and every new connection looks for the primary's mark in decree_branch.
+// A new leader has no connection yet, and after a failover every new connection looks for the primary's mark in decree_branch.
 func TestNewLeaderFinishesBranchesWhileARebuildWaitsForTheMarkerTable(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
 	r := db.registered(nil)
-	r.Lineage = new(sharedLineage)
+	lineage := new(sharedLineage)
+	r.Lineage = lineage
+	waitUsable(t, mustOpen(t, r))
+	record, _ := lineage.Load() // It has a mark only after a failover.
+	must(t, lineage.Save(t.Context(), record, strings.TrimSuffix(record, "}")+`,"mark":"`+sqldriver.NewMark()+`"}`, false))
 	for i, finish := range []func(testing.TB, participants.Participant, participants.Branch){mustCommit, mustAbort} {
 		b := branchOf(named("add", "a"))
 		b.Epoch = uint64(i + 1)
