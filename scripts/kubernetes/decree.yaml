@@ -21,7 +21,7 @@ data:
     # replaces a preStop hook, for which the image has no shell.
     drain_delay: 5s
     stop_timeout: 20s
-  access: ""
+  access: "# No tokens and no limits.\n"
 ---
 # Only nodes may connect to the Raft port. Mutual TLS enforces this too.
 apiVersion: networking.k8s.io/v1

@@ -109,8 +109,8 @@ func (f *File) Reload() error {
 		f.report(nil)
 		return nil
 	}
-	if err == nil && isBlank(raw) && !isBlank(f.raw) {
-		err = fmt.Errorf("%s is empty, which would lift every limit: to remove all tokens and limits on purpose, leave a comment in it", f.path)
+	if err == nil && isBlank(raw) {
+		err = fmt.Errorf("%s is empty, which would leave every client unlimited: to have no tokens and no limits on purpose, put a comment in it", f.path)
 	}
 	var t *table
 	if err == nil {

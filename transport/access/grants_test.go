@@ -40,7 +40,7 @@ client/*      participants=
 }
 
 func TestFileThatLimitsParticipantsMustCoverOtherClients(t *testing.T) {
-	f, path := open(t, "")
+	f, path := open(t, "# no limits")
 	for content, valid := range map[string]bool{
 		"client/shop participants=orders":                          false,
 		"reader/shop participants=orders":                          false,
@@ -67,6 +67,9 @@ func TestEmptiedFileKeepsItsLimits(t *testing.T) {
 		err := f.Reload()
 		if _, limited := f.Grant(web); err == nil || !limited || !f.Stale() {
 			t.Errorf("%q: got %v, limited=%t, stale=%t", content, err, limited, f.Stale())
+		}
+		if _, err := access.Open(path, nil); err == nil || !strings.Contains(err.Error(), "put a comment in it") {
+			t.Errorf("%q at startup: got %v", content, err)
 		}
 	}
 	write(t, path, "# no limits\n")

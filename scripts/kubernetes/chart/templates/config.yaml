@@ -23,7 +23,7 @@ data:
     # replaces a preStop hook, for which the image has no shell.
     drain_delay: 5s
     stop_timeout: 20s
-  access: {{ default "" .Values.access | quote }}
+  access: {{ ternary .Values.access "# No tokens and no limits.\n" (ne (trim (default "" .Values.access)) "") | quote }}
   {{- if .Values.participants }}
   participants.json: {{ include "decree.participants" . | quote }}
   {{- else if .Values.participantsFile }}
