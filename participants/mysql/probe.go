@@ -34,6 +34,10 @@ func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclo
 	}
 	own, users := newDialers(c, sql, "", d.Budgets.Logins(), log)
 	own.lockWait = users.lockWait // another node may be storing the identity at the same time
+	// A stored registration must still connect, to finish its branches. dial reports a DSN that cannot be read.
+	if cfg, err := own.config(); err == nil && r.Revision == 0 && cfg.AllowCleartextPasswords && cfg.AllowFallbackToPlaintext {
+		return unfit(errCleartextPassword)
+	}
 	s, err := own.dial(ctx)
 	if err != nil {
 		return unfit(err)

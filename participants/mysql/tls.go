@@ -21,6 +21,9 @@ import (
 // maxPEM is far above the size of a bundle with every public certificate authority.
 const maxPEM = 4 << 20
 
+var errCleartextPassword = errors.New("the DSN has allowCleartextPasswords but does not require TLS, so any server at its address would receive the password:" +
+	" add ssl-mode=VERIFY_IDENTITY, or take this risk with ssl-mode=REQUIRED or DISABLED")
+
 // tlsOptions are the TLS options of MySQL's own clients, which the client library does not know.
 type tlsOptions struct{ mode, ca, cert, key string }
 

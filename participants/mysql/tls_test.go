@@ -131,6 +131,16 @@ func TestTLSOptionsWorkInEveryDSNForm(t *testing.T) {
 	check(unnamed, "ssl-mode=REQUIRED&ssl-ca=DIR/other.pem", "")
 	check(unnamed, "ssl-mode=DISABLED&ssl-ca=DIR/gone.pem", "Access denied")
 
+	check(named, "allowCleartextPasswords=true", "does not require TLS")
+	check(named, "allowCleartextPasswords=true&tls=preferred", "does not require TLS")
+	check(named, "allowCleartextPasswords=true&ssl-ca=DIR/ca.pem", "")
+	check(named, "allowCleartextPasswords=true&ssl-mode=REQUIRED", "")
+	stored := db.registration(t, fmt.Sprintf("app:pw@tcp(%s:%d)/%s?allowCleartextPasswords=true", named, port, db.database), "")
+	stored.Revision = 1
+	if _, err := (Driver{}).Probe(callContext(t), stored, logger()); err != nil {
+		t.Errorf("a stored registration must still connect: %v", err)
+	}
+
 	db.exec(t, "ALTER USER app REQUIRE X509")
 	check(unnamed, "ssl-ca=DIR/ca.pem", "Access denied")
 	check(unnamed, "ssl-ca=DIR/ca.pem&ssl-cert=DIR/client.pem&ssl-key=DIR/client.key", "")
