@@ -39,9 +39,9 @@ export class Atomic implements NestInterceptor {
   ) {}
 
   async intercept(context: ExecutionContext, next: CallHandler) {
-    const { headers, method, url, user } = context.switchToHttp().getRequest();
+    const { headers, method, url, user, session } = context.switchToHttp().getRequest();
     const sent = headers["idempotency-key"];
-    if (sent && (user || headers.authorization) && user?.id == null) throw new Error("Atomic needs the user's ID in request.user.id");
+    if (sent && (user || session || headers.authorization) && user?.id == null) throw new Error("Atomic needs the user's ID in request.user.id");
     const options = {
       orders: typeorm(this.orders),
       billing: typeorm(this.billing),

@@ -46,7 +46,7 @@ test("the example labels its transactions, and replays a request with the same I
 });
 
 /** Serves a function as a route in the example's interceptor, with a simulated cluster and no database. */
-async function startRoute(t, route, { before = [], after = [], parameter, user } = {}) {
+async function startRoute(t, route, { before = [], after = [], parameter, login } = {}) {
   const simulation = simulate({}, { databases: false });
   t.after(() => simulation.stop());
   class Routes {
@@ -64,7 +64,7 @@ async function startRoute(t, route, { before = [], after = [], parameter, user }
   Module({ controllers: [Routes] })(App);
   const app = await NestFactory.create(App, options);
   t.after(() => app.close());
-  app.use((request, _, next) => ((request.user = user?.()), next()));
+  app.use((request, _, next) => (Object.assign(request, login?.()), next()));
   await app.listen(0, "127.0.0.1");
   const post = async (headers) => fetch(await app.getUrl(), { method: "POST", headers });
   return { post, blocks, outcomes: () => simulation.transactions.map(({ outcome }) => outcome) };
@@ -110,13 +110,15 @@ test("a value is stored unless class-transformer hides one of its properties", a
 });
 
 test("users cannot share an Idempotency-Key", async (t) => {
-  let user;
-  const { post } = await startRoute(t, () => ({ user }), { user: () => user });
+  let user, session;
+  const { post } = await startRoute(t, () => ({ user }), { login: () => ({ user, session }) });
   for (user of [undefined, { id: 0 }, { id: 1 }]) assert.deepEqual((await (await post(keyed)).json()).user, user);
   user = { sub: 2 };
   assert.deepEqual([(await post(keyed)).status, (await post()).status], [500, 201]);
   user = undefined;
   assert.equal((await post({ ...keyed, authorization: "Bearer 3" })).status, 500);
+  session = { userId: 4 };
+  assert.deepEqual([(await post(keyed)).status, (await post()).status], [500, 201]);
 });
 
 test("a route with @Res() does not run unless NestJS sends its response", async (t) => {
