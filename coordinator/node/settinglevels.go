@@ -20,7 +20,7 @@ var settingLevels = []struct {
 	drivers []string
 	level   fsm.Level
 }{
-	{"accept", []string{"postgres", "mysql", "nats", "kafka", "rabbitmq", "service"}, fsm.LevelSafeDefaults},
+	{"accept", []string{"postgres", "mysql", "nats", "kafka", "rabbitmq", "service", "xa"}, fsm.LevelSafeDefaults},
 	{"batch", []string{"postgres", "mysql"}, fsm.LevelSafeDefaults},
 	{"isolation", []string{"mysql"}, fsm.LevelSafeDefaults},
 }

@@ -34,6 +34,7 @@ func testXAResources(t *testing.T, decree string, flags []string, project string
 	java := must(t, installed.java)
 	w := startWorldOf(t, decree, databases.MariaDB, localcluster.Config{Nodes: 1, Args: flags})
 	check(t, w.orders.server.Exec(t.Context(), orders, "CREATE ROLE tenant; GRANT tenant TO app"))
+	check(t, w.billing.server.Exec(t.Context(), billing, "CREATE DATABASE engines; GRANT ALL ON engines.* TO app"))
 	const login, parallel = "?user=app&password=secret", "-Djunit.jupiter.execution.parallel."
 	env := slices.Concat(java.env, []string{
 		"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP,

@@ -129,8 +129,10 @@ type RecoverBranchesResponse struct {
 	// True unless the registration has the setting "missing". If this or create_markers is true, a
 	// library creates a database's table of marker rows, and refuses to prepare without them.
 	RequireMarkers bool `protobuf:"varint,7,opt,name=require_markers,json=requireMarkers,proto3" json:"require_markers,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The findings that the registration accepts. A library refuses a branch that has any other.
+	Accept        []string `protobuf:"bytes,8,rep,name=accept,proto3" json:"accept,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RecoverBranchesResponse) Reset() {
@@ -210,6 +212,13 @@ func (x *RecoverBranchesResponse) GetRequireMarkers() bool {
 		return x.RequireMarkers
 	}
 	return false
+}
+
+func (x *RecoverBranchesResponse) GetAccept() []string {
+	if x != nil {
+		return x.Accept
+	}
+	return nil
 }
 
 type AcknowledgeBranchesRequest struct {
@@ -473,7 +482,7 @@ const file_decree_v1_xa_proto_rawDesc = "" +
 	"\bmessages\x18\x03 \x01(\bR\bmessages\x12\x1a\n" +
 	"\bprepared\x18\x04 \x03(\tR\bprepared\x12\x18\n" +
 	"\arunning\x18\x05 \x03(\tR\arunning\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"\x96\x02\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\xae\x02\n" +
 	"\x17RecoverBranchesResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x16\n" +
 	"\x06commit\x18\x02 \x03(\tR\x06commit\x12\x1a\n" +
@@ -481,7 +490,8 @@ const file_decree_v1_xa_proto_rawDesc = "" +
 	"\x0ftakes_locations\x18\x04 \x01(\bR\x0etakesLocations\x12%\n" +
 	"\x0ecreate_markers\x18\x05 \x01(\bR\rcreateMarkers\x124\n" +
 	"\ahorizon\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\ahorizon\x12'\n" +
-	"\x0frequire_markers\x18\a \x01(\bR\x0erequireMarkers\"\x8d\x01\n" +
+	"\x0frequire_markers\x18\a \x01(\bR\x0erequireMarkers\x12\x16\n" +
+	"\x06accept\x18\b \x03(\tR\x06accept\"\x8d\x01\n" +
 	"\x1aAcknowledgeBranchesRequest\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x123\n" +

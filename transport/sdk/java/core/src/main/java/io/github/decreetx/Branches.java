@@ -179,6 +179,7 @@ final class Branches {
         boolean local = !hasAddedBranches && (protocol.testMode() || canCommitLocally());
         if (!local) {
             xa.writeMarkers();
+            xa.checkEngines();
         }
         xa.endWork();
         if (!local) {

@@ -28,7 +28,7 @@ final class Database {
     Database(Connection connection) throws SQLException {
         product = connection.getMetaData().getDatabaseProductName();
         postgres = isPostgres(connection);
-        mysql = product.matches("MySQL|MariaDB");
+        mysql = isMySql(connection);
         rawObject = find(connection, DRUID_CONNECTION, "getRawObject");
         // Asking a lazy proxy would make it choose between its pools before the application has called setReadOnly.
         boolean lazy = Proxy.isProxyClass(connection.getClass()) && Proxy.getInvocationHandler(connection).getClass().getName().contains("Lazy");
@@ -37,6 +37,10 @@ final class Database {
 
     static boolean isPostgres(Connection connection) throws SQLException {
         return connection.getMetaData().getDatabaseProductName().equals("PostgreSQL");
+    }
+
+    static boolean isMySql(Connection connection) throws SQLException {
+        return connection.getMetaData().getDatabaseProductName().matches("MySQL|MariaDB");
     }
 
     /** Returns whether the connection, its session or its server is read-only. It starts no transaction. */

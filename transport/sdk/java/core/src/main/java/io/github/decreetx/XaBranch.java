@@ -105,8 +105,8 @@ final class XaBranch {
         return state == State.ACTIVE || state == State.SUSPENDED && flag != XAResource.TMSUSPEND;
     }
 
-    /** Returns whether the branch can write its marker row on its open handle. If its pool has delisted it, it continues. */
-    boolean continueForMarker() throws SQLException {
+    /** Returns whether the branch can run a statement on its open handle. If its pool has delisted it, it continues. */
+    boolean continueOnHandle() throws SQLException {
         var handle = xid.connection == null ? null : xid.connection.guardedHandle;
         return handle != null && !handle.isClosed() && XaErrors.quietly(this::restart);
     }

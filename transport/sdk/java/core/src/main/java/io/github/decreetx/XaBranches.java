@@ -84,6 +84,17 @@ final class XaBranches {
         });
     }
 
+    /** It must follow {@link #writeMarkers}, which lists the tables of a database that is used for the first time. */
+    void checkEngines() {
+        for (XaBranch branch : branches) {
+            try {
+                branch.participant.recovery.markers.engines.check(branch);
+            } catch (SQLException e) {
+                throw branch.failure("check", e);
+            }
+        }
+    }
+
     private Set<String> locationsOf(XaParticipant participant) {
         return locations.computeIfAbsent(participant.name(), name -> new TreeSet<>());
     }

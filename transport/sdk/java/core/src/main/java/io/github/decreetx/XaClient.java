@@ -37,11 +37,11 @@ final class XaClient {
     private final AtomicBoolean flushScheduled = new AtomicBoolean();
     private volatile BranchId.Namespace namespace;
     private volatile RejectedException rejection;
-    private volatile Recovery recovery = new Recovery(null, false, 0);
+    private volatile Recovery recovery = new Recovery(null, false, 0, List.of());
     private volatile boolean closed;
 
     /** The settings in decree's latest response to a report. The cluster is null before the first one. */
-    record Recovery(String cluster, boolean requiresMarkers, long horizonMillis) {}
+    record Recovery(String cluster, boolean requiresMarkers, long horizonMillis, List<String> accepted) {}
 
     XaClient(Cluster cluster, Executor executor, String name, boolean messages) {
         this.cluster = cluster;
@@ -91,7 +91,7 @@ final class XaClient {
         String actual = Json.text(response, "cluster");
         String horizon = Json.text(response, "horizon");
         boolean markers = !messages && (Json.flag(response, "require_markers") || Json.flag(response, "create_markers"));
-        recovery = new Recovery(actual, markers, horizon == null ? 0 : Instant.parse(horizon).toEpochMilli());
+        recovery = new Recovery(actual, markers, horizon == null ? 0 : Instant.parse(horizon).toEpochMilli(), Json.texts(response.get("accept")));
         if (actual != null && !actual.equals(namespace.cluster())) {
             namespace = new BranchId.Namespace(actual, name);
         }

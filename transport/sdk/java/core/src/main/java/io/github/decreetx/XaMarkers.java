@@ -50,6 +50,9 @@ final class XaMarkers {
     private static final int DELETE_BATCH = 500;
     private static final long CLEANUP_NANOS = TimeUnit.SECONDS.toNanos(30);
 
+    /** Its list of tables is read whenever the table of marker rows is looked for. */
+    final XaEngines engines;
+
     private final String name;
     private final XaClient client;
     private final Executor executor;
@@ -70,6 +73,7 @@ final class XaMarkers {
         this.name = name;
         this.client = client;
         this.executor = executor;
+        engines = new XaEngines(name, client);
     }
 
     /** The first source gives the connections on which the table is found, read and cleaned. */
@@ -103,7 +107,7 @@ final class XaMarkers {
         check();
         String known = table;
         for (XaBranch part : parts) {
-            if (known == null || !part.continueForMarker()) { // The rows must prove the whole branch.
+            if (known == null || !part.continueOnHandle()) { // The rows must prove the whole branch.
                 if (!client.recovery().requiresMarkers()) {
                     return false;
                 } else if (known == null && source != null) {
@@ -197,6 +201,7 @@ final class XaMarkers {
         String usable = null;
         try (Statement statement = connection.createStatement()) {
             statement.setQueryTimeout(STATEMENT_SECONDS);
+            XaErrors.quietly(() -> engines.read(statement)); // After a failure, the earlier list stays in use.
             boolean exists = exists(connection, schema);
             if (!exists && required) {
                 create(statement, qualified, schema);

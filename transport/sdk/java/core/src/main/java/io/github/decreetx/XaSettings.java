@@ -40,7 +40,7 @@ final class XaSettings {
                 default -> Connection.TRANSACTION_SERIALIZABLE;
             });
         }
-        if (lockTimeout != null && connection.getMetaData().getDatabaseProductName().matches("MySQL|MariaDB")) {
+        if (lockTimeout != null && Database.isMySql(connection)) {
             try (Statement statement = connection.createStatement();
                     ResultSet row = statement.executeQuery("SELECT @@innodb_lock_wait_timeout, @@lock_wait_timeout")) {
                 row.next();

@@ -35,7 +35,7 @@ final class Cluster {
     }
 
     /** Registers an XA participant, and returns its name, which starts with the prefix. */
-    static String register(String prefix, Map<String, String> config) {
+    static String register(String prefix, Map<String, ?> config) {
         String name = prefix + "-" + UUID.randomUUID().toString().substring(0, 8);
         var response = send("PUT", "/v1/participants/" + name, Json.of(Map.of("driver", "xa", "config", config)).toString());
         assertThat(response.statusCode()).as(response.body()).isEqualTo(200);

@@ -1,0 +1,69 @@
+package io.github.decreetx.tests.xa;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
+
+import io.github.decreetx.Decree;
+import io.github.decreetx.XaParticipant.Kind;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.atomic.AtomicLong;
+import javax.sql.XAConnection;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+
+/** A transaction over several resources must not rely on a table whose writes an abort cannot undo. */
+class EnginesIT {
+    private static final AtomicLong LAST_ID = new AtomicLong(3_000_000);
+    private static final Engine ENGINE = new Engine(Engine.MARIADB.url().replaceFirst("/\\w+\\?", "/engines?"));
+
+    @BeforeAll
+    static void createTables() throws SQLException {
+        try (Connection connection = ENGINE.connect()) {
+            connection.createStatement().execute("CREATE TABLE item (id bigint PRIMARY KEY, note varchar(200))");
+            connection.createStatement().execute("CREATE TABLE hits (n int) ENGINE = MyISAM");
+            connection.createStatement().execute("CREATE TABLE countries (n int) ENGINE = Aria");
+        }
+    }
+
+    @ParameterizedTest
+    @CsvSource(delimiter = '|', textBlock = """
+            INSERT INTO hits VALUES (1)            |                                                              | countries, hits
+            INSERT INTO hits VALUES (1)            | nontransactional-table:countries                             | hits
+            INSERT INTO hits VALUES (1)            | nontransactional-table:countries nontransactional-table:hits |
+            INSERT INTO hits VALUES (1)            | nontransactional-table                                       |
+            SELECT * FROM hits                     |                                                              |
+            SELECT * FROM countries                |                                                              |
+            SELECT 1 / 0                           |                                                              |
+            CREATE TEMPORARY TABLE scratch (n int) |                                                              |
+            """)
+    void onlyAnUnacceptedWriteIsRefused(String sql, String accepted, String suspects) throws Exception {
+        assumeTrue(accepted == null || Cluster.requiresMarkersByDefault()); // The server of 0.6.0 has no setting "accept".
+        var broker = new FaultyResource();
+        try (Decree decree = Cluster.client().build()) {
+            broker.declare(decree, Cluster.register("broker", Map.of()), Kind.MESSAGES);
+            String name = Cluster.register("rows", accepted == null ? Map.of() : Map.of("accept", List.of(accepted.split(" "))));
+            XAConnection connection = ENGINE.declare(decree, name).guard(ENGINE.source()).getXAConnection();
+            Connection handle = connection.getConnection();
+            var manager = decree.transactionManager();
+            long id = LAST_ID.incrementAndGet();
+            manager.begin();
+            manager.getTransaction().enlistResource(connection.getXAResource());
+            manager.getTransaction().enlistResource(broker);
+            Engine.insert(handle, id);
+            handle.createStatement().execute(sql);
+            if (suspects == null) {
+                manager.commit();
+            } else {
+                assertThatThrownBy(manager::commit).hasMessageContaining("non-transactional").hasMessageEndingWith("tables: " + suspects);
+            }
+            assertThat(ENGINE.has(id)).isEqualTo(suspects == null);
+            assertThat(broker.calls.contains("commit")).isEqualTo(suspects == null);
+            connection.close();
+        }
+    }
+}
