@@ -41,7 +41,8 @@ export class Atomic implements NestInterceptor {
   async intercept(context: ExecutionContext, next: CallHandler) {
     const { headers, method, url, user, session } = context.switchToHttp().getRequest();
     const sent = headers["idempotency-key"];
-    if (sent && (user || session || headers.authorization) && user?.id == null) throw new Error("Atomic needs the user's ID in request.user.id");
+    const known = user || headers.authorization || Object.keys(session ?? {}).some((name) => name !== "cookie");
+    if (sent && known && user?.id == null) throw new Error("Atomic needs the user's ID in request.user.id");
     const options = {
       orders: typeorm(this.orders),
       billing: typeorm(this.billing),

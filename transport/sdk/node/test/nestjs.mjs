@@ -117,7 +117,9 @@ test("users cannot share an Idempotency-Key", async (t) => {
   assert.deepEqual([(await post(keyed)).status, (await post()).status], [500, 201]);
   user = undefined;
   assert.equal((await post({ ...keyed, authorization: "Bearer 3" })).status, 500);
-  session = { userId: 4 };
+  session = { cookie: {} }; // express-session gives this to every request.
+  assert.equal((await post(keyed)).status, 201);
+  session.userId = 4;
   assert.deepEqual([(await post(keyed)).status, (await post()).status], [500, 201]);
 });
 
