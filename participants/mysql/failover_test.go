@@ -343,7 +343,7 @@ func TestADumpThatIsStillLoadingIsRecognized(t *testing.T) {
 		return p.withSession(callContext(t), func(s *session) error { return marks{s, p.sql}.CheckLoaded(callContext(t)) })
 	}
 	b.exec(t, "CREATE TABLE `last?` (n INT PRIMARY KEY)")
-	poll.NoError(t, "the database to count as loaded", loaded)
+	must(t, loaded()) // A script asks only once.
 	dump, err := p.branchPool.dialer.dial(callContext(t))
 	must(t, err)
 	defer dump.close()

@@ -52,12 +52,19 @@ func (m marks) CheckLoaded(ctx context.Context) error {
 		" AND create_time = (SELECT MAX(create_time)" + tables +
 		" HAVING COALESCE(MAX(IF(table_name = 'decree_branch', create_time, NULL)), MIN(create_time)) > NOW() - INTERVAL 1 DAY) ORDER BY 1"
 	before, err := m.session.query(ctx, newest)
+	// A script may ask as soon as its load has ended, and must not be refused only because the last table is so new.
+	for end := time.Now().Add(newTableAge); err == nil && len(before) > 0 && fmt.Sprint(before[0][1]) != "0"; {
+		if time.Now().After(end) || !async.Sleep(ctx, loadingPause) {
+			return sqldriver.ErrLoading
+		}
+		before, err = m.session.query(ctx, newest)
+	}
 	if err != nil || len(before) == 0 {
 		return err
 	}
 	for _, r := range before {
 		_, err := m.session.query(ctx, "SELECT 1 FROM "+quoteName(fmt.Sprint(r[0]))+" LIMIT 0")
-		if fmt.Sprint(r[1]) != "0" || mysqlerr.Number(err) == mysqlerr.LockWaitTimeout {
+		if mysqlerr.Number(err) == mysqlerr.LockWaitTimeout {
 			return sqldriver.ErrLoading
 		}
 	}
@@ -69,8 +76,12 @@ func (m marks) CheckLoaded(ctx context.Context) error {
 	return err
 }
 
-// loadingPause is far longer than a dump needs to get from one table to the next.
-const loadingPause = 250 * time.Millisecond
+const (
+	// loadingPause is far longer than a dump needs to get from one table to the next.
+	loadingPause = 250 * time.Millisecond
+	// newTableAge is how long a table can count as new, because the server reports whole seconds.
+	newTableAge = 3 * time.Second
+)
 
 func (m marks) CheckCommits(ctx context.Context, branches []participants.Branch) ([]participants.Status, error) {
 	return sqldriver.ReadCommits(branches, func(names []marker.Branch, statuses []participants.Status) error {
