@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"bytes"
+	"crypto/x509"
 	"fmt"
 	"net/netip"
 	"net/url"
@@ -120,6 +121,7 @@ func TestTLSOptionsWorkInEveryDSNForm(t *testing.T) {
 			}
 		}
 	}
+	_, _ = x509.SystemCertPool() // With the race detector, reading the system's authorities can outlast a connection's timeout.
 	const named, unnamed = "localhost", "127.0.0.1"
 	check(named, "ssl-mode=VERIFY_IDENTITY&ssl-ca=DIR/ca.pem", "")
 	check(named, "tls=true&ssl_ca=DIR%2Fbundle.pem", "")

@@ -89,7 +89,8 @@ func (d *dba) restoreDumpOnNewServer() {
 		if d.engine == databases.Postgres { // The new server has another system identifier.
 			d.snapshots = nil
 			for _, name := range d.names {
-				_, err := d.Cluster.Admin.ReplaceParticipant(client.Because(d.t.Context(), "restored from a dump"), name.Stores[0].Registration())
+				registration := d.store(name.Stores[0].Name(), restored).Registration()
+				_, err := d.Cluster.Admin.ReplaceParticipant(client.Because(d.t.Context(), "restored from a dump"), registration)
 				d.must(err)
 			}
 		}
