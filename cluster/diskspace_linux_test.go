@@ -14,6 +14,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster/internal/storage"
 	"github.com/decree-tx/decree/cluster/internal/storage/storagetest"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 // A spare segment is larger than a small reserve, so it must not be created if it would not leave the
@@ -70,9 +71,10 @@ func fullDiskStopsNode(t *testing.T, log LogStore) {
 	if last := again.Status().LastIndex; last < acknowledged {
 		t.Errorf("the log ends at %d, and %d was acknowledged", last, acknowledged)
 	}
-	if _, _, err := again.Apply(entry).Wait(context.Background()); err != nil {
-		t.Errorf("after freeing space: %v", err)
-	}
+	poll.NoError(t, "a write after freeing space", func() error { // A new leader may be too busy to take the first one.
+		_, _, err := again.Apply(entry).Wait(context.Background())
+		return err
+	})
 }
 
 // unboundedStorage hides the Bounded methods, so the node reserves no space.
