@@ -189,8 +189,12 @@ func exists(path string) bool {
 
 // setAside moves the old content into a new subdirectory, and returns its path.
 func (r rebuild) setAside() (string, error) {
-	backup := filepath.Join(r.dir, replacedPrefix+time.Now().UTC().Format("20060102T150405Z"))
-	if err := r.fs.mkdir(backup); err != nil && !errors.Is(err, os.ErrExist) {
+	name := filepath.Join(r.dir, replacedPrefix+time.Now().UTC().Format("20060102T150405Z"))
+	backup := name
+	for n := 2; exists(backup); n++ { // An earlier rebuild has seen the same time.
+		backup = fmt.Sprintf("%s-%d", name, n)
+	}
+	if err := r.fs.mkdir(backup); err != nil {
 		return "", err
 	}
 	return backup, r.move(r.dir, backup)

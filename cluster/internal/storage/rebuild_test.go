@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -80,6 +81,24 @@ func isOld(t *testing.T, dir string, kind LogStore) bool {
 func replaced(t *testing.T, dir string) []string {
 	t.Helper()
 	return slices.DeleteFunc(names(t, dir), func(name string) bool { return !strings.HasPrefix(name, replacedPrefix) })
+}
+
+func TestRebuildsInTheSameSecondEachKeepTheOldContent(t *testing.T) {
+	dir := boltLog(t, 1, 40)
+	must(t, os.WriteFile(filepath.Join(dir, IdentityFile), []byte("old"), 0o600))
+	synctest.Test(t, func(t *testing.T) { // Its clock stands still.
+		for range 3 {
+			_, err := rebuild{dir: dir, log: hclog.NewNullLogger(), fs: osFileSystem}.replace(buildNew(BoltDB))
+			must(t, err)
+		}
+	})
+	kept := replaced(t, dir)
+	if len(kept) != 3 || !isOld(t, filepath.Join(dir, kept[0]), BoltDB) {
+		t.Fatalf("the directory keeps %v, and the first must be the original", kept)
+	}
+	for _, name := range []string{kept[1], kept[2], "."} {
+		requireNewContent(t, filepath.Join(dir, name), BoltDB)
+	}
 }
 
 // The test crashes at each call of a rebuild, and then at each call of the attempt to resume it.
