@@ -60,7 +60,9 @@ type Branch struct {
 	staysAttached bool   // a prepared branch stays attached until the session ends
 	started       bool   // XA START succeeded, so the XA ID belongs to this session
 	ended         bool
-	anyEngine     bool   // see Config.AcceptNontransactional
+	anyEngine     bool // see Config.AcceptNontransactional
+	mariaDB       bool
+	temporaryDDL  int64  // on MariaDB, the result of countTemporaryDDL when the branch began
 	restore       string // the statement that restores the session's lock timeouts, if they were changed
 }
 
@@ -156,6 +158,11 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 		return fmt.Errorf("begin the branch: %w", err)
 	}
 	b.staysAttached, owner.Keeps = !detaches.Bool, detaches.Valid && !detaches.Bool
+	if b.mariaDB = !detaches.Valid; b.mariaDB && !b.anyEngine {
+		if b.temporaryDDL, err = b.countTemporaryDDL(ctx); err != nil {
+			return fmt.Errorf("begin the branch: %w", err)
+		}
+	}
 	// Inside the branch, this read would start the snapshot too early or lock the fence; see
 	// marker.MySQL.CheckFence.
 	if autocommit {
@@ -330,39 +337,6 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 		b.discard()
 	}
 	return branch.Yes(), nil
-}
-
-var errNontransactional = errors.New("the branch wrote to a non-transactional table, and that write cannot be rolled back:" +
-	" run ALTER TABLE ... ENGINE = InnoDB, or set decreesql.Config.AcceptNontransactional")
-
-// checkEngines fails if the branch has written to a non-transactional table. As in a block, it relies on the warning
-// that even a rollback to a new savepoint then raises.
-func (b *Branch) checkEngines(ctx context.Context) error {
-	if b.anyEngine {
-		return nil
-	}
-	_, err := b.conn.ExecContext(ctx, "SAVEPOINT decree")
-	if is(err, noSavepoints) {
-		return nil // Aria rejects savepoints even after a read, so a write cannot be recognized.
-	}
-	if err == nil {
-		_, err = b.conn.ExecContext(ctx, "ROLLBACK TO SAVEPOINT decree")
-	}
-	var warning int
-	if err == nil { // MariaDB keeps the warnings of an earlier statement, unless this one has its own.
-		err = b.conn.QueryRowContext(ctx, "SHOW WARNINGS LIMIT 1").Scan(new(any), &warning, new(any))
-	}
-	var temporaryTables int64 // They raise the same warning.
-	if warning == notUndone {
-		err = b.conn.QueryRowContext(ctx, "SHOW SESSION STATUS LIKE 'Com_create_temporary_table'").Scan(new(any), &temporaryTables)
-	}
-	switch {
-	case err != nil && !errors.Is(err, sql.ErrNoRows):
-		return fmt.Errorf("check for writes to non-transactional tables: %w", err)
-	case warning == notUndone && temporaryTables == 0:
-		return errNontransactional
-	}
-	return nil
 }
 
 // no returns the vote of a branch that failed. The vote is retryable if the cause is transient.

@@ -2,6 +2,7 @@ package decreesql_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -77,13 +78,14 @@ func TestMultiplexingProxyIsRefused(t *testing.T) {
 func TestWriteToANontransactionalTableVotesNo(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	type testCase struct {
-		sql             string
+		before, sql     string // The first runs earlier on the same connection.
 		accept, refused bool
 	}
 	setup := []string{"CREATE TABLE isam (n INT) ENGINE=MyISAM", "CREATE TABLE heap (n INT) ENGINE=MEMORY", "CREATE TABLE inno (n INT PRIMARY KEY)"}
 	cases := []testCase{
 		{sql: "INSERT INTO isam VALUES (1)", refused: true},
 		{sql: "INSERT INTO heap VALUES (1); INSERT IGNORE INTO inno VALUES (1), (1)", refused: true},
+		{before: "CREATE TEMPORARY TABLE earlier (n INT)", sql: "INSERT INTO isam VALUES (7)", refused: true},
 		{sql: "INSERT INTO isam VALUES (2)", accept: true},
 		{sql: "INSERT INTO inno SELECT n + 10 FROM isam"},
 		{sql: "INSERT IGNORE INTO inno VALUES (2), (2)"},
@@ -91,6 +93,8 @@ func TestWriteToANontransactionalTableVotesNo(t *testing.T) {
 	if kit.Engine == databases.MariaDB {
 		setup = append(setup, "CREATE TABLE aria ENGINE=Aria SELECT 3 AS n")
 		cases = append(cases, testCase{sql: "INSERT INTO inno SELECT n FROM aria"},
+			testCase{before: "CREATE TEMPORARY TABLE used (n INT)", sql: "INSERT INTO used VALUES (1)"},
+			testCase{before: "CREATE TEMPORARY TABLE dropped (n INT)", sql: "DROP TEMPORARY TABLE dropped"},
 			testCase{sql: "CREATE TEMPORARY TABLE scratch ENGINE=MEMORY SELECT 4 AS n; INSERT INTO inno SELECT n FROM scratch"})
 	}
 	for _, statement := range setup {
@@ -98,8 +102,11 @@ func TestWriteToANontransactionalTableVotesNo(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	db := newDB(t, s.DSN, nil)
 	for _, c := range cases {
+		db := newDB(t, s.DSN, nil)
+		if _, err := db.ExecContext(t.Context(), cmp.Or(c.before, "DO 0")); err != nil {
+			t.Fatal(err)
+		}
 		b, name := branchtest.Enlisted()
 		vote, err := decreesql.Config{AcceptNontransactional: c.accept}.Run(t.Context(), db, b, func(ctx context.Context, tx *sql.Tx) error {
 			for statement := range strings.SplitSeq(c.sql, "; ") {

@@ -18,6 +18,8 @@ final class XaBranch {
     final XAResource resource;
     /** Set if the database has shown that the branch cannot have changed anything. */
     boolean readOnly;
+    /** A counter of the session when the branch started; see {@link XaEngines}. */
+    long temporaryDdl;
     volatile BranchId xid;
 
     private final Supplier<BranchId> ids;

@@ -68,6 +68,11 @@ final class XaBranches {
         deadline = System.nanoTime() + settings.timeout().toNanos();
         branch.start(settings.timeout());
         branches.add(branch);
+        try {
+            participant.recovery.markers.engines.start(branch);
+        } catch (SQLException e) {
+            throw branch.failure("start", e);
+        }
     }
 
     /** It must precede {@link #endWork} if the branches will prepare. */

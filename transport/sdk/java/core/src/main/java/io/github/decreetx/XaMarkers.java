@@ -201,7 +201,7 @@ final class XaMarkers {
         String usable = null;
         try (Statement statement = connection.createStatement()) {
             statement.setQueryTimeout(STATEMENT_SECONDS);
-            XaErrors.quietly(() -> engines.read(statement)); // After a failure, the earlier list stays in use.
+            XaErrors.quietly(() -> engines.read(statement)); // After a failure, the earlier list stays, or a branch reads the first one.
             boolean exists = exists(connection, schema);
             if (!exists && required) {
                 create(statement, qualified, schema);

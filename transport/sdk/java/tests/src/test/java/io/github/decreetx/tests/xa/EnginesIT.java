@@ -6,13 +6,20 @@ import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import io.github.decreetx.Decree;
 import io.github.decreetx.XaParticipant.Kind;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 import javax.sql.XAConnection;
+import javax.sql.XADataSource;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 
@@ -40,15 +47,48 @@ class EnginesIT {
             SELECT * FROM countries                |                                                              |
             SELECT 1 / 0                           |                                                              |
             CREATE TEMPORARY TABLE scratch (n int) |                                                              |
+            INSERT INTO earlier VALUES (1)         |                                                              |
+            DROP TEMPORARY TABLE earlier           |                                                              |
             """)
     void onlyAnUnacceptedWriteIsRefused(String sql, String accepted, String suspects) throws Exception {
         assumeTrue(accepted == null || Cluster.requiresMarkersByDefault()); // The server of 0.6.0 has no setting "accept".
+        run(ENGINE.source(), "CREATE TEMPORARY TABLE earlier (n int)", sql, accepted, suspects);
+    }
+
+    @Test
+    void branchListsTheTablesIfNoListingHasSucceeded() throws Exception {
+        var source = (XADataSource) listingOnlyInBranches(XADataSource.class, ENGINE.source(), new AtomicBoolean());
+        run(source, "DO 0", "INSERT INTO hits VALUES (1)", null, "countries, hits");
+    }
+
+    /** Wraps a JDBC object, so that a listing of the tables fails until the branch has run its statements. */
+    private static Object listingOnlyInBranches(Class<?> type, Object target, AtomicBoolean written) {
+        return Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, (_, method, args) -> {
+            String arguments = Arrays.toString(args);
+            written.compareAndSet(false, arguments.contains("INTO hits"));
+            if (arguments.contains("information_schema.engines") && !written.get()) {
+                throw new SQLException("the listing has timed out");
+            }
+            try {
+                Object result = method.invoke(target, args);
+                Class<?> returned = method.getReturnType();
+                return List.of(XAConnection.class, Connection.class, Statement.class).contains(returned)
+                        ? listingOnlyInBranches(returned, result, written) : result;
+            } catch (InvocationTargetException e) {
+                throw e.getCause();
+            }
+        });
+    }
+
+    /** Runs one statement before a transaction, and one in it. The transaction must commit unless there are suspects. */
+    private static void run(XADataSource source, String before, String sql, String accepted, String suspects) throws Exception {
         var broker = new FaultyResource();
         try (Decree decree = Cluster.client().build()) {
             broker.declare(decree, Cluster.register("broker", Map.of()), Kind.MESSAGES);
             String name = Cluster.register("rows", accepted == null ? Map.of() : Map.of("accept", List.of(accepted.split(" "))));
-            XAConnection connection = ENGINE.declare(decree, name).guard(ENGINE.source()).getXAConnection();
+            XAConnection connection = ENGINE.declare(decree, name).guard(source).getXAConnection();
             Connection handle = connection.getConnection();
+            handle.createStatement().execute(before);
             var manager = decree.transactionManager();
             long id = LAST_ID.incrementAndGet();
             manager.begin();
