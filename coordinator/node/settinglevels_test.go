@@ -1,7 +1,10 @@
 package node
 
 import (
+	"errors"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/participants"
@@ -11,6 +14,26 @@ func TestLabelsNeedTheirLevel(t *testing.T) {
 	if before, after := (machineView{machineAt(t, fsm.LevelLabels-1)}), (machineView{machineAt(t, fsm.LevelLabels)}); before.AllowsLabels() || !after.AllowsLabels() {
 		t.Errorf("labels are allowed below their level: %t, and at it: %t", before.AllowsLabels(), after.AllowsLabels())
 	}
+}
+
+func TestNewSettingsAreStoredOnlyAfterAnUpgrade(t *testing.T) {
+	mixed, upgraded := &Node{Machine: machineAt(t, fsm.Baseline), levelBlocked: new(atomic.Pointer[error])}, &Node{Machine: machineAt(t, fsm.LevelSafeDefaults)}
+	synctest.Test(t, func(t *testing.T) {
+		for _, c := range []struct {
+			driver, config string
+			before         error
+		}{
+			{"xa", `{"accept": ["nontransactional-table"]}`, fsm.ErrLevel},
+			{"xa", `{"missing": "committed"}`, nil},
+			{"mysql", `{"Isolation": "read committed"}`, fsm.ErrLevel},
+			{"postgres", `{"isolation": "serializable"}`, nil},
+		} {
+			r := participants.Registration{Driver: c.driver, Config: []byte(c.config)}
+			if before, after := mixed.checkSettingLevels(t.Context(), r), upgraded.checkSettingLevels(t.Context(), r); !errors.Is(before, c.before) || after != nil {
+				t.Errorf("%s %s: during the upgrade: %v, and after it: %v", c.driver, c.config, before, after)
+			}
+		}
+	})
 }
 
 func TestBatchesBecomeTheDefaultOnlyAfterAnUpgrade(t *testing.T) {
