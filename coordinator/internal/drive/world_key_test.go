@@ -289,6 +289,10 @@ func (l *leader) submitKeyed(s txn.Stage, until milestone, client func(answer)) 
 		respond(answer{err: err})
 		return
 	}
+	if earlier, ok := l.w.runContents[s.ID]; ok && earlier != fingerprint { // Another leader started the key in the same millisecond.
+		l.w.reusedTxids[s.ID] = true
+	}
+	l.w.runContents[s.ID] = fingerprint
 	l.w.nameRun(s)
 	l.scanKeyed(s)
 	l.begin(s).await(until, respond)

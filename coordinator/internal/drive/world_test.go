@@ -71,6 +71,7 @@ type world struct {
 	lost        map[txn.TxID]*txn.Transaction // last state of each transaction that a restore lost or left undecided
 	reported    map[txn.TxID]txn.Decision     // the decisions that clients received
 	reusedTxids map[txn.TxID]bool             // used with several contents
+	runContents map[txn.TxID]txn.Fingerprint  // of the runs of keys
 
 	// The features of this world, chosen at random.
 	expiresHistory bool // finished transactions expire after shortRetention
@@ -144,10 +145,10 @@ type violation struct{ text string }
 
 func newWorld(seed uint64, trace io.Writer) *world {
 	w := &world{
-		rng:    rand.New(rand.NewPCG(seed, 1)),
-		now:    txntest.Beginning,
-		trace:  trace,
-		names:  map[txn.TxID]string{},
+		rng:   rand.New(rand.NewPCG(seed, 1)),
+		now:   txntest.Beginning,
+		trace: trace,
+		names: map[txn.TxID]string{}, runContents: map[txn.TxID]txn.Fingerprint{},
 		states: map[txn.TxID]*txn.Transaction{},
 		last:   map[txn.TxID]*txn.Transaction{},
 		stats:  newStats(),
