@@ -1,6 +1,5 @@
 package io.github.decreetx;
 
-import java.sql.Connection;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.SQLWarning;
