@@ -158,11 +158,6 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 		return fmt.Errorf("begin the branch: %w", err)
 	}
 	b.staysAttached, owner.Keeps = !detaches.Bool, detaches.Valid && !detaches.Bool
-	if b.mariaDB = !detaches.Valid; b.mariaDB && !b.anyEngine {
-		if b.temporaryDDL, err = b.countTemporaryDDL(ctx); err != nil {
-			return fmt.Errorf("begin the branch: %w", err)
-		}
-	}
 	// Inside the branch, this read would start the snapshot too early or lock the fence; see
 	// marker.MySQL.CheckFence.
 	if autocommit {
@@ -183,6 +178,11 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 	}
 	if n, err := marked.RowsAffected(); err != nil || n != 1 {
 		return errors.Join(errMultiplexed, err)
+	}
+	if b.mariaDB = !detaches.Valid; b.mariaDB && !b.anyEngine {
+		if b.temporaryDDL, err = b.countTemporaryDDL(ctx); err != nil {
+			return fmt.Errorf("begin the branch: %w", err)
+		}
 	}
 	if row, metadata := c.lockWait(rowWait), min(c.lockWait(metadataWait), marker.MySQLMaxMetadataWait); row != rowWait || metadata != metadataWait {
 		const set = "SET SESSION innodb_lock_wait_timeout = %d, SESSION lock_wait_timeout = %d"
