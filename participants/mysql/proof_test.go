@@ -247,6 +247,7 @@ func TestTriggerAddedUnderLoadNeverRunsInABatch(t *testing.T) {
 		load.Go(func() {
 			for !stop.Load() {
 				b, clean := branchOf(""), false
+				b.LockTimeout = callTimeout // An interrupt can break MariaDB's cached copy of the trigger; see docs/operate/mysql-xa.md.
 				err := p.RunBatch(callContext(t), b, membersOf(payload, payload), func(pass participants.Pass) bool {
 					refused.Add(int64(len(pass.Failed)))
 					clean = pass.Clean()
