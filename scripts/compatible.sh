@@ -14,11 +14,7 @@ stable=(
 stable_in_participants='^- (\(\*?)?(Participant|Branch|Vote)\b'
 
 # The breaks that CHANGELOG.md lists since that release, as extended regular expressions of whole lines.
-accepted=(
-  'transport/api/decree/v1 - Register\w+Handler(Client|FromEndpoint|Server)?: removed'
-  'participants/participanttest - (New)?Wire: removed'
-  'transport/branch/decree(pg|sql) - Options: old is comparable, new is not'
-)
+accepted=()
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

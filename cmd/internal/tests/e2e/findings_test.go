@@ -108,10 +108,10 @@ func TestRelaxedDurabilityStopsPaymentsUntilItIsFixedOrAccepted(t *testing.T) {
 	}
 }
 
-// The database is registered by the last release, which only warns about its standby.
+// The database is registered by release 0.6.0, which only warns about its standby.
 func TestUpgradeWithAReadReplicaStopsNoPayment(t *testing.T) {
 	t.Parallel()
-	release, current := newestRelease(t), build(t, "")
+	release, current := buildRelease(t, "0.6.0"), build(t, "")
 	c := startClusterFrom(t, release, localcluster.Config{Binary: release})
 	s := c.newShop(databases.PrimaryForTest(t, databases.Postgres, databases.Options{}))
 	standby := databases.ReplicaForTest(t, s.server, databases.Options{})

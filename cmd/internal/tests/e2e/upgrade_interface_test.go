@@ -17,7 +17,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
@@ -75,20 +74,13 @@ func output(t *testing.T, binary string, args ...string) (string, int) {
 
 func TestCommandsAndFlagsOfTheNewestReleaseRemain(t *testing.T) {
 	t.Parallel()
-	release, server := newestRelease(t), build(t, "failpoints")
-	lab, err := testcluster.BuildLab(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	release, current := newestRelease(t), build(t, "failpoints")
 	commands := 0
 	var walk func(path ...string)
 	walk = func(path ...string) {
 		commands++
 		name := strings.Join(append([]string{"decree"}, path...), " ")
-		current, usage := server, "Usage:\n  "+name
-		if name == "decree bank" || name == "decree chaos" { // The changelog says that they keep their flags in decree-lab.
-			current, usage = lab, "Usage:\n  decree-lab "+path[0]
-		}
+		usage := "Usage:\n  " + name
 		before, _ := output(t, release, append(path, "--help")...)
 		after, _ := output(t, current, append(path, "--help")...)
 		if !strings.Contains(after, usage+" ") && !strings.Contains(after, usage+"\n") {

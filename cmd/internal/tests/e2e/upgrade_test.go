@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm"
@@ -75,11 +76,11 @@ func (c *testCluster) saveThroughEveryNode() {
 	}
 }
 
-// TestRollingUpgradeCausesNoClientErrors upgrades the newest release node by node under load. Nodes of
+// TestRollingUpgradeCausesNoClientErrors upgrades the oldest release that allows it, node by node under load. Nodes of
 // both versions lead on the way, and one that has led goes back to the release. Once every node is
 // upgraded the cluster's level rises, and a release that lacks that level refuses to start.
 func TestRollingUpgradeCausesNoClientErrors(t *testing.T) {
-	before, after := newestRelease(t), build(t, "")
+	before, after := buildRelease(t, cluster.OldestPeer), build(t, "")
 	ctx, cancel := context.WithTimeout(t.Context(), 10*hangTimeout)
 	defer cancel()
 	c := startClusterFrom(t, before, localcluster.Config{Binary: before})

@@ -19,20 +19,19 @@ func TestJavaXAResources(t *testing.T) {
 	skipIfEmpty(t, stacks(names(javaStacks)...))
 	must(t, installed.java)
 	current, tests := must(t, installed.decree), filepath.Join(installed.dir, "java")
-	testXAResources(t, current, nil, tests, "surefire:test")
+	testXAResources(t, current, tests, "surefire:test")
 	if *quick {
 		return
 	}
 	withReleasedLibrary(t, javaLibrary, func(t *testing.T, released string) {
-		// Its tests register their participants over HTTP, without an operator token.
-		testXAResources(t, current, []string{"--anonymous-operators"}, released, addTestsModule(t, released)...)
+		testXAResources(t, current, released, addTestsModule(t, released)...)
 	})
-	withReleasedServer(t, func(t *testing.T, decree string) { testXAResources(t, decree, nil, tests, "surefire:test") })
+	withReleasedServer(t, func(t *testing.T, decree string) { testXAResources(t, decree, tests, "surefire:test") })
 }
 
-func testXAResources(t *testing.T, decree string, flags []string, project string, args ...string) {
+func testXAResources(t *testing.T, decree string, project string, args ...string) {
 	java := must(t, installed.java)
-	w := startWorldOf(t, decree, databases.MariaDB, localcluster.Config{Nodes: 1, Args: flags})
+	w := startWorldOf(t, decree, databases.MariaDB, localcluster.Config{Nodes: 1})
 	check(t, w.orders.server.Exec(t.Context(), orders, "CREATE ROLE tenant; GRANT tenant TO app"))
 	check(t, w.billing.server.Exec(t.Context(), billing, "CREATE DATABASE engines; GRANT ALL ON engines.* TO app"))
 	const login, parallel = "?user=app&password=secret", "-Djunit.jupiter.execution.parallel."
@@ -40,7 +39,7 @@ func testXAResources(t *testing.T, decree string, flags []string, project string
 		"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP,
 		"POSTGRES_URL=jdbc:postgresql://" + w.orders.address + "/" + orders + login,
 		"MARIADB_URL=jdbc:mariadb://" + w.billing.address + "/" + billing + login,
-		"OPERATOR_TOKEN=" + append(operatortoken.Find(), "none")[0], // A released server creates and needs none.
+		"OPERATOR_TOKEN=" + operatortoken.Find()[0],
 		"H2_DIR=" + t.TempDir(),
 	})
 	check(t, maven(project, env, append(args, "-Dtest=**/xa/*IT", "-DtempDir=surefire-xa",

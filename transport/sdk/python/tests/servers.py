@@ -5,19 +5,11 @@ import socket
 import subprocess
 import tempfile
 import time
-from contextlib import ExitStack, contextmanager
-from functools import cache
+from contextlib import contextmanager
 from pathlib import Path
-from unittest import mock
 from urllib.parse import urlsplit
 
 from decree_fixture import DECREE, throwaway_decree
-
-
-@cache
-def is_released():
-    """Reports whether DECREE_BIN is release 0.6.0, which the tests also run against. It has no labels."""
-    return b"--file" not in subprocess.check_output([DECREE, "dev", "--help"])
 
 
 @contextmanager
@@ -27,9 +19,7 @@ def cluster(file):
     def apply():
         subprocess.run([DECREE, "participant", "apply", "-f", file], stdout=subprocess.DEVNULL, check=True)
 
-    with throwaway_decree(), ExitStack() as patches:
-        if is_released():
-            patches.enter_context(mock.patch("decree.fastapi._labels_of", lambda _: {}))
+    with throwaway_decree():
         apply()
         yield apply
 

@@ -13,7 +13,6 @@ from typing import Annotated, Any
 import bridge
 import databases
 import fastapi
-import servers
 import sqlalchemy as sa
 import stacks
 from block_rules import requests
@@ -22,11 +21,7 @@ from sqlalchemy import orm
 
 import decree
 
-
-def setUpModule():
-    if servers.is_released():
-        raise unittest.SkipTest("the last release has no labels")
-    databases.set_up_module()
+setUpModule = databases.set_up_module
 
 
 def find(order):

@@ -47,11 +47,6 @@ final class Cluster {
         return register(prefix, Map.of("missing", "damage"));
     }
 
-    /** The server of 0.6.0 does not report that a registration without settings needs marker rows. */
-    static boolean requiresMarkersByDefault() {
-        return send("POST", "/v1/xa/" + register("probe", Map.of()) + ":recover", "{}").body().contains("require_markers");
-    }
-
     static String txid(Xid xid) {
         return new String(xid.getGlobalTransactionId(), 0, 36, StandardCharsets.US_ASCII);
     }

@@ -2,7 +2,6 @@ package io.github.decreetx.tests.xa;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import io.github.decreetx.Decree;
 import io.github.decreetx.XaParticipant.Kind;
@@ -51,7 +50,6 @@ class EnginesIT {
             DROP TEMPORARY TABLE earlier           |                                                              |
             """)
     void onlyAnUnacceptedWriteIsRefused(String sql, String accepted, String suspects) throws Exception {
-        assumeTrue(accepted == null || Cluster.requiresMarkersByDefault()); // The server of 0.6.0 has no setting "accept".
         run(ENGINE.source(), "CREATE TEMPORARY TABLE earlier (n int)", sql, accepted, suspects);
     }
 

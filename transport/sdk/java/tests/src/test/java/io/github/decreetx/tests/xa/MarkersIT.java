@@ -3,7 +3,6 @@ package io.github.decreetx.tests.xa;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatCode;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import io.github.decreetx.Decree;
 import io.github.decreetx.RefusedException;
@@ -149,7 +148,6 @@ class MarkersIT {
 
     @Test
     void defaultTableIsCreatedOnlyOnceTheApplicationHasStarted() throws Exception {
-        assumeTrue(Cluster.requiresMarkersByDefault());
         start("H2", Map.of());
         Cluster.eventually(() -> assertThat(opened).hasValueGreaterThan(0)); // The cleanup has run, and a migration could still follow.
         Cluster.eventually(() -> assertThat(closed).hasValue(opened.get()));

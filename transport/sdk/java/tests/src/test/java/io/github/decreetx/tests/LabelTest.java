@@ -7,8 +7,7 @@ import io.github.decreetx.RejectedException;
 import io.github.decreetx.Result;
 import org.junit.jupiter.api.Test;
 
-/** Its name does not end in "Test", so that the suite does not run it against the last release's server, which has no labels. */
-class LabelTests {
+class LabelTest {
     private static final JdbcStack STACK = new JdbcStack(Clients.builder().build());
 
     private final long id = Rows.newId();
