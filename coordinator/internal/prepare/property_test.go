@@ -112,16 +112,25 @@ func unsharedRowsAreNotDelayed(l load, _ outcomes) string {
 	return ""
 }
 
+// hintReruns is how many runs with other random timing must, taken together, confirm that row hints do harm. An
+// overloaded row is chaotic, so one comparison finds as much harm between two runs that both have no hints.
+const hintReruns = 5
+
 func rowHintsDoNoHarm(l load, on outcomes) string {
-	if !l.rowHints {
+	worse := func(got, want outcome) bool { return got.final < want.final*9/10 || got.failed > 0 && want.failed == 0 }
+	plain := l
+	if plain.rowHints = false; !l.rowHints || !worse(on.total(), simulate(plain, allOn).total()) {
 		return ""
 	}
-	l.rowHints = false
-	off := simulate(l, allOn)
-	if got, want := on.total(), off.total(); got.final < want.final*9/10 || got.failed > 0 && want.failed == 0 {
-		return fmt.Sprintf("%v, but without row hints %v", on, off)
+	var with, without outcomes
+	for l.rerun = 1; l.rerun <= hintReruns; l.rerun++ {
+		plain.rerun = l.rerun
+		with, without = append(with, simulate(l, allOn)...), append(without, simulate(plain, allOn)...)
 	}
-	return ""
+	if !worse(with.total(), without.total()) {
+		return ""
+	}
+	return fmt.Sprintf("%v in %d runs, but without row hints %v", with.total(), hintReruns, without.total())
 }
 
 func rateReturns(l load, on outcomes) string {
@@ -212,8 +221,8 @@ func checkGeneratedLoads(t *testing.T, rowHints bool) {
 		}
 	}
 	t.Logf("%d of %d loads violate a property other than rows: %v", violating, *loadCount, counts)
-	if loads := max(*loadCount, usualLoads); violating > loads*55/1000 || uint64(counts["rows"]) > loads*2/100 {
-		t.Error("want at most 5.5%, and 2% for rows")
+	if loads := max(*loadCount, usualLoads); violating > loads*55/1000 || uint64(counts["rows"]) > loads/100 {
+		t.Error("want at most 5.5%, and 1% for rows")
 	}
 }
 
