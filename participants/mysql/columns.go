@@ -134,9 +134,9 @@ func readColumns(ctx context.Context, s *session, r relation) (columns []column,
 			" WHERE specific_schema = COALESCE(NULLIF(?, ''), DATABASE()) AND specific_name = ? AND routine_type = 'PROCEDURE'"+
 			" ORDER BY ordinal_position", r.database, r.name)
 	case r.database == "":
-		rows, err = s.query(ctx, "SHOW COLUMNS FROM "+quoteName(r.name))
+		rows, err = s.query(ctx, s.noWait+"SHOW COLUMNS FROM "+quoteName(r.name))
 	default:
-		rows, err = s.query(ctx, "SHOW COLUMNS FROM "+quoteName(r.database)+"."+quoteName(r.name))
+		rows, err = s.query(ctx, s.noWait+"SHOW COLUMNS FROM "+quoteName(r.database)+"."+quoteName(r.name))
 	}
 	if err != nil {
 		return nil, err

@@ -20,6 +20,7 @@ var mariadbServer = server{
 		return "SET ROLE " + quoteName(role)
 	},
 	explain:     "EXPLAIN EXTENDED ",
+	noWait:      "SET STATEMENT lock_wait_timeout = 0 FOR ",
 	processList: "SHOW PROCESSLIST",
 	sessions:    "information_schema.processlist",
 

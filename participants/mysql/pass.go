@@ -139,6 +139,10 @@ func (p *participant) awaitLockWait(ctx context.Context, connection uint64, time
 // begin binds the members' arguments, starts the transaction, and makes the members fail that lack a proof.
 func (r *pass) begin(ctx context.Context) (err error) {
 	s, b, oldest := r.s, r.batch, r.batch.TxID.Time()
+	// A wait for a schema change would have to be interrupted. If the lock is granted at the same moment, MariaDB fails to
+	// parse the table's triggers, and caches that result for all sessions.
+	s.noWait = s.server.noWait
+	defer func() { s.noWait = "" }()
 	for i, m := range r.members {
 		if r.current = i; !m.failed {
 			if m.failed, err = r.bind(ctx, m); err != nil {

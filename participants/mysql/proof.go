@@ -84,9 +84,9 @@ func (e *examination) run(ctx context.Context, begin ...step) error {
 	add(nil, begin...)
 	for _, t := range e.tables { // All locks come first, because MySQL reads the triggers from the transaction's snapshot.
 		if slices.Contains(t.events, "INSERT") { // The user may lack the SELECT privilege.
-			add(t, step{sql: "EXPLAIN INSERT INTO " + t.quoted() + " VALUES ()"})
+			add(t, step{sql: e.s.noWait + "EXPLAIN INSERT INTO " + t.quoted() + " VALUES ()"})
 		} else { // RAND keeps it out of MariaDB's query cache, which takes no lock.
-			add(t, step{sql: "SELECT RAND() FROM " + t.quoted() + " LIMIT 0"})
+			add(t, step{sql: e.s.noWait + "SELECT RAND() FROM " + t.quoted() + " LIMIT 0"})
 		}
 	}
 	for _, t := range e.tables {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -198,10 +199,11 @@ func TestProofNeedsToSeeTheTriggers(t *testing.T) {
 	}
 }
 
-func TestProofSeesTriggerThatIsCreatedWhileThePassWaits(t *testing.T) {
+// On MariaDB, the pass must not wait, because interrupting it could break the table's triggers.
+func TestPassBehindSchemaChangeIsBlockedOrSeesTheChange(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
-	p := db.open(t, rawSQL)
+	p := db.open(t, rawSQL+`, "lock_timeout": "10m"`)
 	conn, err := db.db.Conn(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -216,6 +218,17 @@ func TestProofSeesTriggerThatIsCreatedWhileThePassWaits(t *testing.T) {
 	run("LOCK TABLES taken WRITE")
 	if pass := mustRunBatch(t, p, branchOf(""), membersOf(payloads...)); !slices.Equal(pass.Blocked, []int{2}) {
 		t.Errorf("the pass is %+v, want the last member to be blocked", pass)
+	}
+	if !db.isMySQL() {
+		for _, last := range []string{payloads[2], raw("INSERT INTO taken VALUES ()"), raw("DELETE FROM taken WHERE ? = 1", "1")} {
+			b := branchOf("")
+			b.LockTimeout = time.Hour
+			if pass := mustRunBatch(t, p, b, membersOf(add("a"), last)); !slices.Equal(pass.Blocked, []int{1}) {
+				t.Errorf("the pass is %+v, want %s to be blocked", pass, last)
+			}
+		}
+		run("UNLOCK TABLES")
+		return
 	}
 	var waiting sync.WaitGroup
 	waiting.Go(func() {
@@ -247,7 +260,6 @@ func TestTriggerAddedUnderLoadNeverRunsInABatch(t *testing.T) {
 		load.Go(func() {
 			for !stop.Load() {
 				b, clean := branchOf(""), false
-				b.LockTimeout = callTimeout // An interrupt can break MariaDB's cached copy of the trigger; see docs/operate/mysql-xa.md.
 				err := p.RunBatch(callContext(t), b, membersOf(payload, payload), func(pass participants.Pass) bool {
 					refused.Add(int64(len(pass.Failed)))
 					clean = pass.Clean()

@@ -38,6 +38,8 @@ type server struct {
 	defaultRole func(role string) string
 	// explain is the EXPLAIN prefix that makes the server return the rewritten statement in a note.
 	explain string
+	// noWait is a prefix that makes a statement fail instead of waiting for a metadata lock, or "".
+	noWait string
 	// processList lists all sessions cheaply, with the columns of SHOW PROCESSLIST.
 	processList string
 	// sessions is a table that has the ID of each session.

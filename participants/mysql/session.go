@@ -42,6 +42,7 @@ type session struct {
 	turn            sqldriver.Turn // of the caller that took it from the pool
 	used            bool           // it needs a reset, because it ran users' statements or its setup failed
 	unsent          setup          // is sent with the next statement
+	noWait          string         // server.noWait while a pass locks and describes its tables
 	ranBranch       bool           // it has run XA START, even if it was reset since; see takeToEnd
 	calledProcedure bool           // a procedure may have changed the current database
 	idle            time.Time      // when it was returned to the pool
