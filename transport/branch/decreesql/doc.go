@@ -77,7 +77,7 @@
 //   - The branch must not write to non-transactional tables, such as MyISAM tables, which
 //     keep the writes whatever the decision. Such a branch votes no, unless
 //     [Config.AcceptNontransactional] is set. The write goes unnoticed if the branch
-//     uses an Aria table, or if its session has created a temporary table.
+//     uses an Aria table, or creates or drops a temporary table.
 //
 // Use [Read] for a branch that only reads. It votes read-only and leaves nothing in the
 // database.

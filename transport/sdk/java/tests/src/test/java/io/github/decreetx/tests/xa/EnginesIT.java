@@ -59,7 +59,7 @@ class EnginesIT {
         run(source, "DO 0", "INSERT INTO hits VALUES (1)", null, "countries, hits");
     }
 
-    /** Wraps a JDBC object, so that a listing of the tables fails until the branch has run its statements. */
+    /** Wraps a JDBC object, so that a listing of the tables fails on each connection until that one has written to hits. */
     private static Object listingOnlyInBranches(Class<?> type, Object target, AtomicBoolean written) {
         return Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, (_, method, args) -> {
             String arguments = Arrays.toString(args);
@@ -71,7 +71,7 @@ class EnginesIT {
                 Object result = method.invoke(target, args);
                 Class<?> returned = method.getReturnType();
                 return List.of(XAConnection.class, Connection.class, Statement.class).contains(returned)
-                        ? listingOnlyInBranches(returned, result, written) : result;
+                        ? listingOnlyInBranches(returned, result, returned == XAConnection.class ? new AtomicBoolean() : written) : result;
             } catch (InvocationTargetException e) {
                 throw e.getCause();
             }
