@@ -81,6 +81,31 @@ func TestAdoptedBranchIsAnOrdinaryDelivery(t *testing.T) {
 	})
 }
 
+func TestRecoveredCommitIsNotReplayedWithoutItsResults(t *testing.T) {
+	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
+		before, slow := x.mustCommit("before", "orders"), participanttest.Answer{Vote: participants.Yes(), Delay: time.Second}
+		x.Fakes["billing"].Script(participanttest.Prepare, participanttest.AnyTx, slow)
+		x.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, slow)
+		var adopted, decided txn.TxID
+		var orders sync.WaitGroup
+		orders.Go(func() { adopted = x.mustCommit("adopted", "billing") })
+		orders.Go(func() { decided = x.mustCommit("decided", "a") })
+		time.Sleep(500 * time.Millisecond)
+		restore := x.backUp() // It has both keys, but neither decision.
+		orders.Wait()
+		x.stopAll()
+		restore()
+		x.awaitScan()
+		_, err := x.leader(nil).Coordinator.Arbitrate(x.ctx(), []txn.Command{txn.Arbitrate{ID: decided, Decision: txn.Commit}}, false)
+		x.must(err)
+		x.wantKeyLost(adopted, "adopted", "billing")
+		x.wantKeyLost(decided, "decided", "a")
+		if again := x.mustCommit("before", "orders"); again != before {
+			t.Errorf("a commit that the backup has is answered by %s, want %s", again, before)
+		}
+	})
+}
+
 func TestServiceThatCannotBeAskedIsReportedUntilItAnswersOrIsDismissed(t *testing.T) {
 	for _, dismiss := range []bool{false, true} {
 		runWithWitnesses(t, fmt.Sprint("dismiss=", dismiss), func(x *witnessCluster) {

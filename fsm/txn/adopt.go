@@ -122,7 +122,8 @@ func (t *Transaction) IsRunOf(owner Owner, key string) bool {
 	return t.Key() == key && (!owner.Known() || t.Owner == owner)
 }
 
-// ForgottenRunError is [ErrKeysLost] for a key that a transaction blocks; see [Transaction.BlocksKey].
+// ForgottenRunError is [ErrKeysLost] for a key that a transaction blocks (see [Transaction.BlocksKey]), or whose commit
+// has lost its results.
 type ForgottenRunError struct {
 	ID        TxID
 	Committed bool
