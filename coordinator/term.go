@@ -97,7 +97,7 @@ func (t *term) takeOver() {
 	})
 	t.Logger.Info("started coordinating transactions", "unfinished", len(t.live))
 	if held > 0 {
-		t.Logger.Error("transactions were undecided when the cluster was restored; an operator must decide them (decree tx unresolved)", "transactions", held)
+		t.Logger.Error("transactions were undecided when the cluster was restored; an operator must decide those that no marker row settles (decree tx unresolved)", "transactions", held)
 	}
 }
 
