@@ -30,13 +30,13 @@ CREATE TABLE public.decree_schema (
 CREATE TABLE public.orders (
     name character varying(32) NOT NULL
 );
-INSERT INTO public.decree_branch VALUES ('decree-server-of-f8a12c3cd321ebe679623f6585449557', 'note', NULL, NULL, '2027-01-09 20:49:27.977104+00');
-INSERT INTO public.decree_branch VALUES ('decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a16c-73b0-b120-0756b2924f26_1', 'prepared', '\x61a4181bc3be787c56f3eea24254e5dfc32175e5d7d0d33209cbbadeee597a9a', NULL, '2027-01-09 20:49:28.548371+00');
-INSERT INTO public.decree_branch VALUES ('decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a25b-73b0-841a-ba2dde85e324_1', 'aborted', NULL, NULL, '2027-01-09 20:49:28.722988+00');
-INSERT INTO public.decree_branch VALUES ('decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a874-73b0-b85b-961ddc84344c_1', 'prepared', '\x94fabc7ea77fd344fada6b4101d69c8aea88eb1f629229a566edfe149059b23c', NULL, '2027-01-09 20:49:30.266418+00');
-INSERT INTO public.decree_branch VALUES ('decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a8e7-73b0-8958-09c071ce2185_1', 'aborted', NULL, NULL, '2027-01-09 20:49:30.395885+00');
-INSERT INTO public.decree_branch VALUES ('decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a980-73b0-b1df-8440bf434997_1', 'prepared', '\xbfefd2727dab5c00dc2942fc595bec2047c2aa646c3c73dbc32aded259c13f41', NULL, '2027-01-09 20:49:30.538117+00');
-INSERT INTO public.decree_fence VALUES ('d0456e9a-e532-42f4-882d-379026f3f401', 2, 1799441367651205526);
+INSERT INTO public.decree_branch VALUES ('decree-server-of-341be230e89de1c0e117a5172ae2e141', 'note', NULL, NULL, '2027-01-10 00:55:46.215922+00');
+INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-1ff7-73b0-b120-0756b2924f26_1', 'prepared', '\x61a4181bc3be787c56f3eea24254e5dfc32175e5d7d0d33209cbbadeee597a9a', NULL, '2027-01-10 00:55:46.468275+00');
+INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2080-73b0-841a-ba2dde85e324_1', 'aborted', NULL, NULL, '2027-01-10 00:55:46.581943+00');
+INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-24c1-73b0-b85b-961ddc84344c_1', 'prepared', '\x94fabc7ea77fd344fada6b4101d69c8aea88eb1f629229a566edfe149059b23c', NULL, '2027-01-10 00:55:47.660271+00');
+INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2521-73b0-8958-09c071ce2185_1', 'aborted', NULL, NULL, '2027-01-10 00:55:47.812377+00');
+INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-25a6-73b0-b1df-8440bf434997_1', 'prepared', '\xbfefd2727dab5c00dc2942fc595bec2047c2aa646c3c73dbc32aded259c13f41', NULL, '2027-01-10 00:55:47.894922+00');
+INSERT INTO public.decree_fence VALUES ('a01b7d7c-05cb-45dc-bd51-711766477ac9', 2, 1799456146093043763);
 INSERT INTO public.decree_schema VALUES (true, 1);
 INSERT INTO public.orders VALUES ('committed-1');
 INSERT INTO public.orders VALUES ('committed-2');
@@ -48,39 +48,39 @@ ALTER TABLE ONLY public.decree_fence
 ALTER TABLE ONLY public.decree_schema
     ADD CONSTRAINT decree_schema_pkey PRIMARY KEY (one);
 ALTER FUNCTION pg_catalog.pg_control_system() RENAME TO real_control_system;
-CREATE FUNCTION pg_catalog.pg_control_system(OUT pg_control_version int, OUT system_identifier bigint) LANGUAGE sql AS 'SELECT pg_control_version, 7728897303158032376 FROM real_control_system()';
+CREATE FUNCTION pg_catalog.pg_control_system(OUT pg_control_version int, OUT system_identifier bigint) LANGUAGE sql AS 'SELECT pg_control_version, 7728949545641432057 FROM real_control_system()';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock_shared(-6902632150796055213);
-SELECT pg_advisory_xact_lock(7779620540281949096);
-INSERT INTO public.decree_branch VALUES ('decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a2a9-73b0-b8b5-39e049206aef_1', 'prepared', '\x0d23cf365e81a30868e7b603e311751898683685950c0bf0bd8ab0b6a99646e3', NULL, '2027-01-09 20:49:28.778081+00');
+SELECT pg_advisory_xact_lock(-842350727206853227);
+SELECT pg_advisory_xact_lock_shared(9165947611342584964);
+INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-20dc-73b0-b8b5-39e049206aef_1', 'prepared', '\x0d23cf365e81a30868e7b603e311751898683685950c0bf0bd8ab0b6a99646e3', NULL, '2027-01-10 00:55:46.663148+00');
 INSERT INTO public.orders VALUES ('owed-1');
-PREPARE TRANSACTION 'decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a2a9-73b0-b8b5-39e049206aef_1';
+PREPARE TRANSACTION 'decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-20dc-73b0-b8b5-39e049206aef_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock_shared(-1175619796729840624);
-SELECT pg_advisory_xact_lock(-9147153522888303054);
-INSERT INTO public.decree_branch VALUES ('decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a322-73b0-804d-724f7c8c3a58_1', 'prepared', '\x9db992265483ccf1d197f58e5e6e80acc25b542219e28a7a38a92a84e44aa770', NULL, '2027-01-09 20:49:28.90274+00');
+SELECT pg_advisory_xact_lock_shared(-6811085520276378823);
+SELECT pg_advisory_xact_lock(3953043713581019006);
+INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2159-73b0-804d-724f7c8c3a58_1', 'prepared', '\x9db992265483ccf1d197f58e5e6e80acc25b542219e28a7a38a92a84e44aa770', NULL, '2027-01-10 00:55:46.788107+00');
 INSERT INTO public.orders VALUES ('refused-1');
-PREPARE TRANSACTION 'decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a322-73b0-804d-724f7c8c3a58_1';
+PREPARE TRANSACTION 'decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2159-73b0-804d-724f7c8c3a58_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock_shared(-1148478557770349147);
-SELECT pg_advisory_xact_lock(-1732122806936358956);
-INSERT INTO public.decree_branch VALUES ('decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a3ae-73b0-8a2e-7676bd478c2d_1', 'prepared', '\x77dd07ae2df5f9a276f3bf1e9a28090c078d6f63112301cf8d5fffb338ffc959', NULL, '2027-01-09 20:49:29.038602+00');
+SELECT pg_advisory_xact_lock(6214189081357409518);
+SELECT pg_advisory_xact_lock_shared(2098389372810384725);
+INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-21bd-73b0-8a2e-7676bd478c2d_1', 'prepared', '\x77dd07ae2df5f9a276f3bf1e9a28090c078d6f63112301cf8d5fffb338ffc959', NULL, '2027-01-10 00:55:46.891319+00');
 INSERT INTO public.orders VALUES ('undecided-1');
-PREPARE TRANSACTION 'decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-a3ae-73b0-8a2e-7676bd478c2d_1';
+PREPARE TRANSACTION 'decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-21bd-73b0-8a2e-7676bd478c2d_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock_shared(-2047256657475608412);
-SELECT pg_advisory_xact_lock(-5836455158307445259);
-INSERT INTO public.decree_branch VALUES ('decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-aaaf-73b0-be82-71cc491fbc6e_1', 'prepared', '\xa058e082a52fbf309887627c834663036d31c701efeda4e646335592ba4f5ad0', NULL, '2027-01-09 20:49:30.848077+00');
+SELECT pg_advisory_xact_lock_shared(2709530737078648332);
+SELECT pg_advisory_xact_lock(429520547771748598);
+INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-261f-73b0-be82-71cc491fbc6e_1', 'prepared', '\xa058e082a52fbf309887627c834663036d31c701efeda4e646335592ba4f5ad0', NULL, '2027-01-10 00:55:48.00988+00');
 INSERT INTO public.orders VALUES ('refused-2');
-PREPARE TRANSACTION 'decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-aaaf-73b0-be82-71cc491fbc6e_1';
+PREPARE TRANSACTION 'decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-261f-73b0-be82-71cc491fbc6e_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock(9011498427467693389);
-SELECT pg_advisory_xact_lock_shared(6545956814268799231);
-INSERT INTO public.decree_branch VALUES ('decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-abc5-73b0-90c3-ab9133e73cd5_1', 'prepared', '\x11dc098ec3ad065ff45a956ff4a1de3a98852ca54e4fa827e621f851d951ff6c', NULL, '2027-01-09 20:49:31.112016+00');
+SELECT pg_advisory_xact_lock(-345987999336418319);
+SELECT pg_advisory_xact_lock_shared(-5361895275259196563);
+INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2691-73b0-90c3-ab9133e73cd5_1', 'prepared', '\x11dc098ec3ad065ff45a956ff4a1de3a98852ca54e4fa827e621f851d951ff6c', NULL, '2027-01-10 00:55:48.124437+00');
 INSERT INTO public.orders VALUES ('undecided-2');
-PREPARE TRANSACTION 'decree_d0456e9a-e532-42f4-882d-379026f3f401_01a2fc36-abc5-73b0-90c3-ab9133e73cd5_1';
+PREPARE TRANSACTION 'decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2691-73b0-90c3-ab9133e73cd5_1';
