@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -47,14 +48,16 @@ func (l load) replayable() bool {
 		float64(simulate(l, allOn).total().served) < 150*l.length.Seconds()
 }
 
-// meanServed returns the mean number of requests that the model serves, with different random numbers in each run.
-func meanServed(l load) float64 {
-	served := 0
+// modelServes returns the mean number of requests that the model serves, with different random numbers in each run,
+// and the sorted numbers.
+func modelServes(l load) (mean float64, runs []float64) {
 	for range modelRuns {
-		served += simulate(l, allOn).total().served
+		served := float64(simulate(l, allOn).total().served)
+		mean, runs = mean+served/modelRuns, append(runs, served)
 		l.seed++
 	}
-	return float64(served) / modelRuns
+	slices.Sort(runs)
+	return mean, runs
 }
 
 // BenchmarkReplay runs the first loads that are replayable on a node and real servers, and compares them with the model.
@@ -67,10 +70,13 @@ func BenchmarkReplay(b *testing.B) {
 		}
 		n++
 		b.Run(fmt.Sprint(seed), func(b *testing.B) {
-			mean, got := meanServed(l), startReplay(b, l).run()
-			ratio := float64(got.total().served) / mean
+			mean, runs := modelServes(l)
+			got := startReplay(b, l).run()
+			served := float64(got.total().served)
+			// Some loads end in one of two states, and the rarer one can be far from the mean.
+			ratio, usual := served/mean, served >= 0.9*runs[modelRuns/20] && served <= 1.1*runs[modelRuns-1-modelRuns/20]
 			b.ReportMetric(ratio, "served/model")
-			if b.Logf("%s\nmodel:      %v\nPostgreSQL: %v", l, simulate(l, allOn), got); math.Abs(ratio-1) > tolerance {
+			if b.Logf("%s\nmodel:      %v\nPostgreSQL: %v", l, simulate(l, allOn), got); math.Abs(ratio-1) > tolerance && !usual {
 				b.Errorf("PostgreSQL has served %.2f times the model's mean of %.0f requests", ratio, mean)
 			}
 		})
