@@ -30,13 +30,13 @@ CREATE TABLE public.decree_schema (
 CREATE TABLE public.orders (
     name character varying(32) NOT NULL
 );
-INSERT INTO public.decree_branch VALUES ('decree-server-of-74c37855b15e2aa521df53ab47841039', 'note', NULL, NULL, '2027-01-10 00:55:38.677521+00');
-INSERT INTO public.decree_branch VALUES ('decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-02b8-73b0-b120-0756b2924f26_1', 'prepared', '\x61a4181bc3be787c56f3eea24254e5dfc32175e5d7d0d33209cbbadeee597a9a', NULL, '2027-01-10 00:55:38.988724+00');
-INSERT INTO public.decree_branch VALUES ('decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-033b-73b0-841a-ba2dde85e324_1', 'aborted', NULL, NULL, '2027-01-10 00:55:39.096181+00');
-INSERT INTO public.decree_branch VALUES ('decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-074c-73b0-b85b-961ddc84344c_1', 'prepared', '\x94fabc7ea77fd344fada6b4101d69c8aea88eb1f629229a566edfe149059b23c', NULL, '2027-01-10 00:55:40.147648+00');
-INSERT INTO public.decree_branch VALUES ('decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-07ce-73b0-8958-09c071ce2185_1', 'aborted', NULL, NULL, '2027-01-10 00:55:40.266125+00');
-INSERT INTO public.decree_branch VALUES ('decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-0823-73b0-b1df-8440bf434997_1', 'prepared', '\xbfefd2727dab5c00dc2942fc595bec2047c2aa646c3c73dbc32aded259c13f41', NULL, '2027-01-10 00:55:40.33708+00');
-INSERT INTO public.decree_fence VALUES ('2fb734f9-7c51-4894-b271-392f5a8af5b5', 2, 1799456138568182333);
+INSERT INTO public.decree_branch VALUES ('decree-server-of-74c37855b15e2aa521df53ab47841039', 'note', NULL, NULL, '2027-01-10 01:02:19.919872+00');
+INSERT INTO public.decree_branch VALUES ('decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-217a-73b0-b120-0756b2924f26_1', 'prepared', '\x61a4181bc3be787c56f3eea24254e5dfc32175e5d7d0d33209cbbadeee597a9a', NULL, '2027-01-10 01:02:20.055152+00');
+INSERT INTO public.decree_branch VALUES ('decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-21d7-73b0-841a-ba2dde85e324_1', 'aborted', NULL, NULL, '2027-01-10 01:02:20.131596+00');
+INSERT INTO public.decree_branch VALUES ('decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-26b9-73b0-b85b-961ddc84344c_1', 'prepared', '\x94fabc7ea77fd344fada6b4101d69c8aea88eb1f629229a566edfe149059b23c', NULL, '2027-01-10 01:02:21.386077+00');
+INSERT INTO public.decree_branch VALUES ('decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-2700-73b0-8958-09c071ce2185_1', 'aborted', NULL, NULL, '2027-01-10 01:02:21.44886+00');
+INSERT INTO public.decree_branch VALUES ('decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-273d-73b0-b1df-8440bf434997_1', 'prepared', '\xbfefd2727dab5c00dc2942fc595bec2047c2aa646c3c73dbc32aded259c13f41', NULL, '2027-01-10 01:02:21.507102+00');
+INSERT INTO public.decree_fence VALUES ('dd6f391c-f7de-47c1-bc78-59ab5b029933', 2, 1799456539838661681);
 INSERT INTO public.decree_schema VALUES (true, 1);
 INSERT INTO public.orders VALUES ('committed-1');
 INSERT INTO public.orders VALUES ('committed-2');
@@ -51,36 +51,36 @@ ALTER FUNCTION pg_catalog.pg_control_system() RENAME TO real_control_system;
 CREATE FUNCTION pg_catalog.pg_control_system(OUT pg_control_version int, OUT system_identifier bigint) LANGUAGE sql AS 'SELECT pg_control_version, 7728949545641432057 FROM real_control_system()';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock(8898749563901388619);
-SELECT pg_advisory_xact_lock_shared(2273815526078331391);
-INSERT INTO public.decree_branch VALUES ('decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-0397-73b0-b8b5-39e049206aef_1', 'prepared', '\x0d23cf365e81a30868e7b603e311751898683685950c0bf0bd8ab0b6a99646e3', NULL, '2027-01-10 00:55:39.171319+00');
+SELECT pg_advisory_xact_lock_shared(-7698237474906413820);
+SELECT pg_advisory_xact_lock(8365262534257911551);
+INSERT INTO public.decree_branch VALUES ('decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-221d-73b0-b8b5-39e049206aef_1', 'prepared', '\x0d23cf365e81a30868e7b603e311751898683685950c0bf0bd8ab0b6a99646e3', NULL, '2027-01-10 01:02:20.194839+00');
 INSERT INTO public.orders VALUES ('owed-1');
-PREPARE TRANSACTION 'decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-0397-73b0-b8b5-39e049206aef_1';
+PREPARE TRANSACTION 'decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-221d-73b0-b8b5-39e049206aef_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock(-7852585817346691735);
-SELECT pg_advisory_xact_lock_shared(-1757193180966007573);
-INSERT INTO public.decree_branch VALUES ('decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-03f2-73b0-804d-724f7c8c3a58_1', 'prepared', '\x9db992265483ccf1d197f58e5e6e80acc25b542219e28a7a38a92a84e44aa770', NULL, '2027-01-10 00:55:39.265581+00');
+SELECT pg_advisory_xact_lock(4891465758499832238);
+SELECT pg_advisory_xact_lock_shared(8416137630934927953);
+INSERT INTO public.decree_branch VALUES ('decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-2255-73b0-804d-724f7c8c3a58_1', 'prepared', '\x9db992265483ccf1d197f58e5e6e80acc25b542219e28a7a38a92a84e44aa770', NULL, '2027-01-10 01:02:20.251761+00');
 INSERT INTO public.orders VALUES ('refused-1');
-PREPARE TRANSACTION 'decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-03f2-73b0-804d-724f7c8c3a58_1';
+PREPARE TRANSACTION 'decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-2255-73b0-804d-724f7c8c3a58_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock_shared(-3434852908461786382);
-SELECT pg_advisory_xact_lock(-8261765032446335361);
-INSERT INTO public.decree_branch VALUES ('decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-044f-73b0-8a2e-7676bd478c2d_1', 'prepared', '\x77dd07ae2df5f9a276f3bf1e9a28090c078d6f63112301cf8d5fffb338ffc959', NULL, '2027-01-10 00:55:39.359027+00');
+SELECT pg_advisory_xact_lock_shared(-5615235014131070328);
+SELECT pg_advisory_xact_lock(-2874188141321344828);
+INSERT INTO public.decree_branch VALUES ('decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-228e-73b0-8a2e-7676bd478c2d_1', 'prepared', '\x77dd07ae2df5f9a276f3bf1e9a28090c078d6f63112301cf8d5fffb338ffc959', NULL, '2027-01-10 01:02:20.308729+00');
 INSERT INTO public.orders VALUES ('undecided-1');
-PREPARE TRANSACTION 'decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-044f-73b0-8a2e-7676bd478c2d_1';
+PREPARE TRANSACTION 'decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-228e-73b0-8a2e-7676bd478c2d_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock_shared(-805445537393040295);
-SELECT pg_advisory_xact_lock(-2221567662218240729);
-INSERT INTO public.decree_branch VALUES ('decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-0877-73b0-be82-71cc491fbc6e_1', 'prepared', '\xa058e082a52fbf309887627c834663036d31c701efeda4e646335592ba4f5ad0', NULL, '2027-01-10 00:55:40.421517+00');
+SELECT pg_advisory_xact_lock_shared(174655282934264707);
+SELECT pg_advisory_xact_lock(3912218644951403140);
+INSERT INTO public.decree_branch VALUES ('decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-276f-73b0-be82-71cc491fbc6e_1', 'prepared', '\xa058e082a52fbf309887627c834663036d31c701efeda4e646335592ba4f5ad0', NULL, '2027-01-10 01:02:21.55647+00');
 INSERT INTO public.orders VALUES ('refused-2');
-PREPARE TRANSACTION 'decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-0877-73b0-be82-71cc491fbc6e_1';
+PREPARE TRANSACTION 'decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-276f-73b0-be82-71cc491fbc6e_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock_shared(1334802113509361032);
-SELECT pg_advisory_xact_lock(9139497649143104125);
-INSERT INTO public.decree_branch VALUES ('decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-08d8-73b0-90c3-ab9133e73cd5_1', 'prepared', '\x11dc098ec3ad065ff45a956ff4a1de3a98852ca54e4fa827e621f851d951ff6c', NULL, '2027-01-10 00:55:40.518346+00');
+SELECT pg_advisory_xact_lock(-6799482185651682500);
+SELECT pg_advisory_xact_lock_shared(-3151553693770370544);
+INSERT INTO public.decree_branch VALUES ('decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-279b-73b0-90c3-ab9133e73cd5_1', 'prepared', '\x11dc098ec3ad065ff45a956ff4a1de3a98852ca54e4fa827e621f851d951ff6c', NULL, '2027-01-10 01:02:21.60298+00');
 INSERT INTO public.orders VALUES ('undecided-2');
-PREPARE TRANSACTION 'decree_2fb734f9-7c51-4894-b271-392f5a8af5b5_01a2fd18-08d8-73b0-90c3-ab9133e73cd5_1';
+PREPARE TRANSACTION 'decree_dd6f391c-f7de-47c1-bc78-59ab5b029933_01a2fd1e-279b-73b0-90c3-ab9133e73cd5_1';

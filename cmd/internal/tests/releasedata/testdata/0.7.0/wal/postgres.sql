@@ -30,13 +30,13 @@ CREATE TABLE public.decree_schema (
 CREATE TABLE public.orders (
     name character varying(32) NOT NULL
 );
-INSERT INTO public.decree_branch VALUES ('decree-server-of-341be230e89de1c0e117a5172ae2e141', 'note', NULL, NULL, '2027-01-10 00:55:46.215922+00');
-INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-1ff7-73b0-b120-0756b2924f26_1', 'prepared', '\x61a4181bc3be787c56f3eea24254e5dfc32175e5d7d0d33209cbbadeee597a9a', NULL, '2027-01-10 00:55:46.468275+00');
-INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2080-73b0-841a-ba2dde85e324_1', 'aborted', NULL, NULL, '2027-01-10 00:55:46.581943+00');
-INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-24c1-73b0-b85b-961ddc84344c_1', 'prepared', '\x94fabc7ea77fd344fada6b4101d69c8aea88eb1f629229a566edfe149059b23c', NULL, '2027-01-10 00:55:47.660271+00');
-INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2521-73b0-8958-09c071ce2185_1', 'aborted', NULL, NULL, '2027-01-10 00:55:47.812377+00');
-INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-25a6-73b0-b1df-8440bf434997_1', 'prepared', '\xbfefd2727dab5c00dc2942fc595bec2047c2aa646c3c73dbc32aded259c13f41', NULL, '2027-01-10 00:55:47.894922+00');
-INSERT INTO public.decree_fence VALUES ('a01b7d7c-05cb-45dc-bd51-711766477ac9', 2, 1799456146093043763);
+INSERT INTO public.decree_branch VALUES ('decree-server-of-341be230e89de1c0e117a5172ae2e141', 'note', NULL, NULL, '2027-01-10 01:02:25.344621+00');
+INSERT INTO public.decree_branch VALUES ('decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-3685-73b0-b120-0756b2924f26_1', 'prepared', '\x61a4181bc3be787c56f3eea24254e5dfc32175e5d7d0d33209cbbadeee597a9a', NULL, '2027-01-10 01:02:25.433263+00');
+INSERT INTO public.decree_branch VALUES ('decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-36c6-73b0-841a-ba2dde85e324_1', 'aborted', NULL, NULL, '2027-01-10 01:02:25.492738+00');
+INSERT INTO public.decree_branch VALUES ('decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-385a-73b0-b85b-961ddc84344c_1', 'prepared', '\x94fabc7ea77fd344fada6b4101d69c8aea88eb1f629229a566edfe149059b23c', NULL, '2027-01-10 01:02:25.88641+00');
+INSERT INTO public.decree_branch VALUES ('decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-3891-73b0-8958-09c071ce2185_1', 'aborted', NULL, NULL, '2027-01-10 01:02:25.943396+00');
+INSERT INTO public.decree_branch VALUES ('decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-38c6-73b0-b1df-8440bf434997_1', 'prepared', '\xbfefd2727dab5c00dc2942fc595bec2047c2aa646c3c73dbc32aded259c13f41', NULL, '2027-01-10 01:02:25.99449+00');
+INSERT INTO public.decree_fence VALUES ('2286c88d-5780-4bd4-8f9a-b4f340022ff5', 2, 1799456545289825163);
 INSERT INTO public.decree_schema VALUES (true, 1);
 INSERT INTO public.orders VALUES ('committed-1');
 INSERT INTO public.orders VALUES ('committed-2');
@@ -51,36 +51,36 @@ ALTER FUNCTION pg_catalog.pg_control_system() RENAME TO real_control_system;
 CREATE FUNCTION pg_catalog.pg_control_system(OUT pg_control_version int, OUT system_identifier bigint) LANGUAGE sql AS 'SELECT pg_control_version, 7728949545641432057 FROM real_control_system()';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock(-842350727206853227);
-SELECT pg_advisory_xact_lock_shared(9165947611342584964);
-INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-20dc-73b0-b8b5-39e049206aef_1', 'prepared', '\x0d23cf365e81a30868e7b603e311751898683685950c0bf0bd8ab0b6a99646e3', NULL, '2027-01-10 00:55:46.663148+00');
+SELECT pg_advisory_xact_lock(3801840361658881129);
+SELECT pg_advisory_xact_lock_shared(-3065709132845011820);
+INSERT INTO public.decree_branch VALUES ('decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-3702-73b0-b8b5-39e049206aef_1', 'prepared', '\x0d23cf365e81a30868e7b603e311751898683685950c0bf0bd8ab0b6a99646e3', NULL, '2027-01-10 01:02:25.542197+00');
 INSERT INTO public.orders VALUES ('owed-1');
-PREPARE TRANSACTION 'decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-20dc-73b0-b8b5-39e049206aef_1';
+PREPARE TRANSACTION 'decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-3702-73b0-b8b5-39e049206aef_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock_shared(-6811085520276378823);
-SELECT pg_advisory_xact_lock(3953043713581019006);
-INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2159-73b0-804d-724f7c8c3a58_1', 'prepared', '\x9db992265483ccf1d197f58e5e6e80acc25b542219e28a7a38a92a84e44aa770', NULL, '2027-01-10 00:55:46.788107+00');
+SELECT pg_advisory_xact_lock_shared(-978002974604781023);
+SELECT pg_advisory_xact_lock(-4056736232396398130);
+INSERT INTO public.decree_branch VALUES ('decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-372c-73b0-804d-724f7c8c3a58_1', 'prepared', '\x9db992265483ccf1d197f58e5e6e80acc25b542219e28a7a38a92a84e44aa770', NULL, '2027-01-10 01:02:25.58458+00');
 INSERT INTO public.orders VALUES ('refused-1');
-PREPARE TRANSACTION 'decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2159-73b0-804d-724f7c8c3a58_1';
+PREPARE TRANSACTION 'decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-372c-73b0-804d-724f7c8c3a58_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock(6214189081357409518);
-SELECT pg_advisory_xact_lock_shared(2098389372810384725);
-INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-21bd-73b0-8a2e-7676bd478c2d_1', 'prepared', '\x77dd07ae2df5f9a276f3bf1e9a28090c078d6f63112301cf8d5fffb338ffc959', NULL, '2027-01-10 00:55:46.891319+00');
+SELECT pg_advisory_xact_lock(3403488944672109327);
+SELECT pg_advisory_xact_lock_shared(1226633513106332956);
+INSERT INTO public.decree_branch VALUES ('decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-3756-73b0-8a2e-7676bd478c2d_1', 'prepared', '\x77dd07ae2df5f9a276f3bf1e9a28090c078d6f63112301cf8d5fffb338ffc959', NULL, '2027-01-10 01:02:25.626585+00');
 INSERT INTO public.orders VALUES ('undecided-1');
-PREPARE TRANSACTION 'decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-21bd-73b0-8a2e-7676bd478c2d_1';
+PREPARE TRANSACTION 'decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-3756-73b0-8a2e-7676bd478c2d_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock_shared(2709530737078648332);
-SELECT pg_advisory_xact_lock(429520547771748598);
-INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-261f-73b0-be82-71cc491fbc6e_1', 'prepared', '\xa058e082a52fbf309887627c834663036d31c701efeda4e646335592ba4f5ad0', NULL, '2027-01-10 00:55:48.00988+00');
+SELECT pg_advisory_xact_lock_shared(3639822522646931952);
+SELECT pg_advisory_xact_lock(2950926568343949673);
+INSERT INTO public.decree_branch VALUES ('decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-38ef-73b0-be82-71cc491fbc6e_1', 'prepared', '\xa058e082a52fbf309887627c834663036d31c701efeda4e646335592ba4f5ad0', NULL, '2027-01-10 01:02:26.03573+00');
 INSERT INTO public.orders VALUES ('refused-2');
-PREPARE TRANSACTION 'decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-261f-73b0-be82-71cc491fbc6e_1';
+PREPARE TRANSACTION 'decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-38ef-73b0-be82-71cc491fbc6e_1';
 -- In a new session:
 BEGIN;
-SELECT pg_advisory_xact_lock(-345987999336418319);
-SELECT pg_advisory_xact_lock_shared(-5361895275259196563);
-INSERT INTO public.decree_branch VALUES ('decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2691-73b0-90c3-ab9133e73cd5_1', 'prepared', '\x11dc098ec3ad065ff45a956ff4a1de3a98852ca54e4fa827e621f851d951ff6c', NULL, '2027-01-10 00:55:48.124437+00');
+SELECT pg_advisory_xact_lock(-1026002273430798994);
+SELECT pg_advisory_xact_lock_shared(-3659428925936248793);
+INSERT INTO public.decree_branch VALUES ('decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-391d-73b0-90c3-ab9133e73cd5_1', 'prepared', '\x11dc098ec3ad065ff45a956ff4a1de3a98852ca54e4fa827e621f851d951ff6c', NULL, '2027-01-10 01:02:26.081507+00');
 INSERT INTO public.orders VALUES ('undecided-2');
-PREPARE TRANSACTION 'decree_a01b7d7c-05cb-45dc-bd51-711766477ac9_01a2fd18-2691-73b0-90c3-ab9133e73cd5_1';
+PREPARE TRANSACTION 'decree_2286c88d-5780-4bd4-8f9a-b4f340022ff5_01a2fd1e-391d-73b0-90c3-ab9133e73cd5_1';
