@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// BatchLockTimeout is how long a member of a batch may usually wait for a lock. All other members wait with it.
+// BatchLockTimeout is how long a batch may usually wait for a member's lock. All other members wait with it.
 const BatchLockTimeout = 50 * time.Millisecond
 
 // Batcher is implemented by participants that can run the branches of several transactions, the members, in one
@@ -19,6 +19,8 @@ type Batcher interface {
 	// calls decide exactly once, unless it has failed. decide may block, and a clean pass keeps its locks
 	// meanwhile. If decide returns false, RunBatch rolls back and leaves no record of the batch or its members, so
 	// it can be called again for the same batch.
+	//
+	// A pass never waits for one member's lock while it holds another's, so it adds no deadlock to the resource.
 	//
 	// decide returns true only for a clean pass. RunBatch then prepares the batch, and a nil error is
 	// a yes vote. The prepared branch includes each member's proof of commit, so the prepare fails if a member is

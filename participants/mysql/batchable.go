@@ -50,10 +50,10 @@ func (u tableUse) mayCascade() bool {
 // sqlText is what a statement's text shows. It errs on the side of listing too much.
 type sqlText struct {
 	tables  []tableUse
-	calls   []string // procedures, and functions that are not in safeFunctions, in upper case
-	schemas []string // those that qualify a call, in upper case
-	queries bool     // it is a query, which may read from a snapshot
-	trusted bool     // it has "batch": true
+	calls   []string     // procedures, and functions that are not in safeFunctions, in upper case
+	schemas []string     // those that qualify a call, in upper case
+	keyed   *keyedUpdate // nil for any other statement
+	trusted bool         // it has "batch": true
 }
 
 // unsafeCall returns an obstacle if the statement calls something that none of the servers is known to have built in.
@@ -147,8 +147,12 @@ type nesting struct {
 
 // readText examines a statement without the database. An obstacle makes it run alone in any database.
 func readText(st statements.Statement) (text *sqlText, obstacle string) {
-	if _, err := compile(st.SQL); err != nil { // It rejects comments, and with them hints and executable comments.
+	c, err := compile(st.SQL) // It rejects comments, and with them hints and executable comments.
+	if err != nil {
 		return nil, "the error " + err.Error()
+	}
+	if c.shares { // keepLocks would raise the isolation level of the other members, which would then take more locks.
+		return nil, "its shared locks"
 	}
 	r := textReader{tokens: tokensOf(st.SQL), text: sqlText{trusted: st.Batch == statements.BatchTrusted}}
 	first := nesting{query: true}
@@ -162,7 +166,6 @@ func readText(st statements.Statement) (text *sqlText, obstacle string) {
 	case "DELETE":
 		first.events = []string{verb}
 	case "SELECT", "VALUES":
-		r.text.queries = true
 	case "CALL":
 		if r.at(2).Is(".") {
 			r.addCall(3)
@@ -186,6 +189,7 @@ func readText(st statements.Statement) (text *sqlText, obstacle string) {
 	if obstacle == "" {
 		obstacle = r.checkSpaces(st.SQL)
 	}
+	r.text.keyed = readKeyedUpdate(st.SQL, &r.text)
 	return &r.text, obstacle
 }
 

@@ -48,6 +48,7 @@ func TestTextObstacles(t *testing.T) {
 		{"SELECT x FROM a FOR UPDATE SKIP LOCKED", "SKIP LOCKED", false},
 		{"SELECT x FROM a FOR UPDATE NOWAIT", "NOWAIT", false},
 		{"SELECT x FROM a FOR UPDATE WAIT 1", "WAIT", false},
+		{"SELECT x FROM a LOCK IN SHARE MODE", "shared locks", false},
 		{"SELECT PREVIOUS VALUE FOR s", "PREVIOUS VALUE", false},
 		{"DELETE FROM a WHERE MATCH (x) AGAINST ('y')", "MATCH", false},
 		{"UPDATE /*+ SET_VAR(sql_mode = '') */ a SET x = 1", "comments", false},
@@ -105,6 +106,7 @@ func FuzzReadText(f *testing.F) {
 		textObstacle(statements.Statement{SQL: sql})
 		tableObstacle(sql, &mysqlServer)
 		bodyObstacle(sql)
+		readKeys(sql)
 		parseGrant(sql)
 	})
 }

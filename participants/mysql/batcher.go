@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
@@ -61,10 +62,11 @@ func (p *participant) RunsAlone(ctx context.Context) ([]participants.Unbatched, 
 
 // RunBatch implements [participants.Batcher].
 func (p *participant) RunBatch(ctx context.Context, b participants.Branch, members []participants.Branch, decide func(participants.Pass) bool) error {
-	return sqldriver.RunBatch(b, decide, func() (participants.Pass, error) {
+	run := func(b participants.Branch, members []participants.Branch, decide func(participants.Pass) bool) (participants.Pass, error) {
 		outcome, err := p.runBatch(ctx, b, members, decide)
 		return outcome, p.explainRefusal(ctx, b, err)
-	})
+	}
+	return sqldriver.RunBatch(b, members, time.Duration(p.cfg.LockTimeout), decide, run)
 }
 
 func (p *participant) runBatch(ctx context.Context, b participants.Branch, members []participants.Branch, decide func(participants.Pass) bool) (outcome participants.Pass, err error) {

@@ -65,6 +65,9 @@ func together(statements ...string) string {
 func TestMembersGetTheResultsThatTheyGetAlone(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
+	if db.isMySQL() { // It batches no statement that returns rows.
+		return
+	}
 	db.exec(t, "CREATE TABLE kinds (id INT PRIMARY KEY, at TIMESTAMP, bits BIT(9))")
 	db.exec(t, "CREATE TABLE floats (f FLOAT)")
 	db.exec(t, "INSERT INTO kinds VALUES (1, '2026-01-02 03:04:05', 300)")
@@ -78,9 +81,7 @@ func TestMembersGetTheResultsThatTheyGetAlone(t *testing.T) {
 		`{"sql": "INSERT INTO counter SELECT 'a', id FROM kinds ON DUPLICATE KEY UPDATE n = n + 1", "expect_rows": 1}`,
 		`{"sql": "SELECT n FROM counter WHERE n = 4", "expect_rows": 1}`,
 		together(returning("SELECT n FROM counter WHERE n = 0"), `{"sql": "UPDATE counter SET n = n", "expect_rows": 1}`),
-	}
-	if !db.isMySQL() {
-		payloads = append(payloads, returning("INSERT INTO taken VALUES ('new') RETURNING name"))
+		returning("INSERT INTO taken VALUES ('new') RETURNING name"),
 	}
 	batched := wantFailed(t, p, nil, payloads...)
 	db.exec(t, "DELETE FROM counter")
@@ -98,7 +99,7 @@ func TestPassFindsEveryFailureAndLeavesNothing(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.open(t, rawSQL)
-	payloads := slices.Repeat([]string{add("a")}, 64)
+	payloads := slices.Repeat([]string{db.bump(t, "a")}, 64)
 	payloads[0] = `{"name": "debit", "args": {"account": "missing", "amount": 1}}`
 	payloads[3] = together(add("a"), `{"name": "sit", "args": ["seat"]}`, add("a"))
 	payloads[4] = raw("SELECT (SELECT 1 UNION SELECT 2) FROM taken")
@@ -106,7 +107,7 @@ func TestPassFindsEveryFailureAndLeavesNothing(t *testing.T) {
 	payloads[10] = raw("DELETE FROM missing")
 	payloads[11] = `{"name": "add", "args": ["a"], "batch": false}`
 	payloads[40] = returning("SELECT REPEAT('x', 5000) UNION ALL SELECT 'y'")
-	payloads[63] = raw("UPDATE counter SET n = NULL")
+	payloads[63] = raw("UPDATE counter SET n = NULL WHERE name = 'a'")
 	wantFailed(t, p, []int{0, 3, 4, 9, 10, 11, 40, 63}, payloads...)
 	if n, rows := db.count(t, "a"), db.number(t, "SELECT COUNT(*) FROM decree_branch WHERE state <> 'note' FOR UPDATE NOWAIT"); n != 0 || rows != 0 {
 		t.Errorf("the counter is %d with %d marker rows, want neither", n, rows)
@@ -134,6 +135,9 @@ func (b *testDatabase) waitsForLock(p *participant) (waits bool) {
 func TestMemberDoesNotReadTheSnapshotOfAnEarlierOne(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
+	if db.isMySQL() { // It batches no query.
+		return
+	}
 	db.exec(t, "INSERT INTO account VALUES ('x', 1)")
 	p := db.open(t, rawSQL)
 	release := db.block(t, "b")
@@ -154,7 +158,7 @@ func TestMemberOfAPreparedBatchHasNoStatusAndNoCommit(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.open(t, "")
-	b, m := patientBatch(), branchOf(add("a"))
+	b, m := patientBatch(), branchOf(db.bump(t, "a"))
 	mustRunBatch(t, p, b, []participants.Branch{m})
 	if _, err := p.Status(callContext(t), m); !errors.Is(err, errInBatch) {
 		t.Errorf("the member's status: %v", err)
@@ -175,13 +179,13 @@ func TestMemberOfAPreparedBatchHasNoStatusAndNoCommit(t *testing.T) {
 func TestBatchIsFencedBeforeItsPassAndAfterALongPause(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
-	p := db.open(t, `, "max_connections": 1`)
+	p, bump := db.open(t, `, "max_connections": 1`), db.bump(t, "a")
 	s, err := p.branchPool.take(callContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	p.branchPool.put(s)
-	err = p.RunBatch(callContext(t), patientBatch(), membersOf(add("a")), func(participants.Pass) bool {
+	err = p.RunBatch(callContext(t), patientBatch(), membersOf(bump), func(participants.Pass) bool {
 		_, err := s.exec(callContext(t), "SET timestamp = UNIX_TIMESTAMP() + 31")
 		return err == nil
 	})
@@ -189,7 +193,7 @@ func TestBatchIsFencedBeforeItsPassAndAfterALongPause(t *testing.T) {
 		t.Errorf("after a pause: %v", err)
 	}
 	db.exec(t, "UPDATE decree_fence SET epoch = 2")
-	if err := p.RunBatch(callContext(t), patientBatch(), membersOf(add("a")), nil); !errors.Is(err, participants.ErrStaleEpoch) {
+	if err := p.RunBatch(callContext(t), patientBatch(), membersOf(bump), nil); !errors.Is(err, participants.ErrStaleEpoch) {
 		t.Errorf("a fenced leader got %v", err)
 	}
 }
@@ -199,7 +203,7 @@ func TestPassOutlivesOtherClustersAndItsOwnLeader(t *testing.T) {
 	db := sharedDatabase(t)
 	p, other := db.open(t, ""), db.open(t, "")
 	b := patientBatch()
-	err := p.RunBatch(callContext(t), b, membersOf(add("a")), func(participants.Pass) bool {
+	err := p.RunBatch(callContext(t), b, membersOf(db.bump(t, "a")), func(participants.Pass) bool {
 		stranger := branchOf("")
 		mustAbort(t, other, stranger)
 		stranger.Cluster, stranger.Epoch = "c2", 5
@@ -216,14 +220,15 @@ func TestSlowMemberIsNotBlockedAndCanBeCancelled(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.open(t, rawSQL)
-	b := branchOf("")
-	if pass := mustRunBatch(t, p, b, membersOf(add("a"), raw("SELECT SLEEP(0.2)"))); !pass.Clean() {
+	b, bump := branchOf(""), db.bump(t, "a")
+	const sleep = "UPDATE counter SET n = SLEEP(?) WHERE name = 'a'"
+	if pass := mustRunBatch(t, p, b, membersOf(bump, raw(sleep, "0.2"))); !pass.Clean() {
 		t.Fatalf("the pass is %+v", pass)
 	}
 	mustCommit(t, p, b)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
-	go func() { done <- p.RunBatch(ctx, branchOf(""), membersOf(add("a"), raw("SELECT SLEEP(600)")), nil) }()
+	go func() { done <- p.RunBatch(ctx, branchOf(""), membersOf(bump, raw(sleep, "600")), nil) }()
 	poll.Until(t, "the member to run", func() bool {
 		return db.number(t, "SELECT COUNT(*) FROM information_schema.processlist WHERE state = 'User sleep'") == 1
 	})
@@ -231,9 +236,10 @@ func TestSlowMemberIsNotBlockedAndCanBeCancelled(t *testing.T) {
 	if err := <-done; !errors.Is(err, context.Canceled) {
 		t.Errorf("a cancelled batch returned %v", err)
 	}
-	wantFailed(t, p, nil, add("a"))
+	wantFailed(t, p, nil, bump)
 }
 
+// The first member could have this deadlock alone too.
 func TestDeadlockEndsThePass(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
@@ -250,20 +256,21 @@ func TestDeadlockEndsThePass(t *testing.T) {
 		}
 	}
 	b, passes := patientBatch(), make(chan participants.Pass, 1)
+	first, second := db.bump(t, "a"), db.bump(t, "b")
 	go func() {
 		defer close(passes)
-		p.RunBatch(callContext(t), b, membersOf(add("a"), add("b"), add("a")), func(pass participants.Pass) bool { passes <- pass; return false })
+		p.RunBatch(callContext(t), b, membersOf(together(first, second), first), func(pass participants.Pass) bool { passes <- pass; return false })
 	}()
 	poll.Until(t, "the pass to wait", func() bool { return db.waitsForLock(p) })
 	if _, err := tx.Exec("UPDATE counter SET n = 5 WHERE name = 'a'"); err != nil {
 		t.Fatal(err)
 	}
-	if got, _ := json.Marshal(<-passes); string(got) != `{"Failed":null,"Blocked":[1],"Results":null}` {
+	if got, _ := json.Marshal(<-passes); string(got) != `{"Failed":null,"Blocked":[0],"Results":null}` {
 		t.Errorf("the pass is %s", got)
 	}
 	<-passes
 	tx.Rollback()
-	mustRunBatch(t, p, b, membersOf(add("a")))
+	mustRunBatch(t, p, b, membersOf(first))
 	if mustCommit(t, p, b); db.count(t, "a") != 1 {
 		t.Errorf("the counter is %d, want 1", db.count(t, "a"))
 	}

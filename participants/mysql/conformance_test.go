@@ -41,14 +41,15 @@ func conform(t *testing.T, server *databases.Server) {
 			return current
 		}
 		return &participanttest.Subject{
-			Participant: current,
-			Restart:     reopen,
-			Effect:      func(counter string) []byte { return []byte(add(counter)) },
-			WithResult:  func(counter string) []byte { return []byte(addWithResult(counter)) },
-			Count:       func(t *testing.T, counter string) int { return b.count(t, counter) },
-			Refused:     func() []byte { return []byte(`{"name": "debit", "args": {"account": "nobody", "amount": 1}}`) },
-			ReadOnly:    func() []byte { return []byte(`{"name": "look", "args": ["nothing"]}`) },
-			Conflicts:   true,
+			Participant:  current,
+			Restart:      reopen,
+			Effect:       func(counter string) []byte { return []byte(add(counter)) },
+			MemberEffect: func(counter string) []byte { return []byte(b.bump(t, counter)) },
+			WithResult:   func(counter string) []byte { return []byte(addWithResult(counter)) },
+			Count:        func(t *testing.T, counter string) int { return b.count(t, counter) },
+			Refused:      func() []byte { return []byte(`{"name": "debit", "args": {"account": "nobody", "amount": 1}}`) },
+			ReadOnly:     func() []byte { return []byte(`{"name": "look", "args": ["nothing"]}`) },
+			Conflicts:    true,
 			Both: func(first, second string) []byte {
 				return fmt.Appendf(nil, `{"statements": [%s, %s]}`, add(first), add(second))
 			},

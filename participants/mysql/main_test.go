@@ -59,7 +59,8 @@ func borrowServer(t testing.TB) *databases.Server {
 	if server == nil {
 		databases.Require(t, databases.MySQLOrMariaDB())
 		var err error
-		if server, err = databases.Start(t.Context(), databases.MySQLOrMariaDB(), databases.Options{}); err != nil {
+		options := databases.Options{Settings: map[string]string{"innodb_autoinc_lock_mode": "2"}} // MySQL's default
+		if server, err = databases.Start(t.Context(), databases.MySQLOrMariaDB(), options); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -150,6 +151,7 @@ func (b *testDatabase) count(t testing.TB, counter string) int {
 // catalogue is the catalogue of every test participant.
 const catalogue = `{
   "add": {"sql": "INSERT INTO counter VALUES (?, 1) ON DUPLICATE KEY UPDATE n = n + 1", "params": ["counter"]},
+  "bump": {"sql": "UPDATE counter SET n = n + 1 WHERE name = ?", "params": ["counter"]},
   "debit": {"sql": "UPDATE account SET balance = balance - ? WHERE id = ? AND balance >= ?", "params": ["amount", "account", "amount"], "expect_rows": 1},
   "id": {"sql": "SELECT UUID() AS id", "returns": "r"},
   "sit": {"sql": "INSERT INTO taken VALUES (?)", "params": ["seat"]},
@@ -246,6 +248,15 @@ func branchOf(payload string) participants.Branch {
 
 func add(counter string) string {
 	return fmt.Sprintf(`{"name": "add", "args": [%q]}`, counter)
+}
+
+// bump is like add, but creates the counter at once, and returns a payload that MySQL can batch too.
+func (b *testDatabase) bump(t testing.TB, counter string) string {
+	t.Helper()
+	if b.number(t, "SELECT COUNT(*) FROM counter WHERE name = ?", counter) == 0 {
+		b.exec(t, "INSERT INTO counter VALUES (?, 0)", counter)
+	}
+	return fmt.Sprintf(`{"name": "bump", "args": [%q]}`, counter)
 }
 
 // addWithResult is like add, but returns a different ID each time it runs.

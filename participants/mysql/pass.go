@@ -30,6 +30,7 @@ type member struct {
 	*work
 	texts  []*sqlText // one for each statement
 	failed bool
+	before []step // keep it from waiting for a lock; see waits.go
 }
 
 // pass runs the members of a batch on one session. It is used by one goroutine.
@@ -85,7 +86,9 @@ func (r *pass) run(ctx context.Context, s *session) (outcome participants.Pass, 
 	})
 	r.p.runInterruptibly(watched, s, r.batch, func(ctx context.Context) {
 		if err = r.begin(ctx); err == nil {
+			r.forbidWaits()
 			err = r.runMembers(ctx)
+			r.allowWaits()
 		}
 	})
 	switch interrupted := r.batch.interrupted.Load(); {
@@ -114,9 +117,9 @@ func (r *pass) run(ctx context.Context, s *session) (outcome participants.Pass, 
 	return outcome, nil
 }
 
-// waitedForLock includes the errors after which the server has rolled back the whole transaction.
+// waitedForLock includes a refusal to wait, and the errors after which the server has rolled back the whole transaction.
 func waitedForLock(err error) bool {
-	return mysqlerr.Number(err) == mysqlerr.LockWaitTimeout || mysqlerr.EndsTransaction(err)
+	return slices.Contains([]uint16{mysqlerr.LockWaitTimeout, mysqlerr.LockNoWait}, mysqlerr.Number(err)) || mysqlerr.EndsTransaction(err)
 }
 
 // awaitLockWait returns when a connection has waited for locks for about the timeout, or when ctx ends. The server's
@@ -211,11 +214,6 @@ func (r *pass) settings() string {
 	if keep := s.keepLocks(b, r.p.cfg.Isolation); keep != "" {
 		return set + ", " + keep
 	}
-	if slices.ContainsFunc(r.texts, func(t *sqlText) bool { return t.queries || t.trusted }) {
-		// At REPEATABLE READ, a query would read the snapshot of an earlier member. All other commands lock what they read.
-		level := s.server.level(r.p.cfg.Isolation)
-		set += fmt.Sprintf(", SESSION %s = IF(%s = 'REPEATABLE-READ', 'SERIALIZABLE', %[2]s)", s.server.isolationVariable, level)
-	}
 	return set
 }
 
@@ -246,6 +244,9 @@ func (m *member) pipelines() bool {
 func (r *pass) runSeparately(ctx context.Context, m *member) (err error) {
 	var refusal error
 	b := batch{session: r.s}
+	for _, st := range m.before {
+		b.add(nil, st.sql, st.args...)
+	}
 	for i := 0; i < len(m.statements) && refusal == nil && err == nil; i++ {
 		refusal, err = r.p.run(ctx, &b, m.work, m.statements[i])
 	}
@@ -269,9 +270,15 @@ func (r *pass) runPipeline(ctx context.Context, first int) error {
 	var steps []step
 	var owners []int
 	var returned []*returnedRows
+	sent := map[string]bool{} // The effect of a member's first steps lasts, so a hot row needs them only once.
 	for i, m := range r.members[first:] {
 		if !m.failed && !m.pipelines() {
 			break
+		}
+		for _, st := range m.before {
+			if key := fmt.Sprintf("%q%q", st.sql, st.args); !m.failed && !sent[key] {
+				steps, owners, sent[key] = append(steps, st), append(owners, first+i), true
+			}
 		}
 		for n := 0; !m.failed && n < len(m.statements); n++ {
 			rows := &returnedRows{member: m, statement: &m.statements[n]}

@@ -14,7 +14,8 @@ import (
 // A statement may share a transaction only with a proof that it cannot observe the difference. batchable.go rules out
 // what its text shows, and lists its tables. Each pass then takes the metadata locks of those tables, and reads their
 // definitions and triggers before any member runs. A change to either needs an exclusive metadata lock, so the proof
-// holds until the pass ends. Nothing is cached.
+// holds until the pass ends. Nothing is cached. The proof also shows that the pass can keep the statement from waiting for
+// a lock (waits.go).
 
 // examination is what a transaction has found out about its session and its locked tables.
 type examination struct {
@@ -85,9 +86,13 @@ func (e *examination) run(ctx context.Context, begin ...step) error {
 	for _, t := range e.tables { // All locks come first, because MySQL reads the triggers from the transaction's snapshot.
 		if slices.Contains(t.events, "INSERT") { // The user may lack the SELECT privilege.
 			add(t, step{sql: e.s.noWait + "EXPLAIN INSERT INTO " + t.quoted() + " VALUES ()"})
-		} else { // RAND keeps it out of MariaDB's query cache, which takes no lock.
-			add(t, step{sql: e.s.noWait + "SELECT RAND() FROM " + t.quoted() + " LIMIT 0"})
+			continue
 		}
+		query := "SELECT RAND() FROM " + t.quoted() + " LIMIT 0" // RAND keeps it out of MariaDB's query cache, which takes no lock.
+		if len(t.events) > 0 {                                   // A member must not have to wait for the stronger metadata lock of a write.
+			query += " FOR UPDATE"
+		}
+		add(t, step{sql: e.s.noWait + query})
 	}
 	for _, t := range e.tables {
 		add(t, step{sql: "SHOW CREATE TABLE " + t.quoted(), read: into(&t.definition)})
@@ -122,39 +127,61 @@ func (e *examination) run(ctx context.Context, begin ...step) error {
 const (
 	triggersQuery = "SELECT trigger_name, event_manipulation, action_statement FROM information_schema.triggers" +
 		" WHERE event_object_schema = ? AND event_object_table = ? LIMIT 1000000"
-	// With the first setting, IS NULL finds the row that the session inserted last. With the second, a cascade runs
-	// the triggers of tables that the statement does not name.
-	settingsQuery = "SELECT @@sql_auto_is_null, 0 /*!90700 + @@enable_cascade_triggers */ LIMIT 1"
+	// With the first setting, IS NULL finds the row that the session inserted last.
+	settingsQuery = "SELECT @@sql_auto_is_null, @@innodb_autoinc_lock_mode LIMIT 1"
 )
 
 // obstacle returns why a statement of the examination must run alone, or "". It queries the server only for the
 // routines of a statement with "batch": true.
 func (e *examination) obstacle(ctx context.Context, text *sqlText) (string, error) {
-	var autoIsNull, cascadeTriggers int64
-	if len(e.settings) != 1 || e.settings[0].scan(&autoIsNull, &cascadeTriggers) != nil {
+	var autoIsNull, autoIncMode int64
+	if len(e.settings) != 1 || e.settings[0].scan(&autoIsNull, &autoIncMode) != nil {
 		return "", fmt.Errorf("the server returned the unexpected settings %v", e.settings)
 	}
+	refusesWaits := e.s.server.refusesWaits()
+	trusted := text.trusted && refusesWaits // Nothing else keeps the user's code from waiting.
 	switch call := text.unsafeCall(e.s.server); {
 	case autoIsNull != 0:
 		return "the setting sql_auto_is_null", nil
 	case strings.Contains(e.s.mode, "ORACLE"):
 		return "the sql_mode ORACLE", nil
-	case call != "" && !text.trusted:
+	case call != "" && !trusted:
 		return call, nil
 	}
 	routines := wordSet(strings.Join(slices.Concat(text.calls, text.schemas), " "))
+	var last *examinedTable
+	hiddenCode := false
 	for _, use := range text.tables {
-		if use.mayCascade() && cascadeTriggers != 0 && !text.trusted {
-			return "the setting enable_cascade_triggers", nil
-		}
-		if obstacle := e.tableObstacle(use, text.trusted, routines); obstacle != "" {
+		if obstacle := e.tableObstacle(use, trusted, routines); obstacle != "" {
 			return obstacle, nil
 		}
+		last = e.table(use)
+		hiddenCode = hiddenCode || e.mayHideTriggers(use)
+		if autoIncMode != interleavedIDs && refusesWaits && slices.Contains(use.events, "INSERT") && e.mayAutoIncrement(last) {
+			return "the AUTO-INC lock of the table " + last.name + autoIncAdvice, nil
+		}
 	}
-	if !text.trusted {
+	switch {
+	case !refusesWaits:
+		return text.keyed.prove(last), nil
+	case !trusted:
 		return "", nil
+	case autoIncMode != interleavedIDs && (hiddenCode || len(routines) > 0):
+		return "the AUTO-INC locks that its triggers or routines could need" + autoIncAdvice, nil
 	}
 	return routineObstacle(ctx, e.s, routines)
+}
+
+// mayAutoIncrement reports whether a table has an AUTO_INCREMENT column, or the sql_mode would hide one.
+func (e *examination) mayAutoIncrement(t *examinedTable) bool {
+	return strings.Contains(e.s.mode, "NO_FIELD_OPTIONS") || tokensOf(fmt.Sprint(t.definition[0][1])).positions("AUTO_INCREMENT") != nil
+}
+
+// mayHideTriggers reports whether a use of a table could run a trigger that the user may not see.
+func (e *examination) mayHideTriggers(use tableUse) bool {
+	table := e.table(use).relation
+	visible := e.s.listsTriggersToWriters() || (grantsTrigger(e.grants[0], table) && grantsTrigger(e.grants[1], table))
+	return len(use.events) > 0 && !visible
 }
 
 // tableObstacle examines one use of a table. It adds the words of the triggers that the user vouches for to routines.
@@ -182,8 +209,7 @@ func (e *examination) tableObstacle(use tableUse, trusted bool, routines map[str
 		}
 		addWords(routines, body)
 	}
-	visible := e.s.listsTriggersToWriters() || grantsTrigger(e.grants[0], t.relation) && grantsTrigger(e.grants[1], t.relation)
-	if len(use.events) > 0 && !visible && !trusted {
+	if e.mayHideTriggers(use) && !trusted {
 		return fmt.Sprintf("the triggers that %s may have, which decree can see only after GRANT TRIGGER ON %s to its user", t.name, t.quoted())
 	}
 	return ""

@@ -71,14 +71,20 @@ func TestOrdinarySchemasQualify(t *testing.T) {
 		raw("REPLACE INTO taken VALUES ('seat')"),
 		raw("DELETE FROM customer"),
 	}
-	if !db.isMySQL() {
+	if db.isMySQL() {
+		db.execAll(t, "INSERT INTO customer (id, email) VALUES (1, 'a')", "INSERT INTO orders VALUES (1, 1, 0, '')")
+		payloads = []string{
+			raw("UPDATE customer SET kind = 'b', created = NOW(6) WHERE id = ?", "1"),
+			raw("UPDATE orders o SET o.total = ROUND(total + ?, 2) WHERE total BETWEEN 0 AND 100 AND o.id = 1", "1.5"),
+		}
+	} else {
 		db.execAll(t, "CREATE SEQUENCE s", "CREATE TABLE numbered (id INT DEFAULT NEXT VALUE FOR s, n INT)")
 		payloads = append(payloads, raw("INSERT INTO numbered (n) VALUES (NEXT VALUE FOR s)"))
 	}
 	for _, isolation := range []string{"", readCommitted, "serializable"} {
 		wantFailed(t, db.open(t, rawSQL+`, "isolation": "`+isolation+`"`), nil, payloads...)
 	}
-	wantFailed(t, db.openAt(t, db.dsnWith("sql_mode=%27ANSI_QUOTES%27"), rawSQL), nil, append(payloads, raw(`DELETE FROM "orders"`))...)
+	wantFailed(t, db.openAt(t, db.dsnWith("sql_mode=%27ANSI_QUOTES%27"), rawSQL), nil, append(payloads, raw(`UPDATE orders SET "total" = 0 WHERE id = 1`))...)
 }
 
 func (b *testDatabase) dsnWith(parameter string) string {
@@ -113,7 +119,12 @@ func TestObstaclesInTheDatabase(t *testing.T) {
 		{"CALL bump()", "the call of BUMP", ""},
 		{"DELETE FROM counter WHERE n IN (SELECT trx_id FROM information_schema.innodb_trx)", "innodb_trx", "innodb_trx"},
 	}
-	if !db.isMySQL() {
+	if db.isMySQL() { // The user's code could wait for a lock.
+		cases[0].plain = "a lock wait"
+		for i := range cases {
+			cases[i].trusted = cases[i].plain
+		}
+	} else {
 		db.execAll(t, "CREATE TABLE history (n INT) WITH SYSTEM VERSIONING", "CREATE TABLE remembers (n INT DEFAULT (@n))",
 			"CREATE FUNCTION uuid_to_bin(n INT) RETURNS INT RETURN 1")
 		cases = append(cases,
@@ -129,9 +140,6 @@ func TestObstaclesInTheDatabase(t *testing.T) {
 		}
 	}
 	wantObstacle(t, db.openWith(t, db.dsnWith("sql_auto_is_null=1"), "DELETE FROM counter", false), "sql_auto_is_null")
-	if db.db.QueryRow("SELECT @@enable_cascade_triggers").Scan(new(int)) == nil {
-		wantObstacle(t, db.openWith(t, db.dsnWith("enable_cascade_triggers=1"), "DELETE FROM counter", false), "enable_cascade_triggers")
-	}
 }
 
 // The proof does not examine the tables that a cascade changes. It relies on the server's error instead.
@@ -178,18 +186,19 @@ func TestProofNeedsToSeeTheTriggers(t *testing.T) {
 	user := "u" + db.database[len("test_"):]
 	account, dsn := user+"@localhost", strings.Replace(db.server.DSN(db.database), "root@", user+"@", 1)
 	db.open(t, "")
-	db.execAll(t, "CREATE USER "+account, "GRANT "+db.rights()+" ON *.* TO "+account, "GRANT INSERT ON counter TO "+account)
+	db.execAll(t, "CREATE USER "+account, "GRANT "+db.rights()+" ON *.* TO "+account, "GRANT SELECT, UPDATE ON counter TO "+account)
 	for _, table := range []string{"decree_branch", "decree_fence", "decree_resource"} {
 		db.exec(t, "GRANT SELECT, INSERT, UPDATE, DELETE ON "+table+" TO "+account)
 	}
-	const insert = "INSERT INTO counter VALUES (UUID(), 1)"
-	p := db.openWith(t, dsn, insert, false)
+	const update = "UPDATE counter SET n = 1 WHERE name = 'a'"
+	db.bump(t, "a")
+	p := db.openWith(t, dsn, update, false)
 	if db.isMySQL() {
 		wantObstacle(t, p, "GRANT TRIGGER ON `"+db.database+"`.`counter`")
-		wantObstacle(t, db.openWith(t, dsn, insert, true), "")
+		wantObstacle(t, db.openWith(t, dsn, update, true), "GRANT TRIGGER")
 	}
 	for _, on := range []string{"counter", "`" + db.database + "`.*", "*.*"} { // The open sessions predate each grant.
-		db.execAll(t, "CREATE TRIGGER one BEFORE INSERT ON counter FOR EACH ROW SET NEW.n = 1")
+		db.execAll(t, "CREATE TRIGGER one BEFORE UPDATE ON counter FOR EACH ROW SET NEW.n = 1")
 		wantObstacle(t, p, "the trigger")
 		db.exec(t, "GRANT TRIGGER ON "+on+" TO "+account)
 		wantObstacle(t, p, "the trigger one")
@@ -214,7 +223,7 @@ func TestPassBehindSchemaChangeIsBlockedOrSeesTheChange(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	payloads := []string{raw("DELETE FROM account"), add("a"), raw("DELETE FROM taken")}
+	payloads := []string{db.bump(t, "a"), db.bump(t, "b"), raw("DELETE FROM taken")}
 	run("LOCK TABLES taken WRITE")
 	if pass := mustRunBatch(t, p, branchOf(""), membersOf(payloads...)); !slices.Equal(pass.Blocked, []int{2}) {
 		t.Errorf("the pass is %+v, want the last member to be blocked", pass)
@@ -230,6 +239,9 @@ func TestPassBehindSchemaChangeIsBlockedOrSeesTheChange(t *testing.T) {
 		run("UNLOCK TABLES")
 		return
 	}
+	db.exec(t, "INSERT INTO account VALUES ('x', 1)")
+	run("LOCK TABLES account WRITE")
+	payloads[2] = raw("UPDATE account SET balance = 2 WHERE id = 'x'")
 	var waiting sync.WaitGroup
 	waiting.Go(func() {
 		p.RunBatch(callContext(t), patientBatch(), membersOf(payloads...), func(pass participants.Pass) bool {
@@ -240,7 +252,7 @@ func TestPassBehindSchemaChangeIsBlockedOrSeesTheChange(t *testing.T) {
 		})
 	})
 	poll.Until(t, "the pass to wait", func() bool { return db.waitsForLock(p) })
-	run("CREATE TRIGGER late BEFORE DELETE ON taken FOR EACH ROW SET @n = 1")
+	run("CREATE TRIGGER late BEFORE UPDATE ON account FOR EACH ROW SET @n = 1")
 	run("UNLOCK TABLES")
 	waiting.Wait()
 }
@@ -256,7 +268,7 @@ func TestTriggerAddedUnderLoadNeverRunsInABatch(t *testing.T) {
 	defer load.Wait()
 	defer stop.Store(true)
 	for i := range 3 {
-		payload := []string{add("0"), raw("UPDATE counter SET n = n + 1 WHERE name = '1'"), add("2")}[i]
+		payload := []string{db.bump(t, "0"), raw("UPDATE counter SET n = n + 1 WHERE name = '1'"), db.bump(t, "2")}[i]
 		load.Go(func() {
 			for !stop.Load() {
 				b, clean := branchOf(""), false

@@ -163,7 +163,10 @@ func TestBatchTakesThreeRoundTrips(t *testing.T) {
 	db.exec(t, "INSERT INTO account VALUES ('1', 1000)")
 	p := db.open(t, `, "max_connections": 1`)
 	poll.Until(t, "the first inspection to end", func() bool { return p.engines.Load() != nil })
-	debit := together(`{"name": "debit", "args": {"account": "1", "amount": 1}}`, `{"name": "id"}`)
+	debit := `{"name": "debit", "args": {"account": "1", "amount": 1}}`
+	if !db.isMySQL() {
+		debit = together(debit, `{"name": "id"}`)
+	}
 	wantFailed(t, p, nil, debit)
 	for name, cached := range p.columns.entries {
 		p.columns.entries[name] = cachedColumns{cached.columns, time.Now().Add(time.Hour)}

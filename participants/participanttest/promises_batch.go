@@ -144,6 +144,9 @@ var batchChecks = []promise{
 
 // batchOf returns a batch, and members that all increment one new counter.
 func (s *scene) batchOf(n int) (b participants.Branch, members []participants.Branch, counter string) {
+	if s.subject.MemberEffect != nil {
+		s.subject.Effect = s.subject.MemberEffect
+	}
 	first, counter := s.branch()
 	if batcher, ok := s.p.(participants.Batcher); !ok || !batcher.Batchable(first.Payload) {
 		s.Fatalf("the participant does not batch the subject's Effect")

@@ -29,6 +29,8 @@ type Subject struct {
 	// Effect returns a payload that increments the named counter. Counter names
 	// consist of lower-case letters and digits.
 	Effect func(counter string) []byte
+	// MemberEffect replaces Effect in the checks of batches, if the participant cannot batch that. It is optional.
+	MemberEffect func(counter string) []byte
 	// Count returns the value of a counter as other clients see it. A counter
 	// that was never incremented is 0.
 	Count func(t *testing.T, counter string) int

@@ -1,11 +1,13 @@
 package postgres
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/decree-tx/decree/participants/statements"
@@ -16,17 +18,24 @@ import (
 // sqlText is what the text of a statement shows, together with that of the functions which the user vouches for. It
 // errs on the side of listing too much. proofQuery looks its fields up in the system catalogs.
 type sqlText struct {
-	Events    int      `json:"events"`    // what it may do to the tables that it writes
-	Names     []string `json:"names"`     // all identifiers
-	Calls     []string `json:"calls"`     // those that may call a function
-	Fields    []string `json:"fields"`    // those that follow a dot, which may call a function of a row
-	Operators string   `json:"operators"` // all symbols
-	Compared  []string `json:"compared"`  // the columns whose values it may compare between rows; * means all
+	Events    int     `json:"events"`    // what it may do to the tables that it writes
+	Names     nameSet `json:"names"`     // all identifiers
+	Calls     nameSet `json:"calls"`     // those that may call a function
+	Fields    nameSet `json:"fields"`    // those that follow a dot, which may call a function of a row
+	Casts     nameSet `json:"casts"`     // the types to which it may convert a value that is not a literal or an argument
+	Operators nameSet `json:"operators"` // the characters of all symbols
 
 	Trusted   bool     `json:"trusted"`   // the statement has "batch": true
 	Read      []string `json:"read"`      // the versions of the functions whose source is included
-	Mentioned []string `json:"mentioned"` // the identifiers in their source, any of which may be a table
+	Mentioned nameSet  `json:"mentioned"` // the identifiers in their source, any of which may be a table
+
+	castArguments map[int]bool // the numbers of the placeholders that it may convert to a time
 }
+
+// nameSet is encoded as a sorted list, or as null if it is empty.
+type nameSet map[string]bool
+
+func (s nameSet) MarshalJSON() ([]byte, error) { return json.Marshal(slices.Sorted(maps.Keys(s))) }
 
 // These are the bits of sqlText.Events. The last three are those of pg_trigger.tgtype.
 const (
@@ -40,9 +49,7 @@ var (
 	eventKeywords = map[string]int{"default": setsDefault, "insert": inserts, "delete": deletes, "update": updates}
 	// sharedState matches the keywords and names that expose a transaction's time, ID or locks. An escape could
 	// spell any name.
-	sharedState = regexp.MustCompile(`^(current_time(stamp)?|localtime(stamp)?|[xc](min|max)|ctid|nowait|uescape|.*\\.*)$`)
-	// nowInput matches the text that the server reads as the transaction's time, also in an array, range or row.
-	nowInput = regexp.MustCompile(`(?i)(^|[\[({,"'$])\s*now\s*($|[\])},"'$])`)
+	sharedState = regexp.MustCompile(`^(current_(date|time|timestamp)|localtime(stamp)?|[xc](min|max)|ctid|nowait|uescape|setof|.*\\.*)$`)
 )
 
 // readText examines a statement without the database. An obstacle makes it run alone in any database.
@@ -52,10 +59,13 @@ func readText(st statements.Statement) (text *sqlText, obstacle string) {
 	default:
 		return nil, "the command " + first
 	}
-	text = &sqlText{Trusted: st.Batch == statements.BatchTrusted}
+	text = &sqlText{
+		Names: nameSet{}, Calls: nameSet{}, Fields: nameSet{}, Casts: nameSet{}, Operators: nameSet{}, Mentioned: nameSet{},
+		Trusted: st.Batch == statements.BatchTrusted, castArguments: map[int]bool{},
+	}
 	obstacle = text.add(st.SQL, func(previous, t, _ statements.Token) bool { return t.Is("into") && !previous.Is("insert", "merge") })
-	if obstacle == "" && st.Name != "" { // See passesNow for the others.
-		obstacle = nowLiteral(st.SQL)
+	if obstacle == "" && st.Name != "" { // See passesRelativeTime for the others.
+		obstacle = literalObstacle(st.SQL)
 	}
 	return text, obstacle
 }
@@ -89,17 +99,20 @@ func (text *sqlText) addFunctions(list []byte) (obstacle string, err error) {
 // addFunction includes a function's source, and returns the obstacle that it shows. The source must also leave the
 // session as it was, run no SQL that is computed, and not catch a lock timeout, which is shorter in a batch.
 func (text *sqlText) addFunction(f function) string {
-	known := len(text.Names)
 	obstacle := text.add(f.Source, func(previous, t, next statements.Token) bool {
+		if isName(t) {
+			text.Mentioned[foldName(t)] = true
+		}
 		startsCommand := (previous.Text == "" || previous.Is(";", "begin", "then", "else", "loop")) && !next.Is(":", "=")
 		return t.Is("execute", "others", "lock_not_available", "deadlock_detected", "'55P03'", "'40P01'") ||
 			startsCommand && t.Is("alter", "create", "discard", "do", "drop", "listen", "lock", "notify", "open", "prepare", "reset", "set", "truncate")
 	})
-	if obstacle = cmp.Or(obstacle, nowLiteral(f.Source)); obstacle != "" {
+	obstacle = cmp.Or(obstacle, literalObstacle(f.Source))
+	if obstacle != "" {
 		return obstacle + " in the function " + f.Name
 	}
-	text.Read, text.Calls = append(text.Read, f.Version), append(text.Calls, f.Name)
-	text.Mentioned = append(text.Mentioned, text.Names[known:]...)
+	text.Read = append(text.Read, f.Version)
+	text.Calls[f.Name] = true
 	return ""
 }
 
@@ -107,79 +120,101 @@ func (text *sqlText) addFunction(f function) string {
 func (text *sqlText) add(sql string, refuse func(previous, t, next statements.Token) bool) (obstacle string) {
 	var earlier, previous statements.Token
 	target := false // the current name follows INTO, so a parenthesis after it lists columns
-	text.Compared = append(text.Compared, comparedNames(sql)...)
+	casts := castReader{text: text, results: nameSet{}, fields: map[[2]string]bool{}}
 	l := statements.PostgreSQL.Lex(sql)
 	for t := l.Next(); t.Kind != statements.End; earlier, previous, t = previous, t, l.Next() {
 		ahead := l
 		next := ahead.Next()
-		target = previous.Is("into") || target && (t.Is(".") || previous.Is("."))
+		target = previous.Is("into") || (target && (t.Is(".") || previous.Is(".")))
+		isType := casts.read(earlier, previous, t, next)
 		switch {
 		case refuse(previous, t, next):
 			return "the word " + t.Text
 		case t.Kind == statements.Symbol:
-			text.Operators += t.Text
-		case t.Kind == statements.Word, t.Kind == statements.QuotedName:
+			for i := range len(t.Text) {
+				text.Operators[t.Text[i:i+1]] = true
+			}
+		case isName(t):
 			name := foldName(t)
-			call := next.Is("(") && !target || previous.Is(".") && earlier.Is(")")
+			call := (next.Is("(") && !target && !isType) || (previous.Is(".") && earlier.Is(")", "]")) || (previous.Is(".") && earlier.Kind == statements.Placeholder)
 			switch {
-			case t.Is("locked") && previous.Is("skip"), sharedState.MatchString(name),
+			case t.Is("locked") && previous.Is("skip"), !text.Names[name] && sharedState.MatchString(name),
 				strings.HasPrefix(name, "pg_") && name != "pg_catalog" && !call: // a system table or view
 				return "the word " + t.Text
 			case call:
-				text.Calls = append(text.Calls, name)
+				text.Calls[name] = true
 			case previous.Is("."):
-				text.Fields = append(text.Fields, name)
+				text.Fields[name] = true
 			}
 			text.Events |= eventKeywords[name]
-			text.Names = append(text.Names, name)
+			text.Names[name] = true
 		}
 	}
+	casts.finish()
 	return ""
 }
 
-// comparedNames returns the identifiers of some SQL, except where it only writes a column, returns it to the client, or
-// compares it with an argument. The rows of a batch share their DEFAULT now(), so "the latest row" would be a tie.
-func comparedNames(sql string) (names []string) {
-	var previous statements.Token
-	clause, depth := "", 0 // clause is the last keyword that began one
-	l := statements.PostgreSQL.Lex(sql)
-	for t := l.Next(); t.Kind != statements.End; previous, t = t, l.Next() {
-		ahead := l
-		next := ahead.Next()
-		switch {
-		case t.Is("("):
-			depth++
-		case t.Is(")"):
-			depth--
-		case t.Is("into", "set", "select", "values", "from", "where", "on", ";"), t.Is("returning") && depth == 0:
-			clause = strings.ToLower(t.Text)
-		case t.Kind == statements.Number && (previous.Is("by") || previous.Is(",") && clause == "by"):
-			names = append(names, "*")
-		case t.Is("by", "returning"): // Another part of the statement can read what an inner one returns.
-			clause = "by"
-		case t.Kind != statements.Word && t.Kind != statements.QuotedName, clause == "into", clause == "returning":
-		case clause == "set" && previous.Is("set", ",") && next.Is("="):
-		case next.Is("is", "=", "<", "<=", ">", ">=") && isArgumentOrNull(ahead.Next()):
-		default:
-			names = append(names, foldName(t))
-		}
-	}
-	return names
+func isName(t statements.Token) bool {
+	return t.Kind == statements.Word || t.Kind == statements.QuotedName
 }
 
-func isArgumentOrNull(t statements.Token) bool {
-	return t.Kind == statements.Placeholder || t.Is("null")
+// castReader fills sqlText.Casts and castArguments. Text becomes a time only through a cast that names its type, in
+// one of these forms: x::date, CAST(x AS date), date(x), and x.date if x is the result of a function in FROM.
+// proofQuery finds the third form among the calls.
+type castReader struct {
+	text    *sqlText
+	inCast  []bool           // for each open parenthesis, whether it follows CAST
+	inType  bool             // the previous token began or continued the name of a type
+	operand statements.Token // the literal or placeholder that is converted to that type, if it is one
+
+	results nameSet            // the names that may stand for the result of a function
+	fields  map[[2]string]bool // the names before and after each dot
 }
 
-// nowLiteral returns an obstacle if the server could read a literal as the transaction's time.
-func nowLiteral(sql string) string {
-	l := statements.PostgreSQL.Lex(sql)
-	for t := l.Next(); t.Kind != statements.End; t = l.Next() {
-		if t.Kind == statements.String && nowInput.MatchString(t.Text) {
-			return "the literal 'now'"
+// read takes the next token t, and reports whether it is part of the name of a cast's type.
+func (c *castReader) read(earlier, previous, t, next statements.Token) (isType bool) {
+	isType = c.inType
+	c.inType = isType && (t.Is(".") || next.Is("."))
+	switch depth := len(c.inCast); {
+	case t.Is("("):
+		c.inCast = append(c.inCast, previous.Is("cast"))
+	case t.Is(")") && depth > 0:
+		c.inCast = c.inCast[:depth-1]
+	case t.Is("::"):
+		c.inType, c.operand = true, previous
+	case t.Is("as") && depth > 0 && c.inCast[depth-1]:
+		c.inType, c.operand = true, statements.Token{}
+		if earlier.Is("(") {
+			c.operand = previous
+		}
+	case !isName(t):
+	case isType:
+		c.convertTo(foldName(t))
+	case next.Is("("), previous.Is(")", "ordinality"), previous.Is("as") && earlier.Is(")", "ordinality"):
+		c.results[foldName(t)] = true
+	case previous.Is(".") && isName(earlier):
+		c.fields[[2]string{foldName(earlier), foldName(t)}] = true
+	}
+	return isType
+}
+
+func (c *castReader) convertTo(name string) {
+	switch {
+	case c.operand.Kind == statements.String, c.operand.Is("null"): // literalObstacle checks it.
+	case c.operand.Kind != statements.Placeholder:
+		c.text.Casts[name] = true
+	case name != "text" && name != "varchar" && name != "json" && name != "jsonb" && name != "bytea":
+		number, _ := strconv.Atoi(c.operand.Text[1:]) // The server rejects a number that is too large.
+		c.text.castArguments[number] = true
+	}
+}
+
+func (c *castReader) finish() {
+	for pair := range c.fields {
+		if c.results[pair[0]] {
+			c.text.Casts[pair[1]] = true
 		}
 	}
-	return ""
 }
 
 // foldName returns an identifier as the system catalogs store it. The server folds only ASCII letters.
@@ -193,18 +228,4 @@ func foldName(t statements.Token) string {
 		}
 		return r
 	}, t.Text)
-}
-
-// passesNow reports whether the server could read an argument as the transaction's time. The literals of an inline
-// statement count too, because its proof is for all statements of its shape.
-func (st statement) passesNow() bool {
-	for _, arg := range st.Args {
-		switch arg.(type) {
-		case string, statements.JSONText:
-			if value := text(arg); bytes.ContainsAny(value, "wW") && nowInput.Match(value) {
-				return true
-			}
-		}
-	}
-	return st.Name == "" && nowLiteral(st.SQL) != ""
 }

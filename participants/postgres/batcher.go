@@ -3,7 +3,9 @@ package postgres
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -28,23 +30,42 @@ func batches(config []byte) bool {
 
 // Batchable implements [participants.Batcher]. It is false until a connection has shown the isolation level.
 func (p *participant) Batchable(payload []byte) bool {
-	return p.readCommitted.Load() && p.constraints.Load().obstacle == "" && p.sharing.Batchable(payload)
+	return p.readCommitted.Load() && p.generalObstacle(readCommitted) == "" && p.sharing.Batchable(payload)
+}
+
+// generalObstacle returns why no statement can share a transaction at an isolation level, or "".
+func (p *participant) generalObstacle(isolation string) string {
+	switch timeout := time.Duration(p.deadlockTimeout.Load()); {
+	case isolation != readCommitted:
+		return "the isolation level " + isolation
+	case timeout < minDeadlockTimeout:
+		return fmt.Sprintf("the deadlock_timeout of %s, which is below %s", timeout, minDeadlockTimeout)
+	}
+	return ""
+}
+
+// deadlockTimeoutSetting is the session's deadlock_timeout in nanoseconds.
+const deadlockTimeoutSetting = `(extract(epoch FROM current_setting('deadlock_timeout')::interval) * 1e9)::bigint`
+
+// readDeadlockTimeout notices a change of the setting, which needs no new connection.
+func (p *participant) readDeadlockTimeout(ctx context.Context, s *session) error {
+	a, err := s.query(ctx, "SELECT "+deadlockTimeoutSetting)
+	if err != nil {
+		return fmt.Errorf("read deadlock_timeout: %w", err)
+	}
+	timeout, err := a.rows[0].number(0)
+	p.deadlockTimeout.Store(timeout)
+	return err
 }
 
 // RunsAlone implements [participants.BatchExplainer].
 func (p *participant) RunsAlone(ctx context.Context) (alone []participants.Unbatched, err error) {
 	err = p.withSession(ctx, func(s *session) error {
-		if err := p.readConstraintModes(ctx, s); err != nil {
+		if err := p.readDeadlockTimeout(ctx, s); err != nil {
 			return err
 		}
-		general := ""
-		if s.isolation != readCommitted {
-			general = "the isolation level " + s.isolation
-		} else if name := p.constraints.Load().obstacle; name != "" {
-			general = "the deferrable constraint " + name + ", whose name is ambiguous or whose schema the role may not use"
-		}
-		alone, err = p.sharing.RunsAlone(general, func(st statements.Statement) (string, error) {
-			obstacle, err := s.prove(ctx, st.Name, st, setLockTimeout(participants.BatchLockTimeout))
+		alone, err = p.sharing.RunsAlone(p.generalObstacle(s.isolation), func(st statements.Statement) (string, error) {
+			obstacle, err := s.prove(ctx, st.Name, st, participants.BatchLockTimeout)
 			if e := serverError(err); e != nil && !waitedForLock(e) && !s.conn.IsClosed() {
 				return "the error " + e.Message, nil
 			}
@@ -57,7 +78,15 @@ func (p *participant) RunsAlone(ctx context.Context) (alone []participants.Unbat
 
 // RunBatch implements [participants.Batcher].
 func (p *participant) RunBatch(ctx context.Context, b participants.Branch, members []participants.Branch, decide func(participants.Pass) bool) error {
-	return sqldriver.RunBatch(b, decide, func() (participants.Pass, error) { return p.runBatch(ctx, b, members, decide) })
+	run := func(b participants.Branch, members []participants.Branch, decide func(participants.Pass) bool) (participants.Pass, error) {
+		for {
+			outcome, err := p.runBatch(ctx, b, members, decide)
+			if !errors.Is(err, errPassTooLong) {
+				return outcome, err
+			}
+		}
+	}
+	return sqldriver.RunBatch(b, members, time.Duration(p.cfg.LockTimeout), decide, run)
 }
 
 func (p *participant) runBatch(ctx context.Context, b participants.Branch, branches []participants.Branch, decide func(participants.Pass) bool) (outcome participants.Pass, err error) {
@@ -78,8 +107,10 @@ func (p *participant) runBatch(ctx context.Context, b participants.Branch, branc
 	defer stopRetries()
 	err = p.withPrepareTurn(ctx, w, func() error {
 		return p.withPrepareSession(ctx, w, func(s *session) error {
-			err := p.interruptibly(ctx, s, w, func(running context.Context) (err error) {
-				outcome, err = newPass(p, s, w.branch, members).run(running, ctx.Err)
+			limited, cancel := context.WithCancelCause(ctx)
+			defer cancel(nil)
+			err := p.interruptibly(limited, s, w, func(running context.Context) (err error) {
+				outcome, err = newPass(p, s, w.branch, members, cancel).run(running, limited.Err)
 				return err
 			})
 			if err != nil || !outcome.Clean() {
@@ -104,7 +135,7 @@ func (p *participant) parseMembers(branches []participants.Branch) ([]marker.Mem
 	for i, b := range branches {
 		name, nameErr := sqldriver.NameOf(b)
 		parsed, err := p.parse(b.Payload)
-		if nameErr == nil && err == nil && !slices.ContainsFunc(parsed, func(st statement) bool { return st.Batch == statements.BatchNever || st.passesNow() }) {
+		if nameErr == nil && err == nil && !slices.ContainsFunc(parsed, func(st statement) bool { return st.Batch == statements.BatchNever }) {
 			for n, st := range parsed {
 				parsed[n].key = p.sharing.Key(st.Statement)
 			}

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 
@@ -36,19 +35,12 @@ const (
 func literalsAreStable(sql string) bool {
 	l := statements.PostgreSQL.Lex(sql)
 	for t := l.Next(); t.Kind != statements.End; t = l.Next() {
-		// A backslash can spell any word.
-		if t.Kind == statements.String && (t.Text[0] == '$' || strings.Contains(t.Text, `\`) ||
-			timeLiteral.MatchString(betweenLiterals.ReplaceAllString(t.Text[strings.Index(t.Text, "'")+1:], ""))) {
+		if t.Kind == statements.String && (t.Text[0] == '$' || strings.ContainsAny(t.Text, "0123456789") || spellsRelativeTime(t.Text)) {
 			return false
 		}
 	}
 	return true
 }
-
-var (
-	betweenLiterals = regexp.MustCompile(`'(\s|--[^\r\n]*)*'`) // an escaped quote, or a literal continued on the next line
-	timeLiteral     = regexp.MustCompile(`(?i)[0-9]|(^|[^a-z])(now|today|tomorrow|yesterday)($|[^a-z])`)
-)
 
 // checkedStatements returns the checked forms of a catalogue's statements, by name. The server may still reject
 // a form when it parses it, for example if the statement already has RETURNING.

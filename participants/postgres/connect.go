@@ -76,7 +76,7 @@ const serverQuery = `SELECT 'postgresql:' || system_identifier || '/' || current
 	` current_setting('max_prepared_transactions'),` +
 	` current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int,` +
 	` coalesce((SELECT rolconnlimit FROM pg_roles WHERE rolname = session_user AND NOT rolsuper AND rolconnlimit > 0), 0),` +
-	` current_setting('credcheck.max_auth_failure', true) FROM pg_control_system()`
+	` current_setting('credcheck.max_auth_failure', true), ` + deadlockTimeoutSetting + ` FROM pg_control_system()`
 
 // configure returns the settings for a connection to the current primary. pgx tries each host of the DSN until
 // setUp accepts one, which makes target_session_attrs unnecessary. It may first close an idle connection of another database.
@@ -137,6 +137,7 @@ func (p *participant) setUp(ctx context.Context, conn *pgconn.PgConn, dsn string
 	if err := info.check(p.registration.Identity); err != nil {
 		return p.servers.WrongServer(fmt.Errorf("%w: %w", errWrongServer, err))
 	}
+	p.deadlockTimeout.Store(s.deadlockTimeout)
 	p.readCommitted.Store(s.isolation == readCommitted)
 	return p.admit(ctx, s)
 }
@@ -218,6 +219,7 @@ func (s *session) identify(ctx context.Context, isolation string) (serverInfo, e
 	if s.loginLimit, _ = strconv.Atoi(r.text(11)); s.loginLimit <= 0 { // Only an extension locks roles.
 		s.loginLimit = sqldriver.NoLockout
 	}
+	s.deadlockTimeout, _ = r.number(12) // a bigint
 	s.begin = "BEGIN"
 	if isolation != readCommitted { // the session's default, and naming it costs the server time
 		s.begin += " ISOLATION LEVEL " + isolation

@@ -20,34 +20,55 @@ import (
 // changes the session for the next.
 //
 // The prepare follows in another round trip, so a pass needs no checked forms. It runs on what the driver last knew
-// about parameter types, constraints and proofs, and verifies that from the responses. If anything was outdated, it
+// about parameter types and proofs, and verifies that from the responses. If anything was outdated, it
 // starts again. The driver also checks the row counts, so a wrong count does not stop the pipeline.
 //
 // An SQL error does stop it. The pass then continues behind that member in a new transaction, only to find the other
 // failures.
+//
+// A member must pass its deferred constraints before the next one starts. That takes SET CONSTRAINTS ALL IMMEDIATE, and
+// no statement restores the declared modes afterwards. The pass defers all constraints instead, so a proof rules out
+// those that are deferrable but not initially deferred.
+//
+// Only the first member may wait for a lock (see [sqldriver.RunBatch]), but the server's shortest lock timeout is a
+// millisecond. Another session looks for a deadlock once, when it has waited for deadlock_timeout. A pass that takes
+// nearly that long is therefore cancelled and starts again, so that no session which waits for it finds it waiting too.
 
 const (
 	// searchWindow is the number of members in each pipeline after an SQL error. The server discards all that
 	// follow the next error, so sending the whole rest each time would take quadratic work.
 	searchWindow = 16
-	// maxSchemaChanges limits how often one pass starts again because constraints or proofs were outdated.
+	// maxSchemaChanges limits how often one pass starts again because proofs were outdated.
 	maxSchemaChanges = 3
 	// usualSteps estimates the steps of a member in a pipeline, including its boundary.
 	usualSteps = 3
 	// maxBatchCache limits the proofs and statements that a session keeps between passes. Inline SQL has no other limit.
 	maxBatchCache = 512
+
+	// shortestLockTimeout is the least that the server accepts, because 0 means no limit.
+	shortestLockTimeout = time.Millisecond
+	// cancelTime is how long before deadlock_timeout a pass is cancelled.
+	cancelTime = 50 * time.Millisecond
+	// minDeadlockTimeout is the shortest deadlock_timeout that leaves a pass enough time.
+	minDeadlockTimeout = 2 * cancelTime
+
+	deferAll = `SET CONSTRAINTS ALL DEFERRED`
 )
 
 // errOutdated makes a pass start again. Each cause can occur only a limited number of times.
 var errOutdated = errors.New("the pass relied on outdated information")
 
+// errPassTooLong cancels a pass before deadlock_timeout. It starts again for as long as its caller lets it.
+var errPassTooLong = errors.New("the pass has taken nearly as long as the server's deadlock_timeout")
+
 // pass runs the members of a batch on one session. It is used by one goroutine.
 type pass struct {
-	p         *participant
-	s         *session
-	branch    branch        // the batch's own
-	members   [][]statement // nil for one that must not run
-	limitWait string        // the statement that shortens the lock timeout
+	p           *participant
+	s           *session
+	branch      branch                  // the batch's own
+	members     [][]statement           // nil for one that must not run
+	lockTimeout time.Duration           // of the first member
+	cancel      context.CancelCauseFunc // interrupts the pass
 
 	// cacheable is true for the SQL that the session parses once for all members.
 	cacheable map[string]bool
@@ -58,7 +79,6 @@ type pass struct {
 	schemaChanges int
 
 	// These belong to the current attempt.
-	modes    constraintModes
 	verified map[string]bool // the SQL that the current transaction has described
 	proven   map[string]bool // by key, whether each statement that was looked at has a proof
 	outcome  participants.Pass
@@ -71,10 +91,9 @@ type sentMember struct {
 	returned  *returned
 }
 
-func newPass(p *participant, s *session, b branch, members [][]statement) *pass {
-	timeout := sqldriver.PassLockTimeout(b.Branch, time.Duration(p.cfg.LockTimeout))
+func newPass(p *participant, s *session, b branch, members [][]statement, cancel context.CancelCauseFunc) *pass {
 	return &pass{
-		p: p, s: s, branch: b, members: members, limitWait: setLockTimeout(timeout),
+		p: p, s: s, branch: b, members: members, cancel: cancel, lockTimeout: sqldriver.PassLockTimeout(b.Branch, time.Duration(p.cfg.LockTimeout)),
 		cacheable: cacheableStatements(members), learned: map[string]kinds{}, outdated: map[string]bool{}, verified: map[string]bool{},
 	}
 }
@@ -106,7 +125,10 @@ func (s *session) limitBatchCache() {
 	clear(s.proofs)
 }
 
-func setLockTimeout(d time.Duration) string { return "SET LOCAL lock_timeout = " + milliseconds(d) }
+// limitLockWaits sets the lock timeout for the rest of the transaction.
+func (b *batch) limitLockWaits(d time.Duration) {
+	b.set("SELECT set_config('lock_timeout', $1, true)", milliseconds(max(d, shortestLockTimeout)))
+}
 
 // run makes the pass and leaves its transaction open. It sends no further pipeline once cancelled returns an error.
 func (r *pass) run(ctx context.Context, cancelled func() error) (participants.Pass, error) {
@@ -129,7 +151,7 @@ func (r *pass) run(ctx context.Context, cancelled func() error) (participants.Pa
 }
 
 func (r *pass) attempt(ctx context.Context, cancelled func() error) error {
-	r.outcome, r.modes, r.proven = participants.Pass{}, *r.p.constraints.Load(), map[string]bool{}
+	r.outcome, r.proven = participants.Pass{}, map[string]bool{}
 	waiting := make([]int, 0, len(r.members))
 	for i, m := range r.members {
 		ok, err := r.mayRun(ctx, m)
@@ -144,6 +166,10 @@ func (r *pass) attempt(ctx context.Context, cancelled func() error) error {
 		default:
 			return err
 		}
+	}
+	if len(waiting) > 1 {
+		limit := time.Duration(r.p.deadlockTimeout.Load()) - cancelTime
+		defer time.AfterFunc(limit, func() { r.cancel(errPassTooLong) }).Stop()
 	}
 	for n, begin := len(waiting), true; n > 0 && r.outcome.Blocked == nil; {
 		if err := cancelled(); err != nil {
@@ -161,7 +187,7 @@ func (r *pass) attempt(ctx context.Context, cancelled func() error) error {
 
 // mayRun reports whether a member may share the transaction. It makes the proofs that the session lacks.
 func (r *pass) mayRun(ctx context.Context, member []statement) (ok bool, err error) {
-	if member == nil || r.s.isolation != readCommitted || r.modes.obstacle != "" {
+	if member == nil || r.p.generalObstacle(r.s.isolation) != "" {
 		return false, nil
 	}
 	for _, st := range member {
@@ -171,14 +197,14 @@ func (r *pass) mayRun(ctx context.Context, member []statement) (ok bool, err err
 				r.s.rollback(ctx)
 				delete(r.outdated, st.key)
 				var obstacle string
-				if obstacle, err = r.s.prove(ctx, st.key, st.Statement, r.limitWait); err == nil {
+				if obstacle, err = r.s.prove(ctx, st.key, st.Statement, r.lockTimeout); err == nil {
 					r.p.sharing.Examined(st.Statement, obstacle)
 				}
 				ok = err == nil && obstacle == ""
 			}
 			r.proven[st.key] = ok
 		}
-		if !ok {
+		if !ok || st.passesRelativeTime(r.s.proofs[st.key].verbatim) {
 			return false, err
 		}
 	}
@@ -195,12 +221,17 @@ func (r *pass) runPipeline(ctx context.Context, indexes []int, begin bool) (done
 	}
 	sent := make([]sentMember, len(indexes))
 	for n, i := range indexes {
+		switch {
+		case i == 0:
+			pipe.limitLockWaits(r.lockTimeout)
+		case n == 0, indexes[n-1] == 0:
+			pipe.limitLockWaits(shortestLockTimeout)
+		}
 		sent[n] = r.addMember(pipe, r.members[i])
 	}
 	var keys []string
 	if r.outcome.Clean() {
 		pipe.readCatalogs(func() {
-			pipe.query(deferrableQuery) // By now, the members' locks keep the constraints of their tables from changing.
 			for key := range r.proven {
 				keys = append(keys, key)
 				pipe.query(r.s.proofs[key].sentinel)
@@ -224,7 +255,7 @@ func (r *pass) runPipeline(ctx context.Context, indexes []int, begin bool) (done
 	}
 	if r.outcome.Clean() {
 		if err = firstError(responses); err == nil {
-			err = cmp.Or(r.checkModes(parseConstraintModes(responses[0].rows[0])), r.checkProofs(keys, responses[1:]))
+			err = r.checkProofs(keys, responses)
 		}
 	}
 	return len(indexes), err
@@ -256,8 +287,7 @@ func (r *pass) addBegin(pipe *batch) (n int) {
 	pipe.exec(r.s.begin)
 	pipe.exec(r.p.batchSQL.LockEpoch, marker.PostgresEpochArgs(b.Cluster, b.Epoch)...)
 	pipe.exec(r.p.sql.Insert, b.name.PostgresArgs(b.Digest, new(int64(b.Epoch)))...)
-	pipe.exec(r.limitWait)
-	return n + 4
+	return n + 3
 }
 
 // addMember adds a member's statements and the boundary that follows it.
@@ -282,17 +312,13 @@ func (r *pass) addMember(pipe *batch, member []statement) sentMember {
 		}
 		pipe.returns(st.Statement)
 	}
-	sent.returned, sent.boundary = pipe.returned, r.addBoundary(pipe)
-	return sent
-}
-
-// addBoundary adds the statements that check a member's deferred constraints, and returns their number.
-func (r *pass) addBoundary(pipe *batch) int {
-	if !r.modes.deferrable {
-		return 0
+	sent.returned = pipe.returned
+	if slices.ContainsFunc(member, func(st statement) bool { return r.s.proofs[st.key].deferred }) {
+		pipe.exec(runDeferred)
+		pipe.exec(deferAll)
+		sent.boundary = 2
 	}
-	pipe.exec(runDeferred)
-	return 1 + pipe.restoreConstraints(r.modes)
+	return sent
 }
 
 func (m sentMember) responses() int {
@@ -322,8 +348,6 @@ func (r *pass) checkMember(i int, sent sentMember, responses []response) error {
 		responses = responses[1:]
 	}
 	switch {
-	case r.modes.immediate != "" && serverError(responses[len(responses)-1].err) != nil:
-		return r.checkModes(constraintModes{}) // A constraint has lost its name. The next attempt reads the new ones.
 	case failure != nil && waitedForLock(failure):
 		r.outcome.Blocked = []int{i}
 	case failed:
@@ -358,16 +382,6 @@ func (r *pass) checkTypes(st statement, fresh *pgconn.StatementDescription, a re
 		}
 	}
 	return nil
-}
-
-// checkModes returns errOutdated unless the attempt has assumed the given modes.
-func (r *pass) checkModes(found constraintModes) error {
-	if found == r.modes {
-		return nil
-	}
-	r.p.constraints.Store(&found)
-	r.schemaChanges++
-	return errOutdated
 }
 
 // waitedForLock is false for NOWAIT, which has the SQLSTATE of a lock timeout.

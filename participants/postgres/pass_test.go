@@ -34,23 +34,38 @@ func TestEachMemberHasTheDeclaredConstraintModes(t *testing.T) {
 	wantFailed(t, p, []int{0}, named("owe", "a"), named("make", "a")) // One member must not repair another.
 	wantFailed(t, p, nil, childFirst("owe", "a"), childFirst("owe", "b"))
 
-	for _, change := range []string{
-		`ALTER TABLE strict ADD CONSTRAINT "At once" FOREIGN KEY (name) REFERENCES counter DEFERRABLE`,
-		`ALTER TABLE strict RENAME CONSTRAINT "At once" TO renamed`,
-	} {
-		db.exec(change)
-		wantFailed(t, p, []int{1}, childFirst("owe", "c"), childFirst("strict", "d"))
-	}
+	// The first member leaves all constraints deferred, which must not let the second violate an immediate one.
+	db.exec("ALTER TABLE strict ADD CONSTRAINT at_once FOREIGN KEY (name) REFERENCES counter")
+	wantFailed(t, p, []int{1}, childFirst("owe", "c"), childFirst("strict", "d"))
+	db.exec("ALTER TABLE strict ALTER CONSTRAINT at_once DEFERRABLE")
+	wantFailed(t, p, []int{1}, childFirst("owe", "c"), childFirst("strict", "d"))
+	db.exec("ALTER TABLE strict ALTER CONSTRAINT at_once INITIALLY DEFERRED")
+	wantFailed(t, p, nil, childFirst("owe", "c"), childFirst("strict", "d"))
+	wantFailed(t, p, []int{0}, named("strict", "e"), named("make", "e"))
+}
 
-	db.exec("ALTER TABLE strict RENAME CONSTRAINT renamed TO later")
-	wantFailed(t, p, []int{0, 1}, named("add", "a"), named("add", "a"))
+func TestShortDeadlockTimeoutRulesOutBatches(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	db.exec("ALTER DATABASE " + db.database + " SET deadlock_timeout = '20ms'")
+	p := db.batcher("")
 	if p.Batchable(named("add", "a")) {
-		t.Error("want no batches while the name is ambiguous")
+		t.Error("want no batches")
 	}
+	wantFailed(t, p, []int{0, 1}, named("add", "a"), named("add", "a"))
+	wantAlone(t, p, "[{ the deadlock_timeout of 20ms")
+}
 
-	db.exec("ALTER TABLE owed DROP CONSTRAINT later")
-	must(t, p.inspect(t.Context()))
-	wantFailed(t, p, []int{1}, payload(callOf("make", "c"), callOf("strict", "c")), childFirst("strict", "d"))
+// The first attempt would sleep for ten minutes, and the second not at all.
+func TestPassStartsAgainBeforeOthersLookForADeadlock(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	db.exec("CREATE SEQUENCE attempts")
+	p := db.batcher(`"slow": {"sql": "SELECT pg_sleep(CASE nextval('attempts') WHEN 1 THEN 600 ELSE 0 END)"}`)
+	wantFailed(t, p, nil, named("add", "a"), named("slow"))
+	if n := db.count("a"); n != 1 {
+		t.Errorf("the counter is %d, want 1", n)
+	}
 }
 
 func TestPassNoticesChangedTypes(t *testing.T) {

@@ -101,7 +101,7 @@ func (p *participant) readSchema(ctx context.Context, s *session) error {
 		return err
 	}
 	p.readUniqueIndexes(ctx, s)
-	return p.readConstraintModes(ctx, s)
+	return p.readDeadlockTimeout(ctx, s)
 }
 
 // inspection collects the problems that make a database unusable.

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -53,11 +54,28 @@ CREATE TYPE mood AS ENUM ('glad'); CREATE TYPE size AS ENUM ('large');
 CREATE FUNCTION to_size(int) RETURNS size LANGUAGE sql AS $$ SELECT 'large'::size $$; CREATE CAST (int AS size) WITH FUNCTION to_size;
 CREATE TABLE ordinary (id serial PRIMARY KEY, other bigint GENERATED ALWAYS AS IDENTITY, u uuid DEFAULT uuid_generate_v4(),
 	owner int REFERENCES versioned ON DELETE CASCADE, age int CHECK (age > 0), locked bool, email citext UNIQUE, feels mood, felt mood[],
-	at timestamptz DEFAULT now(), a timestamp DEFAULT CURRENT_TIMESTAMP(3), b timestamp DEFAULT (now() AT TIME ZONE 'utc'),
+	at timestamptz DEFAULT clock_timestamp(), a timestamp DEFAULT (statement_timestamp() AT TIME ZONE 'utc'), date date DEFAULT '2026-01-01',
+	who name DEFAULT current_user, note text CHECK (note::int > 0 OR note IN ('a', 'b')),
 	twice int GENERATED ALWAYS AS (2 * age) STORED);
-CREATE TABLE line (ref int REFERENCES ordinary ON DELETE CASCADE ON UPDATE CASCADE, at timestamptz DEFAULT now()) PARTITION BY HASH (ref);
+CREATE TABLE line (ref int REFERENCES ordinary ON DELETE CASCADE ON UPDATE CASCADE, at timestamptz) PARTITION BY HASH (ref);
 CREATE TABLE line0 PARTITION OF line FOR VALUES WITH (MODULUS 1, REMAINDER 0);
 CREATE VIEW latest_line AS SELECT ref FROM line ORDER BY at DESC LIMIT 1;
+CREATE VIEW summary AS WITH RECURSIVE r (n) AS (VALUES (1) UNION SELECT n + 1 FROM r WHERE n < 3)
+	SELECT count(*) FILTER (WHERE locked IS TRUE), rank() OVER (ORDER BY age), CASE age WHEN 1 THEN least(age, 2) END AS a, (ARRAY[age])[1] AS b,
+		coalesce(nullif(age, 1), 2) AS c, ROW(age, 1) < ROW(2, 2) AS d, min(note COLLATE "C"), max(date_trunc('day', at + interval '1 day')), grouping(age) AS e
+	FROM ordinary JOIN r ON n IS DISTINCT FROM age, generate_series(1, 2) g WHERE EXISTS (SELECT FROM line) GROUP BY ROLLUP (age);
+CREATE TABLE ledger (n int, at timestamptz DEFAULT now());
+CREATE TABLE old_ledger (n int, at timestamptz DEFAULT ('now'::text)::timestamp(6) with time zone);
+CREATE TABLE daily (n int, day date DEFAULT current_date);
+CREATE TABLE numbered (id bigint DEFAULT extract(epoch FROM now()) * 1e6);
+CREATE TABLE notes (at text, CHECK (at::timestamptz > '2000-01-01'));
+CREATE VIEW parsed AS SELECT at::timestamptz FROM notes;
+CREATE VIEW listed AS SELECT ARRAY[at]::date[] AS days FROM notes;
+CREATE VIEW filled AS SELECT * FROM jsonb_to_record('{"at": "now"}') t (at timestamptz);
+CREATE VIEW sampled AS SELECT * FROM counter TABLESAMPLE SYSTEM (50) REPEATABLE (1);
+CREATE VIEW defaulted AS SELECT * FROM line; ALTER VIEW defaulted ALTER at SET DEFAULT 'now'::text::timestamptz;
+CREATE EXTENSION hstore;
+CREATE TABLE ranked (n int UNIQUE DEFERRABLE);
 CREATE TRIGGER same BEFORE UPDATE ON ordinary FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
 CREATE TRIGGER off BEFORE UPDATE ON ordinary FOR EACH ROW EXECUTE FUNCTION keep(); ALTER TABLE ordinary DISABLE TRIGGER off`
 )
@@ -89,16 +107,39 @@ func TestProofFindsWhatCouldNoticeABatch(t *testing.T) {
 		{"UPDATE stamped SET tx = DEFAULT", "stamped.tx"},
 		{"INSERT INTO series VALUES (1)", "series.at"},
 		{"INSERT INTO local_series DEFAULT VALUES", "local_series.at"},
-		{"UPDATE ordinary SET at = DEFAULT", "ordinary.at"},
-		{"INSERT INTO ordinary (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET at = excluded.at", "ordinary.at"},
+		{"INSERT INTO ledger VALUES (1)", "now in the default of ledger.at"},
+		{"UPDATE ledger SET at = DEFAULT", "ledger.at"},
+		{"INSERT INTO old_ledger VALUES (1)", "conversion to the type timestamp with time zone in the default of old_ledger.at"},
+		{"INSERT INTO daily VALUES (1)", "the transaction's time in the default of daily.day"},
+		{"INSERT INTO numbered DEFAULT VALUES", "numbered.id"},
+		{"INSERT INTO notes VALUES ($1)", "in the constraint notes_at_check"},
+		{"INSERT INTO defaulted (ref) VALUES (1)", "defaulted.at"},
+		{"SELECT * FROM parsed", "in the view parsed"},
+		{"SELECT * FROM listed", "in the view listed"},
+		{"SELECT * FROM filled", "jsonb_to_record in the view filled"},
+		{"SELECT * FROM sampled", "TABLESAMPLECLAUSE in the view sampled"},
 		{"UPDATE ordinary SET at = now()", "function now"},
-		{"INSERT INTO line (ref) SELECT ref + 1 FROM line ORDER BY at DESC LIMIT 1", "use of line.at"},
-		{"UPDATE counter SET n = (SELECT count(DISTINCT o.a) FROM ordinary o)", "use of ordinary.a"},
-		{"WITH new AS (INSERT INTO line (ref) VALUES (1) RETURNING at AS t) SELECT max(t) FROM new", "use of line.at"},
-		{"SELECT * FROM line ORDER BY 2 LIMIT 1", "use of line.at"},
-		{"SELECT ref FROM latest_line", "use of line.at"},
+		{"UPDATE ordinary SET date = current_date", "current_date"},
+		{"INSERT INTO line (at) SELECT at::timestamptz FROM notes", "conversion to the type timestamp with time zone in the statement"},
+		{"SELECT CAST(('n' || 'ow') AS pg_catalog.time)", "conversion"},
+		{"SELECT $1::text::timestamp(3) with time zone", "conversion"},
+		{"SELECT at::tstzrange FROM notes", "conversion"},
+		{"SELECT at::line[] IS NULL, at::public.line FROM notes", "conversion"},
+		{"SELECT date(at) FROM notes", "conversion"},
+		{"SELECT (at).timestamptz FROM notes", "conversion"},
+		{"SELECT t.timestamptz FROM unnest($1::text[]) AS t", "conversion"},
+		{"SELECT timestamptz_in(textout(at), 0, -1) FROM notes", "timestamptz_in"},
+		{"SELECT jsonb_populate_record(NULL::ledger, $1)", "jsonb_populate_record"},
+		{"SELECT populate_record(NULL::ledger, $1::hstore)", "populate_record"},
+		{"SELECT * FROM XMLTABLE('/a' PASSING $1 COLUMNS at timestamptz)", "XMLTABLE"},
+		{"UPDATE ranked SET n = 1", "ranked_n_key on ranked, which is deferrable"},
+		{"UPDATE ordinary SET at = 'NOW()'", "literal"},
+		{"UPDATE ordinary SET at = 'today 12:00'", "literal"},
+		{`UPDATE ordinary SET at = E'n\157w'`, "literal"},
+		{"UPDATE ordinary SET at = 'no' -- a\n'w'", "literal"},
+		{`SELECT '(1,n"o"w)'::ledger`, "literal"},
 		{"UPDATE ordinary SET at = CURRENT_TIMESTAMP(3)", "CURRENT_TIMESTAMP"},
-		{"UPDATE ordinary SET at = 'Now'", "'now'"},
+		{"UPDATE ordinary SET at = 'Now'", "literal"},
 		{"UPDATE checked SET n = 1", "mine in the constraint"},
 		{"UPDATE indexed SET n = 1", "mine in the index"},
 		{"UPDATE computed SET n = 1", "computed.m"},
@@ -128,14 +169,20 @@ func TestProofFindsWhatCouldNoticeABatch(t *testing.T) {
 		{"SELECT * FROM facade, stored, fast, ruled, typed, checked", ""},
 		{"INSERT INTO ordinary DEFAULT VALUES RETURNING *", ""},
 		{"INSERT INTO public.ordinary (age) VALUES ($1) ON CONFLICT (email) DO UPDATE SET age = ordinary.age + 1", ""},
-		{"UPDATE ordinary o SET at = clock_timestamp(), locked = true WHERE o.age IN (1, 2) AND email = replace($1, 'buy now', '')", ""},
-		{"DELETE FROM ordinary WHERE at < $1 OR a IS NULL OR current_date - interval '1 day' > $1 -- now()", ""},
+		{"UPDATE ordinary o SET at = clock_timestamp(), locked = true WHERE o.age IN (1, 2) AND email = replace($1, 'known', '')", ""},
+		{"DELETE FROM ordinary WHERE at < $1 OR a IS NULL OR clock_timestamp() - interval '1 day' > $1 -- now()", ""},
 		{"INSERT INTO line (ref, at) VALUES ($1, $2) RETURNING ref, at", ""},
+		{"UPDATE ledger SET n = 2 WHERE at = (SELECT max(at) FROM ledger) RETURNING at", ""},
+		{"INSERT INTO line (at) SELECT at FROM ledger UNION SELECT at FROM old_ledger", ""},
+		{"UPDATE ordinary o SET at = $1::timestamp(3) with time zone, a = CAST($2 AS timestamp), date = '2026-01-02'::date WHERE o.date > date '2026-01-01'", ""},
+		{"SELECT at::text, n::numeric(9, 2), CAST(n AS varchar(9)), (n + 1)::text::jsonb, NULL::date FROM ledger WHERE n = ANY ($1)", ""},
+		{"SELECT * FROM summary, latest_line", ""},
+		{"DELETE FROM ranked", ""},
 		{"INSERT INTO line (ref) SELECT coalesce(max(id), nextval('ordinary_id_seq')) FROM ordinary", ""},
 		{"SELECT jsonb_build_object('a', concat(n, pg_catalog.lower(name))), 'glad'::mood FROM counter FOR UPDATE", ""},
 	} {
 		err := p.withSession(callContext(t), func(s *session) error {
-			got, err := s.prove(t.Context(), c.sql, statements.Statement{Name: "it", SQL: c.sql}, setLockTimeout(callTimeout))
+			got, err := s.prove(t.Context(), c.sql, statements.Statement{Name: "it", SQL: c.sql}, callTimeout)
 			if (got == "") != (c.obstacle == "") || !strings.Contains(got, c.obstacle) {
 				t.Errorf("%s: the obstacle is %q, want %q", c.sql, got, c.obstacle)
 			}
@@ -165,20 +212,21 @@ func TestMigrationEndsTheBatchesOfAStatement(t *testing.T) {
 			"ALTER TABLE next INHERIT history"},
 		"new cascade": {"UPDATE counter SET n = 1", "CREATE TABLE next (name text);" + fmt.Sprintf(trigger, "next"),
 			"ALTER TABLE next ADD FOREIGN KEY (name) REFERENCES counter ON UPDATE CASCADE"},
-		"rule":          {update, "", "CREATE RULE also AS ON UPDATE TO item DO ALSO INSERT INTO history VALUES (1)"},
-		"row security":  {update, "", "ALTER TABLE item ENABLE ROW LEVEL SECURITY"},
-		"check":         {update, "", "ALTER TABLE part ADD CHECK (mine(n) > 0) NOT VALID"},
-		"unlogged":      {insert, "", "ALTER TABLE part SET UNLOGGED"},
-		"default":       {insert, "", "ALTER TABLE item ALTER at SET DEFAULT to_timestamp(txid_current())"},
-		"unique key":    {insert, "", "DELETE FROM item; CREATE UNIQUE INDEX ON part (at) WHERE n = 2"},
-		"replaced view": {"SELECT * FROM latest", "CREATE VIEW latest AS SELECT max(clock_timestamp()) FROM item", "CREATE OR REPLACE VIEW latest AS SELECT now() AS max"},
-		"new overload":  {update, "", "CREATE FUNCTION abs(text) RETURNS int LANGUAGE sql AS 'SELECT 1'"},
+		"rule":           {update, "", "CREATE RULE also AS ON UPDATE TO item DO ALSO INSERT INTO history VALUES (1)"},
+		"row security":   {update, "", "ALTER TABLE item ENABLE ROW LEVEL SECURITY"},
+		"check":          {update, "", "ALTER TABLE part ADD CHECK (mine(n) > 0) NOT VALID"},
+		"unlogged":       {insert, "", "ALTER TABLE part SET UNLOGGED"},
+		"default":        {insert, "", "ALTER TABLE item ALTER at SET DEFAULT to_timestamp(txid_current())"},
+		"time default":   {insert, "", "ALTER TABLE item ALTER at SET DEFAULT now()"},
+		"deferrable key": {insert, "", "DELETE FROM item; ALTER TABLE part ADD UNIQUE (at) DEFERRABLE"},
+		"replaced view":  {"SELECT * FROM latest", "CREATE VIEW latest AS SELECT max(clock_timestamp()) FROM item", "CREATE OR REPLACE VIEW latest AS SELECT now() AS max"},
+		"new overload":   {update, "", "CREATE FUNCTION abs(text) RETURNS int LANGUAGE sql AS 'SELECT 1'"},
 		"hidden table": {update, "CREATE SCHEMA AUTHORIZATION CURRENT_USER",
 			"CREATE TABLE item (n int);" + fmt.Sprintf(trigger, "item")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			db := newTestDatabase(t, server)
-			db.exec(keepVersion + `CREATE TABLE item (n int, at timestamptz DEFAULT now()) PARTITION BY LIST (n);
+			db.exec(keepVersion + `CREATE TABLE item (n int, at timestamptz DEFAULT clock_timestamp()) PARTITION BY LIST (n);
 				CREATE TABLE part PARTITION OF item DEFAULT;` + c.setup)
 			p := db.batcher(fmt.Sprintf(`"it": {"sql": %q}`, c.sql))
 			for range 4 { // Each connection has a proof afterwards.
@@ -235,17 +283,32 @@ func TestPassNoticesATriggerThatItWaitedFor(t *testing.T) {
 	must(t, <-done)
 }
 
-func TestMemberThatPassesNowRunsAlone(t *testing.T) {
+func TestMemberThatPassesARelativeTimeRunsAlone(t *testing.T) {
 	t.Parallel()
-	p := sharedDatabase(t).batcher(`"time": {"sql": "SELECT $1::timestamptz", "params": ["at"]}, "times": {"sql": "SELECT $1::timestamptz[]", "params": ["at"]}`)
-	wantFailed(t, p, []int{0, 2}, named("time", "NOW"), named("time", "2026-01-01"), named("times", []string{"now"}), named("add", "buy now"))
+	db := sharedDatabase(t)
+	p := db.batcher(`"time": {"sql": "SELECT $1::timestamptz", "params": ["at"]}, "times": {"sql": "SELECT $1::timestamptz[]", "params": ["at"]},
+		"both": {"sql": "SELECT $1 || '', $1::timestamptz", "params": ["at"]}, "json": {"sql": "SELECT $1::jsonb", "params": ["at"]}`)
+	for _, payload := range [][]byte{
+		named("time", "NOW"), named("time", " now() "), named("time", "tomorrow 9:00"), named("both", "now"),
+		named("times", []string{"now"}), named("times", `{n\ow}`), named("times", json.RawMessage(`["\u006eow"]`)),
+	} {
+		wantFailed(t, p, []int{1}, named("time", "2026-01-01"), payload)
+	}
+	wantFailed(t, p, nil, named("add", "now"), named("add", `pay\today`), named("json", map[string]any{"now": 1}), named("both", "2026-01-01"))
+}
+
+func TestImplicitConversionOfTextToATimeIsAnObstacle(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	db.exec("CREATE TABLE event (at timestamptz); CREATE CAST (text AS timestamptz) WITH INOUT AS ASSIGNMENT")
+	wantFailed(t, db.batcher(`"copy": {"sql": "INSERT INTO event SELECT name FROM counter"}`), []int{0}, named("copy"))
 }
 
 func TestTrustedStatementRunsAloneOnlyIfItsCodeDependsOnTheTransaction(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(proofSchema + `;
-CREATE TABLE audited (n int); CREATE TABLE audit (n int, at timestamptz DEFAULT now());
+CREATE TABLE audited (n int); CREATE TABLE audit (n int, at timestamptz DEFAULT clock_timestamp());
 CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO audit (n) VALUES (mine(NEW.n)); RETURN NEW; END';
 CREATE TRIGGER audit AFTER UPDATE ON audited FOR EACH ROW EXECUTE FUNCTION audit();
 CREATE TABLE tenants (n int); ALTER TABLE tenants ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON tenants USING (n = current_setting('a.b')::int);
@@ -260,7 +323,8 @@ CREATE FUNCTION foreign_code(int) RETURNS int LANGUAGE internal AS 'int4abs'`)
 		{"", "PERFORM stamp()", "function now"},
 		{"", "UPDATE facade SET n = 1", "function keep"},
 		{"", "INSERT INTO stamped VALUES (1)", "stamped.tx"},
-		{"", "PERFORM ''now''::timestamptz", "'now'"},
+		{"", "PERFORM ''now''::timestamptz", "literal"},
+		{"", "INSERT INTO ledger VALUES (1)", "ledger.at"},
 		{"", "PERFORM FROM counter FOR UPDATE SKIP LOCKED", "LOCKED"},
 		{"", "EXECUTE ''SELECT 1''", "EXECUTE"},
 		{"", "IF true THEN SET LOCAL search_path = other; END IF", "SET"},
@@ -278,7 +342,7 @@ CREATE FUNCTION foreign_code(int) RETURNS int LANGUAGE internal AS 'int4abs'`)
 		st := statements.Statement{Name: "it", SQL: cmp.Or(c.sql, "SELECT it()"), Batch: statements.BatchTrusted}
 		db.exec("CREATE OR REPLACE FUNCTION it() RETURNS void LANGUAGE plpgsql AS 'DECLARE lock int; BEGIN " + cmp.Or(c.body, "NULL") + "; END'")
 		must(t, p.withSession(callContext(t), func(s *session) error {
-			got, err := s.prove(t.Context(), st.Name, st, setLockTimeout(callTimeout))
+			got, err := s.prove(t.Context(), st.Name, st, callTimeout)
 			if (got == "") != (c.obstacle == "") || !strings.Contains(got, c.obstacle) {
 				t.Errorf("%s%s: the obstacle is %q, want %q", c.sql, c.body, got, c.obstacle)
 			}

@@ -42,6 +42,7 @@ type session struct {
 	user, role              string
 	databaseOID, databaseID string // its OID and its identity; set by identify
 	loginLimit              int    // the consecutive failed logins that lock the role; set by identify
+	deadlockTimeout         int64  // in nanoseconds; set by identify
 	// The configured timeouts, for error messages; set by setUp.
 	lockTimeout, statementTimeout input.Duration
 	// The server, and the period in which it is the primary; set by admit. Only a survey sets host.

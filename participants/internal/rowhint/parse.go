@@ -19,9 +19,25 @@ type target struct {
 type operand struct {
 	position int // from 1
 	literal  string
+	text     string // as it is written, with $1 for the first ?
 }
 
 var name = regexp.MustCompile(`^(?:[\pL_][\pL\d_$]*|"[^"]+"|` + "`[^`]+`)$")
+
+// Equalities returns what the condition of an UPDATE or DELETE of one table requires its columns to equal, or nil if
+// the condition is not a conjunction. The keys are the columns' names in lower case. Each value is a literal as it is
+// written, or a numbered placeholder such as $1.
+func Equalities(dialect statements.Dialect, sql string) map[string]string {
+	t, ok := parse(dialect, sql)
+	if !ok {
+		return nil
+	}
+	equal := map[string]string{}
+	for column, value := range t.equal {
+		equal[column] = value.text
+	}
+	return equal
+}
 
 // parse recognizes a statement that changes one table, and whose WHERE clause is a conjunction.
 func parse(dialect statements.Dialect, sql string) (t target, ok bool) {
@@ -44,12 +60,18 @@ func parse(dialect statements.Dialect, sql string) (t target, ok bool) {
 		return t, false
 	}
 	t.equal = map[string]operand{}
-	for len(condition) > 0 {
+	for bounds := 0; len(condition) > 0; { // bounds counts the following ANDs that belong to a BETWEEN.
 		var term []string
 		term, condition = cut(condition, "AND")
-		if left, right := cut(term, "="); len(right) > 0 {
+		if left, right := cut(term, "="); len(right) > 0 && bounds == 0 {
 			t.addEquality(left, right[1:])
 			t.addEquality(right[1:], left)
+		}
+		bounds = max(bounds-1, 0)
+		for _, word := range term {
+			if strings.EqualFold(word, "BETWEEN") {
+				bounds++
+			}
 		}
 		condition = condition[min(1, len(condition)):]
 	}
@@ -134,12 +156,12 @@ func (t target) addEquality(left, right []string) {
 	switch first := value[0]; {
 	case first == '$':
 		if position, err := strconv.Atoi(value[1:]); err == nil {
-			t.equal[key] = operand{position: position}
+			t.equal[key] = operand{position: position, text: value}
 		}
 	case first == '\'':
-		t.equal[key] = operand{literal: strings.ReplaceAll(value[1:len(value)-1], "''", "'")}
+		t.equal[key] = operand{literal: strings.ReplaceAll(value[1:len(value)-1], "''", "'"), text: value}
 	case strings.Trim(value, "0123456789") == "":
-		t.equal[key] = operand{literal: value}
+		t.equal[key] = operand{literal: value, text: value}
 	}
 }
 
