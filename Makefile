@@ -118,7 +118,7 @@ patroni: databases ## move money through switchovers, failovers and stray promot
 serializable: databases ## search 20,000 transactions over three databases for cycles, with and without serializable
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 90m ./cmd/internal/tests/serializable $(if $(SEED),-serial.seed=$(SEED))
 
-differential: databases ## compare 15,000 generated races, and values of every type, with and without decree (SEED=2)
+differential: databases ## compare 15,000 generated races, and values of every type, with and without decree, and batches with separate transactions (SEED=2)
 	DECREE_TEST_FULL=1 $(if $(SEED),DECREE_TEST_SEED=$(SEED)) $(TEST) -count=1 -v -timeout 60m ./participants/internal/differential
 
 failovers: ## simulate 1,000,000 failovers (FAILOVERS) of the pure protocol

@@ -41,7 +41,7 @@ step bank-batches 'batched transfers on a hot account match their replay after 5
 step dba 'random promotions, moves, upgrades, restores and clones of PostgreSQL, MariaDB and MySQL, under load'
 step patroni 'switchovers, failovers and stray promotions under Patroni, under load'
 step serializable 'no dependency cycle in 20,000 transactions over three databases, while nodes and databases fail'
-step differential 'decree allows no result that PostgreSQL, MariaDB or MySQL alone forbids, in 15,000 generated races'
+step differential 'decree allows no result that PostgreSQL, MariaDB or MySQL alone forbids, in 15,000 generated races, and batches change no result'
 step nats-versions 'the NATS driver on every tested server version, with loss of quorum'
 step databases-matrix 'the drivers and the bank on every supported database version'
 

@@ -123,8 +123,8 @@ func returnsRows(sql string) bool {
 func (w *twins) catalogue(engine databases.Engine) map[string]any {
 	catalogue := map[string]any{}
 	for i, sql := range slices.Concat(w.schema.ordinary, w.schema.unusual) {
-		sql = strings.Replace(sql, "{tag}", "?", 1)
-		entry := map[string]any{"sql": numbered(engine, sql), "params": []string{"a", "b"}[:strings.Count(sql, "?")]}
+		sql = parameter.ReplaceAllString(sql, "?")
+		entry := map[string]any{"sql": numbered(engine, sql), "params": []string{"a", "b", "c"}[:strings.Count(sql, "?")]}
 		if returnsRows(sql) {
 			entry["returns"] = "r"
 		}
@@ -139,14 +139,20 @@ func (w *twins) catalogue(engine databases.Engine) map[string]any {
 // drawStatement returns a statement by its name, inline with arguments, or inline with literals.
 func (w *twins) drawStatement(favorite, position int) (it item) {
 	all := slices.Concat(w.schema.ordinary, w.schema.unusual)
-	i := pick(w.random, favorite, w.random.IntN(len(w.schema.ordinary)), w.random.IntN(len(w.schema.ordinary)))
-	sql := all[i]
-	if strings.Contains(sql, "{tag}") {
-		sql, it.Args = strings.Replace(sql, "{tag}", "?", 1), []any{w.random.IntN(200)}
-	}
-	if strings.Contains(all[i], "?") {
-		it.Args = append(it.Args, pick(w.random, 1, 1, 1, 2, 3))
-	}
+	i := pick(w.random, favorite, favorite, w.random.IntN(len(w.schema.ordinary)), w.random.IntN(len(w.schema.ordinary)))
+	literals := parameter.ReplaceAllStringFunc(all[i], func(kind string) string {
+		switch kind {
+		case "{tag}":
+			it.Args = append(it.Args, w.random.IntN(200))
+		case "{time}":
+			it.Args = append(it.Args, pick(w.random, "now", "now()", " NOW", "2026-01-01"))
+			return fmt.Sprintf("'%s'", it.Args[len(it.Args)-1])
+		default:
+			it.Args = append(it.Args, pick(w.random, 1, 1, 1, 2, 3))
+		}
+		return fmt.Sprint(it.Args[len(it.Args)-1])
+	})
+	sql := parameter.ReplaceAllString(all[i], "?")
 	if returnsRows(sql) {
 		it.Returns = fmt.Sprint("r", position)
 	}
@@ -155,7 +161,7 @@ func (w *twins) drawStatement(favorite, position int) (it item) {
 		it.Name = fmt.Sprint("s", i)
 		return it
 	case 1:
-		sql, it.Args = fmt.Sprintf(strings.ReplaceAll(sql, "?", "%d"), it.Args...), nil
+		sql, it.Args = literals, nil
 	}
 	it.SQL, it.ExpectRows = w.shared.dialect(sql), pick(w.random, 0, 0, 0, 1)
 	return it

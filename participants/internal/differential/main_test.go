@@ -35,22 +35,32 @@ func cases(quick, full int) int {
 	return quick
 }
 
-func TestDecreeAllowsOnlyWhatTheServerAllows(t *testing.T) {
-	engines := []databases.Engine{databases.Postgres, databases.MariaDB}
-	if !testing.Short() { // MySQL may have to be downloaded.
-		bin, err := exec.Command("../../../scripts/database-programs.sh", "mysql-8.4").Output()
-		must(t, err)
-		t.Setenv("PATH", strings.TrimSpace(string(bin))+string(os.PathListSeparator)+os.Getenv("PATH"))
-		engines = append(engines, databases.MySQL)
+func engines(t testing.TB) []databases.Engine {
+	if testing.Short() { // MySQL may have to be downloaded.
+		return []databases.Engine{databases.Postgres, databases.MariaDB}
 	}
+	bin, err := exec.Command("../../../scripts/database-programs.sh", "mysql-8.4").Output()
+	must(t, err)
+	t.Setenv("PATH", strings.TrimSpace(string(bin))+string(os.PathListSeparator)+os.Getenv("PATH"))
+	return []databases.Engine{databases.Postgres, databases.MariaDB, databases.MySQL}
+}
+
+func TestDecreeAllowsOnlyWhatTheServerAllows(t *testing.T) {
 	t.Logf("DECREE_TEST_SEED=%d", testseed.Get())
-	for _, engine := range engines {
+	for _, engine := range engines(t) {
 		t.Run(engine.String(), func(t *testing.T) {
 			server := databases.ForTest(t, engine, databases.Options{})
 			random := func() *rand.Rand { return rand.New(rand.NewPCG(uint64(testseed.Get()), uint64(engine))) }
 			t.Run("values", func(t *testing.T) { compareValues(t, open(t, server, ""), random(), cases(3, 200)) })
 			t.Run("default level", func(t *testing.T) { compareRaces(t, open(t, server, ""), random(), cases(250, 3000)) })
-			t.Run("batches", func(t *testing.T) { compareBatches(t, server, random(), cases(3, 100)) })
+			t.Run("outside application", func(t *testing.T) { compareOutsiders(t, server, random(), cases(16, 400)) })
+			t.Run("batches", func(t *testing.T) {
+				server := server
+				if engine == databases.MariaDB { // With its default, most inserts and all triggers would run alone.
+					server = databases.ForTest(t, engine, databases.Options{Settings: map[string]string{"innodb_autoinc_lock_mode": "2"}})
+				}
+				compareBatches(t, server, random(), cases(3, 100))
+			})
 			others := []string{"read committed", "serializable"}
 			if engine == databases.Postgres {
 				others[0] = "repeatable read"
@@ -62,7 +72,7 @@ func TestDecreeAllowsOnlyWhatTheServerAllows(t *testing.T) {
 	}
 }
 
-func must(t *testing.T, err error) {
+func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -88,7 +98,7 @@ func open(t *testing.T, server *databases.Server, level string) *database {
 }
 
 // openWith is like open, but also runs some statements and then registers a catalogue.
-func openWith(t *testing.T, server *databases.Server, level string, catalogue map[string]any, setup ...string) *database {
+func openWith(t testing.TB, server *databases.Server, level string, catalogue map[string]any, setup ...string) *database {
 	name := databases.FreshDatabase(t, server)
 	dsn, library, d := server.DSN(name), "mysql", driver(mysql.Driver{})
 	switch engine := server.Engine(); {
@@ -127,7 +137,7 @@ func openWith(t *testing.T, server *databases.Server, level string, catalogue ma
 	return db
 }
 
-func (db *database) exec(t *testing.T, statements ...string) {
+func (db *database) exec(t testing.TB, statements ...string) {
 	t.Helper()
 	for _, statement := range statements {
 		if _, err := db.ExecContext(t.Context(), statement); err != nil {

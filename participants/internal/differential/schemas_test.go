@@ -6,6 +6,8 @@ package differential
 import (
 	"fmt"
 	"math/rand/v2"
+	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
@@ -18,15 +20,18 @@ type migration struct {
 }
 
 type schema struct {
-	tables     []string
-	migrations []migration
-	// Each ? in a statement becomes an account, and {tag} a number that few other statements have.
-	ordinary, unusual []string
+	tables            []string
+	migrations        []migration
+	ordinary, unusual []string // see parameter
 }
+
+// In a statement, each ? becomes an account, {tag} a number that few other statements have, and {time} a time as text.
+var parameter = regexp.MustCompile(`\?|{tag}|{time}`)
 
 const dumpTables = `SELECT 'account' AS name, id AS k, n, 0 AS o_id, o_tx, o_at FROM account
 UNION ALL SELECT 'entry', tag, account, o_id, o_tx, o_at FROM entry
-UNION ALL SELECT 'history', account, n, 0, o_tx, NULL FROM history ORDER BY 1, 2, 3, 5`
+UNION ALL SELECT 'history', account, n, 0, o_tx, o_at FROM history
+UNION ALL SELECT 'price', tag, account, 0, NULL, o_at FROM price ORDER BY 1, 2, 3, 5`
 
 func pick[T any](random *rand.Rand, from ...T) T { return from[random.IntN(len(from))] }
 
@@ -34,6 +39,13 @@ func drawSchema(engine databases.Engine, random *rand.Rand) schema {
 	s := mysqlSchema(random)
 	if engine == databases.Postgres {
 		s = postgresSchema(random)
+	}
+	s.addTimes(engine, random)
+	if engine == databases.MySQL { // Only these can share a transaction there.
+		s.ordinary = append(s.ordinary, slices.Repeat([]string{
+			"UPDATE account SET n = n * 2 % 7 WHERE id = ?", "UPDATE account SET o_tx = {tag} WHERE id = ? AND n > 2", "UPDATE account SET o_at = now(6) WHERE id = ?",
+		}, 24)...)
+		s.ordinary = append(s.ordinary, slices.Repeat([]string{"INSERT IGNORE INTO account (id, n) VALUES (?, 3)"}, 8)...)
 	}
 	s.tables = append(s.tables, "INSERT INTO account (id, n) VALUES (1, 3), (2, 3)", "CREATE VIEW report AS SELECT id, n, 0 + o_tx AS o_tx FROM account")
 	s.ordinary = append(s.ordinary,
@@ -55,12 +67,12 @@ func drawSchema(engine databases.Engine, random *rand.Rand) schema {
 func postgresSchema(random *rand.Rand) schema {
 	s := schema{
 		tables: []string{
-			"CREATE TABLE account (id int PRIMARY KEY, n int, o_tx bigint, o_at timestamptz, created timestamptz DEFAULT now())" +
+			"CREATE TABLE account (id int PRIMARY KEY, n int, o_tx bigint, o_at timestamptz)" +
 				pick(random, "", " PARTITION BY LIST (id); CREATE TABLE one PARTITION OF account FOR VALUES IN (1); CREATE TABLE rest PARTITION OF account DEFAULT"),
 			fmt.Sprintf("CREATE TABLE entry (o_id %s PRIMARY KEY, tag int UNIQUE, account int %s, o_tx bigint, o_at timestamptz)",
 				pick(random, "serial", "int GENERATED ALWAYS AS IDENTITY"),
 				pick(random, "", "REFERENCES account", "REFERENCES account ON DELETE CASCADE", "REFERENCES account ON DELETE SET NULL", "REFERENCES account DEFERRABLE INITIALLY DEFERRED")),
-			"CREATE TABLE history (account int, n int, o_tx bigint)",
+			"CREATE TABLE history (account int, n int, o_tx bigint, o_at timestamptz)",
 			"CREATE FUNCTION serial_number() RETURNS bigint LANGUAGE sql AS 'SELECT 0::bigint'",
 		},
 		migrations: []migration{
@@ -109,9 +121,9 @@ func mysqlSchema(random *rand.Rand) schema {
 	}
 	s := schema{
 		tables: []string{
-			"CREATE TABLE account (id int PRIMARY KEY, n int, o_tx bigint, o_at datetime(6), changed timestamp(6) DEFAULT now(6) ON UPDATE now(6))" + partitions,
+			"CREATE TABLE account (id int PRIMARY KEY, n int, o_tx bigint, o_at datetime(6)" + pick(random, "", " DEFAULT now(6) ON UPDATE now(6)") + ")" + partitions,
 			"CREATE TABLE entry (o_id int AUTO_INCREMENT PRIMARY KEY, tag int UNIQUE, account int, o_tx bigint, o_at datetime(6)" + reference + ")",
-			"CREATE TABLE history (account int, n int, o_tx bigint)",
+			"CREATE TABLE history (account int, n int, o_tx bigint, o_at datetime(6))",
 			"CREATE FUNCTION counted() RETURNS int NO SQL BEGIN SET @calls = coalesce(@calls, 0) + 1; RETURN @calls; END",
 		},
 		migrations: []migration{
@@ -130,9 +142,9 @@ func mysqlSchema(random *rand.Rand) schema {
 		},
 	}
 	for name, trigger := range []string{
-		"BEFORE UPDATE ON account FOR EACH ROW INSERT INTO history VALUES (OLD.id, counted(), NULL)",
-		"AFTER UPDATE ON account FOR EACH ROW INSERT INTO history VALUES (NEW.id, NEW.n, NULL)",
-		"BEFORE INSERT ON entry FOR EACH ROW INSERT INTO history VALUES (NEW.tag, last_insert_id() > 0, NULL)",
+		"BEFORE UPDATE ON account FOR EACH ROW INSERT INTO history VALUES (OLD.id, counted(), NULL, NULL)",
+		"AFTER UPDATE ON account FOR EACH ROW INSERT INTO history VALUES (NEW.id, NEW.n, NULL, now(6))",
+		"BEFORE INSERT ON entry FOR EACH ROW INSERT INTO history VALUES (NEW.tag, last_insert_id() > 0, NULL, NULL)",
 	} {
 		s.migrations = append(s.migrations, migration{do: fmt.Sprintf("CREATE TRIGGER t%d %s", name, trigger), undo: fmt.Sprintf("DROP TRIGGER t%d", name)})
 	}
