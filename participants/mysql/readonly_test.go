@@ -7,6 +7,19 @@ import (
 )
 
 // A read-only branch leaves no marker row. A query that writes or locks rows is prepared normally.
+func TestFunctionThatHandlesAllErrorsStillWrites(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	db.execAll(t, "INSERT INTO counter VALUES ('x', 0)", `CREATE FUNCTION pay() RETURNS INT DETERMINISTIC
+		BEGIN DECLARE EXIT HANDLER FOR SQLEXCEPTION RETURN 0; UPDATE counter SET n = n + 1; RETURN 1; END`)
+	p, b := db.open(t, rawSQL), branchOf(raw("SELECT pay()"))
+	mustPrepare(t, p, b)
+	mustCommit(t, p, b)
+	if n := db.count(t, "x"); n != 1 {
+		t.Errorf("the counter is %d, want 1", n)
+	}
+}
+
 func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
 	t.Parallel()
 	b, p := newRawDatabase(t)

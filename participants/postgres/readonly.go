@@ -13,16 +13,17 @@ import (
 
 // A branch is read-only if it has no effects, whatever its SQL looks like. A read-only transaction rejects most
 // writes. These queries detect the rest: a write assigns a transaction ID (large objects can be written before
-// PostgreSQL 16), and trace_notify makes the server report each NOTIFY.
+// PostgreSQL 16), and trace_notify makes the server report each NOTIFY. A function can also catch the refusal of its
+// write. That rolls back a subtransaction, which the server reports at the level debug5.
 const (
-	traceNotifications = `SELECT set_config('trace_notify', 'on', true), set_config('client_min_messages', 'debug1', true)`
+	traceNotifications = `SELECT set_config('trace_notify', 'on', true), set_config('client_min_messages', 'debug5', true)`
 	hasWritten         = `SELECT txid_current_if_assigned() IS NOT NULL`
 )
 
 // readOnly runs a branch in a read-only transaction. If the branch turns out to have effects, they are rolled
 // back and it returns errNotReadOnly, so that the caller prepares it normally.
 func (p *participant) readOnly(ctx context.Context, s *session, w work) (participants.Vote, error) {
-	s.notified = false
+	s.notified, s.caughtError = false, false
 	b := s.batch(ctx)
 	b.exec(s.beginReadOnly)
 	b.query(p.sql.Guard, w.name.GID(), w.name.PostgresLock(), w.Cluster)
@@ -45,7 +46,7 @@ func (p *participant) readOnly(ctx context.Context, s *session, w work) (partici
 	switch written := responses[afterWork]; {
 	case responses[1].err == nil && !guardAllows(responses[1].rows, w.Branch):
 		return participants.Vote{}, errExistsOrFenced
-	case triedToWrite(responses), s.notified, written.err == nil && written.rows[0].bool(0):
+	case triedToWrite(responses), s.notified, s.caughtError, written.err == nil && written.rows[0].bool(0):
 		return participants.Vote{}, errNotReadOnly
 	}
 	result, resultErr := b.returned.result()

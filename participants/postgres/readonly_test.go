@@ -38,6 +38,25 @@ func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
 	mustRefuse(t, p, branchOf([]byte(`{"statements": [{"sql": "SELECT 1", "expect_rows": 0}]}`)), "touched 1 rows, expected 0")
 }
 
+func TestFunctionThatCatchesAllErrorsStillWrites(t *testing.T) {
+	t.Parallel()
+	b := sharedDatabase(t)
+	b.exec(`INSERT INTO counter VALUES ('x', 0);
+		CREATE FUNCTION pay(who text) RETURNS bool LANGUAGE plpgsql AS $$
+			BEGIN UPDATE counter SET n = n + 1 WHERE name = who; RETURN true; EXCEPTION WHEN OTHERS THEN RETURN false; END $$;
+		CREATE FUNCTION look(who text) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN true; EXCEPTION WHEN OTHERS THEN RETURN false; END'`)
+	p := b.batcher(`"pay": {"sql": "SELECT pay($1)", "params": ["who"]}, "look": {"sql": "SELECT look($1)", "params": ["who"]}`)
+	payment := branchOf(named("pay", "x"))
+	mustPrepare(t, p, payment)
+	mustCommit(t, p, payment)
+	if n := b.count("x"); n != 1 {
+		t.Errorf("the counter is %d, want 1", n)
+	}
+	if v := voteOf(t, p, branchOf(named("look", "x"))); v.Kind != txn.VoteReadOnly {
+		t.Errorf("a function that catches nothing gets the vote %s %q, want read-only", v.Kind, v.Reason)
+	}
+}
+
 // A query's side effects are held until the decision. If PostgreSQL cannot prepare them, the branch votes no.
 func TestQuerySideEffectsWaitForTheDecision(t *testing.T) {
 	t.Parallel()

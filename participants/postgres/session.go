@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -62,6 +63,8 @@ type session struct {
 	suspect errorKind
 	// notified is set when the server reports a NOTIFY; see traceNotifications.
 	notified bool
+	// caughtError is set when the server reports that a function has caught an error; see traceNotifications.
+	caughtError bool
 	// unreplicated is set when the server warns that it stopped waiting for its synchronous standbys, so a
 	// write is durable only locally.
 	unreplicated bool
@@ -95,6 +98,8 @@ func onNotice(conn *pgconn.PgConn, n *pgconn.Notice) {
 		s.unreplicated = true
 	case n.Routine == "Async_Notify":
 		s.notified = true
+	case n.Routine == "ShowTransactionStateRec" && strings.HasPrefix(n.Message, "AbortSubTransaction") && n.Where != "": // The driver's own are outside functions.
+		s.caughtError = true
 	}
 }
 
