@@ -160,7 +160,7 @@ func primaryColumns(key tokens) (columns []string) {
 
 // prove returns an obstacle unless locking one row keeps the update from waiting, and otherwise builds that lock. u may be nil.
 func (u *keyedUpdate) prove(t *examinedTable) (obstacle string) {
-	const notKeyed = "a lock wait, which MySQL can rule out only for an UPDATE of one row by its primary key"
+	const notKeyed = "a lock wait, which MySQL can rule out only for an UPDATE of one row by its primary key, as in WHERE id = ?"
 	if u == nil {
 		return notKeyed
 	}

@@ -35,6 +35,10 @@ func TestOnlyAnUpdateByPrimaryKeyThatChangesNoIndexCannotWait(t *testing.T) {
 	for _, c := range []struct{ sql, definition, want string }{
 		{"UPDATE t SET n = n + ?" + key + " AND n >= ?", keyedTable, ""},
 		{"UPDATE d.t AS a SET a.N = IF(n, 1, 2), `changed` = NOW() WHERE owner = 1 AND 'x' = a.id AND shop = ? LIMIT 1", keyedTable, ""},
+		{"UPDATE t SET n = 1 WHERE ((t.id = ?) AND shop = 1 AND (n > 0 OR n IS NULL))", keyedTable, ""},
+		{"UPDATE t SET n = 1 WHERE shop = 1 AND (id = ? OR n = 0)", keyedTable, notKeyed},
+		{"UPDATE t SET n = 1 WHERE shop = 1 AND (id = ?) IS FALSE", keyedTable, notKeyed},
+		{"UPDATE t SET n = 1 WHERE shop = 1 AND (SELECT 1 AND id = ?)", keyedTable, notKeyed},
 		{"UPDATE t SET n = 1 WHERE shop = 1", keyedTable, notKeyed},
 		{"UPDATE t SET n = 1" + key + " OR n = 0", keyedTable, notKeyed},
 		{"UPDATE t SET n = 1" + key + " + 1", keyedTable, notKeyed},

@@ -23,6 +23,7 @@ type sqlText struct {
 	Calls     nameSet `json:"calls"`     // those that may call a function
 	Fields    nameSet `json:"fields"`    // those that follow a dot, which may call a function of a row
 	Casts     nameSet `json:"casts"`     // the types to which it may convert a value that is not a literal or an argument
+	Unary     nameSet `json:"unary"`     // the calls with one argument, which are casts if they name a type
 	Operators nameSet `json:"operators"` // the characters of all symbols
 
 	Trusted   bool     `json:"trusted"`   // the statement has "batch": true
@@ -47,9 +48,9 @@ const (
 
 var (
 	eventKeywords = map[string]int{"default": setsDefault, "insert": inserts, "delete": deletes, "update": updates}
-	// sharedState matches the keywords and names that expose a transaction's time, ID or locks. An escape could
+	// sharedState matches the keywords and names that expose a transaction's ID or locks. An escape could
 	// spell any name.
-	sharedState = regexp.MustCompile(`^(current_(date|time|timestamp)|localtime(stamp)?|[xc](min|max)|ctid|nowait|uescape|setof|.*\\.*)$`)
+	sharedState = regexp.MustCompile(`^([xc](min|max)|ctid|nowait|uescape|setof|.*\\.*)$`)
 )
 
 // readText examines a statement without the database. An obstacle makes it run alone in any database.
@@ -60,7 +61,7 @@ func readText(st statements.Statement) (text *sqlText, obstacle string) {
 		return nil, "the command " + first
 	}
 	text = &sqlText{
-		Names: nameSet{}, Calls: nameSet{}, Fields: nameSet{}, Casts: nameSet{}, Operators: nameSet{}, Mentioned: nameSet{},
+		Names: nameSet{}, Calls: nameSet{}, Fields: nameSet{}, Casts: nameSet{}, Unary: nameSet{}, Operators: nameSet{}, Mentioned: nameSet{},
 		Trusted: st.Batch == statements.BatchTrusted, castArguments: map[int]bool{},
 	}
 	obstacle = text.add(st.SQL, func(previous, t, _ statements.Token) bool { return t.Is("into") && !previous.Is("insert", "merge") })
@@ -138,11 +139,18 @@ func (text *sqlText) add(sql string, refuse func(previous, t, next statements.To
 			name := foldName(t)
 			call := (next.Is("(") && !target && !isType) || (previous.Is(".") && earlier.Is(")", "]")) || (previous.Is(".") && earlier.Kind == statements.Placeholder)
 			switch {
-			case t.Is("locked") && previous.Is("skip"), !text.Names[name] && sharedState.MatchString(name),
+			case t.Is("current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"):
+				return strings.ToUpper(t.Text) + timeAdvice
+			case t.Is("locked") && previous.Is("skip"):
+				return "SKIP LOCKED"
+			case !text.Names[name] && sharedState.MatchString(name),
 				strings.HasPrefix(name, "pg_") && name != "pg_catalog" && !call: // a system table or view
 				return "the word " + t.Text
 			case call:
 				text.Calls[name] = true
+				if !next.Is("(") {
+					text.Unary[name] = true
+				}
 			case previous.Is("."):
 				text.Fields[name] = true
 			}
@@ -158,33 +166,49 @@ func isName(t statements.Token) bool {
 	return t.Kind == statements.Word || t.Kind == statements.QuotedName
 }
 
-// castReader fills sqlText.Casts and castArguments. Text becomes a time only through a cast that names its type, in
+// castReader fills sqlText.Casts, Unary and castArguments. Text becomes a time only through a cast that names its type, in
 // one of these forms: x::date, CAST(x AS date), date(x), and x.date if x is the result of a function in FROM.
-// proofQuery finds the third form among the calls.
 type castReader struct {
 	text    *sqlText
-	inCast  []bool           // for each open parenthesis, whether it follows CAST
+	open    []parenthesis    // those that are not closed yet
+	closed  parenthesis      // the last one that was
 	inType  bool             // the previous token began or continued the name of a type
-	operand statements.Token // the literal or placeholder that is converted to that type, if it is one
+	operand statements.Token // what is converted to that type, if that is a literal, a placeholder or the clock
 
 	results nameSet            // the names that may stand for the result of a function
 	fields  map[[2]string]bool // the names before and after each dot
+}
+
+// parenthesis is a part of a statement in parentheses.
+type parenthesis struct {
+	after statements.Token // the token before it
+	list  bool             // it has a comma of its own
 }
 
 // read takes the next token t, and reports whether it is part of the name of a cast's type.
 func (c *castReader) read(earlier, previous, t, next statements.Token) (isType bool) {
 	isType = c.inType
 	c.inType = isType && (t.Is(".") || next.Is("."))
-	switch depth := len(c.inCast); {
-	case t.Is("("):
-		c.inCast = append(c.inCast, previous.Is("cast"))
-	case t.Is(")") && depth > 0:
-		c.inCast = c.inCast[:depth-1]
+	switch depth := len(c.open); {
+	case t.Is("(", "["):
+		c.open = append(c.open, parenthesis{after: previous})
+	case t.Is(",") && depth > 0:
+		c.open[depth-1].list = true
+	case t.Is(")", "]") && depth > 0:
+		c.closed, c.open = c.open[depth-1], c.open[:depth-1]
+		if t.Is(")") && isName(c.closed.after) && !c.closed.list && c.text.Calls[foldName(c.closed.after)] {
+			c.text.Unary[foldName(c.closed.after)] = true
+		}
+	case t.Is("::") && previous.Is(")") && c.closed.after.Is("clock_timestamp", "statement_timestamp"):
+		c.inType, c.operand = true, c.closed.after
 	case t.Is("::"):
-		c.inType, c.operand = true, previous
-	case t.Is("as") && depth > 0 && c.inCast[depth-1]:
 		c.inType, c.operand = true, statements.Token{}
-		if earlier.Is("(") {
+		if isConstant(previous) {
+			c.operand = previous
+		}
+	case t.Is("as") && depth > 0 && c.open[depth-1].after.Is("cast"):
+		c.inType, c.operand = true, statements.Token{}
+		if earlier.Is("(") && isConstant(previous) {
 			c.operand = previous
 		}
 	case !isName(t):
@@ -198,11 +222,15 @@ func (c *castReader) read(earlier, previous, t, next statements.Token) (isType b
 	return isType
 }
 
+func isConstant(t statements.Token) bool {
+	return t.Kind == statements.String || t.Kind == statements.Placeholder || t.Is("null")
+}
+
 func (c *castReader) convertTo(name string) {
 	switch {
-	case c.operand.Kind == statements.String, c.operand.Is("null"): // literalObstacle checks it.
-	case c.operand.Kind != statements.Placeholder:
+	case c.operand.Text == "":
 		c.text.Casts[name] = true
+	case c.operand.Kind != statements.Placeholder: // literalObstacle checks a literal, and the clock is not text.
 	case name != "text" && name != "varchar" && name != "json" && name != "jsonb" && name != "bytea":
 		number, _ := strconv.Atoi(c.operand.Text[1:]) // The server rejects a number that is too large.
 		c.text.castArguments[number] = true

@@ -44,24 +44,10 @@ func (p *participant) generalObstacle(isolation string) string {
 	return ""
 }
 
-// deadlockTimeoutSetting is the session's deadlock_timeout in nanoseconds.
-const deadlockTimeoutSetting = `(extract(epoch FROM current_setting('deadlock_timeout')::interval) * 1e9)::bigint`
-
-// readDeadlockTimeout notices a change of the setting, which needs no new connection.
-func (p *participant) readDeadlockTimeout(ctx context.Context, s *session) error {
-	a, err := s.query(ctx, "SELECT "+deadlockTimeoutSetting)
-	if err != nil {
-		return fmt.Errorf("read deadlock_timeout: %w", err)
-	}
-	timeout, err := a.rows[0].number(0)
-	p.deadlockTimeout.Store(timeout)
-	return err
-}
-
 // RunsAlone implements [participants.BatchExplainer].
 func (p *participant) RunsAlone(ctx context.Context) (alone []participants.Unbatched, err error) {
 	err = p.withSession(ctx, func(s *session) error {
-		if err := p.readDeadlockTimeout(ctx, s); err != nil {
+		if err := p.readQuietPeriod(ctx, s); err != nil {
 			return err
 		}
 		alone, err = p.sharing.RunsAlone(p.generalObstacle(s.isolation), func(st statements.Statement) (string, error) {
@@ -81,7 +67,7 @@ func (p *participant) RunBatch(ctx context.Context, b participants.Branch, membe
 	run := func(b participants.Branch, members []participants.Branch, decide func(participants.Pass) bool) (participants.Pass, error) {
 		for {
 			outcome, err := p.runBatch(ctx, b, members, decide)
-			if !errors.Is(err, errPassTooLong) {
+			if !errors.Is(err, errQuietPeriodOver) {
 				return outcome, err
 			}
 		}

@@ -29,10 +29,6 @@ import (
 // A member must pass its deferred constraints before the next one starts. That takes SET CONSTRAINTS ALL IMMEDIATE, and
 // no statement restores the declared modes afterwards. The pass defers all constraints instead, so a proof rules out
 // those that are deferrable but not initially deferred.
-//
-// Only the first member may wait for a lock (see [sqldriver.RunBatch]), but the server's shortest lock timeout is a
-// millisecond. Another session looks for a deadlock once, when it has waited for deadlock_timeout. A pass that takes
-// nearly that long is therefore cancelled and starts again, so that no session which waits for it finds it waiting too.
 
 const (
 	// searchWindow is the number of members in each pipeline after an SQL error. The server discards all that
@@ -45,21 +41,11 @@ const (
 	// maxBatchCache limits the proofs and statements that a session keeps between passes. Inline SQL has no other limit.
 	maxBatchCache = 512
 
-	// shortestLockTimeout is the least that the server accepts, because 0 means no limit.
-	shortestLockTimeout = time.Millisecond
-	// cancelTime is how long before deadlock_timeout a pass is cancelled.
-	cancelTime = 50 * time.Millisecond
-	// minDeadlockTimeout is the shortest deadlock_timeout that leaves a pass enough time.
-	minDeadlockTimeout = 2 * cancelTime
-
 	deferAll = `SET CONSTRAINTS ALL DEFERRED`
 )
 
 // errOutdated makes a pass start again. Each cause can occur only a limited number of times.
 var errOutdated = errors.New("the pass relied on outdated information")
-
-// errPassTooLong cancels a pass before deadlock_timeout. It starts again for as long as its caller lets it.
-var errPassTooLong = errors.New("the pass has taken nearly as long as the server's deadlock_timeout")
 
 // pass runs the members of a batch on one session. It is used by one goroutine.
 type pass struct {
@@ -168,8 +154,11 @@ func (r *pass) attempt(ctx context.Context, cancelled func() error) error {
 		}
 	}
 	if len(waiting) > 1 {
-		limit := time.Duration(r.p.deadlockTimeout.Load()) - cancelTime
-		defer time.AfterFunc(limit, func() { r.cancel(errPassTooLong) }).Stop()
+		quiet, err := r.awaitQuietPeriod(ctx, cancelled)
+		if err != nil {
+			return err
+		}
+		defer time.AfterFunc(quiet, func() { r.cancel(errQuietPeriodOver) }).Stop()
 	}
 	for n, begin := len(waiting), true; n > 0 && r.outcome.Blocked == nil; {
 		if err := cancelled(); err != nil {

@@ -4,10 +4,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 func callOf(name string, args ...any) call { return call{name, args} }
@@ -68,6 +71,30 @@ func TestPassStartsAgainBeforeOthersLookForADeadlock(t *testing.T) {
 	}
 }
 
+// The waiting session could be in a cycle with the pass through a third one, so it need not wait for the pass itself.
+func TestQuietPeriodEndsBeforeAnEarlierWaiterLooksForADeadlock(t *testing.T) {
+	t.Parallel()
+	db := sharedDatabase(t)
+	db.exec("ALTER DATABASE " + db.database + " SET deadlock_timeout = '1h'")
+	p, waiter := db.batcher(""), db.connect()
+	quietFrom := func() time.Time { // the start of the wait that ends the period
+		must(t, p.withSession(callContext(t), func(s *session) error { return p.readQuietPeriod(t.Context(), s) }))
+		return p.quietUntil.Load().Add(searchMargin - time.Hour)
+	}
+	if now := time.Now(); quietFrom().Before(now) {
+		t.Error("the period is too short, although no session is waiting")
+	}
+	var waiting sync.WaitGroup
+	defer waiting.Wait()
+	defer db.block("a")()
+	waiting.Go(func() { waiter.Exec(t.Context(), "INSERT INTO counter VALUES ('a', 1) ON CONFLICT DO NOTHING") })
+	poll.Until(t, "the period to count from the start of the wait", func() bool {
+		now := time.Now()
+		return quietFrom().Before(now)
+	})
+	wantFailed(t, p, nil, named("add", "b"), named("add", "c"))
+}
+
 func TestPassNoticesChangedTypes(t *testing.T) {
 	t.Parallel()
 	db := sharedDatabase(t)
@@ -100,7 +127,7 @@ func TestPassNoticesChangedTypes(t *testing.T) {
 func TestPassTakesOneRoundTripDespiteWrongCounts(t *testing.T) {
 	t.Parallel()
 	// The server is the test's own, because DDL in other databases can make it repeat a proof.
-	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"autovacuum": "off"}}))
+	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"autovacuum": "off", "deadlock_timeout": "1h"}}))
 	p := db.batcher(returnCount)
 	trips := countRoundTrips(t, p)
 	for range 4 { // Each connection has the proofs afterwards.

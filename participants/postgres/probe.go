@@ -101,7 +101,7 @@ func (p *participant) readSchema(ctx context.Context, s *session) error {
 		return err
 	}
 	p.readUniqueIndexes(ctx, s)
-	return p.readDeadlockTimeout(ctx, s)
+	return p.readQuietPeriod(ctx, s) // It notices when a deadlock_timeout that ruled out batches has been raised.
 }
 
 // inspection collects the problems that make a database unusable.

@@ -38,7 +38,7 @@ import (
 // looks those up.
 const proofQuery = `WITH RECURSIVE sql AS (
 	SELECT * FROM json_to_record($1::text::json) t (events int, names name[], calls name[], fields name[], casts name[],
-		operators text[], trusted bool, read text[], mentioned name[])
+		unary name[], operators text[], trusted bool, read text[], mentioned name[])
 ), locked AS MATERIALIZED (
 	SELECT relation, mode FROM pg_lock_status() WHERE pid = pg_backend_pid() AND relation >= 16384
 ), reached (rel, events) AS (
@@ -86,7 +86,7 @@ const proofQuery = `WITH RECURSIVE sql AS (
 	FROM sql, pg_cast c JOIN pg_type t ON t.oid = casttarget
 	WHERE c.oid >= 16384 AND (castcontext <> 'e' OR t.oid < 16384 OR typname = ANY (names))
 ), conversions (what, type) AS ( -- A call of a type's name is a cast, unless that is a row type or a pseudo-type.
-	SELECT what, oid FROM statement, sql, pg_type WHERE typname = ANY (casts || calls) AND (typname = ANY (casts) OR typtype NOT IN ('c', 'p'))
+	SELECT what, oid FROM statement, sql, pg_type WHERE typname = ANY (casts || unary) AND (typname = ANY (casts) OR typtype NOT IN ('c', 'p'))
 	UNION SELECT what, found[1]::oid FROM expressions, regexp_matches(tree, ':resulttype (\d+)', 'g') found WHERE strpos(tree, '{COERCEVIAIO ') > 0
 	UNION SELECT what, casttarget FROM casts WHERE castmethod = 'i' AND castcontext <> 'e'
 ), calls (what, function) AS (
@@ -96,7 +96,7 @@ const proofQuery = `WITH RECURSIVE sql AS (
 		WHERE oid >= 16384 AND oprcode <> 0 AND (string_to_array(oprname, NULL) <@ operators COLLATE "C" OR oprname ~ '^[=<>!~*]+$')
 	UNION SELECT what, castfunc FROM casts WHERE castfunc <> 0
 ), readable AS (
-	SELECT p.oid, p.oid || '.' || p.xmin AS version, proname, prosrc FROM pg_proc p JOIN pg_language l ON l.oid = prolang
+	SELECT p.oid, p.oid || '.' || p.xmin AS version, proname, prosrc, proargdefaults FROM pg_proc p JOIN pg_language l ON l.oid = prolang
 	WHERE (SELECT trusted FROM sql) AND p.oid = ANY (ARRAY (SELECT function FROM calls UNION SELECT tgfoid FROM triggers))
 		AND p.oid >= 16384 AND lanname IN ('sql', 'plpgsql')
 ), obstacles (what) AS (
@@ -107,7 +107,7 @@ const proofQuery = `WITH RECURSIVE sql AS (
 	UNION ALL SELECT 'row security on ' || name FROM tables WHERE relrowsecurity AND NOT (SELECT trusted FROM sql)
 	UNION ALL SELECT 'the foreign table ' || name FROM tables WHERE relkind = 'f'
 	UNION ALL SELECT 'the unlogged table ' || name FROM tables WHERE relpersistence <> 'p' AND events > 0
-	UNION ALL SELECT 'a value of the type ' || type::regtype FROM types, sql WHERE NOT trusted
+	UNION ALL SELECT 'a value of the type ' || type::regtype || ', which is or may contain a domain' FROM types, sql WHERE NOT trusted
 	UNION ALL SELECT 'the syntax ' || upper(word) FROM sql, pg_get_keywords() WHERE catcode = 'C' AND word = ANY (calls) AND word !~ '` + safeSyntax + `'
 	UNION ALL SELECT 'a domain in ' || what FROM expressions, sql WHERE NOT trusted AND strpos(tree, '{COERCETODOMAIN ') > 0
 	UNION ALL SELECT CASE found[1] WHEN 'SQLVALUEFUNCTION' THEN 'the transaction''s time in ' || what || '` + timeAdvice + `'
@@ -117,7 +117,7 @@ const proofQuery = `WITH RECURSIVE sql AS (
 		FROM expressions WHERE tree ~ ':varattno -|:relid ([1-9]\d{0,3}|1[0-5]\d{3}) |:waitPolicy [^0]'
 	UNION ALL SELECT format('a conversion to the type %s in %s', type::regtype, what) FROM conversions JOIN pg_type t ON t.oid = type
 		WHERE NOT EXISTS (SELECT FROM pg_type WHERE oid = CASE t.typcategory WHEN 'A' THEN t.typelem ELSE t.oid END AND (` + timelessType + `))
-	UNION ALL SELECT format('the function %s in %s', oid::regproc, what) || CASE proname WHEN 'now' THEN '` + timeAdvice + `' ELSE '' END
+	UNION ALL SELECT format('the function %s in %s', oid::regproc, what) || CASE WHEN proname IN ('now', 'transaction_timestamp') THEN '` + timeAdvice + `' ELSE '' END
 		FROM calls JOIN pg_proc p ON oid = function WHERE NOT CASE
 		WHEN oid IN (SELECT oid FROM readable) THEN true
 		WHEN oid >= 16384 AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e') THEN false
@@ -130,7 +130,7 @@ SELECT (SELECT min(what) FROM obstacles), format('SELECT ''now''::timestamptz, A
 	(SELECT string_agg(format('to_regclass(%L)', quote_ident(relname)), ', ' ORDER BY oid) FROM pg_class WHERE oid IN (SELECT relation FROM locked)),
 	(SELECT format(', ARRAY (SELECT xmin FROM pg_proc WHERE proname = ANY (%L))', calls || fields) FROM sql WHERE calls || fields IS NOT NULL)),
 	(SELECT json_agg(json_build_object('version', version, 'name', proname, -- A body in the standard's form has no prosrc.
-		'source', CASE prosrc WHEN '' THEN substr(pg_get_functiondef(oid), length('CREATE ')) ELSE prosrc END))
+		'source', concat(pg_get_expr(proargdefaults, 0), ';', CASE prosrc WHEN '' THEN substr(pg_get_functiondef(oid), length('CREATE ')) ELSE prosrc END)))
 		FROM readable, sql WHERE version <> ALL (coalesce(read, '{}'))),
 	EXISTS (SELECT FROM triggers WHERE tginitdeferred)`
 

@@ -119,13 +119,16 @@ func TestProofFindsWhatCouldNoticeABatch(t *testing.T) {
 		{"SELECT * FROM filled", "jsonb_to_record in the view filled"},
 		{"SELECT * FROM sampled", "TABLESAMPLECLAUSE in the view sampled"},
 		{"UPDATE ordinary SET at = now()", "function now"},
-		{"UPDATE ordinary SET date = current_date", "current_date"},
+		{"UPDATE ordinary SET date = current_date", "CURRENT_DATE"},
 		{"INSERT INTO line (at) SELECT at::timestamptz FROM notes", "conversion to the type timestamp with time zone in the statement"},
 		{"SELECT CAST(('n' || 'ow') AS pg_catalog.time)", "conversion"},
 		{"SELECT $1::text::timestamp(3) with time zone", "conversion"},
 		{"SELECT at::tstzrange FROM notes", "conversion"},
 		{"SELECT at::line[] IS NULL, at::public.line FROM notes", "conversion"},
 		{"SELECT date(at) FROM notes", "conversion"},
+		{"SELECT tstzrange(concat('[', at, ',)')) FROM notes", "conversion"},
+		{"SELECT _date(ARRAY[at, at]::text) FROM notes", "conversion"},
+		{"SELECT (SELECT at AS clock_timestamp FROM notes)::date", "conversion"},
 		{"SELECT (at).timestamptz FROM notes", "conversion"},
 		{"SELECT t.timestamptz FROM unnest($1::text[]) AS t", "conversion"},
 		{"SELECT timestamptz_in(textout(at), 0, -1) FROM notes", "timestamptz_in"},
@@ -176,6 +179,7 @@ func TestProofFindsWhatCouldNoticeABatch(t *testing.T) {
 		{"INSERT INTO line (at) SELECT at FROM ledger UNION SELECT at FROM old_ledger", ""},
 		{"UPDATE ordinary o SET at = $1::timestamp(3) with time zone, a = CAST($2 AS timestamp), date = '2026-01-02'::date WHERE o.date > date '2026-01-01'", ""},
 		{"SELECT at::text, n::numeric(9, 2), CAST(n AS varchar(9)), (n + 1)::text::jsonb, NULL::date FROM ledger WHERE n = ANY ($1)", ""},
+		{"SELECT tstzrange($1::timestamptz, clock_timestamp()), daterange($2, $3, '[)'), clock_timestamp()::date", ""},
 		{"SELECT * FROM summary, latest_line", ""},
 		{"DELETE FROM ranked", ""},
 		{"INSERT INTO line (ref) SELECT coalesce(max(id), nextval('ordinary_id_seq')) FROM ordinary", ""},
@@ -313,6 +317,7 @@ CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO a
 CREATE TRIGGER audit AFTER UPDATE ON audited FOR EACH ROW EXECUTE FUNCTION audit();
 CREATE TABLE tenants (n int); ALTER TABLE tenants ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON tenants USING (n = current_setting('a.b')::int);
 CREATE FUNCTION stamp() RETURNS timestamptz LANGUAGE sql AS 'SELECT now()';
+CREATE FUNCTION stamp_at(at timestamptz DEFAULT now()) RETURNS timestamptz LANGUAGE sql AS 'SELECT at';
 CREATE FUNCTION foreign_code(int) RETURNS int LANGUAGE internal AS 'int4abs'`)
 	p := db.participant()
 	for _, c := range []struct{ sql, body, obstacle string }{
@@ -320,6 +325,7 @@ CREATE FUNCTION foreign_code(int) RETURNS int LANGUAGE internal AS 'int4abs'`)
 		{"SELECT * FROM tenants", "", "current_setting in the policy own"},
 		{"SELECT foreign_code(1)", "", "function foreign_code"},
 		{"UPDATE ordinary SET at = now()", "", "function now"},
+		{"SELECT stamp_at()", "", "function now"},
 		{"", "PERFORM stamp()", "function now"},
 		{"", "UPDATE facade SET n = 1", "function keep"},
 		{"", "INSERT INTO stamped VALUES (1)", "stamped.tx"},

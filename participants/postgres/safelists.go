@@ -1,6 +1,6 @@
 package postgres
 
-// These lists tell proofQuery what is known not to depend on the transaction. Whatever they lack is an obstacle,
+// These lists give proofQuery what is known not to depend on the transaction. Whatever they lack is an obstacle,
 // including all that a later version of the server adds. Except for timelessType, they are regular expressions.
 
 const (

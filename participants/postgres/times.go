@@ -52,12 +52,12 @@ func spellsRelativeTime(literal string) bool {
 var betweenLiterals = regexp.MustCompile(`'(\s|--[^\r\n]*)+'`)
 
 // literalObstacle returns an obstacle if the server could read a literal as the transaction's time. The server does not
-// tell the types of literals, so this applies to all of them. The result has none of the user's data.
+// report the types of literals, so this applies to all of them. The result has none of the user's data.
 func literalObstacle(sql string) string {
 	l := statements.PostgreSQL.Lex(sql)
 	for t := l.Next(); t.Kind != statements.End; t = l.Next() {
 		if t.Kind == statements.String && spellsRelativeTime(t.Text) {
-			return "a literal that could spell now, today, tomorrow or yesterday (pass it as an argument)"
+			return "a literal that could spell now, today, tomorrow or yesterday"
 		}
 	}
 	return ""

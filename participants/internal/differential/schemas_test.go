@@ -31,7 +31,7 @@ var parameter = regexp.MustCompile(`\?|{tag}|{time}`)
 const dumpTables = `SELECT 'account' AS name, id AS k, n, 0 AS o_id, o_tx, o_at FROM account
 UNION ALL SELECT 'entry', tag, account, o_id, o_tx, o_at FROM entry
 UNION ALL SELECT 'history', account, n, 0, o_tx, o_at FROM history
-UNION ALL SELECT 'price', tag, account, 0, NULL, o_at FROM price ORDER BY 1, 2, 3, 5`
+UNION ALL SELECT 'price', tag, account, 0, NULL, o_at FROM price ORDER BY 1, 2, 3, 5, 6`
 
 func pick[T any](random *rand.Rand, from ...T) T { return from[random.IntN(len(from))] }
 

@@ -22,7 +22,7 @@ var (
 	}
 	// These are allowed only in a statement.
 	postgresStatementTimes = []string{
-		"{time}", "{time}::timestamptz", "{time}::text::timestamptz",
+		"{time}", "{time}::timestamptz", "{time}::text::timestamptz", "price_time()",
 		"(SELECT word::timestamptz FROM words)", "(SELECT (doc ->> 'at')::timestamptz FROM words)", "(SELECT w.timestamptz FROM words, lower(word) w)",
 	}
 	mysqlTimes = []string{
@@ -52,6 +52,7 @@ func (s *schema) addTimes(engine databases.Engine, random *rand.Rand) {
 	if engine == databases.Postgres {
 		s.tables = append(s.tables,
 			`CREATE TABLE words AS SELECT 'now' AS word, '{"at": "now"}'::jsonb AS doc`,
+			stored("CREATE FUNCTION price_time(at timestamptz DEFAULT (TIME_HERE)) RETURNS timestamptz LANGUAGE sql AS 'SELECT at'"),
 			"CREATE VIEW offer AS SELECT account, n, o_at FROM history", defaultOf("offer"))
 		s.unusual = append(s.unusual, "INSERT INTO offer (account, n) VALUES (?, {tag}) RETURNING o_at")
 		places = append(places, "SELECT coalesce(TIME_HERE, o_at) AS o_at FROM account WHERE id = ?")

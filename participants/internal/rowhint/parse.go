@@ -28,7 +28,7 @@ var name = regexp.MustCompile(`^(?:[\pL_][\pL\d_$]*|"[^"]+"|` + "`[^`]+`)$")
 // the condition is not a conjunction. The keys are the columns' names in lower case. Each value is a literal as it is
 // written, or a numbered placeholder such as $1.
 func Equalities(dialect statements.Dialect, sql string) map[string]string {
-	t, ok := parse(dialect, sql)
+	t, ok := parse(dialect, sql, maxNesting)
 	if !ok {
 		return nil
 	}
@@ -39,9 +39,10 @@ func Equalities(dialect statements.Dialect, sql string) map[string]string {
 	return equal
 }
 
-// parse recognizes a statement that changes one table, and whose WHERE clause is a conjunction.
-func parse(dialect statements.Dialect, sql string) (t target, ok bool) {
-	words := topLevel(dialect, sql)
+// parse recognizes a statement that changes one table, and whose WHERE clause is a conjunction. It looks into
+// that many levels of parentheses.
+func parse(dialect statements.Dialect, sql string, nesting int) (t target, ok bool) {
+	words := numberedTokens(dialect, sql)
 	head, rest := cut(words, "SET", "WHERE")
 	switch {
 	case hasPrefix(head, "UPDATE") && hasPrefix(rest, "SET"):
@@ -56,32 +57,45 @@ func parse(dialect statements.Dialect, sql string) (t target, ok bool) {
 		return t, false
 	}
 	condition, _ := cut(rest[1:], "RETURNING", "ORDER", "LIMIT", ";")
-	if _, other := cut(condition, "OR", "XOR", "||", "CASE"); len(other) > 0 {
-		return t, false
-	}
 	t.equal = map[string]operand{}
+	return t, t.addConjunction(condition, nesting)
+}
+
+// maxNesting limits the parentheses around a term, which ORMs add, so that the work stays linear.
+const maxNesting = 4
+
+// addConjunction records the equalities of a condition, and reports whether it is a conjunction.
+func (t target) addConjunction(condition []string, nesting int) bool {
+	if _, other := cut(condition, "OR", "XOR", "||", "CASE", "SELECT", "WITH", "VALUES", "TABLE", ","); len(other) > 0 {
+		return false
+	}
 	for bounds := 0; len(condition) > 0; { // bounds counts the following ANDs that belong to a BETWEEN.
 		var term []string
 		term, condition = cut(condition, "AND")
-		if left, right := cut(term, "="); len(right) > 0 && bounds == 0 {
+		left, right := cut(term, "=")
+		switch {
+		case bounds > 0:
+		case len(right) > 0:
 			t.addEquality(left, right[1:])
 			t.addEquality(right[1:], left)
+		case hasPrefix(term, "(") && nesting > 0:
+			if inner, end := cut(term[1:], ")"); len(end) == 1 {
+				t.addConjunction(inner, nesting-1)
+			}
 		}
 		bounds = max(bounds-1, 0)
-		for _, word := range term {
-			if strings.EqualFold(word, "BETWEEN") {
-				bounds++
-			}
+		for _, rest := cut(term, "BETWEEN"); len(rest) > 0; _, rest = cut(rest[1:], "BETWEEN") {
+			bounds++
 		}
 		condition = condition[min(1, len(condition)):]
 	}
-	return t, true
+	return true
 }
 
-// topLevel returns the tokens outside comments and brackets. It numbers the placeholder ? like $1. It returns nil
+// numberedTokens returns the tokens outside comments. It numbers the placeholder ? like $1. It returns nil
 // if a string has a backslash, because the server's settings then decide where the string ends.
-func topLevel(dialect statements.Dialect, sql string) (words []string) {
-	depth, placeholders := 0, 0
+func numberedTokens(dialect statements.Dialect, sql string) (words []string) {
+	placeholders := 0
 	l := dialect.Lex(sql)
 	for t := l.Next(); t.Kind != statements.End; t = l.Next() {
 		word := t.Text
@@ -91,23 +105,23 @@ func topLevel(dialect statements.Dialect, sql string) (words []string) {
 		case t.Kind == statements.Placeholder && word == "?":
 			placeholders++
 			word = "$" + strconv.Itoa(placeholders)
-		case word == "(", word == "[":
-			depth++
-		case word == ")", word == "]":
-			depth--
 		}
-		if depth == 0 {
-			words = append(words, word)
-		}
+		words = append(words, word)
 	}
 	return words
 }
 
-// cut splits words before the first of some keywords.
+// cut splits words before the first of some keywords that is outside brackets.
 func cut(words []string, keywords ...string) (before, rest []string) {
+	depth := 0
 	for i, word := range words {
-		if slices.Contains(keywords, strings.ToUpper(word)) {
+		switch {
+		case depth == 0 && (statements.Token{Text: word}).Is(keywords...):
 			return words[:i], words[i:]
+		case word == "(", word == "[":
+			depth++
+		case word == ")", word == "]":
+			depth--
 		}
 	}
 	return words, nil

@@ -59,7 +59,7 @@ func (h *Hints) Load(dialect statements.Dialect, catalogue map[string]statements
 		if entry.ExpectRows == nil || *entry.ExpectRows != 1 {
 			continue
 		}
-		t, ok := parse(dialect, entry.SQL)
+		t, ok := parse(dialect, entry.SQL, 0) // The manual offers parentheses as a way to do without a hint.
 		if !ok || len(t.equal) == 0 {
 			continue
 		}
