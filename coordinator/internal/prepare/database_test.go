@@ -14,6 +14,8 @@ const (
 	roundTrip   = 300 * time.Microsecond
 	lockTimeout = 2 * time.Second
 	minLockWait = 100 * ms
+	// noWait is the lock timeout of a batch's members after the first.
+	noWait = ms
 	// lockPeriod is how long another session keeps its random rows before it locks others.
 	lockPeriod = 500 * ms
 )
@@ -134,11 +136,13 @@ type session struct {
 	granted                func()
 	hasRow, voted, stopped bool
 	prepared               bool
+	rollbacks              int
 }
 
 func (s *session) after(d time.Duration, do func()) {
+	rollbacks := s.rollbacks
 	s.w.after(d, func() {
-		if !s.stopped {
+		if !s.stopped && s.rollbacks == rollbacks {
 			do()
 		}
 	})
@@ -147,6 +151,17 @@ func (s *session) after(d time.Duration, do func()) {
 func (s *session) end() {
 	s.stopped = true
 	s.pool.release(s)
+	s.releaseRow()
+}
+
+// rollBack cancels the session's work and releases its lock, but keeps its connection.
+func (s *session) rollBack() {
+	s.rollbacks++
+	s.hasRow = false
+	s.releaseRow()
+}
+
+func (s *session) releaseRow() {
 	// When a row's holder ends, its waiters race for the new version, and the lock timeouts of the losers start again.
 	if all := s.row.sessions; len(all) > 1 && all[0] == s {
 		winner := 1 + s.w.noise.IntN(len(all)-1)*s.w.noise.IntN(2)

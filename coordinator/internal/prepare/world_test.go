@@ -60,7 +60,7 @@ type run struct {
 
 func newWorld(l load, m mechanisms) *world {
 	w := &world{
-		load: l, mechanisms: m, databases: map[string]*database{}, noise: rand.New(rand.NewPCG(l.seed+l.rerun<<32, 1)),
+		load: l, mechanisms: m, databases: map[string]*database{}, noise: rand.New(rand.NewPCG(l.seed, 1+l.rerun<<40)),
 		outcomes: make(outcomes, len(l.tenants)),
 	}
 	for _, name := range databaseNames {
@@ -377,7 +377,7 @@ func (w *world) pass(x *run, b *batching.Batch) {
 		s := &session{database: w.databases[b.Databases[i]], voted: true}
 		x.sessions, running = append(x.sessions, s), running+1
 		s.connect(func() {
-			s.runMembers(b, 0, &passes[i], func() {
+			s.runMembers(b, &passes[i], func() {
 				if over {
 					return
 				}
@@ -404,23 +404,66 @@ func (w *world) pass(x *run, b *batching.Batch) {
 	expire()
 }
 
-func (s *session) runMembers(b *batching.Batch, i int, pass *participants.Pass, done func()) {
-	if i == len(b.Members) {
-		if s.w.later(roundTrip, done); !pass.Clean() {
+// runMembers is the driver's part of a pass, which never waits for a lock while it holds another member's. If a member
+// after the first is refused a lock, the driver rolls back, runs that member by itself until it gets the lock, rolls
+// back again, and starts over. From the first refusal, all waits share one lock timeout.
+func (s *session) runMembers(b *batching.Batch, pass *participants.Pass, done func()) {
+	w := s.w
+	var members []*request
+	for _, m := range b.Members {
+		members = append(members, memberRun(m).request)
+	}
+	var giveUpAt time.Duration
+	left := func() time.Duration {
+		if giveUpAt == 0 {
+			return b.LockTimeout
+		}
+		return giveUpAt - w.elapsed
+	}
+	report := func(blocked ...int) {
+		pass.Blocked = blocked
+		w.later(roundTrip, done)
+		if !pass.Clean() {
 			s.end()
 		}
-		return
 	}
-	r := memberRun(b.Members[i]).request
-	s.execute(r, b.LockTimeout, func() {
-		if r.rejectedAt(s.Name) {
-			pass.Failed = append(pass.Failed, i)
+	// retry rolls back, and continues unless the time is up.
+	retry := func(refused int, then func()) {
+		s.rollBack()
+		s.after(roundTrip, func() {
+			if left() > 0 {
+				then()
+			} else {
+				report(refused)
+			}
+		})
+	}
+	var runFrom func(i int)
+	runFrom = func(i int) {
+		if i == len(members) {
+			report()
+			return
 		}
-		s.runMembers(b, i+1, pass, done)
-	}, func() {
-		pass.Blocked = []int{i}
-		s.runMembers(b, len(b.Members), pass, done)
-	})
+		r := members[i]
+		next := func() {
+			if r.rejectedAt(s.Name) {
+				pass.Failed = append(pass.Failed, i)
+			}
+			runFrom(i + 1)
+		}
+		if i == 0 {
+			pass.Failed = nil
+			s.execute(r, left(), next, func() { report(0) })
+			return
+		}
+		s.execute(r, noWait, next, func() {
+			giveUpAt = w.elapsed + left()
+			retry(i, func() {
+				s.execute(r, left(), func() { retry(i, func() { runFrom(0) }) }, func() { report(i) })
+			})
+		})
+	}
+	runFrom(0)
 }
 
 func (w *world) step(x *run, b *batching.Batch, next batching.Step) {
